@@ -28,10 +28,10 @@ const fn clock_base_ms(now: Now) -> i64 {
 }
 
 impl Node {
-    /// Records the clock readings that came with a peer's message, and advances this node's hybrid logical clock.
+    /// Records the clock readings in a peer's message, and advances this node's hybrid logical clock.
     ///
-    /// If the peer's wall clock is too far ahead, its hybrid clock is followed only within the allowed offset.
-    /// Otherwise one wrong clock would move the timestamps of the whole cluster into the future.
+    /// One wrong clock could move the whole cluster's timestamps into the future. So if the peer's wall clock is too
+    /// far ahead, this node follows it by at most `clock_offset_max_ms`.
     pub(crate) fn observe_clock(&mut self, now: Now, from: NodeId, clock: Clocks) {
         let peer = self.peers.entry(from).or_default();
         peer.clock_offset_ms = clock.wall_ms as i64 - now.wall_ms as i64;
@@ -50,20 +50,19 @@ impl Node {
 
     /// Whether a peer's write must be refused because of a future timestamp.
     ///
-    /// A write is refused if both its timestamp and the peer's wall clock are more than `clock_offset_max_ms` ahead of
-    /// this node's clock. An unknown peer clock counts as ahead. A timestamp above `Hlc::LAST` is always refused.
+    /// Both the timestamp and the peer's wall clock must be more than `clock_offset_max_ms` ahead, because a healthy
+    /// node also issues future timestamps after its clock is set back.
     ///
-    /// The timestamp alone proves no fault: timestamps never decrease, so a correct node issues future ones after its
-    /// wall clock was set back.
+    /// An unknown peer clock counts as ahead. A timestamp above `Hlc::LAST` is always refused.
     pub(crate) fn is_from_future(&self, now: Now, from: NodeId, written: Hlc) -> bool {
         let ahead_ms = written.ms().saturating_sub(now.wall_ms);
         written > Hlc::LAST || ahead_ms > self.limits.clock_offset_max_ms && self.is_ahead(now, from)
     }
 
-    /// Returns this node's clock skew if more than half of the peers' clocks differ from this node's by more than the
-    /// limit. The node then coordinates no writes.
+    /// This node's clock skew, if it exceeds the limit against more than half of the peers. The node then coordinates
+    /// no writes.
     ///
-    /// The skew is the largest offset from a peer in milliseconds, and positive if this node is ahead.
+    /// The result is the largest offset in milliseconds, and positive if this node is ahead.
     #[must_use]
     pub fn clock_off(&self, now: Now) -> Option<i64> {
         let max = self.limits.clock_offset_max_ms as i64;
@@ -86,8 +85,7 @@ impl Node {
         // Tombstone GC relies on all new writes having timestamps above a minimum. Advance the clock to that minimum,
         // even if it is in the future.
         self.clock.advance_to(self.promised_clock());
-        // Add an offset derived from the node id to `above`, the caller's lower bound for the timestamp. Two
-        // coordinators that overwrite the same version then choose different timestamps.
+        // Add a per-node offset, so that two coordinators that overwrite the same version choose different timestamps.
         let above = Hlc(above.0.saturating_add(self.me.0 % NODE_SLOTS));
         self.clock.observe(above, now, AHEAD_MAX_MS);
         // Ignore this node's wall clock if it is too far from the peers' clocks. The clock was checked when the write
@@ -97,10 +95,8 @@ impl Node {
         if written > above {
             return written;
         }
-        // The new timestamp must exceed `above`, but `above` is too far in the future to advance this node's clock to
-        // it. So derive the timestamp from `above`, and leave the clock unchanged. Add a serial number, or two hints
-        // could get the same id: the id contains the dot and the timestamp, and writes of different keys can have equal
-        // dots.
+        // `above` is too far in the future to advance the clock to it, so derive the timestamp from `above` directly.
+        // The serial number keeps such timestamps distinct. Otherwise hints for two keys could get the same id.
         Hlc(above.0.saturating_add(1 + NODE_SLOTS * (self.serial.take() % PER_MS)))
     }
 

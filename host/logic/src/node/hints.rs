@@ -32,8 +32,8 @@ pub struct NeedsSync {
     pub everything: bool,
 }
 
-/// The minimum number of hints per batch. Batches shrink when the receiver answers `Busy`. A smaller batch could hold
-/// only hints that the receiver refuses every time, and the later hints would never be sent.
+/// The minimum number of hints per batch, even for a busy receiver. With fewer, a few hints that are always refused
+/// could fill every batch and block the rest.
 const WINDOW_MIN: usize = 8;
 
 /// The state of hint delivery to one owner.
@@ -125,8 +125,8 @@ pub(crate) struct Hints {
     bytes: u64,
     count_state: CountState,
     jobs: BTreeMap<JobId, HintJobFor>,
-    /// For each hint in flight: the owner that missed the write, and the node that the hint was sent to. The two differ
-    /// if the partition has moved.
+    /// For each hint in flight: its original target, and the node that it was sent to. They differ if the partition has
+    /// moved.
     tags: BTreeMap<Tag, (NodeId, NodeId)>,
     needs_sync: NeedsSync,
 }
@@ -336,8 +336,8 @@ impl Node {
         self.reconcile_hints(step);
     }
 
-    /// Counts the stored hints once after startup, and deletes the hints that are addressed to former members. A former
-    /// member's hints are kept while any of them counted towards a sloppy quorum and is still undelivered.
+    /// Counts the stored hints once after startup. Also deletes the hints for a former member, once none of them is
+    /// needed to back a sloppy quorum.
     pub(crate) fn reconcile_hints(&mut self, step: &mut Step<'_>) {
         if self.hints.count_state == CountState::NotStarted {
             self.hints.count_state = CountState::Running;

@@ -108,8 +108,7 @@ impl Node {
             self.log_change(step, key);
         }
         let origin = self.jobs.remove(job);
-        // `origin` identifies the part of the node that started the disk job. It is `None` if the job has already
-        // ended. It is also `None` for hinted handoff, which tracks its own jobs.
+        // `origin` is `None` for a job that has already ended, and for hint jobs, which are tracked separately.
         match outcome {
             Outcome::Written(outcome) => {
                 self.watches.pause_if_refused(step.now.mono_us, &outcome);

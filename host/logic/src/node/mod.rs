@@ -97,8 +97,7 @@ pub(crate) enum Waiter {
     /// The operation is one item of a batch request that this node coordinates. The batch collects the replies of its
     /// items.
     Item { batch: Tag, item: u32 },
-    /// The result goes to the enclosing request with this tag, which passes the versions read to a CRDT or conflict
-    /// resolver plugin.
+    /// The result goes to the request with this tag, which passes it to a CRDT or resolver plugin.
     Plugin(Tag),
     /// The result, a page of changed keys, goes to the watch request with this tag.
     Watch(Tag),

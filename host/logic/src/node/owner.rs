@@ -175,9 +175,8 @@ impl Node {
         let partition = write.key.place(self.state.partition_bits).partition;
         let causal = self.state.keyspaces.get(&write.key.keyspace).is_some_and(|keyspace| keyspace.causal);
         let closed = self.is_closed(partition, &write.version, causal);
-        // A write can be too old for tombstone GC by its epoch or by its timestamp. For a client's write, the epoch was
-        // checked on arrival, so the cause is the timestamp. Answer `StaleTimestamp`, so that the coordinator retries
-        // with a later one.
+        // A client's write has already passed the epoch check, so only its timestamp can be too old. Let the
+        // coordinator retry with a later one.
         closed.then(|| match write.fresh {
             true => WriteOutcome::StaleTimestamp { latest: self.timestamp_lower_bound(partition) },
             false => WriteOutcome::Refused(Refused::Closed),
@@ -238,9 +237,8 @@ impl Node {
         if fresh {
             self.sync_note_write(step.now.mono_us, key.place(self.state.partition_bits).partition);
         }
-        // A dot with counter zero is a placeholder: the local store must allocate the real dot. For that, the store
-        // needs a timestamp that no other write has. Pass the clock's latest timestamp, which was just issued for this
-        // write.
+        // Counter zero means that the local store must allocate the dot. It needs a unique timestamp for that, so pass
+        // the one just issued for this write.
         let allocate_dot = (fresh && version.dot.counter == 0).then(|| self.clock.latest().0);
         let job = self.new_job(origin);
         self.jobs.note_value(job, version.value_bytes());

@@ -17,8 +17,8 @@ pub(crate) struct Peer {
     pub(crate) linked: bool,
     /// The peer's wall clock minus this node's, in milliseconds, as of the peer's last message.
     pub(crate) clock_offset_ms: i64,
-    /// The difference between this node's wall clock and its monotonic clock when the peer's last message arrived, in
-    /// milliseconds. If the difference changes later, the wall clock has jumped. `None` before the first message.
+    /// This node's wall clock minus its monotonic clock at the peer's last message, if any, in milliseconds. Used to
+    /// detect a later jump of the wall clock.
     pub(crate) clock_base_ms: Option<i64>,
     /// The feature level of the peer's release. `None` until the peer reports it.
     pub(crate) level: Option<u32>,

@@ -31,8 +31,7 @@ pub(crate) struct RingDigests {
 pub(crate) enum RingMatch {
     /// The result when the coordinator and this node use the same ring.
     Same,
-    /// The coordinator's ring differs from this node's, and is from an epoch that this process never saw. The ring may
-    /// simply have changed since that epoch, so the difference does not prove an error.
+    /// The rings differ, but that may be normal: the coordinator's ring is from an epoch that this process never saw.
     Unknown,
     /// Two nodes have different rings in the same epoch, so one node's cluster state is wrong.
     Other,
@@ -138,8 +137,8 @@ impl Node {
         let assigned = |key: &Key| self.state.owners_of(key.place(self.state.partition_bits).partition, key.keyspace);
         match self.ops.get(&tag).map(|op| &op.kind) {
             Some(Kind::Write { op, .. }) => !op.is_for(&ReplicaSet::of(assigned(&op.key), None)),
-            // Restart a read if the key's owners changed, or if the owners now refuse the epoch in which the read
-            // began. Only resending the requests would leave the answers from the old epoch in the quorum.
+            // Restart a read if the key's owners changed or now refuse the read's epoch. A mere resend would keep the
+            // outdated answers in the quorum.
             Some(Kind::Read(op)) => !self.accepts_epoch(op.begun().1) || !op.is_for(assigned(&op.key).read),
             Some(Kind::List(op)) => {
                 let span = &op.listing().span;

@@ -67,8 +67,8 @@ pub struct Load {
 pub enum HintDropped {
     /// The stored hints reached their size limit, or too many disk jobs for hints were running.
     NoSpace,
-    /// The hint was dropped because this node's store failed to write it. This reason also applies if this node itself
-    /// missed the write, as a node keeps no hints for itself.
+    /// This node's store failed to write the hint. Also used if this node itself missed the write, as it keeps no hints
+    /// for itself.
     Store,
     /// The stored hint is corrupt.
     Damaged,

@@ -9,10 +9,10 @@ use bytes::Bytes;
 /// Runs the data type plugins (CRDTs) of keyspaces. Clients change values by operations, and concurrent states are
 /// joined. The calls have no side effects on stored data: the caller decides whether to store a result.
 pub trait DataTypes: Send + Sync {
-    /// Merges (joins) the given CRDT states, and applies an operation to the result.
+    /// Merges the given CRDT states, and applies an operation to the result.
     ///
-    /// The operation's dot must be new. The states must include every operation that the node named in the dot has
-    /// applied to this key since that node started.
+    /// The operation's dot must be new. The states must include all earlier operations on this key from the dot's node,
+    /// since that node's last start.
     ///
     /// # Errors
     /// [`TypeError`] if the plugin rejects the operation or fails.
@@ -36,10 +36,8 @@ pub trait DataTypes: Send + Sync {
     /// [`TypeError`] if the plugin rejects the query or fails.
     fn view(&self, data_type: ResolverHash, states: &[Bytes], query: &Bytes) -> Result<Bytes, TypeError>;
 
-    /// Records which key and which client connection ([`Request::connection`]) caused a plugin failure. One bad client
-    /// or key must not get the plugin quarantined (stopped) for all clients.
-    ///
-    /// [`Request::connection`]: crate::protocol::request::Request::connection
+    /// Records which key and client connection caused a plugin failure, so that one bad key or client can't get the
+    /// plugin disabled for all clients.
     fn blame(&self, _data_type: ResolverHash, _key: u64, _connection: u64, _reason: &str) {}
 }
 

@@ -94,8 +94,8 @@ impl Role {
 /// dot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Columns {
-    /// For each conflict (the siblings of one key), its exclusive end index in the other vectors of this struct. Those
-    /// vectors have one element per sibling.
+    /// Groups the siblings in the other vectors by key. For example, `[2, 5]` means that the first key has siblings
+    /// `0..2`, and the second key `2..5`.
     pub ends: Vec<u32>,
     /// The node id in each version's dot.
     pub nodes: Vec<u64>,
@@ -205,8 +205,8 @@ pub trait Resolve: Send + Sync {
     /// failure never discards a version.
     fn resolve(&self, resolver: ResolverHash, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError>;
 
-    /// Whether this node has a working copy of the resolver plugin. Without the plugin, the node keeps all siblings. It
-    /// then skips anti-entropy, because its unresolved records would always differ from those of the other owners.
+    /// Whether this node has a working copy of the resolver plugin. If not, it skips anti-entropy, because its
+    /// unresolved siblings would never match the other owners' records.
     fn has(&self, resolver: ResolverHash) -> bool;
 
     /// Merges siblings by their values, for an owner to store or for a read to return. The call may be slow, so it

@@ -111,11 +111,11 @@ pub(crate) struct Moves {
     /// only after a flush. Otherwise it could restart in an earlier epoch after a power cut.
     durable: Epoch,
     flushing: bool,
-    /// The id of the latest disk operation at the time of the last start or end of a ring change. Once that operation
-    /// has finished, so have all writes that this node accepted earlier.
+    /// The last disk job submitted before a ring change last started or ended. Once it has finished, so have all
+    /// earlier writes.
     change_barrier: JobId,
-    /// Maps each partition that this node owns, in the current or next ring, to the node's best position in the
-    /// partition's owner list, from 1. The node stores the keyspaces with at least that replication factor.
+    /// For each partition that this node owns in the current or next ring, the lowest replication factor that makes it
+    /// an owner. For example, 3 if it is third in the owner list.
     owned: BTreeMap<PartitionId, u8>,
     /// The replication factor of each keyspace; the larger one while it changes.
     copies: BTreeMap<KeyspaceId, u8>,
@@ -124,8 +124,8 @@ pub(crate) struct Moves {
     kept: Kept,
     sweep: Sweep,
     survey: Survey,
-    /// The id of the latest disk operation at the time this node last lost a partition. The node waits for that
-    /// operation before it searches its disk for records to send to new owners, so that it sees all earlier writes.
+    /// The last disk job submitted before this node last lost a partition. The search for records to hand over waits
+    /// for this job, so that it sees all earlier writes.
     loss_barrier: JobId,
     jobs: BTreeMap<JobId, JobPurpose>,
     /// The earliest time for the next Raft proposal about partition moves or dropped keyspaces.
@@ -202,9 +202,8 @@ impl Node {
         self.jobs.oldest().is_none_or(|job| job > self.moves.change_barrier)
     }
 
-    /// Returns the old owners from which this node can fetch a partition, with one list for each replication factor N.
-    /// Each list comes with the number of owners to fetch from, normally N - W + 1. Any N - W + 1 owners overlap every
-    /// write quorum, so together they have every acknowledged write.
+    /// For each replication factor N, returns a partition's old owners and how many of them to fetch from. That is
+    /// normally N - W + 1, enough to overlap every write quorum.
     fn moves_sources(&self, partition: PartitionId) -> Vec<(Vec<NodeId>, usize)> {
         let mut least: BTreeMap<u8, u8> = BTreeMap::new();
         for (id, keyspace) in &self.state.keyspaces {
@@ -225,9 +224,8 @@ impl Node {
         least.into_iter().map(group).collect()
     }
 
-    /// Returns the nodes to which this node must hand over a partition at the replication factor `copies`: the first
-    /// `copies` owners. Also returns how many of them must receive the records before this node may delete its own
-    /// copy.
+    /// Returns the owners to hand a partition over to, for the replication factor `copies`. Also returns how many must
+    /// receive it before this node may delete its copy.
     fn moves_targets(&self, partition: PartitionId, copies: u8) -> (Vec<NodeId>, usize) {
         let keyspaces = self.state.keyspaces.keys().filter(|id| self.state.copies_max(**id) == copies);
         let w = keyspaces.filter_map(|id| self.state.copies(*id)).map(|(now, next)| now.w.max(next.w)).max();
@@ -266,8 +264,8 @@ impl Node {
         }
         self.moves.owned = owned;
         self.moves_update_copies(now);
-        // Cancel the handover of records that this node owns again. If their deletion has already started, let it
-        // continue.
+        // Cancel the handover of records that this node owns again. A running deletion may finish: its records were
+        // already handed over, and this node fetches them back afterwards.
         let Moves { owned, outs, kept, .. } = &mut self.moves;
         let is_left = |partition: &PartitionId, out: &mut Outgoing| {
             if out.progress.phase == Phase::Dropping {
@@ -282,9 +280,8 @@ impl Node {
         self.drop_due(step);
     }
 
-    /// If a keyspace's replication factor has changed, restarts the sending of records that this node no longer owns:
-    /// forgets all progress, and searches the disk again. If the node is already deleting a partition's records, it
-    /// continues. That is safe, because the deletion's [`KeyspaceFilter`] covers only keyspaces already sent.
+    /// Restarts all handovers if a keyspace's replication factor has changed. A running deletion may finish, because it
+    /// covers only keyspaces that were already handed over.
     fn moves_update_copies(&mut self, now: MonoUs) {
         let copies: BTreeMap<KeyspaceId, u8> = self.state.all_copies_max().collect();
         let moves = &mut self.moves;
@@ -356,9 +353,8 @@ impl Node {
         step.out.push(Effect::Disk(Job::Move(MoveJob { job, work })));
     }
 
-    /// Returns the cluster epoch that this node must now make durable by flushing its store, if any. The node must do
-    /// so before it acknowledges the end of a ring change or a keyspace drop. Otherwise a crash could take it back to
-    /// an earlier cluster configuration.
+    /// The epoch that this node must flush to disk before it acknowledges a finished ring change or a keyspace drop, if
+    /// any. Otherwise a crash could take it back to an earlier epoch.
     fn epoch_to_flush(&self) -> Option<Epoch> {
         let latest = self.moves.closing.max(self.moves.unreported_drop);
         latest.filter(|epoch| *epoch > self.moves.durable && !self.moves.flushing)
@@ -520,9 +516,8 @@ impl Node {
                             one.compared.insert(node);
                         }
                     }
-                    // Handover progress is tracked per replication factor. `node` has received all keyspaces with a
-                    // factor of at least `copies`, so mark it as done for each factor from `copies` up. `node` owns the
-                    // partition at all those factors, because a higher factor only adds owners.
+                    // `node` has received all keyspaces with a replication factor of `copies` or more, so mark it as
+                    // done for all those factors. A higher factor only adds owners, so `node` is an owner at each.
                     Purpose::HandOver(copies) => {
                         if let Some(one) = self.moves.outs.get_mut(&partition) {
                             one.copies.range_mut(copies..).for_each(|(_, given)| given.extend([node]));

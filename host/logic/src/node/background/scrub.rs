@@ -71,12 +71,10 @@ enum Action {
     /// Compare the partition with each other owner. Restart any comparison of the partition that is already running,
     /// because it may have passed the damaged records.
     CompareAgain(PartitionId),
-    /// Send a partition's records to its owners, and then delete them locally. Applies only to keyspaces with the
-    /// replication factor `copies`.
+    /// Hand over a partition that this node no longer owns, in the keyspaces with the replication factor `copies`.
     ///
-    /// Scrub requests this when it finds a damaged record in a partition that this node no longer owns. A normal
-    /// partition move would miss the record, because the move relies on anti-entropy digests, which omit damaged
-    /// records.
+    /// Scrub requests this when it finds a damaged record there. A normal move would miss that record, because
+    /// anti-entropy digests omit it.
     HandOver { partition: PartitionId, copies: u8 },
 }
 
@@ -96,8 +94,8 @@ struct Damaged {
     fetch_at: MonoUs,
 }
 
-/// A partition in which scrub found corrupt records. Until anti-entropy has compared the partition with all other
-/// owners, a version from another owner overwrites the local version with the same dot.
+/// A partition in which scrub found corruption. Until it is compared with all other owners, their copy of a version
+/// replaces the local one.
 #[derive(Debug)]
 struct Distrust {
     buckets: BTreeSet<u16>,
@@ -108,17 +106,15 @@ struct Distrust {
     retry_at: MonoUs,
 }
 
-/// A damaged record that was restored from the other owners, and may lack a write. This node may have acknowledged a
-/// write that had not reached those owners yet. So this node does not serve the record until it has compared the record
-/// with their copies again. [`crate::replica::scrub`] marks such records on disk.
+/// A damaged record that was restored from the other owners. It may lack an acknowledged write that had not reached
+/// them yet, so it is not served until anti-entropy has checked it.
 #[derive(Debug)]
 struct Restored {
     key: Key,
     /// The earliest time to check the restored record against the other owners' copies. Writes that were in flight
     /// during the restore have ended by then. [`MonoUs::MAX`] until this node knows which partitions it owns.
     writes_end: MonoUs,
-    /// Whether anti-entropy has started for this record since its corrupt copy was replaced. Anti-entropy fetches any
-    /// write that the replacement missed.
+    /// Whether anti-entropy has started to fetch any writes that the repaired record still lacks.
     is_compared: bool,
 }
 
@@ -144,8 +140,7 @@ pub(crate) struct Scrubber {
     fetches: BTreeMap<Tag, Fetch>,
     distrusted: BTreeMap<PartitionId, Distrust>,
     restored: VecDeque<Restored>,
-    /// Keys of records that were repaired after corruption, and are now known to be up to date. Their "unverified"
-    /// marks must still be removed from disk.
+    /// Repaired records that are now known to be up to date, but are still marked "unverified" on disk.
     complete: Vec<Key>,
     faults: Faults,
     stats: ScrubStats,
@@ -170,8 +165,8 @@ impl Scrubber {
         self.restored.iter().any(|restored| restored.key == *key) || self.is_replacing(|replaced| replaced == key)
     }
 
-    /// Whether any key selected by the filter `is_there` may be outdated after a repair of corruption. The copy from
-    /// the other owners can miss a write that this node acknowledged.
+    /// Whether a key that matches `is_there` may lack an acknowledged write. That can happen when a corrupt record is
+    /// replaced with other owners' copies.
     pub(crate) fn may_lack_writes_at(&self, is_there: impl Fn(&Key) -> bool) -> bool {
         self.restored.iter().any(|restored| is_there(&restored.key)) || self.is_replacing(is_there)
     }
@@ -388,8 +383,8 @@ impl Scrubber {
         Action::CompareAgain(place.partition)
     }
 
-    /// Starts or retries the repair of a corrupt partition, by comparing it with each other owner that is still
-    /// pending. If no owner is pending, starts a new round with all other owners.
+    /// Repairs a corrupt partition by comparing it with the other owners. A retry covers only those that the current
+    /// round has not finished.
     fn compare(&mut self, node: &NodeContext<'_>, partition: PartitionId) {
         let Some(distrust) = self.distrusted.get_mut(&partition) else { return };
         distrust.retry_at = node.now.mono_us + node.limits.sync_answer_ms * 1_000;

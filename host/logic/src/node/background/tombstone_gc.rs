@@ -30,14 +30,14 @@ const IN_PROGRESS: MonoUs = MonoUs::MAX;
 /// For this many recent epochs, the node remembers its hybrid logical clock at the start of the epoch.
 const ENTERED_KEPT: usize = 4;
 
-/// Why a node has not yet reported that it has no writes or hints left from an old epoch. Tombstone GC waits for this
-/// report. An epoch is old if it is at least two behind the current epoch.
+/// Why a node has not yet reported an old epoch (two or more behind) as free of pending writes and hints. Tombstone GC
+/// waits for that report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Undrained {
     /// Tombstone GC is disabled on the node (`limits.tombstone_gc`).
     Off,
-    /// The node can't report yet, because its process started after the cluster epoch in question. The report must
-    /// include the highest timestamp that the node issued in that epoch, and the new process does not know it.
+    /// The node restarted after the epoch that tombstone GC waits for. So it can't yet report the highest timestamp
+    /// that it issued in that epoch.
     RecentlyStarted,
     /// Tombstone GC is blocked because the node is still coordinating writes that began in an old cluster epoch.
     Writes,
@@ -46,16 +46,15 @@ pub enum Undrained {
     Hints(NodeId),
     /// A disk error occurred while the node searched its store for hints from old epochs.
     Store,
-    /// The node has proposed its report (the Raft entry `Drained`), but the entry is not applied yet. The report says
-    /// that the node's old writes and hints are finished.
+    /// The node has reported its old writes and hints as finished, but that Raft entry (`Drained`) is not applied yet.
     Proposed,
 }
 
 /// A node's progress in tombstone GC, for status pages and metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct GcProgress {
-    /// What blocks tombstone GC on this node: an old cluster epoch, and the reason why the node has not yet reported
-    /// that epoch's writes and hints as finished. `None` if the node owes no such report.
+    /// The old epoch that this node has yet to report as finished, if any, and the reason for the delay. Tombstone GC
+    /// waits for that report.
     pub undrained: Option<(Epoch, Undrained)>,
     /// The number of partitions that this node must compare with their other owners before their tombstones can be
     /// purged.
@@ -82,8 +81,8 @@ enum Drain {
     Idle(MonoUs),
     /// A disk job is searching for undelivered hints from an old epoch. Tombstone GC waits until none are left.
     Checking,
-    /// The check is complete: the node has no in-flight writes and no hints up to the given epoch and timestamp. The
-    /// node proposes the Raft entry `Drained` to report this, repeatedly until the entry is applied.
+    /// The node has no unfinished writes or hints up to this watermark. It reports that by proposing `Drained` to Raft
+    /// until the entry is applied.
     Done(Watermark),
 }
 
@@ -123,8 +122,7 @@ pub(crate) struct TombstoneGc {
     load_state: LoadState,
     /// For each partition, the epoch and timestamp up to which this node has removed tombstones.
     purged: BTreeMap<PartitionId, Watermark>,
-    /// The epochs for which this node refuses new writes, but may still have accepted writes in its disk queue. Each
-    /// epoch is paired with the last disk job that may hold such a write.
+    /// Epochs whose new writes this node refuses, each with the last disk job that may still write for that epoch.
     closings: VecDeque<(Epoch, JobId)>,
     /// The latest cluster epoch for which all members have reported, in the Raft log, that they have no in-flight
     /// writes and no undelivered hints.
@@ -155,8 +153,7 @@ pub(crate) struct TombstoneGc {
     /// Whether this node must still report that it has deleted the partitions that it no longer owns. Tombstone GC
     /// waits for that report.
     leftover: bool,
-    /// Partitions whose tombstones are due for a purge. Each purge first waits for the given disk job, which is the
-    /// last job that started before the partition's GC watermark advanced.
+    /// Partitions that are due for a tombstone purge, each with the last disk job that must finish first.
     purging: BTreeMap<PartitionId, JobId>,
     /// When the next purge may start; [`IN_PROGRESS`] while a purge job runs.
     purge_at: MonoUs,
@@ -164,8 +161,8 @@ pub(crate) struct TombstoneGc {
     /// The earliest time for tombstone GC's next Raft proposal.
     propose_at: MonoUs,
     removed: u64,
-    /// The time of the next scan that deletes expired ids of CRDT operations. Replicas store these ids to deduplicate
-    /// retries. `None` until this node has a cluster state.
+    /// When to next delete the expired receipts, which deduplicate retries of CRDT operations. `None` until this node
+    /// has a cluster state.
     receipts_at: Option<MonoUs>,
 }
 
@@ -213,18 +210,16 @@ impl TombstoneGc {
         self.purging.remove(&partition);
     }
 
-    /// The readings of this node's clocks when it left `epoch`. If those readings were already discarded, returns the
-    /// readings from a later epoch change.
+    /// This node's clock readings when it left `epoch`, or at a later epoch change if those were discarded.
     fn clocks_after(&self, epoch: Epoch) -> Option<Clocks> {
         self.entered.iter().find(|(entered, _)| *entered > epoch).map(|(_, clocks)| *clocks)
     }
 }
 
-/// Returns the oldest cluster epoch from which `op` may still write data, or `None` if it writes nothing. Tombstone GC
-/// can't advance past that epoch until the operation ends.
+/// The oldest epoch from which `op` may still write data, or `None` if it writes nothing. Tombstone GC can't pass that
+/// epoch until the operation ends.
 ///
-/// A write can be restarted in a later epoch. In a keyspace that tracks causality, the restarted write keeps its dot
-/// and the CRDT states that it has read. So it still counts for the epoch in which it began.
+/// A causal write that restarts in a later epoch keeps its dot, so it still counts for its first epoch.
 fn oldest_epoch(op: &Op) -> Option<Epoch> {
     match &op.kind {
         Kind::Write { op, .. } if op.policy.causal => Some(op.began.min(op.version.epoch)),
@@ -254,11 +249,10 @@ impl Node {
         self.gc.load_state == LoadState::Loaded
     }
 
-    /// Whether `version` is too old to store, because tombstone GC may have purged a later delete of its key. A GC
-    /// watermark is a pair of a cluster epoch and a timestamp. A version is too old in two cases:
-    /// - It was written in the watermark's epoch or earlier. All writes of those epochs are already on disk, so this is
-    ///   a late copy.
-    /// - Its timestamp is at or below the watermark's, as after a clock was set back. Causal keyspaces skip this check.
+    /// Whether `version` is too old to store, because tombstone GC may have purged a later delete of its key. That is
+    /// so if:
+    /// - its epoch is at or below the GC watermark's, or
+    /// - the keyspace is not causal, and its timestamp is at or below the watermark's, as after a clock was set back.
     pub(crate) fn is_closed(&self, partition: PartitionId, version: &Version, causal: bool) -> bool {
         let watermarks = [self.state.closed(), self.gc.purged(partition)];
         watermarks
@@ -278,9 +272,8 @@ impl Node {
         self.gc.promised_clock.max(self.state.closed().clock)
     }
 
-    /// Returns the cluster epoch up to which this node has removed a partition's tombstones. Returns `None` while this
-    /// node's removal is not level with the limit that the cluster agreed on. Anti-entropy must skip the partition in
-    /// that case.
+    /// Returns the epoch up to which this node has purged a partition's tombstones. `None` if a purge is running, or
+    /// the epoch is not known to match the cluster's GC watermark. Anti-entropy must then skip the partition.
     pub(crate) fn comparable_epoch(&self, partition: PartitionId) -> Option<Epoch> {
         let (watermark, purged) = (self.state.watermark(partition).epoch, self.gc.purged(partition).epoch);
         let is_current = self.knows_purged() && watermark == purged && !self.gc.purging.contains_key(&partition);
@@ -338,8 +331,8 @@ impl Node {
         }
     }
 
-    /// Returns the cluster epoch whose writes and hints this node must next report as finished, so that tombstone GC
-    /// can advance. It is two behind the current epoch. `None` if no report is due.
+    /// The old epoch for which this node must next report "all writes and hints are finished", if any. Tombstone GC
+    /// waits for that report. In epoch 7, for example, the report is for epoch 5.
     fn drain_target(&self) -> Option<Epoch> {
         let member = self.state.has_living(self.me) && self.state.ring.is_some();
         let epoch = Epoch(self.state.epoch.0.checked_sub(2).filter(|epoch| *epoch > 0)?);
@@ -439,9 +432,8 @@ impl Node {
         if self.state.level < PURGE_LEVEL {
             return Entry::Drained { node, incarnation, watermark };
         }
-        // Tombstone GC uses the reported wall clock to decide which values have expired. So report the earlier of two
-        // clock readings: the current one, and the one taken when `watermark.epoch` ended on this node. A forward clock
-        // jump that lasts less time than one epoch affects only one reading, so no value is purged too early.
+        // A wall clock that jumps forward could make GC purge values before they expire. So report the lower of two
+        // readings: now, and at the end of `watermark.epoch`. A jump that lasts less than an epoch can't affect both.
         let earlier = self.gc.clocks_after(watermark.epoch).map_or(0, |clocks| clocks.wall_ms);
         Entry::DrainedAt { node, incarnation, watermark, wall_ms: earlier.min(now.wall_ms) }
     }
@@ -452,9 +444,8 @@ impl Node {
         self.gc.leftover && self.state.change.is_none() && self.incarnation.0 != 0 && self.moves.stores_only_owned()
     }
 
-    /// Returns the reason why this process can never report that its writes and hints from `epoch` are finished:
-    /// tombstone GC is off, or the process started after that epoch. Otherwise returns `None`. Tombstone GC needs this
-    /// report from every node.
+    /// Returns why this process can never report `epoch` as finished to tombstone GC, if so: GC is off, or the process
+    /// started after that epoch.
     fn never_drained(&self, epoch: Epoch) -> Option<Undrained> {
         if !self.limits.tombstone_gc {
             return Some(Undrained::Off);
@@ -478,8 +469,8 @@ impl Node {
             self.gc.drain = Drain::Idle(step.now.mono_us + self.limits.move_retry_ms * 1_000 / SHORT_RETRY_DIVISOR);
             return;
         }
-        // First raise the minimum timestamp for incoming hints to `watermark.clock`. Only then search the disk for
-        // hints that block tombstone GC. Otherwise such a hint could arrive during the search and be missed.
+        // An old hint that arrives during the search could be missed. So first start refusing hints up to
+        // `watermark.clock`.
         self.gc.promised_clock = self.gc.promised_clock.max(watermark.clock);
         self.gc.drain = Drain::Checking;
         self.gc_job(step, JobPurpose::Drain(watermark), GcWork::Drain { epoch: watermark.epoch });
@@ -489,9 +480,8 @@ impl Node {
         let pause = self.limits.hint_retry_ms * 1_000;
         (self.gc.drain, self.gc.undrained_reason) = match outcome {
             GcOutcome::Drained { least } => {
-                // This node reports a timestamp up to which tombstones may be purged. Keep it below the timestamps of
-                // all stored hints. That includes hints from later epochs, because a coordinator with a slow clock
-                // issues low timestamps.
+                // Keep the reported GC watermark below the timestamps of all stored hints. Even a hint from a later
+                // epoch can have a low timestamp, if its coordinator's clock is slow.
                 let below = least.map_or(watermark.clock, |least| watermark.clock.min(Hlc(least.0.saturating_sub(1))));
                 self.gc_propose_soon(now);
                 (Drain::Done(Watermark { clock: below, ..watermark }), Undrained::Proposed)
@@ -516,9 +506,8 @@ impl Node {
     fn start_purge(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let watermark = self.state.watermark(partition);
         let horizon = self.state.horizon(watermark.epoch);
-        // `horizon` holds the cutoffs for purging expired values and the tombstones of causal keyspaces. The on-disk
-        // indexes may miss some of these, because of earlier purges or earlier releases. So a partition's first purge
-        // with a `horizon` scans all records instead of the indexes.
+        // The first purge of expired values and causal tombstones in a partition must scan all records. The indexes may
+        // miss some of them, because of earlier purges or older releases.
         let is_indexed = |purged: &Watermark| horizon.is_none() || self.state.had_horizon(purged.epoch);
         let whole = !self.gc.purged.get(&partition).is_some_and(is_indexed);
         let rules = self.state.keyspaces.iter().map(|(id, keyspace)| (*id, keyspace.purge_rule())).collect();

@@ -14,8 +14,8 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 impl Node {
-    /// Whether the hints for `owner` can be delivered now. If `owner` has left the cluster, only the hints that counted
-    /// towards a sloppy quorum are deliverable. They go to the current owners of their keys.
+    /// Whether the hints for `owner` can be delivered now. If it has left the cluster, hints that counted towards a
+    /// sloppy quorum go to the keys' current owners instead.
     fn is_deliverable(&self, owner: NodeId, pending: &HintCount) -> bool {
         if self.state.members.contains_key(&owner) {
             pending.count > 0 && self.is_linked(owner)
@@ -29,10 +29,10 @@ impl Node {
         self.hints.next_wake(|owner, pending| self.is_deliverable(owner, pending))
     }
 
-    /// Returns the node to deliver a hint to, or `None` if there is no receiver now.
+    /// The node to deliver a hint to now, if any. Normally this is the node that missed the write.
     ///
-    /// The receiver is normally the node that missed the write. If that node no longer owns the key, only a hint that
-    /// was part of a sloppy quorum is redirected to a current owner.
+    /// If that node no longer owns the key, a current owner gets the hint, but only if the hint counted towards a
+    /// sloppy quorum.
     fn hint_receiver(&self, hint: &Hint) -> Option<NodeId> {
         let owner = hint.id.owner;
         if self.state.is_dropped(hint.key.keyspace) {
@@ -42,9 +42,8 @@ impl Node {
         if owners.is_empty() || owners.contains(&owner) {
             return self.state.members.contains_key(&owner).then_some(owner);
         }
-        // The owner that missed the write no longer owns the partition. Drop an ordinary hint: other owners stored the
-        // write, and the new owner has copied it from them. A hint that counted towards a sloppy quorum goes to a
-        // current owner instead.
+        // The hint's target no longer owns the partition. Drop the hint, because the new owner has copied the write
+        // from the other owners. But redirect it if it counted towards a sloppy quorum.
         if !hint.counted {
             return None;
         }
@@ -208,9 +207,8 @@ impl Node {
         queue.at = step.now.mono_us;
         let (busy, finished) = (core::mem::take(&mut queue.busy), core::mem::take(&mut queue.finished));
         if core::mem::take(&mut queue.pause) {
-            // The owner refused some hints of the last batch. If it answered `Busy`, restart delivery at the first
-            // stored hint. For other refusals, move on, so that the refused hints don't block later ones. The next pass
-            // over the stored hints retries them.
+            // The owner refused some hints. If it was busy, start over from the first hint. Otherwise skip them until
+            // the next pass, so that they don't block the rest.
             queue.after = queue.after.filter(|_| !busy);
             // Shorten the pause before the next batch if the owner answered `Busy` but still accepted some hints.
             let part = if busy && !finished.is_empty() { SHORT_RETRY_DIVISOR } else { 1 };
@@ -263,8 +261,8 @@ impl Node {
         }
     }
 
-    /// Returns the owners whose hints are in flight to `node`. This is normally only `node` itself. After a partition
-    /// move, `node` can also receive hints that were stored for a former owner.
+    /// Returns the original targets of the hints in flight to `node`: normally just `node`, but after a partition move
+    /// also former owners.
     fn hints_sent_to(&self, node: NodeId) -> BTreeSet<NodeId> {
         self.hints.tags.values().filter(|(_, to)| *to == node).map(|(owner, _)| *owner).collect()
     }

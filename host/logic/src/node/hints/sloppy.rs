@@ -130,8 +130,8 @@ impl Node {
             return;
         }
         if self.incarnation.0 == 0 {
-            // Tombstone GC sets a minimum timestamp for new hints. A restarted node knows that minimum only after its
-            // start is recorded in the Raft log, so it refuses hints until then.
+            // Refuse hints until this node's start is in the Raft log. Only then does it know which hints are too old
+            // for tombstone GC.
             self.answer_store_hint(step, waiter, WriteOutcome::Refused(Refused::Busy));
             return;
         }

@@ -22,8 +22,8 @@ impl Node {
             return Err(OpError::Forming { joined, expected });
         }
         let (bytes, operations) = (request.bytes(), request.operation.count());
-        // An idle node admits a request even above its limits on memory and operations. Otherwise a large request could
-        // never run. A separate limit bounds the size of one request.
+        // An idle node admits even a request that exceeds its memory or operation limit. Otherwise that request could
+        // never run.
         let full = self.ops_bytes > 0 && self.ops_bytes + bytes > self.limits.operations_bytes_max;
         let running = self.operations();
         if full || running > 0 && running + operations > self.limits.operations_max {

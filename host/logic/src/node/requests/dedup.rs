@@ -1,23 +1,22 @@
-//! Deduplicates retries of operations on data types (CRDTs), whichever node coordinates them.
+//! Deduplicates retries of CRDT operations, whichever node coordinates them.
 //!
-//! An operation such as an increment must not be applied twice. So each replica stores a *receipt*, the id of the
-//! operation, together with the resulting state ([`crate::index::receipt`]). Before a coordinator applies a retry, it
-//! asks all replicas of the key for a receipt. If one replica has it, the coordinator only replicates the resulting
-//! state again. If no replica has it, the coordinator applies the operation. If a replica does not answer and no other
-//! replica has a receipt, the retry waits until its deadline.
+//! An increment, for example, must not be applied twice. So each replica stores the operation's id with the new state,
+//! as a *receipt* ([`crate::index::receipt`]). Before it applies a retry, the coordinator asks all replicas for a
+//! receipt:
+//! - If one has it, the coordinator only replicates that replica's state.
+//! - If all answer that they have none, it applies the operation.
+//! - Otherwise it waits, up to the request's deadline.
 //!
-//! An earlier attempt may still be waiting in a queue. So each retry sends a fencing timestamp (a *claim*) with its
-//! question. A replica remembers the latest claim, and rejects attempts with an earlier timestamp. So only one of
-//! several concurrent retries is applied.
+//! An earlier attempt may still be in a queue, and run after this check. So the check carries a fencing timestamp, the
+//! *claim*. Replicas then reject attempts with an earlier timestamp.
 //!
-//! A retry does not wait for a replica that gossip declared dead before the operation was created. The creation time
-//! comes from the request id, if that is a UUIDv7. But the skipped replica may only be partitioned or paused, and may
-//! later process the first attempt. So a node that resumes or reconnects treats its waiting operations as retries: it
-//! asks for receipts before it applies them.
+//! The check skips a replica that gossip declared dead before the operation was created (a UUIDv7 request id gives that
+//! time). That replica may only be paused or cut off, and may still run the first attempt later. So after a pause or a
+//! reconnect, a node checks for receipts before it applies any waiting operation.
 //!
-//! When a partition moves, its receipts stay on the former owner. So after a ring change the coordinator asks all
-//! members, until those receipts expire. The receipts of a removed member are lost. A retry of an operation from before
-//! the removal treats that member as a replica that does not answer.
+//! Receipts don't move with their partition. So after a ring change the coordinator asks all members, until the old
+//! receipts expire. A removed member's receipts are lost, so for operations from before its removal it counts as a
+//! replica that does not answer.
 
 use crate::cluster::{Keyspace, RingDigest, State};
 use crate::coordinator::retry::RequestId;
@@ -46,8 +45,8 @@ const PAUSE_US: MonoUs = 1_500_000;
 const AFTER_PAUSE_US: MonoUs = 10_000_000;
 /// How often a coordinator asks a replica again whether it has already applied a retried CRDT operation.
 const RETRY_INTERVAL_US: MonoUs = 100_000;
-/// The maximum number of times that a retried CRDT operation asks the replicas to reject its older attempts. It must
-/// ask again if a concurrent retry has a later timestamp.
+/// How many times a retried CRDT operation may try to fence off its earlier attempts. A try fails if a concurrent retry
+/// has a later timestamp.
 const CLAIMS_MAX: u8 = 3;
 
 /// A retried CRDT operation, while its coordinator asks the replicas whether an earlier attempt was applied.
@@ -82,11 +81,9 @@ pub(crate) struct DedupResult {
 
 /// This node's state for deduplicating retries of CRDT operations.
 ///
-/// It holds the timestamp (*claim*) of each retried operation's latest attempt, so that earlier attempts can be
-/// rejected. When the table is full, the oldest claim is evicted.
+/// It holds each retry's latest timestamp (*claim*), to reject earlier attempts. A full table evicts the oldest claim.
 ///
-/// It also records the last ring change, and the unreachable or removed members. These determine which nodes may have
-/// applied an earlier attempt.
+/// It also tracks ring and membership changes, to know which nodes to ask about earlier attempts.
 #[derive(Debug)]
 pub(crate) struct Claims {
     max: usize,
@@ -159,12 +156,10 @@ impl DedupOp {
 }
 
 impl Node {
-    /// Records when members were removed and when the ring changed. These times determine which nodes may have applied
-    /// an earlier attempt of a retried operation.
+    /// Tracks member removals and ring changes. A former owner may have applied an operation that a client now retries.
     pub(crate) fn dedup_cluster(&mut self, step: &Step<'_>, before: &State) {
-        // Record each newly removed member, because it may have applied an operation that a client will retry. At
-        // startup, every member that was ever removed looks newly removed. Ignore those that left more than `KEPT_MS`
-        // ago: retries are deduplicated only for that long.
+        // Remember removed members, which may have applied an operation that a client will retry. At startup, skip
+        // those that left before the deduplication window (`KEPT_MS`).
         let (starts, now) = (before.cluster == 0, step.now);
         let is_old = |node| self.state.left_by_ms(node).is_some_and(|left| now.wall_ms.saturating_sub(left) > KEPT_MS);
         let gone = self.state.removed.keys().filter(|node| !before.removed.contains_key(node));
@@ -193,15 +188,13 @@ impl Node {
         }
     }
 
-    /// Records the time at which a peer reconnected. Before the reconnect, this node may have seemed dead, and clients
-    /// may have retried their CRDT operations on other nodes. So the node checks each CRDT operation that started
-    /// before this time for duplicates.
+    /// Records when a peer reconnected. CRDT operations that started earlier need a duplicate check, because their
+    /// clients may have retried on another node while this one was cut off.
     pub(crate) fn dedup_link(&mut self, step: &Step<'_>) {
         self.claims.linked = step.now.mono_us;
     }
 
-    /// Whether this node may have seemed dead to its peers since an operation started at `begun`. The signs are a
-    /// process pause or a reconnect.
+    /// Whether a process pause or a lost connection may have made this node look dead to its peers since `begun`.
     fn may_have_seemed_dead(&self, step: &Step<'_>, begun: MonoUs) -> bool {
         let Claims { last_tick, dedup_until, linked, .. } = self.claims;
         let resumes = last_tick != 0 && step.now.mono_us > last_tick + PAUSE_US;
@@ -216,9 +209,8 @@ impl Node {
             nodes.extend(self.state.members.keys());
         }
         nodes.extend(self.claims.away.keys().filter(|node| !self.state.members.contains_key(node)));
-        // A replica that failed before the client created the operation can't have applied it. The two times come from
-        // different clocks, so compare them with a margin of twice the maximum clock skew: once for skew between nodes,
-        // and once for skew between a node and the client.
+        // A replica that failed before the client created the operation can't have applied it. Allow for clock skew
+        // twice: between nodes, and between node and client.
         let margin_ms = 2 * self.limits.clock_offset_max_ms;
         let away_ms = |since: &MonoUs| (step.now.mono_us - since) / 1_000;
         let is_away = |node: &NodeId| {
@@ -270,8 +262,8 @@ impl Node {
         Ok(())
     }
 
-    /// Gives a retried CRDT operation a new timestamp, greater than `above`. Asks all replicas to reject attempts of
-    /// the operation with earlier timestamps. Late answers to previous such requests are ignored.
+    /// Fences off the earlier attempts of a retried CRDT operation: picks a timestamp greater than `above`, and asks
+    /// the replicas to reject older attempts. Late answers to a previous round are ignored.
     fn start_claim(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
         let claim = self.timestamp(step.now, above);
         let Some(mut taken) = self.remove_op(tag) else { return };
@@ -310,9 +302,8 @@ impl Node {
         }
     }
 
-    /// Checks whether the local replica has already applied a retried CRDT operation. From now on, the replica also
-    /// rejects attempts of that operation with a timestamp below `claim`. The check goes through the write queue, so it
-    /// sees all writes that were queued before it.
+    /// Checks whether the local replica has already applied a retried CRDT operation, and fences off attempts older
+    /// than `claim`. The check uses the write queue, so it sees all earlier writes.
     fn dedup_local(
         &mut self,
         step: &mut Step<'_>,

@@ -121,8 +121,8 @@ impl Node {
         }
     }
 
-    /// Merges the keys that R owners listed, and repairs stale owners. Then calls the keyspace's plugin for any values
-    /// that the plugin must merge or compute.
+    /// Merges the key lists from R owners, and repairs stale owners. Then runs the keyspace's plugin on the values that
+    /// need it.
     fn merge_pages(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::List(op), waiter, .. }) = self.ops.get(&tag) else { return };
         let waiter = *waiter;

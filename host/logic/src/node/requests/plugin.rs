@@ -1,18 +1,16 @@
 //! Coordinates requests that need the keyspace's plugin: CRDT operations, CRDT queries (views), and reads whose
 //! siblings a resolver merges.
 //!
-//! Each request starts with a read of R owners. A CRDT operation is applied to the merge of that read and this node's
-//! own record. The read supplies all acknowledged writes, so removing an element from a set works whichever node added
-//! it. The local record supplies all operations that this node applied earlier.
+//! Each request starts with a read of R owners. So removing an element from a set works whichever node added it. A CRDT
+//! operation also merges in the local record, which has all operations that this node applied earlier.
 //!
-//! No plugin runs in this module, because a call may be slow. The writer thread applies operations
-//! ([`crate::replica`]). Plugin calls for reads run as a [`Job::Plugin`].
+//! Plugin calls may be slow, so they run elsewhere: operations on the writer thread ([`crate::replica`]), and reads as
+//! a [`Job::Plugin`].
 //!
-//! If a merge-on-read resolver fails, the client gets the unmerged siblings.
-//!
-//! A merge-on-write resolver also runs during a read, when the owners' answers together contain siblings. If it then
-//! times out or has no capacity, the read fails. Clients of such a keyspace expect one value, and the unmerged siblings
-//! could show them a value that was concurrently deleted.
+//! If a resolver fails during a read:
+//! - Merge-on-read: the client gets the unmerged siblings.
+//! - Merge-on-write: a timeout or overload fails the read. These clients expect one value, and the siblings could
+//!   include a deleted one.
 
 use super::dedup::DedupResult;
 use super::write::{ApplyInput, Update};
@@ -55,8 +53,8 @@ pub(crate) enum PluginCall {
     Merge,
     /// A request to run a client's read-only query on a CRDT. Holds the query.
     View(Bytes),
-    /// A request to apply a CRDT operation to the key's state in the local store. The `DedupResult`, set for a retry,
-    /// tells whether a replica already applied the operation.
+    /// A request to apply a CRDT operation. For a retry, the `DedupResult` says whether a replica has already applied
+    /// it.
     Apply(ApplyAction, Option<DedupResult>),
 }
 
@@ -263,17 +261,14 @@ impl Node {
     /// Returns an "outcome unknown" error if this node has seen an earlier attempt of the CRDT operation.
     pub(crate) fn unknown_if_retry(&self, request: &Request) -> Option<OpError> {
         let id = request.request_id.filter(|_| self.is_typed_write(request))?;
-        // Every node deduplicates a request that the client marked as a retry. The client can safely resend such a
-        // request to another node, so do not replace its error with "outcome unknown".
+        // A request marked as a retry keeps its original error. Any node deduplicates it, so the client can safely
+        // resend it elsewhere.
         let known = !request.retried && (self.request_ids.contains(id) || self.forwarded_ops.owner_of(id).is_some());
         known.then(|| self.unknown_outcome(request))
     }
 
-    /// Returns how this node handled an earlier attempt of a CRDT operation, in two cases:
-    /// - It forwarded the attempt.
-    /// - It coordinated the attempt, and no longer owns the key.
-    ///
-    /// Otherwise returns `None`.
+    /// Returns this node's role in an earlier attempt of a CRDT operation: forwarder, or coordinator that no longer
+    /// owns the key. `None` in any other case.
     pub(crate) fn earlier_attempt(&self, request: &Request, is_owner: bool) -> Option<EarlierAttempt> {
         let id = request.request_id.filter(|_| self.is_typed_write(request))?;
         let forwarded = self.forwarded_ops.owner_of(id).map(|_| EarlierAttempt::Forwarded);
@@ -281,9 +276,8 @@ impl Node {
     }
 }
 
-/// Chooses the error for a failed CRDT operation. The argument `unknown` holds an "outcome unknown" error if an earlier
-/// attempt may have written. It replaces an `error` that implies "nothing was written". Otherwise the client would try
-/// another node, which would apply the operation a second time.
+/// Chooses the error for a failed CRDT operation. If an earlier attempt may have written (`unknown` is set), the error
+/// must not imply "nothing was written". The client would then try another node, and apply the operation twice.
 pub(crate) fn prefer_unknown(unknown: Option<OpError>, error: OpError) -> OpError {
     let denies = matches!(
         error,

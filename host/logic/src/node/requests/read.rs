@@ -27,12 +27,11 @@ impl Node {
         Ok(())
     }
 
-    /// Returns the minimum timestamp that a read with a session token must find. Normally this is `timestamp_min`, the
-    /// latest timestamp that the session has seen.
+    /// The minimum timestamp that a session read must find: `timestamp_min`, or zero if the tombstone GC watermark has
+    /// reached it.
     ///
-    /// Returns zero (no minimum) if `timestamp_min` is at or below the tombstone GC watermark. All owners have every
-    /// write up to that watermark, so no check is needed. The check could also never pass if the session saw a
-    /// tombstone that has since been purged.
+    /// All owners have every write up to the watermark. And if the session saw a tombstone that is now purged, the read
+    /// could never find its timestamp.
     pub(crate) fn above_watermark(&self, key: &Key, timestamp_min: Hlc) -> Hlc {
         if timestamp_min > Hlc::ZERO && timestamp_min > self.state.watermark(self.place_of(key).1).clock {
             timestamp_min

@@ -3,11 +3,11 @@
 //! A watcher polls one owner of a partition. That owner keeps an in-memory log of recently changed keys. It reads those
 //! keys from its own store, so the watcher gets the versions of a key in order.
 //!
-//! If the log does not reach back to the watcher's cursor, the owner rescans the watched keys (a *replay*). The owner
-//! reads them from a quorum, and stores the versions that it lacks.
+//! If the log does not reach back to the watcher's cursor, the owner rescans the watched keys (a *replay*). It reads
+//! them from a quorum, and stores the versions that it lacks.
 //!
-//! The cursor also records a point in time up to which the watcher has received all versions. That point is a tombstone
-//! GC watermark, because no older write can still arrive. A replay returns only newer versions.
+//! A replay skips the versions up to the tombstone GC watermark saved in the cursor. The watcher has seen them all,
+//! because no write that old can still arrive.
 
 mod log;
 
@@ -182,8 +182,8 @@ impl Node {
         Some(keys.into_iter().cloned().collect())
     }
 
-    /// Starts or continues a rescan of all watched keys. A rescan continues even if the change log evicts entries that
-    /// the watcher has not read. So a slow watcher still makes progress.
+    /// Starts or continues a rescan of all watched keys. An overflow of the change log does not restart the rescan, so
+    /// a slow watcher still makes progress.
     fn replay(&self, op: &mut WatchOp) -> Watched {
         let Poll { span, cursor, .. } = &mut op.poll;
         let is_purged = self.is_purged(span, cursor.since);
@@ -202,8 +202,8 @@ impl Node {
         }
     }
 
-    /// Stores the versions that other owners returned for a watch request and that this node lacks. Otherwise this node
-    /// could later accept an older, delayed write. The watcher would then get the old version after the new one.
+    /// Stores the versions that this node lacks and that a watch request found on other owners. Otherwise a delayed
+    /// write could later show the watcher an old version after a newer one.
     pub(crate) fn catch_up(
         &mut self,
         step: &mut Step<'_>,
@@ -218,9 +218,8 @@ impl Node {
         let place = self.place_of(key);
         let mut required_dots = Vec::new();
         for version in &missing {
-            // Do not store another owner's version locally if it is below the tombstone GC watermark. It may have been
-            // deleted and its tombstone purged, so storing it could resurrect it. Leave it to anti-entropy, and answer
-            // `Busy`, so that the watching client retries until anti-entropy has run.
+            // Storing a version below the GC watermark could resurrect a deleted value. Answer `Busy` instead, so that
+            // the client retries until anti-entropy has reconciled the key.
             if self.store_refuses(place) || self.is_closed(place.1, version, policy.causal) {
                 return self.reject_busy(step, tag);
             }
@@ -228,8 +227,8 @@ impl Node {
             op.writes += 1;
             let mut write =
                 OwnerWrite::plain(key.clone(), (*version).clone(), Context::default(), false, Durability::Os);
-            // Each version that this node lacks is stored by a separate write. The superseded local versions must stay
-            // until all new versions are stored, so only the last write deletes them.
+            // Only the last of these writes deletes the superseded versions, because they must stay until all new
+            // versions are stored.
             if required_dots.len() + 1 == missing.len() && !merged.superseded().is_empty() {
                 (write.superseded, write.required_dots) = (merged.superseded().clone(), required_dots.clone());
             }

@@ -32,8 +32,8 @@ pub(crate) enum Update {
     Apply(ApplyAction, ApplyInput),
 }
 
-/// The state to which a CRDT operation is applied: the versions that a quorum read returned. For a retry, `dedup`
-/// reports whether a replica has already applied the operation.
+/// The state to which a CRDT operation is applied, from a quorum read. For a retry, `dedup` says whether a replica has
+/// already applied the operation.
 pub(crate) struct ApplyInput {
     pub(crate) versions: Vec<Version>,
     pub(crate) context: Context,
@@ -52,8 +52,8 @@ impl ApplyInput {
         let claim = dedup.as_ref().map(|dedup| dedup.claim);
         if let Some((dot, record)) = dedup.and_then(|dedup| dedup.known) {
             apply.action = ApplyAction::Rewrite(dot);
-            // A replica has already applied this retried CRDT operation, and has sent its record. Merge that record
-            // with the versions from the quorum read. Keep only the versions that neither source has superseded.
+            // Merge the quorum read with the record of the replica that already applied the operation. Drop the
+            // versions that either side has superseded.
             let (theirs, seen_there) = (record.versions(), record.context());
             let has = |versions: &[Version], dot: Dot| versions.iter().any(|version| version.dot == dot);
             let new = theirs.iter().filter(|v| !context.covers(v.dot)).cloned().collect::<Vec<_>>();
@@ -178,8 +178,8 @@ impl Node {
             op.resume(Version { dot, written, epoch, expires_ms, ..op.version.clone() }, ordered);
             op.supersede_skipped(skipped);
         } else {
-            // Owners refuse writes from the first attempt's epoch by now, so its version can't be reused. Write a
-            // version in the current epoch, with a later timestamp so that it wins over the first attempt.
+            // Owners now refuse writes from the first attempt's epoch. So write a new version, with a later timestamp
+            // that wins over the first attempt.
             let (written, dot) = (self.timestamp(now, written), if op.policy.causal { dot } else { op.version.dot });
             op.resume(Version { dot, written, ..op.version.clone() }, false);
             op.supersede_skipped(skipped);
@@ -217,8 +217,7 @@ impl Node {
 
     /// Sends a write to all owners that have not answered, or only to the given owner.
     ///
-    /// If the version has no dot yet, the write goes only to the local store, which allocates the dot. A resend skips
-    /// such a write.
+    /// A write without a dot goes only to the local store, which allocates one. It is not resent until then.
     pub(crate) fn send_write(&mut self, step: &mut Step<'_>, tag: Tag, only: Option<NodeId>) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
         let (me, busy) = (self.me, self.store_refuses(self.place_of(&op.key)));
@@ -239,9 +238,8 @@ impl Node {
             only
         };
         let (durability, policy, ring_digest, ordered) = (op.durability, op.policy, op.ring_digest, op.is_ordered());
-        // An owner refuses a client's write if it already stores a newer version. This ensures that a write's timestamp
-        // exceeds those of all earlier acknowledged writes. Once the client has its reply, that is no longer needed, so
-        // send the write as a repair, which skips the check.
+        // After the client has its reply, send the write as a repair, so that owners with a newer version don't refuse
+        // it. That refusal only serves to order a write after those already acknowledged.
         let fresh = *waiter != Waiter::Replied;
         let new_write = || {
             let plain = OwnerWrite::plain(op.key.clone(), op.version.clone(), op.superseded.clone(), fresh, durability);
@@ -262,8 +260,8 @@ impl Node {
                 self.send(step, owner, message);
             }
         }
-        // If the local store was too busy for the write, count that as a failed vote in the quorum only now, after
-        // sending to the peers. Counting it earlier could end the operation before the peers got the write.
+        // Count the local store's refusal only after sending to the peers. Otherwise it could end the operation before
+        // they get the write.
         if refused {
             self.on_written(step, tag, self.me, &WriteOutcome::Refused(Refused::Busy));
         }
@@ -284,9 +282,8 @@ impl Node {
             self.written_late(step, tag, owner, outcome);
             return;
         }
-        // A write that is refused as stale is retried with a timestamp above the stored one. If the owner reports
-        // `Hlc::LAST` or more, its record is corrupt and no retry can exceed it. So count the answer as a final
-        // refusal.
+        // A stored timestamp of `Hlc::LAST` or more is corrupt, and no retry could exceed it. So treat the refusal as
+        // final.
         let refused = WriteOutcome::Refused(Refused::TimestampFromFuture);
         let outcome = match outcome {
             WriteOutcome::StaleTimestamp { latest } if *latest >= Hlc::LAST => &refused,
@@ -312,14 +309,11 @@ impl Node {
         }
     }
 
-    /// Restarts a write in the current epoch, with a timestamp greater than the argument `above`. Late answers to the
-    /// first attempt are ignored.
+    /// Restarts a write in the current epoch, with a timestamp greater than `above`. Late answers to the first attempt
+    /// are ignored.
     ///
-    /// The version normally gets a new dot, and its later timestamp makes it win over the first attempt.
-    ///
-    /// In a keyspace with causal contexts, the version keeps its dot. A client may already have read this write and
-    /// overwritten it. That overwrite supersedes only the old dot, so under a new dot this write's value would come
-    /// back as a sibling.
+    /// The version gets a new dot, except in a causal keyspace. There a client may already have overwritten this write,
+    /// and a new dot would bring the value back as a sibling.
     pub(crate) fn retimestamp(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
         let replicas = self.replica_set(&op.key, op.sloppy, (op.quorum, Some(op.zones_min())));

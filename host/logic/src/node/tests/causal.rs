@@ -88,8 +88,8 @@ fn a_write_fails_without_a_trace_if_the_local_store_allocates_no_dot() {
         match (refused, reply(&out)) {
             (Refused::DiskFull, Some(Err(OpError::NoDot { refused }))) => assert!(refused.contains("disk is full")),
             (Refused::TooManySiblings, Some(Err(OpError::TooManySiblings { max: 64, acks: 0, .. }))) => {}
-            // The store reported an error, but may have written the version to disk. So the error for the client must
-            // not suggest a retry on another owner.
+            // The store failed, but may have written the version. So the client must not be told to retry on another
+            // owner.
             (Refused::Store, Some(Err(OpError::QuorumLost { acks: 0, .. }))) => {}
             other => panic!("{other:?}"),
         }

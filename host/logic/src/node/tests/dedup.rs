@@ -36,8 +36,8 @@ fn solo() -> Solo {
     Solo::member(1, &formed(3, (3, 2, 2)))
 }
 
-/// Extracts the queries by which the node asks owners whether they have applied a retried operation. Returns the
-/// receivers, the request tag, and the retry's timestamp.
+/// Finds the `Dedup` queries ("did you apply this operation?") that the node sent. Returns their receivers, their tag
+/// and the retry's timestamp.
 fn asked(effects: &[Effect]) -> (Vec<NodeId>, Tag, Hlc) {
     let dedup = |(to, message)| match message {
         Message::Dedup { tag, id: asked, claim, .. } if asked == id() => Some((to, tag, claim)),
@@ -156,8 +156,8 @@ fn only_the_latest_of_concurrent_retries_may_be_applied() {
     let earlier = solo.receive(N3, Message::Dedup { tag: Tag(6), key: tally(), id: id(), claim });
     let refusal = WriteOutcome::StaleTimestamp { latest: later };
     assert_eq!(sends(&earlier), [(N3, Message::Written { tag: Tag(6), outcome: refusal.clone() })]);
-    // This node asks node 2 whether the operation was already applied. Node 2 refuses, because it has seen a competing
-    // retry with a later timestamp. The latest retry wins, so this node asks again with an even later timestamp.
+    // Node 2 refuses the duplicate check, because it has seen a competing retry with a later timestamp. So this node
+    // asks again with an even later one.
     let out = solo.written(N2, tag, refusal);
     assert!(asked(&out).2 > later);
 }
@@ -185,8 +185,8 @@ fn removed(at_ms: i64) -> State {
     state
 }
 
-/// Submits a retried CRDT operation, and lets every replica answer that it has not applied it. The request id is a
-/// UUIDv7 with a time `made_ms` after the start of the test. Returns the error, or `None` if the retry proceeds.
+/// Retries a CRDT operation that no replica has applied, and returns the error, if any. The request id (a UUIDv7) is
+/// dated `made_ms` after the start of the test.
 fn retry(solo: &mut Solo, made_ms: u64) -> Option<OpError> {
     let id = u128::from(START_MS + made_ms) << 80 | 7 << 76 | 2 << 62;
     let out = solo.submit(Request { request_id: Some(id), deadline_ms: Some(1_000), ..add(true) });

@@ -261,8 +261,7 @@ fn a_refused_hint_does_not_block_the_others() {
 fn an_unanswered_window_is_sent_again() {
     let mut fixture = Fixture::with_hints(Limits::default(), &["1"]);
     let lost = fixture.link(true);
-    // Check that `hint_retry_ms` alone is too short to trigger a resend. The node first waits for the acknowledgement,
-    // and that timeout is longer, to allow for large values.
+    // No resend after `hint_retry_ms` alone: the node first waits out the longer timeout for the acknowledgement.
     assert_eq!(fixture.after(Limits::default().hint_retry_ms), []);
     assert_eq!(fixture.after(Limits::default().sync_answer_ms), [], "a pause follows");
     assert_eq!(values(&fixture.after(Limits::default().hint_retry_ms)), [b"1"]);

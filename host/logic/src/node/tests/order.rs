@@ -55,8 +55,8 @@ fn put(value: &'static str, deadline_ms: u64) -> Request {
     Request { quorum: Some(3), deadline_ms: Some(deadline_ms), request_id, ..Request::new(operation) }
 }
 
-/// Sets up a late write. The value `A` reaches nodes 1 and 2, but its message to node 3 is held back. A client reads
-/// `A`, and then `B` is written to all three nodes. Returns the cluster and the held-back message.
+/// Writes `A`, but holds back its message to node 3. Then reads `A`, and overwrites it with `B` on all three nodes.
+/// Returns the cluster and the held-back message.
 fn overwritten(deadline_ms: u64) -> (TestCluster, Wire) {
     let mut cluster = TestCluster::new(&Limits::default());
     cluster.submit(1, 1, put("A", deadline_ms));

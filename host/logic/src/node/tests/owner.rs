@@ -118,8 +118,8 @@ fn a_peer_with_a_different_ring_in_the_same_epoch_is_refused() {
     assert_ne!(ask(&mut solo, Epoch(1), ours), found(other.clone()));
     assert_eq!(ask(&mut solo, Epoch(1), next.ring_digest()), found(other));
     assert_eq!(solo.node.stats().forks, 2);
-    // A node that starts in epoch 2 never saw the ring of epoch 1, so it can't check a request's ring from that epoch.
-    // It answers `StaleEpoch`, and does not count a ring mismatch.
+    // A node that starts in epoch 2 doesn't know the ring of epoch 1. So it answers `StaleEpoch` instead of counting a
+    // ring mismatch.
     let mut late = Solo::member(1, &next);
     assert_eq!(ask(&mut late, Epoch(1), ours), found(ReadOutcome::StaleEpoch { current: Epoch(2) }));
     assert_eq!(late.node.stats().forks, 0);

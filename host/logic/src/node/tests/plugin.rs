@@ -124,8 +124,8 @@ fn an_operation_whose_outcome_is_unknown_is_not_applied_again() {
         };
         let Some(ApplyAction::Rewrite(dot)) = out.iter().find_map(action) else { panic!("{out:?}") };
         assert_eq!(dot.counter, 40);
-        // An earlier attempt has already applied the CRDT operation, and only the retry's local write fails. The error
-        // must not tell the client to try another node, which could apply the operation twice.
+        // The retry fails, but an earlier attempt was applied. So the error must not send the client to another node,
+        // which could apply the operation twice.
         let job = own_write(&out).0;
         let out = solo.feed(done(job, Outcome::Written(WriteOutcome::Refused(refused))));
         assert!(matches!(reply(&out), Some(Err(OpError::QuorumLost { acks: 0, .. }))), "{out:?}");

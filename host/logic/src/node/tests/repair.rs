@@ -50,8 +50,8 @@ fn repairs(effects: &[Effect]) -> Vec<(NodeId, Tag, Version)> {
     sends(effects).into_iter().filter_map(repair).collect()
 }
 
-/// Runs a get for which node 1's store returns `mine`, and another owner has the version `theirs`. Returns that owner's
-/// id, and node 1's outputs after it receives that owner's full record.
+/// Runs a get in which node 1 reads `mine` and another owner answers with `theirs`. Returns that owner and node 1's
+/// resulting effects.
 fn differing(solo: &mut Solo, mine: ReadOutcome, theirs: Version) -> (NodeId, Vec<Effect>) {
     let out = solo.submit(get());
     let [(peer, _)] = sends(&out)[..] else { panic!("{out:?}") };

@@ -93,9 +93,8 @@ impl Moves {
 }
 
 impl Node {
-    /// Returns the owners that still need this node's records of a partition that it hands over, with the replication
-    /// factor of the keyspaces to send. Keyspaces with different factors have different sets of owners. So they are
-    /// sent one factor at a time, lowest first.
+    /// Returns the next step of a partition's handover: a replication factor, and the owners that still need the
+    /// keyspaces with that factor. The lowest factor goes first.
     pub(super) fn moves_pending_targets(&self, partition: PartitionId) -> Option<(u8, Vec<NodeId>)> {
         self.moves.outs.get(&partition)?.copies.iter().find_map(|(copies, given)| {
             let (owners, needed) = self.moves_targets(partition, *copies);
@@ -117,8 +116,8 @@ impl Node {
         self.drop_due(step);
     }
 
-    /// Starts a check of the free disk space if one is due. The check runs only while this node keeps copies of
-    /// partitions that it has sent to new owners. If space is low, the node deletes those copies early.
+    /// Starts a check of the free disk space, if one is due and this node still keeps handed-over partitions. If space
+    /// is low, it deletes them early.
     pub(super) fn moves_check_space(&mut self, step: &mut Step<'_>) {
         let now = step.now.mono_us;
         if !self.moves.kept.outs.is_empty() && self.moves.kept.check_at <= now {
@@ -136,11 +135,10 @@ impl Node {
         }
     }
 
-    /// Deletes the first handed-over partition whose retention period has ended, unless another deletion is running. A
-    /// deletion makes the storage engine rewrite neighbouring data. Deleting one partition at a time, in key order,
-    /// spreads that load and avoids rewriting the same data twice.
+    /// Deletes the next handed-over partition whose retention has ended. Deletions make the storage engine rewrite
+    /// nearby data, so they run one at a time, in key order.
     ///
-    /// A leaving node skips all deletions, because no cluster will use its data directory again.
+    /// A leaving node skips them, because its data directory won't be used again.
     pub(super) fn drop_due(&mut self, step: &mut Step<'_>) {
         let now = step.now.mono_us;
         self.moves.outs.extend(self.moves.kept.due(now));
@@ -185,36 +183,32 @@ impl Node {
         self.move_job(step, JobPurpose::Drop(partition), MoveWork::Drop { partition, only, after });
     }
 
-    /// Runs after this node has deleted its records of a partition. The deletion covered either all keyspaces, or only
-    /// those in which this node is no longer an owner.
+    /// Runs after this node has deleted the records of a partition that it no longer owns, in some or all keyspaces.
     pub(super) fn dropped(&mut self, step: &mut Step<'_>, partition: PartitionId) {
         let now = step.now.mono_us;
         let gone = self.moves.outs.remove(&partition);
         if gone.as_ref().is_some_and(|out| out.only.is_none()) {
             self.gc.dropped(partition);
-            // Deleting the partition also removed its stored GC watermark, which says up to where tombstones are
-            // purged. Anti-entropy needs the watermark if this node has become an owner again meanwhile. Trigger
-            // tombstone purging, which writes the watermark back as a side effect.
+            // The deletion also removed the partition's stored GC watermark, which anti-entropy needs if this node is
+            // an owner again. Trigger a purge, which writes it back.
             self.purge_cluster();
         }
         let leaves = |out: Outgoing| out.only.is_some() && self.moves.loss_barrier > out.drop_barrier;
         if self.moves.survey == Survey::Running || gone.is_some_and(leaves) {
-            // This node has just deleted a partition's records. Restart the search of the disk for records to hand
-            // over, because a running search may still report them. Also, if the deletion covered only some keyspaces,
-            // this node may have lost the partition in other keyspaces meanwhile.
+            // Restart the search for records to hand over. A running search may still report the records just deleted.
+            // And during a deletion in only some keyspaces, this node may have lost the partition in others.
             self.moves.jobs.retain(|_, whose| !matches!(whose, JobPurpose::Survey));
             self.moves.survey = Survey::Due(now);
         } else if self.moves.survey == Survey::Known && self.moves.outs.is_empty() && self.moves.kept.outs.is_empty() {
-            // This node has no partition left to hand over, so search its disk again to confirm that. The search reads
-            // anti-entropy digests, not records, so a wrong digest may have hidden a partition from the last search.
+            // Everything seems handed over, but search the disk again to confirm it. The last search may have missed a
+            // partition because of a wrong anti-entropy digest.
             self.moves.survey = Survey::Due(now + self.limits.move_retry_ms * 1_000);
         }
         self.drop_due(step);
     }
 
-    /// Schedules a handover for the records on disk that this node does not own. Each element of `held` names a
-    /// partition and the replication factor N of a keyspace with records in it. This node owns those records if it is
-    /// among the partition's first N owners.
+    /// Schedules a handover for the records on disk that this node does not own. `held` lists what is on disk, as pairs
+    /// of partition and replication factor.
     pub(crate) fn surveyed(&mut self, now: MonoUs, held: Vec<(PartitionId, u8)>) {
         let barrier = self.serial.last_job();
         let Moves { owned, outs, kept, .. } = &mut self.moves;

@@ -29,9 +29,8 @@ impl Sweep {
 }
 
 impl Node {
-    /// If a keyspace was dropped, schedules two things: deleting the keyspace's local records, and acknowledging the
-    /// drop in the Raft log. After a restart, the deletion runs again for all dropped keyspaces, as their records may
-    /// remain on disk.
+    /// Schedules the deletion of a dropped keyspace's local records, and this node's acknowledgement of the drop. After
+    /// a restart, the deletion runs again for all dropped keyspaces, in case records remain.
     pub(super) fn sweep_cluster(&mut self, now: MonoUs) {
         let unreported = self.state.unreported_drop(self.me);
         if unreported > self.moves.unreported_drop {

@@ -98,8 +98,8 @@ fn a_joining_node_fetches_its_partitions_and_the_old_owners_drop_them() {
     check_everything_is_where_it_belongs(&cluster);
 }
 
-/// Tests that a node deletes its partitions in key order. To free the space of deleted keys, a storage engine rewrites
-/// the live data next to them. In key order, it rewrites each part of the disk only once.
+/// Deleting a partition makes the storage engine rewrite the data next to it. Deleting in key order rewrites each part
+/// of the disk only once.
 #[test]
 fn a_node_drops_partitions_one_at_a_time_in_key_order() {
     let mut cluster = growing();
@@ -216,8 +216,7 @@ fn narrowing() -> (TestCluster, Vec<Key>) {
     (cluster, keys)
 }
 
-/// Completes the partition deletions that the test has paused, by giving each node its disk result. If `all` is false,
-/// fakes a partial deletion on node 4, the node under test: its results say that records remain.
+/// Completes the partition deletions that the test has paused. If `all` is false, node 4 is told that records remain.
 fn complete_drops(cluster: &mut TestCluster, all: bool) {
     for (node, partition, mut done) in core::mem::take(cluster.drops.as_mut().unwrap()) {
         if node == NodeId(4) && !all {
@@ -254,8 +253,8 @@ fn a_node_that_leaves_during_a_partial_drop_hands_over_the_remaining_records() {
     check_that_owners_have(&cluster, first, 9_000);
 }
 
-/// Applies a pending ring or keyspace change that takes some of `keys` away from node 4. Node 4 is still deleting other
-/// records at that time. Checks that node 4 hands the lost keys over to their new owners.
+/// Applies a pending change that takes some of `keys` from node 4 while it is deleting other records. Checks that node
+/// 4 still hands those keys over.
 fn check_lost_keys_are_handed_over(mut cluster: TestCluster, keys: &[Key]) {
     cluster.apply_due();
     for _ in 0..100 {

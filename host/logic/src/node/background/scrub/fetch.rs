@@ -59,8 +59,8 @@ impl Scrubber {
         }
         let partition = key.place(node.state.partition_bits).partition;
         let owners = node.state.owners_of(partition, key.keyspace).all();
-        // Request copies of the damaged record only from owners that were not declared dead. Waiting for a dead owner
-        // would deadlock: only a partition move replaces that owner, and the move waits until the record is restored.
+        // Skip owners that were declared dead. Waiting for one would deadlock, because the partition move that replaces
+        // it waits for this repair.
         let can_answer = |owner: &NodeId| *owner != node.me && node.state.has_living(*owner);
         let others: BTreeSet<NodeId> = owners.iter().copied().filter(can_answer).collect();
         if !owners.contains(&node.me) {
@@ -129,9 +129,8 @@ impl Scrubber {
         let policy = node.state.keyspaces.get(&fetch.key.keyspace)?.policy();
         let Fetch { key, found, is_reliable, .. } = self.fetches.remove(&tag)?;
         let record = replica::merge(resolve, policy, found);
-        // Replace the damaged record if another owner returned a copy. Also replace it if an owner that stores the
-        // whole partition reported the key as absent. Otherwise the record stays damaged: reads of it fail until a
-        // later full scrub restores it.
+        // Replace the damaged record with the other owners' copy. Trust "no such key" only from an owner that has the
+        // whole partition. Otherwise the record stays unreadable until a later scrub repairs it.
         let may_replace = is_reliable || !record.is_empty();
         may_replace.then(|| self.disk_job(node, ScrubWork::Restore { key, record }))
     }

@@ -40,8 +40,7 @@ impl Scrubber {
         let fetch = damaged.map(|damaged| Due { at: damaged.fetch_at, task: Task::StartFetch });
         let distrusted = self.distrusted.iter();
         let compare = distrusted.map(|(partition, d)| Due { at: d.retry_at, task: Task::Compare(*partition) });
-        // Each record that was repaired after corruption needs one anti-entropy check. The queue is sorted by the time
-        // of that check, so take the first record whose check has not started.
+        // Find the next repaired record that needs an anti-entropy check. The queue is sorted by due time.
         let restored = self.restored.iter().find(|restored| !restored.is_compared);
         let compare_restored = restored.map(|r| Due { at: r.writes_end, task: Task::CompareRestored });
         let trust = (!self.complete.is_empty()).then_some(Due { at: 0, task: Task::TrustComplete });

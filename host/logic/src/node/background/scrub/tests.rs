@@ -133,8 +133,7 @@ fn two_owners_that_damaged_the_same_record_get_it_from_the_third() {
         cluster.disk(id).restart();
         scrub(&mut cluster, id);
     }
-    // Allow time for anti-entropy. The node that repairs its record first may get an outdated copy, so it serves the
-    // record only after anti-entropy.
+    // A repair may fetch an outdated copy, so the node serves the record only after anti-entropy. Allow time for that.
     cluster.advance(180_000);
     assert!([2, 3].iter().all(|id| holds_all(&cluster, *id)) && cluster.are_equal());
 }
@@ -176,8 +175,8 @@ fn a_read_that_hits_a_damaged_record_succeeds_and_triggers_a_restore() {
     assert_eq!(stats(&cluster, 2).restored, 1);
 }
 
-/// Returns a cluster in which node 2 acknowledged a write that has not reached the other owners yet. Node 2's record
-/// was then damaged, and restored from those owners without the write.
+/// Returns a cluster in which node 2 has lost an acknowledged write: its record was damaged, and then restored from
+/// owners that did not have the write yet.
 fn restored_too_soon() -> TestCluster {
     let mut cluster = equal(&limits());
     cluster.write(2, "key 7", 500);

@@ -1,9 +1,8 @@
 //! Checks that the owners of a partition have the same records, so that tombstone GC may purge its tombstones.
 //!
-//! Tombstone GC first *closes* an epoch: owners accept no more writes from that epoch. Each owner then runs
-//! anti-entropy on the partition with every other owner that has closed the epoch too. These comparisons cover the
-//! records of all epochs. The owner then flushes its store, and proposes a `Confirm` entry to the Raft log. The owners'
-//! entries let the partition's GC watermark advance.
+//! First the owners *close* an epoch: they accept no more writes from it. Each owner then runs anti-entropy on the
+//! whole partition with every other owner, flushes its store, and proposes `Confirm` to Raft. These entries let the
+//! partition's GC watermark advance.
 
 use super::JobPurpose;
 use crate::cluster::{CONFIRM_MAX, Entry};
@@ -34,8 +33,8 @@ enum Phase {
 /// A partition that this node must compare with its other owners before tombstone GC can proceed.
 #[derive(Debug, Default)]
 pub(super) struct Confirming {
-    /// The cluster epoch up to which tombstone GC may purge the partition, once anti-entropy has shown that all owners
-    /// have the same records. Zero until that anti-entropy starts.
+    /// The epoch up to which the partition may be purged once this comparison succeeds. Zero until the comparison
+    /// starts.
     closed: Epoch,
     compared: BTreeSet<NodeId>,
     phase: Phase,
@@ -71,8 +70,8 @@ impl Node {
         }
     }
 
-    /// Whether this node must run anti-entropy on the partition before its tombstones can be purged. Always false
-    /// during a partition move, and while a former owner still has a copy, which could bring deleted data back.
+    /// Whether the partition is due for the anti-entropy run that precedes a tombstone purge. Never during a move, or
+    /// while a former owner has a copy that could resurrect deleted data.
     fn needs_confirmation(&self, partition: PartitionId) -> bool {
         let (state, me) = (&self.state, self.me);
         let is_mine = state.gc_owners(partition).contains(&me) && !state.is_moving(partition);
@@ -80,8 +79,8 @@ impl Node {
         is_mine && is_alone && state.confirmed(partition, me) < state.closed().epoch
     }
 
-    /// Forgets with which owners this node has compared a partition for tombstone GC. After a pause, the node compares
-    /// the partition with all other owners again.
+    /// Restarts the comparison of a partition with all its other owners, after a pause. Tombstone GC waits for this
+    /// comparison.
     fn confirm_restart(&mut self, now: MonoUs, partition: PartitionId) {
         self.unconfirm(partition);
         self.gc.confirming.insert(partition, Confirming::default());
@@ -97,8 +96,8 @@ impl Node {
         gc.flushed.remove(&partition);
     }
 
-    /// Returns the time of the next fsync for records that anti-entropy fetched ahead of a tombstone purge. The fsync
-    /// waits for other such anti-entropy sessions to finish, but for at most `move_retry_ms`.
+    /// When to next fsync the records that anti-entropy fetched for tombstone GC. Waits up to `move_retry_ms` for
+    /// running sessions, so that they share one fsync.
     pub(super) fn flush_at(&self) -> Option<MonoUs> {
         let gc = &self.gc;
         if gc.unflushed.is_empty() || gc.flushing {
@@ -208,8 +207,8 @@ impl Node {
         self.gc.flushing = false;
         for (partition, closed) in partitions {
             let Some(one) = self.gc.confirming.get(&partition) else { continue };
-            // Skip the partition if its anti-entropy comparisons restarted while the fsync ran. The new comparisons may
-            // have written records that the fsync did not cover.
+            // If the partition's anti-entropy restarted during the fsync, it may have written records that are not
+            // synced. Skip the partition.
             if one.phase != Phase::Compared || one.closed != closed {
                 continue;
             }
@@ -223,8 +222,7 @@ impl Node {
     }
 
     /// Builds the Raft entry `Confirm`, which lists the partitions that this node has compared with the other owners
-    /// and fsynced. Each comparison covers the writes up to some epoch, and an entry names only one epoch. If the
-    /// partitions' epochs differ, the entry lists only those with the lowest.
+    /// and fsynced. An entry names only one epoch, so the partitions with the lowest epoch go first.
     pub(super) fn confirm_entry(&mut self, now: MonoUs) -> Option<Entry> {
         let bits = self.state.partition_bits;
         for partition in self.gc.flushed.clone() {

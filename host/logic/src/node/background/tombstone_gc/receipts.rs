@@ -1,5 +1,5 @@
-//! Removes expired receipts: the stored proofs that keep a retried CRDT operation from being applied twice. Each new
-//! operation also removes some expired receipts, but an idle node needs this periodic scan.
+//! Removes expired receipts, which deduplicate retries of CRDT operations. New operations remove some too, but an idle
+//! node needs this periodic scan.
 
 use super::{IN_PROGRESS, JobPurpose};
 use crate::index::receipt::KEPT_MS;
@@ -12,8 +12,8 @@ use bytes::Bytes;
 const PAUSE_US: MonoUs = KEPT_MS / 10 * 1_000;
 
 impl Node {
-    /// Starts a scan for expired receipts (stored ids that deduplicate CRDT operations), if a scan is due. No timer is
-    /// needed: the cluster's epoch advances regularly, and each new epoch triggers this call.
+    /// Starts a scan for expired deduplication receipts, if one is due. No timer is needed, because this runs on each
+    /// new epoch, and epochs advance regularly.
     pub(super) fn expire_receipts(&mut self, step: &mut Step<'_>) {
         let now = step.now.mono_us;
         if *self.gc.receipts_at.get_or_insert(now + PAUSE_US) <= now {
@@ -23,9 +23,8 @@ impl Node {
 
     fn scan_receipts(&mut self, step: &mut Step<'_>, after: Bytes) {
         self.gc.receipts_at = Some(IN_PROGRESS);
-        // Receipts are stored operation ids that detect duplicate retries. Their timestamps come from the hybrid
-        // logical clock, which may be ahead of the wall clock. So use the later of the two clocks to decide which
-        // receipts have expired.
+        // Receipts carry hybrid clock timestamps, which may be ahead of the wall clock. So expire them by the later of
+        // the two clocks.
         let now_ms = step.now.wall_ms.max(self.clock.latest().ms());
         self.gc_job(step, JobPurpose::Receipts, GcWork::Receipts { now_ms, after });
     }

@@ -85,8 +85,8 @@ fn an_owner_that_lacks_a_tombstone_gets_it_before_the_watermark_advances() {
         );
     }
     assert!(merge_writes(cluster.disk(2).ports(&FakeResolver::Work), &jobs(timestamp.0 + 1, None)).0[0].is_stored());
-    // An idle node's hybrid logical clock does not advance by itself. Let one extra cluster epoch pass, so that time
-    // moves on and every node's clock passes the timestamp of the deleted key's tombstone.
+    // Wait one extra epoch, so that every node's hybrid clock passes the tombstone's timestamp. An idle node's hybrid
+    // clock does not advance by itself.
     epochs(&mut cluster, 4);
     cluster.advance(5_000);
     assert_eq!(holders(&cluster, "k"), []);

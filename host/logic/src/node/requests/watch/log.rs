@@ -12,8 +12,8 @@ use bytes::Bytes;
 /// A fixed estimate of the bytes that remembering one changed key for watches takes, excluding the key itself.
 const ENTRY_BYTES: usize = 64;
 
-/// The keys whose changes are logged for a watch: a whole partition, or one of its hash buckets. A watch on one
-/// partition key needs only that key's bucket, so writes to the other buckets are not logged.
+/// The keys whose changes are logged for a watch: a whole partition, or just one of its hash buckets if the watch is on
+/// a single partition key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Scope {
     keyspace: KeyspaceId,
@@ -38,7 +38,7 @@ impl Scope {
 #[derive(Debug, Default)]
 pub(super) struct ChangeLog {
     feeds: BTreeMap<Scope, Feed>,
-    /// The eviction queue: for each recorded key change, oldest first, the watch scope whose feed holds it.
+    /// The scope of each logged change, oldest first. Changes are evicted in this order.
     order: VecDeque<Scope>,
     /// The sequence number that the next entry of the change log will get.
     head: u64,
@@ -85,9 +85,8 @@ impl ChangeLog {
     /// Starts or continues to log the changes of a watched key range.
     pub(super) fn open(&mut self, span: &Span, now_us: MonoUs) {
         let feed = self.feeds.entry(Scope::of(span)).or_insert_with(|| {
-            // Changes in this key range were not recorded until now, so a watcher with an existing cursor may have
-            // missed some. Start recording at a sequence number above all existing cursors. Their watchers then detect
-            // a gap, and rescan the keys.
+            // Existing watchers may have missed changes, because these keys were not logged until now. Skip a sequence
+            // number, so that they see a gap and rescan.
             self.head += 1;
             Feed { first: self.head, ..Feed::default() }
         });
