@@ -23,9 +23,13 @@ pub(crate) struct SmallDisk {
 
 impl SmallDisk {
     pub(crate) fn mount() -> Option<Self> {
+        Self::with_size(DISK_BYTES)
+    }
+
+    pub(crate) fn with_size(bytes: u64) -> Option<Self> {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().to_owned();
-        let size = format!("size={DISK_BYTES}");
+        let size = format!("size={bytes}");
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(&path).output();
         if mounted.is_ok_and(|output| output.status.success()) {
             return Some(Self { _directory: directory, path });

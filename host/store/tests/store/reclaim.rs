@@ -228,7 +228,9 @@ fn deleted_data_is_freed_although_the_live_data_exceeds_the_free_space() {
     let (deleted, live) = (SMALL..SMALL + (12 << 10), SMALL + (12 << 10)..SMALL + (32 << 10));
     // Skip RocksDB. It compacts whole files of 64 MiB, and this test's small disk has no room for that.
     for engine in durable().filter(|engine| *engine != Engine::RocksDb) {
-        let Some(disk) = SmallDisk::mount() else { return };
+        // The disk is large, because the compactions after the initial writes can triple their size for a moment. The
+        // ballast file then takes the free space away.
+        let Some(disk) = SmallDisk::with_size(256 << 20) else { return };
         let directory = disk.path.join("store");
         // This test's SSTables are small, so shrink the disk reserve to match. It holds 24 SSTables, as it does by
         // default.
