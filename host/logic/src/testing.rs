@@ -1,7 +1,7 @@
 //! Test doubles for the traits in [`crate::port`], and builders for common test data.
 
 use crate::cluster::ring::{Candidate, Ring};
-use crate::cluster::{Addresses, Keyspace, Member, MemberState, State};
+use crate::cluster::{Addresses, Keyspace, KeyspaceKind, Member, MemberState, State};
 use crate::index::digest::{DigestTable, HoldsDigests, recompute};
 use crate::index::dots::DotAllocator;
 use crate::index::metadata::{Fingerprint, META_BYTES, MetaTable, RecordMeta};
@@ -396,6 +396,7 @@ pub(crate) fn version(node: u64, counter: u64, written: Hlc, value: Option<&str>
         digest: value_digest(value.map(str::as_bytes)),
         value: value.map(|v| Bytes::copy_from_slice(v.as_bytes())),
         lineage: Lineage::NONE,
+        trail: None,
     }
 }
 
@@ -407,7 +408,7 @@ pub(crate) const fn allocated(counter: u64) -> WriteOutcome {
 /// Builds the result that the local store returns after it has applied a CRDT write. `state` is the new CRDT state.
 pub(crate) fn applied(job: &WriteJob, counter: u64, state: &'static str, superseded: Context) -> WriteOutcome {
     let (dot, digest) = (Dot { counter, ..job.version.dot }, value_digest(Some(state.as_bytes())));
-    let version = Box::new(Version { dot, digest, value: Some(state.into()), ..job.version });
+    let version = Box::new(Version { dot, digest, value: Some(state.into()), ..job.version.clone() });
     WriteOutcome::Applied { version, superseded, reply: None }
 }
 
@@ -454,7 +455,7 @@ pub(crate) fn formed(nodes: u64, (n, r, w): (u8, u8, u8)) -> State {
         ttl_ms: 0,
         resolver: name.into(),
         resolver_hash,
-        causal,
+        kind: if causal { KeyspaceKind::Causal } else { KeyspaceKind::Plain },
         quarantined: false,
         role: match resolver_hash {
             TALLY_PLUGIN => Role::DataType,

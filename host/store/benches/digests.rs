@@ -165,6 +165,7 @@ fn write(n: u64) -> WriteJob {
         digest: value_digest(Some(&value)),
         value: Some(value),
         lineage: Lineage::NONE,
+        trail: None,
     };
     let key = Key { keyspace: KEYSPACE, partition_key, sort_key: Bytes::new() };
     let policy = Policy { resolver: ResolverHash([1; 32]), causal: false, role: Role::Resolver };

@@ -99,6 +99,7 @@ fn record(number: u64) -> Change {
         digest,
         value: Some(value),
         lineage: Lineage::NONE,
+        trail: None,
     };
     let partition_key = Bytes::copy_from_slice(&number.to_be_bytes());
     let key = Key { keyspace: KeyspaceId(1), partition_key, sort_key: Bytes::new() };

@@ -9,7 +9,7 @@ use crate::plan::{Plan, part};
 use crate::plugins::LWW_PLUGIN;
 use crate::rng::Rng;
 use crate::world::{Event, World};
-use mks_logic::cluster::{Entry, Keyspace};
+use mks_logic::cluster::{Entry, Keyspace, KeyspaceKind};
 use mks_logic::model::id::{Key, KeyspaceId, NodeId};
 use mks_logic::port::Role;
 use mks_logic::protocol::event::{Input, Ticket};
@@ -95,7 +95,7 @@ impl World {
             ttl_ms: 0,
             resolver: "lww".into(),
             resolver_hash: LWW_PLUGIN,
-            causal: false,
+            kind: KeyspaceKind::Plain,
             quarantined: false,
             role: Role::Resolver,
         };

@@ -9,7 +9,7 @@ use crate::sim_state::Phase;
 use crate::types::{COUNTER_PLUGIN, SET_PLUGIN};
 use crate::workloads::Workload;
 use crate::world::{Event, World};
-use mks_logic::cluster::{Addresses, BootIds, ChangeRequest, Entry, Keyspace, LEVEL, State};
+use mks_logic::cluster::{Addresses, BootIds, ChangeRequest, Entry, Keyspace, KeyspaceKind, LEVEL, State};
 use mks_logic::model::id::{Incarnation, KeyspaceId, NodeId};
 use mks_logic::node::Node;
 use mks_logic::port::{ResolverHash, Role};
@@ -157,7 +157,7 @@ pub fn begin(plan: &Plan) -> Arc<State> {
         ttl_ms: 0,
         resolver,
         resolver_hash,
-        causal,
+        kind: if causal { KeyspaceKind::Causal } else { KeyspaceKind::Plain },
         quarantined: false,
         role,
     };

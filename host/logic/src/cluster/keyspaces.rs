@@ -3,7 +3,9 @@
 //! The id of a dropped keyspace is never reused, so delayed data never reaches another keyspace. Its name can be reused
 //! once every member has applied the drop.
 
-use super::{Applied, DEFAULT_KEYSPACE, DROP_LEVEL, KEYSPACES_MAX, Keyspace, PURGE_LEVEL, Refusal, State};
+use super::{
+    Applied, DEFAULT_KEYSPACE, DROP_LEVEL, KEYSPACES_MAX, Keyspace, LINEARIZABLE_LEVEL, PURGE_LEVEL, Refusal, State,
+};
 use crate::cluster::ring::RING_WIDTH_MAX;
 use crate::model::id::KeyspaceId;
 use alloc::format;
@@ -34,9 +36,26 @@ impl State {
         Ok(())
     }
 
+    /// Checks that all members support the kind of a new keyspace. A node must call this before it proposes the
+    /// keyspace, because earlier releases can't even decode the log entry of a linearizable one.
+    ///
+    /// # Errors
+    /// [`Refusal::Invalid`] if some members run an earlier release.
+    pub fn check_kind(&self, keyspace: &Keyspace) -> Result<(), Refusal> {
+        if keyspace.is_linearizable() && self.level < LINEARIZABLE_LEVEL {
+            return Err(Refusal::Invalid(format!(
+                "keyspace {:?} can't be linearizable yet: some members run an earlier release, which has no such \
+                 keyspaces. Nothing was created; upgrade all members first",
+                keyspace.name
+            )));
+        }
+        Ok(())
+    }
+
     pub(super) fn create_keyspace(&mut self, keyspace: &Keyspace) -> Result<Applied, Refusal> {
         keyspace.check(self.owners_max(self.formed()?))?;
         self.check_typed_lifetime(keyspace)?;
+        self.check_kind(keyspace)?;
         if self.keyspace(&keyspace.name).is_some() {
             return Err(Refusal::KeyspaceExists(keyspace.name.clone()));
         }
@@ -67,11 +86,11 @@ impl State {
         if self.copies_wanted(id).is_some_and(|wanted| wanted.n != keyspace.n) {
             self.check_copies(keyspace)?;
         }
-        if known.causal != keyspace.causal {
+        if known.kind != keyspace.kind {
             return Err(Refusal::Invalid(format!(
                 "keyspace {:?} is {}, and that can't change. Create a new keyspace, and copy the data",
                 known.name,
-                if known.causal { "causal" } else { "not causal" }
+                known.kind.name()
             )));
         }
         if !known.is_of_same_type(keyspace) {

@@ -18,7 +18,11 @@ use alloc::format;
 /// - 2: [`ACCESS_LEVEL`].
 /// - 3: [`HELD_NAMES_LEVEL`].
 /// - 4: [`PURGE_LEVEL`].
-pub const LEVEL: u32 = 4;
+/// - 5: [`LINEARIZABLE_LEVEL`].
+pub const LEVEL: u32 = 5;
+
+/// From this feature level on, the cluster can have linearizable keyspaces, whose writes may have conditions.
+pub const LINEARIZABLE_LEVEL: u32 = 5;
 
 /// The feature level (cluster-wide compatibility version) that enables the following:
 ///

@@ -49,11 +49,12 @@ use history::Signed;
 pub use history::{Event, HISTORY_MAX};
 pub use horizons::{Horizon, Horizons};
 pub use level::{
-    ACCESS_LEVEL, ADDRESSES_MOVE_LEVEL, DROP_LEVEL, HELD_NAMES_LEVEL, LEVEL, PAUSE_LEVEL, PURGE_LEVEL, QUERIES_LEVEL,
+    ACCESS_LEVEL, ADDRESSES_MOVE_LEVEL, DROP_LEVEL, HELD_NAMES_LEVEL, LEVEL, LINEARIZABLE_LEVEL, PAUSE_LEVEL,
+    PURGE_LEVEL, QUERIES_LEVEL,
 };
 pub use names::VERSION_BYTES_MAX;
 use parts::check_zone;
-pub use parts::{Addresses, Copies, Keyspace, Member, MemberState, PurgeRule};
+pub use parts::{Addresses, Copies, Keyspace, KeyspaceKind, Member, MemberState, PurgeRule};
 pub use plan::{Load, Plan};
 pub use plugins::{PLUGINS_MAX, Plugin, Quarantine, REASON_BYTES_MAX};
 pub use refusal::Refusal;
@@ -549,7 +550,7 @@ impl State {
             ttl_ms: 0,
             resolver: self.default_resolver.clone(),
             resolver_hash,
-            causal: false,
+            kind: KeyspaceKind::Plain,
             quarantined: false,
             role: Role::Resolver,
         };

@@ -103,6 +103,31 @@ pub struct Member {
 /// Name of the built-in resolver that keeps the version with the latest timestamp.
 const LAST_WRITE_WINS: &str = "lww";
 
+/// How a keyspace orders the writes of one key. The kind is fixed when the keyspace is created.
+///
+/// The variants are part of the stored format. The first two encode like the `false` and `true` of earlier releases.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum KeyspaceKind {
+    /// Writes have timestamps, and a resolver decides between them.
+    Plain,
+    /// Writes have causal contexts, and concurrent writes become siblings ([`Policy::causal`]).
+    Causal,
+    /// The owners agree on each write by Paxos, so there are no conflicts. Writes may have conditions.
+    Linearizable,
+}
+
+impl KeyspaceKind {
+    /// The name of the kind in messages.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Plain => "plain",
+            Self::Causal => "causal",
+            Self::Linearizable => "linearizable",
+        }
+    }
+}
+
 /// The definition of a keyspace.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Keyspace {
@@ -121,9 +146,7 @@ pub struct Keyspace {
     pub resolver: String,
     /// The content hash that identifies the keyspace's conflict resolver.
     pub resolver_hash: ResolverHash,
-    /// Whether the keyspace keeps concurrent writes as siblings ([`Policy::causal`]). Fixed at creation, because it
-    /// determines how writes get their dots.
-    pub causal: bool,
+    pub kind: KeyspaceKind,
     /// The resolver is in quarantine: it is not called, and all versions are kept. Only the state machine sets this.
     pub quarantined: bool,
     /// How the keyspace's plugin handles conflicts: by picking versions, by merging values, or as a CRDT. Whether the
@@ -134,7 +157,7 @@ pub struct Keyspace {
 /// Which records of a keyspace tombstone GC may purge.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PurgeRule {
-    /// In a last-write-wins keyspace, GC may purge a record whose latest version is a tombstone or has expired.
+    /// In a last-write-wins or linearizable keyspace, GC may purge a record whose latest version is a tombstone or has expired.
     Latest,
     /// In a causal keyspace, GC may purge a record whose versions are all deleted or have expired.
     Causal,
@@ -151,7 +174,17 @@ impl Keyspace {
     #[must_use]
     pub const fn policy(&self) -> Policy {
         let resolver = if self.quarantined { ResolverHash::NONE } else { self.resolver_hash };
-        Policy { resolver, causal: self.causal, role: self.role }
+        Policy { resolver, causal: self.is_causal(), role: self.role }
+    }
+
+    #[must_use]
+    pub const fn is_causal(&self) -> bool {
+        matches!(self.kind, KeyspaceKind::Causal)
+    }
+
+    #[must_use]
+    pub const fn is_linearizable(&self) -> bool {
+        matches!(self.kind, KeyspaceKind::Linearizable)
     }
 
     /// Whether the values are states of a data type (CRDT).
@@ -166,25 +199,25 @@ impl Keyspace {
         self.typed() == other.typed() && (!self.typed() || plain_name(self) == plain_name(other))
     }
 
-    /// Whether values may have a TTL, which only last-write-wins and causal keyspaces allow. Elsewhere, the resolver
-    /// might pick an expired value over a newer write, and so lose that write.
+    /// Whether values may have a TTL, which plain keyspaces allow only with last-write-wins. Another resolver might
+    /// pick an expired value over a newer write, and so lose that write.
     #[must_use]
     pub fn takes_lifetimes(&self) -> bool {
-        self.is_last_write_wins() || self.causal
+        self.is_last_write_wins() || self.kind != KeyspaceKind::Plain
     }
 
     /// Whether the keyspace uses the built-in last-write-wins resolver, `lww`. Comparing the name is safe: a plugin's
     /// name always ends in `@version`, so it can't equal `lww`.
     #[must_use]
     pub fn is_last_write_wins(&self) -> bool {
-        self.resolver == LAST_WRITE_WINS && !self.causal && !self.typed()
+        self.resolver == LAST_WRITE_WINS && !self.is_causal() && !self.typed()
     }
 
     #[must_use]
     pub fn purge_rule(&self) -> PurgeRule {
         match self.role {
-            _ if self.causal => PurgeRule::Causal,
-            _ if self.is_last_write_wins() => PurgeRule::Latest,
+            _ if self.is_causal() => PurgeRule::Causal,
+            _ if self.is_last_write_wins() || self.is_linearizable() => PurgeRule::Latest,
             Role::Resolver => PurgeRule::IfResolverYields(self.policy().resolver),
             Role::DataType | Role::ReadMerger | Role::WriteMerger => PurgeRule::Never,
         }
@@ -214,12 +247,15 @@ impl Keyspace {
                 "a lifetime can't be {ttl_ms} ms; the limit is {TTL_MS_MAX} ms, and 0 means no end"
             ));
         }
-        if self.typed() && !self.causal {
+        if self.is_linearizable() {
+            return self.check_linearizable().map_err(Refusal::Invalid);
+        }
+        if self.typed() && !self.is_causal() {
             return invalid("a keyspace with a data type must be causal".into());
         }
         // Merging on read leaves the siblings in storage. Only a write with a causal context removes them, so the
         // keyspace must be causal.
-        if self.role == Role::ReadMerger && !self.causal {
+        if self.role == Role::ReadMerger && !self.is_causal() {
             return invalid(format!(
                 "{} merges siblings when they are read, so its keyspaces must be causal",
                 self.resolver
@@ -231,6 +267,27 @@ impl Keyspace {
             return invalid(format!(
                 "{} resolves conflicts by value, so an expired value could still win or be merged. Its keyspaces can't \
                  have a lifetime; set it to 0",
+                self.resolver
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks the settings that Paxos depends on: majority quorums, an fsync for each write, and no conflict resolver.
+    fn check_linearizable(&self) -> Result<(), String> {
+        let majority = Copies::majority(self.n);
+        if self.copies() != majority {
+            return Err(format!(
+                "a linearizable keyspace with n = {} needs r = w = {}, a majority; leave r and w out",
+                self.n, majority.w
+            ));
+        }
+        if self.durability != Durability::Sync {
+            return Err("a linearizable keyspace needs the durability `sync`; leave the durability out".into());
+        }
+        if !self.typed() && self.resolver != LAST_WRITE_WINS {
+            return Err(format!(
+                "a linearizable keyspace has no conflicts, so it can't use the resolver {}; leave the resolver out",
                 self.resolver
             ));
         }

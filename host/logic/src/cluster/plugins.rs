@@ -221,7 +221,7 @@ impl State {
                 keyspace.role.name()
             )));
         }
-        if keyspace.causal && plugin.role.resolves_on_write() {
+        if keyspace.is_causal() && plugin.role.resolves_on_write() {
             return Err(Refusal::Invalid(format!(
                 "{full_name} discards concurrent versions, so keyspace {:?}, which is causal, can't use it: two owners \
                  could discard different ones and lose both",

@@ -100,6 +100,9 @@ fn check_shadow((hash, plugin, role): (ResolverHash, &str, Role), keyspace: &Key
     if keyspace.resolver_hash == hash {
         return Err(format!("{plugin} is already the resolver of keyspace {name:?}"));
     }
+    if keyspace.is_linearizable() {
+        return Err(format!("keyspace {name:?} is linearizable, and such keyspaces run no shadow plugins"));
+    }
     match (role, keyspace.role) {
         (Role::DataType, Role::DataType) => Ok(()),
         (Role::DataType, _) => Err(format!(
@@ -108,9 +111,9 @@ fn check_shadow((hash, plugin, role): (ResolverHash, &str, Role), keyspace: &Key
         (_, Role::DataType) => Err(format!(
             "keyspace {name:?} has the data type {resolver}, which merges versions itself; a resolver can't shadow it"
         )),
-        (Role::Resolver, Role::Resolver) if !keyspace.causal => Ok(()),
+        (Role::Resolver, Role::Resolver) if !keyspace.is_causal() => Ok(()),
         (Role::ReadMerger, Role::ReadMerger) | (Role::WriteMerger, Role::WriteMerger) => Ok(()),
-        (Role::Resolver | Role::WriteMerger, other) if other.resolves_on_write() && !keyspace.causal => {
+        (Role::Resolver | Role::WriteMerger, other) if other.resolves_on_write() && !keyspace.is_causal() => {
             Err(format!("{plugin} can't shadow {resolver}: one resolves by metadata, the other by value"))
         }
         (Role::Resolver | Role::WriteMerger, _) => Err(format!(

@@ -3,7 +3,8 @@
 pub mod id;
 pub mod limits;
 pub mod time;
+pub mod context;
+pub mod trail;
 pub mod version;
 pub mod lineage;
-pub mod context;
 pub mod record;

@@ -5,7 +5,8 @@
 //! format | varint meta length | meta | xxh3-32 of meta | value of version 0 | value of version 1 | ...
 //! meta = varint count, then per version, ordered by dot:
 //!        varint node, incarnation, counter | u64 written | varint epoch, expires_ms | u8 flags | u64 digest |
-//!        varint size | if the flags have `FLAG_LINEAGE`: u64 born | varint cutoff
+//!        varint size | if the flags have `FLAG_LINEAGE`: u64 born | varint cutoff |
+//!        if the flags have `FLAG_TRAIL`: an encoded `Trail`
 //!        and then the superseded dots, if there are any, as an encoded `Context`
 //! ```
 //!
@@ -28,7 +29,9 @@ use crate::model::context::{Context, MalformedContext, get_varint, put_varint};
 use crate::model::id::{Dot, Epoch, Incarnation, NodeId};
 use crate::model::lineage;
 use crate::model::time::Hlc;
+use crate::model::trail::Trail;
 use crate::model::version::{Lineage, Version};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
@@ -39,11 +42,14 @@ pub const FORMAT: u8 = 1;
 pub const FORMAT_CAUSAL: u8 = 2;
 /// The format byte of a record that includes the creation or deletion time of a CRDT value ([`Lineage`]).
 pub const FORMAT_LINEAGE: u8 = 3;
+/// The format byte of a record in a linearizable keyspace, which includes a revision ([`Trail`]).
+pub const FORMAT_TRAIL: u8 = 4;
 
-const FORMATS: [u8; 3] = [FORMAT, FORMAT_CAUSAL, FORMAT_LINEAGE];
+const FORMATS: [u8; 4] = [FORMAT, FORMAT_CAUSAL, FORMAT_LINEAGE, FORMAT_TRAIL];
 
 const FLAG_TOMBSTONE: u8 = 1;
 const FLAG_LINEAGE: u8 = 2;
+const FLAG_TRAIL: u8 = 4;
 
 /// All versions of a key that are not superseded. There is usually one, and none if the key was never written.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -143,7 +149,9 @@ impl Record {
 
     /// The earliest storage format that can hold the record.
     fn format(&self) -> u8 {
-        if self.versions.iter().any(|version| version.lineage != Lineage::NONE) {
+        if self.versions.iter().any(|version| version.trail.is_some()) {
+            FORMAT_TRAIL
+        } else if self.versions.iter().any(|version| version.lineage != Lineage::NONE) {
             FORMAT_LINEAGE
         } else if self.superseded.is_empty() {
             FORMAT
@@ -206,12 +214,17 @@ impl Record {
             put_varint(&mut out, v.epoch.0);
             put_varint(&mut out, v.expires_ms);
             let has_lineage = v.lineage != Lineage::NONE;
-            out.put_u8(if v.is_tombstone() { FLAG_TOMBSTONE } else { 0 } | if has_lineage { FLAG_LINEAGE } else { 0 });
+            let flags =
+                [(v.is_tombstone(), FLAG_TOMBSTONE), (has_lineage, FLAG_LINEAGE), (v.trail.is_some(), FLAG_TRAIL)];
+            out.put_u8(flags.into_iter().map(|(is_set, flag)| u8::from(is_set) * flag).sum());
             out.put_u64_le(v.digest);
             put_varint(&mut out, v.value_bytes() as u64);
             if has_lineage {
                 out.put_u64_le(v.lineage.born.0);
                 put_varint(&mut out, v.lineage.cutoff.0);
+            }
+            if let Some(trail) = &v.trail {
+                trail.encode(&mut out);
             }
         }
         if !self.superseded.is_empty() {
@@ -249,7 +262,7 @@ impl Record {
         let format = at.get_u8();
         let body = |format| Self::decode_body(at.clone(), format);
         match format {
-            FORMAT | FORMAT_CAUSAL | FORMAT_LINEAGE => body(format),
+            _ if FORMATS.contains(&format) => body(format),
             // If the rest decodes in a known format, the format byte is corrupt, and not from a newer release.
             _ if FORMATS.into_iter().any(|known| body(known).is_ok()) => Err(DecodeError::Damaged),
             0 => Err(DecodeError::Malformed),
@@ -299,12 +312,13 @@ fn decode_version(meta: &mut Bytes, values: &mut Bytes) -> Result<Version, Decod
     let digest = get_u64(meta)?;
     let size = usize::try_from(get_varint(meta)?).map_err(|_| DecodeError::Malformed)?;
     let lineage = if flags & FLAG_LINEAGE == 0 { Lineage::NONE } else { decode_lineage(meta)? };
-    let value = match flags & !FLAG_LINEAGE {
+    let trail = if flags & FLAG_TRAIL == 0 { None } else { Some(Arc::new(Trail::decode(meta)?)) };
+    let value = match flags & !(FLAG_LINEAGE | FLAG_TRAIL) {
         0 if size <= values.remaining() => Some(values.split_to(size)),
         FLAG_TOMBSTONE if size == 0 => None,
         _ => return Err(DecodeError::Malformed),
     };
-    let version = Version { dot, written, epoch, expires_ms, digest, value, lineage };
+    let version = Version { dot, written, epoch, expires_ms, digest, value, lineage, trail };
     if version.is_intact() { Ok(version) } else { Err(DecodeError::Damaged) }
 }
 
@@ -325,6 +339,7 @@ fn get_u64(bytes: &mut Bytes) -> Result<u64, DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::trail::TrailEntry;
     use crate::model::version::value_digest;
     use proptest::prelude::*;
 
@@ -342,6 +357,7 @@ mod tests {
             digest: value_digest(value.as_deref()),
             value: value.map(Bytes::from),
             lineage: lineage.unwrap_or_default(),
+            trail: None,
         })
     }
 
@@ -367,6 +383,7 @@ mod tests {
             digest: value_digest(None),
             value: None,
             lineage: Lineage::NONE,
+            trail: None,
         };
         let mut contexts: Vec<Context> = Vec::new();
         let mut records = Vec::new();
@@ -467,6 +484,7 @@ mod tests {
             digest: value_digest(value),
             value: value.map(Bytes::from_static),
             lineage: Lineage::NONE,
+            trail: None,
         };
         let mut record = Record::of(version(300, Some(b"a value")));
         record.insert(version(301, None));
@@ -503,6 +521,21 @@ mod tests {
         assert_eq!(Record::decode(&Bytes::from_static(V3)), Ok(record));
     }
 
+    /// A record in format 4, the first format for linearizable keyspaces.
+    const V4: &[u8] = include_bytes!("../../fixtures/record_v4.bin");
+
+    #[test]
+    fn format_4_stays_compatible() {
+        let (revision, made_ms) = (Hlc(0x0192_5D3A_7EFF_FFC1), 0x0192_5D3A_7EF0);
+        let mut trail = Trail::forgetting(Hlc(0x0192_5D3A_7000_0040));
+        trail.push(TrailEntry { id: 7, revision, made_ms, is_applied: true });
+        trail.push(TrailEntry { id: u64::MAX, revision: revision.next(), made_ms: made_ms + 99, is_applied: false });
+        let version = Version { dot: Version::REGISTER_DOT, trail: Some(Arc::new(trail)), ..v1().versions[0].clone() };
+        assert_eq!(version.revision(), Some(revision));
+        assert_eq!(Record::of(version.clone()).encode(), V4);
+        assert_eq!(Record::decode(&Bytes::from_static(V4)), Ok(Record::of(version)));
+    }
+
     #[test]
     fn a_record_that_supersedes_its_own_version_is_malformed() {
         let mut record = v1();
@@ -521,6 +554,6 @@ mod tests {
 
     #[test]
     fn an_unknown_format_is_reported_as_a_future_format() {
-        assert_eq!(Record::decode(&Bytes::from_static(&[4, 0])), Err(DecodeError::FutureFormat(4)));
+        assert_eq!(Record::decode(&Bytes::from_static(&[5, 0])), Err(DecodeError::FutureFormat(5)));
     }
 }

@@ -2,6 +2,8 @@
 
 use crate::model::id::{Dot, Epoch, Incarnation, NodeId};
 use crate::model::time::Hlc;
+use crate::model::trail::Trail;
+use alloc::sync::Arc;
 use bytes::Bytes;
 use core::cmp::Ordering;
 use xxhash_rust::xxh3::xxh3_64;
@@ -11,7 +13,8 @@ use xxhash_rust::xxh3::xxh3_64;
 pub struct Version {
     /// The unique id of the write.
     pub dot: Dot,
-    /// The coordinator's hybrid logical clock at the time of the write.
+    /// The coordinator's hybrid logical clock at the time of the write. In a linearizable keyspace, this is also the
+    /// Paxos ballot of the version.
     pub written: Hlc,
     /// The coordinator's epoch at the time of the write.
     pub epoch: Epoch,
@@ -23,6 +26,8 @@ pub struct Version {
     pub value: Option<Bytes>,
     /// When the key's CRDT value was created and last deleted. Zero in keyspaces without a CRDT.
     pub lineage: Lineage,
+    /// In a linearizable keyspace: the revision of the value, and the ids of the key's latest writes.
+    pub trail: Option<Arc<Trail>>,
 }
 
 /// Decides whether a CRDT state counts as deleted: it does if its `born` is before the `cutoff` of any version of the
@@ -74,6 +79,16 @@ pub fn value_digest(value: Option<&[u8]>) -> u64 {
 }
 
 impl Version {
+    /// The dot of every version in a linearizable keyspace. Of two versions with the same dot, a record keeps the later
+    /// one. So such a key never has siblings, and needs no resolver.
+    pub const REGISTER_DOT: Dot = Dot { node: NodeId(0), incarnation: Incarnation(0), counter: 1 };
+
+    /// The revision of the value. `None` outside linearizable keyspaces.
+    #[must_use]
+    pub fn revision(&self) -> Option<Hlc> {
+        self.trail.as_ref().map(|trail| trail.revision)
+    }
+
     /// The size of the value in bytes. Zero for a tombstone.
     #[must_use]
     pub fn value_bytes(&self) -> usize {
@@ -97,7 +112,8 @@ impl Version {
         let (expires_ms, digest) = (ends.unwrap_or(0), value_digest(Some(&value)));
         let about = [written.0, epoch.0, expires_ms, digest].map(u64::to_le_bytes).concat();
         let dot = Dot { node: NodeId(0), incarnation: Incarnation(0), counter: xxh3_64(&about).max(1) };
-        let merged = Self { dot, written, epoch, expires_ms, digest, value: Some(value), lineage: Lineage::NONE };
+        let merged =
+            Self { dot, written, epoch, expires_ms, digest, value: Some(value), lineage: Lineage::NONE, trail: None };
         let equals_merged = |version: &&Self| Self { dot, ..(*version).clone() } == merged;
         all.iter().filter(equals_merged).max_by_key(|version| version.dot).cloned().unwrap_or(merged)
     }

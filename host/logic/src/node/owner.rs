@@ -173,7 +173,7 @@ impl Node {
             return Some(WriteOutcome::Refused(Refused::Busy));
         }
         let partition = write.key.place(self.state.partition_bits).partition;
-        let causal = self.state.keyspaces.get(&write.key.keyspace).is_some_and(|keyspace| keyspace.causal);
+        let causal = self.state.keyspaces.get(&write.key.keyspace).is_some_and(|keyspace| keyspace.is_causal());
         let closed = self.is_closed(partition, &write.version, causal);
         // A client's write has already passed the epoch check, so only its timestamp can be too old. Let the
         // coordinator retry with a later one.

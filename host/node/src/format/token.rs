@@ -155,7 +155,7 @@ impl TokenSigner {
         // CRDT keyspaces need no tokens: they have neither causal contexts nor session guarantees.
         let has_token = |key: &Key| {
             let keyspace = state.keyspaces.get(&key.keyspace).filter(|keyspace| !keyspace.typed());
-            keyspace.is_some_and(|keyspace| keyspace.causal || request.session.is_some())
+            keyspace.is_some_and(|keyspace| keyspace.is_causal() || request.session.is_some())
         };
         let signer = |keys, list| {
             let (tokens, session) = (Arc::clone(tokens), request.session.clone());

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mks::cluster::epoch_log::{EpochLog, Kind, Options, ProposeError, RaftLog, StartError, Timing, Wire, WireError};
-use mks_logic::cluster::{Addresses, Entry, Keyspace, LEVEL, State};
+use mks_logic::cluster::{Addresses, Entry, Keyspace, KeyspaceKind, LEVEL, State};
 use mks_logic::model::id::{Incarnation, NodeId};
 use mks_logic::port::{Durability, ResolverHash, Role, Store};
 use std::collections::{BTreeMap, BTreeSet};
@@ -236,7 +236,7 @@ pub(crate) fn create(name: &str) -> Entry {
         ttl_ms: 0,
         resolver: "lww".to_owned(),
         resolver_hash: ResolverHash([1; 32]),
-        causal: false,
+        kind: KeyspaceKind::Plain,
         quarantined: false,
         role: Role::Resolver,
     };

@@ -18,7 +18,7 @@ use mks::service::handle::{Handle, Site};
 use mks::service::pace::StreamLimits;
 use mks::service::view::{NodeView, PeerView, ScrubView};
 use mks_logic::cluster::ring::{Candidate, Ring};
-use mks_logic::cluster::{Addresses, Applied, Entry, Keyspace, LEVEL, Member, MemberState, State};
+use mks_logic::cluster::{Addresses, Applied, Entry, Keyspace, KeyspaceKind, LEVEL, Member, MemberState, State};
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId, Place};
 use mks_logic::model::limits::Limits;
@@ -397,6 +397,7 @@ impl FakeEventLoop {
             written: Hlc(counter),
             epoch: Epoch(1),
             lineage: Lineage::NONE,
+            trail: None,
             expires_ms: 0,
             digest: 0,
             value: Some(value.clone()),
@@ -471,7 +472,7 @@ fn state() -> State {
         keyspaces: [
             (KeyspaceId(1), keyspace("default", 3)),
             (KeyspaceId(2), keyspace(SINGLE, 1)),
-            (KeyspaceId(3), Keyspace { causal: true, ..keyspace(CARTS, 3) }),
+            (KeyspaceId(3), Keyspace { kind: KeyspaceKind::Causal, ..keyspace(CARTS, 3) }),
         ]
         .into(),
         keyspace_next: 4,
@@ -491,7 +492,7 @@ fn keyspace(name: &str, n: u8) -> Keyspace {
         ttl_ms: 0,
         resolver,
         resolver_hash,
-        causal: false,
+        kind: KeyspaceKind::Plain,
         quarantined: false,
         role,
     }

@@ -70,6 +70,7 @@ fn version(node: u64, counter: u64, value: Option<&'static [u8]>) -> Version {
         epoch: Epoch(7),
         expires_ms: 0,
         lineage: Lineage::NONE,
+        trail: None,
         digest: value_digest(value),
         value: value.map(Bytes::from_static),
     }

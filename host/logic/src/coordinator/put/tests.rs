@@ -23,6 +23,7 @@ fn op_for(replicas: ReplicaSet) -> WriteOp {
         digest: 0,
         value: None,
         lineage: Lineage::NONE,
+        trail: None,
     };
     let policy = Policy { resolver: ResolverHash([0; 32]), causal: false, role: Role::Resolver };
     WriteOp::new(key, (version, Context::default()), replicas, Durability::Sync, policy)

@@ -117,7 +117,7 @@ impl Node {
         }
         self.check_plain(key)?;
         self.check_lifetime(key, request.ttl_ms.max(request.expires_ms))?;
-        match (self.keyspace(key.keyspace)?.causal, context) {
+        match (self.keyspace(key.keyspace)?.is_causal(), context) {
             (false, Some(_)) => Err(OpError::Invalid(
                 "this keyspace is not causal, so it takes no context. Nothing was written; send the write without one, \
                  or create a causal keyspace"

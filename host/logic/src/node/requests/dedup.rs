@@ -319,7 +319,8 @@ impl Node {
         let policy = self.state.keyspaces.get(&key.keyspace).map(Keyspace::policy);
         let policy = policy.ok_or(WriteOutcome::DedupAnswer(None))?;
         let (dot, epoch, lineage) = (Dot::default(), self.state.epoch, Lineage::NONE);
-        let version = Version { dot, written: claim, epoch, expires_ms: 0, digest: 0, value: None, lineage };
+        let version =
+            Version { dot, written: claim, epoch, expires_ms: 0, digest: 0, value: None, lineage, trail: None };
         let apply = Some(Apply::new(ApplyAction::Dedup));
         let write = OwnerWrite::plain(key, version, Context::default(), false, Durability::Os);
         self.write_local(step, origin, OwnerWrite { apply, receipt: Some(id), ..write }, policy);

@@ -212,7 +212,16 @@ impl Node {
         let digest = value_digest(value.as_deref());
         let unallocated = Dot { node: self.me, incarnation: self.incarnation, counter: 0 };
         let dot = if policy.causal { unallocated } else { self.next_dot() };
-        Version { dot, written, epoch: self.state.epoch, expires_ms, digest, value, lineage: Lineage::NONE }
+        Version {
+            dot,
+            written,
+            epoch: self.state.epoch,
+            expires_ms,
+            digest,
+            value,
+            lineage: Lineage::NONE,
+            trail: None,
+        }
     }
 
     /// Sends a write to all owners that have not answered, or only to the given owner.

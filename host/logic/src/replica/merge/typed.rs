@@ -135,7 +135,7 @@ impl Slot {
             }
         };
         let digest = value_digest(state.as_deref());
-        let version = Version { dot, digest, value: state, lineage, expires_ms, ..job.version };
+        let version = Version { dot, digest, value: state, lineage, expires_ms, trail: None, ..job.version };
         let receipt = |id| Receipt { id, dot, written: version.written };
         self.receipts.extend(job.receipt.map(receipt));
         superseded.add_preceding(dot, skipped);

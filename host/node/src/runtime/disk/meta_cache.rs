@@ -143,6 +143,7 @@ mod tests {
             digest: 0,
             value: None,
             lineage: Lineage::NONE,
+            trail: None,
         })
     }
 

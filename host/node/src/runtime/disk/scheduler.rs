@@ -169,6 +169,7 @@ mod tests {
                 digest: 0,
                 value: None,
                 lineage: Lineage::NONE,
+                trail: None,
             },
             superseded: Context::default(),
             allocate_dot: None,

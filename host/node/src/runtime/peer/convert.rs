@@ -245,6 +245,7 @@ mod tests {
             digest: value_digest(Some(b"value")),
             value: Some("value".into()),
             lineage: mks_logic::model::version::Lineage::NONE,
+            trail: None,
         };
         let request = Request {
             quorum: Some(2),

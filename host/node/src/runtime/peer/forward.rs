@@ -419,6 +419,7 @@ fn version(wire: ForwardedVersion) -> Version {
         digest: wire.digest,
         value: wire.value,
         lineage: Lineage::NONE,
+        trail: None,
     }
 }
 

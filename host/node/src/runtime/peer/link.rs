@@ -279,6 +279,7 @@ mod tests {
             digest: u64::MAX,
             value: Some(vec![0; value_bytes].into()),
             lineage: Lineage::NONE,
+            trail: None,
         };
         let (superseded, ring_digest, durability) = (Context::default(), RingDigest(u32::MAX), Durability::Sync);
         let (tag, fresh, ordered, receipt) = (Tag(u64::MAX), true, true, Some(ReceiptId(u64::MAX)));

@@ -269,7 +269,7 @@ impl<'a> Checker<'a> {
             return Ok(None);
         }
         let bad = |message: String| Fault::new(Reason::BadContext, message);
-        if !keyspace.causal {
+        if !keyspace.is_causal() {
             let name = &keyspace.name;
             return Err(bad(format!(
                 "keyspace {name:?} is not causal and has no contexts; send the write without one"

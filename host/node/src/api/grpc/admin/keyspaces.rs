@@ -4,7 +4,7 @@ use super::ring;
 use crate::format::fault::{Fault, Reason};
 use crate::service::convert::durability;
 use crate::service::handle::Handle;
-use mks_logic::cluster::{Copies, Keyspace, Plugin};
+use mks_logic::cluster::{Copies, Keyspace, KeyspaceKind, Plugin};
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{Durability, ResolverHash, Role};
 use mks_proto::v1::{self, KeyspaceDefinition, KeyspaceResponse};
@@ -47,7 +47,7 @@ pub(super) fn new_keyspace(handle: &Handle, wanted: KeyspaceDefinition) -> Resul
         ttl_ms: wanted.ttl_ms.unwrap_or(0),
         resolver,
         resolver_hash,
-        causal,
+        kind: if causal { KeyspaceKind::Causal } else { KeyspaceKind::Plain },
         quarantined: false,
         role,
     })
@@ -68,7 +68,7 @@ pub(super) fn changed_keyspace(
         (None, Some(name)) => find_plugin(handle, name, false)?,
         (None, None) => (current.resolver.clone(), current.resolver_hash, current.role),
     };
-    let causal = changes.causal.unwrap_or(current.causal);
+    let causal = changes.causal.unwrap_or(current.is_causal());
     check_causal(&resolver, role, causal)?;
     check_lifetime(Keyspace {
         name: changes.name,
@@ -79,7 +79,7 @@ pub(super) fn changed_keyspace(
         ttl_ms: changes.ttl_ms.unwrap_or(current.ttl_ms),
         resolver,
         resolver_hash,
-        causal,
+        kind: if causal { KeyspaceKind::Causal } else { KeyspaceKind::Plain },
         quarantined: false,
         role,
     })
@@ -176,7 +176,7 @@ pub(super) fn keyspace_response(
             durability: durability.into(),
             ttl_ms: Some(keyspace.ttl_ms),
             resolver: (!keyspace.typed()).then(|| keyspace.resolver.clone()),
-            causal: Some(keyspace.causal),
+            causal: Some(keyspace.is_causal()),
             data_type: keyspace.typed().then(|| keyspace.resolver.clone()),
         }),
         resolver_hash: keyspace.resolver_hash.0.iter().map(|byte| format!("{byte:02x}")).collect(),

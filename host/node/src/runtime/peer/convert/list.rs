@@ -62,6 +62,7 @@ pub(super) fn samples(tag: mks_logic::protocol::message::Tag) -> Vec<mks_logic::
         digest,
         value: Some("v".into()),
         lineage: Lineage::NONE,
+        trail: None,
     };
     let (engine_key, record) = (bytes::Bytes::from_static(b"key"), Record::of(version));
     let row = Row { print: fingerprint(&engine_key, &record), engine_key, record };

@@ -238,6 +238,7 @@ mod tests {
             digest: value_digest(Some(b"value")),
             value: Some("value".into()),
             lineage: Lineage::NONE,
+            trail: None,
         };
         let key = Key { keyspace: KeyspaceId(9), partition_key: "p".into(), sort_key: "s".into() };
         vec![(key, Record::of(version))]

@@ -60,6 +60,7 @@ fn replies() -> Vec<Reply> {
         digest: 6,
         value: value.map(Bytes::from),
         lineage: Lineage::NONE,
+        trail: None,
     };
     let refused = "2 disks are full".to_owned();
     let mut replies = vec![

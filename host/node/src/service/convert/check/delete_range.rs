@@ -42,7 +42,7 @@ impl Checker<'_> {
             next,
             options: Some(read),
         })?;
-        Ok((listing, keyspace.causal && !keyspace.typed()))
+        Ok((listing, keyspace.is_causal() && !keyspace.typed()))
     }
 }
 

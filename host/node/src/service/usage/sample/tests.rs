@@ -18,8 +18,16 @@ fn record(partition_key: &str, sort_key: u32, expires_ms: Option<u64>) -> Change
     let key = Key { keyspace: KEYSPACE, partition_key: partition_key.to_owned().into(), sort_key };
     let (dot, value) = (Dot { counter: 1, ..Dot::default() }, expires_ms.map(|_| Bytes::from_static(b"value")));
     let (expires_ms, digest) = (expires_ms.unwrap_or(0), value_digest(value.as_deref()));
-    let version =
-        Version { dot, written: Hlc::from_ms(1), epoch: Epoch(1), expires_ms, digest, value, lineage: Lineage::NONE };
+    let version = Version {
+        dot,
+        written: Hlc::from_ms(1),
+        epoch: Epoch(1),
+        expires_ms,
+        digest,
+        value,
+        lineage: Lineage::NONE,
+        trail: None,
+    };
     Change::Put {
         table: Table::Records,
         key: key.engine_key(PARTITION_BITS).into(),
