@@ -3,9 +3,9 @@
 use prost::Message;
 use std::path::PathBuf;
 
-/// The files that server reflection exposes to clients. `peer.proto` is internal.
+/// The files that server reflection exposes to clients. The others are internal.
 const PUBLIC: [&str; 3] = ["mks/v1/kv.proto", "mks/v1/admin.proto", "mks/v1/access.proto"];
-const PRIVATE: &str = "mks/v1/peer.proto";
+const PRIVATE: [&str; 2] = ["mks/v1/peer.proto", "mks/v1/forward.proto"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
@@ -19,7 +19,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     // `Bytes` fields let keys and values share the receive buffer, without a copy.
     let services = tonic_prost_build::configure().bytes(".").codec_path("crate::codec::BoundedCodec");
-    services.compile_fds(protox::compile(PUBLIC.into_iter().chain([PRIVATE]), ["."])?)?;
+    services.compile_fds(protox::compile(PUBLIC.into_iter().chain(PRIVATE), ["."])?)?;
     println!("cargo::rerun-if-changed=mks");
     Ok(())
 }

@@ -191,6 +191,7 @@ impl Clients {
             node_confirms: None,
             connection: 1 + client as u64,
             session: None,
+            condition: None,
         };
         let request = self.page_of(request, node, sim);
         let request = endings::with_lifetime(request, sim, &mut self.endings);

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use mks_logic::index::digest::Age;
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Epoch, Incarnation, NodeId};
-use mks_logic::model::time::Clocks;
+use mks_logic::model::time::{Clocks, Hlc};
 use mks_logic::node::Node;
 use mks_logic::protocol::event::Input;
 use mks_logic::protocol::exchange::{SyncAnswer, SyncAsk};
@@ -238,14 +238,14 @@ impl World {
             (Some(Mutation::CutoverBeforeSync), Message::Sync { tag, ask: SyncAsk::Root { range, .. }, .. })
                 if range.age == Age::Any =>
             {
-                let same = Message::Synced { tag: *tag, answer: SyncAnswer::Same };
+                let same = Message::Synced { tag: *tag, answer: SyncAnswer::Same, promised: Hlc::ZERO };
                 self.send(to, from, Frame::Message(Box::new(same)));
                 return;
             }
             (Some(Mutation::ConfirmUnseen), Message::Sync { tag, ask: SyncAsk::Root { range, .. }, .. })
                 if range.closed > Epoch(0) =>
             {
-                let same = Message::Synced { tag: *tag, answer: SyncAnswer::Same };
+                let same = Message::Synced { tag: *tag, answer: SyncAnswer::Same, promised: Hlc::ZERO };
                 self.send(to, from, Frame::Message(Box::new(same)));
                 return;
             }

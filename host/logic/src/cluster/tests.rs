@@ -201,7 +201,7 @@ fn a_refused_keyspace_gives_the_reason_and_changes_nothing() {
         (
             "the causal flag can't change",
             Entry::AlterKeyspace { keyspace: Keyspace { kind: KeyspaceKind::Causal, ..keyspace("default", 3, 2, 2) } },
-            Why::Invalid("not causal"),
+            Why::Invalid("plain"),
         ),
     ];
     for (claim, entry, why) in claims {

@@ -7,6 +7,7 @@ pub mod quorum;
 pub mod latency;
 pub mod retry;
 pub mod put;
+pub mod votes;
 pub mod get;
 pub mod list;
 pub mod batch;

@@ -506,9 +506,15 @@ impl WriteOp {
         });
         let (acks, hints) = (self.tally.acks(), self.tally.hints());
         if self.is_operation {
-            return Answer::Applied { written: self.version.written, acks, hints, reply: self.plugin_reply.clone() };
+            return Answer::Applied {
+                written: self.version.written,
+                revision: None,
+                acks,
+                hints,
+                reply: self.plugin_reply.clone(),
+            };
         }
-        Answer::Written { written: self.version.written, acks, hints, context }
+        Answer::Written { written: self.version.written, revision: None, acks, hints, context }
     }
 
     /// Starts a new attempt of the write, which sends `version` to the key's current owners. Answers to the previous

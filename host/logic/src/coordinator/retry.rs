@@ -15,10 +15,26 @@ const REPLY_BYTES_MAX: usize = 1 << 10;
 /// The idempotency key of a write. The client chooses it, or [`item_id`] derives it for an item of a batch.
 pub type RequestId = u128;
 
-/// Derives the request id of a batch item. It is a hash, so it does not collide with a client's sequential ids.
+/// Derives the request id of a batch item. It is a hash, so it does not collide with a client's sequential ids. If the
+/// batch's id is a UUIDv7, the item's id is one too, with the same creation time.
 #[must_use]
 pub fn item_id(batch: RequestId, item: u32) -> RequestId {
-    xxh3_128_with_seed(&batch.to_le_bytes(), u64::from(item) + 1)
+    let hash = xxh3_128_with_seed(&batch.to_le_bytes(), u64::from(item) + 1);
+    made_ms(batch).map_or(hash, |made_ms| uuid_v7(made_ms, hash))
+}
+
+/// The creation time of a request id in Unix milliseconds, if the id is a UUIDv7.
+#[must_use]
+pub const fn made_ms(id: RequestId) -> Option<u64> {
+    let (version, variant) = (id >> 76 & 0xF, id >> 62 & 3);
+    if version == 7 && variant == 2 { Some((id >> 80) as u64) } else { None }
+}
+
+/// Builds a UUIDv7 from its creation time in Unix milliseconds, and from 74 bits of `random`.
+#[must_use]
+pub const fn uuid_v7(made_ms: u64, random: u128) -> RequestId {
+    const RANDOM_BITS: u128 = 0xFFF << 64 | ((1 << 62) - 1);
+    (made_ms as u128) << 80 | 7 << 76 | 2 << 62 | random & RANDOM_BITS
 }
 
 /// The dot, timestamp and expiry of a write, and the cluster epoch (configuration version) in which it began. A retry
@@ -151,9 +167,9 @@ impl RetryCache {
     pub fn end(&mut self, request: RequestId, identity: WriteIdentity, reply: &Reply) {
         let Some((_, outcome)) = self.known.get_mut(&request) else { return };
         *outcome = match reply.clone() {
-            Ok(Answer::Applied { written, acks, hints, reply }) => {
+            Ok(Answer::Applied { written, revision, acks, hints, reply }) => {
                 let reply = reply.filter(|output| output.len() <= REPLY_BYTES_MAX);
-                Outcome::Done(Ok(Answer::Applied { written, acks, hints, reply }))
+                Outcome::Done(Ok(Answer::Applied { written, revision, acks, hints, reply }))
             }
             reply @ Ok(_) => Outcome::Done(reply),
             Err(_) => Outcome::Unknown(identity),
@@ -222,7 +238,7 @@ mod tests {
         let mut cache = RetryCache::new(10);
         assert_eq!(cache.begin(KEY, 1), Seen::New);
         assert_eq!(cache.begin(KEY, 1), Seen::InProgress);
-        let reply = Ok(Answer::Written { written: Hlc(1), acks: 2, hints: 0, context: None });
+        let reply = Ok(Answer::Written { written: Hlc(1), revision: None, acks: 2, hints: 0, context: None });
         cache.end(KEY, identity(1), &reply);
         assert_eq!(cache.begin(KEY, 1), Seen::Done(reply));
         assert_eq!(cache.begin(KEY, 2), Seen::Different);
@@ -231,7 +247,7 @@ mod tests {
     #[test]
     fn long_replies_are_not_cached() {
         let mut cache = RetryCache::new(10);
-        let applied = |reply| Ok(Answer::Applied { written: Hlc(1), acks: 2, hints: 0, reply });
+        let applied = |reply| Ok(Answer::Applied { written: Hlc(1), revision: None, acks: 2, hints: 0, reply });
         for (id, bytes, kept) in [(1, REPLY_BYTES_MAX, true), (2, REPLY_BYTES_MAX + 1, false)] {
             let output = Some(Bytes::from(alloc::vec![7; bytes]));
             cache.begin(id, 1);

@@ -59,6 +59,12 @@ impl Trail {
         Self { revision, ..Self::default() }
     }
 
+    /// The memory that the listed writes take.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.entries.capacity() * size_of::<TrailEntry>()
+    }
+
     #[must_use]
     pub fn find(&self, id: u64) -> Option<TrailEntry> {
         self.entries.iter().find(|entry| entry.id == id).copied()

@@ -175,7 +175,7 @@ impl Node {
 
     /// Notes that an owner missed a write to a partition, so that anti-entropy repairs the partition. Keeps at most
     /// [`crate::model::limits::Limits::needs_sync_max`] such notes.
-    fn note_needs_sync(&mut self, place: (NodeId, PartitionId, Epoch)) {
+    pub(crate) fn note_needs_sync(&mut self, place: (NodeId, PartitionId, Epoch)) {
         let NeedsSync { places, everything } = &mut self.hints.needs_sync;
         if places.len() < self.limits.needs_sync_max || places.contains(&place) {
             places.insert(place);

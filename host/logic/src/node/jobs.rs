@@ -26,6 +26,8 @@ pub(crate) enum JobFor {
     Watch(Tag),
     /// An anti-entropy session that this node started, or that it serves for another owner.
     Sync(Tag),
+    /// The disk job serves a Paxos request, or stores the bound of the Paxos promises.
+    Acceptor,
     Scrub,
     Move,
     Gc,
@@ -106,23 +108,28 @@ impl Node {
         }
         for key in &changed {
             self.log_change(step, key);
+            if matches!(outcome, Outcome::Scrubbed(_)) {
+                self.note_restored(key);
+            }
         }
         let origin = self.jobs.remove(job);
         // `origin` is `None` for a job that has already ended, and for hint jobs, which are tracked separately.
         match outcome {
             Outcome::Written(outcome) => {
                 self.watches.pause_if_refused(step.now.mono_us, &outcome);
+                self.register_written(step, job, &outcome);
                 match origin {
                     Some(JobFor::Own(tag)) => self.on_written(step, tag, self.me, &outcome),
                     Some(JobFor::Peer { node, tag }) => self.send(step, node, Message::Written { tag, outcome }),
                     Some(JobFor::Sync(tag)) => self.sync_written(step, tag, &outcome),
                     Some(JobFor::Watch(tag)) => self.caught_up(step, tag, &outcome),
-                    Some(JobFor::Scrub | JobFor::Move | JobFor::Gc) | None => {}
+                    Some(JobFor::Acceptor | JobFor::Scrub | JobFor::Move | JobFor::Gc) | None => {}
                 }
             }
             Outcome::Found(outcome) => match origin {
                 Some(JobFor::Own(tag)) => self.on_found(step, tag, self.me, outcome),
                 Some(JobFor::Peer { node, tag }) => self.send(step, node, Message::Found { tag, outcome }),
+                Some(JobFor::Acceptor) => self.register_found(step, job, outcome),
                 _ => {}
             },
             Outcome::Listed(outcome) => match origin {
@@ -135,6 +142,12 @@ impl Node {
                     self.on_plugin_output(step, tag, output);
                 }
             }
+            Outcome::Decided(decision) => {
+                if let Some(JobFor::Own(tag)) = origin {
+                    self.on_decided(step, tag, *decision);
+                }
+            }
+            Outcome::Bound(stored) => self.bound_stored(step, stored),
             Outcome::Hinted(outcome) => self.hint_job_done(step, job, outcome),
             Outcome::Compared(found) => {
                 if let Some(JobFor::Sync(tag)) = origin {

@@ -3,10 +3,11 @@
 //! [`Node::step`] takes one [`Input`] and appends [`Effect`]s. It does no I/O. The same inputs, times and seed always
 //! give the same effects.
 //!
-//! The four main parts each add methods to [`Node`]:
+//! The five main parts each add methods to [`Node`]:
 //!
 //! - `requests`: the coordinator. It checks and routes client requests, and runs quorum reads and writes.
 //! - `owner`: the replica. It serves the reads and writes that coordinators send for this node's partitions.
+//! - `acceptor`: the replica's part in Paxos, for linearizable keyspaces.
 //! - `hints`: hinted handoff and sloppy quorums, for owners that miss a write.
 //! - `background`: anti-entropy, scrub, partition moves and tombstone GC.
 //!
@@ -31,6 +32,7 @@ mod clocks;
 mod jobs;
 mod placement;
 mod owner;
+mod acceptor;
 mod requests;
 mod hints;
 mod background;
@@ -69,7 +71,7 @@ use requests::dedup::{Claims, DedupOp};
 use requests::plugin::PluginOp;
 use requests::read_repair::Repairs;
 use serial::Serial;
-pub use stats::{Cause, HintDropped, Load, Stats};
+pub use stats::{Cause, HintDropped, Load, PaxosStats, Stats};
 
 /// The arguments of [`Node::new`].
 #[derive(Clone, Debug)]
@@ -134,6 +136,10 @@ pub(crate) enum Kind {
     Plugin(PluginOp),
     /// A retried CRDT update. It waits for the owners to say whether they already applied an earlier attempt.
     Dedup(DedupOp),
+    /// A linearizable read that tries to answer in one round trip.
+    Peek(Box<requests::linearizable::Peek>),
+    /// A linearizable request that waits for a Paxos round of its key.
+    Queued(Box<requests::rounds::Queued>),
     /// A request that was forwarded to an owner. If the link breaks, a read can go to another owner.
     Forward {
         to: NodeId,
@@ -214,6 +220,8 @@ pub struct Node {
     early: VecDeque<(NodeId, Message)>,
     /// The total size of the values in the requests that wait for a later epoch.
     early_bytes: usize,
+    rounds: requests::rounds::Rounds,
+    acceptor: acceptor::Acceptor,
     repairs: Repairs,
     hints: Hints,
     stats: Stats,
@@ -270,6 +278,8 @@ impl Node {
             forked: BTreeSet::new(),
             early: VecDeque::new(),
             early_bytes: 0,
+            rounds: requests::rounds::Rounds::default(),
+            acceptor: acceptor::Acceptor::default(),
             repairs: Repairs::default(),
             hints: Hints::default(),
             stats: Stats::default(),
@@ -310,6 +320,7 @@ impl Node {
         let hints = self.hints_wake();
         let wakes = deadline.into_iter().chain(gossip).chain(hedge).chain(self.repairs.next_wake()).chain(hints);
         wakes
+            .chain(self.rounds.next_wake())
             .chain(self.sync_wake())
             .chain(self.scrub.next_wake(&self.limits))
             .chain(self.moves_wake())
@@ -355,6 +366,7 @@ impl Node {
             early: self.early.len(),
             awaiting_epoch: self.awaiting_epoch.len(),
             hedges: self.hedges.len(),
+            rounds: self.rounds.len(),
             repairs: self.repairs.len(),
             hint_jobs: self.hints.jobs(),
         }
@@ -394,6 +406,7 @@ impl Node {
             step.datagrams(datagrams);
         }
         self.dedup_cluster(step, &before);
+        self.acceptor_cluster(step);
         self.sync_cluster(step);
         self.scrub_cluster(step);
         self.moves_cluster(step);
@@ -409,6 +422,7 @@ impl Node {
         for (tag, _) in reached.collect::<Vec<_>>() {
             self.restart_op(step, tag);
         }
+        self.rounds_cluster(step);
         self.reconcile_hints(step);
         self.moves_tick(step);
         self.gc_tick(step);
@@ -423,6 +437,7 @@ impl Node {
         }
         self.dedup_tick(step);
         self.hedge(step);
+        self.rounds_tick(step);
         self.repairs.expire(step.now.mono_us);
         self.watch_tick(step.now.mono_us);
         self.hints_tick(step);

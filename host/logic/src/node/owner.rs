@@ -11,7 +11,7 @@ use crate::model::version::Version;
 use crate::port::{Durability, Policy};
 use crate::protocol::event::Effect;
 use crate::protocol::job::{Apply, Job, ListJob, ReadJob, WriteJob};
-use crate::protocol::message::{Message, PageOutcome, ReadOutcome, Refused, Tag, Want, WriteOutcome};
+use crate::protocol::message::{Message, PageOutcome, ReadOutcome, Refused, Tag, Vote, Want, WriteOutcome};
 use crate::protocol::page::PageAsk;
 use alloc::vec::Vec;
 
@@ -22,9 +22,9 @@ impl Node {
         let (epoch, ring_digest) = match &message {
             Message::Write { version, fresh, ring_digest, .. } => (version.epoch, fresh.then_some(*ring_digest)),
             Message::StoreHint { version, ring_digest, .. } => (version.epoch, Some(*ring_digest)),
-            Message::Read { epoch, ring_digest, .. } | Message::List { epoch, ring_digest, .. } => {
-                (*epoch, Some(*ring_digest))
-            }
+            Message::Read { epoch, ring_digest, .. }
+            | Message::List { epoch, ring_digest, .. }
+            | Message::Paxos { epoch, ring_digest, .. } => (*epoch, Some(*ring_digest)),
             _ => return,
         };
         // The coordinator is in a later epoch than this node. Queue the message until this node catches up.
@@ -71,6 +71,7 @@ impl Node {
                 self.send(step, from, Message::Found { tag, outcome });
             }
             Message::List { tag, epoch, ask, .. } => self.serve_list(step, from, (tag, epoch), ask),
+            Message::Paxos { tag, key, ask, .. } => self.serve_paxos(step, (from, tag), key, epoch, ask),
             Message::StoreHint { .. } => self.serve_store_hint(step, from, message),
             _ => {}
         }
@@ -80,6 +81,7 @@ impl Node {
     fn defer_message(&mut self, step: &mut Step<'_>, from: NodeId, message: Message) {
         let bytes = match &message {
             Message::Write { version, .. } | Message::StoreHint { version, .. } => version.value_bytes(),
+            Message::Paxos { ask, .. } => ask.bytes(),
             _ => 0,
         };
         let has_space = self.early_bytes + bytes <= self.limits.operations_bytes_max;
@@ -107,6 +109,10 @@ impl Node {
             Message::List { tag, .. } => {
                 let outcome = refused.map_or(PageOutcome::StaleEpoch { current }, PageOutcome::Refused);
                 self.send(step, from, Message::Listed { tag, outcome });
+            }
+            Message::Paxos { tag, .. } => {
+                let vote = refused.map_or(Vote::StaleEpoch { current }, Vote::Refused);
+                self.send(step, from, Message::Voted { tag, vote });
             }
             _ => {}
         }
@@ -242,6 +248,11 @@ impl Node {
         let allocate_dot = (fresh && version.dot.counter == 0).then(|| self.clock.latest().0);
         let job = self.new_job(origin);
         self.jobs.note_value(job, version.value_bytes());
+        // A stored version of a linearizable key counts as a Paxos vote, so even a repair must be fsynced.
+        let durability = if version.trail.is_some() { Durability::Sync } else { durability };
+        if version.trail.is_some() {
+            self.note_register_write(job, &key, version.written, !fresh);
+        }
         let fresh = fresh && !ordered;
         let job = WriteJob {
             job,

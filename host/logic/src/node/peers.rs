@@ -3,7 +3,7 @@
 use super::{Node, Step, Waiter};
 use crate::cluster::gossip::Membership;
 use crate::model::id::{Incarnation, NodeId};
-use crate::model::time::Clocks;
+use crate::model::time::{Clocks, Hlc};
 use crate::protocol::error::OpError;
 use crate::protocol::event::Effect;
 use crate::protocol::message::{Message, Refused};
@@ -25,6 +25,8 @@ pub(crate) struct Peer {
     /// Whether the connection broke after the peer's last message. If so, the peer may have restarted, and may now run
     /// another release.
     pub(crate) may_have_restarted: bool,
+    /// The highest Paxos ballot that the peer has promised, as of its latest anti-entropy answer.
+    pub(crate) promised: Hlc,
 }
 
 impl Node {
@@ -87,7 +89,11 @@ impl Node {
         }
         self.observe_clock(step.now, from, clock);
         match message {
-            Message::Write { .. } | Message::StoreHint { .. } | Message::Read { .. } | Message::List { .. } => {
+            Message::Write { .. }
+            | Message::StoreHint { .. }
+            | Message::Read { .. }
+            | Message::List { .. }
+            | Message::Paxos { .. } => {
                 self.serve_peer(step, from, message);
             }
             Message::Listed { tag, outcome } => self.on_listed(step, tag, from, outcome),
@@ -111,7 +117,12 @@ impl Node {
             }
             Message::Forwarded { tag, reply } => self.on_forwarded(step, tag, from, reply),
             Message::Sync { tag, ring_digest, ask } => self.sync_asked(step, from, tag, (ring_digest, ask)),
-            Message::Synced { tag, answer } => self.sync_answered(step, from, tag, answer),
+            Message::Synced { tag, answer, promised } => {
+                let peer = self.peers.entry(from).or_default();
+                peer.promised = peer.promised.max(promised);
+                self.sync_answered(step, from, tag, answer);
+            }
+            Message::Voted { tag, vote } => self.on_voted(step, tag, from, vote),
         }
     }
 

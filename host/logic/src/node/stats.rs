@@ -35,6 +35,20 @@ pub struct Stats {
     pub forks: u64,
     /// Gossip datagrams that had a valid MAC but were dropped, by [`Dropped`] reason.
     pub gossip_dropped: [u64; Dropped::ALL.len()],
+    pub paxos: PaxosStats,
+}
+
+/// Counters of the requests that this node has coordinated in linearizable keyspaces.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct PaxosStats {
+    /// Reads that were answered in one round trip, without a Paxos round.
+    pub fast_reads: u64,
+    /// Paxos rounds that had to ask the owners for a promise first (phase 1).
+    pub prepares: u64,
+    /// Paxos rounds that proposed a version (phase 2).
+    pub accepts: u64,
+    /// Paxos rounds that were abandoned, mostly because another node coordinated the same key.
+    pub retries: u64,
 }
 
 /// The work in progress on a node, from [`Node::load`](super::Node::load). All counts are zero on an idle node.
@@ -56,6 +70,8 @@ pub struct Load {
     pub awaiting_epoch: usize,
     /// Number of pending timers that hedge a slow read, or send a slow sloppy write to fallback nodes.
     pub hedges: usize,
+    /// Paxos rounds that the node is running.
+    pub rounds: usize,
     /// Read repairs in flight.
     pub repairs: usize,
     /// Unfinished disk jobs of hinted handoff.

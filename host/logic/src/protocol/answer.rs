@@ -20,6 +20,8 @@ pub enum Answer {
     Written {
         /// The timestamp of the write.
         written: Hlc,
+        /// In a linearizable keyspace: the revision of the write.
+        revision: Option<Hlc>,
         /// The number of owners that acknowledged the write.
         acks: u8,
         /// In causal keyspaces: the context for the client's next write of the key. It includes this write.
@@ -42,6 +44,8 @@ pub enum Answer {
     Applied {
         /// The timestamp of the new version.
         written: Hlc,
+        /// In a linearizable keyspace: the revision of the write.
+        revision: Option<Hlc>,
         /// The number of owners that acknowledged the new version.
         acks: u8,
         /// The number of fallback nodes that stored a hint.

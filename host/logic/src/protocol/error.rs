@@ -1,7 +1,10 @@
 //! The errors that end a client request.
 
 use crate::model::id::{KeyspaceId, NodeId};
+use crate::model::trail::TRAIL_MAX;
+use crate::model::version::Version;
 use crate::port::TypeError;
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -105,6 +108,23 @@ pub enum OpError {
          Try again when all owners are up, or read an older version without the session token"
     )]
     BehindSession,
+    /// The condition of a put or a delete did not hold. `current` is the key's value, or `None` if it has none.
+    #[error("the condition does not hold: {}; nothing was written", current_clause(.current.as_deref()))]
+    ConditionFailed { current: Option<Box<Version>> },
+    /// A write in a linearizable keyspace was retried, but the key no longer records whether an earlier attempt was
+    /// applied.
+    #[error(
+        "an earlier attempt of this write may have been applied, but the key remembers only its last {TRAIL_MAX} \
+         writes, for ten minutes. This attempt changed nothing. Read the key, then send the write with a new request \
+         id if needed. If this was a first attempt, correct the client's clock"
+    )]
+    Forgotten,
+}
+
+fn current_clause(current: Option<&Version>) -> String {
+    let revision = current.and_then(Version::revision);
+    revision
+        .map_or_else(|| "the key is absent".into(), |revision| alloc::format!("the key has revision {}", revision.0))
 }
 
 fn forming(joined: u32, expected: u32) -> String {

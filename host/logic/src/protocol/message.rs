@@ -1,5 +1,9 @@
 //! The messages that nodes exchange to read, write and repair data. The server encodes and sends them.
 
+mod paxos;
+
+pub use paxos::{PaxosAsk, Purged, Report, Vote};
+
 use crate::cluster::RingDigest;
 use crate::index::dots::Allocated;
 use crate::index::receipt::ReceiptId;
@@ -117,7 +121,24 @@ pub enum Message {
         ask: SyncAsk,
     },
     /// The answer to [`Message::Sync`].
-    Synced { tag: Tag, answer: SyncAnswer },
+    Synced {
+        tag: Tag,
+        answer: SyncAnswer,
+        /// The highest Paxos ballot that the sender has promised for any key. A node that takes over a partition from
+        /// the sender must keep these promises too.
+        promised: Hlc,
+    },
+    /// The coordinator of a key in a linearizable keyspace asks an owner for its vote.
+    Paxos {
+        tag: Tag,
+        key: Key,
+        epoch: Epoch,
+        /// A hash of the ring of `epoch`, by which the owner detects that the coordinator has a different ring.
+        ring_digest: RingDigest,
+        ask: PaxosAsk,
+    },
+    /// The answer to [`Message::Paxos`].
+    Voted { tag: Tag, vote: Vote },
 }
 
 impl Message {
@@ -131,6 +152,7 @@ impl Message {
             }
             Self::Written { tag, .. } | Self::Found { tag, .. } | Self::Listed { tag, .. } => *tag,
             Self::Forwarded { tag, .. } | Self::Synced { tag, .. } => *tag,
+            Self::Paxos { tag, .. } | Self::Voted { tag, .. } => *tag,
         }
     }
 
@@ -139,9 +161,9 @@ impl Message {
     pub const fn is_answer(&self) -> bool {
         match self {
             Self::Written { .. } | Self::Found { .. } | Self::Forwarded { .. } | Self::Synced { .. } => true,
-            Self::Listed { .. } => true,
+            Self::Listed { .. } | Self::Voted { .. } => true,
             Self::Write { .. } | Self::StoreHint { .. } | Self::Read { .. } | Self::List { .. } => false,
-            Self::Dedup { .. } | Self::Forward { .. } | Self::Sync { .. } => false,
+            Self::Dedup { .. } | Self::Forward { .. } | Self::Sync { .. } | Self::Paxos { .. } => false,
         }
     }
 }

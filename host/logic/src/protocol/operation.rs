@@ -8,6 +8,7 @@ use crate::cluster::access::Right;
 use crate::cluster::{PURGE_LEVEL, QUERIES_LEVEL};
 use crate::model::context::Context;
 use crate::model::id::{Key, KeyspaceId, PartitionId};
+use crate::model::time::Hlc;
 use crate::protocol::page::{Listing, Show, Span};
 use crate::protocol::watch::Poll;
 use alloc::boxed::Box;
@@ -37,6 +38,29 @@ pub enum Operation {
     PutState { key: Key, state: Bytes },
 }
 
+/// What must be true of a key for a put or a delete to be applied. Only linearizable keyspaces accept conditions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Condition {
+    /// The key has no value: it was never written, was deleted, or has expired.
+    Absent,
+    /// The key has a value.
+    Present,
+    /// The key has the value with this revision.
+    Revision(Hlc),
+}
+
+impl Condition {
+    /// Whether the condition holds for a key whose value has the revision `current`. `None`: the key has no value.
+    #[must_use]
+    pub fn holds(self, current: Option<Hlc>) -> bool {
+        match self {
+            Self::Absent => current.is_none(),
+            Self::Present => current.is_some(),
+            Self::Revision(revision) => current == Some(revision),
+        }
+    }
+}
+
 /// One put or delete of a batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Item {
@@ -47,6 +71,7 @@ pub struct Item {
     pub context: Option<Context>,
     /// When the value expires, in Unix milliseconds. It overrides the expiry of the batch. Zero: never.
     pub expires_ms: Option<u64>,
+    pub condition: Option<Condition>,
 }
 
 /// Declares the enum [`OperationKind`]. Each row gives a variant, its name, the access right that it needs, and its
@@ -242,7 +267,7 @@ mod tests {
 
     #[test]
     fn each_item_of_a_batch_is_an_access_of_its_own_kind_and_size() {
-        let item = |name, value| Item { key: key(name), value, context: None, expires_ms: None };
+        let item = |name, value| Item { key: key(name), value, context: None, expires_ms: None, condition: None };
         let batch = Operation::Batch { items: vec![item("ab", Some("xyz".into())), item("c", None)] };
         let mut accesses = Vec::new();
         batch.for_each_access(|access| accesses.push((access.kind.name(), access.bytes)));

@@ -1,9 +1,9 @@
 //! A client request: an operation with its options.
 
-use crate::cluster::QUERIES_LEVEL;
+use crate::cluster::{LINEARIZABLE_LEVEL, QUERIES_LEVEL};
 use crate::model::context::Context;
 use crate::port::Durability;
-use crate::protocol::operation::Operation;
+use crate::protocol::operation::{Condition, Operation};
 use crate::protocol::session::Session;
 use alloc::boxed::Box;
 
@@ -39,6 +39,9 @@ pub struct Request {
     pub connection: u64,
     /// What the client has read and written before, if it wants session guarantees.
     pub session: Option<Box<Session>>,
+    /// For a put or a delete in a linearizable keyspace: apply the write only if this holds. Items of a batch have
+    /// their own conditions.
+    pub condition: Option<Condition>,
 }
 
 impl Request {
@@ -59,6 +62,7 @@ impl Request {
             node_confirms: None,
             connection: 0,
             session: None,
+            condition: None,
         }
     }
 
@@ -77,6 +81,7 @@ impl Request {
         let Self {
             operation,
             session,
+            condition,
             // Every software release supports the following options, so they don't raise the feature level that the
             // request needs.
             quorum: _,
@@ -97,6 +102,7 @@ impl Request {
             // failures to a client, and never changes the reply.
             connection: _,
         } = self;
-        operation.level().max(if session.is_some() { QUERIES_LEVEL } else { 0 })
+        let needs = [(session.is_some(), QUERIES_LEVEL), (condition.is_some(), LINEARIZABLE_LEVEL)];
+        needs.into_iter().filter_map(|(is_used, level)| is_used.then_some(level)).fold(operation.level(), u32::max)
     }
 }

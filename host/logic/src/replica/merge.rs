@@ -307,6 +307,11 @@ impl Slot {
         if let Some(latest) = self.latest_except(job.version.dot).filter(makes_stale) {
             return WriteOutcome::StaleTimestamp { latest };
         }
+        // A Paxos proposal has the same dot as the stored version, so the check above skipped that version.
+        let is_outbid = |at: &Hlc| job.fresh && job.version.trail.is_some() && *at > job.version.written;
+        if let Some(latest) = self.candidates.iter().map(|c| c.row.written).find(is_outbid) {
+            return WriteOutcome::StaleTimestamp { latest };
+        }
         let mut version = job.version.clone();
         let mut outcome = WriteOutcome::Stored;
         if let Some(clock) = job.allocate_dot {
@@ -319,7 +324,9 @@ impl Slot {
         let dot = version.dot;
         self.supersede(&job.superseded);
         if !self.superseded.covers(dot) {
-            self.put(version, job.replaces);
+            // Never go back to a lower Paxos ballot, even if the stored version is suspected to be corrupt.
+            let replaces = job.replaces && version.trail.is_none();
+            self.put(version, replaces);
         }
         self.jobs.push(i);
         self.from_client |= job.fresh;

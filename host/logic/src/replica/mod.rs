@@ -14,8 +14,11 @@ pub mod sync;
 pub mod scrub;
 pub mod moves;
 pub mod purge;
+pub mod bound;
+mod decide;
 mod run;
 
+pub use decide::decide;
 pub use merge::{MergeStats, SIBLINGS_MAX, merge, merge_writes, merge_writes_shadowed, siblings};
 pub use page::read_page;
 pub use ports::{MetaCache, Ports};

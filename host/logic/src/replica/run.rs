@@ -1,7 +1,8 @@
 //! Runs a disk job against a store. The server, the simulator and the tests all use this one function.
 
 use crate::protocol::job::{Done, Job, Outcome};
-use crate::replica::{self, Ports, hint, moves, purge, scrub, sync};
+use crate::replica::{self, Ports, bound, hint, moves, purge, scrub, sync};
+use alloc::boxed::Box;
 use core::slice;
 
 impl Job {
@@ -26,6 +27,10 @@ impl Job {
             Self::Scrub(job) => Outcome::Scrubbed(scrub::work(ports, &job.work)),
             Self::Move(job) => Outcome::Moved(moves::work(ports, &job.work)),
             Self::Gc(job) => Outcome::Gc(purge::work(ports, &job.work)),
+            Self::Bound(job) => Outcome::Bound(bound::raise(ports.store, job.raise_to).ok()),
+            Self::Decide(job) => {
+                Outcome::Decided(Box::new(replica::decide(&job.draft, Some((ports.types, job.plugin)))))
+            }
         };
         let done = self.done(outcome);
         Done { damaged: done.damaged.or(damaged), ..done }

@@ -91,7 +91,7 @@ mod tests {
     #[test]
     fn a_page_that_fails_in_part_keeps_its_count_and_is_repeated() {
         let of = |replies| tally(Ok(Answer::Batch { replies }), ("this".into(), Bytes::new()), Bytes::new());
-        let deleted = || Ok(Answer::Written { written: Hlc::ZERO, acks: 2, context: None, hints: 0 });
+        let deleted = || Ok(Answer::Written { written: Hlc::ZERO, revision: None, acks: 2, context: None, hints: 0 });
         let whole = of(vec![deleted(), deleted()]).unwrap();
         assert_eq!((whole.count, whole.next, whole.error), (2, Bytes::new(), None));
         let part = of(vec![deleted(), Err(OpError::NoOwner), deleted()]).unwrap();

@@ -349,7 +349,13 @@ impl FakeEventLoop {
             Operation::Watch(_) => Err(OpError::NoOwner),
             Operation::Apply { .. } => {
                 self.timestamp += 1;
-                Ok(Answer::Applied { written: Hlc(self.timestamp), acks: 2, hints: 0, reply: Some("done".into()) })
+                Ok(Answer::Applied {
+                    written: Hlc(self.timestamp),
+                    revision: None,
+                    acks: 2,
+                    hints: 0,
+                    reply: Some("done".into()),
+                })
             }
             Operation::List(listing) => Ok(self.page(listing)),
             Operation::View { query, .. } if query.is_empty() => Ok(Answer::Viewed { answer: None }),
@@ -386,7 +392,13 @@ impl FakeEventLoop {
             Some(value) => drop(self.data.insert(key.clone(), value.clone())),
             None => drop(self.data.remove(key)),
         }
-        Ok(Answer::Written { written: Hlc(self.timestamp), acks: 2, hints: 0, context: context(key, 9) })
+        Ok(Answer::Written {
+            written: Hlc(self.timestamp),
+            revision: None,
+            acks: 2,
+            hints: 0,
+            context: context(key, 9),
+        })
     }
 
     fn versions(&self, key: &Key) -> Result<Vec<Version>, OpError> {

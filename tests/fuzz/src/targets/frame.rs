@@ -86,7 +86,7 @@ pub(super) fn messages() -> Vec<Message> {
         },
     ];
     messages.extend(asks().map(|ask| Message::Sync { tag, ring_digest: RingDigest(8), ask }));
-    messages.extend(answers().map(|answer| Message::Synced { tag, answer }));
+    messages.extend(answers().map(|answer| Message::Synced { tag, answer, promised: Hlc::ZERO }));
     messages
 }
 

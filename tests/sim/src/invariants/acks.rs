@@ -24,7 +24,7 @@ impl Invariant for Acks {
         let Some(pending) = replied.pending.filter(|_| !sim.plan.workload.is_typed()) else { return Ok(()) };
         let synced = pending.request.durability.unwrap_or(sim.plan.durability) == Durability::Sync;
         for (_, key, reply) in &replied.parts {
-            let Ok(Answer::Written { written, acks, hints, context }) = reply else { continue };
+            let Ok(Answer::Written { written, acks, hints, context, .. }) = reply else { continue };
             let nodes = usize::from(acks + hints);
             if nodes < usize::from(sim.w_min) {
                 return Err(format!("{acks} acks and {hints} hints, W is {}", sim.w_min));

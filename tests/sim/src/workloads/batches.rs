@@ -15,6 +15,7 @@ pub(super) fn generate(generator: &mut Generator<'_>) -> Operation {
                 value: (!generator.rng.chance(20)).then(|| generator.value()),
                 context: None,
                 expires_ms: None,
+                condition: None,
             };
             Operation::Batch { items: keys.into_iter().map(item).collect() }
         }

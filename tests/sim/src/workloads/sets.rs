@@ -18,7 +18,13 @@ pub(super) fn generate(generator: &mut Generator<'_>) -> Generated {
                 let deletes = known.is_some() && generator.rng.chance(20);
                 let known = known.unwrap_or_default();
                 let value = (!deletes).then(|| generator.value());
-                items.push(Item { key: generator.keys[at].clone(), value, context: known.context, expires_ms: None });
+                items.push(Item {
+                    key: generator.keys[at].clone(),
+                    value,
+                    context: known.context,
+                    expires_ms: None,
+                    condition: None,
+                });
                 observed.push(known.observed);
             }
             Generated { operation: Operation::Batch { items }, context: None, observed }

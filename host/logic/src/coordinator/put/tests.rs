@@ -36,7 +36,10 @@ fn a_write_succeeds_when_w_distinct_owners_acknowledge() {
     assert_eq!(op.answered(NodeId(1), &WriteOutcome::Stored), Next::Wait);
     assert_eq!(op.answered(NodeId(9), &WriteOutcome::Stored), Next::Wait);
     let done = op.answered(NodeId(3), &WriteOutcome::Stored);
-    assert_eq!(done, Next::Done(Ok(Answer::Written { written: Hlc(9), acks: 2, hints: 0, context: None })));
+    assert_eq!(
+        done,
+        Next::Done(Ok(Answer::Written { written: Hlc(9), revision: None, acks: 2, hints: 0, context: None }))
+    );
 }
 
 #[test]
@@ -91,7 +94,10 @@ fn only_as_many_fallbacks_are_chosen_as_the_quorum_needs() {
     assert_eq!(op.unanswered_fallbacks().collect::<Vec<_>>(), [(NodeId(4), NodeId(2))]);
     assert_eq!(op.answered(NodeId(4), &WriteOutcome::Stored), Next::Wait);
     let done = op.answered(NodeId(1), &WriteOutcome::Stored);
-    assert_eq!(done, Next::Done(Ok(Answer::Written { written: Hlc(9), acks: 1, hints: 1, context: None })));
+    assert_eq!(
+        done,
+        Next::Done(Ok(Answer::Written { written: Hlc(9), revision: None, acks: 1, hints: 1, context: None }))
+    );
     assert_eq!(op.owners_needing_hints().collect::<Vec<_>>(), [NodeId(3)], "node 2 already has a hint");
 }
 
@@ -171,7 +177,10 @@ fn a_write_that_a_majority_stored_keeps_its_timestamp() {
     assert!(op.is_ordered() && op.identity().ordered);
     assert_eq!(op.answered(NodeId(3), &stale), Next::Merge, "the newer write must stay the winner");
     let done = op.answered(NodeId(3), &WriteOutcome::Stored);
-    assert_eq!(done, Next::Done(Ok(Answer::Written { written: Hlc(9), acks: 3, hints: 0, context: None })));
+    assert_eq!(
+        done,
+        Next::Done(Ok(Answer::Written { written: Hlc(9), revision: None, acks: 3, hints: 0, context: None }))
+    );
 }
 
 #[test]

@@ -413,6 +413,9 @@ impl Node {
             }
         }
         if missing.is_empty() {
+            if !self.store_inherited(step) {
+                return self.moves_postpone(now, partition, Way::In, None);
+            }
             self.advance(Way::In, partition, Phase::Flushing);
             self.move_job(step, JobPurpose::Flush { change: self.moves.change, partition }, MoveWork::Flush);
             return;
@@ -512,6 +515,7 @@ impl Node {
                 (progress.phase, progress.at, progress.error) = (Phase::Waiting, now, None);
                 match purpose {
                     Purpose::Fetch => {
+                        self.inherit_promises(partition, node);
                         if let Some(one) = self.moves.ins.get_mut(&partition) {
                             one.compared.insert(node);
                         }

@@ -1,13 +1,14 @@
 //! Validates a request before it starts: its arguments, the rules of its keyspace, and the node's limits.
 
 use super::plugin::check_quarantine;
-use crate::cluster::PURGE_LEVEL;
+use crate::cluster::{Keyspace, PURGE_LEVEL};
 use crate::model::context::Context;
 use crate::model::id::{Key, KeyspaceId, NodeId};
 use crate::model::time::Now;
 use crate::node::Node;
+use crate::port::Durability;
 use crate::protocol::error::OpError;
-use crate::protocol::operation::{Item, Operation};
+use crate::protocol::operation::{Condition, Item, Operation};
 use crate::protocol::page::{Show, Span};
 use crate::protocol::request::Request;
 use alloc::format;
@@ -31,6 +32,13 @@ impl Node {
         }
         if request.deadline_ms == Some(0) {
             return Err(OpError::Invalid("the deadline of the request has already passed; nothing was done".into()));
+        }
+        if let Some(key) = request.operation.key() {
+            self.check_ordering(request, key, request.condition)?;
+        }
+        if request.condition.is_some() && !matches!(request.operation, Operation::Put { .. } | Operation::Delete { .. })
+        {
+            return Err(OpError::Invalid("only a put or a delete takes a condition; nothing was done".into()));
         }
         match &request.operation {
             Operation::Put { key, value } => self.check_write(request, key, Some(value), request.context.as_ref()),
@@ -90,6 +98,32 @@ impl Node {
         Err(if nodes.is_empty() { soon } else { OpError::NotUpgraded { nodes } })
     }
 
+    /// Rejects a condition outside a linearizable keyspace, and options that would weaken a linearizable write.
+    fn check_ordering(&self, request: &Request, key: &Key, condition: Option<Condition>) -> Result<(), OpError> {
+        let keyspace @ Keyspace { name, w, .. } = self.keyspace(key.keyspace)?;
+        if !keyspace.is_linearizable() {
+            return condition.map_or(Ok(()), |_| Err(OpError::Invalid(format!(
+                "keyspace {name:?} is not linearizable, so it takes no conditions. Nothing was written; use a keyspace \
+                 from `mks keyspace create NAME --linearizable`"
+            ))));
+        }
+        let options = [
+            (request.quorum.is_some_and(|quorum| quorum != *w), "w"),
+            (request.durability == Some(Durability::Os), "durability"),
+            (request.sloppy, "sloppy"),
+            (request.node_confirms.is_some(), "node_confirms"),
+        ];
+        let unfit = options
+            .into_iter()
+            .find(|(is_set, option)| *is_set && (!request.operation.reads() || *option == "node_confirms"));
+        unfit.map_or(Ok(()), |(_, option)| {
+            Err(OpError::Invalid(format!(
+                "keyspace {name:?} is linearizable, so each request needs a majority of the owners, and each write an \
+             fsync. Nothing was done; send the request without `{option}`"
+            )))
+        })
+    }
+
     fn check_batch(&self, request: &Request, items: &[Item], bytes: usize) -> Result<(), OpError> {
         let limits = &self.limits;
         too_large("the number of items of a batch", items.len(), limits.batch_items_max)?;
@@ -99,6 +133,7 @@ impl Node {
         }
         items.iter().try_for_each(|item| {
             self.check_write(request, &item.key, item.value.as_ref(), item.context.as_ref())?;
+            self.check_ordering(request, &item.key, item.condition)?;
             self.check_lifetime(&item.key, item.expires_ms)
         })
     }

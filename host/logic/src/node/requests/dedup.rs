@@ -19,7 +19,7 @@
 //! replica that does not answer.
 
 use crate::cluster::{Keyspace, RingDigest, State};
-use crate::coordinator::retry::RequestId;
+use crate::coordinator::retry::made_ms;
 use crate::index::receipt::{KEPT_MS, ReceiptId};
 use crate::model::context::Context;
 use crate::model::id::{Dot, Epoch, Key, NodeId};
@@ -135,12 +135,6 @@ impl Claims {
     pub(crate) fn allows(&self, id: ReceiptId, claim: Hlc) -> bool {
         self.latest.get(&id).is_none_or(|latest| *latest <= claim)
     }
-}
-
-/// The creation time of a request id in Unix milliseconds, if the id is a UUIDv7.
-const fn made_ms(id: RequestId) -> Option<u64> {
-    let (version, variant) = (id >> 76 & 0xF, id >> 62 & 3);
-    if version == 7 && variant == 2 { Some((id >> 80) as u64) } else { None }
 }
 
 impl DedupOp {

@@ -47,6 +47,9 @@ impl Node {
         {
             request.quorum = session.read_quorum(&self.state, place, request.operation.key(), request.quorum);
         }
+        if let Some(key) = self.linearizable_key(&request).cloned() {
+            return self.start_linearizable(step, (waiter, deadline), request, key);
+        }
         if let Route::Forward(place) = self.route(step, waiter, &request)? {
             return self.forward(step, (waiter, deadline), request, place, BTreeSet::new());
         }
@@ -65,7 +68,7 @@ impl Node {
                 self.start_apply(step, client, request, key, ApplyAction::Replace(state.clone()))
             }
             Operation::View { key, query } => {
-                self.start_plugin_op(step, client, request.clone(), key.clone(), PluginCall::View(query.clone()))
+                self.start_view_of(step, client, request.clone(), key.clone(), query.clone())
             }
             Operation::Batch { items } => {
                 self.start_batch(step, client, request, items);
@@ -133,7 +136,8 @@ impl Node {
 
     /// Whether the request modifies a single key in a CRDT keyspace. Owners deduplicate the retries of such a request.
     pub(crate) fn is_typed_write(&self, request: &Request) -> bool {
-        let is_typed = |key: &Key| self.keyspace(key.keyspace).is_ok_and(Keyspace::typed);
+        let is_typed =
+            |key: &Key| self.keyspace(key.keyspace).is_ok_and(|keyspace| keyspace.typed() && keyspace.is_causal());
         !request.operation.reads() && request.operation.key().is_some_and(is_typed)
     }
 
@@ -159,7 +163,7 @@ impl Node {
         let deadline_ms = Some(((deadline - step.now.mono_us) / 1_000).max(1));
         let tag = self.next_tag();
         self.insert_op(tag, Op { waiter, deadline, bytes: 0, kind: Kind::Batch(BatchOp::new(items.len())) });
-        for (Item { key, value, context, expires_ms }, item) in items.iter().cloned().zip(0..) {
+        for (Item { key, value, context, expires_ms, condition }, item) in items.iter().cloned().zip(0..) {
             let operation = match value {
                 Some(value) => Operation::Put { key, value },
                 None => Operation::Delete { key },
@@ -170,8 +174,17 @@ impl Node {
             // Send the expiry time as a TTL too. Nodes on the first release of this software understand only TTLs.
             let left = |at: u64| if at == 0 { 0 } else { at.saturating_sub(step.now.wall_ms).max(1) };
             let (ttl_ms, session) = (expires_ms.map(left).or(batch.ttl_ms), batch.session.clone());
-            let request =
-                Request { operation, deadline_ms, request_id, context, ttl_ms, expires_ms, session, ..*batch };
+            let request = Request {
+                operation,
+                deadline_ms,
+                request_id,
+                context,
+                ttl_ms,
+                expires_ms,
+                session,
+                condition,
+                ..*batch
+            };
             let waiter = Waiter::Item { batch: tag, item };
             if let Err(error) = self.start_request(step, waiter, request) {
                 self.reply(step, waiter, Err(error));

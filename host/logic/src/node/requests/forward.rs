@@ -13,7 +13,7 @@ use alloc::collections::BTreeSet;
 const FORWARD_ATTEMPTS_MAX: usize = 3;
 
 /// Whether the error means that the owner wrote nothing, and that another owner may succeed.
-const fn is_local_failure(error: &OpError) -> bool {
+pub(super) const fn is_local_failure(error: &OpError) -> bool {
     matches!(error, OpError::NoDot { .. } | OpError::NoOwner | OpError::NotAdmitted | OpError::ClockOff { .. })
 }
 
@@ -65,17 +65,25 @@ impl Node {
         };
         id.into_iter().for_each(|id| self.forwarded_ops.insert(id, (to, incarnation)));
         tried.insert(to);
-        self.stats.forwards += 1;
-        let tag = self.next_tag();
-        let remaining_ms = (deadline.saturating_sub(step.now.mono_us) / 1_000).max(1);
-        let message = Message::Forward { tag, request: request.clone(), remaining_ms, incarnation };
-        let bytes = request.bytes();
-        self.insert_op(
-            tag,
-            Op { waiter, deadline, bytes, kind: Kind::Forward { to, request, place, tried, is_retry } },
-        );
-        self.send(step, to, message);
+        self.send_forward(step, (waiter, deadline), Kind::Forward { to, request, place, tried, is_retry }, incarnation);
         Ok(())
+    }
+
+    /// Registers a [`Kind::Forward`] operation, and sends its request. Returns the operation's tag.
+    pub(crate) fn send_forward(
+        &mut self,
+        step: &mut Step<'_>,
+        (waiter, deadline): Client,
+        kind: Kind,
+        incarnation: Incarnation,
+    ) -> Tag {
+        let tag = self.next_tag();
+        let Kind::Forward { to, request, .. } = &kind else { return tag };
+        self.stats.forwards += 1;
+        let remaining_ms = (deadline.saturating_sub(step.now.mono_us) / 1_000).max(1);
+        self.send(step, *to, Message::Forward { tag, request: request.clone(), remaining_ms, incarnation });
+        self.insert_op(tag, Op { waiter, deadline, bytes: request.bytes(), kind });
+        tag
     }
 
     /// Whether all members run a release that deduplicates retried CRDT operations across nodes ([`super::dedup`]).
@@ -89,6 +97,7 @@ impl Node {
         let unknown = is_retry.then(|| self.unknown_outcome(request));
         match reply {
             _ if *to != from => {}
+            reply if self.forwards_linearizable(tag) => self.linearizable_forwarded(step, tag, reply),
             // The retry wrote nothing, but the first attempt may have. The client still gets "outcome unknown".
             Err(error) if unknown.is_some() && is_local_failure(&error) => {
                 self.finish(step, tag, unknown.map_or(Err(OpError::NoOwner), Err));
@@ -116,6 +125,9 @@ impl Node {
     /// Handles a lost connection to the owner that coordinates a forwarded request.
     pub(crate) fn forward_lost(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::Forward { request, .. }, .. }) = self.ops.get(&tag) else { return };
+        if self.forwards_linearizable(tag) {
+            return self.take_over(step, tag, true);
+        }
         let can_dedup = || self.is_typed_write(request) && request.request_id.is_some();
         let may_retry = request.operation.reads() || self.owners_dedup() && can_dedup();
         let unknown = self.unknown_outcome(request);

@@ -11,6 +11,8 @@ pub(crate) mod plugin;
 pub(crate) mod check;
 pub(crate) mod list;
 pub(crate) mod forward;
+pub(crate) mod rounds;
+pub(crate) mod linearizable;
 pub(crate) mod operations;
 pub(crate) mod dispatch;
 pub(crate) mod watch;

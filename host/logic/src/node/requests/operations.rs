@@ -34,9 +34,11 @@ impl Node {
                 }
                 Some(Kind::Forward { .. }) => self.forward_again(step, tag, peer),
                 Some(Kind::Dedup(_)) => self.send_claim(step, tag),
-                Some(Kind::Batch(_) | Kind::Plugin(_) | Kind::Watch(_)) | None => {}
+                Some(Kind::Peek(_)) => self.send_peek(step, tag, Some(peer)),
+                Some(Kind::Batch(_) | Kind::Plugin(_) | Kind::Watch(_) | Kind::Queued(_)) | None => {}
             }
         }
+        self.resend_rounds(step, peer);
     }
 
     /// Handles a lost connection to a peer: the peer's pending answers will not arrive. Reads and sloppy writes ask
@@ -54,6 +56,7 @@ impl Node {
                     self.advance_list(step, tag, next);
                 }
                 Some(Kind::Write { .. }) => self.call_fallbacks(step, tag),
+                Some(Kind::Peek(_)) => self.advance_peek(step, tag, false),
                 Some(Kind::Forward { to, .. }) if *to == peer => self.forward_lost(step, tag),
                 _ => {}
             }
@@ -73,6 +76,8 @@ impl Node {
             Some(Kind::Read(op)) => op.timed_out(),
             Some(Kind::List(op)) => op.timed_out(),
             Some(Kind::Dedup(op)) => op.timed_out(),
+            Some(Kind::Peek(peek)) => peek.votes.timed_out(false),
+            Some(Kind::Queued(_)) => return self.queued_timed_out(step, tag),
             Some(Kind::Watch(_)) => return self.watch_timed_out(step, tag),
             Some(Kind::Forward { request, .. }) => self.unknown_outcome(request),
             Some(Kind::Plugin(op)) if op.awaits_plugin() => return self.plugin_timed_out(step, tag),
@@ -103,6 +108,9 @@ impl Node {
                     self.call_fallbacks(step, tag);
                 }
                 Some(Kind::Dedup(_)) => self.send_claim(step, tag),
+                Some(Kind::Peek(_)) => self.advance_peek(step, tag, true),
+                // Only the forwarded requests of linearizable keyspaces have a timer.
+                Some(Kind::Forward { .. }) => self.take_over(step, tag, true),
                 _ => {}
             }
         }

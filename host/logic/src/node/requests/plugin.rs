@@ -27,6 +27,7 @@ use crate::protocol::error::OpError;
 use crate::protocol::event::Effect;
 use crate::protocol::job::{ApplyAction, Job, PluginInput, PluginJob, PluginOutput};
 use crate::protocol::message::Tag;
+use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
 use crate::replica;
 use alloc::boxed::Box;
@@ -100,14 +101,35 @@ impl Node {
         let keyspace = self.keyspace(key.keyspace)?;
         check_quarantine(keyspace)?;
         let quorum = if request.operation.reads() { (request.quorum, request.node_confirms) } else { (None, None) };
+        let is_linearizable = self.linearizable_key(&request).is_some();
         let merges = matches!(call, PluginCall::Merge);
         let read = self.read_op(key.clone(), quorum)?.began((step.now.mono_us, self.state.epoch)).with_deletes(merges);
         let (tag, bytes) = (self.next_tag(), request.bytes());
         let began = if let PluginCall::Apply(_, Some(dedup)) = &call { dedup.began } else { self.state.epoch };
-        let kind = Kind::Plugin(PluginOp { request, key, call, begun: step.now.mono_us, began, pending: None });
+        let kind =
+            Kind::Plugin(PluginOp { request, key: key.clone(), call, begun: step.now.mono_us, began, pending: None });
         self.insert_op(tag, Op { waiter, deadline, bytes, kind });
-        self.begin_read(step, Op { waiter: Waiter::Plugin(tag), deadline, bytes: 0, kind: Kind::Read(read) });
+        let waiter = Waiter::Plugin(tag);
+        if !is_linearizable {
+            self.begin_read(step, Op { waiter, deadline, bytes: 0, kind: Kind::Read(read) });
+        } else if let Err(error) =
+            self.start_linearizable(step, (waiter, deadline), Request::new(Operation::Get { key: key.clone() }), key)
+        {
+            self.reply(step, waiter, Err(error));
+        }
         Ok(())
+    }
+
+    /// Starts a client's query on the value of a data type.
+    pub(crate) fn start_view_of(
+        &mut self,
+        step: &mut Step<'_>,
+        client: Client,
+        request: Request,
+        key: Key,
+        query: Bytes,
+    ) -> Result<(), OpError> {
+        self.start_plugin_op(step, client, request, key, PluginCall::View(query))
     }
 
     /// Starts the first step of a CRDT update: a quorum read of the key's current state. For a retry, `dedup` tells

@@ -66,7 +66,7 @@ impl ApplyInput {
 }
 
 /// When the value of a put expires, in Unix milliseconds. Zero means never.
-fn expiry_ms(request: &Request, keyspace: &Keyspace, now: Now) -> u64 {
+pub(super) fn expiry_ms(request: &Request, keyspace: &Keyspace, now: Now) -> u64 {
     if !keyspace.takes_lifetimes() {
         return 0;
     }

@@ -25,7 +25,7 @@ fn an_oversized_request_is_refused_before_it_starts() {
     let long_sort = Key { sort_key: vec![b's'; 9].into(), ..key("k") };
     let value = |n| Bytes::from(vec![0; n]);
     let batch = |items, bytes| {
-        let item = Item { key: key("k"), value: Some(value(bytes)), context: None, expires_ms: None };
+        let item = Item { key: key("k"), value: Some(value(bytes)), context: None, expires_ms: None, condition: None };
         Operation::Batch { items: vec![item; items] }
     };
     for (operation, bytes, max) in [
@@ -74,8 +74,9 @@ fn a_node_at_its_operation_limit_is_busy_until_an_operation_ends() {
     assert_eq!(solo.refusal(get()), Err(OpError::Busy { operations: 2 }));
     solo.store_local(&first);
     solo.written(N2, tag(&first), WriteOutcome::Stored);
-    let batch =
-        Operation::Batch { items: vec![Item { key: key("k"), value: None, context: None, expires_ms: None }; 2] };
+    let batch = Operation::Batch {
+        items: vec![Item { key: key("k"), value: None, context: None, expires_ms: None, condition: None }; 2],
+    };
     assert_eq!(solo.refusal(Request::new(batch)), Err(OpError::Busy { operations: 1 }), "a batch counts its items");
     assert_eq!(sends(&solo.submit(get())).len(), 1);
 }

@@ -185,7 +185,7 @@ fn a_delete_needs_a_context() {
     let mut solo = solo();
     let delete = || Request::new(Operation::Delete { key: cart() });
     assert_eq!(solo.refusal(delete()), Err(OpError::ContextNeeded));
-    let items = vec![Item { key: cart(), value: None, context: None, expires_ms: None }];
+    let items = vec![Item { key: cart(), value: None, context: None, expires_ms: None, condition: None }];
     assert_eq!(solo.refusal(Request::new(Operation::Batch { items })), Err(OpError::ContextNeeded));
     let out = solo.submit(Request { context: Some(Context::default()), ..delete() });
     assert!(own_write(&out).1.is_tombstone(), "an empty context is enough");
@@ -206,6 +206,7 @@ fn each_item_of_a_batch_has_its_own_context() {
         value: Some(Bytes::new()),
         context,
         expires_ms: None,
+        condition: None,
     };
     let items = vec![item("a", Some(seen())), item("b", None)];
     let out = solo.submit(Request::new(Operation::Batch { items }));

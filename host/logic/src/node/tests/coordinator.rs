@@ -304,7 +304,7 @@ fn a_retry_of_a_completed_write_is_not_applied_again() {
 #[test]
 fn the_ids_of_batch_items_do_not_collide_with_sequential_request_ids() {
     let mut solo = solo();
-    let items = vec![Item { key: key("k"), value: None, context: None, expires_ms: None }; 3];
+    let items = vec![Item { key: key("k"), value: None, context: None, expires_ms: None, condition: None }; 3];
     solo.submit(Request { request_id: Some(5), ..Request::new(Operation::Batch { items }) });
     for id in 4..9 {
         let out = solo.submit(Request { request_id: Some(id), ..put("v") });
@@ -399,6 +399,7 @@ fn a_batch_replies_in_item_order_whatever_the_outcomes() {
         value: value.map(Bytes::from),
         context: None,
         expires_ms: None,
+        condition: None,
     };
     let items = vec![item("good", Some("v")), item("full", Some("v")), item("slow", None)];
     let out = solo.submit(Request { deadline_ms: Some(100), ..Request::new(Operation::Batch { items }) });

@@ -224,7 +224,13 @@ fn a_range_that_needs_owners_of_an_old_release_fails_and_names_them() {
 #[test]
 fn an_item_with_an_expiry_time_is_refused_if_the_keyspace_has_no_ttls() {
     let mut cluster = TestCluster::new(&Limits::default());
-    let item = Item { key: note(WORDS, "a"), value: Some("a".into()), context: None, expires_ms: Some(u64::MAX) };
+    let item = Item {
+        condition: None,
+        key: note(WORDS, "a"),
+        value: Some("a".into()),
+        context: None,
+        expires_ms: Some(u64::MAX),
+    };
     let request = Request::new(Operation::Batch { items: vec![item] });
     cluster.feed(NodeId(1), Input::Client { ticket: Ticket(1), request });
     assert!(matches!(cluster.replies.pop(), Some((_, Err(OpError::Invalid(text)))) if text.contains("lifetime")));

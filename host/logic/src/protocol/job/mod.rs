@@ -6,6 +6,7 @@
 mod gc;
 mod hint;
 mod moves;
+mod paxos;
 mod plugin;
 mod record;
 mod scrub;
@@ -13,13 +14,16 @@ mod scrub;
 pub use gc::{GcJob, GcOutcome, GcWork, Purge};
 pub use hint::{Hint, HintCount, HintId, HintJob, HintOutcome, HintWork};
 pub use moves::{KeyspaceFilter, MoveJob, MoveOutcome, MoveWork};
+pub use paxos::{Action, BoundJob, Command, DecideJob, Decided, Decision, Draft};
 pub use plugin::{PluginInput, PluginJob, PluginOutput};
 pub use record::{Apply, ApplyAction, CompareJob, ListJob, ReadJob, WriteJob};
 pub use scrub::{Checked, Scanned, ScrubJob, ScrubOutcome, ScrubWork};
 
 use crate::model::id::Key;
+use crate::model::time::Hlc;
 use crate::protocol::exchange::Found;
 use crate::protocol::message::{PageOutcome, ReadOutcome, Refused, WriteOutcome};
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 /// Identifies a disk job within one process. A later job has a greater id.
@@ -47,6 +51,10 @@ pub enum Job {
     Move(MoveJob),
     /// A job that runs one step of tombstone GC, such as checking for undelivered hints or purging tombstones.
     Gc(GcJob),
+    /// Loads or raises the stored upper bound of this node's Paxos promises.
+    Bound(BoundJob),
+    /// Calls a data type plugin to compute the next version of a key in a linearizable keyspace.
+    Decide(Box<DecideJob>),
 }
 
 /// The queue in which a disk job runs. All jobs that change the store share one thread, so merges of a key never
@@ -80,6 +88,9 @@ pub enum Outcome {
     Scrubbed(ScrubOutcome),
     Moved(MoveOutcome),
     Gc(GcOutcome),
+    /// The upper bound of Paxos promises that is now on disk. `None` if the store failed.
+    Bound(Option<Hlc>),
+    Decided(Box<Decision>),
 }
 
 /// A finished disk job, with its outcome and the keys that the job changed. [`Job::done`] is the only constructor, and
@@ -109,7 +120,9 @@ impl Job {
             | Self::Compare(CompareJob { job, .. })
             | Self::Scrub(ScrubJob { job, .. })
             | Self::Move(MoveJob { job, .. })
-            | Self::Gc(GcJob { job, .. }) => *job,
+            | Self::Gc(GcJob { job, .. })
+            | Self::Bound(BoundJob { job, .. }) => *job,
+            Self::Decide(decide) => decide.job,
         }
     }
 
@@ -119,7 +132,7 @@ impl Job {
             Self::Write(_) | Self::Hint(_) => Queue::Commit,
             Self::List(job) if job.ask.scans => Queue::Background,
             Self::Read(_) | Self::List(_) => Queue::Read,
-            Self::Plugin(_) => Queue::Plugin,
+            Self::Plugin(_) | Self::Decide(_) => Queue::Plugin,
             Self::Compare(_) => Queue::Background,
             Self::Scrub(job) => match job.work {
                 ScrubWork::Scan { .. } => Queue::Background,
@@ -130,7 +143,7 @@ impl Job {
                 MoveWork::Survey | MoveWork::CheckSpace => Queue::Background,
                 MoveWork::Flush | MoveWork::Drop { .. } | MoveWork::Sweep { .. } => Queue::Maintenance,
             },
-            Self::Gc(_) => Queue::Maintenance,
+            Self::Gc(_) | Self::Bound(_) => Queue::Maintenance,
         }
     }
 
@@ -174,6 +187,7 @@ impl Job {
                 GcWork::Watermarks | GcWork::Drain { .. } | GcWork::Flush | GcWork::Receipts { .. } => Vec::new(),
             },
             Self::Read(_) | Self::List(_) | Self::Plugin(_) | Self::Hint(_) | Self::Compare(_) => Vec::new(),
+            Self::Bound(_) | Self::Decide(_) => Vec::new(),
         }
     }
 }
@@ -198,7 +212,8 @@ impl Outcome {
             Self::Written(_) | Self::Found(_) | Self::Listed(_) | Self::Hinted(_) => {
                 self.refusal() == Some(Refused::Store)
             }
-            Self::Called(_) => false,
+            Self::Called(_) | Self::Decided(_) => false,
+            Self::Bound(bound) => bound.is_none(),
             Self::Compared(found) => matches!(found, Found::Failed),
             Self::Scrubbed(outcome) => matches!(outcome, ScrubOutcome::Failed),
             Self::Moved(outcome) => matches!(outcome, MoveOutcome::Failed),
@@ -211,7 +226,6 @@ impl Outcome {
 mod tests {
     use super::*;
     use crate::model::record::Record;
-    use crate::model::time::Hlc;
     use crate::testing::{job, key, version};
 
     #[test]

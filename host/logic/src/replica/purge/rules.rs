@@ -62,7 +62,10 @@ impl<'a> Rules<'a> {
     /// after the GC watermark has passed it.
     fn by_latest(&self, latest: &Version) -> Verdict {
         if latest.is_absent(self.horizon.map_or(0, |horizon| horizon.expired_ms)) {
-            Verdict::purge_if(self.is_covered(latest))
+            // In a linearizable keyspace, a purge also erases the ids of the key's writes. A coordinator assumes that
+            // all those writes were created before the GC watermark.
+            let made = Hlc::from_ms(latest.trail.as_ref().map_or(0, |trail| trail.latest_made_ms()));
+            Verdict::purge_if(self.is_covered(latest) && made <= self.watermark.clock)
         } else if latest.expires_ms == 0 {
             Verdict::Keep
         } else {

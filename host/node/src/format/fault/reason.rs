@@ -157,6 +157,12 @@ reasons! {
     /// In a causal keyspace: the owner that coordinates the write can't store it.
     OwnerRefused = "OWNER_REFUSED", Unavailable, SERVICE_UNAVAILABLE, Yes,
         "Remove the cause that the message names.", from(OpError::NoDot { .. });
+    /// The condition of a put or a delete does not hold. Nothing was written.
+    ConditionFailed = "CONDITION_FAILED", FailedPrecondition, PRECONDITION_FAILED, No,
+        "Decide again with the current value and revision, which the error has.", from(OpError::ConditionFailed { .. });
+    /// A write in a linearizable keyspace was retried too late to learn the outcome of its earlier attempt.
+    OutcomeUnknown = "OUTCOME_UNKNOWN", Aborted, CONFLICT, No,
+        "Read the key, then write with a new request id if needed.", from(OpError::Forgotten);
     /// The data type of the keyspace refuses the operation or the question.
     OperationRefused = "OPERATION_REFUSED", InvalidArgument, BAD_REQUEST, No,
         "Correct what the message names.", from(OpError::Type { error: TypeError::Refused(_) });

@@ -43,7 +43,7 @@ macro_rules! label {
 
 label!(
     /// The metric label for the result of a client operation.
-    Outcome, "outcome", 11, {
+    Outcome, "outcome", 12, {
         Ok = "ok",
         /// A read found no value for the key.
         NotFound = "not_found",
@@ -65,6 +65,8 @@ label!(
         TooManySiblings = "too_many_siblings",
         /// The keyspace's data type plugin failed.
         TypeFailed = "type_failed",
+        /// The condition of a write did not hold.
+        ConditionFailed = "condition_failed",
     }
 );
 
@@ -93,7 +95,10 @@ impl Outcome {
             Err(OpError::Invalid(_) | OpError::UnknownKeyspace(_) | OpError::ContextNeeded) => Self::Invalid,
             Err(OpError::TooLarge { .. }) => Self::TooLarge,
             Err(OpError::Busy { .. }) => Self::Busy,
-            Err(OpError::Timeout { .. } | OpError::EarlierAttempt { .. } | OpError::BehindSession) => Self::Timeout,
+            Err(
+                OpError::Timeout { .. } | OpError::EarlierAttempt { .. } | OpError::BehindSession | OpError::Forgotten,
+            ) => Self::Timeout,
+            Err(OpError::ConditionFailed { .. }) => Self::ConditionFailed,
             Err(OpError::QuorumLost { .. }) => Self::QuorumLost,
             Err(
                 OpError::Forming { .. }

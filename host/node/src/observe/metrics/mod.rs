@@ -407,7 +407,7 @@ mod tests {
         let metrics = Metrics::new();
         metrics.reply(
             OperationKind::Put,
-            &Ok(Answer::Written { written: Hlc::ZERO, acks: 2, hints: 0, context: None }),
+            &Ok(Answer::Written { written: Hlc::ZERO, revision: None, acks: 2, hints: 0, context: None }),
             150,
         );
         metrics.reply(

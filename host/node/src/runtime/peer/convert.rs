@@ -2,6 +2,7 @@
 //! counts the rejections.
 
 mod list;
+mod paxos;
 mod sync;
 
 use super::forward;
@@ -88,7 +89,11 @@ pub fn to_wire(message: Message) -> PeerMessage {
         Message::List { tag, epoch, ring_digest, ask } => (tag, Body::List(list::ask_to_wire(epoch, ring_digest, ask))),
         Message::Listed { tag, outcome } => (tag, Body::Listed(list::outcome_to_wire(outcome))),
         Message::Sync { tag, ring_digest, ask } => (tag, Body::Sync(sync::ask_to_wire(ring_digest, ask))),
-        Message::Synced { tag, answer } => (tag, Body::Synced(sync::answer_to_wire(answer))),
+        Message::Synced { tag, answer, promised } => {
+            (tag, Body::Synced(wire::SyncAnswer { promised: promised.0, ..sync::answer_to_wire(answer) }))
+        }
+        Message::Paxos { tag, key, epoch, ring_digest, ask } => (tag, paxos::ask_to_wire(key, epoch, ring_digest, ask)),
+        Message::Voted { tag, vote } => (tag, paxos::vote_to_wire(vote)),
     };
     PeerMessage { tag: tag.0, body: Some(body) }
 }
@@ -138,10 +143,7 @@ pub fn from_wire(message: PeerMessage) -> Result<Message, Malformed> {
             let (epoch, ring_digest) = (Epoch(read.epoch), RingDigest(read.ring_digest));
             Ok(Message::Read { tag, key: key_from_wire(read.key)?, epoch, ring_digest, want })
         }
-        Body::Found(found) => {
-            let outcome = found_from_wire(found)?;
-            Ok(Message::Found { tag, outcome })
-        }
+        Body::Found(found) => Ok(Message::Found { tag, outcome: found_from_wire(found)? }),
         Body::Forward(forwarded) => {
             let request = forward::decode_request(forwarded.request).map_err(|_| Malformed("a damaged request"))?;
             let (remaining_ms, incarnation) = (forwarded.remaining_ms, Incarnation(forwarded.incarnation));
@@ -160,7 +162,11 @@ pub fn from_wire(message: PeerMessage) -> Result<Message, Malformed> {
             Ok(Message::List { tag, epoch, ring_digest, ask: list::ask_from_wire(ask)? })
         }
         Body::Listed(listed) => Ok(Message::Listed { tag, outcome: list::outcome_from_wire(listed)? }),
-        Body::Synced(answer) => Ok(Message::Synced { tag, answer: sync::answer_from_wire(answer)? }),
+        Body::Synced(answer) => {
+            Ok(Message::Synced { tag, promised: Hlc(answer.promised), answer: sync::answer_from_wire(answer)? })
+        }
+        Body::Paxos(ask) => paxos::ask_from_wire(tag, ask),
+        Body::Vote(vote) => Ok(Message::Voted { tag, vote: paxos::vote_from_wire(vote)? }),
     }
 }
 
@@ -302,7 +308,7 @@ mod tests {
             Message::Forwarded { tag, reply: Err(mks_logic::protocol::error::OpError::NoOwner) },
         ]);
         samples.extend(outcomes().map(|outcome| Message::Written { tag, outcome }));
-        samples.extend(list::samples(tag));
+        samples.extend(list::samples(tag).into_iter().chain(paxos::samples(tag)));
         samples
     }
 

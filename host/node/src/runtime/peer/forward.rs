@@ -6,18 +6,19 @@ use bytes::Bytes;
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
 use mks_logic::model::time::Hlc;
+use mks_logic::model::trail::Trail;
 use mks_logic::model::version::{Lineage, Version};
 use mks_logic::port::{Durability, ResolverHash, TypeError};
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::error::OpError;
-use mks_logic::protocol::operation::Operation;
+use mks_logic::protocol::operation::{Condition, Operation};
 use mks_logic::protocol::page::{Listed, Listing, Show, Span};
 use mks_logic::protocol::request::Request;
 use mks_logic::protocol::session::Session;
 use mks_logic::protocol::watch::{Cursor, Poll, Polled};
 use mks_proto::v1::forwarded_error::Error as WireError;
 use mks_proto::v1::forwarded_reply::Reply as WireReply;
-use mks_proto::v1::forwarded_request::Operation as WireOperation;
+use mks_proto::v1::forwarded_request::{Condition as WireCondition, Operation as WireOperation};
 use mks_proto::v1::{
     ForwardedApplied, ForwardedError, ForwardedForming, ForwardedFound, ForwardedList, ForwardedListed, ForwardedNodes,
     ForwardedPoll, ForwardedPolled, ForwardedPut, ForwardedReply, ForwardedRequest, ForwardedShown, ForwardedTally,
@@ -75,6 +76,11 @@ pub fn encode_request(request: &Request) -> Bytes {
         connection: request.connection,
         expires_ms: request.expires_ms,
         session: request.session.as_ref().map(|session| session.to_bytes().into()),
+        condition: request.condition.map(|condition| match condition {
+            Condition::Absent => WireCondition::IfAbsent(true),
+            Condition::Present => WireCondition::IfPresent(true),
+            Condition::Revision(revision) => WireCondition::IfRevision(revision.0),
+        }),
     };
     wire.encode_to_vec().into()
 }
@@ -130,6 +136,11 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, Malformed> {
         connection: wire.connection,
         expires_ms: wire.expires_ms,
         session: wire.session.as_deref().map(session).transpose()?,
+        condition: wire.condition.map(|condition| match condition {
+            WireCondition::IfAbsent(_) => Condition::Absent,
+            WireCondition::IfPresent(_) => Condition::Present,
+            WireCondition::IfRevision(revision) => Condition::Revision(Hlc(revision)),
+        }),
     })
 }
 
@@ -149,19 +160,19 @@ pub fn decode_reply(bytes: Bytes) -> Result<Reply, Malformed> {
 
 fn wire_reply(reply: &Reply) -> ForwardedReply {
     let reply = match reply {
-        Ok(Answer::Written { written, acks, hints, context }) => {
+        Ok(Answer::Written { written, revision, acks, hints, context }) => {
             let context = context.as_ref().map(Context::to_bytes);
-            let (acks, hints) = ((*acks).into(), (*hints).into());
-            WireReply::Written(ForwardedWritten { written: written.0, acks, hints, context })
+            let (acks, hints, revision) = ((*acks).into(), (*hints).into(), revision.map(|revision| revision.0));
+            WireReply::Written(ForwardedWritten { written: written.0, revision, acks, hints, context })
         }
         Ok(Answer::Found { versions, context, latest }) => {
             let context = context.as_ref().map(Context::to_bytes);
             let versions = versions.iter().map(wire_version).collect();
             WireReply::Found(ForwardedFound { versions, context, latest: latest.0 })
         }
-        Ok(Answer::Applied { written, acks, hints, reply }) => {
-            let (acks, hints) = ((*acks).into(), (*hints).into());
-            WireReply::Applied(ForwardedApplied { written: written.0, acks, hints, reply: reply.clone() })
+        Ok(Answer::Applied { written, revision, acks, hints, reply }) => {
+            let (acks, hints, revision) = ((*acks).into(), (*hints).into(), revision.map(|revision| revision.0));
+            WireReply::Applied(ForwardedApplied { written: written.0, revision, acks, hints, reply: reply.clone() })
         }
         Ok(Answer::Viewed { answer }) => WireReply::Viewed(ForwardedViewed { answer: answer.clone() }),
         Ok(Answer::Listed { found, count, rest, read_bytes }) => WireReply::Listed(ForwardedListed {
@@ -188,7 +199,13 @@ fn reply(wire: ForwardedReply) -> Result<Reply, Malformed> {
     match wire.reply.ok_or_else(|| malformed("no reply, or one that is newer than this node"))? {
         WireReply::Written(wire) => {
             let (written, acks, hints) = (Hlc(wire.written), owner_count(wire.acks)?, owner_count(wire.hints)?);
-            Ok(Ok(Answer::Written { written, acks, hints, context: context(wire.context)? }))
+            Ok(Ok(Answer::Written {
+                written,
+                revision: wire.revision.map(Hlc),
+                acks,
+                hints,
+                context: context(wire.context)?,
+            }))
         }
         WireReply::Found(wire) => {
             let versions = wire.versions.into_iter().map(version).collect();
@@ -196,7 +213,13 @@ fn reply(wire: ForwardedReply) -> Result<Reply, Malformed> {
         }
         WireReply::Applied(wire) => {
             let (acks, hints) = (owner_count(wire.acks)?, owner_count(wire.hints)?);
-            Ok(Ok(Answer::Applied { written: Hlc(wire.written), acks, hints, reply: wire.reply }))
+            Ok(Ok(Answer::Applied {
+                written: Hlc(wire.written),
+                revision: wire.revision.map(Hlc),
+                acks,
+                hints,
+                reply: wire.reply,
+            }))
         }
         WireReply::Viewed(wire) => Ok(Ok(Answer::Viewed { answer: wire.answer })),
         WireReply::Listed(ForwardedListed { found, count, rest, read_bytes }) => {
@@ -240,6 +263,11 @@ fn wire_error(error: &OpError) -> WireError {
             WireError::NotUpgraded(ForwardedNodes { nodes: nodes.iter().map(|node| node.0).collect() })
         }
         OpError::BehindSession => WireError::BehindSession(true),
+        OpError::ConditionFailed { current } => {
+            let versions = current.as_deref().map(wire_version).into_iter().collect();
+            WireError::ConditionFailed(ForwardedFound { versions, ..ForwardedFound::default() })
+        }
+        OpError::Forgotten => WireError::Forgotten(true),
         OpError::NoOwner => WireError::NoOwner(true),
         OpError::InProgress => WireError::UnderWay(true),
         OpError::ClockOff { offset_ms } => WireError::ClockOff(*offset_ms),
@@ -287,6 +315,10 @@ fn error(wire: WireError) -> Result<OpError, Malformed> {
         },
         WireError::NotUpgraded(wire) => OpError::NotUpgraded { nodes: wire.nodes.into_iter().map(NodeId).collect() },
         WireError::BehindSession(_) => OpError::BehindSession,
+        WireError::ConditionFailed(mut found) => {
+            OpError::ConditionFailed { current: found.versions.pop().map(version).map(Box::new) }
+        }
+        WireError::Forgotten(_) => OpError::Forgotten,
         WireError::NoOwner(_) => OpError::NoOwner,
         WireError::UnderWay(_) => OpError::InProgress,
         WireError::ClockOff(offset_ms) => OpError::ClockOff { offset_ms },
@@ -406,6 +438,7 @@ fn wire_version(version: &Version) -> ForwardedVersion {
         expires_ms: version.expires_ms,
         digest: version.digest,
         value: version.value.clone(),
+        revision: version.revision().map(|revision| revision.0),
     }
 }
 
@@ -419,7 +452,7 @@ fn version(wire: ForwardedVersion) -> Version {
         digest: wire.digest,
         value: wire.value,
         lineage: Lineage::NONE,
-        trail: None,
+        trail: wire.revision.map(|revision| Trail::of_revision(Hlc(revision)).into()),
     }
 }
 

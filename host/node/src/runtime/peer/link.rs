@@ -125,6 +125,7 @@ impl Load {
 
 fn message_bytes(message: &Message) -> usize {
     use mks_logic::protocol::answer::Answer;
+    use mks_logic::protocol::error::OpError;
     use mks_logic::protocol::message::{PageOutcome, ReadOutcome, WriteOutcome};
     let value = |version: &mks_logic::model::version::Version| version.value.as_ref().map_or(0, bytes::Bytes::len);
     64 + match message {
@@ -138,6 +139,9 @@ fn message_bytes(message: &Message) -> usize {
         Message::Forward { request, .. } => request.bytes(),
         Message::Sync { ask, .. } => ask.bytes(),
         Message::Synced { answer, .. } => answer.bytes(),
+        Message::Paxos { ask, .. } => ask.bytes(),
+        Message::Voted { vote, .. } => vote.bytes(),
+        Message::Forwarded { reply: Err(OpError::ConditionFailed { current: Some(current) }), .. } => value(current),
         Message::Forwarded { reply: Ok(Answer::Found { versions, .. }), .. } => versions.iter().map(value).sum(),
         Message::Forwarded { reply: Ok(Answer::Viewed { answer: Some(answer) }), .. } => answer.len(),
         Message::Forwarded { reply: Ok(Answer::Listed { found, .. }), .. } => found.iter().map(Listed::bytes).sum(),

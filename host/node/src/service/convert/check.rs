@@ -151,6 +151,7 @@ impl<'a> Checker<'a> {
 
     fn read(self, operation: Operation, options: v1::ReadOptions, keyspace: &Keyspace) -> Result<Request, Fault> {
         self.start(Request {
+            condition: None,
             operation,
             quorum: options.r.map(|r| quorum("r", r, keyspace)).transpose()?,
             durability: None,
@@ -260,7 +261,7 @@ impl<'a> Checker<'a> {
             return Err(Fault::invalid("expires_ms is set on a delete, which has no lifetime; leave it out"));
         }
         self.ttl_ms(None, item.expires_ms)?;
-        Ok((Item { key, value: item.value, context, expires_ms: item.expires_ms }, keyspace))
+        Ok((Item { condition: None, key, value: item.value, context, expires_ms: item.expires_ms }, keyspace))
     }
 
     /// Verifies a write's context token and returns its causal context. An empty token gives `None`.
@@ -299,6 +300,7 @@ impl<'a> Checker<'a> {
             confirms_of_all = node_confirms(options.node_confirms, keyspace)?;
         }
         self.start(Request {
+            condition: None,
             operation,
             quorum: quorum_of_all,
             durability: durability(options.durability)?,

@@ -31,7 +31,7 @@ pub fn written(reply: Reply, signer: &TokenSigner) -> Result<WriteResponse, Faul
 
 fn written_part(reply: Reply, signer: &TokenSigner, part: usize) -> Result<WriteResponse, Fault> {
     match reply? {
-        Answer::Written { written, acks, hints, context } => {
+        Answer::Written { written, acks, hints, context, .. } => {
             Ok(write_response(written, (acks, hints), signer.sign(part, context.as_ref())))
         }
         _ => Err(Fault::wrong_answer()),
@@ -71,7 +71,7 @@ pub fn batch(reply: Reply, signer: &TokenSigner) -> Result<BatchResponse, Fault>
 /// Passes on the error of the operation.
 pub fn applied(reply: Reply) -> Result<ApplyResponse, Fault> {
     match reply? {
-        Answer::Applied { written, acks, hints, reply } => Ok(apply_response(written, (acks, hints), reply)),
+        Answer::Applied { written, acks, hints, reply, .. } => Ok(apply_response(written, (acks, hints), reply)),
         _ => Err(Fault::wrong_answer()),
     }
 }
@@ -98,7 +98,7 @@ pub fn session_result(id: u64, signer: &TokenSigner, reply: Reply) -> SessionRes
     use session_result::Result;
     let session = signer.sign_session(&reply);
     let result = match reply {
-        Ok(Answer::Written { written, acks, hints, context }) => {
+        Ok(Answer::Written { written, acks, hints, context, .. }) => {
             let written = write_response(written, (acks, hints), signer.sign(0, context.as_ref()));
             Result::Written(WriteResponse { session, ..written })
         }
@@ -106,7 +106,7 @@ pub fn session_result(id: u64, signer: &TokenSigner, reply: Reply) -> SessionRes
             Ok(found) => Result::Found(GetResponse { session, ..found }),
             Err(context) => return SessionResult { id, context, session, result: Some(Result::NotFound(true)) },
         },
-        Ok(Answer::Applied { written, acks, hints, reply }) => {
+        Ok(Answer::Applied { written, acks, hints, reply, .. }) => {
             Result::Applied(apply_response(written, (acks, hints), reply))
         }
         Ok(Answer::Viewed { answer: Some(answer) }) => Result::Viewed(ViewResponse { answer }),

@@ -47,8 +47,12 @@ impl Node {
         tag: Tag,
         (ring_digest, ask): (RingDigest, SyncAsk),
     ) {
+        // A node that fetches a partition takes over this node's Paxos promises, so those must be known.
+        if ask.range().age == Age::Any && !self.load_promises(step) {
+            return self.send_synced(step, peer, tag, SyncAnswer::Refused(SyncRefused::Busy));
+        }
         if let Some(answer) = self.answer_at_once(step.resolve, peer, ring_digest, &ask) {
-            self.send(step, peer, Message::Synced { tag, answer });
+            self.send_synced(step, peer, tag, answer);
             return;
         }
         let is_move = ask.range().age == Age::Any && ask.range().closed == Epoch(0);
@@ -133,6 +137,10 @@ impl Node {
         }
     }
 
+    fn send_synced(&self, step: &mut Step<'_>, peer: NodeId, tag: Tag, answer: SyncAnswer) {
+        self.send(step, peer, Message::Synced { tag, answer, promised: self.acceptor.highest_promise() });
+    }
+
     pub(super) fn serve_written(&mut self, step: &mut Step<'_>, own: Tag, outcome: &WriteOutcome) {
         let Some(served) = self.anti_entropy.served.get_mut(&own) else { return };
         served.refused += u32::from(!outcome.is_stored());
@@ -164,7 +172,7 @@ impl Node {
             let job = self.new_job(JobFor::Sync(own));
             step.out.push(Effect::Disk(Job::Move(MoveJob { job, work: MoveWork::Flush })));
         } else {
-            self.send(step, peer, Message::Synced { tag, answer });
+            self.send_synced(step, peer, tag, answer);
         }
     }
 
@@ -175,6 +183,6 @@ impl Node {
         };
         let failed = *outcome != MoveOutcome::Flushed;
         let answer = if failed { SyncAnswer::Refused(SyncRefused::Store) } else { answer };
-        self.send(step, peer, Message::Synced { tag, answer });
+        self.send_synced(step, peer, tag, answer);
     }
 }

@@ -228,7 +228,7 @@ fn requests_from_a_node_that_is_no_owner_are_refused() {
     cluster
         .feed(owner, Input::Peer { from: non_owner, clock, message: Message::Sync { tag: Tag(5), ring_digest, ask } });
     let answer = SyncAnswer::Refused(SyncRefused::NotOwner);
-    assert!(cluster.wire.contains(&(owner, non_owner, Message::Synced { tag: Tag(5), answer })));
+    assert!(cluster.wire.contains(&(owner, non_owner, Message::Synced { tag: Tag(5), answer, promised: Hlc::ZERO })));
 }
 
 #[test]

@@ -87,7 +87,7 @@ pub(super) fn answer_to_wire(answer: SyncAnswer) -> wire::SyncAnswer {
         }
         SyncAnswer::Refused(refused) => Answer::Refused(refusal_to_wire(refused)),
     };
-    wire::SyncAnswer { answer: Some(answer) }
+    wire::SyncAnswer { promised: 0, answer: Some(answer) }
 }
 
 pub(super) fn answer_from_wire(answer: wire::SyncAnswer) -> Result<SyncAnswer, Malformed> {
@@ -319,7 +319,8 @@ mod tests {
         assert!(records_from_wire(vec![record]).is_err());
         assert!(records_from_wire(vec![wire::SyncRecord { key: None, record: Bytes::new() }]).is_err());
         assert!(engine_key(vec![0; ENGINE_KEY_BYTES_MAX + 1].into()).is_err());
-        let digests = wire::SyncAnswer { answer: Some(Answer::Digests(wire::SyncDigests { digests: vec![0; 3] })) };
+        let digests =
+            wire::SyncAnswer { promised: 0, answer: Some(Answer::Digests(wire::SyncDigests { digests: vec![0; 3] })) };
         assert!(answer_from_wire(digests).is_err());
         assert!(ask_from_wire(wire::SyncAsk { range: Some(good), ask: None, ring_digest: 0 }).is_err());
         assert!(refusal_from_wire(wire::SyncRefusal { reason: 7, epoch: 0 }).is_err());

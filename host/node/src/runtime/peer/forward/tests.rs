@@ -64,9 +64,9 @@ fn replies() -> Vec<Reply> {
     };
     let refused = "2 disks are full".to_owned();
     let mut replies = vec![
-        Ok(Answer::Written { written: Hlc(9), acks: 2, hints: 1, context: None }),
-        Ok(Answer::Applied { written: Hlc(9), acks: 2, hints: 1, reply: None }),
-        Ok(Answer::Applied { written: Hlc(9), acks: 2, hints: 0, reply: Some("true".into()) }),
+        Ok(Answer::Written { written: Hlc(9), revision: None, acks: 2, hints: 1, context: None }),
+        Ok(Answer::Applied { written: Hlc(9), revision: None, acks: 2, hints: 1, reply: None }),
+        Ok(Answer::Applied { written: Hlc(9), revision: None, acks: 2, hints: 0, reply: Some("true".into()) }),
         Ok(Answer::Viewed { answer: None }),
         Ok(Answer::Listed { found: Vec::new(), count: 7, rest: None, read_bytes: 0 }),
         Ok(Answer::Listed {
@@ -86,7 +86,7 @@ fn replies() -> Vec<Reply> {
         Err(OpError::Type { error: TypeError::Refused("no".into()) }),
         Err(OpError::Type { error: TypeError::Failed("it trapped".into()) }),
         Err(OpError::Type { error: TypeError::Quarantined("words@0.1.0".into()) }),
-        Ok(Answer::Written { written: Hlc(9), acks: 2, hints: 0, context: Some(some_context()) }),
+        Ok(Answer::Written { written: Hlc(9), revision: None, acks: 2, hints: 0, context: Some(some_context()) }),
         Ok(Answer::Found { latest: Hlc(8), versions: Vec::new(), context: None }),
         Ok(Answer::Found { latest: Hlc(8), versions: Vec::new(), context: Some(Context::default()) }),
         Ok(Answer::Found {

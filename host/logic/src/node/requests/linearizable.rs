@@ -1,0 +1,230 @@
+//! Routes the requests for single keys of linearizable keyspaces, and serves reads in one round trip.
+//!
+//! Any node could run a Paxos round, but two that do so for the same key abort each other's rounds. So requests go to
+//! the key's first reachable owner, which runs them in `rounds`. That choice affects only speed: if the owner fails or
+//! is slow, the next one takes over at once.
+//!
+//! A read first *peeks* at the owners. If a majority has accepted the same version, that version is the answer.
+//! Otherwise the read joins a round.
+
+use super::forward::is_local_failure;
+use super::plugin::prefer_unknown;
+use super::rounds::found;
+use crate::cluster::{Keyspace, RingDigest};
+use crate::coordinator::quorum::Verdict;
+use crate::coordinator::retry::uuid_v7;
+use crate::coordinator::votes::Votes;
+use crate::model::id::{Epoch, Incarnation, Key, NodeId};
+use crate::node::{Client, Kind, Node, Op, Step, Waiter};
+use crate::port::TypeError;
+use crate::protocol::answer::Reply;
+use crate::protocol::error::OpError;
+use crate::protocol::message::{Message, PaxosAsk, Tag, Vote, Want};
+use crate::protocol::operation::Operation;
+use crate::protocol::request::Request;
+use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+/// The longest wait for the owner that a request was forwarded to, in microseconds. Then the next owner takes over.
+const TAKE_OVER_US: u64 = 1_000_000;
+
+/// A linearizable read that waits for the owners to report their versions.
+#[derive(Debug)]
+pub(crate) struct Peek {
+    request: Request,
+    key: Key,
+    pub(super) votes: Votes,
+    /// Whether the read has stopped waiting for slow owners.
+    is_overdue: bool,
+}
+
+impl Node {
+    /// The key of a request that must be linearizable. `None` for any other request, and for a read that asks for fewer
+    /// owners than a majority.
+    pub(crate) fn linearizable_key<'a>(&self, request: &'a Request) -> Option<&'a Key> {
+        let is_weak = |keyspace: &Keyspace| request.operation.reads() && request.quorum.is_some_and(|r| r < keyspace.r);
+        let is_linearizable = |keyspace: &Keyspace| keyspace.is_linearizable() && !is_weak(keyspace);
+        request.operation.key().filter(|key| self.keyspace(key.keyspace).is_ok_and(is_linearizable))
+    }
+
+    /// Starts a linearizable request for `key`.
+    pub(crate) fn start_linearizable(
+        &mut self,
+        step: &mut Step<'_>,
+        client: Client,
+        mut request: Request,
+        key: Key,
+    ) -> Result<(), OpError> {
+        if !request.operation.reads() && request.request_id.is_none() {
+            // Nodes retry a write by themselves, so every write needs an id.
+            let random = [(); 2].map(|()| u128::from(self.serial.random_below(u64::MAX)));
+            request.request_id = Some(uuid_v7(step.now.wall_ms, random[0] << 64 | random[1]));
+        }
+        let (keyspace, partition) = self.place_of(&key);
+        let is_owner = self.state.owners_of(partition, keyspace).read.contains(&self.me);
+        if matches!(request.operation, Operation::Get { .. }) && is_owner && !self.rounds.is_running(&key) {
+            return self.start_peek(step, client, request, key);
+        }
+        self.route_linearizable(step, client, request, key, Default::default())
+    }
+
+    /// Forwards a request to the first reachable owner of `key` that is not in `tried`, or coordinates it here.
+    /// `is_retry` is true if an owner in `tried` may have applied the request.
+    fn route_linearizable(
+        &mut self,
+        step: &mut Step<'_>,
+        client @ (waiter, deadline): Client,
+        request: Request,
+        key: Key,
+        (mut tried, is_retry): (BTreeSet<NodeId>, bool),
+    ) -> Result<(), OpError> {
+        let place @ (keyspace, partition) = self.place_of(&key);
+        let owners = self.state.owners_of(partition, keyspace).read;
+        let is_fit = |owner: &NodeId| match *owner == self.me {
+            true => self.check_coordinates(step.now).is_ok(),
+            false => self.is_reachable(*owner) && !tried.contains(owner),
+        };
+        let may_forward = matches!(waiter, Waiter::Client(_) | Waiter::Item { .. });
+        let Some(to) = owners.iter().copied().find(is_fit).filter(|owner| may_forward && *owner != self.me) else {
+            if !owners.iter().any(|owner| *owner == self.me || self.is_linked(*owner)) {
+                return Err(OpError::NoOwner);
+            }
+            return match &request.operation {
+                Operation::View { query, .. } => self.start_view_of(step, client, request.clone(), key, query.clone()),
+                _ => self.join_round(step, client, &request, key),
+            };
+        };
+        tried.insert(to);
+        let forward = Kind::Forward { to, request, place, tried, is_retry };
+        let tag = self.send_forward(step, client, forward, Incarnation(0));
+        let wait_us = (deadline.saturating_sub(step.now.mono_us) / 2).min(TAKE_OVER_US);
+        self.hedges.insert((step.now.mono_us + wait_us, tag));
+        Ok(())
+    }
+
+    /// Whether the operation is a linearizable request that this node has forwarded to an owner.
+    pub(crate) fn forwards_linearizable(&self, tag: Tag) -> bool {
+        let kind = self.ops.get(&tag).map(|op| &op.kind);
+        matches!(kind, Some(Kind::Forward { request, .. }) if self.linearizable_key(request).is_some())
+    }
+
+    /// Handles the reply to a linearizable request that this node has forwarded.
+    pub(crate) fn linearizable_forwarded(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
+        let Some(Op { kind: Kind::Forward { request, is_retry, .. }, .. }) = self.ops.get(&tag) else { return };
+        let unknown = is_retry.then(|| self.unknown_outcome(request));
+        match reply {
+            Err(error) if is_local_failure(&error) => self.take_over(step, tag, false),
+            reply @ (Ok(_) | Err(OpError::Type { error: TypeError::Refused(_) })) => self.finish(step, tag, reply),
+            Err(error) => self.finish(step, tag, Err(prefer_unknown(unknown, error))),
+        }
+    }
+
+    /// Gives up on the owner that a linearizable request was forwarded to, and passes the request to the next owner.
+    /// `may_have_run` is false if the first owner has reported that it did nothing.
+    pub(crate) fn take_over(&mut self, step: &mut Step<'_>, tag: Tag, may_have_run: bool) {
+        let Some(Op { waiter, deadline, kind: Kind::Forward { mut request, tried, is_retry, .. }, .. }) =
+            self.remove_op(tag)
+        else {
+            return;
+        };
+        let Some(key) = request.operation.key().cloned() else { return };
+        let is_retry = is_retry || may_have_run && !request.operation.reads();
+        request.retried |= is_retry;
+        let unknown = is_retry.then(|| self.unknown_outcome(&request));
+        if let Err(error) = self.route_linearizable(step, (waiter, deadline), request, key, (tried, is_retry)) {
+            self.reply(step, waiter, Err(prefer_unknown(unknown, error)));
+        }
+    }
+
+    fn start_peek(
+        &mut self,
+        step: &mut Step<'_>,
+        (waiter, deadline): Client,
+        request: Request,
+        key: Key,
+    ) -> Result<(), OpError> {
+        let votes = Votes::new(self.replica_set(&key, false, (None, None))?);
+        let (tag, bytes) = (self.next_tag(), request.bytes());
+        let kind = Kind::Peek(Box::new(Peek { request, key, votes, is_overdue: false }));
+        self.insert_op(tag, Op { waiter, deadline, bytes, kind });
+        self.hedges.insert((step.now.mono_us + self.limits.hedge_after_ms * 1_000, tag));
+        self.send_peek(step, tag, None);
+        Ok(())
+    }
+
+    /// Asks the owners that have not answered a peek, or only the given owner. Only this node returns the value, and
+    /// the other owners return digests.
+    pub(crate) fn send_peek(&mut self, step: &mut Step<'_>, tag: Tag, only: Option<NodeId>) {
+        let Some(Op { kind: Kind::Peek(peek), .. }) = self.ops.get(&tag) else { return };
+        let (key, me) = (peek.key.clone(), self.me);
+        let owners = peek.votes.unanswered().filter(|owner| only.is_none_or(|only| only == *owner)).collect();
+        let ask = |owner| PaxosAsk::Peek(if owner == me { Want::Record } else { Want::Digest });
+        self.ask_owners(step, (tag, &key), (self.state.epoch, self.ring_digests.of(self.state.epoch)), owners, ask);
+    }
+
+    /// Sends a Paxos request to `owners`. This node is asked last, because its answer may end the operation at once.
+    pub(crate) fn ask_owners(
+        &mut self,
+        step: &mut Step<'_>,
+        (tag, key): (Tag, &Key),
+        (epoch, ring_digest): (Epoch, RingDigest),
+        owners: Vec<NodeId>,
+        ask: impl Fn(NodeId) -> PaxosAsk,
+    ) {
+        for peer in owners.iter().copied().filter(|owner| *owner != self.me) {
+            self.send(step, peer, Message::Paxos { tag, key: key.clone(), epoch, ring_digest, ask: ask(peer) });
+        }
+        if owners.contains(&self.me) {
+            self.serve_paxos(step, (self.me, tag), key.clone(), epoch, ask(self.me));
+        }
+    }
+
+    /// Handles an owner's answer to a peek, a prepare or an accept.
+    pub(crate) fn on_voted(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, vote: Vote) {
+        let Some(Op { kind: Kind::Peek(peek), bytes, .. }) = self.ops.get_mut(&tag) else {
+            return self.round_voted(step, tag, owner, vote);
+        };
+        let bytes = *bytes + vote.bytes();
+        peek.votes.count(owner, vote);
+        if self.reserve_bytes(tag, bytes) { self.advance_peek(step, tag, false) } else { self.reject_busy(step, tag) }
+    }
+
+    /// Answers a read if the owners agree, or passes it to a round if they can't. With `is_overdue`, stops waiting for
+    /// slow owners.
+    pub(crate) fn advance_peek(&mut self, step: &mut Step<'_>, tag: Tag, is_overdue: bool) {
+        if let Some(Op { kind: Kind::Peek(peek), .. }) = self.ops.get_mut(&tag) {
+            peek.is_overdue |= is_overdue;
+        }
+        let Some(Op { kind: Kind::Peek(peek), .. }) = self.ops.get(&tag) else { return };
+        let (votes, version) = (&peek.votes, peek.votes.latest());
+        let is_expired =
+            version.is_some_and(|version| version.is_expired(step.now.wall_ms.max(votes.purged().expired_ms)));
+        // Answers from the owners of an earlier ring prove nothing if they were given in a later epoch.
+        let is_current = self.is_for_current_owners(&peek.key, votes);
+        if votes.is_chosen() && is_current && !is_expired {
+            let latest = version.map(|version| version.written).unwrap_or_default();
+            let answer = found(version.filter(|version| !version.is_tombstone()).cloned(), latest);
+            self.stats.paxos.fast_reads += 1;
+            return self.finish(step, tag, Ok(answer));
+        }
+        let is_due = |owner: NodeId| owner == self.me || self.is_linked(owner);
+        let is_quorate = votes.verdict() == Verdict::Won && !votes.unanswered().any(|owner| owner == self.me);
+        let waits =
+            votes.unanswered().any(is_due) && !(peek.is_overdue && (is_quorate || votes.refusers().count() > 0));
+        if waits && is_current && !is_expired {
+            return;
+        }
+        let Some(Op { waiter, deadline, kind: Kind::Peek(peek), .. }) = self.remove_op(tag) else { return };
+        if let Err(error) =
+            self.route_linearizable(step, (waiter, deadline), peek.request, peek.key, Default::default())
+        {
+            self.reply(step, waiter, Err(error));
+        }
+    }
+
+    /// Whether `votes` counts the answers of exactly the nodes that own `key` now.
+    pub(crate) fn is_for_current_owners(&self, key: &Key, votes: &Votes) -> bool {
+        self.replica_set(key, false, (None, None)).is_ok_and(|now| now == *votes.replicas())
+    }
+}

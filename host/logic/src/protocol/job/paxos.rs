@@ -1,0 +1,110 @@
+//! Jobs for linearizable keyspaces.
+
+use super::JobId;
+use crate::model::id::{Epoch, Key};
+use crate::model::time::Hlc;
+use crate::model::version::Version;
+use crate::port::{ResolverHash, TypeError};
+use crate::protocol::message::Purged;
+use crate::protocol::operation::Condition;
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+/// Stores an upper bound for the Paxos ballots that this node promises. After a restart, the bound replaces the
+/// promises, which are kept only in memory.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BoundJob {
+    pub job: JobId,
+    /// The new bound. A higher stored bound stays, so zero only loads the stored bound.
+    pub raise_to: Hlc,
+}
+
+/// Computes the next version of a key whose requests need the keyspace's data type plugin.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DecideJob {
+    pub job: JobId,
+    pub plugin: ResolverHash,
+    pub draft: Draft,
+}
+
+/// The input of one Paxos round: the latest version of a key, and the requests to apply to it in order.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Draft {
+    pub key: Key,
+    /// The version with the highest ballot among a majority of the owners. `None` if none of them has a record.
+    pub base: Option<Version>,
+    pub purged: Purged,
+    pub ballot: Hlc,
+    pub epoch: Epoch,
+    /// The coordinator's wall clock in Unix milliseconds.
+    pub wall_ms: u64,
+    /// At most [`Self::COMMANDS_MAX`] requests.
+    pub commands: Vec<Command>,
+}
+
+impl Draft {
+    /// The most requests in one round. Ballots are multiples of this number, and the requests of a round get the
+    /// numbers up to their ballot as revisions. So no two writes of a key share a revision.
+    pub const COMMANDS_MAX: usize = 64;
+}
+
+/// A client's request for one key of a linearizable keyspace.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Command {
+    pub action: Action,
+    pub condition: Option<Condition>,
+    /// When the new value expires, in Unix milliseconds. Zero: never. `None`: the value keeps its current expiry.
+    pub expires_ms: Option<u64>,
+    /// Identifies the write across its attempts: a hash of the request id and the content.
+    pub id: u64,
+    /// The creation time that the request id contains, in Unix milliseconds. `None` unless the id is a UUIDv7.
+    pub made_ms: Option<u64>,
+    /// Whether the request was sent before, to this node or to another one.
+    pub retried: bool,
+    /// The revision under which this coordinator first proposed the write, in a round that did not finish.
+    pub proposed: Option<Hlc>,
+    /// The client connection that sent the request. A plugin failure is attributed to this connection.
+    pub connection: u64,
+}
+
+/// What a request does to a key of a linearizable keyspace.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Action {
+    Read,
+    Put(Bytes),
+    Delete,
+    /// Applies this operation of the keyspace's data type.
+    Apply(Bytes),
+    /// Replaces the value by this exported state of the keyspace's data type.
+    PutState(Bytes),
+}
+
+/// The result of applying the requests of one Paxos round. It takes effect once a majority accepts the version.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Decision {
+    /// The version to propose.
+    pub version: Version,
+    /// False if the version only repeats the key's previous one under the new ballot.
+    pub is_change: bool,
+    /// The result of each request, in order.
+    pub results: Vec<Decided>,
+}
+
+/// The result of one request in a linearizable keyspace.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Decided {
+    /// The value that a read found, or `None` if the key is absent.
+    Read(Option<Version>),
+    /// This attempt of the write, or an earlier one, was applied.
+    Applied {
+        revision: Hlc,
+        /// The data type's reply. `None` if there is none, or if an earlier attempt got it.
+        reply: Option<Bytes>,
+    },
+    /// The condition does not hold. The field is the key's value, or `None` if the key is absent.
+    ConditionFailed(Option<Version>),
+    /// The data type rejected the write, or failed.
+    NotApplied(TypeError),
+    /// The key no longer records whether an earlier attempt of the write was applied.
+    Forgotten,
+}

@@ -1,0 +1,88 @@
+//! The Paxos messages with which the owners of a key in a linearizable keyspace agree on its next version.
+//!
+//! The ballot of a version is its timestamp. `docs/design/linearizable.md` describes the protocol.
+
+use super::{Refused, Want};
+use crate::model::id::Epoch;
+use crate::model::time::Hlc;
+use crate::model::version::Version;
+
+/// A coordinator's request to an owner of a key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum PaxosAsk {
+    /// Report the stored version or its digest, and promise nothing. This is the fast path of reads.
+    Peek(Want),
+    /// Promise to accept no ballot below `ballot`, and report the stored version (Paxos phase 1).
+    Prepare { ballot: Hlc },
+    /// Store the version, unless a higher ballot was promised (Paxos phase 2).
+    Accept {
+        version: Version,
+        /// Also promise this ballot, so that the coordinator's next write can skip phase 1.
+        next: Hlc,
+    },
+}
+
+/// An owner's answer to a [`PaxosAsk`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Vote {
+    /// The answer to a peek or a prepare.
+    Report(Report),
+    /// The owner has the proposed version on disk.
+    Accepted {
+        /// Whether the owner has also promised the coordinator's next ballot.
+        promised_next: bool,
+    },
+    /// The ballot is too low. The coordinator must retry above `ballot`.
+    Outbid {
+        ballot: Hlc,
+    },
+    /// The request is from an older epoch than the owner accepts.
+    StaleEpoch {
+        current: Epoch,
+    },
+    Refused(Refused),
+}
+
+/// What an owner stores for a key.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Report {
+    /// The stored version. `None` if the key has no record, or if only the digest was requested.
+    pub version: Option<Version>,
+    /// The digest of the record. Zero if the key has no record.
+    pub digest: u64,
+    /// A version up to this ballot may have reached the owner by repair, against one of its promises. Such a version
+    /// does not count as accepted. Zero: the stored version counts, and so does its absence.
+    pub doubt: Hlc,
+    pub purged: Purged,
+}
+
+/// How far tombstone GC has purged a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Purged {
+    /// Tombstones up to this timestamp may be gone.
+    pub written: Hlc,
+    /// Values that expired up to this Unix time in milliseconds may be gone.
+    pub expired_ms: u64,
+}
+
+impl PaxosAsk {
+    /// The size of the value in the request.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Accept { version, .. } => version.value_bytes(),
+            Self::Peek(_) | Self::Prepare { .. } => 0,
+        }
+    }
+}
+
+impl Vote {
+    /// The size of the value in the answer.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Report(Report { version: Some(version), .. }) => version.value_bytes(),
+            _ => 0,
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Applies clients' requests to the latest version of a key in a linearizable keyspace.
+//!
+//! This is the change function of CASPaxos. It checks conditions, recognizes retries, and calls the data type. It
+//! touches no store: the result takes effect only when a majority of the owners accept it.
+
+use crate::index::digest::key_hash;
+use crate::model::id::Dot;
+use crate::model::time::Hlc;
+use crate::model::trail::{RETRY_WINDOW_MS, Trail, TrailEntry};
+use crate::model::version::{Lineage, Version, value_digest};
+use crate::port::{DataTypes, NewState, ResolverHash, TypeError};
+use crate::protocol::job::{Action, Command, Decided, Decision, Draft};
+use crate::protocol::operation::Condition;
+use alloc::format;
+use alloc::sync::Arc;
+use bytes::Bytes;
+
+/// A request whose id is older than this many milliseconds is treated as a retry, even if it is not marked as one. It
+/// may be a delayed first attempt whose retry has already finished.
+const DELAYED_MS: u64 = 2_000;
+
+/// The data type plugin of a keyspace, if it has one.
+type DataType<'a> = Option<(&'a dyn DataTypes, ResolverHash)>;
+
+/// The state of a key while the requests of a round are applied to it.
+struct Register<'a> {
+    draft: &'a Draft,
+    data_type: DataType<'a>,
+    value: Option<Bytes>,
+    digest: u64,
+    expires_ms: u64,
+    trail: Trail,
+    is_change: bool,
+}
+
+/// Applies the requests of `draft` in order. Returns the version to propose, and the result of each request.
+#[must_use]
+pub fn decide(draft: &Draft, data_type: DataType<'_>) -> Decision {
+    let mut register = Register::of(draft, data_type);
+    let revisions = (draft.ballot.0 + 1).saturating_sub(Draft::COMMANDS_MAX as u64)..=draft.ballot.0;
+    let results = draft.commands.iter().zip(revisions).map(|(command, at)| register.run(command, Hlc(at))).collect();
+    let trail = core::mem::take(&mut register.trail);
+    Decision { version: register.version(trail), is_change: register.is_change, results }
+}
+
+impl<'a> Register<'a> {
+    fn of(draft: &'a Draft, data_type: DataType<'a>) -> Self {
+        let base = draft.base.as_ref();
+        let trail = base.and_then(|base| base.trail.as_deref().cloned());
+        let trail = trail.unwrap_or_else(|| Trail::forgetting(draft.purged.written));
+        // Replace an expired value by a tombstone. Otherwise a node with a slower clock could still read the value
+        // after this round has reported it as absent.
+        let wall_ms = draft.wall_ms.max(draft.purged.expired_ms);
+        let is_change = base.is_some_and(|base| base.is_expired(wall_ms));
+        let (value, digest, expires_ms) =
+            base.filter(|_| !is_change).map_or((None, 0, 0), |base| (base.value.clone(), base.digest, base.expires_ms));
+        Self { draft, data_type, value, digest, expires_ms, trail, is_change }
+    }
+
+    fn version(&self, trail: Trail) -> Version {
+        Version {
+            dot: Version::REGISTER_DOT,
+            written: self.draft.ballot,
+            epoch: self.draft.epoch,
+            expires_ms: self.expires_ms,
+            digest: self.digest,
+            value: self.value.clone(),
+            lineage: Lineage::NONE,
+            trail: Some(Arc::new(trail)),
+        }
+    }
+
+    /// The revision of the key's value, or `None` if the key is absent.
+    fn revision(&self) -> Option<Hlc> {
+        self.value.is_some().then_some(self.trail.revision)
+    }
+
+    /// The key's value for a reply to a client, or `None` if the key is absent.
+    fn current(&self) -> Option<Version> {
+        self.revision().map(|revision| self.version(Trail::of_revision(revision)))
+    }
+
+    /// Runs one request. If it writes, its revision is `revision`.
+    fn run(&mut self, command: &Command, revision: Hlc) -> Decided {
+        if command.action == Action::Read {
+            return Decided::Read(self.current());
+        }
+        if let Some(earlier) = self.trail.find(command.id) {
+            return self.repeat(command, earlier);
+        }
+        let wall_ms = self.draft.wall_ms;
+        let is_delayed = |made_ms: u64| (DELAYED_MS..RETRY_WINDOW_MS).contains(&wall_ms.saturating_sub(made_ms));
+        let is_retry = command.retried || command.made_ms.is_some_and(is_delayed);
+        if self.may_be_forgotten(command, is_retry) {
+            return Decided::Forgotten;
+        }
+        let result = self.write(command, revision);
+        let is_applied = matches!(result, Decided::Applied { .. });
+        // Record the rejection of a retry too. Another attempt may still be on its way, and must not succeed after the
+        // client was told that the write failed.
+        let is_rejected = matches!(result, Decided::ConditionFailed(_) | Decided::NotApplied(TypeError::Refused(_)));
+        if is_applied || is_rejected && (is_retry || command.proposed.is_some()) {
+            let made_ms = command.made_ms.map_or(wall_ms, |made_ms| made_ms.min(wall_ms + RETRY_WINDOW_MS));
+            self.trail.push(TrailEntry { id: command.id, revision, made_ms, is_applied });
+            self.is_change = true;
+        }
+        result
+    }
+
+    /// Gives a retry the outcome of its earlier attempt.
+    fn repeat(&self, command: &Command, earlier: TrailEntry) -> Decided {
+        match command.condition {
+            _ if earlier.is_applied => Decided::Applied { revision: earlier.revision, reply: None },
+            Some(_) => Decided::ConditionFailed(self.current()),
+            None => Decided::NotApplied(TypeError::Refused(
+                "the data type refused an earlier attempt of this request".into(),
+            )),
+        }
+    }
+
+    /// Whether an earlier attempt of the write could be among the writes that the trail no longer lists.
+    fn may_be_forgotten(&self, command: &Command, is_retry: bool) -> bool {
+        let Trail { forgotten_revision, forgotten_ms, .. } = self.trail;
+        // A write that expects a revision can only have been applied directly after that revision.
+        if let Some(Condition::Revision(expected)) = command.condition
+            && (forgotten_revision <= expected || self.revision() == Some(expected))
+        {
+            return false;
+        }
+        let wall_ms = self.draft.wall_ms;
+        let made_ms = command.made_ms.map_or(wall_ms.saturating_sub(RETRY_WINDOW_MS), |made_ms| made_ms.min(wall_ms));
+        is_retry && made_ms <= forgotten_ms || command.proposed.is_some_and(|proposed| proposed <= forgotten_revision)
+    }
+
+    fn write(&mut self, command: &Command, revision: Hlc) -> Decided {
+        if command.condition.is_some_and(|condition| !condition.holds(self.revision())) {
+            return Decided::ConditionFailed(self.current());
+        }
+        match self.next_value(command, revision) {
+            Ok((value, reply)) => {
+                self.expires_ms = if value.is_some() { command.expires_ms.unwrap_or(self.expires_ms) } else { 0 };
+                (self.digest, self.value) = (value_digest(value.as_deref()), value);
+                Decided::Applied { revision, reply }
+            }
+            Err(error) => Decided::NotApplied(error),
+        }
+    }
+
+    /// Returns the value after a write, and the data type's reply to the client.
+    fn next_value(&self, command: &Command, revision: Hlc) -> Result<(Option<Bytes>, Option<Bytes>), TypeError> {
+        let data_type = || self.data_type.ok_or(TypeError::Unknown(ResolverHash::NONE));
+        match &command.action {
+            Action::Read => Ok((self.value.clone(), None)),
+            Action::Put(value) => Ok((Some(value.clone()), None)),
+            Action::Delete => Ok((None, None)),
+            Action::Apply(operation) => {
+                // All operations run in one sequence, so the plugin sees a single actor whose counter is the revision.
+                let (types, plugin) = data_type()?;
+                let at = (Dot { counter: revision.0, ..Version::REGISTER_DOT }, revision);
+                let applied = types.apply(plugin, at, self.value.as_slice(), operation);
+                if let Err(TypeError::Failed(reason)) = &applied {
+                    types.blame(plugin, key_hash(&self.draft.key.engine_key(0)), command.connection, reason);
+                }
+                applied.map(|NewState { state, reply }| (Some(state), reply))
+            }
+            // Joining the state with itself makes the plugin decode it, which validates the client's input.
+            Action::PutState(state) => {
+                match data_type().and_then(|(types, plugin)| types.join(plugin, &[state.clone(), state.clone()])) {
+                    Ok(state) => Ok((Some(state), None)),
+                    Err(TypeError::Failed(reason)) => {
+                        Err(TypeError::Refused(format!("it can't read this state: {reason}")))
+                    }
+                    Err(error) => Err(error),
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
