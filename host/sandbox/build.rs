@@ -28,13 +28,14 @@ const ADAPTERS: [(&str, &str); 4] =
 /// The built-in storage engines, as (directory, plugin name).
 const ENGINES: [(&str, &str); 1] = [("bitcask", "bitcask")];
 /// The built-in data types, as (directory, plugin name).
-const DATA_TYPES: [(&str, &str); 6] = [
+const DATA_TYPES: [(&str, &str); 7] = [
     ("g-counter", "g-counter"),
     ("hyperloglog", "hyperloglog"),
     ("lww-map", "lww-map"),
     ("max", "max"),
     ("or-set", "or-set"),
     ("pn-counter", "pn-counter"),
+    ("stock", "stock"),
 ];
 /// The built-in resolvers that merge siblings at read time, as (directory, plugin name).
 const MERGERS: [(&str, &str); 1] = [("cart-merge", "cart-merge")];

@@ -16,7 +16,8 @@ macro_rules! standard {
     };
 }
 
-const STANDARD: [(&str, &[u8]); 6] = standard!["g-counter", "pn-counter", "or-set", "lww-map", "max", "hyperloglog"];
+const STANDARD: [(&str, &[u8]); 7] =
+    standard!["g-counter", "pn-counter", "or-set", "lww-map", "max", "hyperloglog", "stock"];
 
 fn dot(counter: u64) -> Dot {
     Dot { node: NodeId(1), incarnation: Incarnation(1), counter }
