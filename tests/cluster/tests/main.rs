@@ -27,6 +27,7 @@ mod healing;
 mod http;
 mod kills;
 mod languages;
+mod linearizable;
 mod members;
 mod memory;
 mod repair;
