@@ -3,7 +3,8 @@
 //! The trailer `grpc-status-details-bin` holds a `google.rpc.Status`, which holds the detail in an `Any`. The gRPC
 //! libraries of all languages can decode that format.
 
-use crate::v1::ErrorDetail;
+use crate::v1::{ErrorDetail, Version};
+use bytes::Bytes;
 use prost::Message as _;
 use prost_types::Any;
 use tonic::{Code, Status};
@@ -22,7 +23,7 @@ const DETAIL_TYPE_URL: &str = "type.googleapis.com/mks.v1.ErrorDetail";
 /// Builds a gRPC status from `detail`, and attaches `detail` to it.
 ///
 /// A status above [`STATUS_BYTES_MAX`] bytes is shortened: its message is truncated, and its causal context is dropped
-/// if larger than [`CONTEXT_BYTES_MAX`] bytes.
+/// if larger than [`CONTEXT_BYTES_MAX`] bytes. The current value of a failed condition is dropped first.
 #[must_use]
 pub fn status_of(detail: &ErrorDetail) -> Status {
     let code = i32::try_from(detail.code).unwrap_or(Code::Unknown as i32);
@@ -30,9 +31,16 @@ pub fn status_of(detail: &ErrorDetail) -> Status {
         let any = Any { type_url: DETAIL_TYPE_URL.into(), value: detail.encode_to_vec() };
         RpcStatus { code, message: message.into(), details: vec![any] }.encode_to_vec()
     };
-    let details = encode(&detail.message, detail);
-    if header_bytes(&detail.message, &details) <= STATUS_BYTES_MAX {
-        return Status::with_details(Code::from_i32(code), detail.message.clone(), details.into());
+    // Compare the size first, so that a large value is not copied only to be dropped.
+    if detail.encoded_len() <= STATUS_BYTES_MAX {
+        let details = encode(&detail.message, detail);
+        if header_bytes(&detail.message, &details) <= STATUS_BYTES_MAX {
+            return Status::with_details(Code::from_i32(code), detail.message.clone(), details.into());
+        }
+    }
+    if let Some(current) = detail.current.as_ref().filter(|current| !current.value.is_empty()) {
+        let current = Some(Version { value: Bytes::new(), ..current.clone() });
+        return status_of(&ErrorDetail { current, value_omitted: true, ..detail.clone() });
     }
     let message = shortened(&detail.message, MESSAGE_BYTES_MAX);
     let mut rest = ErrorDetail { message: String::new(), ..detail.clone() };
@@ -74,7 +82,6 @@ pub fn detail_of(status: &Status) -> Option<ErrorDetail> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::Bytes;
 
     #[test]
     fn a_detail_round_trips_through_a_status() {
@@ -87,7 +94,7 @@ mod tests {
             owners: 3,
             hints: 1,
             context: Bytes::new(),
-            session: Bytes::new(),
+            ..ErrorDetail::default()
         };
         let status = status_of(&detail);
         assert_eq!(status.code(), Code::DeadlineExceeded);
@@ -123,6 +130,21 @@ mod tests {
                     }
                 }
             }
+        }
+    }
+
+    #[test]
+    fn a_current_value_is_whole_or_marked_as_omitted() {
+        for bytes in [0, 1, 2_000, 2_900, 3_000, 3_100, STATUS_BYTES_MAX, 1 << 20] {
+            let current = Version { value: vec![7; bytes].into(), revision: 9, ..Version::default() };
+            let detail = ErrorDetail { message: "no".into(), current: Some(current), ..ErrorDetail::default() };
+            let status = status_of(&detail);
+            assert!(header_bytes(status.message(), status.details()) <= STATUS_BYTES_MAX, "{bytes}");
+            let read = detail_of(&status).unwrap();
+            let current = read.current.unwrap();
+            assert_eq!((current.revision, &*read.message), (9, "no"));
+            assert_eq!(current.value.len(), if read.value_omitted { 0 } else { bytes });
+            assert!(bytes > 2_000 || !read.value_omitted, "{bytes}");
         }
     }
 

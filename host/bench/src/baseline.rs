@@ -18,11 +18,12 @@ use mks_proto::v1::peer_server::{Peer, PeerServer};
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{
-    ApplyRequest, ApplyResponse, BatchRequest, BatchResponse, ComponentPiece, ComponentRequest, ControlRequest,
-    ControlResponse, DeleteRangeRequest, DeleteRangeResponse, DeleteRequest, DiagnoseRequest, Found, Frame, GetRequest,
-    GetResponse, Key, NodeReport, PeerKey, PeerMessage, PutRequest, PutStateRequest, RangeRequest, RangeResponse, Read,
-    ScanRequest, ScanResponse, SessionRequest, SessionResponse, SessionResult, Version, ViewRequest, ViewResponse,
-    WatchRequest, WatchResponse, Welcome, Write, WriteResponse, Written, found, written,
+    ApplyRequest, ApplyResponse, BatchIfRequest, BatchRequest, BatchResponse, ComponentPiece, ComponentRequest,
+    ControlRequest, ControlResponse, DeleteIfRequest, DeleteRangeRequest, DeleteRangeResponse, DeleteRequest,
+    DiagnoseRequest, Found, Frame, GetRequest, GetResponse, Key, NodeReport, PeerKey, PeerMessage, PutIfRequest,
+    PutRequest, PutStateRequest, RangeRequest, RangeResponse, Read, ScanRequest, ScanResponse, SessionRequest,
+    SessionResponse, SessionResult, Version, ViewRequest, ViewResponse, WatchRequest, WatchResponse, Welcome, Write,
+    WriteResponse, Written, found, written,
 };
 use std::collections::HashMap;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -190,7 +191,7 @@ impl Node {
     }
 
     fn found(&self) -> GetResponse {
-        let version = Version { value: self.value.clone(), written: 1, expires_ms: 0 };
+        let version = Version { value: self.value.clone(), written: 1, ..Version::default() };
         GetResponse { version: Some(version), ..GetResponse::default() }
     }
 }
@@ -261,6 +262,18 @@ impl Kv for Service {
     }
 
     async fn batch(&self, _: Request<BatchRequest>) -> Result<Response<BatchResponse>, Status> {
+        Err(Status::unimplemented("a baseline node only puts and gets"))
+    }
+
+    async fn put_if(&self, _: Request<PutIfRequest>) -> Result<Response<WriteResponse>, Status> {
+        Err(Status::unimplemented("a baseline node only puts and gets"))
+    }
+
+    async fn delete_if(&self, _: Request<DeleteIfRequest>) -> Result<Response<WriteResponse>, Status> {
+        Err(Status::unimplemented("a baseline node only puts and gets"))
+    }
+
+    async fn batch_if(&self, _: Request<BatchIfRequest>) -> Result<Response<BatchResponse>, Status> {
         Err(Status::unimplemented("a baseline node only puts and gets"))
     }
 

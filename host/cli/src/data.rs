@@ -324,7 +324,7 @@ mod tests {
 
     #[test]
     fn json_shows_a_binary_value_only_as_base64() {
-        let text = version_json(&Version { value: "grüße".into(), written: 3 << 16 | 1, expires_ms: 9 });
+        let text = version_json(&Version { value: "grüße".into(), written: 3 << 16 | 1, expires_ms: 9, revision: 0 });
         assert_eq!(text["value"], "grüße");
         assert_eq!(text["written_ms"], 3);
         assert_eq!(text["expires_ms"], 9);

@@ -113,7 +113,7 @@ mod tests {
             ("k", b"a;=1", "aw==,,YTs9MQ==,9,base64\n"),
             ("k", b"\xfb", "aw==,,'+w==,9,base64\n"),
         ] {
-            let version = Some(Version { value: value.into(), written: 1, expires_ms: 9 });
+            let version = Some(Version { value: value.into(), written: 1, expires_ms: 9, revision: 0 });
             let record = Some(GetResponse { version, ..GetResponse::default() });
             let item = Item { partition_key: key.into(), record, ..Item::default() };
             assert_eq!(String::from_utf8(rows(&item, None).unwrap()).unwrap(), row);

@@ -84,6 +84,7 @@ impl DefinitionArgs {
             name: name.to_owned(),
             n,
             causal: None,
+            linearizable: None,
             r: self.r,
             w: self.w,
             durability: durability(self.durability).into(),

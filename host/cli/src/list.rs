@@ -149,7 +149,7 @@ fn print(items: &[Item], show: Show, output: &Output) -> Result<(), Failure> {
     for item in items {
         let record = item.record.clone().unwrap_or_default();
         let siblings = record.siblings.len();
-        let Version { value, written, expires_ms } = record.version.unwrap_or_default();
+        let Version { value, written, expires_ms, .. } = record.version.unwrap_or_default();
         let (bytes, age) = (units::bytes(item.value_bytes), units::span(now_ms.saturating_sub(written >> 16)));
         let expires = if expires_ms == 0 { String::new() } else { units::span(expires_ms.saturating_sub(now_ms)) };
         let expires = if expires.is_empty() { expires } else { format!("in {expires}") };

@@ -191,7 +191,7 @@ fn report(applied: &ApplyResponse, output: &Output) -> Result<(), Failure> {
 }
 
 fn applied_json(applied: &ApplyResponse) -> Value {
-    let ApplyResponse { written, acks, hints, reply } = applied;
+    let ApplyResponse { written, acks, hints, reply, .. } = applied;
     let reply = reply.as_ref().map(|reply| String::from_utf8_lossy(reply));
     with_written(json!({ "acks": acks, "hints": hints, "reply": reply }), *written)
 }

@@ -12,9 +12,9 @@ use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{
-    ApplyRequest, ApplyResponse, BatchRequest, BatchResponse, DeleteRangeRequest, DeleteRangeResponse, DeleteRequest,
-    GetRequest, GetResponse, Key, PutRequest, PutStateRequest, RangeRequest, RangeResponse, SessionResult, ViewRequest,
-    ViewResponse, WriteResponse,
+    ApplyRequest, ApplyResponse, BatchIfRequest, BatchRequest, BatchResponse, DeleteIfRequest, DeleteRangeRequest,
+    DeleteRangeResponse, DeleteRequest, GetRequest, GetResponse, Key, PutIfRequest, PutRequest, PutStateRequest,
+    RangeRequest, RangeResponse, SessionResult, ViewRequest, ViewResponse, WriteResponse,
 };
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -235,6 +235,9 @@ async fn unary(operation: Operation, channel: Channel) -> Result<Response<Answer
         Operation::Apply(request) => kv.apply(request).await?.map(Answer::Applied),
         Operation::View(request) => kv.view(request).await?.map(Answer::Viewed),
         Operation::Range(request) => kv.range(request).await?.map(Answer::Ranged),
+        Operation::PutIf(request) => kv.put_if(request).await?.map(Answer::Written),
+        Operation::DeleteIf(request) => kv.delete_if(request).await?.map(Answer::Written),
+        Operation::BatchIf(request) => kv.batch_if(request).await?.map(Answer::Batch),
     })
 }
 
@@ -252,6 +255,9 @@ fn key_of(operation: &Operation) -> Option<&Key> {
         | Operation::View(ViewRequest { key, .. })
         | Operation::Range(RangeRequest { key, .. }) => key.as_ref(),
         Operation::Batch(batch) => batch.items.first()?.key.as_ref(),
+        Operation::PutIf(request) => request.put.as_ref()?.key.as_ref(),
+        Operation::DeleteIf(request) => request.delete.as_ref()?.key.as_ref(),
+        Operation::BatchIf(batch) => batch.items.first()?.item.as_ref()?.key.as_ref(),
     }
 }
 
@@ -259,7 +265,12 @@ fn key_of(operation: &Operation) -> Option<&Key> {
 /// deadline.
 fn fill_options(operation: &mut Operation, default_ms: Option<u64>, token: Option<&Bytes>) -> Option<Duration> {
     let (deadline_ms, session) = match operation {
+        Operation::PutIf(PutIfRequest { put: None, .. })
+        | Operation::DeleteIf(DeleteIfRequest { delete: None, .. }) => return None,
         Operation::Put(PutRequest { options, .. })
+        | Operation::PutIf(PutIfRequest { put: Some(PutRequest { options, .. }), .. })
+        | Operation::DeleteIf(DeleteIfRequest { delete: Some(DeleteRequest { options, .. }), .. })
+        | Operation::BatchIf(BatchIfRequest { options, .. })
         | Operation::Delete(DeleteRequest { options, .. })
         | Operation::Batch(BatchRequest { options, .. })
         | Operation::Apply(ApplyRequest { options, .. }) => {

@@ -4,9 +4,10 @@ mod reason;
 
 pub use reason::{Reason, Retry};
 
+use crate::format::version::version_message;
 use bytes::Bytes;
 use mks_logic::protocol::error::OpError;
-use mks_proto::v1::ErrorDetail;
+use mks_proto::v1::{ErrorDetail, Version};
 use tonic::Status;
 
 /// An error for a client: why the request failed, and how many replicas acknowledged it anyway.
@@ -29,6 +30,10 @@ pub struct Fault {
     pub session: Bytes,
     /// The number of fallback nodes that stored the write as a hint (hinted handoff).
     pub hints: u8,
+    /// For a failed condition, the key's current version. `None` if the key is absent, and for other errors.
+    pub current: Option<Box<Version>>,
+    /// Whether the value was left out of `current`.
+    pub value_omitted: bool,
 }
 
 impl Fault {
@@ -43,6 +48,8 @@ impl Fault {
             hints: 0,
             context: Bytes::new(),
             session: Bytes::new(),
+            current: None,
+            value_omitted: false,
         }
     }
 
@@ -69,6 +76,10 @@ impl From<&OpError> for Fault {
         {
             (fault.acks, fault.needed, fault.owners) = (*acks, *needed, *owners);
         }
+        if let OpError::ConditionFailed { current: Some(current) } = error {
+            fault.value_omitted = current.value.is_none();
+            fault.current = Some(Box::new(version_message((**current).clone())));
+        }
         fault
     }
 }
@@ -91,6 +102,8 @@ impl From<Fault> for ErrorDetail {
             context: fault.context,
             session: fault.session,
             hints: fault.hints.into(),
+            current: fault.current.map(|current| *current),
+            value_omitted: fault.value_omitted,
         }
     }
 }

@@ -18,8 +18,8 @@ use serde_json::{Map, Value, json};
 pub enum Detail {
     /// The JSON output has only the fields that `mks import` needs to restore the key.
     Data,
-    /// The JSON output has the key, its value and its timestamp. In causal keyspaces, it also has the key's causal
-    /// context.
+    /// The JSON output has the key, its value and its timestamp. It also has the key's causal context in a causal
+    /// keyspace, and its revision in a linearizable one.
     Answer,
     /// The JSON output has the key, its timestamp, its causal context and the size of its value, but not the value
     /// itself.
@@ -42,6 +42,9 @@ fn put_version(into: &mut Map<String, Value>, version: &Version, detail: Detail)
     if detail != Detail::Data {
         // The timestamp is a string, because many JSON parsers lose precision above 2^53.
         into.insert("written".to_owned(), version.written.to_string().into());
+        if version.revision != 0 {
+            into.insert("revision".to_owned(), version.revision.to_string().into());
+        }
     }
     if version.expires_ms > 0 {
         into.insert("expires_ms".to_owned(), version.expires_ms.into());
@@ -107,6 +110,7 @@ mod tests {
         let version = |(value, expires_ms): &(&'static [u8], u64)| Version {
             value: (*value).into(),
             written: 7,
+            revision: 0,
             expires_ms: *expires_ms,
         };
         let mut versions = versions.iter().map(version);

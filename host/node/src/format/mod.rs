@@ -2,6 +2,7 @@
 
 pub mod size;
 pub mod keys;
+pub(crate) mod version;
 pub mod fault;
 pub mod warning;
 pub mod cursor;

@@ -27,8 +27,12 @@ fn bytes(pieces_min: usize) -> impl Strategy<Value = Vec<u8>> {
 }
 
 fn item(key: &[u8], sort: &[u8], versions: impl IntoIterator<Item = (Vec<u8>, u64)>) -> Item {
-    let mut versions =
-        versions.into_iter().map(|(value, expires_ms)| Version { value: value.into(), written: 1, expires_ms });
+    let mut versions = versions.into_iter().map(|(value, expires_ms)| Version {
+        value: value.into(),
+        written: 1,
+        expires_ms,
+        revision: 0,
+    });
     let record = Some(GetResponse { version: versions.next(), siblings: versions.collect(), ..GetResponse::default() });
     Item { partition_key: key.to_vec().into(), sort_key: sort.to_vec().into(), record, value_bytes: 0 }
 }

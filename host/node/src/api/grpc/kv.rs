@@ -21,9 +21,10 @@ use mks_logic::protocol::request;
 use mks_proto::CONTEXT_BYTES_MAX;
 use mks_proto::v1::kv_server::Kv;
 use mks_proto::v1::{
-    ApplyRequest, ApplyResponse, BatchRequest, BatchResponse, DeleteRangeRequest, DeleteRangeResponse, DeleteRequest,
-    GetRequest, GetResponse, PutRequest, PutStateRequest, RangeRequest, RangeResponse, ScanRequest, ScanResponse,
-    SessionRequest, ViewRequest, ViewResponse, WatchRequest, WatchResponse, WriteResponse,
+    ApplyRequest, ApplyResponse, BatchIfRequest, BatchRequest, BatchResponse, DeleteIfRequest, DeleteRangeRequest,
+    DeleteRangeResponse, DeleteRequest, GetRequest, GetResponse, PutIfRequest, PutRequest, PutStateRequest,
+    RangeRequest, RangeResponse, ScanRequest, ScanResponse, SessionRequest, ViewRequest, ViewResponse, WatchRequest,
+    WatchResponse, WriteResponse,
 };
 use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming};
@@ -133,6 +134,21 @@ impl Kv for KvService {
 
     async fn batch(&self, request: Request<BatchRequest>) -> Result<Response<BatchResponse>, Status> {
         let (reply, signer) = self.execute(request, |checker, message| checker.batch(message)).await?;
+        Ok(Response::new(convert::batch(reply, &signer)?))
+    }
+
+    async fn put_if(&self, request: Request<PutIfRequest>) -> Result<Response<WriteResponse>, Status> {
+        let (reply, signer) = self.execute(request, |checker, message| checker.put_if(message)).await?;
+        Ok(Response::new(convert::written(reply, &signer)?))
+    }
+
+    async fn delete_if(&self, request: Request<DeleteIfRequest>) -> Result<Response<WriteResponse>, Status> {
+        let (reply, signer) = self.execute(request, |checker, message| checker.delete_if(message)).await?;
+        Ok(Response::new(convert::written(reply, &signer)?))
+    }
+
+    async fn batch_if(&self, request: Request<BatchIfRequest>) -> Result<Response<BatchResponse>, Status> {
+        let (reply, signer) = self.execute(request, |checker, message| checker.batch_if(message)).await?;
         Ok(Response::new(convert::batch(reply, &signer)?))
     }
 

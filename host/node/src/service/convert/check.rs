@@ -1,5 +1,6 @@
 //! Validates client requests against this node's limits, the current cluster state and the caller's rights.
 
+mod condition;
 mod list;
 mod delete_range;
 mod watch;
@@ -9,6 +10,7 @@ use crate::format::token::{BadToken, Tokens};
 use crate::security::{Action, Caller, Permit};
 use crate::service::handle::Handle;
 use bytes::Bytes;
+use condition::condition;
 use mks_logic::cluster::{DEFAULT_KEYSPACE, Keyspace, State};
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Key, KeyspaceId};
@@ -72,12 +74,17 @@ impl<'a> Checker<'a> {
     /// # Errors
     /// Fails if the request is invalid or not permitted.
     pub fn put(self, request: v1::PutRequest) -> Result<Request, Fault> {
+        self.put_when(request, None)
+    }
+
+    fn put_when(self, request: v1::PutRequest, when: Option<v1::Condition>) -> Result<Request, Fault> {
         let (key, keyspace) = self.key(OperationKind::Put, request.key)?;
+        let condition = condition(when, keyspace)?;
         self.value_size(&request.value)?;
         let options = request.options.unwrap_or_default();
         let context = self.context(&options.context, &key, keyspace)?;
         let request = self.write(Operation::Put { key, value: request.value }, options, &[keyspace])?;
-        Ok(Request { context, ..request })
+        Ok(Request { condition, context, ..request })
     }
 
     /// Validates and authorizes a delete.
@@ -85,14 +92,19 @@ impl<'a> Checker<'a> {
     /// # Errors
     /// Fails if the request is invalid or not permitted.
     pub fn delete(self, request: v1::DeleteRequest) -> Result<Request, Fault> {
+        self.delete_when(request, None)
+    }
+
+    fn delete_when(self, request: v1::DeleteRequest, when: Option<v1::Condition>) -> Result<Request, Fault> {
         let (key, keyspace) = self.key(OperationKind::Delete, request.key)?;
+        let condition = condition(when, keyspace)?;
         let options = request.options.unwrap_or_default();
         if options.ttl_ms.is_some() || options.expires_ms.is_some() {
             return Err(Fault::invalid("ttl_ms or expires_ms is set on a delete, which has no lifetime; leave it out"));
         }
         let context = self.context(&options.context, &key, keyspace)?;
         let request = self.write(Operation::Delete { key }, options, &[keyspace])?;
-        Ok(Request { context, ..request })
+        Ok(Request { condition, context, ..request })
     }
 
     /// Validates and authorizes a get.
@@ -173,7 +185,15 @@ impl<'a> Checker<'a> {
     /// # Errors
     /// Rejects the whole batch if the batch or any item is invalid or not permitted.
     pub fn batch(self, request: v1::BatchRequest) -> Result<Request, Fault> {
-        let (count, max) = (request.items.len(), self.limits.batch_items_max);
+        self.batch_when(request.items.into_iter().map(|item| (item, None)), request.options)
+    }
+
+    fn batch_when(
+        self,
+        asked: impl ExactSizeIterator<Item = (v1::BatchItem, Option<v1::Condition>)>,
+        options: Option<v1::WriteOptions>,
+    ) -> Result<Request, Fault> {
+        let (count, max) = (asked.len(), self.limits.batch_items_max);
         if count == 0 {
             return Err(Fault::invalid("the batch is empty; send at least one item"));
         }
@@ -184,8 +204,8 @@ impl<'a> Checker<'a> {
         let mut bytes = 0;
         let mut keyspaces: Vec<&Keyspace> = Vec::with_capacity(1);
         let mut items = Vec::with_capacity(count);
-        for (position, item) in request.items.into_iter().enumerate() {
-            let (item, keyspace) = self.item(item).map_err(|fault| at_item(position, fault))?;
+        for (position, (item, when)) in asked.enumerate() {
+            let (item, keyspace) = self.item(item, when).map_err(|fault| at_item(position, fault))?;
             bytes += item.key.partition_key.len() + item.key.sort_key.len() + item.value.as_ref().map_or(0, Bytes::len);
             if !keyspaces.iter().any(|known| std::ptr::eq(*known, keyspace)) {
                 keyspaces.push(keyspace);
@@ -193,7 +213,7 @@ impl<'a> Checker<'a> {
             items.push(item);
         }
         size("the batch", bytes, self.limits.batch_bytes_max)?;
-        let options = request.options.unwrap_or_default();
+        let options = options.unwrap_or_default();
         if !options.context.is_empty() {
             let message = "a context belongs to one key, but this one is set for a whole batch; give each item its own";
             return Err(Fault::new(Reason::BadContext, message));
@@ -214,8 +234,12 @@ impl<'a> Checker<'a> {
             Some(session_operation::Operation::Apply(request)) => self.apply(request),
             Some(session_operation::Operation::View(request)) => self.view(request),
             Some(session_operation::Operation::Range(request)) => self.range(request),
+            Some(session_operation::Operation::PutIf(request)) => self.put_if(request),
+            Some(session_operation::Operation::DeleteIf(request)) => self.delete_if(request),
+            Some(session_operation::Operation::BatchIf(request)) => self.batch_if(request),
             None => Err(Fault::invalid(
-                "the operation is not put, get, delete, batch, apply, view or range; it may be newer than this node",
+                "the operation is not put, get, delete, batch, apply, view, range, put_if, delete_if or batch_if; it \
+                 may be newer than this node",
             )),
         }
     }
@@ -250,9 +274,10 @@ impl<'a> Checker<'a> {
         Err(Fault::new(Reason::UnknownKeyspace, message))
     }
 
-    fn item(self, item: v1::BatchItem) -> Result<(Item, &'a Keyspace), Fault> {
+    fn item(self, item: v1::BatchItem, when: Option<v1::Condition>) -> Result<(Item, &'a Keyspace), Fault> {
         let action = if item.value.is_some() { OperationKind::Put } else { OperationKind::Delete };
         let (key, keyspace) = self.key(action, item.key)?;
+        let condition = condition(when, keyspace)?;
         if let Some(value) = &item.value {
             self.value_size(value)?;
         }
@@ -261,7 +286,7 @@ impl<'a> Checker<'a> {
             return Err(Fault::invalid("expires_ms is set on a delete, which has no lifetime; leave it out"));
         }
         self.ttl_ms(None, item.expires_ms)?;
-        Ok((Item { condition: None, key, value: item.value, context, expires_ms: item.expires_ms }, keyspace))
+        Ok((Item { condition, key, value: item.value, context, expires_ms: item.expires_ms }, keyspace))
     }
 
     /// Verifies a write's context token and returns its causal context. An empty token gives `None`.

@@ -12,13 +12,14 @@ pub use timeout::timeout_of;
 
 use crate::format::fault::{Fault, Reason};
 use crate::format::token::TokenSigner;
+use crate::format::version::{revision_number, version_message};
 use bytes::Bytes;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_proto::v1::{
-    ApplyResponse, BatchResponse, BatchResult, GetResponse, SessionResult, Version, ViewResponse, WriteResponse,
-    batch_result, session_result,
+    ApplyResponse, BatchResponse, BatchResult, GetResponse, SessionResult, ViewResponse, WriteResponse, batch_result,
+    session_result,
 };
 
 /// Builds the response to a put or a delete.
@@ -31,8 +32,8 @@ pub fn written(reply: Reply, signer: &TokenSigner) -> Result<WriteResponse, Faul
 
 fn written_part(reply: Reply, signer: &TokenSigner, part: usize) -> Result<WriteResponse, Fault> {
     match reply? {
-        Answer::Written { written, acks, hints, context, .. } => {
-            Ok(write_response(written, (acks, hints), signer.sign(part, context.as_ref())))
+        Answer::Written { written, revision, acks, hints, context } => {
+            Ok(write_response((written, revision), (acks, hints), signer.sign(part, context.as_ref())))
         }
         _ => Err(Fault::wrong_answer()),
     }
@@ -71,7 +72,9 @@ pub fn batch(reply: Reply, signer: &TokenSigner) -> Result<BatchResponse, Fault>
 /// Passes on the error of the operation.
 pub fn applied(reply: Reply) -> Result<ApplyResponse, Fault> {
     match reply? {
-        Answer::Applied { written, acks, hints, reply, .. } => Ok(apply_response(written, (acks, hints), reply)),
+        Answer::Applied { written, revision, acks, hints, reply } => {
+            Ok(apply_response((written, revision), (acks, hints), reply))
+        }
         _ => Err(Fault::wrong_answer()),
     }
 }
@@ -88,8 +91,13 @@ pub fn viewed(reply: Reply) -> Result<ViewResponse, Fault> {
     }
 }
 
-fn apply_response(written: Hlc, (acks, hints): (u8, u8), reply: Option<Bytes>) -> ApplyResponse {
-    ApplyResponse { written: written.0, acks: acks.into(), hints: hints.into(), reply }
+fn apply_response(
+    (written, revision): (Hlc, Option<Hlc>),
+    (acks, hints): (u8, u8),
+    reply: Option<Bytes>,
+) -> ApplyResponse {
+    let revision = revision_number(revision);
+    ApplyResponse { written: written.0, revision, acks: acks.into(), hints: hints.into(), reply }
 }
 
 /// Builds the result of a session operation. `id` is the client's id for the operation.
@@ -98,16 +106,16 @@ pub fn session_result(id: u64, signer: &TokenSigner, reply: Reply) -> SessionRes
     use session_result::Result;
     let session = signer.sign_session(&reply);
     let result = match reply {
-        Ok(Answer::Written { written, acks, hints, context, .. }) => {
-            let written = write_response(written, (acks, hints), signer.sign(0, context.as_ref()));
+        Ok(Answer::Written { written, revision, acks, hints, context }) => {
+            let written = write_response((written, revision), (acks, hints), signer.sign(0, context.as_ref()));
             Result::Written(WriteResponse { session, ..written })
         }
         Ok(Answer::Found { versions, context, .. }) => match get_response(versions, signer.sign(0, context.as_ref())) {
             Ok(found) => Result::Found(GetResponse { session, ..found }),
             Err(context) => return SessionResult { id, context, session, result: Some(Result::NotFound(true)) },
         },
-        Ok(Answer::Applied { written, acks, hints, reply, .. }) => {
-            Result::Applied(apply_response(written, (acks, hints), reply))
+        Ok(Answer::Applied { written, revision, acks, hints, reply }) => {
+            Result::Applied(apply_response((written, revision), (acks, hints), reply))
         }
         Ok(Answer::Viewed { answer: Some(answer) }) => Result::Viewed(ViewResponse { answer }),
         Ok(Answer::Viewed { answer: None }) => Result::NotFound(true),
@@ -127,18 +135,15 @@ pub fn session_fault(id: u64, fault: Fault) -> SessionResult {
     SessionResult { id, result: Some(session_result::Result::Error(fault.into())), ..SessionResult::default() }
 }
 
-fn write_response(written: Hlc, (acks, hints): (u8, u8), context: Bytes) -> WriteResponse {
-    WriteResponse { written: written.0, acks: acks.into(), hints: hints.into(), context, session: Bytes::new() }
+fn write_response((written, revision): (Hlc, Option<Hlc>), (acks, hints): (u8, u8), context: Bytes) -> WriteResponse {
+    let (written, revision) = (written.0, revision_number(revision));
+    WriteResponse { written, revision, acks: acks.into(), hints: hints.into(), context, session: Bytes::new() }
 }
 
 /// Builds the response to a get from the key's versions. If the key is absent, returns `Err` with the key's causal
 /// context token.
 fn get_response(versions: Vec<version::Version>, context: Bytes) -> Result<GetResponse, Bytes> {
-    let mut versions = versions.into_iter().map(|version| Version {
-        value: version.value.unwrap_or_default(),
-        written: version.written.0,
-        expires_ms: version.expires_ms,
-    });
+    let mut versions = versions.into_iter().map(version_message);
     match versions.next() {
         Some(version) => {
             Ok(GetResponse { version: Some(version), siblings: versions.collect(), context, session: Bytes::new() })

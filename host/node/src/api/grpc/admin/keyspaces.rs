@@ -36,9 +36,13 @@ pub(super) fn new_keyspace(handle: &Handle, wanted: KeyspaceDefinition) -> Resul
         Some(name) => find_plugin(handle, name, true)?,
         None => find_plugin(handle, wanted.resolver.as_deref().unwrap_or(RESOLVER_DEFAULT), false)?,
     };
-    let causal = wanted.causal.unwrap_or(keeps_siblings(&resolver, role));
-    check_causal(&resolver, role, causal)?;
-    check_lifetime(Keyspace {
+    let kind = if wanted.linearizable() {
+        linearizable_kind(&wanted)?
+    } else {
+        let causal = wanted.causal.unwrap_or(keeps_siblings(&resolver, role));
+        kind_with_conflicts(&resolver, role, causal)?
+    };
+    let keyspace = check_lifetime(Keyspace {
         name: wanted.name,
         n,
         r: owner_count("r", wanted.r)?.unwrap_or(majority),
@@ -47,10 +51,13 @@ pub(super) fn new_keyspace(handle: &Handle, wanted: KeyspaceDefinition) -> Resul
         ttl_ms: wanted.ttl_ms.unwrap_or(0),
         resolver,
         resolver_hash,
-        kind: if causal { KeyspaceKind::Causal } else { KeyspaceKind::Plain },
+        kind,
         quarantined: false,
         role,
-    })
+    })?;
+    // Use the latest committed state: the event loop's copy may still have the level from before an upgrade.
+    handle.epoch_log.watch().borrow().check_kind(&keyspace)?;
+    Ok(keyspace)
 }
 
 /// Applies `changes` to a keyspace. Omitted settings keep their values, except that omitted quorums become majorities
@@ -68,8 +75,19 @@ pub(super) fn changed_keyspace(
         (None, Some(name)) => find_plugin(handle, name, false)?,
         (None, None) => (current.resolver.clone(), current.resolver_hash, current.role),
     };
-    let causal = changes.causal.unwrap_or(current.is_causal());
-    check_causal(&resolver, role, causal)?;
+    // Refuse a change of the kind before it is proposed. Members of earlier releases could not decode the entry.
+    if changes.linearizable.is_some_and(|linearizable| linearizable != current.is_linearizable()) {
+        return Err(Fault::invalid(format!(
+            "keyspace {:?} is {}, and that can't change. Create a new keyspace, and copy the data",
+            current.name,
+            current.kind.name()
+        )));
+    }
+    let kind = if current.is_linearizable() {
+        linearizable_kind(&changes)?
+    } else {
+        kind_with_conflicts(&resolver, role, changes.causal.unwrap_or(current.is_causal()))?
+    };
     check_lifetime(Keyspace {
         name: changes.name,
         n,
@@ -79,7 +97,7 @@ pub(super) fn changed_keyspace(
         ttl_ms: changes.ttl_ms.unwrap_or(current.ttl_ms),
         resolver,
         resolver_hash,
-        kind: if causal { KeyspaceKind::Causal } else { KeyspaceKind::Plain },
+        kind,
         quarantined: false,
         role,
     })
@@ -110,15 +128,29 @@ fn keeps_siblings(resolver: &str, role: Role) -> bool {
     !role.resolves_on_write() || resolver == KEEP_SIBLINGS
 }
 
-/// Checks that a keyspace is causal if and only if its resolver keeps siblings. Clients need causal contexts to replace
-/// siblings. And a causal keyspace could silently lose writes if its resolver discarded concurrent versions.
-fn check_causal(resolver: &str, role: Role, causal: bool) -> Result<(), Fault> {
+/// Returns the kind of a linearizable keyspace, unless its definition also asks for causal contexts. The cluster's state
+/// machine checks the other settings of such a keyspace.
+fn linearizable_kind(definition: &KeyspaceDefinition) -> Result<KeyspaceKind, Fault> {
+    if definition.causal() {
+        return Err(Fault::invalid(
+            "a linearizable keyspace has no concurrent versions, so it can't be causal; leave `causal` out",
+        ));
+    }
+    Ok(KeyspaceKind::Linearizable)
+}
+
+/// Returns the kind of a keyspace that is not linearizable.
+///
+/// Checks that the keyspace is causal if and only if its resolver keeps siblings. Clients need causal contexts to
+/// replace siblings. And a causal keyspace could silently lose writes if its resolver discarded concurrent versions.
+fn kind_with_conflicts(resolver: &str, role: Role, causal: bool) -> Result<KeyspaceKind, Fault> {
     match (keeps_siblings(resolver, role), causal) {
         (true, false) => Err(Fault::invalid(format!(
             "{resolver} keeps siblings, so it needs a causal keyspace: without contexts, clients could not replace \
              them. Create a new keyspace with this resolver"
         ))),
-        (true, true) | (false, false) => Ok(()),
+        (true, true) => Ok(KeyspaceKind::Causal),
+        (false, false) => Ok(KeyspaceKind::Plain),
         (false, true) => Err(Fault::invalid(format!(
             "{resolver} discards concurrent versions, so it can't be used in a causal keyspace: two replicas could \
              discard different ones and lose both. Choose keep-siblings or a resolver that merges at read, such as \
@@ -178,6 +210,7 @@ pub(super) fn keyspace_response(
             resolver: (!keyspace.typed()).then(|| keyspace.resolver.clone()),
             causal: Some(keyspace.is_causal()),
             data_type: keyspace.typed().then(|| keyspace.resolver.clone()),
+            linearizable: Some(keyspace.is_linearizable()),
         }),
         resolver_hash: keyspace.resolver_hash.0.iter().map(|byte| format!("{byte:02x}")).collect(),
         epoch,

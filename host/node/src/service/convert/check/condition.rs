@@ -1,0 +1,60 @@
+//! Validates conditional writes.
+
+use super::Checker;
+use crate::format::fault::Fault;
+use mks_logic::cluster::Keyspace;
+use mks_logic::model::time::Hlc;
+use mks_logic::protocol::operation::Condition;
+use mks_logic::protocol::request::Request;
+use mks_proto::v1::{self, condition::When};
+
+impl Checker<'_> {
+    /// Validates and authorizes a put with a condition.
+    ///
+    /// # Errors
+    /// Fails if the request is invalid or not permitted.
+    pub fn put_if(self, request: v1::PutIfRequest) -> Result<Request, Fault> {
+        let put = request.put.ok_or_else(|| Fault::invalid("the field `put` is missing; set it to the write"))?;
+        self.put_when(put, Some(request.condition.unwrap_or_default()))
+    }
+
+    /// Validates and authorizes a delete with a condition.
+    ///
+    /// # Errors
+    /// Fails if the request is invalid or not permitted.
+    pub fn delete_if(self, request: v1::DeleteIfRequest) -> Result<Request, Fault> {
+        let missing = || Fault::invalid("the field `delete` is missing; set it to the write");
+        self.delete_when(request.delete.ok_or_else(missing)?, Some(request.condition.unwrap_or_default()))
+    }
+
+    /// Validates and authorizes a batch whose items may have conditions.
+    ///
+    /// # Errors
+    /// Rejects the whole batch if the batch or any item is invalid or not permitted.
+    pub fn batch_if(self, request: v1::BatchIfRequest) -> Result<Request, Fault> {
+        let items = request.items.into_iter().map(|item| (item.item.unwrap_or_default(), item.condition));
+        self.batch_when(items, request.options)
+    }
+}
+
+/// Validates the condition of a write to `keyspace`, if the write has one.
+pub(super) fn condition(asked: Option<v1::Condition>, keyspace: &Keyspace) -> Result<Option<Condition>, Fault> {
+    let Some(asked) = asked else { return Ok(None) };
+    if !keyspace.is_linearizable() {
+        return Err(Fault::invalid(format!(
+            "keyspace {:?} is not linearizable, so it takes no conditions. Nothing was written; use a keyspace from \
+             `mks keyspace create NAME --linearizable`",
+            keyspace.name
+        )));
+    }
+    let problem = match asked.when {
+        Some(When::Absent(true)) => return Ok(Some(Condition::Absent)),
+        Some(When::Present(true)) => return Ok(Some(Condition::Present)),
+        Some(When::Revision(revision @ 1..)) => return Ok(Some(Condition::Revision(Hlc(revision)))),
+        Some(When::Absent(false)) => "the condition `absent` is false; to require a value, set `present` to true",
+        Some(When::Present(false)) => "the condition `present` is false; to require no value, set `absent` to true",
+        Some(When::Revision(_)) => "no value has revision 0; to require no value, use the condition `absent`",
+        None => "the condition is missing, or newer than this node; set `absent`, `present` or `revision`",
+    };
+    Err(Fault::invalid(problem))
+}
