@@ -1,0 +1,1 @@
+//! Conditional writes and locks in linearizable keyspaces, through the command line, HTTP and the Rust client.
