@@ -16,7 +16,8 @@ use mks_proto::v1::{
     CreateKeyspaceRequest, ErrorDetail, KeyspaceDefinition, KeyspaceResponse, MemberStatus, MembersRequest,
     StatusRequest, StatusResponse,
 };
-use std::sync::Arc;
+use std::collections::HashSet;
+use std::sync::{Arc, RwLock};
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tonic::{Code, Response, Status};
@@ -52,7 +53,10 @@ pub struct Client {
     addresses: Vec<String>,
     credentials: Arc<Credentials>,
     pub(crate) deadline_ms: Option<u64>,
-    cached: Arc<CachedConnection>,
+    pub(crate) cached: Arc<CachedConnection>,
+    /// The keyspaces in which a write has returned no revision. A client without routes knows only by this set that a
+    /// keyspace is not linearizable.
+    pub(crate) plain_keyspaces: Arc<RwLock<HashSet<String>>>,
     /// The latest ring and connections. `None` if the client does not discover the cluster.
     pub(crate) routes: Option<watch::Receiver<Arc<Routes>>>,
     /// The session token. A request holds the lock until its response arrives.
@@ -72,6 +76,7 @@ impl Client {
             credentials: Arc::default(),
             deadline_ms: None,
             cached: Arc::default(),
+            plain_keyspaces: Arc::default(),
             routes: None,
             session: None,
         })
@@ -227,7 +232,7 @@ impl Client {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let waited = deadline.map_or(DEFAULT_TIMEOUT, |deadline| deadline + DEADLINE_SLACK);
+        let waited = timeout_of(deadline);
         let (routes, cached) = (self.routes(), self.cached.get());
         let owners = owners.iter().map(|owner| (owner.address.as_str(), &owner.channel));
         let open = owners.chain(cached.as_ref().map(|(address, channel)| (address.as_str(), channel)));
@@ -256,30 +261,39 @@ impl Client {
                     return Err(ambiguous.filter(|_| !refused.may_have_happened()).unwrap_or(refused));
                 }
             }
-            let address = address.to_owned();
-            let (reason, error) = match status {
-                Some(status) => {
-                    let reason = root_cause(&status);
-                    (reason.clone(), Error::Lost { address: address.clone(), reason, change })
-                }
-                None => {
-                    let reason = format!("{TIMEOUT_PREFIX} {} ms", waited.as_millis());
-                    (reason, Error::Silent { address: address.clone(), waited, change })
-                }
-            };
+            let (attempt, error) = unanswered(address, status.as_ref(), waited, change);
             match retry {
                 Retry::Read => {}
                 Retry::Write => return Err(error),
                 Retry::Once => ambiguous = Some(error),
             }
-            search.tries.push(Attempt { address, reason, detail: None });
+            search.tries.push(attempt);
         }
         Err(ambiguous.unwrap_or_else(|| no_node(search.tries)))
     }
 }
 
+/// How long the client waits for one node to answer a request with this deadline.
+pub(crate) fn timeout_of(deadline: Option<Duration>) -> Duration {
+    deadline.map_or(DEFAULT_TIMEOUT, |deadline| deadline + DEADLINE_SLACK)
+}
+
+/// Describes a request that was sent and got no answer. `broken` is the error of the connection, or `None` if the node
+/// was silent for the time `waited`.
+pub(crate) fn unanswered(address: &str, broken: Option<&Status>, waited: Duration, change: Change) -> (Attempt, Error) {
+    let address = address.to_owned();
+    let (reason, error) = match broken.map(|status| root_cause(status)) {
+        Some(reason) => (reason.clone(), Error::Lost { address: address.clone(), reason, change }),
+        None => {
+            let reason = format!("{TIMEOUT_PREFIX} {} ms", waited.as_millis());
+            (reason, Error::Silent { address: address.clone(), waited, change })
+        }
+    };
+    (Attempt { address, reason, detail: None }, error)
+}
+
 /// Returns the failed attempt if `status` proves that the node did nothing, so that failover is safe.
-fn failover_attempt(address: &str, status: &Status) -> Option<Attempt> {
+pub(crate) fn failover_attempt(address: &str, status: &Status) -> Option<Attempt> {
     let address = address.to_owned();
     let detail = detail_of(status);
     if allows_failover(&detail) {
@@ -293,7 +307,7 @@ fn failover_attempt(address: &str, status: &Status) -> Option<Attempt> {
 
 /// The error when no node served a request. If a node reported `NO_LEADER`, that is returned, as the likely cause is a
 /// missing majority.
-fn no_node(mut tries: Vec<Attempt>) -> Error {
+pub(crate) fn no_node(mut tries: Vec<Attempt>) -> Error {
     let is_leaderless = |detail: &mut Box<ErrorDetail>| detail.reason == NO_LEADER;
     let leaderless = tries.iter_mut().rev().find_map(|attempt| attempt.detail.take_if(is_leaderless));
     leaderless.map_or(Error::Unreachable(tries), Error::Refused)
@@ -378,7 +392,8 @@ mod tests {
                 assert_eq!(allows_failover(&detail), fails_over, "{line}");
                 let error = Error::Refused(Box::new(detail));
                 assert_eq!(error.is_transient(), matches!(retry, "yes" | "other node" | "same id"), "{line}");
-                let may_be_stored = matches!(retry, "same id" | "look first") || error.reason() == "TOO_MANY_SIBLINGS";
+                let may_be_stored = matches!(retry, "same id" | "look first")
+                    || matches!(error.reason(), "TOO_MANY_SIBLINGS" | "OUTCOME_UNKNOWN");
                 assert_eq!(error.may_have_happened(), may_be_stored, "{line}");
                 reasons += 1;
             }
@@ -445,6 +460,8 @@ mod tests {
         is_send(client.get_siblings(get_request(key("", "k"))));
         is_send(client.apply(ApplyRequest::default()));
         is_send(client.members());
+        is_send(client.update(key("", "k"), |_| "v"));
+        is_send(client.lock(key("", "k"), Duration::MAX));
     }
 
     #[tokio::test(flavor = "current_thread")]

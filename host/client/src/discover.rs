@@ -4,7 +4,7 @@ use crate::client::{Client, Retry};
 use crate::connect::connect;
 use crate::error::Error;
 use crate::pipeline::Pipeline;
-use crate::routes::{Link, Placement, Routes};
+use crate::routes::{Kind, Link, Placement, Routes};
 use futures_util::future::join_all;
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{KeyspaceResponse, ListKeyspacesRequest, MemberStatus, RingRequest, StatusRequest};
@@ -16,6 +16,8 @@ use tokio::time::{sleep, timeout};
 
 /// How often the client refreshes the members and the ring, and opens missing connections.
 const REFRESH_PERIOD: Duration = Duration::from_secs(3);
+/// The shortest time between two refreshes. A request in a keyspace that the client does not know asks for one early.
+const REFRESH_GAP: Duration = Duration::from_millis(100);
 /// A member that takes longer to connect is left out until the next refresh.
 const LINK_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -61,8 +63,9 @@ struct Discovery {
 impl Discovery {
     async fn follow(&self, sender: &watch::Sender<Arc<Routes>>) {
         loop {
-            sleep(REFRESH_PERIOD).await;
+            sleep(REFRESH_GAP).await;
             let (before, mut client) = (Arc::clone(&sender.borrow()), self.seeds.clone());
+            let _ = timeout(REFRESH_PERIOD.saturating_sub(REFRESH_GAP), before.outdated.notified()).await;
             // Use the discovered nodes too, because all seed nodes may have left the cluster.
             client.routes = Some(watch::channel(Arc::clone(&before)).1);
             if let Ok(routes) = self.routes(&client, &before).await {
@@ -89,7 +92,8 @@ impl Discovery {
         let seeds = self.seeds.addresses();
         let learned = links.values().map(|link| &link.address).filter(|address| !seeds.contains(address));
         let addresses = seeds.iter().chain(learned).cloned().collect();
-        Ok(Routes { addresses, ring, keyspaces: keyspaces.into_iter().filter_map(placement).collect(), links })
+        let keyspaces = keyspaces.into_iter().filter_map(placement).collect();
+        Ok(Routes { addresses, ring, keyspaces, links, outdated: Arc::clone(&before.outdated) })
     }
 
     async fn link(&self, member: &MemberStatus, before: &Routes) -> Option<(u64, Link)> {
@@ -113,5 +117,7 @@ impl Discovery {
 }
 
 fn placement(KeyspaceResponse { id, keyspace, .. }: KeyspaceResponse) -> Option<(String, Placement)> {
-    keyspace.and_then(|keyspace| Some((keyspace.name, Placement { id, copies: keyspace.n? as usize })))
+    let keyspace = keyspace?;
+    let kind = if keyspace.linearizable() { Kind::Linearizable } else { Kind::Plain };
+    Some((keyspace.name, Placement { id, copies: keyspace.n? as usize, kind }))
 }

@@ -1,12 +1,14 @@
 //! Client errors, and their classification: whether a retry can succeed, and whether a change may have happened.
 
-use mks_proto::v1::ErrorDetail;
+use mks_proto::v1::{ErrorDetail, Version};
 use std::fmt;
 use std::time::Duration;
 use tonic::{Code, Status};
 
 /// The error reason of a node that is cut off from the majority. Other nodes may still have a leader.
 pub(crate) const NO_LEADER: &str = "NO_LEADER";
+/// The error reason of a write whose condition does not hold.
+pub(crate) const CONDITION_FAILED: &str = "CONDITION_FAILED";
 /// Prefix of [`Attempt::reason`] if the request was sent and timed out.
 pub(crate) const TIMEOUT_PREFIX: &str = "no answer within";
 
@@ -70,10 +72,7 @@ impl Error {
         match self {
             Self::Address(_) | Self::Unreachable(_) => false,
             Self::Lost { .. } | Self::Silent { .. } => true,
-            // An error without a reason may come from a proxy that had already forwarded the request.
-            Self::Refused(detail) => {
-                is_unfinished(detail) || matches!(self.reason(), "" | "INTERNAL" | "UNCONFIRMED" | "TOO_MANY_SIBLINGS")
-            }
+            Self::Refused(detail) => may_have_happened(detail),
         }
     }
 
@@ -91,6 +90,19 @@ impl Error {
     #[must_use]
     pub fn is_rate_limited(&self) -> bool {
         self.reason() == "RATE_LIMITED"
+    }
+
+    /// Whether the condition of a write did not hold. Nothing was written, and [`Self::current`] shows the key's state.
+    #[must_use]
+    pub fn is_condition_failed(&self) -> bool {
+        self.reason() == CONDITION_FAILED
+    }
+
+    /// After a failed condition: the key's version, or `None` if the key is absent. The version lacks its value if
+    /// [`ErrorDetail::value_omitted`] is set.
+    #[must_use]
+    pub fn current(&self) -> Option<&Version> {
+        self.detail()?.current.as_ref()
     }
 
     /// The error that a node returned. If several nodes returned one, this is the first. `None` if no node answered.
@@ -181,6 +193,13 @@ pub(crate) fn allows_failover(detail: &ErrorDetail) -> bool {
 /// Whether the write may be stored on some replicas. The client can retry it with the same request id.
 pub(crate) fn is_unfinished(detail: &ErrorDetail) -> bool {
     matches!(detail.reason.as_str(), "TIMEOUT" | "QUORUM_LOST" | "UNDER_WAY")
+}
+
+/// Whether a change may have taken effect in spite of this error.
+pub(crate) fn may_have_happened(detail: &ErrorDetail) -> bool {
+    // An error without a reason may come from a proxy that had already forwarded the request.
+    is_unfinished(detail)
+        || matches!(detail.reason.as_str(), "" | "INTERNAL" | "UNCONFIRMED" | "TOO_MANY_SIBLINGS" | "OUTCOME_UNKNOWN")
 }
 
 /// Whether the key is absent. A keyspace that does not exist has the same gRPC code, and is an error.

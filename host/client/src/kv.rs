@@ -1,24 +1,24 @@
 //! Key-value reads and writes. Each is sent through the `Kv.Session` pipeline of an owner, or as a unary call.
 
 use crate::client::{Client, Retry};
-use crate::connect::kv_client;
 use crate::credentials::Channel;
-use crate::error::{Change, Error, detail_of, is_absence};
-use crate::pipeline::{OPERATION_BYTES_MAX, Pipeline};
+use crate::error::{Change, Error};
+use crate::operation::{fill_options, keys_of, mismatch, send, write_options};
 use crate::request::Siblings;
 use crate::request_id::request_id;
+use crate::resend::has_unfinished_item;
+use crate::routes::{Kind, Link};
 use bytes::Bytes;
 use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{
     ApplyRequest, ApplyResponse, BatchIfRequest, BatchRequest, BatchResponse, DeleteIfRequest, DeleteRangeRequest,
-    DeleteRangeResponse, DeleteRequest, GetRequest, GetResponse, Key, PutIfRequest, PutRequest, PutStateRequest,
-    RangeRequest, RangeResponse, SessionResult, ViewRequest, ViewResponse, WriteResponse,
+    DeleteRangeResponse, DeleteRequest, GetRequest, GetResponse, PutIfRequest, PutRequest, PutStateRequest,
+    RangeRequest, RangeResponse, ViewRequest, ViewResponse, WriteResponse,
 };
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tonic::{Response, Status};
 
 impl Client {
     /// Stores a value.
@@ -40,6 +40,23 @@ impl Client {
     /// stored.
     pub async fn delete(&self, request: DeleteRequest) -> Result<WriteResponse, Error> {
         self.write(Operation::Delete(request)).await
+    }
+
+    /// Stores a value if the condition holds. The keyspace must be linearizable.
+    ///
+    /// # Errors
+    /// When the condition does not hold: [`Error::is_condition_failed`] is then true, and [`Error::current`] has the
+    /// key's version. Also when the write is rejected or not acknowledged, as for [`Self::put`].
+    pub async fn put_if(&self, request: PutIfRequest) -> Result<WriteResponse, Error> {
+        self.write(Operation::PutIf(request)).await
+    }
+
+    /// Removes a value if the condition holds. The keyspace must be linearizable.
+    ///
+    /// # Errors
+    /// As for [`Self::put_if`].
+    pub async fn delete_if(&self, request: DeleteIfRequest) -> Result<WriteResponse, Error> {
+        self.write(Operation::DeleteIf(request)).await
     }
 
     /// Deletes one page of the keys that share a partition key. Repeat the call with the response's `next` until that
@@ -103,7 +120,20 @@ impl Client {
     /// # Errors
     /// When the batch as a whole fails. [`Error::may_have_happened`] shows whether items may still be stored.
     pub async fn batch(&self, request: BatchRequest) -> Result<BatchResponse, Error> {
-        match self.call(Retry::Write, Operation::Batch(request)).await? {
+        self.write_items(Operation::Batch(request)).await
+    }
+
+    /// Puts and deletes several keys, each with an optional condition. The batch is not atomic: a condition that does
+    /// not hold fails only its item.
+    ///
+    /// # Errors
+    /// When the batch as a whole fails. [`Error::may_have_happened`] shows whether items may still be stored.
+    pub async fn batch_if(&self, request: BatchIfRequest) -> Result<BatchResponse, Error> {
+        self.write_items(Operation::BatchIf(request)).await
+    }
+
+    async fn write_items(&self, batch: Operation) -> Result<BatchResponse, Error> {
+        match self.call(Retry::Write, batch).await? {
             Answer::Batch(results) => Ok(results),
             _ => Err(mismatch().into()),
         }
@@ -177,8 +207,40 @@ impl Client {
         };
         let deadline = fill_options(&mut operation, self.deadline_ms, session.as_deref());
         let routes = self.routes();
-        let owners =
-            routes.as_ref().zip(key_of(&operation)).map(|(routes, key)| routes.owners(key)).unwrap_or_default();
+        let first = keys_of(&operation).next();
+        let owners = routes.as_ref().zip(first).map(|(routes, key)| routes.owners(key)).unwrap_or_default();
+        let kind = self.kind_of(&operation, routes.as_deref());
+        // The id must be on the first attempt, so a write also gets one if its keyspace may be linearizable.
+        if let Some(options) = write_options(&mut operation)
+            && kind != Some(Kind::Plain)
+            && options.request_id.is_empty()
+        {
+            options.request_id = request_id();
+        }
+        let answer = match kind {
+            Some(Kind::Plain) => self.call_plain(retry, &operation, deadline, &owners).await?,
+            Some(Kind::Linearizable) => Box::pin(self.call_linearizable(&operation, deadline, &owners, None)).await?,
+            None => Box::pin(self.call_unknown(retry, &operation, deadline, &owners)).await?,
+        };
+        if let Some(token) = &mut session
+            && let Answer::Written(WriteResponse { session, .. })
+            | Answer::Found(GetResponse { session, .. })
+            | Answer::Batch(BatchResponse { session, .. }) = &answer
+            && !session.is_empty()
+        {
+            **token = Bytes::copy_from_slice(session);
+        }
+        Ok(answer)
+    }
+
+    /// Sends an operation to one node after the other, as far as `retry` allows.
+    async fn call_plain(
+        &self,
+        retry: Retry,
+        operation: &Operation,
+        deadline: Option<Duration>,
+        owners: &[&Link],
+    ) -> Result<Answer, Error> {
         let was_sent = AtomicBool::new(false);
         let attempt = |address: &str, channel| {
             let mut operation = operation.clone();
@@ -191,127 +253,29 @@ impl Client {
             let pipeline = owners.iter().find(|owner| owner.address == address).map(|owner| &owner.pipeline);
             send(operation, pipeline, channel)
         };
-        let answer = self.dispatch(retry, (Change::Data, deadline), &owners, attempt).await?;
-        if let Some(token) = &mut session
-            && let Answer::Written(WriteResponse { session, .. })
-            | Answer::Found(GetResponse { session, .. })
-            | Answer::Batch(BatchResponse { session, .. }) = &answer
-            && !session.is_empty()
-        {
-            **token = Bytes::copy_from_slice(session);
-        }
-        Ok(answer)
+        self.dispatch(retry, (Change::Data, deadline), owners, attempt).await
     }
-}
 
-/// Sends an operation to one node. An absent key is a [`GetResponse`] without a version.
-async fn send(operation: Operation, pipeline: Option<&Pipeline>, channel: Channel) -> Result<Response<Answer>, Status> {
-    let absent =
-        |context, session| Response::new(Answer::Found(GetResponse { context, session, ..GetResponse::default() }));
-    if let Some(pipeline) = pipeline.filter(|_| operation.encoded_len() <= OPERATION_BYTES_MAX)
-        && let Some(result) = pipeline.call(operation.clone()).await
-    {
-        let SessionResult { result, context, session, .. } = result?;
-        return match result.ok_or_else(mismatch)? {
-            Answer::NotFound(_) => Ok(absent(context, session)),
-            Answer::Error(detail) => Err(mks_proto::status_of(&detail)),
-            answer => Ok(Response::new(answer)),
+    /// Sends an operation without knowing whether its keyspaces are linearizable. Asks the cluster for that only if
+    /// the outcome of a write is unknown, because the answer decides whether a retry is safe.
+    async fn call_unknown(
+        &self,
+        retry: Retry,
+        operation: &Operation,
+        deadline: Option<Duration>,
+        owners: &[&Link],
+    ) -> Result<Answer, Error> {
+        let first = self.call_plain(retry, operation, deadline, owners).await;
+        if let Ok(answer) = &first {
+            self.learn_kinds(operation, answer);
+        }
+        let is_unknown = match &first {
+            Ok(answer) => has_unfinished_item(answer),
+            Err(error) => retry != Retry::Read && error.is_transient() && error.may_have_happened(),
         };
-    }
-    let reads_key = matches!(operation, Operation::Get(_) | Operation::View(_));
-    Box::pin(unary(operation, channel)).await.or_else(|status| {
-        let detail = detail_of(&status);
-        if reads_key && is_absence(&detail) { Ok(absent(detail.context, detail.session)) } else { Err(status) }
-    })
-}
-
-async fn unary(operation: Operation, channel: Channel) -> Result<Response<Answer>, Status> {
-    let mut kv = kv_client(channel);
-    Ok(match operation {
-        Operation::Put(request) => kv.put(request).await?.map(Answer::Written),
-        Operation::Get(request) => kv.get(request).await?.map(Answer::Found),
-        Operation::Delete(request) => kv.delete(request).await?.map(Answer::Written),
-        Operation::Batch(request) => kv.batch(request).await?.map(Answer::Batch),
-        Operation::Apply(request) => kv.apply(request).await?.map(Answer::Applied),
-        Operation::View(request) => kv.view(request).await?.map(Answer::Viewed),
-        Operation::Range(request) => kv.range(request).await?.map(Answer::Ranged),
-        Operation::PutIf(request) => kv.put_if(request).await?.map(Answer::Written),
-        Operation::DeleteIf(request) => kv.delete_if(request).await?.map(Answer::Written),
-        Operation::BatchIf(request) => kv.batch_if(request).await?.map(Answer::Batch),
-    })
-}
-
-fn mismatch() -> Status {
-    Status::internal("the answer of the node does not match the request")
-}
-
-/// The key by which the operation is routed. A batch is routed by its first key.
-fn key_of(operation: &Operation) -> Option<&Key> {
-    match operation {
-        Operation::Put(PutRequest { key, .. })
-        | Operation::Get(GetRequest { key, .. })
-        | Operation::Delete(DeleteRequest { key, .. })
-        | Operation::Apply(ApplyRequest { key, .. })
-        | Operation::View(ViewRequest { key, .. })
-        | Operation::Range(RangeRequest { key, .. }) => key.as_ref(),
-        Operation::Batch(batch) => batch.items.first()?.key.as_ref(),
-        Operation::PutIf(request) => request.put.as_ref()?.key.as_ref(),
-        Operation::DeleteIf(request) => request.delete.as_ref()?.key.as_ref(),
-        Operation::BatchIf(batch) => batch.items.first()?.item.as_ref()?.key.as_ref(),
-    }
-}
-
-/// Sets the session token of `operation`, and the client's default deadline if the operation has none. Returns the
-/// deadline.
-fn fill_options(operation: &mut Operation, default_ms: Option<u64>, token: Option<&Bytes>) -> Option<Duration> {
-    let (deadline_ms, session) = match operation {
-        Operation::PutIf(PutIfRequest { put: None, .. })
-        | Operation::DeleteIf(DeleteIfRequest { delete: None, .. }) => return None,
-        Operation::Put(PutRequest { options, .. })
-        | Operation::PutIf(PutIfRequest { put: Some(PutRequest { options, .. }), .. })
-        | Operation::DeleteIf(DeleteIfRequest { delete: Some(DeleteRequest { options, .. }), .. })
-        | Operation::BatchIf(BatchIfRequest { options, .. })
-        | Operation::Delete(DeleteRequest { options, .. })
-        | Operation::Batch(BatchRequest { options, .. })
-        | Operation::Apply(ApplyRequest { options, .. }) => {
-            let options = options.get_or_insert_default();
-            (&mut options.deadline_ms, &mut options.session)
+        if is_unknown && self.is_linearizable(operation).await {
+            return self.call_linearizable(operation, deadline, owners, Some(first)).await;
         }
-        Operation::Get(GetRequest { options, .. })
-        | Operation::View(ViewRequest { options, .. })
-        | Operation::Range(RangeRequest { options, .. }) => {
-            let options = options.get_or_insert_default();
-            (&mut options.deadline_ms, &mut options.session)
-        }
-    };
-    if let Some(token) = token {
-        session.clone_from(token);
-    }
-    *deadline_ms = deadline_ms.or(default_ms);
-    deadline_ms.map(Duration::from_millis)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use mks_proto::v1::{ReadOptions, WriteOptions};
-
-    #[test]
-    fn the_default_deadline_applies_to_requests_without_a_deadline() {
-        let put = |deadline_ms| {
-            let options = Some(WriteOptions { w: Some(3), deadline_ms, ..WriteOptions::default() });
-            Operation::Put(PutRequest { options, ..PutRequest::default() })
-        };
-        let range = |deadline_ms| {
-            let options = Some(ReadOptions { deadline_ms, ..ReadOptions::default() });
-            Operation::Range(RangeRequest { options, ..RangeRequest::default() })
-        };
-        for make in [put, range] {
-            for (own, default, sent) in [(None, None, None), (None, Some(9), Some(9)), (Some(5), Some(9), Some(5))] {
-                let mut operation = make(own);
-                assert_eq!(fill_options(&mut operation, default, None), sent.map(Duration::from_millis));
-                assert_eq!(operation, make(sent));
-            }
-        }
+        first
     }
 }

@@ -43,6 +43,21 @@
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! In a linearizable keyspace, writes can have conditions. [`Client::update`] and [`Client::lock`] build on them:
+//!
+//! ```no_run
+//! # async fn example(client: mks_client::Client) -> Result<(), mks_client::Error> {
+//! use mks_client::{if_absent, key, put_if_request};
+//!
+//! match client.put_if(put_if_request(key("names", "ada"), "user 7", if_absent())).await {
+//!     Ok(written) => println!("registered with revision {}", written.revision),
+//!     Err(error) if error.is_condition_failed() => println!("taken: {:?}", error.current()),
+//!     Err(error) => return Err(error),
+//! }
+//! # Ok(())
+//! # }
+//! ```
 
 // Bottom up: each module imports only modules above it, and a test checks that.
 mod durability;
@@ -54,10 +69,15 @@ mod credentials;
 
 mod connect;
 mod pipeline;
+mod operation;
 mod routes;
 mod client;
 mod discover;
+mod kinds;
+mod resend;
 mod kv;
+mod update;
+mod lock;
 mod streams;
 
 pub use client::{Client, Retry};
@@ -66,9 +86,13 @@ pub use credentials::{Bearer, Channel, Credentials, MalformedToken};
 pub use durability::{Durability, durability};
 pub use duration::duration;
 pub use error::{Attempt, Change, Error};
+pub use lock::{LOCK_TTL_MIN, Lock, LockLost};
 /// The request and response messages of the gRPC API.
 pub use mks_proto::v1;
 pub use mks_tls::{ClientTls, Identity};
-pub use request::{Siblings, delete_request, get_request, key, put_request};
+pub use request::{
+    Siblings, delete_if_request, delete_request, get_request, if_absent, if_present, if_revision, key, put_if_request,
+    put_request,
+};
 pub use request_id::request_id;
 pub use streams::{Pages, Scan, Watch};

@@ -1,7 +1,10 @@
 //! Helpers that build common requests and simplify responses.
 
 use bytes::Bytes;
-use mks_proto::v1::{DeleteRequest, GetRequest, GetResponse, Key, PutRequest, Version};
+use mks_proto::v1::condition::When;
+use mks_proto::v1::{
+    Condition, DeleteIfRequest, DeleteRequest, GetRequest, GetResponse, Key, PutIfRequest, PutRequest, Version,
+};
 
 /// Builds a key without a sort key. An empty `keyspace` means the keyspace `default`.
 #[must_use]
@@ -25,6 +28,36 @@ pub fn get_request(key: Key) -> GetRequest {
 #[must_use]
 pub fn delete_request(key: Key) -> DeleteRequest {
     DeleteRequest { key: Some(key), options: None }
+}
+
+/// The condition that the key has no value.
+#[must_use]
+pub const fn if_absent() -> Condition {
+    Condition { when: Some(When::Absent(true)) }
+}
+
+/// The condition that the key has a value.
+#[must_use]
+pub const fn if_present() -> Condition {
+    Condition { when: Some(When::Present(true)) }
+}
+
+/// The condition that the key has a value with this revision.
+#[must_use]
+pub const fn if_revision(revision: u64) -> Condition {
+    Condition { when: Some(When::Revision(revision)) }
+}
+
+/// A conditional put without options.
+#[must_use]
+pub fn put_if_request(key: Key, value: impl Into<Bytes>, condition: Condition) -> PutIfRequest {
+    PutIfRequest { put: Some(put_request(key, value)), condition: Some(condition) }
+}
+
+/// A conditional delete without options.
+#[must_use]
+pub fn delete_if_request(key: Key, condition: Condition) -> DeleteIfRequest {
+    DeleteIfRequest { delete: Some(delete_request(key)), condition: Some(condition) }
 }
 
 /// All versions of a key in a causal keyspace.

@@ -5,6 +5,8 @@ use crate::credentials::Channel;
 use crate::pipeline::Pipeline;
 use mks_proto::v1::{Key, RingResponse};
 use std::collections::HashMap;
+use std::sync::Arc;
+use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// A snapshot of the ring, the keyspaces and the connections to the members.
@@ -16,13 +18,29 @@ pub(crate) struct Routes {
     pub(crate) keyspaces: HashMap<String, Placement>,
     /// The open connections, by node id.
     pub(crate) links: HashMap<u64, Link>,
+    /// Asks the discovery task for an early refresh.
+    pub(crate) outdated: Arc<Notify>,
 }
 
-/// The settings of a keyspace that determine the owners of a key: its id, which seeds the hash, and N.
+/// Whether a keyspace deduplicates all writes, so that each may be retried on any node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Kind {
+    /// Any keyspace that is not linearizable.
+    Plain,
+    Linearizable,
+}
+
+/// The settings of a keyspace that determine where a request goes: its id, which seeds the hash, N, and its kind.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Placement {
     pub(crate) id: u32,
     pub(crate) copies: usize,
+    pub(crate) kind: Kind,
+}
+
+/// The name of a key's keyspace.
+pub(crate) fn keyspace_of(key: &Key) -> &str {
+    if key.keyspace.is_empty() { "default" } else { &key.keyspace }
 }
 
 /// A connection to a member.
@@ -41,7 +59,7 @@ impl Routes {
     }
 
     fn owner_ids(&self, key: &Key) -> Option<&[u64]> {
-        let placement = self.keyspaces.get(if key.keyspace.is_empty() { "default" } else { &key.keyspace })?;
+        let placement = self.keyspaces.get(keyspace_of(key))?;
         // The top bits of this hash are the partition. Stored data depends on that, so it never changes.
         let hash = xxh3_64_with_seed(&key.partition_key, placement.id.into());
         let partition = ((u128::from(hash) * u128::from(self.ring.partitions)) >> u64::BITS) as u32;
@@ -64,7 +82,7 @@ mod tests {
             |first, last, owner| RingRange { first, last, owners: vec![owner, 8, 9], next: vec![5], cut_over: false };
         let ranges = vec![range(0, 188, 1), range(189, 189, 2), range(190, 255, 3)];
         let ring = RingResponse { partitions: 256, ranges, ..RingResponse::default() };
-        let keyspaces = [("default".to_owned(), Placement { id: 7, copies: 2 })].into();
+        let keyspaces = [("default".to_owned(), Placement { id: 7, copies: 2, kind: Kind::Plain })].into();
         let mut routes = Routes { ring, keyspaces, ..Routes::default() };
         assert_eq!(routes.owner_ids(&key("", "user:42")), Some(&[2, 8][..]));
         assert_eq!(routes.owner_ids(&key("unknown", "user:42")), None);

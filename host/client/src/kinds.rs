@@ -1,0 +1,80 @@
+//! Finds out whether the keyspaces of an operation are linearizable. That decides whether a write may be retried.
+
+use crate::client::{Client, Retry};
+use crate::operation::keys_of;
+use crate::routes::{Kind, Routes, keyspace_of};
+use mks_proto::v1::admin_client::AdminClient;
+use mks_proto::v1::session_operation::Operation;
+use mks_proto::v1::session_result::Result as Answer;
+use mks_proto::v1::{BatchResult, ListKeyspacesRequest, batch_result};
+use std::sync::PoisonError;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long a failed write waits to learn the kind of its keyspace. After that, the write is not retried.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Client {
+    /// The kind that decides how to send an operation. A batch counts as linearizable only if all its keys do. `None`:
+    /// the client does not know a keyspace of the operation.
+    pub(crate) fn kind_of(&self, operation: &Operation, routes: Option<&Routes>) -> Option<Kind> {
+        match operation {
+            Operation::Range(_) => Some(Kind::Plain),
+            // Other keyspaces reject conditions, so a retry is safe in any keyspace.
+            Operation::PutIf(_) | Operation::DeleteIf(_) => {
+                if let Some(routes) = routes.filter(|_| self.known_kind(operation, routes).is_none()) {
+                    routes.outdated.notify_one();
+                }
+                Some(Kind::Linearizable)
+            }
+            _ => self.known_kind(operation, routes),
+        }
+    }
+
+    fn known_kind(&self, operation: &Operation, routes: Option<&Routes>) -> Option<Kind> {
+        let kind_of = |name: &str| match routes {
+            Some(routes) => routes.keyspaces.get(name).map(|placement| placement.kind),
+            None => {
+                let plain = self.plain_keyspaces.read().unwrap_or_else(PoisonError::into_inner);
+                plain.contains(name).then_some(Kind::Plain)
+            }
+        };
+        let mut all = Some(Kind::Linearizable);
+        for key in keys_of(operation) {
+            match kind_of(keyspace_of(key)) {
+                Some(Kind::Plain) => return Some(Kind::Plain),
+                Some(Kind::Linearizable) => {}
+                None => all = None,
+            }
+        }
+        all
+    }
+
+    /// Remembers what a successful answer shows about keyspaces that the client did not know.
+    pub(crate) fn learn_kinds(&self, operation: &Operation, answer: &Answer) {
+        if let Some(routes) = self.routes() {
+            return routes.outdated.notify_one();
+        }
+        let revision_of = |item: &BatchResult| match &item.result {
+            Some(batch_result::Result::Written(written)) => Some(written.revision),
+            _ => None,
+        };
+        let revisions = match answer {
+            Answer::Written(written) => vec![Some(written.revision)],
+            Answer::Applied(applied) => vec![Some(applied.revision)],
+            Answer::Batch(batch) => batch.results.iter().map(revision_of).collect(),
+            _ => return,
+        };
+        let plain = keys_of(operation).zip(revisions).filter(|(_, revision)| *revision == Some(0));
+        let mut known = self.plain_keyspaces.write().unwrap_or_else(PoisonError::into_inner);
+        known.extend(plain.map(|(key, _)| keyspace_of(key).to_owned()));
+    }
+
+    /// Asks the cluster whether all keyspaces of an operation are linearizable. False if no node answers.
+    pub(crate) async fn is_linearizable(&self, operation: &Operation) -> bool {
+        let list = |mut admin: AdminClient<_>| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await };
+        let Ok(Ok(list)) = timeout(LOOKUP_TIMEOUT, self.admin(Retry::Read, list)).await else { return false };
+        let definitions = || list.keyspaces.iter().filter_map(|keyspace| keyspace.keyspace.as_ref());
+        keys_of(operation).all(|key| definitions().any(|one| one.name == keyspace_of(key) && one.linearizable()))
+    }
+}

@@ -1,0 +1,141 @@
+//! Reads and sets what all key-value operations have in common, and sends an operation to one node.
+
+use crate::connect::kv_client;
+use crate::credentials::Channel;
+use crate::error::{detail_of, is_absence};
+use crate::pipeline::{OPERATION_BYTES_MAX, Pipeline};
+use bytes::Bytes;
+use mks_proto::v1::session_operation::Operation;
+use mks_proto::v1::session_result::Result as Answer;
+use mks_proto::v1::{
+    ApplyRequest, BatchIfRequest, BatchRequest, DeleteRequest, GetRequest, GetResponse, Key, PutRequest, RangeRequest,
+    SessionResult, ViewRequest, WriteOptions,
+};
+use std::time::Duration;
+use tonic::{Response, Status};
+
+/// Sends an operation to one node. An absent key is a [`GetResponse`] without a version.
+pub(crate) async fn send(
+    operation: Operation,
+    pipeline: Option<&Pipeline>,
+    channel: Channel,
+) -> Result<Response<Answer>, Status> {
+    let absent =
+        |context, session| Response::new(Answer::Found(GetResponse { context, session, ..GetResponse::default() }));
+    if let Some(pipeline) = pipeline.filter(|_| operation.encoded_len() <= OPERATION_BYTES_MAX)
+        && let Some(result) = pipeline.call(operation.clone()).await
+    {
+        let SessionResult { result, context, session, .. } = result?;
+        return match result.ok_or_else(mismatch)? {
+            Answer::NotFound(_) => Ok(absent(context, session)),
+            Answer::Error(detail) => Err(mks_proto::status_of(&detail)),
+            answer => Ok(Response::new(answer)),
+        };
+    }
+    let reads_key = matches!(operation, Operation::Get(_) | Operation::View(_));
+    Box::pin(unary(operation, channel)).await.or_else(|status| {
+        let detail = detail_of(&status);
+        if reads_key && is_absence(&detail) { Ok(absent(detail.context, detail.session)) } else { Err(status) }
+    })
+}
+
+async fn unary(operation: Operation, channel: Channel) -> Result<Response<Answer>, Status> {
+    let mut kv = kv_client(channel);
+    Ok(match operation {
+        Operation::Put(request) => kv.put(request).await?.map(Answer::Written),
+        Operation::Get(request) => kv.get(request).await?.map(Answer::Found),
+        Operation::Delete(request) => kv.delete(request).await?.map(Answer::Written),
+        Operation::Batch(request) => kv.batch(request).await?.map(Answer::Batch),
+        Operation::Apply(request) => kv.apply(request).await?.map(Answer::Applied),
+        Operation::View(request) => kv.view(request).await?.map(Answer::Viewed),
+        Operation::Range(request) => kv.range(request).await?.map(Answer::Ranged),
+        Operation::PutIf(request) => kv.put_if(request).await?.map(Answer::Written),
+        Operation::DeleteIf(request) => kv.delete_if(request).await?.map(Answer::Written),
+        Operation::BatchIf(request) => kv.batch_if(request).await?.map(Answer::Batch),
+    })
+}
+
+pub(crate) fn mismatch() -> Status {
+    Status::internal("the answer of the node does not match the request")
+}
+
+/// The keys of an operation. The operation is routed by the first one.
+pub(crate) fn keys_of(operation: &Operation) -> impl Iterator<Item = &Key> {
+    let (key, items, conditional): (_, &[_], &[_]) = match operation {
+        Operation::Put(PutRequest { key, .. })
+        | Operation::Get(GetRequest { key, .. })
+        | Operation::Delete(DeleteRequest { key, .. })
+        | Operation::Apply(ApplyRequest { key, .. })
+        | Operation::View(ViewRequest { key, .. })
+        | Operation::Range(RangeRequest { key, .. }) => (key.as_ref(), &[], &[]),
+        Operation::PutIf(request) => (request.put.as_ref().and_then(|put| put.key.as_ref()), &[], &[]),
+        Operation::DeleteIf(request) => (request.delete.as_ref().and_then(|delete| delete.key.as_ref()), &[], &[]),
+        Operation::Batch(batch) => (None, &batch.items, &[]),
+        Operation::BatchIf(batch) => (None, &[], &batch.items),
+    };
+    let items = items.iter().chain(conditional.iter().filter_map(|item| item.item.as_ref()));
+    key.into_iter().chain(items.filter_map(|item| item.key.as_ref()))
+}
+
+/// The options of a write, which are added if they are missing. `None` for a read.
+pub(crate) fn write_options(operation: &mut Operation) -> Option<&mut WriteOptions> {
+    let options = match operation {
+        Operation::Put(PutRequest { options, .. })
+        | Operation::Delete(DeleteRequest { options, .. })
+        | Operation::Batch(BatchRequest { options, .. })
+        | Operation::BatchIf(BatchIfRequest { options, .. })
+        | Operation::Apply(ApplyRequest { options, .. }) => options,
+        Operation::PutIf(request) => &mut request.put.get_or_insert_default().options,
+        Operation::DeleteIf(request) => &mut request.delete.get_or_insert_default().options,
+        Operation::Get(_) | Operation::View(_) | Operation::Range(_) => return None,
+    };
+    Some(options.get_or_insert_default())
+}
+
+/// Sets the session token of `operation`, and the client's default deadline if the operation has none. Returns the
+/// deadline.
+pub(crate) fn fill_options(
+    operation: &mut Operation,
+    default_ms: Option<u64>,
+    token: Option<&Bytes>,
+) -> Option<Duration> {
+    let (deadline_ms, session) = match operation {
+        Operation::Get(GetRequest { options, .. })
+        | Operation::View(ViewRequest { options, .. })
+        | Operation::Range(RangeRequest { options, .. }) => {
+            let options = options.get_or_insert_default();
+            (&mut options.deadline_ms, &mut options.session)
+        }
+        write => write_options(write).map(|options| (&mut options.deadline_ms, &mut options.session))?,
+    };
+    if let Some(token) = token {
+        session.clone_from(token);
+    }
+    *deadline_ms = deadline_ms.or(default_ms);
+    deadline_ms.map(Duration::from_millis)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mks_proto::v1::ReadOptions;
+
+    #[test]
+    fn the_default_deadline_applies_to_requests_without_a_deadline() {
+        let put = |deadline_ms| {
+            let options = Some(WriteOptions { w: Some(3), deadline_ms, ..WriteOptions::default() });
+            Operation::Put(PutRequest { options, ..PutRequest::default() })
+        };
+        let range = |deadline_ms| {
+            let options = Some(ReadOptions { deadline_ms, ..ReadOptions::default() });
+            Operation::Range(RangeRequest { options, ..RangeRequest::default() })
+        };
+        for make in [put, range] {
+            for (own, default, sent) in [(None, None, None), (None, Some(9), Some(9)), (Some(5), Some(9), Some(5))] {
+                let mut operation = make(own);
+                assert_eq!(fill_options(&mut operation, default, None), sent.map(Duration::from_millis));
+                assert_eq!(operation, make(sent));
+            }
+        }
+    }
+}

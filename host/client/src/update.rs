@@ -1,0 +1,60 @@
+//! Read-modify-write of one key in a linearizable keyspace, by compare-and-set.
+
+use crate::client::Client;
+use crate::error::Error;
+use crate::request::{get_request, if_absent, if_revision, put_if_request};
+use bytes::Bytes;
+use mks_proto::v1::{Key, WriteResponse};
+
+impl Client {
+    /// Replaces a key's value atomically. `change` gets the current value, or `None` if the key is absent, and returns
+    /// the new value. If another client writes the key meanwhile, `change` is called again with that client's value.
+    /// Only the result of the last call is stored. As with a put, the new value gets the keyspace's default lifetime.
+    ///
+    /// ```no_run
+    /// # async fn example(client: mks_client::Client) -> Result<(), mks_client::Error> {
+    /// let append = |log: Option<bytes::Bytes>| [&log.unwrap_or_default()[..], b"one more line\n"].concat();
+    /// client.update(mks_client::key("config", "log"), append).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// When the keyspace is not linearizable, or a request fails. If [`Error::may_have_happened`] is true, the change
+    /// was applied once or not at all, so another call could apply it twice.
+    pub async fn update<V: Into<Bytes>>(
+        &self,
+        key: Key,
+        mut change: impl FnMut(Option<Bytes>) -> V,
+    ) -> Result<WriteResponse, Error> {
+        self.try_update(key, |current| Ok(change(current))).await
+    }
+
+    /// Like [`Self::update`], but `change` can end the update with an error, which leaves the key unchanged.
+    ///
+    /// # Errors
+    /// The error of `change`, or those of [`Self::update`].
+    pub async fn try_update<V: Into<Bytes>, E: From<Error>>(
+        &self,
+        key: Key,
+        mut change: impl FnMut(Option<Bytes>) -> Result<V, E>,
+    ) -> Result<WriteResponse, E> {
+        let mut current = self.get(get_request(key.clone())).await?.version;
+        loop {
+            // Values in other keyspaces have no revision. Any valid condition makes the node explain that.
+            let revision = current.as_ref().map(|version| version.revision).filter(|revision| *revision != 0);
+            let value: Bytes = change(current.map(|version| version.value))?.into();
+            let request = put_if_request(key.clone(), value, revision.map_or_else(if_absent, if_revision));
+            // Retry at once. A node serves a key's requests in their order of arrival, so a client that paused would
+            // always come with an outdated revision.
+            current = match self.put_if(request).await {
+                Ok(written) => return Ok(written),
+                Err(error) if !error.is_condition_failed() => return Err(error.into()),
+                Err(error) if error.detail().is_some_and(|detail| detail.value_omitted) => {
+                    self.get(get_request(key.clone())).await?.version
+                }
+                Err(error) => error.current().cloned(),
+            };
+        }
+    }
+}
