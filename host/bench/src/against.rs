@@ -49,9 +49,8 @@ async fn measure_store(
     let args = &BenchArgs { client: ClientKind::Unary, ..args.clone() };
     let servers = store.start(args).await?;
     let target = Target::Other(store, &servers.addresses);
-    if args.fill {
-        window::fill(target, args, shell).await?;
-    }
-    let report = window::measure(target, &servers.processes(), args, (shell.progress)(store.name(), None)).await?;
+    let revisions = window::fill(target, args, shell).await?;
+    let bar = (shell.progress)(store.name(), None);
+    let report = window::measure(target, &servers.processes(), args, revisions, bar).await?;
     Ok(Comparison { store: store.name(), version, guarantee: store.guarantee(args), report })
 }

@@ -14,7 +14,9 @@ from when it was sent. So a stalled node shows in the latencies although the cli
 --limits also measures the network alone (three processes of this binary that store nothing) and the raw storage engine.
 It compares the cluster with their sum: limit = network + 3 engine writes per put, + 2 engine reads per get.
 --against starts three processes of each other store on this machine, sends them the same load, and removes them again.
-They get one request per operation: for the same client on both sides, add --client unary.";
+They get one request per operation: for the same client on both sides, add --client unary.
+To measure linearizable reads, name a linearizable keyspace with --keyspace. There, --conditional measures
+compare-and-set; etcd then gets transactions. A put whose condition fails is a conflict, and not an operation.";
 
 /// `mks bench`
 #[derive(Clone, Debug, Args)]
@@ -60,6 +62,10 @@ pub struct BenchArgs {
     /// Put every key once before the warm-up
     #[arg(long)]
     pub(super) fill: bool,
+    /// Make each put conditional on the last revision that was seen of its key. Implies --fill, and needs a
+    /// linearizable keyspace
+    #[arg(long, conflicts_with = "limits")]
+    pub(super) conditional: bool,
     /// Processes whose CPU time is measured: `auto` finds nodes on this machine by their ports; or `none`, or process
     /// ids separated by commas
     #[arg(long, default_value = "auto", value_parser = server_pids, value_name = "PIDS")]
@@ -97,7 +103,25 @@ impl BenchArgs {
         if self.distribution == Distribution::Zipfian && !(self.skew > 0.0 && self.skew <= 10.0) {
             return Err(format!("--skew is {}, but must be above 0 and at most 10", self.skew));
         }
+        if self.conditional && self.against.contains(&OtherStore::Redis) {
+            return Err("--conditional can't be compared with Redis; use --against etcd".to_owned());
+        }
         Ok(())
+    }
+
+    /// Rejects options that the keyspace does not support. `linearizable` is `None` if its kind is unknown.
+    pub(super) fn check_keyspace(&self, linearizable: Option<bool>) -> Result<(), String> {
+        let name = &self.keyspace;
+        match linearizable {
+            Some(false) if self.conditional => Err(format!(
+                "--conditional needs a linearizable keyspace, and {name:?} is not one. Create one with `mks keyspace \
+                 create NAME --linearizable`, and add --keyspace NAME"
+            )),
+            Some(true) if self.durability == Some(Durability::Os) => {
+                Err(format!("keyspace {name:?} is linearizable, so each put waits for an fsync; omit --durability"))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// A new directory that is removed when it is dropped.

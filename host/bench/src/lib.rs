@@ -9,6 +9,7 @@ mod shell;
 mod args;
 mod cpu;
 mod workload;
+mod revisions;
 mod load;
 mod probe;
 mod other;
@@ -30,7 +31,9 @@ pub use shell::{Error, NewTable, OpenEngine, Shell};
 use args::ServerPids;
 use cpu::Process;
 use futures_util::future::join_all;
-use mks_client::{Attempt, Client, connect};
+use mks_client::{Attempt, Client, Retry, connect};
+use mks_proto::v1::ListKeyspacesRequest;
+use mks_proto::v1::admin_client::AdminClient;
 use workers::Target;
 
 /// Runs the benchmark.
@@ -42,20 +45,29 @@ pub async fn run(client: &Client, args: &BenchArgs, shell: Shell) -> Result<Repo
     let others = against::installed(args)?;
     let client = &client.at(reachable(client, shell).await?)?;
     let target = Target::Nodes(client);
-    if args.fill {
-        window::fill(target, args, shell).await?;
-    }
+    let linearizable = is_linearizable(client, &args.keyspace).await;
+    args.check_keyspace(linearizable).map_err(Error::Usage)?;
+    let revisions = window::fill(target, args, shell).await?;
     let servers = match &args.pids {
         ServerPids::None => Vec::new(),
         ServerPids::These(pids) => pids.iter().map(|pid| Process { pid: *pid, address: String::new() }).collect(),
         ServerPids::Auto => cpu::listeners(client.addresses()),
     };
-    let mut report = window::measure(target, &servers, args, (shell.progress)("measuring", None)).await?;
+    let mut report = window::measure(target, &servers, args, revisions, (shell.progress)("measuring", None)).await?;
+    report.linearizable = linearizable == Some(true);
     if args.limits {
         report.limits = Some(limits::measure(&report, args, shell).await?);
     }
     report.against = against::measure(others, args, shell).await?;
     Ok(report)
+}
+
+/// Whether the keyspace is linearizable. `None` if the nodes don't list it; the errors of the load then show why.
+async fn is_linearizable(client: &Client, keyspace: &str) -> Option<bool> {
+    let list = |mut admin: AdminClient<_>| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await };
+    let listed = client.admin(Retry::Read, list).await.ok()?.keyspaces;
+    let definition = listed.into_iter().filter_map(|listed| listed.keyspace).find(|found| found.name == keyspace)?;
+    Some(definition.linearizable())
 }
 
 /// Returns the addresses of the nodes that accept connections. Prints a note for each other node, because its absence

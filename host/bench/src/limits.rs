@@ -5,6 +5,7 @@ use crate::args::BenchArgs;
 use crate::baseline::Baseline;
 use crate::engine::{self, EngineCost};
 use crate::report::{Limits, Report};
+use crate::revisions::Revisions;
 use crate::shell::{Error, Shell};
 use crate::window;
 use crate::workers::Target;
@@ -28,6 +29,7 @@ pub(super) async fn measure(report: &Report, args: &BenchArgs, shell: Shell) -> 
         Target::Nodes(&Client::new(&nodes.addresses)?),
         &nodes.processes,
         &baseline_args,
+        Revisions::default(),
         (shell.progress)("network alone", None),
     )
     .await?;

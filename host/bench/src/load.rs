@@ -1,7 +1,9 @@
 //! Hands out operations to the workers at the requested rate, and records their latencies and errors.
 
 use crate::args::BenchArgs;
+use crate::revisions::Revisions;
 use crate::workload::{Kind, Op, Plan, Workload};
+use bytes::Bytes;
 use hdrhistogram::Histogram;
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeMap;
@@ -26,12 +28,22 @@ pub(super) enum Phase {
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "it is matched at once; a box would allocate per operation")]
 pub(super) enum Next {
-    /// Send this operation. Its latency counts from the given instant.
-    Send(Op, Instant),
+    /// Send this operation, and pass the ticket to [`Load::done`].
+    Send(Op, Ticket),
     /// Nothing is due before this moment.
     Wait(Instant),
     /// No more operations will be due.
     Stop,
+}
+
+/// An operation in flight.
+#[derive(Clone, Debug)]
+pub(super) struct Ticket {
+    kind: Kind,
+    /// The moment from which the latency counts.
+    due: Instant,
+    /// The key, if the run keeps track of revisions.
+    key: Option<Bytes>,
 }
 
 /// One run, shared by all workers of one thread. Cheap to clone.
@@ -41,6 +53,8 @@ pub(super) struct Load(Rc<Shared>);
 #[derive(Debug)]
 struct Shared {
     workload: RefCell<Workload>,
+    is_conditional: bool,
+    revisions: RefCell<Revisions>,
     recorder: RefCell<Recorder>,
     pace: RefCell<Pace>,
     phase: Cell<Phase>,
@@ -50,10 +64,12 @@ struct Shared {
 }
 
 impl Load {
-    pub(super) fn new(args: &BenchArgs, plan: Plan) -> Self {
+    pub(super) fn new(args: &BenchArgs, plan: Plan, revisions: Revisions) -> Self {
         let rate = if plan == Plan::Fill { None } else { args.rate };
         Self(Rc::new(Shared {
             workload: RefCell::new(Workload::new(args, plan)),
+            is_conditional: args.conditional,
+            revisions: RefCell::new(revisions),
             recorder: RefCell::new(Recorder::new()),
             pace: RefCell::new(Pace::new(rate, Instant::now())),
             phase: Cell::new(Phase::Warmup),
@@ -72,6 +88,11 @@ impl Load {
 
     pub(super) fn recorder(&self) -> RefMut<'_, Recorder> {
         self.0.recorder.borrow_mut()
+    }
+
+    /// Takes the revisions that this run has seen, for the next run.
+    pub(super) fn take_revisions(&self) -> Revisions {
+        self.0.revisions.take()
     }
 
     /// The number of successful operations since the measurement began.
@@ -116,11 +137,18 @@ impl Load {
         };
         shared.sent.set(shared.sent.get() + 1);
         shared.in_flight.set(shared.in_flight.get() + 1);
-        Next::Send(op, due)
+        let ticket = Ticket { kind: op.kind(), due, key: shared.is_conditional.then(|| op.key()) };
+        if shared.is_conditional && !self.is_fill() {
+            return Next::Send(shared.revisions.borrow().make_conditional(op), ticket);
+        }
+        Next::Send(op, ticket)
     }
 
     /// Records the outcome of an operation from [`Self::next`].
-    pub(super) fn done(&self, kind: Kind, due: Instant, outcome: Outcome) {
+    pub(super) fn done(&self, Ticket { kind, due, key }: Ticket, outcome: Outcome) {
+        if let (Some(key), Outcome::Written(revision) | Outcome::Conflict(revision)) = (key, &outcome) {
+            self.0.revisions.borrow_mut().learn(key, *revision);
+        }
         self.0.in_flight.set(self.0.in_flight.get().saturating_sub(1));
         self.recorder().add(kind, due.elapsed(), outcome);
     }
@@ -130,6 +158,10 @@ impl Load {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     Done,
+    /// A put succeeded and gave the key this revision. It is 0 where values have no revisions.
+    Written(u64),
+    /// The condition of a put did not hold. The key has this revision, or 0 if it is absent.
+    Conflict(u64),
     /// A get succeeded and found no value.
     Absent,
     /// The operation failed for this reason, such as `TIMEOUT`.
@@ -183,20 +215,26 @@ pub(super) struct Recorder {
     pub(super) gets: Histogram<u64>,
     /// The number of gets that found no value. They are included in `gets`.
     pub(super) absent: u64,
+    /// The number of puts whose condition did not hold. They are not included in `puts`.
+    pub(super) conflicts: u64,
     /// Operations that failed, by reason.
     pub(super) errors: BTreeMap<String, u64>,
 }
 
 impl Recorder {
     pub(super) fn new() -> Self {
-        Self { puts: histogram(), gets: histogram(), absent: 0, errors: BTreeMap::new() }
+        Self { puts: histogram(), gets: histogram(), absent: 0, conflicts: 0, errors: BTreeMap::new() }
     }
 
     pub(super) fn add(&mut self, kind: Kind, latency: Duration, outcome: Outcome) {
         match outcome {
             Outcome::Failed(reason) => return self.fail(&reason),
             Outcome::Absent => self.absent += 1,
-            Outcome::Done => {}
+            Outcome::Conflict(_) => {
+                self.conflicts += 1;
+                return;
+            }
+            Outcome::Done | Outcome::Written(_) => {}
         }
         let histogram = match kind {
             Kind::Put => &mut self.puts,
@@ -253,9 +291,10 @@ mod tests {
         recorder.add(Kind::Put, ms(2), Outcome::Done);
         recorder.add(Kind::Get, ms(1), Outcome::Absent);
         recorder.add(Kind::Get, ms(9), Outcome::Failed("TIMEOUT".to_owned()));
+        recorder.add(Kind::Put, ms(3), Outcome::Conflict(7));
         recorder.unanswered(3);
         recorder.unanswered(0);
-        assert_eq!((recorder.completed(), recorder.absent), (2, 1));
+        assert_eq!((recorder.completed(), recorder.absent, recorder.conflicts), (2, 1, 1));
         assert_eq!(recorder.errors, BTreeMap::from([("TIMEOUT".to_owned(), 1), ("UNANSWERED".to_owned(), 3)]));
         assert_eq!(recorder.gets.max(), 1_000);
         recorder.add(Kind::Put, Duration::MAX, Outcome::Done);

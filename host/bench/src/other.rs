@@ -45,6 +45,9 @@ impl OtherStore {
     /// Describes the durability and consistency that the store guarantees in this benchmark.
     pub(super) fn guarantee(self, args: &BenchArgs) -> &'static str {
         match (self, syncs(args)) {
+            (Self::Etcd, true) if args.conditional => {
+                "a put is a transaction that compares the revision, and is on 2 of 3 disks; gets are linearizable"
+            }
             (Self::Etcd, true) => "a put is on 2 of 3 disks; gets are linearizable",
             (Self::Etcd, false) => "a put is on 2 of 3 members, without fsync; gets are linearizable",
             (Self::Redis, true) => "a put is on the primary's disk and has reached 1 replica; gets read the primary",

@@ -52,6 +52,7 @@ pub(super) struct Settings {
     value_size: u32,
     keys: u64,
     reads: f64,
+    conditional: bool,
     distribution: Distribution,
     durability: &'static str,
     rate: Option<f64>,
@@ -116,6 +117,11 @@ pub struct Report {
     pub(super) all: Latency,
     /// The number of gets that found no value.
     pub(super) absent: u64,
+    /// The number of conditional puts whose key had changed. They don't count as operations.
+    pub(super) conflicts: u64,
+    /// Whether the load went to a linearizable keyspace.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) linearizable: bool,
     /// Failed operations, by reason.
     pub errors: BTreeMap<String, u64>,
     /// The CPU time per operation of all nodes together. Null if it can't be read.
@@ -164,6 +170,8 @@ impl Report {
             get: Latency::from(&recorder.gets),
             all: Latency::from(&all),
             absent: recorder.absent,
+            conflicts: recorder.conflicts,
+            linearizable: false,
             errors: recorder.errors.clone(),
             server_cpu_us_per_op: spent.all_servers().map(per_op),
             client_cpu_us_per_op: per_op(spent.client),
@@ -193,6 +201,12 @@ impl Report {
         // Writing to a String can't fail.
         let _ =
             writeln!(text, "{:.0} operations per second, {} in {:.1} s", self.ops_per_s, self.operations, self.seconds);
+        if self.linearizable {
+            let _ = writeln!(text, "the keyspace is linearizable");
+        }
+        if self.settings.conditional {
+            let _ = writeln!(text, "puts are conditional; {} more found their key changed", self.conflicts);
+        }
         if self.absent > 0 {
             let _ = writeln!(text, "{} gets found no value (--fill puts every key first)", self.absent);
         }
@@ -230,6 +244,9 @@ impl Report {
             let _ = writeln!(text, "{store}: {guarantee}");
             if report.operations > 0 {
                 let _ = writeln!(text, "  mks has {:.2} x its rate", self.ops_per_s / report.ops_per_s);
+            }
+            if report.settings.conditional {
+                let _ = writeln!(text, "  {} more puts found their key changed", report.conflicts);
             }
             if report.absent > 0 {
                 let _ = writeln!(text, "  {} gets found no value (--fill puts every key first)", report.absent);
@@ -341,6 +358,7 @@ impl Settings {
             value_size: args.value_size,
             keys: args.keys,
             reads: args.reads,
+            conditional: args.conditional,
             distribution: args.distribution,
             durability: match args.durability {
                 None => "keyspace",

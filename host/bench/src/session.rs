@@ -1,12 +1,12 @@
 //! The pipelined client: one `Kv.Session` stream per node, with many operations in flight and out-of-order results.
 
-use crate::load::{Load, Next, Outcome};
-use crate::workload::{Kind, Op};
+use crate::load::{Load, Next, Outcome, Ticket};
+use crate::workload::Op;
 use futures_util::stream::{self, Stream};
 use mks_client::{Credentials, connect, kv_client};
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
-use mks_proto::v1::{SessionOperation, SessionRequest, SessionResult};
+use mks_proto::v1::{ErrorDetail, SessionOperation, SessionRequest, SessionResult};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -50,7 +50,7 @@ pub(super) async fn run(load: Load, address: String, credentials: Credentials, s
 
 /// The operations in flight. The id of an operation is its index in `taken`.
 struct Slots {
-    taken: Vec<Option<(Kind, Instant)>>,
+    taken: Vec<Option<Ticket>>,
     free: Vec<usize>,
     idle_since: Option<Instant>,
 }
@@ -65,8 +65,8 @@ impl Slots {
     /// will be due.
     fn fill(&mut self, load: &Load, queue: &mpsc::Sender<SessionOperation>) -> Result<Option<Wake>, ()> {
         while let Some(slot) = self.free.last().copied() {
-            let (op, due) = match load.next(self.idle_since) {
-                Next::Send(op, due) => (op, due),
+            let (op, ticket) = match load.next(self.idle_since) {
+                Next::Send(op, ticket) => (op, ticket),
                 Next::Wait(until) => {
                     self.idle_since.get_or_insert_with(Instant::now);
                     return Ok(Some(Wake::At(until)));
@@ -74,9 +74,10 @@ impl Slots {
                 Next::Stop => return Ok(None),
             };
             self.free.pop();
-            self.taken[slot] = Some((op.kind(), due));
+            self.taken[slot] = Some(ticket);
             let operation = match op {
                 Op::Put(put) => Operation::Put(put),
+                Op::PutIf(put) => Operation::PutIf(put),
                 Op::Get(get) => Operation::Get(get),
             };
             // The queue's capacity equals the number of slots, so the queue is never full.
@@ -86,7 +87,7 @@ impl Slots {
         Ok(Some(Wake::Never))
     }
 
-    fn take(&mut self, id: u64) -> Option<(Kind, Instant)> {
+    fn take(&mut self, id: u64) -> Option<Ticket> {
         let slot = usize::try_from(id).ok()?;
         let taken = self.taken.get_mut(slot)?.take()?;
         self.free.push(slot);
@@ -99,8 +100,8 @@ impl Slots {
 
     /// Records all operations in flight as failed, after the stream has broken.
     fn abandon(&mut self, load: &Load, reason: &str) {
-        for (kind, due) in self.taken.iter_mut().filter_map(Option::take) {
-            load.done(kind, due, Outcome::Failed(reason.to_owned()));
+        for ticket in self.taken.iter_mut().filter_map(Option::take) {
+            load.done(ticket, Outcome::Failed(reason.to_owned()));
         }
     }
 }
@@ -152,20 +153,27 @@ async fn drive(load: &Load, address: &str, credentials: &Credentials, slots: u32
 
 fn record_results(load: &Load, slots: &mut Slots, results: Vec<SessionResult>) {
     for SessionResult { id, result, .. } in results {
-        let Some((kind, due)) = slots.take(id) else {
+        let Some(ticket) = slots.take(id) else {
             load.recorder().fail("ANSWER_WITHOUT_QUESTION");
             continue;
         };
         let outcome = match result {
-            Some(Answer::Written(_) | Answer::Found(_)) => Outcome::Done,
+            Some(Answer::Written(written)) => Outcome::Written(written.revision),
+            Some(Answer::Found(_)) => Outcome::Done,
             Some(Answer::NotFound(_)) => Outcome::Absent,
-            Some(Answer::Error(detail)) => Outcome::Failed(detail.reason),
+            Some(Answer::Error(detail)) => conflict(&detail).unwrap_or(Outcome::Failed(detail.reason)),
             Some(Answer::Batch(_) | Answer::Applied(_) | Answer::Viewed(_) | Answer::Ranged(_)) | None => {
                 Outcome::Failed("NONSENSE".to_owned())
             }
         };
-        load.done(kind, due, outcome);
+        load.done(ticket, outcome);
     }
+}
+
+/// The outcome of a put whose condition did not hold. `None` for any other error.
+pub(super) fn conflict(detail: &ErrorDetail) -> Option<Outcome> {
+    let revision = detail.current.as_ref().map_or(0, |current| current.revision);
+    (detail.reason == "CONDITION_FAILED").then_some(Outcome::Conflict(revision))
 }
 
 /// The reason of an error: the node's `ErrorDetail.reason`, or else the gRPC code.

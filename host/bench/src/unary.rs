@@ -2,7 +2,7 @@
 
 use crate::load::{Load, Next, Outcome};
 use crate::other::{etcd, redis};
-use crate::session::{RECONNECT_PAUSE, reason_of};
+use crate::session::{RECONNECT_PAUSE, conflict, reason_of};
 use crate::workload::Op;
 use mks_client::{Channel, Client, Credentials, connect, kv_client};
 use mks_proto::v1::kv_client::KvClient;
@@ -71,8 +71,8 @@ async fn connected<C>(load: &Load, connect: impl AsyncFn() -> Option<C>) -> Opti
 async fn run_sequentially(load: Load, mut caller: Caller) {
     let mut idle_since = None;
     loop {
-        let (op, due) = match load.next(idle_since) {
-            Next::Send(op, due) => (op, due),
+        let (op, ticket) = match load.next(idle_since) {
+            Next::Send(op, ticket) => (op, ticket),
             Next::Wait(until) => {
                 idle_since.get_or_insert_with(Instant::now);
                 tokio::time::sleep_until(until.into()).await;
@@ -81,7 +81,6 @@ async fn run_sequentially(load: Load, mut caller: Caller) {
             Next::Stop => return,
         };
         idle_since = None;
-        let kind = op.kind();
         let answer = match &mut caller {
             Caller::Node(client) => call_node(client, op).await,
             Caller::Library(client) => call_library(client, op).await,
@@ -93,7 +92,7 @@ async fn run_sequentially(load: Load, mut caller: Caller) {
             }
         };
         let pauses = matches!(answer, Err(Failed { code: Code::Unavailable, .. }));
-        load.done(kind, due, answer.unwrap_or_else(|failed| Outcome::Failed(failed.reason)));
+        load.done(ticket, answer.unwrap_or_else(|failed| Outcome::Failed(failed.reason)));
         if pauses {
             tokio::time::sleep(RECONNECT_PAUSE).await;
         }
@@ -102,24 +101,29 @@ async fn run_sequentially(load: Load, mut caller: Caller) {
 
 async fn call_node(client: &mut KvClient<Channel>, op: Op) -> Result<Outcome, Failed> {
     let answer = match op {
-        Op::Put(put) => client.put(put).await.map(drop),
-        Op::Get(get) => client.get(get).await.map(drop),
+        Op::Put(put) => client.put(put).await.map(|written| Outcome::Written(written.get_ref().revision)),
+        Op::PutIf(put) => client.put_if(put).await.map(|written| Outcome::Written(written.get_ref().revision)),
+        Op::Get(get) => client.get(get).await.map(|_| Outcome::Done),
     };
     match answer {
-        Ok(()) => Ok(Outcome::Done),
+        Ok(outcome) => Ok(outcome),
         Err(status) if status.code() == Code::NotFound && reason_of(&status) != "UNKNOWN_KEYSPACE" => {
             Ok(Outcome::Absent)
         }
-        Err(status) => Err(Failed { reason: reason_of(&status), code: status.code() }),
+        Err(status) => {
+            let conflict = mks_proto::detail_of(&status).as_ref().and_then(conflict);
+            conflict.ok_or_else(|| Failed { reason: reason_of(&status), code: status.code() })
+        }
     }
 }
 
 async fn call_library(client: &Client, op: Op) -> Result<Outcome, Failed> {
     let answer = match op {
-        Op::Put(put) => client.put(put).await.map(|_| Outcome::Done),
+        Op::Put(put) => client.put(put).await.map(|written| Outcome::Written(written.revision)),
+        Op::PutIf(put) => client.put_if(put).await.map(|written| Outcome::Written(written.revision)),
         Op::Get(get) => client.get(get).await.map(|found| found.version.map_or(Outcome::Absent, |_| Outcome::Done)),
     };
-    answer.map_err(|error| Failed {
+    answer.or_else(|error| error.detail().and_then(conflict).ok_or(error)).map_err(|error| Failed {
         reason: if error.reason().is_empty() { UNREACHABLE } else { error.reason() }.to_owned(),
         code: error.code().unwrap_or(Code::Unavailable),
     })

@@ -5,6 +5,7 @@ use crate::cpu::{self, Process};
 use crate::load::{Load, Phase};
 use crate::probe::Probe;
 use crate::report::{self, Engines, Latency, Report};
+use crate::revisions::Revisions;
 use crate::shell::{Error, Shell};
 use crate::workers::{Target, spawn};
 use crate::workload::Plan;
@@ -21,9 +22,12 @@ const OWNERS: u64 = 3;
 /// A fill fails if it makes no progress for this long.
 const STUCK: Duration = Duration::from_secs(30);
 
-/// Puts every key once.
-pub(super) async fn fill(target: Target<'_>, args: &BenchArgs, shell: Shell) -> Result<(), Error> {
-    let load = Load::new(args, Plan::Fill);
+/// Puts every key once, if the arguments ask for that. For `--conditional`, returns the revisions of the keys.
+pub(super) async fn fill(target: Target<'_>, args: &BenchArgs, shell: Shell) -> Result<Revisions, Error> {
+    if !args.fill && !args.conditional {
+        return Ok(Revisions::default());
+    }
+    let load = Load::new(args, Plan::Fill, Revisions::default());
     load.set_phase(Phase::Measure);
     let bar = (shell.progress)("filling", Some(args.keys));
     let local = LocalSet::new();
@@ -56,7 +60,7 @@ pub(super) async fn fill(target: Target<'_>, args: &BenchArgs, shell: Shell) -> 
             load.recorder().errors
         ));
     }
-    Ok(())
+    Ok(load.take_revisions())
 }
 
 /// Runs the warm-up, the measurement and the drain, and returns the report.
@@ -64,9 +68,10 @@ pub(super) async fn measure(
     target: Target<'_>,
     servers: &[Process],
     args: &BenchArgs,
+    revisions: Revisions,
     bar: ProgressBar,
 ) -> Result<Report, Error> {
-    let load = Load::new(args, Plan::Mixed);
+    let load = Load::new(args, Plan::Mixed, revisions);
     let local = LocalSet::new();
     local
         .run_until(async {

@@ -3,7 +3,8 @@
 use crate::args::{BenchArgs, Distribution};
 use bytes::Bytes;
 use mks_client::durability;
-use mks_proto::v1::{GetRequest, Key, PutRequest, ReadOptions, WriteOptions};
+use mks_proto::v1::condition::When;
+use mks_proto::v1::{GetRequest, Key, PutIfRequest, PutRequest, ReadOptions, WriteOptions};
 use rand::{Rng as _, RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use rand_distr::{Distribution as _, Zipf};
@@ -25,24 +26,41 @@ pub(super) enum Plan {
 #[derive(Clone, Debug)]
 pub(super) enum Op {
     Put(PutRequest),
+    PutIf(PutIfRequest),
     Get(GetRequest),
 }
 
 impl Op {
     pub(super) const fn kind(&self) -> Kind {
         match self {
-            Self::Put(_) => Kind::Put,
+            Self::Put(_) | Self::PutIf(_) => Kind::Put,
             Self::Get(_) => Kind::Get,
         }
     }
 
+    /// The partition key.
+    pub(super) fn key(&self) -> Bytes {
+        let key = match self {
+            Self::Put(put) => put.key.as_ref(),
+            Self::PutIf(request) => request.put.as_ref().and_then(|put| put.key.as_ref()),
+            Self::Get(get) => get.key.as_ref(),
+        };
+        key.map(|key| key.partition_key.clone()).unwrap_or_default()
+    }
+
     /// The operation for a store without keyspaces and options.
     pub(super) fn into_operands(self) -> Operands {
-        let (key, value) = match self {
-            Self::Put(put) => (put.key, Some(put.value)),
-            Self::Get(get) => (get.key, None),
+        let (put, revision) = match self {
+            Self::Put(put) => (put, None),
+            Self::PutIf(PutIfRequest { put, condition }) => match condition.and_then(|condition| condition.when) {
+                Some(When::Revision(revision)) => (put.unwrap_or_default(), Some(revision)),
+                _ => (put.unwrap_or_default(), Some(0)),
+            },
+            Self::Get(get) => {
+                return Operands { key: get.key.unwrap_or_default().partition_key, value: None, revision: None };
+            }
         };
-        Operands { key: key.unwrap_or_default().partition_key, value }
+        Operands { key: put.key.unwrap_or_default().partition_key, value: Some(put.value), revision }
     }
 }
 
@@ -51,6 +69,8 @@ impl Op {
 pub(super) struct Operands {
     pub(super) key: Bytes,
     pub(super) value: Option<Bytes>,
+    /// For a conditional put: the revision that the key must have, or 0 if the key must be absent.
+    pub(super) revision: Option<u64>,
 }
 
 /// Put or get.

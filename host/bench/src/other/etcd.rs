@@ -1,4 +1,4 @@
-//! etcd: three members, and the calls `Put` and `Range` of its gRPC API.
+//! etcd: three members, and the calls `Put`, `Range` and `Txn` of its gRPC API.
 
 use super::servers::{Servers, free_ports};
 use crate::load::Outcome;
@@ -26,11 +26,83 @@ struct KvRequest {
     value: Bytes,
 }
 
-/// The field of `RangeResponse` that counts the keys found. `PutResponse` has none with this number.
+/// The fields of `RangeResponse` and `PutResponse` that the benchmark uses. Only the former has `count`.
 #[derive(Clone, PartialEq, prost::Message)]
 struct KvResponse {
+    #[prost(message, optional, tag = "1")]
+    header: Option<Revision>,
     #[prost(int64, tag = "4")]
     count: i64,
+}
+
+/// Field 3 of `ResponseHeader` or `KeyValue`: the revision of the store, or of the key's last change.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+struct Revision {
+    #[prost(uint64, tag = "3")]
+    revision: u64,
+}
+
+/// A transaction with one comparison, and one operation for each of its results.
+#[derive(Clone, PartialEq, prost::Message)]
+struct TxnRequest {
+    #[prost(message, required, tag = "1")]
+    compare: Compare,
+    #[prost(message, required, tag = "2")]
+    success: PutOp,
+    #[prost(message, required, tag = "3")]
+    failure: RangeOp,
+}
+
+/// A test for equality, which is the default of the omitted field 1. An absent key has revision 0.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Compare {
+    #[prost(int32, tag = "2")]
+    target: i32,
+    #[prost(bytes = "bytes", tag = "3")]
+    key: Bytes,
+    #[prost(uint64, required, tag = "6")]
+    mod_revision: u64,
+}
+
+/// The `Compare::target` that selects the revision of the key's last change.
+const TARGET_MOD: i32 = 2;
+
+/// A `RequestOp` that puts.
+#[derive(Clone, PartialEq, prost::Message)]
+struct PutOp {
+    #[prost(message, required, tag = "2")]
+    put: KvRequest,
+}
+
+/// A `RequestOp` that reads.
+#[derive(Clone, PartialEq, prost::Message)]
+struct RangeOp {
+    #[prost(message, required, tag = "1")]
+    range: KvRequest,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct TxnResponse {
+    #[prost(message, required, tag = "1")]
+    header: Revision,
+    #[prost(bool, tag = "2")]
+    succeeded: bool,
+    #[prost(message, required, tag = "3")]
+    response: ResponseOp,
+}
+
+/// The response to the one operation of a transaction. For a put, `range` is empty.
+#[derive(Clone, PartialEq, prost::Message)]
+struct ResponseOp {
+    #[prost(message, required, tag = "1")]
+    range: Found,
+}
+
+/// A `RangeResponse` with at most one key.
+#[derive(Clone, PartialEq, prost::Message)]
+struct Found {
+    #[prost(message, required, tag = "2")]
+    key: Revision,
 }
 
 /// A connection to one member. Clones share it.
@@ -45,22 +117,39 @@ impl Connection {
 
     pub(crate) async fn call(&mut self, op: Op) -> Result<Outcome, Status> {
         Ok(match op.into_operands() {
-            Operands { key, value: Some(value) } => {
-                self.ask("/etcdserverpb.KV/Put", KvRequest { key, value }).await?;
-                Outcome::Done
+            Operands { key, value: Some(value), revision: Some(revision) } => self.put_if(key, value, revision).await?,
+            Operands { key, value: Some(value), revision: None } => {
+                let written: KvResponse = self.ask("/etcdserverpb.KV/Put", KvRequest { key, value }).await?;
+                Outcome::Written(written.header.unwrap_or_default().revision)
             }
-            Operands { key, value: None } => match self.count(key).await? {
+            Operands { key, value: None, .. } => match self.count(key).await? {
                 0 => Outcome::Absent,
                 _ => Outcome::Done,
             },
         })
     }
 
-    async fn count(&mut self, key: Bytes) -> Result<i64, Status> {
-        Ok(self.ask("/etcdserverpb.KV/Range", KvRequest { key, value: Bytes::new() }).await?.count)
+    /// Puts if the key has this revision, and otherwise reads the key, as a conditional put of mks does.
+    async fn put_if(&mut self, key: Bytes, value: Bytes, mod_revision: u64) -> Result<Outcome, Status> {
+        let request = TxnRequest {
+            compare: Compare { target: TARGET_MOD, key: key.clone(), mod_revision },
+            success: PutOp { put: KvRequest { key: key.clone(), value } },
+            failure: RangeOp { range: KvRequest { key, value: Bytes::new() } },
+        };
+        let TxnResponse { header, succeeded, response } = self.ask("/etcdserverpb.KV/Txn", request).await?;
+        Ok(if succeeded { Outcome::Written(header.revision) } else { Outcome::Conflict(response.range.key.revision) })
     }
 
-    async fn ask(&mut self, method: &'static str, question: KvRequest) -> Result<KvResponse, Status> {
+    async fn count(&mut self, key: Bytes) -> Result<i64, Status> {
+        let found: KvResponse = self.ask("/etcdserverpb.KV/Range", KvRequest { key, value: Bytes::new() }).await?;
+        Ok(found.count)
+    }
+
+    async fn ask<Q, A>(&mut self, method: &'static str, question: Q) -> Result<A, Status>
+    where
+        Q: prost::Message + 'static,
+        A: prost::Message + Default + 'static,
+    {
         self.0.ready().await.map_err(|_| Status::unavailable("the connection to etcd is closed"))?;
         let answer = self.0.unary(Request::new(question), PathAndQuery::from_static(method), ProstCodec::default());
         Ok(answer.await?.into_inner())

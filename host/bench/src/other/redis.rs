@@ -38,8 +38,8 @@ impl Connection {
 
     pub(crate) async fn call(&mut self, op: Op) -> io::Result<Outcome> {
         match op.into_operands() {
-            Operands { key, value: Some(value) } => self.set(&key, &value, 1).await,
-            Operands { key, value: None } => {
+            Operands { key, value: Some(value), .. } => self.set(&key, &value, 1).await,
+            Operands { key, value: None, .. } => {
                 self.send(&[&[b"GET", &key]]).await?;
                 Ok(match self.reply().await? {
                     Reply::Null => Outcome::Absent,
