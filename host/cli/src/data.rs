@@ -10,10 +10,11 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use clap::Args;
 use mks::format::fault::{Fault, Reason};
-use mks_client::{Client, Durability, durability, duration};
+use mks_client::{Client, Durability, durability, duration, if_absent, if_present, if_revision};
 use mks_proto::context_text;
 use mks_proto::v1::{
-    GetRequest, GetResponse, Key, PutRequest, RangeRequest, ReadOptions, Show, Version, WriteOptions, WriteResponse,
+    Condition, GetRequest, GetResponse, Key, PutIfRequest, PutRequest, RangeRequest, ReadOptions, Show, Version,
+    WriteOptions, WriteResponse,
 };
 use serde_json::{Value, json};
 use std::fs::File;
@@ -66,10 +67,12 @@ pub(super) struct WriteArgs {
     /// Longest time that the node waits for owners: 250ms, 2s
     #[arg(long, value_parser = duration, value_name = "TIME")]
     deadline: Option<Duration>,
-    /// Request id, 32 hex digits or a UUID: a retry with the same id through the same node is applied once
+    /// Request id, 32 hex digits or a UUID: a retry with the same id through the same node is applied once. In a
+    /// linearizable keyspace, that holds through any node
     #[arg(long, value_parser = units::request_id, value_name = "ID")]
     request_id: Option<[u8; 16]>,
-    /// The request id was sent before, from another machine or by another user. Matters for data types
+    /// The request id was sent before, from another machine or by another user. Matters for data types and in
+    /// linearizable keyspaces
     #[arg(long, requires = "request_id")]
     retried: bool,
     /// Use a sloppy quorum: fallback nodes store the write for owners that are down, and count towards W. A quorum read
@@ -90,6 +93,27 @@ pub(super) struct ContextArgs {
     pub(super) context: Option<Bytes>,
 }
 
+/// The condition of a single-key write.
+#[derive(Clone, Debug, Args)]
+#[group(multiple = false)]
+pub(super) struct ConditionArgs {
+    /// Only if the key has no value. Conditions need a linearizable keyspace; the exit code is 6 if one does not hold
+    #[arg(long = "if-absent", id = "if_absent")]
+    absent: bool,
+    /// Only if the key has a value
+    #[arg(long = "if-present", id = "if_present")]
+    present: bool,
+    /// Only if the key's value has this revision, which `mks get` prints
+    #[arg(long = "if-revision", id = "if_revision", value_parser = units::revision, value_name = "REVISION")]
+    revision: Option<u64>,
+}
+
+impl ConditionArgs {
+    pub(super) fn condition(&self) -> Option<Condition> {
+        self.revision.map(if_revision).or(self.absent.then(if_absent)).or(self.present.then(if_present))
+    }
+}
+
 impl WriteArgs {
     pub(super) fn options(&self, ttl: Option<Duration>, context: Option<&Bytes>) -> WriteOptions {
         WriteOptions {
@@ -107,7 +131,7 @@ impl WriteArgs {
         }
     }
 
-    /// The options of a write that may go to a data type. A request id that was sent before marks a retry.
+    /// The options of a write that nodes may deduplicate. A request id that was sent before marks a retry.
     pub(super) fn deduplicated(&self, ttl: Option<Duration>, context: Option<&Bytes>) -> WriteOptions {
         let was_sent = self.request_id.is_some_and(sent_ids::may_be_retry);
         WriteOptions { retried: self.retried || was_sent, ..self.options(ttl, context) }
@@ -136,6 +160,8 @@ pub(super) struct PutArgs {
     /// Lifetime of the value: 30s, 7d, or `never`
     #[arg(long, value_parser = units::time_to_live, value_name = "TIME")]
     ttl: Option<Duration>,
+    #[command(flatten)]
+    condition: ConditionArgs,
     #[command(flatten)]
     context: ContextArgs,
     #[command(flatten)]
@@ -167,9 +193,13 @@ impl PutArgs {
 }
 
 pub(super) async fn put(client: &Client, args: &PutArgs, output: &Output) -> Result<(), Failure> {
-    let options = Some(args.write.options(args.ttl, args.context.context.as_ref()));
+    let options = Some(args.write.deduplicated(args.ttl, args.context.context.as_ref()));
     let request = PutRequest { key: Some(args.key.key()), value: args.value()?, options };
-    report_write(&client.put(request).await?, output)
+    let written = match args.condition.condition() {
+        None => client.put(request).await?,
+        condition => client.put_if(PutIfRequest { put: Some(request), condition }).await?,
+    };
+    report_write(&written, output)
 }
 
 /// Tells the user if a key that was named without --sort has sort keys. `advice` gets the key's command-line arguments.
@@ -191,6 +221,7 @@ pub(super) async fn mention_sort_keys(client: &Client, key: &KeyArgs, output: &O
 
 pub(super) fn report_write(written: &WriteResponse, output: &Output) -> Result<(), Failure> {
     remark_context(&written.context, output);
+    remark_revision(written.revision, output);
     output.result(&write_json(written), |_| {
         let WriteResponse { acks, hints, .. } = written;
         let owners = format!("OK, on {acks} owner{} at least", if *acks == 1 { "" } else { "s" });
@@ -205,7 +236,7 @@ pub(super) fn report_write(written: &WriteResponse, output: &Output) -> Result<(
 fn write_json(written: &WriteResponse) -> Value {
     let WriteResponse { acks, hints, context, .. } = written;
     let done = json!({ "acks": acks, "hints": hints, "context": context_json(context) });
-    with_written(done, written.written)
+    with_revision(with_written(done, written.written), written.revision)
 }
 
 /// Adds a version's HLC timestamp to `json`: as a number, as Unix milliseconds (the upper 48 bits), and as text.
@@ -215,6 +246,21 @@ pub(super) fn with_written(mut json: Value, written: u64) -> Value {
     json["written_text"] = written.to_string().into();
     json["written_ms"] = (written >> 16).into();
     json
+}
+
+/// In a linearizable keyspace, adds the revision to `json`. It is text, because JavaScript rounds 64-bit numbers.
+pub(super) fn with_revision(mut json: Value, revision: u64) -> Value {
+    if revision != 0 {
+        json["revision"] = revision.to_string().into();
+    }
+    json
+}
+
+/// In a linearizable keyspace, prints the revision to stderr, so that a pipe receives only the value.
+pub(super) fn remark_revision(revision: u64, output: &Output) {
+    if revision != 0 && !output.is_json() {
+        output.remark(&format!("revision: {revision}"));
+    }
 }
 
 /// The context as a JSON string, or null outside causal keyspaces.
@@ -281,6 +327,7 @@ fn print_found(GetResponse { version, siblings, context, .. }: GetResponse, outp
         return output.result(&found, |_| String::new());
     }
     remark_context(&context, output);
+    remark_revision(version.revision, output);
     if !siblings.is_empty() {
         let all = siblings.len() + 1;
         output.remark(&format!(
@@ -315,7 +362,7 @@ fn version_json(version: &Version) -> Value {
         "value_base64": STANDARD.encode(&version.value),
         "expires_ms": if version.expires_ms == 0 { None } else { Some(version.expires_ms) },
     });
-    with_written(shown, version.written)
+    with_revision(with_written(shown, version.written), version.revision)
 }
 
 #[cfg(test)]

@@ -1,13 +1,13 @@
 //! `mks del`: deletes one key, or a range of the sort keys under a partition key.
 
-use crate::data::{ContextArgs, KeyArgs, WriteArgs, mention_sort_keys, report_write};
+use crate::data::{ConditionArgs, ContextArgs, KeyArgs, WriteArgs, mention_sort_keys, report_write};
 use crate::failure::Failure;
 use crate::output::{Output, progress};
 use crate::units;
 use bytes::Bytes;
 use clap::Args;
 use mks_client::{Client, Error};
-use mks_proto::v1::{DeleteRangeRequest, DeleteRequest};
+use mks_proto::v1::{DeleteIfRequest, DeleteRangeRequest, DeleteRequest};
 use serde_json::json;
 use std::time::Duration;
 
@@ -20,6 +20,8 @@ pub(super) struct DeleteArgs {
     #[command(flatten)]
     key: KeyArgs,
     #[command(flatten)]
+    condition: ConditionArgs,
+    #[command(flatten)]
     context: ContextArgs,
     #[command(flatten)]
     write: WriteArgs,
@@ -30,7 +32,7 @@ pub(super) struct DeleteArgs {
 /// The options that select many sort keys.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Delete many keys (not atomic; run the command again to continue)")]
-#[group(conflicts_with_all = ["sort", "context", "request_id"])]
+#[group(conflicts_with_all = ["sort", "context", "request_id", "if_absent", "if_present", "if_revision"])]
 struct ManyArgs {
     /// Delete the key and all its sort keys
     #[arg(long, conflicts_with_all = ["prefix", "start", "end"])]
@@ -61,7 +63,11 @@ pub(super) async fn delete(client: &Client, args: &DeleteArgs, output: &Output) 
         let request = DeleteRangeRequest { key, all, prefix, start, end, options, ..DeleteRangeRequest::default() };
         return delete_many(client, request, output).await;
     }
-    let deleted = client.delete(DeleteRequest { key, options }).await?;
+    let request = DeleteRequest { key, options };
+    let deleted = match args.condition.condition() {
+        None => client.delete(request).await?,
+        condition => client.delete_if(DeleteIfRequest { delete: Some(request), condition }).await?,
+    };
     let advice = |key: &str| format!("this key has sort keys, which stay; `mks del {key} --all` deletes them");
     mention_sort_keys(client, &args.key, output, advice).await;
     report_write(&deleted, output)

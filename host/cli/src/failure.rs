@@ -1,9 +1,13 @@
 //! The errors of commands, with their text, JSON form and exit code.
 
+use crate::terminal::{readable, shortened};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use mks::boot::Expelled;
-use mks_client::{Attempt, Error};
+use mks_client::{Attempt, Error, LockLost};
 use mks_proto::v1::{ErrorDetail, Severity};
 use serde_json::{Value, json};
+use std::io;
 use tonic::Code;
 
 /// Why a command failed.
@@ -16,7 +20,7 @@ pub enum Failure {
     #[error("not found")]
     NotFound,
     /// No node served the request.
-    #[error("{}{}", .0, remedy(.0))]
+    #[error("{}{}{}", .0, remedy(.0), current_text(.0))]
     Request(Error),
     /// The command timed out while the work continues in the cluster.
     #[error("{0}")]
@@ -27,6 +31,18 @@ pub enum Failure {
     /// `mks doctor` found problems. Holds the highest severity among them.
     #[error("the cluster has problems")]
     Unhealthy(Severity),
+    /// `mks lock` did not get its lock. Holds a description of the holder.
+    #[error("the command was not run, because the lock is held by {0}")]
+    LockHeld(String),
+    /// `mks lock` lost its lock.
+    #[error("the lock was lost, because {0}. The command was ended, and its work may be incomplete")]
+    LockLost(LockLost),
+    /// `mks lock` could not start this program.
+    #[error("can't run {0}: {1}")]
+    NotStarted(String, io::Error),
+    /// The command of `mks lock` failed with this exit code.
+    #[error("the command exited with code {0}")]
+    Exited(u8),
     /// Something failed on this machine.
     #[error("{0:#}")]
     Local(#[from] anyhow::Error),
@@ -60,6 +76,16 @@ fn remedy(error: &Error) -> &'static str {
     }
 }
 
+/// After a failed condition: lines with the key's current revision and value. Otherwise an empty string.
+fn current_text(error: &Error) -> String {
+    let Some(current) = error.current() else { return String::new() };
+    let value = match error.detail().is_some_and(|detail| detail.value_omitted) {
+        true => String::new(),
+        false => format!("\ncurrent value: {}", shortened(readable(&current.value))),
+    };
+    format!("\ncurrent revision: {}{value}", current.revision)
+}
+
 impl Failure {
     /// The failure for a request that a node rejected.
     #[must_use]
@@ -76,6 +102,12 @@ impl Failure {
             Self::Request(Error::Silent { .. }) | Self::Unfinished(_) => 4,
             Self::Request(Error::Unreachable(_) | Error::Lost { .. }) => 5,
             Self::Request(Error::Refused(detail)) if is_quorum_missed(detail) => 4,
+            Self::Request(error) if error.is_condition_failed() => 6,
+            Self::LockHeld(_) => 6,
+            Self::LockLost(_) => 10,
+            Self::NotStarted(_, error) if error.kind() == io::ErrorKind::NotFound => 127,
+            Self::NotStarted(..) => 126,
+            Self::Exited(code) => *code,
             Self::Expelled(_) => 7,
             Self::Unhealthy(Severity::Critical) => 9,
             Self::Unhealthy(_) => 8,
@@ -90,7 +122,9 @@ impl Failure {
             Self::Unfinished(_) => "UNFINISHED",
             Self::Expelled(_) => "EXPELLED",
             Self::Unhealthy(_) => "UNHEALTHY",
-            Self::Local(_) => "LOCAL",
+            Self::LockHeld(_) => "LOCK_HELD",
+            Self::LockLost(_) => "LOCK_LOST",
+            Self::Local(_) | Self::NotStarted(..) | Self::Exited(_) => "LOCAL",
             Self::Request(Error::Silent { .. }) => "SILENT",
             Self::Request(Error::Unreachable(_)) => "UNREACHABLE",
             Self::Request(Error::Lost { .. }) => "CONNECTION_LOST",
@@ -103,13 +137,26 @@ impl Failure {
 /// Converts the fields of an error that scripts need to JSON.
 pub(crate) fn detail_json(detail: &ErrorDetail) -> Value {
     let ErrorDetail { reason, message, acks, needed, owners, hints, .. } = detail;
-    json!({
+    let mut json = json!({
         "reason": reason, "message": message, "acks": acks, "needed": needed, "owners": owners, "hints": hints,
-    })
+    });
+    if reason == "CONDITION_FAILED" {
+        json["current"] = detail.current.as_ref().map_or(Value::Null, |current| {
+            let value = Some(&current.value).filter(|_| !detail.value_omitted);
+            json!({
+                "revision": current.revision.to_string(),
+                "value": value.and_then(|value| std::str::from_utf8(value).ok()),
+                "value_base64": value.map(|value| STANDARD.encode(value)),
+                "value_omitted": detail.value_omitted,
+                "expires_ms": Some(current.expires_ms).filter(|at| *at != 0),
+            })
+        });
+    }
+    json
 }
 
 fn is_quorum_missed(detail: &ErrorDetail) -> bool {
-    matches!(detail.reason.as_str(), "TIMEOUT" | "QUORUM_LOST" | "NO_LEADER" | "UNCONFIRMED")
+    matches!(detail.reason.as_str(), "TIMEOUT" | "QUORUM_LOST" | "NO_LEADER" | "UNCONFIRMED" | "OUTCOME_UNKNOWN")
         || detail.code == Code::DeadlineExceeded as u32
 }
 
@@ -128,6 +175,8 @@ mod tests {
         assert_eq!(refused("NO_LEADER", Code::Unavailable).exit_code(), 4);
         assert_eq!(refused("TIMEOUT", Code::DeadlineExceeded).exit_code(), 4);
         assert_eq!(refused("QUORUM_LOST", Code::Unavailable).exit_code(), 4);
+        assert_eq!(refused("OUTCOME_UNKNOWN", Code::Aborted).exit_code(), 4);
+        assert_eq!(refused("CONDITION_FAILED", Code::FailedPrecondition).exit_code(), 6);
         assert_eq!(Failure::NotFound.exit_code(), 3);
         assert_eq!(Failure::Unfinished(String::new()).exit_code(), 4);
         assert_eq!(Failure::Request(Error::Unreachable(Vec::new())).exit_code(), 5);

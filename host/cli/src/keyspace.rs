@@ -31,6 +31,10 @@ pub(super) enum KeyspaceCommand {
         /// Number of owners of each key (N) [default: 3, or less if the cluster's ring has fewer owners]
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..=255))]
         n: Option<u32>,
+        /// Let a majority of a key's owners agree on each write. That allows conditional writes and locks, and a get
+        /// always returns the latest value. It can't be changed later
+        #[arg(long)]
+        linearizable: bool,
         #[command(flatten)]
         definition: DefinitionArgs,
     },
@@ -97,12 +101,20 @@ impl DefinitionArgs {
 
 pub(super) async fn keyspace(client: &Client, command: &KeyspaceCommand, output: &Output) -> Result<(), Failure> {
     match command {
-        KeyspaceCommand::Create { name, n, definition } => {
+        KeyspaceCommand::Create { name, n, linearizable, definition } => {
+            let wanted =
+                KeyspaceDefinition { linearizable: linearizable.then_some(true), ..definition.definition(name, *n) };
             let ask = |mut admin: Admin| {
-                let request = with_author(CreateKeyspaceRequest { keyspace: Some(definition.definition(name, *n)) });
+                let request = with_author(CreateKeyspaceRequest { keyspace: Some(wanted.clone()) });
                 async move { admin.create_keyspace(request).await }
             };
             let made = client.admin(Retry::Write, ask).await?;
+            if *linearizable && !made.keyspace.as_ref().is_some_and(KeyspaceDefinition::linearizable) {
+                return Err(Failure::Local(anyhow::anyhow!(
+                    "the keyspace {name} was created, but it is not linearizable, because the node runs an earlier \
+                     release. Drop it with `mks keyspace drop {name}`, upgrade all nodes, and create it again"
+                )));
+            }
             output.result(&keyspace_json(&made), |_| keyspaces_text(std::slice::from_ref(&made)))
         }
         KeyspaceCommand::Alter { name, n, definition, how } => {
@@ -198,7 +210,7 @@ fn keyspace_json(response: &KeyspaceResponse) -> Value {
         "id": id, "name": definition.name, "n": definition.n, "r": definition.r, "w": definition.w,
         "durability": durability_name(&definition), "ttl_ms": definition.ttl_ms.filter(|ttl| *ttl != 0),
         "resolver": definition.resolver, "data_type": definition.data_type, "causal": definition.causal,
-        "resolver_hash": resolver_hash, "epoch": epoch,
+        "linearizable": definition.linearizable(), "resolver_hash": resolver_hash, "epoch": epoch,
         "next": next.as_ref().map(|next| json!({ "n": next.n, "r": next.r, "w": next.w })),
         "plan": plan.as_ref().map(plan_json),
         "tombstones_stay": Some(tombstones_stay).filter(|reason| !reason.is_empty()),
@@ -209,12 +221,15 @@ fn keyspaces_text(keyspaces: &[KeyspaceResponse]) -> String {
     list_text(keyspaces, &[])
 }
 
-/// A table of keyspaces, and remarks on it. The columns for sizes are omitted if `usage` is empty.
+/// A table of keyspaces, and remarks on it. The columns for sizes are omitted if `usage` is empty, and the column
+/// "linearizable" if no keyspace is.
 fn list_text(keyspaces: &[KeyspaceResponse], usage: &[KeyspaceUsage]) -> String {
     let settings =
         ["keyspace", "id", "n", "r", "w", "durability", "ttl", "resolver or type", "causal", "resolver hash"];
     let sizes: &[&str] = if usage.is_empty() { &[] } else { &["keys", "bytes", "reclaimable"] };
-    let (mut rows, mut remarks) = (table(&[&settings, sizes].concat()), String::new());
+    let has_linearizable = keyspaces.iter().flat_map(|one| &one.keyspace).any(KeyspaceDefinition::linearizable);
+    let kind: &[&str] = if has_linearizable { &["linearizable"] } else { &[] };
+    let (mut rows, mut remarks) = (table(&[&settings, kind, sizes].concat()), String::new());
     if usage.iter().any(|usage| usage.lower_bound) {
         remarks +=
             "\n> may be far too low: a partition key has too many sort keys to sample. `mks list --count` counts";
@@ -240,7 +255,8 @@ fn list_text(keyspaces: &[KeyspaceResponse], usage: &[KeyspaceUsage]) -> String 
             resolver_hash.chars().take(12).collect(),
         ];
         let usage = usage_cells(usage.iter().find(|usage| usage.id == *id));
-        rows.add_row(cells.into_iter().chain(usage.into_iter().take(sizes.len())));
+        let kind = has_linearizable.then(|| if definition.linearizable() { "yes" } else { "no" }.to_owned());
+        rows.add_row(cells.into_iter().chain(kind).chain(usage.into_iter().take(sizes.len())));
         if !tombstones_stay.is_empty() {
             // Writing to a String can't fail.
             let _ = write!(remarks, "\nthe tombstones of {} stay on disk: {tombstones_stay}", definition.name);

@@ -2,8 +2,8 @@
 //!
 //! The modules are listed in dependency order: each imports only modules above it, and a test checks that.
 
-mod failure;
 mod terminal;
+mod failure;
 mod output;
 mod units;
 mod json_lines;
@@ -11,6 +11,7 @@ mod state_file;
 mod credentials;
 mod sent_ids;
 mod busy;
+mod process_group;
 
 mod access;
 
@@ -23,6 +24,7 @@ mod make;
 mod plugin;
 mod data;
 mod delete;
+mod lock;
 mod typed;
 mod batch;
 mod list;
@@ -69,9 +71,11 @@ Exit codes:
      and a repair may have left differences
   5  no node could be reached, or none is ready; or the connection broke before the answer, and
      a write may have happened
+  6  the condition of a write does not hold, or another client holds the lock
   7  `mks start`: the cluster no longer accepts this data directory, so a restart can't help
   8  `mks doctor`: there are warnings
   9  `mks doctor`: there are critical problems
+ 10  `mks lock`: the lock was lost, and the command was ended
 
 Environment: MKS_ADDR is the default of --addr; MKS_TOKEN has an API token or a login token;
 MKS_CONFIG and MKS_SECTION__FIELD configure `mks start`.";
@@ -117,6 +121,8 @@ enum Command {
     Get(data::GetArgs),
     /// Delete a key, or many sort keys of a partition key; an absent key is no error
     Del(delete::DeleteArgs),
+    /// Run a command while holding a lock
+    Lock(lock::LockArgs),
     /// Show the sort keys under a partition key, with their values
     Range(list::RangeArgs),
     /// Show the keys of a keyspace, with their sizes and ages
@@ -190,6 +196,9 @@ enum Command {
     /// Run a baseline server that exchanges quorum messages but stores nothing (used by `bench --limits`)
     #[command(hide = true)]
     BenchFloorNode(mks_bench::BaselineArgs),
+    /// End the command of `mks lock` if that process dies or hangs
+    #[command(hide = true, name = process_group::GUARD_COMMAND)]
+    LockGuard,
 }
 
 /// Parses the command line, runs the command, and returns the exit code.
@@ -201,8 +210,8 @@ pub fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         // The reader of the output has closed it, as in `mks status | head -1`.
         Err(Failure::Local(error)) if is_broken_pipe(&error) => ExitCode::SUCCESS,
-        // `mks doctor` has already printed the problems.
-        Err(failure @ Failure::Unhealthy(_)) => ExitCode::from(failure.exit_code()),
+        // `mks doctor` has already printed the problems, and the command of `mks lock` its errors.
+        Err(failure @ (Failure::Unhealthy(_) | Failure::Exited(_))) => ExitCode::from(failure.exit_code()),
         Err(failure) => {
             output.failure(&failure);
             ExitCode::from(failure.exit_code())
@@ -221,6 +230,7 @@ fn run(common: &Common, command: Command, output: &Output) -> Result<(), Failure
         Command::Completions { shell } => return manuals::completions(Cli::command(), shell, output),
         Command::Man { directory } => return manuals::man_pages(Cli::command(), &directory),
         Command::BenchFloorNode(args) => return Ok(mks_bench::baseline_node(&args)?),
+        Command::LockGuard => return Ok(process_group::guard()?),
         _ => {}
     }
     let client = common.credentials.client(&common.addr)?;
@@ -243,6 +253,7 @@ async fn run_remote(client: &Client, command: Command, output: &Output) -> Resul
         Command::Put(args) => data::put(client, &args, output).await,
         Command::Get(args) => data::get(client, &args, output).await,
         Command::Del(args) => delete::delete(client, &args, output).await,
+        Command::Lock(args) => lock::lock(client, &args, output).await,
         Command::Range(args) => list::range(client, &args, output).await,
         Command::List(args) => list::list(client, &args, output).await,
         Command::Watch(args) => watch::watch(client, &args, output).await,
@@ -275,6 +286,7 @@ async fn run_remote(client: &Client, command: Command, output: &Output) -> Resul
         | Command::Plugin(_)
         | Command::Completions { .. }
         | Command::Man { .. }
+        | Command::LockGuard
         | Command::BenchFloorNode(_) => Ok(()),
     }
 }
@@ -320,6 +332,13 @@ mod tests {
             "mks del k --all --prefix a",
             "mks del k --all --sort a",
             "mks del k --end b --request-id 5f0c1a52d3b84e6f9a7b1c2d3e4f5061",
+            "mks put k v --if-absent --if-revision 7",
+            "mks put k v --if-revision 0",
+            "mks put k v --if-revision 1.17e17",
+            "mks del k --all --if-present",
+            "mks lock k",
+            "mks lock k --ttl 1s -- true",
+            "mks lock k --wait 1s --no-wait -- true",
             "mks set add k",
             "mks counter add k many",
             "mks keyspace create k --datatype or-set --resolver lww",

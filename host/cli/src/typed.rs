@@ -1,6 +1,6 @@
 //! The commands for keyspaces with a data type: `apply` and `view`, and the shorthands `counter` and `set`.
 
-use crate::data::{KeyArgs, ReadArgs, WriteArgs, with_written};
+use crate::data::{KeyArgs, ReadArgs, WriteArgs, remark_revision, with_revision, with_written};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::units;
@@ -180,6 +180,7 @@ async fn query(client: &Client, key: &KeyArgs, read: &ReadArgs, question: String
 }
 
 fn report(applied: &ApplyResponse, output: &Output) -> Result<(), Failure> {
+    remark_revision(applied.revision, output);
     output.result(&applied_json(applied), |_| {
         let ApplyResponse { acks, reply, .. } = applied;
         let owners = format!("OK, on {acks} owner{} at least", if *acks == 1 { "" } else { "s" });
@@ -193,5 +194,5 @@ fn report(applied: &ApplyResponse, output: &Output) -> Result<(), Failure> {
 fn applied_json(applied: &ApplyResponse) -> Value {
     let ApplyResponse { written, acks, hints, reply, .. } = applied;
     let reply = reply.as_ref().map(|reply| String::from_utf8_lossy(reply));
-    with_written(json!({ "acks": acks, "hints": hints, "reply": reply }), *written)
+    with_revision(with_written(json!({ "acks": acks, "hints": hints, "reply": reply }), *written), applied.revision)
 }

@@ -33,6 +33,15 @@ pub(super) fn request_id(text: &str) -> Result<[u8; 16], String> {
     u128::from_str_radix(&digits, 16).map(u128::to_be_bytes).map_err(|_| wrong())
 }
 
+/// Parses a revision, as `mks get` prints it. Also accepts the quotes that it has in JSON and in an `ETag`.
+pub(super) fn revision(text: &str) -> Result<u64, &'static str> {
+    match text.trim().trim_matches('"').parse() {
+        Ok(0) => Err("no value has the revision 0. To write only if the key has no value, use --if-absent"),
+        Ok(revision) => Ok(revision),
+        Err(_) => Err("a revision is the whole number that `mks get` prints in a linearizable keyspace"),
+    }
+}
+
 /// Parses a causal context, as `mks get` prints it.
 pub(super) fn context(text: &str) -> Result<Bytes, String> {
     context_text::from_text(text.as_bytes()).map_err(|error| error.to_string())

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 type Members<'a> = BTreeMap<String, &'a RawValue>;
 
 /// Metadata fields that `mks range --json` prints next to a value. The import ignores them without a warning.
-const METADATA: [&str; 3] = ["written", "context", "value_bytes"];
+const METADATA: [&str; 4] = ["written", "revision", "context", "value_bytes"];
 
 /// One object of a file.
 pub(super) struct Object<'a> {
