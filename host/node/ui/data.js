@@ -51,8 +51,10 @@ async function results(keyspace, prefix, from) {
 export async function data(query) {
   const all = (await admin("keyspaces")).keyspaces.map(({ keyspace }) => keyspace);
   const [chosen, prefix] = [query.get("keyspace"), query.get("prefix") ?? ""];
-  const rows = all.map(({ name, n, r, w, durability, ttl_ms, resolver, data_type }) => [
+  const header = ["keyspace", "kind", "N / R / W", "durability", "values expire", "resolver or data type"];
+  const rows = all.map(({ name, n, r, w, durability, ttl_ms, resolver, data_type, causal, linearizable }) => [
     h("a", { href: address("data", { keyspace: name }) }, name),
+    linearizable ? "linearizable" : causal ? "causal" : "plain",
     `${n} / ${r} / ${w}`,
     durability.replace("DURABILITY_", "").toLowerCase(),
     Number(ttl_ms) ? span(ttl_ms) : "never",
@@ -66,7 +68,7 @@ export async function data(query) {
   };
   return [
     h("h1", {}, "Data"),
-    table("Keyspaces", ["keyspace", "N / R / W", "durability", "values expire", "resolver or data type"], rows),
+    table("Keyspaces", header, rows),
     h("h2", {}, "Keys"),
     form("key", field("Key", { name: "key", required: true }), "Open"),
     form("data", field("Keys that begin with", { name: "prefix", value: prefix }), "Search"),

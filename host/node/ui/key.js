@@ -13,7 +13,7 @@ function rows(item) {
   return versions.map((version, at) => [
     item.sort || item.sort_base64 ? shown(bytesOf(item.sort, item.sort_base64)) : "-",
     shown(bytesOf(version.value, version.value_base64)),
-    versions.length > 1 ? `${at + 1} of ${versions.length}` : "-",
+    version.revision ?? (versions.length > 1 ? `${at + 1} of ${versions.length}` : "-"),
     timestamp(version.written),
     version.expires_ms ? moment(version.expires_ms) : "never",
   ]);
@@ -34,7 +34,9 @@ async function values(keyspace, key, query) {
   const response = await request(`keyspaces/${encodeURIComponent(keyspace)}/range/${hex(key, "%")}?${options}`);
   /** @type {{items: Item[], next: string | null}} */
   const { items, next } = await response.json();
-  const header = ["sort key", "value", "sibling", "written (UTC)", "expires (UTC)"];
+  // Only linearizable keyspaces have revisions, and they have no siblings. So the two share a column.
+  const which = items.some((item) => item.revision) ? "revision" : "sibling";
+  const header = ["sort key", "value", which, "written (UTC)", "expires (UTC)"];
   return [
     items.length > 0 ? table("Values", header, items.flatMap(rows)) : quiet("There is no such value."),
     next && h("p", {}, h("a", { href: address("key", { ...Object.fromEntries(query), next }) }, "More sort keys")),

@@ -49,6 +49,8 @@ interface Keyspace {
   ttl_ms: string;
   resolver?: string;
   data_type?: string;
+  causal?: boolean;
+  linearizable?: boolean;
 }
 
 interface InstalledPlugin {
@@ -85,6 +87,7 @@ interface AdminApi {
 }
 
 interface Version {
+  revision?: string;
   value?: string;
   value_base64?: string;
   written: string;

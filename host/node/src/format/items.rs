@@ -51,6 +51,13 @@ fn put_version(into: &mut Map<String, Value>, version: &Version, detail: Detail)
     }
 }
 
+/// Formats the current version in a failed condition as a JSON object.
+pub(crate) fn current_json(current: &Version, value_omitted: bool) -> Value {
+    let mut object = Map::new();
+    put_version(&mut object, current, if value_omitted { Detail::Keys } else { Detail::Answer });
+    Value::Object(object)
+}
+
 /// Formats a key and its value or siblings as a JSON object.
 #[must_use]
 pub fn json(item: &Item, detail: Detail) -> Value {

@@ -7,6 +7,7 @@
 
 use super::budget::{BufferBudget, SMALL_BYTES};
 use crate::format::fault::{Fault, Reason};
+use crate::format::version::{current_bytes, current_values};
 use mks_logic::model::id::NodeId;
 use mks_logic::protocol::answer::{Answer, Reply};
 use std::collections::BTreeMap;
@@ -78,11 +79,17 @@ impl Unread {
     ///
     /// # Errors
     /// [`Reason::Busy`] if memory is short, and the caller must then drop the reply. Never fails for a write, because
-    /// the client must learn that it took effect.
-    pub(crate) fn hold(self: Arc<Self>, reply: &Reply) -> Result<Reservation, Fault> {
-        let bytes = reply.as_ref().map_or(0, Answer::read_bytes);
-        let held = Reservation::new(self, Pool::Answers, bytes);
-        if bytes > 0 { held.check().map(|()| held) } else { Ok(held) }
+    /// the client must learn whether it took effect. Its failed conditions lose their current values instead.
+    pub(crate) fn hold(self: Arc<Self>, reply: &mut Reply) -> Result<Reservation, Fault> {
+        let read_bytes = reply.as_ref().map_or(0, Answer::read_bytes);
+        let mut held = Reservation::new(self, Pool::Answers, read_bytes + current_bytes(reply));
+        if read_bytes > 0 {
+            held.check()?;
+        } else if held.bytes > 0 && held.check().is_err() {
+            current_values(reply).for_each(|(_, value)| *value = None);
+            held.resize(0);
+        }
+        Ok(held)
     }
 
     fn try_reserve(self: &Arc<Self>, limit: usize) -> Option<Reservation> {
@@ -227,20 +234,20 @@ mod tests {
 
     #[test]
     fn a_client_that_does_not_read_leaves_memory_for_others() {
-        let (budget, large) = (BufferBudget::new(8 * SMALL_BYTES), answer(SMALL_BYTES + 1));
+        let (budget, mut large) = (BufferBudget::new(8 * SMALL_BYTES), answer(SMALL_BYTES + 1));
         let client = || Unread::new(Arc::clone(&budget));
         let slow = client();
-        let first = Arc::clone(&slow).hold(&large).unwrap();
-        let refused = Arc::clone(&slow).hold(&large).unwrap_err();
+        let first = Arc::clone(&slow).hold(&mut large).unwrap();
+        let refused = Arc::clone(&slow).hold(&mut large).unwrap_err();
         assert_eq!(refused.reason, Reason::Busy);
         assert!(refused.message.contains("this client has"), "{refused}");
         assert!(slow.available() < client().available());
 
-        let mut others: Vec<_> = (0..6).map(|_| client().hold(&large).expect("other clients get memory")).collect();
-        let refused = client().hold(&large).unwrap_err();
+        let mut others: Vec<_> = (0..6).map(|_| client().hold(&mut large).expect("other clients get memory")).collect();
+        let refused = client().hold(&mut large).unwrap_err();
         assert!(refused.message.contains("clients have"), "{refused}");
-        others.push(slow.hold(&answer(SMALL_BYTES)).expect("small responses are accepted"));
-        client().hold(&answer(0)).expect("an empty response needs no memory");
+        others.push(slow.hold(&mut answer(SMALL_BYTES)).expect("small responses are accepted"));
+        client().hold(&mut answer(0)).expect("an empty response needs no memory");
         drop((first, others));
         assert_eq!(client().used(Pool::Answers), (0, 0));
     }
@@ -251,7 +258,7 @@ mod tests {
         let (stalled, other) = (Unread::new(Arc::clone(&budget)), Unread::new(budget));
         let mut page = stalled.reserve_page().await;
         page.resize(100 * PAGE_BYTES);
-        Arc::clone(&stalled).hold(&answer(SMALL_BYTES + 1)).expect("gets on the same connection succeed");
+        Arc::clone(&stalled).hold(&mut answer(SMALL_BYTES + 1)).expect("gets on the same connection succeed");
         assert!(other.reserve_spare_page().is_none());
         let mut waiting = std::pin::pin!(other.reserve_page());
         assert!((&mut waiting).now_or_never().is_none());

@@ -4,6 +4,7 @@ use crate::format::fault::Fault;
 use crate::format::token::TokenSigner;
 use crate::net::{Reservation, Unread};
 use crate::observe::trace::Parent;
+use crate::service::disclosure::Disclosure;
 use mks_logic::model::id::PartitionId;
 use mks_logic::node::{ScrubStats, SyncStats};
 use mks_logic::protocol::answer::Reply;
@@ -23,6 +24,8 @@ pub enum Waiter {
         id: u64,
         /// Signs the causal contexts in the reply.
         signer: TokenSigner,
+        /// Selects the current values that failed conditions return.
+        disclosure: Disclosure,
         /// Accounts for the memory of responses that the client has not read yet.
         unread: Arc<Unread>,
         /// The queue of replies to a gRPC session's client. The queue stays bounded, because a session limits the
@@ -45,11 +48,12 @@ pub struct SessionReply {
 
 impl Waiter {
     /// Delivers the reply, or drops it if the receiver is gone.
-    pub fn answer(self, reply: Reply) {
+    pub fn answer(self, mut reply: Reply) {
         match self {
             Self::One(sender) => drop(sender.send(reply)),
-            Self::Session { id, signer, unread, replies } => {
-                let reply = unread.hold(&reply).map(|held| (reply, held));
+            Self::Session { id, signer, disclosure, unread, replies } => {
+                disclosure.apply(&mut reply);
+                let reply = unread.hold(&mut reply).map(|held| (reply, held));
                 drop(replies.send(SessionReply { id, signer, reply }));
             }
         }

@@ -1,6 +1,7 @@
 //! What the gRPC and HTTP APIs have in common: checking requests, passing them to the event loop, streams and status.
 
 pub mod pace;
+pub mod disclosure;
 pub mod call;
 pub mod view;
 pub mod usage;

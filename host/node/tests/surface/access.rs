@@ -65,7 +65,7 @@ impl Guarded {
         Ok(AccessClient::new(self.node.channel().await).change(request).await?.into_inner().token)
     }
 
-    async fn change(&self, change: Change) -> String {
+    pub(crate) async fn change(&self, change: Change) -> String {
         self.change_as(&root(), change).await.unwrap()
     }
 
@@ -76,6 +76,11 @@ impl Guarded {
         }
         self.change(Change::AddUser(UserSettings { add_roles: vec![name.into()], ..named(name) })).await;
         self.change(Change::CreateToken(TokenSettings { user: name.into(), roles: vec![], lifetime_ms: 1 << 30 })).await
+    }
+
+    /// Returns the lines that the node has written to its audit log so far.
+    pub(crate) fn audit_log(&self) -> String {
+        std::fs::read_to_string(self.home.path().join("audit.jsonl")).unwrap_or_default()
     }
 
     async fn http(&self, authorization: &str, method: &str, body: &[u8]) -> u16 {
@@ -207,7 +212,7 @@ async fn the_audit_log_has_each_event_once_and_no_key_value_or_secret() {
     guarded.change(Change::AlterUser(UserSettings { password: Some("secret-password".into()), ..named("ada") })).await;
     assert_eq!(guarded.http(&format!("Bearer {token}"), "PUT", b"secret-value").await, 200);
     assert_eq!(guarded.http(&format!("Bearer {token}"), "GET", b"").await, 403);
-    let log = || std::fs::read_to_string(guarded.home.path().join("audit.jsonl")).unwrap_or_default();
+    let log = || guarded.audit_log();
     until("the last line is written", || log().ends_with("\"FORBIDDEN\"}\n")).await;
     let log = log();
     assert!(["secret", "argon2", &token[22..]].iter().all(|secret| !log.contains(secret)), "{log}");

@@ -1,5 +1,6 @@
 //! A fake node: real gRPC and HTTP servers in front of a fake event loop that stores data in a map.
 
+use super::registers::Registers;
 use super::stubs::{OtherNodes, StubStore};
 use anyhow::Result;
 use arc_swap::ArcSwap;
@@ -58,6 +59,7 @@ pub(crate) const CARTS: &str = "carts";
 #[derive(Default)]
 struct FakeEventLoop {
     data: BTreeMap<Key, Bytes>,
+    registers: Registers,
     held: Vec<Call>,
     seen: Vec<Request>,
     timestamp: u64,
@@ -338,6 +340,9 @@ fn first_key(request: &Request) -> Option<&Key> {
 
 impl FakeEventLoop {
     fn reply(&mut self, request: &Request) -> Reply {
+        if let Some(reply) = self.registers.reply(request) {
+            return reply;
+        }
         match &request.operation {
             Operation::Put { key, value } | Operation::PutState { key, state: value } => self.write(key, Some(value)),
             Operation::Delete { key } => self.write(key, None),
@@ -492,7 +497,7 @@ fn state() -> State {
     }
 }
 
-fn keyspace(name: &str, n: u8) -> Keyspace {
+pub(crate) fn keyspace(name: &str, n: u8) -> Keyspace {
     let (resolver, resolver_hash, role) = builtin("lww", 1, Role::Resolver);
     let quorum = n / 2 + 1;
     Keyspace {

@@ -3,7 +3,9 @@
 mod access;
 mod admin;
 mod causal;
+mod conditions;
 mod dashboard;
+mod etags;
 mod fake;
 mod stubs;
 mod hostile;
@@ -11,6 +13,7 @@ mod http;
 mod kv;
 mod lists;
 mod plugins;
+mod registers;
 mod rights_table;
 mod session;
 mod warnings;

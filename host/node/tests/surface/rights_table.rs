@@ -5,7 +5,7 @@
 use super::access::{Guarded, reason, with_token};
 use super::fake::{FakeNode, key};
 use mks::security::{METHODS, Method, ROUTES};
-use mks_proto::v1::{BatchItem, BatchRequest, GetRequest};
+use mks_proto::v1::{BatchIfItem, BatchIfRequest, BatchItem, BatchRequest, DeleteIfRequest, DeleteRequest, GetRequest};
 use prost::Message;
 use prost_types::FileDescriptorSet;
 use std::collections::BTreeSet;
@@ -16,13 +16,14 @@ use tonic_prost::ProstCodec;
 
 /// Which clients may call which methods. `SRWOA` stands for stranger (no credentials), reader, writer, operator and
 /// admin. For example, `-R--A` allows only the reader and the admin.
-const TABLE: [(&str, &str); 18] = [
+const TABLE: [(&str, &str); 19] = [
     ("SRWOA", "Health/Check, Health/Watch, Access/Login, GET /health, GET /ready"),
     ("-RWOA", "Kv/Session, Access/Whoami, ServerReflection/ServerReflectionInfo, GET /openapi.json"),
     ("-RWOA", "Admin/Status, Admin/Members, Admin/Ring, Admin/ListKeyspaces, Admin/Usage, GET /v1/admin/usage"),
     ("-R--A", "Kv/Get, Kv/View, Kv/Range, Kv/Scan, Kv/Watch"),
     ("-R--A", "GET /get, GET /keys/k, GET /range/k, GET /scan, GET /watch"),
     ("--W-A", "Kv/Put, Kv/Delete, Kv/Batch, Kv/Apply, Kv/PutState"),
+    ("--W-A", "Kv/PutIf, Kv/DeleteIf, Kv/BatchIf"),
     ("--W-A", "GET /set, POST /set, PUT /keys/k, DELETE /keys/k"),
     ("---OA", "Admin/Moves, Admin/Epochs, Admin/ListPlugins, GET /metrics"),
     ("SRWOA", "POST /v1/login, GET /ui, GET /ui/, GET /ui/main.js"),
@@ -70,6 +71,16 @@ async fn serves_grpc(node: &FakeNode, token: &str, path: &str) -> bool {
         Some("Batch") => {
             let items = vec![BatchItem { key: key("k"), ..BatchItem::default() }];
             call(node, token, path, BatchRequest { items, options: None }).await
+        }
+        Some("BatchIf") => {
+            let item = Some(BatchItem { key: key("k"), ..BatchItem::default() });
+            let items = vec![BatchIfItem { item, condition: None }];
+            call(node, token, path, BatchIfRequest { items, options: None }).await
+        }
+        // A `DeleteIfRequest` with only a key is also a valid `PutIfRequest`.
+        Some("PutIf" | "DeleteIf") => {
+            let delete = Some(DeleteRequest { key: key("k"), options: None });
+            call(node, token, path, DeleteIfRequest { delete, condition: None }).await
         }
         // A `GetRequest` works for all remaining `Kv` methods, because their requests also have the key in protobuf
         // field 1.

@@ -43,8 +43,13 @@ impl Client {
 
     /// Runs one operation, and returns its result as a short string.
     pub(crate) async fn ask(&mut self, operation: Operation) -> String {
+        word(&self.result_of(operation).await).1
+    }
+
+    /// Runs one operation, and returns its result.
+    pub(crate) async fn result_of(&mut self, operation: Operation) -> SessionResult {
         self.send([(1, operation)]).await;
-        word(&self.results(1).await[0]).1
+        self.results(1).await.remove(0)
     }
 
     /// Reads the session's responses until at least `count` operation results have arrived.

@@ -18,7 +18,6 @@ use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 use mks_logic::protocol::answer::Reply;
 use mks_logic::protocol::request;
-use mks_proto::CONTEXT_BYTES_MAX;
 use mks_proto::v1::kv_server::Kv;
 use mks_proto::v1::{
     ApplyRequest, ApplyResponse, BatchIfRequest, BatchRequest, BatchResponse, DeleteIfRequest, DeleteRangeRequest,
@@ -26,6 +25,7 @@ use mks_proto::v1::{
     RangeRequest, RangeResponse, ScanRequest, ScanResponse, SessionRequest, ViewRequest, ViewResponse, WatchRequest,
     WatchResponse, WriteResponse,
 };
+use mks_proto::{CONTEXT_BYTES_MAX, STATUS_BYTES_MAX};
 use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -65,15 +65,19 @@ impl KvService {
             .tracer
             .as_ref()
             .and_then(|tracer| tracer.request(|| caller.method_path().to_owned(), request.metadata().as_ref()));
-        let mut request = self.check(&caller, |checker| check(checker.within(timeout?), request.into_inner()))?;
+        let (disclosure, mut request) = self.check(&caller, |checker| {
+            let request = check(checker.within(timeout?), request.into_inner())?;
+            Ok((checker.disclosure(&request, STATUS_BYTES_MAX), request))
+        })?;
         request.retried |= retried;
         request.connection = unread.connection(handle.node);
         let signer = handle.signer(&request);
-        let reply = handle.call_traced(request, span.as_ref().map(Span::as_parent)).await;
+        let mut reply = handle.call_traced(request, span.as_ref().map(Span::as_parent)).await;
+        disclosure.apply(&mut reply);
         caller.charge(&reply);
         // Fail if the reply does not fit the memory budget for unread responses. This is only a check: the gRPC body
         // makes the lasting reservation, before this task yields.
-        drop(unread.hold(&reply)?);
+        drop(unread.hold(&mut reply)?);
         Ok((reply, signer))
     }
 

@@ -147,14 +147,16 @@ impl<I> Session<I> {
         let (state, latest) = (self.handle.state.load_full(), self.caller.state());
         let permit = self.caller.permit(&latest);
         while self.has_capacity() {
+            let checker = Checker::new(&self.handle.limits, &state, &self.handle.tokens, Some(&permit));
             let Some(SessionOperation { id, operation }) = self.waiting.next() else { break };
-            match Checker::new(&self.handle.limits, &state, &self.handle.tokens, Some(&permit)).session(operation) {
+            match checker.session(operation) {
                 Ok(mut request) => {
                     self.in_flight += 1;
                     request.connection = self.unread.connection(self.handle.node);
                     let signer = TokenSigner::of(&self.handle.tokens, &state, &request);
                     let (unread, replies) = (Arc::clone(&self.unread), self.sender.clone());
-                    let waiter = Waiter::Session { id, signer, unread, replies };
+                    let disclosure = checker.disclosure(&request, usize::MAX);
+                    let waiter = Waiter::Session { id, signer, disclosure, unread, replies };
                     self.handle.submit(Call { request, waiter, trace: None });
                 }
                 Err(fault) => {
@@ -196,7 +198,8 @@ impl<I> Session<I> {
                 break;
             }
             // Leave errors out of the size estimate: a short error may stand for a result that was too large to send.
-            if !matches!(result.result, Some(session_result::Result::Error(_))) {
+            // A failed condition counts, because it carries a value like a read.
+            if !matches!(&result.result, Some(session_result::Result::Error(error)) if error.current.is_none()) {
                 // Estimate the next result's size as the largest recent size, decaying by 1/128 per result. One large
                 // result is thus forgotten after a few hundred small ones.
                 self.result_bytes = size.max(self.result_bytes - self.result_bytes / 128).max(1);

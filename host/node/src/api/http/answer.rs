@@ -1,7 +1,8 @@
 //! Errors as JSON: `{"error": {"code": 504, "reason": "TIMEOUT", "message": "...", ...}}`.
 
-use crate::format::fault::Fault;
-use crate::format::items::token_text;
+use super::conditions::put_etag;
+use crate::format::fault::{Fault, Reason};
+use crate::format::items::{current_json, token_text};
 use crate::observe::metrics::Surface;
 use crate::service::handle::Handle;
 use axum::Json;
@@ -11,6 +12,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use mks_proto::CONTEXT_BYTES_MAX;
 use mks_proto::context_text;
+use mks_proto::v1::Version;
 use serde_json::{Value, json};
 
 /// The seconds that a client should wait before it retries after a transient error.
@@ -43,6 +45,9 @@ pub(super) struct Refusal {
     /// For a key that was not found: the causal context token that a later write sends back.
     context: Bytes,
     session: Bytes,
+    /// For a failed condition: the key's current version. `None` if the key is absent.
+    current: Option<Box<Version>>,
+    value_omitted: bool,
 }
 
 impl Refusal {
@@ -57,6 +62,8 @@ impl Refusal {
             blames_input: true,
             context: Bytes::new(),
             session: Bytes::new(),
+            current: None,
+            value_omitted: false,
         }
     }
 
@@ -93,6 +100,8 @@ impl From<Fault> for Refusal {
             blames_input: fault.reason.blames_input(),
             context: fault.context,
             session: fault.session,
+            current: fault.current,
+            value_omitted: fault.value_omitted,
         }
     }
 }
@@ -109,7 +118,12 @@ impl IntoResponse for Refusal {
         if !self.context.is_empty() {
             error["context"] = context_text::to_text(&self.context).into();
         }
+        if self.reason == Reason::ConditionFailed.word() {
+            error["current"] = self.current.as_ref().map(|current| current_json(current, self.value_omitted)).into();
+            error["value_omitted"] = self.value_omitted.into();
+        }
         let mut response = (self.status, Json(json!({ "error": error }))).into_response();
+        put_etag(response.headers_mut(), self.current.map_or(0, |current| current.revision));
         if self.is_transient {
             response.headers_mut().insert(RETRY_AFTER, RETRY_AFTER_S);
         }

@@ -2,6 +2,7 @@
 //! routes `/get` and `/set` are for quick experiments with a browser or `curl`.
 
 use super::answer::{CONTEXT, Refusal, SESSION, put_token};
+use super::conditions::{ReadVerdict, put_etag, read_verdict, write_condition};
 use super::params::{Params, keyspace_and_key, token_of};
 use super::{BODY_TIMEOUT, Called, origin};
 use crate::format::fault::{Fault, Reason};
@@ -25,7 +26,8 @@ use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::request;
 use mks_proto::context_text;
 use mks_proto::v1::{
-    DeleteRequest, GetRequest, GetResponse, Key, PutRequest, ReadOptions, Version, WriteOptions, WriteResponse,
+    DeleteIfRequest, DeleteRequest, GetRequest, GetResponse, Key, PutIfRequest, PutRequest, ReadOptions, Version,
+    WriteOptions, WriteResponse,
 };
 use serde_json::json;
 
@@ -38,12 +40,15 @@ const SIBLINGS: HeaderName = HeaderName::from_static("mks-siblings");
 /// Stops browsers from interpreting a stored value as a web page of this node.
 const NO_SNIFFING: (HeaderName, HeaderValue) = (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
 
-/// The unsupported headers that ask for a conditional or partial write. Ignoring such a header could overwrite a value
-/// that the client meant to keep.
-const UNSUPPORTED: [HeaderName; 4] = [IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE, CONTENT_RANGE];
+/// The unsupported headers that ask for a conditional or partial write, each with the reason. Ignoring such a header
+/// could overwrite a value that the client meant to keep.
+const UNSUPPORTED: [(HeaderName, &str); 2] = [
+    (IF_UNMODIFIED_SINCE, "a condition can't name a time; use If-Match in a linearizable keyspace"),
+    (CONTENT_RANGE, "a write replaces the whole value"),
+];
 
 /// The query parameters that every write accepts.
-const WRITE_PARAMS: [&str; 6] = ["w", "durability", "sloppy", "node_confirms", "deadline_ms", "request_id"];
+const WRITE_PARAMS: [&str; 7] = ["w", "durability", "sloppy", "node_confirms", "deadline_ms", "request_id", "retried"];
 
 /// `GET /v1/keyspaces/{keyspace}/keys/{key}?sort=&r=&node_confirms=&deadline_ms=`
 pub(super) async fn get(
@@ -58,11 +63,11 @@ pub(super) async fn get(
         let options = ReadOptions { session: session_of(&headers)?, ..params.read_options()? };
         read(&handle, &caller, GetRequest { key: Some(key), options: Some(options) }).await
     };
-    answer(&handle, found.await.map(|found| raw(found, "application/octet-stream")))
+    answer(&handle, found.await.and_then(|found| raw_if(found, &headers, "application/octet-stream")))
 }
 
 /// Handles `PUT /v1/keyspaces/{keyspace}/keys/{key}?sort=&ttl_ms=&expires_ms=`. The body is the value to write. The
-/// query may also have the parameters in [`WRITE_PARAMS`].
+/// query may also have the parameters in [`WRITE_PARAMS`]. `If-Match` or `If-None-Match` sets a condition.
 pub(super) async fn put(
     State(handle): State<Handle>,
     Extension(caller): Called,
@@ -74,17 +79,24 @@ pub(super) async fn put(
         origin::check(&headers, &handle.http_origins)?;
         let known = [&["sort", "ttl_ms", "expires_ms"][..], &WRITE_PARAMS].concat();
         let mut params = Params::parse(query(&uri), &known)?;
-        let (key, options) = (key_of(&uri, &mut params)?, write_options(&mut params, &headers)?);
-        let request = |value| PutRequest { key: Some(key.clone()), value, options: Some(options.clone()) };
+        let (key, options) = (key_of(&uri, &mut params)?, key_write_options(&mut params, &headers)?);
+        let condition = write_condition(&headers)?;
+        let put = |checker: Checker<'_>, value| {
+            let put = PutRequest { key: Some(key.clone()), value, options: Some(options.clone()) };
+            match condition {
+                Some(_) => checker.put_if(PutIfRequest { put: Some(put), condition }),
+                None => checker.put(put),
+            }
+        };
         // Validate the key and the write options before reading the value from the request body.
-        check(&handle, &caller, |checker| checker.preview().put(request(Bytes::new())))?;
+        check(&handle, &caller, |checker| put(checker.preview(), Bytes::new()))?;
         let value = read_body(&handle, body, handle.limits.value_bytes_max).await?;
-        write(&handle, &caller, |checker| checker.put(request(value))).await
+        write(&handle, &caller, |checker| put(checker, value)).await
     };
     answer(&handle, written.await.map(written_json))
 }
 
-/// `DELETE /v1/keyspaces/{keyspace}/keys/{key}?sort=&retried=` and [`WRITE_PARAMS`]
+/// `DELETE /v1/keyspaces/{keyspace}/keys/{key}?sort=` and [`WRITE_PARAMS`], with the same conditions as a put.
 pub(super) async fn delete(
     State(handle): State<Handle>,
     Extension(caller): Called,
@@ -93,10 +105,15 @@ pub(super) async fn delete(
 ) -> Response {
     let written = async {
         origin::check(&headers, &handle.http_origins)?;
-        let mut params = Params::parse(query(&uri), &[&["sort", "retried"][..], &WRITE_PARAMS].concat())?;
-        let (key, options) = (key_of(&uri, &mut params)?, write_options(&mut params, &headers)?);
+        let mut params = Params::parse(query(&uri), &[&["sort"][..], &WRITE_PARAMS].concat())?;
+        let (key, options) = (key_of(&uri, &mut params)?, key_write_options(&mut params, &headers)?);
+        let condition = write_condition(&headers)?;
         let request = DeleteRequest { key: Some(key), options: Some(options) };
-        write(&handle, &caller, |checker| checker.delete(request)).await
+        let delete = |checker: Checker<'_>| match condition {
+            Some(_) => checker.delete_if(DeleteIfRequest { delete: Some(request), condition }),
+            None => checker.delete(request),
+        };
+        write(&handle, &caller, delete).await
     };
     answer(&handle, written.await.map(written_json))
 }
@@ -113,7 +130,7 @@ pub(super) async fn get_text(
         let options = Some(ReadOptions { session: session_of(&headers)?, ..ReadOptions::default() });
         read(&handle, &caller, GetRequest { key: Some(key), options }).await
     };
-    answer(&handle, found.await.map(|found| raw(found, "text/plain; charset=utf-8")))
+    answer(&handle, found.await.and_then(|found| raw_if(found, &headers, "text/plain; charset=utf-8")))
 }
 
 /// Handles `GET|POST /set?key=&value=`. The body of a POST may carry the value, or a form with the key and the value.
@@ -157,11 +174,11 @@ pub(super) async fn set_text(
 async fn read(handle: &Handle, caller: &Caller, request: GetRequest) -> Result<GetResponse, Refusal> {
     let request = check(handle, caller, |checker| checker.get(request))?;
     let signer = handle.signer(&request);
-    let reply = handle.call(request).await;
+    let mut reply = handle.call(request).await;
     caller.charge(&reply);
     // Fail if the reply does not fit the memory budget for unread responses. This is only a check: the HTTP body makes
     // the lasting reservation, before this task yields.
-    drop(Unread::new(handle.buffer_budget.clone()).hold(&reply)?);
+    drop(Unread::new(handle.buffer_budget.clone()).hold(&mut reply)?);
     Ok(convert::found(reply, &signer)?)
 }
 
@@ -170,9 +187,16 @@ async fn write(
     caller: &Caller,
     make: impl FnOnce(Checker<'_>) -> Result<request::Request, Fault>,
 ) -> Result<WriteResponse, Refusal> {
-    let request = check(handle, caller, make)?;
+    let checked = |checker: Checker<'_>| make(checker).map(|made| (checker.disclosure(&made, usize::MAX), made));
+    let (disclosure, request) = check(handle, caller, checked)?;
     let signer = handle.signer(&request);
-    Ok(convert::written(handle.call(request).await, &signer)?)
+    let mut reply = handle.call(request).await;
+    if matches!(reply, Err(OpError::ConditionFailed { .. })) {
+        disclosure.apply(&mut reply);
+        drop(Unread::new(handle.buffer_budget.clone()).hold(&mut reply)?);
+        caller.charge(&reply);
+    }
+    Ok(convert::written(reply, &signer)?)
 }
 
 /// Reads a whole body, and rejects it as soon as it exceeds `max`. If the announced length is too large, nothing is
@@ -220,12 +244,21 @@ fn is_form(headers: &HeaderMap) -> bool {
     kind.starts_with(b"application/x-www-form-urlencoded")
 }
 
+/// Parses the options of a write whose route takes no conditions.
 pub(super) fn write_options(params: &mut Params, headers: &HeaderMap) -> Result<WriteOptions, Fault> {
-    if let Some(name) = UNSUPPORTED.iter().find(|name| headers.contains_key(*name)) {
+    if let Some(name) = [IF_MATCH, IF_NONE_MATCH].iter().find(|name| headers.contains_key(*name)) {
         return Err(Fault::invalid(format!(
-            "the header {name} is not supported: a write has no condition, and replaces the whole value. Nothing was \
-             written"
+            "this path does not support the header {name}. Nothing was written; send a conditional PUT or DELETE to \
+             /v1/keyspaces/KEYSPACE/keys/KEY, in a linearizable keyspace"
         )));
+    }
+    key_write_options(params, headers)
+}
+
+/// Parses the options of a write. The caller must honour `If-Match` and `If-None-Match`.
+fn key_write_options(params: &mut Params, headers: &HeaderMap) -> Result<WriteOptions, Fault> {
+    if let Some((name, why)) = UNSUPPORTED.into_iter().find(|(name, _)| headers.contains_key(name)) {
+        return Err(Fault::invalid(format!("the header {name} is not supported: {why}. Nothing was written")));
     }
     Ok(WriteOptions { session: session_of(headers)?, ..params.write_options(context_of(headers)?)? })
 }
@@ -265,6 +298,23 @@ fn answer(handle: &Handle, result: Result<Response, Refusal>) -> Response {
     result.unwrap_or_else(|refusal| refusal.counted(handle))
 }
 
+/// Responds like [`raw`], unless the conditional `headers` of the read call for status 304 or 412.
+fn raw_if(found: GetResponse, headers: &HeaderMap, kind: &'static str) -> Result<Response, Refusal> {
+    let revision = found.version.as_ref().map_or(0, |version| version.revision);
+    match read_verdict(headers, revision) {
+        ReadVerdict::Send => Ok(raw(found, kind)),
+        ReadVerdict::NotModified => {
+            let mut headers = raw(found, kind).into_parts().0.headers;
+            headers.remove(CONTENT_TYPE);
+            Ok((StatusCode::NOT_MODIFIED, headers).into_response())
+        }
+        ReadVerdict::Failed => {
+            let message = format!("the condition does not hold: the key has revision {revision}");
+            Err(Fault { current: found.version.map(Box::new), ..Fault::new(Reason::ConditionFailed, message) }.into())
+        }
+    }
+}
+
 /// Responds with the raw value. If the key has siblings, responds with all of them as JSON and status 300 instead.
 fn raw(found: GetResponse, kind: &'static str) -> Response {
     if !found.siblings.is_empty() {
@@ -274,6 +324,7 @@ fn raw(found: GetResponse, kind: &'static str) -> Response {
     let mut response = ([(CONTENT_TYPE, HeaderValue::from_static(kind)), NO_SNIFFING], version.value).into_response();
     let headers = response.headers_mut();
     headers.insert(WRITTEN, version.written.into());
+    put_etag(headers, version.revision);
     if version.expires_ms > 0 {
         headers.insert(EXPIRES_MS, version.expires_ms.into());
     }
@@ -301,15 +352,19 @@ fn siblings(found: GetResponse) -> Response {
     response
 }
 
-/// The response to a write. The timestamp is a string, because many JSON parsers lose precision above 2^53.
+/// The response to a write. Timestamp and revision are strings, because many JSON parsers lose precision above 2^53.
 fn written_json(written: WriteResponse) -> Response {
     let timestamp = written.written.to_string();
-    let json = json!({ "written": timestamp, "acks": written.acks, "hints": written.hints });
+    let mut json = json!({ "written": timestamp, "acks": written.acks, "hints": written.hints });
+    if written.revision != 0 {
+        json["revision"] = written.revision.to_string().into();
+    }
     with_tokens(&written, Json(json))
 }
 
 fn with_tokens(written: &WriteResponse, body: impl IntoResponse) -> Response {
     let mut response = body.into_response();
+    put_etag(response.headers_mut(), written.revision);
     put_token(response.headers_mut(), CONTEXT, &written.context);
     put_token(response.headers_mut(), SESSION, &written.session);
     response

@@ -39,9 +39,9 @@ pub(super) async fn range(
         let detail = detail(request.show);
         let request = check(&handle, &caller, |checker| checker.range(request))?;
         let signer = handle.signer(&request);
-        let reply = handle.call(request).await;
+        let mut reply = handle.call(request).await;
         caller.charge(&reply);
-        drop(Unread::new(handle.buffer_budget.clone()).hold(&reply)?);
+        drop(Unread::new(handle.buffer_budget.clone()).hold(&mut reply)?);
         let page = convert::ranged(reply, &signer)?;
         let items: Vec<Value> = page.items.iter().map(|item| item_json(item, detail)).collect();
         Ok(Json(json!({ "items": items, "count": page.count, "next": token_text(&page.next) })).into_response())

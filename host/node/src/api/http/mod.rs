@@ -3,6 +3,7 @@
 //! The handlers build the same protobuf messages as a gRPC client and run the same checks, so both APIs reject the same
 //! requests.
 
+mod conditions;
 mod answer;
 pub mod params;
 mod origin;

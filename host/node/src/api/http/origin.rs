@@ -25,8 +25,8 @@ const NO_FRAMES: (HeaderName, HeaderValue) =
     (HeaderName::from_static("x-frame-options"), HeaderValue::from_static("DENY"));
 
 /// The response headers that a page of another origin may read.
-const EXPOSED: [&str; 6] =
-    ["mks-written", "mks-expires-ms", "mks-context", "mks-siblings", "mks-session", "retry-after"];
+const EXPOSED: [&str; 7] =
+    ["mks-written", "mks-expires-ms", "mks-context", "mks-siblings", "mks-session", "retry-after", "etag"];
 const PREFLIGHT_KEPT: Duration = Duration::from_secs(600);
 
 /// Enables CORS: web pages from the `allowed` origins may read responses, and use all methods and headers.

@@ -157,7 +157,7 @@ reasons! {
     /// In a causal keyspace: the owner that coordinates the write can't store it.
     OwnerRefused = "OWNER_REFUSED", Unavailable, SERVICE_UNAVAILABLE, Yes,
         "Remove the cause that the message names.", from(OpError::NoDot { .. });
-    /// The condition of a put or a delete does not hold. Nothing was written.
+    /// The condition of a write does not hold, so nothing was written. This is an answer, not a fault.
     ConditionFailed = "CONDITION_FAILED", FailedPrecondition, PRECONDITION_FAILED, No,
         "Decide again with the current value and revision, which the error has.", from(OpError::ConditionFailed { .. });
     /// A write in a linearizable keyspace was retried too late to learn the outcome of its earlier attempt.

@@ -6,6 +6,7 @@
 mod format;
 mod histogram;
 mod labels;
+mod paxos;
 mod repair;
 mod scrape;
 mod scrub;
@@ -58,6 +59,7 @@ pub struct Metrics {
     forwards: Counter,
     records_fetched: Counter,
     hedges: Counter,
+    paxos: paxos::Counters,
     repair: repair::Counters,
     sync: sync::Counters,
     scrub: scrub::Counters,
@@ -122,6 +124,7 @@ impl Metrics {
                 "Whole records fetched from other owners because digests differed",
             ),
             hedges: counter(r, "hedges", "Reads that were sent to all owners because answers were late"),
+            paxos: paxos::Counters::new(r),
             repair: repair::Counters::new(r),
             sync: sync::Counters::new(r),
             scrub: scrub::Counters::new(r),
@@ -216,6 +219,7 @@ impl Metrics {
         self.malformed[Surface::Peer as usize].inc_by(now.invalid_messages - before.invalid_messages);
         self.forks.inc_by(now.forks - before.forks);
         add_deltas(&self.gossip_rejected, before.gossip_dropped, now.gossip_dropped);
+        self.paxos.add(before.paxos, now.paxos);
         self.repair.add(before, now);
     }
 
@@ -416,6 +420,9 @@ mod tests {
             90,
         );
         metrics.reply(OperationKind::Get, &Err(OpError::NoOwner), 90);
+        metrics.reply(OperationKind::Put, &Err(OpError::ConditionFailed { current: None }), 90);
+        let paxos = mks_logic::node::PaxosStats { fast_reads: 1, prepares: 2, accepts: 3, retries: 4 };
+        metrics.logic(Stats::default(), Stats { paxos, ..Stats::default() });
         metrics.peer_sent(5);
         metrics.commit(3);
         metrics.gossip_dropped(DropReason::Replayed);
@@ -428,6 +435,11 @@ mod tests {
             r#"mks_malformed_inputs_total{surface="gossip"} 1"#,
             r#"mks_malformed_inputs_total{surface="grpc"} 0"#,
             r#"mks_gossip_dropped_total{reason="replayed"} 1"#,
+            r#"mks_operations_total{kind="put",outcome="condition_failed"} 1"#,
+            "mks_paxos_fast_reads_total 1",
+            "mks_paxos_prepares_total 2",
+            "mks_paxos_accepts_total 3",
+            "mks_paxos_retries_total 4",
             "mks_peer_messages_sent_total 5",
             "mks_commit_operations_sum 3.0",
             r#"mks_operation_seconds_count{kind="get"} 2"#,

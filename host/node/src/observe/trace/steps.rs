@@ -4,6 +4,8 @@
 
 use super::{Parent, Span, Tracer};
 use mks_logic::model::id::NodeId;
+use mks_logic::protocol::answer::Reply;
+use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::event::{Effect, Input, Ticket};
 use mks_logic::protocol::job::{Job, JobId};
 use mks_logic::protocol::message::{Message, ReadOutcome, Tag, WriteOutcome};
@@ -84,7 +86,7 @@ impl Steps {
                 return self.start(Work::Sent(tag, *to), parent, SpanKind::Client, || format!("{verb} at {to}"));
             }
             Effect::Reply { ticket, reply } => {
-                self.end(Work::Request(*ticket), reply.as_ref().err().map(ToString::to_string));
+                self.end(Work::Request(*ticket), reply_failure(reply));
                 return None;
             }
             Effect::Disk(job @ Job::Write(_)) => (job.id(), "commit"),
@@ -134,6 +136,7 @@ const fn verb(message: &Message) -> Option<&'static str> {
         Message::StoreHint { .. } => Some("hint"),
         Message::Dedup { .. } => Some("recall"),
         Message::Forward { .. } => Some("forward"),
+        Message::Paxos { .. } => Some("paxos"),
         _ => None,
     }
 }
@@ -142,7 +145,13 @@ fn failure(answer: &Message) -> Option<String> {
     match answer {
         Message::Written { outcome: WriteOutcome::Refused(refused), .. }
         | Message::Found { outcome: ReadOutcome::Refused(refused), .. } => Some(refused.to_string()),
-        Message::Forwarded { reply: Err(error), .. } => Some(error.to_string()),
+        Message::Forwarded { reply, .. } => reply_failure(reply),
         _ => None,
     }
+}
+
+/// The error that marks a request's span as failed. A condition that does not hold is a normal result.
+fn reply_failure(reply: &Reply) -> Option<String> {
+    let error = reply.as_ref().err().filter(|error| !matches!(error, OpError::ConditionFailed { .. }));
+    error.map(ToString::to_string)
 }

@@ -3,6 +3,7 @@
 
 use super::{Action, Permit};
 use crate::format::fault::{Fault, Reason};
+use crate::format::version::current_bytes;
 use crate::security::audit::{Event, Line};
 use crate::security::caller::Caller;
 use crate::security::rates::{Cost, Exceeded};
@@ -74,7 +75,8 @@ impl Caller {
         if self.is_limited.load(Ordering::Relaxed)
             && let Ok(proof) = &self.proof
         {
-            self.security().rates.charge(&proof.user, reply.as_ref().map_or(0, Answer::read_bytes));
+            let bytes = reply.as_ref().map_or(0, Answer::read_bytes) + current_bytes(reply);
+            self.security().rates.charge(&proof.user, bytes);
         }
     }
 

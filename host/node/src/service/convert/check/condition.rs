@@ -2,7 +2,9 @@
 
 use super::Checker;
 use crate::format::fault::Fault;
+use crate::service::disclosure::Disclosure;
 use mks_logic::cluster::Keyspace;
+use mks_logic::cluster::access::Right;
 use mks_logic::model::time::Hlc;
 use mks_logic::protocol::operation::Condition;
 use mks_logic::protocol::request::Request;
@@ -34,6 +36,16 @@ impl Checker<'_> {
     pub fn batch_if(self, request: v1::BatchIfRequest) -> Result<Request, Fault> {
         let items = request.items.into_iter().map(|item| (item.item.unwrap_or_default(), item.condition));
         self.batch_when(items, request.options)
+    }
+
+    /// Decides which current values the failed conditions of `request` return. A request without a batch gets its value
+    /// only if that has at most `single_bytes_max` bytes.
+    pub(crate) fn disclosure(self, request: &Request, single_bytes_max: usize) -> Disclosure {
+        // The stored state of a data type is not a value that clients can use.
+        let shows = |keyspace: &Keyspace| {
+            !keyspace.typed() && self.permit.is_none_or(|permit| permit.shows(Right::Read, &keyspace.name))
+        };
+        Disclosure::of(request, single_bytes_max, |key| self.state.keyspaces.get(&key.keyspace).is_some_and(shows))
     }
 }
 
