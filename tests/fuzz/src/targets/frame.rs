@@ -1,6 +1,6 @@
 //! Fuzzes the frames between nodes. Every message is rejected, or round-trips through its encoding.
 
-use super::{request_of, sample_context, version};
+use super::{register, request_of, sample_context, version};
 use bytes::Bytes;
 use mks::runtime::peer::convert::{from_wire, to_wire};
 use mks_logic::cluster::RingDigest;
@@ -14,7 +14,7 @@ use mks_logic::port::Durability;
 use mks_logic::protocol::answer::Answer;
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::exchange::{List, Prints, Sketch, SyncAnswer, SyncAsk, SyncRefused};
-use mks_logic::protocol::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
+use mks_logic::protocol::message::{Message, PaxosAsk, ReadOutcome, Refused, Report, Tag, Vote, Want, WriteOutcome};
 use mks_logic::protocol::operation::Operation;
 use mks_proto::v1::Frame;
 use prost::Message as _;
@@ -39,7 +39,33 @@ pub(super) fn key(name: &'static str) -> Key {
     Key { keyspace: KeyspaceId(1), partition_key: name.into(), sort_key: Bytes::new() }
 }
 
-/// One message of each kind.
+/// A key in the linearizable keyspace of the test cluster.
+pub(super) fn lock() -> Key {
+    Key { keyspace: KeyspaceId(2), ..key("lock") }
+}
+
+/// One Paxos message of each kind, for the key [`lock`].
+pub(super) fn paxos(epoch: Epoch) -> Vec<Message> {
+    let (tag, version) = (Tag(0), register(Some(b"agreed")));
+    let (ballot, digest) = (version.written, Record::of(version.clone()).digest());
+    let asks = [
+        PaxosAsk::Peek(Want::Record),
+        PaxosAsk::Prepare { ballot },
+        PaxosAsk::Accept { version: version.clone(), next: Hlc(ballot.0 + 64) },
+    ];
+    let votes = [
+        Vote::Report(Report::default()),
+        Vote::Report(Report { version: Some(version), digest, ..Report::default() }),
+        Vote::Accepted { promised_next: true },
+        Vote::Outbid { ballot },
+        Vote::StaleEpoch { current: Epoch(9) },
+        Vote::Refused(Refused::Busy),
+    ];
+    let ask = |ask| Message::Paxos { tag, key: lock(), epoch, ring_digest: RingDigest(8), ask };
+    asks.map(ask).into_iter().chain(votes.map(|vote| Message::Voted { tag, vote })).collect()
+}
+
+/// One message of each kind, except for those of [`paxos`].
 pub(super) fn messages() -> Vec<Message> {
     let tag = Tag(77);
     let request = request_of(Operation::Put { key: key("b"), value: "forwarded".into() });
@@ -138,5 +164,5 @@ fn answers() -> impl Iterator<Item = SyncAnswer> {
 
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
-    messages().into_iter().map(|message| encoded(vec![message])).collect()
+    messages().into_iter().chain(paxos(Epoch(3))).map(|message| encoded(vec![message])).collect()
 }

@@ -23,9 +23,12 @@ pub mod stored;
 pub mod token;
 
 use bytes::Bytes;
+#[cfg(feature = "node")]
+use mks_logic::cluster::{Entry, Keyspace, KeyspaceKind, LEVEL, State};
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Dot, Epoch, Incarnation, NodeId};
 use mks_logic::model::time::Hlc;
+use mks_logic::model::trail::{Trail, TrailEntry};
 use mks_logic::model::version::{Lineage, Version, value_digest};
 #[cfg(feature = "node")]
 use mks_logic::protocol::operation::Operation;
@@ -74,6 +77,27 @@ fn version(node: u64, counter: u64, value: Option<&'static [u8]>) -> Version {
         digest: value_digest(value),
         value: value.map(Bytes::from_static),
     }
+}
+
+/// A version of a key in a linearizable keyspace, which remembers two writes.
+fn register(value: Option<&'static [u8]>) -> Version {
+    let base = version(1, 128, value);
+    let mut trail = Trail::of_revision(base.written);
+    for (id, revision) in [(7, Hlc(base.written.0 - 1)), (8, base.written)] {
+        trail.push(TrailEntry { id, revision, made_ms: revision.ms(), is_applied: id == 8 });
+    }
+    Version { dot: Version::REGISTER_DOT, trail: Some(trail.into()), ..base }
+}
+
+/// A cluster of three nodes, with the default keyspace (id 1) and the linearizable keyspace `locks` (id 2).
+#[cfg(feature = "node")]
+fn cluster() -> State {
+    let mut state = State { level: LEVEL, ..mks_tests_sim::log::form(3) };
+    let default = state.keyspaces.values().next().cloned().expect("a cluster has a default keyspace");
+    let (kind, durability) = (KeyspaceKind::Linearizable, mks_logic::port::Durability::Sync);
+    let keyspace = Keyspace { name: "locks".into(), kind, durability, ..default };
+    state.apply(&Entry::CreateKeyspace { keyspace }).expect("the keyspace is valid");
+    state
 }
 
 /// A client request with a quorum, a deadline and a request id.

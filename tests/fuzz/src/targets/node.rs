@@ -1,26 +1,27 @@
 //! Fuzzes a whole node with a script of frames from two peers, client requests, and clock advances. Even an
 //! authenticated peer may send wrong messages. The node must keep running and stay within its limits.
 
-use super::frame::{encoded, key, messages};
-use super::{parts, request_of, script};
+use super::frame::{encoded, key, lock, messages, paxos};
+use super::{cluster, parts, request_of, script};
 use mks::runtime::peer::clocks;
 use mks::runtime::peer::convert::from_wire;
 use mks::runtime::peer::forward::{decode_request, encode_request};
 use mks_logic::cluster::gossip::GossipSettings;
 use mks_logic::cluster::{RingDigest, State};
 use mks_logic::index::dots::DotAllocator;
-use mks_logic::model::id::NodeId;
+use mks_logic::model::id::{Incarnation, NodeId};
 use mks_logic::model::limits::Limits;
 use mks_logic::model::time::Now;
 use mks_logic::node::{Node, NodeOptions};
 use mks_logic::protocol::event::{Effect, Input, Ticket};
 use mks_logic::protocol::message::{Message, Tag};
-use mks_logic::protocol::operation::Operation;
+use mks_logic::protocol::operation::{Condition, Operation};
+use mks_logic::protocol::request::Request;
 use mks_logic::replica::Ports;
 use mks_proto::v1::Frame;
 use mks_tests_sim::digests::SharedDigests;
 use mks_tests_sim::disk::Disk;
-use mks_tests_sim::log::{PARTITION_BITS, form};
+use mks_tests_sim::log::PARTITION_BITS;
 use mks_tests_sim::plugins::MockPlugins;
 use prost::Message as _;
 use std::sync::{Arc, LazyLock};
@@ -32,7 +33,7 @@ const PARTS_MAX: usize = 64;
 const EFFECTS_MAX: usize = 20_000;
 const OPERATIONS_MAX: usize = 32;
 
-static FORMED: LazyLock<Arc<State>> = LazyLock::new(|| Arc::new(form(3)));
+static FORMED: LazyLock<Arc<State>> = LazyLock::new(|| Arc::new(cluster()));
 
 struct Harness {
     node: Node,
@@ -163,7 +164,7 @@ impl Harness {
 fn request_tag(message: &Message) -> Option<Tag> {
     match message {
         Message::Write { tag, .. } | Message::Read { tag, .. } | Message::Forward { tag, .. } => Some(*tag),
-        Message::Sync { tag, .. } => Some(*tag),
+        Message::Sync { tag, .. } | Message::Paxos { tag, .. } => Some(*tag),
         _ => None,
     }
 }
@@ -173,7 +174,7 @@ fn request_table(message: &mut Message) -> Option<&mut RingDigest> {
         Message::Write { ring_digest, .. }
         | Message::StoreHint { ring_digest, .. }
         | Message::Read { ring_digest, .. } => Some(ring_digest),
-        Message::Sync { ring_digest, .. } => Some(ring_digest),
+        Message::Sync { ring_digest, .. } | Message::Paxos { ring_digest, .. } => Some(ring_digest),
         _ => None,
     }
 }
@@ -181,7 +182,7 @@ fn request_table(message: &mut Message) -> Option<&mut RingDigest> {
 fn answer_tag(message: &mut Message) -> Option<&mut Tag> {
     match message {
         Message::Written { tag, .. } | Message::Found { tag, .. } | Message::Forwarded { tag, .. } => Some(tag),
-        Message::Synced { tag, .. } => Some(tag),
+        Message::Synced { tag, .. } | Message::Voted { tag, .. } => Some(tag),
         _ => None,
     }
 }
@@ -236,6 +237,16 @@ pub fn seeds() -> Vec<Vec<u8>> {
     for (number, message) in messages().into_iter().enumerate() {
         let frame = encoded(vec![message.clone(), message]);
         seeds.push(script([(4, put.clone()), ((number % 2) as u8, frame), (6 + 8 * 12, Vec::new())]));
+    }
+    // A node coordinates a forwarded request itself, so these seeds start a Paxos round on it.
+    let put = request_of(Operation::Put { key: lock(), value: "mine".into() });
+    let request = Request { condition: Some(Condition::Absent), ..put };
+    let own = encode_request(&request).to_vec();
+    let forward =
+        encoded(vec![Message::Forward { tag: Tag(5), request, remaining_ms: 800, incarnation: Incarnation(0) }]);
+    for message in paxos(FORMED.epoch) {
+        let (frame, wait) = (encoded(vec![message]), (6 + 8 * 12, Vec::new()));
+        seeds.push(script([(0, forward.clone()), (0, frame.clone()), (1, frame), (4, own.clone()), wait]));
     }
     seeds
 }

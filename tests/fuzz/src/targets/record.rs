@@ -1,10 +1,10 @@
 //! Fuzzes the record decoder. Bytes from a disk or a peer are rejected, or decode to a valid record that is no larger
 //! than the input.
 
-use super::{sample_context, version};
+use super::{register, sample_context, version};
 use bytes::Bytes;
 use mks_logic::index::metadata::RecordMeta;
-use mks_logic::model::record::{FORMAT, FORMAT_CAUSAL, Record};
+use mks_logic::model::record::{FORMAT, FORMAT_CAUSAL, FORMAT_LINEAGE, FORMAT_TRAIL, Record};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub fn run(input: &[u8]) {
@@ -13,7 +13,7 @@ pub fn run(input: &[u8]) {
     // values.
     let Some((&split, body)) = input.split_first() else { return };
     let (meta, values) = body.split_at(usize::from(split).min(body.len()).min(127));
-    for format in [FORMAT, FORMAT_CAUSAL] {
+    for format in [FORMAT, FORMAT_CAUSAL, FORMAT_LINEAGE, FORMAT_TRAIL] {
         let mut whole = vec![format, meta.len() as u8];
         whole.extend_from_slice(meta);
         whole.extend_from_slice(&(xxh3_64(meta) as u32).to_le_bytes());
@@ -40,7 +40,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
     siblings.insert(version(2, 1, None));
     siblings.insert(version(3, u64::MAX, Some(b"")));
     let causal = Record::of(version(3, 9, Some(b"of a writer who saw others"))).with_superseded(&sample_context());
-    let records = [Record::of(version(1, 1, Some(b"value"))), Record::of(version(1, 1, None)), causal, siblings];
+    let agreed = Record::of(register(Some(b"agreed")));
+    let records =
+        [Record::of(version(1, 1, Some(b"value"))), Record::of(version(1, 1, None)), causal, siblings, agreed];
     let whole = records.iter().map(|record| record.encode().to_vec());
     // The same records as `run` splits them: the metadata length, the metadata and the values, without a checksum.
     let bare = records.iter().map(|record| {

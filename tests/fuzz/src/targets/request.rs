@@ -1,7 +1,7 @@
 //! Fuzzes client requests. A request that passes validation is within the limits, and forwarded requests and replies
 //! round-trip.
 
-use super::{request_of, sample_context, version};
+use super::{cluster, register, request_of, sample_context, version};
 use bytes::Bytes;
 use mks::format::token::Tokens;
 use mks::runtime::peer::forward::{decode_reply, decode_request, encode_reply, encode_request};
@@ -15,13 +15,12 @@ use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::operation::Operation;
 use mks_logic::protocol::request::Request;
 use mks_proto::v1;
-use mks_tests_sim::log::form;
 use prost::Message;
 use std::sync::LazyLock;
 use std::time::Duration;
 
 static TOKENS: LazyLock<Tokens> = LazyLock::new(|| Tokens::new(&[7; 32].into()));
-static FORMED: LazyLock<State> = LazyLock::new(|| form(3));
+static FORMED: LazyLock<State> = LazyLock::new(cluster);
 /// Small limits, so that fuzzed inputs reach them.
 static LIMITS: LazyLock<Limits> = LazyLock::new(|| Limits {
     key_bytes_max: 64,
@@ -85,6 +84,8 @@ fn assert_within_limits(request: &Request) {
         Operation::Watch(poll) => panic!("a session has no watches: {poll:?}"),
         Operation::List(listing) => assert!(listing.limit > 0, "{listing:?}"),
     }
+    let may_have_condition = |key: &Key| FORMED.keyspaces[&key.keyspace].is_linearizable();
+    assert!(request.condition.is_none() || request.operation.key().is_some_and(may_have_condition), "{request:?}");
     assert!(request.quorum.is_none_or(|quorum| (1..=3).contains(&quorum)), "{request:?}");
     assert!(request.deadline_ms.is_none_or(|ms| (1..=LIMITS.deadline_max_ms).contains(&ms)), "{request:?}");
 }
@@ -119,6 +120,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
             latest: Hlc(4),
         }),
         Err(OpError::NoOwner),
+        Err(OpError::ConditionFailed { current: Some(register(Some(b"value")).into()) }),
         Err(OpError::Timeout { write: true, acks: 1, needed: 2, owners: 3, hints: 0 }),
         Err(OpError::TooLarge { what: "the value", bytes: 9, max: 8 }),
     ];
@@ -141,6 +143,25 @@ pub fn seeds() -> Vec<Vec<u8>> {
         bytes(7, &range.encode_to_vec()),
         bytes(8, &scan.encode_to_vec()),
     ];
+    seeds.extend(conditional().iter().map(|operation| bytes(4, &operation.encode_to_vec())));
     seeds.extend(replies.iter().map(|reply| bytes(6, &encode_reply(reply))));
     seeds
+}
+
+/// One session operation for each kind of conditional write.
+fn conditional() -> [v1::SessionOperation; 3] {
+    use v1::condition::When;
+    use v1::session_operation::Operation::{BatchIf, DeleteIf, PutIf};
+    let key = || Some(v1::Key { keyspace: "locks".into(), partition_key: "key".into(), ..v1::Key::default() });
+    let only = |when| Some(v1::Condition { when: Some(when) });
+    let put = Some(v1::PutRequest { key: key(), value: "value".into(), options: None });
+    let delete = Some(v1::DeleteRequest { key: key(), options: None });
+    let item =
+        |condition| v1::BatchIfItem { item: Some(v1::BatchItem { key: key(), ..Default::default() }), condition };
+    [
+        PutIf(v1::PutIfRequest { put, condition: only(When::Absent(true)) }),
+        DeleteIf(v1::DeleteIfRequest { delete, condition: only(When::Revision(1 << 60)) }),
+        BatchIf(v1::BatchIfRequest { items: vec![item(only(When::Present(true))), item(None)], options: None }),
+    ]
+    .map(|operation| v1::SessionOperation { id: 9, operation: Some(operation) })
 }
