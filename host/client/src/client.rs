@@ -7,6 +7,7 @@ use crate::connect::{
 use crate::credentials::{Channel, Credentials};
 use crate::error::{Attempt, Change, Error, NO_LEADER, TIMEOUT_PREFIX, allows_failover, detail_of};
 use crate::routes::{Link, Routes};
+use crate::turns::Turns;
 use bytes::Bytes;
 use mks_proto::NEW_SESSION;
 use mks_proto::v1::access_client::AccessClient;
@@ -57,6 +58,7 @@ pub struct Client {
     /// The keyspaces in which a write has returned no revision. A client without routes knows only by this set that a
     /// keyspace is not linearizable.
     pub(crate) plain_keyspaces: Arc<RwLock<HashSet<String>>>,
+    pub(crate) turns: Arc<Turns>,
     /// The latest ring and connections. `None` if the client does not discover the cluster.
     pub(crate) routes: Option<watch::Receiver<Arc<Routes>>>,
     /// The session token. A request holds the lock until its response arrives.
@@ -77,6 +79,7 @@ impl Client {
             deadline_ms: None,
             cached: Arc::default(),
             plain_keyspaces: Arc::default(),
+            turns: Arc::default(),
             routes: None,
             session: None,
         })
@@ -152,6 +155,8 @@ impl Client {
     }
 
     /// Creates a keyspace. The change may take a moment to reach other nodes.
+    ///
+    /// A node of an earlier release ignores `linearizable`. The response shows the keyspace as it was created.
     ///
     /// # Errors
     /// When the keyspace exists, the definition is invalid, or no majority of the voters answers.

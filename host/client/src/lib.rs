@@ -71,6 +71,7 @@ mod connect;
 mod pipeline;
 mod operation;
 mod routes;
+mod turns;
 mod client;
 mod discover;
 mod kinds;

@@ -296,7 +296,7 @@ fn check_ttl(ttl: Duration) -> Result<(), Error> {
     }
     let message = format!(
         "the lock was not acquired, because its lifetime of {ttl:?} is not between {LOCK_TTL_MIN:?} and 365 days. A \
-         holder must stop {CLOCK_MARGIN:?} before the lifetime ends, as the clocks of nodes differ. Use 10s, for example"
+         holder must stop {CLOCK_MARGIN:?} before the lifetime ends, as the clocks of nodes differ. Try 10s"
     );
     let (code, reason) = (Code::InvalidArgument as u32, "INVALID".to_owned());
     Err(Error::Refused(Box::new(ErrorDetail { code, reason, message, ..ErrorDetail::default() })))

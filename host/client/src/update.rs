@@ -5,11 +5,16 @@ use crate::error::Error;
 use crate::request::{get_request, if_absent, if_revision, put_if_request};
 use bytes::Bytes;
 use mks_proto::v1::{Key, WriteResponse};
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
 
 impl Client {
     /// Replaces a key's value atomically. `change` gets the current value, or `None` if the key is absent, and returns
     /// the new value. If another client writes the key meanwhile, `change` is called again with that client's value.
     /// Only the result of the last call is stored. As with a put, the new value gets the keyspace's default lifetime.
+    ///
+    /// After an update that met a conflict, this client's next update of the key pauses briefly, so that other clients
+    /// get their turn.
     ///
     /// ```no_run
     /// # async fn example(client: mks_client::Client) -> Result<(), mks_client::Error> {
@@ -39,16 +44,28 @@ impl Client {
         key: Key,
         mut change: impl FnMut(Option<Bytes>) -> Result<V, E>,
     ) -> Result<WriteResponse, E> {
+        if let Some(turn) = self.turns.next(&key) {
+            sleep_until(turn).await;
+        }
+        let (mut attempts, mut spent) = (0_u32, Duration::ZERO);
         let mut current = self.get(get_request(key.clone())).await?.version;
         loop {
             // Values in other keyspaces have no revision. Any valid condition makes the node explain that.
             let revision = current.as_ref().map(|version| version.revision).filter(|revision| *revision != 0);
             let value: Bytes = change(current.map(|version| version.value))?.into();
             let request = put_if_request(key.clone(), value, revision.map_or_else(if_absent, if_revision));
+            let sent = Instant::now();
+            let result = self.put_if(request).await;
+            (attempts, spent) = (attempts.saturating_add(1), spent + sent.elapsed());
             // Retry at once. A node serves a key's requests in their order of arrival, so a client that paused would
             // always come with an outdated revision.
-            current = match self.put_if(request).await {
-                Ok(written) => return Ok(written),
+            current = match result {
+                Ok(written) => {
+                    if attempts > 1 {
+                        self.turns.won(key, spent / attempts);
+                    }
+                    return Ok(written);
+                }
                 Err(error) if !error.is_condition_failed() => return Err(error.into()),
                 Err(error) if error.detail().is_some_and(|detail| detail.value_omitted) => {
                     self.get(get_request(key.clone())).await?.version

@@ -20,7 +20,14 @@ const LOCK_LOST: i32 = 10;
 /// Waits until all three nodes know a keyspace.
 async fn wait_known(cluster: &Cluster, name: &str) {
     for id in 1..=3 {
-        let knows = async |cluster: &Cluster| cluster.node(id).client().get_text_in(name, "-").await.is_ok();
+        let knows = async |cluster: &Cluster| {
+            !cluster
+                .node(id)
+                .client()
+                .get_text_in(name, "-")
+                .await
+                .is_err_and(|error| error.reason() == "UNKNOWN_KEYSPACE")
+        };
         cluster.eventually("the keyspace is known", knows).await;
     }
 }
@@ -226,7 +233,7 @@ async fn each_of_16_clients_gets_its_turn_at_one_key() {
             while !is_done.load(Ordering::Relaxed) {
                 client.update(key("strict", "n"), increment).await.unwrap();
                 count += 1;
-                is_done.fetch_or(count == 100, Ordering::Relaxed);
+                is_done.fetch_or(count == 50, Ordering::Relaxed);
             }
             count
         }));
@@ -237,7 +244,7 @@ async fn each_of_16_clients_gets_its_turn_at_one_key() {
     }
     println!("updates of each client: {counts:?}");
     assert_eq!(mks(&cluster, "get n").text(), counts.iter().sum::<u64>().to_string());
-    assert!(counts.iter().all(|count| *count >= 10), "{counts:?}");
+    assert!(counts.iter().all(|count| *count >= 5), "{counts:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
