@@ -114,10 +114,15 @@ impl Groups {
         }
     }
 
-    /// Signals all groups. The guard's group is the last, because the guard itself may be the caller.
+    /// Signals all groups. The command's group is first, so that the command gets the signal before it sees its
+    /// children exit. For SIGKILL the guard's group is last, because the guard itself may be the caller.
     fn signal(&mut self, signal: c_int) {
         self.update(&Process::all());
-        self.others.iter().chain([&self.guard]).for_each(|group| system::signal_group(*group, signal));
+        let mut groups: Vec<pid_t> = [self.guard].into_iter().chain(self.others.iter().copied()).collect();
+        if signal == libc::SIGKILL {
+            groups.reverse();
+        }
+        groups.into_iter().for_each(|group| system::signal_group(group, signal));
     }
 }
 
