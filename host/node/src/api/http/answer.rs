@@ -37,7 +37,7 @@ pub(super) fn error_json(fault: &Fault) -> Value {
 pub(super) struct Refusal {
     status: StatusCode,
     reason: &'static str,
-    message: String,
+    message: Box<str>,
     /// For a quorum error: the numbers of acknowledgements, required acknowledgements, owners and hints.
     tally: Option<[u8; 4]>,
     is_transient: bool,
@@ -56,7 +56,7 @@ impl Refusal {
         Self {
             status,
             reason,
-            message: message.into(),
+            message: message.into().into_boxed_str(),
             tally: None,
             is_transient: false,
             blames_input: true,
@@ -94,7 +94,7 @@ impl From<Fault> for Refusal {
         Self {
             status: fault.reason.status(),
             reason: fault.reason.word(),
-            message: fault.message,
+            message: fault.message.into_boxed_str(),
             tally: (fault.needed > 0).then_some([fault.acks, fault.needed, fault.owners, fault.hints]),
             is_transient: fault.reason.is_transient(),
             blames_input: fault.reason.blames_input(),

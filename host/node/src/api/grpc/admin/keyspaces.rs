@@ -128,8 +128,8 @@ fn keeps_siblings(resolver: &str, role: Role) -> bool {
     !role.resolves_on_write() || resolver == KEEP_SIBLINGS
 }
 
-/// Returns the kind of a linearizable keyspace, unless its definition also asks for causal contexts. The cluster's state
-/// machine checks the other settings of such a keyspace.
+/// Returns the kind of a linearizable keyspace, unless its definition also asks for causal contexts. The cluster's
+/// state machine checks the other settings of such a keyspace.
 fn linearizable_kind(definition: &KeyspaceDefinition) -> Result<KeyspaceKind, Fault> {
     if definition.causal() {
         return Err(Fault::invalid(
