@@ -1,6 +1,6 @@
 //! `mks bench --against` with real servers of etcd and Redis.
 
-use mks_tests_cluster::{Cluster, mks_binary, mks_slow, run, skipped};
+use mks_tests_cluster::{Cluster, mks_at, mks_binary, mks_slow, run, skipped};
 use serde_json::Value;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -50,6 +50,36 @@ fn other_stores_get_the_same_load_and_are_cleaned_up() {
     let text = bench(&["--reads", "1", "--durability", "os"]).text();
     assert!(text.contains("etcd: a put is on 2 of 3 members, without fsync"), "{text}");
     assert_eq!(text.matches("gets found no value").count(), 2, "only the other stores start empty: {text}");
+}
+
+#[test]
+fn conditional_puts_follow_the_revisions_of_both_stores() {
+    if !is_installed("conditional_puts_follow_the_revisions_of_both_stores") {
+        return;
+    }
+    let cluster = Cluster::of(1);
+    let address = cluster.addresses();
+    assert_eq!(mks_at(&address, &["keyspace", "create", "strong", "--linearizable"]).status, 0);
+    let bench = |more: &[&str]| {
+        let common = ["--addr", &address, "--json", "bench", "--conditional", "--warmup", "0s", "--duration", "1s"];
+        mks_slow(&[&common[..], more].concat())
+    };
+    let refused = bench(&[]);
+    assert!(refused.status == 2 && format!("{refused:?}").contains("needs a linearizable keyspace"), "{refused:?}");
+
+    // One operation at a time never conflicts. Four on one key do, and must learn the revision from the conflict.
+    for (client, concurrency) in [("unary", "1"), ("unary", "4"), ("session", "4"), ("ring", "4")] {
+        let against = if client == "unary" { &["--against", "etcd"][..] } else { &[] };
+        let load = ["--keyspace", "strong", "--keys", "1", "--client", client, "--concurrency", concurrency];
+        let output = bench(&[&load[..], against].concat());
+        assert_eq!(output.status, 0, "{output:?}");
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert_eq!(report["linearizable"], true);
+        for store in [&report].into_iter().chain(report["against"].as_array().into_iter().flatten()) {
+            assert!(store["put"]["count"].as_u64().unwrap() > 1 && store["errors"] == serde_json::json!({}), "{store}");
+            assert_eq!(store["conflicts"] == 0, concurrency == "1", "{store}");
+        }
+    }
 }
 
 #[test]

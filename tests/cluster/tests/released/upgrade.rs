@@ -5,9 +5,9 @@
 use super::answers::Answer;
 use super::make::{FIRST, LAST, agreed, asked, commands, perform};
 use super::{CASES, Case};
-use mks_client::Client;
+use mks_client::{Client, if_absent, key, put_if_request};
 use mks_proto::v1::Durability;
-use mks_tests_cluster::{Cluster, Load, LwwWorkload, Node, NodeSetup, mks_at, run};
+use mks_tests_cluster::{Cluster, Load, LwwWorkload, Node, NodeSetup, TextClient as _, mks_at, run};
 use std::fs;
 use std::path::PathBuf;
 use std::time::Instant;
@@ -17,6 +17,8 @@ const OLD: &str = "MKS_OLD_BIN";
 const IDS: [u64; 3] = [1, 2, 3];
 /// Keys that clients put, delete and read at the same time.
 const KEYS: u64 = 60;
+/// A linearizable keyspace, which the release can't have.
+const STRONG: &str = "strong";
 
 /// Sends several kinds of writes and configuration changes through each node, and asserts that all nodes agree on the
 /// counter.
@@ -54,6 +56,41 @@ async fn assert_nodes_serve(cluster: &Cluster, old: &str, stage: usize) {
     }
 }
 
+/// Asserts that no node creates a linearizable keyspace, or writes a conditional put, while one runs the release.
+async fn assert_conditions_are_refused(cluster: &Cluster, old_nodes: &[u64]) {
+    for id in IDS {
+        let (address, client) = (cluster.node(id).client_address().to_string(), cluster.node(id).client());
+        // A node of the release ignores the option and creates a plain keyspace, which the command line then reports.
+        let name = if old_nodes.contains(&id) { format!("plain-{}-{id}", old_nodes.len()) } else { STRONG.to_owned() };
+        let created = mks_at(&address, &["keyspace", "create", &name, "--linearizable"]);
+        assert!(created.status != 0 && created.stderr.contains("upgrade"), "node {id}: {created:?}");
+        assert_eq!(client.get_text_in(STRONG, "name").await.unwrap_err().reason(), "UNKNOWN_KEYSPACE", "node {id}");
+
+        // The first client sends a unary call, and the second uses a session.
+        for client in [client.clone(), client.clone().discover().await.unwrap()] {
+            let written = client.put_if(put_if_request(key("", "conditional"), "value", if_absent())).await;
+            assert!(written.is_err(), "node {id}: {written:?}");
+        }
+        let put = mks_at(&address, &["put", "conditional", "value", "--if-absent"]);
+        assert_ne!(put.status, 0, "node {id}: {put:?}");
+        assert_eq!(client.get_text("conditional").await.unwrap(), None, "node {id} has ignored the condition");
+    }
+}
+
+/// Asserts that an upgraded cluster creates a linearizable keyspace, and that each node checks conditions in it.
+async fn assert_conditions_work(cluster: &Cluster) {
+    let create = ["keyspace", "create", STRONG, "--linearizable"];
+    let creates = async |cluster: &Cluster| mks_at(&cluster.addresses(), &create).status == 0;
+    cluster.eventually("the cluster knows that all members are upgraded", creates).await;
+    for id in IDS {
+        let client = cluster.node(id).client();
+        cluster.eventually("the keyspace is known", async |_| client.get_text_in(STRONG, "name").await.is_ok()).await;
+        let request = put_if_request(key(STRONG, format!("name-{id}")), "value", if_absent());
+        client.put_if(request.clone()).await.unwrap();
+        assert!(client.put_if(request).await.unwrap_err().is_condition_failed(), "node {id}");
+    }
+}
+
 async fn restart(cluster: &mut Cluster, id: u64) {
     assert!(cluster.node_mut(id).terminate().success(), "node {id} stops cleanly");
     cluster.node_mut(id).set_binary(None);
@@ -86,10 +123,12 @@ async fn assert_upgrades(order: [u64; 3]) {
     let (workload, begun) = (LwwWorkload::start(&clients, 1, KEYS), Instant::now());
     assert_nodes_serve(&cluster, &old_text, 0).await;
     for (stage, id) in (1..).zip(order) {
+        assert_conditions_are_refused(&cluster, &order[stage - 1..]).await;
         restart(&mut cluster, id).await;
         assert_nodes_serve(&cluster, &old_text, stage).await;
         println!("node {id} is upgraded after {:.1} s", begun.elapsed().as_secs_f64());
     }
+    assert_conditions_work(&cluster).await;
     let (report, history) = (load.stop().await, workload.stop().await);
     println!(
         "{} puts and {} writes of contested keys were acknowledged",
