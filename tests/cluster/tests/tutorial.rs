@@ -162,9 +162,14 @@ async fn the_tutorial_works_as_written() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_examples_for_clients_work_as_written() {
     let mut cluster = Cluster::of(3);
-    for page in ["consistency.md", "conflicts.md", "data-types.md"] {
+    for page in ["consistency.md", "conflicts.md", "data-types.md", "conditional-writes.md"] {
         run_page(&mut cluster, page).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_guide_to_strongly_consistent_types_works_as_written() {
+    run_page(&mut Cluster::of(3), "plugins/strong-types.md").await;
 }
 
 #[test]
