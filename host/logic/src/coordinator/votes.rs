@@ -22,6 +22,8 @@ pub struct Votes {
     reports: Vec<(usize, Report)>,
     /// The owners that have promised the coordinator's next ballot, as a bit set.
     promised_next: u16,
+    /// The owners that have refused for a reason that a prompt retry can't cure, as a bit set.
+    failing: u16,
     refusals: BTreeSet<Refused>,
 }
 
@@ -29,7 +31,7 @@ impl Votes {
     #[must_use]
     pub fn new(replicas: ReplicaSet) -> Self {
         let tally = Tally::new(replicas.owners.len(), 0).joint(replicas.owner_sets, replicas.needed);
-        Self { replicas, tally, reports: Vec::new(), promised_next: 0, refusals: BTreeSet::new() }
+        Self { replicas, tally, reports: Vec::new(), promised_next: 0, failing: 0, refusals: BTreeSet::new() }
     }
 
     #[must_use]
@@ -54,6 +56,8 @@ impl Votes {
             Vote::Refused(refused) => {
                 self.tally.refuse(owner);
                 self.refusals.insert(refused);
+                let passes = matches!(refused, Refused::Busy | Refused::UnknownKeyspace | Refused::NotOwner);
+                self.failing |= u16::from(!passes) << owner;
             }
         }
         true
@@ -124,9 +128,8 @@ impl Votes {
     /// Whether a majority is out of reach for a reason that a prompt retry can't cure, such as full disks.
     #[must_use]
     pub fn is_hopeless(&self) -> bool {
-        let lasts =
-            |refused: &Refused| !matches!(refused, Refused::Busy | Refused::UnknownKeyspace | Refused::NotOwner);
-        self.verdict() == Verdict::Lost && self.refusals.iter().any(lasts)
+        let others = self.owners().fold(0, |bits, (owner, _)| bits | 1 << owner) & !self.failing;
+        !self.tally.suffices(others, &Spread::default())
     }
 
     /// The error for a request that reaches its deadline without a majority.

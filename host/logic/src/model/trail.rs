@@ -70,6 +70,12 @@ impl Trail {
         self.entries.iter().find(|entry| entry.id == id).copied()
     }
 
+    /// Whether the key's history may include a write with this revision: the trail lists it, or may have forgotten it.
+    #[must_use]
+    pub fn may_include(&self, revision: Hlc) -> bool {
+        revision <= self.forgotten_revision || self.entries.iter().any(|entry| entry.revision == revision)
+    }
+
     /// The latest creation time of any write of the key, in Unix milliseconds.
     #[must_use]
     pub fn latest_made_ms(&self) -> u64 {

@@ -9,6 +9,7 @@ mod coordinator;
 mod plugin;
 mod hints;
 mod levels;
+mod linearizable;
 mod list;
 mod merging;
 mod order;

@@ -3,7 +3,6 @@
 //! This is the change function of CASPaxos. It checks conditions, recognizes retries, and calls the data type. It
 //! touches no store: the result takes effect only when a majority of the owners accept it.
 
-use crate::index::digest::key_hash;
 use crate::model::id::Dot;
 use crate::model::time::Hlc;
 use crate::model::trail::{RETRY_WINDOW_MS, Trail, TrailEntry};
@@ -48,13 +47,19 @@ impl<'a> Register<'a> {
         let base = draft.base.as_ref();
         let trail = base.and_then(|base| base.trail.as_deref().cloned());
         let trail = trail.unwrap_or_else(|| Trail::forgetting(draft.purged.written));
-        // Replace an expired value by a tombstone. Otherwise a node with a slower clock could still read the value
-        // after this round has reported it as absent.
-        let wall_ms = draft.wall_ms.max(draft.purged.expired_ms);
-        let is_change = base.is_some_and(|base| base.is_expired(wall_ms));
         let (value, digest, expires_ms) =
-            base.filter(|_| !is_change).map_or((None, 0, 0), |base| (base.value.clone(), base.digest, base.expires_ms));
-        Self { draft, data_type, value, digest, expires_ms, trail, is_change }
+            base.map_or((None, 0, 0), |base| (base.value.clone(), base.digest, base.expires_ms));
+        let mut register = Self { draft, data_type, value, digest, expires_ms, trail, is_change: false };
+        register.expire();
+        register
+    }
+
+    /// Replaces an expired value by a tombstone. Otherwise a node with a slower clock could still read the value after
+    /// this round has reported it as absent.
+    fn expire(&mut self) {
+        if (1..=self.draft.wall_ms.max(self.draft.purged.expired_ms)).contains(&self.expires_ms) {
+            (self.value, self.digest, self.expires_ms, self.is_change) = (None, 0, 0, true);
+        }
     }
 
     fn version(&self, trail: Trail) -> Version {
@@ -140,6 +145,8 @@ impl<'a> Register<'a> {
             Ok((value, reply)) => {
                 self.expires_ms = if value.is_some() { command.expires_ms.unwrap_or(self.expires_ms) } else { 0 };
                 (self.digest, self.value) = (value_digest(value.as_deref()), value);
+                // A write that has waited for long may bring a value that has already expired.
+                self.expire();
                 Decided::Applied { revision, reply }
             }
             Err(error) => Decided::NotApplied(error),
@@ -159,7 +166,7 @@ impl<'a> Register<'a> {
                 let at = (Dot { counter: revision.0, ..Version::REGISTER_DOT }, revision);
                 let applied = types.apply(plugin, at, self.value.as_slice(), operation);
                 if let Err(TypeError::Failed(reason)) = &applied {
-                    types.blame(plugin, key_hash(&self.draft.key.engine_key(0)), command.connection, reason);
+                    types.blame(plugin, self.draft.key_hash, command.connection, reason);
                 }
                 applied.map(|NewState { state, reply }| (Some(state), reply))
             }

@@ -17,6 +17,7 @@ use crate::cluster::RingDigest;
 use crate::coordinator::quorum::Verdict;
 use crate::coordinator::retry::made_ms;
 use crate::coordinator::votes::Votes;
+use crate::index::digest::key_hash;
 use crate::index::receipt::ReceiptId;
 use crate::model::id::{Epoch, Key, NodeId};
 use crate::model::time::{Hlc, MonoUs};
@@ -311,7 +312,8 @@ impl Node {
             commands.iter().any(|command| matches!(command.action, Action::Apply(_) | Action::PutState(_)));
         let plugin = self.keyspace(round.key.keyspace).map(|keyspace| keyspace.policy().resolver).ok();
         let Lead { ballot, epoch, base, purged } = lead.clone();
-        let draft = Draft { key: round.key.clone(), base, purged, ballot, epoch, wall_ms: step.now.wall_ms, commands };
+        let key_hash = key_hash(&round.key.engine_key(self.state.partition_bits));
+        let draft = Draft { key_hash, base, purged, ballot, epoch, wall_ms: step.now.wall_ms, commands };
         let tag = self.enter_step(Round { stage: Stage::Decide { lead, is_fresh }, ..round });
         match plugin.filter(|_| needs_plugin) {
             Some(plugin) => {

@@ -1,7 +1,7 @@
 //! Jobs for linearizable keyspaces.
 
 use super::JobId;
-use crate::model::id::{Epoch, Key};
+use crate::model::id::Epoch;
 use crate::model::time::Hlc;
 use crate::model::version::Version;
 use crate::port::{ResolverHash, TypeError};
@@ -30,7 +30,8 @@ pub struct DecideJob {
 /// The input of one Paxos round: the latest version of a key, and the requests to apply to it in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Draft {
-    pub key: Key,
+    /// A hash of the key. A plugin failure is attributed to this key.
+    pub key_hash: u64,
     /// The version with the highest ballot among a majority of the owners. `None` if none of them has a record.
     pub base: Option<Version>,
     pub purged: Purged,

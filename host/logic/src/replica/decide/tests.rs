@@ -2,7 +2,7 @@ use super::*;
 use crate::model::id::Epoch;
 use crate::model::trail::TRAIL_MAX;
 use crate::protocol::message::Purged;
-use crate::testing::{TALLY_PLUGIN, Tallies, key};
+use crate::testing::{TALLY_PLUGIN, Tallies};
 use alloc::vec::Vec;
 
 const NOW_MS: u64 = 1_800_000_000_000;
@@ -13,15 +13,7 @@ struct History(Draft);
 impl History {
     fn new() -> Self {
         let (ballot, purged) = (Hlc::from_ms(NOW_MS), Purged::default());
-        Self(Draft {
-            key: key("k"),
-            base: None,
-            purged,
-            ballot,
-            epoch: Epoch(1),
-            wall_ms: NOW_MS,
-            commands: Vec::new(),
-        })
+        Self(Draft { key_hash: 0, base: None, purged, ballot, epoch: Epoch(1), wall_ms: NOW_MS, commands: Vec::new() })
     }
 
     /// Runs a round whose version is chosen. Each round takes one millisecond.
@@ -142,6 +134,12 @@ fn an_expired_value_becomes_a_tombstone_even_in_a_read() {
     assert!(matches!(history.run(command(0, Action::Read)), Decided::Read(Some(_))));
     let Decision { version, is_change, results } = history.round([command(0, Action::Read)]);
     assert_eq!((version.value, is_change, results), (None, true, vec![Decided::Read(None)]));
+}
+
+#[test]
+fn a_read_does_not_return_an_expired_value_from_its_own_round() {
+    let late = Command { expires_ms: Some(NOW_MS), ..put(1, None) };
+    assert_eq!(History::new().round([late, command(0, Action::Read)]).results[1], Decided::Read(None));
 }
 
 #[test]
