@@ -120,12 +120,14 @@ pub type Expiries = BTreeMap<usize, Expiry>;
 impl SimState {
     #[must_use]
     pub fn expiries(&self) -> Expiries {
-        let ClockErrors { behind_ms, ahead_ms } = self.clock_errors;
-        let expiry = |after_ms: u64| Expiry {
-            earliest: after_ms.saturating_sub(ahead_ms + 1) * MS,
-            latest: (after_ms + behind_ms + 1) * MS,
-        };
-        self.history.expiries.iter().map(|(event, at_ms)| (*event, expiry(at_ms - START_MS))).collect()
+        self.history.expiries.iter().map(|(event, at_ms)| (*event, self.expiry(*at_ms))).collect()
+    }
+
+    /// When a value expires whose expiry is `at_ms`, in Unix milliseconds.
+    #[must_use]
+    pub fn expiry(&self, at_ms: u64) -> Expiry {
+        let (ClockErrors { behind_ms, ahead_ms }, after_ms) = (self.clock_errors, at_ms - START_MS);
+        Expiry { earliest: after_ms.saturating_sub(ahead_ms + 1) * MS, latest: (after_ms + behind_ms + 1) * MS }
     }
 }
 

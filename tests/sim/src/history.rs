@@ -1,6 +1,8 @@
 //! The history of client operations, which the invariants check. Written values are unique, so a read identifies the
 //! write that it observed.
 
+use crate::linearizable::check::{Call, Value};
+use mks_logic::model::time::Hlc;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A time on the simulator's global clock, which has no skew or drift, in microseconds.
@@ -33,6 +35,32 @@ pub struct Event {
 /// The values of one key that a client has read or written.
 pub type Observed = BTreeSet<u64>;
 
+/// One request in a linearizable keyspace, with all its retries.
+#[derive(Clone, Debug)]
+pub struct RegisterEvent {
+    /// The index of the key in the list of the run's keys.
+    pub key: usize,
+    /// What the request tried to do, and when.
+    pub call: Call,
+    /// The revision that an acknowledged write got.
+    pub revision: Option<Hlc>,
+    /// When the written value expires, in Unix milliseconds. Zero: never.
+    pub expires_ms: u64,
+    /// What a read or a failed condition returned.
+    pub seen: Option<Seen>,
+    /// Whether the request ended with an error which promises that nothing was changed.
+    pub is_void: bool,
+}
+
+/// The state of a key that a reply showed.
+#[derive(Clone, Debug)]
+pub enum Seen {
+    /// A value and its revision, with the Paxos ballot under which they were read.
+    Value { value: Value, revision: Option<Hlc>, ballot: Hlc },
+    /// The increments of a counter, in the order in which they were applied.
+    List(Vec<u64>),
+}
+
 /// All operations of the clients in a run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
@@ -42,9 +70,18 @@ pub struct History {
     pub attempted: BTreeSet<(usize, u64)>,
     /// The expiry time of each expiring write, in Unix milliseconds. A write is given by its index in `events`.
     pub expiries: BTreeMap<usize, u64>,
+    /// The requests of a run with a linearizable keyspace. Its `events` are only those of watching clients.
+    pub registers: Vec<RegisterEvent>,
 }
 
 impl History {
+    /// Records the start of a request in a linearizable keyspace, and returns its index in `registers`.
+    pub fn begin_register(&mut self, event: RegisterEvent) -> usize {
+        self.attempted.extend(event.call.writes.flatten().map(|value| (event.key, value)));
+        self.registers.push(event);
+        self.registers.len() - 1
+    }
+
     /// Records the start of an operation, and returns its index in `events`.
     pub fn begin(&mut self, key: usize, action: Action, began: TimeUs, observed: Observed) -> usize {
         if let Action::Write(Some(value)) = action {

@@ -192,7 +192,7 @@ impl World {
         let Copies { n, r, w } = if number >> 32 & 7 == 0 && state.change.is_some() {
             // Cancel a pending change of N, R or W by requesting the keyspace's current settings.
             keyspace.copies()
-        } else if number >> 32 & 3 == 0 {
+        } else if number >> 32 & 3 == 0 && !keyspace.is_linearizable() {
             // Pick W above N/2, so that any two write quorums overlap. Otherwise only clocks would order the writes.
             let n = u64::from(keyspace.n);
             let w = n / 2 + 1 + (number >> 34) % (n - n / 2);

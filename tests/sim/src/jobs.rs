@@ -30,7 +30,8 @@ impl World {
             Job::Move(job) => self.moves_soon(id, job),
             Job::Gc(job) => self.gc_job(id, job),
             job => {
-                let done = job.run(self.machine(id).ports());
+                let mut done = job.run(self.machine(id).ports());
+                self.mutate_bound(id, &mut done);
                 self.end_job(id, done);
             }
         }

@@ -23,6 +23,7 @@ pub mod endings;
 pub mod fault;
 pub mod history;
 pub mod invariants;
+pub mod linearizable;
 mod lists;
 pub mod log;
 pub mod machine;

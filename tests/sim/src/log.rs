@@ -117,8 +117,9 @@ pub fn begin(plan: &Plan) -> Arc<State> {
     let mut state = formed[plan.nodes as usize % 8].get_or_insert_with(|| form(plan.nodes)).clone();
     drop(formed);
     let (n, r, w) = plan.quorums;
-    let causal = plan.workload.is_causal();
-    let (resolver, resolver_hash) = match plan.workload {
+    let workload = if plan.paxos.is_some_and(|paxos| paxos.typed) { Workload::Counts } else { plan.workload };
+    let causal = workload.is_causal();
+    let (resolver, resolver_hash) = match workload {
         Workload::Counts => ("counter", COUNTER_PLUGIN),
         Workload::Additions => ("set", SET_PLUGIN),
         Workload::Unions => ("union", UNION_PLUGIN),
@@ -126,7 +127,7 @@ pub fn begin(plan: &Plan) -> Arc<State> {
         _ if causal => ("keep-siblings", KEEP_PLUGIN),
         _ => ("lww", LWW_PLUGIN),
     };
-    let role = match plan.workload {
+    let role = match workload {
         kind if kind.is_typed() => Role::DataType,
         kind if kind.is_joined() => Role::WriteMerger,
         kind if kind.is_merged() => Role::ReadMerger,
@@ -157,10 +158,16 @@ pub fn begin(plan: &Plan) -> Arc<State> {
         ttl_ms: 0,
         resolver,
         resolver_hash,
-        kind: if causal { KeyspaceKind::Causal } else { KeyspaceKind::Plain },
+        kind: plan
+            .paxos
+            .map_or(if causal { KeyspaceKind::Causal } else { KeyspaceKind::Plain }, |_| KeyspaceKind::Linearizable),
         quarantined: false,
         role,
     };
+    if !plan.faults.has(Fault::Releases) {
+        let entry = state.level_entry(|_, _| Some(LEVEL)).expect("all members run this release");
+        state.apply(&entry).map(drop).expect("all members were asked");
+    }
     let neighbour = plan.neighbour.then(|| Keyspace { name: "neighbour".into(), ..keyspace.clone() });
     for keyspace in [Some(keyspace), neighbour].into_iter().flatten() {
         state.apply(&Entry::CreateKeyspace { keyspace }).map(drop).expect("the keyspace fits the ring");
@@ -168,10 +175,6 @@ pub fn begin(plan: &Plan) -> Arc<State> {
     // Start a shadow plugin, which runs beside the real plugin for comparison. Ignore the error, because some kinds of
     // keyspace allow no shadow plugin.
     let _ = state.apply(&shadow(true));
-    if !plan.faults.has(Fault::Releases) {
-        let entry = state.level_entry(|_, _| Some(LEVEL)).expect("all members run this release");
-        state.apply(&entry).map(drop).expect("all members were asked");
-    }
     Arc::new(state)
 }
 

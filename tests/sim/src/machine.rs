@@ -195,6 +195,7 @@ impl World {
             stream.held.clear();
             self.break_stream(other, id);
         }
+        self.registers_crashed(id);
         for client in self.clients.on_crash(id) {
             self.schedule(MS, Event::Client(client));
         }

@@ -19,6 +19,7 @@ usage: mks-sim [--seeds N] [--from SEED] [--minutes M] [--jobs J]     fresh seed
        mks-sim --seed SEED [--nodes N] [--operations N] [--without FAULT,...] [--trace]
        mks-sim --measure [--seeds N]                                      measure the speed, on one thread
        mks-sim --month [--seeds N] [--seed SEED]                          a machine that is off for 30 days
+       mks-sim --linearizable [--seeds N] [--seed SEED]                   a linearizable keyspace under all faults
        mks-sim --digests [--seeds N] [--from SEED]                        a hash of each history, to compare two builds
        either may have a deliberate bug: [--mutation NAME]; many seeds may be those of one workload: [--workload NAME]";
 
@@ -38,6 +39,7 @@ struct Options {
     trace: bool,
     measure: bool,
     month: bool,
+    linearizable: bool,
     digests: bool,
 }
 
@@ -47,6 +49,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
         let switch = match word.as_str() {
             "--trace" => Some(&mut options.trace),
             "--measure" => Some(&mut options.measure),
+            "--linearizable" => Some(&mut options.linearizable),
             "--month" => Some(&mut options.month),
             "--digests" => Some(&mut options.digests),
             _ => None,
@@ -106,6 +109,7 @@ fn full_plan(seed: u64, options: &Options) -> Plan {
     match (options.measure, options.month) {
         (true, _) => Plan::measured(seed),
         (_, true) => Plan::month(seed),
+        _ if options.linearizable => Plan::linearizable(seed),
         _ => Plan::draw(seed),
     }
 }

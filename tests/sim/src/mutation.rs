@@ -195,6 +195,30 @@ mutations! {
     GrantsCached, "grants-cached";
     /// Injected bug: a node ignores the revocation of certificates.
     RevokedKeyAccepted, "revoked-key-accepted";
+    /// Injected bug: an owner accepts a Paxos proposal although it has promised a higher ballot.
+    PromisesIgnored, "promises-ignored";
+    /// Injected bug: an owner forgets its Paxos promises when it restarts.
+    PromisesForgotten, "promises-forgotten";
+    /// Injected bug: a linearizable key does not recognize the retry of a write that it has applied.
+    NoTrail, "no-trail";
+    /// Injected bug: a read or a failed condition returns a value without first storing it on a majority.
+    NoWriteBack, "no-write-back";
+    /// Injected bug: a version that a repair has stored against a promise counts as a Paxos vote.
+    NoDoubt, "no-doubt";
+    /// Injected bug: after a restart, an owner counts all its stored versions as Paxos votes.
+    NoDoubtAfterRestart, "no-doubt-after-restart";
+    /// Injected bug: a new owner counts all the versions that it has fetched as Paxos votes.
+    NoDoubtAfterMove, "no-doubt-after-move";
+    /// Injected bug: while a partition moves, a Paxos round needs a majority in only one of the two rings.
+    OneMajority, "one-majority";
+}
+
+impl Mutation {
+    /// Whether the bug shows only in runs with a linearizable keyspace.
+    #[must_use]
+    pub fn is_of_paxos(self) -> bool {
+        self as usize >= Self::PromisesIgnored as usize
+    }
 }
 
 impl SimState {

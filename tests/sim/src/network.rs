@@ -95,7 +95,7 @@ impl Network {
 /// Whether a message is a write or hint that may still arrive long after its connection broke.
 fn late(sim: &SimState, frame: &Frame) -> bool {
     let Frame::Message(message) = frame else { return false };
-    let write = matches!(**message, Message::Write { .. } | Message::StoreHint { .. });
+    let write = matches!(**message, Message::Write { .. } | Message::StoreHint { .. } | Message::Paxos { .. });
     write && sim.phase == Phase::Safety && sim.plan.faults.has(Fault::Late)
 }
 
@@ -209,7 +209,7 @@ impl World {
 
     /// Delivers a message to a node, after applying the deliberate bugs that change messages.
     pub(crate) fn receive(&mut self, from: NodeId, to: NodeId, clock: Clocks, mut message: Message) {
-        if self.intercept_list(from, to, &message) {
+        if self.intercept_list(from, to, &message) || !self.mutate_paxos((from, to), &mut message) {
             return;
         }
         let mut twice = None;
@@ -272,6 +272,9 @@ impl World {
             _ => {}
         }
         self.take_closed(to, &message);
+        for other in self.forged_voters((from, to), &message) {
+            self.step(to, Input::Peer { from: other, clock, message: message.clone() });
+        }
         self.step(to, Input::Peer { from, clock, message });
         if let Some((other, message)) = twice {
             self.step(to, Input::Peer { from: other, clock, message });

@@ -4,6 +4,7 @@ pub(crate) mod part;
 mod special;
 
 use crate::fault::{Fault, FaultSet};
+use crate::linearizable::PaxosPlan;
 use crate::mutation::Mutation;
 use crate::rng::Rng;
 use crate::workloads::Workload;
@@ -87,6 +88,8 @@ pub struct Plan {
     pub ttl_ms: u64,
     /// All clients pause together from time to time, for long enough that records are purged.
     pub rests: bool,
+    /// Set if the workload's keyspace is linearizable. It then has its own clients, and `workload` only selects faults.
+    pub paxos: Option<PaxosPlan>,
     pub keys: u64,
     pub clients: usize,
     /// The number of requests of all clients together.
@@ -217,6 +220,7 @@ impl Plan {
             deletes_types: false,
             ttl_ms: 0,
             rests: false,
+            paxos: None,
             keys: rng.between(1, 7),
             clients,
             operations,
@@ -473,6 +477,9 @@ impl Plan {
     #[must_use]
     pub fn line(&self, reduction: &Reduction) -> String {
         let mut line = format!("mks-sim --seed {}", self.seed);
+        if self.paxos.is_some() {
+            line += " --linearizable";
+        }
         if let Some(nodes) = reduction.nodes {
             line += &format!(" --nodes {nodes}");
         }
@@ -501,7 +508,7 @@ impl std::fmt::Display for Plan {
             self.spares,
             self.durability,
             self.clients,
-            self.workload.name(),
+            self.paxos.map_or_else(|| self.workload.name().into(), |paxos| format!("{paxos:?}")),
             self.operations,
             self.keys,
             if self.neighbour { " of two keyspaces" } else { "" },

@@ -2,6 +2,7 @@
 
 use crate::drops::is_temp_write;
 use crate::invariants::Replied;
+use crate::linearizable;
 use crate::mutation::Mutation;
 use crate::plan::MS;
 use crate::sessions;
@@ -44,6 +45,9 @@ impl World {
     pub(crate) fn replied(&mut self, id: NodeId, ticket: Ticket, reply: &Reply) {
         if is_temp_write(ticket) {
             return;
+        }
+        if linearizable::TICKETS.contains(&ticket.0) {
+            return self.register_replied(id, ticket, reply);
         }
         if watchers::TICKETS.contains(&ticket.0) {
             return self.polled(ticket, reply);

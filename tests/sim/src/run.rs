@@ -91,7 +91,7 @@ pub fn run(plan: &Plan, keep: Retention) -> Outcome {
     world.end();
     world.report.runs = 1;
     world.report.simulated_us = world.sim.now_us - world.sim.skipped_us;
-    world.report.checked = world.sim.history.events.len() as u64;
+    world.report.checked = (world.sim.history.events.len() + world.sim.history.registers.len()) as u64;
     Outcome {
         violation: world.violation,
         report: world.report,
@@ -140,6 +140,11 @@ fn liveness(world: &mut World) {
     let (keys, workload) = (world.sim.keys.clone(), world.sim.plan.workload);
     let nodes: Vec<NodeId> = world.sim.present().map(|machine| machine.id).collect();
     world.end_watchers(&nodes);
+    if world.sim.plan.paxos.is_some() {
+        world.probe_registers(&nodes);
+        // Linearizable keyspaces have no hints. Anti-entropy brings an owner the writes that it has missed.
+        return world.repair_all(&nodes);
+    }
     for (i, key) in keys.iter().enumerate() {
         let mine = |node: &&NodeId| i == 0 || node.0 % keys.len() as u64 == i as u64;
         for node in nodes.iter().filter(mine).copied() {

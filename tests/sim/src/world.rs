@@ -6,6 +6,7 @@ use crate::fault::Fault;
 use crate::history::{History, Observed};
 use crate::inject::FaultEnd;
 use crate::invariants::{self, Invariant, Verdict};
+use crate::linearizable::{Bugs, RegisterClients};
 use crate::lists;
 use crate::log::{self, KEYSPACE, Log, NEIGHBOUR, PARTITION_BITS};
 use crate::machine::Machine;
@@ -158,6 +159,8 @@ pub struct World {
     pub violation: Option<Violation>,
     pub(crate) sessions: Sessions,
     pub(crate) watchers: Vec<Watcher>,
+    pub(crate) registers: RegisterClients,
+    pub(crate) bugs: Bugs,
     pub(crate) net: Network,
     pub(crate) fault_rngs: Vec<Rng>,
     pub(crate) rng: Rng,
@@ -215,6 +218,8 @@ impl World {
             violation: None,
             sessions: Sessions::new(plan),
             watchers: Vec::new(),
+            registers: RegisterClients::new(plan),
+            bugs: Bugs::default(),
             net: Network::new(plan.machines() as usize),
             fault_rngs: (0..Fault::ALL.len() as u64).map(|i| Rng::new(seed, part::FAULTS + i)).collect(),
             rng: Rng::new(seed, part::NET),
@@ -337,7 +342,7 @@ impl World {
 
     /// Checks the invariants at the end of the run.
     pub fn end(&mut self) {
-        self.sim.waiting = self.clients.waiting();
+        self.sim.waiting = self.clients.waiting() + self.registers.waiting();
         if self.violation.is_some() {
             return;
         }
@@ -349,13 +354,16 @@ impl World {
     }
 
     pub(crate) fn check(&mut self, hook: impl Fn(&mut dyn Invariant, &SimState) -> Verdict) {
-        for invariant in &mut self.invariants {
-            if let Err(text) = hook(invariant.as_mut(), &self.sim) {
-                let violation = Violation { invariant: invariant.name(), text, at_us: self.sim.now_us };
-                self.trace.line(self.sim.now_us, || format!("VIOLATION {}: {}", violation.invariant, violation.text));
-                self.violation.get_or_insert(violation);
+        for i in 0..self.invariants.len() {
+            if let Err(text) = hook(self.invariants[i].as_mut(), &self.sim) {
+                self.violate(self.invariants[i].name(), text);
             }
         }
+    }
+
+    pub(crate) fn violate(&mut self, invariant: &'static str, text: String) {
+        self.note(|| format!("VIOLATION {invariant}: {text}"));
+        self.violation.get_or_insert(Violation { invariant, text, at_us: self.sim.now_us });
     }
 
     pub(crate) fn schedule(&mut self, after_us: u64, event: Event) {
@@ -430,6 +438,7 @@ impl World {
                 }
                 self.schedule(self.sim.plan.idle_us, Event::Idle);
             }
+            Event::Client(client) if self.sim.plan.paxos.is_some() => self.register_client(client),
             Event::Client(client) => self.client(client),
             Event::Poll(ticket) => self.poll(ticket),
             Event::Start { node } => self.start(node),
@@ -480,6 +489,7 @@ impl World {
                     *fresh &= mutation != Some(Mutation::NoFreshMark);
                     *ordered &= mutation != Some(Mutation::OrderForgotten);
                 }
+                self.may_lose_proposal(id, to, &message);
                 self.send(id, to, Frame::Message(Box::new(message)));
             }
             Effect::Datagram { to, data } => self.datagram(id, to, &data),

@@ -10,17 +10,24 @@ use mks_tests_sim::trace::Retention;
 const FIXED: u64 = 500;
 /// The number of extra simulation runs, whose random seeds depend on the git commit. `SIM_SEEDS` overrides the number.
 const FRESH: u64 = 2_000;
+/// The number of runs with a linearizable keyspace is that of the other runs, divided by this number.
+const LINEARIZABLE_DIVISOR: u64 = 4;
 /// A deliberate bug counts as missed if this number of seeds does not catch it.
 const MUTANT_SEEDS_MAX: u64 = 2_000;
 /// Injected bugs that few simulation runs detect. Each is listed with a seed that is likely to detect it, which the
 /// test tries first. The test prints the seed that detected each bug.
-const RARE: [(&str, u64); 6] = [
+const RARE: [(&str, u64); 11] = [
     ("hint-dropped-early", 1_619),
     ("rid-early", 845),
     ("dead-session", 721),
     ("apply-unread", 222),
     ("merge-nothing", 188),
     ("range-no-tombstones", 96),
+    ("no-doubt-after-restart", 4_812),
+    ("no-doubt-after-move", 969),
+    ("promises-forgotten", 174),
+    ("one-majority", 151),
+    ("no-doubt", 139),
 ];
 
 fn number(name: &str) -> Option<u64> {
@@ -53,7 +60,8 @@ fn parse_seed_line(line: &str) -> (Plan, Reduction) {
     let number = |name: &str| value(name).map(|text| text.parse().unwrap_or_else(|error| panic!("{line}: {error}")));
     let without = value("--without").unwrap_or_default().parse().unwrap_or_else(|error| panic!("{line}: {error}"));
     let reduction = Reduction { nodes: number("--nodes"), operations: number("--operations"), without };
-    (Plan::draw(number("--seed").expect("each line of seeds.txt has --seed")), reduction)
+    let plan_of = if words.contains(&"--linearizable") { Plan::linearizable } else { Plan::draw };
+    (plan_of(number("--seed").expect("each line of seeds.txt has --seed")), reduction)
 }
 
 #[test]
@@ -65,10 +73,10 @@ fn regression_seeds_hold() {
 }
 
 /// Runs `count` seeds, starting at `from`, on all cores.
-fn all_hold(from: u64, count: u64) {
+fn all_hold(plan_of: fn(u64) -> Plan, from: u64, count: u64) {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let share = |first: u64| -> Vec<Report> {
-        (first..from + count).step_by(threads).map(|seed| must_hold(&Plan::draw(seed), &Reduction::default())).collect()
+        (first..from + count).step_by(threads).map(|seed| must_hold(&plan_of(seed), &Reduction::default())).collect()
     };
     let mut total = Report::default();
     std::thread::scope(|scope| {
@@ -90,13 +98,20 @@ fn fixed_seeds_hold() {
         must_hold(&plan, &Reduction::default());
         return;
     }
-    all_hold(0, number("SIM_FIXED_SEEDS").unwrap_or(FIXED));
+    all_hold(Plan::draw, 0, number("SIM_FIXED_SEEDS").unwrap_or(FIXED));
+}
+
+#[test]
+fn fixed_seeds_of_linearizable_keyspaces_hold() {
+    all_hold(Plan::linearizable, 0, number("SIM_FIXED_SEEDS").unwrap_or(FIXED) / LINEARIZABLE_DIVISOR);
 }
 
 #[test]
 #[ignore = "the lane `fresh-seeds` runs it"]
 fn fresh_seeds_hold() {
-    all_hold(fresh(), number("SIM_SEEDS").unwrap_or(FRESH));
+    let count = number("SIM_SEEDS").unwrap_or(FRESH);
+    all_hold(Plan::draw, fresh(), count);
+    all_hold(Plan::linearizable, fresh(), count / LINEARIZABLE_DIVISOR);
 }
 
 #[test]
@@ -113,8 +128,9 @@ fn every_deliberate_bug_is_caught() {
     let mut missed = Vec::new();
     for mutation in Mutation::ALL {
         let known = RARE.iter().filter(|(name, _)| *name == mutation.name()).map(|(_, seed)| *seed);
+        let plan_of = if mutation.is_of_paxos() { Plan::linearizable } else { Plan::draw };
         let caught = known.chain(0..MUTANT_SEEDS_MAX).find_map(|seed| {
-            let violation = run(&Plan::draw(seed).with(*mutation), Retention::Nothing).violation?;
+            let violation = run(&plan_of(seed).with(*mutation), Retention::Nothing).violation?;
             Some((seed, violation.invariant))
         });
         println!("{}: {caught:?}", mutation.name());

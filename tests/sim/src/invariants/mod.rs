@@ -2,6 +2,7 @@
 
 mod acks;
 mod bounds;
+mod chosen;
 mod convergence;
 mod data_types;
 mod dots;
@@ -14,6 +15,7 @@ mod handover;
 mod joins;
 mod leftovers;
 mod levels;
+mod linearizable;
 mod liveness;
 mod merging;
 mod moves;
@@ -34,6 +36,7 @@ pub mod visibility;
 mod watched;
 
 use crate::clients::PendingRequest;
+use crate::history::RegisterEvent;
 use crate::sessions::SessionRead;
 use crate::sim_state::SimState;
 use mks_logic::model::context::Context;
@@ -107,6 +110,11 @@ pub trait Invariant {
         Ok(())
     }
 
+    /// Called when a client of a linearizable keyspace receives a reply.
+    fn register_replied(&mut self, _sim: &SimState, _event: &RegisterEvent) -> Verdict {
+        Ok(())
+    }
+
     /// Called when a client that watches keys receives the answer to its poll for changes.
     fn polled(&mut self, _sim: &SimState, _watcher: usize, _polled: &Polled) -> Verdict {
         Ok(())
@@ -134,6 +142,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
     vec![
         Box::<acks::Acks>::default(),
         Box::<bounds::Bounds>::default(),
+        Box::<chosen::Chosen>::default(),
         Box::<convergence::Convergence>::default(),
         Box::<data_types::DataTypes>::default(),
         Box::<dots::Dots>::default(),
@@ -146,6 +155,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<joins::Joins>::default(),
         Box::<leftovers::Leftovers>::default(),
         Box::<levels::Levels>::default(),
+        Box::<linearizable::Linearizable>::default(),
         Box::<liveness::Liveness>::default(),
         Box::<merging::Merging>::default(),
         Box::<moves::Moves>::default(),

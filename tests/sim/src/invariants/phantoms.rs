@@ -27,7 +27,7 @@ impl Invariant for Phantoms {
 
     fn ended(&mut self, sim: &SimState) -> Verdict {
         // Skip CRDT keyspaces: their disks store CRDT states, not the values that clients sent.
-        if sim.plan.workload.is_typed() {
+        if sim.plan.workload.is_typed() || sim.plan.paxos.is_some_and(|paxos| paxos.typed) {
             return Ok(());
         }
         for (at, key) in sim.keys.iter().enumerate() {

@@ -12,6 +12,7 @@ use mks_logic::cluster::Watermark;
 use mks_logic::model::id::{Key, NodeId};
 use mks_logic::model::lineage;
 use mks_logic::model::record::Record;
+use mks_logic::model::time::Hlc;
 use mks_logic::model::version::Version;
 use mks_logic::protocol::event::Input;
 use mks_logic::protocol::job::WriteJob;
@@ -47,7 +48,9 @@ fn is_purgeable(sim: &SimState, key: &Key, record: &Record) -> bool {
     };
     if !sim.plan.workload.is_causal() {
         let is_lww = state.keyspaces[&key.keyspace].is_last_write_wins();
-        return is_lww && last.is_absent(horizon.expired_ms) && watermark.covers(last.epoch, last.written);
+        let made = Hlc::from_ms(last.trail.as_ref().map_or(0, |trail| trail.latest_made_ms()));
+        let is_covered = watermark.covers(last.epoch, last.written.max(made));
+        return (is_lww || last.trail.is_some()) && last.is_absent(horizon.expired_ms) && is_covered;
     }
     let causal = Watermark { epoch: horizon.causal, ..watermark };
     let is_covered = |version: &Version| causal.covers(version.epoch, version.written.max(version.lineage.cutoff));

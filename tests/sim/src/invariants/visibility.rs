@@ -22,7 +22,7 @@ impl Invariant for Visibility {
     fn ended(&mut self, sim: &SimState) -> Verdict {
         // Skip keyspaces that keep siblings or merge values. These keyspaces have their own invariants: `siblings`,
         // `data-types` and `joins`.
-        if sim.plan.workload.is_causal() || sim.plan.workload.is_joined() {
+        if sim.plan.workload.is_causal() || sim.plan.workload.is_joined() || sim.plan.paxos.is_some() {
             return Ok(());
         }
         // While the conflict resolver may be failing, allow a read to return several values. A node without a working
