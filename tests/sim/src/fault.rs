@@ -78,7 +78,7 @@ faults! {
     Late, "late";
     /// The replication factor or the quorums of a keyspace change.
     Copies, "copies";
-    /// The keyspace switches to another version of its plugin, with equal behaviour and a different hash.
+    /// A simulated upgrade of the keyspace's plugin. The new version behaves like the old one.
     Upgrade, "upgrade";
     /// A rolling upgrade: machines start with an older release, and restart one by one with the new release.
     Releases, "releases";

@@ -24,8 +24,7 @@ pub struct HeldName {
 }
 
 impl State {
-    /// If this member has not yet confirmed that it applied some keyspace drops, returns the epoch of the latest such
-    /// drop.
+    /// Returns the epoch of the latest keyspace drop that this member has not confirmed yet, if there is one.
     #[must_use]
     pub fn unreported_drop(&self, node: NodeId) -> Option<Epoch> {
         self.held_names.values().filter(|held| held.waits.contains(&node)).map(|held| held.dropped_in).max()

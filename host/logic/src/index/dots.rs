@@ -72,11 +72,11 @@ impl DotAllocator {
         Some(Allocated { counter, skipped })
     }
 
-    /// Returns this node's actor id for CRDT updates: normally its boot number, `incarnation`. Call it after
-    /// [`Self::next`].
+    /// Returns the id under which this node updates CRDT values. Normally that is `incarnation`, the number of the
+    /// node's current start.
     ///
-    /// An actor must never forget its own updates, so a data loss needs a new id. That id is a clock value, far too
-    /// large to collide with a boot number.
+    /// A CRDT requires that no id loses its own updates. So if [`Self::next`] has detected a loss of data, the node
+    /// switches to a new id, a clock value that no incarnation can equal.
     #[must_use]
     pub fn actor(&self, incarnation: Incarnation) -> Incarnation {
         match self.trusted_from.load(Ordering::Acquire) {

@@ -239,7 +239,8 @@ pub enum Merged {
 }
 
 impl Merged {
-    /// Whether the result is valid for `versions` siblings: it keeps at least one, and every index is in range.
+    /// Whether a resolver's choice is valid: it keeps at least one sibling, and names only siblings that exist.
+    /// `versions` is the number of siblings.
     #[must_use]
     pub fn fits(&self, versions: usize) -> bool {
         match self {

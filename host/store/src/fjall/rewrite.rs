@@ -79,8 +79,8 @@ fn bytes_of<'a>(files: impl IntoIterator<Item = &'a lsm_tree::Table>) -> u64 {
     files.into_iter().map(|file| file.metadata.file_size).sum()
 }
 
-/// Predicts which files fjall picks to merge part of LSM level `number` into the next level. It picks the merge with
-/// the fewest input bytes.
+/// Predicts the input files of fjall's next compaction from the given LSM level into the level below. fjall picks the
+/// compaction with the fewest input bytes.
 fn smallest_step(keyspace: &Keyspace, number: u8) -> Option<Vec<lsm_tree::Table>> {
     let (upper, lower) = (level(keyspace, number), level(keyspace, number + 1));
     let step = |file: &lsm_tree::Table| {

@@ -36,8 +36,8 @@ const ENTERED_KEPT: usize = 4;
 pub enum Undrained {
     /// Tombstone GC is disabled on the node (`limits.tombstone_gc`).
     Off,
-    /// The node restarted after the epoch that tombstone GC waits for. So it can't yet report the highest timestamp
-    /// that it issued in that epoch.
+    /// The node has restarted recently. It knows nothing about the writes of its previous process, so it reports to
+    /// tombstone GC only after two more epochs.
     RecentlyStarted,
     /// Tombstone GC is blocked because the node is still coordinating writes that began in an old cluster epoch.
     Writes,
@@ -65,7 +65,7 @@ pub struct GcProgress {
     pub purged: u64,
 }
 
-/// Whether this node has loaded from disk the watermark up to which each partition was purged.
+/// Whether this node has loaded from disk how far it has purged the tombstones of each partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum LoadState {
     Due(MonoUs),
@@ -153,7 +153,8 @@ pub(crate) struct TombstoneGc {
     /// Whether this node must still report that it has deleted the partitions that it no longer owns. Tombstone GC
     /// waits for that report.
     leftover: bool,
-    /// Partitions that are due for a tombstone purge, each with the last disk job that must finish first.
+    /// Partitions that are due for a tombstone purge. Each purge waits until all disk jobs up to the given id have
+    /// ended.
     purging: BTreeMap<PartitionId, JobId>,
     /// When the next purge may start; [`IN_PROGRESS`] while a purge job runs.
     purge_at: MonoUs,

@@ -11,7 +11,8 @@ const FAULTS_KEPT: usize = 16;
 pub enum FaultKind {
     /// A record fails its checksum.
     Damaged,
-    /// A bucket's records pass their checksums, but don't match the digests of what was written.
+    /// The disk has lost or reverted records. Each remaining record is intact, but their combined hash differs from the
+    /// hash of what was written.
     Altered,
     /// The storage engine can't read the bucket, because one of its files is damaged.
     Unreadable,
