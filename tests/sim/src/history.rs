@@ -57,6 +57,8 @@ pub struct RegisterEvent {
 pub enum Seen {
     /// A value and its revision, with the Paxos ballot under which they were read.
     Value { value: Value, revision: Option<Hlc>, ballot: Hlc },
+    /// The key had a value, which the reply leaves out.
+    Omitted,
     /// The increments of a counter, in the order in which they were applied.
     List(Vec<u64>),
 }

@@ -157,7 +157,8 @@ pub struct Keyspace {
 /// Which records of a keyspace tombstone GC may purge.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PurgeRule {
-    /// In a last-write-wins or linearizable keyspace, GC may purge a record whose latest version is a tombstone or has expired.
+    /// In a last-write-wins or linearizable keyspace, GC may purge a record whose latest version is a tombstone or has
+    /// expired.
     Latest,
     /// In a causal keyspace, GC may purge a record whose versions are all deleted or have expired.
     Causal,

@@ -4,7 +4,7 @@ use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::OpError;
 use alloc::vec::Vec;
 
-/// The most bytes of stored values that a batch keeps for its failed conditions. Further failures keep only the revision.
+/// The most bytes of stored values that a batch returns with its failed conditions. Further failures have no value.
 const CURRENT_BYTES_MAX: usize = 1 << 20;
 
 /// The replies that a batch in progress has collected.

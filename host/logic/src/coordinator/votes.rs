@@ -46,7 +46,7 @@ impl Votes {
         match vote {
             Vote::Report(report) => {
                 self.tally.ack(owner);
-                self.reports.push((owner, report));
+                self.reports.push((owner, *report));
             }
             Vote::Accepted { promised_next } => {
                 self.tally.ack(owner);

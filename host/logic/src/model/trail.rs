@@ -47,7 +47,7 @@ pub struct TrailEntry {
 }
 
 impl Trail {
-    /// Creates the trail of a key that has no record. GC may have purged writes of the key up to the timestamp `purged`.
+    /// Creates the trail of a key without a record. GC may have purged writes of the key up to the timestamp `purged`.
     #[must_use]
     pub fn forgetting(purged: Hlc) -> Self {
         Self { forgotten_revision: purged, forgotten_ms: purged.ms(), ..Self::default() }
@@ -68,6 +68,13 @@ impl Trail {
     #[must_use]
     pub fn find(&self, id: u64) -> Option<TrailEntry> {
         self.entries.iter().find(|entry| entry.id == id).copied()
+    }
+
+    /// The revision that the key had just before the listed write `later`. `None` if the trail no longer knows it.
+    #[must_use]
+    pub fn revision_before(&self, later: TrailEntry) -> Option<Hlc> {
+        let earlier = self.entries.iter().take_while(|entry| **entry != later);
+        earlier.filter(|entry| entry.is_applied).last().map(|entry| entry.revision)
     }
 
     /// Whether the key's history may include a write with this revision: the trail lists it, or may have forgotten it.

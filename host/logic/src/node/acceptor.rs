@@ -22,6 +22,7 @@ use crate::protocol::job::{BoundJob, Job, JobId, ReadJob};
 use crate::protocol::message::{
     Message, PaxosAsk, Purged, ReadOutcome, Refused, Report, Tag, Vote, Want, WriteOutcome,
 };
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use promises::{KeyHash, Promises};
@@ -259,11 +260,11 @@ impl Node {
     }
 
     fn query(&self, asker: Asker, hash: KeyHash) -> Query {
-        let (promises, sealed) = (&self.acceptor.promises, self.state.watermark(hash.partition).epoch);
+        let (promises, watermark) = (&self.acceptor.promises, self.state.watermark(hash.partition).epoch);
         // A missing record is no vote while another round may be running. That round may have read a value that GC has
         // since purged. A doubt of 1 is below all real ballots, so it affects only a missing record.
-        let of_absence = Hlc(promises.is_contested(hash, sealed).into());
-        Query { asker, hash, doubt: promises.doubt(hash, sealed).max(of_absence) }
+        let of_absence = Hlc(promises.is_contested(hash, watermark).into());
+        Query { asker, hash, doubt: promises.doubt(hash, watermark).max(of_absence) }
     }
 
     fn read_for(&mut self, step: &mut Step<'_>, query: Query, key: Key, want: Want) {
@@ -287,7 +288,7 @@ impl Node {
             doubt.max(self.acceptor.promises.doubt(hash, watermark.epoch)).max(self.acceptor.highest_unsynced(hash));
         let expired_ms = self.state.horizon(watermark.epoch).map_or(0, |horizon| horizon.expired_ms);
         let purged = Purged { written: watermark.clock, expired_ms };
-        self.vote(step, asker, Vote::Report(Report { version, digest, doubt, purged }));
+        self.vote(step, asker, Vote::Report(Box::new(Report { version, digest, doubt, purged })));
     }
 
     /// Whether this node knows the bound of the promises that it made before it restarted. If not, starts to load it.

@@ -108,7 +108,8 @@ pub enum OpError {
          Try again when all owners are up, or read an older version without the session token"
     )]
     BehindSession,
-    /// The condition of a put or a delete did not hold. `current` is the key's value, or `None` if it has none.
+    /// The condition of a put or a delete did not hold. `current` is the key's version, or `None` if the key is
+    /// absent. The version may lack its value.
     #[error("the condition does not hold: {}; nothing was written", current_clause(.current.as_deref()))]
     ConditionFailed { current: Option<Box<Version>> },
     /// A write in a linearizable keyspace was retried, but the key no longer records whether an earlier attempt was

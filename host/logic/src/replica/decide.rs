@@ -114,12 +114,23 @@ impl<'a> Register<'a> {
 
     /// Gives a retry the outcome of its earlier attempt.
     fn repeat(&self, command: &Command, earlier: TrailEntry) -> Decided {
+        if earlier.is_applied {
+            return Decided::Applied { revision: earlier.revision, reply: None };
+        }
         match command.condition {
-            _ if earlier.is_applied => Decided::Applied { revision: earlier.revision, reply: None },
-            Some(_) => Decided::ConditionFailed(self.current()),
-            None => Decided::NotApplied(TypeError::Refused(
-                "the data type refused an earlier attempt of this request".into(),
-            )),
+            Some(condition) if !condition.holds(self.revision()) => Decided::ConditionFailed(self.current()),
+            // The condition holds by now, so the current value would contradict the failure. Show the state that the
+            // earlier attempt found instead. Its value is gone, but the trail may still have its revision.
+            Some(Condition::Absent) => self.trail.revision_before(earlier).map_or(Decided::Forgotten, |revision| {
+                Decided::ConditionFailed(Some(self.version(Trail::of_revision(revision))))
+            }),
+            Some(Condition::Present) => Decided::ConditionFailed(None),
+            Some(Condition::Revision(_)) => Decided::Forgotten,
+            // The trail does not store the text of a refusal. So ask the plugin again, and discard any new state.
+            None => Decided::NotApplied(match self.next_value(command, earlier.revision) {
+                Err(refusal @ TypeError::Refused(_)) => refusal,
+                _ => TypeError::Refused("the data type refused an earlier attempt of this request".into()),
+            }),
         }
     }
 

@@ -53,6 +53,9 @@ pub(super) struct Call {
 /// A value, and its revision once a response has shown it.
 type Stored = (u64, Option<u64>);
 
+/// Stands for the value in a failed condition that shows only a revision.
+pub(super) const OMITTED: u64 = u64::MAX;
+
 /// What a single copy of the key would hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Register {
@@ -93,7 +96,8 @@ impl Register {
         {
             (*unknown, self.revision) = (Some(revision), revision);
         }
-        self.stored == seen.map(|(value, revision)| (value, Some(revision)))
+        let known = |value| self.stored.filter(|_| value == OMITTED).map_or(value, |(stored, _)| stored);
+        self.stored == seen.map(|(value, revision)| (known(value), Some(revision)))
     }
 
     fn meets(&self, condition: Option<Condition>) -> bool {

@@ -1,6 +1,6 @@
 //! Clients that compete for a few keys with all kinds of requests, and record what they see.
 
-use super::checker::{Call, Condition, Request, Response, Version, is_linearizable};
+use super::checker::{Call, Condition, OMITTED, Request, Response, Version, is_linearizable};
 use mks_client::v1::condition::When;
 use mks_client::v1::{self, DeleteIfRequest, Key, PutIfRequest, WriteOptions};
 use mks_client::{Client, Error, delete_request, get_request, key, put_request};
@@ -157,7 +157,10 @@ async fn send(client: &Client, key: Key, request: Request, deadline_ms: Option<u
     match written {
         Ok(written) => Ok(Response::Written(written.revision)),
         Err(Error::Refused(detail)) if detail.reason == "CONDITION_FAILED" => {
-            Ok(Response::Refused(detail.current.as_ref().map(version)))
+            let shown = |current: &v1::Version| {
+                if detail.value_omitted { (OMITTED, current.revision) } else { version(current) }
+            };
+            Ok(Response::Refused(detail.current.as_ref().map(shown)))
         }
         Err(error) => Err(error),
     }

@@ -54,8 +54,8 @@ pub(super) fn paxos(epoch: Epoch) -> Vec<Message> {
         PaxosAsk::Accept { version: version.clone(), next: Hlc(ballot.0 + 64) },
     ];
     let votes = [
-        Vote::Report(Report::default()),
-        Vote::Report(Report { version: Some(version), digest, ..Report::default() }),
+        Vote::Report(Box::default()),
+        Vote::Report(Box::new(Report { version: Some(version), digest, ..Report::default() })),
         Vote::Accepted { promised_next: true },
         Vote::Outbid { ballot },
         Vote::StaleEpoch { current: Epoch(9) },

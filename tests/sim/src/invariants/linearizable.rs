@@ -19,6 +19,15 @@ impl Invariant for Linearizable {
         "linearizable"
     }
 
+    fn register_replied(&mut self, _sim: &SimState, event: &RegisterEvent) -> Verdict {
+        match event.seen {
+            Some(Seen::Value { value, .. }) if event.call.writes.is_some() && event.call.expect.holds(value) => {
+                Err(format!("{event:?} fails, but shows a value for which its condition holds"))
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn ended(&mut self, sim: &SimState) -> Verdict {
         let Some(paxos) = sim.plan.paxos else { return Ok(()) };
         for (at, key) in sim.keys.iter().enumerate() {
@@ -29,7 +38,10 @@ impl Invariant for Linearizable {
                 expiring.filter_map(|event| Some((event.call.writes??, sim.expiry(event.expires_ms)))).collect();
             let calls = if paxos.typed { counter_calls(&events) } else { register_calls(&events) };
             let calls = if expiries.is_empty() { without_idle_puts(calls) } else { calls };
-            let is_expired = |call: &&Call| matches!(call.expect, Expect::Is(Some(value)) if call.ended.is_some() && expiries.get(&value).is_some_and(|expiry| expiry.latest < call.began));
+            let is_expired = |call: &&Call| {
+                let (Expect::Is(Some(value)), Some(_)) = (call.expect, call.ended) else { return false };
+                expiries.get(&value).is_some_and(|expiry| expiry.latest < call.began)
+            };
             let expired =
                 calls.iter().find(is_expired).map_or(Ok(()), |call| Err(format!("{call:?} sees an expired value")));
             let earliest = expiries.iter().map(|(value, expiry)| (*value, expiry.earliest)).collect();
@@ -42,25 +54,14 @@ impl Invariant for Linearizable {
     }
 }
 
-/// Translates the requests for one key into operations on a register.
+/// Translates the requests for one key into operations on a register. A failed condition becomes a read.
 fn register_calls(events: &[&RegisterEvent]) -> Vec<Call> {
-    let mut calls = Vec::new();
-    for RegisterEvent { call, seen, .. } in events {
-        let Some(Seen::Value { value, .. }) = seen else {
-            calls.extend(call.writes.map(|_| *call));
-            continue;
-        };
-        calls.push(Call { expect: Expect::Is(*value), writes: None, ..*call });
-        // A retry repeats the failure of its earlier attempt, but shows the current value. So the condition may hold
-        // for that value, and must have failed at some other moment.
-        let failed = match call.expect {
-            Expect::Is(value) => Expect::IsNot(value),
-            Expect::IsNot(value) => Expect::Is(value),
-            Expect::Any => continue,
-        };
-        calls.extend(call.expect.holds(*value).then_some(Call { expect: failed, writes: None, ..*call }));
-    }
-    calls
+    let call_of = |RegisterEvent { call, seen, .. }: &&RegisterEvent| match seen {
+        Some(Seen::Value { value, .. }) => Some(Call { expect: Expect::Is(*value), writes: None, ..*call }),
+        Some(Seen::Omitted) => Some(Call { expect: Expect::IsNot(None), writes: None, ..*call }),
+        Some(Seen::List(_)) | None => call.writes.map(|_| *call),
+    };
+    events.iter().filter_map(call_of).collect()
 }
 
 /// Leaves out the puts with an unknown outcome that can't explain anything, which keeps the search small. Such a put's
@@ -104,6 +105,7 @@ fn counter_calls(events: &[&RegisterEvent]) -> Vec<Call> {
 fn check_revisions(events: &[&RegisterEvent]) -> Verdict {
     let shown = |event: &RegisterEvent| match event.seen {
         Some(Seen::Value { value, revision, .. }) => (value, revision),
+        Some(Seen::Omitted) => (None, None),
         _ => (event.call.writes.flatten(), event.revision),
     };
     let mut revisions: BTreeMap<u64, Hlc> = BTreeMap::new();

@@ -86,10 +86,10 @@ pub fn violations(events: &[Event], expiries: &Expiries) -> Vec<(Event, String)>
     found
 }
 
-/// Returns the values that a read returned (`there`), plus those that it may omit because they were overwritten.
+/// Extends `there`, the values in the result of a read, by all values that the read may omit because they were
+/// overwritten. For example, if C overwrote B and B overwrote A, then a result with C may omit both.
 ///
-/// For example, if C overwrote B and B overwrote A, a read that returns C may omit both. Deletes overwrite too. Writes
-/// that began after the read ended do not count.
+/// A delete overwrites values too. A write that began after the read had ended overwrites nothing.
 fn accounted(events: &[&Event], there: &BTreeSet<u64>, ended: TimeUs) -> BTreeSet<u64> {
     let mut accounted = there.clone();
     let mut open: Vec<&Event> = events.iter().copied().filter(|event| event.began < ended).collect();

@@ -5,7 +5,6 @@ use crate::network::Frame;
 use crate::world::{Local, World};
 use mks_logic::model::id::{Key, NodeId};
 use mks_logic::model::time::{Clocks, Hlc};
-use mks_logic::model::version::Version;
 use mks_logic::protocol::event::Input;
 use mks_logic::protocol::job::{Done, Outcome};
 use mks_logic::protocol::message::{Message, PaxosAsk, Tag, Vote};
@@ -35,8 +34,8 @@ impl World {
         if matches!(mutation, Some(Mutation::PromisesForgotten | Mutation::NoDoubtAfterRestart)) {
             *bound = Hlc::ZERO;
         }
-        // This bug must lose only the doubt, so the simulator keeps the node's promises. It moves the node's clock above
-        // them here, and refuses lower ballots of other nodes in `mutate_paxos`.
+        // This bug must lose only the doubt, so the simulator keeps the node's promises. It moves the node's clock
+        // above them here, and refuses lower ballots of other nodes in `mutate_paxos`.
         let peer = self.sim.machine(id).state.members.keys().copied().find(|peer| *peer != id);
         if let (Some(Mutation::NoDoubtAfterRestart), Some(from)) = (mutation, peer) {
             let wall_ms = self.sim.machine(id).now(self.sim.now_us).wall_ms;
@@ -69,17 +68,14 @@ impl World {
             {
                 *vote = Vote::Accepted { promised_next: false };
             }
-            (
-                Mutation::NoDoubtAfterRestart,
-                Message::Paxos {
-                    tag,
-                    ask:
-                        PaxosAsk::Prepare { ballot } | PaxosAsk::Accept { version: Version { written: ballot, .. }, .. },
-                    ..
-                },
-            ) => {
+            (Mutation::NoDoubtAfterRestart, Message::Paxos { tag, ask, .. }) => {
+                let ballot = match ask {
+                    PaxosAsk::Peek(_) => return true,
+                    PaxosAsk::Prepare { ballot } => *ballot,
+                    PaxosAsk::Accept { version, .. } => version.written,
+                };
                 let bound = self.bugs.loaded.get(&self.sim.machine(to).boot_id).copied().unwrap_or_default();
-                if *ballot <= bound {
+                if ballot <= bound {
                     self.answer(to, from, *tag, Vote::Outbid { ballot: bound });
                     return false;
                 }
@@ -114,8 +110,8 @@ impl World {
         }
     }
 
-    /// For [`Mutation::OneMajority`]: the nodes in whose name a vote is repeated. While a partition moves, these are the
-    /// owners that only the other ring has.
+    /// For [`Mutation::OneMajority`]: the nodes in whose name a vote is repeated. While a partition moves, these are
+    /// the owners that only the other ring has.
     pub(crate) fn forged_voters(&self, (from, to): (NodeId, NodeId), message: &Message) -> Vec<NodeId> {
         let (Message::Voted { tag, .. }, Some(Mutation::OneMajority)) = (message, self.sim.plan.mutation) else {
             return Vec::new();

@@ -215,6 +215,9 @@ impl World {
             Ok(Answer::Viewed { answer }) => {
                 event.seen = Some(Seen::List(numbers(answer.as_deref().unwrap_or_default()).collect()))
             }
+            Err(OpError::ConditionFailed { current: Some(found) }) if found.value.is_none() => {
+                event.seen = Some(Seen::Omitted)
+            }
             Err(OpError::ConditionFailed { current }) => {
                 event.seen =
                     Some(shown(current.as_deref(), current.as_ref().map_or(Hlc::ZERO, |version| version.written)));

@@ -75,16 +75,16 @@ impl Promises {
         self.covering(key).map(|promise| promise.ballot).max().unwrap_or_default()
     }
 
-    /// The ballot up to which a stored version of the key does not count as accepted. `sealed` is the epoch of the
+    /// The ballot up to which a stored version of the key does not count as accepted. `watermark` is the epoch of the
     /// partition's GC watermark. Rounds up to that epoch no longer matter, because all owners have their results.
-    pub(super) fn doubt(&self, key: KeyHash, sealed: Epoch) -> Hlc {
-        let open = self.covering(key).filter(|promise| promise.epoch > sealed);
+    pub(super) fn doubt(&self, key: KeyHash, watermark: Epoch) -> Hlc {
+        let open = self.covering(key).filter(|promise| promise.epoch > watermark);
         open.map(|promise| promise.doubt).max().unwrap_or_default()
     }
 
-    /// Whether a round after the epoch `sealed` has asked this owner for a promise on the key.
-    pub(super) fn is_contested(&self, key: KeyHash, sealed: Epoch) -> bool {
-        self.keys.get(&key).is_some_and(|promise| promise.epoch > sealed)
+    /// Whether a round after the epoch `watermark` has asked this owner for a promise on the key.
+    pub(super) fn is_contested(&self, key: KeyHash, watermark: Epoch) -> bool {
+        self.keys.get(&key).is_some_and(|promise| promise.epoch > watermark)
     }
 
     pub(super) fn promise(&mut self, key: KeyHash, ballot: Hlc, epoch: Epoch) {
@@ -155,7 +155,7 @@ mod tests {
         promises.recover(Hlc(9));
         assert_eq!(promises.doubt(key(1, 1), Epoch(99)), Hlc(9), "the epoch of the restart is not known yet");
         promises.restarted_by(Epoch(4));
-        assert_eq!([3, 4].map(|sealed| promises.doubt(key(1, 1), Epoch(sealed))), [Hlc(9), Hlc::ZERO]);
+        assert_eq!([3, 4].map(|watermark| promises.doubt(key(1, 1), Epoch(watermark))), [Hlc(9), Hlc::ZERO]);
         assert_eq!(promises.ballot(key(1, 1)), Hlc(9));
     }
 }

@@ -6,6 +6,7 @@ use super::{Refused, Want};
 use crate::model::id::Epoch;
 use crate::model::time::Hlc;
 use crate::model::version::Version;
+use alloc::boxed::Box;
 
 /// A coordinator's request to an owner of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,7 +27,7 @@ pub enum PaxosAsk {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Vote {
     /// The answer to a peek or a prepare.
-    Report(Report),
+    Report(Box<Report>),
     /// The owner has the proposed version on disk.
     Accepted {
         /// Whether the owner has also promised the coordinator's next ballot.
@@ -81,7 +82,7 @@ impl Vote {
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
-            Self::Report(Report { version: Some(version), .. }) => version.value_bytes(),
+            Self::Report(report) => report.version.as_ref().map_or(0, Version::value_bytes),
             _ => 0,
         }
     }

@@ -91,10 +91,11 @@ fn a_retry_gets_its_first_revision_and_does_not_overwrite_a_later_value() {
 #[test]
 fn a_delayed_first_attempt_fails_after_its_retry_has_failed() {
     let (mut history, attempt) = (History::new(), put(2, Some(Condition::Absent)));
-    history.run(put(1, None));
+    let first = revision(&history.run(put(1, None)));
     assert!(matches!(history.run(retry(attempt.clone())), Decided::ConditionFailed(Some(_))));
     history.run(command(3, Action::Delete));
-    assert_eq!(history.run(attempt), Decided::ConditionFailed(None));
+    let Decided::ConditionFailed(Some(found)) = history.run(attempt) else { panic!("it must fail like its retry") };
+    assert_eq!((found.revision(), found.value), (Some(first), None), "it shows the revision that made it fail");
 }
 
 #[test]

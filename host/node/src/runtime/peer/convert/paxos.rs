@@ -38,12 +38,12 @@ pub(super) fn ask_from_wire(tag: Tag, wire: wire::Paxos) -> Result<Message, Malf
 
 pub(super) fn vote_to_wire(vote: Vote) -> Body {
     let vote = match vote {
-        Vote::Report(Report { version, digest, doubt, purged }) => WireVote::Report(VoteReport {
-            record: version.map(|version| Record::of(version).encode()).unwrap_or_default(),
-            digest,
-            doubt: doubt.0,
-            purged: purged.written.0,
-            purged_expiry_ms: purged.expired_ms,
+        Vote::Report(report) => WireVote::Report(VoteReport {
+            record: report.version.map(|version| Record::of(version).encode()).unwrap_or_default(),
+            digest: report.digest,
+            doubt: report.doubt.0,
+            purged: report.purged.written.0,
+            purged_expiry_ms: report.purged.expired_ms,
         }),
         Vote::Accepted { promised_next } => WireVote::Accepted(promised_next),
         Vote::Outbid { ballot } => WireVote::Outbid(ballot.0),
@@ -55,12 +55,14 @@ pub(super) fn vote_to_wire(vote: Vote) -> Body {
 
 pub(super) fn vote_from_wire(wire: wire::Vote) -> Result<Vote, Malformed> {
     Ok(match wire.vote.ok_or(Malformed("an answer without an outcome"))? {
-        WireVote::Report(VoteReport { record, digest, doubt, purged, purged_expiry_ms }) => Vote::Report(Report {
-            version: if record.is_empty() { None } else { Some(single_version(&record)?.0) },
-            digest,
-            doubt: Hlc(doubt),
-            purged: Purged { written: Hlc(purged), expired_ms: purged_expiry_ms },
-        }),
+        WireVote::Report(VoteReport { record, digest, doubt, purged, purged_expiry_ms }) => {
+            Vote::Report(Box::new(Report {
+                version: if record.is_empty() { None } else { Some(single_version(&record)?.0) },
+                digest,
+                doubt: Hlc(doubt),
+                purged: Purged { written: Hlc(purged), expired_ms: purged_expiry_ms },
+            }))
+        }
         WireVote::Accepted(promised_next) => Vote::Accepted { promised_next },
         WireVote::Outbid(ballot) => Vote::Outbid { ballot: Hlc(ballot) },
         WireVote::StaleEpoch(current) => Vote::StaleEpoch { current: Epoch(current) },
@@ -96,8 +98,8 @@ pub(super) fn samples(tag: Tag) -> Vec<Message> {
     ];
     let purged = Purged { written: Hlc(3), expired_ms: 4 };
     let votes = [
-        Vote::Report(Report::default()),
-        Vote::Report(Report { version: Some(version), digest: 1, doubt: Hlc(2), purged }),
+        Vote::Report(Box::default()),
+        Vote::Report(Box::new(Report { version: Some(version), digest: 1, doubt: Hlc(2), purged })),
         Vote::Accepted { promised_next: false },
         Vote::Accepted { promised_next: true },
         Vote::Outbid { ballot: Hlc(7) },
