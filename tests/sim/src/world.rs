@@ -104,6 +104,18 @@ pub(crate) enum Event {
     FaultEnd(FaultEnd),
 }
 
+impl Event {
+    /// The node whose process handles this event. The event waits while that process is suspended.
+    const fn target(&self) -> Option<NodeId> {
+        match self {
+            Self::Arrive { to, .. } | Self::Datagram { to, .. } | Self::Late { to, .. } => Some(*to),
+            Self::Broken { from, .. } | Self::Connect { from, .. } => Some(*from),
+            Self::Local { node, .. } | Self::Deliver { node, .. } => Some(*node),
+            _ => None,
+        }
+    }
+}
+
 /// A scheduled event for one node's process. The event is dropped if that process crashes before the event is due.
 #[derive(Debug)]
 pub(crate) enum Local {
@@ -381,13 +393,9 @@ impl World {
     }
 
     fn handle(&mut self, event: Event) {
-        let target = match &event {
-            Event::Arrive { to, .. } | Event::Datagram { to, .. } | Event::Late { to, .. } => Some(*to),
-            Event::Broken { from, .. } | Event::Connect { from, .. } => Some(*from),
-            Event::Local { node, .. } | Event::Deliver { node, .. } => Some(*node),
-            _ => None,
-        };
-        if let Some(until) = target.map(|id| self.machine(id).paused_until).filter(|until| *until > self.sim.now_us) {
+        if let Some(until) =
+            event.target().map(|id| self.machine(id).paused_until).filter(|until| *until > self.sim.now_us)
+        {
             self.schedule(until - self.sim.now_us, event);
             return;
         }

@@ -12,7 +12,7 @@ pub enum Event {
     /// A frame from a peer, with the feature level that the peer supports and the trace contexts of its traced
     /// requests.
     Frame { from: NodeId, clock: Clocks, level: u32, messages: Vec<Message>, traces: Vec<(Tag, Parent)> },
-    /// This node's outgoing stream to a peer connected or broke.
+    /// This node's outgoing stream to a peer has come up, or has broken.
     Link { peer: NodeId, up: bool },
     /// A peer opened its stream to this node.
     Arrived { peer: NodeId },
