@@ -228,18 +228,25 @@ fn deleted_data_is_freed_although_the_live_data_exceeds_the_free_space() {
     let (deleted, live) = (SMALL..SMALL + (12 << 10), SMALL + (12 << 10)..SMALL + (32 << 10));
     // Skip RocksDB. It compacts whole files of 64 MiB, and this test's small disk has no room for that.
     for engine in durable().filter(|engine| *engine != Engine::RocksDb) {
-        // The disk is large, because the compactions after the initial writes can triple their size for a moment. The
-        // ballast file then takes the free space away.
+        // The disk is large, because the compactions during the initial writes can triple their size for a moment.
         let Some(disk) = SmallDisk::with_size(256 << 20) else { return };
         let directory = disk.path.join("store");
         // This test's SSTables are small, so shrink the disk reserve to match. It holds 24 SSTables, as it does by
         // default.
-        let store = open(&Options { reserve_bytes: 6 << 20, ..small(engine, &directory) }).unwrap();
-        fill(&*store, deleted.start..live.end);
+        let options = Options { reserve_bytes: 6 << 20, ..small(engine, &directory) };
+        fill(&*open(&options).unwrap(), deleted.start..live.end);
+        // Reopening deletes the obsolete files.
+        let store = open(&options).unwrap();
+        let leave_free = |ballast: &str, bytes: u64| {
+            let excess = store.stats().disk.unwrap().free_bytes.saturating_sub(bytes);
+            std::fs::write(disk.path.join(ballast), vec![1; excess as usize]).unwrap();
+        };
+        // With more space, fjall would merge all records into one SSTable, which is larger than the shrunken reserve.
+        leave_free("first ballast", 32 << 20);
         // Run overdue compactions and free obsolete files first, so that only the deletes can free space later.
         compact(&*store);
-        let (full, free) = (du(&directory), store.stats().disk.unwrap().free_bytes);
-        std::fs::write(disk.path.join("ballast"), vec![1; free as usize - (5 << 20)]).unwrap();
+        let full = du(&directory);
+        leave_free("second ballast", 5 << 20);
         store.note_garbage(delete(&*store, deleted.clone()));
         wait_until(&*store, || du(&directory) < full - (10 << 20) && put(&*store, live.end).is_ok());
         assert_holds(&*store, live.start..=live.end);
