@@ -17,10 +17,10 @@ const MUTANT_SEEDS_MAX: u64 = 2_000;
 /// Injected bugs that few simulation runs detect. Each is listed with a seed that is likely to detect it, which the
 /// test tries first. The test prints the seed that detected each bug.
 const RARE: [(&str, u64); 11] = [
-    ("hint-dropped-early", 1_619),
+    ("hint-dropped-early", 1_734),
     ("rid-early", 845),
     ("dead-session", 721),
-    ("apply-unread", 222),
+    ("apply-unread", 895),
     ("merge-nothing", 188),
     ("range-no-tombstones", 96),
     ("no-doubt-after-restart", 4_812),
