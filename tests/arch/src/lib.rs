@@ -14,18 +14,29 @@ mod words;
 /// The most lines of a source file. A longer file has more than one job.
 const FILE_LINES_MAX: usize = 600;
 /// The crates of this workspace that each crate may depend on.
-const EDGES: [(&str, &[&str]); 13] = [
+const EDGES: [(&str, &[&str]); 14] = [
     ("host/logic", &[]),
     ("host/store", &["mks-logic"]),
     ("host/sandbox", &["mks-logic", "mks-laws"]),
     ("proto", &[]),
     ("host/tls", &["mks-proto"]),
-    ("host/node", &["mks-logic", "mks-store", "mks-sandbox", "mks-proto", "mks-tls"]),
+    ("host/backup", &["mks-logic", "mks-tls"]),
+    ("host/node", &["mks-backup", "mks-logic", "mks-store", "mks-sandbox", "mks-proto", "mks-tls"]),
     ("host/client", &["mks-proto", "mks-tls"]),
     ("host/bench", &["mks-client", "mks-logic", "mks-proto"]),
     (
         "host/cli",
-        &["mks-bench", "mks-client", "mks-logic", "mks-node", "mks-proto", "mks-sandbox", "mks-store", "mks-tls"],
+        &[
+            "mks-backup",
+            "mks-bench",
+            "mks-client",
+            "mks-logic",
+            "mks-node",
+            "mks-proto",
+            "mks-sandbox",
+            "mks-store",
+            "mks-tls",
+        ],
     ),
     ("operator", &["mks-client", "mks-tls"]),
     ("guest-sdk", &["mks-laws"]),
@@ -35,7 +46,7 @@ const EDGES: [(&str, &[&str]); 13] = [
 /// What plugins may use beside the SDK: code that computes, without any I/O.
 const PLUGIN_CRATES: [&str; 4] = ["blake3", "chacha20poly1305", "lz4_flex", "xxhash-rust"];
 /// Crates that are heavy or hard to replace, and the only crates of this workspace that may depend on them.
-const DOORS: [(&str, &[&str]); 12] = [
+const DOORS: [(&str, &[&str]); 13] = [
     ("wasmtime", &["host/sandbox"]),
     ("fjall", &["host/store"]),
     ("rocksdb", &["host/store"]),
@@ -45,6 +56,7 @@ const DOORS: [(&str, &[&str]); 12] = [
     ("kube", &["operator"]),
     ("k8s-openapi", &["operator"]),
     ("rustls", &["host/tls"]),
+    ("object_store", &["host/backup"]),
     ("rcgen", &["host/tls"]),
     ("argon2", &["host/node"]),
     ("foca", &["host/logic"]),

@@ -1,0 +1,1 @@
+//! Backup repositories, in a folder or in S3.
