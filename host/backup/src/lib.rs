@@ -1,1 +1,85 @@
-//! Backup repositories, in a folder or in S3.
+//! Backup repositories, in a folder or in S3. docs/design/backup-format.md describes their files.
+//!
+//! A [`Target`] says where a [`Repository`] is. [`Repository::create`] backs up a [`Source`]. A restore reads a
+//! [`Manifest`], and then the [`Repository::records`] of each [`Piece`] of a keyspace.
+//!
+//! All futures are `Send`, and may be dropped at any time. They hash, compress and encrypt on other threads.
+//!
+//! The modules are listed bottom up: each one imports only modules above it in this list, and a test checks that.
+
+mod error;
+
+mod system;
+
+mod target;
+
+mod store;
+
+mod layout;
+
+mod codec;
+
+mod header;
+
+mod catalog;
+
+mod manifest;
+
+mod parts;
+
+mod files;
+
+mod repository;
+
+mod object;
+
+mod verify;
+
+mod lease;
+
+mod delete;
+
+mod source;
+
+mod cutter;
+
+mod packer;
+
+mod begin;
+
+mod draft;
+
+mod create;
+
+pub use catalog::{Catalog, Definition, PluginInfo, StoredDurability, StoredKind, StoredRole};
+pub use codec::FORMAT;
+pub use create::Created;
+pub use delete::Deleted;
+pub use error::{Error, ErrorKind};
+pub use layout::{LATEST, ObjectId};
+pub use manifest::{Manifest, Object, Piece, StoredKeyspace, StoredPlugin, StoredRun, Summary, Totals};
+pub use repository::{Listing, Repository, Unfinished};
+pub use source::{CreateOptions, OnProgress, Progress, Source, SourceError};
+pub use target::{Credentials, Target};
+pub use verify::{Affected, Damage, Verified};
+
+/// Fails to compile if the node could not spawn one of the futures.
+#[expect(dead_code, reason = "only the compiler needs it")]
+fn futures_are_send(
+    target: &Target,
+    repository: &Repository,
+    source: &impl Source,
+    manifest: &Manifest,
+    piece: &Piece,
+) {
+    fn send(_: impl Future + Send) {}
+    send(Repository::open(target, None));
+    send(Repository::open_for_create(target, None));
+    send(repository.create(source, &CreateOptions::default()));
+    send(repository.manifest(LATEST));
+    send(repository.verify(LATEST, true, |_, _| ()));
+    send(repository.records(piece));
+    send(repository.plugin(&manifest.plugins[0]));
+    send(repository.delete(LATEST));
+    send(repository.prune(0, LATEST, 1));
+}

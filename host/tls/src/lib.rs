@@ -20,6 +20,8 @@ mod client;
 
 mod node;
 
+mod web;
+
 pub use access::{explain_unreadable, remedy_for_open_key};
 pub use authority::{Authority, Issued, Validity};
 pub use certificate::{Certificate, KeyId, Name};
@@ -28,3 +30,4 @@ pub use error::{Error, is_tls_unsupported};
 pub use node::{NodeTls, Port};
 pub use pem::{Identity, read_certificates};
 pub use stream::Stream;
+pub use web::WebTls;

@@ -1,0 +1,215 @@
+//! Creates a backup. docs/design/backup-format.md explains how that is safe beside a delete.
+
+use crate::begin::{Begun, Start, exists, new_attempt};
+use crate::cutter::Sizes;
+use crate::draft::Draft;
+use crate::error::{Error, ErrorKind, Result};
+use crate::files::{Patience, unless_damaged};
+use crate::layout::{DELETED, LATEST, Part, check_name, manifest_path};
+use crate::lease::{Moment, wait_for_deletes};
+use crate::manifest::Manifest;
+use crate::packer::{Meter, Packer};
+use crate::parts::Claim;
+use crate::repository::{Listing, Repository};
+use crate::source::{CreateOptions, Progress, Source};
+use crate::system::{now_ms, random_id};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often a backup stores objects again that a delete has removed meanwhile.
+const ROUNDS_MAX: usize = 8;
+
+/// A backup that [`Repository::create`] has finished.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Created {
+    pub manifest: Manifest,
+    /// Whether an earlier call began the backup.
+    pub is_resumed: bool,
+    /// What this call read and sent.
+    pub progress: Progress,
+    /// Lines for the operator, such as which keyspaces were left out.
+    pub remarks: Vec<String>,
+}
+
+impl Repository {
+    /// Backs up `source`. Reads and sends only what earlier backups lack.
+    ///
+    /// The future may be dropped at any time. A later call with the same options then resumes the backup.
+    ///
+    /// # Errors
+    /// If a finished backup has the name, or the repository belongs to another cluster. Also if the cluster or the
+    /// store fails for longer than [`CreateOptions::patience`].
+    pub async fn create(&self, source: &impl Source, options: &CreateOptions) -> Result<Created> {
+        self.create_with(source, options, Sizes::DEFAULT).await
+    }
+
+    pub(crate) async fn create_with(
+        &self,
+        source: &impl Source,
+        options: &CreateOptions,
+        sizes: Sizes,
+    ) -> Result<Created> {
+        check_options(options)?;
+        let meter = Arc::new(Meter::new(options.progress.clone()));
+        let waits = meter.clone();
+        let on_wait = Arc::new(move |reason| waits.update(|progress| progress.waiting = reason));
+        let this = self.with_patience(Patience { limit: options.patience, on_wait });
+        let created = this.run(&Packer::new(&this.files, &meter, source, options, sizes), options).await;
+        created.map_err(|error| not_created(&error, options.name.as_deref(), &meter.get().name))
+    }
+
+    async fn run<S: Source>(&self, packer: &Packer<'_, S>, options: &CreateOptions) -> Result<Created> {
+        let began_ms = now_ms();
+        let catalog = packer.catalog().await?;
+        let mut draft = Draft::new(catalog.clone(), &options.keyspaces)?;
+        self.adopt(catalog.cluster).await?;
+        let listing = self.list().await?;
+        let begun = match self.begin(options, new_attempt(options, &catalog, &listing, began_ms), &listing).await? {
+            Start::Begun(begun) => begun,
+            Start::Finished(manifest) => {
+                return Ok(Created { manifest, is_resumed: true, progress: packer.meter.get(), remarks: Vec::new() });
+            }
+        };
+        packer.meter.update(|progress| (progress.name, progress.partitions) = (begun.name.clone(), draft.partitions()));
+        self.learn(&mut draft, &begun, &listing).await?;
+        packer.take_inventory().await?;
+        draft.store_plugins(packer).await?;
+        draft.store_partitions(packer, &begun).await?;
+        draft.follow(&packer.catalog().await?)?;
+        let claim = Part::Claim(random_id()).path(&begun.name);
+        // The backup is safe without these steps, so they get no time for retries.
+        let hasty = self.with_patience(Patience::of(Duration::ZERO));
+        let manifest = match self.commit(packer, &mut draft, &begun, &claim).await {
+            Ok(manifest) => manifest,
+            Err(error) => {
+                let _ = hasty.abandon(&begun, &claim, &error).await;
+                return Err(error);
+            }
+        };
+        let mut remarks = draft.remarks;
+        if let Err(error) = self.with_patience(Patience::of(options.patience / 20)).tidy(&begun, &listing).await {
+            remarks.push(format!("the backup is complete, but some of its temporary files remain: {}", error.problem));
+        }
+        Ok(Created { manifest, is_resumed: begun.is_resumed, progress: packer.meter.get(), remarks })
+    }
+
+    /// Gives `draft` the runs of the latest backup of each keyspace, and those of the checkpoints.
+    async fn learn(&self, draft: &mut Draft, begun: &Begun, listing: &Listing) -> Result<()> {
+        let mut unknown = draft.keyspace_ids();
+        for backup in listing.backups.iter().rev().filter(|backup| backup.cluster == begun.attempt.cluster) {
+            let has = |id: &u32| backup.keyspaces.iter().any(|keyspace| keyspace.id == *id);
+            if unknown.iter().any(has)
+                && let Some(manifest) = unless_damaged(self.read_manifest(&backup.name).await)?
+            {
+                draft.learn_manifest(manifest, &unknown);
+                unknown.retain(|id| !has(id));
+            }
+        }
+        for name in begun.replaces.iter().chain([&begun.name]) {
+            draft.learn_parts(&self.files, name, begun.attempt.id).await?;
+        }
+        Ok(())
+    }
+
+    /// Claims all objects, makes sure that they exist, and writes the manifest.
+    async fn commit<S: Source>(
+        &self,
+        packer: &Packer<'_, S>,
+        draft: &mut Draft,
+        begun: &Begun,
+        claim: &str,
+    ) -> Result<Manifest> {
+        for _ in 0..ROUNDS_MAX {
+            draft.store_plugins(packer).await?;
+            draft.store_partitions(packer, begun).await?;
+            let mut manifest = draft.manifest(begun, self.key_id().is_some());
+            manifest.check(&begun.name)?;
+            self.files.write(claim, Claim(manifest.objects().map(|object| object.id).collect())).await?;
+            // A delete that begins from now on sees the claim. Earlier ones may have removed objects.
+            wait_for_deletes(&self.files, self.lease).await?;
+            packer.take_inventory().await?;
+            if draft.is_complete(packer) {
+                self.files.flush().await?;
+                manifest.ended_ms = manifest.ended_ms.max(now_ms());
+                return self.write_manifest(begun, manifest.clone()).await.map(|()| manifest);
+            }
+            self.check_not_deleted(begun).await?;
+        }
+        let remedy = "Check that no other program or lifecycle rule removes files there";
+        Err(Error::new(ErrorKind::Store, format!("objects keep disappearing from {}", self.url), remedy))
+    }
+
+    async fn write_manifest(&self, begun: &Begun, manifest: Manifest) -> Result<()> {
+        let path = manifest_path(&begun.name);
+        let file = self.files.encode(&path, manifest).await?;
+        let checked = Moment::now();
+        self.check_not_deleted(begun).await?;
+        if !self.files.put_new(&path, file).await? {
+            return Err(exists());
+        }
+        // A delete of this backup waits only for the lease time. After that, it may have removed the objects.
+        if checked.elapsed() > self.lease / 2 && self.is_deleted(begun).await? {
+            self.files.remove(&path).await?;
+            return Err(deleted());
+        }
+        Ok(())
+    }
+
+    /// Whether a delete of this backup has begun. A delete removes the attempt before its mark, hence this order.
+    async fn is_deleted(&self, begun: &Begun) -> Result<bool> {
+        Ok(self.files.names(DELETED).await?.contains(&begun.name)
+            || self.read_attempt(&begun.name).await?.is_none_or(|found| found.id != begun.attempt.id))
+    }
+
+    async fn check_not_deleted(&self, begun: &Begun) -> Result<()> {
+        if !self.is_deleted(begun).await? {
+            return Ok(());
+        }
+        // Another call for the same backup removes the attempt when it has finished.
+        Err(if self.read_manifest(&begun.name).await?.is_some() { exists() } else { deleted() })
+    }
+
+    /// Removes the claim of a call that failed. Also removes the checkpoints if no call can resume from them.
+    async fn abandon(&self, begun: &Begun, claim: &str, error: &Error) -> Result<()> {
+        // After a lost answer, the manifest may still be on its way.
+        if error.kind() == ErrorKind::Unreachable {
+            return Ok(());
+        }
+        self.files.remove(claim).await?;
+        if self.read_attempt(&begun.name).await?.is_none() {
+            self.files.remove_parts(&begun.name).await?;
+        }
+        Ok(())
+    }
+
+    async fn tidy(&self, begun: &Begun, listing: &Listing) -> Result<()> {
+        self.remove_leftovers(listing).await?;
+        for name in begun.replaces.iter().chain([&begun.name]) {
+            self.files.remove_parts(name).await?;
+        }
+        Ok(())
+    }
+}
+
+fn check_options(options: &CreateOptions) -> Result<()> {
+    if options.name.as_deref() == Some(LATEST) {
+        let problem = "a backup can't be named \"latest\", as that word stands for the newest one";
+        return Err(Error::invalid(problem, "Choose another name"));
+    }
+    options.name.iter().try_for_each(|name| check_name("backup", name))?;
+    options.schedule.iter().try_for_each(|name| check_name("schedule", name))
+}
+
+fn deleted() -> Error {
+    Error::new(ErrorKind::Deleted, "it was deleted while it was being created", "Create it again if you need it")
+}
+
+/// Adds to `error` which backup failed, and how to go on. `begun` is its name if the repository has its attempt.
+fn not_created(error: &Error, chosen: Option<&str>, begun: &str) -> Error {
+    let name = Some(begun).filter(|name| !name.is_empty()).or(chosen).map(|name| format!(" \"{name}\""));
+    let can_resume =
+        !begun.is_empty() && !matches!(error.kind(), ErrorKind::Exists | ErrorKind::Deleted | ErrorKind::Invalid);
+    let then = if can_resume { ". The next try resumes the backup" } else { "" };
+    let problem = format!("backup{} not created: {}", name.unwrap_or_default(), error.problem);
+    Error::new(error.kind(), problem, format!("{}{then}", error.remedy))
+}

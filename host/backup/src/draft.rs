@@ -1,0 +1,268 @@
+//! The content of a backup while it is collected.
+
+use crate::begin::Begun;
+use crate::catalog::{Catalog, Definition, PluginInfo};
+use crate::error::{Error, ErrorKind, Result, shown};
+use crate::files::{Files, each, unless_damaged};
+use crate::layout::Part;
+use crate::manifest::{Manifest, StoredKeyspace, StoredPlugin, are_valid_runs};
+use crate::packer::Packer;
+use crate::parts::{Checkpoint, Slice};
+use crate::source::Source;
+use crate::system::now_ms;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Each partition in flight holds about one object in memory, and the file that is made of it.
+const PARTITIONS_IN_FLIGHT: usize = 4;
+
+/// One keyspace in one partition, and whether this attempt has read it.
+#[derive(Clone, Debug)]
+struct Entry {
+    slice: Slice,
+    is_current: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Draft {
+    /// The catalog at the start, with only the keyspaces and plugins of this backup.
+    catalog: Catalog,
+    /// Whether the caller named the keyspaces.
+    is_chosen: bool,
+    /// By partition and keyspace id. An entry that is not current has the runs of an earlier backup or attempt.
+    entries: BTreeMap<(u16, u32), Entry>,
+    /// The plugins that have an object, by hash.
+    stored_plugins: BTreeMap<[u8; 32], StoredPlugin>,
+    plugin_bytes_sent: u64,
+    pub(crate) remarks: Vec<String>,
+}
+
+impl Draft {
+    /// Selects the keyspaces `chosen`, or all.
+    pub(crate) fn new(mut catalog: Catalog, chosen: &[String]) -> Result<Self> {
+        if let Some(name) = chosen.iter().find(|name| catalog.keyspaces.iter().all(|other| other.name != **name)) {
+            let problem = format!("the cluster has no keyspace \"{}\"", shown(name));
+            return Err(Error::invalid(problem, "`mks keyspace list` shows the names"));
+        }
+        catalog.keyspaces.retain(|keyspace| chosen.is_empty() || chosen.contains(&keyspace.name));
+        let mut draft = Self {
+            catalog: Catalog { plugins: Vec::new(), ..catalog.clone() },
+            is_chosen: !chosen.is_empty(),
+            entries: BTreeMap::new(),
+            stored_plugins: BTreeMap::new(),
+            plugin_bytes_sent: 0,
+            remarks: Vec::new(),
+        };
+        draft.follow(&catalog).map(|()| draft)
+    }
+
+    /// Takes over the changes of the cluster's configuration. Records may depend on a plugin that came meanwhile.
+    pub(crate) fn follow(&mut self, now: &Catalog) -> Result<()> {
+        for id in &now.restoring {
+            self.leave_out(*id, "is being restored", "Wait until `mks restore --status` reports the end")?;
+        }
+        // A keyspace that was dropped after it was read stays in the backup.
+        for keyspace in &mut self.catalog.keyspaces {
+            if let Some(changed) = now.keyspaces.iter().find(|other| other.id == keyspace.id) {
+                *keyspace = Definition { name: keyspace.name.clone(), ..changed.clone() };
+            }
+        }
+        for plugin in &now.plugins {
+            if (!self.is_chosen || self.uses(plugin)) && !self.catalog.plugins.contains(plugin) {
+                self.catalog.plugins.push(plugin.clone());
+            }
+        }
+        Ok(())
+    }
+
+    fn uses(&self, plugin: &PluginInfo) -> bool {
+        self.catalog.keyspaces.iter().any(|keyspace| keyspace.resolver_hash == plugin.hash)
+    }
+
+    /// Removes a keyspace with a remark. Fails if the caller named it.
+    fn leave_out(&mut self, id: u32, why: &str, remedy: &str) -> Result<()> {
+        let Some(at) = self.catalog.keyspaces.iter().position(|keyspace| keyspace.id == id) else { return Ok(()) };
+        let problem = format!("the keyspace \"{}\" {why}", self.catalog.keyspaces.remove(at).name);
+        if self.is_chosen {
+            return Err(Error::invalid(problem, remedy));
+        }
+        self.remarks.push(format!("{problem}, so the backup does not have it"));
+        self.entries.retain(|(_, keyspace), _| *keyspace != id);
+        Ok(())
+    }
+
+    pub(crate) fn keyspace_ids(&self) -> BTreeSet<u32> {
+        self.catalog.keyspaces.iter().map(|keyspace| keyspace.id).collect()
+    }
+
+    pub(crate) const fn partitions(&self) -> u32 {
+        1 << self.catalog.partition_bits
+    }
+
+    /// Learns the plugins of an earlier backup, and the runs of its keyspaces `ids`.
+    pub(crate) fn learn_manifest(&mut self, earlier: Manifest, ids: &BTreeSet<u32>) {
+        if earlier.partition_bits != self.catalog.partition_bits {
+            return;
+        }
+        for plugin in earlier.plugins {
+            self.stored_plugins.entry(plugin.info.hash).or_insert(plugin);
+        }
+        for StoredKeyspace { definition, clock, runs } in earlier.keyspaces {
+            let empty =
+                Entry { slice: Slice { keyspace: definition.id, clock, ..Slice::default() }, is_current: false };
+            for run in runs.into_iter().filter(|_| ids.contains(&definition.id)) {
+                let entry = self.entries.entry((run.partition, definition.id)).or_insert_with(|| empty.clone());
+                entry.slice.runs.push(run);
+            }
+        }
+    }
+
+    /// Learns the runs of a checkpoint. Those of the attempt `current` need not be read again.
+    pub(crate) fn learn_checkpoint(&mut self, partition: u16, checkpoint: Checkpoint, current: u128) {
+        let (ids, is_current) = (self.keyspace_ids(), checkpoint.attempt == current);
+        for mut slice in checkpoint.slices {
+            let is_valid = u32::from(partition) < self.partitions()
+                && are_valid_runs(&slice.runs, self.catalog.partition_bits)
+                && slice.runs.iter().all(|run| run.partition == partition);
+            if is_valid && ids.contains(&slice.keyspace) {
+                slice.bytes_sent *= u64::from(is_current);
+                self.entries.insert((partition, slice.keyspace), Entry { slice, is_current });
+            }
+        }
+    }
+
+    /// Learns the checkpoints of the unfinished backup `name`.
+    pub(crate) async fn learn_parts(&mut self, files: &Files, name: &str, current: u128) -> Result<()> {
+        let parts = files.parts().await?.remove(name).unwrap_or_default();
+        let partition = |part| if let Part::Checkpoint(partition) = part { Some(partition) } else { None };
+        let mut reads = each(parts.into_iter().filter_map(partition).collect(), |partition| async move {
+            Ok::<_, Error>((partition, unless_damaged(files.read(&Part::Checkpoint(partition).path(name)).await)?))
+        });
+        while let Some((partition, checkpoint)) = reads.try_next().await? {
+            if let Some(checkpoint) = checkpoint {
+                self.learn_checkpoint(partition, checkpoint, current);
+            }
+        }
+        Ok(())
+    }
+
+    /// The partitions with a keyspace that this attempt has not read, or whose objects are missing.
+    fn open_partitions<S: Source>(&self, packer: &Packer<'_, S>) -> Vec<u16> {
+        let is_done = |partition, id| {
+            self.entries.get(&(partition, id)).is_some_and(|it| it.is_current && packer.has_all(&it.slice.runs))
+        };
+        let is_open = |partition: &u16| self.catalog.keyspaces.iter().any(|keyspace| !is_done(*partition, keyspace.id));
+        (0..self.partitions()).map(|partition| partition as u16).filter(is_open).collect()
+    }
+
+    fn open_plugins<S: Source>(&self, packer: &Packer<'_, S>) -> Vec<PluginInfo> {
+        let is_done = |hash| self.stored_plugins.get(hash).is_some_and(|stored| packer.has(&stored.object));
+        self.catalog.plugins.iter().filter(|plugin| !is_done(&plugin.hash)).cloned().collect()
+    }
+
+    /// Whether all keyspaces were read, and the inventory of `packer` has all objects.
+    pub(crate) fn is_complete<S: Source>(&self, packer: &Packer<'_, S>) -> bool {
+        self.open_partitions(packer).is_empty() && self.open_plugins(packer).is_empty()
+    }
+
+    pub(crate) async fn store_plugins<S: Source>(&mut self, packer: &Packer<'_, S>) -> Result<()> {
+        for info in self.open_plugins(packer) {
+            if let Some((stored, bytes_sent)) = packer.plugin(&info).await? {
+                self.plugin_bytes_sent += bytes_sent;
+                self.stored_plugins.insert(info.hash, stored);
+            } else if self.uses(&info) {
+                let problem = format!("the plugin {} was removed during the backup", info.full_name());
+                return Err(Error::new(ErrorKind::Source, problem, "Nothing needs a repair"));
+            } else {
+                self.catalog.plugins.retain(|plugin| *plugin != info);
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads all open partitions.
+    pub(crate) async fn store_partitions<S: Source>(&mut self, packer: &Packer<'_, S>, begun: &Begun) -> Result<()> {
+        let open = self.open_partitions(packer);
+        let (all, done) = (self.partitions(), self.partitions() - open.len() as u32);
+        packer.meter.update(|progress| (progress.partitions, progress.partitions_done) = (all, done));
+        let mut read = Vec::new();
+        {
+            let this = &*self;
+            let store = |partition| this.store_partition(packer, begun, partition);
+            let mut results = stream::iter(open).map(store).buffer_unordered(PARTITIONS_IN_FLIGHT);
+            while let Some(partition) = results.try_next().await? {
+                packer.meter.update(|progress| progress.partitions_done += 1);
+                read.push(partition);
+            }
+        }
+        let mut dropped = self.keyspace_ids();
+        dropped.retain(|id| read.iter().any(|(_, slices)| slices.iter().all(|slice| slice.keyspace != *id)));
+        for (partition, slices) in read {
+            let entry = |slice: Slice| ((partition, slice.keyspace), Entry { slice, is_current: true });
+            self.entries.extend(slices.into_iter().map(entry));
+        }
+        let remedy = "Leave it out, or restore it from an earlier backup";
+        dropped.into_iter().try_for_each(|id| self.leave_out(id, "was dropped during the backup", remedy))
+    }
+
+    /// Returns the slices of all keyspaces that were not dropped. Writes a checkpoint if that took any records.
+    async fn store_partition<S: Source>(
+        &self,
+        packer: &Packer<'_, S>,
+        begun: &Begun,
+        partition: u16,
+    ) -> Result<(u16, Vec<Slice>)> {
+        let (mut slices, mut has_read) = (Vec::new(), false);
+        for Definition { id, name, .. } in &self.catalog.keyspaces {
+            let entry = self.entries.get(&(partition, *id));
+            let known = entry.map_or_else(|| Slice { keyspace: *id, ..Slice::default() }, |entry| entry.slice.clone());
+            if entry.is_some_and(|entry| entry.is_current) && packer.has_all(&known.runs) {
+                slices.push(known);
+            } else if let Some((slice, read)) = packer.slice(name, partition, known).await? {
+                has_read |= read;
+                slices.push(slice);
+            }
+        }
+        if has_read {
+            let checkpoint = Checkpoint { attempt: begun.attempt.id, slices: slices.clone() };
+            packer.files.write(&Part::Checkpoint(partition).path(&begun.name), checkpoint).await?;
+        }
+        Ok((partition, slices))
+    }
+
+    /// The manifest of the backup, if it ended now.
+    pub(crate) fn manifest(&self, Begun { name, attempt, .. }: &Begun, is_encrypted: bool) -> Manifest {
+        let mut bytes_sent = self.plugin_bytes_sent;
+        let keyspace = |definition: &Definition| {
+            let mut stored = StoredKeyspace { definition: definition.clone(), clock: 0, runs: Vec::new() };
+            for entry in (0..self.partitions()).filter_map(|at| self.entries.get(&(at as u16, definition.id))) {
+                stored.clock = stored.clock.max(entry.slice.clock);
+                stored.runs.extend_from_slice(&entry.slice.runs);
+                bytes_sent = bytes_sent.saturating_add(entry.slice.bytes_sent);
+            }
+            stored
+        };
+        let keyspaces = self.catalog.keyspaces.iter().map(keyspace).collect();
+        let plugin = |info: &PluginInfo| {
+            self.stored_plugins.get(&info.hash).map(|stored| StoredPlugin { info: info.clone(), object: stored.object })
+        };
+        let mut manifest = Manifest {
+            name: name.clone(),
+            id: attempt.id,
+            sequence: attempt.sequence,
+            cluster: attempt.cluster,
+            partition_bits: self.catalog.partition_bits,
+            began_ms: attempt.began_ms,
+            ended_ms: now_ms().max(attempt.began_ms),
+            schedule: attempt.schedule.clone(),
+            hints: attempt.hints,
+            bytes_sent,
+            bytes_reused: 0,
+            keyspaces,
+            plugins: self.catalog.plugins.iter().filter_map(plugin).collect(),
+            users: self.catalog.users.clone().filter(|_| is_encrypted),
+        };
+        manifest.bytes_reused = manifest.totals().stored_bytes.saturating_sub(bytes_sent);
+        manifest
+    }
+}

@@ -1,0 +1,190 @@
+//! Reads and writes the files of a repository, and tries again while the store is unreachable.
+
+use crate::codec::Codec;
+use crate::error::{Error, ErrorKind, Result};
+use crate::layout::{DAMAGED, OBJECTS, ObjectId, PARTS, Part, is_name};
+use crate::manifest::Object;
+use crate::store::{FILE_BYTES_MAX, Listed, Store};
+use crate::system::{blocking, random_bytes};
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How many files are read or removed at a time.
+pub(crate) const FILES_IN_FLIGHT: usize = 4;
+const PAUSE_FIRST: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(3);
+
+/// Gets the reason when a wait begins, and `None` when it ends.
+pub(crate) type OnWait = Arc<dyn Fn(Option<String>) + Send + Sync>;
+
+/// How long to try again after errors that may go away.
+#[derive(Clone)]
+pub(crate) struct Patience {
+    pub(crate) limit: Duration,
+    pub(crate) on_wait: OnWait,
+}
+
+impl std::fmt::Debug for Patience {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.limit.fmt(f)
+    }
+}
+
+impl Patience {
+    pub(crate) fn of(limit: Duration) -> Self {
+        Self { limit, on_wait: Arc::new(drop) }
+    }
+
+    /// Repeats `call` with growing pauses, while `transient` returns a reason for its error.
+    pub(crate) async fn retry<T, E, F: Future<Output = Result<T, E>>>(
+        &self,
+        transient: fn(&E) -> Option<String>,
+        call: impl Fn() -> F,
+    ) -> Result<T, E> {
+        let (began, mut pause) = (Instant::now(), PAUSE_FIRST);
+        loop {
+            let left = match call().await {
+                Err(error) => match (transient(&error), self.limit.checked_sub(began.elapsed())) {
+                    (Some(reason), Some(left)) => {
+                        (self.on_wait)(Some(reason));
+                        left
+                    }
+                    _ => return Err(error),
+                },
+                Ok(value) => {
+                    if pause != PAUSE_FIRST {
+                        (self.on_wait)(None);
+                    }
+                    return Ok(value);
+                }
+            };
+            let jitter = 0.5 + f64::from(random_bytes::<1>()[0]) / 512.0;
+            tokio::time::sleep(pause.mul_f64(jitter).min(left)).await;
+            pause = (pause * 2).min(PAUSE_MAX);
+        }
+    }
+}
+
+/// Runs `call` for each item, a few at a time. The results keep the order of the items.
+pub(crate) fn each<I, F: Future>(items: Vec<I>, call: impl FnMut(I) -> F) -> impl Stream<Item = F::Output> + Unpin {
+    stream::iter(items).map(call).buffered(FILES_IN_FLIGHT)
+}
+
+/// Turns the error of a damaged file into `None`.
+pub(crate) fn unless_damaged<T>(result: Result<Option<T>>) -> Result<Option<T>> {
+    result.or_else(|error| if error.kind() == ErrorKind::Damaged { Ok(None) } else { Err(error) })
+}
+
+/// The sizes of the objects of a repository.
+#[derive(Debug, Default)]
+pub(crate) struct Inventory(pub(crate) BTreeMap<ObjectId, u64>);
+
+impl Inventory {
+    /// Whether the object exists, and has the expected size.
+    pub(crate) fn has(&self, object: &Object) -> bool {
+        self.0.get(&object.id) == Some(&object.stored_bytes.into())
+    }
+}
+
+/// A store with its keys.
+#[derive(Clone, Debug)]
+pub(crate) struct Files {
+    pub(crate) store: Arc<dyn Store>,
+    pub(crate) codec: Arc<Codec>,
+    pub(crate) patience: Patience,
+}
+
+impl Files {
+    async fn retry<T, F: Future<Output = Result<T>>>(&self, call: impl Fn() -> F) -> Result<T> {
+        let transient = |error: &Error| (error.kind() == ErrorKind::Unreachable).then(|| error.problem.clone());
+        self.patience.retry(transient, call).await
+    }
+
+    pub(crate) async fn get(&self, path: &str, bytes_max: u64) -> Result<Option<Bytes>> {
+        self.retry(|| self.store.get(path, bytes_max)).await
+    }
+
+    pub(crate) async fn put(&self, path: &str, file: Bytes) -> Result<()> {
+        self.retry(|| self.store.put(path, file.clone())).await
+    }
+
+    /// Writes a file unless another one is there. Returns whether the path now has this file.
+    pub(crate) async fn put_new(&self, path: &str, file: Bytes) -> Result<bool> {
+        // A try whose answer was lost may have written the file.
+        Ok(self.retry(|| self.store.put_new(path, file.clone())).await?
+            || unless_damaged(self.get(path, FILE_BYTES_MAX).await)? == Some(file))
+    }
+
+    pub(crate) async fn remove(&self, path: &str) -> Result<()> {
+        self.retry(|| self.store.remove(path)).await
+    }
+
+    pub(crate) async fn list(&self, folder: &str) -> Result<Vec<Listed>> {
+        self.retry(|| self.store.list(folder)).await
+    }
+
+    pub(crate) async fn top(&self) -> Result<Vec<String>> {
+        self.retry(|| self.store.top()).await
+    }
+
+    pub(crate) async fn flush(&self) -> Result<()> {
+        self.retry(|| self.store.flush()).await
+    }
+
+    /// Reads a manifest or a part.
+    pub(crate) async fn read<T: DeserializeOwned + Send + 'static>(&self, path: &str) -> Result<Option<T>> {
+        let Some(file) = self.get(path, FILE_BYTES_MAX).await? else { return Ok(None) };
+        let (codec, path) = (self.codec.clone(), path.to_owned());
+        blocking(move || codec.decode_document(&path, file)).await.map(Some)
+    }
+
+    /// Encodes a manifest or a part as the file at `path`.
+    pub(crate) async fn encode(&self, path: &str, value: impl Serialize + Send + 'static) -> Result<Bytes> {
+        let (codec, path) = (self.codec.clone(), path.to_owned());
+        blocking(move || codec.encode_document(&path, &value)).await
+    }
+
+    pub(crate) async fn write(&self, path: &str, value: impl Serialize + Send + 'static) -> Result<()> {
+        self.put(path, self.encode(path, value).await?).await
+    }
+
+    /// The files of a folder that are named like backups.
+    pub(crate) async fn names(&self, folder: &str) -> Result<BTreeSet<String>> {
+        Ok(self.list(folder).await?.into_iter().map(|file| file.name).filter(|name| is_name(name)).collect())
+    }
+
+    /// The files of all unfinished backups, by the name of the backup.
+    pub(crate) async fn parts(&self) -> Result<BTreeMap<String, BTreeSet<Part>>> {
+        let mut parts = BTreeMap::<String, BTreeSet<Part>>::new();
+        for file in self.list(PARTS).await? {
+            if let Some((backup, part)) = Part::of_listed(&file.name) {
+                parts.entry(backup.to_owned()).or_default().insert(part);
+            }
+        }
+        Ok(parts)
+    }
+
+    /// Removes the files of an unfinished backup. Its attempt goes last, as it says whose files they are.
+    pub(crate) async fn remove_parts(&self, backup: &str) -> Result<()> {
+        let parts = self.parts().await?.remove(backup).unwrap_or_default();
+        let paths = parts.iter().filter(|part| **part != Part::Attempt).map(|part| part.path(backup)).collect();
+        each(paths, |path: String| async move { self.remove(&path).await }).try_collect::<()>().await?;
+        self.remove(&Part::Attempt.path(backup)).await
+    }
+
+    pub(crate) async fn inventory(&self) -> Result<Inventory> {
+        let files = self.list(OBJECTS).await?;
+        let parse = |file: Listed| Some((ObjectId::of_listed(&file.name)?, file.bytes));
+        Ok(blocking(move || Inventory(files.into_iter().filter_map(parse).collect())).await)
+    }
+
+    /// The objects that a verification found damaged.
+    pub(crate) async fn noted(&self) -> Result<BTreeSet<ObjectId>> {
+        Ok(self.list(DAMAGED).await?.iter().filter_map(|file| ObjectId::parse(&file.name)).collect())
+    }
+}

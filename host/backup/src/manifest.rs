@@ -1,0 +1,257 @@
+//! The manifest, which describes one finished backup.
+//!
+//! The structs that derive `Serialize` are the stored format, in postcard. Their fields must not change.
+
+use crate::catalog::{Definition, PluginInfo, are_valid};
+use crate::codec::{OBJECT_BYTES_MAX, file_bytes_max};
+use crate::error::{Error, Result};
+use crate::layout::{ObjectId, is_name, manifest_path};
+use bytes::Bytes;
+use mks_logic::cluster::PLUGINS_MAX;
+use mks_logic::model::id::{BUCKETS, Key, KeyspaceId, PartitionId};
+use mks_logic::model::time::Hlc;
+use serde::{Deserialize, Serialize};
+use std::ops::Range;
+
+/// One file with records or with a plugin.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Object {
+    pub id: ObjectId,
+    /// The number of records, with tombstones and expired values.
+    pub records: u32,
+    /// The number of keys that had a value when the object was written.
+    pub living: u32,
+    /// The size of the content.
+    pub bytes: u32,
+    /// The size of the file, after compression and encryption.
+    pub stored_bytes: u32,
+}
+
+impl Object {
+    fn is_valid(&self) -> bool {
+        self.bytes as usize <= OBJECT_BYTES_MAX
+            && u64::from(self.stored_bytes) <= file_bytes_max(self.bytes as usize)
+            && self.living <= self.records
+            && self.records <= self.bytes
+    }
+}
+
+/// The records of neighbouring buckets of one keyspace in one partition.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StoredRun {
+    pub partition: u16,
+    pub buckets: Range<u16>,
+    /// The wrapping sum of the digests of the records.
+    pub digest: u128,
+    /// The records in the order of their keys. Only a run with one very large bucket has several objects.
+    pub objects: Vec<Object>,
+}
+
+/// Whether the runs are valid, in order, and do not overlap.
+pub(crate) fn are_valid_runs(runs: &[StoredRun], partition_bits: u8) -> bool {
+    let is_valid = |run: &StoredRun| {
+        u32::from(run.partition) >> partition_bits == 0
+            && !run.buckets.is_empty()
+            && u32::from(run.buckets.end) <= BUCKETS
+            && !run.objects.is_empty()
+            && run.objects.iter().all(Object::is_valid)
+    };
+    let is_before = |a: &StoredRun, b: &StoredRun| (a.partition, a.buckets.end) <= (b.partition, b.buckets.start);
+    runs.iter().all(is_valid) && runs.is_sorted_by(is_before)
+}
+
+/// One keyspace of a backup.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StoredKeyspace {
+    pub definition: Definition,
+    /// The highest timestamp that the owners had issued or stored when they were read, as the number of an [`Hlc`].
+    pub clock: u64,
+    /// Ordered by partition and bucket. Buckets outside all runs have no records.
+    pub runs: Vec<StoredRun>,
+}
+
+/// An object with records, and its place in a backup. [`Repository::records`](crate::Repository::records) reads it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Piece {
+    /// The name of the keyspace.
+    pub keyspace: String,
+    pub keyspace_id: KeyspaceId,
+    pub partition: PartitionId,
+    pub buckets: Range<u16>,
+    pub object: Object,
+}
+
+/// Sums over objects.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Totals {
+    pub objects: u64,
+    /// The number of records, with tombstones and expired values.
+    pub records: u64,
+    /// The number of keys that had a value when their object was written.
+    pub living: u64,
+    /// The size of the content.
+    pub bytes: u64,
+    /// The size of the files.
+    pub stored_bytes: u64,
+}
+
+impl Totals {
+    pub(crate) fn of<'a>(objects: impl IntoIterator<Item = &'a Object>) -> Self {
+        objects.into_iter().fold(Self::default(), |sum, object| Self {
+            objects: sum.objects + 1,
+            records: sum.records + u64::from(object.records),
+            living: sum.living + u64::from(object.living),
+            bytes: sum.bytes + u64::from(object.bytes),
+            stored_bytes: sum.stored_bytes + u64::from(object.stored_bytes),
+        })
+    }
+}
+
+impl StoredKeyspace {
+    /// The highest timestamp that the owners had issued or stored when they were read.
+    #[must_use]
+    pub const fn highest_clock(&self) -> Hlc {
+        Hlc(self.clock)
+    }
+
+    #[must_use]
+    pub fn totals(&self) -> Totals {
+        Totals::of(self.runs.iter().flat_map(|run| &run.objects))
+    }
+
+    /// All objects, in the order of their keys. The order is fixed, so a restore can resume at an index.
+    pub fn pieces(&self) -> impl Iterator<Item = Piece> {
+        self.runs.iter().flat_map(|run| self.pieces_of(run))
+    }
+
+    pub(crate) fn pieces_of(&self, run: &StoredRun) -> Vec<Piece> {
+        let piece = |object: &Object| Piece {
+            keyspace: self.definition.name.clone(),
+            keyspace_id: KeyspaceId(self.definition.id),
+            partition: PartitionId(run.partition),
+            buckets: run.buckets.clone(),
+            object: *object,
+        };
+        run.objects.iter().map(piece).collect()
+    }
+}
+
+/// An uploaded plugin of a backup. [`Repository::plugin`](crate::Repository::plugin) reads its component.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StoredPlugin {
+    pub info: PluginInfo,
+    pub object: Object,
+}
+
+/// A finished backup. Its names are checked when it is read, so they are safe in paths and on a terminal.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Manifest {
+    pub name: String,
+    /// Random. It tells this backup from an earlier one of the same name.
+    pub id: u128,
+    /// Higher than that of all backups that were finished when this one began. It orders backups without a clock.
+    pub sequence: u64,
+    pub cluster: u128,
+    pub partition_bits: u8,
+    /// The backup holds all writes that were acknowledged before this time, in Unix milliseconds.
+    pub began_ms: u64,
+    pub ended_ms: u64,
+    /// The schedule that created the backup.
+    pub schedule: Option<String>,
+    /// The number of hints that were pending when the backup began.
+    pub hints: u64,
+    /// The size of the objects that this backup uploaded.
+    pub bytes_sent: u64,
+    /// The size of the objects that the repository already had.
+    pub bytes_reused: u64,
+    pub keyspaces: Vec<StoredKeyspace>,
+    pub plugins: Vec<StoredPlugin>,
+    /// The users, in a form that only a cluster reads. `None` in a repository without encryption.
+    pub users: Option<Vec<u8>>,
+}
+
+/// A manifest without its runs.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Summary {
+    pub name: String,
+    pub id: u128,
+    pub sequence: u64,
+    pub cluster: u128,
+    pub began_ms: u64,
+    pub ended_ms: u64,
+    pub schedule: Option<String>,
+    pub hints: u64,
+    pub bytes_sent: u64,
+    pub bytes_reused: u64,
+    pub keyspaces: Vec<Definition>,
+    pub totals: Totals,
+}
+
+impl Manifest {
+    #[must_use]
+    pub fn keyspace(&self, name: &str) -> Option<&StoredKeyspace> {
+        self.keyspaces.iter().find(|keyspace| keyspace.definition.name == name)
+    }
+
+    /// The uploaded plugin that a keyspace uses. `None` if its plugin is built in.
+    #[must_use]
+    pub fn plugin_of(&self, definition: &Definition) -> Option<&StoredPlugin> {
+        self.plugins.iter().find(|plugin| plugin.info.hash == definition.resolver_hash)
+    }
+
+    /// The objects of `keyspace` that may hold records with this partition key. They hold other records too.
+    #[must_use]
+    pub fn pieces_of_key(&self, keyspace: &StoredKeyspace, partition_key: &[u8]) -> Vec<Piece> {
+        let partition_key = Bytes::copy_from_slice(partition_key);
+        let key = Key { keyspace: KeyspaceId(keyspace.definition.id), partition_key, sort_key: Bytes::new() };
+        let place = key.place(self.partition_bits);
+        let holds = |run: &&StoredRun| run.partition == place.partition.0 && run.buckets.contains(&place.bucket);
+        keyspace.runs.iter().find(holds).map(|run| keyspace.pieces_of(run)).unwrap_or_default()
+    }
+
+    /// The sums over all keyspaces and plugins.
+    #[must_use]
+    pub fn totals(&self) -> Totals {
+        Totals::of(self.objects())
+    }
+
+    #[must_use]
+    pub fn summary(&self) -> Summary {
+        Summary {
+            name: self.name.clone(),
+            id: self.id,
+            sequence: self.sequence,
+            cluster: self.cluster,
+            began_ms: self.began_ms,
+            ended_ms: self.ended_ms,
+            schedule: self.schedule.clone(),
+            hints: self.hints,
+            bytes_sent: self.bytes_sent,
+            bytes_reused: self.bytes_reused,
+            keyspaces: self.keyspaces.iter().map(|keyspace| keyspace.definition.clone()).collect(),
+            totals: self.totals(),
+        }
+    }
+
+    pub(crate) fn objects(&self) -> impl Iterator<Item = &Object> {
+        let runs = self.keyspaces.iter().flat_map(|keyspace| &keyspace.runs);
+        runs.flat_map(|run| &run.objects).chain(self.plugins.iter().map(|plugin| &plugin.object))
+    }
+
+    /// Checks a manifest that was read as the backup `name`.
+    pub(crate) fn check(&self, name: &str) -> Result<()> {
+        let has_names = self.name == name
+            && self.schedule.as_deref().is_none_or(is_name)
+            && are_valid(self.keyspaces.iter().map(|keyspace| &keyspace.definition));
+        // A backup has the plugins of its beginning and of its end.
+        let has_plugins = self.plugins.len() <= 2 * PLUGINS_MAX
+            && self.plugins.iter().all(|plugin| plugin.info.is_valid() && plugin.object.is_valid());
+        let has_numbers = (1..=16).contains(&self.partition_bits)
+            && self.began_ms.max(self.ended_ms) <= Hlc::LAST.ms()
+            && self.keyspaces.iter().all(|keyspace| are_valid_runs(&keyspace.runs, self.partition_bits));
+        if has_names && has_plugins && has_numbers {
+            return Ok(());
+        }
+        Err(Error::damaged(&manifest_path(name), "it has an invalid name or number"))
+    }
+}

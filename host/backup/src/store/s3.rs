@@ -1,0 +1,250 @@
+//! A repository below a prefix of an S3 bucket.
+
+use super::http::{Failure, Http};
+use super::{LISTED_MAX, Listed, Store, too_large, too_many};
+use crate::error::{Error, ErrorKind, Result, shown};
+use crate::target::{Credentials, Target, read_credential};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use mks_tls::WebTls;
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Setting};
+use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
+use object_store::path::Path;
+use object_store::{ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig};
+use tokio::runtime::Runtime;
+use tokio::task::JoinSet;
+
+/// The variables by which AWS gives a pod or a container its role. Only [`Credentials::Instance`] reads them.
+const ROLE_VARIABLES: [(&str, Setting); 5] = [
+    ("AWS_WEB_IDENTITY_TOKEN_FILE", Setting::WebIdentityTokenFile),
+    ("AWS_ROLE_ARN", Setting::RoleArn),
+    ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", Setting::ContainerCredentialsRelativeUri),
+    ("AWS_CONTAINER_CREDENTIALS_FULL_URI", Setting::ContainerCredentialsFullUri),
+    ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", Setting::ContainerAuthorizationTokenFile),
+];
+
+pub(super) struct S3 {
+    client: AmazonS3,
+    bucket: String,
+    /// Empty, or with a slash at its end.
+    prefix: String,
+    /// The server, as errors name it.
+    server: String,
+    /// Signatures hash each upload, and TLS encrypts it. This runtime keeps both off the caller's thread.
+    runtime: Option<Runtime>,
+}
+
+/// Leaves out the client, which holds the credential.
+impl std::fmt::Debug for S3 {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "s3://{}/{}", self.bucket, self.prefix)
+    }
+}
+
+impl Drop for S3 {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+impl S3 {
+    pub(super) fn new(target: &Target, bucket: &str, prefix: &str) -> Result<Self> {
+        let is_http = target.endpoint.as_ref().is_some_and(|endpoint| endpoint.starts_with("http://"));
+        let tls = (!is_http).then(|| WebTls::new(target.ca_file.as_deref())).transpose();
+        let tls = tls.map_err(|error| Error::invalid(shown(error), "Set `ca_file` to the CA of the S3 server"))?;
+        let mut builder = with_credentials(AmazonS3Builder::new(), target)?
+            .with_bucket_name(bucket)
+            .with_http_connector(Http::new(tls))
+            // The repository retries, and reports why it waits.
+            .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
+            .with_disable_bulk_delete(true);
+        if let Some(region) = &target.region {
+            builder = builder.with_region(region);
+        }
+        if let Some(endpoint) = &target.endpoint {
+            builder = builder.with_endpoint(endpoint);
+        }
+        let failed = |error: String| Error::invalid(format!("can't start the S3 client: {error}"), "Check the target");
+        let client = builder.build().map_err(|error| failed(shown(error)))?;
+        let mut runtime = tokio::runtime::Builder::new_multi_thread();
+        let runtime = runtime.worker_threads(1).thread_name("mks-s3").enable_io().enable_time().build();
+        Ok(Self {
+            client,
+            bucket: bucket.to_owned(),
+            prefix: if prefix.is_empty() { String::new() } else { format!("{prefix}/") },
+            server: target.endpoint.clone().unwrap_or_else(|| "AWS S3".into()),
+            runtime: Some(runtime.map_err(|error| failed(shown(error)))?),
+        })
+    }
+
+    /// Runs a request on the runtime of this store. Dropping the future aborts the request.
+    async fn run<T, F>(&self, path: &str, request: impl FnOnce(AmazonS3, Path) -> F) -> Result<T, Option<Failure>>
+    where
+        T: Send + 'static,
+        F: Future<Output = object_store::Result<T>> + Send + 'static,
+    {
+        let (runtime, path) = (self.runtime.as_ref().ok_or(None)?, Path::parse(format!("{}{path}", self.prefix)));
+        let mut task = JoinSet::new();
+        task.spawn_on(request(self.client.clone(), path.map_err(|_| None)?), runtime.handle());
+        task.join_next().await.and_then(Result::ok).ok_or(None)?.map_err(|error| failure_in(&error))
+    }
+
+    /// Explains a failed request. `None` stands for an answer that the S3 client could not parse.
+    fn explain(&self, verb: &str, path: &str, failure: Option<Failure>) -> Error {
+        let (server, action) = (&self.server, format!("{verb} {self:?}{path}"));
+        let (kind, problem, remedy) = match failure {
+            Some(Failure::Refused { status, code, region }) => {
+                let (kind, problem, remedy) = classify(status.as_u16(), &code, region.as_deref());
+                let answer = if code.is_empty() { status.to_string() } else { code };
+                (kind, format!("{server} {problem} ({answer})"), remedy)
+            }
+            Some(Failure::Connection(why)) => {
+                let remedy = "Check the endpoint, the network and the server";
+                (ErrorKind::Unreachable, format!("{server} is unreachable ({})", shown(why)), remedy.into())
+            }
+            Some(Failure::Tls(why)) => {
+                let remedy = "Check the host and the scheme of the endpoint, and set `ca_file` to the server's CA";
+                (ErrorKind::Invalid, format!("TLS with {server} failed ({})", shown(why)), remedy.into())
+            }
+            Some(Failure::TooLarge) => return too_large(path),
+            None => (ErrorKind::Store, format!("{server} does not answer like S3"), NOT_S3.into()),
+        };
+        Error::new(kind, format!("can't {action}: {problem}"), remedy)
+    }
+}
+
+const NOT_S3: &str = "Check that the endpoint is the S3 port of the server, and read the server's log";
+
+fn with_credentials(mut builder: AmazonS3Builder, target: &Target) -> Result<AmazonS3Builder> {
+    if target.credentials == Credentials::Instance {
+        let set = ROLE_VARIABLES.into_iter().filter_map(|(name, setting)| Some((setting, std::env::var(name).ok()?)));
+        return Ok(set.fold(builder, |builder, (setting, value)| builder.with_config(setting, value)));
+    }
+    // `Target::location` has checked that both keys have a file. Without them, the client would ask the cloud.
+    for (name, file, setting) in [
+        ("access_key_file", &target.access_key_file, Setting::AccessKeyId),
+        ("secret_key_file", &target.secret_key_file, Setting::SecretAccessKey),
+        ("session_token_file", &target.session_token_file, Setting::Token),
+    ] {
+        if let Some(file) = file {
+            builder = builder.with_config(setting, read_credential(name, file)?);
+        }
+    }
+    Ok(builder)
+}
+
+fn failure_in(error: &(dyn std::error::Error + 'static)) -> Option<Failure> {
+    std::iter::successors(Some(error), |error| error.source()).find_map(|error| error.downcast_ref().cloned())
+}
+
+/// Whether the bucket exists, but the file does not.
+fn is_absent(failure: Option<&Failure>) -> bool {
+    matches!(failure, Some(Failure::Refused { code, .. }) if code == "NoSuchKey")
+}
+
+/// The kind of an error answer, what it says about the server, and the remedy.
+fn classify(status: u16, code: &str, region: Option<&str>) -> (ErrorKind, &'static str, String) {
+    let (kind, problem, remedy) = match (status, code) {
+        (_, "NoSuchBucket") => (ErrorKind::NoBucket, "has no such bucket", "Create the bucket, or correct the url"),
+        (_, "ExpiredToken" | "TokenRefreshRequired") => {
+            (ErrorKind::Credential, "says that the credential has expired", "Save a new one in the credential files")
+        }
+        (_, "InvalidAccessKeyId" | "InvalidToken" | "InvalidTokenId" | "InvalidClientTokenId") | (401, _) => (
+            ErrorKind::Credential,
+            "does not know the credential, which is wrong or has expired",
+            "Save a valid one in the credential files",
+        ),
+        (_, "SignatureDoesNotMatch") => {
+            (ErrorKind::Credential, "rejects the secret key", "Save the secret of this access key in `secret_key_file`")
+        }
+        (_, "RequestTimeTooSkewed") => {
+            (ErrorKind::Store, "has another time", "Correct the clock of this machine (NTP)")
+        }
+        (301 | 307, _) | (_, "AuthorizationHeaderMalformed" | "InvalidRegion") => {
+            let remedy = format!("Set `region` to {}, and check the endpoint", region.unwrap_or("that of the bucket"));
+            return (ErrorKind::Invalid, "has the bucket in another region", remedy);
+        }
+        (507, _) | (_, "QuotaExceeded" | "XMinioAdminBucketQuotaExceeded") => {
+            (ErrorKind::Full, "has no space left", "Free space or raise the quota there, or delete old backups")
+        }
+        (403, _) => (
+            ErrorKind::Denied,
+            "denies access",
+            "Allow this credential to get, put, list and delete objects below the prefix",
+        ),
+        (429 | 503, _) => (ErrorKind::Unreachable, "is overloaded or not ready", "Try later, or with a lower rate"),
+        (408 | 409 | 500 | 502 | 504, _) | (_, "RequestTimeout" | "IncompleteBody" | "XAmzContentSHA256Mismatch") => {
+            (ErrorKind::Unreachable, "failed", "Check the network, and read the server's log")
+        }
+        _ => (ErrorKind::Store, "refuses the request", NOT_S3),
+    };
+    (kind, problem, remedy.into())
+}
+
+#[async_trait::async_trait]
+impl Store for S3 {
+    async fn get(&self, path: &str, bytes_max: u64) -> Result<Option<Bytes>> {
+        match self.run(path, |client, path| async move { client.get(&path).await?.bytes().await }).await {
+            Ok(content) if content.len() as u64 > bytes_max => Err(too_large(path)),
+            Ok(content) => Ok(Some(content)),
+            Err(failure) if is_absent(failure.as_ref()) => Ok(None),
+            Err(failure) => Err(self.explain("read", path, failure)),
+        }
+    }
+
+    async fn put(&self, path: &str, content: Bytes) -> Result<()> {
+        let put = self.run(path, |client, path| async move { client.put(&path, content.into()).await });
+        put.await.map(drop).map_err(|failure| self.explain("write", path, failure))
+    }
+
+    async fn put_new(&self, path: &str, content: Bytes) -> Result<bool> {
+        // Some servers ignore the condition of a put, and others refuse it.
+        match self.get(path, super::FILE_BYTES_MAX).await {
+            Ok(None) => {}
+            Err(error) if !error.is_of_one_file() => return Err(error),
+            _ => return Ok(false),
+        }
+        let payload = content.clone().into();
+        let put = |client: AmazonS3, path| async move { client.put_opts(&path, payload, PutMode::Create.into()).await };
+        match self.run(path, put).await {
+            Ok(_) => Ok(true),
+            Err(Some(Failure::Refused { status, .. })) if matches!(status.as_u16(), 304 | 412) => Ok(false),
+            Err(Some(Failure::Refused { status, .. })) if status == 501 => self.put(path, content).await.map(|()| true),
+            Err(failure) => Err(self.explain("write", path, failure)),
+        }
+    }
+
+    async fn remove(&self, path: &str) -> Result<()> {
+        match self.run(path, |client, path| async move { client.delete(&path).await }).await {
+            Err(failure) if !is_absent(failure.as_ref()) => Err(self.explain("remove", path, failure)),
+            _ => Ok(()),
+        }
+    }
+
+    async fn list(&self, folder: &str) -> Result<Vec<Listed>> {
+        let list = |client: AmazonS3, folder: Path| async move {
+            let skipped = folder.as_ref().len() + 1;
+            let files = client.list(Some(&folder)).take(LISTED_MAX + 1).map_ok(|file| {
+                let name = file.location.as_ref().get(skipped..).unwrap_or_default().to_owned();
+                Listed { name, bytes: file.size }
+            });
+            files.try_collect::<Vec<_>>().await
+        };
+        let files = self.run(folder, list).await.map_err(|failure| self.explain("list", folder, failure))?;
+        if files.len() > LISTED_MAX { Err(too_many(folder)) } else { Ok(files) }
+    }
+
+    async fn top(&self) -> Result<Vec<String>> {
+        let prefix = self.prefix.clone();
+        let list = |client: AmazonS3, _| async move {
+            let options = PaginatedListOptions { delimiter: Some("/".into()), ..PaginatedListOptions::default() };
+            let page = client.list_paginated(Some(&prefix), options).await?.result;
+            let paths = page.common_prefixes.into_iter().chain(page.objects.into_iter().map(|file| file.location));
+            // Web consoles create a folder as an empty file that is named like the prefix.
+            Ok(paths.filter_map(|path| Some(path.as_ref().strip_prefix(&prefix)?.to_owned())).collect())
+        };
+        self.run("", list).await.map_err(|failure| self.explain("list", "", failure))
+    }
+}

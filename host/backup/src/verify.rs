@@ -1,0 +1,191 @@
+//! Checks that a backup can be read, and notes damaged objects so that the next backup replaces them.
+
+use crate::error::{Error, ErrorKind, Result};
+use crate::files::{Inventory, each};
+use crate::layout::ObjectId;
+use crate::manifest::{Manifest, Object, Piece, StoredPlugin, Summary};
+use crate::object::{describe, parse};
+use crate::repository::{Found, Repository};
+use bytes::Bytes;
+use futures_util::TryStreamExt as _;
+use mks_logic::model::id::PartitionId;
+use std::collections::BTreeSet;
+use std::fmt;
+
+/// The most names of other backups that one line shows.
+const NAMES_SHOWN_MAX: usize = 8;
+
+/// What a damaged object held.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Affected {
+    Records {
+        keyspace: String,
+        partition: PartitionId,
+        records: u32,
+    },
+    /// A plugin, as `name@version`.
+    Plugin(String),
+}
+
+/// A missing or damaged object. It displays as one line.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Damage {
+    pub object: ObjectId,
+    /// Names the file, and what is wrong with it.
+    pub problem: String,
+    pub affected: Affected,
+    /// The other backups that need the object.
+    pub other_backups: Vec<String>,
+    /// Whether the repository now has a note that keeps later backups from reusing the object.
+    pub is_noted: bool,
+}
+
+impl fmt::Display for Damage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let affected = match &self.affected {
+            Affected::Records { keyspace, partition, records } => describe(keyspace, *partition, *records),
+            Affected::Plugin(name) => format!("the plugin {name}"),
+        };
+        write!(f, "{}. Affected: {affected}. ", self.problem)?;
+        if !self.other_backups.is_empty() {
+            let (named, more) = self.other_backups.split_at(self.other_backups.len().min(NAMES_SHOWN_MAX));
+            let more = if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
+            write!(f, "Other backups that need it: {}{more}. ", named.join(", "))?;
+        }
+        let first = if self.is_noted { "Create" } else { "Remove the file, and create" };
+        write!(f, "{first} a new backup: it writes the file again if the cluster still has the same data")
+    }
+}
+
+/// The result of [`Repository::verify`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Verified {
+    pub backup: Summary,
+    pub damage: Vec<Damage>,
+    /// Set if the header of the repository is missing or damaged. Backups can still be read.
+    pub header: Option<Error>,
+}
+
+impl Verified {
+    #[must_use]
+    pub const fn is_intact(&self) -> bool {
+        self.damage.is_empty() && self.header.is_none()
+    }
+}
+
+/// What is checked as a whole.
+enum Unit {
+    Run { pieces: Vec<Piece>, digest: u128 },
+    Plugin(StoredPlugin),
+}
+
+impl Repository {
+    /// Checks that all objects of a backup exist and have their sizes. With `deep`, it also reads each one, and checks
+    /// its hash, its records and the digest of its run. Damage does not stop the check.
+    ///
+    /// `progress` gets the number of checked objects, and the number of all.
+    ///
+    /// # Errors
+    /// Those of [`Self::manifest`], or if the store fails.
+    pub async fn verify(&self, name: &str, deep: bool, mut progress: impl FnMut(u64, u64) + Send) -> Result<Verified> {
+        let manifest = self.manifest(name).await?;
+        let (backup, noted) = (manifest.summary(), self.files.noted().await?);
+        // Objects outside this inventory are read.
+        let mut trusted = if deep { Inventory::default() } else { self.files.inventory().await? };
+        trusted.0.retain(|id, _| !noted.contains(id));
+        let (mut damage, mut checked) = (Vec::new(), 0);
+        let mut results = each(units(&manifest), |unit| self.check(unit, &trusted));
+        while let Some((objects, found)) = results.try_next().await? {
+            checked += objects;
+            damage.extend(found);
+            progress(checked, backup.totals.objects);
+        }
+        if !damage.is_empty() {
+            self.explain_damage(&backup, &mut damage).await?;
+        }
+        let header = (!matches!(self.find().await?, Found::Intact(_))).then(|| {
+            let problem = "damaged file mks-backup.json: it is missing, or not what was written. No backup is affected";
+            Error::new(ErrorKind::Damaged, problem, "Create a new backup: it writes the file again")
+        });
+        Ok(Verified { backup, damage, header })
+    }
+
+    /// Returns the number of objects of `unit`, and the damaged ones.
+    async fn check(&self, unit: Unit, trusted: &Inventory) -> Result<(u64, Vec<Damage>)> {
+        let (pieces, expected) = match unit {
+            Unit::Run { pieces, digest } => (pieces, digest),
+            Unit::Plugin(plugin) if trusted.has(&plugin.object) => return Ok((1, Vec::new())),
+            Unit::Plugin(plugin) => {
+                let error = self.read_component(&plugin).await.err();
+                let affected = Affected::Plugin(plugin.info.full_name());
+                let found = error.map(|error| damage(&plugin.object, affected, error)).transpose()?;
+                return Ok((1, found.into_iter().collect()));
+            }
+        };
+        let (mut found, mut digests) = (Vec::new(), Vec::new());
+        for piece in &pieces {
+            if !trusted.has(&piece.object) {
+                let owned = piece.clone();
+                match self.read_object(piece.object, move |content| parse(&owned, content, |_, _| ())).await {
+                    Ok(digest) => digests.push(digest),
+                    Err(error) => found.push(damage(&piece.object, records_of(piece), error)?),
+                }
+            }
+        }
+        if digests.len() == pieces.len() && digests.into_iter().fold(0, u128::wrapping_add) != expected {
+            for piece in &pieces {
+                let error = Error::damaged(&piece.object.id.path(), "its records do not have the digest of their run");
+                found.push(damage(&piece.object, records_of(piece), error)?);
+            }
+        }
+        Ok((pieces.len() as u64, found))
+    }
+
+    /// Finds the other backups that need the damaged objects, and notes the objects in the repository.
+    async fn explain_damage(&self, backup: &Summary, damage: &mut [Damage]) -> Result<()> {
+        let mut still_exists = false;
+        let visit = |other: Manifest| {
+            if other.name == backup.name {
+                still_exists = other.id == backup.id;
+                return;
+            }
+            let needed: BTreeSet<ObjectId> = other.objects().map(|object| object.id).collect();
+            for damage in damage.iter_mut().filter(|damage| needed.contains(&damage.object)) {
+                damage.other_backups.push(other.name.clone());
+            }
+        };
+        self.visit_manifests(visit).await?;
+        if !still_exists {
+            return Err(self.no_backup(&backup.name));
+        }
+        for damage in damage {
+            // A caller that may only read still gets its report.
+            damage.is_noted = self.files.put(&damage.object.note_path(), Bytes::new()).await.is_ok();
+            if !damage.is_noted {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn units(manifest: &Manifest) -> Vec<Unit> {
+    let mut units = Vec::new();
+    for keyspace in &manifest.keyspaces {
+        units.extend(keyspace.runs.iter().map(|run| Unit::Run { pieces: keyspace.pieces_of(run), digest: run.digest }));
+    }
+    units.extend(manifest.plugins.iter().cloned().map(Unit::Plugin));
+    units
+}
+
+fn records_of(piece: &Piece) -> Affected {
+    Affected::Records { keyspace: piece.keyspace.clone(), partition: piece.partition, records: piece.object.records }
+}
+
+/// Turns the error of a damaged object into a finding. Any other error ends the verification.
+fn damage(object: &Object, affected: Affected, error: Error) -> Result<Damage> {
+    if error.kind() != ErrorKind::Damaged {
+        return Err(error);
+    }
+    Ok(Damage { object: object.id, problem: error.problem, affected, other_backups: Vec::new(), is_noted: false })
+}
