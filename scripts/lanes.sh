@@ -14,6 +14,14 @@ declare -A lane_pattern=(
   [fresh-seeds]='^tests/sim:sim fresh_seeds_hold$'
 )
 
+# Installs an S3 server, which tests find as `minio` on their PATH. Without micromamba, those tests are skipped.
+need_s3_server() {
+  local prefix
+  prefix=$(conda_package minio-server 2025.01.20.14.49.07) || return 0
+  mkdir -p "$tools/usr/bin"
+  ln -sf "$prefix/bin/minio" "$tools/usr/bin/minio"
+}
+
 # Installs the tools of the lane $1.
 need_lane_tools() {
   case $1 in
@@ -22,6 +30,7 @@ need_lane_tools() {
       # For tests of power cuts and network partitions. Without these tools, those tests are skipped.
       ! can_install || need_programs fusermount3:fuse3
       [ "$(id -u)" != 0 ] || need_programs ip:iproute2 nft:nftables
+      need_s3_server
       ;;
     languages)
       need_programs clang wasm-ld:lld npm
@@ -32,7 +41,7 @@ need_lane_tools() {
       need_programs ps:procps ip:iproute2 strace systemd-analyze:systemd chromium chromedriver:chromium-driver
       unpack_servers haproxy prometheus
       ;;
-    kubernetes) [ "$(id -u)" != 0 ] || { need_package_tools; need_programs ip:iproute2 nft:nftables openssl; } ;;
+    kubernetes) [ "$(id -u)" != 0 ] || { need_package_tools; need_programs ip:iproute2 nft:nftables openssl; need_s3_server; } ;;
     bench)
       unpack_servers etcd-server redis-tools
       # The package redis-server contains only this link and the service.
