@@ -268,6 +268,66 @@ tests:
         eval_time: 40m
         exp_samples: []
 
+  - name: MksBackupOverdue fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_backup_schedule_age_seconds{instance="1", target="offsite"}', values: 7000+60x60}
+      - {series: 'mks_backup_schedule_period_seconds{instance="1", target="offsite"}', values: 3600x60}
+      - {series: 'mks_backup_schedule_age_seconds{instance="2", target="offsite"}', values: 7000+60x60}
+      - {series: 'mks_backup_schedule_period_seconds{instance="2", target="offsite"}', values: 3600x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksBackupOverdue", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+  # Node 2 is cut off, and has not heard of the latest backups.
+  - name: MksBackupOverdue is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_backup_schedule_age_seconds{instance="1", target="offsite"}', values: 3600+60x60}
+      - {series: 'mks_backup_schedule_period_seconds{instance="1", target="offsite"}', values: 3600x60}
+      - {series: 'mks_backup_schedule_age_seconds{instance="2", target="offsite"}', values: 9000+60x60}
+      - {series: 'mks_backup_schedule_period_seconds{instance="2", target="offsite"}', values: 3600x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksBackupOverdue", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
+  - name: MksBackupFails fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_backup_schedule_failing{instance="1", target="offsite"}', values: 1x60}
+      - {series: 'mks_backup_schedule_failing{instance="2", target="offsite"}', values: 1x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksBackupFails", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+  - name: MksBackupFails is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_backup_schedule_failing{instance="1", target="offsite"}', values: 0x30 1x10}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksBackupFails", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
+  - name: MksRestoreUnfinished fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_restores{instance="1"}', values: 2x130}
+      - {series: 'mks_restores{instance="2"}', values: 2x130}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksRestoreUnfinished", alertstate="firing"})
+        eval_time: 125m
+        exp_samples: [{value: 1}]
+  - name: MksRestoreUnfinished is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_restores', values: 0x30 2x100}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksRestoreUnfinished", alertstate="firing"})
+        eval_time: 125m
+        exp_samples: []
+
   - name: MksCritical fires
     interval: 1m
     input_series:
@@ -301,6 +361,7 @@ tests:
     input_series:
       - {series: 'mks_warnings{code="CERTIFICATE_EXPIRES", severity="warning"}', values: 0x60}
       - {series: 'mks_warnings{code="MOVING", severity="note"}', values: 1x60}
+      - {series: 'mks_warnings{code="BACKUP_FAILED", severity="warning"}', values: 1x60}
     promql_expr_test:
       - expr: count(ALERTS{alertname="MksWarning", alertstate="firing"})
         eval_time: 40m

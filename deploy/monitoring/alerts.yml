@@ -125,6 +125,31 @@ groups:
           summary: "A plugin is in quarantine."
           command: mks plugin list
 
+      - alert: MksBackupOverdue
+        expr: |
+          min by (job, target) (mks_backup_schedule_age_seconds - 2 * mks_backup_schedule_period_seconds) > 0
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "The latest backup to {{ $labels.target }} is older than two periods of its schedule."
+          command: mks doctor
+
+      - alert: MksBackupFails
+        expr: max by (job, target) (mks_backup_schedule_failing) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Scheduled backups to {{ $labels.target }} fail."
+          command: mks doctor
+
+      - alert: MksRestoreUnfinished
+        expr: max by (job) (mks_restores) > 0
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: "A restore has kept keyspaces closed to clients for two hours: {{ $value }}."
+          command: mks doctor
+
       # Excludes warnings that have their own alert. MksNotReady covers a starting node, and gives it more time.
       - alert: MksCritical
         expr: |
@@ -137,7 +162,7 @@ groups:
           command: mks doctor
 
       - alert: MksWarning
-        expr: mks_warnings{severity="warning", code!~"NODE_DOWN|CLOCK_OFFSET|DISK_LOW"} > 0
+        expr: mks_warnings{severity="warning", code!~"NODE_DOWN|CLOCK_OFFSET|DISK_LOW|BACKUP_(OVERDUE|FAILED)|RESTORING"} > 0
         for: 15m
         labels: {severity: warning}
         annotations:

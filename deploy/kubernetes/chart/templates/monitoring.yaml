@@ -44,5 +44,5 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: {{ toJson .Values.alerts.labels }}
 spec:
-  {{- .Files.Get "files/alerts.yml" | replace "by (job)" "by (job, namespace)" | nindent 2 }}
+  {{- .Files.Get "files/alerts.yml" | replace "by (job" "by (namespace, job" | nindent 2 }}
 {{- end }}
