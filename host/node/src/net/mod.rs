@@ -117,6 +117,8 @@ pub async fn accept<F, Fut>(
         if stream.set_nodelay(true).is_err() {
             continue;
         }
+        // Connections that have ended must not count towards the limit.
+        while connections.try_join_next().is_some() {}
         if connections.len() >= connections_max {
             metrics.connection_refused(surface);
             while spare.try_join_next().is_some() {}
