@@ -4,7 +4,7 @@ use prost::Message;
 use std::path::PathBuf;
 
 /// The files that server reflection exposes to clients. The others are internal.
-const PUBLIC: [&str; 3] = ["mks/v1/kv.proto", "mks/v1/admin.proto", "mks/v1/access.proto"];
+const PUBLIC: [&str; 4] = ["mks/v1/kv.proto", "mks/v1/admin.proto", "mks/v1/access.proto", "mks/v1/backup.proto"];
 const PRIVATE: [&str; 2] = ["mks/v1/peer.proto", "mks/v1/forward.proto"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -20,4 +20,5 @@ pub mod protocol;
 mod testing;
 pub mod replica;
 pub mod coordinator;
+pub mod backup;
 pub mod node;

@@ -55,6 +55,10 @@ impl Digests for NoDigests {
         None
     }
 
+    fn keyspace_digests(&self, _: PartitionId, _: KeyspaceId) -> BucketDigests {
+        BucketDigests::new()
+    }
+
     fn corrections(&self, _: PartitionId, _: u16, _: &BTreeMap<(KeyspaceId, Epoch), u128>) -> Vec<Delta> {
         Vec::new()
     }

@@ -192,6 +192,7 @@ impl Clients {
             connection: 1 + client as u64,
             session: None,
             condition: None,
+            restores: false,
         };
         let request = self.page_of(request, node, sim);
         let request = endings::with_lifetime(request, sim, &mut self.endings);
@@ -436,7 +437,7 @@ pub fn parts(request: &Request) -> Vec<(&Key, Action)> {
             items.iter().map(|i| (&i.key, Action::Write(i.value.as_ref().map(|v| number(v))))).collect()
         }
         // These operations name no individual keys. For range reads and scans, `lists::parts` finds the keys.
-        Operation::List(_) | Operation::Watch(_) => Vec::new(),
+        Operation::List(_) | Operation::Watch(_) | Operation::Pack(_) => Vec::new(),
         Operation::PutState { .. } => unreachable!("no workload imports states"),
     }
 }

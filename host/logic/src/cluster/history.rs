@@ -83,6 +83,7 @@ impl Entry {
             }
             Self::DropKeyspace { keyspace, .. } => format!("keyspace {keyspace:?} was dropped"),
             Self::Access { change, .. } => change.to_string(),
+            Self::Backup { change } => return change.history_text(),
             Self::Advance => PERIODIC.to_string(),
             Self::Change { request, .. } => request.to_string(),
             Self::Left { node } => format!("{node} has left"),

@@ -52,7 +52,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn create_keyspace(&mut self, keyspace: &Keyspace) -> Result<Applied, Refusal> {
+    pub(super) fn create_keyspace(&mut self, keyspace: &Keyspace) -> Result<KeyspaceId, Refusal> {
         keyspace.check(self.owners_max(self.formed()?))?;
         self.check_typed_lifetime(keyspace)?;
         self.check_kind(keyspace)?;
@@ -73,7 +73,7 @@ impl State {
         self.keyspace_next = next;
         self.keyspaces.insert(id, self.with_quarantine_flag(keyspace));
         self.advance();
-        Ok(Applied::Keyspace(id))
+        Ok(id)
     }
 
     pub(super) fn alter_keyspace(&mut self, keyspace: &Keyspace) -> Result<Applied, Refusal> {
@@ -134,6 +134,7 @@ impl State {
         self.keyspaces.remove(&id);
         self.shadows.remove(&id);
         self.wanted.remove(&id);
+        self.backups.restores.remove(&id);
         self.advance();
         self.cancel_copies(id);
         Ok(Applied::Keyspace(id))

@@ -19,7 +19,11 @@ use alloc::format;
 /// - 3: [`HELD_NAMES_LEVEL`].
 /// - 4: [`PURGE_LEVEL`].
 /// - 5: [`LINEARIZABLE_LEVEL`].
-pub const LEVEL: u32 = 5;
+/// - 6: [`BACKUP_LEVEL`].
+pub const LEVEL: u32 = 6;
+
+/// From this feature level on, the cluster can take, schedule and restore backups.
+pub const BACKUP_LEVEL: u32 = 6;
 
 /// From this feature level on, the cluster can have linearizable keyspaces, whose writes may have conditions.
 pub const LINEARIZABLE_LEVEL: u32 = 5;

@@ -25,12 +25,13 @@ mod admission;
 mod change;
 mod copies;
 mod held_names;
-mod history;
 mod keyspaces;
 mod pauses;
 mod plain;
 mod plan;
 mod plugins;
+mod backups;
+mod history;
 mod gc;
 mod horizons;
 mod shadows;
@@ -42,6 +43,9 @@ pub mod gossip;
 
 use access::{Access, AccessChange, Credential};
 pub use admission::BootIds;
+pub use backups::{
+    BackupChange, Backups, BeginRestore, Completed, Restore, RestoreMode, Schedule, Timing, check_target_name,
+};
 pub use change::{Change, ChangeRequest, Owners, REMOVED_MAX, Removed};
 pub use gc::{Awaited, CONFIRM_MAX, GcState, Watermark};
 pub use held_names::HeldName;
@@ -49,10 +53,10 @@ use history::Signed;
 pub use history::{Event, HISTORY_MAX};
 pub use horizons::{Horizon, Horizons};
 pub use level::{
-    ACCESS_LEVEL, ADDRESSES_MOVE_LEVEL, DROP_LEVEL, HELD_NAMES_LEVEL, LEVEL, LINEARIZABLE_LEVEL, PAUSE_LEVEL,
-    PURGE_LEVEL, QUERIES_LEVEL,
+    ACCESS_LEVEL, ADDRESSES_MOVE_LEVEL, BACKUP_LEVEL, DROP_LEVEL, HELD_NAMES_LEVEL, LEVEL, LINEARIZABLE_LEVEL,
+    PAUSE_LEVEL, PURGE_LEVEL, QUERIES_LEVEL,
 };
-pub use names::VERSION_BYTES_MAX;
+pub use names::{VERSION_BYTES_MAX, check_name};
 use parts::check_zone;
 pub use parts::{Addresses, Copies, Keyspace, KeyspaceKind, Member, MemberState, PurgeRule};
 pub use plan::{Load, Plan};
@@ -140,6 +144,8 @@ pub struct State {
     /// The cutoffs up to which GC may purge expired values and the tombstones of causal keyspaces. Unused below the
     /// feature level [`PURGE_LEVEL`].
     pub horizons: Horizons,
+    /// Schedules of backups, and running restores. Empty below the feature level [`BACKUP_LEVEL`].
+    pub backups: Backups,
 }
 
 /// One entry of the Raft log that replicates the cluster's configuration (the epoch log).
@@ -365,6 +371,8 @@ pub enum Entry {
         /// A reading of the member's wall clock, in Unix milliseconds.
         wall_ms: u64,
     },
+    /// Changes a schedule of backups, or reports on a backup or a restore. Requires the feature level [`BACKUP_LEVEL`].
+    Backup { change: Box<BackupChange> },
     // Add new variants only here, at the end. Nodes may propose a new variant only once the feature level allows it.
 }
 
@@ -471,7 +479,7 @@ impl State {
                 self.open(*node, member, boot_ids)
             }
             Entry::Form { ring } => self.form(ring),
-            Entry::CreateKeyspace { keyspace } => self.create_keyspace(keyspace),
+            Entry::CreateKeyspace { keyspace } => self.create_keyspace(keyspace).map(Applied::Keyspace),
             Entry::AlterKeyspace { keyspace } => self.alter_keyspace(keyspace),
             Entry::Advance => {
                 self.formed()?;
@@ -515,6 +523,7 @@ impl State {
             Entry::DrainedAt { node, incarnation, watermark, wall_ms } => {
                 self.drain_at(*node, *incarnation, *watermark, *wall_ms).map(|()| Applied::Done)
             }
+            Entry::Backup { change } => self.change_backups(change),
             // `State::apply` has already removed one `Entry::Signed` wrapper, and a second one is invalid.
             Entry::Signed { .. } => Err(Refusal::Invalid("an entry can't be signed twice".to_string())),
         }

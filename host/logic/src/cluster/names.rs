@@ -11,7 +11,10 @@ pub(super) const AT: char = '@';
 
 /// Checks that a name is safe in commands and paths. It must have 1 to [`NAME_BYTES_MAX`] characters from `a-z 0-9 . _
 /// -`, and no leading dot.
-pub(super) fn check_name(what: &str, name: &str) -> Result<(), Refusal> {
+///
+/// # Errors
+/// [`Refusal::Invalid`], which calls the name that of a `what`.
+pub fn check_name(what: &str, name: &str) -> Result<(), Refusal> {
     let allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'.' | b'_' | b'-');
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.starts_with('.') || !name.bytes().all(allowed) {
         return Err(Refusal::Invalid(format!(

@@ -46,8 +46,9 @@ mod tests;
 pub use page::FLUSH_EVERY;
 pub use table::{DigestTable, recompute};
 
-use crate::index::metadata::Row;
+use crate::index::metadata::{RecordMeta, Row};
 use crate::model::id::{BUCKETS, Epoch, KeyspaceId, PartitionId, Place};
+use crate::model::record::Record;
 use crate::port::Batch;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -143,6 +144,9 @@ pub trait Digests: Send + Sync {
     /// digests, so the requested ones may already be merged.
     fn bucket_digests(&self, range: Range) -> Option<BucketDigests>;
 
+    /// Returns each bucket's digest of the records of one keyspace, over all epochs.
+    fn keyspace_digests(&self, partition: PartitionId, keyspace: KeyspaceId) -> BucketDigests;
+
     /// Returns the changes that correct a bucket's digests. The argument `records` holds the correct digest for each
     /// keyspace and epoch, recomputed from the stored records.
     fn corrections(
@@ -189,6 +193,10 @@ impl<H: HoldsDigests> Digests for H {
 
     fn bucket_digests(&self, range: Range) -> Option<BucketDigests> {
         self.with_digests(|table| table.bucket_digests(range))
+    }
+
+    fn keyspace_digests(&self, partition: PartitionId, keyspace: KeyspaceId) -> BucketDigests {
+        self.with_digests(|table| table.keyspace_digests(partition, keyspace))
     }
 
     fn corrections(
@@ -238,6 +246,13 @@ pub fn contribution(key: u64, row: &Row) -> u128 {
     bytes[56] = u8::from(row.tombstone);
     let key = if row.superseded == 0 { key } else { xxh3_64_with_seed(&row.superseded.to_le_bytes(), key) };
     xxh3_128_with_seed(&bytes, key)
+}
+
+/// The sum that all versions of a record add to its bucket's digest.
+#[must_use]
+pub fn record_digest(engine_key: &[u8], record: &Record) -> u128 {
+    let key = key_hash(engine_key);
+    RecordMeta::of(record).rows.iter().fold(0, |sum, row| sum.wrapping_add(contribution(key, row)))
 }
 
 /// Hashes a record's storage key. The hash is an input to the anti-entropy digests: see [`contribution`].

@@ -85,6 +85,11 @@ pub struct Key {
 }
 
 impl PartitionId {
+    /// The lowest storage key that a record in the given bucket of the partition can have.
+    pub(crate) fn bucket_start(self, bucket: u16) -> Bytes {
+        [self.0.to_be_bytes(), bucket.to_be_bytes()].concat().into()
+    }
+
     /// The half-open range of the storage keys of the partition's records. The last partition ends at a bound above
     /// every valid key.
     pub(crate) fn engine_keys(self) -> (Bytes, Bytes) {

@@ -85,6 +85,7 @@ impl Node {
         // Tombstone GC relies on all new writes having timestamps above a minimum. Advance the clock to that minimum,
         // even if it is in the future.
         self.clock.advance_to(self.promised_clock());
+        self.clock.advance_to(self.state.backups.clock_min);
         // Add a per-node offset, so that two coordinators that overwrite the same version choose different timestamps.
         let above = Hlc(above.0.saturating_add(self.me.0 % NODE_SLOTS));
         self.clock.observe(above, now, AHEAD_MAX_MS);

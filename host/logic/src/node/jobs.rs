@@ -147,6 +147,11 @@ impl Node {
                     self.on_decided(step, tag, *decision);
                 }
             }
+            Outcome::Packed(outcome) => {
+                if let Some(JobFor::Own(tag)) = origin {
+                    self.on_packed(step, tag, *outcome);
+                }
+            }
             Outcome::Bound(stored) => self.bound_stored(step, stored),
             Outcome::Hinted(outcome) => self.hint_job_done(step, job, outcome),
             Outcome::Compared(found) => {

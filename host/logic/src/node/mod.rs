@@ -140,6 +140,8 @@ pub(crate) enum Kind {
     Peek(Box<requests::linearizable::Peek>),
     /// A linearizable request that waits for a Paxos round of its key.
     Queued(Box<requests::rounds::Queued>),
+    /// A backup's read of digests or records.
+    Pack(Box<background::pack::PackOp>),
     /// A request that was forwarded to an owner. If the link breaks, a read can go to another owner.
     Forward {
         to: NodeId,
@@ -221,6 +223,7 @@ pub struct Node {
     /// The total size of the values in the requests that wait for a later epoch.
     early_bytes: usize,
     rounds: requests::rounds::Rounds,
+    packs: background::pack::Packs,
     acceptor: acceptor::Acceptor,
     repairs: Repairs,
     hints: Hints,
@@ -279,6 +282,7 @@ impl Node {
             early: VecDeque::new(),
             early_bytes: 0,
             rounds: requests::rounds::Rounds::default(),
+            packs: background::pack::Packs::default(),
             acceptor: acceptor::Acceptor::default(),
             repairs: Repairs::default(),
             hints: Hints::default(),
@@ -405,6 +409,10 @@ impl Node {
             membership.roster(step.now, &self.state.members, &mut datagrams);
             step.datagrams(datagrams);
         }
+        if before.epoch != self.state.epoch {
+            self.forget_packs();
+        }
+        self.restores_cluster(step, &before);
         self.dedup_cluster(step, &before);
         self.acceptor_cluster(step);
         self.sync_cluster(step);

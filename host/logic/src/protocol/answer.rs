@@ -4,6 +4,7 @@ use crate::model::context::Context;
 use crate::model::time::Hlc;
 use crate::model::version::Version;
 use crate::protocol::error::OpError;
+use crate::protocol::pack::Packed;
 use crate::protocol::page::Listed;
 use crate::protocol::watch::Polled;
 use alloc::boxed::Box;
@@ -72,6 +73,8 @@ pub enum Answer {
     },
     /// The changes that a watch request returns.
     Polled(Box<Polled>),
+    /// Digests or stored records for a backup.
+    Packed(Box<Packed>),
     /// The replies to the items of a batch.
     Batch {
         /// One reply for each item, in order.
@@ -80,14 +83,15 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// The size of the stored data that this answer returns to the client. Zero except for gets, CRDT queries and
-    /// listings.
+    /// The size of the stored data that this answer returns to the client. Zero except for gets, CRDT queries, listings
+    /// and the reads of backups.
     #[must_use]
     pub fn read_bytes(&self) -> usize {
         match self {
             Self::Found { versions, .. } => versions.iter().map(Version::value_bytes).sum(),
             Self::Viewed { answer: Some(answer) } => answer.len(),
             Self::Listed { found, .. } => found.iter().map(Listed::bytes).sum(),
+            Self::Packed(packed) => packed.bytes(),
             _ => 0,
         }
     }

@@ -1,5 +1,6 @@
 //! The errors that end a client request.
 
+use crate::cluster::State;
 use crate::model::id::{KeyspaceId, NodeId};
 use crate::model::trail::TRAIL_MAX;
 use crate::model::version::Version;
@@ -120,6 +121,24 @@ pub enum OpError {
          id if needed. If this was a first attempt, correct the client's clock"
     )]
     Forgotten,
+    /// A restore is filling the keyspace, so clients can't use it.
+    #[error(
+        "keyspace {keyspace:?} is closed while it is restored from backup {backup:?}. Nothing was done; try again when \
+         `mks restore --status` no longer lists it"
+    )]
+    Restoring { keyspace: String, backup: String },
+    /// No owner could give a backup complete and correct records. The text says why, and what to do.
+    #[error("{0}")]
+    NotPacked(String),
+}
+
+impl OpError {
+    /// The error for a client's request, if its keyspace is closed for a restore.
+    #[must_use]
+    pub fn if_restoring(state: &State, id: KeyspaceId) -> Option<Self> {
+        let (keyspace, restore) = state.keyspaces.get(&id).zip(state.backups.restores.get(&id))?;
+        Some(Self::Restoring { keyspace: keyspace.name.clone(), backup: restore.backup.clone() })
+    }
 }
 
 fn current_clause(current: Option<&Version>) -> String {

@@ -3,6 +3,7 @@
 
 pub mod exchange;
 pub mod page;
+pub mod pack;
 pub mod session;
 pub mod watch;
 pub mod operation;

@@ -5,10 +5,11 @@
 //! its properties are defined.
 
 use crate::cluster::access::Right;
-use crate::cluster::{PURGE_LEVEL, QUERIES_LEVEL};
+use crate::cluster::{BACKUP_LEVEL, PURGE_LEVEL, QUERIES_LEVEL};
 use crate::model::context::Context;
 use crate::model::id::{Key, KeyspaceId, PartitionId};
 use crate::model::time::Hlc;
+use crate::protocol::pack::Pack;
 use crate::protocol::page::{Listing, Show, Span};
 use crate::protocol::watch::Poll;
 use alloc::boxed::Box;
@@ -36,6 +37,8 @@ pub enum Operation {
     Watch(Box<Poll>),
     /// A request to overwrite a key's CRDT with an exported state. A read with [`Show::States`] exports such states.
     PutState { key: Key, state: Bytes },
+    /// Reads digests or stored records for a backup.
+    Pack(Box<Pack>),
 }
 
 /// What must be true of a key for a put or a delete to be applied. Only linearizable keyspaces accept conditions.
@@ -118,6 +121,7 @@ kinds! {
     Scan: "scan", Read, QUERIES_LEVEL;
     Watch: "watch", Read, QUERIES_LEVEL;
     PutState: "put_state", Write, PURGE_LEVEL;
+    Pack: "pack", Read, BACKUP_LEVEL;
 }
 
 /// The keys that an operation reads or writes.
@@ -165,6 +169,7 @@ impl Operation {
             Self::List(Listing { scans: true, .. }) => OperationKind::Scan,
             Self::Watch(_) => OperationKind::Watch,
             Self::PutState { .. } => OperationKind::PutState,
+            Self::Pack(_) => OperationKind::Pack,
         }
     }
 
@@ -185,6 +190,7 @@ impl Operation {
             Self::Batch { items } => Target::Items(items),
             Self::List(listing) => Target::Span(&listing.span),
             Self::Watch(poll) => Target::Span(&poll.span),
+            Self::Pack(pack) => Target::Span(&pack.span),
         }
     }
 

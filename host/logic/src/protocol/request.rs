@@ -1,6 +1,6 @@
 //! A client request: an operation with its options.
 
-use crate::cluster::{LINEARIZABLE_LEVEL, QUERIES_LEVEL};
+use crate::cluster::{BACKUP_LEVEL, LINEARIZABLE_LEVEL, QUERIES_LEVEL};
 use crate::model::context::Context;
 use crate::port::Durability;
 use crate::protocol::operation::{Condition, Operation};
@@ -42,6 +42,8 @@ pub struct Request {
     /// For a put or a delete in a linearizable keyspace: apply the write only if this holds. Items of a batch have
     /// their own conditions.
     pub condition: Option<Condition>,
+    /// The request belongs to a restore. Only such requests reach a keyspace while it is being restored.
+    pub restores: bool,
 }
 
 impl Request {
@@ -63,6 +65,7 @@ impl Request {
             connection: 0,
             session: None,
             condition: None,
+            restores: false,
         }
     }
 
@@ -82,6 +85,7 @@ impl Request {
             operation,
             session,
             condition,
+            restores,
             // Every software release supports the following options, so they don't raise the feature level that the
             // request needs.
             quorum: _,
@@ -102,7 +106,8 @@ impl Request {
             // failures to a client, and never changes the reply.
             connection: _,
         } = self;
-        let needs = [(session.is_some(), QUERIES_LEVEL), (condition.is_some(), LINEARIZABLE_LEVEL)];
+        let needs =
+            [(session.is_some(), QUERIES_LEVEL), (condition.is_some(), LINEARIZABLE_LEVEL), (*restores, BACKUP_LEVEL)];
         needs.into_iter().filter_map(|(is_used, level)| is_used.then_some(level)).fold(operation.level(), u32::max)
     }
 }

@@ -6,6 +6,7 @@
 mod ports;
 mod read;
 mod page;
+mod pack;
 pub mod shadow;
 mod merge;
 pub mod hint;

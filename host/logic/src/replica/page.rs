@@ -2,7 +2,7 @@
 
 use crate::model::id::{BUCKETS, Key, Place};
 use crate::model::record::{DecodeError, Record};
-use crate::port::Table;
+use crate::port::{StoreError, Table, Visit};
 use crate::protocol::message::{PageOutcome, Refused};
 use crate::protocol::page::{Page, PageAsk, Row, Span, fingerprint, record_bytes};
 use crate::replica::{Ports, refusal};
@@ -21,8 +21,6 @@ const SCAN_BUFFER_BYTES: usize = 32 << 10;
 #[must_use]
 pub fn read_page(ports: Ports<'_>, ask: &PageAsk) -> (PageOutcome, Option<Key>) {
     let span = &ask.span;
-    let (first, last) = span.partition.engine_keys();
-    let (mut at, end) = (span.start.clone().max(first), span.end.clone().min(last));
     let known = ask.known.iter().zip(0..).map(|(print, i)| (*print, i)).collect();
     let buffer = BytesMut::with_capacity(if ask.scans { SCAN_BUFFER_BYTES } else { 0 });
     let mut reading =
@@ -40,23 +38,30 @@ pub fn read_page(ports: Ports<'_>, ask: &PageAsk) -> (PageOutcome, Option<Key>) 
         }
         return reading.outcome();
     }
+    match scan_span(ports, span, &mut |engine_key, value| reading.take(engine_key, value)) {
+        Ok(()) => reading.outcome(),
+        Err(error) => (PageOutcome::Refused(refusal(&error)), None),
+    }
+}
+
+/// Visits the storage keys and encoded records in `span`.
+pub(super) fn scan_span(ports: Ports<'_>, span: &Span, take: Visit<'_>) -> Result<(), StoreError> {
+    let (first, last) = span.partition.engine_keys();
+    let (mut at, end) = (span.start.clone().max(first), span.end.clone().min(last));
     while at < end {
         let mut elsewhere = None;
         let mut visit = |engine_key: &[u8], value: &[u8]| {
             if engine_key.get(4..8).is_some_and(|keyspace| keyspace == span.keyspace.0.to_be_bytes()) {
-                reading.take(engine_key, value)
+                take(engine_key, value)
             } else {
                 elsewhere = Some(Bytes::copy_from_slice(engine_key));
                 ControlFlow::Break(())
             }
         };
-        let done = if span.reverse {
-            ports.store.scan_back(Table::Records, &at, Some(&end), &mut visit)
+        if span.reverse {
+            ports.store.scan_back(Table::Records, &at, Some(&end), &mut visit)?;
         } else {
-            ports.store.scan(Table::Records, &at, Some(&end), &mut visit)
-        };
-        if let Err(error) = done {
-            return (PageOutcome::Refused(refusal(&error)), None);
+            ports.store.scan(Table::Records, &at, Some(&end), &mut visit)?;
         }
         // The store sorts records by hash bucket first and by keyspace second, so one keyspace's records are not
         // contiguous. Seek past the records of other keyspaces.
@@ -65,7 +70,7 @@ pub fn read_page(ports: Ports<'_>, ask: &PageAsk) -> (PageOutcome, Option<Key>) 
             _ => break,
         }
     }
-    reading.outcome()
+    Ok(())
 }
 
 /// Returns the next storage key at which the requested keyspace may have records. The scan seeks there after meeting

@@ -1,7 +1,7 @@
 //! Runs a disk job against a store. The server, the simulator and the tests all use this one function.
 
 use crate::protocol::job::{Done, Job, Outcome};
-use crate::replica::{self, Ports, bound, hint, moves, purge, scrub, sync};
+use crate::replica::{self, Ports, bound, hint, moves, pack, purge, scrub, sync};
 use alloc::boxed::Box;
 use core::slice;
 
@@ -20,6 +20,11 @@ impl Job {
                 let page;
                 (page, damaged) = replica::read_page(ports, &job.ask);
                 Outcome::Listed(page)
+            }
+            Self::Pack(job) => {
+                let outcome;
+                (outcome, damaged) = pack::read(ports, job);
+                Outcome::Packed(Box::new(outcome))
             }
             Self::Plugin(job) => Outcome::Called(job.call(ports.types, ports.resolve)),
             Self::Hint(job) => Outcome::Hinted(hint::work(ports.store, slice::from_ref(job)).remove(0)),

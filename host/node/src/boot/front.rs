@@ -112,6 +112,7 @@ impl Front {
                 start_command: config.cluster.start_command.clone(),
                 inspect_command: config.cluster.inspect_command.clone(),
                 memory_bytes_max: budget.limit,
+                backup_targets: config.backup.targets.keys().cloned().collect(),
             }),
             reports: Arc::new(PeerWire::new(trust.clone())),
             tracer: tracer.clone(),

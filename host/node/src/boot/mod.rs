@@ -14,6 +14,7 @@ mod storage;
 mod front;
 mod proposals;
 mod reload;
+mod schedules;
 mod supervisor;
 mod signals;
 
@@ -32,6 +33,7 @@ use crate::runtime::event::Event;
 use crate::runtime::event_loop::{self, EventLoopParts, ExitReason};
 use crate::runtime::peer::{self, ControlPlane, LinkParts, PeerWire, Trust};
 use crate::security::Security;
+use crate::service::backup::LocalSource;
 use crate::service::handle::Handle;
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
@@ -256,6 +258,7 @@ impl Booted {
                         self.event_loop_parts(&handle, state, digests, gossip, (events, event_queue), queues)?;
                     let loop_task = tokio::spawn(event_loop::run(parts, event_loop_stopped));
                     handle.lifecycle.set_running();
+                    tasks.spawn(schedules::run(LocalSource(handle.clone()), self.config.backup.clone()));
                     let _ = event_loop_started.send(true);
                     self.until_stopped(loop_task, front, event_loop_stop).await
                 }

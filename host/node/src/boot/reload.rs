@@ -35,7 +35,8 @@ impl Reload {
 }
 
 fn changed_sections(old: &Config, new: &Config) -> Vec<&'static str> {
-    let Config { node, listen, cluster, tls, security, audit, storage, limits, gossip, log, metrics, traces } = new;
+    let Config { node, listen, cluster, tls, security, audit, storage, limits, gossip, log, metrics, traces, backup } =
+        new;
     let sections = [
         ("node", *node != old.node),
         ("listen", *listen != old.listen),
@@ -49,6 +50,7 @@ fn changed_sections(old: &Config, new: &Config) -> Vec<&'static str> {
         ("log", log.format != old.log.format),
         ("metrics", *metrics != old.metrics),
         ("traces", *traces != old.traces),
+        ("backup", *backup != old.backup),
     ];
     sections.into_iter().filter_map(|(name, differs)| differs.then_some(name)).collect()
 }

@@ -8,3 +8,4 @@ pub mod warning;
 pub mod cursor;
 pub mod token;
 pub mod items;
+pub mod pack;

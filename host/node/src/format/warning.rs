@@ -73,6 +73,9 @@ codes! {
     Moving = "MOVING", Note, Cluster;
     MoveFails = "MOVE_FAILS", Act, Node;
     TombstoneGcStuck = "TOMBSTONE_GC_STUCK", Act, Cluster;
+    BackupFailed = "BACKUP_FAILED", Act, Cluster;
+    BackupOverdue = "BACKUP_OVERDUE", Act, Cluster;
+    Restoring = "RESTORING", Act, Cluster;
 }
 
 impl Code {

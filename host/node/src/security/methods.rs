@@ -2,7 +2,7 @@
 //! rejected.
 
 use Rule::{Cluster, Keyspace, Login, Public, Unlisted, User};
-use mks_logic::cluster::access::Right::{self, Observe, Operate, Plugins, Users};
+use mks_logic::cluster::access::Right::{self, Backup, Observe, Operate, Plugins, Users};
 
 /// Which callers may use a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,6 +118,16 @@ pub static METHODS: &[Method] = &[
     method("/mks.v1.Access/Whoami", User),
     method("/mks.v1.Access/List", Cluster(Users)),
     change("/mks.v1.Access/Change", Cluster(Users)),
+    method("/mks.v1.Backup/Pack", Cluster(Backup)),
+    method("/mks.v1.Backup/Load", Keyspace),
+    // This call changes nothing, but each backup begins with it. So the audit log shows who has taken backups.
+    change("/mks.v1.Backup/Describe", Cluster(Backup)),
+    method("/mks.v1.Backup/ReadPlugin", Cluster(Backup)),
+    change("/mks.v1.Backup/Report", Cluster(Backup)),
+    change("/mks.v1.Backup/Schedule", Cluster(Operate)),
+    change("/mks.v1.Backup/BeginRestore", Keyspace),
+    change("/mks.v1.Backup/EndRestore", Keyspace),
+    change("/mks.v1.Backup/RestoreUsers", Cluster(Users)),
     method("/grpc.health.v1.Health/Check", Public),
     method("/grpc.health.v1.Health/Watch", Public),
     method("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", User),

@@ -45,6 +45,8 @@ pub struct Site {
     pub inspect_command: String,
     /// The node's configured memory limit.
     pub memory_bytes_max: Option<u64>,
+    /// The names of the backup targets in the node's configuration.
+    pub backup_targets: Vec<String>,
 }
 
 /// The interface of a running node for the gRPC and HTTP handlers. Cheap to clone.

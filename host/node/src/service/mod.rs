@@ -13,3 +13,5 @@ pub mod watch;
 pub mod status;
 pub mod convert;
 pub(crate) mod delete_range;
+pub mod backup;
+pub(crate) mod restore;

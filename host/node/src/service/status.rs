@@ -1,5 +1,6 @@
 //! A node's health status: whether it is ready, and the warnings for its operator.
 
+mod backups;
 mod disk;
 mod memory;
 mod nodes;
@@ -11,6 +12,7 @@ mod gc;
 mod diagnosis;
 mod gauges;
 
+pub use backups::{backups, restore_status};
 pub use diagnosis::{diagnose, report};
 pub use gauges::gauges;
 pub use gc::gc_waits;
@@ -19,6 +21,7 @@ pub use ready::not_ready;
 pub use waits::waits;
 
 use crate::format::warning::Warning;
+use crate::observe::metrics::{Sample, SampleKind, plain};
 use crate::service::handle::Handle;
 use std::cmp::Reverse;
 
@@ -37,6 +40,7 @@ pub fn warnings(handle: &Handle) -> Vec<Warning> {
     warnings.extend(memory::warning(handle));
     warnings.extend(waits(handle, &state));
     warnings.extend(gc::stuck(handle, &state));
+    warnings.extend(backups::warnings(&state));
     warnings.sort_by_key(|warning| Reverse(warning.severity));
     warnings.into_iter().map(|warning| for_site(handle, warning)).collect()
 }
@@ -54,4 +58,8 @@ fn for_site(handle: &Handle, warning: Warning) -> Warning {
         steps: Vec::new(),
         ..warning
     }
+}
+
+fn gauge(name: &'static str, help: &'static str, value: u64) -> Sample {
+    plain(name, help, SampleKind::Gauge, value)
 }

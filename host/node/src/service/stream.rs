@@ -75,6 +75,8 @@ pub(crate) async fn call_with_retries(handle: &Handle, request: &Request, limit:
             // An owner has not yet received the definition of this new keyspace. Treat the owner as unavailable, so
             // that the read is retried.
             Err(OpError::UnknownKeyspace(_)) => Fault::from(OpError::NoOwner),
+            // A restore lasts far longer than the retries.
+            Err(error @ OpError::Restoring { .. }) => return Err(error.into()),
             Err(error) => Fault::from(error),
         };
         let is_transient = matches!(fault.reason.retry(), Retry::Yes | Retry::Elsewhere | Retry::SameId);

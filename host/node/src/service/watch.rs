@@ -13,6 +13,7 @@ use mks_logic::coordinator::subscription::{self, Subscription};
 use mks_logic::model::id::PartitionId;
 use mks_logic::model::time::MonoUs;
 use mks_logic::protocol::answer::Answer;
+use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::operation::{Operation, OperationKind};
 use mks_logic::protocol::page::Listed;
 use mks_logic::protocol::request::Request;
@@ -20,12 +21,14 @@ use mks_logic::protocol::watch::{Poll, Polled};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// The timeout of a watch's long poll to an owner. If no key changes, the owner replies after half of the timeout.
 const POLL_MS: u64 = 10_000;
 /// How long a watch retries a failed request for changes. The watch then ends, so that its client tries another node.
 const RETRY_LIMIT: RetryLimit = RetryLimit::AfterFailure(Duration::from_secs(10));
+/// How often a watch checks whether the restore of its keyspace has ended.
+const RESTORE_PAUSE: Duration = Duration::from_millis(500);
 
 /// One message of a watch stream. The client receives it as a `WatchResponse` of kv.proto.
 #[derive(Debug)]
@@ -50,10 +53,12 @@ pub struct Notice {
 /// Starts a watch. `polls` holds the first request for changes to each watched partition.
 ///
 /// # Errors
-/// [`Reason::Busy`] if the node's clients would watch too many partitions.
+/// [`Reason::Busy`] if the node's clients would watch too many partitions. [`Reason::Restoring`] if the keyspace is
+/// closed.
 pub(crate) fn start(handle: &Handle, reader: Reader, polls: Vec<Poll>) -> Result<Parts<Notice>, Fault> {
     let Reader { caller, unread, stopping } = reader;
     let reads = (OperationKind::Watch.into(), polls.first().ok_or_else(Fault::wrong_answer)?.span.keyspace);
+    OpError::if_restoring(&handle.state.load(), reads.1).map_or(Ok(()), Err)?;
     let slot = handle.scans.watch(polls.len() as u32).ok_or_else(|| {
         let max = handle.limits.watched_partitions_max;
         let message = format!(
@@ -71,6 +76,16 @@ pub(crate) fn start(handle: &Handle, reader: Reader, polls: Vec<Poll>) -> Result
     };
     let notices = try_unfold(watch, |mut watch| async { Ok(Some((watch.next().await?, watch))) });
     Ok(caller.guard(reads, deliver(notices, slot, stopping), |notice| &notice.changes))
+}
+
+/// Sends a poll, and waits for as long as its keyspace is being restored. The watcher then gets the restored values.
+async fn poll_through_restores(handle: &Handle, request: &Request) -> Result<Answer, Fault> {
+    loop {
+        match call_with_retries(handle, request, RETRY_LIMIT).await {
+            Err(fault) if fault.reason == Reason::Restoring => sleep(RESTORE_PAUSE).await,
+            result => return result,
+        }
+    }
 }
 
 /// The result of one long poll of a watch: the poll's index in [`Subscription::polls`], the owner's reply, and the
@@ -145,7 +160,7 @@ impl Watch {
     fn send(&self, at: usize, mut reservation: Option<Reservation>) {
         let (handle, request) = (Arc::clone(&self.handle), self.request(at));
         self.running.push(Box::pin(async move {
-            let call = call_with_retries(&handle, &request, RETRY_LIMIT);
+            let call = poll_through_restores(&handle, &request);
             let answer = match &mut reservation {
                 Some(reservation) => read_into(reservation, Box::pin(call)).await,
                 None => call.await,

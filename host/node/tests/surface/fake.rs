@@ -351,7 +351,7 @@ impl FakeEventLoop {
                 context: context(key, 7),
                 latest: Hlc(self.timestamp),
             }),
-            Operation::Watch(_) => Err(OpError::NoOwner),
+            Operation::Watch(_) | Operation::Pack(_) => Err(OpError::NoOwner),
             Operation::Apply { .. } => {
                 self.timestamp += 1;
                 Ok(Answer::Applied {

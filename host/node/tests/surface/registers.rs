@@ -77,7 +77,7 @@ impl Registers {
                 let found: Vec<_> = self.values.iter().map(listed).collect();
                 Ok(Answer::Listed { count: found.len() as u64, found, rest: None, read_bytes: 0 })
             }
-            Operation::View { .. } | Operation::Watch(_) => return None,
+            Operation::View { .. } | Operation::Watch(_) | Operation::Pack(_) => return None,
         })
     }
 

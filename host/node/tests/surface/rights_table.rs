@@ -16,7 +16,7 @@ use tonic_prost::ProstCodec;
 
 /// Which clients may call which methods. `SRWOA` stands for stranger (no credentials), reader, writer, operator and
 /// admin. For example, `-R--A` allows only the reader and the admin.
-const TABLE: [(&str, &str); 19] = [
+const TABLE: [(&str, &str); 22] = [
     ("SRWOA", "Health/Check, Health/Watch, Access/Login, GET /health, GET /ready"),
     ("-RWOA", "Kv/Session, Access/Whoami, ServerReflection/ServerReflectionInfo, GET /openapi.json"),
     ("-RWOA", "Admin/Status, Admin/Members, Admin/Ring, Admin/ListKeyspaces, Admin/Usage, GET /v1/admin/usage"),
@@ -35,6 +35,9 @@ const TABLE: [(&str, &str); 19] = [
     ("----A", "Admin/CreateKeyspace, Admin/AlterKeyspace, Admin/PlanKeyspace, Admin/DropKeyspace"),
     ("----A", "Admin/InstallPlugin, Admin/RemovePlugin, Admin/AlterPlugin"),
     ("----A", "Access/Change, Access/List, Kv/DeleteRange, DELETE /range/k"),
+    ("---OA", "Backup/Schedule"),
+    ("----A", "Backup/Describe, Backup/ReadPlugin, Backup/Pack, Backup/Report"),
+    ("----A", "Backup/BeginRestore, Backup/Load, Backup/EndRestore, Backup/RestoreUsers"),
     ("-----", "Kv/Unlisted, Peer/Control"),
 ];
 

@@ -82,6 +82,7 @@ fn assert_within_limits(request: &Request) {
         Operation::PutState { key, state } => fits(key, Some(state)),
         Operation::Apply { key, operation: text } | Operation::View { key, query: text } => fits(key, Some(text)),
         Operation::Watch(poll) => panic!("a session has no watches: {poll:?}"),
+        Operation::Pack(pack) => panic!("a session reads nothing for a backup: {pack:?}"),
         Operation::List(listing) => assert!(listing.limit > 0, "{listing:?}"),
     }
     let may_have_condition = |key: &Key| FORMED.keyspaces[&key.keyspace].is_linearizable();

@@ -75,6 +75,7 @@ impl Model {
             AccessChange::RevokeKey(key) => self.set(&format!("key {key}"), "is", "revoked", true),
             AccessChange::RestoreKey(key) => self.set(&format!("key {key}"), "is", "revoked", false),
             AccessChange::Initialize | AccessChange::Mode(_) => {}
+            AccessChange::Restore(_) => unreachable!("no run restores users"),
         }
     }
 

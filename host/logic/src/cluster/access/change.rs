@@ -44,6 +44,9 @@ pub enum AccessChange {
     RevokeKey(u128),
     /// Ends the revocation of all certificates of the public key with this id.
     RestoreKey(u128),
+    /// Adds the users, roles and revoked keys of a backup that are missing, with the API tokens of those users. Requires
+    /// the feature level [`crate::cluster::BACKUP_LEVEL`].
+    Restore(Access),
 }
 
 /// Changes to the settings of a user. A setting that is `None` stays as it is.
@@ -132,8 +135,32 @@ impl Access {
             AccessChange::RestoreKey(key) => {
                 ensure(self.revoked.remove(key), || format!("key {key:032x} is not revoked"))?;
             }
+            AccessChange::Restore(backup) => self.restore(self.lacking(backup))?,
         }
         Ok(())
+    }
+
+    /// The part of a backup's users, roles and tokens that a restore would add. It has no token of an existing user,
+    /// because that token may have been revoked since the backup.
+    #[must_use]
+    pub fn lacking(&self, backup: &Self) -> Self {
+        let mut lacking = backup.clone();
+        lacking.users.retain(|name, _| !self.users.contains_key(name));
+        lacking.roles.retain(|name, _| !self.roles.contains_key(name));
+        lacking.tokens.retain(|id, token| lacking.users.contains_key(&token.user) && !self.tokens.contains_key(id));
+        lacking
+    }
+
+    fn restore(&mut self, Self { users, roles, tokens, revoked, .. }: Self) -> Result<(), Refusal> {
+        self.revoked.extend(revoked);
+        for (role, grants) in roles {
+            self.apply(&AccessChange::Grant(role, grants))?;
+        }
+        for (name, user) in users {
+            Self::check_user_name(&name).and_then(|()| self.check_roles(&user.roles))?;
+            self.users.insert(name, User { version: self.revision, ..user });
+        }
+        tokens.into_iter().try_for_each(|(id, token)| self.apply(&AccessChange::AddToken(id, token)))
     }
 
     fn add_user(&mut self, change: &UserChange) -> Result<(), Refusal> {
@@ -247,6 +274,7 @@ impl fmt::Display for AccessChange {
             Self::RemoveToken(id) => write!(f, "token {id:016x} was revoked"),
             Self::RevokeKey(key) => write!(f, "the certificates of key {key:032x} were revoked"),
             Self::RestoreKey(key) => write!(f, "the certificates of key {key:032x} are valid again"),
+            Self::Restore(_) => write!(f, "missing users and roles were restored from a backup"),
         }
     }
 }

@@ -2,7 +2,7 @@
 //! at startup.
 
 use super::page::{FLUSH_EVERY, Page, PageId};
-use super::{BucketDigests, Buckets, Contributions, Delta, Range, codec, difference, zeroed};
+use super::{Age, BucketDigests, Buckets, Contributions, Delta, Range, codec, difference, zeroed};
 use crate::index::metadata::RecordMeta;
 use crate::model::id::{Epoch, Key, KeyspaceId, PartitionId};
 use crate::model::record::Record;
@@ -257,6 +257,16 @@ impl DigestTable {
             }
         }
         Some(digests)
+    }
+
+    /// Returns each bucket's digest of the records of one keyspace, over all epochs.
+    #[must_use]
+    pub fn keyspace_digests(&self, partition: PartitionId, keyspace: KeyspaceId) -> BucketDigests {
+        let mut digests = zeroed();
+        if let Some(page) = self.pages.get(&(partition, keyspace)) {
+            page.add_to(Epoch(0), Age::Any, &mut digests);
+        }
+        digests
     }
 
     /// Returns the changes that correct a bucket's digests in this table. The argument `records` holds the correct

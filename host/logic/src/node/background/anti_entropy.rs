@@ -98,8 +98,8 @@ struct Remaining {
     is_refused: bool,
 }
 
-/// The goal of an anti-entropy comparison that is part of a partition move or of tombstone GC. Such a comparison covers
-/// all records in one pass, regardless of when they were written.
+/// The goal of an anti-entropy comparison that is part of a partition move, of tombstone GC or of a backup. Such a
+/// comparison covers all records in one pass, regardless of when they were written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
     /// This node gains the partition and fetches its records.
@@ -109,6 +109,8 @@ pub(crate) enum Purpose {
     HandOver(u8),
     /// Tombstone GC needs the owners in sync before it purges the tombstones written up to this cluster epoch.
     Gc(Epoch),
+    /// The backup attempt with this id needs the other owner's records on this node.
+    Pack(u64),
 }
 
 /// The event that a running anti-entropy comparison needs before it can continue.
@@ -228,7 +230,7 @@ impl Node {
     }
 
     /// Whether this node is comparing the given partition with the given owner.
-    fn sync_is_running(&self, pair: Pair) -> bool {
+    pub(crate) fn sync_is_running(&self, pair: Pair) -> bool {
         self.anti_entropy.running.values().any(|running| running.pair == pair)
     }
 
@@ -298,7 +300,7 @@ impl Node {
     pub(crate) fn sync_start_full(&mut self, step: &mut Step<'_>, pair: Pair, purpose: Purpose) -> bool {
         let (shared, comparable) = (self.anti_entropy.pairs.get(&pair).copied(), self.comparable_epoch(pair.0));
         let (copies_min, purged, closed) = match purpose {
-            Purpose::Fetch => (shared, comparable, Epoch(0)),
+            Purpose::Fetch | Purpose::Pack(_) => (shared, comparable, Epoch(0)),
             // A handover only sends records, so it can't bring purged ones back to this node. The two nodes need not
             // have purged alike.
             Purpose::HandOver(copies) => (Some(copies), Some(Epoch(0)), Epoch(0)),
@@ -553,6 +555,7 @@ impl Node {
         match purpose {
             Purpose::Fetch | Purpose::HandOver(_) => self.move_compared(step, pair, purpose, end, tally),
             Purpose::Gc(_) => self.gc_compared(step, pair, end),
+            Purpose::Pack(attempt) => self.pack_compared(step, attempt, pair, end),
         }
     }
 

@@ -1,4 +1,4 @@
-//! The work that a node starts by itself: anti-entropy, scrub, partition moves and tombstone GC.
+//! The work that no client waits for: anti-entropy, scrub, partition moves, tombstone GC and reads for backups.
 
 pub(crate) mod agenda;
 pub(crate) mod budget;
@@ -7,3 +7,4 @@ pub(crate) mod anti_entropy;
 pub(crate) mod scrub;
 pub(crate) mod moves;
 pub(crate) mod tombstone_gc;
+pub(crate) mod pack;

@@ -527,7 +527,7 @@ impl Node {
                             one.copies.range_mut(copies..).for_each(|(_, given)| given.extend([node]));
                         }
                     }
-                    Purpose::Gc(_) => {}
+                    Purpose::Gc(_) | Purpose::Pack(_) => {}
                 }
                 None
             }

@@ -228,6 +228,7 @@ fn oldest_epoch(op: &Op) -> Option<Epoch> {
         Kind::Plugin(op) => op.write_began(),
         Kind::Dedup(op) => Some(op.began()),
         Kind::Read(_) | Kind::List(_) | Kind::Watch(_) | Kind::Batch(_) | Kind::Forward { .. } => None,
+        Kind::Pack(_) => None,
         // A Paxos round never carries a version into a later epoch, and owners refuse the rounds of old epochs.
         Kind::Peek(_) | Kind::Queued(_) => None,
     }

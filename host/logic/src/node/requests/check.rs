@@ -1,7 +1,7 @@
 //! Validates a request before it starts: its arguments, the rules of its keyspace, and the node's limits.
 
 use super::plugin::check_quarantine;
-use crate::cluster::{Keyspace, PURGE_LEVEL};
+use crate::cluster::{BACKUP_LEVEL, Keyspace, PURGE_LEVEL};
 use crate::model::context::Context;
 use crate::model::id::{Key, KeyspaceId, NodeId};
 use crate::model::time::Now;
@@ -33,6 +33,7 @@ impl Node {
         if request.deadline_ms == Some(0) {
             return Err(OpError::Invalid("the deadline of the request has already passed; nothing was done".into()));
         }
+        self.check_restore(request)?;
         if let Some(key) = request.operation.key() {
             self.check_ordering(request, key, request.condition)?;
         }
@@ -55,6 +56,9 @@ impl Node {
             }
             Operation::List(listing) => self.check_span(request, &listing.span, listing.show),
             Operation::Watch(poll) => self.check_span(request, &poll.span, poll.show),
+            Operation::Pack(pack) => {
+                self.check_span(request, &pack.span, Show::Keys).and_then(|()| self.check_level(BACKUP_LEVEL))
+            }
         }
     }
 
@@ -151,7 +155,8 @@ impl Node {
             return if context.is_some() { Err(no_context()) } else { self.check_level(PURGE_LEVEL) };
         }
         self.check_plain(key)?;
-        self.check_lifetime(key, request.ttl_ms.max(request.expires_ms))?;
+        // A restored value keeps its expiry time, even if its keyspace has got another resolver since it was written.
+        self.check_lifetime(key, request.ttl_ms.max(request.expires_ms).filter(|_| !request.restores))?;
         match (self.keyspace(key.keyspace)?.is_causal(), context) {
             (false, Some(_)) => Err(OpError::Invalid(
                 "this keyspace is not causal, so it takes no context. Nothing was written; send the write without one, \

@@ -53,7 +53,7 @@ const CLAIMS_MAX: u8 = 3;
 #[derive(Debug)]
 pub(crate) struct DedupOp {
     request: Request,
-    key: Key,
+    pub(super) key: Key,
     action: ApplyAction,
     /// The cluster epoch in which this node began to coordinate this retry of a CRDT operation.
     began: Epoch,

@@ -76,6 +76,10 @@ impl Node {
             }
             Operation::List(listing) => self.start_list(step, client, request, listing),
             Operation::Watch(poll) => self.start_watch(step, client, poll),
+            Operation::Pack(pack) => {
+                self.start_pack(step, client, pack);
+                Ok(())
+            }
         }
     }
 

@@ -14,7 +14,14 @@ const FORWARD_ATTEMPTS_MAX: usize = 3;
 
 /// Whether the error means that the owner wrote nothing, and that another owner may succeed.
 pub(super) const fn is_local_failure(error: &OpError) -> bool {
-    matches!(error, OpError::NoDot { .. } | OpError::NoOwner | OpError::NotAdmitted | OpError::ClockOff { .. })
+    matches!(
+        error,
+        OpError::NoDot { .. }
+            | OpError::NoOwner
+            | OpError::NotAdmitted
+            | OpError::ClockOff { .. }
+            | OpError::NotPacked(_)
+    )
 }
 
 impl Node {
@@ -143,7 +150,9 @@ impl Node {
         };
         let tries_next = may_retry && tried.len() < FORWARD_ATTEMPTS_MAX;
         let outcome =
-            if tries_next { self.forward(step, (waiter, deadline), request, place, tried) } else { Err(error) };
+            if tries_next { self.forward(step, (waiter, deadline), request, place, tried) } else { Err(error.clone()) };
+        // If no other owner is left, the last owner's reason tells a backup more than that fact does.
+        let outcome = outcome.map_err(|last| if matches!(error, OpError::NotPacked(_)) { error } else { last });
         if let Err(error) = outcome {
             self.reply(step, waiter, Err(error));
         }

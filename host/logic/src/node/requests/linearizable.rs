@@ -33,7 +33,7 @@ const TAKE_OVER_US: u64 = 1_000_000;
 #[derive(Debug)]
 pub(crate) struct Peek {
     request: Request,
-    key: Key,
+    pub(super) key: Key,
     pub(super) votes: Votes,
     /// Whether the read has stopped waiting for slow owners.
     is_overdue: bool,

@@ -16,3 +16,4 @@ pub(crate) mod linearizable;
 pub(crate) mod operations;
 pub(crate) mod dispatch;
 pub(crate) mod watch;
+pub(crate) mod restore;

@@ -35,7 +35,7 @@ impl Node {
                 Some(Kind::Forward { .. }) => self.forward_again(step, tag, peer),
                 Some(Kind::Dedup(_)) => self.send_claim(step, tag),
                 Some(Kind::Peek(_)) => self.send_peek(step, tag, Some(peer)),
-                Some(Kind::Batch(_) | Kind::Plugin(_) | Kind::Watch(_) | Kind::Queued(_)) | None => {}
+                Some(Kind::Batch(_) | Kind::Plugin(_) | Kind::Watch(_) | Kind::Queued(_) | Kind::Pack(_)) | None => {}
             }
         }
         self.resend_rounds(step, peer);
@@ -76,6 +76,7 @@ impl Node {
             Some(Kind::Read(op)) => op.timed_out(),
             Some(Kind::List(op)) => op.timed_out(),
             Some(Kind::Dedup(op)) => op.timed_out(),
+            Some(Kind::Pack(op)) => self.pack_timed_out(op),
             Some(Kind::Peek(peek)) => peek.votes.timed_out(false),
             Some(Kind::Queued(_)) => return self.queued_timed_out(step, tag),
             Some(Kind::Watch(_)) => return self.watch_timed_out(step, tag),
@@ -109,6 +110,7 @@ impl Node {
                 }
                 Some(Kind::Dedup(_)) => self.send_claim(step, tag),
                 Some(Kind::Peek(_)) => self.advance_peek(step, tag, true),
+                Some(Kind::Pack(_)) => self.advance_pack(step, tag),
                 // Only the forwarded requests of linearizable keyspaces have a timer.
                 Some(Kind::Forward { .. }) => self.take_over(step, tag, true),
                 _ => {}

@@ -49,7 +49,7 @@ const DOUBLINGS_MAX: u8 = 6;
 /// A client's request that waits for a Paxos round of its key.
 #[derive(Debug)]
 pub(crate) struct Queued {
-    key: Key,
+    pub(super) key: Key,
     command: Command,
 }
 
@@ -163,7 +163,7 @@ impl Node {
                 check_quarantine(keyspace).map(|()| Action::PutState(state.clone()))?
             }
             Operation::Get { .. } | Operation::View { .. } => Action::Read,
-            Operation::Batch { .. } | Operation::List(_) | Operation::Watch(_) => {
+            Operation::Batch { .. } | Operation::List(_) | Operation::Watch(_) | Operation::Pack(_) => {
                 return Err(OpError::Invalid("only a request for one key can be linearizable".into()));
             }
         };

@@ -67,7 +67,7 @@ impl ApplyInput {
 
 /// When the value of a put expires, in Unix milliseconds. Zero means never.
 pub(super) fn expiry_ms(request: &Request, keyspace: &Keyspace, now: Now) -> u64 {
-    if !keyspace.takes_lifetimes() {
+    if !keyspace.takes_lifetimes() && !request.restores {
         return 0;
     }
     request.expires_ms.unwrap_or_else(|| match request.ttl_ms.unwrap_or(keyspace.ttl_ms) {

@@ -6,6 +6,7 @@
 mod gc;
 mod hint;
 mod moves;
+mod pack;
 mod paxos;
 mod plugin;
 mod record;
@@ -14,6 +15,7 @@ mod scrub;
 pub use gc::{GcJob, GcOutcome, GcWork, Purge};
 pub use hint::{Hint, HintCount, HintId, HintJob, HintOutcome, HintWork};
 pub use moves::{KeyspaceFilter, MoveJob, MoveOutcome, MoveWork};
+pub use pack::{PackJob, PackOutcome};
 pub use paxos::{Action, BoundJob, Command, DecideJob, Decided, Decision, Draft};
 pub use plugin::{PluginInput, PluginJob, PluginOutput};
 pub use record::{Apply, ApplyAction, CompareJob, ListJob, ReadJob, WriteJob};
@@ -55,6 +57,8 @@ pub enum Job {
     Bound(BoundJob),
     /// Calls a data type plugin to compute the next version of a key in a linearizable keyspace.
     Decide(Box<DecideJob>),
+    /// Reads digests or records for a backup.
+    Pack(Box<PackJob>),
 }
 
 /// The queue in which a disk job runs. All jobs that change the store share one thread, so merges of a key never
@@ -91,6 +95,7 @@ pub enum Outcome {
     /// The upper bound of Paxos promises that is now on disk. `None` if the store failed.
     Bound(Option<Hlc>),
     Decided(Box<Decision>),
+    Packed(Box<PackOutcome>),
 }
 
 /// A finished disk job, with its outcome and the keys that the job changed. [`Job::done`] is the only constructor, and
@@ -123,6 +128,7 @@ impl Job {
             | Self::Gc(GcJob { job, .. })
             | Self::Bound(BoundJob { job, .. }) => *job,
             Self::Decide(decide) => decide.job,
+            Self::Pack(pack) => pack.job,
         }
     }
 
@@ -134,6 +140,8 @@ impl Job {
             Self::Read(_) | Self::List(_) => Queue::Read,
             Self::Plugin(_) | Self::Decide(_) => Queue::Plugin,
             Self::Compare(_) => Queue::Background,
+            Self::Pack(job) if job.is_exclusive => Queue::Maintenance,
+            Self::Pack(_) => Queue::Background,
             Self::Scrub(job) => match job.work {
                 ScrubWork::Scan { .. } => Queue::Background,
                 ScrubWork::Check { .. } | ScrubWork::Restore { .. } | ScrubWork::Trust { .. } => Queue::Maintenance,
@@ -187,7 +195,7 @@ impl Job {
                 GcWork::Watermarks | GcWork::Drain { .. } | GcWork::Flush | GcWork::Receipts { .. } => Vec::new(),
             },
             Self::Read(_) | Self::List(_) | Self::Plugin(_) | Self::Hint(_) | Self::Compare(_) => Vec::new(),
-            Self::Bound(_) | Self::Decide(_) => Vec::new(),
+            Self::Bound(_) | Self::Decide(_) | Self::Pack(_) => Vec::new(),
         }
     }
 }
@@ -214,6 +222,7 @@ impl Outcome {
             }
             Self::Called(_) | Self::Decided(_) => false,
             Self::Bound(bound) => bound.is_none(),
+            Self::Packed(outcome) => matches!(**outcome, PackOutcome::Failed),
             Self::Compared(found) => matches!(found, Found::Failed),
             Self::Scrubbed(outcome) => matches!(outcome, ScrubOutcome::Failed),
             Self::Moved(outcome) => matches!(outcome, MoveOutcome::Failed),

@@ -12,6 +12,7 @@ mod scrub;
 mod space;
 mod store;
 mod status;
+mod backups;
 
 use crate::format::fault::{Fault, Reason};
 use crate::observe::metrics::Surface;

@@ -1,4 +1,4 @@
-//! The gRPC API: `Kv`, `Admin` and `Access` of `mks.v1`, server reflection, and the standard health service.
+//! The gRPC API: `Kv`, `Admin`, `Access` and `Backup` of `mks.v1`, server reflection, and the standard health service.
 
 mod refusal;
 mod session;
@@ -18,6 +18,7 @@ use anyhow::Context;
 use kv::KvService;
 use mks_proto::v1::access_server::AccessServer;
 use mks_proto::v1::admin_server::AdminServer;
+use mks_proto::v1::backup_server::BackupServer;
 use mks_proto::v1::kv_server::KvServer;
 use std::future::Future;
 use std::time::Duration;
@@ -31,7 +32,7 @@ use tonic_health::server::HealthReporter;
 const HEALTH_PERIOD: Duration = Duration::from_millis(100);
 
 /// The service names that the health service reports on. The empty name means the whole node.
-const HEALTH_NAMES: [&str; 4] = ["", "mks.v1.Kv", "mks.v1.Admin", "mks.v1.Access"];
+const HEALTH_NAMES: [&str; 5] = ["", "mks.v1.Kv", "mks.v1.Admin", "mks.v1.Access", "mks.v1.Backup"];
 /// The size limit of a message to the service `Access`. Clients can reach that service without a credential.
 const ACCESS_BYTES_MAX: usize = 64 << 10;
 
@@ -48,9 +49,11 @@ pub async fn serve(listener: TcpListener, handle: Handle, shutdown: impl Future<
     let limits = CallLimits::new(&handle.limits);
     let kv = KvServer::new(KvService::new(handle.clone(), stopping.clone()));
     let admin = AdminServer::new(AdminService::new(handle.clone()));
+    let backup = BackupServer::new(AdminService::new(handle.clone()));
     let routes = Routes::default()
         .add_service(kv.max_decoding_message_size(limits.message_bytes_max))
         .add_service(admin.max_decoding_message_size(limits.message_bytes_max))
+        .add_service(backup.max_decoding_message_size(limits.message_bytes_max))
         .add_service(AccessServer::new(AccessService::new(handle.clone())).max_decoding_message_size(ACCESS_BYTES_MAX))
         .add_service(health)
         .add_service(reflection().build_v1().context("descriptors for reflection")?)

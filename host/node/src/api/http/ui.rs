@@ -28,6 +28,7 @@ static FILES: &[(&str, &str)] = files![
     "format.js",
     "login.js",
     "health.js",
+    "backups.js",
     "ring.js",
     "nodes.js",
     "data.js",

@@ -4,6 +4,7 @@ use super::address::host_port;
 use super::complaint::{Complaint, in_range};
 use super::{Config, adapter};
 use crate::runtime::peer::VALUE_BYTES_MAX;
+use mks_logic::cluster::check_target_name;
 use mks_logic::cluster::ring::PARTITION_BITS_MAX;
 use mks_logic::model::limits::Limits;
 use mks_proto::ITEMS_MAX;
@@ -32,7 +33,17 @@ impl Config {
         self.check_storage(&mut out);
         check_limits(&self.limits, &mut out);
         self.check_rest(&mut out);
+        self.check_backup(&mut out);
         out
+    }
+
+    fn check_backup(&self, out: &mut Vec<Complaint>) {
+        for (name, target) in &self.backup.targets {
+            let problem = check_target_name(name).map_err(|refusal| refusal.to_string());
+            if let Err(problem) = problem.and_then(|()| target.check().map_err(|error| error.to_string())) {
+                out.push((&["backup.targets"], format!("has an invalid target {name:?}: {problem}")));
+            }
+        }
     }
 
     fn check_node(&self, out: &mut Vec<Complaint>) {

@@ -63,6 +63,8 @@ pub struct Config {
     pub metrics: Metrics,
     /// Distributed tracing.
     pub traces: Traces,
+    /// Where scheduled backups go.
+    pub backup: Backup,
 }
 
 impl Config {
@@ -70,6 +72,23 @@ impl Config {
     #[must_use]
     pub fn bootstraps(&self) -> bool {
         self.cluster.bootstrap || self.cluster.bootstrap_node == self.node.id && self.node.id.0 != 0
+    }
+}
+
+/// The settings of the section `[backup]`.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Backup {
+    /// How fast a scheduled backup reads records. Zero: no limit.
+    #[serde(deserialize_with = "size::setting")]
+    pub bytes_per_second: u64,
+    /// The repositories that schedules can name.
+    pub targets: BTreeMap<String, mks_backup::Target>,
+}
+
+impl Default for Backup {
+    fn default() -> Self {
+        Self { bytes_per_second: 32 << 20, targets: BTreeMap::new() }
     }
 }
 

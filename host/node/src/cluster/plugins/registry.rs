@@ -3,7 +3,7 @@
 use super::hex;
 use super::shadows::Shadows;
 use mks_logic::cluster::{Keyspace, Plugin as Announced, State};
-use mks_logic::port::{ResolverHash, Role};
+use mks_logic::port::{DataTypes, ResolverHash, Role};
 use mks_sandbox::check::{Broken, Options, Passed};
 use mks_sandbox::{Components, DataTypeCounters, DryRun, Moment, Plugin, Sandbox, SandboxError, check, rounds_numbers};
 use std::collections::{BTreeMap, BTreeSet};
@@ -170,6 +170,12 @@ impl Plugins {
     #[must_use]
     pub fn components(&self) -> &Arc<Components> {
         &self.components
+    }
+
+    /// Runs the data types that this node has loaded. The calls block, so they must not run on the event loop.
+    #[must_use]
+    pub fn data_types(&self) -> &dyn DataTypes {
+        self.sandbox()
     }
 
     /// Runs shadow plugins, which are on trial beside the active plugins of keyspaces.

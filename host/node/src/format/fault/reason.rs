@@ -120,7 +120,7 @@ reasons! {
         from(OpError::Timeout { .. } | OpError::EarlierAttempt { .. } | OpError::BehindSession);
     /// Too many owners of the key refused.
     QuorumLost = "QUORUM_LOST", DeadlineExceeded, GATEWAY_TIMEOUT, SameId,
-        "Remove the cause that the message names.", from(OpError::QuorumLost { .. });
+        "Remove the cause that the message names.", from(OpError::QuorumLost { .. } | OpError::NotPacked(_));
     /// This node reaches no owner of the key.
     NoOwner = "NO_OWNER", Unavailable, SERVICE_UNAVAILABLE, Elsewhere,
         "If all nodes say so, start the owners.", from(OpError::NoOwner);
@@ -130,6 +130,9 @@ reasons! {
     /// The cluster waits for its first nodes.
     Forming = "FORMING", Unavailable, SERVICE_UNAVAILABLE, Yes,
         "Start the other nodes.", from(OpError::Forming { .. });
+    /// A restore is filling the keyspace.
+    Restoring = "RESTORING", Unavailable, SERVICE_UNAVAILABLE, Yes,
+        "Wait until `mks restore --status` no longer lists the keyspace.", from(OpError::Restoring { .. });
     /// The node has just started and can't write yet.
     NotAdmitted = "NOT_ADMITTED", Unavailable, SERVICE_UNAVAILABLE, Yes,
         "If it lasts, `/ready` says what the node waits for.", from(OpError::NotAdmitted);

@@ -99,11 +99,12 @@ impl Outcome {
                 OpError::Timeout { .. } | OpError::EarlierAttempt { .. } | OpError::BehindSession | OpError::Forgotten,
             ) => Self::Timeout,
             Err(OpError::ConditionFailed { .. }) => Self::ConditionFailed,
-            Err(OpError::QuorumLost { .. }) => Self::QuorumLost,
+            Err(OpError::QuorumLost { .. } | OpError::NotPacked(_)) => Self::QuorumLost,
             Err(
                 OpError::Forming { .. }
                 | OpError::NotAdmitted
                 | OpError::NoOwner
+                | OpError::Restoring { .. }
                 | OpError::NotUpgraded { .. }
                 | OpError::ClockOff { .. }
                 | OpError::NoDot { .. },

@@ -2,6 +2,7 @@
 //! so a client gets the same reply through any node.
 
 use super::span::{span_from_wire, span_to_wire};
+use crate::format::pack;
 use bytes::Bytes;
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
@@ -21,9 +22,9 @@ use mks_proto::v1::forwarded_reply::Reply as WireReply;
 use mks_proto::v1::forwarded_request::{Condition as WireCondition, Operation as WireOperation};
 use mks_proto::v1::{
     ForwardedApplied, ForwardedError, ForwardedForming, ForwardedFound, ForwardedList, ForwardedListed, ForwardedNodes,
-    ForwardedPoll, ForwardedPolled, ForwardedPut, ForwardedReply, ForwardedRequest, ForwardedShown, ForwardedTally,
-    ForwardedTooLarge, ForwardedTyped, ForwardedVersion, ForwardedViewed, ForwardedWritten, PeerDurability, PeerKey,
-    Span as WireSpan,
+    ForwardedPoll, ForwardedPolled, ForwardedPut, ForwardedReply, ForwardedRequest, ForwardedRestoring, ForwardedShown,
+    ForwardedTally, ForwardedTooLarge, ForwardedTyped, ForwardedVersion, ForwardedViewed, ForwardedWritten,
+    PeerDurability, PeerKey, Span as WireSpan,
 };
 use prost::Message;
 
@@ -45,6 +46,7 @@ pub fn encode_request(request: &Request) -> Bytes {
         Operation::Apply { key, operation } => WireOperation::Apply(typed(key, operation)),
         Operation::View { key, query } => WireOperation::View(typed(key, query)),
         Operation::PutState { key, state } => WireOperation::PutState(typed(key, state)),
+        Operation::Pack(asked) => WireOperation::Pack(pack::request_message(asked.as_ref().clone())),
         Operation::List(listing) => WireOperation::List(ForwardedList {
             span: Some(span_to_wire(listing.span.clone())),
             show: wire_show(listing.show),
@@ -73,6 +75,7 @@ pub fn encode_request(request: &Request) -> Bytes {
         sloppy: request.sloppy,
         node_confirms: request.node_confirms.map(u32::from),
         retried: request.retried,
+        restores: request.restores,
         connection: request.connection,
         expires_ms: request.expires_ms,
         session: request.session.as_ref().map(|session| session.to_bytes().into()),
@@ -99,6 +102,9 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, Malformed> {
             WireOperation::Apply(wire) => Operation::Apply { key: key(wire.key)?, operation: wire.text },
             WireOperation::View(wire) => Operation::View { key: key(wire.key)?, query: wire.text },
             WireOperation::PutState(wire) => Operation::PutState { key: key(wire.key)?, state: wire.text },
+            WireOperation::Pack(wire) => {
+                Operation::Pack(Box::new(pack::request(wire).ok_or_else(|| malformed("no such partition"))?))
+            }
             WireOperation::List(wire) => Operation::List(Listing {
                 span: span(wire.span)?,
                 show: show(wire.show)?,
@@ -133,6 +139,7 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, Malformed> {
         sloppy: wire.sloppy,
         node_confirms: wire.node_confirms.map(owner_count).transpose()?,
         retried: wire.retried,
+        restores: wire.restores,
         connection: wire.connection,
         expires_ms: wire.expires_ms,
         session: wire.session.as_deref().map(session).transpose()?,
@@ -188,6 +195,7 @@ fn wire_reply(reply: &Reply) -> ForwardedReply {
             more: polled.more,
             replayed_bytes: polled.replayed_bytes,
         }),
+        Ok(Answer::Packed(packed)) => WireReply::Packed(pack::answer_message(packed.as_ref().clone())),
         // This case should not occur: batches are split before forwarding, so no forwarded request is a batch.
         Ok(Answer::Batch { .. }) => return ForwardedReply::default(),
         Err(error) => WireReply::Error(ForwardedError { error: Some(wire_error(error)) }),
@@ -230,6 +238,9 @@ fn reply(wire: ForwardedReply) -> Result<Reply, Malformed> {
             let changes = changes.into_iter().map(shown).collect::<Result<_, _>>()?;
             Ok(Ok(Polled { changes, cursor: cursor(&next)?, reset, more, replayed_bytes }.into()))
         }
+        WireReply::Packed(wire) => {
+            Ok(Ok(Answer::Packed(Box::new(pack::answer(wire).ok_or_else(|| malformed("no such bucket"))?))))
+        }
         WireReply::Error(wire) => {
             Ok(Err(error(wire.error.ok_or_else(|| malformed("no error, or one that is newer than this node"))?)?))
         }
@@ -268,6 +279,10 @@ fn wire_error(error: &OpError) -> WireError {
             WireError::ConditionFailed(ForwardedFound { versions, ..ForwardedFound::default() })
         }
         OpError::Forgotten => WireError::Forgotten(true),
+        OpError::Restoring { keyspace, backup } => {
+            WireError::Restoring(ForwardedRestoring { keyspace: keyspace.clone(), backup: backup.clone() })
+        }
+        OpError::NotPacked(reason) => WireError::NotPacked(reason.clone()),
         OpError::NoOwner => WireError::NoOwner(true),
         OpError::InProgress => WireError::UnderWay(true),
         OpError::ClockOff { offset_ms } => WireError::ClockOff(*offset_ms),
@@ -319,6 +334,8 @@ fn error(wire: WireError) -> Result<OpError, Malformed> {
             OpError::ConditionFailed { current: found.versions.pop().map(version).map(Box::new) }
         }
         WireError::Forgotten(_) => OpError::Forgotten,
+        WireError::Restoring(ForwardedRestoring { keyspace, backup }) => OpError::Restoring { keyspace, backup },
+        WireError::NotPacked(reason) => OpError::NotPacked(reason),
         WireError::NoOwner(_) => OpError::NoOwner,
         WireError::UnderWay(_) => OpError::InProgress,
         WireError::ClockOff(offset_ms) => OpError::ClockOff { offset_ms },

@@ -176,6 +176,7 @@ impl<'a> Checker<'a> {
             sloppy: false,
             node_confirms: node_confirms(options.node_confirms, keyspace)?,
             connection: 0,
+            restores: false,
             session: self.session_token(&options.session)?,
         })
     }
@@ -338,6 +339,7 @@ impl<'a> Checker<'a> {
             sloppy: options.sloppy,
             node_confirms: confirms_of_all,
             connection: 0,
+            restores: false,
             session: self.session_token(&options.session)?,
         })
     }

@@ -123,7 +123,7 @@ pub fn session_result(id: u64, signer: &TokenSigner, reply: Reply) -> SessionRes
             Result::Ranged(list::response(found, count, rest.as_ref(), signer))
         }
         Ok(Answer::Batch { replies }) => Result::Batch(batch_response(replies, signer, session)),
-        Ok(Answer::Polled(_)) => Result::Error(Fault::wrong_answer().into()),
+        Ok(Answer::Polled(_) | Answer::Packed(_)) => Result::Error(Fault::wrong_answer().into()),
         Err(error) => Result::Error(Fault::from(error).into()),
     };
     SessionResult { id, result: Some(result), ..SessionResult::default() }

@@ -27,6 +27,7 @@ pub fn report(handle: &Handle) -> NodeReport {
         disk_bytes: store.disk_bytes,
         disk_free_bytes: store.disk.map(|disk| disk.free_bytes),
         warnings: warnings(handle),
+        hints_counted: handle.view.load().peers.iter().map(|peer| peer.pending.counted).sum(),
     }
 }
 

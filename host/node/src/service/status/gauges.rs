@@ -1,9 +1,9 @@
 //! Gauges that expose the state of a node and its cluster as metrics.
 
 use super::ready::not_ready;
-use super::warnings;
+use super::{backups, gauge, warnings};
 use crate::format::warning::{Code, severity_word};
-use crate::observe::metrics::{Sample, SampleKind, plain};
+use crate::observe::metrics::Sample;
 use crate::service::handle::Handle;
 use crate::service::usage::Totals;
 use mks_logic::cluster::ring::RING_WIDTH_MAX;
@@ -16,10 +16,6 @@ const MEMBER_STATES: [(MemberState, &str); 4] = [
     (MemberState::Leaving, "leaving"),
     (MemberState::Dead, "dead"),
 ];
-
-fn gauge(name: &'static str, help: &'static str, value: u64) -> Sample {
-    plain(name, help, SampleKind::Gauge, value)
-}
 
 /// Returns the current state of the node and its cluster as Prometheus gauges.
 #[must_use]
@@ -46,6 +42,7 @@ pub fn gauges(handle: &Handle) -> Vec<Sample> {
     samples.extend(members(handle, &state));
     samples.extend(keyspaces(handle, &state));
     samples.extend(peers(handle));
+    samples.extend(backups::gauges(&state));
     samples.extend(by_code(handle));
     samples
 }

@@ -6,7 +6,7 @@ use crate::format::warning::Code;
 use crate::security::{Action, Caller};
 use mks_logic::cluster::Entry;
 use mks_logic::cluster::access::Right;
-use mks_proto::v1::{KeyspaceDefinition, Plugin, StatusResponse};
+use mks_proto::v1::{BackupStatus, KeyspaceDefinition, Plugin, StatusResponse};
 use tonic::Request;
 
 /// The gRPC metadata key with which a client names the author of a configuration change. The name is not authenticated.
@@ -38,14 +38,30 @@ pub(super) fn name_of(definition: Option<&KeyspaceDefinition>) -> &str {
 /// Filters the node's status by the caller's access rights. A caller who lacks the `observe` right sees only the fields
 /// needed to route requests.
 pub(super) fn visible_status(caller: &Caller, status: StatusResponse) -> StatusResponse {
-    if caller.permit(&caller.state()).shows(Right::Observe, "") {
+    let state = caller.state();
+    let permit = caller.permit(&state);
+    if permit.shows(Right::Observe, "") {
         return status;
     }
-    let StatusResponse { node, cluster, epoch, version, ready, not_ready, .. } = status;
+    let StatusResponse { node, cluster, epoch, version, ready, not_ready, backups, .. } = status;
+    let mut restores = backups.unwrap_or_default().restores;
+    restores.retain(|restore| permit.shows_keyspace(&restore.keyspace));
+    let backups = Some(BackupStatus { restores, ..BackupStatus::default() });
     let hidden =
         Code::Hidden.warn("warnings and statistics are hidden: your user lacks the right `observe`", "mks whoami");
     let (warnings, warning_details) = (vec![hidden.text.clone()], vec![hidden]);
-    StatusResponse { node, cluster, epoch, version, ready, not_ready, warnings, warning_details, ..Default::default() }
+    StatusResponse {
+        node,
+        cluster,
+        epoch,
+        version,
+        ready,
+        not_ready,
+        warnings,
+        warning_details,
+        backups,
+        ..Default::default()
+    }
 }
 
 /// Hides the example conflicts of keyspaces that the caller may not read, because they contain keys and values.

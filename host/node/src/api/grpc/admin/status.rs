@@ -27,6 +27,7 @@ impl AdminService {
             resident_bytes,
             scrub: Some(scrub::status(&view.scrub)),
             seals: Some(self.gc_status(&state)),
+            backups: Some(status::backups(&state)),
             warning_details: warnings,
         }
     }

@@ -1,0 +1,309 @@
+//! What the cluster agrees on about backups: schedules, the latest results, and the keyspaces that are being restored.
+
+use super::names::check_name;
+use super::{Applied, BACKUP_LEVEL, Keyspace, REASON_BYTES_MAX, Refusal, State};
+use crate::model::id::{Epoch, KeyspaceId};
+use crate::model::time::{AHEAD_MAX_MS, Hlc};
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+use serde::{Deserialize, Serialize};
+
+/// Maximum number of backup schedules.
+const SCHEDULES_MAX: usize = 8;
+/// Maximum length of a target's name, in bytes. A scheduled backup is named after its target and its time.
+const TARGET_BYTES_MAX: usize = 40;
+/// The shortest and the longest period of a schedule, in milliseconds.
+const PERIODS_MS: core::ops::RangeInclusive<u64> = 1_000..=366 * 24 * 3_600_000;
+
+/// The replicated state of backups and restores.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Backups {
+    /// The schedules, by the name of their target in the nodes' configuration.
+    pub schedules: BTreeMap<String, Schedule>,
+    /// The latest backup of all keyspaces, whether it was scheduled or not.
+    pub last: Option<Completed>,
+    /// The keyspaces that are closed to clients, because a restore fills them.
+    pub restores: BTreeMap<KeyspaceId, Restore>,
+    /// All new timestamps are above this one. So revisions stay above those of every restored backup.
+    pub clock_min: Hlc,
+}
+
+/// When the leader takes backups, and how many it keeps.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Timing {
+    pub every_ms: u64,
+    /// A backup is due this long after each multiple of `every_ms`, in Unix time.
+    pub offset_ms: u64,
+    /// The number of backups to keep. Zero: all.
+    pub keep: u32,
+}
+
+/// A schedule with its latest results.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Schedule {
+    pub timing: Timing,
+    /// When the schedule was created, in Unix milliseconds.
+    pub since_ms: u64,
+    pub last: Option<Completed>,
+    /// Why the latest attempt failed. `None` if it succeeded.
+    pub failure: Option<String>,
+}
+
+/// A backup that is complete.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Completed {
+    pub name: String,
+    /// The backup has all writes that were acknowledged before this time, in Unix milliseconds.
+    pub began_ms: u64,
+}
+
+/// What a restore does with keys that already have a value.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum RestoreMode {
+    /// The values of the backup replace them.
+    Over,
+    /// They stay. Only absent keys are restored.
+    Missing,
+}
+
+/// The restore of one keyspace.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Restore {
+    /// The name of the backup.
+    pub backup: String,
+    /// Identifies the backup and its keyspace. The command chooses it, and finds its own restore by it.
+    pub id: u128,
+    pub mode: RestoreMode,
+    /// Whether the restore has created the keyspace.
+    pub is_new: bool,
+    /// The first epoch in which the keyspace was closed.
+    pub epoch: Epoch,
+    /// When the restore began, in Unix milliseconds.
+    pub since_ms: u64,
+    /// How many of the backup's objects are restored. An interrupted restore goes on from here.
+    pub done: u64,
+    pub total: u64,
+}
+
+/// A request to close a keyspace for a restore.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BeginRestore {
+    /// The keyspace is created with this definition, unless its name exists.
+    pub keyspace: Keyspace,
+    pub backup: String,
+    /// See [`Restore::id`].
+    pub id: u128,
+    pub mode: RestoreMode,
+    /// The number of objects to restore.
+    pub total: u64,
+    /// The highest timestamp of the keyspace in the backup.
+    pub clock: Hlc,
+    /// The proposer's wall clock, in Unix milliseconds.
+    pub at_ms: u64,
+}
+
+/// One change to [`Backups`]. Add new variants only at the end.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum BackupChange {
+    /// Creates or alters the schedule of a target. `at_ms` is the proposer's wall clock.
+    SetSchedule { target: String, timing: Timing, at_ms: u64 },
+    /// Removes a schedule. Its backups stay.
+    RemoveSchedule { target: String },
+    /// A backup of all keyspaces is complete. `schedule` is `None` if an operator took it.
+    Completed { schedule: Option<String>, backup: Completed },
+    /// A scheduled backup, or the deletion of older ones, has failed.
+    Failed { schedule: String, reason: String },
+    /// Closes a keyspace for a restore. Repeating it changes nothing.
+    BeginRestore(BeginRestore),
+    /// A restore has written the first `done` objects of a keyspace.
+    Restored { keyspace: KeyspaceId, id: u128, done: u64 },
+    /// Opens keyspaces to clients again, all at once. Each comes with its [`Restore::id`].
+    EndRestore { keyspaces: BTreeMap<KeyspaceId, u128>, is_aborted: bool },
+}
+
+impl Timing {
+    /// The latest time up to `wall_ms` at which a backup became due.
+    #[must_use]
+    pub const fn due_ms(&self, wall_ms: u64) -> u64 {
+        wall_ms.saturating_sub((wall_ms + self.every_ms - self.offset_ms) % self.every_ms)
+    }
+}
+
+impl Schedule {
+    /// Whether the leader must take a backup. The first one is due at once.
+    #[must_use]
+    pub fn is_due(&self, wall_ms: u64) -> bool {
+        // A backup that claims to be from the future must not stop the schedule.
+        let current = self.timing.due_ms(wall_ms)..=wall_ms + self.timing.every_ms;
+        self.last.as_ref().is_none_or(|last| !current.contains(&last.began_ms))
+    }
+
+    /// Whether the latest backup is older than two periods and `grace_ms`.
+    #[must_use]
+    pub fn is_overdue(&self, wall_ms: u64, grace_ms: u64) -> bool {
+        let since_ms = self.last.as_ref().map_or(self.since_ms, |last| last.began_ms);
+        wall_ms.saturating_sub(since_ms) > 2 * self.timing.every_ms + grace_ms
+    }
+}
+
+impl BackupChange {
+    /// The text for the history of configuration changes. `None` for reports of progress.
+    pub(super) fn history_text(&self) -> Option<String> {
+        match self {
+            Self::SetSchedule { target, .. } => Some(format!("backups to {target:?} were scheduled")),
+            Self::RemoveSchedule { target } => Some(format!("the schedule of backups to {target:?} was removed")),
+            Self::BeginRestore(BeginRestore { keyspace, backup, .. }) => {
+                Some(format!("the restore of keyspace {:?} from backup {backup:?} began", keyspace.name))
+            }
+            Self::EndRestore { is_aborted: true, .. } => Some("a restore was aborted".to_string()),
+            Self::EndRestore { is_aborted: false, .. } => Some("a restore was completed".to_string()),
+            Self::Completed { .. } | Self::Failed { .. } | Self::Restored { .. } => None,
+        }
+    }
+}
+
+impl State {
+    /// Checks that all members support backups. A node must call this before it proposes a [`BackupChange`], because
+    /// earlier releases can't decode that entry.
+    ///
+    /// # Errors
+    /// [`Refusal`] if the cluster is forming, or some members run an earlier release.
+    pub fn check_backups(&self) -> Result<(), Refusal> {
+        self.formed()?;
+        let text = "some members run an earlier release, which has no backups. Nothing was done; upgrade all members";
+        if self.level < BACKUP_LEVEL { Err(Refusal::Invalid(text.to_string())) } else { Ok(()) }
+    }
+
+    pub(super) fn change_backups(&mut self, change: &BackupChange) -> Result<Applied, Refusal> {
+        self.check_backups()?;
+        match change {
+            BackupChange::SetSchedule { target, timing, at_ms } => self.set_schedule(target, *timing, *at_ms)?,
+            BackupChange::RemoveSchedule { target } => {
+                self.backups.schedules.remove(target).ok_or_else(|| no_schedule(target))?;
+            }
+            BackupChange::Completed { schedule, backup } => {
+                check_name("backup", &backup.name)?;
+                if let Some(schedule) = schedule.as_ref().and_then(|target| self.backups.schedules.get_mut(target)) {
+                    (schedule.last, schedule.failure) = (Some(backup.clone()), None);
+                }
+                self.backups.last = Some(backup.clone());
+            }
+            BackupChange::Failed { schedule, reason } => {
+                let schedule = self.backups.schedules.get_mut(schedule).ok_or_else(|| no_schedule(schedule))?;
+                schedule.failure = Some(reason[..reason.floor_char_boundary(2 * REASON_BYTES_MAX)].to_string());
+            }
+            BackupChange::BeginRestore(begin) => return self.begin_restore(begin).map(Applied::Keyspace),
+            BackupChange::Restored { keyspace, id, done } => {
+                self.restore_of(*keyspace, *id)?;
+                self.backups.restores.entry(*keyspace).and_modify(|restore| restore.done = restore.done.max(*done));
+            }
+            BackupChange::EndRestore { keyspaces, .. } => {
+                keyspaces.iter().try_for_each(|(keyspace, id)| self.restore_of(*keyspace, *id).map(drop))?;
+                self.backups.restores.retain(|keyspace, _| !keyspaces.contains_key(keyspace));
+                self.fence_epoch();
+            }
+        }
+        Ok(Applied::Done)
+    }
+
+    /// The running restore of a keyspace, if it has this id.
+    ///
+    /// # Errors
+    /// [`Refusal::Invalid`] if the keyspace is open or was dropped, or another restore fills it.
+    pub fn restore_of(&self, keyspace: KeyspaceId, id: u128) -> Result<&Restore, Refusal> {
+        let text = "this restore is no longer running: it has ended, it was aborted, or its keyspace was dropped. \
+                    `mks epoch` shows what happened";
+        let restore = self.backups.restores.get(&keyspace).filter(|restore| restore.id == id);
+        restore.ok_or_else(|| Refusal::Invalid(text.to_string()))
+    }
+
+    fn set_schedule(&mut self, target: &str, timing: Timing, since_ms: u64) -> Result<(), Refusal> {
+        check_target_name(target)?;
+        let schedules = &mut self.backups.schedules;
+        let problem = if !PERIODS_MS.contains(&timing.every_ms) {
+            "the period of a schedule must be 1 second to 366 days".to_string()
+        } else if timing.offset_ms >= timing.every_ms {
+            "the offset of a schedule must be less than its period".to_string()
+        } else if schedules.len() >= SCHEDULES_MAX && !schedules.contains_key(target) {
+            format!("the cluster has {SCHEDULES_MAX} schedules, which is the limit")
+        } else {
+            let new = Schedule { timing, since_ms, last: None, failure: None };
+            schedules.entry(target.to_string()).or_insert(new).timing = timing;
+            return Ok(());
+        };
+        Err(Refusal::Invalid(format!("{problem}; nothing was changed")))
+    }
+
+    fn begin_restore(&mut self, begin: &BeginRestore) -> Result<KeyspaceId, Refusal> {
+        let BeginRestore { keyspace, backup, id, mode, total, clock, at_ms } = begin;
+        check_name("backup", backup)?;
+        // Only revisions and the states of data types show timestamps that must not go back.
+        let clock = if keyspace.is_linearizable() || keyspace.typed() { *clock } else { Hlc::ZERO };
+        if clock.ms().saturating_sub(*at_ms) > AHEAD_MAX_MS {
+            return Err(Refusal::Invalid(format!(
+                "the backup of keyspace {:?} is more than a day ahead of this cluster's clock, so its revisions would \
+                 go back. Nothing was changed; correct the clocks",
+                keyspace.name
+            )));
+        }
+        let existing = self.keyspace(&keyspace.name);
+        if let Some((known_id, known)) = existing {
+            match self.backups.restores.get(&known_id) {
+                Some(running) if (running.id, running.mode) == (*id, *mode) => return Ok(known_id),
+                Some(running) => return Err(other_restore(&known.name, running)),
+                None => check_same_kind(known, keyspace)?,
+            }
+        }
+        let (existing, epoch) = (existing.map(|(id, _)| id), Epoch(self.epoch.0 + 1));
+        let keyspace = existing.map_or_else(|| self.create_keyspace(keyspace), Ok)?;
+        let (backup, is_new) = (backup.clone(), existing.is_none());
+        let restore = Restore { backup, id: *id, mode: *mode, is_new, epoch, since_ms: *at_ms, done: 0, total: *total };
+        self.backups.restores.insert(keyspace, restore);
+        self.backups.clock_min = self.backups.clock_min.max(Hlc::from_ms(clock.ms() + 1));
+        self.fence_epoch();
+        Ok(keyspace)
+    }
+
+    /// Raises the epoch by two. Owners accept requests from the previous epoch, but then refuse all that began earlier.
+    fn fence_epoch(&mut self) {
+        self.advance();
+        self.advance();
+    }
+}
+
+/// Checks the name of a backup target.
+///
+/// # Errors
+/// [`Refusal::Invalid`] with the rule for names.
+pub fn check_target_name(name: &str) -> Result<(), Refusal> {
+    if name.len() > TARGET_BYTES_MAX {
+        return Err(Refusal::Invalid(format!("the name of a backup target may have up to {TARGET_BYTES_MAX} bytes")));
+    }
+    check_name("backup target", name)
+}
+
+fn no_schedule(target: &str) -> Refusal {
+    Refusal::Invalid(format!("the target {target:?} has no schedule; `mks backup schedule` shows those that exist"))
+}
+
+fn other_restore(keyspace: &str, running: &Restore) -> Refusal {
+    Refusal::Invalid(format!(
+        "another restore, from backup {:?}, is filling keyspace {keyspace:?}. Nothing was changed; repeat its command \
+         to finish it, or end it with `mks restore --abort`",
+        running.backup
+    ))
+}
+
+fn check_same_kind(known: &Keyspace, restored: &Keyspace) -> Result<(), Refusal> {
+    if known.kind == restored.kind && known.is_of_same_type(restored) {
+        return Ok(());
+    }
+    let describe = |keyspace: &Keyspace| format!("{} with {}", keyspace.kind.name(), keyspace.resolver);
+    Err(Refusal::Invalid(format!(
+        "keyspace {:?} is {}, but in the backup it is {}. Nothing was changed; restore it under another name with --as",
+        known.name,
+        describe(known),
+        describe(restored)
+    )))
+}

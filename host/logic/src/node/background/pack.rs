@@ -1,0 +1,199 @@
+//! Serves the reads of a backup ([`crate::protocol::pack`]) as an owner.
+//!
+//! The owner first compares the partition with N - W other owners. Together they include one of any W owners that have
+//! acknowledged a write. The owner remembers these comparisons, so the backup's further requests need none.
+
+use super::anti_entropy::{Pair, Purpose};
+use crate::model::id::{NodeId, PartitionId};
+use crate::model::time::Hlc;
+use crate::node::{Client, JobFor, Kind, Node, Op, SHORT_RETRY_DIVISOR, Step, Waiter};
+use crate::protocol::answer::Answer;
+use crate::protocol::error::OpError;
+use crate::protocol::event::Effect;
+use crate::protocol::job::{Job, PackJob, PackOutcome};
+use crate::protocol::message::Tag;
+use crate::protocol::operation::Operation;
+use crate::protocol::pack::{Pack, Packed};
+use crate::protocol::request::Request;
+use crate::replica::sync::End;
+use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+/// The maximum number of comparisons that a node remembers. A forgotten comparison is repeated.
+const COMPARED_MAX: usize = 16_384;
+
+/// A backup's request that waits for comparisons or for the disk.
+#[derive(Debug)]
+pub(crate) struct PackOp {
+    pack: Pack,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    Compare,
+    Read,
+    /// The records did not match their digests, so the writer thread reads them again.
+    Recheck,
+}
+
+/// The comparisons that this node has finished for backups in the current epoch, each with the id of its attempt.
+#[derive(Debug, Default)]
+pub(crate) struct Packs {
+    compared: BTreeSet<(u64, Pair)>,
+}
+
+/// The comparisons that an owner still needs before it may answer.
+struct Shortfall {
+    done: usize,
+    needed: usize,
+    /// The owners that were not compared yet.
+    open: Vec<NodeId>,
+}
+
+impl Node {
+    pub(crate) fn start_pack(&mut self, step: &mut Step<'_>, (waiter, deadline): Client, pack: &Pack) {
+        let (tag, op) = (self.next_tag(), PackOp { pack: pack.clone(), stage: Stage::Compare });
+        self.insert_op(tag, Op { waiter, deadline, bytes: 0, kind: Kind::Pack(Box::new(op)) });
+        self.advance_pack(step, tag);
+    }
+
+    /// Returns the comparisons that `pack` still needs.
+    ///
+    /// # Errors
+    /// If this node can't serve the request, however often it compares.
+    fn shortfall(&self, Pack { attempt, span, .. }: &Pack) -> Result<Shortfall, OpError> {
+        self.keyspace(span.keyspace)?;
+        let owners = self.state.owners_of(span.partition, span.keyspace);
+        let is_admitted = self.incarnation.0 != 0 && self.state.has_living(self.me);
+        if !is_admitted || !owners.read.contains(&self.me) {
+            return Err(OpError::NoOwner);
+        }
+        if self.span_may_lack_writes(span) {
+            return Err(self.damage(span.partition));
+        }
+        let others = owners.read.iter().copied().filter(|owner| *owner != self.me && self.state.has_living(*owner));
+        let is_compared = |owner: &NodeId| self.packs.compared.contains(&(*attempt, (span.partition, *owner)));
+        let (done, open): (Vec<NodeId>, Vec<NodeId>) = others.partition(is_compared);
+        let w = usize::from(owners.w[0].min(owners.w[1]));
+        let needed = owners.read.len().saturating_sub(w).min(done.len() + open.len());
+        Ok(Shortfall { done: done.len(), needed, open })
+    }
+
+    /// Starts the next comparison for a backup's request, or its read if it needs no more comparisons.
+    pub(crate) fn advance_pack(&mut self, step: &mut Step<'_>, tag: Tag) {
+        let Some(Op { kind: Kind::Pack(op), .. }) = self.ops.get(&tag) else { return };
+        let (attempt, place @ (_, partition)) = (op.pack.attempt, op.pack.span.place());
+        let shortfall = match self.shortfall(&op.pack) {
+            _ if op.stage != Stage::Compare => return,
+            Ok(shortfall) => shortfall,
+            Err(error) => return self.pack_elsewhere(step, tag, error),
+        };
+        let reachable: Vec<NodeId> = shortfall.open.iter().copied().filter(|owner| self.is_linked(*owner)).collect();
+        if shortfall.done + reachable.len() < shortfall.needed {
+            return self.pack_elsewhere(step, tag, self.uncompared(partition, &shortfall));
+        }
+        if shortfall.done >= shortfall.needed && !self.store_refuses(place) {
+            return self.read_pack(step, tag, Stage::Read);
+        }
+        let (running, idle): (Vec<NodeId>, Vec<NodeId>) =
+            reachable.iter().partition(|owner| self.sync_is_running((partition, **owner)));
+        if shortfall.done + running.len() < shortfall.needed {
+            // Choose at random, so that one failing owner can't block the backup.
+            let owner = idle[self.serial.random_below(idle.len() as u64) as usize];
+            self.sync_start_full(step, (partition, owner), Purpose::Pack(attempt));
+        }
+        self.hedges.insert((step.now.mono_us + self.limits.move_retry_ms * 1_000 / SHORT_RETRY_DIVISOR, tag));
+    }
+
+    fn read_pack(&mut self, step: &mut Step<'_>, tag: Tag, stage: Stage) {
+        let job = self.new_job(JobFor::Own(tag));
+        let Some(Op { kind: Kind::Pack(op), .. }) = self.ops.get_mut(&tag) else { return };
+        op.stage = stage;
+        let (pack, bytes_max) = (op.pack.clone(), self.limits.page_bytes_max);
+        let job = PackJob { job, pack, bytes_max, is_exclusive: stage == Stage::Recheck };
+        step.out.push(Effect::Disk(Job::Pack(Box::new(job))));
+    }
+
+    /// Handles the end of a comparison for a backup. After a failure, the requests try again when their timers fire.
+    pub(crate) fn pack_compared(&mut self, step: &Step<'_>, attempt: u64, pair: Pair, end: Option<End>) {
+        if !matches!(end, Some(End::Clean | End::Repaired)) {
+            return;
+        }
+        if self.packs.compared.len() >= COMPARED_MAX {
+            self.packs.compared.clear();
+        }
+        self.packs.compared.insert((attempt, pair));
+        // Wake the requests of other partitions too, because they may wait for a free anti-entropy session.
+        let is_waiting = |tag: &Tag| matches!(self.ops.get(tag), Some(Op { kind: Kind::Pack(op), .. }) if op.stage == Stage::Compare);
+        let timers: Vec<_> = self.hedges.extract_if(.., |(_, tag)| is_waiting(tag)).collect();
+        self.hedges.extend(timers.into_iter().map(|(_, tag)| (step.now.mono_us, tag)));
+    }
+
+    /// Forgets all comparisons. A new epoch may bring other owners or quorums.
+    pub(crate) fn forget_packs(&mut self) {
+        self.packs.compared.clear();
+    }
+
+    /// Handles the result of the disk job of a backup's request.
+    pub(crate) fn on_packed(&mut self, step: &mut Step<'_>, tag: Tag, outcome: PackOutcome) {
+        let Some(Op { kind: Kind::Pack(op), .. }) = self.ops.get(&tag) else { return };
+        let partition = op.pack.span.partition;
+        // This node may have lost the partition during the read, and may have begun to delete its records.
+        match self.shortfall(&op.pack).map(|_| outcome) {
+            Ok(PackOutcome::Packed(packed)) => {
+                let clock = self.timestamp(step.now, Hlc::ZERO);
+                self.finish(step, tag, Ok(Answer::Packed(Box::new(Packed { clock, ..packed }))));
+            }
+            Ok(PackOutcome::Mismatch) if op.stage == Stage::Read => self.read_pack(step, tag, Stage::Recheck),
+            Ok(PackOutcome::Mismatch) => {
+                self.scrub_requested(step, Some(partition));
+                self.pack_elsewhere(step, tag, self.damage(partition));
+            }
+            Ok(PackOutcome::Damaged | PackOutcome::Failed) => self.pack_elsewhere(step, tag, self.damage(partition)),
+            Err(error) => self.pack_elsewhere(step, tag, error),
+        }
+    }
+
+    /// Passes a backup's request to another owner. It fails with `error` if it was forwarded here, or no owner is left.
+    fn pack_elsewhere(&mut self, step: &mut Step<'_>, tag: Tag, error: OpError) {
+        let Some(Op { waiter, deadline, kind: Kind::Pack(op), .. }) = self.remove_op(tag) else { return };
+        let (place, request) = (op.pack.span.place(), Request::new(Operation::Pack(Box::new(op.pack))));
+        let tried = BTreeSet::from([self.me]);
+        if matches!(waiter, Waiter::Peer { .. })
+            || self.forward(step, (waiter, deadline), request, place, tried).is_err()
+        {
+            self.reply(step, waiter, Err(error));
+        }
+    }
+
+    /// The error for a backup's request that has reached its deadline.
+    pub(crate) fn pack_timed_out(&self, op: &PackOp) -> OpError {
+        match self.shortfall(&op.pack) {
+            Ok(shortfall) if shortfall.done < shortfall.needed => self.uncompared(op.pack.span.partition, &shortfall),
+            Ok(_) => OpError::Busy { operations: self.operations() as u64 },
+            Err(error) => error,
+        }
+    }
+
+    fn uncompared(&self, partition: PartitionId, Shortfall { done, needed, open }: &Shortfall) -> OpError {
+        let open: Vec<String> = open.iter().map(ToString::to_string).collect();
+        OpError::NotPacked(format!(
+            "{} has compared partition {} with {done} of {needed} required owners, so acknowledged writes could be \
+             missing. Check {} with `mks doctor`",
+            self.me,
+            partition.0,
+            open.join(" and ")
+        ))
+    }
+
+    fn damage(&self, partition: PartitionId) -> OpError {
+        OpError::NotPacked(format!(
+            "the disk of {} does not return correct records of partition {}. `mks scrub` repairs them from other owners",
+            self.me, partition.0
+        ))
+    }
+}

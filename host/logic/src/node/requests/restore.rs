@@ -1,0 +1,58 @@
+//! Keeps clients out of a keyspace while a restore fills it, and keeps the restore out afterwards.
+
+use crate::cluster::State;
+use crate::model::id::{Key, KeyspaceId};
+use crate::node::{Kind, Node, Op, Step, Waiter};
+use crate::protocol::error::OpError;
+use crate::protocol::request::Request;
+use alloc::vec::Vec;
+
+impl Node {
+    /// Rejects a client's request for a closed keyspace, and a restore's request for an open one.
+    pub(crate) fn check_restore(&self, request: &Request) -> Result<(), OpError> {
+        let restores = &self.state.backups.restores;
+        if restores.is_empty() && !request.restores {
+            return Ok(());
+        }
+        let mut unfit = None;
+        request.operation.for_each_access(|access| {
+            unfit = unfit.or(Some(access.keyspace).filter(|id| restores.contains_key(id) != request.restores));
+        });
+        let Some(id) = unfit else { return Ok(()) };
+        // A restore's request is told to retry, because this node may not have heard of the restore yet.
+        Err(OpError::if_restoring(&self.state, id).unwrap_or(OpError::Busy { operations: self.operations() as u64 }))
+    }
+
+    /// Ends the requests for single keys of each keyspace that was closed or opened since the state `before`. They
+    /// would otherwise restart in the new epoch, and so get past [`Self::check_restore`].
+    pub(crate) fn restores_cluster(&mut self, step: &mut Step<'_>, before: &State) {
+        if before.backups.restores.is_empty() && self.state.backups.restores.is_empty() {
+            return;
+        }
+        let began = |state: &State, id: KeyspaceId| state.backups.restores.get(&id).map(|restore| restore.epoch);
+        let is_affected = |op: &Op| {
+            let has_changed = |key: &Key| began(before, key.keyspace) != began(&self.state, key.keyspace);
+            op.waiter != Waiter::Replied && op.kind.key().is_some_and(has_changed)
+        };
+        let affected = self.ops.iter().filter(|(_, op)| is_affected(op));
+        for (deadline, tag) in affected.map(|(tag, op)| (op.deadline, *tag)).collect::<Vec<_>>() {
+            self.timed_out(step, deadline, tag);
+        }
+    }
+}
+
+impl Kind {
+    /// The key of an operation that this node runs against the key's owners.
+    fn key(&self) -> Option<&Key> {
+        match self {
+            Self::Write { op, .. } => Some(&op.key),
+            Self::Read(op) => Some(&op.key),
+            Self::Dedup(op) => Some(&op.key),
+            Self::Peek(peek) => Some(&peek.key),
+            Self::Queued(queued) => Some(&queued.key),
+            // These wait for one of the operations above, or for another node.
+            Self::Batch(_) | Self::Plugin(_) | Self::Forward { .. } => None,
+            Self::List(_) | Self::Watch(_) | Self::Pack(_) => None,
+        }
+    }
+}

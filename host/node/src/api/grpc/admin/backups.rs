@@ -1,0 +1,227 @@
+//! `mks.v1.Backup`: the gRPC service that reads the cluster for backups, restores keyspaces and manages schedules.
+
+use super::AdminService;
+use super::keyspaces::{named, new_keyspace};
+use super::rights::{Sign, administers, name_of, signed};
+use crate::format::fault::Fault;
+use crate::format::pack;
+use crate::net::Unread;
+use crate::os::clock::wall_ms;
+use crate::security::Caller;
+use crate::service::{backup, restore, status};
+use futures_util::stream::{self, BoxStream, StreamExt as _};
+use mks_logic::cluster::access::{AccessChange, Right};
+use mks_logic::cluster::{Applied, BackupChange, BeginRestore, Completed, Entry, Refusal, RestoreMode, State, Timing};
+use mks_logic::model::id::KeyspaceId;
+use mks_logic::model::time::Hlc;
+use mks_logic::port::ResolverHash;
+use mks_logic::protocol::answer::Answer;
+use mks_proto::v1::backup_server::Backup;
+use mks_proto::v1::{self, BackupStatus, BackupTiming, CompletedBackup, RestoreStatus};
+use std::sync::Arc;
+use std::time::Duration;
+use tonic::{Request, Response, Status};
+
+/// The size of the pieces in which a plugin is sent.
+const PIECE_BYTES: usize = 256 << 10;
+/// How long a node waits to hear of a restore that was begun through another node.
+const RESTORE_WAIT: Duration = Duration::from_secs(5);
+/// The largest encoding of users that a restore takes: twice what a cluster can have.
+const USERS_BYTES_MAX: usize = 512 << 10;
+
+impl AdminService {
+    /// Builds the log entry of a change, if all members can decode it.
+    fn backup_entry(&self, change: BackupChange, sign: impl Sign) -> Result<Entry, Fault> {
+        self.committed_state().check_backups()?;
+        sign(Entry::Backup { change: Box::new(change) })
+    }
+
+    async fn pack_one(&self, request: Request<v1::PackRequest>) -> Result<v1::PackResponse, Fault> {
+        let unread = request.extensions().get::<Arc<Unread>>().cloned();
+        let asked = pack::request(request.into_inner()).ok_or_else(|| Fault::invalid("there is no such partition"))?;
+        let mut reply = backup::pack(&self.handle, asked).await;
+        // A caller that does not read its answers must not fill this node's memory.
+        drop(unread.map(|unread| unread.hold(&mut reply)).transpose()?);
+        let Answer::Packed(packed) = reply? else { return Err(Fault::wrong_answer()) };
+        Ok(pack::answer_message(*packed))
+    }
+
+    async fn report_one(&self, request: Request<v1::ReportRequest>) -> Result<v1::ReportResponse, Fault> {
+        let (sign, request) = signed(request);
+        let CompletedBackup { name, began_ms } = request.backup.ok_or_else(|| Fault::invalid("no backup is named"))?;
+        // The caller's clock may be ahead, which would make the backup seem younger than it is.
+        let backup = Completed { name, began_ms: began_ms.min(wall_ms()) };
+        self.propose(self.backup_entry(BackupChange::Completed { schedule: None, backup }, sign)?).await?;
+        Ok(v1::ReportResponse {})
+    }
+
+    async fn set_schedule(&self, request: Request<v1::ScheduleRequest>) -> Result<BackupStatus, Fault> {
+        let (sign, v1::ScheduleRequest { target, timing }) = signed(request);
+        let known = &self.handle.site.backup_targets;
+        let change = match timing {
+            None => BackupChange::RemoveSchedule { target },
+            Some(_) if !known.contains(&target) => {
+                return Err(Fault::invalid(format!(
+                    "{} has no backup target {target:?}; it has {known:?}. Nothing was changed. Add a section \
+                     [backup.targets.NAME] to the configuration of every node, and restart them",
+                    self.handle.node
+                )));
+            }
+            Some(BackupTiming { every_ms, offset_ms, keep }) => {
+                BackupChange::SetSchedule { target, timing: Timing { every_ms, offset_ms, keep }, at_ms: wall_ms() }
+            }
+        };
+        self.propose(self.backup_entry(change, sign)?).await?;
+        Ok(status::backups(&self.committed_state()))
+    }
+
+    async fn close_keyspace(&self, request: Request<v1::BeginRestoreRequest>) -> Result<RestoreStatus, Fault> {
+        let (sign, v1::BeginRestoreRequest { keyspace, backup, id, only_missing, total, clock }) = signed(request);
+        let (keyspace, id) = (new_keyspace(&self.handle, named(keyspace)?)?, restore_id(&id)?);
+        let (name, mode) = (keyspace.name.clone(), if only_missing { RestoreMode::Missing } else { RestoreMode::Over });
+        let begin = BeginRestore { keyspace, backup, id, mode, total, clock: Hlc(clock), at_ms: wall_ms() };
+        let entry = self.backup_entry(BackupChange::BeginRestore(begin), sign)?;
+        let Applied::Keyspace(closed) = self.propose_with_free_name(&name, entry).await? else {
+            return Err(Fault::wrong_answer());
+        };
+        let state = self.committed_state();
+        let restore = state.restore_of(closed, id)?;
+        self.handle.plugins.prepare(&state.keyspaces[&closed]).await;
+        Ok(status::restore_status(&name, restore))
+    }
+
+    /// Finds the keyspace that a restore fills, with a state in which it is closed.
+    async fn closed_keyspace(&self, name: &str, id: u128) -> Result<(Arc<State>, KeyspaceId), Fault> {
+        let find = |state: &State| {
+            let (keyspace, _) = state.keyspace(name).ok_or_else(|| Refusal::KeyspaceUnknown(name.to_owned()))?;
+            state.restore_of(keyspace, id).map(|_| keyspace)
+        };
+        let mut states = self.handle.epoch_log.watch();
+        let heard = async { states.wait_for(|state| find(state).is_ok()).await.map(drop) };
+        drop(tokio::time::timeout(RESTORE_WAIT, heard).await);
+        let state = self.committed_state();
+        let keyspace = find(&state)?;
+        Ok((state, keyspace))
+    }
+
+    async fn load_records(&self, request: Request<v1::LoadRequest>) -> Result<v1::LoadResponse, Fault> {
+        let (sign, v1::LoadRequest { keyspace: name, id, records, done }) = signed(request);
+        let id = restore_id(&id)?;
+        let closed @ (_, keyspace) = self.closed_keyspace(&name, id).await?;
+        let counts = restore::load(&self.handle, closed, records).await?;
+        if let Some(done) = done {
+            self.propose(self.backup_entry(BackupChange::Restored { keyspace, id, done }, sign)?).await?;
+        }
+        Ok(counts)
+    }
+
+    async fn open_keyspaces(&self, request: Request<v1::EndRestoreRequest>) -> Result<v1::EndRestoreResponse, Fault> {
+        let (sign, v1::EndRestoreRequest { keyspaces: names, aborted }) = signed(request);
+        let mut keyspaces = std::collections::BTreeMap::new();
+        for (name, id) in names {
+            let id = restore_id(&id)?;
+            keyspaces.insert(self.closed_keyspace(&name, id).await?.1, id);
+        }
+        if keyspaces.is_empty() {
+            return Err(Fault::invalid("the request names no keyspace"));
+        }
+        self.propose(self.backup_entry(BackupChange::EndRestore { keyspaces, is_aborted: aborted }, sign)?).await?;
+        Ok(v1::EndRestoreResponse {})
+    }
+
+    async fn add_users(&self, request: Request<v1::RestoreUsersRequest>) -> Result<v1::RestoreUsersResponse, Fault> {
+        let (caller, state) = (Caller::of(&request)?, self.committed_state());
+        let v1::RestoreUsersRequest { users, plan } = request.into_inner();
+        state.check_backups()?;
+        if users.len() > USERS_BYTES_MAX {
+            return Err(Fault::invalid("the backup has more users than a cluster can have; none was added"));
+        }
+        let lacking = state.access.lacking(&backup::decode_users(&users)?);
+        let added = v1::RestoreUsersResponse {
+            users: lacking.users.keys().cloned().collect(),
+            roles: lacking.roles.keys().cloned().collect(),
+            tokens: lacking.tokens.len() as u32,
+        };
+        if !plan && !(lacking.users.is_empty() && lacking.roles.is_empty() && lacking.revoked.is_empty()) {
+            let author = caller.permit(&state).authenticated()?.0.credential.clone();
+            let change = Box::new(AccessChange::Restore(lacking));
+            self.propose(caller.sign(Entry::Access { author, change }, "")?).await?;
+        }
+        Ok(added)
+    }
+}
+
+fn restore_id(id: &[u8]) -> Result<u128, Fault> {
+    id.try_into().map(u128::from_be_bytes).map_err(|_| Fault::invalid("the id of a restore must have 16 bytes"))
+}
+
+#[tonic::async_trait]
+impl Backup for AdminService {
+    type ReadPluginStream = BoxStream<'static, Result<v1::PluginPiece, Status>>;
+
+    async fn describe(&self, request: Request<v1::DescribeRequest>) -> Result<Response<v1::DescribeResponse>, Status> {
+        let caller = Caller::of(&request)?;
+        let state = caller.state();
+        // Password hashes are secret even while rights are not enforced, so this needs a credential in every mode.
+        let may_read = caller.permit(&state).authenticated().is_ok_and(|(_, rights)| rights.allows(Right::Users, ""));
+        let with_users = may_read || self.committed_state().access.users.is_empty();
+        let catalog = backup::catalog(&self.handle, with_users).await;
+        self.answer(catalog.map(|catalog| v1::DescribeResponse { catalog: catalog.to_bytes().into() }))
+    }
+
+    async fn read_plugin(
+        &self,
+        request: Request<v1::ReadPluginRequest>,
+    ) -> Result<Response<Self::ReadPluginStream>, Status> {
+        let hash = request.get_ref().hash[..].try_into().map_err(|_| Fault::invalid("a hash must have 32 bytes"));
+        let component = backup::plugin(&self.handle, ResolverHash(self.answer(hash)?.into_inner())).await?;
+        let piece = |piece| Ok(v1::PluginPiece { data: component.slice_ref(piece) });
+        Ok(Response::new(stream::iter(component.chunks(PIECE_BYTES).map(piece).collect::<Vec<_>>()).boxed()))
+    }
+
+    async fn pack(&self, request: Request<v1::PackRequest>) -> Result<Response<v1::PackResponse>, Status> {
+        self.answer(self.pack_one(request).await)
+    }
+
+    async fn report(&self, request: Request<v1::ReportRequest>) -> Result<Response<v1::ReportResponse>, Status> {
+        self.answer(self.report_one(request).await)
+    }
+
+    async fn schedule(&self, request: Request<v1::ScheduleRequest>) -> Result<Response<BackupStatus>, Status> {
+        self.answer(self.set_schedule(request).await)
+    }
+
+    async fn begin_restore(
+        &self,
+        request: Request<v1::BeginRestoreRequest>,
+    ) -> Result<Response<RestoreStatus>, Status> {
+        administers(&request, name_of(request.get_ref().keyspace.as_ref()))?;
+        self.answer(self.close_keyspace(request).await)
+    }
+
+    async fn load(&self, request: Request<v1::LoadRequest>) -> Result<Response<v1::LoadResponse>, Status> {
+        administers(&request, &request.get_ref().keyspace)?;
+        self.answer(self.load_records(request).await)
+    }
+
+    async fn end_restore(
+        &self,
+        request: Request<v1::EndRestoreRequest>,
+    ) -> Result<Response<v1::EndRestoreResponse>, Status> {
+        let names = &request.get_ref().keyspaces;
+        // A request without keyspaces is checked too, so that it tells a stranger nothing.
+        names
+            .keys()
+            .map(String::as_str)
+            .chain(names.is_empty().then_some(""))
+            .try_for_each(|name| administers(&request, name))?;
+        self.answer(self.open_keyspaces(request).await)
+    }
+
+    async fn restore_users(
+        &self,
+        request: Request<v1::RestoreUsersRequest>,
+    ) -> Result<Response<v1::RestoreUsersResponse>, Status> {
+        self.answer(self.add_users(request).await)
+    }
+}

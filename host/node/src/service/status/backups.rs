@@ -1,0 +1,101 @@
+//! Reports the state of backups and restores: for status pages, as warnings and as metrics.
+
+use super::gauge;
+use crate::format::warning::{Code, Warning};
+use crate::observe::metrics::Sample;
+use crate::os::clock::wall_ms;
+use mks_logic::cluster::{Completed, Restore, RestoreMode, Schedule, State, Timing};
+use mks_proto::moment;
+use mks_proto::v1::{BackupSchedule, BackupStatus, BackupTiming, CompletedBackup, RestoreStatus};
+
+/// A schedule is overdue when its latest backup is older than two periods and this many milliseconds.
+const GRACE_MS: u64 = 600_000;
+
+/// The schedules, the latest backup and the running restores.
+#[must_use]
+pub fn backups(state: &State) -> BackupStatus {
+    let completed = |last: &Completed| CompletedBackup { name: last.name.clone(), began_ms: last.began_ms };
+    let now_ms = wall_ms();
+    let schedule = |(target, schedule): (&String, &Schedule)| {
+        let Timing { every_ms, offset_ms, keep } = schedule.timing;
+        BackupSchedule {
+            target: target.clone(),
+            timing: Some(BackupTiming { every_ms, offset_ms, keep }),
+            last: schedule.last.as_ref().map(completed),
+            failure: schedule.failure.clone().unwrap_or_default(),
+            next_ms: schedule.timing.due_ms(now_ms) + if schedule.is_due(now_ms) { 0 } else { every_ms },
+        }
+    };
+    BackupStatus {
+        last: state.backups.last.as_ref().map(completed),
+        schedules: state.backups.schedules.iter().map(schedule).collect(),
+        restores: restores(state).map(|(keyspace, restore)| restore_status(keyspace, restore)).collect(),
+    }
+}
+
+#[must_use]
+pub fn restore_status(keyspace: &str, restore: &Restore) -> RestoreStatus {
+    RestoreStatus {
+        keyspace: keyspace.to_owned(),
+        backup: restore.backup.clone(),
+        id: restore.id.to_be_bytes().to_vec().into(),
+        only_missing: restore.mode == RestoreMode::Missing,
+        since_ms: restore.since_ms,
+        done: restore.done,
+        total: restore.total,
+    }
+}
+
+/// The running restores, each with the name of its keyspace.
+fn restores(state: &State) -> impl Iterator<Item = (&str, &Restore)> {
+    let restores = state.backups.restores.iter();
+    restores.filter_map(|(id, restore)| Some((state.keyspaces.get(id)?.name.as_str(), restore)))
+}
+
+pub(super) fn warnings(state: &State) -> Vec<Warning> {
+    let mut warnings = Vec::new();
+    for (target, schedule) in &state.backups.schedules {
+        if let Some(failure) = &schedule.failure {
+            let text = format!("the scheduled backup to {target:?} failed, and the leader tries again: {failure}");
+            warnings.push(Code::BackupFailed.warn(text, "mks backup schedule"));
+        }
+        if schedule.is_overdue(wall_ms(), GRACE_MS) {
+            let since = moment(latest_ms(schedule));
+            let text = format!("no backup to {target:?} has the writes since {since} UTC; its schedule is overdue");
+            warnings.push(Code::BackupOverdue.warn(text, "mks backup schedule"));
+        }
+    }
+    warnings.extend(restores(state).map(|(keyspace, Restore { backup, since_ms, .. })| {
+        let text = format!(
+            "keyspace {keyspace:?} is closed to clients: its restore from backup {backup:?} began at {} UTC. If that \
+             command was interrupted, run it again",
+            moment(*since_ms)
+        );
+        Code::Restoring.warn(text, "mks restore --status")
+    }));
+    warnings
+}
+
+/// When the schedule's latest backup began, or when the schedule was created if it has none.
+fn latest_ms(schedule: &Schedule) -> u64 {
+    schedule.last.as_ref().map_or(schedule.since_ms, |last| last.began_ms)
+}
+
+pub(super) fn gauges(state: &State) -> Vec<Sample> {
+    let seconds = |name, help, ms: u64| Sample { value: ms as f64 / 1e3, ..gauge(name, help, 0) };
+    let last_ms = state.backups.last.as_ref().map_or(0, |last| last.began_ms);
+    let mut samples = vec![
+        seconds("backup_last_success_timestamp_seconds", "When the latest complete backup began; 0: none", last_ms),
+        gauge("restores", "Keyspaces that are closed while they are restored", state.backups.restores.len() as u64),
+    ];
+    for (target, schedule) in &state.backups.schedules {
+        let age_ms = wall_ms().saturating_sub(latest_ms(schedule));
+        let of_schedule = [
+            seconds("backup_schedule_period_seconds", "The period of a schedule", schedule.timing.every_ms),
+            seconds("backup_schedule_age_seconds", "Time since the latest backup of a schedule began", age_ms),
+            gauge("backup_schedule_failing", "1 if the latest attempt failed", schedule.failure.is_some().into()),
+        ];
+        samples.extend(of_schedule.map(|sample| Sample { labels: vec![("target", target.clone())], ..sample }));
+    }
+    samples
+}
