@@ -2,21 +2,26 @@
 //!
 //! Several segments are scanned concurrently. A checkpoint in `FILE.resume` records the scan token of each segment and
 //! the matching length of the file. `--resume` truncates the file to that length and continues the scans.
+//!
+//! With `--from`, the keys come from a backup, and no cluster is needed.
 
+use crate::backup::{BackupItems, HEADING, TargetArgs};
 use crate::busy::retry_while_busy;
 use crate::data::ReadArgs;
 use crate::failure::Failure;
 use crate::output::{Output, Stdout, progress};
 use crate::{export_csv, state_file, states, units};
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use clap::{Args, ValueEnum};
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
 use mks::format::items::{Detail, json};
+use mks_backup::{ErrorKind, LATEST};
 use mks_client::{Client, Scan};
 use mks_proto::context_text;
 use mks_proto::v1::{Item, ScanRequest, Show};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
 use std::io::{BufWriter, Seek as _, Write};
 use std::path::{Path, PathBuf};
@@ -24,6 +29,8 @@ use std::time::{Duration, Instant};
 
 /// The interval between checkpoints.
 const SAVE_EVERY: Duration = Duration::from_secs(2);
+/// How many objects of a backup are read at the same time.
+const OBJECTS_AHEAD: usize = 4;
 
 /// The format of the exported file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum, Serialize, Deserialize)]
@@ -59,6 +66,18 @@ pub(super) struct ExportArgs {
     resume: bool,
     #[command(flatten)]
     read: ReadArgs,
+    /// Read a backup instead of the cluster: a folder, s3://BUCKET/PREFIX, or with --config the name of a target
+    #[arg(long = "from", alias = "to", value_name = "PLACE", help_heading = HEADING)]
+    #[arg(conflicts_with_all = ["resume", "segments", "r", "node_confirms", "deadline"])]
+    place: Option<String>,
+    /// Name of the backup
+    #[arg(long, value_name = "NAME", default_value = LATEST, requires = "place", help_heading = HEADING)]
+    backup: String,
+    /// Export only this partition key of the backup, with all its sort keys; may be repeated
+    #[arg(long, requires = "place", allow_hyphen_values = true, help_heading = HEADING)]
+    key: Vec<OsString>,
+    #[command(flatten)]
+    target: TargetArgs,
 }
 
 /// The content of `FILE.resume`.
@@ -124,13 +143,12 @@ impl Target {
         let mut options = OpenOptions::new();
         let options = options.write(true).create_new(!args.resume);
         let mut file = options.open(&args.file).with_context(|| match args.file.exists() {
+            true if args.place.is_some() => format!("{shown} exists and was not changed. Choose another name"),
             true => format!("{shown} exists and was not changed. Choose another name, or continue with --resume"),
             false => format!("can't write {shown}"),
         })?;
         if file.metadata().map_err(anyhow::Error::from)?.len() < saved.bytes {
-            return Err(
-                anyhow::anyhow!("{shown} is shorter than the export left it. Remove it, and export again").into()
-            );
+            return Err(anyhow!("{shown} is shorter than the export left it. Remove it, and export again").into());
         }
         file.set_len(saved.bytes).and_then(|()| file.seek(std::io::SeekFrom::End(0))).map_err(anyhow::Error::from)?;
         let handle = file.try_clone().map_err(anyhow::Error::from)?;
@@ -159,22 +177,18 @@ impl Target {
 }
 
 pub(super) async fn export(client: &Client, args: &ExportArgs, output: &Output) -> Result<(), Failure> {
+    if let Some(place) = &args.place {
+        return export_backup(place, args, output).await;
+    }
     let data_type = states::data_type_of(client, &args.keyspace, args.read.deadline).await;
     let is_typed = matches!(data_type, Ok(Some(_)));
     // Other keyspaces have no states, so `--states` changes nothing there.
     let mut target = Target::open(args, if args.states { data_type? } else { None })?;
-    if is_typed && target.saved.data_type.is_none() {
-        output.remark("these readable values can't be imported into a data type. For that, export with --states");
-    }
-    if target.saved.format == Format::Csv && target.saved.bytes == 0 && target.saved.keys == 0 {
-        let title = if target.saved.data_type.is_some() { export_csv::STATES_TITLE } else { export_csv::TITLE };
-        target.out.write_all(title.as_bytes()).map_err(anyhow::Error::from)?;
-    }
-    target.save(args)?;
+    begin(&mut target, args, is_typed, output)?;
     // Write no checkpoint after a failure, because the file may end in the middle of a scan response.
     if let Err(failure) = copy(client, args, &mut target).await {
         if target.file.is_some() && target.saved.keys == 0 {
-            drop([&args.file, &checkpoint_path(&args.file)].map(std::fs::remove_file));
+            remove_files(args);
         } else if target.file.is_some() {
             output.remark(&format!(
                 "{} keys are in {}. Continue with: mks export {} --keyspace {} --resume",
@@ -186,6 +200,23 @@ pub(super) async fn export(client: &Client, args: &ExportArgs, output: &Output) 
         }
         return Err(failure);
     }
+    finish(&mut target, args, output)
+}
+
+/// Writes the title row and the first checkpoint.
+fn begin(target: &mut Target, args: &ExportArgs, is_typed: bool, output: &Output) -> anyhow::Result<()> {
+    if is_typed && target.saved.data_type.is_none() {
+        output.remark("these readable values can't be imported into a data type. For that, export with --states");
+    }
+    if target.saved.format == Format::Csv && target.saved.bytes == 0 && target.saved.keys == 0 {
+        let title = if target.saved.data_type.is_some() { export_csv::STATES_TITLE } else { export_csv::TITLE };
+        target.out.write_all(title.as_bytes())?;
+    }
+    target.save(args)
+}
+
+/// Flushes the output, removes its checkpoint, and prints a summary.
+fn finish(target: &mut Target, args: &ExportArgs, output: &Output) -> Result<(), Failure> {
     target.save(args)?;
     if target.file.is_none() {
         return Ok(());
@@ -196,6 +227,56 @@ pub(super) async fn export(client: &Client, args: &ExportArgs, output: &Output) 
     output.result(&summary, |_| format!("{} exported to {}", units::keys(target.saved.keys), args.file.display()))
 }
 
+fn remove_files(args: &ExportArgs) {
+    drop([&args.file, &checkpoint_path(&args.file)].map(std::fs::remove_file));
+}
+
+async fn export_backup(place: &str, args: &ExportArgs, output: &Output) -> Result<(), Failure> {
+    let repository = args.target.open(place).await?;
+    let manifest = repository.manifest(&args.backup).await?;
+    let keys = args.key.iter().map(|key| key.clone().into_encoded_bytes().into()).collect();
+    let items = BackupItems::new((&repository, &manifest), &args.keyspace, keys, args.states)?;
+    let mut target = Target::open(args, items.data_type().filter(|_| args.states))?;
+    begin(&mut target, args, items.data_type().is_some(), output)?;
+    let copied = copy_backup(&items, &mut target, output).await.and_then(|damaged| {
+        let is_absent = !args.key.is_empty() && target.saved.keys == 0 && damaged == 0;
+        if is_absent { Err(Failure::NotFound) } else { Ok(damaged) }
+    });
+    if copied.is_err() && target.file.is_some() {
+        remove_files(args);
+    }
+    let damaged = copied?;
+    finish(&mut target, args, output)?;
+    if damaged > 0 {
+        let objects = units::counted(damaged, "damaged object");
+        return Err(anyhow!("the export lacks the keys of {objects}. Look for them in another backup").into());
+    }
+    Ok(())
+}
+
+/// Writes the items of a backup to `target`. Goes on after damaged objects, and returns their number.
+async fn copy_backup(items: &BackupItems<'_>, target: &mut Target, output: &Output) -> Result<u64, Failure> {
+    let (pieces, mut damaged) = (items.pieces(), 0);
+    let bar = progress("objects", Some(pieces.len() as u64));
+    let mut reads = stream::iter(&pieces).map(|piece| items.read(piece)).buffered(OBJECTS_AHEAD);
+    while let Some(read) = reads.next().await {
+        match read {
+            Ok(items) => {
+                target.write(&items)?;
+                target.saved.keys += items.len() as u64;
+            }
+            Err(Failure::Repository(error)) if error.kind() == ErrorKind::Damaged => {
+                bar.suspend(|| output.remark(&error.to_string()));
+                damaged += 1;
+            }
+            Err(failure) => return Err(failure),
+        }
+        bar.inc(1);
+    }
+    bar.finish_and_clear();
+    Ok(damaged)
+}
+
 /// Scans all incomplete segments, and writes their items to `target`.
 async fn copy(client: &Client, args: &ExportArgs, target: &mut Target) -> Result<(), Failure> {
     let (count, bar) = (target.saved.segments.len() as u32, progress("partitions", Some(0)));
@@ -204,8 +285,7 @@ async fn copy(client: &Client, args: &ExportArgs, target: &mut Target) -> Result
     let mut parts = FuturesUnordered::new();
     for (segment, token) in target.saved.segments.iter().enumerate() {
         let Some(token) = token else { continue };
-        let next =
-            context_text::from_text(token.as_bytes()).map_err(|_| anyhow::anyhow!("a saved token is damaged"))?;
+        let next = context_text::from_text(token.as_bytes()).map_err(|_| anyhow!("a saved token is damaged"))?;
         let (keyspace, options) = (args.keyspace.clone(), Some(args.read.options()));
         let request = ScanRequest {
             keyspace,

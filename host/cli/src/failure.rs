@@ -4,6 +4,7 @@ use crate::terminal::{readable, shortened};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use mks::boot::Expelled;
+use mks_backup::ErrorKind;
 use mks_client::{Attempt, Error, LockLost};
 use mks_proto::v1::{ErrorDetail, Severity};
 use serde_json::{Value, json};
@@ -40,9 +41,15 @@ pub enum Failure {
     /// `mks lock` could not start this program.
     #[error("can't run {0}: {1}")]
     NotStarted(String, io::Error),
-    /// The command of `mks lock` failed with this exit code.
+    /// The command of `mks lock` failed with this exit code, or `mks backup verify` has printed damage.
     #[error("the command exited with code {0}")]
     Exited(u8),
+    /// A backup repository can't be used.
+    #[error(transparent)]
+    Repository(#[from] mks_backup::Error),
+    /// A failure has left work half done. The text says what state that is, and how to go on.
+    #[error("{0}. {1}")]
+    Interrupted(Box<Self>, String),
     /// Something failed on this machine.
     #[error("{0:#}")]
     Local(#[from] anyhow::Error),
@@ -111,7 +118,9 @@ impl Failure {
             Self::Expelled(_) => 7,
             Self::Unhealthy(Severity::Critical) => 9,
             Self::Unhealthy(_) => 8,
-            Self::Request(_) | Self::Local(_) => 1,
+            Self::Interrupted(cause, _) => cause.exit_code(),
+            Self::Repository(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::MissingKey) => 2,
+            Self::Request(_) | Self::Repository(_) | Self::Local(_) => 1,
         }
     }
 
@@ -129,8 +138,25 @@ impl Failure {
             Self::Request(Error::Unreachable(_)) => "UNREACHABLE",
             Self::Request(Error::Lost { .. }) => "CONNECTION_LOST",
             Self::Request(Error::Refused(detail)) => return detail_json(detail),
+            Self::Repository(error) => repository_reason(error.kind()),
+            Self::Interrupted(cause, _) => {
+                let mut json = cause.json();
+                json["message"] = self.to_string().into();
+                return json;
+            }
         };
         json!({ "reason": reason, "message": self.to_string() })
+    }
+}
+
+const fn repository_reason(kind: ErrorKind) -> &'static str {
+    match kind {
+        ErrorKind::Invalid | ErrorKind::MissingKey => "USAGE",
+        ErrorKind::WrongKey => "WRONG_BACKUP_KEY",
+        ErrorKind::NoRepository | ErrorKind::NoBackup => "NO_BACKUP",
+        ErrorKind::Exists => "BACKUP_EXISTS",
+        ErrorKind::Damaged => "BACKUP_DAMAGED",
+        _ => "BACKUP_FAILED",
     }
 }
 

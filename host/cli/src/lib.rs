@@ -30,6 +30,7 @@ mod batch;
 mod list;
 mod watch;
 mod states;
+mod backup;
 mod export_csv;
 mod export;
 mod import;
@@ -64,7 +65,7 @@ use std::process::ExitCode;
 const EXIT_CODES: &str = "\
 Exit codes:
   0  success
-  1  the node refused the request, or something failed on this machine
+  1  the node refused the request, something failed on this machine, or a backup is damaged
   2  the command line or the configuration is wrong
   3  the key was not found
   4  too few owners, voters or members answered in time: a write may be stored on some owners,
@@ -129,10 +130,15 @@ enum Command {
     List(list::ListArgs),
     /// Print the changes of a key or of a keyspace as they happen
     Watch(watch::WatchArgs),
-    /// Write the data of a keyspace to a file
-    Export(export::ExportArgs),
+    /// Write the data of a keyspace to a file, from the cluster or from a backup
+    Export(Box<export::ExportArgs>),
     /// Import keys from a file: JSON, CSV, or the output of `mks export`
     Import(import::ImportArgs),
+    /// Create, check, delete and schedule backups, in a folder or in S3
+    #[command(subcommand)]
+    Backup(Box<backup::BackupCommand>),
+    /// Restore keyspaces from a backup, into this or another cluster
+    Restore(Box<backup::RestoreArgs>),
     /// Put and delete many keys, from JSON lines
     Batch(batch::BatchArgs),
     /// Change a value with an operation of the keyspace's data type
@@ -259,6 +265,8 @@ async fn run_remote(client: &Client, command: Command, output: &Output) -> Resul
         Command::Watch(args) => watch::watch(client, &args, output).await,
         Command::Export(args) => export::export(client, &args, output).await,
         Command::Import(args) => import::import(client, &args, output).await,
+        Command::Backup(command) => backup::backup(client, &command, output).await,
+        Command::Restore(args) => backup::restore(client, &args, output).await,
         Command::Batch(args) => batch::batch(client, &args, output).await,
         Command::Apply(args) => typed::apply(client, &args, output).await,
         Command::View(args) => typed::view(client, &args, output).await,
@@ -342,6 +350,25 @@ mod tests {
             "mks set add k",
             "mks counter add k many",
             "mks keyspace create k --datatype or-set --resolver lww",
+            "mks backup list",
+            "mks backup create --to d --plain --key-file k",
+            "mks backup create --to d --plain --rate 0",
+            "mks backup schedule far",
+            "mks backup schedule --every 1d",
+            "mks backup schedule far --every 1d --off",
+            "mks backup schedule far --off --keep 3",
+            "mks backup schedule far --every 1d --keep 0",
+            "mks restore latest",
+            "mks restore --from d",
+            "mks restore latest --from d --over --missing",
+            "mks restore latest --from d --as Orders",
+            "mks restore latest --from d --abort",
+            "mks restore --abort --plan",
+            "mks restore --status --abort",
+            "mks export --backup monday",
+            "mks export --key-file k",
+            "mks export --key k",
+            "mks export f --from d --resume",
             "mks plugin alter biggest",
             "mks plugin alter biggest --release --quarantine because",
         ] {

@@ -3,7 +3,7 @@
 use crate::failure::Failure;
 use crate::node::{member_state, role};
 use crate::output::{Output, table};
-use crate::{scrub, storage, units, warning};
+use crate::{backup, scrub, storage, units, warning};
 use mks::format::warning::Code;
 use mks_client::Client;
 use mks_proto::v1::{MemberStatus, SealStatus, Severity, Standing, StatusResponse};
@@ -38,6 +38,7 @@ fn status_json(status: &StatusResponse, members: &[MemberStatus]) -> Value {
             "applied": log.applied, "voters": log.voters, "learners": log.learners,
         })),
         "scrub": status.scrub.as_ref().map(scrub::status_json),
+        "backups": status.backups.as_ref().map(backup::status_json),
         "seals": status.seals.as_ref().map(|SealStatus { closed, sealed, waits, purging, purged }| json!({
             "closed": closed, "sealed": sealed, "waits": waits, "purging": purging, "purged": purged,
         })),
@@ -91,6 +92,7 @@ fn status_text(status: &StatusResponse, members: &[MemberStatus]) -> String {
     if let Some(scrub) = &status.scrub {
         let _ = writeln!(text, "{}", scrub::status_text(scrub));
     }
+    text.extend(status.backups.as_ref().map(backup::status_text));
     text + &members_text(members)
 }
 

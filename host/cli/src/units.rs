@@ -55,7 +55,20 @@ pub(super) fn token(text: &str) -> Result<Bytes, String> {
 
 /// Formats a number of keys: `1 key`, `2 keys`.
 pub(super) fn keys(count: u64) -> String {
-    format!("{count} key{}", if count == 1 { "" } else { "s" })
+    counted(count, "key")
+}
+
+/// Formats a number with a noun whose plural ends in `s`: `1 object`, `2 objects`.
+pub(super) fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// Parses a number of bytes per second: `32MiB`, `32MiB/s`.
+pub(super) fn rate(text: &str) -> Result<u64, String> {
+    match mks::format::size::parse(text.strip_suffix("/s").unwrap_or(text))? {
+        0 => Err("a rate can't be zero; leave the option out for no limit".to_owned()),
+        rate => Ok(rate),
+    }
 }
 
 /// Parses the size of a value: `2000`, `64KB`, `1 MiB`. All units are binary.

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use mks_proto::NEW_SESSION;
 use mks_proto::v1::access_client::AccessClient;
 use mks_proto::v1::admin_client::AdminClient;
+use mks_proto::v1::backup_client::BackupClient;
 use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::{
     CreateKeyspaceRequest, ErrorDetail, KeyspaceDefinition, KeyspaceResponse, MemberStatus, MembersRequest,
@@ -223,6 +224,19 @@ impl Client {
         let deadline = (retry == Retry::Read).then_some(ADMIN_READ_DEADLINE);
         let access = |channel: Channel| AccessClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
         self.dispatch(retry, (Change::Configuration, deadline), &[], |_, channel| ask(access(channel))).await
+    }
+
+    /// Sends any request to the service `Backup` of the first node that can serve it. Each node has about a minute to
+    /// answer.
+    ///
+    /// # Errors
+    /// When a node rejects the request, or no node answers. For a change, check [`Error::may_have_happened`].
+    pub async fn backup<T, F>(&self, retry: Retry, ask: impl Fn(BackupClient<Channel>) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let backup = |channel: Channel| BackupClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
+        self.dispatch(retry, (Change::Configuration, None), &[], |_, channel| ask(backup(channel))).await
     }
 
     /// Sends a request with failover: to `owners` first, then to the node that answered last, then to all other

@@ -115,6 +115,17 @@ async fn install(client: &Client, args: &InstallArgs, output: &Output) -> Result
     if let Err(error) = make::check_exact_numbers(&bytes) {
         output.remark(&error.to_string());
     }
+    let begin = Instant::now();
+    let plugin = upload(client, &bytes, args.wait).await?;
+    let took_ms = u64::try_from(begin.elapsed().as_millis()).unwrap_or(u64::MAX);
+    let mut result = plugin_json(&plugin);
+    result["ms"] = json!(took_ms);
+    output.result(&result, |_| installed_text(&plugin, took_ms))?;
+    check_usable(&plugin)
+}
+
+/// Installs a component, and waits up to `wait` until it is armed. Returns the plugin's last reported state.
+pub(crate) async fn upload(client: &Client, bytes: &[u8], wait: Duration) -> Result<Plugin, Failure> {
     let pieces: Vec<Bytes> = bytes.chunks(PIECE_BYTES).map(Bytes::copy_from_slice).collect();
     let (begin, total_bytes) = (Instant::now(), bytes.len() as u64);
     let bar = progress("uploading and checking", None);
@@ -125,25 +136,26 @@ async fn install(client: &Client, args: &InstallArgs, output: &Output) -> Result
         async move { admin.install_plugin(request).await }
     };
     // Installing the same component again has no effect, so the call may be retried on another node.
-    let asked = client.admin_within(Retry::Read, Some(args.wait.max(CHECK_WAIT)), ask).await;
+    let asked = client.admin_within(Retry::Read, Some(wait.max(CHECK_WAIT)), ask).await;
     bar.finish_and_clear();
-    let Some(plugin) = wait_until_armed(asked?, begin + args.wait).await? else {
+    let Some(plugin) = wait_until_armed(asked?, begin + wait).await? else {
         return Err(Failure::Local(anyhow!(
             "the node stopped reporting progress. The installation may continue; check it with `mks plugin list`"
         )));
     };
-    let took_ms = u64::try_from(begin.elapsed().as_millis()).unwrap_or(u64::MAX);
-    let mut result = plugin_json(&plugin);
-    result["ms"] = json!(took_ms);
-    output.result(&result, |_| installed_text(&plugin, took_ms))?;
+    Ok(plugin)
+}
+
+/// Fails unless keyspaces can use the plugin.
+pub(crate) fn check_usable(plugin: &Plugin) -> Result<(), Failure> {
     if let Some(PluginQuarantine { node, reason, .. }) = &plugin.quarantine {
-        return Err(Failure::Local(anyhow!("{} is in quarantine; node {node} reported: {reason}", name(&plugin))));
+        return Err(Failure::Local(anyhow!("{} is in quarantine; node {node} reported: {reason}", name(plugin))));
     }
     if plugin.armed.is_none() {
         return Err(Failure::Unfinished(format!(
             "{0} is installed, and no keyspace can use it yet: node {1} does not have it. Each node fetches it by itself as \
              soon as it can; see `mks plugin show {0}`",
-            name(&plugin),
+            name(plugin),
             numbers(&plugin.waits),
         )));
     }

@@ -8,7 +8,7 @@ mod new;
 mod samples;
 mod shadow;
 
-pub(super) use live::live;
+pub(super) use live::{check_usable, live, upload};
 
 use crate::failure::Failure;
 use crate::make;

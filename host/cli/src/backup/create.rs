@@ -1,0 +1,213 @@
+//! `mks backup create`: reads a cluster over gRPC, and writes a backup of it.
+
+use super::inspect::summary_json;
+use super::nodes::{Backup, Nodes, QUIET_WAIT, is_transient, one_line, patiently};
+use super::place::{HEADING, PLACE_HELP, TargetArgs};
+use crate::author::with_author;
+use crate::failure::Failure;
+use crate::output::{Output, progress};
+use crate::units::{self, counted};
+use bytes::Bytes;
+use clap::Args;
+use mks::format::pack;
+use mks_backup::{Catalog, CreateOptions, Created, ErrorKind, Manifest, Progress, Repository, Source, SourceError};
+use mks_client::{Client, Error, Retry};
+use mks_logic::model::id::PartitionId;
+use mks_logic::port::ResolverHash;
+use mks_logic::protocol::pack::{Pack, Packed};
+use mks_proto::v1::{CompletedBackup, DescribeRequest, ReadPluginRequest, ReportRequest, RingRange, RingRequest};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::sync::watch;
+use tonic::{Code, Response};
+
+/// How long to try to report a complete backup to the cluster.
+const REPORT_PATIENCE: Duration = Duration::from_secs(30);
+
+/// `mks backup create`
+#[derive(Clone, Debug, Args)]
+pub(crate) struct CreateArgs {
+    /// Name of the backup [default: its date and time]
+    name: Option<String>,
+    /// Back up only this keyspace; may be repeated [default: all]
+    #[arg(long, value_name = "NAME")]
+    keyspace: Vec<String>,
+    /// Bytes to read from the cluster each second: 32MiB [default: no limit]
+    #[arg(long, value_parser = units::rate, value_name = "SIZE")]
+    rate: Option<u64>,
+    /// Longest time to wait while owners or the repository are unavailable
+    #[arg(long, value_parser = mks_client::duration, value_name = "TIME", default_value = "10m")]
+    wait: Duration,
+    #[arg(long = "to", alias = "from", value_name = "PLACE", help = PLACE_HELP, help_heading = HEADING)]
+    place: String,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+/// A cluster as the source of a backup.
+struct Cluster {
+    nodes: Nodes,
+    ring: Vec<RingRange>,
+    /// Whether a running restore has kept a keyspace out of the backup.
+    is_partial: AtomicBool,
+    /// Whether a node has refused a call for good.
+    has_refused: AtomicBool,
+}
+
+impl Cluster {
+    async fn connect(client: &Client) -> Result<Self, Failure> {
+        let nodes = Nodes::find(client).await?;
+        // The ring only saves a hop, because each node forwards a call to an owner.
+        let ring = client.admin(Retry::Read, |mut admin| async move { admin.ring(RingRequest::default()).await }).await;
+        let ring = ring.map(|ring| ring.ranges).unwrap_or_default();
+        Ok(Self { nodes, ring, is_partial: false.into(), has_refused: false.into() })
+    }
+
+    /// The client for a partition. It is always the same, so that only one owner must compare the partition.
+    fn client_for(&self, partition: PartitionId) -> &Client {
+        let range = self.ring.iter().find(|range| (range.first..=range.last).contains(&partition.0.into()));
+        let owner = range.into_iter().flat_map(|range| &range.owners).find_map(|owner| self.nodes.by_id(*owner));
+        owner.unwrap_or_else(|| self.nodes.by_turn(partition.0.into()))
+    }
+
+    fn classify(&self, error: &Error) -> SourceError {
+        if is_transient(error) {
+            return SourceError::Transient(one_line(error));
+        }
+        if error.code() == Some(Code::NotFound) {
+            return SourceError::Dropped;
+        }
+        self.fatal(one_line(error))
+    }
+
+    fn fatal(&self, text: String) -> SourceError {
+        self.has_refused.store(true, Relaxed);
+        SourceError::Fatal(text)
+    }
+}
+
+impl Source for Cluster {
+    async fn catalog(&self) -> Result<Catalog, SourceError> {
+        let ask = |mut backup: Backup| async move { backup.describe(with_author(DescribeRequest {})).await };
+        let described = self.nodes.any.backup(Retry::Read, ask).await.map_err(|error| self.classify(&error))?;
+        let catalog = Catalog::from_bytes(&described.catalog).map_err(|error| self.fatal(error.to_string()))?;
+        self.is_partial.fetch_or(!catalog.restoring.is_empty(), Relaxed);
+        Ok(catalog)
+    }
+
+    async fn pack(&self, pack: Pack) -> Result<Packed, SourceError> {
+        let (client, request) = (self.client_for(pack.span.partition), pack::request_message(pack));
+        let ask = |mut backup: Backup| {
+            let request = request.clone();
+            async move { backup.pack(request).await }
+        };
+        let answer = client.backup(Retry::Read, ask).await.map_err(|error| self.classify(&error))?;
+        pack::answer(answer).ok_or_else(|| self.fatal("the node named a bucket that does not exist".to_owned()))
+    }
+
+    async fn plugin(&self, hash: ResolverHash) -> Result<Bytes, SourceError> {
+        let ask = |mut backup: Backup| async move {
+            let request = ReadPluginRequest { hash: Bytes::copy_from_slice(&hash.0) };
+            let (mut pieces, mut component) = (backup.read_plugin(request).await?.into_inner(), Vec::new());
+            while let Some(piece) = pieces.message().await? {
+                component.extend_from_slice(&piece.data);
+            }
+            Ok(Response::new(Bytes::from(component)))
+        };
+        self.nodes.any.backup(Retry::Read, ask).await.map_err(|error| self.classify(&error))
+    }
+}
+
+pub(super) async fn create(client: &Client, args: &CreateArgs, output: &Output) -> Result<(), Failure> {
+    let repository = args.target.open_for_create(&args.place).await?;
+    let cluster = Cluster::connect(client).await?;
+    let created = run(&repository, &cluster, args, output).await.map_err(|error| match error.kind() {
+        ErrorKind::Source if !cluster.has_refused.load(Relaxed) => Failure::Unfinished(error.to_string()),
+        _ => error.into(),
+    })?;
+    let Created { manifest, is_resumed, progress, mut remarks } = created;
+    remarks.extend(omissions(&manifest, repository.key_id().is_some()));
+    if args.keyspace.is_empty()
+        && !cluster.is_partial.load(Relaxed)
+        && let Err(error) = report(&cluster.nodes.any, &manifest, args.wait.min(REPORT_PATIENCE)).await
+    {
+        remarks.push(format!("the backup is complete, but `mks status` may not show it: {}", one_line(&error)));
+    }
+    remarks.iter().for_each(|remark| output.remark(remark));
+    let mut json = summary_json(&manifest.summary());
+    (json["resumed"], json["has_users"]) = (is_resumed.into(), manifest.users.is_some().into());
+    (json["records_read"], json["objects_sent"]) = (progress.records_read.into(), progress.objects_sent.into());
+    json["remarks"] = remarks.into();
+    output.result(&json, |_| created_text(&manifest, is_resumed, &progress))
+}
+
+/// Creates the backup, shows its progress, and says why it waits.
+async fn run(
+    repository: &Repository,
+    cluster: &Cluster,
+    args: &CreateArgs,
+    output: &Output,
+) -> Result<Created, mks_backup::Error> {
+    let (bar, (reasons, reason)) = (progress("partitions", Some(0)), watch::channel(None));
+    let shown = bar.clone();
+    let on_progress = move |progress: &Progress| {
+        shown.set_length(progress.partitions.into());
+        shown.set_position(progress.partitions_done.into());
+        shown.set_message(format!("{} sent, partitions", units::bytes(progress.bytes_sent)));
+        reasons.send_replace(progress.waiting.clone());
+    };
+    let options = CreateOptions {
+        name: args.name.clone(),
+        keyspaces: args.keyspace.clone(),
+        bytes_per_second: args.rate.unwrap_or(0),
+        patience: args.wait,
+        schedule: None,
+        progress: Some(Arc::new(on_progress)),
+    };
+    let (mut creating, mut said) = (std::pin::pin!(repository.create(cluster, &options)), None);
+    let created = loop {
+        if let Ok(created) = tokio::time::timeout(QUIET_WAIT, &mut creating).await {
+            break created;
+        }
+        let waiting: Option<String> = reason.borrow().clone();
+        if let Some(why) = waiting.as_ref().filter(|_| waiting != said) {
+            bar.suspend(|| output.remark(&format!("waiting: {why}")));
+        }
+        said = waiting;
+    };
+    bar.finish_and_clear();
+    created
+}
+
+/// Says what the operator may expect in the backup, although it is not there.
+fn omissions(manifest: &Manifest, is_encrypted: bool) -> impl Iterator<Item = String> {
+    let why = if is_encrypted { "you lack the right `users`" } else { "it is not encrypted" };
+    let users = manifest.users.is_none().then(|| format!("the backup has no users, because {why}"));
+    let hints = (manifest.hints > 0).then(|| {
+        format!("pending hints: {}. The backup may lack the writes among them that were sloppy", manifest.hints)
+    });
+    users.into_iter().chain(hints)
+}
+
+async fn report(client: &Client, manifest: &Manifest, patience: Duration) -> Result<(), Error> {
+    let ask = |mut backup: Backup| {
+        let completed = CompletedBackup { name: manifest.name.clone(), began_ms: manifest.began_ms };
+        async move { backup.report(with_author(ReportRequest { backup: Some(completed) })).await }
+    };
+    patiently(patience, async |_| client.backup(Retry::Read, ask).await).await.map(drop)
+}
+
+fn created_text(manifest: &Manifest, is_resumed: bool, progress: &Progress) -> String {
+    let totals = manifest.totals();
+    format!(
+        "backup {} {}: {} in {}, {}; sent {} in {}",
+        manifest.name,
+        if is_resumed { "is resumed and complete" } else { "is complete" },
+        units::keys(totals.living),
+        counted(manifest.keyspaces.len() as u64, "keyspace"),
+        units::bytes(totals.stored_bytes),
+        units::bytes(progress.bytes_sent),
+        counted(progress.objects_sent, "object"),
+    )
+}

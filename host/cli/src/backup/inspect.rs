@@ -1,0 +1,179 @@
+//! `mks backup list`, `show`, `verify` and `delete`, which need only the repository.
+
+use crate::failure::Failure;
+use crate::output::{Output, progress, table};
+use crate::units::{bytes, counted, moment, span};
+use mks_backup::{Affected, Damage, Listing, Manifest, Repository, StoredKeyspace, Summary, Totals, Verified};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+pub(super) async fn list(repository: &Repository, output: &Output) -> Result<(), Failure> {
+    let listing = repository.list().await?;
+    let unfinished = listing.unfinished.iter();
+    let unfinished =
+        unfinished.map(|one| json!({ "name": one.name, "began_ms": one.began_ms, "schedule": one.schedule }));
+    let unreadable = listing.unreadable.iter().map(|(name, error)| json!({ "name": name, "error": error.to_string() }));
+    let json = json!({
+        "backups": listing.backups.iter().map(summary_json).collect::<Vec<_>>(),
+        "unfinished": unfinished.collect::<Vec<_>>(), "unreadable": unreadable.collect::<Vec<_>>(),
+    });
+    output.result(&json, |_| list_text(&listing))
+}
+
+fn list_text(Listing { backups, unreadable, unfinished }: &Listing) -> String {
+    let mut rows = table(&["backup", "began (UTC)", "keyspaces", "keys", "size", "sent", "schedule"]);
+    for backup in backups {
+        rows.add_row([
+            backup.name.clone(),
+            moment(backup.began_ms),
+            backup.keyspaces.len().to_string(),
+            backup.totals.living.to_string(),
+            bytes(backup.totals.stored_bytes),
+            bytes(backup.bytes_sent),
+            backup.schedule.clone().unwrap_or_else(|| "-".to_owned()),
+        ]);
+    }
+    let mut lines = vec![if backups.is_empty() { "the repository has no backup".to_owned() } else { rows.to_string() }];
+    let advice = "is running or was interrupted. Repeat its `mks backup create`, or delete it";
+    lines.extend(unfinished.iter().map(|one| format!("not finished: {} {advice}", one.name)));
+    lines.extend(unreadable.iter().map(|(name, error)| format!("UNREADABLE: {name}: {error}")));
+    lines.join("\n")
+}
+
+pub(super) fn summary_json(backup: &Summary) -> Value {
+    let keyspaces: Vec<&str> = backup.keyspaces.iter().map(|keyspace| keyspace.name.as_str()).collect();
+    let mut json = json!({
+        "name": backup.name, "cluster": format!("{:032x}", backup.cluster), "began_ms": backup.began_ms,
+        "ended_ms": backup.ended_ms, "schedule": backup.schedule, "hints": backup.hints, "keyspaces": keyspaces,
+        "bytes_sent": backup.bytes_sent, "bytes_reused": backup.bytes_reused,
+    });
+    add_totals(&mut json, backup.totals);
+    json
+}
+
+fn add_totals(json: &mut Value, Totals { objects, records, living, bytes, stored_bytes }: Totals) {
+    let numbers = [
+        ("objects", objects),
+        ("records", records),
+        ("keys", living),
+        ("bytes", bytes),
+        ("stored_bytes", stored_bytes),
+    ];
+    numbers.into_iter().for_each(|(name, number)| json[name] = number.into());
+}
+
+pub(super) async fn show(repository: &Repository, name: &str, output: &Output) -> Result<(), Failure> {
+    let manifest = repository.manifest(name).await?;
+    let mut json = summary_json(&manifest.summary());
+    json["keyspaces"] = manifest.keyspaces.iter().map(keyspace_json).collect();
+    json["plugins"] = manifest.plugins.iter().map(|plugin| plugin.info.full_name()).collect();
+    json["has_users"] = manifest.users.is_some().into();
+    json["key_id"] = repository.key_id().into();
+    output.result(&json, |_| show_text(&manifest, repository.key_id()))
+}
+
+fn keyspace_json(stored: &StoredKeyspace) -> Value {
+    let keyspace = stored.definition.keyspace();
+    let mut json = json!({
+        "name": keyspace.name, "kind": keyspace.kind.name(), "n": keyspace.n, "r": keyspace.r, "w": keyspace.w,
+        "durability": stored.definition.durability, "ttl_ms": Some(keyspace.ttl_ms).filter(|ttl| *ttl != 0),
+        "resolver": (!keyspace.typed()).then_some(&keyspace.resolver),
+        "data_type": keyspace.typed().then_some(&keyspace.resolver),
+    });
+    add_totals(&mut json, stored.totals());
+    json
+}
+
+fn show_text(manifest: &Manifest, key_id: Option<&str>) -> String {
+    let (totals, took) = (manifest.totals(), span(manifest.ended_ms.saturating_sub(manifest.began_ms)));
+    let plugins: Vec<String> = manifest.plugins.iter().map(|plugin| plugin.info.full_name()).collect();
+    let size = format!("{} in {}", bytes(totals.stored_bytes), counted(totals.objects, "object"));
+    let facts = [
+        ("backup", Some(manifest.name.clone())),
+        ("began", Some(format!("{} UTC, took {took}", moment(manifest.began_ms)))),
+        ("cluster", Some(format!("{:032x}", manifest.cluster))),
+        ("schedule", manifest.schedule.clone()),
+        ("encrypted", Some(key_id.map_or_else(|| "no".to_owned(), |id| format!("with key {id}")))),
+        ("size", Some(format!("{size}, of which it sent {}", bytes(manifest.bytes_sent)))),
+        ("plugins", (!plugins.is_empty()).then(|| plugins.join(", "))),
+        ("users", Some(if manifest.users.is_some() { "included" } else { "not included" }.to_owned())),
+        (
+            "hints",
+            (manifest.hints > 0).then(|| format!("{} were pending; sloppy writes may be missing", manifest.hints)),
+        ),
+    ];
+    let mut rows = table(&["keyspace", "kind", "resolver or type", "n", "ttl", "keys", "size"]);
+    for stored in &manifest.keyspaces {
+        let (keyspace, totals) = (stored.definition.keyspace(), stored.totals());
+        rows.add_row([
+            keyspace.name,
+            keyspace.kind.name().to_owned(),
+            keyspace.resolver,
+            keyspace.n.to_string(),
+            if keyspace.ttl_ms == 0 { "never".to_owned() } else { span(keyspace.ttl_ms) },
+            totals.living.to_string(),
+            bytes(totals.stored_bytes),
+        ]);
+    }
+    let lines = facts.into_iter().filter_map(|(what, fact)| Some(format!("{what:<10} {}", fact?)));
+    lines.chain([rows.to_string()]).collect::<Vec<_>>().join("\n")
+}
+
+pub(super) async fn verify(repository: &Repository, name: &str, deep: bool, output: &Output) -> Result<(), Failure> {
+    let bar = progress("objects", Some(0));
+    let verified = repository.verify(name, deep, |checked, all| {
+        bar.set_length(all);
+        bar.set_position(checked);
+    });
+    let verified = verified.await;
+    bar.finish_and_clear();
+    let verified = verified?;
+    let json = json!({
+        "name": verified.backup.name, "deep": deep, "intact": verified.is_intact(),
+        "objects": verified.backup.totals.objects, "header": verified.header.as_ref().map(ToString::to_string),
+        "damage": verified.damage.iter().map(damage_json).collect::<Vec<_>>(),
+    });
+    output.result(&json, |_| verified_text(&verified, deep))?;
+    if verified.is_intact() { Ok(()) } else { Err(Failure::Exited(1)) }
+}
+
+fn damage_json(damage: &Damage) -> Value {
+    let affected = match &damage.affected {
+        Affected::Records { keyspace, partition, records } => {
+            json!({ "keyspace": keyspace, "partition": partition.0, "records": records })
+        }
+        Affected::Plugin(plugin) => json!({ "plugin": plugin }),
+    };
+    json!({
+        "file": damage.object.path(), "message": damage.to_string(), "affected": affected,
+        "other_backups": damage.other_backups,
+    })
+}
+
+fn verified_text(verified: &Verified, deep: bool) -> String {
+    let (name, objects) = (&verified.backup.name, counted(verified.backup.totals.objects, "object"));
+    match (verified.is_intact(), deep) {
+        (true, true) => format!("backup {name} is intact: read and checked {objects}"),
+        (true, false) => format!("backup {name} is complete: found {objects}. --deep also checks their content"),
+        (false, _) => {
+            let header = verified.header.iter().map(ToString::to_string);
+            header.chain(verified.damage.iter().map(ToString::to_string)).collect::<Vec<_>>().join("\n")
+        }
+    }
+}
+
+pub(super) async fn delete(repository: &Repository, name: &str, output: &Output) -> Result<(), Failure> {
+    let bar = progress("deleting", None);
+    bar.enable_steady_tick(Duration::from_millis(200));
+    let deleted = repository.delete(name).await;
+    bar.finish_and_clear();
+    let deleted = deleted?;
+    deleted.remarks.iter().for_each(|remark| output.remark(remark));
+    output.result(&json!({ "name": name, "objects": deleted.objects, "bytes": deleted.bytes }), |_| {
+        format!(
+            "backup {name} is deleted; that freed {} in {}",
+            bytes(deleted.bytes),
+            counted(deleted.objects, "object")
+        )
+    })
+}

@@ -1,0 +1,172 @@
+//! Reads the keys of a backup as a scan of the cluster would have returned them, for `mks export --from`.
+
+use crate::failure::Failure;
+use crate::plugin;
+use crate::terminal::excerpt;
+use anyhow::{Context as _, anyhow};
+use bytes::Bytes;
+use mks::os::clock::wall_ms;
+use mks_backup::{Manifest, Piece, Repository, StoredKeyspace};
+use mks_logic::model::id::Key;
+use mks_logic::model::lineage;
+use mks_logic::model::record::Record;
+use mks_logic::model::version::Version;
+use mks_logic::port::{DataTypes as _, Merged, Policy, Resolve as _, ResolverHash, Role};
+use mks_logic::replica;
+use mks_proto::v1::{self, GetResponse, Item};
+use mks_sandbox::Sandbox;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use tempfile::TempDir;
+use tokio::sync::OnceCell;
+
+/// A value with its expiry time in Unix milliseconds (zero: never).
+type Value = (Bytes, u64);
+
+/// Finds a keyspace in a backup. The error lists the keyspaces that the backup has.
+pub(super) fn keyspace_in<'a>(manifest: &'a Manifest, name: &str) -> Result<&'a StoredKeyspace, Failure> {
+    manifest.keyspace(name).ok_or_else(|| {
+        let names: Vec<&str> = manifest.keyspaces.iter().map(|keyspace| keyspace.definition.name.as_str()).collect();
+        Failure::Usage(format!("backup {} has no keyspace {name:?}; it has {}", manifest.name, names.join(", ")))
+    })
+}
+
+/// The plugin of a keyspace, in a sandbox on this machine.
+struct LocalPlugin {
+    sandbox: Arc<Sandbox>,
+    hash: ResolverHash,
+    _home: TempDir,
+}
+
+/// One keyspace of a backup.
+pub(crate) struct BackupItems<'a> {
+    repository: &'a Repository,
+    manifest: &'a Manifest,
+    stored: &'a StoredKeyspace,
+    policy: Policy,
+    /// The partition keys to read. Empty: all.
+    keys: BTreeSet<Bytes>,
+    /// Whether the items of a data type have their states, instead of their readable values.
+    shows_states: bool,
+    /// Compiling a plugin takes time, and most keyspaces never need theirs.
+    plugin: OnceCell<LocalPlugin>,
+}
+
+impl<'a> BackupItems<'a> {
+    pub(crate) fn new(
+        (repository, manifest): (&'a Repository, &'a Manifest),
+        keyspace: &str,
+        keys: BTreeSet<Bytes>,
+        shows_states: bool,
+    ) -> Result<Self, Failure> {
+        let stored = keyspace_in(manifest, keyspace)?;
+        let policy = stored.definition.keyspace().policy();
+        Ok(Self { repository, manifest, stored, policy, keys, shows_states, plugin: OnceCell::new() })
+    }
+
+    /// The data type of the keyspace, as `NAME` or `NAME@VERSION`.
+    pub(crate) fn data_type(&self) -> Option<String> {
+        self.policy.typed().then(|| self.stored.definition.resolver.clone())
+    }
+
+    /// The objects that can hold the wanted keys.
+    pub(crate) fn pieces(&self) -> Vec<Piece> {
+        if self.keys.is_empty() {
+            return self.stored.pieces().collect();
+        }
+        let mut seen = BTreeSet::new();
+        let pieces = self.keys.iter().flat_map(|key| self.manifest.pieces_of_key(self.stored, key));
+        pieces.filter(|piece| seen.insert(piece.object.id)).collect()
+    }
+
+    /// Reads the wanted keys of one object. Leaves out deleted keys and expired values.
+    pub(crate) async fn read(&self, piece: &Piece) -> Result<Vec<Item>, Failure> {
+        let (mut items, now_ms) = (Vec::new(), wall_ms());
+        for (storage_key, encoded) in self.repository.records(piece).await? {
+            let key = Key::from_engine_key(&storage_key).context("the backup has a malformed key")?;
+            if !self.keys.is_empty() && !self.keys.contains(&key.partition_key) {
+                continue;
+            }
+            let record = Record::decode(&encoded).map_err(|_| anyhow!("the backup has a malformed record"))?;
+            let values = match self.policy.role {
+                _ if record.is_absent(now_ms) => continue,
+                Role::DataType => self.typed_value(&key, &record, now_ms).await?.into_iter().collect(),
+                _ => self.resolved_values(&key, record, now_ms).await?,
+            };
+            let version = |(value, expires_ms)| v1::Version { value, expires_ms, ..v1::Version::default() };
+            let mut versions = values.into_iter().map(version);
+            if let Some(first) = versions.next() {
+                let record =
+                    GetResponse { version: Some(first), siblings: versions.collect(), ..GetResponse::default() };
+                let Key { partition_key, sort_key, .. } = key;
+                items.push(Item { partition_key, sort_key, record: Some(record), value_bytes: 0 });
+            }
+        }
+        Ok(items)
+    }
+
+    /// Joins the states of a data type.
+    async fn typed_value(&self, key: &Key, record: &Record, now_ms: u64) -> Result<Option<Value>, Failure> {
+        let alive = lineage::alive(record.versions(), now_ms);
+        let states: Vec<Bytes> = alive.clone().filter_map(|state| state.value.clone()).collect();
+        let value = match &states[..] {
+            [] => return Ok(None),
+            [state] if self.shows_states => Ok(state.clone()),
+            _ => match self.plugin().await? {
+                LocalPlugin { sandbox, hash, .. } if self.shows_states => sandbox.join(*hash, &states),
+                LocalPlugin { sandbox, hash, .. } => sandbox.view(*hash, &states, &Bytes::new()),
+            },
+        };
+        let value = value.map_err(|error| anyhow!("can't read the key {}: {error}", excerpt(&key.partition_key)))?;
+        Ok(Some((value, lineage::expires_ms(alive))))
+    }
+
+    /// Lets the resolver decide between the versions of a record. If the resolver fails, all of them stay.
+    async fn resolved_values(&self, key: &Key, mut record: Record, now_ms: u64) -> Result<Vec<Value>, Failure> {
+        if record.versions().len() > 1 && self.policy.role == Role::Resolver && !self.policy.causal {
+            let LocalPlugin { sandbox, hash, .. } = self.plugin().await?;
+            record = replica::merge(&**sandbox, Policy { resolver: *hash, ..self.policy }, [record]);
+        }
+        let mut versions = record.into_versions();
+        versions.retain(|version| !version.is_expired(now_ms));
+        if versions.len() > 1 && self.policy.role.sees_values() {
+            let LocalPlugin { sandbox, hash, .. } = self.plugin().await?;
+            match sandbox.merge(*hash, &replica::siblings(key, &versions)) {
+                Ok(Merged::Value(value)) => {
+                    let ends = versions.iter().map(|version| version.expires_ms).filter(|ends| *ends > 0);
+                    return Ok(vec![(value, ends.min().unwrap_or(0))]);
+                }
+                Ok(Merged::Kept(rows)) => {
+                    let kept = rows.iter().map(|row| versions.get(*row as usize).cloned()).collect::<Option<Vec<_>>>();
+                    versions = kept.filter(|kept| !kept.is_empty()).unwrap_or(versions);
+                }
+                Err(_) => {}
+            }
+        }
+        Ok(versions.into_iter().filter_map(|Version { value, expires_ms, .. }| Some((value?, expires_ms))).collect())
+    }
+
+    async fn plugin(&self) -> Result<&LocalPlugin, Failure> {
+        self.plugin.get_or_try_init(|| self.load_plugin()).await
+    }
+
+    async fn load_plugin(&self) -> Result<LocalPlugin, Failure> {
+        let (definition, (home, sandbox)) = (&self.stored.definition, plugin::sandbox()?);
+        let name = &definition.resolver;
+        let Some(stored) = self.manifest.plugin_of(definition) else {
+            // The hash of a built-in plugin differs between releases.
+            let builtin = Sandbox::builtin_plugins().into_iter().find(|(known, ..)| known == name);
+            let missing = || format!("neither the backup nor this release has the plugin {name}. Use a later release");
+            return Ok(LocalPlugin { sandbox, hash: builtin.with_context(missing)?.1, _home: home });
+        };
+        let component = self.repository.plugin(stored).await;
+        // The export goes on after a damaged object with records, but it can't without the plugin.
+        let component = component.map_err(anyhow::Error::from)?;
+        let installed = match self.policy.role {
+            Role::DataType => sandbox.install_data_type(name, &component).map(drop),
+            _ => sandbox.install_resolver(name, &component).map(drop),
+        };
+        installed.map_err(anyhow::Error::from)?;
+        Ok(LocalPlugin { sandbox, hash: ResolverHash(stored.info.hash), _home: home })
+    }
+}

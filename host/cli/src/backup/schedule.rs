@@ -1,0 +1,122 @@
+//! `mks backup schedule`: lists, sets and removes the schedules that the cluster's leader runs.
+
+use super::nodes::Backup;
+use super::state;
+use crate::author::with_author;
+use crate::failure::Failure;
+use crate::output::{Output, table};
+use crate::units::moment;
+use clap::Args;
+use mks::os::clock::wall_ms;
+use mks_client::{Client, Retry};
+use mks_proto::v1::{BackupSchedule, BackupTiming, ScheduleRequest};
+use std::time::Duration;
+
+const MINUTE_MS: u64 = 60_000;
+const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
+
+/// `mks backup schedule`
+#[derive(Clone, Debug, Args)]
+#[command(group = clap::ArgGroup::new("change").requires("target"))]
+pub(crate) struct ScheduleArgs {
+    /// Name of a section [backup.targets.NAME] in the configuration of all nodes. Omit it to list the schedules
+    #[arg(requires = "change")]
+    target: Option<String>,
+    /// Time between two backups: 6h, 1d. The first one begins at once
+    #[arg(long, value_parser = mks_client::duration, value_name = "TIME", group = "change")]
+    every: Option<Duration>,
+    /// Time of day in UTC at which a period begins [default: 00:00]
+    #[arg(long, value_parser = time_of_day, value_name = "HH:MM", requires = "every", conflicts_with = "off")]
+    at: Option<u64>,
+    /// Number of this schedule's backups to keep; older ones are deleted [default: all]
+    #[arg(long, value_name = "COUNT", requires = "every", conflicts_with = "off")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    keep: Option<u32>,
+    /// Remove the schedule; its backups stay
+    #[arg(long, group = "change")]
+    off: bool,
+}
+
+/// Parses `HH:MM` into milliseconds after midnight.
+fn time_of_day(text: &str) -> Result<u64, &'static str> {
+    let numbers = text.split_once(':').map(|(hours, minutes)| (hours.parse::<u64>(), minutes.parse::<u64>()));
+    match numbers {
+        Some((Ok(hours @ 0..24), Ok(minutes @ 0..60))) => Ok((hours * 60 + minutes) * MINUTE_MS),
+        _ => Err("use a time from 00:00 to 23:59, in UTC"),
+    }
+}
+
+fn timing(every: Duration, at_ms: Option<u64>, keep: Option<u32>) -> Result<BackupTiming, Failure> {
+    let every_ms = u64::try_from(every.as_millis()).unwrap_or(u64::MAX);
+    if at_ms.is_some() && !fits_days(every_ms) {
+        let text = "with this period, backups would begin at other times each day. Nothing was changed; leave out \
+                    --at, or use whole days or a part of a day, such as 6h";
+        return Err(Failure::Usage(text.to_owned()));
+    }
+    let offset_ms = at_ms.and_then(|at_ms| at_ms.checked_rem(every_ms)).unwrap_or(0);
+    Ok(BackupTiming { every_ms, offset_ms, keep: keep.unwrap_or(0) })
+}
+
+/// Whether backups with this period begin at fixed times of the day.
+const fn fits_days(every_ms: u64) -> bool {
+    every_ms.is_multiple_of(DAY_MS) || DAY_MS.is_multiple_of(every_ms)
+}
+
+pub(super) async fn schedule(client: &Client, args: &ScheduleArgs, output: &Output) -> Result<(), Failure> {
+    let mut status = state::fetch(client).await?;
+    if let Some(target) = &args.target {
+        let timing = args.every.map(|every| timing(every, args.at, args.keep)).transpose()?;
+        let ask = |mut backup: Backup| {
+            let request = with_author(ScheduleRequest { target: target.clone(), timing });
+            async move { backup.schedule(request).await }
+        };
+        status = client.backup(Retry::Write, ask).await?;
+    }
+    let json: Vec<_> = status.schedules.iter().map(state::schedule_json).collect();
+    output.result(&json, |_| match &args.target {
+        Some(target) if args.off => format!("the schedule of {target} is removed; its backups stay"),
+        _ => list_text(&status.schedules),
+    })
+}
+
+fn list_text(schedules: &[BackupSchedule]) -> String {
+    if schedules.is_empty() {
+        return "no backups are scheduled; `mks backup schedule TARGET --every 1d` schedules them".to_owned();
+    }
+    let mut rows = table(&["target", "every", "keep", "last backup", "next (UTC)"]);
+    for BackupSchedule { target, timing, last, next_ms, .. } in schedules {
+        let timing = timing.unwrap_or_default();
+        rows.add_row([
+            target.clone(),
+            period_text(timing.every_ms),
+            if timing.keep == 0 { "all".to_owned() } else { timing.keep.to_string() },
+            last.as_ref().map_or_else(|| "none yet".to_owned(), state::completed_text),
+            if *next_ms <= wall_ms() { "now".to_owned() } else { moment(*next_ms) },
+        ]);
+    }
+    let lines = [rows.to_string()].into_iter().chain(schedules.iter().filter_map(state::failure_text));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+/// Formats a period as `--every` takes it.
+fn period_text(ms: u64) -> String {
+    let units = [("d", DAY_MS), ("h", 60 * MINUTE_MS), ("m", MINUTE_MS), ("s", 1_000)];
+    let (name, unit_ms) = units.into_iter().find(|(_, unit_ms)| ms.is_multiple_of(*unit_ms)).unwrap_or(("ms", 1));
+    format!("{}{name}", ms / unit_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_of_day_becomes_an_offset_within_the_period() {
+        let offset = |hours, at| timing(Duration::from_hours(hours), time_of_day(at).ok(), None).map(|t| t.offset_ms);
+        assert_eq!(offset(24, "02:30").unwrap(), 150 * MINUTE_MS);
+        assert_eq!(offset(6, "20:30").unwrap(), 150 * MINUTE_MS);
+        assert_eq!(offset(7 * 24, "23:59").unwrap(), DAY_MS - MINUTE_MS);
+        assert!(offset(5, "02:30").is_err());
+        assert!(["24:00", "2", "1:60", "-1:00", "2:30pm"].into_iter().all(|text| time_of_day(text).is_err()));
+        assert_eq!([DAY_MS, 90 * MINUTE_MS, 1_500].map(period_text), ["1d", "90m", "1500ms"]);
+    }
+}
