@@ -13,6 +13,7 @@
 //! - [`mutation::Mutation`] lists the deliberate bugs that the invariants must catch.
 
 mod access;
+pub mod backups;
 pub mod jobs;
 pub mod clients;
 mod clocks;

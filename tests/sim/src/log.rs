@@ -14,6 +14,7 @@ use mks_logic::model::id::{Incarnation, KeyspaceId, NodeId};
 use mks_logic::node::Node;
 use mks_logic::port::{ResolverHash, Role};
 use mks_logic::protocol::event::Input;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The simulation uses only 16 partitions, so that even a few keys share partitions.
@@ -87,9 +88,9 @@ pub fn shadow(on: bool) -> Entry {
     Entry::ShadowPlugin { plugin: SHADOW_PLUGIN, keyspace: KEYSPACE_NAME.into(), on }
 }
 
-/// Caches the initial cluster state for each cluster size, because computing a ring takes longer than many simulation
-/// runs do.
-static FORMED: Mutex<[Option<State>; 8]> = Mutex::new([const { None }; 8]);
+/// Caches the initial cluster state for each number of nodes and of partitions, because computing a ring takes longer
+/// than many simulation runs do.
+static FORMED: Mutex<BTreeMap<(u64, u8), State>> = Mutex::new(BTreeMap::new());
 
 /// Returns the state of a newly formed cluster with `nodes` members.
 ///
@@ -97,11 +98,15 @@ static FORMED: Mutex<[Option<State>; 8]> = Mutex::new([const { None }; 8]);
 /// If such a cluster cannot be formed.
 #[must_use]
 pub fn form(nodes: u64) -> State {
+    form_with(nodes, PARTITION_BITS)
+}
+
+fn form_with(nodes: u64, partition_bits: u8) -> State {
     let mut state = State::default();
     let mut apply = |entry: &Entry| state.apply(entry).map(drop).expect("a cluster can be formed");
     let resolver = "lww".to_string();
     let expect = nodes as u32;
-    apply(&Entry::Found { cluster: 1, partition_bits: PARTITION_BITS, expect, resolver, resolver_hash: LWW_PLUGIN });
+    apply(&Entry::Found { cluster: 1, partition_bits, expect, resolver, resolver_hash: LWW_PLUGIN });
     for node in 1..=nodes {
         apply(&open(NodeId(node), u128::from(node)));
     }
@@ -114,7 +119,8 @@ pub fn form(nodes: u64) -> State {
 #[must_use]
 pub fn begin(plan: &Plan) -> Arc<State> {
     let mut formed = FORMED.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut state = formed[plan.nodes as usize % 8].get_or_insert_with(|| form(plan.nodes)).clone();
+    let shape @ (nodes, partition_bits) = (plan.nodes, plan.partition_bits);
+    let mut state = formed.entry(shape).or_insert_with(|| form_with(nodes, partition_bits)).clone();
     drop(formed);
     let (n, r, w) = plan.quorums;
     let workload = if plan.paxos.is_some_and(|paxos| paxos.typed) { Workload::Counts } else { plan.workload };

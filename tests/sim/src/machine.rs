@@ -67,6 +67,8 @@ pub struct Machine {
     pub slow: u64,
     /// The process is suspended until this time.
     pub paused_until: u64,
+    /// What a correct wall clock shows at the start of the run, in Unix milliseconds.
+    pub start_ms: u64,
     /// How far this node's wall clock is ahead of the simulator's global clock; negative if it is behind.
     pub skew_ms: i64,
     /// An injected error of hours or days that puts the wall clock ahead, on top of its usual skew.
@@ -109,6 +111,7 @@ impl Machine {
             dying: false,
             slow: 1,
             paused_until: 0,
+            start_ms: START_MS,
             skew_ms: 0,
             ahead_ms: 0,
             was_ahead: false,
@@ -124,7 +127,7 @@ impl Machine {
     pub fn now(&self, true_us: u64) -> Now {
         let ran_us = true_us.saturating_sub(self.skipped_us);
         let own_us = true_us.saturating_add_signed(ran_us as i64 * self.drift / 1_000_000);
-        let wall_ms = (START_MS + self.ahead_ms + own_us / MS).saturating_add_signed(self.skew_ms);
+        let wall_ms = (self.start_ms + self.ahead_ms + own_us / MS).saturating_add_signed(self.skew_ms);
         Now { mono_us: self.zero() + own_us, wall_ms }
     }
 
@@ -196,6 +199,7 @@ impl World {
             self.break_stream(other, id);
         }
         self.registers_crashed(id);
+        self.backups_crashed(id);
         for client in self.clients.on_crash(id) {
             self.schedule(MS, Event::Client(client));
         }

@@ -20,6 +20,7 @@ usage: mks-sim [--seeds N] [--from SEED] [--minutes M] [--jobs J]     fresh seed
        mks-sim --measure [--seeds N]                                      measure the speed, on one thread
        mks-sim --month [--seeds N] [--seed SEED]                          a machine that is off for 30 days
        mks-sim --linearizable [--seeds N] [--seed SEED]                   a linearizable keyspace under all faults
+       mks-sim --backups [--linearizable] [--seeds N] [--seed SEED]       backups, and a restore into a second cluster
        mks-sim --digests [--seeds N] [--from SEED]                        a hash of each history, to compare two builds
        either may have a deliberate bug: [--mutation NAME]; many seeds may be those of one workload: [--workload NAME]";
 
@@ -40,6 +41,7 @@ struct Options {
     measure: bool,
     month: bool,
     linearizable: bool,
+    backups: bool,
     digests: bool,
 }
 
@@ -50,6 +52,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
             "--trace" => Some(&mut options.trace),
             "--measure" => Some(&mut options.measure),
             "--linearizable" => Some(&mut options.linearizable),
+            "--backups" => Some(&mut options.backups),
             "--month" => Some(&mut options.month),
             "--digests" => Some(&mut options.digests),
             _ => None,
@@ -109,6 +112,8 @@ fn full_plan(seed: u64, options: &Options) -> Plan {
     match (options.measure, options.month) {
         (true, _) => Plan::measured(seed),
         (_, true) => Plan::month(seed),
+        _ if options.linearizable && options.backups => Plan::linearizable(seed).with_backups(),
+        _ if options.backups => Plan::backups(seed),
         _ if options.linearizable => Plan::linearizable(seed),
         _ => Plan::draw(seed),
     }
@@ -240,6 +245,10 @@ fn summary(total: &Report, cpu: Duration) {
     let faults: Vec<_> =
         Fault::ALL.iter().map(|f| format!("{} {}", total.faults.get(f).unwrap_or(&0), f.name())).collect();
     println!("faults: {}", faults.join(", "));
+    if !total.backups.is_empty() {
+        let counts: Vec<_> = total.backups.iter().map(|(what, count)| format!("{count} {what}")).collect();
+        println!("backups: {}", counts.join(", "));
+    }
 }
 
 /// Shrinks a failing run, and prints its trace and the command that reproduces it.

@@ -195,6 +195,16 @@ mutations! {
     GrantsCached, "grants-cached";
     /// Injected bug: a node ignores the revocation of certificates.
     RevokedKeyAccepted, "revoked-key-accepted";
+    /// Injected bug: an owner answers a backup without really comparing its partition with other owners.
+    PackUncompared, "pack-uncompared";
+    /// Injected bug: a backup reuses the runs of the previous one, whatever their digests are.
+    ReuseAnyRun, "reuse-any-run";
+    /// Injected bug: a restore copies records with their old dots and timestamps, instead of writing the values again.
+    RestoreRaw, "restore-raw";
+    /// Injected bug: a restore does not raise the cluster's clocks above the timestamps of the backup.
+    RestoreNoClock, "restore-no-clock";
+    /// Injected bug: clients can use a keyspace while a restore fills it.
+    RestoreOpen, "restore-open";
     /// Injected bug: an owner accepts a Paxos proposal although it has promised a higher ballot.
     PromisesIgnored, "promises-ignored";
     /// Injected bug: an owner forgets its Paxos promises when it restarts.
@@ -218,6 +228,12 @@ impl Mutation {
     #[must_use]
     pub fn is_of_paxos(self) -> bool {
         self as usize >= Self::PromisesIgnored as usize
+    }
+
+    /// Whether the bug shows only in runs with backups.
+    #[must_use]
+    pub fn is_of_backups(self) -> bool {
+        (Self::PackUncompared as usize..=Self::RestoreOpen as usize).contains(&(self as usize))
     }
 }
 

@@ -11,7 +11,7 @@ use crate::sim_state::{Phase, SimState};
 use crate::workloads::Workload;
 use crate::world::{Event, Local, World};
 use bytes::Bytes;
-use mks_logic::index::digest::Age;
+use mks_logic::index::digest::{Age, Range};
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Epoch, Incarnation, NodeId};
 use mks_logic::model::time::{Clocks, Hlc};
@@ -235,15 +235,8 @@ impl World {
                 // replicas. Forge a second acknowledgement from a replica of the other set.
                 twice = self.opposite_owner(to, from).map(|other| (other, message.clone()));
             }
-            (Some(Mutation::CutoverBeforeSync), Message::Sync { tag, ask: SyncAsk::Root { range, .. }, .. })
-                if range.age == Age::Any =>
-            {
-                let same = Message::Synced { tag: *tag, answer: SyncAnswer::Same, promised: Hlc::ZERO };
-                self.send(to, from, Frame::Message(Box::new(same)));
-                return;
-            }
-            (Some(Mutation::ConfirmUnseen), Message::Sync { tag, ask: SyncAsk::Root { range, .. }, .. })
-                if range.closed > Epoch(0) =>
+            (Some(mutation), Message::Sync { tag, ask: SyncAsk::Root { range, .. }, .. })
+                if self.skips_comparison(mutation, range) =>
             {
                 let same = Message::Synced { tag: *tag, answer: SyncAnswer::Same, promised: Hlc::ZERO };
                 self.send(to, from, Frame::Message(Box::new(same)));
@@ -278,6 +271,19 @@ impl World {
         self.step(to, Input::Peer { from, clock, message });
         if let Some((other, message)) = twice {
             self.step(to, Input::Peer { from: other, clock, message });
+        }
+    }
+
+    /// Whether a deliberate bug makes two owners count as equal in `range`, without a comparison.
+    fn skips_comparison(&self, mutation: Mutation, range: &Range) -> bool {
+        match mutation {
+            Mutation::CutoverBeforeSync => range.age == Age::Any,
+            Mutation::ConfirmUnseen => range.closed > Epoch(0),
+            // The comparisons of moves can't be told from those of backups, so leave runs with moves alone.
+            Mutation::PackUncompared => {
+                range.age == Age::Any && range.closed == Epoch(0) && self.backups.is_running() && !self.sim.plan.moves()
+            }
+            _ => false,
         }
     }
 

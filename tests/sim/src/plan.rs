@@ -5,6 +5,8 @@ mod special;
 
 use crate::fault::{Fault, FaultSet};
 use crate::linearizable::PaxosPlan;
+use crate::log::PARTITION_BITS;
+use crate::machine::START_MS;
 use crate::mutation::Mutation;
 use crate::rng::Rng;
 use crate::workloads::Workload;
@@ -90,6 +92,12 @@ pub struct Plan {
     pub rests: bool,
     /// Set if the workload's keyspace is linearizable. It then has its own clients, and `workload` only selects faults.
     pub paxos: Option<PaxosPlan>,
+    /// Whether a client takes backups, one of which is then restored into a second cluster.
+    pub backups: bool,
+    /// The cluster has 2^`partition_bits` partitions. Most invariants work only with [`PARTITION_BITS`].
+    pub partition_bits: u8,
+    /// Unix time at the start of the run, in milliseconds. Most invariants work only with [`START_MS`].
+    pub start_ms: u64,
     pub keys: u64,
     pub clients: usize,
     /// The number of requests of all clients together.
@@ -221,6 +229,9 @@ impl Plan {
             ttl_ms: 0,
             rests: false,
             paxos: None,
+            backups: false,
+            partition_bits: PARTITION_BITS,
+            start_ms: START_MS,
             keys: rng.between(1, 7),
             clients,
             operations,
@@ -237,28 +248,38 @@ impl Plan {
             gossip: gossip(&mut rng),
             mutation: None,
         }
-        .members()
-        .epochs()
-        .tombstone_gc()
-        .copies()
-        .pages()
-        .keeps()
-        .quarantine()
-        .upgrade()
-        .neighbour()
-        .releases()
-        .set_back()
-        .drops()
-        .access()
-        .lists()
-        .normalize()
-        .watchers()
-        .endings()
+        .variants()
+    }
+
+    /// Lets each part of the simulation change the plan, with its own random number generator.
+    fn variants(self) -> Self {
+        self.members()
+            .epochs()
+            .tombstone_gc()
+            .copies()
+            .pages()
+            .keeps()
+            .quarantine()
+            .upgrade()
+            .neighbour()
+            .releases()
+            .set_back()
+            .drops()
+            .access()
+            .lists()
+            .normalize()
+            .watchers()
+            .endings()
     }
 
     /// Whether the workload's keyspace resolves conflicts by timestamp alone (last write wins).
     pub(crate) fn last_write_wins(&self) -> bool {
         !self.workload.is_causal() && !self.workload.is_joined()
+    }
+
+    /// Whether the workload's keyspace has a data type.
+    pub(crate) fn is_typed(&self) -> bool {
+        self.paxos.map_or(self.workload.is_typed(), |paxos| paxos.typed)
     }
 
     /// Makes the epoch advance periodically under load, so that tombstone GC runs while faults are injected. An epoch
@@ -479,6 +500,9 @@ impl Plan {
         let mut line = format!("mks-sim --seed {}", self.seed);
         if self.paxos.is_some() {
             line += " --linearizable";
+        }
+        if self.backups {
+            line += " --backups";
         }
         if let Some(nodes) = reduction.nodes {
             line += &format!(" --nodes {nodes}");

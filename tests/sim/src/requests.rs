@@ -1,5 +1,6 @@
 //! Routes the requests of simulated clients to nodes, and each reply back to the client that waits for it.
 
+use crate::backups;
 use crate::drops::is_temp_write;
 use crate::invariants::Replied;
 use crate::linearizable;
@@ -48,6 +49,9 @@ impl World {
         }
         if linearizable::TICKETS.contains(&ticket.0) {
             return self.register_replied(id, ticket, reply);
+        }
+        if backups::TICKETS.contains(&ticket.0) {
+            return self.backup_replied(ticket, reply);
         }
         if watchers::TICKETS.contains(&ticket.0) {
             return self.polled(ticket, reply);

@@ -43,6 +43,8 @@ pub struct Report {
     pub checked: u64,
     /// The number of injected faults, by class.
     pub faults: BTreeMap<Fault, u64>,
+    /// What backups and restores did, and how much of it the invariant `backups` has checked.
+    pub backups: BTreeMap<&'static str, u64>,
 }
 
 impl Report {
@@ -57,6 +59,13 @@ impl Report {
         for (fault, more) in &other.faults {
             *self.faults.entry(*fault).or_default() += more;
         }
+        for (what, more) in &other.backups {
+            *self.backups.entry(what).or_default() += more;
+        }
+    }
+
+    pub(crate) fn count_backup(&mut self, what: &'static str, more: usize) {
+        *self.backups.entry(what).or_default() += more as u64;
     }
 
     pub(crate) fn count(&mut self, fault: Fault) {
@@ -89,6 +98,7 @@ pub fn run(plan: &Plan, keep: Retention) -> Outcome {
         await_gc(&mut world);
     }
     world.end();
+    world.restore_backup();
     world.report.runs = 1;
     world.report.simulated_us = world.sim.now_us - world.sim.skipped_us;
     world.report.checked = (world.sim.history.events.len() + world.sim.history.registers.len()) as u64;
@@ -117,6 +127,7 @@ fn load(world: &mut World) {
 
 /// Ends all faults, waits a bounded time for recovery, and then reads and writes every key.
 fn liveness(world: &mut World) {
+    world.upgrade_for_backups();
     world.heal();
     // Wait until failures are detected, nodes have reconnected, and pending requests have timed out. Records with
     // future timestamps need no wait, because new writes get higher timestamps anyway.
@@ -135,6 +146,7 @@ fn liveness(world: &mut World) {
     while waits(&world.sim) && world.violation.is_none() && world.sim.now_us < until {
         world.advance(200 * MS);
     }
+    world.finish_backup();
     world.check_recovered();
     world.sim.phase = Phase::Liveness;
     let (keys, workload) = (world.sim.keys.clone(), world.sim.plan.workload);

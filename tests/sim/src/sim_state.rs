@@ -1,5 +1,6 @@
 //! The state of a run that invariants can inspect.
 
+use crate::backups::Backup;
 use crate::endings::ClockErrors;
 use crate::history::History;
 use crate::log::Log;
@@ -40,6 +41,8 @@ pub struct SimState {
     /// All keys that the workload uses.
     pub keys: Vec<Key>,
     pub history: History,
+    /// The complete backups, oldest first.
+    pub backups: Vec<Backup>,
     /// The number of requests without a reply at the end of the run.
     pub waiting: usize,
     /// The number of watching clients that failed to catch up within the time limit after the faults ended.

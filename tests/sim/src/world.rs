@@ -1,5 +1,6 @@
 //! The discrete-event loop: runs events in time order, passes inputs to nodes, and executes their effects.
 
+use crate::backups::{self, BackupClient};
 use crate::clients::Clients;
 use crate::endings::ClockErrors;
 use crate::fault::Fault;
@@ -22,7 +23,7 @@ use crate::trace::{Retention, Trace};
 use crate::watchers::Watcher;
 use bytes::Bytes;
 use mks_logic::cluster::Entry;
-use mks_logic::model::id::{Incarnation, Key, NodeId};
+use mks_logic::model::id::{Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use mks_logic::model::time::Clocks;
 use mks_logic::protocol::event::{Effect, Input, Ticket};
 use mks_logic::protocol::job::{ListJob, MoveJob, ReadJob};
@@ -88,6 +89,10 @@ pub(crate) enum Event {
     /// A watching client requests the changes in one partition. The event is ignored if the client has since scheduled
     /// another request for that partition.
     Poll(Ticket),
+    /// A backup begins, unless the load phase has ended.
+    Backup,
+    /// The running backup sends its next request for one keyspace in one partition.
+    Pack((KeyspaceId, PartitionId)),
     Start {
         node: NodeId,
     },
@@ -160,6 +165,21 @@ fn neighbour_key(key: &Key) -> Key {
     (0..).map(other).find(|other| other.place(PARTITION_BITS).partition == partition).unwrap_or_else(|| key.clone())
 }
 
+/// Returns the keys that the workload uses.
+fn keys(plan: &Plan) -> Vec<Key> {
+    let first = |i: u64| Key {
+        keyspace: KEYSPACE,
+        partition_key: if plan.backups { backups::partition_key(i / 2) } else { format!("key {}", i / 2).into() },
+        sort_key: if i.is_multiple_of(2) { Bytes::new() } else { Bytes::from_static(b"sorted") },
+    };
+    let key = |i: u64| match i % 2 {
+        _ if plan.lists => lists::key(i),
+        1 if plan.neighbour => neighbour_key(&first(i)),
+        _ => first(i),
+    };
+    (0..plan.keys).map(key).collect()
+}
+
 /// One simulation run: the cluster, its clients, the event queue and the invariants.
 #[expect(missing_debug_implementations, reason = "it holds invariants of all kinds")]
 pub struct World {
@@ -172,6 +192,7 @@ pub struct World {
     pub(crate) sessions: Sessions,
     pub(crate) watchers: Vec<Watcher>,
     pub(crate) registers: RegisterClients,
+    pub(crate) backups: BackupClient,
     pub(crate) bugs: Bugs,
     pub(crate) net: Network,
     pub(crate) fault_rngs: Vec<Rng>,
@@ -187,27 +208,27 @@ impl World {
     /// Creates a simulated cluster in which all nodes have joined and have just started.
     #[must_use]
     pub fn new(plan: Plan, keep: Retention) -> Self {
+        Self::checked_by(invariants::all(), plan, keep)
+    }
+
+    /// Creates a simulated cluster that must satisfy only the given invariants.
+    pub(crate) fn checked_by(invariants: Vec<Box<dyn Invariant>>, plan: Plan, keep: Retention) -> Self {
         let initial_state = log::begin(&plan);
         let seed = plan.seed;
-        let machine = |id| Machine { gone: id > plan.nodes, ..Machine::new(NodeId(id), Arc::clone(&initial_state), 0) };
+        let machine = |id| Machine {
+            gone: id > plan.nodes,
+            start_ms: plan.start_ms,
+            ..Machine::new(NodeId(id), Arc::clone(&initial_state), 0)
+        };
         let machines = (1..=plan.machines()).map(machine).collect();
-        let first = |i: u64| Key {
-            keyspace: KEYSPACE,
-            partition_key: format!("key {}", i / 2).into(),
-            sort_key: if i.is_multiple_of(2) { Bytes::new() } else { Bytes::from_static(b"sorted") },
-        };
-        let key = |i: u64| match i % 2 {
-            _ if plan.lists => lists::key(i),
-            1 if plan.neighbour => neighbour_key(&first(i)),
-            _ => first(i),
-        };
         let sim = SimState {
             now_us: 0,
             phase: Phase::Safety,
             machines,
             log: Log { state: Arc::clone(&initial_state), ..Log::default() },
             initial_state,
-            keys: (0..plan.keys).map(key).collect(),
+            keys: keys(&plan),
+            backups: Vec::new(),
             history: History::default(),
             waiting: 0,
             watchers_behind: 0,
@@ -231,6 +252,7 @@ impl World {
             sessions: Sessions::new(plan),
             watchers: Vec::new(),
             registers: RegisterClients::new(plan),
+            backups: BackupClient::new(plan),
             bugs: Bugs::default(),
             net: Network::new(plan.machines() as usize),
             fault_rngs: (0..Fault::ALL.len() as u64).map(|i| Rng::new(seed, part::FAULTS + i)).collect(),
@@ -238,7 +260,7 @@ impl World {
             node_rng: Rng::new(seed, part::NODES),
             heap: BinaryHeap::new(),
             scheduled: 0,
-            invariants: invariants::all(),
+            invariants,
             effects: Vec::new(),
             sim,
         };
@@ -270,6 +292,9 @@ impl World {
             self.schedule(50 * MS, Event::Client(client));
         }
         self.start_watchers();
+        if plan.backups {
+            self.schedule_backup();
+        }
         self.schedule(0, Event::Idle);
         self.schedule(plan.epoch_us, Event::Epoch);
         if plan.away_us > 0 {
@@ -449,6 +474,8 @@ impl World {
             Event::Client(client) if self.sim.plan.paxos.is_some() => self.register_client(client),
             Event::Client(client) => self.client(client),
             Event::Poll(ticket) => self.poll(ticket),
+            Event::Backup if self.sim.phase == Phase::Safety => self.begin_backup(),
+            Event::Pack(place) => self.send_pack(place),
             Event::Start { node } => self.start(node),
             Event::Fault(fault) => self.fault(fault),
             Event::Epoch => self.epoch(),
@@ -457,7 +484,7 @@ impl World {
             Event::Cut(from, to, lasts, number) if self.sim.phase == Phase::Safety => {
                 self.cut(from, to, lasts, number);
             }
-            Event::Cut(..) => {}
+            Event::Cut(..) | Event::Backup => {}
             Event::FaultEnd(end) => self.end_fault(end),
         }
     }

@@ -12,6 +12,8 @@ const FIXED: u64 = 500;
 const FRESH: u64 = 2_000;
 /// The number of runs with a linearizable keyspace is that of the other runs, divided by this number.
 const LINEARIZABLE_DIVISOR: u64 = 4;
+/// The number of runs with backups is that of the other runs, divided by this number.
+const BACKUPS_DIVISOR: u64 = 10;
 /// A deliberate bug counts as missed if this number of seeds does not catch it.
 const MUTANT_SEEDS_MAX: u64 = 2_000;
 /// Injected bugs that few simulation runs detect. Each is listed with a seed that is likely to detect it, which the
@@ -61,7 +63,8 @@ fn parse_seed_line(line: &str) -> (Plan, Reduction) {
     let without = value("--without").unwrap_or_default().parse().unwrap_or_else(|error| panic!("{line}: {error}"));
     let reduction = Reduction { nodes: number("--nodes"), operations: number("--operations"), without };
     let plan_of = if words.contains(&"--linearizable") { Plan::linearizable } else { Plan::draw };
-    (plan_of(number("--seed").expect("each line of seeds.txt has --seed")), reduction)
+    let plan = plan_of(number("--seed").expect("each line of seeds.txt has --seed"));
+    (if words.contains(&"--backups") { plan.with_backups() } else { plan }, reduction)
 }
 
 #[test]
@@ -73,7 +76,7 @@ fn regression_seeds_hold() {
 }
 
 /// Runs `count` seeds, starting at `from`, on all cores.
-fn all_hold(plan_of: fn(u64) -> Plan, from: u64, count: u64) {
+fn all_hold(plan_of: fn(u64) -> Plan, from: u64, count: u64) -> Report {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let share = |first: u64| -> Vec<Report> {
         (first..from + count).step_by(threads).map(|seed| must_hold(&plan_of(seed), &Reduction::default())).collect()
@@ -87,6 +90,7 @@ fn all_hold(plan_of: fn(u64) -> Plan, from: u64, count: u64) {
     });
     println!("{} seeds from {from}: {} operations, {} good replies", total.runs, total.checked, total.good);
     assert!(total.good > 50 * total.runs, "only {} good replies: the faults leave too little to check", total.good);
+    total
 }
 
 /// `SEED=7 cargo test -p mks-tests-sim` runs only that seed and prints its trace.
@@ -107,11 +111,23 @@ fn fixed_seeds_of_linearizable_keyspaces_hold() {
 }
 
 #[test]
+fn fixed_seeds_with_backups_hold() {
+    let total = all_hold(Plan::backups, 0, number("SIM_FIXED_SEEDS").unwrap_or(FIXED) / BACKUPS_DIVISOR);
+    let count = |what: &str| total.backups.get(what).copied().unwrap_or(0);
+    assert_eq!(count("restores"), total.runs);
+    assert!(count("binding writes") > count("excused writes"), "too little to check: {:?}", total.backups);
+    for what in ["backups under faults", "runs reused", "further pages", "keys written", "refused clients"] {
+        assert!(count(what) > 0, "no {what}: {:?}", total.backups);
+    }
+}
+
+#[test]
 #[ignore = "the lane `fresh-seeds` runs it"]
 fn fresh_seeds_hold() {
     let count = number("SIM_SEEDS").unwrap_or(FRESH);
     all_hold(Plan::draw, fresh(), count);
     all_hold(Plan::linearizable, fresh(), count / LINEARIZABLE_DIVISOR);
+    all_hold(Plan::backups, fresh(), count / BACKUPS_DIVISOR);
 }
 
 #[test]
@@ -121,6 +137,8 @@ fn a_seed_gives_the_same_trace_again() {
         assert_eq!(hash(seed), hash(seed), "seed {seed}");
     }
     assert_ne!(hash(0), hash(1));
+    let with_backups = || run(&Plan::backups(0), Retention::Hash).hash;
+    assert_eq!(with_backups(), with_backups());
 }
 
 #[test]
@@ -128,7 +146,11 @@ fn every_deliberate_bug_is_caught() {
     let mut missed = Vec::new();
     for mutation in Mutation::ALL {
         let known = RARE.iter().filter(|(name, _)| *name == mutation.name()).map(|(_, seed)| *seed);
-        let plan_of = if mutation.is_of_paxos() { Plan::linearizable } else { Plan::draw };
+        let plan_of = match mutation {
+            _ if mutation.is_of_backups() => Plan::backups,
+            _ if mutation.is_of_paxos() => Plan::linearizable,
+            _ => Plan::draw,
+        };
         let caught = known.chain(0..MUTANT_SEEDS_MAX).find_map(|seed| {
             let violation = run(&plan_of(seed).with(*mutation), Retention::Nothing).violation?;
             Some((seed, violation.invariant))

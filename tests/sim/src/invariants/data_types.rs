@@ -69,7 +69,7 @@ struct Updates {
 
 /// Returns the invalid CRDT reads, each with the reason. A read is valid if some order of the recorded operations
 /// produces its result.
-fn violations(events: &[Event], expiries: &Expiries) -> Vec<(Event, String)> {
+pub(super) fn violations(events: &[Event], expiries: &Expiries) -> Vec<(Event, String)> {
     let mut updates: BTreeMap<usize, Updates> = BTreeMap::new();
     for (at, event) in events.iter().enumerate() {
         let (updates, interval) = (updates.entry(event.key).or_default(), (event.began, event.ended));

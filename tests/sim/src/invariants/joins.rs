@@ -66,7 +66,12 @@ fn equal(sim: &SimState, key: &Key, events: &[&Event]) -> Verdict {
 
 /// Checks one read against the recorded writes of its key. `there` holds the values that the read returned. If the
 /// writes cannot explain these values, returns the reason.
-fn wrong(events: &[&Event], there: &BTreeSet<u64>, (began, ended): (TimeUs, TimeUs), lenient: bool) -> Option<String> {
+pub(super) fn wrong(
+    events: &[&Event],
+    there: &BTreeSet<u64>,
+    (began, ended): (TimeUs, TimeUs),
+    lenient: bool,
+) -> Option<String> {
     let deletes = || events.iter().filter(|event| event.action == Action::Write(None));
     // Deletes are permanent in this keyspace, so an empty result is valid once a delete has begun. If the merge plugin
     // may have failed (`lenient`), later writes can be visible too, so accept any result.

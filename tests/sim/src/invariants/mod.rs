@@ -1,6 +1,7 @@
 //! The invariants (test oracles) that every run must satisfy. Each invariant is one file.
 
 mod acks;
+pub(crate) mod backups;
 mod bounds;
 mod chosen;
 mod convergence;
@@ -35,6 +36,7 @@ mod digests;
 pub mod visibility;
 mod watched;
 
+use crate::backups::Backup;
 use crate::clients::PendingRequest;
 use crate::history::RegisterEvent;
 use crate::sessions::SessionRead;
@@ -125,6 +127,11 @@ pub trait Invariant {
         Ok(())
     }
 
+    /// Called when a backup is complete.
+    fn backed_up(&mut self, _sim: &SimState, _backup: &Backup) -> Verdict {
+        Ok(())
+    }
+
     /// Called when the cluster has had time to recover from the faults, before any new request is sent.
     fn recovered(&mut self, _sim: &SimState) -> Verdict {
         Ok(())
@@ -141,6 +148,7 @@ pub trait Invariant {
 pub fn all() -> Vec<Box<dyn Invariant>> {
     vec![
         Box::<acks::Acks>::default(),
+        Box::<backups::Backups>::default(),
         Box::<bounds::Bounds>::default(),
         Box::<chosen::Chosen>::default(),
         Box::<convergence::Convergence>::default(),
@@ -174,6 +182,18 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<digests::Digests>::default(),
         Box::<visibility::Visibility>::default(),
         Box::<watched::Watched>::default(),
+    ]
+}
+
+/// Creates the invariants that need no history of clients, and that work with any number of partitions.
+pub(crate) fn of_nodes() -> Vec<Box<dyn Invariant>> {
+    vec![
+        Box::<bounds::Bounds>::default(),
+        Box::<dots::Dots>::default(),
+        Box::<epochs::Epochs>::default(),
+        Box::<forks::Forks>::default(),
+        Box::<scrub::Scrub>::default(),
+        Box::<digests::Digests>::default(),
     ]
 }
 

@@ -30,6 +30,7 @@ pub(crate) const SESSIONS: u64 = 34;
 pub(crate) const ACCESS: u64 = 35;
 pub(crate) const ENDINGS: u64 = 36;
 pub(crate) const PAXOS: u64 = 37;
+pub(crate) const BACKUPS: u64 = 38;
 /// Each fault class has its own random number generator. The generator for class `i` is seeded from the run's seed and
 /// `FAULTS + i`.
 pub(crate) const FAULTS: u64 = 100;

@@ -1,9 +1,11 @@
 //! Hand-written parameters for special simulation runs, which random seeds never produce.
 
-use super::{DEADLINE_MS, MS, Plan, part, usual_limits};
+use super::{DEADLINE_MS, MS, Plan, part, quorums, usual_limits};
 use crate::fault::{Fault, FaultSet};
+use crate::linearizable::PaxosPlan;
 use crate::rng::Rng;
 use crate::workloads::Workload;
+use mks_logic::cluster::Copies;
 use mks_logic::cluster::gossip::GossipSettings;
 use mks_logic::model::limits::Limits;
 use mks_logic::port::Durability;
@@ -96,5 +98,39 @@ impl Plan {
             ..Self::draw(seed).without_endings()
         }
         .normalize()
+    }
+
+    /// Plans the cluster into which a backup of this run is restored. It has the same kinds of keyspaces, another
+    /// number of nodes and of partitions, and neither clients nor faults. Its clocks begin at `start_ms`.
+    pub(crate) fn second_cluster(&self, rng: &mut Rng, start_ms: u64) -> Self {
+        let sizes: Vec<u64> = (3..=5).filter(|nodes| *nodes != self.nodes).collect();
+        let nodes = rng.pick(&sizes);
+        let drawn = quorums(rng, nodes);
+        let Copies { n, r, w } = Copies::majority(drawn.0);
+        Self {
+            seed: rng.draw(),
+            nodes,
+            spares: rng.below(2),
+            quorums: if self.paxos.is_some() { (n, r, w) } else { drawn },
+            partition_bits: rng.pick(&[2, 3, 5]),
+            start_ms,
+            durability: Durability::Sync,
+            paxos: self.paxos.map(|paxos| PaxosPlan { lost_percent: 0, bursts: false, ..paxos }),
+            backups: false,
+            clients: 0,
+            operations: 0,
+            watched: false,
+            faults: FaultSet::default(),
+            every_us: rng.between(100, 800) * MS,
+            lasting_us: rng.between(20, 400) * MS,
+            load_us: 2_000 * MS,
+            delay_us: rng.pick(&[1, 3]) * MS,
+            lag_us: rng.pick(&[1, 20, 100]) * MS,
+            epoch_us: rng.pick(&[200, 2_000]) * MS,
+            behind_us: 0,
+            away_us: 0,
+            limits: usual_limits(),
+            ..self.clone()
+        }
     }
 }
