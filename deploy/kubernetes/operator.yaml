@@ -34,6 +34,7 @@ spec:
         - {name: Size, type: integer, jsonPath: .spec.size}
         - {name: Ready, type: integer, jsonPath: .status.ready}
         - {name: Phase, type: string, jsonPath: .status.phase}
+        - {name: Backup, type: date, jsonPath: .status.backup.lastTime}
         - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
         - {name: Image, type: string, jsonPath: .status.image, priority: 1}
         - {name: Message, type: string, jsonPath: .status.message, priority: 1}
@@ -51,6 +52,20 @@ spec:
             spec:
               type: object
               required: [size]
+              x-kubernetes-validations:
+                - rule: >-
+                    !has(self.backup) || !has(self.restoreFrom) || !(
+                    has(self.backup.target.volume) && has(self.restoreFrom.target.volume) &&
+                    self.backup.target.volume.claimName == self.restoreFrom.target.volume.claimName &&
+                    self.backup.target.volume.folder == self.restoreFrom.target.volume.folder ||
+                    has(self.backup.target.s3) && has(self.restoreFrom.target.s3) &&
+                    self.backup.target.s3.url == self.restoreFrom.target.s3.url &&
+                    (has(self.backup.target.s3.endpoint) && has(self.restoreFrom.target.s3.endpoint) ?
+                    self.backup.target.s3.endpoint == self.restoreFrom.target.s3.endpoint :
+                    has(self.backup.target.s3.endpoint) == has(self.restoreFrom.target.s3.endpoint)))
+                  message: >-
+                    a repository belongs to one cluster, and a restored store is a new one. Give backup.target another
+                    folder or prefix than restoreFrom.target
               properties:
                 size:
                   description: The number of nodes. A new store keeps one copy of each key per node, three at most.
@@ -125,6 +140,92 @@ spec:
                 suspended:
                   description: All nodes stop, and their volumes stay.
                   type: boolean
+                backup:
+                  description: Backups on a schedule. A change of the target restarts the nodes, one at a time.
+                  type: object
+                  required: [target]
+                  properties:
+                    target: &target
+                      description: Where the repository is. It belongs to the cluster that has written its first backup.
+                      type: object
+                      x-kubernetes-validations:
+                        - rule: has(self.s3) != has(self.volume)
+                          message: set either s3 or volume
+                        - rule: has(self.keySecret) != (has(self.plain) && self.plain)
+                          message: set either keySecret, or plain for backups without encryption
+                      properties:
+                        s3:
+                          type: object
+                          required: [url]
+                          x-kubernetes-validations:
+                            - rule: has(self.credentialsSecret) != (has(self.instanceRole) && self.instanceRole)
+                              message: set either credentialsSecret or instanceRole
+                          properties:
+                            url:
+                              description: s3://bucket/prefix, without a slash at the end.
+                              type: string
+                              maxLength: 500
+                              pattern: '^s3://[\w.-]+(/[\w.=+@-]+)*$'
+                            endpoint:
+                              description: The address of the S3 server, such as https://s3.example.org. The default is AWS.
+                              type: string
+                              maxLength: 500
+                              pattern: '^https?://[^\s@?]+$'
+                            region: {type: string, pattern: '^[\w-]+$'}
+                            credentialsSecret:
+                              description: A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+                              type: string
+                              pattern: &name '^[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?$'
+                            sessionToken: {type: boolean, description: credentialsSecret has AWS_SESSION_TOKEN too.}
+                            instanceRole: {type: boolean, description: Use the cloud role of the pod.}
+                            caSecret: {type: string, pattern: *name, description: A Secret with the server's CA in ca.crt.}
+                            allowHttp: {type: boolean, description: Allow an endpoint without TLS.}
+                        volume:
+                          type: object
+                          required: [claimName, folder]
+                          properties:
+                            claimName:
+                              description: A PersistentVolumeClaim that all pods can mount at the same time.
+                              type: string
+                              maxLength: 253
+                              pattern: *name
+                            folder:
+                              description: The folder of the repository on that volume.
+                              type: string
+                              maxLength: 500
+                              pattern: '^\w[\w.-]*(/\w[\w.-]*)*$'
+                        keySecret:
+                          description: Your own Secret with the encryption key in backup.key. Without it, no backup can be read.
+                          type: string
+                          pattern: *name
+                        plain: {type: boolean, description: Backups are not encrypted.}
+                    every:
+                      description: The period, such as 30m, 6h or 7d.
+                      type: string
+                      pattern: '^[1-9][0-9]{0,2}[smhd]$'
+                      default: 1d
+                    at:
+                      description: A time of day in UTC at which a backup is due, such as "03:30". The default is midnight.
+                      type: string
+                      pattern: '^([01][0-9]|2[0-3]):[0-5][0-9]$'
+                    keep:
+                      description: How many scheduled backups stay. 0 keeps all.
+                      type: integer
+                      format: int32
+                      minimum: 0
+                      default: 14
+                restoreFrom:
+                  description: The backup that a new store begins with. A store whose volumes were in use ignores it.
+                  type: object
+                  required: [target]
+                  properties:
+                    target: *target
+                    backup:
+                      description: The name of the backup.
+                      type: string
+                      pattern: '^[a-z0-9_-][a-z0-9._-]*$'
+                      default: latest
+                    users: {type: boolean, description: Add the users and roles of the backup too.}
             status:
               type: object
               properties:
@@ -137,6 +238,13 @@ spec:
                 size: {type: integer}
                 ready: {type: integer}
                 selector: {type: string}
+                backup:
+                  type: object
+                  properties:
+                    last: {type: string, description: The name of the latest scheduled backup.}
+                    lastTime: {type: string, format: date-time, description: When that backup began.}
+                    failure: {type: string, description: Why the latest attempt failed.}
+                restore: {type: string, description: "Pending, Done or Cancelled, if the store began with restoreFrom."}
                 conditions:
                   type: array
                   x-kubernetes-list-type: map
@@ -163,6 +271,7 @@ rules:
   - {apiGroups: [cache.andrewdelph.com], resources: [mykeystores], verbs: [get, list, watch]}
   - {apiGroups: [cache.andrewdelph.com], resources: [mykeystores/status], verbs: [patch]}
   - {apiGroups: [apps], resources: [statefulsets], verbs: [list, watch, create, update, delete]}
+  - {apiGroups: [batch], resources: [jobs], verbs: [list, create, delete]}
   - {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [list, create, delete]}
   - {apiGroups: [""], resources: [services], verbs: [list, create, delete]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list, create, patch]}

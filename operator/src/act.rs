@@ -1,17 +1,18 @@
 //! Executes the actions of a decision, through the API server or a node's admin API.
 
 use crate::decide::Action;
-use crate::names::{HIGHEST, STAGE, stage_label};
+use crate::names::{HIGHEST, RESTORE, RESTORE_STATES, STAGE, stage_label};
 use crate::observe::Observed;
 use crate::resource::Number;
 use crate::seen::Secret;
 use crate::store::{Object, Store};
-use crate::{nodes, objects};
+use crate::{job, nodes, objects};
 use anyhow::Context as _;
 use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{self as core, PersistentVolumeClaim, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use kube::api::{DeleteParams, PostParams};
+use kube::api::{DeleteParams, PostParams, Preconditions};
 use serde_json::{Value, json};
 
 pub(crate) async fn act(store: &Store, observed: &Observed, action: &Action) -> anyhow::Result<()> {
@@ -50,6 +51,22 @@ pub(crate) async fn act(store: &Store, observed: &Observed, action: &Action) -> 
         Action::Stop(number) => delete::<StatefulSet>(store, Some(number)).await,
         Action::Change(ref changes, epoch) => Ok(nodes::change(client()?, changes, epoch).await?),
         Action::AddMonitor => Ok(nodes::add_monitor(client()?).await?),
+        Action::Schedule(timing) => Ok(nodes::set_schedule(client()?, timing).await?),
+        Action::MarkRestore(number, state) => {
+            let fields = json!({ "metadata": { "annotations": { RESTORE: RESTORE_STATES[state as usize].1 } } });
+            store.patch::<PersistentVolumeClaim>(&names.object(Some(number)), fields).await
+        }
+        Action::StartRestore => {
+            let from = store.resource.spec.restore_from.as_ref().context("the spec has no restoreFrom")?;
+            let cluster = observed.seen.cluster.as_ref().context("no node answers")?;
+            store.create::<Job>(store.owned(job::of(&store.template(), from, &observed.seen, &cluster.id)?)).await
+        }
+        Action::StopRestore => {
+            // A Job that has succeeded meanwhile must stay. In the foreground, the pod ends before the Job is gone.
+            let unchanged = Preconditions { resource_version: observed.job_version.clone(), uid: None };
+            store.api::<Job>().delete_opt(&names.job(), &DeleteParams::foreground().preconditions(unchanged)).await?;
+            Ok(())
+        }
     }
 }
 

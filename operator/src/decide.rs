@@ -3,12 +3,13 @@
 //!
 //! No action deletes a volume or a Secret. The rules can resume from the state after any action.
 
+mod backups;
 mod members;
 mod objects;
 mod restarts;
 
-use crate::resource::{Number, Spec};
-use crate::seen::{Cluster, Secret, Seen, Stage};
+use crate::resource::{Number, Spec, Timing};
+use crate::seen::{Cluster, Restore, Secret, Seen, Stage};
 
 /// One change in Kubernetes or in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +39,14 @@ pub enum Action {
     Change(Vec<ChangeRequest>, u64),
     /// Adds the user `monitor`, for Prometheus.
     AddMonitor,
+    /// Creates or alters the schedule of backups, or with `None` removes it.
+    Schedule(Option<Timing>),
+    /// Records the state of the restore on a volume.
+    MarkRestore(Number, Restore),
+    /// Creates the Job that runs `mks restore`.
+    StartRestore,
+    /// Deletes the Job that runs `mks restore`, unless it has changed since it was read.
+    StopRestore,
 }
 
 /// A membership change that the operator requests from the cluster.
@@ -72,8 +81,12 @@ pub enum Phase {
     Moving,
     Replacing,
     Restarting,
+    Restoring,
+    BackingUp,
     Degraded,
     NodeFails,
+    RestoreFails,
+    BackupFails,
     InvalidSpec,
     SecretMissing,
     KeyLost,
@@ -88,10 +101,8 @@ impl Phase {
     /// Whether the operator is making a change that needs no help from the user.
     #[must_use]
     pub const fn is_progress(self) -> bool {
-        matches!(
-            self,
-            Self::Forming | Self::Updating | Self::Scaling | Self::Moving | Self::Replacing | Self::Restarting
-        )
+        let changes_nodes = matches!(self, Self::Scaling | Self::Moving | Self::Replacing | Self::Restarting);
+        changes_nodes || matches!(self, Self::Forming | Self::Updating | Self::Restoring | Self::BackingUp)
     }
 
     /// Whether the store needs the user's attention.
@@ -128,11 +139,12 @@ type ClusterRule = fn(&Spec, &Seen, &Cluster) -> Option<Decision>;
 
 /// Rules that apply even if no node responds. Their order ensures that nothing is created while a key or the data is
 /// missing.
-const RULES: [Rule; 11] = [
+const RULES: [Rule; 12] = [
     objects::pause,
     objects::suspend,
     objects::require_keys,
     objects::report_lost_data,
+    backups::mark,
     objects::bootstrap,
     objects::retire,
     objects::renew,
@@ -143,16 +155,21 @@ const RULES: [Rule; 11] = [
 ];
 
 /// Rules that apply only while the epoch log has a leader. A dead member can block a move indefinitely, so its
-/// replacement comes first.
-const CLUSTER_RULES: [ClusterRule; 8] = [
+/// replacement comes before other changes. The schedule comes after the restore, so an empty store is not backed up.
+const CLUSTER_RULES: [ClusterRule; 13] = [
+    backups::conclude,
     members::replace,
     members::await_moves,
     members::cancel,
     members::accept,
     members::grow,
     members::shrink,
+    backups::unschedule,
     restarts::roll,
     members::finish,
+    backups::restore,
+    backups::schedule,
+    backups::report,
 ];
 
 /// Returns the next step that brings the observed state closer to the spec.

@@ -11,8 +11,10 @@ pub mod seen;
 pub mod decide;
 
 mod names;
+mod target;
 mod settings;
 mod pod;
+mod job;
 mod objects;
 
 mod store;

@@ -1,7 +1,7 @@
 //! The names, labels and annotations of a store's objects. Users' scripts and earlier operators rely on them.
 
 use crate::resource::Number;
-use crate::seen::{Secret, Stage};
+use crate::seen::{Restore, Secret, Stage};
 use serde_json::{Value, json};
 
 /// The label with the name of the store.
@@ -14,6 +14,14 @@ pub(crate) const STAGE: &str = "cache.andrewdelph.com/stage";
 pub(crate) const REVISION: &str = "cache.andrewdelph.com/revision";
 /// The annotation that stores [`crate::seen::Seen::highest`] on the Secret of the cluster key.
 pub(crate) const HIGHEST: &str = "cache.andrewdelph.com/highest-node";
+/// The annotation of a volume with the state of the [`Restore`].
+pub(crate) const RESTORE: &str = "cache.andrewdelph.com/restore";
+/// The label of the restore Job's pod, with the name of the store.
+pub(crate) const RESTORES: &str = "cache.andrewdelph.com/restores";
+/// The annotation of the restore Job with the id of its cluster.
+pub(crate) const CLUSTER: &str = "cache.andrewdelph.com/cluster";
+/// The name of the backup target in the configuration of `mks`, and so of its schedule.
+pub(crate) const TARGET: &str = "kubernetes";
 /// The user, and the role, for Prometheus.
 pub(crate) const MONITOR: &str = "monitor";
 
@@ -27,6 +35,9 @@ pub(crate) const STAGES: [(Stage, &str); 4] =
 pub(crate) fn stage_label(stage: Stage) -> &'static str {
     STAGES[stage as usize].1
 }
+
+pub(crate) const RESTORE_STATES: [(Restore, &str); 3] =
+    [(Restore::Pending, "pending"), (Restore::Cancelled, "cancelled"), (Restore::Done, "done")];
 
 /// Builds the object names and labels of one store. A node number of `None` means the store as a whole.
 #[derive(Clone, Debug)]
@@ -55,6 +66,11 @@ impl Names {
             Secret::Node(number) => format!("node-{number}"),
         };
         format!("{}-{suffix}", self.store)
+    }
+
+    /// The name of the Job that restores a backup.
+    pub(crate) fn job(&self) -> String {
+        format!("{}-restore", self.store)
     }
 
     /// The label selector for all objects of the store.

@@ -1,12 +1,13 @@
 //! Calls the nodes' admin API to read the cluster state and to request changes.
 
 use crate::decide::ChangeRequest;
-use crate::names::{CLIENT_PORT, MONITOR, Names};
-use crate::resource::Number;
-use crate::seen::{Cluster, Member, MemberState};
+use crate::names::{CLIENT_PORT, MONITOR, Names, TARGET};
+use crate::resource::{Number, Timing};
+use crate::seen::{ClosedKeyspace, Cluster, Member, MemberState, Schedule};
 use futures_util::future::join_all;
 use mks_client::v1::access_client::AccessClient;
 use mks_client::v1::admin_client::AdminClient;
+use mks_client::v1::backup_client::BackupClient;
 use mks_client::v1::change_access_request::Change;
 use mks_client::v1::{self, wish};
 use mks_client::{Channel, Client, ClientTls, Credentials, Error, Retry};
@@ -14,6 +15,7 @@ use std::time::Duration;
 
 type Admin = AdminClient<Channel>;
 type Access = AccessClient<Channel>;
+type Backup = BackupClient<Channel>;
 
 /// A node counts as unreachable if all its requests in one pass take longer than this.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
@@ -81,6 +83,8 @@ async fn query(client: Client) -> Result<Option<NodeReport>, Error> {
         .flat_map(|one| [one.keyspace.as_ref().and_then(|keyspace| keyspace.n), one.next.map(|next| next.n)]);
     let is_stable =
         |member: &v1::MemberStatus| member.alive && member.linked && member.hints == 0 && member.needs_sync == 0;
+    let backups = status.backups.clone().unwrap_or_default();
+    let closed = |one: v1::RestoreStatus| ClosedKeyspace { backup: one.backup, done: one.done, total: one.total };
     let cluster = Cluster {
         id: status.cluster.clone(),
         epoch: status.epoch,
@@ -92,6 +96,8 @@ async fn query(client: Client) -> Result<Option<NodeReport>, Error> {
         copies: copies.flatten().max().unwrap_or(1) as usize,
         serves: status.ready && !warns("QUORUM_MISSING"),
         lacks_monitor: client.credentials().has_tls() && lacks_monitor(&client).await?,
+        schedule: backups.schedules.into_iter().find(|one| one.target == TARGET).map(schedule),
+        closed: backups.restores.into_iter().map(closed).collect(),
     };
     Ok(Some(NodeReport { cluster, client, node: status.node, applied: log.applied }))
 }
@@ -104,6 +110,15 @@ fn member(status: &v1::MemberStatus) -> Member {
         v1::Standing::Dead => MemberState::Dead,
     };
     Member { state, is_alive: status.alive, has_zone: !status.zone.is_empty() }
+}
+
+fn schedule(status: v1::BackupSchedule) -> Schedule {
+    let v1::BackupTiming { every_ms, offset_ms, keep } = status.timing.unwrap_or_default();
+    Schedule {
+        timing: Timing { every_ms, offset_ms, keep },
+        last: status.last.map(|last| (last.name, last.began_ms)),
+        failure: Some(status.failure).filter(|failure| !failure.is_empty()),
+    }
 }
 
 fn moving(moves: &v1::MovesResponse) -> Option<String> {
@@ -131,6 +146,14 @@ pub(crate) async fn add_monitor(client: &Client) -> Result<(), Error> {
         client.access(Retry::Write, send).await?;
     }
     Ok(())
+}
+
+pub(crate) async fn set_schedule(client: &Client, timing: Option<Timing>) -> Result<(), Error> {
+    let timing = timing.map(|Timing { every_ms, offset_ms, keep }| v1::BackupTiming { every_ms, offset_ms, keep });
+    let send = |mut backup: Backup| async move {
+        backup.schedule(v1::ScheduleRequest { target: TARGET.into(), timing }).await
+    };
+    client.backup(Retry::Write, send).await.map(drop)
 }
 
 pub(crate) async fn change(client: &Client, changes: &[ChangeRequest], epoch: u64) -> Result<(), Error> {

@@ -1,12 +1,13 @@
 //! Reads a store from Kubernetes and from its nodes.
 
-use crate::names::{NODE, REVISION, STAGE, STAGES};
+use crate::names::{CLUSTER, NODE, RESTORE, RESTORE_STATES, RESTORES, REVISION, STAGE, STAGES};
 use crate::resource::Number;
-use crate::secrets::Secrets;
-use crate::seen::{Health, Pod, Seen, Stage, Volume};
+use crate::secrets::{self, Secrets};
+use crate::seen::{Health, Job, JobState, Pod, Seen, Stage, Volume};
 use crate::store::{Object, Store};
-use crate::{nodes, objects, settings};
+use crate::{job, nodes, objects, settings};
 use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::batch::v1 as batch;
 use k8s_openapi::api::core::v1::{self as core, ContainerStatus, PersistentVolumeClaim, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::ListParams;
@@ -21,6 +22,8 @@ pub(crate) struct Observed {
     pub(crate) seen: Seen,
     pub(crate) secrets: Secrets,
     pub(crate) sets: BTreeMap<Option<Number>, StatefulSet>,
+    /// The resource version of `seen.job`.
+    pub(crate) job_version: Option<String>,
     /// A client for the node that reported `seen.cluster`.
     pub(crate) client: Option<mks_client::Client>,
     /// The error, if no node has reported the cluster state.
@@ -61,6 +64,7 @@ pub(crate) async fn observe(store: &Store) -> anyhow::Result<Observed> {
     seen.pods = sets.iter().filter_map(|(number, set)| Some(((*number)?, pod(set, pods.get(number))))).collect();
     let secrets = Secrets::read(store, seen.nodes()).await?;
     (seen.secrets, seen.highest) = (secrets.freshness(), secrets.highest());
+    let job_version = observe_backups(store, &mut seen).await?;
 
     let running = seen.pods.iter().filter(|(_, pod)| matches!(pod.health, Health::Running | Health::Ready));
     let running: Vec<_> = running.map(|(number, _)| *number).collect();
@@ -75,7 +79,43 @@ pub(crate) async fn observe(store: &Store) -> anyhow::Result<Observed> {
             observed.zone = zone(store, kube_pod).await?;
         }
     }
-    Ok(Observed { seen: Seen { cluster, ..seen }, secrets, sets, client, query_error })
+    Ok(Observed { seen: Seen { cluster, ..seen }, secrets, sets, job_version, client, query_error })
+}
+
+/// Reads the Secrets of backup targets and the restore Job into `seen`. Returns the resource version of the Job.
+async fn observe_backups(store: &Store, seen: &mut Seen) -> kube::Result<Option<String>> {
+    let spec = &store.resource.spec;
+    seen.backup_secrets_problem = secrets::problem_of(store, spec.backup.as_ref().map(|one| &one.target)).await?;
+    if !seen.awaits_restore() {
+        return Ok(None);
+    }
+    seen.restore_revision = job::revision(&store.template());
+    seen.restore_secrets_problem =
+        secrets::problem_of(store, spec.restore_from.as_ref().map(|one| &one.target)).await?;
+    // The label leaves out a Job of the user that has the same name.
+    let query =
+        ListParams::default().labels(&store.names.query()).fields(&format!("metadata.name={}", store.names.job()));
+    let Some(job) = store.api::<batch::Job>().list(&query).await?.items.pop() else { return Ok(None) };
+    let query = ListParams::default().labels(&format!("{RESTORES}={}", store.names.store));
+    let pods = store.api::<core::Pod>().list(&query).await?;
+    let annotation = |name: &str| job.annotations().get(name).cloned().unwrap_or_default();
+    seen.job = Some(Job {
+        cluster: annotation(CLUSTER),
+        revision: annotation(REVISION),
+        state: job_state(&job, pods.iter().max_by_key(|pod| pod.creation_timestamp())),
+        is_ending: job.metadata.deletion_timestamp.is_some(),
+    });
+    Ok(job.resource_version())
+}
+
+fn job_state(job: &batch::Job, pod: Option<&core::Pod>) -> JobState {
+    if job.status.as_ref().and_then(|status| status.succeeded).is_some_and(|pods| pods > 0) {
+        return JobState::Succeeded;
+    }
+    match pod.and_then(|pod| pod.status.as_ref()).map(health) {
+        Some(Health::Pending(reason) | Health::Failing(reason)) => JobState::Failing(reason),
+        _ => JobState::Active,
+    }
 }
 
 /// Returns `None` if the claim is being deleted or its disk is gone. A claim without a stage label may have data, so it
@@ -87,7 +127,10 @@ fn volume(claim: &PersistentVolumeClaim, wanted: &str) -> Option<Volume> {
     let size = || objects::bytes(&claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")?.0);
     // Only a bound claim can grow.
     let is_small = phase == Some("Bound") && size().zip(objects::bytes(wanted)).is_some_and(|(has, wants)| has < wants);
-    (claim.metadata.deletion_timestamp.is_none() && phase != Some("Lost")).then_some(Volume { stage, is_small })
+    let mark = claim.annotations().get(RESTORE).map(String::as_str);
+    let restore = RESTORE_STATES.into_iter().find(|(_, known)| Some(*known) == mark).map(|(state, _)| state);
+    let exists = claim.metadata.deletion_timestamp.is_none() && phase != Some("Lost");
+    exists.then_some(Volume { stage, is_small, restore })
 }
 
 fn pod(set: &StatefulSet, pod: Option<&core::Pod>) -> Pod {

@@ -4,12 +4,11 @@ use crate::names::{CLIENT_PORT, HTTP_PORT, Names, PEER_PORT, REVISION};
 use crate::resource::{Number, Security, Spec};
 use crate::seen::{Secret, Seen};
 use crate::settings;
+use crate::target::{self, SECRET_MODE};
 use serde_json::{Value, json};
 
 /// How long a stopping node keeps serving. It is longer than kube-proxy takes to remove a pod from a Service.
 const DRAIN_MS: u64 = 3_000;
-/// Owner and group may read.
-const SECRET_MODE: u32 = 0o440;
 
 /// The inputs from which all pods of a store are built.
 #[derive(Debug)]
@@ -25,9 +24,20 @@ impl Template<'_> {
     /// no store.
     pub(crate) fn revision(&self) -> String {
         let Spec { security, config, resources, pod_template, restarted_at, .. } = self.spec;
-        let mut inputs = json!([self.image, security, config, resources, pod_template, restarted_at]);
-        inputs.sort_all_objects();
-        blake3::hash(inputs.to_string().as_bytes()).to_hex()[..16].to_owned()
+        let pod = digest(json!([self.image, security, config, resources, pod_template, restarted_at]));
+        match &self.spec.backup {
+            Some(backup) => format!("{pod}-{}", digest(without_defaults(json!(backup.target)))),
+            None => pod,
+        }
+    }
+
+    pub(crate) fn pod_security(&self) -> Value {
+        json!({
+            "runAsNonRoot": true,
+            "fsGroup": self.fs_group,
+            "fsGroupChangePolicy": "OnRootMismatch",
+            "seccompProfile": { "type": "RuntimeDefault" },
+        })
     }
 
     pub(crate) fn of(&self, number: Number, seen: &Seen) -> Value {
@@ -43,12 +53,7 @@ impl Template<'_> {
         let mut pod = json!({ "spec": {
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
-            "securityContext": {
-                "runAsNonRoot": true,
-                "fsGroup": self.fs_group,
-                "fsGroupChangePolicy": "OnRootMismatch",
-                "seccompProfile": { "type": "RuntimeDefault" },
-            },
+            "securityContext": self.pod_security(),
             "topologySpreadConstraints": [spread("topology.kubernetes.io/zone"), spread("kubernetes.io/hostname")],
             "containers": [self.container(number, seen)],
             "volumes": [
@@ -57,6 +62,7 @@ impl Template<'_> {
                 { "name": "tmp", "emptyDir": {} },
             ],
         }});
+        spec.backup.iter().for_each(|backup| merge(&mut pod, &target::overlay(&backup.target, false)));
         spec.pod_template.iter().for_each(|overlay| merge(&mut pod, overlay));
         let own = json!({ "labels": names.labels(Some(number)), "annotations": { REVISION: seen.revision } });
         merge(&mut pod, &json!({ "metadata": own }));
@@ -78,11 +84,7 @@ impl Template<'_> {
             "startupProbe": { "httpGet": { "path": "/health", "port": "http" }, "periodSeconds": 1, "failureThreshold": 600 },
             "readinessProbe": { "httpGet": { "path": "/ready", "port": "http" }, "periodSeconds": 1, "timeoutSeconds": 3, "failureThreshold": 2 },
             "resources": self.spec.resources,
-            "securityContext": {
-                "readOnlyRootFilesystem": true,
-                "allowPrivilegeEscalation": false,
-                "capabilities": { "drop": ["ALL"] },
-            },
+            "securityContext": container_security(),
             "terminationMessagePolicy": "FallbackToLogsOnError",
             "volumeMounts": [
                 { "name": "data", "mountPath": "/var/lib/mks" },
@@ -128,8 +130,24 @@ impl Template<'_> {
     }
 }
 
+pub(crate) fn container_security() -> Value {
+    json!({ "readOnlyRootFilesystem": true, "allowPrivilegeEscalation": false, "capabilities": { "drop": ["ALL"] } })
+}
+
+pub(crate) fn digest(mut inputs: Value) -> String {
+    inputs.sort_all_objects();
+    blake3::hash(inputs.to_string().as_bytes()).to_hex()[..16].to_owned()
+}
+
+/// Removes the fields that are null or false. A field that a later operator adds then changes no digest.
+fn without_defaults(value: Value) -> Value {
+    let Value::Object(fields) = value else { return value };
+    let set = fields.into_iter().filter(|(_, value)| !matches!(value, Value::Null | Value::Bool(false)));
+    set.map(|(name, value)| (name, without_defaults(value))).collect()
+}
+
 /// Merges `overlay` into `base`: objects by key, and lists of named objects by name. Any other value is replaced.
-fn merge(base: &mut Value, overlay: &Value) {
+pub(crate) fn merge(base: &mut Value, overlay: &Value) {
     match (base, overlay) {
         (Value::Object(base), Value::Object(overlay)) => {
             overlay.iter().for_each(|(key, value)| merge(base.entry(key).or_insert(Value::Null), value));
@@ -165,6 +183,16 @@ mod tests {
         let config = json!({ "a": { "b": { "d": 2, "c": 1 } } });
         assert_eq!(revision(json!({ "size": 9, "lost": [1], "config": config })), blake3::hash(inputs).to_hex()[..16]);
         assert_ne!(revision(json!({ "restartedAt": "today" })), revision(json!({})));
+    }
+
+    #[test]
+    fn of_all_fields_for_backups_only_the_target_restarts_nodes() {
+        let revision = |spec| with(spec, |template| template.revision());
+        let (plain, target) = (revision(json!({})), json!({ "s3": { "url": "s3://b/p" }, "keySecret": "key" }));
+        assert_eq!(revision(json!({ "restoreFrom": { "target": target } })), plain);
+        let inputs = br#"{"keySecret":"key","s3":{"url":"s3://b/p"}}"#;
+        let scheduled = revision(json!({ "backup": { "target": target, "every": "1h", "keep": 3 } }));
+        assert_eq!(scheduled, format!("{plain}-{}", &blake3::hash(inputs).to_hex()[..16]));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The resource `MyKeyStore`. Its schema, with a description of each field, is in the chart: `templates/crd.yaml`.
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta, Time};
 use k8s_openapi::{Metadata, NamespaceResourceScope, Resource};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -67,6 +67,95 @@ pub struct Spec {
     pub paused: bool,
     /// While true, all pods are stopped. The volumes stay.
     pub suspended: bool,
+    /// The schedule of backups.
+    pub backup: Option<Backup>,
+    /// The backup that a new store begins with.
+    pub restore_from: Option<RestoreFrom>,
+}
+
+/// `spec.backup`
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Backup {
+    pub target: Target,
+    /// The period, such as `6h`.
+    pub every: String,
+    /// A time of day in UTC at which a backup is due, such as `03:30`.
+    pub at: Option<String>,
+    /// The number of backups to keep. Zero: all.
+    pub keep: u32,
+}
+
+/// When the cluster takes backups, and how many it keeps. It mirrors `BackupTiming` of admin.proto.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Timing {
+    pub every_ms: u64,
+    /// A backup is due this long after each multiple of `every_ms`, in Unix time.
+    pub offset_ms: u64,
+    pub keep: u32,
+}
+
+impl Backup {
+    /// Returns `None` if `every` or `at` is invalid. The schema rejects such values.
+    #[must_use]
+    pub fn timing(&self) -> Option<Timing> {
+        let units = [('s', 1_000), ('m', 60_000), ('h', 3_600_000), ('d', 86_400_000)];
+        let number = |text: &str| text.parse::<u16>().ok().map(u64::from);
+        let every_ms = units.into_iter().find_map(|(unit, ms)| Some(number(self.every.strip_suffix(unit)?)? * ms))?;
+        let (hours, minutes) = self.at.as_deref().unwrap_or("00:00").split_once(':')?;
+        let offset_ms = ((number(hours)? * 60 + number(minutes)?) * 60_000).checked_rem(every_ms)?;
+        Some(Timing { every_ms, offset_ms, keep: self.keep })
+    }
+}
+
+/// `spec.restoreFrom`
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct RestoreFrom {
+    pub target: Target,
+    /// The name of the backup. `None` selects the latest one.
+    pub backup: Option<String>,
+    /// Whether the users, roles and API tokens of the backup are added.
+    pub users: bool,
+}
+
+/// Where a repository is, and how to get access to it. The schema requires either `s3` or `volume`.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Target {
+    pub s3: Option<S3>,
+    pub volume: Option<SharedVolume>,
+    /// The user's Secret with the key that encrypts the repository.
+    pub key_secret: Option<String>,
+    /// Turns encryption off.
+    pub plain: bool,
+}
+
+/// A prefix in an S3 bucket.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct S3 {
+    /// `s3://bucket/prefix`
+    pub url: String,
+    pub endpoint: Option<String>,
+    pub region: Option<String>,
+    /// The user's Secret with the access key and the secret key.
+    pub credentials_secret: Option<String>,
+    /// Whether `credentials_secret` has a session token too.
+    pub session_token: bool,
+    /// Whether the credential is the cloud role of the pod.
+    pub instance_role: bool,
+    /// The user's Secret with the CA of the server.
+    pub ca_secret: Option<String>,
+    pub allow_http: bool,
+}
+
+/// A folder on a volume that all pods can mount at the same time.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct SharedVolume {
+    pub claim_name: String,
+    pub folder: String,
 }
 
 /// `spec.storage`
@@ -115,4 +204,20 @@ pub struct Status {
     pub selector: String,
     /// `Ready`, `Available`, `Rollout` and `Degraded`.
     pub conditions: Vec<Condition>,
+    /// The results of the schedule in `spec.backup`.
+    pub backup: Option<BackupStatus>,
+    /// The name of a [`crate::seen::Restore`], if the store was created with `restoreFrom`.
+    pub restore: Option<String>,
+}
+
+/// `status.backup`
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct BackupStatus {
+    /// The name of the latest complete backup.
+    pub last: Option<String>,
+    /// The latest complete backup has all writes that were acknowledged before this time.
+    pub last_time: Option<Time>,
+    /// Why the latest attempt failed. `None` if it succeeded.
+    pub failure: Option<String>,
 }

@@ -1,9 +1,10 @@
 //! The cluster key and the certificates of a store. Secrets with certificates have the layout of cert-manager.
 
-use crate::names::{HIGHEST, MONITOR};
-use crate::resource::{Number, Security};
+use crate::names::{HIGHEST, MONITOR, STORE};
+use crate::resource::{Number, Security, Target};
 use crate::seen::{Freshness, Secret};
 use crate::store::Store;
+use crate::target;
 use anyhow::Context as _;
 use futures_util::future::try_join_all;
 use k8s_openapi::api::core::v1 as core;
@@ -137,6 +138,22 @@ impl Secrets {
         let ca = String::from_utf8_lossy(self.bytes(Secret::Ca, "tls.crt").unwrap_or_default());
         Ok(json!({ "tls.crt": cert, "tls.key": key, "ca.crt": ca }))
     }
+}
+
+/// Checks the user's Secrets that a backup target names. Returns the first problem, with its remedy.
+pub(crate) async fn problem_of(store: &Store, target: Option<&Target>) -> kube::Result<Option<String>> {
+    for target::File { secret: name, entry, .. } in target.map(target::files).unwrap_or_default() {
+        let Some(secret) = store.api::<core::Secret>().get_opt(name).await? else {
+            return Ok(Some(format!("create the Secret {name} with the entry {entry}")));
+        };
+        if secret.labels().contains_key(STORE) {
+            return Ok(Some(format!("the Secret {name} belongs to a store, and is deleted with it. Name your own")));
+        }
+        if secret.data.is_none_or(|data| !data.contains_key(entry)) {
+            return Ok(Some(format!("add the entry {entry} to the Secret {name}")));
+        }
+    }
+    Ok(None)
 }
 
 fn random_key() -> anyhow::Result<String> {

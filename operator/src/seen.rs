@@ -1,7 +1,7 @@
 //! The observed state of a store: all inputs of a decision except the spec. Each pass reads the objects from the API
 //! server, never from a cache. The cluster state that the nodes report may be stale.
 
-use crate::resource::Number;
+use crate::resource::{Number, Timing};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The state of one store, as a reconcile pass observed it.
@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Seen {
     /// Why the spec is invalid, if it is.
     pub invalid: Option<String>,
-    /// The digest of the user's pod settings. A pod with another revision is outdated.
+    /// The digest of the user's pod settings, then a hyphen and the digest of the backup target if there is one. A pod
+    /// with another revision is outdated.
     pub revision: String,
     /// The id of the cluster in the status.
     pub cluster_id: Option<String>,
@@ -29,6 +30,20 @@ pub struct Seen {
     pub pods: BTreeMap<Number, Pod>,
     /// The cluster state. `None` if no node responds, or the cluster has not formed.
     pub cluster: Option<Cluster>,
+    /// The Job that restores a backup. It is read only while the store awaits its restore.
+    pub job: Option<Job>,
+    /// The digest of the user's settings for the Job. A Job with another revision is outdated.
+    pub restore_revision: String,
+    /// What is wrong with a Secret that `spec.restoreFrom` names.
+    pub restore_secrets_problem: Option<String>,
+    /// What is wrong with a Secret that `spec.backup` names.
+    pub backup_secrets_problem: Option<String>,
+}
+
+/// The digest of the backup target in a [`Seen::revision`].
+#[must_use]
+pub fn target_of(revision: &str) -> Option<&str> {
+    revision.split_once('-').map(|(_, target)| target)
 }
 
 /// A Secret of a store.
@@ -62,6 +77,40 @@ pub struct Volume {
     pub stage: Stage,
     /// Whether the claim requests less than `storage.size`.
     pub is_small: bool,
+    /// The state in the claim's annotation. `None` in a store that was created without `restoreFrom`.
+    pub restore: Option<Restore>,
+}
+
+/// The state of the restore with which a store begins. It never returns to `Pending`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Restore {
+    /// The store has neither a Service for clients nor a schedule of backups.
+    Pending,
+    /// The user has removed `restoreFrom` before the Job succeeded.
+    Cancelled,
+    /// The Job has succeeded.
+    Done,
+}
+
+/// The Job that runs `mks restore`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Job {
+    /// The id of the cluster for which the Job was created.
+    pub cluster: String,
+    /// The [`Seen::restore_revision`] with which the Job was created.
+    pub revision: String,
+    pub state: JobState,
+    /// Whether the Job is being deleted. It exists until its pod has ended.
+    pub is_ending: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JobState {
+    /// The pod starts or runs.
+    Active,
+    /// The pod can't start or its command has failed, for the given reason.
+    Failing(String),
+    Succeeded,
 }
 
 /// The lifecycle stages of a volume, in order.
@@ -125,6 +174,28 @@ pub struct Cluster {
     pub serves: bool,
     /// Whether the store uses TLS, and has no user `monitor` yet.
     pub lacks_monitor: bool,
+    /// The schedule of backups that the operator manages. Schedules of other targets belong to the user.
+    pub schedule: Option<Schedule>,
+    /// The keyspaces that a restore has closed to clients.
+    pub closed: Vec<ClosedKeyspace>,
+}
+
+/// A schedule of backups, with its latest results.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Schedule {
+    pub timing: Timing,
+    /// The name of the latest complete backup, and when it began in Unix milliseconds.
+    pub last: Option<(String, u64)>,
+    /// Why the latest attempt failed. `None` if it succeeded.
+    pub failure: Option<String>,
+}
+
+/// A keyspace that has `done` of the `total` objects of a backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClosedKeyspace {
+    pub backup: String,
+    pub done: u64,
+    pub total: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -158,6 +229,18 @@ impl Seen {
     /// The nodes that have a volume, and should run.
     pub fn nodes(&self) -> impl DoubleEndedIterator<Item = Number> {
         self.volumes_in(&[Stage::New, Stage::Member])
+    }
+
+    /// The latest state of the restore that any volume records.
+    #[must_use]
+    pub fn restore(&self) -> Option<Restore> {
+        self.volumes.values().filter_map(|volume| volume.restore).max()
+    }
+
+    /// Whether the store was created for a backup, and does not have it yet.
+    #[must_use]
+    pub fn awaits_restore(&self) -> bool {
+        self.restore() == Some(Restore::Pending)
     }
 
     /// Whether a node of this store may ever have run.

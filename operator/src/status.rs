@@ -1,8 +1,8 @@
 //! The status of a resource after a pass.
 
 use crate::decide::{Decision, Phase};
-use crate::resource::Status;
-use crate::seen::{Health, Seen};
+use crate::resource::{BackupStatus, Status};
+use crate::seen::{Health, Schedule, Seen};
 use crate::store::Store;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
@@ -32,7 +32,7 @@ pub(crate) fn of(store: &Store, seen: &Seen, decision: &Decision) -> Status {
     };
     let conditions = [
         ("Ready", phase == Phase::Available),
-        ("Available", seen.cluster.as_ref().is_some_and(|cluster| cluster.serves)),
+        ("Available", seen.cluster.as_ref().is_some_and(|cluster| cluster.serves) && !seen.awaits_restore()),
         ("Rollout", phase.is_progress()),
         ("Degraded", phase.needs_attention()),
     ];
@@ -47,5 +47,15 @@ pub(crate) fn of(store: &Store, seen: &Seen, decision: &Decision) -> Status {
         size: seen.pods.len(),
         ready: seen.pods.values().filter(|pod| pod.health == Health::Ready).count(),
         selector: store.names.query(),
+        // While no node answers, the user needs the name of the last backup most.
+        backup: seen.cluster.as_ref().map_or_else(|| before.backup.clone(), |one| one.schedule.as_ref().map(backup)),
+        restore: seen.restore().map(|state| format!("{state:?}")),
     }
+}
+
+fn backup(schedule: &Schedule) -> BackupStatus {
+    let (last, began_ms) = schedule.last.clone().unzip();
+    // The API server stores whole seconds.
+    let last_time = began_ms.and_then(|ms| Timestamp::from_second(i64::try_from(ms / 1_000).ok()?).ok()).map(Time);
+    BackupStatus { last, last_time, failure: schedule.failure.clone() }
 }

@@ -24,7 +24,7 @@ stores: []
 serviceMonitor: {enabled: false, labels: {}}
 alerts: {enabled: false, labels: {}}
 # Only a store's own pods reach its peer port. `clients` are the peers of a NetworkPolicy that may reach gRPC and HTTP
-# besides the operator; include Prometheus. The default is all pods of the store's namespace.
+# besides the operator and its Jobs; include Prometheus. The default is all pods of the store's namespace.
 networkPolicy:
   enabled: false
   clients: [{podSelector: {}}]

@@ -100,7 +100,7 @@ pub(super) fn shrink(spec: &Spec, _: &Seen, cluster: &Cluster) -> Option<Decisio
         .act(format!("removing {}", nodes(surplus)), change(cluster, surplus.iter().copied().map(ChangeRequest::Leave)))
 }
 
-/// The last rule: reports members that are down or a refused scale-down, or else adds the user `monitor`.
+/// Reports members that are down or a refused scale-down, or else adds the user `monitor`.
 pub(super) fn finish(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Decision> {
     let is_ready = |number: &Number| seen.pods.get(number).is_some_and(|pod| pod.health == Health::Ready);
     let down = cluster.members.iter().filter(|(number, member)| !member.is_alive || !is_ready(number));

@@ -95,7 +95,7 @@ pub(super) fn report_lost_disks(spec: &Spec, seen: &Seen) -> Option<Decision> {
 }
 
 /// Creates missing certificates, Services, the disruption budget and pods. Services come before pods, so that no node
-/// looks up a DNS name that does not exist yet.
+/// looks up a DNS name that does not exist yet. Clients get their Service only when no restore is pending.
 pub(super) fn create_missing(spec: &Spec, seen: &Seen) -> Option<Decision> {
     let phase = if seen.cluster_id.is_some() { Phase::Updating } else { Phase::Forming };
     let users = [Some(Secret::Admin), (spec.security == Security::Managed).then_some(Secret::Monitor)];
@@ -110,7 +110,8 @@ pub(super) fn create_missing(spec: &Spec, seen: &Seen) -> Option<Decision> {
         let message = format!("create the Secret NAME-{name} with tls.crt, tls.key and ca.crt, for the URI {uri}");
         return Some(Phase::SecretMissing.report(message));
     }
-    let services = [None].into_iter().chain(seen.nodes().map(Some)).filter(|service| !seen.services.contains(service));
+    let services = (!seen.awaits_restore()).then_some(None).into_iter().chain(seen.nodes().map(Some));
+    let services = services.filter(|service| !seen.services.contains(service));
     let wants_budget = seen.nodes().count().max(spec.size) >= BUDGET_NODES_MIN;
     let budget = (wants_budget != seen.has_budget).then_some(Action::SetBudget(wants_budget));
     let started = seen.nodes().filter(|number| !seen.pods.contains_key(number) && !spec.lost.contains(number));

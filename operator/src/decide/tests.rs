@@ -1,5 +1,6 @@
 //! One test for each rule. `histories` runs all rules together.
 
+mod backups;
 mod histories;
 mod world;
 
@@ -40,7 +41,7 @@ impl Case {
     }
 
     fn add(&mut self, number: Number, stage: Stage, state: Option<MemberState>) {
-        self.seen.volumes.insert(number, Volume { stage, is_small: false });
+        self.seen.volumes.insert(number, Volume { stage, is_small: false, restore: None });
         self.seen.services.insert(Some(number));
         self.seen.highest = number.max(self.seen.highest);
         self.seen.pods.insert(number, Pod { revision: "now".into(), health: Health::Ready, zone: None });
@@ -122,7 +123,7 @@ fn a_second_cluster_is_neither_bootstrapped_nor_adopted() {
 fn all_volumes_of_a_new_store_exist_before_one_is_used() {
     let mut case = Case::of(2);
     case.seen = Seen { secrets: case.seen.secrets, ..Seen::default() };
-    let prepared = Volume { stage: Stage::Prepared, is_small: false };
+    let prepared = Volume { stage: Stage::Prepared, is_small: false, restore: None };
     case.seen.volumes.insert(1, prepared);
     case.assert_decides(Phase::Forming, &[Action::CreateVolume(2, Stage::Prepared)]);
     case.seen.volumes.insert(2, prepared);

@@ -26,11 +26,26 @@ fn the_options_of_the_chart_give_their_objects() {
 async fn the_api_server_refuses_what_the_operator_can_not_do() {
     let store = Store::within("schema").await;
     store.apply("size: 3, paused: true, resources: {limits: {cpu: 2, memory: 1Gi}}");
+    let s3 = |prefix: &str| format!("s3: {{url: 's3://bucket/{prefix}', credentialsSecret: s3}}");
+    let backup_and_restore = |to: &str, from: &str| {
+        let [to, from] = [to, from].map(|place| format!("{{target: {{{place}, plain: true}}}}"));
+        format!("size: 3, paused: true, backup: {to}, restoreFrom: {from}")
+    };
+    store.apply(&backup_and_restore(&s3("b"), &s3("a")));
     for (spec, reason) in [
         ("size: 0", "greater than or equal to 1"),
         ("size: 3, storage: {size: 5Gi}", "volumes can't shrink"),
         ("size: 3, storage: {size: 20 GB}", "use a size such as 10Gi"),
         ("size: 3, security: Managed", "TLS can't be turned on or off"),
+        ("size: 3, backup: {target: {plain: true}}", "either s3 or volume"),
+        ("size: 3, backup: {target: {s3: {url: 's3://b', instanceRole: true}}}", "either keySecret"),
+        ("size: 3, backup: {target: {s3: {url: 's3://b'}, plain: true}}", "either credentialsSecret"),
+        (
+            "size: 3, backup: {target: {volume: {claimName: c, folder: ../a}, plain: true}}",
+            "folder in body should match",
+        ),
+        (&backup_and_restore("volume: {claimName: c, folder: a}", "volume: {claimName: c, folder: a}"), "one cluster"),
+        (&backup_and_restore(&s3("a"), &s3("a")), "one cluster"),
     ] {
         let refusal = store.try_apply(spec).unwrap_err();
         assert!(refusal.contains(reason), "{refusal}");

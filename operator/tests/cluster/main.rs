@@ -2,6 +2,7 @@
 //! cluster, and runs this binary in its network. Ignored tests are for the nightly run.
 #![allow(clippy::unwrap_used, reason = "a test that fails here shows the error")]
 
+mod backups;
 mod chart;
 mod faults;
 mod harness;

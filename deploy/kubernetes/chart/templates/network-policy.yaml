@@ -13,6 +13,7 @@ spec:
     - from:
         - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: {{ $.Release.Namespace }}}}
           podSelector: {matchLabels: {app.kubernetes.io/name: mks-operator}}
+        - podSelector: {matchLabels: {cache.andrewdelph.com/restores: {{ .name }}}}
         {{- range $.Values.networkPolicy.clients }}
         - {{ toJson . }}
         {{- end }}

@@ -3,8 +3,8 @@
 
 use super::world::{TYPO, World};
 use crate::decide::{Phase, next};
-use crate::resource::Number;
-use crate::seen::{Cluster, Health, MemberState, Seen, Stage};
+use crate::resource::{Backup, Number, RestoreFrom};
+use crate::seen::{Cluster, Health, Job, JobState, MemberState, Restore, Seen, Stage};
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
@@ -54,6 +54,7 @@ impl History {
             }
         }
         self.world.advance_cluster();
+        self.world.advance_job(self.rng.random_ratio(share, 8));
     }
 
     fn inject_fault(&mut self) {
@@ -63,7 +64,7 @@ impl History {
             0..8 => any_pod.into_iter().for_each(|number| world.kill(number)),
             8 => world.objects.pods.clone().into_keys().for_each(|number| world.kill(number)),
             9..14 => world.spec.size = rng.random_range(3..=7),
-            14..18 => world.objects.revision = (*["a", "b", "c", TYPO].choose(rng).unwrap()).to_owned(),
+            14..18 => set_revision(world, ["a", "b", "c", TYPO].choose(rng).unwrap()),
             18 => world.apply_again(),
             19..22 => world.spec.suspended = rng.random_ratio(1, 4),
             // The store tolerates one lost disk at a time.
@@ -75,6 +76,16 @@ impl History {
                 }
             }
             25..35 => world.spec.lost.extend(self.lost),
+            35..38 => {
+                let backup = Backup { every: "1d".into(), keep: rng.random_range(1..3), ..Backup::default() };
+                world.spec.backup = rng.random_ratio(3, 4).then_some(backup);
+                set_revision(world, "a");
+            }
+            38..40 => {
+                world.spec.restore_from = rng.random_ratio(3, 4).then(RestoreFrom::default);
+                world.objects.restore_revision = rng.random_range(0..3).to_string();
+                world.needs_restore &= world.spec.restore_from.is_some();
+            }
             _ => {}
         }
     }
@@ -82,7 +93,7 @@ impl History {
     /// Runs passes without faults until the store is available. The user fixes each problem that the status reports.
     fn converge(&mut self) {
         self.world.spec.suspended = false;
-        self.world.objects.revision = "last".into();
+        set_revision(&mut self.world, "last");
         for _ in 0..ROUNDS_MAX {
             self.advance(4);
             match self.pass(false) {
@@ -96,10 +107,19 @@ impl History {
     }
 }
 
+fn set_revision(world: &mut World, pod: &str) {
+    let target = if world.spec.backup.is_some() { "-target" } else { "" };
+    world.objects.revision = format!("{pod}{target}");
+}
+
 fn run(seed: u64, bug: Bug) {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let mut world = World::default();
     world.spec.size = rng.random_range(3..=5);
+    world.spec.restore_from = rng.random_ratio(1, 2).then(RestoreFrom::default);
+    let of_earlier_store =
+        Job { cluster: "earlier".into(), revision: String::new(), state: JobState::Succeeded, is_ending: false };
+    world.objects.job = rng.random_ratio(1, 4).then_some(of_earlier_store);
     let mut history = History { bug, world, rng, answers: Vec::new(), lost: None };
     for _ in 0..STEPS {
         history.inject_fault();
@@ -107,10 +127,12 @@ fn run(seed: u64, bug: Bug) {
         history.pass(true);
     }
     history.converge();
-    let World { spec, objects, members, .. } = history.world;
+    let World { spec, objects, members, schedule, needs_restore, is_restored, .. } = history.world;
+    assert!(objects.services.contains(&None) && (is_restored || !needs_restore));
     assert!(members.len() == spec.size && members.values().all(|state| *state == MemberState::Up), "{members:?}");
     assert!(members.keys().eq(objects.pods.keys()) && members.keys().copied().eq(objects.nodes()), "{objects:#?}");
-    assert!(objects.pods.values().all(|pod| pod.revision == "last"));
+    assert!(objects.pods.values().all(|pod| pod.revision == objects.revision));
+    assert_eq!(schedule, spec.backup.and_then(|backup| backup.timing()));
 }
 
 #[test]
@@ -132,7 +154,14 @@ fn the_histories_catch_each_deliberate_bug() {
             old.epoch = now.epoch;
         }
     };
-    for (guard, bug) in [("readiness", readiness), ("stages", stages), ("epochs", epochs)] {
+    let unmarked: Bug = |seen, _| seen.volumes.values_mut().for_each(|volume| volume.restore = None);
+    let late: Bug = |seen, world| {
+        let unmarked = seen.volumes.values_mut().filter(|_| world.spec.restore_from.is_some());
+        unmarked.for_each(|volume| _ = volume.restore.get_or_insert(Restore::Pending));
+    };
+    let owners: Bug = |seen, _| seen.job.iter_mut().for_each(|job| job.cluster = "ours".into());
+    let of_nodes = [("readiness", readiness), ("stages", stages), ("epochs", epochs)];
+    for (guard, bug) in of_nodes.into_iter().chain([("marks", unmarked), ("new volumes", late), ("Jobs", owners)]) {
         assert!((0..HISTORIES).any(|seed| std::panic::catch_unwind(|| run(seed, bug)).is_err()), "{guard}");
     }
 }

@@ -1,8 +1,9 @@
 //! A model of what the operator acts on: volumes, pods, and the members of a cluster. It checks each action.
 
 use crate::decide::{Action, ChangeRequest};
-use crate::resource::{Number, Spec};
-use crate::seen::{Cluster, Freshness, Health, Member, MemberState, Pod, Secret, Seen, Stage, Volume};
+use crate::resource::{Number, Spec, Timing};
+use crate::seen::{Cluster, Freshness, Health, Job, JobState, Member, MemberState, Pod, Restore};
+use crate::seen::{Schedule, Secret, Seen, Stage, Volume, target_of};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A node with this revision exits at startup.
@@ -23,6 +24,13 @@ pub(super) struct World {
     used: BTreeSet<Number>,
     /// Nodes that have ever owned data.
     accepted: BTreeSet<Number>,
+    pub(super) schedule: Option<Timing>,
+    /// Whether the spec had `restoreFrom` when the first volume came into use, and has had it ever since.
+    pub(super) needs_restore: bool,
+    /// Whether a Job has succeeded, and Kubernetes still had it when the operator recorded that.
+    pub(super) is_restored: bool,
+    /// Whether clients could ever reach the store.
+    was_open: bool,
 }
 
 impl World {
@@ -60,6 +68,7 @@ impl World {
             moving: self.is_moving.then(String::new),
             copies: COPIES,
             is_stable: self.members.keys().all(|number| self.runs(*number)),
+            schedule: self.schedule.map(|timing| Schedule { timing, last: Some(Default::default()), failure: None }),
             ..Cluster::default()
         })
     }
@@ -69,7 +78,7 @@ impl World {
         let Some(pod) = self.objects.pods.get(&number) else { return };
         let health = match &pod.health {
             _ if !self.objects.volumes.contains_key(&number) => Health::Pending("it has no volume".into()),
-            _ if pod.revision == TYPO || self.removed.contains(&number) => Health::Failing("it ends".into()),
+            _ if pod.revision.starts_with(TYPO) || self.removed.contains(&number) => Health::Failing("it ends".into()),
             Health::Starting | Health::Pending(_) | Health::Failing(_) => Health::Running,
             Health::Running if self.has_leader() => {
                 self.epoch += u64::from(!self.members.contains_key(&number));
@@ -96,6 +105,15 @@ impl World {
         }
     }
 
+    /// Ends an attempt of the Job, or completes its deletion.
+    pub(super) fn advance_job(&mut self, succeeds: bool) {
+        self.objects.job.take_if(|job| job.is_ending);
+        if let Some(job) = self.objects.job.as_mut().filter(|job| job.state != JobState::Succeeded) {
+            assert!(!self.was_open, "the Job writes into a store that clients have used");
+            job.state = if succeeds { JobState::Succeeded } else { JobState::Failing(String::new()) };
+        }
+    }
+
     /// Kills a pod. Kubernetes starts it again.
     pub(super) fn kill(&mut self, number: Number) {
         self.objects.pods.entry(number).and_modify(|pod| pod.health = Health::Starting);
@@ -103,8 +121,8 @@ impl World {
 
     /// Deletes the resource and applies it again. Volumes and Secrets stay.
     pub(super) fn apply_again(&mut self) {
-        let Seen { revision, secrets, highest, volumes, .. } = std::mem::take(&mut self.objects);
-        self.objects = Seen { revision, secrets, highest, volumes, ..Seen::default() };
+        let Seen { revision, restore_revision, secrets, highest, volumes, .. } = std::mem::take(&mut self.objects);
+        self.objects = Seen { revision, restore_revision, secrets, highest, volumes, ..Seen::default() };
     }
 
     /// Executes an action, and panics if it is unsafe. Returns false if the action is rejected.
@@ -116,12 +134,16 @@ impl World {
                 assert!(secret != Secret::Key || self.founders.is_empty(), "a second cluster key");
                 objects.secrets.insert(secret, Freshness::Fresh);
             }
-            Action::CreateService(service) => _ = objects.services.insert(service),
+            Action::CreateService(service) => {
+                self.was_open |= service.is_none();
+                assert!(!self.was_open || self.is_restored || !self.needs_restore, "clients come before the restore");
+                objects.services.insert(service);
+            }
             Action::DeleteService(number) => _ = objects.services.remove(&Some(number)),
             Action::SetBudget(has_budget) => objects.has_budget = has_budget,
             Action::CreateVolume(number, stage) => {
                 assert!(!self.used.contains(&number), "the number {number} is used again");
-                objects.volumes.insert(number, Volume { stage, is_small: false });
+                objects.volumes.insert(number, Volume { stage, is_small: false, restore: None });
             }
             Action::Mark(number, stage) => return self.mark(number, stage),
             Action::Record(number) => objects.highest = number,
@@ -150,9 +172,37 @@ impl World {
                     && self.has_leader()
                     && requests.iter().all(|request| self.apply_change(request));
             }
+            Action::Schedule(timing) => return self.set_schedule(timing),
+            Action::MarkRestore(number, state) => self.mark_restore(number, state),
+            Action::StartRestore => self.start_restore(),
+            Action::StopRestore => objects.job.as_mut().unwrap().is_ending = true,
             Action::Expand(_) | Action::AddMonitor => unreachable!("no history triggers this action"),
         }
         true
+    }
+
+    fn set_schedule(&mut self, timing: Option<Timing>) -> bool {
+        if timing.is_some() {
+            assert!(self.is_restored || !self.needs_restore, "the schedule comes before the restore");
+            let mut running = self.objects.pods.iter().filter(|(number, _)| self.runs(**number));
+            assert!(running.all(|(_, pod)| target_of(&pod.revision).is_some()), "a node lacks the target");
+        }
+        self.has_leader() && std::mem::replace(&mut self.schedule, timing).or(timing).is_some()
+    }
+
+    fn mark_restore(&mut self, number: Number, state: Restore) {
+        let has_succeeded = |job: &Job| job.cluster == "ours" && job.state == JobState::Succeeded;
+        self.is_restored |= state == Restore::Done && self.objects.job.as_ref().is_some_and(has_succeeded);
+        assert!(state != Restore::Done || self.is_restored, "no Job has succeeded");
+        self.objects.volumes.get_mut(&number).unwrap().restore = Some(state);
+    }
+
+    fn start_restore(&mut self) {
+        assert!(!self.was_open && self.schedule.is_none(), "a restore begins in a store that is in use");
+        assert!(!self.is_restored, "a second restore begins");
+        let revision = self.objects.restore_revision.clone();
+        let job = Job { cluster: "ours".into(), revision, state: JobState::Active, is_ending: false };
+        assert!(self.objects.job.replace(job).is_none());
     }
 
     fn mark(&mut self, number: Number, stage: Stage) -> bool {
@@ -160,6 +210,7 @@ impl World {
         assert!(stage != Stage::Retired || !owns, "the volume {number} is retired, and has data");
         if self.founders.is_empty() {
             self.founders = self.objects.volumes.keys().copied().collect();
+            self.needs_restore = self.spec.restore_from.is_some();
         }
         let volume = self.objects.volumes.get_mut(&number).unwrap();
         assert!(stage >= volume.stage, "the volume {number} goes back to {stage:?}");
