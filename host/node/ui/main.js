@@ -1,6 +1,7 @@
 // Renders the page that the URL fragment names, and refreshes it periodically.
 
 import { ApiError, token } from "./api.js";
+import { backups } from "./backups.js";
 import { data } from "./data.js";
 import { address, h, update } from "./dom.js";
 import { health } from "./health.js";
@@ -22,6 +23,7 @@ const PAGES = new Map(
     ["data", { render: data }],
     ["key", { render: key, tab: "data" }],
     ["plugins", { render: plugins, refreshMs: 5000 }],
+    ["backups", { render: backups, refreshMs: 2000 }],
     ["history", { render: history, refreshMs: 5000 }],
   ]),
 );

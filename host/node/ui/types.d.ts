@@ -75,7 +75,29 @@ interface Conflict {
   value?: { head: string };
 }
 
+interface CompletedBackup {
+  name: string;
+  began_ms: string;
+}
+
+interface BackupSchedule {
+  target: string;
+  timing: { every_ms: string; keep: number };
+  last?: CompletedBackup;
+  failure: string;
+  next_ms: string;
+}
+
+interface RestoreStatus {
+  keyspace: string;
+  backup: string;
+  since_ms: string;
+  done: string;
+  total: string;
+}
+
 interface AdminApi {
+  status: { backups?: { last?: CompletedBackup; schedules: BackupSchedule[]; restores: RestoreStatus[] } };
   diagnosis: { summary: string; findings: Finding[]; nodes: NodeReport[]; node: string };
   members: { members: Member[]; removed: string[] };
   ring: { partitions: number; ranges: RingRange[]; partition?: number };

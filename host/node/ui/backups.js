@@ -1,0 +1,62 @@
+// The backups page: the age of the last good backup, the schedules, and the restores that are running.
+
+import { admin } from "./api.js";
+import { h, quiet, table, toned } from "./dom.js";
+import { count, moment, span } from "./format.js";
+
+/** The time since `ms`, by the browser's clock. @param {string} ms */
+const ago = (ms) => `${span(Math.max(0, Date.now() - Number(ms)))} ago`;
+
+/** @param {string} ms */
+const second = (ms) => moment(ms).slice(0, -4);
+
+/** @param {CompletedBackup | undefined} last */
+function latest(last) {
+  if (!last) return h("p", {}, toned("warning", "This cluster knows of no backup."));
+  const when = ` began ${ago(last.began_ms)}, at ${second(last.began_ms)} UTC.`;
+  return h("p", {}, "The last good backup is ", h("code", {}, last.name), ". It", when);
+}
+
+/** @param {BackupSchedule[]} all */
+function schedules(all) {
+  if (all.length === 0) return [quiet("There is no schedule. ", h("code", {}, "mks backup schedule"), " creates one.")];
+  const rows = all.map(({ target, timing, last, failure, next_ms }) => [
+    target,
+    failure ? toned("critical", "fails") : last ? toned("ok", "ok") : toned("note", "no backup yet"),
+    last ? ago(last.began_ms) : "-",
+    Number(next_ms) <= Date.now() ? "now" : second(next_ms),
+    span(timing.every_ms),
+    timing.keep || "all",
+  ]);
+  const failures = all
+    .filter(({ failure }) => failure)
+    .map(({ target, failure }) => h("p", { class: "card critical" }, `The backup to ${target} has failed: ${failure}`));
+  return [table("Schedules", ["target", "state", "last backup", "next (UTC)", "every", "keeps"], rows), ...failures];
+}
+
+/** @param {RestoreStatus[]} all */
+function restores(all) {
+  if (all.length === 0) return [quiet("No restore is running.")];
+  const rows = all.map(({ keyspace, backup, since_ms, done, total }) => [
+    keyspace,
+    backup,
+    ago(since_ms),
+    `${count(done)} of ${count(total)}`,
+  ]);
+  return [
+    table("Restores", ["keyspace", "backup", "began", "objects"], rows),
+    quiet("These keyspaces are closed to clients. If their restore was interrupted, run its command again."),
+  ];
+}
+
+export async function backups() {
+  const status = (await admin("status")).backups;
+  return [
+    h("h1", {}, "Backups"),
+    latest(status?.last),
+    h("h2", {}, "Schedules"),
+    ...schedules(status?.schedules ?? []),
+    h("h2", {}, "Restores"),
+    ...restores(status?.restores ?? []),
+  ];
+}
