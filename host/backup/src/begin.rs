@@ -4,7 +4,6 @@ use crate::catalog::Catalog;
 use crate::error::{Error, ErrorKind, Result};
 use crate::header::Header;
 use crate::layout::{DELETED, HEADER, Part, name_at};
-use crate::lease::poll_pause;
 use crate::manifest::Manifest;
 use crate::parts::Attempt;
 use crate::repository::{Found, Listing, Repository};
@@ -31,17 +30,21 @@ impl Repository {
     /// Makes sure that the repository exists, has an intact header, and belongs to `cluster`.
     pub(crate) async fn adopt(&self, cluster: u128) -> Result<()> {
         let header = Header { cluster, key_id: self.files.codec.key_id.clone() };
-        loop {
-            match self.find().await? {
-                Found::Intact(found) => return found.check_cluster(cluster),
-                Found::Rebuilt(found) => {
-                    found.check_cluster(cluster)?;
-                    return self.files.put(HEADER, header.encode()).await;
-                }
-                Found::Nothing if self.files.put_new(HEADER, header.encode()).await? => return Ok(()),
-                // Another process was faster.
-                Found::Nothing => tokio::time::sleep(poll_pause(self.lease)).await,
+        let mut found = self.find().await?;
+        if matches!(found, Found::Nothing) {
+            if self.files.put_new(HEADER, header.encode()).await? {
+                return Ok(());
             }
+            // Another process was faster.
+            found = self.find().await?;
+        }
+        match found {
+            Found::Intact(found) => found.check_cluster(cluster),
+            Found::Rebuilt(found) => {
+                found.check_cluster(cluster)?;
+                self.files.put(HEADER, header.encode()).await
+            }
+            Found::Nothing => Err(Error::damaged(HEADER, "it exists, but can't be read")),
         }
     }
 
@@ -54,18 +57,22 @@ impl Repository {
             let problem = "a delete of a backup with this name is not finished";
             return Err(Error::new(ErrorKind::Deleted, problem, "Run that delete again, or choose another name"));
         }
-        let found = self.read_attempt(name).await?;
-        let found = found.filter(|found| found.cluster == new.cluster && found.is_fresh(new.began_ms));
+        let can_resume = |found: &Attempt| found.cluster == new.cluster && found.is_fresh(new.began_ms);
         if listing.has_manifest(name) {
-            let Some(found) = found else { return Err(exists()) };
+            let Some(found) = self.read_attempt(name).await?.filter(can_resume) else { return Err(exists()) };
             let manifest = self.read_manifest(name).await?.filter(|manifest| manifest.id == found.id);
             self.files.remove_parts(name).await?;
             return manifest.filter(|_| found.keyspaces == new.keyspaces).map(Start::Finished).ok_or_else(exists);
         }
-        let (name, is_resumed) = (name.clone(), found.is_some());
-        if !is_resumed {
-            self.files.write(&Part::Attempt.path(&name), new.clone()).await?;
+        let (path, mut found) = (Part::Attempt.path(name), None);
+        let file = self.files.encode(&path, new.clone()).await?;
+        if !self.files.put_new(&path, file.clone()).await? {
+            found = self.read_attempt(name).await?.filter(can_resume);
+            if found.is_none() {
+                self.files.put(&path, file).await?;
+            }
         }
+        let (name, is_resumed) = (name.clone(), found.is_some());
         Ok(Start::Begun(Begun { name, attempt: found.unwrap_or(new), is_resumed, replaces: None }))
     }
 

@@ -125,13 +125,10 @@ impl Repository {
             let mut manifest = draft.manifest(begun, self.key_id().is_some());
             manifest.check(&begun.name)?;
             self.files.write(claim, Claim(manifest.objects().map(|object| object.id).collect())).await?;
-            // A delete that begins from now on sees the claim. Earlier ones may have removed objects.
-            wait_for_deletes(&self.files, self.lease).await?;
-            packer.take_inventory().await?;
-            if draft.is_complete(packer) {
+            if self.has_all_objects(packer, draft).await? {
                 self.files.flush().await?;
                 manifest.ended_ms = manifest.ended_ms.max(now_ms());
-                return self.write_manifest(begun, manifest.clone()).await.map(|()| manifest);
+                return self.write_manifest(packer, draft, begun, manifest.clone()).await.map(|()| manifest);
             }
             self.check_not_deleted(begun).await?;
         }
@@ -139,7 +136,20 @@ impl Repository {
         Err(Error::new(ErrorKind::Store, format!("objects keep disappearing from {}", self.url), remedy))
     }
 
-    async fn write_manifest(&self, begun: &Begun, manifest: Manifest) -> Result<()> {
+    /// Checks the objects that a claim or a manifest has just named. Only deletes that began earlier can remove them.
+    async fn has_all_objects<S: Source>(&self, packer: &Packer<'_, S>, draft: &Draft) -> Result<bool> {
+        wait_for_deletes(&self.files, self.lease).await?;
+        packer.take_inventory().await?;
+        Ok(draft.is_complete(packer))
+    }
+
+    async fn write_manifest<S: Source>(
+        &self,
+        packer: &Packer<'_, S>,
+        draft: &Draft,
+        begun: &Begun,
+        manifest: Manifest,
+    ) -> Result<()> {
         let path = manifest_path(&begun.name);
         let file = self.files.encode(&path, manifest).await?;
         let checked = Moment::now();
@@ -148,7 +158,10 @@ impl Repository {
             return Err(exists());
         }
         // A delete of this backup waits only for the lease time. After that, it may have removed the objects.
-        if checked.elapsed() > self.lease / 2 && self.is_deleted(begun).await? {
+        if checked.elapsed() > self.lease / 2
+            && self.is_deleted(begun).await?
+            && !self.has_all_objects(packer, draft).await?
+        {
             self.files.remove(&path).await?;
             return Err(deleted());
         }
@@ -176,7 +189,7 @@ impl Repository {
             return Ok(());
         }
         self.files.remove(claim).await?;
-        if self.read_attempt(&begun.name).await?.is_none() {
+        if error.kind() == ErrorKind::Exists || self.read_attempt(&begun.name).await?.is_none() {
             self.files.remove_parts(&begun.name).await?;
         }
         Ok(())

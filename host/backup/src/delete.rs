@@ -98,18 +98,11 @@ impl Repository {
 
     /// Removes the manifest and the parts of a backup.
     async fn remove_backup(&self, name: &str) -> Result<()> {
-        let marked = self.files.put(&deleted_path(name), Bytes::new()).await;
-        if marked.as_ref().is_err_and(|error| error.kind() == ErrorKind::Full) {
-            // The space of the manifest is enough for the files of a delete.
-            self.files.remove(&manifest_path(name)).await?;
-            self.files.put(&deleted_path(name), Bytes::new()).await?;
-        } else {
-            marked?;
-        }
+        self.files.put(&deleted_path(name), Bytes::new()).await?;
         // A create with a claim may have missed the mark. It writes its manifest within the lease time, or not at all.
         let marked = Instant::now();
         while marked.elapsed() < self.lease && self.has_claim(name).await? {
-            tokio::time::sleep(poll_pause(self.lease)).await;
+            tokio::time::sleep(poll_pause(marked)).await;
         }
         self.files.remove(&manifest_path(name)).await?;
         self.files.remove_parts(name).await
@@ -188,5 +181,6 @@ impl Repository {
 
 fn interrupted(error: &Error) -> Error {
     let problem = format!("the delete is not finished: {}", error.problem);
-    Error::new(error.kind(), problem, format!("{}. Then delete again; other backups are not affected", error.remedy))
+    let remedy = if error.kind() == ErrorKind::Full { "Make space for two empty files" } else { &error.remedy };
+    Error::new(error.kind(), problem, format!("{remedy}. Then delete again; other backups are not affected"))
 }

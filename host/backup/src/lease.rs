@@ -26,9 +26,9 @@ impl Moment {
     }
 }
 
-/// How long to wait between two checks of a file that another process holds.
-pub(crate) fn poll_pause(lease: Duration) -> Duration {
-    (lease / 20).min(Duration::from_millis(100))
+/// How long to wait between two checks of a file that another process holds, in a wait that `began` then.
+pub(crate) fn poll_pause(began: Instant) -> Duration {
+    (began.elapsed() / 4).clamp(Duration::from_millis(1), Duration::from_millis(500))
 }
 
 #[derive(Debug)]
@@ -94,7 +94,7 @@ fn lost() -> Error {
 
 /// Waits until all deletes that run now have ended or are dead. Removes the leases of the dead ones.
 pub(crate) async fn wait_for_deletes(files: &Files, lease: Duration) -> Result<()> {
-    let mut watched = Vec::new();
+    let (began, mut watched) = (Instant::now(), Vec::new());
     for file in files.list(DELETING).await? {
         if parse_id(&file.name).is_some() {
             watched.push((format!("{DELETING}/{}", file.name), None, Instant::now()));
@@ -117,7 +117,7 @@ pub(crate) async fn wait_for_deletes(files: &Files, lease: Duration) -> Result<(
         let reason = (!watched.is_empty()).then(|| "a delete is running in the repository".to_owned());
         (files.patience.on_wait)(reason);
         if !watched.is_empty() {
-            tokio::time::sleep(poll_pause(lease)).await;
+            tokio::time::sleep(poll_pause(began)).await;
         }
     }
     Ok(())

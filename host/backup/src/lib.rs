@@ -13,9 +13,9 @@ mod system;
 
 mod target;
 
-mod store;
-
 mod layout;
+
+mod store;
 
 mod codec;
 
@@ -50,6 +50,9 @@ mod begin;
 mod draft;
 
 mod create;
+
+#[cfg(test)]
+mod tests;
 
 pub use catalog::{Catalog, Definition, PluginInfo, StoredDurability, StoredKind, StoredRole};
 pub use codec::FORMAT;

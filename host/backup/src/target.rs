@@ -3,8 +3,8 @@
 use crate::error::{Error, Result, shown};
 use serde::Deserialize;
 use std::io::Read as _;
-use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
+use url::{Host, Url};
 
 /// Session tokens have a few KiB.
 const CREDENTIAL_BYTES_MAX: u64 = 16 << 10;
@@ -135,20 +135,26 @@ impl Target {
             let problem = format!("the region \"{}\" of the backup target is invalid", shown(region));
             return Err(Error::invalid(problem, "Use a name such as eu-central-1"));
         }
-        self.endpoint.as_deref().map_or(Ok(()), |endpoint| self.check_endpoint(endpoint))
+        self.endpoint().map(drop)
     }
 
-    fn check_endpoint(&self, endpoint: &str) -> Result<()> {
-        let Some((is_http, host)) = parse_endpoint(endpoint) else {
+    /// The checked endpoint, in the normal form that signatures use: in lower case, and without a default port.
+    pub(crate) fn endpoint(&self) -> Result<Option<Url>> {
+        let Some(endpoint) = &self.endpoint else { return Ok(None) };
+        let Some(url) = Url::parse(endpoint).ok().filter(is_endpoint) else {
             let remedy = "Use https://HOST or https://HOST:PORT, without a user, a password or a query";
             return Err(Error::invalid("the endpoint of the backup target is invalid", remedy));
         };
-        let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-        if is_http && !is_loopback && !self.allow_http {
-            let problem = format!("the endpoint {endpoint} has no TLS, and is not on this machine");
+        let is_loopback = match url.host() {
+            Some(Host::Ipv4(ip)) => ip.is_loopback(),
+            Some(Host::Ipv6(ip)) => ip.is_loopback(),
+            host => host == Some(Host::Domain("localhost")),
+        };
+        if url.scheme() == "http" && !is_loopback && !self.allow_http {
+            let problem = format!("the endpoint {url} has no TLS, and is not on this machine");
             return Err(Error::invalid(problem, "Use https://, or set `allow_http` if you trust the network"));
         }
-        Ok(())
+        Ok(Some(url))
     }
 }
 
@@ -157,21 +163,11 @@ fn is_word(text: &str, also: &str) -> bool {
     !text.is_empty() && text.chars().all(|character| character.is_ascii_alphanumeric() || also.contains(character))
 }
 
-/// Returns whether the endpoint is without TLS, and its host.
-fn parse_endpoint(endpoint: &str) -> Option<(bool, &str)> {
-    let (scheme, rest) = endpoint.split_once("://").filter(|(scheme, _)| matches!(*scheme, "http" | "https"))?;
-    let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
-    let (host, port) = match authority.strip_prefix('[') {
-        Some(rest) => rest.split_once(']').filter(|(host, _)| host.parse::<std::net::Ipv6Addr>().is_ok())?,
-        None => {
-            let (host, port) = authority.split_at(authority.find(':').unwrap_or(authority.len()));
-            let is_numeric = host.rsplit('.').next()?.parse::<u64>().is_ok();
-            (is_word(host, ".-_") && (!is_numeric || host.parse::<Ipv4Addr>().is_ok())).then_some((host, port))?
-        }
-    };
-    let is_port = |port: &str| is_word(port, "") && port.parse::<std::num::NonZeroU16>().is_ok();
-    let is_valid = (port.is_empty() || is_port(port.strip_prefix(':')?)) && (path.is_empty() || is_word(path, "/-_"));
-    is_valid.then_some((scheme == "http", host))
+fn is_endpoint(url: &Url) -> bool {
+    matches!(url.scheme(), "http" | "https")
+        && (url.username(), url.password(), url.query(), url.fragment()) == ("", None, None, None)
+        && url.domain().is_none_or(|domain| is_word(domain, ".-_"))
+        && is_word(url.path(), "/-_")
 }
 
 fn parse_s3(rest: &str) -> Result<Location> {

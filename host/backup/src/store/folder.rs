@@ -2,6 +2,7 @@
 
 use super::{LISTED_MAX, Listed, Store, too_large, too_many};
 use crate::error::{Error, ErrorKind, Result, shown};
+use crate::layout::{DELETED, DELETING, OBJECTS};
 use crate::system::{blocking, random_id};
 use bytes::Bytes;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -14,8 +15,6 @@ use std::time::Duration;
 const TEMPORARY: &str = ".writing";
 /// A temporary file of this age belongs to a writer that was killed.
 const TEMPORARY_AGE_MAX: Duration = Duration::from_secs(3_600);
-/// The folder whose entries only [`Store::flush`] makes durable. That saves an fsync for each object.
-const OBJECTS: &str = "objects";
 
 #[derive(Debug)]
 pub(super) struct Folder {
@@ -184,7 +183,7 @@ fn make_folder(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// Makes the creation or the removal of a file durable, unless it is an object.
+/// Makes the creation or the removal of a file durable, unless it is an object. [`flush`] does that for all objects.
 fn sync_entry(root: &Path, path: &Path) -> io::Result<()> {
     if path.starts_with(OBJECTS) { Ok(()) } else { sync_folder(&root.join(path.parent().unwrap_or(path))) }
 }
@@ -198,6 +197,8 @@ fn sync_folder(folder: &Path) -> io::Result<()> {
 }
 
 fn flush(root: &Path, objects: &Path) -> io::Result<()> {
+    // On a full disk, a delete can create its empty files, but not their folders.
+    [DELETED, DELETING].into_iter().try_for_each(|folder| make_folder(&root.join(folder)))?;
     for entry in entries(&root.join(objects))? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {

@@ -106,7 +106,7 @@ impl Http {
             Some(sender) => sender,
             None => timeout(CONNECT_TIMEOUT, self.open(&uri)).await.map_err(silent)??,
         };
-        request.headers_mut().entry(HOST).or_insert(HeaderValue::from_str(authority).map_err(broken)?);
+        request.headers_mut().insert(HOST, HeaderValue::from_str(authority).map_err(broken)?);
         *request.uri_mut() = uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
         let upload = Duration::from_secs(request.body().content_length() as u64 / UPLOAD_BYTES_PER_SECOND_MIN);
         let response = timeout(SILENCE_TIMEOUT + upload, sender.send_request(request)).await.map_err(silent)?;

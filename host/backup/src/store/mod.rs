@@ -44,7 +44,7 @@ pub(crate) trait Store: std::fmt::Debug + Send + Sync {
     /// The names of some of the files and folders at the top of the repository.
     async fn top(&self) -> Result<Vec<String>>;
 
-    /// Makes all objects survive a power cut, and removes what killed writers left.
+    /// Makes all objects survive a power cut. Also removes what killed writers left.
     async fn flush(&self) -> Result<()> {
         Ok(())
     }

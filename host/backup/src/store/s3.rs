@@ -51,7 +51,8 @@ impl Drop for S3 {
 
 impl S3 {
     pub(super) fn new(target: &Target, bucket: &str, prefix: &str) -> Result<Self> {
-        let is_http = target.endpoint.as_ref().is_some_and(|endpoint| endpoint.starts_with("http://"));
+        let endpoint = target.endpoint()?.map(|url| url.as_str().trim_end_matches('/').to_owned());
+        let is_http = endpoint.as_ref().is_some_and(|endpoint| endpoint.starts_with("http://"));
         let tls = (!is_http).then(|| WebTls::new(target.ca_file.as_deref())).transpose();
         let tls = tls.map_err(|error| Error::invalid(shown(error), "Set `ca_file` to the CA of the S3 server"))?;
         let mut builder = with_credentials(AmazonS3Builder::new(), target)?
@@ -63,7 +64,7 @@ impl S3 {
         if let Some(region) = &target.region {
             builder = builder.with_region(region);
         }
-        if let Some(endpoint) = &target.endpoint {
+        if let Some(endpoint) = &endpoint {
             builder = builder.with_endpoint(endpoint);
         }
         let failed = |error: String| Error::invalid(format!("can't start the S3 client: {error}"), "Check the target");
@@ -74,7 +75,7 @@ impl S3 {
             client,
             bucket: bucket.to_owned(),
             prefix: if prefix.is_empty() { String::new() } else { format!("{prefix}/") },
-            server: target.endpoint.clone().unwrap_or_else(|| "AWS S3".into()),
+            server: endpoint.unwrap_or_else(|| "AWS S3".into()),
             runtime: Some(runtime.map_err(|error| failed(shown(error)))?),
         })
     }
