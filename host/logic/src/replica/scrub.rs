@@ -36,8 +36,8 @@ use core::ops::ControlFlow;
 /// follows the prefix.
 pub const QUARANTINE: &[u8] = &[0x80];
 
-/// The key prefix in [`Table::Digests`] that marks a restored record until it has been compared with the other owners'
-/// copies. The record's storage key follows the prefix, and the value is empty.
+/// The key prefix in [`Table::Digests`] that marks a damaged or restored record until it has been compared with the
+/// other owners' copies. The record's storage key follows the prefix, and the value is empty.
 const UNSURE: u8 = 6;
 
 /// The maximum number of damaged records that scrub reports for a bucket at once. The next scrub finds the rest.
@@ -69,8 +69,8 @@ pub fn work(ports: Ports<'_>, work: &ScrubWork) -> ScrubOutcome {
     }
 }
 
-/// Lists the records that scrub has restored, but has not compared with the other owners yet. A node loads this list at
-/// startup.
+/// Lists the records that scrub has found damaged or has restored, but has not compared with the other owners yet. A
+/// node loads this list at startup.
 ///
 /// # Errors
 /// When the store can't read.
@@ -209,7 +209,10 @@ fn check(ports: Ports<'_>, partition: PartitionId, bucket: u16) -> Result<Checke
     checked.differed = !deltas.is_empty();
     if checked.differed {
         ports.dots.mark_lost();
-        let done = ports.store.apply(ports.digests.stage(deltas), Durability::Sync);
+        // The digests no longer show the damaged records. After a restart, only these marks tell that they are missing.
+        let mark = |key: &Bytes| Change::Put { table: Table::Digests, key: unsure_key(key), value: Bytes::new() };
+        let batch = checked.damaged.iter().map(mark).chain(ports.digests.stage(deltas)).collect();
+        let done = ports.store.apply(batch, Durability::Sync);
         ports.digests.finish(done.is_ok());
         done?;
         // Clear the metadata cache, because it may describe records that the disk has lost.

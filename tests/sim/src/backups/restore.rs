@@ -97,6 +97,7 @@ impl Restore {
         for at in 0..self.items.len() {
             self.probe(at)?;
             if self.target.world.sim.plan.mutation == Some(Mutation::RestoreRaw) {
+                self.await_log()?;
                 self.copy_raw(at);
             } else if !self.items[at].record.is_empty() {
                 self.restore_key(at)?;
@@ -109,11 +110,17 @@ impl Restore {
             world.heal();
         }
         // A node that has not heard of the restore yet may still answer from the data that the keyspace had before.
-        let entries = world.sim.log.entries.len();
-        while self.target.world.sim.present().any(|machine| machine.applied < entries) {
-            self.target.pause(|| "a node does not apply the end of the restore".into())?;
-        }
+        self.await_log()?;
         (0..self.items.len()).try_for_each(|at| self.check_key(at))
+    }
+
+    /// Waits until all nodes have applied the entries that the epoch log has now.
+    fn await_log(&mut self) -> Result<(), String> {
+        let entries = self.target.world.sim.log.entries.len();
+        while self.target.world.sim.present().any(|machine| machine.applied < entries) {
+            self.target.pause(|| "a node does not apply the epoch log".into())?;
+        }
+        Ok(())
     }
 
     /// Writes and deletes some of the keys, and then sets the clocks back by `lead_ms`.

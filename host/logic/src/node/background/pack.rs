@@ -72,7 +72,8 @@ impl Node {
         if !is_admitted || !owners.read.contains(&self.me) {
             return Err(OpError::NoOwner);
         }
-        if self.span_may_lack_writes(span) {
+        // Scrub takes a damaged record out of the digests, so a backup would not even ask for it.
+        if self.scrub.may_lack_writes_in(span.partition, self.state.partition_bits) {
             return Err(self.damage(span.partition));
         }
         let others = owners.read.iter().copied().filter(|owner| *owner != self.me && self.state.has_living(*owner));

@@ -175,7 +175,10 @@ impl Scrubber {
     /// that this node acknowledged.
     pub(crate) fn may_lack_writes_in(&self, partition: PartitionId, partition_bits: u8) -> bool {
         let is_there = |key: &Key| key.place(partition_bits).partition == partition;
+        // A running check may already have taken a damaged record out of the digests.
+        let checks = |work: &ScrubWork| matches!(work, ScrubWork::Check { partition: at, .. } if *at == partition);
         self.distrusted.contains_key(&partition)
+            || self.jobs.values().any(checks)
             || self.damaged.iter().any(|damaged| is_there(&damaged.key))
             || self.fetches.values().any(|fetch| is_there(&fetch.key))
             || self.restored.iter().any(|restored| is_there(&restored.key))
