@@ -82,10 +82,16 @@ impl KeyRestore {
         let (keyspace, restore) = closed.ok_or(OpError::UnknownKeyspace(key.keyspace))?;
         let mut versions: Vec<&Version> = record.versions().iter().collect();
         versions.sort_by_key(|version| version.timestamp());
+        if keyspace.is_last_write_wins() {
+            // An owner whose resolver has failed keeps overwritten versions too. No reader may see them again.
+            versions.drain(..versions.len().saturating_sub(1));
+        }
         let write =
             |version: &&Version| (version.value.clone().filter(|_| !version.is_absent(wall_ms)), version.expires_ms);
         let writes: Vec<Write> = match keyspace.kind {
-            _ if record.is_absent(wall_ms) => return Ok(Progress::Done(Restored::Absent)),
+            _ if versions.iter().all(|version| version.is_absent(wall_ms)) || record.is_absent(wall_ms) => {
+                return Ok(Progress::Done(Restored::Absent));
+            }
             _ if keyspace.typed() => {
                 let alive = lineage::alive(record.versions(), wall_ms);
                 let states: Vec<Bytes> = alive.clone().filter_map(|state| state.value.clone()).collect();
