@@ -3,6 +3,7 @@ use alloc::vec;
 use proptest::prelude::*;
 
 mod access;
+mod backups;
 mod change;
 mod copies;
 mod keyspaces;

@@ -3,6 +3,7 @@
 
 mod admission;
 mod answers;
+mod backups;
 mod causal;
 mod clocks;
 mod coordinator;

@@ -119,3 +119,17 @@ fn the_stored_forms_of_level_2_stay_the_same() {
     let entry = Entry::Access { author: ada(), change: Box::new(Change::Initialize) };
     assert_eq!(postcard::to_allocvec(&entry).unwrap(), b"\x1b\x01\x03ada\x07\0");
 }
+
+#[test]
+fn a_restore_adds_missing_users_and_gives_existing_ones_nothing_back() {
+    let mut state = granting("read:orders write:orders");
+    let token = |user: &str| ApiToken { user: user.into(), hash: [0; 32], roles: None, expires_ms: 1 };
+    let grace = [Change::AddUser(user("grace", "own")), Change::AddToken(2, token("grace"))];
+    grace.into_iter().chain([Change::AddToken(1, token("ada"))]).for_each(|next| change(&mut state, next).unwrap());
+    let backup = state.access.clone();
+    let losses =
+        [Change::RemoveUser("grace".into()), Change::RemoveToken(1), Change::Revoke("own".into(), set("write:orders"))];
+    losses.into_iter().chain([Change::Restore(backup)]).for_each(|next| change(&mut state, next).unwrap());
+    assert_eq!(state.access.rights(&Credential::Token(2)).unwrap().grants(), set("read:orders"));
+    assert!(state.access.rights(&Credential::Token(1)).is_none());
+}

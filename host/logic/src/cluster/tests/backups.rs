@@ -1,0 +1,105 @@
+//! Tests of schedules and restores in the cluster state.
+
+use super::{formed, keyspace};
+use crate::cluster::{
+    BACKUP_LEVEL, BackupChange, BeginRestore, Completed, Entry, Keyspace, KeyspaceKind, RestoreMode, State, Timing,
+};
+use crate::model::id::KeyspaceId;
+use crate::model::time::{AHEAD_MAX_MS, Hlc};
+
+const HOUR_MS: u64 = 3_600_000;
+/// Each day at 02:00.
+const DAILY: Timing = Timing { every_ms: 24 * HOUR_MS, offset_ms: 2 * HOUR_MS, keep: 3 };
+
+fn upgraded() -> State {
+    State { level: BACKUP_LEVEL, ..formed() }
+}
+
+/// Applies a change. Returns the text of its refusal, which must have changed nothing.
+fn apply(state: &mut State, change: BackupChange) -> Result<(), String> {
+    let before = state.clone();
+    let result = state.apply(&Entry::Backup { change: Box::new(change) });
+    assert!(result.is_ok() || *state == before);
+    result.map(drop).map_err(|refusal| refusal.to_string())
+}
+
+fn schedule(target: &str, timing: Timing) -> BackupChange {
+    BackupChange::SetSchedule { target: target.into(), timing, at_ms: 100 * HOUR_MS }
+}
+
+fn begin(keyspace: Keyspace, id: u128) -> BeginRestore {
+    BeginRestore { keyspace, backup: "daily".into(), id, mode: RestoreMode::Over, total: 9, clock: Hlc::ZERO, at_ms: 0 }
+}
+
+#[test]
+fn a_backup_is_due_at_once_and_then_once_in_each_period() {
+    let mut state = upgraded();
+    apply(&mut state, schedule("offsite", DAILY)).unwrap();
+    assert!(state.backups.schedules["offsite"].is_due(100 * HOUR_MS));
+    let backup = Completed { name: "first".into(), began_ms: 100 * HOUR_MS };
+    apply(&mut state, BackupChange::Completed { schedule: Some("offsite".into()), backup }).unwrap();
+    let schedule = &state.backups.schedules["offsite"];
+    assert_eq!([70, 99, 121, 122].map(|hour| schedule.is_due(hour * HOUR_MS)), [true, false, false, true]);
+    assert_eq!([148, 149].map(|hour| schedule.is_overdue(hour * HOUR_MS, 0)), [false, true]);
+}
+
+#[test]
+fn an_invalid_schedule_is_refused() {
+    let refusal = |mut state, change| apply(&mut state, change).unwrap_err();
+    assert!(refusal(formed(), schedule("offsite", DAILY)).contains("upgrade all members"));
+    assert!(refusal(upgraded(), schedule("../up", DAILY)).contains("can't be named"));
+    assert!(refusal(upgraded(), schedule("offsite", Timing { every_ms: 0, ..DAILY })).contains("1 second to"));
+    assert!(refusal(upgraded(), schedule("offsite", Timing { every_ms: HOUR_MS, ..DAILY })).contains("offset"));
+    assert!(refusal(upgraded(), BackupChange::RemoveSchedule { target: "none".into() }).contains("has no schedule"));
+}
+
+#[test]
+fn a_restore_can_be_resumed_but_not_joined_by_another() {
+    let (mut state, orders) = (upgraded(), keyspace("orders", 3, 2, 2));
+    apply(&mut state, BackupChange::BeginRestore(begin(orders.clone(), 7))).unwrap();
+    let (id, epoch) = (state.keyspace("orders").unwrap().0, state.epoch);
+    apply(&mut state, BackupChange::Restored { keyspace: id, id: 7, done: 4 }).unwrap();
+    apply(&mut state, BackupChange::BeginRestore(begin(orders.clone(), 7))).unwrap();
+    assert_eq!((state.backups.restores[&id].done, state.epoch), (4, epoch));
+    assert!(apply(&mut state, BackupChange::BeginRestore(begin(orders, 8))).unwrap_err().contains("another restore"));
+    let end = |restore| BackupChange::EndRestore { keyspaces: [(id, restore)].into(), is_aborted: false };
+    assert!(apply(&mut state, end(8)).is_err());
+    state.apply(&Entry::DropKeyspace { keyspace: "orders".into(), seen: None }).unwrap();
+    assert!(state.backups.restores.is_empty());
+    assert!(apply(&mut state, end(7)).unwrap_err().contains("no longer running"));
+}
+
+#[test]
+fn a_restore_needs_a_keyspace_of_its_kind_and_a_plausible_clock() {
+    let locks = |name| Keyspace { kind: KeyspaceKind::Linearizable, ..keyspace(name, 3, 2, 2) };
+    let refusal = |begin| apply(&mut upgraded(), BackupChange::BeginRestore(begin)).unwrap_err();
+    assert!(refusal(begin(locks("default"), 7)).contains("under another name"));
+    let clock = Hlc::from_ms(AHEAD_MAX_MS + 1);
+    assert!(refusal(BeginRestore { clock, ..begin(locks("locks"), 7) }).contains("correct the clocks"));
+}
+
+/// The stored bytes of each kind of change, and of the state that they lead to. Every later release must decode them.
+#[test]
+fn level_6_stays_compatible() {
+    let backup = Completed { name: "first".into(), began_ms: 5 };
+    let orders = KeyspaceId(2);
+    let changes = vec![
+        schedule("offsite", DAILY),
+        schedule("other", DAILY),
+        BackupChange::RemoveSchedule { target: "other".into() },
+        BackupChange::Completed { schedule: Some("offsite".into()), backup },
+        BackupChange::Failed { schedule: "offsite".into(), reason: "full".into() },
+        BackupChange::BeginRestore(begin(keyspace("orders", 3, 2, 2), 7)),
+        BackupChange::EndRestore { keyspaces: [(orders, 7)].into(), is_aborted: true },
+        BackupChange::BeginRestore(BeginRestore {
+            mode: RestoreMode::Missing,
+            ..begin(keyspace("orders", 3, 2, 2), 8)
+        }),
+        BackupChange::Restored { keyspace: orders, id: 8, done: 4 },
+    ];
+    let mut state = upgraded();
+    changes.iter().for_each(|change| apply(&mut state, change.clone()).unwrap());
+    let entries: Vec<Entry> = changes.into_iter().map(|change| Entry::Backup { change: Box::new(change) }).collect();
+    let stored = (entries, state.backups);
+    assert_eq!(postcard::from_bytes(include_bytes!("../../../fixtures/backups_level6.bin")), Ok(stored));
+}
