@@ -16,6 +16,7 @@ use mks_logic::model::id::KeyspaceId;
 use mks_logic::model::time::Hlc;
 use mks_logic::port::ResolverHash;
 use mks_logic::protocol::answer::Answer;
+use mks_logic::protocol::operation::OperationKind;
 use mks_proto::v1::backup_server::Backup;
 use mks_proto::v1::{self, BackupStatus, BackupTiming, CompletedBackup, RestoreStatus};
 use std::sync::Arc;
@@ -151,6 +152,13 @@ impl AdminService {
     }
 }
 
+/// Requires the rights `admin` and `write` on a keyspace.
+fn may_restore<T>(request: &Request<T>, keyspace: &str) -> Result<(), Fault> {
+    administers(request, keyspace)?;
+    let caller = Caller::of(request)?;
+    caller.permit(&caller.state()).require(OperationKind::Put.into(), keyspace)
+}
+
 fn restore_id(id: &[u8]) -> Result<u128, Fault> {
     id.try_into().map(u128::from_be_bytes).map_err(|_| Fault::invalid("the id of a restore must have 16 bytes"))
 }
@@ -195,12 +203,12 @@ impl Backup for AdminService {
         &self,
         request: Request<v1::BeginRestoreRequest>,
     ) -> Result<Response<RestoreStatus>, Status> {
-        administers(&request, name_of(request.get_ref().keyspace.as_ref()))?;
+        may_restore(&request, name_of(request.get_ref().keyspace.as_ref()))?;
         self.answer(self.close_keyspace(request).await)
     }
 
     async fn load(&self, request: Request<v1::LoadRequest>) -> Result<Response<v1::LoadResponse>, Status> {
-        administers(&request, &request.get_ref().keyspace)?;
+        may_restore(&request, &request.get_ref().keyspace)?;
         self.answer(self.load_records(request).await)
     }
 
