@@ -11,11 +11,11 @@ use mks_client::{Client, Error, Retry};
 use mks_proto::v1::{LoadRequest, LoadResponse, StoredRecord};
 use std::cell::Cell;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// The size of the records in one call. A larger record gets a call of its own.
 const CALL_BYTES_MAX: usize = 1 << 20;
-/// A node writes each record separately, so many small ones would exceed the deadline of a call.
+/// A node writes each record separately. A MiB of small ones could exceed the deadline of a call.
 const CALL_RECORDS_MAX: usize = 1_000;
 /// The most objects that are in memory at a time.
 const OBJECTS_MAX: usize = 12;
@@ -60,8 +60,7 @@ impl Loader<'_> {
         let note = async || {
             let now = done.get();
             // A lost note only makes a later run repeat some objects.
-            let noting = timeout(NOTE_EVERY, load(&self.nodes.any, step, &[], Some(now)));
-            if now > noted.get() && matches!(noting.await, Ok(Ok(_))) {
+            if now > noted.get() && load(&self.nodes.any, step, &[], Some(now)).await.is_ok() {
                 noted.set(now);
             }
         };

@@ -359,7 +359,7 @@ async fn has_values(client: &Client, keyspace: &str) -> Result<bool, Error> {
     Ok(false)
 }
 
-/// Whether the restore must install a plugin of the backup. Installing one that the cluster has waits until it is armed.
+/// Whether the restore must install a plugin of the backup. Installing a known one waits until it is armed.
 fn must_install(cluster: &Cluster, plugin: &StoredPlugin, is_needed: bool) -> Result<bool, Failure> {
     let (info, name) = (&plugin.info, plugin.info.full_name());
     let known = cluster.plugins.iter().find(|known| (&known.name, &known.version) == (&info.name, &info.version));

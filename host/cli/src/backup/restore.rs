@@ -12,7 +12,7 @@ use crate::{plugin, units};
 use anyhow::anyhow;
 use bytes::Bytes;
 use clap::Args;
-use mks_backup::{Affected, Damage, Manifest, Repository};
+use mks_backup::{Affected, Damage, LATEST, Manifest, Repository};
 use mks_client::{Client, Error, Retry};
 use mks_proto::v1::{
     AccessMode, BackupStatus, BeginRestoreRequest, EndRestoreRequest, LoadResponse, RestoreUsersResponse, WhoamiRequest,
@@ -70,8 +70,11 @@ pub(crate) async fn restore(client: &Client, args: &RestoreArgs, output: &Output
     let repository = args.target.open(place).await?;
     let manifest = repository.manifest(name).await?;
     let nodes = Nodes::find(client).await?;
-    let plan = Plan::new(&nodes.any, &manifest, &args.choices, args.wait).await?;
+    let mut plan = Plan::new(&nodes.any, &manifest, &args.choices, args.wait).await?;
     check_objects(&repository, &manifest, &plan).await?;
+    if name == LATEST && args.choices.keyspace.is_empty() {
+        plan.remarks.extend(lacking_keyspaces(&repository, &manifest).await?);
+    }
     plan.remarks.iter().for_each(|remark| output.remark(remark));
     if args.plan {
         let mut json = plan.json();
@@ -95,6 +98,16 @@ pub(crate) async fn restore(client: &Client, args: &RestoreArgs, output: &Output
         lines.push(format!("added {}. {}", users_text(users), access_text(is_on)));
     }
     output.result(&json, |_| lines.join("\n"))
+}
+
+/// Says which keyspaces of the previous backup this one lacks. The latest backup may be one of chosen keyspaces only.
+async fn lacking_keyspaces(repository: &Repository, manifest: &Manifest) -> Result<Option<String>, Failure> {
+    let earlier = repository.list().await?.backups.into_iter().take_while(|backup| backup.id != manifest.id);
+    let Some(previous) = earlier.last() else { return Ok(None) };
+    let names = previous.keyspaces.iter().map(|keyspace| keyspace.name.as_str());
+    let lacking = names.filter(|name| manifest.keyspace(name).is_none()).collect::<Vec<_>>().join(", ");
+    let (latest, previous) = (&manifest.name, &previous.name);
+    Ok((!lacking.is_empty()).then(|| format!("the latest backup, {latest}, lacks keyspaces of {previous}: {lacking}")))
 }
 
 /// Checks that the repository has all objects that the plan needs.
