@@ -28,7 +28,7 @@ pub(crate) fn examples(page: &str) -> Vec<(String, String)> {
 }
 
 /// Whether `text` matches `pattern`, in which `...` is a wildcard.
-fn fits(pattern: &str, text: &str) -> bool {
+pub(crate) fn fits(pattern: &str, text: &str) -> bool {
     let Some((first, others)) = pattern.split_once("...") else { return pattern == text };
     let Some(mut rest) = text.strip_prefix(first) else { return false };
     let (middle, last) = others.rsplit_once("...").unwrap_or(("", others));
@@ -40,7 +40,7 @@ fn fits(pattern: &str, text: &str) -> bool {
 }
 
 /// Expands each word that ends with `...` to the last printed word with that prefix, such as the context of a read.
-fn completed(command: &str, printed: &str) -> String {
+pub(crate) fn completed(command: &str, printed: &str) -> String {
     let mut words = Vec::new();
     for word in command.split(' ') {
         let begin = word.strip_suffix("...");

@@ -1,0 +1,158 @@
+//! Backups and restores, as operators use them: with commands in a shell.
+
+mod creating;
+mod manual;
+mod restoring;
+mod schedules;
+mod shapes;
+
+use mks_tests_cluster::{Cluster, NodeSetup, Output, mks_binary, run};
+use serde_json::Value;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use tempfile::TempDir;
+
+/// Starts a cluster with 2^`partition_bits` partitions. Few partitions keep a backup short.
+fn cluster(count: u32, partition_bits: u8, setup: impl Fn(NodeSetup) -> NodeSetup) -> Cluster {
+    let mut cluster = Cluster::empty();
+    for id in 1..=u64::from(count) {
+        let node = cluster.add(id, &setup(if id == 1 { NodeSetup::founder(count) } else { NodeSetup::joiner(&[1]) }));
+        node.set_wrapper(&["env", &format!("MKS_CLUSTER__PARTITION_BITS={partition_bits}")]);
+        node.start();
+    }
+    cluster.wait_ready();
+    cluster
+}
+
+/// An operator's shell, in a directory that outlives clusters. `$REPO` has the options of the repository `repo`.
+struct Shell {
+    home: TempDir,
+    addresses: String,
+}
+
+/// A command in the background. Dropping it kills the process.
+struct Running(Child);
+
+impl Shell {
+    fn new() -> Self {
+        let shell = Self { home: TempDir::with_prefix("mks-test-").unwrap(), addresses: String::new() };
+        shell.succeeds("mks keygen backup.key");
+        shell
+    }
+
+    /// Sends all further commands to this cluster.
+    fn connect(&mut self, cluster: &Cluster) {
+        self.addresses = cluster.addresses();
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.home.path().join(name)
+    }
+
+    fn script(&self, commands: &str) -> String {
+        format!(
+            "set -e -o pipefail; cd {:?}; export XDG_CONFIG_HOME=$PWD MKS_ADDR={}\n\
+             MKS={:?}; mks() {{ \"$MKS\" \"$@\"; }}; REPO='--from repo --key-file backup.key'\n{commands}",
+            self.home.path(),
+            if self.addresses.is_empty() { "none" } else { &self.addresses },
+            std::path::absolute(mks_binary()).unwrap(),
+        )
+    }
+
+    fn run(&self, commands: &str) -> Output {
+        run("bash", &["-c", &self.script(commands)], b"")
+    }
+
+    /// Returns what the commands have printed on stdout.
+    #[track_caller]
+    fn succeeds(&self, commands: &str) -> String {
+        let output = self.run(commands);
+        assert_eq!(output.status, 0, "$ {commands}\n{}{}", output.text(), output.stderr);
+        output.text().trim().to_owned()
+    }
+
+    /// Runs `mks --json ARGUMENTS`, and parses its output.
+    #[track_caller]
+    fn json(&self, arguments: &str) -> Value {
+        serde_json::from_str(&self.succeeds(&format!("mks --json {arguments}"))).unwrap()
+    }
+
+    /// Asserts that a command exits with `status`, and prints one line that has all of `parts`.
+    #[track_caller]
+    fn fails(&self, command: &str, status: i32, parts: &[&str]) {
+        let output = self.run(command);
+        let printed = output.text() + &output.stderr;
+        let is_as_expected = printed.lines().count() == 1 && parts.iter().all(|part| printed.contains(part));
+        assert!(output.status == status && is_as_expected, "$ {command}\nexit code {}: {printed}", output.status);
+    }
+
+    /// Starts `mks ARGUMENTS`, and returns at once.
+    fn start(&self, arguments: &str) -> Running {
+        let mut command = Command::new("bash");
+        command.args(["-c", &self.script(&format!("exec \"$MKS\" {arguments}"))]).env_clear();
+        Running(command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap())
+    }
+
+    /// Writes the keys `k1` to `kCOUNT`. Each value begins with `label`, and has about 100 bytes.
+    fn fill(&self, keyspace: &str, count: u32, label: &str) {
+        let line = |number| format!("{{\"key\":\"k{number}\",\"value\":\"{label} {number:0100}\"}}\n");
+        std::fs::write(self.path("keys.jsonl"), (1..=count).map(line).collect::<String>()).unwrap();
+        self.succeeds(&format!("mks import keys.jsonl --keyspace {keyspace}"));
+    }
+
+    /// The sorted lines of `mks export ARGUMENTS`.
+    #[track_caller]
+    fn export(&self, arguments: &str) -> Vec<String> {
+        let mut lines: Vec<String> =
+            self.succeeds(&format!("mks export {arguments}")).lines().map(Into::into).collect();
+        lines.sort();
+        lines
+    }
+
+    /// The names in one list of `mks backup list`: `backups` or `unfinished`. Empty if there is no repository yet.
+    fn listed(&self, list: &str) -> Vec<String> {
+        let listing: Value =
+            serde_json::from_slice(&self.run("mks backup list $REPO --json").stdout).unwrap_or_default();
+        let names = listing[list].as_array().into_iter().flatten();
+        names.map(|backup| backup["name"].as_str().unwrap().to_owned()).collect()
+    }
+
+    /// Inverts the byte in the middle of a file. Doing it twice repairs the file.
+    fn flip_byte(&self, file: &str) {
+        let mut bytes = std::fs::read(self.path(file)).unwrap();
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 0xff;
+        std::fs::write(self.path(file), bytes).unwrap();
+    }
+}
+
+impl Running {
+    fn has_ended(&mut self) -> bool {
+        self.0.try_wait().unwrap().is_some()
+    }
+
+    async fn assert_succeeds(mut self, cluster: &Cluster) {
+        cluster.eventually("the command ends", async |_| self.has_ended()).await;
+        assert!(self.0.wait().unwrap().success(), "the command failed");
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        // An error means that the process has already exited.
+        drop(self.0.kill());
+        drop(self.0.wait());
+    }
+}
+
+/// Waits until the running nodes have applied the same epoch, so that each knows all keyspaces.
+async fn same_epoch(cluster: &Cluster, ids: impl IntoIterator<Item = u64> + Clone) {
+    let mut highest = 0;
+    for id in ids.clone() {
+        highest = highest.max(cluster.node(id).client().status().await.unwrap().epoch);
+    }
+    for id in ids {
+        let has_it = async |cluster: &Cluster| cluster.node(id).client().status().await.unwrap().epoch >= highest;
+        cluster.eventually("the node has the latest epoch", has_it).await;
+    }
+}

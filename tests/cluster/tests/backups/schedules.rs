@@ -1,0 +1,67 @@
+//! Backups that the cluster's leader takes and deletes by a schedule.
+
+use super::{Shell, cluster};
+use mks_tests_cluster::{Cluster, metric};
+
+/// Whether two backups are kept, and both are newer than `name`.
+fn has_replaced(shell: &Shell, name: &str) -> bool {
+    let kept = shell.listed("backups");
+    kept.len() == 2 && kept.iter().all(|other| other.as_str() > name)
+}
+
+/// Waits until `find` returns something.
+async fn found<T>(cluster: &Cluster, what: &str, find: impl Fn() -> Option<T>) -> T {
+    let mut found = None;
+    cluster.eventually(what, async |_| find().map(|value| found = Some(value)).is_some()).await;
+    found.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_schedule_keeps_the_newest_backups_across_leaders_and_reports_failures() {
+    let mut shell = Shell::new();
+    let target = |name: &str, folder: &str, key: &str| {
+        format!("[backup.targets.{name}]\nurl = {:?}\nkey_file = {:?}\n", shell.path(folder), shell.path(key))
+    };
+    let targets = target("near", "repo", "backup.key") + &target("broken", "other", "missing.key");
+    let mut cluster = cluster(3, 2, |setup| setup.with(&targets));
+    shell.connect(&cluster);
+    shell.succeeds("mks put before 1");
+    shell.fails("mks backup schedule far --every 1d", 1, &["has no backup target \"far\""]);
+    assert_eq!(shell.json("backup schedule near --every 1s --keep 2")[0]["keep"], 2);
+    let first = found(&cluster, "there is a backup", || shell.listed("backups").pop()).await;
+    cluster.eventually("the first backup is deleted", async |_| has_replaced(&shell, &first)).await;
+
+    // A leader that dies while it deletes would delay the next one by a lease of 30 s. So the schedule pauses.
+    shell.succeeds("mks backup schedule near --every 366d --keep 2");
+    let is_quiet = async |_: &Cluster| {
+        let (reported, kept) = (shell.json("backup schedule")[0]["last"]["name"].clone(), shell.listed("backups"));
+        let temporary = shell.run("find repo -type f | grep -v -e /objects/ -e /backups/ -e mks-backup.json").stdout;
+        kept.len() == 2 && reported == kept[1].as_str() && temporary.is_empty()
+    };
+    cluster.eventually("no backup is running", is_quiet).await;
+    let leader = found(&cluster, "a node leads", || shell.json("status")["log"]["leader"].as_u64()).await;
+    cluster.node_mut(leader).kill();
+    let (last, survivor) = (shell.listed("backups").pop().unwrap(), cluster.node(1 + leader % 3));
+    shell.addresses = survivor.client_address().to_string();
+    let resume = "mks put after 2; mks backup schedule near --every 1s --keep 2";
+    cluster.eventually("another node leads", async |_| shell.run(resume).status == 0).await;
+    cluster.eventually("the old leader's backups are deleted", async |_| has_replaced(&shell, &last)).await;
+    assert!(shell.succeeds("mks backup schedule near --off").contains("its backups stay"));
+    let from = format!("--from near --config {:?}", survivor.config_path());
+    assert_eq!(shell.export(&from), shell.export(""));
+
+    let status = shell.succeeds("mks status");
+    assert!(status.lines().any(|line| line.starts_with("last backup: near-") && line.ends_with(" old")), "{status}");
+    let began_ms = shell.json("status")["backups"]["last"]["began_ms"].as_f64().unwrap();
+    let seconds = metric(&survivor.metrics(), "mks_backup_last_success_timestamp_seconds", &[]);
+    assert!(began_ms > 0.0 && seconds * 1e3 > began_ms - 1.0, "{seconds} s, {began_ms} ms");
+
+    shell.succeeds("mks backup schedule broken --every 1d");
+    let is_reported = async |_: &Cluster| shell.run("mks doctor").text().contains("BACKUP_FAILED");
+    cluster.eventually("the failure is a warning", is_reported).await;
+    let fails = async |_: &Cluster| {
+        let status = shell.succeeds("mks status");
+        status.lines().any(|line| line.starts_with("backups to broken FAIL") && line.contains("missing.key"))
+    };
+    cluster.eventually("the status names the cause", fails).await;
+}
