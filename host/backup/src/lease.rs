@@ -57,8 +57,8 @@ impl<'a> Lease<'a> {
         if self.renewed().elapsed() < self.time / 2 { Ok(()) } else { Err(lost()) }
     }
 
-    /// Renews the lease until it is lost, or the sender of `stop` is dropped. A write that has begun is completed, as it
-    /// would otherwise bring the file back after [`Self::release`].
+    /// Renews the lease until it is lost, or the sender of `stop` is dropped. A write that has begun is completed, as
+    /// it would otherwise bring the file back after [`Self::release`].
     pub(crate) async fn keep(&self, mut stop: oneshot::Receiver<()>) {
         while tokio::time::timeout(self.time / 10, &mut stop).await.is_err() {
             let began = Moment::now();

@@ -173,7 +173,7 @@ fn classify(status: u16, code: &str, region: Option<&str>) -> (ErrorKind, &'stat
         (403, _) => (
             ErrorKind::Denied,
             "denies access",
-            "Allow this credential to get, put, list and delete objects below the prefix",
+            "Check that the credential has not expired, and may get, put, list and delete objects below the prefix",
         ),
         (429 | 503, _) => (ErrorKind::Unreachable, "is overloaded or not ready", "Try later, or with a lower rate"),
         (408 | 409 | 500 | 502 | 504, _) | (_, "RequestTimeout" | "IncompleteBody" | "XAmzContentSHA256Mismatch") => {

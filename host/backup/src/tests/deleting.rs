@@ -83,6 +83,24 @@ async fn a_delete_beside_a_create_harms_neither_in_any_order() {
     assert!(sent_again.await > 0, "no delete removed an object that the create had just sent");
 }
 
+/// Shows that the schedules reach the races which claims and leases prevent.
+#[tokio::test]
+async fn without_claims_or_without_leases_some_order_breaks_the_new_backup() {
+    let (memory, cluster) = changed_since_old().await;
+    'files: for lost in ["put parts/new.claim-", "put deleting/"] {
+        let lose = move |_, step: &str| step.starts_with(lost).then_some(Failing::Silently);
+        // The races are near the end of the create.
+        for turns in schedules().skip(CREATE_STEPS * DELETE_STEPS) {
+            let repository = Stepped::failing(&memory.copy().repository(None), lose);
+            interleave(&cluster, &repository, "old", &turns).await.0.unwrap();
+            if !repository.verify("new", false, |_, _| ()).await.unwrap().is_intact() {
+                continue 'files;
+            }
+        }
+        panic!("no schedule needs {lost}");
+    }
+}
+
 #[tokio::test]
 async fn a_backup_that_is_deleted_while_it_is_created_is_whole_or_absent() {
     let (memory, cluster) = changed_since_old().await;

@@ -14,12 +14,14 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 pub(super) const ACCESS_KEY: &str = "backup-test";
 pub(super) const SECRET_KEY: &str = "hunter2/secret+key";
-/// Each server has its own loopback address, so the ports are free, also at a restart.
-const PORT: u16 = 19_321;
+/// The first port of the next server. Each server has its own loopback address, so its ports are free, also at a
+/// restart. The ports still differ, as SeaweedFS names Unix sockets after them.
+static NEXT_PORT: AtomicU16 = AtomicU16::new(19_320);
 const START_TIMEOUT: Duration = Duration::from_secs(180);
 const WEED_USERS: &str = r#"{"identities": [
   {"name": "admin", "credentials": [{"accessKey": "backup-test", "secretKey": "hunter2/secret+key"}],
@@ -31,6 +33,7 @@ const WEED_USERS: &str = r#"{"identities": [
 pub(super) struct Server {
     pub(super) folder: tempfile::TempDir,
     pub(super) ip: Ipv4Addr,
+    port: u16,
     pub(super) weed: Option<PathBuf>,
     /// The CA of the server's certificate, if it has one in `certs/`.
     pub(super) ca: Option<PathBuf>,
@@ -56,6 +59,7 @@ impl Server {
         Some(Self {
             folder: tempfile::tempdir().unwrap(),
             ip: Ipv4Addr::new(127, a, b, c),
+            port: NEXT_PORT.fetch_add(4, Ordering::Relaxed),
             weed,
             ca: None,
             process: None,
@@ -69,7 +73,7 @@ impl Server {
     }
 
     pub(super) fn address(&self) -> String {
-        format!("{}:{PORT}", self.ip)
+        format!("{}:{}", self.ip, self.port)
     }
 
     fn command(&self) -> Command {
@@ -85,7 +89,7 @@ impl Server {
         }
         std::fs::write(self.folder.path().join("users.json"), WEED_USERS).unwrap();
         command.args(["-ip", "-ip.bind", "-s3.ip.bind", "-metricsIp"].map(|flag| format!("{flag}={}", self.ip)));
-        let ports = ["s3", "master", "volume", "filer"].into_iter().zip(PORT..);
+        let ports = ["s3", "master", "volume", "filer"].into_iter().zip(self.port..);
         command.args(ports.map(|(service, port)| format!("-{service}.port={port}")));
         command.args(["-dir=data", "-s3", "-s3.config=users.json", "-s3.port.iceberg=0", "-master.telemetry=false"]);
         command.args(["-master.volumeSizeLimitMB=64", "-volume.max=50", "-volume.minFreeSpace=0"]);
@@ -102,7 +106,14 @@ impl Server {
         let log = std::fs::File::create(&path).unwrap();
         self.process = Some(self.command().stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap());
         let store = crate::store::open(&self.target("")).await.unwrap();
-        while let Err(error) = store.put("ready", Bytes::from_static(b"ready")).await {
+        let stranger =
+            crate::store::open(&Target { access_key_file: self.file("unknown"), ..self.target("") }).await.unwrap();
+        let is_ready = async || {
+            store.put("ready", Bytes::from_static(b"ready")).await?;
+            // MinIO serves its root user before it has loaded the other users.
+            stranger.top().await.err().filter(|error| error.kind() == ErrorKind::Unreachable).map_or(Ok(()), Err)
+        };
+        while let Err(error) = is_ready().await {
             if error.kind() == ErrorKind::NoBucket {
                 // A put without a path creates the bucket. Its answer has no ETag, which the client reports.
                 let _ = store.put("", Bytes::new()).await;

@@ -135,6 +135,8 @@ pub(super) enum Failing {
     Before(ErrorKind),
     /// The step has its effect, but its answer is lost.
     After(ErrorKind),
+    /// The step has no effect, but reports success.
+    Silently,
 }
 
 /// A store that takes a step only when the test allows it.
@@ -194,12 +196,13 @@ impl Stepped {
         .await
     }
 
-    async fn step<T>(&self, verb: &str, path: &str, effect: impl Future<Output = Result<T>>) -> Result<T> {
+    async fn step<T: Default>(&self, verb: &str, path: &str, effect: impl Future<Output = Result<T>>) -> Result<T> {
         let number = self.asked.fetch_add(1, SeqCst);
         self.permits.acquire().await.unwrap().forget();
         let error = |kind| Error::new(kind, format!("can't {verb} {path}"), "Repair the store");
         let result = match (self.fault)(number, &format!("{verb} {path}")) {
             None => effect.await,
+            Some(Failing::Silently) => Ok(T::default()),
             Some(Failing::Before(kind)) => Err(error(kind)),
             Some(Failing::After(kind)) => effect.await.and(Err(error(kind))),
         };
