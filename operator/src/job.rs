@@ -34,16 +34,22 @@ fn pod(template: &Template<'_>, from: &RestoreFrom, seen: &Seen) -> anyhow::Resu
     let Template { names, spec, .. } = template;
     let config = toml::to_string(&json!({ "backup": { "targets": { TARGET: target::section(&from.target) } } }))?;
     let field = json!({ "fieldPath": format!("metadata.annotations['{CONFIG}']") });
-    let mut sources = vec![json!({ "downwardAPI": { "items": [{ "path": "restore.toml", "fieldRef": field }] } })];
+    let mut sources = vec![
+        json!({ "downwardAPI": { "items": [{ "path": "restore.toml", "fieldRef": field }] } }),
+        json!({ "secret": { "name": names.secret(Secret::Key) } }),
+    ];
     // The Service for clients does not exist yet.
     let hosts: Vec<_> = seen.nodes().map(|number| format!("{}:{CLIENT_PORT}", names.host(Some(number)))).collect();
     let (backup, hosts) = (from.backup.as_deref().unwrap_or("latest"), hosts.join(","));
     // Without `--over`, the command refuses a keyspace that has data.
     let mut arguments = vec!["restore", "--from", TARGET, "--config", "/etc/mks/restore.toml", "--addr", &hosts];
+    // Adding users needs a credential, even in a store without access control.
+    arguments.extend(["--cluster-key", "/etc/mks/cluster.key"]);
     arguments.extend(from.users.then_some("--users"));
     if spec.security != Security::None {
-        sources.push(json!({ "secret": { "name": names.secret(Secret::Admin) } }));
-        arguments.extend(["--certs", "/etc/mks"]);
+        let ca = json!([{ "key": "ca.crt", "path": "ca.crt" }]);
+        sources.push(json!({ "secret": { "name": names.secret(Secret::Admin), "items": ca } }));
+        arguments.extend(["--tls-ca", "/etc/mks/ca.crt"]);
     }
     arguments.extend(["--", backup]);
     // With the label of the store, this pod would count in the disruption budget and get requests of clients.
