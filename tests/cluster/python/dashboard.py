@@ -1,6 +1,6 @@
 """Uses the dashboard in Chromium as an operator would.
 
-Usage: dashboard.py MKS CLUSTER_KEY SCREENSHOTS ADDRESSES URL_OF_NODE_1 PID_OF_NODE_3
+Usage: dashboard.py MKS CLUSTER_KEY SCREENSHOTS ADDRESSES URL_OF_NODE_1 PID_OF_NODE_3 DIRECTORY_OF_CLUSTER
 """
 
 import os
@@ -8,13 +8,14 @@ import signal
 import subprocess
 import sys
 import time
+from pathlib import Path
 
 from chromium import start_browser
 from selenium.common.exceptions import StaleElementReferenceException
 from selenium.webdriver import ActionChains, Keys
 from selenium.webdriver.support.ui import WebDriverWait
 
-MKS, CLUSTER_KEY, SCREENSHOTS, ADDRESSES, URL, PID = sys.argv[1:]
+MKS, CLUSTER_KEY, SCREENSHOTS, ADDRESSES, URL, PID, DIRECTORY = sys.argv[1:]
 MARKUP = '<img src=x onerror="alert(1)">&amp;/ü?#%'
 PAGES = {
     "health": "OK: 3 of 3",
@@ -23,6 +24,7 @@ PAGES = {
     "data?keyspace=carts": "1 of 1 keys match",
     "key?keyspace=carts&key=cart": "2 of 2",
     "plugins": "dropped",
+    "backups": "This cluster knows of no backup",
     "history": "carts",
 }
 
@@ -112,6 +114,24 @@ def a_killed_node_is_named_and_the_copied_command_starts_it():
     wait_for_text("OK: 3 of 3")
 
 
+def backups_their_failures_and_restores_are_shown():
+    browser.get(f"{URL}/ui/#backups")
+    mks("backup", "schedule", "nightly", "--every", "1d")
+    wait_for_text("The last good backup is nightly-")
+    Path(DIRECTORY, "<img src=x>").touch()
+    mks("backup", "schedule", "broken", "--every", "1d")
+    wait_for_text("The backup to broken has failed")
+    assert "<img src=x>" in text() and not browser.find_elements("tag name", "img"), text()
+    Path(DIRECTORY, "begin-restore").touch()
+    wait_for_text("0 of 9")
+    screenshot("restore")
+    mks("backup", "schedule", "broken", "--off")
+    mks("restore", "--abort")
+    wait_for_text("No restore is running")
+    browser.get(f"{URL}/ui/#health")
+    wait_for_text("OK: 3 of 3")
+
+
 def the_login_of_the_cluster_applies():
     mks("role", "grant", "observer", "observe")
     mks("user", "add", "ann", "--role", "observer", "--password", stdin="correct horse battery\n")
@@ -143,4 +163,5 @@ with start_browser() as browser:
     all_pages_fit_and_load_nothing_from_other_hosts()
     a_key_is_found_by_keyboard_and_its_markup_stays_text()
     a_killed_node_is_named_and_the_copied_command_starts_it()
+    backups_their_failures_and_restores_are_shown()
     the_login_of_the_cluster_applies()

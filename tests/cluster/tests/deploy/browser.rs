@@ -2,7 +2,10 @@
 //! stay in the build directory.
 
 use super::{beside, lacks, repository};
-use mks_tests_cluster::{Cluster, mks_binary, python_venv, run_slow, skipped};
+use mks_client::Retry;
+use mks_client::v1::backup_client::BackupClient;
+use mks_client::v1::{BeginRestoreRequest, KeyspaceDefinition};
+use mks_tests_cluster::{Cluster, NodeSetup, mks_binary, python_venv, run_slow, skipped};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -31,32 +34,57 @@ fn a_page_of_an_allowed_origin_writes_and_its_watch_waits_for_capacity() {
     assert_eq!(output.status, 0, "{}", output.stderr);
 }
 
+/// Closes the keyspace `orders`, as an interrupted `mks restore` leaves it.
+async fn begin_restore(cluster: &Cluster) {
+    let keyspace = Some(KeyspaceDefinition { name: "orders".into(), ..Default::default() });
+    let request = BeginRestoreRequest {
+        keyspace,
+        backup: "friday".into(),
+        id: vec![1; 16].into(),
+        total: 9,
+        ..Default::default()
+    };
+    let send = |mut backup: BackupClient<_>| {
+        let request = request.clone();
+        async move { backup.begin_restore(request).await }
+    };
+    cluster.node(1).client().backup(Retry::Write, send).await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_dashboard_shows_a_cluster_and_the_command_that_repairs_it() {
     let kept = Path::new(env!("CARGO_TARGET_TMPDIR"));
     let Some(python) = python_for("the_dashboard") else { return };
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::empty();
     // The start command on the page creates a file, which signals this test to start the node.
     let (asked, setting) = (
         cluster.path("start-3"),
         format!("--set=cluster.start_command=touch {}{{node}}", cluster.path("start-").display()),
     );
-    for id in 1..=3 {
-        assert!(cluster.node_mut(id).terminate().success());
-        cluster.node_mut(id).set_arguments(&[&setting]);
-        cluster.node_mut(id).start();
-        cluster.wait_ready();
+    // Backups to the target `broken` fail, because the script puts a file where their folder should be.
+    let [good, broken] = ["backups", "<img src=x>"].map(|name| format!("{{url={:?},plain=true}}", cluster.path(name)));
+    let targets = format!("--set=backup.targets={{nightly={good},broken={broken}}}");
+    for (id, setup) in (1..).zip([NodeSetup::founder(3), NodeSetup::joiner(&[1]), NodeSetup::joiner(&[1])]) {
+        let node = cluster.add(id, &setup);
+        // On a busy machine, a scan of 256 partitions takes longer than the page searches.
+        node.set_arguments(&[&setting, &targets, "--set=cluster.partition_bits=3"]);
+        node.start();
     }
+    cluster.wait_ready();
     let paths =
         [repository("tests/cluster/python/dashboard.py"), mks_binary(), cluster.key_path(), kept.join("dashboard")];
     let mut arguments = paths.map(|path| path.display().to_string()).to_vec();
     arguments.extend([cluster.addresses(), cluster.node(1).url(""), cluster.node(3).pid().to_string()]);
+    arguments.push(cluster.path("").display().to_string());
     let browser =
         std::thread::spawn(move || run_slow(python, &arguments.iter().map(String::as_str).collect::<Vec<_>>()));
     while !browser.is_finished() {
         if std::fs::remove_file(&asked).is_ok() {
             cluster.node_mut(3).kill();
             cluster.node_mut(3).start();
+        }
+        if std::fs::remove_file(cluster.path("begin-restore")).is_ok() {
+            begin_restore(&cluster).await;
         }
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }

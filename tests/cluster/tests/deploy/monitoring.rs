@@ -1,7 +1,7 @@
 //! `mks doctor`, the alert rules and the Grafana dashboard.
 
 use super::{Server, beside, lacks, repository};
-use mks_tests_cluster::{Cluster, curl, metric, mks_at, mks_json, run};
+use mks_tests_cluster::{Cluster, NodeSetup, curl, metric, mks_at, mks_json, run};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;
@@ -58,7 +58,18 @@ async fn each_panel_and_each_metric_of_an_alert_has_data_from_a_live_cluster() {
     if lacks("each_panel_has_data", &["prometheus"]) {
         return;
     }
-    let cluster = Cluster::with(&[r#"["compress", "fjall"]"#, "fjall", "fjall"]);
+    let mut cluster = Cluster::empty();
+    let target = format!("[backup.targets.nightly]\nurl = {:?}\nplain = true", cluster.path("backups"));
+    let first = NodeSetup::founder(3).with_adapter(r#"["compress", "fjall"]"#);
+    for (id, setup) in (1..).zip([first, NodeSetup::joiner(&[1]), NodeSetup::joiner(&[1])]) {
+        let node = cluster.add(id, &setup.with(&target));
+        // Few partitions make the backup quick.
+        node.set_arguments(&["--set=cluster.partition_bits=3"]);
+        node.start();
+    }
+    cluster.wait_ready();
+    let schedule = || mks_at(&cluster.addresses(), &["backup", "schedule", "nightly", "--every", "1d"]);
+    cluster.eventually("backups are scheduled", async |_| schedule().status == 0).await;
     let (address, targets) = (beside(&cluster, 9090), [1, 2, 3].map(|id| cluster.node(id).http_address().to_string()));
     let config =
         format!("scrape_configs: [{{job_name: mks, scrape_interval: 1s, static_configs: [{{targets: {targets:?}}}]}}]");
