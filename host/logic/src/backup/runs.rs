@@ -67,7 +67,8 @@ mod tests {
             known in prop::collection::vec((0u16..12, 0u16..12, 0u128..4), 0..8),
             digests in prop::collection::btree_map(0u16..12, 1u128..3, 0..8),
         ) {
-            let known: Vec<Run> = known.into_iter().map(|(from, to, digest)| Run { buckets: from..to, digest }).collect();
+            let run = |(from, to, digest)| Run { buckets: from..to, digest };
+            let known: Vec<Run> = known.into_iter().map(run).collect();
             let digests: Vec<(u16, u128)> = digests.into_iter().collect();
             let steps = plan(&known, &digests);
             for (bucket, _) in &digests {

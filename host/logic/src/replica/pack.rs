@@ -25,7 +25,7 @@ pub(super) fn read(ports: Ports<'_>, job: &PackJob) -> (PackOutcome, Option<Key>
         let digests = all.filter(|(_, digest)| *digest != 0).collect();
         return (PackOutcome::Packed(Packed { digests, ..Packed::default() }), None);
     }
-    let (mut page, mut sums, mut bytes) = (Packed::default(), zeroed(), 0);
+    let (mut page, mut recomputed, mut bytes) = (Packed::default(), zeroed(), 0);
     let (mut previous, mut damaged) = (None, None);
     let scanned = scan_span(ports, span, &mut |key, value| {
         let bucket = Place::of_engine_key(key).map_or(0, |place| place.bucket);
@@ -36,7 +36,7 @@ pub(super) fn read(ports: Ports<'_>, job: &PackJob) -> (PackOutcome, Option<Key>
             page.rest = Some(Bytes::copy_from_slice(key));
         } else {
             let value = Bytes::copy_from_slice(value);
-            let (Ok(record), Some(sum)) = (Record::decode(&value), sums.get_mut(usize::from(bucket))) else {
+            let (Ok(record), Some(sum)) = (Record::decode(&value), recomputed.get_mut(usize::from(bucket))) else {
                 damaged = Some(Key::from_engine_key(key));
                 return ControlFlow::Break(());
             };
@@ -50,18 +50,18 @@ pub(super) fn read(ports: Ports<'_>, job: &PackJob) -> (PackOutcome, Option<Key>
     match (scanned, damaged) {
         (Err(_), _) => (PackOutcome::Failed, None),
         (Ok(()), Some(key)) => (PackOutcome::Damaged, key),
-        (Ok(()), None) if adds_up(ports, span, page.rest.as_ref(), &sums) => (PackOutcome::Packed(page), None),
+        (Ok(()), None) if adds_up(ports, span, page.rest.as_ref(), &recomputed) => (PackOutcome::Packed(page), None),
         (Ok(()), None) => (PackOutcome::Mismatch, None),
     }
 }
 
-/// Whether `sums` equal the digests of all buckets that lie wholly in `span` and before the storage key `rest`.
-fn adds_up(ports: Ports<'_>, span: &Span, rest: Option<&Bytes>, sums: &[u128]) -> bool {
+/// Whether `recomputed` equal the digests of all buckets that lie wholly in `span` and before the storage key `rest`.
+fn adds_up(ports: Ports<'_>, span: &Span, rest: Option<&Bytes>, recomputed: &[u128]) -> bool {
     let digests = ports.digests.keyspace_digests(span.partition, span.keyspace);
     let is_whole = |bucket: &u16| {
         let [start, end] = [*bucket, bucket + 1].map(|bucket| span.partition.bucket_start(bucket));
         span.start <= start && end <= rest.unwrap_or(&span.end)
     };
-    let differs = |bucket: &u16| sums[usize::from(*bucket)] != digests[usize::from(*bucket)];
+    let differs = |bucket: &u16| recomputed[usize::from(*bucket)] != digests[usize::from(*bucket)];
     !(0..BUCKETS as u16).filter(differs).any(|bucket| is_whole(&bucket))
 }

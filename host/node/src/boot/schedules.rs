@@ -1,4 +1,4 @@
-//! Takes the scheduled backups while this node leads the epoch log, and deletes those that their schedule does not keep.
+//! Takes the scheduled backups while this node leads the epoch log, and deletes the oldest ones.
 //!
 //! A backup is named after the time at which it became due. So a new leader resumes the backup of the previous one.
 

@@ -44,8 +44,8 @@ pub enum AccessChange {
     RevokeKey(u128),
     /// Ends the revocation of all certificates of the public key with this id.
     RestoreKey(u128),
-    /// Adds the users, roles and revoked keys of a backup that are missing, with the API tokens of those users. Requires
-    /// the feature level [`crate::cluster::BACKUP_LEVEL`].
+    /// Adds the users, roles and revoked keys of a backup that are missing, with the API tokens of those users.
+    /// Requires the feature level [`crate::cluster::BACKUP_LEVEL`].
     Restore(Access),
 }
 

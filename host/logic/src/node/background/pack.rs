@@ -119,7 +119,7 @@ impl Node {
         step.out.push(Effect::Disk(Job::Pack(Box::new(job))));
     }
 
-    /// Handles the end of a comparison for a backup. After a failure, the requests try again when their timers fire.
+    /// Handles the end of a comparison for a backup. After a failure, the requests retry on their timers.
     pub(crate) fn pack_compared(&mut self, step: &Step<'_>, attempt: u64, pair: Pair, end: Option<End>) {
         if !matches!(end, Some(End::Clean | End::Repaired)) {
             return;
