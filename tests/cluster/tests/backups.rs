@@ -6,7 +6,7 @@ mod restoring;
 mod schedules;
 mod shapes;
 
-use mks_tests_cluster::{Cluster, NodeSetup, Output, mks_binary, run};
+use mks_tests_cluster::{Cluster, NodeSetup, Output, mks_binary, run_slow};
 use serde_json::Value;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -60,7 +60,8 @@ impl Shell {
     }
 
     fn run(&self, commands: &str) -> Output {
-        run("bash", &["-c", &self.script(commands)], b"")
+        // A restore waits until each node has compiled the plugins, which is slow on a busy machine.
+        run_slow("bash", &["-c", &self.script(commands)])
     }
 
     /// Returns what the commands have printed on stdout.
