@@ -272,12 +272,6 @@ fn step<'a>(
         remarks
             .push(format!("keyspace {name} keeps its settings ({has}); `mks keyspace alter` can change them to {had}"));
     }
-    if choices.over && known.data_type.is_some() {
-        remarks.push(format!(
-            "keyspace {name} has a data type, which merges restored values with the present ones. To get exactly \
-             the backup, restore it with --as"
-        ));
-    }
     let found = if choices.over || choices.missing { Found::InUse } else { Found::Empty };
     Ok(step(found, known.clone(), choices.missing))
 }
