@@ -129,7 +129,8 @@ impl Node {
         }
         self.packs.compared.insert((attempt, pair));
         // Wake the requests of other partitions too, because they may wait for a free anti-entropy session.
-        let is_waiting = |tag: &Tag| matches!(self.ops.get(tag), Some(Op { kind: Kind::Pack(op), .. }) if op.stage == Stage::Compare);
+        let compares = |op: &Op| matches!(&op.kind, Kind::Pack(op) if op.stage == Stage::Compare);
+        let is_waiting = |tag: &Tag| self.ops.get(tag).is_some_and(compares);
         let timers: Vec<_> = self.hedges.extract_if(.., |(_, tag)| is_waiting(tag)).collect();
         self.hedges.extend(timers.into_iter().map(|(_, tag)| (step.now.mono_us, tag)));
     }
@@ -193,7 +194,7 @@ impl Node {
 
     fn damage(&self, partition: PartitionId) -> OpError {
         OpError::NotPacked(format!(
-            "the disk of {} does not return correct records of partition {}. `mks scrub` repairs them from other owners",
+            "the disk of {} returns wrong records of partition {}. `mks scrub` repairs them from other owners",
             self.me, partition.0
         ))
     }
