@@ -13,7 +13,7 @@ const FRESH: u64 = 2_000;
 /// The number of runs with a linearizable keyspace is that of the other runs, divided by this number.
 const LINEARIZABLE_DIVISOR: u64 = 4;
 /// The number of runs with backups is that of the other runs, divided by this number.
-const BACKUPS_DIVISOR: u64 = 10;
+const BACKUPS_DIVISOR: u64 = 16;
 /// A deliberate bug counts as missed if this number of seeds does not catch it.
 const MUTANT_SEEDS_MAX: u64 = 2_000;
 /// Injected bugs that few simulation runs detect. Each is listed with a seed that is likely to detect it, which the

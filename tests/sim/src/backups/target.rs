@@ -16,6 +16,7 @@ use mks_logic::model::id::{Key, NodeId};
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::Version;
 use mks_logic::protocol::answer::{Answer, Reply};
+use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::operation::Operation;
 use mks_logic::protocol::request::Request;
 
@@ -142,6 +143,8 @@ impl Target {
                 _ if self.world.sim.now_us > until => return Err(format!("{request:?} fails: {reply:?}")),
                 _ => self.pause(|| format!("{request:?} gets {reply:?}"))?,
             }
+            // A dead owner can never say whether it has applied an operation, so only a new request id gets through.
+            request.request_id.take_if(|_| matches!(reply, Some(Err(OpError::EarlierAttempt { .. }))));
             request.retried = request.request_id.is_some();
             // A node that was declared dead may run on, and refuses all requests.
             node = node.filter(|node| self.world.sim.log.state.has_living(*node));
