@@ -103,8 +103,11 @@ fn entries(folder: &Path) -> io::Result<impl Iterator<Item = io::Result<fs::DirE
     Ok(if_found(fs::read_dir(folder))?.into_iter().flatten())
 }
 
+/// Builds the error for a file that must not be read, from its path in the repository.
+type Unfit = fn(&str) -> Error;
+
 /// Reads a regular file. A link could lead out of the repository, and a pipe would block.
-fn read(path: &Path, bytes_max: u64) -> io::Result<Result<Bytes, fn(&str) -> Error>> {
+fn read(path: &Path, bytes_max: u64) -> io::Result<Result<Bytes, Unfit>> {
     let metadata = fs::symlink_metadata(path)?;
     if !metadata.is_file() {
         return Ok(Err(|path| Error::damaged(path, "it is not a regular file")));
