@@ -143,7 +143,8 @@ impl AdminService {
             roles: lacking.roles.keys().cloned().collect(),
             tokens: lacking.tokens.len() as u32,
         };
-        if !plan && !(lacking.users.is_empty() && lacking.roles.is_empty() && lacking.revoked.is_empty()) {
+        let is_complete = lacking.users.is_empty() && lacking.roles.is_empty() && lacking.revoked.is_empty();
+        if !plan && !is_complete {
             let author = caller.permit(&state).authenticated()?.0.credential.clone();
             let change = Box::new(AccessChange::Restore(lacking));
             self.propose(caller.sign(Entry::Access { author, change }, "")?).await?;
