@@ -406,8 +406,9 @@ mod tests {
                 && let Some(reason) = reason.strip_prefix('`')
             {
                 let detail = ErrorDetail { reason: reason.trim_end_matches('`').into(), ..ErrorDetail::default() };
-                // A rate-limited client must slow down, and not try every node.
-                let fails_over = matches!(retry, "yes" | "other node") && detail.reason != "RATE_LIMITED";
+                // A rate-limited client must slow down, and not try every node. A restore closes all nodes alike.
+                let must_wait = matches!(&*detail.reason, "RATE_LIMITED" | "RESTORING");
+                let fails_over = matches!(retry, "yes" | "other node") && !must_wait;
                 assert_eq!(allows_failover(&detail), fails_over, "{line}");
                 let error = Error::Refused(Box::new(detail));
                 assert_eq!(error.is_transient(), matches!(retry, "yes" | "other node" | "same id"), "{line}");

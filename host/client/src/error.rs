@@ -82,6 +82,7 @@ impl Error {
         match self {
             Self::Address(_) => false,
             Self::Unreachable(_) | Self::Lost { .. } | Self::Silent { .. } => true,
+            Self::Refused(detail) if detail.reason == "RESTORING" => true,
             Self::Refused(detail) => allows_failover(detail) || is_unfinished(detail) || self.is_rate_limited(),
         }
     }

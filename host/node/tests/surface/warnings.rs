@@ -8,7 +8,7 @@ use mks::format::warning::Code;
 use mks::security::settings::{Audit, Policy, Settings, Tls, TlsMode};
 use mks::service::handle::Site;
 use mks::service::view::NodeView;
-use mks_logic::cluster::{Entry, Member, MemberState, Plugin, Quarantine};
+use mks_logic::cluster::{Entry, Member, MemberState, Plugin, Quarantine, Restore, RestoreMode, Schedule, Timing};
 use mks_logic::model::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use mks_logic::port::{ResolverHash, Role};
 use mks_logic::replica::moves::{MoveError, Moving, Phase, Way};
@@ -138,6 +138,18 @@ async fn of_memory(seen: &mut Seen) {
     seen.everywhere(&node, &[Code::MemoryOverLimit]).await;
 }
 
+async fn of_backups(seen: &mut Seen) {
+    let node = FakeNode::start().await;
+    let (timing, failure) = (Timing { every_ms: 1_000, offset_ms: 0, keep: 0 }, Some("the disk is full".to_owned()));
+    let (backup, mode, epoch) = ("daily".to_owned(), RestoreMode::Over, Epoch(1));
+    let restore = Restore { backup, id: 7, mode, is_new: false, epoch, since_ms: 0, done: 0, total: 1 };
+    node.log.edit(|state| {
+        state.backups.schedules.insert("offsite".into(), Schedule { timing, since_ms: 0, last: None, failure });
+        state.backups.restores.insert(KeyspaceId(1), restore);
+    });
+    seen.everywhere(&node, &[Code::BackupFailed, Code::BackupOverdue, Code::Restoring]).await;
+}
+
 /// Writes TLS files that trigger warnings: a node certificate that is valid for only one day, and a CA file that
 /// contains an intermediate certificate.
 fn certificates(home: &Path) -> Tls {
@@ -186,6 +198,7 @@ async fn each_warning_has_its_code_in_the_admin_api_the_command_line_the_metrics
     of_the_cluster(&mut seen).await;
     of_disks_and_plugins(&mut seen).await;
     of_memory(&mut seen).await;
+    of_backups(&mut seen).await;
     of_security(&mut seen).await;
     assert_eq!(Code::ALL.iter().find(|code| !seen.0.contains(code)), None);
 }
