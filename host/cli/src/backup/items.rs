@@ -11,7 +11,7 @@ use mks_logic::model::id::Key;
 use mks_logic::model::lineage;
 use mks_logic::model::record::Record;
 use mks_logic::model::version::Version;
-use mks_logic::port::{DataTypes as _, Merged, Policy, Resolve as _, ResolverHash, Role};
+use mks_logic::port::{DataTypes as _, Policy, Resolve as _, ResolverHash, Role};
 use mks_logic::replica;
 use mks_proto::v1::{self, GetResponse, Item};
 use mks_sandbox::Sandbox;
@@ -131,16 +131,8 @@ impl<'a> BackupItems<'a> {
         versions.retain(|version| !version.is_expired(now_ms));
         if versions.len() > 1 && self.policy.role.sees_values() {
             let LocalPlugin { sandbox, hash, .. } = self.plugin().await?;
-            match sandbox.merge(*hash, &replica::siblings(key, &versions)) {
-                Ok(Merged::Value(value)) => {
-                    let ends = versions.iter().map(|version| version.expires_ms).filter(|ends| *ends > 0);
-                    return Ok(vec![(value, ends.min().unwrap_or(0))]);
-                }
-                Ok(Merged::Kept(rows)) => {
-                    let kept = rows.iter().map(|row| versions.get(*row as usize).cloned()).collect::<Option<Vec<_>>>();
-                    versions = kept.filter(|kept| !kept.is_empty()).unwrap_or(versions);
-                }
-                Err(_) => {}
+            if let Ok(merged) = sandbox.merge(*hash, &replica::siblings(key, &versions)) {
+                versions = replica::resolved(versions, merged);
             }
         }
         Ok(versions.into_iter().filter_map(|Version { value, expires_ms, .. }| Some((value?, expires_ms))).collect())

@@ -19,10 +19,10 @@ use crate::model::context::Context;
 use crate::model::id::{Dot, Key, KeyspaceId};
 use crate::model::record::Record;
 use crate::model::time::Hlc;
-use crate::model::version::Version;
+use crate::model::version::{Version, value_digest};
 use crate::port::{
-    Batch, Change, Columns, Durability, Policy, Resolve, ResolveError, ResolverHash, Role, Siblings, Store, Table,
-    Verdict,
+    Batch, Change, Columns, Durability, Merged, Policy, Resolve, ResolveError, ResolverHash, Role, Siblings, Store,
+    Table, Verdict,
 };
 use crate::protocol::job::WriteJob;
 use crate::protocol::message::{Refused, WriteOutcome};
@@ -550,6 +550,25 @@ pub fn siblings(key: &Key, versions: &[Version]) -> Siblings {
     let key = [&key.partition_key[..], &key.sort_key[..]].concat().into();
     let values = versions.iter().map(|version| version.value.clone().unwrap_or_default()).collect();
     Siblings { key, versions: columns, values }
+}
+
+/// Applies a resolver's output to the siblings. A merged value gets the siblings' latest timestamp and earliest expiry.
+/// An invalid output leaves the siblings unchanged.
+#[must_use]
+pub fn resolved(versions: Vec<Version>, merged: Merged) -> Vec<Version> {
+    match merged {
+        Merged::Value(value) => {
+            let latest = versions.iter().max_by_key(|version| version.timestamp()).cloned();
+            let ends = versions.iter().map(|version| version.expires_ms).filter(|ends| *ends > 0).min();
+            let digest = value_digest(Some(&value));
+            let merge = |latest| Version { value: Some(value), digest, expires_ms: ends.unwrap_or(0), ..latest };
+            latest.map(merge).into_iter().collect()
+        }
+        Merged::Kept(rows) => {
+            let kept: Option<Vec<Version>> = rows.iter().map(|row| versions.get(*row as usize).cloned()).collect();
+            kept.filter(|kept| !kept.is_empty()).unwrap_or(versions)
+        }
+    }
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ mod decide;
 mod run;
 
 pub use decide::decide;
-pub use merge::{MergeStats, SIBLINGS_MAX, merge, merge_writes, merge_writes_shadowed, siblings};
+pub use merge::{MergeStats, SIBLINGS_MAX, merge, merge_writes, merge_writes_shadowed, resolved, siblings};
 pub use page::read_page;
 pub use ports::{MetaCache, Ports};
 pub use read::{cached_digest, find, refusal};

@@ -1,6 +1,6 @@
 //! Coordinates the quorum read of one page of a range or a scan. [`crate::coordinator::list`] merges the owners' pages.
 
-use super::plugin::{check_quarantine, resolved};
+use super::plugin::check_quarantine;
 use crate::cluster::QUERIES_LEVEL;
 use crate::coordinator::get::ReadOp;
 use crate::coordinator::list::{Found, Interval, ListOp, Next};
@@ -187,7 +187,7 @@ impl Node {
                     return self.finish(step, tag, Err(OpError::Type { error }));
                 }
                 (Some(PluginOutput::Merge(Ok(merged))), _) => {
-                    listed.versions = resolved(core::mem::take(&mut listed.versions), merged);
+                    listed.versions = replica::resolved(core::mem::take(&mut listed.versions), merged);
                 }
                 // This node has no memory to run the plugin now. The same request may succeed a moment later.
                 (Some(PluginOutput::View(Err(_))), _)

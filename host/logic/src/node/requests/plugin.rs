@@ -19,9 +19,9 @@ use crate::model::context::Context;
 use crate::model::id::{Epoch, Key};
 use crate::model::lineage;
 use crate::model::time::{Hlc, MonoUs};
-use crate::model::version::{Version, value_digest};
+use crate::model::version::Version;
 use crate::node::{Client, JobFor, Kind, Node, Op, Step, Waiter};
-use crate::port::{Merged, Policy, ResolveError, ResolverHash, Role, TypeError};
+use crate::port::{Policy, ResolveError, ResolverHash, Role, TypeError};
 use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::OpError;
 use crate::protocol::event::Effect;
@@ -260,7 +260,7 @@ impl Node {
             (Some(PendingCall::View), PluginOutput::View(Ok(answer))) => Ok(Answer::Viewed { answer: Some(answer) }),
             (Some(PendingCall::View), PluginOutput::View(Err(error))) => Err(OpError::Type { error }),
             (Some(PendingCall::Merge { versions, context }), PluginOutput::Merge(Ok(merged))) => {
-                Ok(found_answer(resolved(versions, merged), context))
+                Ok(found_answer(replica::resolved(versions, merged), context))
             }
             (Some(PendingCall::Merge { versions, context }), _) => Ok(found_answer(versions, context)),
             _ => return,
@@ -326,24 +326,6 @@ pub(crate) fn check_quarantine(keyspace: &Keyspace) -> Result<(), OpError> {
 fn found_answer(versions: Vec<Version>, context: Option<Context>) -> Answer {
     let versions = versions.into_iter().filter(|version| !version.is_tombstone()).collect();
     Answer::Found { versions, context, latest: Hlc::ZERO }
-}
-
-/// Applies a resolver's output to the siblings. A merged value gets the siblings' latest timestamp and earliest expiry.
-/// An invalid output leaves the siblings unchanged.
-pub(crate) fn resolved(versions: Vec<Version>, merged: Merged) -> Vec<Version> {
-    match merged {
-        Merged::Value(value) => {
-            let latest = versions.iter().max_by_key(|version| version.timestamp()).cloned();
-            let ends = versions.iter().map(|version| version.expires_ms).filter(|ends| *ends > 0).min();
-            let digest = value_digest(Some(&value));
-            let merge = |latest| Version { value: Some(value), digest, expires_ms: ends.unwrap_or(0), ..latest };
-            latest.map(merge).into_iter().collect()
-        }
-        Merged::Kept(rows) => {
-            let kept: Option<Vec<Version>> = rows.iter().map(|row| versions.get(*row as usize).cloned()).collect();
-            kept.filter(|kept| !kept.is_empty()).unwrap_or(versions)
-        }
-    }
 }
 
 /// How this node handled an earlier attempt of a retried CRDT operation: it forwarded or coordinated the attempt.
