@@ -10,7 +10,8 @@ use crate::units;
 use anyhow::anyhow;
 use bytes::Bytes;
 use clap::Args;
-use mks_backup::{Definition, Manifest, StoredDurability, StoredKeyspace, StoredPlugin};
+use mks::format::keyspace::definition_message;
+use mks_backup::{Definition, Manifest, StoredKeyspace, StoredPlugin};
 use mks_client::{Client, Error, Retry};
 use mks_proto::v1::{
     Durability, KeyspaceDefinition, ListKeyspacesRequest, ListPluginsRequest, Plugin, RestoreStatus,
@@ -277,23 +278,7 @@ fn step<'a>(
 }
 
 fn definition(stored: &Definition, name: &str) -> KeyspaceDefinition {
-    let keyspace = stored.keyspace();
-    let durability = match stored.durability {
-        StoredDurability::Os => Durability::Os,
-        StoredDurability::Sync => Durability::Sync,
-    };
-    KeyspaceDefinition {
-        name: name.to_owned(),
-        n: Some(keyspace.n.into()),
-        r: Some(keyspace.r.into()),
-        w: Some(keyspace.w.into()),
-        durability: durability.into(),
-        ttl_ms: Some(keyspace.ttl_ms),
-        resolver: (!keyspace.typed()).then(|| keyspace.resolver.clone()),
-        data_type: keyspace.typed().then(|| keyspace.resolver.clone()),
-        causal: Some(keyspace.is_causal()),
-        linearizable: Some(keyspace.is_linearizable()),
-    }
+    KeyspaceDefinition { name: name.to_owned(), ..definition_message(&stored.keyspace()) }
 }
 
 /// Changes N, and makes both quorums majorities of it.
@@ -392,7 +377,7 @@ pub(super) fn users_text(RestoreUsersResponse { users, roles, tokens }: &Restore
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mks_backup::{StoredKind, StoredRole};
+    use mks_backup::{StoredDurability, StoredKind, StoredRole};
 
     fn orders() -> StoredKeyspace {
         let definition = Definition {

@@ -9,3 +9,4 @@ pub mod cursor;
 pub mod token;
 pub mod items;
 pub mod pack;
+pub mod keyspace;

@@ -2,6 +2,7 @@
 
 use super::ring;
 use crate::format::fault::{Fault, Reason};
+use crate::format::keyspace::definition_message;
 use crate::service::convert::durability;
 use crate::service::handle::Handle;
 use mks_logic::cluster::{Copies, Keyspace, KeyspaceKind, Plugin};
@@ -194,24 +195,9 @@ pub(super) fn keyspace_response(
     (keyspace, wanted): (&Keyspace, Copies),
     epoch: u64,
 ) -> KeyspaceResponse {
-    let durability = match keyspace.durability {
-        Durability::Os => v1::Durability::Os,
-        Durability::Sync => v1::Durability::Sync,
-    };
     KeyspaceResponse {
         id: id.0,
-        keyspace: Some(KeyspaceDefinition {
-            name: keyspace.name.clone(),
-            n: Some(keyspace.n.into()),
-            r: Some(keyspace.r.into()),
-            w: Some(keyspace.w.into()),
-            durability: durability.into(),
-            ttl_ms: Some(keyspace.ttl_ms),
-            resolver: (!keyspace.typed()).then(|| keyspace.resolver.clone()),
-            causal: Some(keyspace.is_causal()),
-            data_type: keyspace.typed().then(|| keyspace.resolver.clone()),
-            linearizable: Some(keyspace.is_linearizable()),
-        }),
+        keyspace: Some(definition_message(keyspace)),
         resolver_hash: keyspace.resolver_hash.0.iter().map(|byte| format!("{byte:02x}")).collect(),
         epoch,
         next: (keyspace.copies() != wanted).then(|| v1::Copies {

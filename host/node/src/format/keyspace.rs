@@ -1,0 +1,26 @@
+//! Converts the definition of a keyspace to its gRPC message.
+
+use mks_logic::cluster::Keyspace;
+use mks_logic::port::Durability;
+use mks_proto::v1::{self, KeyspaceDefinition};
+
+/// Returns a message that sets every setting, so that no default applies.
+#[must_use]
+pub fn definition_message(keyspace: &Keyspace) -> KeyspaceDefinition {
+    let durability = match keyspace.durability {
+        Durability::Os => v1::Durability::Os,
+        Durability::Sync => v1::Durability::Sync,
+    };
+    KeyspaceDefinition {
+        name: keyspace.name.clone(),
+        n: Some(keyspace.n.into()),
+        r: Some(keyspace.r.into()),
+        w: Some(keyspace.w.into()),
+        durability: durability.into(),
+        ttl_ms: Some(keyspace.ttl_ms),
+        resolver: (!keyspace.typed()).then(|| keyspace.resolver.clone()),
+        causal: Some(keyspace.is_causal()),
+        data_type: keyspace.typed().then(|| keyspace.resolver.clone()),
+        linearizable: Some(keyspace.is_linearizable()),
+    }
+}
