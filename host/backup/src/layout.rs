@@ -63,8 +63,7 @@ impl fmt::Debug for ObjectId {
 
 /// Whether `name` follows the rules for the names of keyspaces, which make it safe in a path.
 pub(crate) fn is_name(name: &str) -> bool {
-    let allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'.' | b'_' | b'-');
-    (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.starts_with('.') && name.bytes().all(allowed)
+    mks_logic::cluster::check_name("name", name).is_ok()
 }
 
 /// Checks the name of a backup or of a schedule, as `what` says.
