@@ -9,6 +9,7 @@ use crate::sim_state::SimState;
 use mks_logic::model::context::Context;
 use mks_logic::model::id::NodeId;
 use mks_logic::model::limits::Limits;
+use mks_logic::model::record::Record;
 use mks_logic::model::time::Hlc;
 use mks_logic::port::Durability;
 use mks_logic::protocol::answer::Answer;
@@ -35,6 +36,14 @@ impl Invariant for Handover {
             };
             self.acked.extend(replied.parts.iter().filter_map(written));
         }
+        Ok(())
+    }
+
+    /// Forgets the causal writes that a purged record held or superseded. Their timestamps don't show that: a write
+    /// that restarts gets a new timestamp, which can be later than that of a write that supersedes it.
+    fn purged(&mut self, _: &SimState, _: NodeId, at: usize, purged: &Record) -> Verdict {
+        let is_covered = |context: &Context| purged.context().includes(context);
+        self.acked.retain(|(key, _, _, context)| *key != at || !context.as_ref().is_some_and(is_covered));
         Ok(())
     }
 
