@@ -4,11 +4,15 @@ use mks_tests_cluster::{Cluster, Node, metric, mks_json, mks_slow};
 
 const LIMIT: u64 = 320 << 20;
 
-/// The peak resident memory of a node.
+/// The peak resident memory of a node, without its code. A debug build has about 70 MiB of resident code, and that
+/// amount depends on the state of the page cache.
 fn peak_bytes(node: &Node) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
-    line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10
+    let bytes = |name| {
+        let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap();
+        line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10
+    };
+    bytes("VmHWM:") - bytes("RssFile:")
 }
 
 /// The store was created with the default limit, so its memtables are larger than the new limit allows.
