@@ -21,7 +21,13 @@ fn a_node_with_more_data_than_its_limit_stays_within_it() {
     let mut cluster = Cluster::of(1);
     let node = cluster.node_mut(1);
     assert!(node.terminate().success());
-    node.set_arguments(&["--set", &format!("node.memory_bytes_max={LIMIT}")]);
+    // If the node ignored its limit, the engine's cache alone would exceed it.
+    node.set_arguments(&[
+        "--set",
+        "storage.memory_bytes=2147483648",
+        "--set",
+        &format!("node.memory_bytes_max={LIMIT}"),
+    ]);
     node.start();
     node.wait_ready();
     let address = node.client_address().to_string();
