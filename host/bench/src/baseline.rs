@@ -20,10 +20,10 @@ use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{
     ApplyRequest, ApplyResponse, BatchIfRequest, BatchRequest, BatchResponse, ComponentPiece, ComponentRequest,
     ControlRequest, ControlResponse, DeleteIfRequest, DeleteRangeRequest, DeleteRangeResponse, DeleteRequest,
-    DiagnoseRequest, Found, Frame, GetRequest, GetResponse, Key, NodeReport, PeerKey, PeerMessage, PutIfRequest,
-    PutRequest, PutStateRequest, RangeRequest, RangeResponse, Read, ScanRequest, ScanResponse, SessionRequest,
-    SessionResponse, SessionResult, Version, ViewRequest, ViewResponse, WatchRequest, WatchResponse, Welcome, Write,
-    WriteResponse, Written, found, written,
+    DiagnoseRequest, Found, Frame, GetRequest, GetResponse, Key, LoadReport, LoadReportRequest, NodeReport, PeerKey,
+    PeerMessage, PutIfRequest, PutRequest, PutStateRequest, RangeRequest, RangeResponse, Read, ScanRequest,
+    ScanResponse, SessionRequest, SessionResponse, SessionResult, Version, ViewRequest, ViewResponse, WatchRequest,
+    WatchResponse, Welcome, Write, WriteResponse, Written, found, written,
 };
 use std::collections::HashMap;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -353,6 +353,10 @@ impl Peer for Service {
 
     async fn report(&self, _: Request<DiagnoseRequest>) -> Result<Response<NodeReport>, Status> {
         Err(Status::unimplemented("a baseline node has no warnings"))
+    }
+
+    async fn load(&self, _: Request<LoadReportRequest>) -> Result<Response<LoadReport>, Status> {
+        Err(Status::unimplemented("a baseline node has no history"))
     }
 }
 

@@ -109,6 +109,7 @@ impl Front {
             view,
             site: Arc::new(Site {
                 data_dir: std::path::absolute(&config.node.data_dir).unwrap_or_default(),
+                cluster_name: config.cluster.name.clone(),
                 start_command: config.cluster.start_command.clone(),
                 inspect_command: config.cluster.inspect_command.clone(),
                 memory_bytes_max: budget.limit,
@@ -120,6 +121,7 @@ impl Front {
             plugins: Arc::clone(plugins),
             probes: Arc::default(),
             usage: Arc::default(),
+            history: Arc::default(),
             tokens: Arc::new(Tokens::new(key)),
             security: Arc::clone(security),
             calls,

@@ -35,6 +35,7 @@ use crate::runtime::peer::{self, ControlPlane, LinkParts, PeerWire, Trust};
 use crate::security::Security;
 use crate::service::backup::LocalSource;
 use crate::service::handle::Handle;
+use crate::service::status;
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use front::{Basics, CallQueues, Front};
@@ -259,6 +260,7 @@ impl Booted {
                     let loop_task = tokio::spawn(event_loop::run(parts, event_loop_stopped));
                     handle.lifecycle.set_running();
                     tasks.spawn(schedules::run(LocalSource(handle.clone()), self.config.backup.clone()));
+                    tasks.spawn(status::keep_history(handle.clone()));
                     let _ = event_loop_started.send(true);
                     self.until_stopped(loop_task, front, event_loop_stop).await
                 }

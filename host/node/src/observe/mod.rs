@@ -1,4 +1,5 @@
-//! Traces and metrics.
+//! Traces, metrics, and the traffic of each keyspace.
 
 pub mod trace;
+pub mod traffic;
 pub mod metrics;

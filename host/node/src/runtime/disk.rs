@@ -12,6 +12,7 @@ mod scrub;
 mod parts;
 mod readers;
 mod scheduler;
+mod shares;
 mod writer;
 
 pub use digests::SharedDigests;

@@ -252,6 +252,9 @@ impl EventLoop {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         let kind = (!request.operation.is_long_poll()).then(|| request.operation.kind());
+        if kind.is_some() {
+            self.parts.metrics.traffic.request(&request.operation);
+        }
         self.waiting.insert(ticket, PendingRequest { waiter, kind, since });
         self.step_traced(Input::Client { ticket, request }, trace);
     }

@@ -135,7 +135,8 @@ impl<'a> Permit<'a> {
         Ok(self.user().unwrap_or(anonymous).to_owned())
     }
 
-    fn user(&self) -> Option<&'a str> {
+    /// The caller's user, if its credential is valid.
+    pub(crate) fn user(&self) -> Option<&'a str> {
         self.rights.ok().and(self.caller.proof.as_ref().ok()).map(|proof| proof.user.as_str())
     }
 

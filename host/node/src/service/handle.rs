@@ -9,6 +9,7 @@ use crate::observe::trace::{Parent, Tracer};
 use crate::os::lifecycle::Lifecycle;
 use crate::security::Security;
 use crate::service::call::{Call, OperatorCall, RepairCall, ScrubCall, Waiter};
+use crate::service::history::History;
 use crate::service::pace::StreamLimits;
 use crate::service::tombstones::Probes;
 use crate::service::usage::{Sampler, Source};
@@ -23,22 +24,27 @@ use mks_logic::port::{ResolverHash, Role, StoreStats};
 use mks_logic::protocol::answer::Reply;
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::request::Request;
-use mks_proto::v1::NodeReport;
+use mks_proto::v1::{LoadReport, LoadReportRequest, NodeReport};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
-/// Fetches the status reports of other nodes, for a diagnosis of the cluster.
+/// Fetches the status reports of other nodes, for a diagnosis of the cluster and for its history.
 pub trait Reports: Send + Sync {
     /// Fetches the status report of the node whose peer port is at `address`. On failure, returns a human-readable
     /// reason.
     fn report<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<NodeReport, String>>;
+
+    /// Fetches the load of the node whose peer port is at `address`. On failure, returns a human-readable reason.
+    fn load<'a>(&'a self, address: &'a str, request: LoadReportRequest) -> BoxFuture<'a, Result<LoadReport, String>>;
 }
 
 /// Settings that describe how this node is installed. Warnings use them to suggest commands to the operator.
 #[derive(Clone, Debug, Default)]
 pub struct Site {
     pub data_dir: PathBuf,
+    /// The name under which the dashboard shows the cluster.
+    pub cluster_name: String,
     /// The command that warnings suggest for starting a node that is down.
     pub start_command: String,
     /// A command such as `kubectl describe pod`. Warnings suggest it to operators who can't log in to a node's machine.
@@ -84,6 +90,8 @@ pub struct Handle {
     pub probes: Arc<Probes>,
     /// Estimates the size of each keyspace.
     pub usage: Arc<Sampler>,
+    /// The load of the cluster in the last hour.
+    pub history: Arc<History>,
     /// Signs and verifies context tokens and session tokens.
     pub tokens: Arc<Tokens>,
     /// TLS, credentials, rate limits and the audit log.

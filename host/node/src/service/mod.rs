@@ -6,6 +6,7 @@ pub mod call;
 pub mod view;
 pub mod usage;
 pub mod tombstones;
+pub mod history;
 pub mod handle;
 pub(crate) mod stream;
 pub mod scan;

@@ -11,11 +11,13 @@ mod waits;
 mod gc;
 mod diagnosis;
 mod gauges;
+mod load;
 
 pub use backups::{backups, restore_status};
 pub use diagnosis::{diagnose, report};
 pub use gauges::gauges;
 pub use gc::gc_waits;
+pub use load::{history, keep_history, traffic};
 pub use plugins::disputed;
 pub use ready::not_ready;
 pub use waits::waits;

@@ -3,11 +3,13 @@
 use super::access::Guarded;
 use super::fake::FakeNode;
 use super::http::{ask, ask_with};
+use mks::service::history::Reading;
 use mks_logic::cluster::Shadow;
 use mks_logic::model::id::{Dot, Incarnation, Key, KeyspaceId, NodeId};
 use mks_logic::port::{Columns, Merged, ResolverHash, Siblings};
+use mks_logic::protocol::operation::Operation;
 use mks_logic::replica::shadow::Trial;
-use serde_json::json;
+use serde_json::{Value, json};
 
 #[tokio::test]
 async fn every_file_of_the_dashboard_is_served_under_a_strict_policy() {
@@ -71,4 +73,50 @@ async fn a_conflict_is_shown_only_to_users_who_may_read_its_keyspace() {
     assert_eq!(seen_by("observer", "observe read:default").await, json!([]));
     let conflict = &seen_by("reader", "observe read:single").await[0];
     assert_eq!((&conflict["partition_key"], &conflict["value"]["head"]), (&json!("aw=="), &json!("YWI=")));
+}
+
+#[tokio::test]
+async fn a_busy_key_is_shown_only_to_users_who_may_read_its_keyspace() {
+    let guarded = Guarded::start().await;
+    let (handle, keyspace) = (&guarded.node.handle, KeyspaceId(2));
+    let key = Key { keyspace, partition_key: "k".into(), sort_key: "".into() };
+    let seen_by = async |user, grants| {
+        let header = format!("authorization: Bearer {}\r\n", guarded.user(user, grants).await);
+        // A busy machine may take so long that the node's own reading counts as missing.
+        for _ in 0..20 {
+            handle.metrics.traffic.request(&Operation::Get { key: key.clone() });
+            let (traffic, keyspaces) = (handle.metrics.traffic.take(), [keyspace].into());
+            handle.history.record(handle.node, Reading { traffic, keyspaces, ..Reading::default() }, &[]);
+            let answer = ask_with(&guarded.node, "GET", "/v1/admin/traffic", &header, b"").await.json();
+            if answer["missing"] == json!(["2", "3"]) {
+                return answer["keyspaces"].as_array().unwrap().iter().find(|one| one["name"] == "single").cloned();
+            }
+        }
+        panic!("the node never includes its own traffic");
+    };
+    assert_eq!(seen_by("stranger", "read:default write:single").await, None);
+    let observed = seen_by("observer", "observe").await.unwrap();
+    assert_eq!((&observed["keys_hidden"], &observed["busiest"]), (&json!(true), &json!([])));
+    assert!(observed["reads_per_second"].as_f64().unwrap() > 0.0);
+    assert_eq!(seen_by("reader", "read:single").await.unwrap()["busiest"][0]["partition_key"], "aw==");
+}
+
+#[tokio::test]
+async fn the_identity_says_what_a_user_may_see() {
+    let guarded = Guarded::start().await;
+    let header = format!("authorization: Bearer {}\r\n", guarded.user("bob", "read:single write:default").await);
+    let identity = ask_with(&guarded.node, "GET", "/v1/admin/identity", &header, b"").await.json();
+    let fields: Value = ["user", "observes", "readable"].map(|name| identity[name].clone()).into_iter().collect();
+    assert_eq!(fields, json!(["bob", false, ["single"]]));
+}
+
+#[tokio::test]
+async fn the_history_says_why_a_member_is_missing_and_refuses_a_wrong_step() {
+    let node = FakeNode::start().await;
+    let history = ask(&node, "GET", "/v1/admin/history").await.json();
+    assert_eq!(history["nodes"][2]["missing"], "it is down");
+    assert_eq!(history["step_ms"], 10_000);
+    for query in ["step_ms=1500", "step_ms=601000", "since_ms=-1", "step=1000"] {
+        assert_eq!(ask(&node, "GET", &format!("/v1/admin/history?{query}")).await.status, 400, "{query}");
+    }
 }

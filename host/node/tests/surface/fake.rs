@@ -175,6 +175,7 @@ impl FakeNode {
             plugins: plugins(),
             probes: Arc::default(),
             usage: Arc::default(),
+            history: Arc::default(),
             tokens: Arc::new(Tokens::new(&CLUSTER_KEY.into())),
             security: security(Settings::default()),
             calls,

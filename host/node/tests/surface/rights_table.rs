@@ -16,7 +16,7 @@ use tonic_prost::ProstCodec;
 
 /// Which clients may call which methods. `SRWOA` stands for stranger (no credentials), reader, writer, operator and
 /// admin. For example, `-R--A` allows only the reader and the admin.
-const TABLE: [(&str, &str); 22] = [
+const TABLE: [(&str, &str); 24] = [
     ("SRWOA", "Health/Check, Health/Watch, Access/Login, GET /health, GET /ready"),
     ("-RWOA", "Kv/Session, Access/Whoami, ServerReflection/ServerReflectionInfo, GET /openapi.json"),
     ("-RWOA", "Admin/Status, Admin/Members, Admin/Ring, Admin/ListKeyspaces, Admin/Usage, GET /v1/admin/usage"),
@@ -29,6 +29,8 @@ const TABLE: [(&str, &str); 22] = [
     ("SRWOA", "POST /v1/login, GET /ui, GET /ui/, GET /ui/main.js"),
     ("-RWOA", "GET /v1/admin/status, GET /v1/admin/members, GET /v1/admin/ring, GET /v1/admin/keyspaces"),
     ("---OA", "Admin/Diagnose, GET /v1/admin/diagnosis"),
+    ("---OA", "Admin/History, GET /v1/admin/history"),
+    ("-RWOA", "Admin/Traffic, GET /v1/admin/traffic, Admin/Identity, GET /v1/admin/identity"),
     ("---OA", "Admin/ListConflicts, GET /v1/admin/conflicts"),
     ("---OA", "GET /v1/admin/moves, GET /v1/admin/epochs, GET /v1/admin/plugins"),
     ("---OA", "Admin/PlanChange, Admin/ChangeMembers, Admin/Repair, Admin/Scrub, Admin/Compact"),

@@ -8,7 +8,7 @@ use mks_logic::model::id::NodeId;
 use mks_logic::port::{
     self, Batch, DiskSpace, Durability, ShadowState, ShadowStats, Store, StoreError, StoreStats, Table, Visit,
 };
-use mks_proto::v1::NodeReport;
+use mks_proto::v1::{LoadReport, LoadReportRequest, NodeReport};
 
 pub(crate) const RESERVE_BYTES: u64 = 100;
 
@@ -21,6 +21,10 @@ impl Reports for OtherNodes {
             vec![Code::DiskFull.warn_on(NodeId(2), "full", "df"), Code::Moving.warn("outdated", "mks moves")];
         let report = NodeReport { node: 2, ready: true, warnings, ..NodeReport::default() };
         ready(if address.starts_with("10.0.0.2:") { Ok(report) } else { Err("connection refused".into()) }).boxed()
+    }
+
+    fn load<'a>(&'a self, _: &'a str, _: LoadReportRequest) -> BoxFuture<'a, Result<LoadReport, String>> {
+        ready(Err("it runs an older release".into())).boxed()
     }
 }
 

@@ -13,6 +13,7 @@ mod space;
 mod store;
 mod status;
 mod backups;
+mod load;
 
 use crate::format::fault::{Fault, Reason};
 use crate::observe::metrics::Surface;
@@ -233,6 +234,18 @@ impl Admin for AdminService {
 
     async fn diagnose(&self, _: Request<v1::DiagnoseRequest>) -> Result<Response<v1::DiagnoseResponse>, Status> {
         Ok(Response::new(crate::service::status::diagnose(&self.handle).await))
+    }
+
+    async fn history(&self, request: Request<v1::HistoryRequest>) -> Result<Response<v1::HistoryResponse>, Status> {
+        self.answer(self.load_history(request.into_inner()).await)
+    }
+
+    async fn traffic(&self, request: Request<v1::TrafficRequest>) -> Result<Response<v1::TrafficResponse>, Status> {
+        Ok(Response::new(self.visible_traffic(&*Caller::of(&request)?).await))
+    }
+
+    async fn identity(&self, request: Request<v1::IdentityRequest>) -> Result<Response<v1::IdentityResponse>, Status> {
+        Ok(Response::new(self.identity_of(&*Caller::of(&request)?)))
     }
 
     async fn members(&self, _: Request<MembersRequest>) -> Result<Response<MembersResponse>, Status> {

@@ -16,7 +16,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 use axum::{Extension, Json};
 use mks_proto::v1::admin_server::Admin;
-use mks_proto::v1::{Key, RingRequest};
+use mks_proto::v1::{HistoryRequest, Key, RingRequest};
 use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
 use serde::Deserialize;
 use serde_json::Value;
@@ -27,7 +27,7 @@ const LOGIN_BYTES_MAX: usize = 8 << 10;
 static CONTRACTS: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(mks_proto::FILE_DESCRIPTOR_SET).expect("the build has compiled them"));
 
-pub(super) fn routes() -> [(&'static str, MethodRouter<Handle>); 11] {
+pub(super) fn routes() -> [(&'static str, MethodRouter<Handle>); 14] {
     /// Builds the HTTP GET handler for an `Admin` gRPC method that is called with an empty request.
     macro_rules! call {
         ($method:ident, $response:literal) => {
@@ -47,9 +47,23 @@ pub(super) fn routes() -> [(&'static str, MethodRouter<Handle>); 11] {
         ("/v1/admin/usage", call!(usage, "UsageResponse")),
         ("/v1/admin/plugins", call!(list_plugins, "ListPluginsResponse")),
         ("/v1/admin/conflicts", call!(list_conflicts, "ListConflictsResponse")),
+        ("/v1/admin/traffic", call!(traffic, "TrafficResponse")),
+        ("/v1/admin/identity", call!(identity, "IdentityResponse")),
+        ("/v1/admin/history", get(history)),
         ("/v1/admin/ring", get(ring)),
         ("/v1/login", post(login)),
     ]
+}
+
+/// `GET /v1/admin/history?since_ms=&step_ms=`: the load of the cluster in the last hour.
+async fn history(State(handle): State<Handle>, Extension(caller): Called, uri: Uri) -> Response {
+    let answer = async {
+        let mut params = Params::parse(query(&uri), &["since_ms", "step_ms"])?;
+        let (since_ms, step_ms) = (params.number("since_ms")?.unwrap_or(0), params.number("step_ms")?.unwrap_or(0));
+        let request = request(caller, HistoryRequest { since_ms, step_ms });
+        Admin::history(&AdminService::new(handle), request).await.map(tonic::Response::into_inner).map_err(fault_of)
+    };
+    respond("HistoryResponse", answer.await)
 }
 
 /// `GET /v1/admin/ring?keyspace=&key=`: all partitions, or the partition of one key.

@@ -43,7 +43,7 @@ impl Params {
         Some(self.0.swap_remove(position).1)
     }
 
-    fn number<T: FromStr>(&mut self, name: &str) -> Result<Option<T>, Fault> {
+    pub(super) fn number<T: FromStr>(&mut self, name: &str) -> Result<Option<T>, Fault> {
         let Some(bytes) = self.take(name) else { return Ok(None) };
         let number = std::str::from_utf8(&bytes).ok().and_then(|text| text.parse().ok());
         let number = number.ok_or_else(|| {

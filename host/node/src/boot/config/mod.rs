@@ -199,6 +199,8 @@ impl Listen {
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Cluster {
+    /// The name under which this node's dashboard shows the cluster. It has no other effect.
+    pub name: String,
     /// The file with the cluster key, which authenticates gossip and peer connections. See [`Config::cluster_key`].
     pub key_file: Option<PathBuf>,
     /// The cluster key itself: 32 bytes, as 64 hex digits or base64. Prefer `key_file`.
@@ -258,6 +260,7 @@ impl Default for Cluster {
             join_policy: JoinPolicy::Accept,
             start_command: "systemctl start mks".to_owned(),
             inspect_command: String::new(),
+            name: String::new(),
         }
     }
 }

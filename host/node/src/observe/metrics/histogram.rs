@@ -2,8 +2,8 @@
 
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::{MetricType, TypedMetric};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 
 /// A lock-free histogram. Clones share the counts.
 #[derive(Clone, Debug)]
@@ -24,6 +24,13 @@ struct Inner {
 const LATENCY_OCTAVES: std::ops::Range<u32> = 5..23;
 const COMMIT_OCTAVES: std::ops::Range<u32> = 0..13;
 
+/// The inclusive upper bounds of the latency buckets, in microseconds. `LoadSecond` in peer.proto depends on them.
+pub(super) fn latency_bounds() -> &'static [u64] {
+    static BOUNDS: LazyLock<Vec<u64>> =
+        LazyLock::new(|| LATENCY_OCTAVES.flat_map(|octave| [1 << octave, 3 << (octave - 1)]).collect());
+    &BOUNDS
+}
+
 impl Histogram {
     fn new(bounds: Vec<u64>, scale: f64) -> Self {
         let counts = (0..=bounds.len()).map(|_| AtomicU64::new(0)).collect();
@@ -33,13 +40,17 @@ impl Histogram {
     /// Creates a latency histogram with buckets from 32 us to 6 s. Latencies are recorded in microseconds and exported
     /// in seconds.
     pub(super) fn latency() -> Self {
-        let bounds = LATENCY_OCTAVES.flat_map(|octave| [1 << octave, 3 << (octave - 1)]).collect();
-        Self::new(bounds, 1e6)
+        Self::new(latency_bounds().to_vec(), 1e6)
     }
 
     /// A histogram of counts, with the bounds 1, 2, 4 ... 4,096.
     pub(super) fn powers_of_two() -> Self {
         Self::new(COMMIT_OCTAVES.map(|octave| 1 << octave).collect(), 1.0)
+    }
+
+    /// The number of observations in each bucket.
+    pub(super) fn counts(&self) -> impl Iterator<Item = u64> {
+        self.0.counts.iter().map(|count| count.load(Ordering::Relaxed))
     }
 
     pub(super) fn observe(&self, value: u64) {

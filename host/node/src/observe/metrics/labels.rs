@@ -85,6 +85,11 @@ label!(
 );
 
 impl Outcome {
+    /// Whether the operation failed. A missing key and a failed condition are normal results.
+    pub(super) const fn is_error(self) -> bool {
+        !matches!(self, Self::Ok | Self::NotFound | Self::ConditionFailed)
+    }
+
     /// Maps the reply of an operation to its `outcome` label.
     #[must_use]
     pub fn of(reply: &Reply) -> Self {

@@ -13,6 +13,7 @@ mod scrub;
 mod gc;
 mod shadows;
 mod sync;
+mod tally;
 
 pub use format::Format;
 pub use labels::{Outcome, Surface};
@@ -20,11 +21,14 @@ pub(crate) use scrape::plain;
 pub use scrape::{Sample, SampleKind, resident_bytes};
 pub(crate) use scrub::disk_faults;
 pub(crate) use shadows::shadow_samples;
+pub use tally::{Latencies, Tally};
 
 use crate::cluster::gossip::DropReason;
+use crate::observe::traffic::Traffic;
 use histogram::Histogram;
 use labels::{Labels, each};
 use mks_logic::cluster::State;
+use mks_logic::cluster::access::Right;
 use mks_logic::cluster::gossip::Dropped;
 use mks_logic::node::{GcProgress, ScrubStats, Stats, SyncStats};
 use mks_logic::port::Store;
@@ -43,6 +47,8 @@ use std::time::{Duration, Instant};
 
 /// The metrics of this process. Every method may be called from any thread.
 pub struct Metrics {
+    /// The traffic of each keyspace, which is not exported.
+    pub traffic: Traffic,
     started: Instant,
     operations: [[Counter; Outcome::ALL.len()]; OperationKind::ALL.len()],
     latency: [Histogram; OperationKind::ALL.len()],
@@ -86,6 +92,7 @@ impl Metrics {
         let mut registry = registry();
         let r = &mut registry;
         Arc::new(Self {
+            traffic: Traffic::default(),
             started: Instant::now(),
             operations: operations(r),
             latency: latency(r),
@@ -168,6 +175,19 @@ impl Metrics {
     /// Records the latency and outcome of an operation that this node coordinated. The outcome is derived from `reply`.
     pub fn reply(&self, kind: OperationKind, reply: &Reply, latency_us: u64) {
         self.operation(kind, Outcome::of(reply), latency_us);
+    }
+
+    /// The operations that this node has coordinated since it started.
+    #[must_use]
+    pub fn tally(&self) -> Tally {
+        let mut tally = Tally::default();
+        for kind in OperationKind::ALL {
+            let latencies = if kind.right() == Right::Read { &mut tally.reads } else { &mut tally.writes };
+            latencies.add(&self.latency[kind as usize].counts().collect());
+            let errors = Outcome::ALL.into_iter().filter(|outcome| outcome.is_error());
+            tally.errors += errors.map(|outcome| self.operations[kind as usize][outcome as usize].get()).sum::<u64>();
+        }
+        tally
     }
 
     /// Counts a malformed input that was rejected.

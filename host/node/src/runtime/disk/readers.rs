@@ -1,11 +1,13 @@
 //! The disk threads that only read: the reader threads, the background thread and the plugin thread.
 
 use super::parts::{DiskParts, total_if_doubled};
+use crate::observe::traffic::PluginWork;
 use crate::os::priority;
 use mks_logic::protocol::job::{Done, Job, Outcome, PluginOutput};
 use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::Receiver;
 use std::sync::{Mutex, PoisonError};
+use std::time::Instant;
 
 /// The most point reads that are sent to one reader thread together. A larger burst is spread over several readers.
 pub(super) const DISPATCH_READS_MAX: usize = 16;
@@ -70,7 +72,10 @@ fn call_plugin(parts: &DiskParts, job: Job) -> bool {
         let outcome = Outcome::Called(call.timed_out());
         return parts.report(vec![job.done(outcome)]);
     }
+    let begun = Instant::now();
     let output = call.call(&*parts.types, &*parts.resolve);
+    let conflicts = matches!(output, PluginOutput::Merge(_)).into();
+    parts.metrics.traffic.plugin(call.key.keyspace, PluginWork { conflicts, time: begun.elapsed() });
     if let PluginOutput::Merge(Err(error)) = &output {
         tracing::debug!(code = ?call.plugin, %error, "a read-time resolver failed; the reader gets all siblings");
     }

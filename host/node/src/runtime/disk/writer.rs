@@ -2,7 +2,9 @@
 
 use super::parts::{DiskParts, total_if_doubled};
 use super::scheduler::{Costs, WriteScheduler};
+use super::shares;
 use bytes::Bytes;
+use mks_logic::index::digest::key_hash;
 use mks_logic::model::id::Dot;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::Version;
@@ -11,7 +13,7 @@ use mks_logic::port::{
 };
 use mks_logic::protocol::job::{HintJob, HintWork, Job, Outcome, WriteJob};
 use mks_logic::replica::{self, Ports, hint};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -137,7 +139,16 @@ fn commit(parts: &DiskParts, timer: &PluginTimer<'_>, scheduler: &mut WriteSched
     let shadows = parts.shadows.settings(resolved.map(|job| (job.key.keyspace, job.policy.resolver)));
     let (outcomes, stats, trials) = replica::merge_writes_shadowed(ports, &group, &shadows);
     let plugins: Vec<_> = group.iter().map(|job| (job.key.keyspace, job.policy.resolver)).collect();
-    scheduler.committed(Instant::now(), &plugins, &timer.take());
+    let (took, conflicts) = timer.take();
+    scheduler.committed(Instant::now(), &plugins, &took);
+    for (plugin, time) in took {
+        let jobs = group.iter().filter(|job| job.policy.resolver == plugin);
+        let writes = jobs.map(|job| (&job.key, job.policy.role));
+        let conflicts = conflicts.get(&plugin).map_or(&[][..], Vec::as_slice);
+        for (keyspace, work) in shares::divide(writes, parts.partition_bits, conflicts, time) {
+            parts.metrics.traffic.plugin(keyspace, work);
+        }
+    }
     parts.metrics.commit(group.len() as u64);
     if let Some(siblings_kept) = total_if_doubled(&UNRESOLVED, stats.unresolved) {
         tracing::warn!(siblings_kept, "a resolver failed: all versions were kept, and reads return them as siblings");
@@ -158,21 +169,30 @@ fn commit_hints(parts: &DiskParts, group: Vec<HintJob>) -> bool {
     parts.report(group.into_iter().zip(outcomes).map(done).collect())
 }
 
+/// The hashes of the keys whose conflicts each resolver got.
+type Conflicts = BTreeMap<ResolverHash, Vec<u64>>;
+
 /// Wraps the resolvers and data types, and measures how long each plugin runs.
 struct PluginTimer<'a> {
     resolve: &'a dyn Resolve,
     types: &'a dyn DataTypes,
     took: Mutex<Costs>,
+    conflicts: Mutex<Conflicts>,
 }
 
 impl<'a> PluginTimer<'a> {
     fn new(parts: &'a DiskParts) -> Self {
-        Self { resolve: &*parts.resolve, types: &*parts.types, took: Mutex::default() }
+        Self { resolve: &*parts.resolve, types: &*parts.types, took: Mutex::default(), conflicts: Mutex::default() }
     }
 
-    /// Returns the time that each plugin has run, and resets the measurements.
-    fn take(&self) -> Costs {
-        take(&mut *self.took.lock().unwrap_or_else(PoisonError::into_inner))
+    /// Returns the time that each plugin has run and its conflicts, and resets the measurements.
+    fn take(&self) -> (Costs, Conflicts) {
+        let took = take(&mut *self.took.lock().unwrap_or_else(PoisonError::into_inner));
+        (took, take(&mut *self.conflicts.lock().unwrap_or_else(PoisonError::into_inner)))
+    }
+
+    fn note_conflicts(&self, resolver: ResolverHash, keys: &[u64]) {
+        self.conflicts.lock().unwrap_or_else(PoisonError::into_inner).entry(resolver).or_default().extend(keys);
     }
 
     fn timed<T>(&self, plugin: ResolverHash, call: impl FnOnce() -> T) -> T {
@@ -185,6 +205,7 @@ impl<'a> PluginTimer<'a> {
 
 impl Resolve for PluginTimer<'_> {
     fn resolve(&self, resolver: ResolverHash, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
+        self.note_conflicts(resolver, &conflicts.keys);
         self.timed(resolver, || self.resolve.resolve(resolver, conflicts))
     }
 
@@ -193,6 +214,7 @@ impl Resolve for PluginTimer<'_> {
     }
 
     fn merge(&self, resolver: ResolverHash, siblings: &Siblings) -> Result<Merged, ResolveError> {
+        self.note_conflicts(resolver, &[key_hash(&siblings.key)]);
         self.timed(resolver, || self.resolve.merge(resolver, siblings))
     }
 }

@@ -18,7 +18,8 @@ use mks_logic::port::ResolverHash;
 use mks_logic::protocol::message::Tag;
 use mks_proto::v1::peer_server::{Peer, PeerServer};
 use mks_proto::v1::{
-    ComponentPiece, ComponentRequest, ControlRequest, ControlResponse, DiagnoseRequest, Frame, NodeReport,
+    ComponentPiece, ComponentRequest, ControlRequest, ControlResponse, DiagnoseRequest, Frame, LoadReport,
+    LoadReportRequest, NodeReport,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -127,6 +128,10 @@ impl Peer for PeerService {
 
     async fn report(&self, _: Request<DiagnoseRequest>) -> Result<Response<NodeReport>, Status> {
         Ok(Response::new(status::report(&self.handle)))
+    }
+
+    async fn load(&self, request: Request<LoadReportRequest>) -> Result<Response<LoadReport>, Status> {
+        Ok(Response::new(self.handle.history.report(request.into_inner())))
     }
 
     async fn component(&self, request: Request<ComponentRequest>) -> Result<Response<ComponentPiece>, Status> {

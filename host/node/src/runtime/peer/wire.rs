@@ -8,7 +8,9 @@ use crate::service::handle::Reports;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mks_logic::port::ResolverHash;
-use mks_proto::v1::{ComponentPiece, ComponentRequest, ControlRequest, DiagnoseRequest, NodeReport};
+use mks_proto::v1::{
+    ComponentPiece, ComponentRequest, ControlRequest, DiagnoseRequest, LoadReport, LoadReportRequest, NodeReport,
+};
 use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -119,13 +121,26 @@ impl Reports for PeerWire {
             let channel = self.channel(address).map_err(|error| error.to_string())?;
             let answer =
                 channel.call(DiagnoseRequest {}, |mut client, request| async move { client.report(request).await });
-            let answer = tokio::time::timeout(REPORT_TIMEOUT, answer).await;
-            answer.map_err(|_| "it did not answer in time".to_owned())?.map_err(|status| match status.code() {
-                Code::Unimplemented => "it runs an older release; ask it with `mks status`".to_owned(),
-                _ => reason(&status),
-            })
+            await_report(answer, "it runs an older release; ask it with `mks status`").await
         })
     }
+
+    fn load<'a>(&'a self, address: &'a str, request: LoadReportRequest) -> BoxFuture<'a, Result<LoadReport, String>> {
+        Box::pin(async move {
+            let channel = self.channel(address).map_err(|error| error.to_string())?;
+            let answer = channel.call(request, |mut client, request| async move { client.load(request).await });
+            await_report(answer, "it runs an older release, which keeps no history").await
+        })
+    }
+}
+
+/// Waits for another node's report. On failure, returns the reason: `unknown` if the node lacks the call.
+async fn await_report<R>(answer: impl Future<Output = Result<R, tonic::Status>>, unknown: &str) -> Result<R, String> {
+    let answer = tokio::time::timeout(REPORT_TIMEOUT, answer).await;
+    answer.map_err(|_| "it did not answer in time".to_owned())?.map_err(|status| match status.code() {
+        Code::Unimplemented => unknown.to_owned(),
+        _ => reason(&status),
+    })
 }
 
 /// Whether the call certainly did not reach the peer. The status code alone does not show that: a connection that

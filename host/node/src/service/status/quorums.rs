@@ -3,7 +3,8 @@
 use crate::format::warning::{Code, Warning};
 use crate::service::handle::Handle;
 use mks_logic::cluster::State;
-use mks_logic::model::id::NodeId;
+use mks_logic::model::id::{NodeId, PartitionId};
+use mks_proto::v1::PartitionCounts;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The most keyspaces that one warning lists.
@@ -12,9 +13,7 @@ const NAMED_MAX: usize = 3;
 /// Returns the warnings about lost quorums. Unreachable peers are ignored until this node is ready, because it may
 /// still be connecting to them.
 pub(super) fn warnings(handle: &Handle, state: &State, is_ready: bool) -> Vec<Warning> {
-    let view = handle.view.load();
-    let peers = view.peers.iter().filter(|peer| peer.alive && peer.linked && state.has_living(peer.node));
-    let reached: BTreeSet<_> = peers.map(|peer| peer.node).chain([handle.node]).collect();
+    let reached = reached(handle, state);
     let log = handle.epoch_log.status();
     // Check that this node reaches a majority of the Raft voters. A leader keeps its role even after losing the
     // majority.
@@ -29,6 +28,42 @@ pub(super) fn warnings(handle: &Handle, state: &State, is_ready: bool) -> Vec<Wa
     missing.into_iter().chain(no_leader.then(|| Code::NoLeader.warn(text, "mks node list"))).collect()
 }
 
+/// Counts the partitions by how many of their owners this node reaches. `None` until this node serves requests.
+pub(super) fn partition_counts(handle: &Handle) -> Option<PartitionCounts> {
+    let state = handle.state.load();
+    if state.ring.is_none() || !handle.lifecycle.is_running() {
+        return None;
+    }
+    let (reached, mut counts) = (reached(handle, &state), PartitionCounts::default());
+    let quorums: BTreeSet<_> =
+        state.keyspaces.values().map(|keyspace| (keyspace.n, keyspace.r.max(keyspace.w))).collect();
+    let widest = quorums.last().map_or(0, |(n, _)| *n);
+    for partition in state.partitions() {
+        let lacks = |quorum: &_| lacks_owners(&state, &reached, partition, *quorum);
+        if !lacks(&(widest, widest)) {
+            counts.whole += 1;
+        } else if quorums.iter().any(lacks) {
+            counts.unavailable += 1;
+        } else {
+            counts.degraded += 1;
+        }
+    }
+    Some(counts)
+}
+
+/// This node, and the members that it is connected to.
+fn reached(handle: &Handle, state: &State) -> BTreeSet<NodeId> {
+    let view = handle.view.load();
+    let peers = view.peers.iter().filter(|peer| peer.alive && peer.linked && state.has_living(peer.node));
+    peers.map(|peer| peer.node).chain([handle.node]).collect()
+}
+
+/// Whether fewer than `quorum` of the first `n` owners of a partition are reached.
+fn lacks_owners(state: &State, reached: &BTreeSet<NodeId>, partition: PartitionId, (n, quorum): (u8, u8)) -> bool {
+    let owners = state.owners(partition, n);
+    owners.iter().filter(|owner| reached.contains(owner)).count() < owners.len().min(quorum.into())
+}
+
 /// The warning about partitions that have fewer reachable owners than the R or W of a keyspace.
 fn missing(state: &State, reached: &BTreeSet<NodeId>) -> Option<Warning> {
     let mut names_by_quorum: BTreeMap<_, Vec<&str>> = BTreeMap::new();
@@ -37,10 +72,7 @@ fn missing(state: &State, reached: &BTreeSet<NodeId>) -> Option<Warning> {
     }
     let (mut partitions, mut names) = (BTreeSet::new(), Vec::new());
     for ((n, quorum), of_quorum) in names_by_quorum {
-        let lacks = |partition: &_| {
-            let owners = state.owners(*partition, n);
-            owners.iter().filter(|owner| reached.contains(owner)).count() < owners.len().min(quorum.into())
-        };
+        let lacks = |partition: &_| lacks_owners(state, reached, *partition, (n, quorum));
         let mut lacking = state.partitions().filter(lacks).peekable();
         names.extend(lacking.peek().map(|_| of_quorum).unwrap_or_default());
         partitions.extend(lacking);
