@@ -128,7 +128,7 @@ impl Target {
         self.call_within(2 * DEADLINE_MS * MS, node, request)
     }
 
-    /// Sends a client's request until it succeeds. A retry goes to the same node, if that one still runs.
+    /// Sends a client's request until it succeeds. A retry of a put or a read goes to the same node, if it runs.
     fn insist(&mut self, mut request: Request) -> Result<Answer, String> {
         let (mut node, until) = (None, self.world.sim.now_us + PATIENCE_US);
         loop {
@@ -146,6 +146,8 @@ impl Target {
             // A dead owner can never say whether it has applied an operation, so only a new request id gets through.
             request.request_id.take_if(|_| matches!(reply, Some(Err(OpError::EarlierAttempt { .. }))));
             request.retried = request.request_id.is_some();
+            // Only an owner reports that a retry waits for a dead node. A node that forwards it just times out.
+            node.take_if(|_| matches!(request.operation, Operation::Apply { .. }));
             // A node that was declared dead may run on, and refuses all requests.
             node = node.filter(|node| self.world.sim.log.state.has_living(*node));
         }
