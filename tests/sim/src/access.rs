@@ -14,6 +14,8 @@ use mks_logic::model::id::NodeId;
 const ACCESS_PERCENT: u64 = 8;
 /// The number of changes to users, roles and tokens that simulated administrators propose concurrently.
 const CHANGES: usize = 8;
+/// The number of changes to tokens that simulated users propose beside them.
+const OWN_CHANGES: usize = 3;
 /// The simulation uses only two user names, so that a name is often removed and reused.
 pub(crate) const USERS: [&str; 2] = ["first", "second"];
 const ROLES: [&str; 2] = ["one", "other"];
@@ -63,6 +65,15 @@ impl World {
             let user = Credential::Certificate { user: rng.pick(&USERS).into(), key: rng.below(IDS).into() };
             let author = if rng.chance(80) { Credential::Root } else { user };
             self.propose(Entry::Access { author, change: Box::new(draw_change(&mut rng)) });
+        }
+        // Users also try to create and revoke tokens, their own and those of others.
+        for _ in 0..OWN_CHANGES {
+            let user = Credential::Certificate { user: rng.pick(&USERS).into(), key: rng.below(IDS).into() };
+            let author = if rng.chance(70) { user } else { Credential::Token(rng.below(IDS)) };
+            let token = ApiToken { user: rng.pick(&USERS).into(), hash: [0; 32], roles: None, expires_ms: 0 };
+            let id = rng.below(IDS);
+            let change = if rng.chance(60) { AccessChange::AddToken(id, token) } else { AccessChange::RemoveToken(id) };
+            self.propose(Entry::Access { author, change: Box::new(change) });
         }
     }
 

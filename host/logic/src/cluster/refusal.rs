@@ -91,8 +91,8 @@ pub enum Refusal {
         /// The plugin failure that caused the quarantine.
         reason: String,
     },
-    /// The access control change is refused, because its author no longer has the right to manage users.
-    #[error("permission denied: the right `users` was revoked before this change. Nothing was changed")]
+    /// The access control change is refused, because its author no longer has the right to make it.
+    #[error("permission denied: your right or credential was revoked before this change. Nothing was changed")]
     Forbidden,
     /// The name can't be reused yet: it belonged to a dropped keyspace, and some members have not applied the drop.
     #[error(

@@ -79,6 +79,21 @@ impl Model {
         }
     }
 
+    /// Whether `change` only concerns the account of `author`, whose credential must be a valid certificate or token.
+    fn is_own(&self, author: &Credential, change: &AccessChange) -> bool {
+        let owner = |id| self.objects(&format!("token {id}"), "belongs to").next().map(str::to_owned);
+        let (holder, concerned) = match (author, change) {
+            (Credential::Certificate { key, .. }, _) if self.is(&format!("key {key}"), "revoked") => return false,
+            (Credential::Certificate { user, .. }, AccessChange::AddToken(_, token)) => {
+                (Some(user.clone()), Some(token.user.clone()))
+            }
+            (Credential::Certificate { user, .. }, AccessChange::RemoveToken(id)) => (Some(user.clone()), owner(id)),
+            (Credential::Token(own), AccessChange::RemoveToken(id)) if own == id => (owner(own), owner(id)),
+            _ => return false,
+        };
+        holder == concerned && holder.is_some_and(|user| !self.is(&user, "disabled"))
+    }
+
     fn allows(&self, credential: &Credential, covering: &[&str]) -> bool {
         let granted = |holder: &str| {
             let mut grants = self.objects(holder, "has").flat_map(|role| self.objects(role, "grants"));
@@ -114,7 +129,7 @@ impl Rights {
             if let Entry::Access { author, change } = entry
                 && state.access.revision > self.revision
             {
-                if !model.allows(author, &["users"]) {
+                if !model.allows(author, &["users"]) && !model.is_own(author, change) {
                     return Err(format!("the log accepted a change of {author:?}, who had no right to it: {change}"));
                 }
                 self.revision += 1;

@@ -3,7 +3,7 @@
 
 use super::{ADMIN, Access, ApiToken, Credential, Grant, Mode, ROOT, Right, User};
 use crate::cluster::names::check_name;
-use crate::cluster::{ACCESS_LEVEL, Applied, Refusal, State};
+use crate::cluster::{ACCESS_LEVEL, Applied, OWN_ACCOUNT_LEVEL, Refusal, State};
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -15,6 +15,8 @@ const USERS_MAX: usize = 1_024;
 const ROLES_MAX: usize = 256;
 const GRANTS_MAX: usize = 64;
 const TOKENS_MAX: usize = 2_048;
+/// The number of API tokens up to which a user without the right `users` can create more.
+const OWN_TOKENS_MAX: usize = 16;
 const REVOKED_MAX: usize = 4_096;
 /// Size limit of all users, roles and tokens. It is small, as a node rewrites its cluster state after each log entry.
 const BYTES_MAX: usize = 256 << 10;
@@ -76,19 +78,51 @@ impl State {
         change: &AccessChange,
     ) -> Result<Applied, Refusal> {
         ensure(self.level >= ACCESS_LEVEL, || "not all members run a release with users; upgrade them".to_string())?;
-        if !self.access.rights(author).is_some_and(|rights| rights.allows(Right::Users, "")) {
+        let administers = self.access.rights(author).ok_or(Refusal::Forbidden)?.allows(Right::Users, "");
+        if !(administers || self.level >= OWN_ACCOUNT_LEVEL && self.access.is_own_change(author, change)) {
             return Err(Refusal::Forbidden);
         }
         let mut next = self.access.clone();
         next.revision += 1;
         next.apply(change)?;
         next.check_limits()?;
+        if let (false, AccessChange::AddToken(_, token)) = (administers, change) {
+            next.check_own_tokens(&token.user)?;
+        }
         self.access = next;
         Ok(Applied::Done)
     }
 }
 
 impl Access {
+    /// Whether `change` concerns only the author's own account, so that it needs no right. An API token can only revoke
+    /// itself. Otherwise a stolen token could create a successor with more rights or a longer life.
+    fn is_own_change(&self, author: &Credential, change: &AccessChange) -> bool {
+        use Credential::{Certificate, Login, Token};
+        match (author, change) {
+            (Login { user, .. }, AccessChange::AlterUser(change @ UserChange { password: Some(Some(_)), .. })) => {
+                *change == UserChange { name: user.clone(), password: change.password.clone(), ..UserChange::default() }
+            }
+            (Login { user, .. } | Certificate { user, .. }, AccessChange::AddToken(_, token)) => token.user == *user,
+            (Login { user, .. } | Certificate { user, .. }, AccessChange::RemoveToken(id)) => {
+                self.tokens.get(id).is_some_and(|token| token.user == *user)
+            }
+            (Token(own), AccessChange::RemoveToken(id)) => own == id,
+            _ => false,
+        }
+    }
+
+    /// Limits the tokens that users create for themselves. Half of the cluster's room is kept for administrators.
+    fn check_own_tokens(&self, user: &str) -> Result<(), Refusal> {
+        let own = self.tokens.values().filter(|token| token.user == user).count();
+        ensure(own <= OWN_TOKENS_MAX, || {
+            format!("a user can create {OWN_TOKENS_MAX} tokens, expired ones included. Nothing was changed; revoke one")
+        })?;
+        ensure(self.tokens.len() <= TOKENS_MAX / 2 && self.bytes() <= BYTES_MAX / 2, || {
+            "the cluster has too many tokens for users to create more. Nothing was changed; ask an administrator".into()
+        })
+    }
+
     fn apply(&mut self, change: &AccessChange) -> Result<(), Refusal> {
         match change {
             AccessChange::Initialize => {

@@ -1,7 +1,7 @@
 //! Tests of users, roles and tokens. The simulator also checks random sequences of such changes against a model.
 
 use crate::cluster::access::{AccessChange as Change, ApiToken, Credential, Grant, Right, UserChange};
-use crate::cluster::{ACCESS_LEVEL, Entry, Refusal, State};
+use crate::cluster::{ACCESS_LEVEL, Entry, OWN_ACCOUNT_LEVEL, Refusal, State};
 use std::collections::BTreeSet;
 
 fn set<T: Ord + core::str::FromStr<Err: core::fmt::Debug>>(words: &str) -> BTreeSet<T> {
@@ -132,4 +132,62 @@ fn a_restore_adds_missing_users_and_gives_existing_ones_nothing_back() {
     losses.into_iter().chain([Change::Restore(backup)]).for_each(|next| change(&mut state, next).unwrap());
     assert_eq!(state.access.rights(&Credential::Token(2)).unwrap().grants(), set("read:orders"));
     assert!(state.access.rights(&Credential::Token(1)).is_none());
+}
+
+#[test]
+fn the_stored_form_of_a_restore_stays_the_same() {
+    let restore = Change::Restore(granting("read:a").access);
+    let stored = b"\x0c\0\x02\x01\x03ada\x02\0\x01\x03own\0\0\0\x01\x03own\x01\0\x01a\0\0";
+    assert_eq!(postcard::to_allocvec(&restore).unwrap(), stored);
+}
+
+fn token_of(user: &str, id: u64) -> Change {
+    Change::AddToken(id, ApiToken { user: user.into(), hash: [0; 32], roles: None, expires_ms: 1 })
+}
+
+fn change_as(state: &mut State, author: &Credential, change: Change) -> Result<(), Refusal> {
+    state.apply(&Entry::Access { author: author.clone(), change: Box::new(change) }).map(drop)
+}
+
+#[test]
+fn users_change_their_own_password_and_tokens_and_nothing_else() {
+    let mut state = granting("read:orders");
+    let others = [Change::AddUser(user("grace", "")), token_of("grace", 1), token_of("ada", 2), token_of("ada", 3)];
+    others.into_iter().for_each(|next| change(&mut state, next).unwrap());
+    let login = Credential::Login { user: "ada".into(), version: state.access.users["ada"].version };
+    let password = |name, roles| UserChange { password: Some(Some("$h".into())), ..user(name, roles) };
+    assert_eq!(change_as(&mut state, &login, token_of("ada", 4)), Err(Refusal::Forbidden), "the level is too low");
+    state.level = OWN_ACCOUNT_LEVEL;
+    let authors = [login.clone(), ada(), Credential::Token(2)];
+    let cases = [
+        (Change::AlterUser(password("ada", "")), [true, false, false]),
+        (Change::AlterUser(password("ada", "admin")), [false; 3]),
+        (Change::AlterUser(password("grace", "")), [false; 3]),
+        (Change::AlterUser(UserChange { password: Some(None), ..user("ada", "") }), [false; 3]),
+        (Change::AlterUser(UserChange { bytes_per_second: Some(0), ..password("ada", "") }), [false; 3]),
+        (token_of("ada", 4), [true, true, false]),
+        (token_of("grace", 4), [false; 3]),
+        (Change::RemoveToken(1), [false; 3]),
+        (Change::RemoveToken(2), [true; 3]),
+        (Change::RemoveToken(3), [true, true, false]),
+    ];
+    for (next, expected) in cases {
+        let allowed = authors.each_ref().map(|author| change_as(&mut state.clone(), author, next.clone()).is_ok());
+        assert_eq!(allowed, expected, "{next}");
+    }
+    change_as(&mut state, &login, Change::AlterUser(password("ada", ""))).unwrap();
+    assert_eq!(change_as(&mut state, &login, token_of("ada", 4)), Err(Refusal::Forbidden), "the login has ended");
+}
+
+#[test]
+fn users_cannot_use_up_the_tokens_of_a_cluster() {
+    let mut state = State { level: OWN_ACCOUNT_LEVEL, ..granting("") };
+    assert_eq!((0..20).filter(|id| change_as(&mut state, &ada(), token_of("ada", *id)).is_ok()).count(), 16);
+    change(&mut state, token_of("ada", 20)).unwrap();
+    change(&mut state, Change::AddUser(user("grace", ""))).unwrap();
+    let token = state.access.tokens[&20].clone();
+    state.access.tokens.extend((100..1_124).map(|id| (id, token.clone())));
+    let grace = Credential::Certificate { user: "grace".into(), key: 8 };
+    assert!(matches!(change_as(&mut state, &grace, token_of("grace", 21)), Err(Refusal::Invalid(_))));
+    change(&mut state, token_of("grace", 21)).unwrap();
 }
