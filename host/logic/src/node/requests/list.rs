@@ -10,6 +10,7 @@ use crate::model::record::Record;
 use crate::model::version::{Version, value_digest};
 use crate::node::{Client, JobFor, Kind, Node, Op, Step, Waiter};
 use crate::port::{Policy, ResolveError, ResolverHash, Role, TypeError};
+use crate::protocol::answer::Answer;
 use crate::protocol::error::OpError;
 use crate::protocol::event::Effect;
 use crate::protocol::job::{Job, ListJob, PluginInput, PluginJob, PluginOutput};
@@ -33,6 +34,10 @@ impl Node {
         request: &Request,
         listing: &Listing,
     ) -> Result<(), OpError> {
+        if listing.span.is_empty() {
+            self.reply(step, waiter, Ok(Answer::Listed { found: Vec::new(), count: 0, rest: None, read_bytes: 0 }));
+            return Ok(());
+        }
         let op = self.list_op(listing.clone(), (request.quorum, request.node_confirms))?;
         let op = op.began((step.now.mono_us, self.state.epoch));
         self.begin_list(step, Op { waiter, deadline, bytes: 0, kind: Kind::List(Box::new(op)) });
