@@ -4,7 +4,7 @@
 //! the items before it allocates any.
 
 use crate::status_of;
-use crate::v1::{BatchRequest, ErrorDetail, SessionRequest};
+use crate::v1::{BatchIfRequest, BatchRequest, ErrorDetail, GetManyRequest, SessionRequest};
 use bytes::Buf;
 use prost::{Message, decode_length_delimiter};
 use std::any::TypeId;
@@ -18,9 +18,10 @@ use tonic_prost::{ProstDecoder, ProstEncoder};
 pub const ITEMS_MAX: usize = 65_536;
 
 /// The protobuf field numbers that lead to the batch items in a stream message, outermost first:
-/// `SessionRequest.operations`, `SessionOperation.batch` and `BatchRequest.items`.
-const SESSION_ITEMS: [usize; 3] = [1, 5, 1];
-const BATCH_ITEMS: [usize; 1] = [1];
+/// `SessionRequest.operations`, then `SessionOperation.batch` or `batch_if`, then the `items` of that batch.
+const SESSION_ITEMS: [&[usize]; 3] = [&[1], &[5, 11], &[1]];
+/// The field number of the items of a batch, and of the keys of a `GetManyRequest`.
+const BATCH_ITEMS: [&[usize]; 1] = [&[1]];
 
 /// The protobuf codec of the generated gRPC services and clients. It rejects messages with too many batch items.
 #[derive(Debug)]
@@ -75,17 +76,18 @@ impl<U: Message + Default + 'static> Decoder for BoundedDecoder<U> {
     }
 }
 
-fn item_path<U: 'static>() -> &'static [usize] {
+fn item_path<U: 'static>() -> &'static [&'static [usize]] {
     match TypeId::of::<U>() {
         id if id == TypeId::of::<SessionRequest>() => &SESSION_ITEMS,
-        id if id == TypeId::of::<BatchRequest>() => &BATCH_ITEMS,
+        id if id == TypeId::of::<BatchRequest>() || id == TypeId::of::<BatchIfRequest>() => &BATCH_ITEMS,
+        id if id == TypeId::of::<GetManyRequest>() => &BATCH_ITEMS,
         _ => &[],
     }
 }
 
-/// Counts nested fields without decoding `message`. For example, the path `[1, 2]` counts every field 1, plus every
+/// Counts nested fields without decoding `message`. For example, the path `[[1], [2]]` counts each field 1, plus each
 /// field 2 inside those. Stops at malformed input, which prost rejects later.
-fn count(mut message: &[u8], path: &[usize]) -> usize {
+fn count(mut message: &[u8], path: &[&[usize]]) -> usize {
     let Some((wanted, inner)) = path.split_first() else { return 0 };
     let mut items = 0_usize;
     while let Ok(key) = decode_length_delimiter(&mut message) {
@@ -101,7 +103,7 @@ fn count(mut message: &[u8], path: &[usize]) -> usize {
         };
         let Some(field) = length.ok().and_then(|length| message.get(..length)) else { break };
         message.advance(field.len());
-        if key >> 3 == *wanted {
+        if wanted.contains(&(key >> 3)) {
             items = items.saturating_add(1).saturating_add(count(field, inner));
         }
     }
@@ -126,7 +128,17 @@ mod tests {
         let operations = gets.chain([operation(Operation::Batch(batch(5)))]).collect();
         let session = SessionRequest { operations }.encode_to_vec();
         assert_eq!(count(&session, item_path::<SessionRequest>()), 5 + 1 + 5, "a batch is an item as well");
-        assert_eq!(item_path::<GetRequest>(), [0; 0]);
+        assert!(item_path::<GetRequest>().is_empty());
+    }
+
+    #[test]
+    fn conditional_items_and_the_keys_of_a_get_are_counted() {
+        let batch = BatchIfRequest { items: vec![Default::default(); 3], options: None };
+        assert_eq!(count(&batch.encode_to_vec(), item_path::<BatchIfRequest>()), 3);
+        let operations = vec![SessionOperation { id: 7, operation: Some(Operation::BatchIf(batch)) }];
+        assert_eq!(count(&SessionRequest { operations }.encode_to_vec(), item_path::<SessionRequest>()), 5);
+        let get = GetManyRequest { keys: vec![Default::default(); 4], options: None };
+        assert_eq!(count(&get.encode_to_vec(), item_path::<GetManyRequest>()), 4);
     }
 
     #[test]

@@ -257,6 +257,13 @@ impl Kv for Service {
         Ok(Response::new(self.0.found()))
     }
 
+    async fn get_many(
+        &self,
+        _: Request<mks_proto::v1::GetManyRequest>,
+    ) -> Result<Response<mks_proto::v1::GetManyResponse>, Status> {
+        Err(Status::unimplemented("a baseline node only puts and gets"))
+    }
+
     async fn delete(&self, _: Request<DeleteRequest>) -> Result<Response<WriteResponse>, Status> {
         Err(Status::unimplemented("a baseline node only puts and gets"))
     }

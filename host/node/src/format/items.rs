@@ -28,7 +28,7 @@ pub enum Detail {
 
 /// Adds `bytes` to a JSON object. Valid UTF-8 becomes a string in the field `name`. Other bytes are base64-encoded into
 /// the field `{name}_base64`.
-fn put(into: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
+pub(crate) fn put(into: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => into.insert(name.to_owned(), text.into()),
         Err(_) => into.insert(format!("{name}_base64"), STANDARD.encode(bytes).into()),

@@ -8,5 +8,6 @@ pub mod warning;
 pub mod cursor;
 pub mod token;
 pub mod items;
+pub mod input;
 pub mod pack;
 pub mod keyspace;

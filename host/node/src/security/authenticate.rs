@@ -77,14 +77,21 @@ impl Caller {
         Ok(Proof { user, credential, expires_ms: None })
     }
 
-    /// Exchanges a password for a login token.
-    pub(crate) async fn log_in(&self, user: String, password: &str) -> Result<LoginResponse, Fault> {
-        let (state, mut caller) = (self.state(), Self::anonymous(&self.connection, self.method));
+    /// Verifies a password from the body of a request. Returns the caller that the password authenticates.
+    pub(crate) async fn with_password(&self, user: String, password: &str) -> Self {
+        let mut caller = Self::anonymous(&self.connection, self.method);
         caller.proof = if self.connection.may_carry_secrets() {
-            caller.by_password(&state, user, password).await
+            caller.by_password(&self.state(), user, password).await
         } else {
             Err(Denial::PlainText)
         };
+        caller
+    }
+
+    /// Exchanges a password for a login token.
+    pub(crate) async fn log_in(&self, user: String, password: &str) -> Result<LoginResponse, Fault> {
+        let caller = self.with_password(user, password).await;
+        let state = self.state();
         let (proof, _) = caller.permit(&state).authenticated()?;
         let Credential::Login { user, version } = &proof.credential else { return Err(Fault::wrong_answer()) };
         self.security().record(Line::new(Event::Login, caller.source(), "OK"));

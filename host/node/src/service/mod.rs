@@ -14,5 +14,6 @@ pub mod watch;
 pub mod status;
 pub mod convert;
 pub(crate) mod delete_range;
+pub(crate) mod get_many;
 pub mod backup;
 pub(crate) mod restore;

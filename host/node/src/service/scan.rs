@@ -10,11 +10,12 @@ use crate::net::{Reservation, Unread};
 use crate::service::handle::Handle;
 use crate::service::pace::Throttle;
 use crate::service::stream::{Parts, Reader, RetryLimit, call_with_retries, deliver, read_into};
+use bytes::Bytes;
 use futures_util::stream::try_unfold;
 use mks_logic::model::id::{KeyspaceId, PartitionId};
 use mks_logic::protocol::answer::Answer;
 use mks_logic::protocol::operation::{Operation, OperationKind};
-use mks_logic::protocol::page::{Listed, Span};
+use mks_logic::protocol::page::{Listed, Show, Span};
 use mks_logic::protocol::request::Request;
 use std::ops::Range;
 use std::sync::Arc;
@@ -44,6 +45,31 @@ pub struct ScanPlan {
     pub limit: u64,
     /// The rate limit of this scan, in addition to the node's limit.
     pub bytes_per_second: Option<u64>,
+    pub filter: Option<Filter>,
+}
+
+/// Selects the keys of a scan by the start of their partition keys.
+#[derive(Clone, Debug)]
+pub struct Filter {
+    pub prefix: Bytes,
+    /// What the client has asked to see of each key.
+    pub show: Show,
+    pub partition_bits: u8,
+}
+
+impl Filter {
+    /// Keeps the first `limit` matching keys of a page, and returns their number. If more keys match, moves the page's
+    /// boundary `rest` to the first of those.
+    fn apply(&self, found: &mut Vec<Listed>, rest: &mut Option<Bytes>, limit: u64) -> u64 {
+        found.retain(|listed| listed.key.partition_key.starts_with(&self.prefix));
+        let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+        if let Some(next) = found.get(limit) {
+            *rest = Some(next.key.engine_key(self.partition_bits).into());
+        }
+        let count = found.len().min(limit);
+        found.truncate(if self.show == Show::Count { 0 } else { count });
+        count as u64
+    }
 }
 
 /// One message of a scan's response stream.
@@ -54,7 +80,7 @@ pub struct ScanChunk {
     /// The number of keys in this message. If the client requested only a count, the keys themselves are omitted.
     pub count: u64,
     /// The token that continues the scan. Empty if the scan is complete.
-    pub next: bytes::Bytes,
+    pub next: Bytes,
     /// The number of partitions that the scan has not finished reading.
     pub partitions_left: u32,
     /// Counts this message's keys and values against the node's memory budget until the message is dropped.
@@ -106,17 +132,17 @@ impl Scan {
     /// Fails if a page can't be read despite retries. The error ends the scan.
     async fn read(&mut self) -> Result<ScanChunk, Fault> {
         let begun = Instant::now();
-        let mut chunk = ScanChunk {
-            found: Vec::new(),
-            count: 0,
-            next: bytes::Bytes::new(),
-            partitions_left: 0,
-            _reservation: None,
-        };
+        let mut chunk =
+            ScanChunk { found: Vec::new(), count: 0, next: Bytes::new(), partitions_left: 0, _reservation: None };
         let (mut bytes, signer) = (0, self.handle.signer(&self.plan.request));
         loop {
             let answer = self.page(CHUNK_KEYS - chunk.found.len()).await?;
-            let Answer::Listed { found, count, rest, read_bytes } = answer else { return Err(Fault::wrong_answer()) };
+            let Answer::Listed { mut found, mut count, mut rest, read_bytes } = answer else {
+                return Err(Fault::wrong_answer());
+            };
+            if let Some(filter) = &self.plan.filter {
+                count = filter.apply(&mut found, &mut rest, self.plan.limit);
+            }
             self.handle.scans.throttle().read(read_bytes).await;
             self.throttle.read(read_bytes).await;
             bytes += found.iter().map(Listed::bytes).sum::<usize>();
@@ -150,7 +176,9 @@ impl Scan {
 
     async fn page(&mut self, keys_max: usize) -> Result<Answer, Fault> {
         if let Operation::List(listing) = &mut self.plan.request.operation {
-            listing.limit = self.plan.limit.min(keys_max as u64).max(1) as u32;
+            // Most keys may fail a filter, so the scan's limit must not shrink the pages.
+            let wanted = if self.plan.filter.is_some() { u64::MAX } else { self.plan.limit };
+            listing.limit = wanted.min(keys_max as u64).max(1) as u32;
         }
         let deadline = self.plan.request.deadline_ms.map(|ms| Instant::now() + Duration::from_millis(ms));
         call_with_retries(&self.handle, &self.plan.request, deadline.map_or(RETRY_LIMIT, RetryLimit::Until)).await

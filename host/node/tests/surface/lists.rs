@@ -62,15 +62,48 @@ async fn pagination_returns_all_items_in_both_directions() {
 }
 
 #[tokio::test]
+async fn an_empty_range_is_an_empty_page() {
+    let node = filled("").await;
+    for bounds in ["start=2026-03&end=2026-01", "start=2026-01&end=2026-01", "prefix=2026&start=2027", "end="] {
+        let page = ask(&node, "GET", &format!("/v1/keyspaces/default/range/notes?{bounds}")).await;
+        assert_eq!(page.json(), serde_json::json!({ "items": [], "count": 0, "next": null }), "{bounds}");
+    }
+}
+
+#[tokio::test]
+async fn a_scan_by_prefix_counts_and_resumes_by_the_matching_keys() {
+    let node = filled("").await;
+    let mut kv = node.kv().await;
+    for i in 0..40 {
+        let key = note("", &format!("{}:{}", ["user", "use"][i % 2], i / 8), &i.to_string());
+        kv.put(PutRequest { key, value: "text".into(), options: None }).await.unwrap();
+    }
+    for (show, limit, listed) in [(Show::Keys, 3, 20), (Show::Values, 100, 20), (Show::Count, 7, 0)] {
+        let (prefix, limit, show) = ("user:".into(), Some(limit), show.into());
+        let mut request = ScanRequest { prefix, limit, show, ..ScanRequest::default() };
+        let (mut keys, mut counts) = (BTreeSet::new(), Vec::new());
+        while counts.is_empty() || !request.next.is_empty() {
+            let (mut stream, mut count) = (kv.scan(request.clone()).await.unwrap().into_inner(), 0);
+            while let Some(part) = stream.message().await.unwrap() {
+                assert!(part.filtered && part.items.iter().all(|item| item.partition_key.starts_with(b"user:")));
+                keys.extend(part.items.into_iter().map(|item| item.sort_key));
+                (count, request.next) = (count + part.count, part.next);
+            }
+            counts.push(count);
+        }
+        assert!(counts.iter().all(|count| Some(*count) <= limit), "{counts:?}");
+        assert_eq!((keys.len(), counts.iter().sum()), (listed, 20u64));
+    }
+}
+
+#[tokio::test]
 async fn invalid_ranges_and_scans_are_refused_with_the_cause() {
     let node = filled("").await;
     let mut kv = node.kv().await;
     let next = kv.range(RangeRequest { limit: Some(1), ..range() }).await.unwrap().into_inner().next;
-    let bound = |text: &'static str| Some(text.into());
     for (request, word, piece) in [
         (RangeRequest { limit: Some(0), ..range() }, "INVALID", "limit is 0"),
         (RangeRequest { limit: Some(5_000_000), ..range() }, "INVALID", "at most 1000"),
-        (RangeRequest { start: bound("b"), end: bound("a"), ..range() }, "INVALID", "contradict"),
         (RangeRequest { key: note("", "notes", "2026"), ..range() }, "INVALID", "sort key"),
         (RangeRequest { show: Show::PartitionKeys.into(), ..range() }, "INVALID", "scan"),
         (RangeRequest { key: note("no", "notes", ""), ..range() }, "UNKNOWN_KEYSPACE", "no"),
@@ -214,34 +247,5 @@ async fn http_carries_a_session_token_in_a_header_also_for_absent_keys() {
     let last = node.seen().pop().unwrap();
     assert_eq!(last.session.unwrap().latest(last.operation.key().unwrap()).unwrap().0, 2, "the delete's timestamp");
     assert_eq!(send("GET", &token[..12]).await.error(), (400, "BAD_TOKEN".into()));
-    node.stopped().await;
-}
-
-/// The test sends an unknown query parameter to each route. The node's error message then lists the parameters that the
-/// route accepts.
-#[tokio::test]
-async fn the_openapi_description_has_exactly_the_parameters_that_the_node_takes() {
-    let node = FakeNode::start().await;
-    let json = |body: &[u8]| -> serde_json::Value { serde_json::from_slice(body).unwrap() };
-    let api = json(&ask(&node, "GET", "/openapi.json").await.body);
-    let mut checked = 0;
-    for (path, methods) in api["paths"].as_object().unwrap() {
-        for (method, operation) in methods.as_object().unwrap() {
-            let path = path.replace("{keyspace}", "default").replace("{key}", "k") + "?unknown";
-            let page = ask(&node, &method.to_uppercase(), &path).await;
-            let Some(parameters) = operation["parameters"].as_array() else {
-                assert_eq!(page.status, 200, "{path}");
-                continue;
-            };
-            let parameters = parameters.iter().map(|link| api.pointer(&link["$ref"].as_str().unwrap()[1..]).unwrap());
-            let in_query = parameters.filter(|parameter| parameter["in"] == "query");
-            let described: BTreeSet<&str> = in_query.map(|parameter| parameter["name"].as_str().unwrap()).collect();
-            let error = json(&page.body);
-            let (_, known) = error["error"]["message"].as_str().unwrap().split_once("; use ").unwrap();
-            assert_eq!(described, known.split(", ").collect(), "{method} {path}");
-            checked += 1;
-        }
-    }
-    assert_eq!(checked, 7);
     node.stopped().await;
 }

@@ -1,7 +1,9 @@
 //! Tests a node's gRPC and HTTP APIs over real sockets, with a fake event loop that stores data in a map.
 
 mod access;
+mod account;
 mod admin;
+mod batches;
 mod causal;
 mod conditions;
 mod dashboard;
@@ -12,6 +14,7 @@ mod hostile;
 mod http;
 mod kv;
 mod lists;
+mod openapi;
 mod plugins;
 mod registers;
 mod rights_table;

@@ -16,12 +16,16 @@ use tonic_prost::ProstCodec;
 
 /// Which clients may call which methods. `SRWOA` stands for stranger (no credentials), reader, writer, operator and
 /// admin. For example, `-R--A` allows only the reader and the admin.
-const TABLE: [(&str, &str); 24] = [
+const TABLE: [(&str, &str); 28] = [
     ("SRWOA", "Health/Check, Health/Watch, Access/Login, GET /health, GET /ready"),
     ("-RWOA", "Kv/Session, Access/Whoami, ServerReflection/ServerReflectionInfo, GET /openapi.json"),
     ("-RWOA", "Admin/Status, Admin/Members, Admin/Ring, Admin/ListKeyspaces, Admin/Usage, GET /v1/admin/usage"),
     ("-R--A", "Kv/Get, Kv/View, Kv/Range, Kv/Scan, Kv/Watch"),
     ("-R--A", "GET /get, GET /keys/k, GET /range/k, GET /scan, GET /watch"),
+    ("-R--A", "Kv/GetMany, POST /get-many, GET /view/k"),
+    ("--W-A", "POST /batch, POST /apply/k, PUT /state/k"),
+    ("-RWOA", "Access/Account, Access/ChangePassword, Access/CreateToken, Access/RevokeToken, GET /v1/account"),
+    ("-RWOA", "POST /v1/account/password, POST /v1/account/tokens, DELETE /v1/account/tokens/1"),
     ("--W-A", "Kv/Put, Kv/Delete, Kv/Batch, Kv/Apply, Kv/PutState"),
     ("--W-A", "Kv/PutIf, Kv/DeleteIf, Kv/BatchIf"),
     ("--W-A", "GET /set, POST /set, PUT /keys/k, DELETE /keys/k"),
@@ -139,9 +143,10 @@ async fn each_method_and_route_serves_exactly_the_clients_of_its_row() {
         assert_eq!(Some(&*served), expected(path.rsplit('.').next().unwrap()), "{path}");
     }
     for route in routes.chain(["/unlisted"]) {
-        let path = route.replace("{keyspace}", "default").replace("{key}", "k").replace("{file}", "main.js");
+        let path = super::openapi::example(route);
         for verb in ["GET", "HEAD", "POST", "PUT", "DELETE", "PATCH"] {
-            let name = format!("{} {}", verb.replace("HEAD", "GET"), path.trim_start_matches("/v1/keyspaces/default"));
+            let short = path.replace("default/get", "default/get-many").replace("/v1/keyspaces/default", "");
+            let name = format!("{} {short}", verb.replace("HEAD", "GET"));
             let serves = async |token: &str| ![401, 403, 405].contains(&http_status(node, token, verb, &path).await);
             // Every authenticated user gets 404 for a path that does not exist.
             let others = if route == "/unlisted" { "-RWOA" } else { "-----" };

@@ -6,41 +6,44 @@ use crate::security::Caller;
 use crate::security::bearer::{NewToken, token_id};
 use crate::service::handle::Handle;
 use mks_logic::cluster::access::{self, AccessChange, ApiToken, Credential, Grant, Mode, User, UserChange};
-use mks_logic::cluster::{ACCESS_LEVEL, Entry, State};
+use mks_logic::cluster::{ACCESS_LEVEL, Entry, OWN_ACCOUNT_LEVEL, State};
 use mks_logic::protocol::error::OpError;
 use mks_proto::v1::access_server::Access;
 use mks_proto::v1::change_access_request::Change;
 use mks_proto::v1::{
-    AccessMode, ChangeAccessRequest, ChangeAccessResponse, ListAccessRequest, ListAccessResponse, LoginRequest,
-    LoginResponse, RoleGrants, TokenInfo, TokenSettings, UserInfo, UserSettings, WhoamiRequest, WhoamiResponse,
+    AccessMode, AccountRequest, AccountResponse, ChangeAccessRequest, ChangeAccessResponse, ChangePasswordRequest,
+    CreateTokenRequest, ListAccessRequest, ListAccessResponse, LoginRequest, LoginResponse, RevokeTokenRequest,
+    RoleGrants, TokenInfo, TokenSettings, UserInfo, UserSettings, WhoamiRequest, WhoamiResponse,
 };
 use mks_tls::KeyId;
 use std::collections::BTreeSet;
 use tonic::{Request, Response, Status};
 
 const TOKEN_LIFETIME_MAX_MS: u64 = 3_653 * 86_400_000;
+const WRONG_OLD_PASSWORD: &str = "permission denied: the old password is wrong, or you have none. Nothing was changed; \
+                                  try again, or ask an administrator to set a password";
 
 #[derive(Debug)]
-pub(super) struct AccessService {
+pub(crate) struct AccessService {
     handle: Handle,
 }
 
 impl AccessService {
-    pub(super) const fn new(handle: Handle) -> Self {
+    pub(crate) const fn new(handle: Handle) -> Self {
         Self { handle }
     }
 
-    /// Rejects changes to users, roles and tokens until all members support access control. A member on an older
-    /// release could not decode the Raft log entry of such a change.
-    fn check_level(&self, state: &State) -> Result<(), Fault> {
+    /// Rejects a change until all members support the `feature` of this `level`. A member on an older release could not
+    /// decode the Raft log entry of the change, or would reject it.
+    fn check_level(&self, state: &State, level: u32, feature: &str) -> Result<(), Fault> {
         if let Some((joined, expected)) = state.forming() {
             return Err(OpError::Forming { joined, expected }.into());
         }
-        if state.level >= ACCESS_LEVEL {
+        if state.level >= level {
             return Ok(());
         }
         let view = self.handle.view.load();
-        let behind = view.peers.iter().filter(|peer| !peer.linked || peer.level < Some(ACCESS_LEVEL));
+        let behind = view.peers.iter().filter(|peer| !peer.linked || peer.level < Some(level));
         let behind: Vec<_> =
             behind.filter(|peer| state.has_living(peer.node)).map(|peer| peer.node.to_string()).collect();
         let remedy = if behind.is_empty() {
@@ -48,8 +51,30 @@ impl AccessService {
         } else {
             format!("Upgrade or reconnect {}, then try again", behind.join(", "))
         };
-        let message = format!("nothing was changed, because all members must run a release with users. {remedy}");
+        let message = format!("nothing was changed, because all members must run a release {feature}. {remedy}");
         Err(Fault::new(Reason::NotUpgraded, message))
+    }
+
+    /// Proposes a change to the Raft log, whose rules decide whether `author` may make it.
+    async fn propose(
+        &self,
+        (caller, author): (&Caller, Credential),
+        (change, token): (AccessChange, Option<String>),
+    ) -> Result<Response<ChangeAccessResponse>, Status> {
+        let summary = change.to_string();
+        let token_id = if let AccessChange::AddToken(id, _) = &change { format!("{id:016x}") } else { String::new() };
+        let entry = caller.sign(Entry::Access { author, change: Box::new(change) }, "")?;
+        self.handle.epoch_log.propose(entry).await.map_err(Fault::from)?;
+        Ok(Response::new(ChangeAccessResponse { summary, token: token.unwrap_or_default(), token_id }))
+    }
+
+    /// Admits a change of the caller's own account. Returns the caller's user name and credential.
+    fn start_own_change(&self, caller: &Caller) -> Result<(String, Credential), Fault> {
+        let state = caller.state();
+        let account = account_of(caller, &state)?;
+        self.check_level(&state, OWN_ACCOUNT_LEVEL, "in which users change their own accounts")?;
+        caller.permit(&state).start_own_change()?;
+        Ok(account)
     }
 
     /// Converts a requested access control change into the form that the Raft log stores. If the change creates an API
@@ -65,10 +90,7 @@ impl AccessService {
             Change::Grant(RoleGrants { role, grants }) => AccessChange::Grant(role, parse_grants(&grants)?),
             Change::Revoke(RoleGrants { role, grants }) => AccessChange::Revoke(role, parse_grants(&grants)?),
             Change::RemoveRole(role) => AccessChange::RemoveRole(role),
-            Change::RevokeToken(id) => AccessChange::RemoveToken(
-                token_id(id.trim())
-                    .ok_or_else(|| Fault::invalid("a token id has 16 hex digits; see `mks token list`"))?,
-            ),
+            Change::RevokeToken(id) => AccessChange::RemoveToken(parse_token_id(&id)?),
             Change::RevokeKey(id) => AccessChange::RevokeKey(key(id)?),
             Change::RestoreKey(id) => AccessChange::RestoreKey(key(id)?),
         };
@@ -116,13 +138,67 @@ impl Access for AccessService {
         let caller = Caller::of(&request)?;
         let state = caller.state();
         let author = caller.permit(&state).authenticated()?.0.credential.clone();
-        self.check_level(&state)?;
+        self.check_level(&state, ACCESS_LEVEL, "with users")?;
         let change = request.into_inner().change.ok_or_else(|| Fault::invalid("the request names no change"))?;
-        let (change, token) = self.prepare(change).await?;
-        let summary = change.to_string();
-        let entry = caller.sign(Entry::Access { author, change: Box::new(change) }, "")?;
-        self.handle.epoch_log.propose(entry).await.map_err(Fault::from)?;
-        Ok(Response::new(ChangeAccessResponse { summary, token: token.unwrap_or_default() }))
+        self.propose((&caller, author), self.prepare(change).await?).await
+    }
+
+    async fn account(&self, request: Request<AccountRequest>) -> Result<Response<AccountResponse>, Status> {
+        let caller = Caller::of(&request)?;
+        let state = caller.state();
+        let (user, _) = account_of(&caller, &state)?;
+        let tokens = token_infos(&state.access).filter(|token| token.user == user).collect();
+        Ok(Response::new(AccountResponse { user: state.access.users.get_key_value(&user).map(user_info), tokens }))
+    }
+
+    async fn change_password(
+        &self,
+        request: Request<ChangePasswordRequest>,
+    ) -> Result<Response<ChangeAccessResponse>, Status> {
+        let caller = Caller::of(&request)?;
+        let ChangePasswordRequest { old_password, new_password } = request.into_inner();
+        let (name, _) = self.start_own_change(&caller)?;
+        // The login with the old password is the author, so the change fails if that password is replaced meanwhile.
+        let login = caller.with_password(name.clone(), &old_password).await;
+        let (_, author) = account_of(&login, &login.state()).map_err(|fault| match fault.reason {
+            Reason::Unauthenticated => Fault::new(Reason::Forbidden, WRONG_OLD_PASSWORD),
+            _ => fault,
+        })?;
+        let password = Some(Some(self.handle.security.hash_password(new_password).await?));
+        let change = AccessChange::AlterUser(UserChange { name, password, ..UserChange::default() });
+        self.propose((&caller, author), (change, None)).await
+    }
+
+    async fn create_token(
+        &self,
+        request: Request<CreateTokenRequest>,
+    ) -> Result<Response<ChangeAccessResponse>, Status> {
+        let (caller, CreateTokenRequest { roles, lifetime_ms }) = (Caller::of(&request)?, request.into_inner());
+        let (user, author) = self.start_own_change(&caller)?;
+        if matches!(author, Credential::Token(_)) {
+            let message = "permission denied: a token can't create tokens. Nothing was changed; use your password or \
+                           your certificate";
+            return Err(Fault::new(Reason::Forbidden, message).into());
+        }
+        let change = self.prepare(Change::CreateToken(TokenSettings { user, roles, lifetime_ms })).await?;
+        self.propose((&caller, author), change).await
+    }
+
+    async fn revoke_token(
+        &self,
+        request: Request<RevokeTokenRequest>,
+    ) -> Result<Response<ChangeAccessResponse>, Status> {
+        let (caller, id) = (Caller::of(&request)?, parse_token_id(&request.get_ref().id)?);
+        let (user, author) = self.start_own_change(&caller)?;
+        if caller.state().access.tokens.get(&id).is_none_or(|token| token.user != user) {
+            return Err(Fault::invalid(format!("{user} has no token {id:016x}; `mks token list` shows yours")).into());
+        }
+        if matches!(author, Credential::Token(own) if own != id) {
+            let message = "permission denied: a token can revoke only itself. Nothing was changed; use your password \
+                           or your certificate";
+            return Err(Fault::new(Reason::Forbidden, message).into());
+        }
+        self.propose((&caller, author), (AccessChange::RemoveToken(id), None)).await
     }
 
     async fn list(&self, _: Request<ListAccessRequest>) -> Result<Response<ListAccessResponse>, Status> {
@@ -130,21 +206,37 @@ impl Access for AccessService {
         let role = |(role, grants): (&String, _)| RoleGrants { role: role.clone(), grants: texts(grants) };
         let all = access.rights(&Credential::Root).map(|rights| rights.grants()).unwrap_or_default();
         let admin = RoleGrants { role: access::ADMIN.to_owned(), grants: texts(&all) };
-        let token = |(id, token): (&u64, &ApiToken)| TokenInfo {
-            id: format!("{id:016x}"),
-            user: token.user.clone(),
-            grants: access.rights(&Credential::Token(*id)).map(|rights| texts(&rights.grants())).unwrap_or_default(),
-            expires_ms: token.expires_ms,
-        };
         Ok(Response::new(ListAccessResponse {
             mode: mode_to_wire(access.mode).into(),
             users: access.users.iter().map(user_info).collect(),
             roles: [admin].into_iter().chain(access.roles.iter().map(role)).collect(),
-            tokens: access.tokens.iter().map(token).collect(),
+            tokens: token_infos(access).collect(),
             revoked_keys: access.revoked.iter().map(|key| KeyId(*key).to_string()).collect(),
             would_refuse: self.handle.security.trial_refusals(),
         }))
     }
+}
+
+/// The caller's user name and credential.
+fn account_of(caller: &Caller, state: &State) -> Result<(String, Credential), Fault> {
+    let (proof, _) = caller.permit(state).authenticated()?;
+    if proof.credential == Credential::Root {
+        return Err(Fault::invalid("the cluster key has no account; authenticate as a user, or name the user"));
+    }
+    Ok((proof.user.clone(), proof.credential.clone()))
+}
+
+fn parse_token_id(text: &str) -> Result<u64, Fault> {
+    token_id(text.trim()).ok_or_else(|| Fault::invalid("a token id has 16 hex digits; see `mks token list`"))
+}
+
+fn token_infos(access: &access::Access) -> impl Iterator<Item = TokenInfo> {
+    access.tokens.iter().map(|(id, token)| TokenInfo {
+        id: format!("{id:016x}"),
+        user: token.user.clone(),
+        grants: access.rights(&Credential::Token(*id)).map(|rights| texts(&rights.grants())).unwrap_or_default(),
+        expires_ms: token.expires_ms,
+    })
 }
 
 fn new_token(TokenSettings { user, roles, lifetime_ms }: TokenSettings) -> Result<(AccessChange, String), Fault> {

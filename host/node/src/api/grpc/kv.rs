@@ -10,6 +10,7 @@ use crate::observe::trace::Span;
 use crate::security::Caller;
 use crate::service::convert::{self, Checker, timeout_of};
 use crate::service::delete_range::delete_page;
+use crate::service::get_many::get_many;
 use crate::service::handle::Handle;
 use crate::service::scan::{self, ScanChunk};
 use crate::service::stream::Reader;
@@ -21,9 +22,9 @@ use mks_logic::protocol::request;
 use mks_proto::v1::kv_server::Kv;
 use mks_proto::v1::{
     ApplyRequest, ApplyResponse, BatchIfRequest, BatchRequest, BatchResponse, DeleteIfRequest, DeleteRangeRequest,
-    DeleteRangeResponse, DeleteRequest, GetRequest, GetResponse, PutIfRequest, PutRequest, PutStateRequest,
-    RangeRequest, RangeResponse, ScanRequest, ScanResponse, SessionRequest, ViewRequest, ViewResponse, WatchRequest,
-    WatchResponse, WriteResponse,
+    DeleteRangeResponse, DeleteRequest, GetManyRequest, GetManyResponse, GetRequest, GetResponse, PutIfRequest,
+    PutRequest, PutStateRequest, RangeRequest, RangeResponse, ScanRequest, ScanResponse, SessionRequest, ViewRequest,
+    ViewResponse, WatchRequest, WatchResponse, WriteResponse,
 };
 use mks_proto::{CONTEXT_BYTES_MAX, STATUS_BYTES_MAX};
 use std::sync::Arc;
@@ -122,6 +123,12 @@ impl Kv for KvService {
         }
     }
 
+    async fn get_many(&self, request: Request<GetManyRequest>) -> Result<Response<GetManyResponse>, Status> {
+        let (caller, unread, timeout) = (Caller::of(&request)?, self.unread(&request), timeout_of(request.metadata())?);
+        let results = get_many(&self.handle, (&caller, unread), request.into_inner(), timeout).await;
+        Ok(Response::new(results.inspect_err(|fault| self.count_malformed(fault))?))
+    }
+
     async fn delete(&self, request: Request<DeleteRequest>) -> Result<Response<WriteResponse>, Status> {
         let (reply, signer) = self.execute(request, |checker, message| checker.delete(message)).await?;
         Ok(Response::new(convert::written(reply, &signer)?))
@@ -179,11 +186,11 @@ impl Kv for KvService {
     async fn scan(&self, request: Request<ScanRequest>) -> Result<Response<Self::ScanStream>, Status> {
         let reader = self.reader(&request)?;
         let plan = self.check(&reader.caller, |checker| checker.scan(request.into_inner()))?;
-        let partitions = plan.partitions.len() as u32;
+        let (partitions, filtered) = (plan.partitions.len() as u32, plan.filter.is_some());
         let chunks = scan::start(&self.handle, reader, plan)?;
         let response = move |(ScanChunk { found, count, next, partitions_left, .. }, signer)| {
             let items = convert::items(found, &signer);
-            ScanResponse { items, count, next, partitions, partitions_left }
+            ScanResponse { items, count, next, partitions, partitions_left, filtered }
         };
         Ok(streamed(chunks.map(move |chunk| chunk.map(response).map_err(Status::from)).boxed()))
     }

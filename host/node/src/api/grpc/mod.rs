@@ -6,6 +6,7 @@ mod kv;
 mod access;
 mod admin;
 
+pub(crate) use access::AccessService;
 pub(crate) use admin::AdminService;
 pub use session::SESSION_WINDOW;
 
@@ -13,7 +14,6 @@ use crate::net::{CallLimits, Stopping, serve_routes};
 use crate::observe::metrics::Surface;
 use crate::service::handle::Handle;
 use crate::service::status;
-use access::AccessService;
 use anyhow::Context;
 use kv::KvService;
 use mks_proto::v1::access_server::AccessServer;

@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use mks_proto::CONTEXT_BYTES_MAX;
 use mks_proto::context_text;
-use mks_proto::v1::Version;
+use mks_proto::v1::{ErrorDetail, Version};
 use serde_json::{Value, json};
 
 /// The seconds that a client should wait before it retries after a transient error.
@@ -36,7 +36,7 @@ pub(super) fn error_json(fault: &Fault) -> Value {
 #[derive(Debug)]
 pub(super) struct Refusal {
     status: StatusCode,
-    reason: &'static str,
+    pub(super) reason: &'static str,
     message: Box<str>,
     /// For a quorum error: the numbers of acknowledgements, required acknowledgements, owners and hints.
     tally: Option<[u8; 4]>,
@@ -70,6 +70,25 @@ impl Refusal {
     /// Marks the error as transient and not caused by the client, so a retry may succeed.
     pub(super) fn transient(self) -> Self {
         Self { is_transient: true, blames_input: false, ..self }
+    }
+
+    /// The body of the response. The result of a failed item in a batch has the same form.
+    pub(super) fn json(&self) -> Value {
+        let mut error = json!({ "code": self.status.as_u16(), "reason": self.reason, "message": self.message });
+        if let Some([acks, needed, owners, hints]) = self.tally {
+            error["acks"] = acks.into();
+            error["needed"] = needed.into();
+            error["owners"] = owners.into();
+            error["hints"] = hints.into();
+        }
+        if !self.context.is_empty() {
+            error["context"] = context_text::to_text(&self.context).into();
+        }
+        if self.reason == Reason::ConditionFailed.word() {
+            error["current"] = self.current.as_ref().map(|current| current_json(current, self.value_omitted)).into();
+            error["value_omitted"] = self.value_omitted.into();
+        }
+        json!({ "error": error })
     }
 
     /// Builds the HTTP error response. If the client's input caused the error, increments the metric of malformed
@@ -106,23 +125,26 @@ impl From<Fault> for Refusal {
     }
 }
 
+impl From<ErrorDetail> for Refusal {
+    fn from(detail: ErrorDetail) -> Self {
+        let reason = Reason::ALL.iter().find(|reason| reason.word() == detail.reason).copied();
+        let [acks, needed, owners, hints] =
+            [detail.acks, detail.needed, detail.owners, detail.hints].map(|count| count.try_into().unwrap_or(u8::MAX));
+        let (current, value_omitted) = (detail.current.map(Box::new), detail.value_omitted);
+        let fault = Fault::new(reason.unwrap_or(Reason::Internal), detail.message);
+        Fault { acks, needed, owners, hints, current, value_omitted, ..fault }.into()
+    }
+}
+
+impl From<tonic::Status> for Refusal {
+    fn from(status: tonic::Status) -> Self {
+        ErrorDetail { message: status.message().to_owned(), ..mks_proto::detail_of(&status).unwrap_or_default() }.into()
+    }
+}
+
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
-        let mut error = json!({ "code": self.status.as_u16(), "reason": self.reason, "message": self.message });
-        if let Some([acks, needed, owners, hints]) = self.tally {
-            error["acks"] = acks.into();
-            error["needed"] = needed.into();
-            error["owners"] = owners.into();
-            error["hints"] = hints.into();
-        }
-        if !self.context.is_empty() {
-            error["context"] = context_text::to_text(&self.context).into();
-        }
-        if self.reason == Reason::ConditionFailed.word() {
-            error["current"] = self.current.as_ref().map(|current| current_json(current, self.value_omitted)).into();
-            error["value_omitted"] = self.value_omitted.into();
-        }
-        let mut response = (self.status, Json(json!({ "error": error }))).into_response();
+        let mut response = (self.status, Json(self.json())).into_response();
         put_etag(response.headers_mut(), self.current.map_or(0, |current| current.revision));
         if self.is_transient {
             response.headers_mut().insert(RETRY_AFTER, RETRY_AFTER_S);

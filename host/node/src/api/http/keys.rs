@@ -2,15 +2,16 @@
 //! routes `/get` and `/set` are for quick experiments with a browser or `curl`.
 
 use super::answer::{CONTEXT, Refusal, SESSION, put_token};
+use super::body::read_body;
 use super::conditions::{ReadVerdict, put_etag, read_verdict, write_condition};
 use super::params::{Params, keyspace_and_key, token_of};
-use super::{BODY_TIMEOUT, Called, origin};
+use super::{Called, origin};
 use crate::format::fault::{Fault, Reason};
-use crate::net::{Share, Unread};
+use crate::net::Unread;
 use crate::security::Caller;
 use crate::service::convert::{self, Checker, check};
 use crate::service::handle::Handle;
-use axum::body::{Body, HttpBody};
+use axum::body::Body;
 use axum::extract::State;
 use axum::http::header::{
     CONTENT_RANGE, CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE, X_CONTENT_TYPE_OPTIONS,
@@ -20,8 +21,8 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::{Bytes, BytesMut};
-use futures_util::StreamExt;
+use bytes::Bytes;
+use mks_logic::protocol::answer::Reply;
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::request;
 use mks_proto::context_text;
@@ -29,7 +30,7 @@ use mks_proto::v1::{
     DeleteIfRequest, DeleteRequest, GetRequest, GetResponse, Key, PutIfRequest, PutRequest, ReadOptions, Version,
     WriteOptions, WriteResponse,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// The HTTP header with a version's timestamp, from a hybrid logical clock: Unix milliseconds * 65536 + counter.
 const WRITTEN: HeaderName = HeaderName::from_static("mks-written");
@@ -38,7 +39,7 @@ const EXPIRES_MS: HeaderName = HeaderName::from_static("mks-expires-ms");
 /// The header with the number of a key's concurrent versions, minus one. Absent if the key has a single version.
 const SIBLINGS: HeaderName = HeaderName::from_static("mks-siblings");
 /// Stops browsers from interpreting a stored value as a web page of this node.
-const NO_SNIFFING: (HeaderName, HeaderValue) = (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+pub(super) const NO_SNIFFING: (HeaderName, HeaderValue) = (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
 
 /// The unsupported headers that ask for a conditional or partial write, each with the reason. Ignoring such a header
 /// could overwrite a value that the client meant to keep.
@@ -48,7 +49,8 @@ const UNSUPPORTED: [(HeaderName, &str); 2] = [
 ];
 
 /// The query parameters that every write accepts.
-const WRITE_PARAMS: [&str; 7] = ["w", "durability", "sloppy", "node_confirms", "deadline_ms", "request_id", "retried"];
+pub(super) const WRITE_PARAMS: [&str; 7] =
+    ["w", "durability", "sloppy", "node_confirms", "deadline_ms", "request_id", "retried"];
 
 /// `GET /v1/keyspaces/{keyspace}/keys/{key}?sort=&r=&node_confirms=&deadline_ms=`
 pub(super) async fn get(
@@ -90,7 +92,7 @@ pub(super) async fn put(
         };
         // Validate the key and the write options before reading the value from the request body.
         check(&handle, &caller, |checker| put(checker.preview(), Bytes::new()))?;
-        let value = read_body(&handle, body, handle.limits.value_bytes_max).await?;
+        let value = read_body(&handle, body, "the value", handle.limits.value_bytes_max).await?;
         write(&handle, &caller, |checker| put(checker, value)).await
     };
     answer(&handle, written.await.map(written_json))
@@ -156,7 +158,7 @@ pub(super) async fn set_text(
             // Allow a body of three times the size limits of a key and a value together. Percent-encoding can triple
             // the size of a form.
             let max = 3 * (handle.limits.value_bytes_max + handle.limits.key_bytes_max);
-            let body = read_body(&handle, body, max).await?;
+            let body = read_body(&handle, body, "the value", max).await?;
             if is_form(&headers) && key.is_none() {
                 let mut form = Params::parse(&body, &["key", "value"])?;
                 (key, value) = (form.take("key"), form.take("value"));
@@ -174,15 +176,20 @@ pub(super) async fn set_text(
 async fn read(handle: &Handle, caller: &Caller, request: GetRequest) -> Result<GetResponse, Refusal> {
     let request = check(handle, caller, |checker| checker.get(request))?;
     let signer = handle.signer(&request);
+    Ok(convert::found(call_read(handle, caller, request).await?, &signer)?)
+}
+
+/// Runs a validated read, and charges its reply to the caller.
+pub(super) async fn call_read(handle: &Handle, caller: &Caller, request: request::Request) -> Result<Reply, Fault> {
     let mut reply = handle.call(request).await;
     caller.charge(&reply);
     // Fail if the reply does not fit the memory budget for unread responses. This is only a check: the HTTP body makes
     // the lasting reservation, before this task yields.
     drop(Unread::new(handle.buffer_budget.clone()).hold(&mut reply)?);
-    Ok(convert::found(reply, &signer)?)
+    Ok(reply)
 }
 
-async fn write(
+pub(super) async fn write(
     handle: &Handle,
     caller: &Caller,
     make: impl FnOnce(Checker<'_>) -> Result<request::Request, Fault>,
@@ -197,46 +204,6 @@ async fn write(
         caller.charge(&reply);
     }
     Ok(convert::written(reply, &signer)?)
-}
-
-/// Reads a whole body, and rejects it as soon as it exceeds `max`. If the announced length is too large, nothing is
-/// read.
-pub(super) async fn read_body(handle: &Handle, body: Body, max: usize) -> Result<Bytes, Refusal> {
-    let too_large = |bytes: u64| Fault::from(OpError::TooLarge { what: "the value", bytes, max: max as u64 });
-    let announced = body.size_hint().lower();
-    if announced > max as u64 {
-        return Err(too_large(announced).into());
-    }
-    let collect = async {
-        let mut share = Share::new(handle.buffer_budget.clone());
-        let mut chunks = body.into_data_stream();
-        let mut all = BytesMut::new();
-        let mut first = Bytes::new();
-        while let Some(chunk) = chunks.next().await {
-            let chunk = chunk.map_err(|error| Fault::invalid(format!("the body can't be read: {error}")))?;
-            share.grow(chunk.len())?;
-            if first.is_empty() && all.is_empty() {
-                // Keep the first chunk without copying it. The chunks are copied into one buffer only if a second chunk
-                // arrives.
-                first = chunk;
-            } else {
-                if all.is_empty() {
-                    all.reserve(usize::try_from(announced).unwrap_or(max).max(first.len()));
-                    all.extend_from_slice(&first);
-                }
-                all.extend_from_slice(&chunk);
-            }
-            let read = all.len().max(first.len());
-            if read > max {
-                return Err(Refusal::from(too_large(read as u64)));
-            }
-        }
-        Ok(if all.is_empty() { first } else { all.freeze() })
-    };
-    tokio::time::timeout(BODY_TIMEOUT, collect).await.unwrap_or_else(|_| {
-        let message = format!("the body did not arrive within {} s; send it faster", BODY_TIMEOUT.as_secs());
-        Err(Refusal::new(StatusCode::REQUEST_TIMEOUT, "SLOW_BODY", message))
-    })
 }
 
 fn is_form(headers: &HeaderMap) -> bool {
@@ -294,7 +261,7 @@ fn text_key(key: Option<Bytes>) -> Result<Key, Fault> {
     Ok(Key { partition_key, ..Key::default() })
 }
 
-fn answer(handle: &Handle, result: Result<Response, Refusal>) -> Response {
+pub(super) fn answer(handle: &Handle, result: Result<Response, Refusal>) -> Response {
     result.unwrap_or_else(|refusal| refusal.counted(handle))
 }
 
@@ -353,16 +320,20 @@ fn siblings(found: GetResponse) -> Response {
 }
 
 /// The response to a write. Timestamp and revision are strings, because many JSON parsers lose precision above 2^53.
-fn written_json(written: WriteResponse) -> Response {
+pub(super) fn written_json(written: WriteResponse) -> Response {
+    with_tokens(&written, Json(written_fields(&written)))
+}
+
+pub(super) fn written_fields(written: &WriteResponse) -> Value {
     let timestamp = written.written.to_string();
     let mut json = json!({ "written": timestamp, "acks": written.acks, "hints": written.hints });
     if written.revision != 0 {
         json["revision"] = written.revision.to_string().into();
     }
-    with_tokens(&written, Json(json))
+    json
 }
 
-fn with_tokens(written: &WriteResponse, body: impl IntoResponse) -> Response {
+pub(super) fn with_tokens(written: &WriteResponse, body: impl IntoResponse) -> Response {
     let mut response = body.into_response();
     put_etag(response.headers_mut(), written.revision);
     put_token(response.headers_mut(), CONTEXT, &written.context);

@@ -1,7 +1,7 @@
 //! The handlers for ranges (a page as JSON), scans (JSON lines) and watches (server-sent events).
 
 use super::answer::{Refusal, SESSION, UNBUFFERED, error_json, put_token};
-use super::keys::{query, session_of, write_options};
+use super::keys::{call_read, query, session_of, write_options};
 use super::params::{Params, keyspace_of, range_of, token_of};
 use super::{Called, events, origin};
 use crate::format::fault::Fault;
@@ -39,10 +39,7 @@ pub(super) async fn range(
         let detail = detail(request.show);
         let request = check(&handle, &caller, |checker| checker.range(request))?;
         let signer = handle.signer(&request);
-        let mut reply = handle.call(request).await;
-        caller.charge(&reply);
-        drop(Unread::new(handle.buffer_budget.clone()).hold(&mut reply)?);
-        let page = convert::ranged(reply, &signer)?;
+        let page = convert::ranged(call_read(&handle, &caller, request).await?, &signer)?;
         let items: Vec<Value> = page.items.iter().map(|item| item_json(item, detail)).collect();
         Ok(Json(json!({ "items": items, "count": page.count, "next": token_text(&page.next) })).into_response())
     };
@@ -88,7 +85,7 @@ pub(super) async fn delete_range(
     deleted.await.unwrap_or_else(|refusal: Refusal| refusal.counted(&handle))
 }
 
-/// `GET /v1/keyspaces/{keyspace}/scan?show=&segment=&segments=&next=&limit=&bytes_per_second=`
+/// `GET /v1/keyspaces/{keyspace}/scan?prefix=&show=&segment=&segments=&next=&limit=&bytes_per_second=`
 ///
 /// Sends one line per key, and after each chunk a line with the token that resumes the scan. The last line has the
 /// token `null`, or the error that ended the scan.
@@ -144,7 +141,10 @@ pub(super) async fn watch(
 }
 
 fn detail(show: i32) -> Detail {
-    if show == Show::Unspecified as i32 || show == Show::Values as i32 { Detail::Answer } else { Detail::Keys }
+    match Show::try_from(show) {
+        Ok(Show::Unspecified | Show::Values | Show::States) => Detail::Answer,
+        _ => Detail::Keys,
+    }
 }
 
 fn lines(chunk: Result<(ScanChunk, TokenSigner), Fault>, detail: Detail) -> String {

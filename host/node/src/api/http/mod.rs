@@ -8,9 +8,14 @@ mod answer;
 pub mod params;
 mod origin;
 mod events;
+mod body;
 mod keys;
+mod typed;
+mod batches;
 mod lists;
+mod calls;
 mod admin;
+mod account;
 mod ui;
 mod stray;
 
@@ -28,7 +33,7 @@ use axum::http::header::{ACCEPT, ALLOW, CONTENT_TYPE, VARY, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{MethodRouter, any, get};
+use axum::routing::{MethodRouter, any, get, post, put};
 use axum::{Extension, Router};
 use events::WATCH_ROUTE;
 use hyper::Request;
@@ -48,8 +53,6 @@ use tokio::time::timeout;
 
 /// How long a client may take to send a request's headers, and how long a connection may be idle between requests.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the body of a request may take to arrive.
-const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 const HEADERS_MAX: usize = 64;
 /// The limit for the request line and headers together. A percent-encoded key of 4 KiB fits.
 const HEAD_BYTES_MAX: usize = 64 << 10;
@@ -144,10 +147,15 @@ pub fn routes() -> Vec<(&'static str, MethodRouter<Handle>)> {
         ("/v1/keyspaces/{keyspace}/keys/{key}", get(keys::get).put(keys::put).delete(keys::delete)),
         ("/v1/keyspaces/{keyspace}/range/{key}", get(lists::range).delete(lists::delete_range)),
         ("/v1/keyspaces/{keyspace}/scan", get(lists::scan)),
+        ("/v1/keyspaces/{keyspace}/get", post(batches::get)),
+        ("/v1/keyspaces/{keyspace}/batch", post(batches::write)),
+        ("/v1/keyspaces/{keyspace}/apply/{key}", post(typed::apply)),
+        ("/v1/keyspaces/{keyspace}/view/{key}", get(typed::view)),
+        ("/v1/keyspaces/{keyspace}/state/{key}", put(typed::put_state)),
         (WATCH_ROUTE, get(lists::watch)),
         ("/openapi.json", get(([(CONTENT_TYPE, "application/json")], OPENAPI))),
     ];
-    own.into_iter().chain(admin::routes()).chain(ui::routes()).collect()
+    own.into_iter().chain(admin::routes()).chain(account::routes()).chain(ui::routes()).collect()
 }
 
 fn guarded(route: &'static str, methods: MethodRouter<Handle>) -> MethodRouter<Handle> {
@@ -159,7 +167,8 @@ fn router(handle: Handle, stopping: Stopping) -> Router {
     let served = routes().into_iter().filter(|(path, _)| handle.serves_metrics || *path != "/metrics");
     served
         .fold(Router::new(), |router, (route, methods)| {
-            let methods = guarded(route, methods.fallback(wrong_method));
+            let methods =
+                guarded(route, methods.fallback(move |handle, method, uri| wrong_method(route, handle, method, uri)));
             match &handle.tracer {
                 Some(tracer) => router.route(route, methods.layer(from_fn_with_state((route, tracer.clone()), trace))),
                 None => router.route(route, methods),
@@ -245,12 +254,14 @@ async fn wrong_path(State(handle): State<Handle>, uri: Uri) -> Response {
     Refusal::new(StatusCode::NOT_FOUND, "NO_SUCH_PATH", message).counted(&handle)
 }
 
-async fn wrong_method(State(handle): State<Handle>, method: Method, uri: Uri) -> Response {
-    let allowed = match uri.path() {
+async fn wrong_method(route: &str, State(handle): State<Handle>, method: Method, uri: Uri) -> Response {
+    let allowed = match route.trim_start_matches("/v1/keyspaces/{keyspace}/") {
         "/set" => "GET, HEAD, POST",
-        "/v1/login" => "POST",
-        path if path.starts_with("/v1/") && path.contains("/keys/") => "GET, HEAD, PUT, DELETE",
-        path if path.starts_with("/v1/") && path.contains("/range/") => "GET, HEAD, DELETE",
+        "keys/{key}" => "GET, HEAD, PUT, DELETE",
+        "range/{key}" => "GET, HEAD, DELETE",
+        "get" | "batch" | "apply/{key}" | "/v1/login" | "/v1/account/password" | "/v1/account/tokens" => "POST",
+        "state/{key}" => "PUT",
+        "/v1/account/tokens/{id}" => "DELETE",
         _ => "GET, HEAD",
     };
     let message = format!("{} does not support {method}; use {allowed}", uri.path());

@@ -153,11 +153,22 @@ impl Params {
     /// # Errors
     /// If a parameter is unknown or malformed.
     pub fn scan(query: &[u8], keyspace: String) -> Result<ScanRequest, Fault> {
-        const KNOWN: [&str; 9] =
-            ["show", "segment", "segments", "next", "limit", "bytes_per_second", "r", "node_confirms", "deadline_ms"];
+        const KNOWN: [&str; 10] = [
+            "prefix",
+            "show",
+            "segment",
+            "segments",
+            "next",
+            "limit",
+            "bytes_per_second",
+            "r",
+            "node_confirms",
+            "deadline_ms",
+        ];
         let mut params = Self::parse(query, &KNOWN)?;
         Ok(ScanRequest {
             keyspace,
+            prefix: params.take("prefix").unwrap_or_default(),
             show: params.show()?.into(),
             segment: params.number("segment")?.unwrap_or_default(),
             segments: params.number("segments")?.unwrap_or_default(),
@@ -201,10 +212,13 @@ impl Params {
             None | Some(b"values") => Ok(Show::Values),
             Some(b"keys") => Ok(Show::Keys),
             Some(b"count") => Ok(Show::Count),
+            Some(b"states") => Ok(Show::States),
             Some(b"partition-keys") => Ok(Show::PartitionKeys),
             Some(other) => {
                 let other = String::from_utf8_lossy(other);
-                Err(Fault::invalid(format!("show is {other:?}; it must be values, keys, count or partition-keys")))
+                Err(Fault::invalid(format!(
+                    "show is {other:?}; it must be values, keys, count, states or partition-keys"
+                )))
             }
         }
     }
@@ -250,7 +264,7 @@ pub fn range_of(path: &str) -> Result<(String, Bytes), Fault> {
     parts_of(path, "range")
 }
 
-/// Extracts the keyspace name from a path `/v1/keyspaces/{keyspace}/{what}`, where `what` is `scan` or `watch`.
+/// Extracts the keyspace name from a path `/v1/keyspaces/{keyspace}/{what}`, where `what` is a word like `scan`.
 ///
 /// # Errors
 /// If the path has another form, or the keyspace name is not UTF-8.
@@ -258,7 +272,8 @@ pub fn keyspace_of(path: &str, what: &str) -> Result<String, Fault> {
     parts_of(&format!("{path}/"), what).map(|(keyspace, _)| keyspace)
 }
 
-fn parts_of(path: &str, what: &str) -> Result<(String, Bytes), Fault> {
+/// The keyspace and partition key of a path `/v1/keyspaces/{keyspace}/{what}/{key}`.
+pub(super) fn parts_of(path: &str, what: &str) -> Result<(String, Bytes), Fault> {
     let parts = path.strip_prefix("/v1/keyspaces/").and_then(|rest| rest.split_once(&format!("/{what}/")));
     let wrong = || Fault::invalid(format!("the path is not /v1/keyspaces/KEYSPACE/{what}/KEY"));
     let (keyspace, key) = parts.ok_or_else(wrong)?;

@@ -11,32 +11,50 @@ use futures_util::stream::{BoxStream, Stream, StreamExt as _, try_unfold};
 use mks_logic::cluster::access::{RateLimits, matches_pattern};
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::protocol::answer::{Answer, Reply};
-use mks_logic::protocol::operation::{Access, Operation};
+use mks_logic::protocol::operation::Access;
 use mks_logic::protocol::page::Listed;
+use mks_logic::protocol::request::Request;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// A throttled stream checks its user's limits again after at most this long.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+const OWN_CHANGES_PER_SECOND: u64 = 10;
 
 impl Permit<'_> {
-    /// Applies the user's rate limits to an authorized operation. Also audits the operation if the setting `audit.data`
-    /// lists its keyspace.
-    pub(crate) fn start(&self, operation: &Operation) -> Result<(), Fault> {
+    /// Applies the user's rate limits to the authorized requests of one call, which are admitted or refused together.
+    /// Also audits each request if the setting `audit.data` lists its keyspace.
+    pub(crate) fn start(&self, requests: &[Request]) -> Result<(), Fault> {
+        let operations = || requests.iter().map(|request| &request.operation);
         let cost = || {
             let mut cost = Cost::default();
-            operation.for_each_access(|access| {
-                cost.operations += 1;
-                cost.bytes += access.bytes;
-            });
+            for operation in operations() {
+                operation.for_each_access(|access| {
+                    cost.operations += 1;
+                    cost.bytes += access.bytes;
+                });
+            }
             cost
         };
         self.spend(cost).map_err(|exceeded| self.rate_limited(exceeded))?;
         if !self.caller.security().settings.audit.data.is_empty() {
-            operation.for_each_access(|access| self.audit(access));
+            operations().for_each(|operation| operation.for_each_access(|access| self.audit(access)));
         }
         Ok(())
+    }
+
+    /// Limits how often users change their own accounts. Each change is a log entry, which every node writes to disk.
+    pub(crate) fn start_own_change(&self) -> Result<(), Fault> {
+        let limits = RateLimits { operations_per_second: OWN_CHANGES_PER_SECOND, bytes_per_second: 0 };
+        // No user name has a space, so this bucket is separate from that for the user's data requests.
+        let bucket = format!("{} account", self.user().unwrap_or_default());
+        let admitted =
+            self.caller.security().rates.admit(&bucket, limits, Cost { operations: 1, bytes: 0 }, Instant::now());
+        admitted.map_err(|_| {
+            let message = "too many changes of this account. Nothing was changed; wait a second, then try again";
+            self.caller.refuse(self.caller.source(), Fault::new(Reason::RateLimited, message))
+        })
     }
 
     fn spend(&self, cost: impl FnOnce() -> Cost) -> Result<(), Exceeded> {

@@ -65,8 +65,12 @@ impl<'a> Checker<'a> {
 
     /// Applies rate limits and auditing to a valid request. This is the last step of every validation.
     fn start(self, request: Request) -> Result<Request, Fault> {
-        self.permit.filter(|_| !self.is_preview).map_or(Ok(()), |permit| permit.start(&request.operation))?;
+        self.start_all(std::slice::from_ref(&request))?;
         Ok(request)
+    }
+
+    fn start_all(self, requests: &[Request]) -> Result<(), Fault> {
+        self.permit.filter(|_| !self.is_preview).map_or(Ok(()), |permit| permit.start(requests))
     }
 
     /// Validates and authorizes a put.
@@ -114,6 +118,29 @@ impl<'a> Checker<'a> {
     pub fn get(self, request: v1::GetRequest) -> Result<Request, Fault> {
         let (key, keyspace) = self.key(OperationKind::Get, request.key)?;
         self.read(Operation::Get { key }, request.options.unwrap_or_default(), keyspace)
+    }
+
+    /// Validates and authorizes a get of several keys. Returns one request for each key.
+    ///
+    /// # Errors
+    /// Rejects all keys if one of them is invalid or not permitted.
+    pub fn get_many(self, request: v1::GetManyRequest) -> Result<Vec<Request>, Fault> {
+        let (count, max) = (request.keys.len(), self.limits.batch_items_max);
+        if count == 0 {
+            return Err(Fault::invalid("the request has no keys; send at least one"));
+        }
+        if count > max {
+            let message = format!("the request has {count} keys, the limit is {max}; split it");
+            return Err(Fault::new(Reason::TooLarge, message));
+        }
+        let get = |(position, key)| {
+            let get = v1::GetRequest { key: Some(key), options: request.options.clone() };
+            let at_key = |fault: Fault| Fault { message: format!("key {position}: {}", fault.message), ..fault };
+            Self { is_preview: true, ..self }.get(get).map_err(at_key)
+        };
+        let gets = request.keys.into_iter().enumerate().map(get).collect::<Result<Vec<_>, _>>()?;
+        self.start_all(&gets)?;
+        Ok(gets)
     }
 
     /// Validates and authorizes a query of a CRDT value.
@@ -261,7 +288,7 @@ impl<'a> Checker<'a> {
     }
 
     /// Looks up a keyspace and authorizes the action. Every request uses this lookup, so none can skip authorization.
-    fn keyspace(self, action: impl Into<Action>, name: &str) -> Result<(KeyspaceId, &'a Keyspace), Fault> {
+    pub(crate) fn keyspace(self, action: impl Into<Action>, name: &str) -> Result<(KeyspaceId, &'a Keyspace), Fault> {
         let name = if name.is_empty() { DEFAULT_KEYSPACE } else { name };
         self.permit.map_or(Ok(()), |permit| permit.require(action.into(), name))?;
         if let Some(found) = self.state.keyspace(name) {

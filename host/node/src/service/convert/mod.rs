@@ -18,8 +18,8 @@ use mks_logic::model::time::Hlc;
 use mks_logic::model::version;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_proto::v1::{
-    ApplyResponse, BatchResponse, BatchResult, GetResponse, SessionResult, ViewResponse, WriteResponse, batch_result,
-    session_result,
+    ApplyResponse, BatchResponse, BatchResult, GetResponse, GetResult, SessionResult, ViewResponse, WriteResponse,
+    batch_result, get_result, session_result,
 };
 
 /// Builds the response to a put or a delete.
@@ -52,6 +52,20 @@ pub fn found(reply: Reply, signer: &TokenSigner) -> Result<GetResponse, Fault> {
         },
         _ => Err(Fault::wrong_answer()),
     }
+}
+
+/// Converts the result of one key in a get of several keys.
+pub(crate) fn got(reply: Reply, signer: &TokenSigner) -> GetResult {
+    use get_result::Result;
+    let result = match reply {
+        Ok(Answer::Found { versions, context, .. }) => {
+            let found = get_response(versions, signer.sign(0, context.as_ref()));
+            Result::Found(found.unwrap_or_else(|context| GetResponse { context, ..GetResponse::default() }))
+        }
+        Ok(_) => Result::Error(Fault::wrong_answer().into()),
+        Err(error) => Result::Error(Fault::from(error).into()),
+    };
+    GetResult { result: Some(result) }
 }
 
 /// Builds the response to a batch, with one result per item in request order.

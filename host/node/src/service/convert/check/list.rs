@@ -3,7 +3,7 @@
 use super::{Checker, size};
 use crate::format::cursor;
 use crate::format::fault::{Fault, Reason};
-use crate::service::scan::ScanPlan;
+use crate::service::scan::{Filter, ScanPlan};
 use bytes::Bytes;
 use mks_logic::model::id::PartitionId;
 use mks_logic::protocol::operation::{Operation, OperationKind};
@@ -35,7 +35,7 @@ impl Checker<'_> {
         if show == Show::PartitionKeys {
             return Err(Fault::invalid("a range has one partition key, so it can't list partition keys; use a scan"));
         }
-        let (from, to) = bounds(&prefix, start.as_ref(), end.as_ref())?;
+        let (from, to) = bounds(&prefix, start.as_ref(), end.as_ref());
         let span = Span::of_sort_keys(&key, self.state.partition_bits, &from, to.as_deref());
         let span = self.resume((Span { reverse, ..span }, false), &next)?;
         let listing = Listing { span, show, limit: limit_of(limit)?, scans: false };
@@ -47,7 +47,8 @@ impl Checker<'_> {
     /// # Errors
     /// Fails if the request is invalid or not permitted.
     pub fn scan(self, request: v1::ScanRequest) -> Result<ScanPlan, Fault> {
-        let v1::ScanRequest { keyspace, show, segment, segments, next, limit, options, bytes_per_second } = request;
+        let v1::ScanRequest { keyspace, show, segment, segments, next, limit, options, bytes_per_second, prefix } =
+            request;
         let (id, keyspace) = self.keyspace(OperationKind::Scan, &keyspace)?;
         let partitions = self.segment(segment, segments)?;
         for (what, number) in [("limit", limit), ("bytes_per_second", bytes_per_second)] {
@@ -66,9 +67,14 @@ impl Checker<'_> {
             span = Span::of_partition(id, PartitionId(partition));
             span.start = boundary.max(span.start);
         }
-        let listing = Listing { span, show: show_of(show)?, limit: LIMIT_MAX, scans: true };
+        size("the prefix", prefix.len(), self.limits.key_bytes_max)?;
+        let show = show_of(show)?;
+        let filter = (!prefix.is_empty()).then_some(Filter { prefix, show, partition_bits: self.state.partition_bits });
+        // A filter needs the keys in order to count them.
+        let show = if filter.is_some() && show == Show::Count { Show::Keys } else { show };
+        let listing = Listing { span, show, limit: LIMIT_MAX, scans: true };
         let request = self.read(Operation::List(listing), options.unwrap_or_default(), keyspace)?;
-        Ok(ScanPlan { keyspace: id, request, partitions, limit: limit.unwrap_or(u64::MAX), bytes_per_second })
+        Ok(ScanPlan { keyspace: id, request, partitions, limit: limit.unwrap_or(u64::MAX), bytes_per_second, filter })
     }
 
     /// Returns the partitions that one reader of a parallel scan must read. Divides all partitions into `segments`
@@ -125,18 +131,11 @@ pub(super) fn limit_of(limit: Option<u32>) -> Result<u32, Fault> {
     }
 }
 
-/// The inclusive lower bound and the exclusive upper bound of a range's sort keys.
-fn bounds(prefix: &Bytes, start: Option<&Bytes>, end: Option<&Bytes>) -> Result<(Bytes, Option<Bytes>), Fault> {
+/// The inclusive lower bound and the exclusive upper bound of a range's sort keys. They are equal if the range is empty.
+fn bounds(prefix: &Bytes, start: Option<&Bytes>, end: Option<&Bytes>) -> (Bytes, Option<Bytes>) {
     let from = start.map_or(prefix, |start| start.max(prefix)).clone();
     let to = prefix_end(prefix).into_iter().chain(end.cloned()).min();
-    if to.as_ref().is_none_or(|to| from < *to) {
-        return Ok((from, to));
-    }
-    let [from, to] = [from, to.unwrap_or_default()].map(|bound| String::from_utf8_lossy(&bound).into_owned());
-    Err(Fault::invalid(format!(
-        "these bounds contradict each other: no sort key is {from:?} or greater and less than {to:?}. `start` is the \
-         lower bound also when reading backwards"
-    )))
+    (from.clone(), to.map(|to| to.max(from)))
 }
 
 /// The smallest byte string that is greater than every key with `prefix`. `None` if the prefix is empty or all `0xff`.
@@ -154,14 +153,14 @@ mod tests {
     #[test]
     fn prefix_start_and_end_are_intersected() {
         let of = |prefix: &'static str, start: Option<&'static str>, end: Option<&'static str>| {
-            bounds(&prefix.into(), start.map(Bytes::from).as_ref(), end.map(Bytes::from).as_ref()).ok()
+            bounds(&prefix.into(), start.map(Bytes::from).as_ref(), end.map(Bytes::from).as_ref())
         };
-        let is = |from: &'static str, to: Option<&'static str>| Some((from.into(), to.map(Bytes::from)));
+        let is = |from: &'static str, to: Option<&'static str>| (from.into(), to.map(Bytes::from));
         assert_eq!(of("", None, None), is("", None));
         assert_eq!(of("2026-", None, None), is("2026-", Some("2026.")));
         assert_eq!(of("2026-", Some("2026-03"), Some("2027")), is("2026-03", Some("2026.")));
-        assert_eq!(of("", Some("b"), Some("a")), None);
-        assert_eq!(of("a", Some("b"), None), None);
+        assert_eq!(of("", Some("b"), Some("a")), is("b", Some("b")));
+        assert_eq!(of("a", Some("c"), None), is("c", Some("c")));
         assert_eq!((prefix_end(b"a\xff\xff"), prefix_end(b"\xff")), (Some("b".into()), None));
     }
 }

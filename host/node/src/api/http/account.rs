@@ -1,0 +1,143 @@
+//! The HTTP handlers for a user's own account: the login, the password and API tokens.
+
+use super::answer::Refusal;
+use super::body::read_body;
+use super::calls::{request, respond};
+use super::{Called, origin};
+use crate::api::grpc::AccessService;
+use crate::format::fault::Fault;
+use crate::format::input;
+use crate::security::Caller;
+use crate::service::handle::Handle;
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{HeaderMap, Uri};
+use axum::response::Response;
+use axum::routing::{MethodRouter, delete, get, post};
+use mks_proto::v1::access_server::Access;
+use mks_proto::v1::{
+    AccountRequest, ChangeAccessResponse, ChangePasswordRequest, CreateTokenRequest, RevokeTokenRequest,
+};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use std::sync::Arc;
+
+const BODY_BYTES_MAX: usize = 16 << 10;
+
+pub(super) fn routes() -> [(&'static str, MethodRouter<Handle>); 5] {
+    [
+        ("/v1/login", post(login)),
+        ("/v1/account", get(account)),
+        ("/v1/account/password", post(change_password)),
+        ("/v1/account/tokens", post(create_token)),
+        ("/v1/account/tokens/{id}", delete(revoke_token)),
+    ]
+}
+
+/// `POST /v1/login`: exchanges a password for a token.
+async fn login(State(handle): State<Handle>, Extension(caller): Called, headers: HeaderMap, body: Body) -> Response {
+    #[derive(Deserialize)]
+    struct Login {
+        user: String,
+        password: String,
+    }
+    let answer = async {
+        let form = r#"{"user": "NAME", "password": "PASSWORD"}"#;
+        let Login { user, password } = read_json(&handle, &headers, body, form).await?;
+        Ok(respond("LoginResponse", caller.log_in(user, &password).await.map(tonic::Response::new)))
+    };
+    answer.await.unwrap_or_else(|refusal: Refusal| refusal.counted(&handle))
+}
+
+/// `GET /v1/account`
+async fn account(State(handle): State<Handle>, Extension(caller): Called) -> Response {
+    respond("AccountResponse", AccessService::new(handle).account(request(caller, AccountRequest {})).await)
+}
+
+/// `POST /v1/account/password`
+async fn change_password(
+    State(handle): State<Handle>,
+    Extension(caller): Called,
+    headers: HeaderMap,
+    body: Body,
+) -> Response {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Passwords {
+        old_password: String,
+        new_password: String,
+    }
+    audited(&caller, async {
+        let form = r#"{"old_password": "OLD", "new_password": "NEW"}"#;
+        let Passwords { old_password, new_password } = read_json(&handle, &headers, body, form).await?;
+        let request = request(Arc::clone(&caller), ChangePasswordRequest { old_password, new_password });
+        Ok(AccessService::new(handle).change_password(request).await?)
+    })
+    .await
+}
+
+/// `POST /v1/account/tokens`
+async fn create_token(
+    State(handle): State<Handle>,
+    Extension(caller): Called,
+    headers: HeaderMap,
+    body: Body,
+) -> Response {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Settings {
+        lifetime_ms: u64,
+        #[serde(default)]
+        roles: Vec<String>,
+    }
+    audited(&caller, async {
+        let form = r#"{"lifetime_ms": 86400000}, with an optional list "roles""#;
+        let Settings { lifetime_ms, roles } = read_json(&handle, &headers, body, form).await?;
+        let request = request(Arc::clone(&caller), CreateTokenRequest { roles, lifetime_ms });
+        Ok(AccessService::new(handle).create_token(request).await?)
+    })
+    .await
+}
+
+/// `DELETE /v1/account/tokens/{id}`
+async fn revoke_token(
+    State(handle): State<Handle>,
+    Extension(caller): Called,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Response {
+    audited(&caller, async {
+        origin::check(&headers, &handle.http_origins)?;
+        let id = uri.path().rsplit('/').next().unwrap_or_default().to_owned();
+        Ok(AccessService::new(handle).revoke_token(request(Arc::clone(&caller), RevokeTokenRequest { id })).await?)
+    })
+    .await
+}
+
+/// Runs a change of an account, and records its outcome in the audit log.
+async fn audited(
+    caller: &Arc<Caller>,
+    change: impl Future<Output = Result<tonic::Response<ChangeAccessResponse>, Refusal>>,
+) -> Response {
+    let record = caller.change_record();
+    let answer = change.await;
+    if let Some(mut record) = record {
+        answer.as_ref().map_or_else(|refusal| refusal.reason, |_| "OK").clone_into(&mut record.outcome);
+    }
+    respond("ChangeAccessResponse", answer)
+}
+
+/// Reads a body with a JSON object. `form` is an example of that object.
+async fn read_json<T: DeserializeOwned>(
+    handle: &Handle,
+    headers: &HeaderMap,
+    body: Body,
+    form: &str,
+) -> Result<T, Refusal> {
+    origin::check(headers, &handle.http_origins)?;
+    let body = read_body(handle, body, "the body", BODY_BYTES_MAX).await?;
+    // Discard the JSON parser's error message, which could quote a password.
+    let object = str::from_utf8(&body).ok().and_then(|text| input::object(text.trim_start_matches('\u{feff}')).ok());
+    Ok(object.ok_or_else(|| Fault::invalid(format!("the body must be like {form}")))?)
+}

@@ -1,0 +1,151 @@
+//! The HTTP handlers that read or write several keys of one keyspace. A request body is a JSON array, or JSON lines.
+
+use super::answer::{Refusal, SESSION, put_token};
+use super::body::read_body;
+use super::keys::{WRITE_PARAMS, answer, query, session_of, write_options, written_fields};
+use super::params::{Params, keyspace_of};
+use super::{Called, origin};
+use crate::format::fault::{Fault, Reason};
+use crate::format::input;
+use crate::format::items::{self, Detail, token_text};
+use crate::net::Unread;
+use crate::service::convert::{self, check};
+use crate::service::get_many::get_many;
+use crate::service::handle::Handle;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{HeaderMap, Uri};
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use bytes::Bytes;
+use mks_logic::protocol::operation::OperationKind;
+use mks_proto::v1::{
+    BatchIfRequest, BatchResult, GetManyRequest, GetResponse, GetResult, Item, Key, ReadOptions, batch_result,
+    get_result,
+};
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+/// How many times larger than the node's limit for a batch its JSON may be. Base64 and escapes need the extra room.
+const JSON_GROWTH: usize = 2;
+
+/// `POST /v1/keyspaces/{keyspace}/get?r=&node_confirms=&deadline_ms=`. The body lists the keys.
+pub(super) async fn get(
+    State(handle): State<Handle>,
+    Extension(caller): Called,
+    Extension(unread): Extension<Arc<Unread>>,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Body,
+) -> Response {
+    let found = async {
+        let keyspace = keyspace_of(uri.path(), "get")?;
+        let mut params = Params::parse(query(&uri), &["r", "node_confirms", "deadline_ms"])?;
+        let options = Some(ReadOptions { session: session_of(&headers)?, ..params.read_options()? });
+        check(&handle, &caller, |checker| checker.preview().keyspace(OperationKind::Get, &keyspace).map(drop))?;
+        let keys = read_list(&handle, body, "key", |text| input::key(text, &keyspace)).await?;
+        let got = get_many(&handle, (&caller, unread), GetManyRequest { keys: keys.clone(), options }, None).await?;
+        let remaining = keys.len() - got.results.len();
+        let items: Vec<Value> = keys.into_iter().zip(got.results).map(got_json).collect();
+        Ok(with_session(json!({ "items": items, "remaining": remaining }), &got.session))
+    };
+    answer(&handle, found.await)
+}
+
+/// `POST /v1/keyspaces/{keyspace}/batch?ttl_ms=&expires_ms=` and [`WRITE_PARAMS`]. The body lists puts and deletes.
+pub(super) async fn write(
+    State(handle): State<Handle>,
+    Extension(caller): Called,
+    Extension(unread): Extension<Arc<Unread>>,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Body,
+) -> Response {
+    let written = async {
+        origin::check(&headers, &handle.http_origins)?;
+        let keyspace = keyspace_of(uri.path(), "batch")?;
+        let mut params = Params::parse(query(&uri), &[&["ttl_ms", "expires_ms"][..], &WRITE_PARAMS].concat())?;
+        let options = Some(write_options(&mut params, &headers)?);
+        check(&handle, &caller, |checker| checker.preview().keyspace(OperationKind::Put, &keyspace).map(drop))?;
+        let items = read_list(&handle, body, "item", |text| input::write(text, &keyspace)).await?;
+        let (disclosure, request) = check(&handle, &caller, |checker| {
+            let request = checker.batch_if(BatchIfRequest { items, options })?;
+            Ok((checker.disclosure(&request, usize::MAX), request))
+        })?;
+        let signer = handle.signer(&request);
+        let mut reply = handle.call(request).await;
+        disclosure.apply(&mut reply);
+        drop(unread.hold(&mut reply)?);
+        caller.charge(&reply);
+        let batch = convert::batch(reply, &signer)?;
+        let results: Vec<Value> = batch.results.into_iter().map(result_json).collect();
+        let failed = results.iter().filter(|result| result.get("error").is_some()).count();
+        Ok(with_session(json!({ "results": results, "failed": failed }), &batch.session))
+    };
+    answer(&handle, written.await)
+}
+
+/// Reads a body that lists elements, and parses each one. `what` names an element in errors.
+async fn read_list<T>(
+    handle: &Handle,
+    body: Body,
+    what: &str,
+    parse: impl Fn(&str) -> Result<T, String>,
+) -> Result<Vec<T>, Refusal> {
+    let body = read_body(handle, body, "the body", JSON_GROWTH * handle.limits.batch_bytes_max).await?;
+    let max = handle.limits.batch_items_max;
+    let (texts, count) = input::elements(&body, max).map_err(|error| {
+        Fault::invalid(format!("the body is neither a JSON array nor JSON lines: {error}. Nothing was done"))
+    })?;
+    if count > max {
+        return Err(Fault::new(
+            Reason::TooLarge,
+            format!("the body has {count} {what}s, the limit is {max}; split it"),
+        )
+        .into());
+    }
+    let parse = |(position, text)| {
+        parse(text).map_err(|reason| Fault::invalid(format!("{what} {position}: {reason}. Nothing was done")).into())
+    };
+    texts.into_iter().enumerate().map(parse).collect()
+}
+
+/// Formats one key of a get like an item of a range. An absent key or an error takes the place of the value.
+fn got_json((Key { partition_key, sort_key, .. }, GetResult { result }): (Key, GetResult)) -> Value {
+    let item = |record| items::json(&Item { partition_key, sort_key, record, value_bytes: 0 }, Detail::Answer);
+    match result {
+        Some(get_result::Result::Found(found @ GetResponse { version: Some(_), .. })) => item(Some(found)),
+        Some(get_result::Result::Found(GetResponse { context, .. })) => {
+            let mut item = item(None);
+            item["absent"] = true.into();
+            with_context(item, &context)
+        }
+        Some(get_result::Result::Error(detail)) => {
+            let mut item = item(None);
+            item["error"] = Refusal::from(detail).json()["error"].take();
+            item
+        }
+        None => Refusal::from(Fault::wrong_answer()).json(),
+    }
+}
+
+fn result_json(BatchResult { result }: BatchResult) -> Value {
+    match result {
+        Some(batch_result::Result::Written(written)) => with_context(written_fields(&written), &written.context),
+        Some(batch_result::Result::Error(detail)) => Refusal::from(detail).json(),
+        None => Refusal::from(Fault::wrong_answer()).json(),
+    }
+}
+
+fn with_context(mut json: Value, context: &Bytes) -> Value {
+    if let Some(text) = token_text(context) {
+        json["context"] = text.into();
+    }
+    json
+}
+
+fn with_session(json: Value, session: &Bytes) -> Response {
+    let mut response = Json(json).into_response();
+    put_token(response.headers_mut(), SESSION, session);
+    response
+}

@@ -1,0 +1,40 @@
+//! Serves gRPC methods over HTTP. The responses use protobuf's JSON mapping.
+
+use super::answer::Refusal;
+use crate::format::fault::Fault;
+use crate::security::Caller;
+use axum::Json;
+use axum::http::header::CACHE_CONTROL;
+use axum::response::{IntoResponse, Response};
+use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
+use serde_json::Value;
+use std::sync::{Arc, LazyLock};
+
+static CONTRACTS: LazyLock<DescriptorPool> =
+    LazyLock::new(|| DescriptorPool::decode(mks_proto::FILE_DESCRIPTOR_SET).expect("the build has compiled them"));
+
+/// Wraps a message as a gRPC request of `caller`.
+pub(super) fn request<M>(caller: Arc<Caller>, message: M) -> tonic::Request<M> {
+    let mut request = tonic::Request::new(message);
+    request.extensions_mut().insert(caller);
+    request
+}
+
+/// Responds with the result of a gRPC method, whose message type is `name`.
+pub(super) fn respond(
+    name: &str,
+    answer: Result<tonic::Response<impl prost::Message>, impl Into<Refusal>>,
+) -> Response {
+    let json = |message: tonic::Response<_>| json(name, message.get_ref()).ok_or_else(|| Fault::wrong_answer().into());
+    match answer.map_err(Into::into).and_then(json) {
+        Ok(json) => ([(CACHE_CONTROL, "no-store")], Json(json)).into_response(),
+        Err(refusal) => refusal.into_response(),
+    }
+}
+
+fn json(name: &str, message: &impl prost::Message) -> Option<Value> {
+    let descriptor = CONTRACTS.get_message_by_name(&format!("mks.v1.{name}"))?;
+    let message = DynamicMessage::decode(descriptor, message.encode_to_vec().as_slice()).ok()?;
+    let options = SerializeOptions::new().use_proto_field_name(true).skip_default_fields(false);
+    message.serialize_with_options(serde_json::value::Serializer, &options).ok()
+}

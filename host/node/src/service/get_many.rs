@@ -1,0 +1,71 @@
+//! Reads several keys in one call. Each key is an ordinary get, with its own quorum and read repair.
+//!
+//! The gets run in waves. The sizes of the results so far decide the size of the next wave, so a node reads few large
+//! values that it has no room to return.
+
+use crate::format::fault::Fault;
+use crate::net::Unread;
+use crate::security::Caller;
+use crate::service::convert::{self, check};
+use crate::service::handle::Handle;
+use futures_util::future::join_all;
+use mks_logic::protocol::answer::Answer;
+use mks_logic::protocol::request::Request;
+use mks_proto::v1::{GetManyRequest, GetManyResponse};
+use prost::Message as _;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The size limit of all results together. It keeps a response below the 4 MiB that gRPC libraries accept by default.
+const RESULTS_BYTES_MAX: usize = 3 << 20;
+const FIRST_WAVE: usize = 16;
+const WAVE_MAX: usize = 128;
+
+/// Reads the keys in order, until all are read or the response is full. `timeout` is the transport's limit for the
+/// call.
+///
+/// # Errors
+/// If the request is invalid or not permitted, or the node has no memory for the first result.
+pub(crate) async fn get_many(
+    handle: &Handle,
+    (caller, unread): (&Caller, Arc<Unread>),
+    request: GetManyRequest,
+    timeout: Option<Duration>,
+) -> Result<GetManyResponse, Fault> {
+    let begun = Instant::now();
+    let gets = check(handle, caller, |checker| checker.within(timeout).get_many(request))?;
+    let mut session = gets.first().and_then(|get| get.session.clone());
+    let read = async |mut get: Request| {
+        let allowed_ms = get.deadline_ms.unwrap_or(handle.limits.deadline_default_ms);
+        get.deadline_ms = Some(allowed_ms.saturating_sub(begun.elapsed().as_millis() as u64).max(1));
+        (get.operation.key().cloned(), handle.signer(&get), handle.call(get).await)
+    };
+    let (mut gets, mut wave) = (gets.into_iter(), FIRST_WAVE);
+    let (mut results, mut reservations, mut bytes) = (Vec::new(), Vec::new(), 0);
+    'waves: while gets.len() > 0 {
+        for (key, signer, mut reply) in join_all(gets.by_ref().take(wave).map(&read)).await {
+            caller.charge(&reply);
+            match Arc::clone(&unread).hold(&mut reply) {
+                Ok(reservation) => reservations.push(reservation),
+                Err(fault) if results.is_empty() => return Err(fault),
+                Err(_) => break 'waves,
+            }
+            if let (Some(session), Some(key), Ok(Answer::Found { latest, .. })) = (&mut session, key, &reply) {
+                session.read(&key, *latest);
+            }
+            let result = convert::got(reply, &signer);
+            bytes += result.encoded_len();
+            if bytes > RESULTS_BYTES_MAX && !results.is_empty() {
+                break 'waves;
+            }
+            results.push(result);
+        }
+        let mean_bytes = bytes.div_ceil(results.len()).max(1);
+        wave = (RESULTS_BYTES_MAX.saturating_sub(bytes) / mean_bytes).min(WAVE_MAX);
+        if wave == 0 {
+            break;
+        }
+    }
+    let session = session.map(|session| handle.tokens.sign_session(handle.state.load().cluster, &session));
+    Ok(GetManyResponse { results, session: session.unwrap_or_default() })
+}
