@@ -14,8 +14,8 @@ use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{
     ApplyRequest, ApplyResponse, BatchIfRequest, BatchRequest, BatchResponse, DeleteIfRequest, DeleteRangeRequest,
-    DeleteRangeResponse, DeleteRequest, GetRequest, GetResponse, PutIfRequest, PutRequest, PutStateRequest,
-    RangeRequest, RangeResponse, ViewRequest, ViewResponse, WriteResponse,
+    DeleteRangeResponse, DeleteRequest, GetManyRequest, GetRequest, GetResponse, GetResult, PutIfRequest, PutRequest,
+    PutStateRequest, RangeRequest, RangeResponse, ViewRequest, ViewResponse, WriteResponse,
 };
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -113,6 +113,40 @@ impl Client {
     /// When too few replicas answered, or no node did.
     pub async fn get_siblings(&self, request: GetRequest) -> Result<Siblings, Error> {
         self.get(request).await.map(Siblings::from)
+    }
+
+    /// Reads up to 1,000 keys, and returns one result for each key. Some can fail while others are read. If the values
+    /// do not fit into one response, the client makes several calls.
+    ///
+    /// # Errors
+    /// When a key is invalid, or no node answered.
+    pub async fn get_many(&self, mut request: GetManyRequest) -> Result<Vec<GetResult>, Error> {
+        let mut session = match &self.session {
+            Some(session) => Some(session.lock().await),
+            None => None,
+        };
+        let options = request.options.get_or_insert_default();
+        options.deadline_ms = options.deadline_ms.or(self.deadline_ms);
+        let (deadline, mut results) = (options.deadline_ms.map(Duration::from_millis), Vec::new());
+        while !request.keys.is_empty() {
+            if let Some(token) = &session {
+                request.options.get_or_insert_default().session = Bytes::clone(token);
+            }
+            let ask = |mut kv: KvClient<Channel>| {
+                let request = request.clone();
+                async move { kv.get_many(request).await }
+            };
+            let got = self.kv(Retry::Read, deadline, ask).await?;
+            if !(1..=request.keys.len()).contains(&got.results.len()) {
+                return Err(mismatch().into());
+            }
+            if let Some(token) = &mut session {
+                **token = Bytes::copy_from_slice(&got.session);
+            }
+            request.keys.drain(..got.results.len());
+            results.extend(got.results);
+        }
+        Ok(results)
     }
 
     /// Puts and deletes several keys. Each item has a result of its own: some can fail while others are written.

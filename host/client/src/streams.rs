@@ -6,11 +6,11 @@ use crate::credentials::Channel;
 use crate::error::{Attempt, Change, Error, is_unfinished};
 use bytes::Bytes;
 use mks_proto::v1::kv_client::KvClient;
-use mks_proto::v1::{RangeRequest, RangeResponse, ScanRequest, ScanResponse, WatchRequest, WatchResponse};
+use mks_proto::v1::{ErrorDetail, RangeRequest, RangeResponse, ScanRequest, ScanResponse, WatchRequest, WatchResponse};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
-use tonic::{Response, Status, Streaming};
+use tonic::{Code, Response, Status, Streaming};
 
 /// How long the client tries to reopen a broken stream, and the pause between two attempts.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
@@ -83,6 +83,12 @@ impl Scan {
             self.request.options.get_or_insert_default().session = token;
         }
         let part = self.stream.next(&self.request, |mut kv, request| async move { kv.scan(request).await }).await?;
+        if !self.request.prefix.is_empty() && !part.filtered {
+            self.stream.open = None;
+            let message = "this node runs a release that can't scan by prefix; upgrade it, or ask another node".into();
+            let (code, reason) = (Code::FailedPrecondition as u32, "NOT_UPGRADED".into());
+            return Err(Error::Refused(Box::new(ErrorDetail { code, reason, message, ..ErrorDetail::default() })));
+        }
         self.request.next = part.next.clone();
         self.request.limit = self.request.limit.map(|limit| limit.saturating_sub(part.count));
         self.ended = part.next.is_empty() || self.request.limit == Some(0);
