@@ -2,16 +2,16 @@
 
 use crate::data::WriteArgs;
 use crate::failure::{Failure, detail_json};
-use crate::json_lines::{LINE_BYTES_MAX, either};
+use crate::json_lines::LINE_BYTES_MAX;
 use crate::output::{Output, progress};
 use crate::units;
 use anyhow::Context as _;
 use bytes::Bytes;
 use clap::Args;
+use mks::format::input;
 use mks_client::Client;
 use mks_proto::v1::batch_result::Result as ItemResult;
-use mks_proto::v1::{BatchItem, BatchRequest, BatchResult, ErrorDetail, Key};
-use serde::Deserialize;
+use mks_proto::v1::{BatchIfItem, BatchIfRequest, BatchRequest, BatchResult, ErrorDetail};
 use serde_json::json;
 use std::io::{BufRead as _, BufReader, Read};
 use std::path::PathBuf;
@@ -27,6 +27,8 @@ const FORMAT: &str = r#"Each line is one JSON object, a put with a value or a de
   {"put": "user:2", "sort": "2024-05-01", "value_base64": "AAEC"}
   {"delete": "user:3"}
 "sort" is the sort key. In causal keyspaces "context" is the token from `mks get --json`. For keys that are not text: "put_base64", "delete_base64", "sort_base64".
+"expires_ms" is the expiry time in Unix milliseconds. In linearizable keyspaces, a line may have one condition:
+"if_absent": true, "if_present": true, or "if_revision": "REVISION".
 Empty lines are skipped. Items are independent: there is no atomicity across keys. The exit code is 1 if any item
 failed, and 4 if every failed item lacked answers of owners."#;
 
@@ -51,48 +53,10 @@ pub(super) struct BatchArgs {
     write: WriteArgs,
 }
 
-/// The JSON fields of one input line.
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-struct Line {
-    put: Option<String>,
-    put_base64: Option<String>,
-    delete: Option<String>,
-    delete_base64: Option<String>,
-    sort: Option<String>,
-    sort_base64: Option<String>,
-    value: Option<String>,
-    value_base64: Option<String>,
-    context: Option<String>,
-}
-
-/// Parses one input line into a put or a delete.
-fn parse(text: &str, keyspace: &str) -> Result<BatchItem, String> {
-    let line: Line = serde_json::from_str(text).map_err(|error| error.to_string())?;
-    let put = either(line.put, line.put_base64, "put")?;
-    let delete = either(line.delete, line.delete_base64, "delete")?;
-    let value = either(line.value, line.value_base64, "value")?;
-    let sort_key = either(line.sort, line.sort_base64, "sort")?.unwrap_or_default();
-    let context = line.context.map(|text| units::context(&text)).transpose()?.unwrap_or_default();
-    let (partition_key, value) = match (put, delete, value) {
-        (Some(key), None, Some(value)) => (key, Some(value)),
-        (Some(_), None, None) => return Err("a put needs \"value\" or \"value_base64\"".to_owned()),
-        (None, Some(key), None) => (key, None),
-        (None, Some(_), Some(_)) => return Err("a delete has no value".to_owned()),
-        _ => return Err("needs either \"put\" or \"delete\" with a key".to_owned()),
-    };
-    Ok(BatchItem {
-        key: Some(Key { keyspace: keyspace.to_owned(), partition_key, sort_key }),
-        value,
-        context,
-        expires_ms: None,
-    })
-}
-
 /// The items of one request, with the line that each came from.
 #[derive(Default)]
 struct Chunk {
-    items: Vec<BatchItem>,
+    items: Vec<BatchIfItem>,
     lines: Vec<u64>,
     bytes: usize,
 }
@@ -105,7 +69,7 @@ struct Reader<R> {
     keyspace: String,
     items_max: usize,
     /// The item that did not fit into the previous chunk, with its line number and size.
-    held_back: Option<(u64, BatchItem, usize)>,
+    held_back: Option<(u64, BatchIfItem, usize)>,
 }
 
 impl<R: Read> Reader<R> {
@@ -131,7 +95,7 @@ impl<R: Read> Reader<R> {
         Ok(chunk)
     }
 
-    fn next_item(&mut self) -> anyhow::Result<Option<(u64, BatchItem, usize)>> {
+    fn next_item(&mut self) -> anyhow::Result<Option<(u64, BatchIfItem, usize)>> {
         let mut text = String::new();
         loop {
             text.clear();
@@ -147,9 +111,10 @@ impl<R: Read> Reader<R> {
             if text.trim().is_empty() {
                 continue;
             }
-            let item = parse(text.trim(), &self.keyspace).map_err(|reason| anyhow::anyhow!("line {line}: {reason}"))?;
-            let key = item.key.as_ref().map_or(0, |key| key.partition_key.len() + key.sort_key.len());
-            let bytes = key + item.value.as_ref().map_or(0, Bytes::len);
+            let item = input::write(text.trim(), &self.keyspace);
+            let item = item.map_err(|reason| anyhow::anyhow!("line {line}: {reason}"))?;
+            let key = item.item.iter().flat_map(|item| &item.key).flat_map(|key| [&key.partition_key, &key.sort_key]);
+            let bytes = key.chain(item.item.iter().flat_map(|item| &item.value)).map(Bytes::len).sum();
             return Ok(Some((line, item, bytes)));
         }
     }
@@ -212,8 +177,15 @@ pub(super) async fn batch(client: &Client, args: &BatchArgs, output: &Output) ->
         if chunk.items.is_empty() {
             break;
         }
-        let request = BatchRequest { items: chunk.items, options: Some(options.clone()) };
-        let response = client.batch(request).await.inspect_err(|_| {
+        let (items, options) = (chunk.items, Some(options.clone()));
+        // Nodes of earlier releases know only the call without conditions.
+        let response = if items.iter().any(|item| item.condition.is_some()) {
+            client.batch_if(BatchIfRequest { items, options }).await
+        } else {
+            let items = items.into_iter().filter_map(|item| item.item).collect();
+            client.batch(BatchRequest { items, options }).await
+        };
+        let response = response.inspect_err(|_| {
             output.remark(&format!(
                 "stopped at line {}; {} items of earlier lines were written",
                 chunk.lines[0], tally.written
@@ -261,35 +233,6 @@ mod tests {
     fn reader(text: &str, items_max: usize) -> Reader<&[u8]> {
         let input = BufReader::with_capacity(4 * REQUEST_BYTES_MAX, text.as_bytes());
         Reader { input, line: 0, keyspace: "k".to_owned(), items_max, held_back: None }
-    }
-
-    #[test]
-    fn a_line_is_a_put_or_a_delete() {
-        let item = parse(r#"{"put": "a", "sort": "s", "value": "1"}"#, "k").unwrap();
-        let key = item.key.unwrap();
-        assert_eq!((key.keyspace.as_str(), &key.partition_key[..], &key.sort_key[..]), ("k", &b"a"[..], &b"s"[..]));
-        assert_eq!(item.value.as_deref(), Some(&b"1"[..]));
-        let item = parse(r#"{"delete_base64": "/wA="}"#, "k").unwrap();
-        assert_eq!((&item.key.unwrap().partition_key[..], item.value), (&[0xff, 0][..], None));
-        assert_eq!(parse(r#"{"put": "a", "value": ""}"#, "k").unwrap().value.as_deref(), Some(&b""[..]));
-    }
-
-    #[test]
-    fn an_invalid_line_is_rejected_with_the_reason() {
-        for (line, piece) in [
-            ("{}", "either \"put\" or \"delete\""),
-            (r#"{"put": "a"}"#, "a put needs \"value\""),
-            (r#"{"delete": "a", "value": "1"}"#, "a delete has no value"),
-            (r#"{"put": "a", "delete": "a"}"#, "either"),
-            (r#"{"put": "a", "put_base64": "YQ==", "value": ""}"#, "can't be combined"),
-            (r#"{"put": "a", "value_base64": "?"}"#, "not base64"),
-            (r#"{"put": "a", "value": 1}"#, "invalid type"),
-            (r#"{"put": "a", "valeu": "1"}"#, "unknown field `valeu`"),
-            ("put a 1", "expected"),
-        ] {
-            let error = parse(line, "k").unwrap_err();
-            assert!(error.contains(piece), "{line}: {error}");
-        }
     }
 
     #[test]

@@ -64,6 +64,9 @@ pub(super) struct RangeArgs {
 /// `mks list`
 #[derive(Clone, Debug, Args)]
 pub(super) struct ListArgs {
+    /// Only partition keys that begin with this text. The nodes still read the whole keyspace
+    #[arg(long, value_name = "TEXT", default_value = "")]
+    prefix: String,
     /// Show each partition key once
     #[arg(long, conflicts_with = "count")]
     partition_keys: bool,
@@ -91,6 +94,11 @@ pub(super) async fn range(client: &Client, args: &RangeArgs, output: &Output) ->
         next: page.next.clone().unwrap_or_default(),
         options: Some(page.read.options()),
     };
+    if matches!((&args.start, &args.end), (Some(start), Some(end)) if start > end) && !output.is_json() {
+        output.remark(
+            "the range is empty, because --start is above --end; --start is the lower bound also with --reverse",
+        );
+    }
     let (mut shown, mut count) = (0, 0);
     loop {
         request.limit = Some((page.limit - shown).min(u64::from(PAGE_ITEMS)) as u32);
@@ -113,6 +121,7 @@ pub(super) async fn list(client: &Client, args: &ListArgs, output: &Output) -> R
     };
     let mut scan = client.scan(ScanRequest {
         keyspace: page.keyspace.clone(),
+        prefix: Bytes::copy_from_slice(args.prefix.as_bytes()),
         show: show.into(),
         next: page.next.clone().unwrap_or_default(),
         limit: (!page.count).then_some(page.limit),

@@ -135,6 +135,23 @@ async fn http_has_etags_and_answers_412_if_a_precondition_fails() {
     assert_eq!(curl(&[&plain]).status, 404);
 }
 
+#[tokio::test]
+async fn the_items_of_a_batch_have_conditions_over_http_and_on_the_command_line() {
+    let cluster = cluster().await;
+    let first = revision(&json(&cluster, "put a one"));
+    let lines = format!(
+        "{}\n{}\n",
+        serde_json::json!({ "put": "a", "value": "two", "if_revision": first.to_string() }),
+        serde_json::json!({ "put": "b", "value": "new", "if_absent": true }),
+    );
+    let arguments = ["--addr", &cluster.addresses(), "batch", "--keyspace", "strict"];
+    assert_eq!(run(mks_binary(), &arguments, lines.as_bytes()).text().trim(), "2 written, 0 failed");
+    let again = curl(&["--data-binary", &lines, &cluster.node(2).url("/v1/keyspaces/strict/batch")]);
+    let again: Value = serde_json::from_slice(&again.stdout).unwrap();
+    let error = &again["results"][0]["error"];
+    assert!(again["failed"] == 2 && error["code"] == 412 && error["current"]["value"] == "two", "{again}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn lifetimes_ranges_and_watches_work_and_revisions_survive_a_restart_of_all_nodes() {
     let mut cluster = cluster().await;

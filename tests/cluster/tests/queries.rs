@@ -1,7 +1,9 @@
 //! Ranges, scans, export and import through the client and the command line, while nodes fail.
 
 use mks_client::{Client, key, put_request};
-use mks_proto::v1::{BatchItem, BatchRequest, Key, RangeRequest, ScanRequest, WriteOptions};
+use mks_proto::v1::{
+    BatchItem, BatchRequest, GetManyRequest, GetResult, Key, RangeRequest, ScanRequest, WriteOptions, get_result,
+};
 use mks_tests_cluster::{Cluster, mks_at, mks_json};
 use std::collections::BTreeMap;
 
@@ -151,4 +153,24 @@ async fn the_segments_of_an_export_wait_if_a_node_allows_only_one_scan() {
     fill(&client(&cluster), 300, "v").await;
     let output = mks_at(&cluster.addresses(), &["export", "-"]);
     assert_eq!((output.status, output.text().lines().filter(|line| line.contains("\"key\"")).count()), (0, 300));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn many_keys_are_read_in_one_call_and_listed_by_their_prefix() {
+    let mut cluster = Cluster::of(4);
+    let client = client(&cluster);
+    // The values do not fit into one response.
+    fill(&client, 40, &"x".repeat(100_000)).await;
+    cluster.node_mut(4).kill();
+    let keys = (0..50).map(|number| key("default", format!("key {number}"))).collect();
+    let results = client.session(None).get_many(GetManyRequest { keys, options: None }).await.unwrap();
+    let is_present = |got: GetResult| match got.result {
+        Some(get_result::Result::Found(found)) => found.version.is_some(),
+        other => panic!("{other:?}"),
+    };
+    assert!(results.into_iter().map(is_present).eq((0..50).map(|number| number < 40)));
+    let addresses = cluster.addresses();
+    assert_eq!(mks_json(&addresses, &["list", "--prefix", "key 1", "--count"])["count"], 11);
+    let empty = mks_at(&addresses, &["range", "key 1", "--start", "b", "--end", "a"]);
+    assert!(empty.status == 0 && empty.stderr.contains("--start is above --end"), "{empty:?}");
 }

@@ -1,4 +1,4 @@
-//! The commands `login`, `logout` and `whoami`, and the password prompt.
+//! The commands `login`, `logout`, `password` and `whoami`, and the password prompt.
 
 use super::Access;
 use super::mode::word;
@@ -10,7 +10,7 @@ use anyhow::{Context as _, ensure};
 use clap::Args;
 use console::Term;
 use mks_client::{Client, Retry};
-use mks_proto::v1::{LoginRequest, LoginResponse, WhoamiRequest};
+use mks_proto::v1::{ChangePasswordRequest, LoginRequest, LoginResponse};
 use serde_json::json;
 use std::io::{ErrorKind, IsTerminal as _, stdin};
 
@@ -64,6 +64,20 @@ pub(super) async fn login(
     })
 }
 
+pub(super) async fn change_password(client: &Client, output: &Output) -> Result<(), Failure> {
+    let me = super::whoami(client).await?;
+    let old_password = read_password(&format!("Old password of {}: ", me.user))?;
+    let request = ChangePasswordRequest { old_password, new_password: read_new_password()? };
+    let ask = |mut access: Access| {
+        let request = request.clone();
+        async move { access.change_password(request).await }
+    };
+    let summary = client.access(Retry::Write, ask).await?.summary;
+    output.result(&json!({ "changed": summary }), |_| {
+        format!("the password was changed, and your logins have ended; log in again with `mks login {}`", me.user)
+    })
+}
+
 pub(super) fn logout(output: &Output) -> Result<(), Failure> {
     let path = SavedLogin::path()?;
     let deleted = match std::fs::remove_file(&path) {
@@ -75,8 +89,7 @@ pub(super) fn logout(output: &Output) -> Result<(), Failure> {
 }
 
 pub(super) async fn whoami(client: &Client, output: &Output) -> Result<(), Failure> {
-    let me =
-        client.access(Retry::Read, |mut access: Access| async move { access.whoami(WhoamiRequest {}).await }).await?;
+    let me = super::whoami(client).await?;
     let mode = word(me.mode());
     output.result(&json!({ "user": me.user, "credential": me.credential, "grants": me.grants, "mode": mode }), |_| {
         let grants = if me.grants.is_empty() { "none".to_owned() } else { me.grants.join(", ") };

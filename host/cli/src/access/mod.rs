@@ -13,7 +13,9 @@ use clap::Subcommand;
 use mks_client::{Channel, Client, Retry};
 use mks_proto::v1::access_client::AccessClient;
 use mks_proto::v1::change_access_request::Change;
-use mks_proto::v1::{ChangeAccessRequest, ChangeAccessResponse, ListAccessRequest, ListAccessResponse};
+use mks_proto::v1::{
+    ChangeAccessRequest, ChangeAccessResponse, ListAccessRequest, ListAccessResponse, WhoamiRequest, WhoamiResponse,
+};
 use serde_json::json;
 
 type Access = AccessClient<Channel>;
@@ -26,6 +28,8 @@ pub(crate) enum AccessCommand {
     Logout,
     /// Show your user and its rights
     Whoami,
+    /// Change your own password. The old and the new one come from prompts, or from two lines of stdin
+    Password,
     /// Add, alter, remove and list users
     #[command(subcommand)]
     User(users::UserCommand),
@@ -44,6 +48,7 @@ pub(crate) async fn run(client: &Client, command: AccessCommand, output: &Output
         AccessCommand::Login(args) => login::login(client, args, output).await,
         AccessCommand::Logout => login::logout(output),
         AccessCommand::Whoami => login::whoami(client, output).await,
+        AccessCommand::Password => login::change_password(client, output).await,
         AccessCommand::User(command) => users::run(client, command, output).await,
         AccessCommand::Role(command) => roles::run(client, command, output).await,
         AccessCommand::Token(command) => tokens::run(client, command, output).await,
@@ -53,7 +58,10 @@ pub(crate) async fn run(client: &Client, command: AccessCommand, output: &Output
 
 /// Sends an access change, and prints the node's summary of it.
 pub(crate) async fn change(client: &Client, change: Change, output: &Output) -> Result<(), Failure> {
-    let summary = send(client, change).await?.summary;
+    print_summary(send(client, change).await?, output)
+}
+
+fn print_summary(ChangeAccessResponse { summary, .. }: ChangeAccessResponse, output: &Output) -> Result<(), Failure> {
     output.result(&json!({ "changed": summary }), |_| summary.clone())
 }
 
@@ -63,6 +71,10 @@ async fn send(client: &Client, change: Change) -> Result<ChangeAccessResponse, F
         async move { access.change(request).await }
     };
     Ok(client.access(Retry::Write, ask).await?)
+}
+
+async fn whoami(client: &Client) -> Result<WhoamiResponse, Failure> {
+    Ok(client.access(Retry::Read, |mut access: Access| async move { access.whoami(WhoamiRequest {}).await }).await?)
 }
 
 async fn list(client: &Client) -> Result<ListAccessResponse, Failure> {

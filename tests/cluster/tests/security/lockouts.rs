@@ -63,6 +63,25 @@ fn the_cluster_key_replaces_a_lost_admin_password() {
     fails(&cluster, &with_ca("mks logout; mks whoami"), "UNAUTHENTICATED");
 }
 
+#[test]
+fn a_user_without_rights_replaces_a_leaked_password_and_token() {
+    let mut cluster = initialized(1);
+    start(&mut cluster);
+    succeeds(&cluster, "echo 'a leaked one' | admin user add ada --password; admin token create admin");
+    let as_ada = |commands| format!("export MKS_CA=secure/ca.crt; {commands}");
+    succeeds(&cluster, &as_ada("echo 'a leaked one' | mks login ada; mks token create 2>/dev/null >leaked.token"));
+    let tokens = succeeds(&cluster, &as_ada("mks token list"));
+    assert!(tokens.contains("ada") && !tokens.contains("admin"), "{tokens}");
+    fails(&cluster, &as_ada("mks token create admin"), "lacks the right `users`");
+    fails(&cluster, &as_ada("MKS_TOKEN=$(cat leaked.token) mks token create"), "a token can't create tokens");
+    succeeds(&cluster, &as_ada("mks token revoke $(cat leaked.token)"));
+    fails(&cluster, &as_ada("MKS_TOKEN=$(cat leaked.token) mks whoami"), "UNAUTHENTICATED");
+    fails(&cluster, &as_ada(r"printf 'a guess\na secret one\n' | mks password"), "the old password is wrong");
+    succeeds(&cluster, &as_ada(r"printf 'a leaked one\na secret one\n' | mks password"));
+    fails(&cluster, &as_ada("mks whoami"), "UNAUTHENTICATED");
+    succeeds(&cluster, &as_ada("echo 'a secret one' | mks login ada; mks whoami"));
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_node_warns_keeps_its_last_good_files_and_changes_its_ca() {
     let mut cluster = initialized(1);
