@@ -32,7 +32,7 @@ struct Write {
     value: Option<String>,
     value_base64: Option<String>,
     context: Option<String>,
-    expires_ms: Option<u64>,
+    expires_ms: Option<Whole>,
     if_absent: Option<bool>,
     if_present: Option<bool>,
     /// A string, because many JSON libraries round numbers above 2^53.
@@ -47,6 +47,21 @@ struct Named {
     key_base64: Option<String>,
     sort: Option<String>,
     sort_base64: Option<String>,
+}
+
+/// A whole number that is not negative. It may be written like `1000.0`, as many languages compute times as floats.
+#[derive(Debug, Deserialize)]
+#[serde(try_from = "f64")]
+pub(crate) struct Whole(pub(crate) u64);
+
+impl TryFrom<f64> for Whole {
+    type Error = &'static str;
+
+    fn try_from(number: f64) -> Result<Self, Self::Error> {
+        // Above 2^53, a float may have been rounded.
+        let is_whole = number.fract() == 0.0 && (0.0..=2f64.powi(53)).contains(&number);
+        is_whole.then_some(Self(number as u64)).ok_or("expected a whole number from 0 to 2^53")
+    }
 }
 
 /// Parses a put or a delete.
@@ -77,7 +92,7 @@ pub fn write(text: &str, keyspace: &str) -> Result<BatchIfItem, String> {
         _ => return Err("a condition is one of \"if_absent\": true, \"if_present\": true and \"if_revision\"".into()),
     };
     let key = Some(Key { keyspace: keyspace.to_owned(), partition_key, sort_key });
-    let item = Some(BatchItem { key, value, context, expires_ms: write.expires_ms });
+    let item = Some(BatchItem { key, value, context, expires_ms: write.expires_ms.map(|ms| ms.0) });
     Ok(BatchIfItem { item, condition: when.map(|when| Condition { when: Some(when) }) })
 }
 
@@ -166,7 +181,7 @@ mod tests {
     #[test]
     fn a_write_is_a_put_or_a_delete() {
         let item = |text| write(text, "k").unwrap().item.unwrap();
-        let put = item(r#"{"put": "a", "sort": "s", "value": "1", "expires_ms": 5}"#);
+        let put = item(r#"{"put": "a", "sort": "s", "value": "1", "expires_ms": 5.0}"#);
         assert_eq!(put.key, Some(Key { keyspace: "k".into(), partition_key: "a".into(), sort_key: "s".into() }));
         assert_eq!((put.value, put.expires_ms), (Some("1".into()), Some(5)));
         let delete = item(r#"{"delete_base64": "/wA="}"#);
@@ -190,6 +205,7 @@ mod tests {
             (r#"{"delete": "a", "if_absent": false}"#, "a condition is one of"),
             (r#"{"delete": "a", "if_present": true, "if_revision": "1"}"#, "a condition is one of"),
             (r#"{"delete": "a", "if_revision": 1}"#, "expected a string"),
+            (r#"{"put": "a", "value": "", "expires_ms": 0.5}"#, "a whole number"),
             ("put a 1", "expected"),
         ] {
             let error = write(line, "k").unwrap_err();

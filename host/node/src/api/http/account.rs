@@ -6,7 +6,7 @@ use super::calls::{request, respond};
 use super::{Called, origin};
 use crate::api::grpc::AccessService;
 use crate::format::fault::Fault;
-use crate::format::input;
+use crate::format::input::{self, Whole};
 use crate::security::Caller;
 use crate::service::handle::Handle;
 use axum::Extension;
@@ -87,13 +87,13 @@ async fn create_token(
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
     struct Settings {
-        lifetime_ms: u64,
+        lifetime_ms: Whole,
         #[serde(default)]
         roles: Vec<String>,
     }
     audited(&caller, async {
         let form = r#"{"lifetime_ms": 86400000}, with an optional list "roles""#;
-        let Settings { lifetime_ms, roles } = read_json(&handle, &headers, body, form).await?;
+        let Settings { lifetime_ms: Whole(lifetime_ms), roles } = read_json(&handle, &headers, body, form).await?;
         let request = request(Arc::clone(&caller), CreateTokenRequest { roles, lifetime_ms });
         Ok(AccessService::new(handle).create_token(request).await?)
     })

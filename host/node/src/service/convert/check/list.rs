@@ -131,7 +131,7 @@ pub(super) fn limit_of(limit: Option<u32>) -> Result<u32, Fault> {
     }
 }
 
-/// The inclusive lower bound and the exclusive upper bound of a range's sort keys. They are equal if the range is empty.
+/// The inclusive lower bound and the exclusive upper bound of a range's sort keys. An empty range has equal bounds.
 fn bounds(prefix: &Bytes, start: Option<&Bytes>, end: Option<&Bytes>) -> (Bytes, Option<Bytes>) {
     let from = start.map_or(prefix, |start| start.max(prefix)).clone();
     let to = prefix_end(prefix).into_iter().chain(end.cloned()).min();
