@@ -46,6 +46,13 @@ fn releases() -> Vec<PathBuf> {
     all.map(|entry| entry.unwrap().path()).filter(|path| path.join("surface").is_dir()).collect()
 }
 
+/// Whether `line` lists the required arguments of a command that now requires only some of them, or none.
+fn needs_less(present: &Lines, line: &str) -> bool {
+    let Some((command, before)) = line.split_once(", needs: ") else { return false };
+    let now = present.iter().find_map(|line| line.strip_prefix(command)?.strip_prefix(", needs: "));
+    now.is_some_and(|now| now == "nothing" || now.split(' ').all(|name| before.split(' ').any(|known| known == name)))
+}
+
 #[test]
 fn what_a_release_promised_is_still_true() {
     let (mut broken, mut count) = (Vec::new(), 0);
@@ -57,7 +64,7 @@ fn what_a_release_promised_is_still_true() {
             let Ok(text) = fs::read_to_string(&path) else { continue };
             for (number, line) in text.lines().enumerate().filter(|(_, line)| !line.starts_with('#')) {
                 count += 1;
-                if !present.contains(line) {
+                if !present.contains(line) && !needs_less(&present, line) {
                     let name = release.file_name().unwrap_or_default().display();
                     broken.push(format!("tests/released/{name}/surface/{kind}.txt:{}: {line}", number + 1));
                 }
