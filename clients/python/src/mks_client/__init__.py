@@ -1,0 +1,52 @@
+"""Clients for my-key-store: `Client` blocks, and `AsyncClient` has the same methods for asyncio."""
+
+from . import errors
+from ._arguments import NEVER, Data, Duration, Key, new_request_id
+from ._batches import Delete, Put
+from ._blocking import Client, Counter, Cursor, HyperLogLog, Lock, Map, Maximum, Set, Stock
+from ._client import AsyncClient
+from ._data_types import AsyncCounter, AsyncHyperLogLog, AsyncMap, AsyncMaximum, AsyncSet, AsyncStock
+from ._locks import AsyncLock
+from ._records import Context, Record, Version, Written
+from ._settings import Tls
+from ._streams import AsyncCursor, Change, Event, Live, Reset
+from .errors import Error
+
+__all__ = [
+    "AsyncClient",
+    "AsyncCounter",
+    "AsyncCursor",
+    "AsyncHyperLogLog",
+    "AsyncLock",
+    "AsyncMap",
+    "AsyncMaximum",
+    "AsyncSet",
+    "AsyncStock",
+    "Change",
+    "Client",
+    "Context",
+    "Counter",
+    "Cursor",
+    "Data",
+    "Delete",
+    "Duration",
+    "Error",
+    "Event",
+    "HyperLogLog",
+    "Key",
+    "Live",
+    "Lock",
+    "Map",
+    "Maximum",
+    "NEVER",
+    "Put",
+    "Record",
+    "Reset",
+    "Set",
+    "Stock",
+    "Tls",
+    "Version",
+    "Written",
+    "errors",
+    "new_request_id",
+]

@@ -1,0 +1,99 @@
+"""Checks what callers pass, and converts it to the forms of the gRPC API."""
+
+import math
+import secrets
+import time
+from datetime import datetime, timedelta
+from typing import TypeAlias, TypeVar
+from uuid import UUID
+
+from ._proto import kv
+
+T = TypeVar("T")
+
+Data: TypeAlias = str | bytes
+"""Bytes, or text that is stored as UTF-8."""
+Key: TypeAlias = Data | tuple[Data, Data]
+"""A partition key, or a partition key and a sort key."""
+Duration: TypeAlias = float | timedelta
+"""Seconds, or a timedelta."""
+
+NEVER = math.inf
+"""As a `ttl`: the value does not expire, even if its keyspace has a default lifetime."""
+
+
+def to_bytes(data: Data, name: str) -> bytes:
+    if isinstance(data, str):
+        return data.encode()
+    if isinstance(data, bytes | bytearray | memoryview):
+        return bytes(data)
+    raise TypeError(f"{name} must be str or bytes, not {type(data).__name__}")
+
+
+def checked(value: T, kind: type[T], name: str) -> T:
+    """Refuses an argument of another type, which would otherwise fail later with a message that does not name it."""
+    if not isinstance(value, kind):
+        raise TypeError(f"{name} must be {kind.__name__}, not {type(value).__name__}")
+    return value
+
+
+def to_limit(limit: int | None) -> int | None:
+    if limit is not None and checked(limit, int, "limit") < 0:
+        raise ValueError(f"limit must not be negative, but is {limit}; pass None for no limit")
+    return limit
+
+
+def optional_bytes(data: Data | None, name: str) -> bytes | None:
+    return None if data is None else to_bytes(data, name)
+
+
+def to_key(keyspace: str, key: Key) -> kv.Key:
+    partition, sort = key if isinstance(key, tuple) and len(key) == 2 else (key, b"")
+    return kv.Key(keyspace=keyspace, partition_key=to_bytes(partition, "a key"), sort_key=to_bytes(sort, "a sort key"))
+
+
+def to_seconds(duration: Duration, name: str) -> float:
+    if isinstance(duration, timedelta):
+        return duration.total_seconds()
+    if isinstance(duration, bool) or not isinstance(duration, int | float):
+        raise TypeError(f"{name} must be a number of seconds or a timedelta, not {type(duration).__name__}")
+    return duration
+
+
+def positive_seconds(duration: Duration, name: str) -> float:
+    seconds = to_seconds(duration, name)
+    if not seconds > 0:
+        raise ValueError(f"{name} must be above zero, not {duration!r}")
+    return seconds
+
+
+def ttl_ms(ttl: Duration | None) -> int | None:
+    """Nodes take zero as "never expires". So a lifetime of zero is refused, and a short one is rounded up."""
+    if ttl is None:
+        return None
+    seconds = positive_seconds(ttl, "ttl")
+    return 0 if seconds == NEVER else math.ceil(seconds * 1000)
+
+
+def expires_ms(expires: datetime | None) -> int | None:
+    if expires is None:
+        return None
+    if checked(expires, datetime, "expires").utcoffset() is None:
+        raise ValueError("expires has no time zone; pass a datetime such as datetime.now(timezone.utc)")
+    return max(1, round(expires.timestamp() * 1000))
+
+
+def to_condition(if_absent: bool, if_present: bool, if_revision: int | None) -> kv.Condition | None:
+    if if_absent + if_present + (if_revision is not None) > 1:
+        raise ValueError("a write takes only one of if_absent, if_present and if_revision")
+    if if_absent or if_revision == 0:
+        return kv.Condition(absent=True)
+    if if_present:
+        return kv.Condition(present=True)
+    return None if if_revision is None else kv.Condition(revision=if_revision)
+
+
+def new_request_id() -> UUID:
+    """Returns a UUIDv7 (RFC 9562). Its creation time tells a node whether it could have seen the request before."""
+    milliseconds = time.time_ns() // 1_000_000
+    return UUID(int=milliseconds << 80 | 7 << 76 | secrets.randbits(12) << 64 | 2 << 62 | secrets.randbits(62))

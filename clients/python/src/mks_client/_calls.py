@@ -1,0 +1,231 @@
+"""Sends a request, and sends it again for as long as that is safe.
+
+All attempts of a write have the same request id. After an attempt whose outcome is unknown, the write is repeated only
+if nodes recognize that id through any node: in linearizable keyspaces, and for data types.
+"""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from uuid import UUID
+
+from google.protobuf.message import Message
+
+from . import errors
+from ._arguments import Key, checked, new_request_id, to_key
+from ._nodes import Nodes, Search
+from ._proto import admin, kv
+from ._records import Record, record_of
+from ._runtime import Failure, Mutex
+
+KV = "/mks.v1.Kv/"
+NEW_SESSION = b"\x01"
+# Owners remember a request id for ten minutes. A later retry could count twice, so a write gives up well before.
+_WRITE_TIMEOUT_MAX = 300.0
+# A node gets less time than the client waits, because the node's own error says more than a timeout of the client.
+_ANSWER_MARGIN_MAX = 0.5
+_LOOKUP_TIMEOUT = 3.0
+
+
+class Repeat(Enum):
+    """When a request may be sent again after an attempt with an unknown outcome."""
+
+    READ = auto()
+    """Always, because it changes nothing."""
+    ONCE = auto()
+    """Always, because nodes recognize its id."""
+    IF_LINEARIZABLE = auto()
+    IF_LINEARIZABLE_OR_DATA_TYPE = auto()
+    NEVER = auto()
+
+
+@dataclass
+class Session:
+    """A session token. Requests of a session run one after the other, each with the token of the last one."""
+
+    token: bytes
+    mutex: Mutex
+
+
+@dataclass(frozen=True)
+class Scope:
+    """The keyspace and the options with which a client sends requests."""
+
+    nodes: Nodes
+    keyspace: str
+    timeout: float
+    attempt_timeout: float
+    session: Session | None = None
+    r: int | None = None
+    w: int | None = None
+    durability: "kv.Durability | None" = None
+    sloppy: bool = False
+    node_confirms: int = 0
+
+    def key(self, key: Key) -> kv.Key:
+        return to_key(self.keyspace, key)
+
+    def read_options(self) -> kv.ReadOptions:
+        session = self.session.token if self.session else None
+        return kv.ReadOptions(r=self.r, node_confirms=self.node_confirms, session=session)
+
+    def write_options(
+        self,
+        request_id: UUID | None = None,
+        ttl_ms: int | None = None,
+        expires_ms: int | None = None,
+        context: bytes | None = None,
+    ) -> kv.WriteOptions:
+        return kv.WriteOptions(
+            w=self.w,
+            durability=self.durability,
+            sloppy=self.sloppy,
+            node_confirms=self.node_confirms,
+            request_id=checked(request_id or new_request_id(), UUID, "request_id").bytes,
+            # The client can't know whether the caller has sent this id before.
+            retried=request_id is not None,
+            ttl_ms=ttl_ms,
+            expires_ms=expires_ms,
+            context=context,
+        )
+
+    @asynccontextmanager
+    async def turn(self, options: kv.ReadOptions | kv.WriteOptions) -> AsyncIterator[None]:
+        """Waits for the session's running request, and puts the latest token into `options`."""
+        if self.session is None:
+            yield
+            return
+        await self.session.mutex.acquire()
+        try:
+            options.session = self.session.token
+            yield
+        finally:
+            self.session.mutex.release()
+
+    def keep_token(self, token: bytes) -> None:
+        if self.session and token:
+            self.session.token = token
+
+    async def definition(self) -> admin.KeyspaceDefinition:
+        """Asks for the keyspace's settings. They are not cached, as a keyspace can be dropped and created again."""
+        call = Call(self, "/mks.v1.Admin/ListKeyspaces", admin.ListKeyspacesRequest(), None, Repeat.READ)
+        listed = admin.ListKeyspacesResponse.FromString(await call.send()).keyspaces
+        definitions = (one.keyspace for one in listed if one.keyspace.name == self.keyspace)
+        return next(definitions, admin.KeyspaceDefinition())
+
+
+class Call:
+    """One request with all its attempts. `options` must be the part of `request`, because attempts change it."""
+
+    def __init__(
+        self,
+        scope: Scope,
+        path: str,
+        request: Message,
+        options: kv.ReadOptions | kv.WriteOptions | None,
+        repeat: Repeat,
+        key: kv.Key | None = None,
+    ) -> None:
+        self._scope, self._path, self._request, self._options = scope, path, request, options
+        self._repeat, self._key = repeat, key
+        self._is_write = repeat is not Repeat.READ
+        self._search = Search(scope.nodes, min(scope.timeout, _WRITE_TIMEOUT_MAX) if self._is_write else scope.timeout)
+        self._definition: admin.KeyspaceDefinition | None = None
+        self._address = ""
+        self.unknown: errors.Error | None = None
+        """The error of the latest attempt that may have taken effect."""
+        self.effective_attempts = 0
+        """The number of attempts that a node has answered, or that may have taken effect."""
+        self.absence = kv.ErrorDetail()
+        """After `NotFound`: the node's details, with the context and the session token."""
+        self.stages = 1
+        """How many times a node applies the deadline within this request."""
+        self.has_fallback = False
+        """True: raise `Unsupported` at the first node that does not know the call."""
+
+    async def send(self) -> bytes:
+        """Returns the encoded response."""
+        try:
+            while isinstance(answer := await self._attempt(await self._search.next()), errors.Error):
+                if not await self.try_again(answer):
+                    raise answer
+        except errors.Error as error:
+            final = error if await self._is_final(error) else self.unknown or error
+            final.request_id = self.request_id
+            raise final from None
+        return answer
+
+    @property
+    def request_id(self) -> UUID | None:
+        options = self._options
+        return UUID(bytes=options.request_id) if isinstance(options, kv.WriteOptions) and options.request_id else None
+
+    async def try_again(self, error: errors.Error) -> bool:
+        """Notes the error of the last attempt. Returns true if another attempt is safe, and may help."""
+        if isinstance(error, errors.Unsupported):
+            if self.has_fallback:
+                return False
+        elif not error.is_transient:
+            return False
+        self._search.failed(self._address, error)
+        if not error.may_have_happened:
+            return True
+        self.unknown = error
+        if isinstance(self._options, kv.WriteOptions):
+            self._options.retried = True
+        return await self._may_repeat()
+
+    async def _attempt(self, address: str) -> bytes | errors.Error:
+        nodes, self._address = self._scope.nodes, address
+        wait = max(0.001, min(self._scope.attempt_timeout, self._search.remaining))
+        if self._options is not None:
+            self._options.deadline_ms = max(1, int((wait - min(wait / 5, _ANSWER_MARGIN_MAX)) * 1000 / self.stages))
+        answer = await nodes.runtime.call(address, self._path, self._request.SerializeToString(), wait)
+        if not isinstance(answer, Failure):
+            nodes.answered(address)
+            self.effective_attempts += 1
+            return answer
+        self.absence = answer.detail or self.absence
+        error = nodes.error(address, answer, self._key, is_write=self._is_write)
+        self.effective_attempts += error.may_have_happened
+        return error
+
+    async def _may_repeat(self) -> bool:
+        if self._repeat in (Repeat.ONCE, Repeat.NEVER):
+            return self._repeat is Repeat.ONCE
+        keyspace = await self._keyspace()
+        return keyspace.linearizable or (
+            self._repeat is Repeat.IF_LINEARIZABLE_OR_DATA_TYPE and keyspace.data_type != ""
+        )
+
+    async def _is_final(self, error: errors.Error) -> bool:
+        """Whether `error` is the outcome of the whole request, although an earlier attempt may still be on its way.
+
+        A linearizable keyspace records that it has rejected a retry, so no other attempt can succeed afterwards.
+        """
+        if self.unknown is None or error.may_have_happened or isinstance(error, errors.ConditionFailed):
+            return True
+        return isinstance(error, errors.OperationRefused) and (await self._keyspace()).linearizable
+
+    async def _keyspace(self) -> admin.KeyspaceDefinition:
+        """The keyspace's settings. If no node tells them, they are those under which a retry is not safe."""
+        timeout = min(self._search.remaining, _LOOKUP_TIMEOUT + self._scope.attempt_timeout)
+        if self._definition is None and timeout > 0:
+            try:
+                self._definition = await replace(self._scope, timeout=timeout).definition()
+            except errors.Error:
+                self._definition = admin.KeyspaceDefinition()
+        return self._definition or admin.KeyspaceDefinition()
+
+
+async def get(scope: Scope, key: kv.Key) -> Record:
+    request = kv.GetRequest(key=key, options=scope.read_options())
+    async with scope.turn(request.options):
+        call = Call(scope, KV + "Get", request, request.options, Repeat.READ)
+        try:
+            found = kv.GetResponse.FromString(await call.send())
+        except errors.NotFound:
+            found = kv.GetResponse(context=call.absence.context, session=call.absence.session)
+        scope.keep_token(found.session)
+    return record_of(key, found)

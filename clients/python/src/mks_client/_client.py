@@ -1,0 +1,384 @@
+"""The asyncio client. The blocking client runs these same methods."""
+
+import copy
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+from datetime import datetime
+from typing import Any, Literal
+from uuid import UUID
+
+from . import _batches, _calls, _data_types, _streams, _writes, errors
+from ._arguments import (
+    Data,
+    Duration,
+    Key,
+    checked,
+    expires_ms,
+    optional_bytes,
+    positive_seconds,
+    to_bytes,
+    to_condition,
+    to_limit,
+    ttl_ms,
+)
+from ._batches import Delete, Put
+from ._calls import NEW_SESSION, Scope, Session
+from ._data_types import AsyncCounter, AsyncHyperLogLog, AsyncMap, AsyncMaximum, AsyncSet, AsyncStock
+from ._locks import AsyncLock
+from ._nodes import Nodes
+from ._proto import kv
+from ._records import Context, Record, Written, context_bytes
+from ._runtime import Runtime, Tasks
+from ._settings import Settings, Tls, settings_of
+from ._streams import AsyncCursor, Event
+
+TIMEOUT = 20.0
+ATTEMPT_TIMEOUT = 5.0
+# By default, nodes refuse a request with a longer deadline.
+_ATTEMPT_TIMEOUT_MAX = 60.0
+_DURABILITIES = {"os": kv.DURABILITY_OS, "sync": kv.DURABILITY_SYNC}
+
+
+class AsyncClient:
+    """A client for asyncio. It connects on first use, and belongs to the event loop of that use.
+
+    Args:
+        addresses: `HOST:PORT` of one or more nodes, as a list or separated by commas. None: use the variables
+            `MKS_ADDR`, `MKS_CA`, `MKS_CERTS` and `MKS_TOKEN`, as `mks` does.
+        keyspace: The keyspace of all keys.
+        tls: Turns on TLS, with or without a client certificate.
+        token: An API token or a login token.
+        timeout: The time for one request with all its retries.
+        attempt_timeout: The time that one node gets to answer, at most 60 seconds.
+        grpc_options: Channel arguments of gRPC, which replace the client's own.
+    """
+
+    _runtime: Callable[[Settings], Runtime] = Tasks
+
+    def __init__(
+        self,
+        addresses: str | Iterable[str] | None = None,
+        *,
+        keyspace: str = "default",
+        tls: Tls | None = None,
+        token: str | None = None,
+        timeout: Duration = TIMEOUT,
+        attempt_timeout: Duration = ATTEMPT_TIMEOUT,
+        grpc_options: Mapping[str, int | str] | None = None,
+    ) -> None:
+        attempt = min(positive_seconds(attempt_timeout, "attempt_timeout"), _ATTEMPT_TIMEOUT_MAX)
+        nodes = Nodes(type(self)._runtime(settings_of(addresses, tls, token, attempt, grpc_options or {})))
+        self._scope = Scope(nodes, keyspace or "default", positive_seconds(timeout, "timeout"), attempt)
+        self._turns = _writes.Turns()
+
+    def __repr__(self) -> str:
+        return f"AsyncClient({self._scope.nodes.addresses}, keyspace={self._scope.keyspace!r})"
+
+    async def __aenter__(self) -> "AsyncClient":
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Closes the connections, also for the clients that `keyspace`, `options` and `session` have returned."""
+        await self._scope.nodes.runtime.close()
+
+    @property
+    def address(self) -> str:
+        """The address of the node that gets the next request."""
+        return self._scope.nodes.current
+
+    @property
+    def session_token(self) -> bytes | None:
+        """The token with which another client can continue this session. None: this client has no session."""
+        return self._scope.session.token if self._scope.session else None
+
+    def _with(self, **changes: Any) -> "AsyncClient":
+        client = copy.copy(self)
+        client._scope = replace(self._scope, **{name: value for name, value in changes.items() if value is not None})
+        return client
+
+    def keyspace(self, name: str) -> "AsyncClient":
+        """Returns a client for another keyspace, which shares the connections."""
+        return self._with(keyspace=name or "default")
+
+    def options(
+        self,
+        *,
+        r: int | None = None,
+        w: int | None = None,
+        durability: Literal["os", "sync"] | None = None,
+        sloppy: bool | None = None,
+        node_confirms: int | None = None,
+        timeout: Duration | None = None,
+    ) -> "AsyncClient":
+        """Returns a client with other quorums or another timeout, which shares the connections."""
+        if durability is not None and durability not in _DURABILITIES:
+            raise ValueError(f'durability must be "os" or "sync", not {durability!r}')
+        return self._with(
+            r=r,
+            w=w,
+            durability=_DURABILITIES.get(durability or ""),
+            sloppy=sloppy,
+            node_confirms=node_confirms,
+            timeout=None if timeout is None else positive_seconds(timeout, "timeout"),
+        )
+
+    def session(self, token: bytes | None = None) -> "AsyncClient":
+        """Returns a client with read-your-writes and monotonic reads. Its requests run one after the other.
+
+        It continues the session of `token`, or starts a new one.
+        """
+        return self._with(
+            session=Session(checked(token or NEW_SESSION, bytes, "token"), self._scope.nodes.runtime.mutex())
+        )
+
+    async def get(self, key: Key) -> Record:
+        """Reads a key. The record of an absent key is false, and its `value` is None."""
+        return await _calls.get(self._scope, self._scope.key(key))
+
+    async def put(
+        self,
+        key: Key,
+        value: Data,
+        *,
+        ttl: Duration | None = None,
+        expires: datetime | None = None,
+        context: Context | None = None,
+        if_absent: bool = False,
+        if_present: bool = False,
+        if_revision: int | None = None,
+        request_id: UUID | None = None,
+    ) -> Written:
+        """Stores a value. Raises `ConditionFailed` if a condition does not hold.
+
+        Args:
+            ttl: The lifetime of the value, or `NEVER`. None: the keyspace's default.
+            expires: The end of the lifetime, instead of `ttl`.
+            context: In a causal keyspace: the record whose versions this write replaces.
+            if_absent: In a linearizable keyspace: write only if the key has no value.
+            if_present: In a linearizable keyspace: write only if the key has a value.
+            if_revision: In a linearizable keyspace: write only if the key has this revision. Zero means absent.
+            request_id: The `request_id` of the error, to send a failed write again.
+        """
+        scope, condition = self._scope, to_condition(if_absent, if_present, if_revision)
+        options = scope.write_options(request_id, ttl_ms(ttl), expires_ms(expires), context_bytes(context))
+        return await _writes.put(scope, scope.key(key), to_bytes(value, "a value"), options, condition)
+
+    async def delete(
+        self,
+        key: Key,
+        *,
+        context: Context | None = None,
+        if_present: bool = False,
+        if_revision: int | None = None,
+        request_id: UUID | None = None,
+    ) -> Written:
+        """Deletes a value. An absent key is not an error. The arguments mean what those of `put` mean."""
+        options = self._scope.write_options(request_id, context=context_bytes(context))
+        condition = to_condition(False, if_present, if_revision)
+        return await _writes.delete(self._scope, self._scope.key(key), options, condition)
+
+    async def update(
+        self,
+        key: Key,
+        change: Callable[[bytes | None], Data],
+        *,
+        merge: Callable[[list[bytes]], Data] | None = None,
+        ttl: Duration | None = None,
+    ) -> Written:
+        """Replaces a value by `change(value)`, and loses no concurrent write. An absent key has the value None.
+
+        In a linearizable keyspace, `change` is called again if another client was faster. In a causal keyspace, a
+        concurrent write becomes a sibling, and `merge` makes one value of siblings. Other keyspaces raise `Invalid`.
+        The new value has the lifetime `ttl`, or else the keyspace's default.
+        """
+        return await _writes.update(self._scope, self._turns, self._scope.key(key), change, merge, ttl_ms(ttl))
+
+    async def get_many(self, keys: Iterable[Key]) -> list[Record]:
+        """Reads any number of keys, and returns their records in the same order. They are not a snapshot."""
+        return await _batches.get_many(self._scope, [self._scope.key(key) for key in _several(keys)])
+
+    async def put_many(
+        self, items: Mapping[Any, Data] | Iterable[tuple[Key, Data]], *, ttl: Duration | None = None
+    ) -> list[Written]:
+        """Stores any number of values. It is not atomic: `BatchIncomplete` tells which items failed."""
+        pairs = items.items() if isinstance(items, Mapping) else items
+        return _batches.all_written(await self.batch((Put(key, value) for key, value in pairs), ttl=ttl))
+
+    async def delete_many(self, keys: Iterable[Key]) -> list[Written]:
+        """Deletes any number of keys. It is not atomic: `BatchIncomplete` tells which items failed."""
+        return _batches.all_written(await self.batch(map(Delete, _several(keys))))
+
+    async def batch(
+        self, writes: Iterable[Put | Delete], *, ttl: Duration | None = None
+    ) -> list[Written | errors.Error]:
+        """Runs puts and deletes, each of which succeeds or fails on its own. Returns a result or an error for each."""
+        return await _batches.batch(self._scope, writes, ttl_ms(ttl))
+
+    async def delete_range(
+        self,
+        key: Data,
+        *,
+        prefix: Data | None = None,
+        start: Data | None = None,
+        end: Data | None = None,
+        all: bool = False,
+    ) -> int:
+        """Deletes sort keys of a partition key, and returns their number. It is not atomic.
+
+        Pass a bound that is not empty, or `all=True`. After an error, the same call continues the work.
+        """
+        request = kv.DeleteRangeRequest(
+            key=self._scope.key((key, b"")),
+            all=all,
+            prefix=optional_bytes(prefix, "prefix"),
+            start=optional_bytes(start, "start"),
+            end=optional_bytes(end, "end"),
+            r=self._scope.r,
+        )
+        return await _batches.delete_range(self._scope, request)
+
+    def range(
+        self,
+        key: Data,
+        *,
+        prefix: Data = b"",
+        start: Data | None = None,
+        end: Data | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        values: bool = True,
+        token: bytes = b"",
+    ) -> AsyncCursor[Record]:
+        """Iterates over the sort keys of a partition key in their order. `start` is included, and `end` is not.
+
+        With `values=False` all values are empty. `token` is that of an earlier cursor with the same bounds.
+        """
+        request = kv.RangeRequest(
+            key=self._scope.key((key, b"")),
+            prefix=to_bytes(prefix, "prefix"),
+            start=optional_bytes(start, "start"),
+            end=optional_bytes(end, "end"),
+            reverse=reverse,
+            show=_show(values),
+            next=token,
+            options=self._scope.read_options(),
+        )
+        return _streams.Range(self._scope, request, to_limit(limit))
+
+    def scan(
+        self,
+        *,
+        prefix: Data = b"",
+        limit: int | None = None,
+        values: bool = True,
+        segment: int = 0,
+        segments: int = 0,
+        token: bytes = b"",
+    ) -> AsyncCursor[Record]:
+        """Iterates over all keys of the keyspace, in no particular order.
+
+        `prefix` selects partition keys, but the nodes still read the whole keyspace.
+        Several clients share the work if each reads one `segment`, from 0 to `segments` - 1.
+        """
+        request = kv.ScanRequest(
+            keyspace=self._scope.keyspace,
+            prefix=to_bytes(prefix, "prefix"),
+            show=_show(values),
+            segment=segment,
+            segments=segments,
+            next=token,
+            limit=to_limit(limit),
+            options=self._scope.read_options(),
+        )
+        return _streams.Scan(self._scope, request)
+
+    def watch(
+        self,
+        key: Key | None = None,
+        *,
+        prefix: Data | None = None,
+        existing: bool = False,
+        values: bool = True,
+        segment: int = 0,
+        segments: int = 0,
+        token: bytes = b"",
+    ) -> AsyncCursor[Event]:
+        """Iterates over changes until the cursor is closed. The watch begins when its first event is asked for.
+
+        It follows a partition key, its sort keys with `prefix`, the one key of a tuple, or else the keyspace.
+        With `existing=True` it first reports the keys that exist.
+        """
+        if prefix is not None:
+            if key is None or isinstance(key, tuple):
+                raise ValueError("a prefix selects sort keys, so it needs a partition key without a sort key")
+            scope, key = kv.SCOPE_PREFIX, (key, prefix)
+        elif key is None:
+            scope, key = kv.SCOPE_KEYSPACE, b""
+        else:
+            scope = kv.SCOPE_KEY if isinstance(key, tuple) else kv.SCOPE_PARTITION_KEY
+        request = kv.WatchRequest(
+            key=self._scope.key(key),
+            scope=scope,
+            token=token,
+            show=_show(values),
+            segment=segment,
+            segments=segments,
+            existing=existing,
+        )
+        return _streams.Watch(self._scope, request)
+
+    def lock(self, key: Key, *, ttl: Duration = 10, wait: Duration | None = None) -> AsyncLock:
+        """Returns a lock in a linearizable keyspace, for a `with` block. If its holder dies, it is free within `ttl`.
+
+        Entering the block raises `LockHeld` after the time `wait`, or waits without end if that is None. Leaving the
+        block raises `LockLost` if the lock was lost meanwhile.
+        """
+        return AsyncLock(self._scope, self._scope.key(key), ttl, wait)
+
+    async def apply(
+        self, key: Key, operation: Data, *, ttl: Duration | None = None, request_id: UUID | None = None
+    ) -> Written:
+        """Applies an operation of the keyspace's data type, such as `add 3`. It counts once, also if it is retried."""
+        return await _data_types.apply(self._scope, self._scope.key(key), operation, ttl, request_id)
+
+    async def view(self, key: Key, question: Data = b"") -> bytes | None:
+        """Asks the keyspace's data type about a value, by default for all of it. None: the key is absent."""
+        return await _data_types.view(self._scope, self._scope.key(key), question)
+
+    def counter(self, key: Key) -> AsyncCounter:
+        """The `pn-counter` or `g-counter` at a key."""
+        return AsyncCounter(self._scope, self._scope.key(key))
+
+    def set(self, key: Key) -> AsyncSet:
+        """The `or-set` at a key."""
+        return AsyncSet(self._scope, self._scope.key(key))
+
+    def map(self, key: Key) -> AsyncMap:
+        """The `lww-map` at a key."""
+        return AsyncMap(self._scope, self._scope.key(key))
+
+    def maximum(self, key: Key) -> AsyncMaximum:
+        """The `max` at a key."""
+        return AsyncMaximum(self._scope, self._scope.key(key))
+
+    def hyperloglog(self, key: Key) -> AsyncHyperLogLog:
+        """The `hyperloglog` at a key."""
+        return AsyncHyperLogLog(self._scope, self._scope.key(key))
+
+    def stock(self, key: Key) -> AsyncStock:
+        """The `stock` at a key."""
+        return AsyncStock(self._scope, self._scope.key(key))
+
+
+def _show(values: bool) -> "kv.Show":
+    return kv.SHOW_VALUES if values else kv.SHOW_KEYS
+
+
+def _several(keys: Iterable[Key]) -> Iterable[Key]:
+    # A string is iterable too, and each of its characters would be a key.
+    if isinstance(keys, str | bytes):
+        raise TypeError("keys must be a list of keys, not one key")
+    return keys

@@ -1,0 +1,159 @@
+"""Operations and questions of data types, and a class for each built-in type."""
+
+import json
+import operator
+from uuid import UUID
+
+from . import errors
+from ._arguments import Data, Duration, checked, to_bytes, ttl_ms
+from ._calls import KV, Call, Repeat, Scope
+from ._proto import kv
+from ._records import Written
+
+
+async def apply(scope: Scope, key: kv.Key, operation: Data, ttl: Duration | None, request_id: UUID | None) -> Written:
+    options = scope.write_options(request_id, ttl_ms(ttl))
+    request = kv.ApplyRequest(key=key, operation=to_bytes(operation, "an operation"), options=options)
+    async with scope.turn(request.options):
+        done = kv.ApplyResponse.FromString(
+            await Call(scope, KV + "Apply", request, request.options, Repeat.ONCE).send()
+        )
+    reply = done.reply if done.HasField("reply") else None
+    return Written(done.written, done.acks, done.hints, done.revision, reply=reply)
+
+
+async def view(scope: Scope, key: kv.Key, question: Data) -> bytes | None:
+    request = kv.ViewRequest(key=key, question=to_bytes(question, "a question"), options=scope.read_options())
+    async with scope.turn(request.options):
+        try:
+            answer = await Call(scope, KV + "View", request, request.options, Repeat.READ).send()
+        except errors.NotFound:
+            return None
+    return kv.ViewResponse.FromString(answer).answer
+
+
+class _Value:
+    """The value of one key. Each operation takes a `ttl` for the whole value, and the `request_id` of a retry."""
+
+    def __init__(self, scope: Scope, key: kv.Key) -> None:
+        self._scope, self._key = scope, key
+
+    async def _apply(self, operation: str, ttl: Duration | None, request_id: UUID | None) -> None:
+        await apply(self._scope, self._key, operation, ttl, request_id)
+
+    async def _view(self, question: str = "") -> bytes | None:
+        return await view(self._scope, self._key, question)
+
+
+class AsyncCounter(_Value):
+    """A counter in a keyspace of the type `pn-counter` or `g-counter`."""
+
+    async def add(self, amount: int = 1, *, ttl: Duration | None = None, request_id: UUID | None = None) -> None:
+        """Adds to the counter. A `pn-counter` also takes a negative amount."""
+        amount = operator.index(amount)
+        await self._apply(f"add {amount:d}" if amount >= 0 else f"sub {-amount:d}", ttl, request_id)
+
+    async def value(self) -> int:
+        """The sum of all additions. Zero if the key is absent."""
+        return int(await self._view() or 0)
+
+
+def _item(item: str) -> str:
+    return checked(item, str, "an item")
+
+
+class AsyncSet(_Value):
+    """A set of texts in a keyspace of the type `or-set`."""
+
+    async def add(self, item: str, *, ttl: Duration | None = None, request_id: UUID | None = None) -> None:
+        """Adds an item. It stays if another client removes it at the same time."""
+        await self._apply("add " + _item(item), ttl, request_id)
+
+    async def remove(self, item: str, *, ttl: Duration | None = None, request_id: UUID | None = None) -> None:
+        """Removes an item, if the set has it."""
+        await self._apply("remove " + _item(item), ttl, request_id)
+
+    async def clear(self, *, ttl: Duration | None = None, request_id: UUID | None = None) -> None:
+        """Removes all items."""
+        await self._apply("clear", ttl, request_id)
+
+    async def contains(self, item: str) -> bool:
+        """Whether the set has the item."""
+        return await self._view("contains " + _item(item)) == b"true"
+
+    async def count(self) -> int:
+        """The number of items."""
+        return int(await self._view("count") or 0)
+
+    async def value(self) -> set[str]:
+        """All items. Empty if the key is absent."""
+        return set(json.loads(await self._view() or "[]"))
+
+
+class AsyncMap(_Value):
+    """A map of texts in a keyspace of the type `lww-map`. The name of a field has no spaces."""
+
+    async def set(self, name: str, text: str, *, ttl: Duration | None = None, request_id: UUID | None = None) -> None:
+        """Sets a field. Of concurrent writes of one field, the last one stays."""
+        await self._apply("set " + _field(name) + " " + checked(text, str, "the text of a field"), ttl, request_id)
+
+    async def remove(self, name: str, *, ttl: Duration | None = None, request_id: UUID | None = None) -> None:
+        """Removes a field, if the map has it."""
+        await self._apply("remove " + _field(name), ttl, request_id)
+
+    async def get(self, name: str) -> str | None:
+        """The text of a field, or None."""
+        text: str | None = json.loads(await self._view("get " + _field(name)) or "null")
+        return text
+
+    async def value(self) -> dict[str, str]:
+        """All fields. Empty if the key is absent."""
+        return dict(json.loads(await self._view() or "{}"))
+
+
+def _field(name: str) -> str:
+    # The data type would read the rest of such a name as a part of the text.
+    if " " in checked(name, str, "the name of a field"):
+        raise ValueError(f"the name of a field can't have a space: {name!r}")
+    return name
+
+
+class AsyncMaximum(_Value):
+    """The largest number that was offered, in a keyspace of the type `max`."""
+
+    async def offer(self, number: int, *, ttl: Duration | None = None, request_id: UUID | None = None) -> None:
+        """Raises the maximum to `number`, unless it is higher already."""
+        await self._apply(f"offer {number:d}", ttl, request_id)
+
+    async def value(self) -> int | None:
+        """The maximum, or None if the key is absent."""
+        answer = await self._view()
+        return int(answer) if answer else None
+
+
+class AsyncHyperLogLog(_Value):
+    """An estimate of the number of different items, in a keyspace of the type `hyperloglog`."""
+
+    async def add(self, item: str, *, ttl: Duration | None = None, request_id: UUID | None = None) -> None:
+        """Counts an item, unless it was counted before."""
+        await self._apply("add " + _item(item), ttl, request_id)
+
+    async def value(self) -> int:
+        """The estimate, with a standard error of 1.6 %. Zero if the key is absent."""
+        return int(await self._view() or 0)
+
+
+class AsyncStock(_Value):
+    """A number of items in a keyspace of the type `stock`. In a linearizable keyspace it never falls below zero."""
+
+    async def add(self, count: int = 1, *, ttl: Duration | None = None, request_id: UUID | None = None) -> None:
+        """Adds items."""
+        await self._apply(f"add {count:d}", ttl, request_id)
+
+    async def take(self, count: int = 1, *, ttl: Duration | None = None, request_id: UUID | None = None) -> None:
+        """Takes items. Raises `OperationRefused` if too few are left."""
+        await self._apply(f"take {count:d}", ttl, request_id)
+
+    async def value(self) -> int:
+        """The number of items that are left. Zero if the key is absent."""
+        return int(await self._view() or 0)

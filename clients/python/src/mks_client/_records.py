@@ -1,0 +1,127 @@
+"""The results of reads and writes, and how they are decoded."""
+
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta, timezone
+from typing import TypeAlias
+
+from . import errors
+from ._proto import kv
+
+_UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+_LATEST_MS = (datetime.max.replace(tzinfo=timezone.utc) - _UNIX_EPOCH) // timedelta(milliseconds=1)
+
+
+@dataclass(frozen=True, slots=True)
+class Version:
+    """What one write stored."""
+
+    value: bytes
+    written: int
+    """The timestamp of the write: Unix milliseconds * 65536 + a counter."""
+    expires: datetime | None = None
+    revision: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Record:
+    """A key as a read found it. The record is false if the key is absent."""
+
+    key: bytes
+    """The partition key."""
+    sort_key: bytes = b""
+    versions: tuple[Version, ...] = ()
+    """Empty if the key is absent. Several versions are siblings."""
+    context: bytes = field(default=b"", repr=False)
+    """In a causal keyspace: a write with this context replaces these versions."""
+
+    def __bool__(self) -> bool:
+        return bool(self.versions)
+
+    @property
+    def values(self) -> list[bytes]:
+        """The values of all siblings."""
+        return [version.value for version in self.versions]
+
+    @property
+    def value(self) -> bytes | None:
+        """The value, or None if the key is absent. Raises `Conflict` if the key has siblings."""
+        if len(self.versions) > 1:
+            raise errors.Conflict(
+                f"the key {self.key!r} has {len(self.versions)} siblings, so it has no single value. "
+                "Read them from `values`, or pass `merge` to `update`"
+            )
+        return self.versions[0].value if self.versions else None
+
+    @property
+    def text(self) -> str | None:
+        """The value as UTF-8 text, or None if the key is absent. Raises `Conflict` if the key has siblings."""
+        value = self.value
+        return None if value is None else value.decode()
+
+    @property
+    def revision(self) -> int:
+        """In a linearizable keyspace: the revision, for `if_revision`. Zero if the key is absent."""
+        return self.versions[0].revision if self.versions else 0
+
+    @property
+    def expires(self) -> datetime | None:
+        """When the last version expires. None if the key is absent, or does not expire."""
+        times = [version.expires for version in self.versions if version.expires]
+        return max(times) if times and len(times) == len(self.versions) else None
+
+
+@dataclass(frozen=True, slots=True)
+class Written:
+    """An acknowledged write."""
+
+    written: int
+    """The timestamp of the write: Unix milliseconds * 65536 + a counter."""
+    acks: int
+    """The number of owners that acknowledged the write."""
+    hints: int = 0
+    """For a sloppy write: the number of fallback nodes that acknowledged it."""
+    revision: int = 0
+    """In a linearizable keyspace: the key's revision after the write."""
+    context: bytes = field(default=b"", repr=False)
+    """In a causal keyspace: the context for the next write of the key."""
+    reply: bytes | None = None
+    """What a data type answered to an operation. A retry may get no reply."""
+
+
+Context: TypeAlias = Record | Written | bytes
+"""The read or write that a new write is based on, or its `context`."""
+
+
+def context_bytes(context: Context | None) -> bytes | None:
+    return context.context if isinstance(context, Record | Written) else context
+
+
+def _version(version: kv.Version) -> Version:
+    expires = _UNIX_EPOCH + timedelta(milliseconds=min(version.expires_ms, _LATEST_MS)) if version.expires_ms else None
+    return Version(version.value, version.written, expires, version.revision)
+
+
+def record_of(key: kv.Key | kv.Item, found: kv.GetResponse) -> Record:
+    versions = [found.version, *found.siblings] if found.HasField("version") else []
+    return Record(key.partition_key, key.sort_key, tuple(map(_version, versions)), found.context)
+
+
+def written_of(response: kv.WriteResponse) -> Written:
+    return Written(response.written, response.acks, response.hints, response.revision, response.context)
+
+
+def printable(text: str) -> str:
+    """Escapes control characters. A message can quote what users wrote, and ends up in terminals and logs."""
+    return "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)
+
+
+def error_of(detail: kv.ErrorDetail, key: kv.Key | None, *, is_write: bool) -> errors.Error:
+    kind = errors.class_of(detail.reason)
+    error = kind(printable(f"{detail.message} [{detail.reason}]" if detail.reason else detail.message))
+    error.reason, error.acks, error.needed, error.owners = detail.reason, detail.acks, detail.needed, detail.owners
+    # An unknown reason promises nothing, and neither does a proxy that may have forwarded the request.
+    error.may_have_happened = is_write and (kind.may_have_happened or kind is errors.Error)
+    if isinstance(error, errors.ConditionFailed):
+        found = kv.GetResponse(version=detail.current if detail.HasField("current") else None)
+        error.current, error.value_omitted = record_of(key or kv.Key(), found), detail.value_omitted
+    return error

@@ -1,0 +1,301 @@
+"""All that differs between the blocking and the asyncio client: calls, waits and background work.
+
+The logic of the client is written once, as coroutines that await only a `Runtime`. The methods of `Threads` block
+instead of suspending. So with them a coroutine ends in its first step, and `finish` runs it without an event loop.
+"""
+
+import asyncio
+import contextlib
+import threading
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Coroutine
+from dataclasses import dataclass
+from typing import Any, Protocol, TypeVar
+
+import grpc
+import grpc.aio
+from google.protobuf import any_pb2, empty_pb2, unknown_fields
+from google.protobuf.message import DecodeError
+
+from ._proto import kv
+from ._settings import Settings
+
+T = TypeVar("T")
+
+# The number of the field `details` in google.rpc.Status.
+_STATUS_DETAILS = 3
+
+
+def now() -> float:
+    """Monotonic seconds. On Linux they include the time that the machine was suspended, as a lock's lifetime does."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic()
+
+
+def finish(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Runs a coroutine that awaits only `Threads`."""
+    try:
+        coroutine.send(None)
+    except StopIteration as stop:
+        result: T = stop.value
+        return result
+    coroutine.close()
+    raise RuntimeError("a coroutine of the blocking client was suspended; this is a bug in mks_client")
+
+
+@dataclass(frozen=True)
+class Failure:
+    """The status of a failed call. `detail` is None if it comes from gRPC or a proxy, and not from a node."""
+
+    code: grpc.StatusCode
+    message: str
+    detail: kv.ErrorDetail | None = None
+
+
+_ENDED = Failure(grpc.StatusCode.UNAVAILABLE, "the stream ended before its last message")
+_CANCELLED = Failure(grpc.StatusCode.CANCELLED, "the client was closed")
+
+
+def _failure(error: Any) -> Failure:
+    """Decodes an error of either gRPC API. Reading google.rpc.Status as unknown fields saves a dependency."""
+    trailers = dict(iter(error.trailing_metadata() or ()))
+    detail = None
+    with contextlib.suppress(DecodeError):
+        status = empty_pb2.Empty.FromString(trailers.get("grpc-status-details-bin", b""))
+        parts: Any = unknown_fields.UnknownFieldSet(status)
+        for part in parts:
+            if part.field_number == _STATUS_DETAILS and isinstance(part.data, bytes):
+                packed = any_pb2.Any.FromString(part.data)
+                if packed.type_url.endswith("/mks.v1.ErrorDetail"):
+                    detail = kv.ErrorDetail.FromString(packed.value)
+    return Failure(error.code(), error.details() or error.code().name, detail)
+
+
+class Stream(Protocol):
+    """The answers of a streaming call."""
+
+    async def read(self) -> bytes | Failure: ...
+    def cancel(self) -> None: ...
+
+
+class Flag(Protocol):
+    """An event that stays set."""
+
+    def set(self) -> None: ...
+    async def wait(self, timeout: float) -> bool: ...
+
+
+class Mutex(Protocol):
+    async def acquire(self) -> object: ...
+    def release(self) -> None: ...
+
+
+class Runtime(ABC):
+    """The connections of a client. Each is opened on first use."""
+
+    def __init__(self, settings: Settings, api: Any) -> None:
+        self.settings = settings
+        self.is_closed = False
+        self._api = api
+        self._channels: dict[str, Any] = {}
+        self._guard = threading.Lock()
+
+    def _channel(self, address: str) -> Any:
+        with self._guard:
+            if self.is_closed:
+                raise ValueError("the client is closed")
+            if address not in self._channels:
+                # Without the scheme, a host such as `unix` would be read as one.
+                target, credentials, options = f"dns:///{address}", self.settings.credentials, self.settings.options
+                self._channels[address] = (
+                    self._api.secure_channel(target, credentials, options)
+                    if credentials
+                    else self._api.insecure_channel(target, options)
+                )
+            return self._channels[address]
+
+    def _start(self, kind: str, address: str, path: str, request: bytes, timeout: float | None) -> Any:
+        """Makes a call of the gRPC kind `kind`. Returns a `Failure` if another thread has closed the client."""
+        try:
+            method = getattr(self._channel(address), kind)(path)
+            return method(request, timeout=timeout, metadata=self.settings.metadata)
+        except ValueError:
+            if self.is_closed:
+                return _CANCELLED
+            raise
+
+    def _take_channels(self) -> list[Any]:
+        with self._guard:
+            self.is_closed = True
+            channels, self._channels = self._channels, {}
+        return list(channels.values())
+
+    @abstractmethod
+    async def call(self, address: str, path: str, request: bytes, timeout: float) -> bytes | Failure: ...
+    @abstractmethod
+    def stream(self, address: str, path: str, request: bytes) -> Stream: ...
+    @abstractmethod
+    async def sleep(self, seconds: float) -> None: ...
+    @abstractmethod
+    def spawn(self, work: Coroutine[Any, Any, None]) -> None: ...
+    @abstractmethod
+    def flag(self) -> Flag: ...
+    @abstractmethod
+    def mutex(self) -> Mutex: ...
+    @abstractmethod
+    async def close(self) -> None: ...
+
+
+class _ThreadStream:
+    def __init__(self, call: Any) -> None:
+        self._call = call
+
+    async def read(self) -> bytes | Failure:
+        try:
+            return self._call if isinstance(self._call, Failure) else next(self._call, _ENDED)
+        except grpc.RpcError as error:
+            return _failure(error)
+
+    def cancel(self) -> None:
+        if not isinstance(self._call, Failure):
+            self._call.cancel()
+
+
+class _ThreadFlag:
+    def __init__(self) -> None:
+        self._event = threading.Event()
+
+    def set(self) -> None:
+        self._event.set()
+
+    async def wait(self, timeout: float) -> bool:
+        return self._event.wait(timeout)
+
+
+class _ThreadMutex:
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+
+    async def acquire(self) -> bool:
+        return self._lock.acquire()
+
+    def release(self) -> None:
+        self._lock.release()
+
+
+class Threads(Runtime):
+    """Blocks the calling thread."""
+
+    def __init__(self, settings: Settings) -> None:
+        super().__init__(settings, grpc)
+
+    async def call(self, address: str, path: str, request: bytes, timeout: float) -> bytes | Failure:
+        try:
+            answer: bytes | Failure = self._start("unary_unary", address, path, request, timeout)
+        except grpc.RpcError as error:
+            return _failure(error)
+        return answer
+
+    def stream(self, address: str, path: str, request: bytes) -> Stream:
+        return _ThreadStream(self._start("unary_stream", address, path, request, None))
+
+    async def sleep(self, seconds: float) -> None:
+        time.sleep(seconds)
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        threading.Thread(target=finish, args=(work,), name="mks-client", daemon=True).start()
+
+    def flag(self) -> Flag:
+        return _ThreadFlag()
+
+    def mutex(self) -> Mutex:
+        return _ThreadMutex()
+
+    async def close(self) -> None:
+        for channel in self._take_channels():
+            channel.close()
+
+
+class _TaskStream:
+    """Reads in a task of its own. gRPC cancels a whole call if its reader is cancelled, as by `asyncio.wait_for`."""
+
+    def __init__(self, call: Any) -> None:
+        self._call = call
+        self._reading: asyncio.Task[bytes | Failure] | None = None
+
+    async def read(self) -> bytes | Failure:
+        self._reading = self._reading or asyncio.create_task(self._next())
+        message = await asyncio.shield(self._reading)
+        self._reading = None
+        return message
+
+    async def _next(self) -> bytes | Failure:
+        try:
+            message = await self._call.read()
+        except grpc.RpcError as error:
+            return _failure(error)
+        except asyncio.CancelledError:
+            return _CANCELLED
+        return message if isinstance(message, bytes) else _ENDED
+
+    def cancel(self) -> None:
+        self._call.cancel()
+
+
+class _TaskFlag:
+    def __init__(self) -> None:
+        self._event = asyncio.Event()
+
+    def set(self) -> None:
+        self._event.set()
+
+    async def wait(self, timeout: float) -> bool:
+        with contextlib.suppress(asyncio.TimeoutError):
+            await asyncio.wait_for(self._event.wait(), timeout)
+        return self._event.is_set()
+
+
+class Tasks(Runtime):
+    """Suspends the calling asyncio task."""
+
+    def __init__(self, settings: Settings) -> None:
+        super().__init__(settings, grpc.aio)
+        # An event loop keeps only weak references to its tasks.
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    def _channel(self, address: str) -> Any:
+        self._loop = self._loop or asyncio.get_running_loop()
+        if self._loop is not asyncio.get_running_loop():
+            raise RuntimeError("this client belongs to another event loop; create one AsyncClient in each loop")
+        return super()._channel(address)
+
+    async def call(self, address: str, path: str, request: bytes, timeout: float) -> bytes | Failure:
+        try:
+            answer: bytes = await self._start("unary_unary", address, path, request, timeout)
+        except grpc.RpcError as error:
+            return _failure(error)
+        return answer
+
+    def stream(self, address: str, path: str, request: bytes) -> Stream:
+        return _TaskStream(self._start("unary_stream", address, path, request, None))
+
+    async def sleep(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    def flag(self) -> Flag:
+        return _TaskFlag()
+
+    def mutex(self) -> Mutex:
+        return asyncio.Lock()
+
+    async def close(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        for channel in self._take_channels():
+            await channel.close()

@@ -1,0 +1,296 @@
+"""The exceptions of the client. Each reason that a node can give for a read or a write has a class of that name.
+
+Wrong arguments raise `TypeError` or `ValueError` instead, before anything is sent.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, ClassVar, Literal
+from uuid import UUID
+
+if TYPE_CHECKING:
+    from ._records import Record, Written
+
+_BY_REASON: dict[str, type[Error]] = {}
+
+
+class Error(Exception):
+    """The base class of all errors. A reason that this release does not know has this class itself."""
+
+    reason: str = ""
+    """The stable name that a node gave, such as `TIMEOUT`. Empty if the error does not come from a node."""
+    retry: ClassVar[Literal["yes", "other node", "same id", "look first", "no"]] = "no"
+    """Whether the request may be sent again, as in docs/errors.md. The client has already done what is safe."""
+    may_have_happened: bool = False
+    """True if the write may have taken effect, or still may. False if nothing was changed."""
+    request_id: UUID | None = None
+    """The id of the failed write. Pass it as `request_id` to send that write again."""
+    acks: int = 0
+    """The number of owners that have certainly stored the write, or have answered the read."""
+    needed: int = 0
+    """The number of owners that had to do so."""
+    owners: int = 0
+    """The number of owners of the key."""
+
+    def __init_subclass__(cls) -> None:
+        if cls.__module__ == __name__ and cls.reason:
+            _BY_REASON[cls.reason] = cls
+
+    @property
+    def is_transient(self) -> bool:
+        """Whether the request may succeed later. Before you repeat a write, check `may_have_happened`."""
+        return self.retry in ("yes", "other node", "same id")
+
+
+def class_of(reason: str) -> type[Error]:
+    """The exception class for a node's reason."""
+    return _BY_REASON.get(reason, Error)
+
+
+# Errors that the client finds.
+
+
+class Unreachable(Error):
+    """No node could be reached in time. Nothing was changed."""
+
+    retry = "yes"
+
+
+class NoAnswer(Error):
+    """The request was sent, and then its connection broke or its node was silent."""
+
+    retry, may_have_happened = "same id", True
+
+
+class Unsupported(Error):
+    """No address serves this call. The nodes run an earlier release, or the ports are not their client ports."""
+
+
+class Closed(Error):
+    """The client was closed."""
+
+
+class Conflict(Error):
+    """One value was asked for, but the key has several siblings. `Record.values` has them all."""
+
+
+class BatchIncomplete(Error):
+    """Some items of `put_many` or `delete_many` failed. The others were written."""
+
+    results: list[Written | Error]
+    """The result of each item, in the order of the items."""
+
+
+class LockHeld(Error):
+    """Another client holds the lock, and the time to wait for it is over."""
+
+    retry = "yes"
+
+
+class LockLost(Error):
+    """The lock was lost before its `with` block ended. Another client may have held it meanwhile."""
+
+
+# Errors that nodes report.
+
+
+class NotFound(Error):
+    """The key is absent. Reads do not raise this: they return an empty `Record`, or None."""
+
+    reason = "NOT_FOUND"
+
+
+class Invalid(Error):
+    """The request contradicts itself or the keyspace."""
+
+    reason = "INVALID"
+
+
+class TooLarge(Error):
+    """A key, value, batch or message is above its limit."""
+
+    reason = "TOO_LARGE"
+
+
+class UnknownKeyspace(Error):
+    """No keyspace has that name."""
+
+    reason = "UNKNOWN_KEYSPACE"
+
+
+class Timeout(Error):
+    """Too few owners of the key answered in time."""
+
+    reason = "TIMEOUT"
+    retry = "same id"
+    may_have_happened = True
+
+
+class QuorumLost(Error):
+    """Too many owners of the key refused."""
+
+    reason = "QUORUM_LOST"
+    retry = "same id"
+    may_have_happened = True
+
+
+class NoOwner(Error):
+    """This node reaches no owner of the key."""
+
+    reason = "NO_OWNER"
+    retry = "other node"
+
+
+class Busy(Error):
+    """The node has too much to do, holds too many answers that clients have not read, or stops."""
+
+    reason = "BUSY"
+    retry = "yes"
+
+
+class Forming(Error):
+    """The cluster waits for its first nodes."""
+
+    reason = "FORMING"
+    retry = "yes"
+
+
+class Restoring(Error):
+    """A restore is filling the keyspace."""
+
+    reason = "RESTORING"
+    retry = "yes"
+
+
+class NotAdmitted(Error):
+    """The node has just started and can't write yet."""
+
+    reason = "NOT_ADMITTED"
+    retry = "yes"
+
+
+class UnderWay(Error):
+    """A request with this request id is still running."""
+
+    reason = "UNDER_WAY"
+    retry = "same id"
+    may_have_happened = True
+
+
+class ClockOff(Error):
+    """The node's clock is too far off for a write."""
+
+    reason = "CLOCK_OFF"
+    retry = "other node"
+
+
+class BadContext(Error):
+    """The context is of another key or cluster, or the keyspace takes none."""
+
+    reason = "BAD_CONTEXT"
+
+
+class BadToken(Error):
+    """A token is damaged, or belongs to another range, scan, watch or cluster."""
+
+    reason = "BAD_TOKEN"
+
+
+class NotUpgraded(Error):
+    """Too many nodes run a release that does not know the request."""
+
+    reason = "NOT_UPGRADED"
+
+
+class ContextNeeded(Error):
+    """A delete in a causal keyspace needs the context of a read."""
+
+    reason = "CONTEXT_NEEDED"
+
+
+class TooManySiblings(Error):
+    """The key has the most siblings that a key may have."""
+
+    reason = "TOO_MANY_SIBLINGS"
+    may_have_happened = True
+
+
+class OwnerRefused(Error):
+    """In a causal keyspace: the owner that coordinates the write can't store it."""
+
+    reason = "OWNER_REFUSED"
+    retry = "yes"
+
+
+class ConditionFailed(Error):
+    """The condition of a write does not hold, so nothing was written."""
+
+    reason = "CONDITION_FAILED"
+    current: Record
+    """The key as the node found it. It is false if the key is absent."""
+    value_omitted: bool = False
+    """True if `current` has an empty value instead of the real one. Read the key to get the value."""
+
+
+class OutcomeUnknown(Error):
+    """A write in a linearizable keyspace was retried too late to learn the outcome of its earlier attempt."""
+
+    reason = "OUTCOME_UNKNOWN"
+    may_have_happened = True
+
+
+class OperationRefused(Error):
+    """The data type of the keyspace refuses the operation or the question."""
+
+    reason = "OPERATION_REFUSED"
+
+
+class DataTypeFailed(Error):
+    """The data type of the keyspace failed, took too long, or is not on this node. Nothing was written."""
+
+    reason = "DATA_TYPE_FAILED"
+
+
+class UnreadableValues(Error):
+    """The other version of the data type can't read stored values of the keyspace. Nothing was changed."""
+
+    reason = "UNREADABLE_VALUES"
+
+
+class Quarantined(Error):
+    """The plugin of the keyspace failed too often and is stopped. Nothing was written."""
+
+    reason = "QUARANTINED"
+
+
+class TlsRequired(Error):
+    """The port takes this request only over TLS."""
+
+    reason = "TLS_REQUIRED"
+
+
+class Unauthenticated(Error):
+    """The credential is missing, wrong, expired or revoked."""
+
+    reason = "UNAUTHENTICATED"
+
+
+class Forbidden(Error):
+    """The user lacks the right. This is also the answer if the keyspace does not exist."""
+
+    reason = "FORBIDDEN"
+
+
+class RateLimited(Error):
+    """The user is above a rate limit of this node, or has failed to log in too often."""
+
+    reason = "RATE_LIMITED"
+    retry = "yes"
+
+
+class Internal(Error):
+    """A bug, here or in another node, or a disk that did not take a plugin."""
+
+    reason = "INTERNAL"
+    retry = "look first"
+    may_have_happened = True
