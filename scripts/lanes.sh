@@ -3,8 +3,9 @@
 # shellcheck disable=SC2154
 
 # A test's full name is its binary and its path in that binary, such as `tests/cluster:cluster kills::a_claim`. Each
-# lane has a pattern for these names. The lane `product` has every test that no other lane has.
-lanes=(product languages deploy kubernetes bench deliberate-bugs fresh-seeds)
+# lane has a pattern for these names. The lane `product` has every test that no other lane has. The lane `python`
+# has no pattern, because pytest runs its tests.
+lanes=(product languages python deploy kubernetes bench deliberate-bugs fresh-seeds)
 declare -A lane_pattern=(
   [languages]='^tests/cluster:cluster languages::'
   [deploy]='^tests/cluster:cluster deploy::'
@@ -36,6 +37,7 @@ need_lane_tools() {
       need_programs clang wasm-ld:lld npm
       need_python
       ;;
+    python) need_python ;;
     deploy)
       need_package_tools; need_podman; need_python
       need_programs ps:procps ip:iproute2 strace systemd-analyze:systemd chromium chromedriver:chromium-driver
@@ -58,6 +60,8 @@ declare -A test_binary=()
 test_options=()
 # Becomes need_rocksdb if the user asks for RocksDB.
 choose_rocksdb=want_rocksdb
+# The virtual environment in which the Python client is linted and tested.
+python_client_venv="$CARGO_TARGET_DIR/python-client"
 # A command prefix for running the test binaries. Empty by default.
 test_wrapper=()
 
@@ -141,6 +145,41 @@ select_tests() {
     grep -F -f <(printf '%s\n' "$@") || true
 }
 
+# Runs the tests of the lane $2 that cargo has built. Logs go to the directory $1. Further arguments are filters.
+run_rust_tests() {
+  local logs=$1 lane=$2
+  shift 2
+  list_tests >"$logs/built"
+  select_tests "$lane" "$@" <"$logs/built" >"$logs/selected"
+  [ -s "$logs/selected" ] || [ $# -gt 0 ] || die "the lane $lane has no test; correct its pattern in scripts/lanes.sh"
+  if [ "$lane" = kubernetes ]; then run_kubernetes_tests "$logs" "$logs/selected"; else run_tests "$logs" "$logs/selected"; fi
+}
+
+# Builds the wheel of clients/python, and installs it with the tools of its tests into the virtual environment $1.
+install_python_client() {
+  local requirements=clients/python/requirements-dev.txt pip=("$1/bin/pip" --quiet --disable-pip-version-check)
+  step "building and installing the Python client"
+  if ! cmp -s "$requirements" "$1/installed.txt"; then
+    python3 -m venv --clear "$1"
+    bounded "$packages_timeout" "${pip[@]}" install --requirement "$requirements" || die "pip failed; see above"
+    cp "$requirements" "$1/installed.txt"
+  fi
+  rm -rf "$1/wheel"
+  "${pip[@]}" wheel --no-deps --no-build-isolation --wheel-dir "$1/wheel" ./clients/python || die "the wheel was not built; see above"
+  "${pip[@]}" install --no-deps --force-reinstall "$1"/wheel/*.whl
+}
+
+# Runs pytest on the installed wheel. Logs go to the directory $1. Further arguments are filters.
+run_python_tests() {
+  local logs=$1 filters=("${@:2}") selection test_wrapper=(env PYTHONDONTWRITEBYTECODE=1)
+  local -A test_binary=([clients/python:pytest]="$python_client_venv/bin/pytest")
+  selection=$(printf '%s or ' "${filters[@]}")
+  # pytest exits with 5 if the filters select no test. They may be meant for another lane.
+  # shellcheck disable=SC2016
+  [ $# -eq 1 ] || test_wrapper+=(sh -c '"$@" || [ $? = 5 ]' -)
+  logged "$logs/pytest" pytest in_test_binary clients/python:pytest --quiet --tb=short -k "${selection% or }" "${test_options[@]}"
+}
+
 # Runs the lane $1. Further arguments are filters.
 run_lane() {
   local lane=$1 logs="$report/$1" begin=$SECONDS built test_options=("${test_options[@]}")
@@ -150,13 +189,11 @@ run_lane() {
   build_workspace_tests
   [ "$lane" != kubernetes ] || build_tests -p mks-operator
   [ "$lane" != fresh-seeds ] || test_options+=(--ignored)
+  [ "$lane" != python ] || install_python_client "$python_client_venv"
   built=$SECONDS
   rm -rf "$logs"
   mkdir -p "$logs"
-  list_tests >"$logs/built"
-  select_tests "$lane" "$@" <"$logs/built" >"$logs/selected"
-  [ -s "$logs/selected" ] || [ $# -gt 0 ] || die "the lane $lane has no test; correct its pattern in scripts/lanes.sh"
-  if [ "$lane" = kubernetes ]; then run_kubernetes_tests "$logs" "$logs/selected"; else run_tests "$logs" "$logs/selected"; fi
+  if [ "$lane" = python ]; then run_python_tests "$logs" "$@"; else run_rust_tests "$logs" "$lane" "$@"; fi
   if [ "$lane" = product ] && [ $# -eq 0 ]; then
     logged "$logs/doctests" doctests bounded "$test_timeout" cargo test --locked --workspace --exclude mks-operator --doc "${rocksdb_flags[@]}"
     has_rocksdb || echo "SKIPPED the store's tests on RocksDB: this build has none. $(rocksdb_advice)" >"$logs/rocksdb.err"
@@ -207,7 +244,7 @@ cmd_rtest() {
     touch "$marker"
     "$root/dev" test "$@" || true
     note "waiting for a change (stop with Ctrl-C)"
-    until [ -n "$(find Cargo.toml proto host guest-sdk plugins tests -type f -newer "$marker" -print -quit)" ]; do sleep 1; done
+    until [ -n "$(find Cargo.toml proto host guest-sdk plugins tests clients examples -type f -newer "$marker" -print -quit)" ]; do sleep 1; done
   done
 }
 

@@ -50,6 +50,16 @@ run_cargo_deny() {
   "$program" --locked check licenses sources bans
 }
 
+lint_python() {
+  local bin="$python_client_venv/bin"
+  # Building the wheel also generates the type stubs that mypy needs.
+  install_python_client "$python_client_venv"
+  step "ruff and mypy"
+  "$bin/ruff" check --quiet --no-cache .
+  "$bin/ruff" format --quiet --no-cache --diff clients examples
+  "$bin/mypy" --config-file clients/python/pyproject.toml --cache-dir "$python_client_venv/mypy" clients/python/src examples
+}
+
 cmd_lint() {
   local begin=$SECONDS installed
   open_report
@@ -57,13 +67,15 @@ cmd_lint() {
   installed=$SECONDS
   step "rustfmt"
   cargo fmt --all --check
+  rustfmt --edition 2024 --check examples/cart/resolver.rs
   step "shellcheck"
   shellcheck -x dev .ci/run .github/as-root scripts/* tests/fuzz/run tests/lint/run tests/cluster/shell/* deploy/{package,notices,commands.sh} deploy/debian/p* \
     deploy/kubernetes/{kube-local,commands.sh}
   step "actionlint"
   run_actionlint
-  step "JavaScript and Python"
+  step "JavaScript"
   tests/lint/run
+  lint_python
   step "cargo deny"
   run_cargo_deny
   has_rocksdb || note "the code for RocksDB is not checked: that needs micromamba or ROCKSDB_LIB_DIR"

@@ -1,0 +1,78 @@
+"""What the asyncio client does not share with the blocking one: its calls, streams, tasks and cancellation."""
+
+import asyncio
+import contextlib
+
+import pytest
+
+from mks_client import AsyncClient, Change, Live, errors
+
+
+@pytest.fixture
+def run(cluster):
+    """Runs a coroutine function with a client of a new linearizable keyspace."""
+
+    async def main(test, name):
+        async with AsyncClient(cluster.addresses, keyspace=name, timeout=120, attempt_timeout=120) as client:
+            await test(client)
+
+    return lambda test: asyncio.run(main(test, cluster.keyspace("--linearizable")))
+
+
+def test_tasks_share_a_client_and_a_session(run):
+    async def test(client):
+        session = client.session()
+        await asyncio.gather(*(session.put(("p", str(number)), "v") for number in range(10)))
+        assert len([record async for record in session.range("p")]) == 10
+        assert len([record async for record in client.scan()]) == 10
+        assert not await client.get("absent")
+        with pytest.raises(errors.ConditionFailed):
+            await client.put(("p", "0"), "v", if_absent=True)
+
+    run(test)
+
+
+def test_a_watch_survives_a_cancelled_wait_and_ends_when_it_is_closed(run):
+    async def test(client):
+        async with client.watch("k") as watch:
+            while await anext(watch) != Live():
+                pass
+            with pytest.raises(asyncio.TimeoutError):
+                await asyncio.wait_for(anext(watch), 0.05)
+            await client.put("k", "v")
+            while not isinstance(change := await anext(watch), Change):
+                pass
+            assert change.record.text == "v"
+            asyncio.get_running_loop().call_later(0.05, watch.close)
+            assert all([event.record.text == "v" async for event in watch if isinstance(event, Change)])
+
+    run(test)
+
+
+def test_tasks_take_turns_with_a_lock_and_a_cancelled_holder_releases_it(run):
+    async def test(client):
+        holders, entered = [], asyncio.Event()
+
+        async def hold(seconds):
+            async with client.lock("k", ttl=3600) as lock:
+                holders.append(lock.fencing_token)
+                entered.set()
+                await asyncio.sleep(seconds)
+                assert holders[-1] == lock.fencing_token
+
+        first = asyncio.create_task(hold(3600))
+        await entered.wait()
+        first.cancel()
+        await asyncio.gather(*(hold(0.02) for _ in range(3)))
+        assert holders == sorted(set(holders)) and len(holders) == 4
+
+    run(test)
+
+
+def test_a_client_refuses_a_second_event_loop(cluster):
+    client = AsyncClient(cluster.addresses, timeout=120)
+    with contextlib.closing(asyncio.new_event_loop()) as first:
+        first.run_until_complete(client.get("k"))
+        with pytest.raises(RuntimeError, match="another event loop"):
+            asyncio.run(client.get("k"))
+        first.run_until_complete(client.close())

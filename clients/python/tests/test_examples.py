@@ -1,0 +1,87 @@
+"""The programs of examples/, and the code of the manual."""
+
+import contextlib
+import re
+import shutil
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from cluster import REPOSITORY, environment, eventually, mks
+
+EXAMPLES = REPOSITORY / "examples"
+
+
+@pytest.fixture
+def python(cluster, tmp_path):
+    """Runs a program outside the checkout, and returns what it printed."""
+
+    def run(*arguments):
+        command, env = [sys.executable, *arguments], environment(MKS_ADDR=cluster.addresses)
+        return subprocess.run(command, env=env, cwd=tmp_path, stdout=subprocess.PIPE, text=True, check=True).stdout
+
+    return run
+
+
+@pytest.mark.timeout(1200)
+def test_the_cart_keeps_concurrent_changes_and_a_removed_item_stays_removed(cluster, client, python, tmp_path):
+    cart, plugin = EXAMPLES / "cart/cart.py", tmp_path / "cart"
+    assert len(cart.read_text().splitlines()) <= 20
+    mks("plugin", "new", "cart", "--world", "value-resolver", "--directory", plugin)
+    shutil.copy(EXAMPLES / "cart/resolver.rs", plugin / "src/lib.rs")
+    mks("plugin", "build", plugin)
+    cluster.mks("plugin", "install", plugin / "cart.wasm")
+    carts = client.keyspace(cluster.keyspace("--resolver", "cart", name="carts"))
+    assert python(cart, "ada", "milk", "2") == "{'milk': 2}\n"
+    stale = carts.get("ada")
+    assert python(cart, "ada", "milk", "0") == "{}\n"
+    carts.put("ada", stale.text + "1 3 green tea\n", context=stale)
+    assert python(cart, "ada") == "{'green tea': 3}\n"
+
+
+def test_a_session_ends_with_its_lifetime_or_a_logout(cluster, python):
+    cluster.keyspace(name="sessions")
+    program = EXAMPLES / "sessions.py"
+    short, long = python(program, "login", "bob", "0.2").strip(), python(program, "login", "ada").strip()
+    assert python(program, "whoami", long).startswith("ada, until ")
+    python(program, "logout", long)
+    assert python(program, "whoami", long) == "not logged in\n"
+    eventually("the session has expired", lambda: python(program, "whoami", short) == "not logged in\n")
+
+
+def test_another_process_leads_when_the_leader_hangs(cluster, client):
+    election = client.keyspace(cluster.keyspace("--linearizable", name="election"))
+
+    def wait_for_report(name):
+        eventually(f"{name} reports", lambda: (election.get("report").text or "").endswith(name))
+        return int(election.get("report").text.split()[0])
+
+    with contextlib.ExitStack() as stack:
+
+        def start(name):
+            command, env = [sys.executable, EXAMPLES / "leader.py", name, "3"], environment(MKS_ADDR=cluster.addresses)
+            process = stack.enter_context(subprocess.Popen(command, env=env))
+            stack.callback(process.kill)
+            return process
+
+        ada = start("ada")
+        first = wait_for_report("ada")
+        ada.send_signal(signal.SIGSTOP)
+        bob = start("bob")
+        second = wait_for_report("bob")
+        bob.kill()
+        ada.send_signal(signal.SIGCONT)
+        assert first < second < wait_for_report("ada")
+
+
+def test_the_code_of_the_manual_prints_what_its_comments_say(cluster, python):
+    page = (REPOSITORY / "docs/clients/python.md").read_text()
+    for name, options in re.findall(r"^\$ \./dev mks keyspace create (\S+)(.*)$", page, re.MULTILINE):
+        cluster.keyspace(*options.split(), name=name)
+    code = "".join(re.findall(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL))
+    code = code.replace("127.0.0.1:7411,127.0.0.1:7421,127.0.0.1:7431", cluster.addresses)
+    expected = re.findall(r"# prints: (.*)", code)
+    assert "127.0.0.1" not in code and len(expected) > 10
+    assert python("-c", code).splitlines() == expected

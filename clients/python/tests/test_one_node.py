@@ -1,0 +1,70 @@
+"""Data types and long lists. They run on one node, because each node compiles each type and stores each key."""
+
+import pytest
+
+from cluster import Cluster
+from mks_client import errors
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("one") / "cluster", 1) as cluster:
+        yield cluster
+
+
+def test_many_keys_are_written_read_and_paged(keyspace):
+    client = keyspace("--durability", "os")
+    keys = [("p", f"{number:04}") for number in range(1100)]
+    assert len(client.put_many({key: key[1] for key in keys})) == 1100
+    assert [record.text for record in client.get_many([*keys[::-1], "absent"])] == [*(s for _, s in keys[::-1]), None]
+    assert [record.text for record in client.range("p")] == [sort for _, sort in keys]
+    assert [r.text for r in client.range("p", start="0010", end="0013", reverse=True)] == ["0012", "0011", "0010"]
+    page = client.range("p", prefix="10", limit=60, values=False)
+    assert [record.value for record in page] == [b""] * 60
+    assert len(list(client.range("p", prefix="10", token=page.token))) == 40
+    scan = client.scan(limit=700)
+    assert len({record.sort_key for record in [*scan, *client.scan(token=scan.token)]}) == 1100
+    assert sum(len(list(client.scan(segment=segment, segments=2))) for segment in range(2)) == 1100
+    client.delete_many(keys[:100])
+    assert client.delete_range("p", start="0400") == 700
+    assert len(list(client.range("p"))) == 300
+
+
+def test_counters_and_numbers(keyspace):
+    counter = keyspace("--datatype", "pn-counter").counter("k")
+    assert counter.value() == 0
+    counter.add(5)
+    counter.add(-7, ttl=3600)
+    assert counter.value() == -2
+    maximum = keyspace("--datatype", "max").maximum("k")
+    assert maximum.value() is None
+    maximum.offer(-3)
+    maximum.offer(-9)
+    assert maximum.value() == -3
+    visitors = keyspace("--datatype", "hyperloglog").hyperloglog("k")
+    for name in ("ada", "bob", "ada"):
+        visitors.add(name)
+    assert visitors.value() == 2
+    client = keyspace("--datatype", "stock", "--linearizable")
+    client.stock("k").add(3)
+    assert client.apply("k", "take 2").reply == client.view("k") == b"1"
+    with pytest.raises(errors.OperationRefused):
+        client.stock("k").take(2)
+    assert client.stock("k").value() == 1
+
+
+def test_sets_and_maps(keyspace):
+    tags = keyspace("--datatype", "or-set").set("k")
+    for tag in ("red", ' "two" wörds\n', "green"):
+        tags.add(tag)
+    tags.remove("green")
+    assert (tags.value(), tags.count()) == ({"red", ' "two" wörds\n'}, 2)
+    assert tags.contains("red") and not tags.contains("green")
+    tags.clear()
+    assert tags.value() == set()
+    profile = keyspace("--datatype", "lww-map").map("k")
+    profile.set("name", "Ada Lovelace")
+    profile.set("city", "")
+    assert profile.value() == {"name": "Ada Lovelace", "city": ""}
+    profile.remove("city")
+    assert (profile.get("name"), profile.get("city")) == ("Ada Lovelace", None)

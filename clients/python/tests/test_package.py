@@ -1,0 +1,120 @@
+"""What needs no node: the shape of the package, its errors and its arguments."""
+
+import inspect
+import pickle
+import subprocess
+import sys
+import time
+from datetime import datetime, timedelta
+from importlib.metadata import version
+from importlib.resources import files
+
+import pytest
+
+import mks_client
+from cluster import REPOSITORY
+from mks_client import NEVER, Client, Tls, errors, new_request_id
+from mks_client._arguments import ttl_ms
+from mks_client._proto import kv
+from mks_client._records import error_of
+from mks_client._settings import parse_addresses
+
+
+def test_each_reason_of_the_manual_has_its_class():
+    rows = ([cell.strip() for cell in line.split("|")] for line in (REPOSITORY / "docs/errors.md").open())
+    retries = {row[1].strip("`"): row[4] for row in rows if len(row) == 8 and row[1].startswith("`")}
+    comment = (REPOSITORY / "proto/mks/v1/kv.proto").read_text().partition("The additional reasons of the Admin")[2]
+    of_kv = {reason: retry for reason, retry in retries.items() if f"//   {reason} " not in comment}
+    classes = {kind.reason: kind for kind in errors.Error.__subclasses__() if kind.reason}
+    assert len(of_kv) > 25 and {reason: kind.retry for reason, kind in classes.items()} == of_kv
+    for reason, kind in classes.items():
+        assert kind.__name__ == reason.title().replace("_", "")
+        is_open = kind.retry in ("same id", "look first") or reason in ("TOO_MANY_SIBLINGS", "OUTCOME_UNKNOWN")
+        assert error_of(kv.ErrorDetail(reason=reason), None, is_write=True).may_have_happened == is_open
+        assert not error_of(kv.ErrorDetail(reason=reason), None, is_write=False).may_have_happened
+
+
+def test_an_unknown_reason_may_have_happened_and_its_message_is_escaped():
+    error = pickle.loads(pickle.dumps(error_of(kv.ErrorDetail(reason="NEW", message="a\x1b\n"), None, is_write=True)))
+    assert (type(error), error.reason, error.may_have_happened) == (errors.Error, "NEW", True)
+    assert str(error) == r"a\x1b\n [NEW]"
+
+
+@pytest.mark.parametrize("name", [name for name in mks_client.__all__ if name.startswith("Async")])
+def test_the_blocking_class_has_the_shape_of_the_asyncio_class(name):
+    def shape(kind):
+        members = {name: member for name, member in inspect.getmembers(kind) if not name.startswith("_")}
+        return {name: inspect.signature(one).parameters if callable(one) else None for name, one in members.items()}
+
+    assert shape(getattr(mks_client, name.removeprefix("Async"))) == shape(getattr(mks_client, name))
+
+
+def test_the_package_has_the_version_of_the_workspace_and_its_types():
+    assert f'\nversion = "{version("mks-client")}"\n' in (REPOSITORY / "Cargo.toml").read_text()
+    assert files("mks_client").joinpath("py.typed").is_file()
+    assert files("mks_client._proto").joinpath("kv.pyi").is_file()
+
+
+def test_a_program_can_register_its_own_copy_of_the_messages():
+    program = """
+import mks_client
+from google.protobuf import descriptor_pb2, descriptor_pool
+own = descriptor_pb2.FileDescriptorProto(name="mks/v1/kv.proto", package="mks.v1", message_type=[{"name": "Key"}])
+descriptor_pool.Default().AddSerializedFile(own.SerializeToString())
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_addresses_are_normalized():
+    assert parse_addresses("http://a:1/, b [::1]:3,a:1") == ["a:1", "b:7400", "[::1]:3"]
+    for wrong in ("", "a:http", "https://a:1", "a:0", "a:70000", "::1", "unix:/run/a"):
+        with pytest.raises(ValueError, match="HOST:PORT"):
+            parse_addresses(wrong)
+
+
+def test_a_lifetime_never_becomes_endless_by_accident():
+    assert [ttl_ms(ttl) for ttl in (None, 1e-9, 1.5, timedelta(days=1), NEVER)] == [None, 1, 1500, 86_400_000, 0]
+    for wrong in (0, -1, timedelta(0), float("nan")):
+        with pytest.raises(ValueError, match="above zero"):
+            ttl_ms(wrong)
+
+
+def test_a_request_id_is_a_uuid_of_version_7():
+    before = time.time_ns() // 1_000_000
+    made = new_request_id()
+    assert made.version == 7 and made.int >> 80 >= before and made != new_request_id()
+
+
+def test_wrong_arguments_are_refused_before_anything_is_sent():
+    client = Client("127.254.0.1")
+    client.close()
+    for kind, call in [
+        (TypeError, lambda: client.put(1, "v")),
+        (TypeError, lambda: client.put("k", None)),
+        (TypeError, lambda: client.delete_many("key")),
+        (TypeError, lambda: client.counter("k").add(1.5)),
+        (TypeError, lambda: client.put("k", "v", expires=time.time())),
+        (TypeError, lambda: client.put("k", "v", request_id="text")),
+        (TypeError, lambda: client.put("k", "v", ttl=True)),
+        (TypeError, lambda: client.batch([("k", "v")])),
+        (TypeError, lambda: Client("127.254.0.1", tls=True)),
+        (ValueError, lambda: Client("127.254.0.1", tls=Tls(__file__))),
+        (ValueError, lambda: client.range("k", limit=-1)),
+        (ValueError, lambda: client.put("k", "v", expires=datetime.now())),
+        (ValueError, lambda: client.put("k", "v", if_absent=True, if_revision=1)),
+        (ValueError, lambda: client.lock("k", ttl=1)),
+        (ValueError, lambda: client.map("k").set("two words", "v")),
+        (ValueError, lambda: client.watch(prefix="a")),
+        (errors.Closed, lambda: client.get("k")),
+    ]:
+        with pytest.raises(kind):
+            call()
+
+
+def test_a_token_is_not_shown_and_not_sent_in_plain_text():
+    client = Client("127.254.0.1", token="secret")
+    assert "secret" not in repr(client) + repr(client._inner._scope.nodes.runtime.settings)
+    for address, token in (("node.invalid", "secret"), ("127.254.0.1", "secret\nmore")):
+        with pytest.raises(ValueError) as refused:
+            Client(address, token=token)
+        assert "secret" not in str(refused.value)

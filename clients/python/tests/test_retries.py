@@ -1,0 +1,199 @@
+"""The rules for retries, against scripted nodes. Real nodes can't be made to fail at a chosen moment."""
+
+import grpc
+import pytest
+from google.protobuf.message import Message
+
+from mks_client import Client, Put, Written, errors
+from mks_client._proto import admin, kv
+from mks_client._runtime import Failure, Threads
+
+TRANSPORT = {
+    "lost": Failure(grpc.StatusCode.UNAVAILABLE, "Socket closed"),
+    "silent": Failure(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded"),
+    "unsent": Failure(grpc.StatusCode.UNAVAILABLE, "failed to connect to all addresses; last error: refused"),
+    "old": Failure(grpc.StatusCode.UNIMPLEMENTED, ""),
+}
+KEYSPACES = [
+    {"name": "plain"},
+    {"name": "counters", "data_type": "pn-counter"},
+    {"name": "linearizable", "linearizable": True},
+]
+
+
+@pytest.fixture
+def scripted(monkeypatch):
+    """Returns a client whose attempts get these answers, and the list of its attempts as (address, request)."""
+
+    def script(keyspace, answers):
+        answers, attempts = list(answers), []
+
+        async def call(_, address, path, request, timeout):
+            method = path.rpartition("/")[2]
+            if method == "Check":
+                return b""
+            if method == "ListKeyspaces":
+                listed = admin.ListKeyspacesResponse(keyspaces=[{"keyspace": one} for one in KEYSPACES])
+                return listed.SerializeToString()
+            attempts.append((address, getattr(kv, f"{method}Request").FromString(request)))
+            answer = answers.pop(0)
+            if isinstance(answer, Message):
+                return answer.SerializeToString()
+            if isinstance(answer, list):
+                results = [{"written": {}} if word == "ok" else {"error": {"reason": word}} for word in answer]
+                return kv.BatchResponse(results=results).SerializeToString()
+            refusal = Failure(grpc.StatusCode.ABORTED, "", kv.ErrorDetail(reason=answer))
+            return b"" if answer == "ok" else TRANSPORT.get(answer, refusal)
+
+        monkeypatch.setattr(Threads, "call", call)
+        return Client("a.invalid,b.invalid,c.invalid", keyspace=keyspace, timeout=120), attempts
+
+    return script
+
+
+CALLS = {
+    "get": lambda client: client.get("k"),
+    "put": lambda client: client.put("k", "v"),
+    "put_if": lambda client: client.put("k", "v", if_absent=True),
+    "delete": lambda client: client.delete("k"),
+    "apply": lambda client: client.apply("k", "add"),
+    "delete_range": lambda client: client.delete_range("k", all=True),
+}
+
+
+@pytest.mark.parametrize(
+    ("keyspace", "call", "answers", "outcome"),
+    [
+        ("plain", "get", "lost silent TIMEOUT BUSY ok", "ok"),
+        ("plain", "get", "lost FORBIDDEN", "Forbidden"),
+        ("plain", "put", "unsent BUSY CLOCK_OFF old NO_OWNER ok", "ok"),
+        ("plain", "put", "lost", "NoAnswer maybe"),
+        ("plain", "put", "TIMEOUT", "Timeout maybe"),
+        ("plain", "put", "BUSY INVALID", "Invalid"),
+        ("plain", "put", "old old old", "Unsupported"),
+        ("plain", "delete", "silent", "NoAnswer maybe"),
+        ("counters", "delete", "silent ok", "ok"),
+        ("counters", "apply", "lost TIMEOUT UNDER_WAY ok", "ok"),
+        ("counters", "apply", "lost OPERATION_REFUSED", "NoAnswer maybe"),
+        ("counters", "apply", "INTERNAL", "Internal maybe"),
+        ("linearizable", "apply", "lost OPERATION_REFUSED", "OperationRefused"),
+        ("linearizable", "put", "lost TIMEOUT ok", "ok"),
+        ("linearizable", "put", "lost FORBIDDEN", "NoAnswer maybe"),
+        ("linearizable", "put_if", "lost CONDITION_FAILED", "ConditionFailed"),
+        ("linearizable", "put_if", "lost OUTCOME_UNKNOWN", "OutcomeUnknown maybe"),
+        ("linearizable", "delete_range", "lost", "NoAnswer maybe"),
+    ],
+)
+def test_a_request_is_sent_again_only_if_that_is_safe(scripted, keyspace, call, answers, outcome):
+    client, attempts = scripted(keyspace, answers.split())
+    try:
+        CALLS[call](client)
+        result = "ok"
+    except errors.Error as error:
+        result = type(error).__name__ + " maybe" * error.may_have_happened
+    assert (result, len(attempts)) == (outcome, len(answers.split()))
+
+
+def test_retries_keep_their_id_and_are_marked_once_an_attempt_may_have_happened(scripted):
+    client, attempts = scripted("counters", ["BUSY", "lost", "INTERNAL", "ok"])
+    with pytest.raises(errors.Internal) as failed:
+        client.counter("k").add()
+    client.counter("k").add(request_id=failed.value.request_id)
+    assert {request.options.request_id for _, request in attempts} == {failed.value.request_id.bytes}
+    assert [request.options.retried for _, request in attempts] == [False, False, True, True]
+    assert len({address for address, _ in attempts}) == 3
+
+
+def test_a_client_above_its_rate_limit_stays_with_its_node(scripted):
+    client, attempts = scripted("plain", ["RATE_LIMITED", "RATE_LIMITED", "ok"])
+    client.put("k", "v")
+    assert len({address for address, _ in attempts}) == 1
+
+
+@pytest.mark.parametrize(
+    ("keyspace", "answers", "outcome"),
+    [
+        ("plain", "ok TIMEOUT INVALID", "ok Timeout Invalid"),
+        ("plain", "BUSY TIMEOUT NO_OWNER,BUSY BUSY,ok ok", "ok Timeout ok"),
+        ("plain", "ok BUSY BUSY,lost", "ok NoAnswer NoAnswer"),
+        ("linearizable", "BUSY CONDITION_FAILED BUSY,ok ok", "ok ConditionFailed ok"),
+        ("linearizable", "ok TIMEOUT CONDITION_FAILED,BUSY ok CONDITION_FAILED", "ok ok ConditionFailed"),
+        ("linearizable", "ok TIMEOUT CONDITION_FAILED,lost,FORBIDDEN", "ok Timeout NoAnswer"),
+        ("linearizable", "lost,ok BUSY CONDITION_FAILED", "ok NoAnswer ConditionFailed"),
+    ],
+)
+def test_an_item_of_a_batch_fails_only_if_no_attempt_can_have_written_it(scripted, keyspace, answers, outcome):
+    client, _ = scripted(keyspace, [words.split() if " " in words else words for words in answers.split(",")])
+    results = client.batch(Put(key, "v") for key in "abc")
+    assert " ".join("ok" if isinstance(one, Written) else type(one).__name__ for one in results) == outcome
+
+
+def test_an_item_is_not_sent_again_after_a_later_item_of_its_key(scripted):
+    client, attempts = scripted("plain", [["BUSY", "BUSY", "ok"], ["ok"]])
+    results = client.batch([Put("a", "old"), Put("b", "v"), Put("a", "new")])
+    assert [type(result) for result in results] == [errors.Busy, Written, Written]
+    assert [item.key.partition_key for item in attempts[1][1].items] == [b"b"]
+    assert attempts[0][1].options.request_id != attempts[1][1].options.request_id
+
+
+def test_a_long_batch_tells_which_parts_were_written(scripted):
+    client, _ = scripted("plain", [["ok"] * 1000, "lost"])
+    with pytest.raises(errors.BatchIncomplete) as failed:
+        client.put_many((str(number), "v") for number in range(2001))
+    first, second, third = failed.value.results[::1000]
+    assert isinstance(first, Written) and second.may_have_happened and not third.may_have_happened
+
+
+def found(*results, session=b""):
+    """A response of `GetMany`. A result is a value, or the reason of an error."""
+    results = [
+        {"found": {"version": {"value": one}}} if isinstance(one, bytes) else {"error": {"reason": one}}
+        for one in results
+    ]
+    return kv.GetManyResponse(results=results, session=session)
+
+
+def test_a_get_of_many_keys_asks_again_for_those_that_failed_or_did_not_fit(scripted):
+    client, attempts = scripted("plain", [found(b"A", "TIMEOUT", session=b"first"), "lost", found(b"B"), found(b"C")])
+    assert [record.text for record in client.session().get_many(["a", "b", "c"])] == ["A", "B", "C"]
+    assert [b"".join(key.partition_key for key in request.keys) for _, request in attempts] == [
+        b"abc",
+        b"b",
+        b"b",
+        b"c",
+    ]
+    assert [request.options.session for _, request in attempts[1:]] == [b"first"] * 3
+
+
+def test_a_get_of_many_keys_fails_with_a_key_that_no_retry_can_read(scripted):
+    client, _ = scripted("plain", [found("TIMEOUT", "QUARANTINED", b"C")])
+    with pytest.raises(errors.Quarantined):
+        client.get_many(["a", "b", "c"])
+
+
+@pytest.mark.parametrize("refusal", ["old", "FORBIDDEN"])
+def test_a_node_of_an_earlier_release_gets_one_request_for_each_key(scripted, refusal):
+    client, _ = scripted("plain", [refusal, kv.GetResponse(version={"value": b"A"}), "NOT_FOUND"])
+    assert [record.text for record in client.get_many(["a", "b"])] == ["A", None]
+
+
+def test_the_client_applies_the_prefix_of_a_scan_that_a_node_of_an_earlier_release_ignores(scripted, monkeypatch):
+    keys = [b"a1", b"b1", b"b2", b"b3", b"a2", b"a3", b"a4"]
+
+    class OldScan:
+        def __init__(self, _address, _path, request):
+            request = kv.ScanRequest.FromString(request)
+            self.places = list(range(int(request.next or 0), len(keys)))[: request.limit]
+
+        async def read(self):
+            at = self.places.pop(0)
+            part = kv.ScanResponse(items=[{"partition_key": keys[at]}], count=1, next=b"%d" % (at + 1))
+            return part.SerializeToString()
+
+        def cancel(self):
+            self.places.clear()
+
+    client, _ = scripted("plain", [])
+    monkeypatch.setattr(Threads, "stream", OldScan)
+    scan = client.scan(prefix="a", limit=3)
+    assert ([record.key for record in scan], scan.token) == ([b"a1", b"a2", b"a3"], b"6")

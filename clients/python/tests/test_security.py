@@ -1,0 +1,57 @@
+"""TLS, client certificates and tokens."""
+
+import asyncio
+
+import pytest
+
+from cluster import Cluster, mks
+from mks_client import AsyncClient, Client, Live, Tls, errors
+
+
+@pytest.fixture(scope="module")
+def secure(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("secure") / "cluster", 1, secure=True) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def token(secure):
+    secure.mks("role", "grant", "reader", "read:default")
+    secure.mks("user", "add", "report", "--role", "reader")
+    return secure.mks("token", "create", "report")
+
+
+def test_a_certificate_and_a_token_have_the_rights_of_their_users(secure, token):
+    with Client(secure.addresses, tls=Tls.from_directory(secure.directory / "admin")) as admin:
+        admin.put("k", "v")
+    with Client(secure.addresses, tls=Tls(secure.directory / "ca.crt"), token=token + "\n") as reader:
+        assert [record.text for record in reader.get_many(["k", "absent"])] == ["v", None]
+        with reader.watch("k") as watch:
+            assert Live() in watch
+        with pytest.raises(errors.Forbidden):
+            reader.delete("k")
+
+
+def test_the_environment_configures_a_client_without_addresses(secure, token, monkeypatch):
+    async def read():
+        async with AsyncClient() as client:
+            return await client.get("absent")
+
+    monkeypatch.delenv("MKS_CERTS", raising=False)
+    for name, value in {"ADDR": secure.addresses, "CA": str(secure.directory / "ca.crt"), "TOKEN": token}.items():
+        monkeypatch.setenv(f"MKS_{name}", value)
+    assert not asyncio.run(read())
+
+
+def test_missing_and_wrong_credentials_are_told_apart(secure, tmp_path):
+    mks("cert", "init", tmp_path / "other", "--node", f"1={secure.nodes[0].host}")
+    tls = Tls(secure.directory / "ca.crt")
+    for kind, settings in [
+        (errors.TlsRequired, {}),
+        (errors.Unauthenticated, {"tls": tls}),
+        (errors.Unauthenticated, {"tls": tls, "token": "wrong"}),
+        (errors.Unreachable, {"tls": Tls(tmp_path / "other/ca.crt")}),
+    ]:
+        with Client(secure.addresses, **settings) as client, pytest.raises(kind) as failed:
+            client.put("k", "v")
+        assert not failed.value.may_have_happened
