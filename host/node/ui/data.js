@@ -47,13 +47,16 @@ async function results(keyspace, prefix, from) {
   ];
 }
 
-/** @param {URLSearchParams} query */
-export async function data(query) {
+/**
+ * @param {URLSearchParams} query
+ * @param {AdminApi["identity"]} identity
+ */
+export async function data(query, { readable }) {
   const all = (await admin("keyspaces")).keyspaces.map(({ keyspace }) => keyspace);
   const [chosen, prefix] = [query.get("keyspace"), query.get("prefix") ?? ""];
   const header = ["keyspace", "kind", "N / R / W", "durability", "values expire", "resolver or data type"];
   const rows = all.map(({ name, n, r, w, durability, ttl_ms, resolver, data_type, causal, linearizable }) => [
-    h("a", { href: address("data", { keyspace: name }) }, name),
+    readable.includes(name) ? h("a", { href: address("data", { keyspace: name }) }, name) : name,
     linearizable ? "linearizable" : causal ? "causal" : "plain",
     `${n} / ${r} / ${w}`,
     durability.replace("DURABILITY_", "").toLowerCase(),
@@ -62,7 +65,7 @@ export async function data(query) {
   ]);
   /** @type {(page: string, input: HTMLElement, action: string) => HTMLElement} */
   const form = (page, input, action) => {
-    const options = all.map(({ name }) => h("option", { selected: name === chosen }, name));
+    const options = readable.map((name) => h("option", { selected: name === chosen }, name));
     const select = h("label", {}, "Keyspace", h("select", { name: "keyspace" }, ...options));
     return h("form", { "data-page": page }, select, input, h("button", {}, action));
   };
@@ -70,8 +73,9 @@ export async function data(query) {
     h("h1", {}, "Data"),
     table("Keyspaces", header, rows),
     h("h2", {}, "Keys"),
-    form("key", field("Key", { name: "key", required: true }), "Open"),
-    form("data", field("Keys that begin with", { name: "prefix", value: prefix }), "Search"),
+    readable.length === 0 && quiet("Your user may read no keyspace."),
+    readable.length > 0 && form("key", field("Key", { name: "key", required: true }), "Open"),
+    readable.length > 0 && form("data", field("Keys that begin with", { name: "prefix", value: prefix }), "Search"),
     ...(chosen === null ? [] : await results(chosen, prefix, query.get("next") ?? "")),
   ];
 }

@@ -2,11 +2,26 @@
 
 import { h } from "./dom.js";
 
-/** Characters of a key or value that a page shows. */
+/** Characters of a key that a page shows. */
 const SHOWN_MAX = 2000;
+/** Characters of a value that a page shows until the user opens it. */
+const FOLDED_MAX = 300;
 
 /** @param {string | number} value */
 export const count = (value) => Number(value).toLocaleString("en");
+
+/** A number with three significant digits, or with all digits before the point. @param {number} value */
+export const rounded = (value) =>
+  value.toLocaleString(
+    "en",
+    value < 100 ? { maximumSignificantDigits: value < 1 ? 2 : 3 } : { maximumFractionDigits: 0 },
+  );
+
+/** @param {number} value */
+export const rate = (value) => `${rounded(value)}/s`;
+
+/** @param {number} ms */
+export const latency = (ms) => (ms >= 1000 ? `${rounded(ms / 1000)} s` : `${rounded(ms)} ms`);
 
 /** @param {string | number} value */
 export function size(value) {
@@ -29,6 +44,9 @@ export function moment(ms) {
   return Number.isNaN(date.getTime()) ? `${ms} ms` : date.toISOString().replace("T", " ").replace("Z", "");
 }
 
+/** The time of day in UTC. @param {string | number} ms */
+export const clock = (ms) => moment(ms).slice(11, 19);
+
 /** A hybrid logical clock has Unix milliseconds above its 16 lowest bits. @param {string} written */
 export const timestamp = (written) => moment(Number(BigInt(written) >> 16n));
 
@@ -47,13 +65,29 @@ export const hex = (bytes, prefix = "") =>
   Array.from(bytes, (byte) => prefix + byte.toString(16).padStart(2, "0")).join("");
 
 /** Bytes as text if they are UTF-8, and in hexadecimal if not. @param {Uint8Array} bytes */
-export function shown(bytes) {
-  if (bytes.length === 0) return h("span", { class: "quiet" }, "(empty)");
-  let text;
+function textOf(bytes) {
   try {
-    text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
+    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
   } catch {
-    text = `0x${hex(bytes.subarray(0, SHOWN_MAX))}`;
+    return `0x${hex(bytes)}`;
   }
-  return h("code", {}, text.slice(0, SHOWN_MAX), text.length > SHOWN_MAX && `… (${size(bytes.length)} in all)`);
+}
+
+/** The beginning of a key or value. @param {Uint8Array} bytes */
+export function shown(bytes, characters = SHOWN_MAX) {
+  if (bytes.length === 0) return h("span", { class: "quiet" }, "(empty)");
+  const text = textOf(bytes);
+  // A cut between the halves of a surrogate pair would show a character that is not there.
+  const head = text.slice(0, characters).replace(/[\ud800-\udbff]$/, "");
+  return h("code", {}, head, head !== text && `… (${size(bytes.length)} in all)`);
+}
+
+/** A value. A long one shows its beginning, and opens to its whole length. @param {Uint8Array} bytes */
+export function whole(bytes) {
+  const text = textOf(bytes);
+  if (text.length <= FOLDED_MAX) return shown(bytes);
+  const summary = h("summary", {}, "The whole value", shown(bytes, FOLDED_MAX));
+  const all = h("pre", { role: "region", "aria-label": "Value", tabindex: 0 }, text);
+  // The key keeps a value from opening because another one was open in this row.
+  return h("details", { class: "value", "data-key": `${bytes.length} ${text.slice(0, FOLDED_MAX)}` }, summary, all);
 }

@@ -1,36 +1,90 @@
-// The health page: the problems that the nodes report, and the commands that fix them.
+// The first page: the verdict, the problems with the commands that fix them, and graphs of the load.
 
 import { admin } from "./api.js";
-import { h, quiet, toned } from "./dom.js";
-import { names } from "./format.js";
+import { asTable, graph } from "./chart.js";
+import { h, icon, quiet, toned } from "./dom.js";
+import { clock, count, latency, names, rate, size } from "./format.js";
+import { perSecond, rangeHeading, rangeOf, timeline } from "./timeline.js";
+import { toneOf, verdict } from "./verdict.js";
 
-/** @param {Finding} finding */
-const toneOf = ({ warning }) => warning.severity.replace("SEVERITY_", "").toLowerCase();
+/** @typedef {Awaited<ReturnType<typeof timeline>>} Timeline */
 
 /** @param {Finding} finding */
 function card(finding) {
   const { code, text, command, machine, steps } = finding.warning;
   const copy = h("button", { type: "button", "aria-label": `Copy the command for ${code}` }, "Copy");
+  const list = h("ol", {}, ...steps.map((step) => h("li", {}, step)));
   return h(
     "section",
-    { class: `card ${toneOf(finding)}`, "aria-label": code },
+    { class: `card finding ${toneOf(finding)}`, "aria-label": code, "data-key": `${code} ${machine}` },
     quiet(
       toned(toneOf(finding), `${toneOf(finding).toUpperCase()} ${code}`),
       ` reported by ${names(finding.reporters)}`,
     ),
     h("p", {}, text.replace(`${code}: `, "")),
-    quiet(machine === "0" ? "Run:" : `Run on the machine of n${machine}:`),
-    h("p", { class: "command" }, h("code", {}, command), copy),
-    steps.length > 0 && h("ol", {}, ...steps.map((step) => h("li", {}, step))),
+    h(
+      "p",
+      { class: "command" },
+      h("span", { class: "quiet" }, machine === "0" ? "Run:" : `Run on the machine of n${machine}:`),
+      h("code", {}, command),
+      copy,
+    ),
+    steps.length > 0 && h("details", {}, h("summary", {}, "If that does not help"), list),
   );
 }
 
-export async function health() {
-  const { summary, findings, node } = await admin("diagnosis");
-  const worst = findings.map(toneOf).find((tone) => tone !== "note") ?? "ok";
+/** @type {(timeline: Timeline) => import("./chart.js").Chart[]} */
+function charts({ answer, from, to, times, points }) {
+  /** @type {(name: string, pen: string, read: (point: Point) => number | undefined) => import("./chart.js").Series} */
+  const series = (name, pen, read) => {
+    const of = (/** @type {Point | undefined} */ point) => (point && read(point)) ?? null;
+    return { name, pen, values: points.map(of), now: of(answer.recent) };
+  };
+  const operations = [
+    series("reads", "first filled", (point) => perSecond(point, "reads")),
+    series("writes", "second", (point) => perSecond(point, "writes")),
+  ];
+  const latencies = [
+    series("p50", "first filled", (point) => point.p50_ms),
+    series("p99", "second", (point) => point.p99_ms),
+  ];
+  const fails = points.some((point) => Number(point?.errors));
+  const errors = series("failed operations", fails ? "alarm filled" : "plain", (point) => perSecond(point, "errors"));
+  const disk = series("all nodes", "third filled", (point) => Number(point.disk_bytes));
   return [
-    h("h1", { class: `tone ${worst}`, "aria-live": "polite" }, summary),
-    h("div", {}, ...findings.map(card)),
-    quiet(`n${node} asks all nodes every second. `, h("code", {}, "mks doctor"), " shows the same in a terminal."),
+    { title: "Operations per second", format: rate, least: 4, series: operations },
+    { title: "Latency", format: latency, least: 1, series: latencies },
+    { title: "Errors per second", format: rate, least: 1, series: [errors] },
+    { title: "Disk use", format: size, least: 4096, bytes: true, series: [disk] },
+  ].map((chart) => ({ ...chart, from, to, times }));
+}
+
+/** @param {Timeline} timeline */
+function totals({ points }) {
+  const total = (/** @type {"reads" | "writes" | "errors"} */ name) =>
+    count(points.reduce((sum, point) => sum + Number(point?.[name] ?? 0), 0));
+  const text = `In this time: ${total("reads")} reads, ${total("writes")} writes, ${total("errors")} errors.`;
+  return h("span", { id: "totals" }, text);
+}
+
+/** Says whose load the graphs lack. @param {NodeLoad} node */
+function lacking({ node, missing, until_ms }) {
+  const when = until_ms === "0" ? "" : ` after ${clock(until_ms)} UTC`;
+  return missing && h("p", { "data-key": node }, icon("note"), `The graphs lack n${node}${when}: ${missing}.`);
+}
+
+/** @param {URLSearchParams} query */
+export async function health(query) {
+  const range = rangeOf(query);
+  const [diagnosis, line] = await Promise.all([admin("diagnosis"), timeline(range)]);
+  const all = charts(line);
+  return [
+    verdict(diagnosis, line.answer),
+    h("div", { class: "tiles", "data-key": "findings" }, ...diagnosis.findings.map(card)),
+    rangeHeading(range),
+    h("div", { class: "notes", "data-key": "lacking" }, ...line.answer.nodes.map(lacking)),
+    h("div", { class: "tiles", "data-key": "graphs" }, ...all.map(graph)),
+    h("div", { class: "notes" }, quiet(totals(line), " Times are in UTC.")),
+    asTable(all),
   ];
 }

@@ -2,7 +2,7 @@
 
 import { admin, request } from "./api.js";
 import { address, field, h, quiet, table } from "./dom.js";
-import { bytesOf, hex, moment, shown, timestamp } from "./format.js";
+import { bytesOf, hex, moment, shown, timestamp, whole } from "./format.js";
 import { state } from "./nodes.js";
 
 const PAGE_ITEMS = "25";
@@ -12,7 +12,7 @@ function rows(item) {
   const versions = item.siblings ?? [item];
   return versions.map((version, at) => [
     item.sort || item.sort_base64 ? shown(bytesOf(item.sort, item.sort_base64)) : "-",
-    shown(bytesOf(version.value, version.value_base64)),
+    whole(bytesOf(version.value, version.value_base64)),
     version.revision ?? (versions.length > 1 ? `${at + 1} of ${versions.length}` : "-"),
     timestamp(version.written),
     version.expires_ms ? moment(version.expires_ms) : "never",

@@ -1,87 +1,163 @@
 // Renders the page that the URL fragment names, and refreshes it periodically.
 
-import { ApiError, token } from "./api.js";
+import { ApiError, admin, token } from "./api.js";
 import { backups } from "./backups.js";
 import { data } from "./data.js";
-import { address, h, update } from "./dom.js";
+import { address, h, toned, update } from "./dom.js";
+import { clock } from "./format.js";
+import { clusterName, forgetIdentity, identify } from "./header.js";
 import { health } from "./health.js";
 import { history } from "./history.js";
 import { key } from "./key.js";
+import { keyspaces } from "./keyspaces.js";
 import { logIn, login } from "./login.js";
 import { nodes } from "./nodes.js";
 import { plugins } from "./plugins.js";
 import { ring } from "./ring.js";
 
-/** @typedef {{render: (query: URLSearchParams) => Promise<import("./dom.js").Child[]>, refreshMs?: number, tab?: string}} Page */
+/**
+ * @typedef {object} Page
+ * @property {(query: URLSearchParams, identity: AdminApi["identity"]) => Promise<import("./dom.js").Child[]>} render
+ * @property {number} [refreshMs]
+ * @property {string} [tab] the page whose link is marked instead
+ * @property {boolean} [observe] whether the page needs the right `observe`
+ */
 
 /** Pages that read user data don't refresh: each read counts in rate limits and in the audit log. */
 const PAGES = new Map(
   /** @type {[string, Page][]} */ ([
-    ["health", { render: health, refreshMs: 1000 }],
+    ["health", { render: health, refreshMs: 1000, observe: true }],
+    ["nodes", { render: nodes, refreshMs: 2000, observe: true }],
     ["ring", { render: ring, refreshMs: 3000 }],
-    ["nodes", { render: nodes, refreshMs: 2000 }],
+    ["keyspaces", { render: keyspaces, refreshMs: 2000 }],
     ["data", { render: data }],
     ["key", { render: key, tab: "data" }],
-    ["plugins", { render: plugins, refreshMs: 5000 }],
-    ["backups", { render: backups, refreshMs: 2000 }],
-    ["history", { render: history, refreshMs: 5000 }],
+    ["plugins", { render: plugins, refreshMs: 5000, observe: true }],
+    ["backups", { render: backups, refreshMs: 2000, observe: true }],
+    ["history", { render: history, refreshMs: 5000, observe: true }],
   ]),
 );
 
+/** How often a page that does not refresh checks that its node still answers. */
+const CHECK_MS = 5000;
+/** A refresh that takes longer marks the page as out of date. A diagnosis waits up to 2 seconds for other nodes. */
+const PATIENCE_MS = 5000;
+/** The number of other nodes whose dashboards the page offers when its own node does not answer. */
+const OTHERS_MAX = 5;
+
 const element = (/** @type {string} */ selector) => /** @type {HTMLElement} */ (document.querySelector(selector));
-const [main, problem, logout] = [element("main"), element("#problem"), element("#logout")];
+const [main, problem] = [element("main"), element("#problem")];
 
 /** Counts the calls of `show`, so that a late response never replaces a newer page. */
 let generation = 0;
 /** @type {number | undefined} */
 let timer;
+/** What the node last answered for this page. Null: nothing yet. @type {{at: number, error?: ApiError} | null} */
+let outcome = null;
+/** The members besides the node that serves the page. @type {Member[]} */
+let others = [];
+let asksForLogin = false;
 
-/** @param {string} text Empty: there is no problem. */
-function report(text) {
-  problem.hidden = !text;
-  if (problem.textContent !== text) problem.textContent = text;
+/**
+ * Shows a problem above the page, and greys out what the page still shows.
+ * @param {import("./dom.js").Child[]} parts
+ */
+function report(...parts) {
+  problem.hidden = parts.length === 0;
+  update(problem, h("div", {}, ...parts));
+  main.classList.toggle("stale", parts.length > 0 && !asksForLogin);
 }
 
 /** @param {unknown} error */
-function describe(error) {
-  if (error instanceof ApiError) return `${error.message} [${error.reason}]`;
-  return `This node does not answer, so the page may be out of date. Open the dashboard of another node. (${error})`;
+function reportError(error) {
+  // A proxy answers with its own error page for a node that is down.
+  if (error instanceof ApiError && error.reason !== "HTTP")
+    return report(h("p", {}, `${error.message} [${error.reason}]`));
+  const links = others.map(({ node, http_address }) => {
+    return h("a", { href: `//${http_address}/ui/${location.hash}` }, `n${node}`);
+  });
+  const age =
+    outcome && !outcome.error ? `What you see below is from ${clock(outcome.at)} UTC, and is not current. ` : "";
+  document.title = "No answer · my-key-store";
+  report(
+    h("h2", {}, toned("critical", "This node does not answer")),
+    h("p", {}, age, "The page keeps trying. ", h("span", { class: "quiet" }, `(${error})`)),
+    h("p", {}, "The rest of the cluster may be well. Open the dashboard of another node. ", ...links),
+  );
+}
+
+/** @type {(name: string, identity: AdminApi["identity"]) => void} */
+function markLinks(name, { observes }) {
+  for (const link of /** @type {NodeListOf<HTMLAnchorElement>} */ (document.querySelectorAll("nav a"))) {
+    link.ariaCurrent = link.hash === `#${name}` ? "page" : null;
+    link.hidden = !observes && Boolean(PAGES.get(link.hash.slice(1))?.observe);
+  }
+}
+
+/** Asks the node for all that the page shows, and returns the function that shows it. */
+async function load() {
+  const identity = await identify();
+  const [name = "", query] = (location.hash.slice(1) || "health").split("?");
+  const page = PAGES.get(name);
+  if (!page || (page.observe && !identity.observes)) {
+    return () => location.replace(identity.observes ? "#health" : "#data");
+  }
+  markLinks(page.tab ?? name, identity);
+  const isDue = !outcome || (page.refreshMs && outcome.error?.reason !== "FORBIDDEN");
+  if (!outcome) rememberOthers(identity.node);
+  const children = isDue ? await page.render(new URLSearchParams(query), identity) : null;
+  return () => {
+    if (children) {
+      update(main, h("main", {}, ...children));
+      outcome = { at: Date.now() };
+    }
+    const headline = main.querySelector(".verdict h1")?.textContent;
+    document.title = [headline, clusterName(identity), "my-key-store"].filter(Boolean).join(" · ");
+    if (outcome?.error) reportError(outcome.error);
+    else report();
+  };
+}
+
+/** @param {string} me */
+async function rememberOthers(me) {
+  // The page itself reports a node that does not answer.
+  const answer = await admin("members").catch(() => null);
+  others =
+    answer?.members.filter(({ node, http_address }) => node !== me && http_address).slice(0, OTHERS_MAX) ?? others;
+}
+
+/** @param {unknown} error */
+function fail(error) {
+  if (error instanceof ApiError && error.reason === "UNAUTHENTICATED") return askForLogin(error);
+  if (!outcome) main.replaceChildren();
+  if (error instanceof ApiError && error.reason !== "HTTP" && !outcome) outcome = { at: Date.now(), error };
+  reportError(error);
 }
 
 /** @param {boolean} isRefresh */
 async function show(isRefresh) {
   clearTimeout(timer);
   const current = ++generation;
-  const [name = "", query] = (location.hash.slice(1) || "health").split("?");
-  const page = PAGES.get(name);
-  if (!page) return location.replace("#health");
-  for (const link of document.querySelectorAll("nav a")) {
-    link.ariaCurrent = link.getAttribute("href") === `#${page.tab ?? name}` ? "page" : null;
-  }
-  if (!isRefresh) main.ariaBusy = "true";
-  const result = await page.render(new URLSearchParams(query)).then(
-    (children) => ({ children, error: null }),
-    (error) => ({ children: null, error }),
-  );
+  asksForLogin = false;
+  if (isRefresh) timer = setTimeout(() => reportError(`no answer for ${PATIENCE_MS / 1000} s`), PATIENCE_MS);
+  else [outcome, main.ariaBusy] = [null, "true"];
+  const finish = await load().catch((error) => () => fail(error));
   if (current !== generation) return;
+  clearTimeout(timer);
   main.ariaBusy = null;
-  if (result.error?.reason === "UNAUTHENTICATED") return askForLogin(result.error);
-  if (result.children || !isRefresh) update(main, h("main", {}, ...(result.children ?? [])));
-  report(result.error ? describe(result.error) : "");
-  logout.hidden = !token.get();
-  if (page.refreshMs && result.error?.reason !== "FORBIDDEN") refreshIn(page.refreshMs);
-}
-
-/** A tab in the background sends no requests. @param {number} ms */
-function refreshIn(ms) {
-  timer = setTimeout(() => (document.hidden ? refreshIn(ms) : show(true)), ms);
+  finish();
+  const page = PAGES.get(location.hash.slice(1).split("?")[0] || "health");
+  if (!asksForLogin) timer = setTimeout(() => document.hidden || show(true), page?.refreshMs ?? CHECK_MS);
 }
 
 /** @param {ApiError} error */
 function askForLogin(error) {
-  report(token.get() ? describe(error) : "");
+  [asksForLogin, outcome] = [true, null];
+  if (token.get()) reportError(error);
+  else report();
   token.clear();
-  logout.hidden = true;
+  forgetIdentity();
+  document.title = "Log in · my-key-store";
   main.replaceChildren(...login());
   main.querySelector("input")?.focus();
 }
@@ -92,9 +168,14 @@ function copy(code) {
   document.execCommand("copy");
 }
 
-main.addEventListener("click", ({ target }) => {
-  const code = target instanceof HTMLButtonElement && target.closest(".command")?.querySelector("code");
+document.addEventListener("click", ({ target }) => {
+  if (!(target instanceof HTMLButtonElement)) return;
+  const code = target.closest(".command")?.querySelector("code");
   if (code) copy(code);
+  if (target.id === "logout") {
+    token.clear();
+    show(false);
+  }
 });
 
 main.addEventListener("submit", (event) => {
@@ -102,26 +183,30 @@ main.addEventListener("submit", (event) => {
   const form = /** @type {HTMLFormElement} */ (event.target);
   const fields = /** @type {Record<string, string>} */ (Object.fromEntries(new FormData(form)));
   const page = form.dataset.page;
-  if (page === undefined) {
-    logIn(fields).then(
-      () => show(false),
-      (error) => report(describe(error)),
-    );
-  } else if (location.hash === address(page, fields)) show(false);
+  if (page === undefined) logIn(fields).then(enter, reportError);
+  else if (location.hash === address(page, fields)) show(false);
   else location.hash = address(page, fields);
 });
 
-logout.addEventListener("click", () => {
-  token.clear();
+/** Removes the login's fields first, so that the next page does not reuse one with a password in it. */
+function enter() {
+  main.replaceChildren();
   show(false);
-});
+}
 
 addEventListener("hashchange", async ({ oldURL }) => {
-  const pageOf = (/** @type {string} */ url) => new URL(url).hash.split("?")[0];
+  const pageOf = (/** @type {string} */ url) => new URL(url).hash.split("?")[0] || "#health";
   // What was typed into the fields of one page must not appear in those of the next.
   if (pageOf(oldURL) !== pageOf(location.href)) main.replaceChildren();
   await show(false);
-  if (document.activeElement === document.body) main.focus();
+  if (document.activeElement === document.body) main.focus({ preventScroll: true });
+});
+
+// A hidden tab sends no requests, so what it shows is old when it returns.
+document.addEventListener("visibilitychange", () => {
+  if (document.hidden || asksForLogin) return;
+  main.ariaBusy = "true";
+  show(true);
 });
 
 show(false);

@@ -1,8 +1,9 @@
-// The members, and the data that moves between them.
+// The members, their load, and the data that moves between them.
 
 import { admin } from "./api.js";
-import { h, quiet, table, toned } from "./dom.js";
-import { count, names, size, span } from "./format.js";
+import { h, meter, quiet, table, toned } from "./dom.js";
+import { count, latency, moment, names, rate, rounded, size, span } from "./format.js";
+import { perSecond, present } from "./timeline.js";
 
 /** @param {Member} member */
 export function state({ alive, linked, standing }) {
@@ -22,47 +23,83 @@ function progress({ change, waits }) {
   ];
 }
 
+/** @type {(member: Member, load: NodeLoad | undefined, report: NodeReport | undefined, now: string) => HTMLElement} */
+function condition(member, load, report, now) {
+  const since = load?.down_since_ms;
+  const word = report && !report.ready && member.alive ? toned("critical", "not serving") : state(member);
+  const detail = since
+    ? `since ${moment(since).slice(0, -4)} UTC, for ${span(Math.max(0, Number(now) - Number(since)))}`
+    : load?.missing || (report && `for ${span(report.uptime_ms)}`);
+  return h("span", {}, word, h("small", {}, detail));
+}
+
+/** @type {(used: string, limit: number | undefined, rest: string) => HTMLElement} */
+const usage = (used, limit, rest) =>
+  limit ? h("span", {}, meter(Number(used) / limit, size(used)), h("small", {}, rest)) : h("span", {}, size(used));
+
+/**
+ * The cells of a node's load. Of a node without a history, the diagnosis may still have the memory and the disk.
+ * @param {NodeLoad} load
+ * @param {NodeReport | undefined} report
+ */
+function cells(load, report) {
+  const { recent, missing, cpu_cores, cores, memory_limit_bytes: limit, disk_bytes, disk_free_bytes: free } = load;
+  const cpu = meter(cpu_cores / cores || 0, `${Math.round((100 * cpu_cores) / cores || 0)} %`);
+  const last =
+    load.until_ms === "0" ? "-" : h("span", { class: "quiet" }, size(disk_bytes), h("small", {}, "last known"));
+  const sizes = report ? [size(report.resident_bytes), size(report.disk_bytes)] : ["-", last];
+  const meters = [
+    usage(load.resident_bytes, Number(limit), `of ${size(limit ?? 0)}`),
+    usage(disk_bytes, Number(free) + Number(disk_bytes), `${size(free ?? 0)} free`),
+  ];
+  return [
+    recent ? rate(perSecond(recent, "reads", "writes")) : "-",
+    recent?.p99_ms === undefined ? "-" : latency(recent.p99_ms),
+    recent ? rate(perSecond(recent, "errors")) : "-",
+    missing ? "-" : h("span", {}, cpu, h("small", {}, `of ${rounded(cores)} ${cores === 1 ? "core" : "cores"}`)),
+    ...(missing ? sizes : meters),
+    Number(load.hints_pending) ? toned("warning", count(load.hints_pending)) : "0",
+    missing ? "-" : count(load.hints_held),
+  ];
+}
+
 export async function nodes() {
-  const [{ members, removed }, diagnosis, moves] = await Promise.all([
+  const [{ members, removed }, diagnosis, moves, history] = await Promise.all([
     admin("members"),
     admin("diagnosis"),
     admin("moves"),
+    present(),
   ]);
-  const roster = members.map((member) => [
-    `n${member.node}`,
-    state(member),
-    member.leader ? "leader" : member.voter ? "voter" : "learner",
-    member.zone || "-",
-    member.weight,
-    member.partitions,
-    `${member.clock_offset_ms} ms`,
-    count(member.hints),
-    member.client_address,
-  ]);
-  const load = diagnosis.nodes.map((report) => [
-    `n${report.node}`,
-    report.ready ? toned("ok", "yes") : toned("critical", "no"),
-    count(report.operations),
-    count(report.records_estimate),
-    size(report.disk_bytes),
-    report.disk_free_bytes ? size(report.disk_free_bytes) : "-",
-    size(report.resident_bytes),
-    span(report.uptime_ms),
-    report.version,
-  ]);
+  const reportOf = (/** @type {Member} */ member) => diagnosis.nodes.find(({ node }) => node === member.node);
+  const loads = members.map((member) => {
+    const load = history.nodes.find(({ node }) => node === member.node);
+    const first = [h("b", {}, `n${member.node}`), condition(member, load, reportOf(member), history.now_ms)];
+    return [...first, ...(load ? cells(load, reportOf(member)) : [])];
+  });
+  const roster = members.map((member) => {
+    const report = reportOf(member);
+    return [
+      `n${member.node}`,
+      member.leader ? "leader" : member.voter ? "voter" : "learner",
+      member.zone || "-",
+      member.client_address,
+      report?.version ?? "-",
+      member.weight,
+      member.partitions,
+      report ? count(report.records_estimate) : "-",
+      report ? count(report.operations) : "-",
+      member.alive ? `${member.clock_offset_ms} ms` : "-",
+    ];
+  });
+  const load = ["#operations", "#p99", "#errors", "#CPU", "#memory", "#disk", "#hints for it", "#hints on it"];
+  const numbers = ["#weight", "#partitions", "#records", "#in flight", "#clock"];
   return [
     h("h1", {}, "Nodes"),
-    table(
-      "Members",
-      ["node", "state", "epoch log", "zone", "weight", "partitions", "clock", "hints", "clients"],
-      roster,
-    ),
-    quiet(
-      `Clock offsets and hints are those of n${diagnosis.node}.`,
-      removed.length > 0 && ` Removed: ${names(removed)}.`,
-    ),
-    h("h2", {}, "Load"),
-    table("Load", ["node", "serves", "in flight", "records", "on disk", "disk free", "memory", "up", "version"], load),
+    table("Load", ["node", "state", ...load], loads),
+    quiet("Operations are those that the node coordinated in the last 10 seconds."),
+    h("h2", {}, "Members"),
+    table("Members", ["node", "epoch log", "zone", "clients", "version", ...numbers], roster),
+    quiet(`Clocks are compared with that of n${diagnosis.node}.`, removed.length > 0 && ` Removed: ${names(removed)}.`),
     h("h2", {}, "Moves"),
     ...progress(moves),
   ];

@@ -6,7 +6,7 @@ import { count, fromBase64, moment, names, shown, size, timestamp } from "./form
 
 /** @param {InstalledPlugin} plugin */
 function state({ quarantine, armed, waits }) {
-  if (quarantine) return toned("critical wrap", `in quarantine: ${quarantine.reason}`);
+  if (quarantine) return h("span", { class: "wrap" }, toned("critical", `in quarantine: ${quarantine.reason}`));
   return armed ? toned("ok", "armed") : toned("note", `waits for ${names(waits)}`);
 }
 

@@ -10,8 +10,15 @@ const RINGS = 3;
 /** With more ranges than this, the picture shows a sample of them. */
 const ARCS_MAX = 512;
 
-/** Hues a golden angle apart stay distinct for any number of nodes. @param {number} index */
-const color = (index) => `oklch(0.68 0.14 ${Math.round(250 + index * 137.5) % 360})`;
+/**
+ * Hues from teal to violet, in three shades. Red is kept for nodes that are down.
+ * Steps of the golden ratio keep the hues apart for any number of nodes.
+ * @param {number} index
+ */
+function color(index) {
+  const hue = 180 + Math.round(120 * ((0.6 + index * 0.618) % 1));
+  return `oklch(${[0.56, 0.71, 0.85][index % 3]} ${index % 3 === 2 ? 0.07 : 0.11} ${hue})`;
+}
 
 /**
  * The SVG path of a ring segment.
@@ -38,15 +45,19 @@ function arc(from, to, outer, inner) {
  * @param {number} chosen partition
  * @param {(node: string) => import("./dom.js").Attributes} paint
  * @param {string} by
+ * @param {string[]} down nodes
  */
-function picture({ partitions, ranges }, chosen, paint, by) {
+function picture({ partitions, ranges }, chosen, paint, by, down) {
   const step = Math.ceil(ranges.length / ARCS_MAX);
   const drawn = ranges.filter((_, at) => at % step === 0);
   const slices = drawn.map(({ first, owners }, at) => {
     const [from, to] = [first / partitions, (drawn[at + 1]?.first ?? partitions) / partitions];
-    const arcs = owners
-      .slice(0, RINGS)
-      .map((node, rank) => svg("path", { d: arc(from, to, 98 - rank * 16, 84 - rank * 16), ...paint(node) }));
+    const arcs = owners.slice(0, RINGS).map((node, rank) => {
+      const outer = 98 - rank * 16;
+      // Stripes mark a node that is down for those who can't see its red.
+      const bands = down.includes(node) ? [0, 5.5, 11].map((gap) => arc(from, to, outer - gap, outer - gap - 3)) : null;
+      return svg("path", { d: bands?.join("") ?? arc(from, to, outer, outer - 14), ...paint(node) });
+    });
     const link = { href: address("ring", { partition: String(first), by }), tabindex: -1 };
     return svg("a", link, svg("title", {}, `Partition ${first}: ${names(owners)}`), ...arcs);
   });
@@ -55,8 +66,10 @@ function picture({ partitions, ranges }, chosen, paint, by) {
     { viewBox: "-100 -100 200 200", role: "img", "aria-label": "The owners of all partitions" },
     ...slices,
     svg("path", { class: "marker", d: arc(chosen / partitions, (chosen + 1) / partitions, 99.5, 50) }),
-    svg("text", {}, `${partitions} partitions`),
-    svg("text", { y: 10 }, "first owner outside"),
+    svg("text", { y: -3 }, `${partitions} partitions`),
+    svg("text", { y: 7 }, "first owner outside"),
+    down.length > 0 &&
+      svg("text", { y: 17, class: "trouble" }, down.length > 1 ? `${down.length} nodes are down` : `n${down} is down`),
   );
 }
 
@@ -67,15 +80,19 @@ export async function ring(query) {
   // A node without a zone is a zone of its own.
   const groupOf = (/** @type {Member} */ member) => (by === "zone" && member.zone ? `z${member.zone}` : member.node);
   const groups = [...new Set(members.map(groupOf))];
+  const down = members.filter(({ alive }) => !alive).map(({ node }) => node);
   /** @param {string} node */
   const paint = (node) => {
     const member = members.find((member) => member.node === node);
-    return { fill: member ? color(groups.indexOf(groupOf(member))) : "gray", class: !member?.alive && "down" };
+    return { fill: member ? color(groups.indexOf(groupOf(member))) : "gray", class: down.includes(node) && "down" };
   };
   /** @param {Member} member */
   const legend = (member) => {
-    const square = svg("rect", { width: 1, height: 1, ...paint(member.node) });
-    const swatch = svg("svg", { class: "swatch", viewBox: "0 0 1 1", "aria-hidden": "true" }, square);
+    const square = svg("path", {
+      d: member.alive ? "M0 0h5v5H0Z" : "M0 0h5v1H0ZM0 2h5v1H0ZM0 4h5v1H0Z",
+      ...paint(member.node),
+    });
+    const swatch = svg("svg", { class: "swatch", viewBox: "0 0 5 5", "aria-hidden": "true" }, square);
     return [h("span", {}, swatch, `n${member.node}`), state(member), member.zone || "-", member.partitions];
   };
   const choices = ["node", "zone"].map((name) => h("option", { selected: name === by }, name));
@@ -97,8 +114,8 @@ export async function ring(query) {
     {},
     form,
     details,
-    table("Owners", ["node", "state", "zone", "partitions"], members.map(legend)),
-    quiet("A keyspace with N copies uses the first N owners. Pale parts belong to nodes that are down."),
+    table("Owners", ["node", "state", "zone", "#partitions"], members.map(legend)),
+    quiet("A keyspace with N copies uses the first N owners. Red, striped parts belong to nodes that are down."),
   );
-  return [h("h1", {}, "Ring"), h("div", { class: "ring" }, picture(all, chosen, paint, by), side)];
+  return [h("h1", {}, "Ring"), h("div", { class: "ring" }, picture(all, chosen, paint, by, down), side)];
 }

@@ -10,16 +10,16 @@ interface NodeReport {
   version: string;
   ready: boolean;
   uptime_ms: string;
-  resident_bytes: string;
   operations: string;
   records_estimate: string;
+  resident_bytes: string;
   disk_bytes: string;
-  disk_free_bytes?: string;
 }
 
 interface Member {
   node: string;
   client_address: string;
+  http_address: string;
   zone: string;
   weight: number;
   alive: boolean;
@@ -28,7 +28,6 @@ interface Member {
   leader: boolean;
   voter: boolean;
   partitions: number;
-  hints: string;
   standing: string;
 }
 
@@ -96,7 +95,84 @@ interface RestoreStatus {
   total: string;
 }
 
+interface Point {
+  at_ms: string;
+  seconds: number;
+  reads: string;
+  writes: string;
+  errors: string;
+  p50_ms?: number;
+  p99_ms?: number;
+  disk_bytes: string;
+}
+
+interface Partitions {
+  whole: number;
+  degraded: number;
+  unavailable: number;
+}
+
+interface NodeLoad {
+  node: string;
+  missing: string;
+  until_ms: string;
+  down_since_ms?: string;
+  recent?: Point;
+  cpu_cores: number;
+  cores: number;
+  resident_bytes: string;
+  memory_limit_bytes?: string;
+  disk_bytes: string;
+  disk_free_bytes?: string;
+  hints_held: string;
+  hints_pending: string;
+}
+
+interface Rates {
+  reads_per_second: number;
+  writes_per_second: number;
+}
+
+interface KeyspaceTraffic extends Rates {
+  id: number;
+  name: string;
+  conflicts_per_second: number;
+  plugin_ms_per_second: number;
+  conflicts: string;
+  plugin_ms: number;
+  keys_hidden: boolean;
+  busiest: (Rates & { partition_key: string; sort_key: string; truncated: boolean })[];
+}
+
+interface KeyspaceUsage {
+  id: number;
+  keys: string;
+  bytes: string;
+  exact: boolean;
+  lower_bound: boolean;
+}
+
 interface AdminApi {
+  identity: {
+    cluster: string;
+    cluster_name: string;
+    node: string;
+    user: string;
+    enforced: boolean;
+    observes: boolean;
+    readable: string[];
+  };
+  history: {
+    run: string;
+    now_ms: string;
+    next_since_ms: string;
+    points: Point[];
+    recent?: Point;
+    partitions?: Partitions;
+    nodes: NodeLoad[];
+  };
+  traffic: { missing: string[]; keyspaces: KeyspaceTraffic[] };
+  usage: { keyspaces: KeyspaceUsage[] };
   status: { backups?: { last?: CompletedBackup; schedules: BackupSchedule[]; restores: RestoreStatus[] } };
   diagnosis: { summary: string; findings: Finding[]; nodes: NodeReport[]; node: string };
   members: { members: Member[]; removed: string[] };

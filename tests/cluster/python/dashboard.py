@@ -1,26 +1,43 @@
 """Uses the dashboard in Chromium as an operator would.
 
-Usage: dashboard.py MKS CLUSTER_KEY SCREENSHOTS ADDRESSES URL_OF_NODE_1 PID_OF_NODE_3 DIRECTORY_OF_CLUSTER
+Usage: dashboard.py MKS CLUSTER_KEY SCREENSHOTS ADDRESSES URL_OF_NODE_1 PID_OF_NODE_1 DIRECTORY_OF_CLUSTER
 """
 
 import os
 import signal
 import subprocess
-import sys
 import time
 from pathlib import Path
 
-from chromium import start_browser
-from selenium.common.exceptions import StaleElementReferenceException
-from selenium.webdriver import ActionChains, Keys
-from selenium.webdriver.support.ui import WebDriverWait
+import dashboard_load
+from dashboard_page import (
+    DIRECTORY,
+    MARKUP,
+    PID,
+    SCREENSHOTS,
+    URL,
+    browser,
+    mks,
+    press,
+    screenshot,
+    script,
+    tab_to,
+    text,
+    texts,
+    visit,
+    wait_for_text,
+    wait_for_texts,
+    wait_until,
+)
+from selenium.webdriver import Keys
 
-MKS, CLUSTER_KEY, SCREENSHOTS, ADDRESSES, URL, PID, DIRECTORY = sys.argv[1:]
-MARKUP = '<img src=x onerror="alert(1)">&amp;/ü?#%'
+LONG = "x" * 5000 + MARKUP + " the end"
+HEALTHY = "3 of 3 nodes report that they serve, no problems"
 PAGES = {
-    "health": "OK: 3 of 3",
+    "health": HEALTHY,
     "ring": "Partition 0 belongs to",
     "nodes": "No data moves",
+    "keyspaces": "Busiest keys",
     "data?keyspace=carts": "1 of 1 keys match",
     "key?keyspace=carts&key=cart": "2 of 2",
     "plugins": "dropped",
@@ -29,56 +46,30 @@ PAGES = {
 }
 
 
-def mks(*arguments, stdin=None):
-    command = [MKS, "--addr", ADDRESSES, "--cluster-key", CLUSTER_KEY, *arguments]
-    return subprocess.run(command, input=stdin, text=True, check=True, stdout=subprocess.PIPE).stdout.strip()
+def kill(node):
+    """Asks the test's driver, which owns the processes."""
+    Path(DIRECTORY, f"kill-{node}").touch()
 
 
-def text():
-    return browser.find_element("tag name", "body").text
+def wait_for_verdict(headline, whole, short, without_quorum):
+    wait_for_texts(".verdict h1, .partitions dd", [headline, str(whole), str(short), str(without_quorum)])
 
 
-def wait_for_text(expected):
-    try:
-        WebDriverWait(browser, 60, 0.1, [StaleElementReferenceException]).until(lambda _: expected in text())
-    except Exception:
-        print(f"the page lacks {expected!r}:\n{text()}\n{browser.get_log('browser')}", file=sys.stderr)
-        raise
-
-
-def press(*keys):
-    ActionChains(browser).send_keys(*keys).perform()
-
-
-def tab_to(name):
-    for _ in range(40):
-        press(Keys.TAB)
-        if name in browser.switch_to.active_element.accessible_name:
-            return
-    raise AssertionError(f"the keyboard does not reach {name!r}")
-
-
-def emulate_screen(width, scheme):
-    browser.execute_cdp_cmd(
-        "Emulation.setDeviceMetricsOverride", {"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": False}
-    )
-    features = [{"name": "prefers-color-scheme", "value": scheme}]
-    browser.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": features})
-
-
-def screenshot(name):
-    for width, scheme in [(400, "dark"), (1100, "light")]:
-        emulate_screen(width, scheme)
-        browser.save_screenshot(f"{SCREENSHOTS}/{name}-{scheme}.png")
-        assert browser.execute_script("return document.documentElement.scrollWidth") <= width, f"{name} is too wide"
-        red = browser.execute_script("return getComputedStyle(document.body).backgroundColor.match(/\\d+/)[0]")
-        assert (int(red) < 128) == (scheme == "dark")
+def red_parts_of_the_ring():
+    """Counts by the painted colours, whatever CSS classes the parts have."""
+    return script("""
+        const pen = document.createElement("canvas").getContext("2d");
+        return [...document.querySelectorAll(".ring > svg a path")].filter((part) => {
+          pen.fillStyle = getComputedStyle(part).fill;
+          pen.fillRect(0, 0, 1, 1);
+          const [red, green, blue] = pen.getImageData(0, 0, 1, 1).data;
+          return red > green && red > blue;
+        }).length""")
 
 
 def all_pages_fit_and_load_nothing_from_other_hosts():
     for page, expected in PAGES.items():
-        browser.get(f"{URL}/ui/#{page}")
-        wait_for_text(expected)
+        visit(page, expected)
         screenshot(page.split("?")[0])
     loaded = browser.execute_script("return performance.getEntriesByType('resource').map((one) => one.name)")
     assert loaded and all(name.startswith(URL + "/") for name in loaded), loaded
@@ -90,7 +81,7 @@ def a_key_is_found_by_keyboard_and_its_markup_stays_text():
     wait_for_text("Keys that begin with")
     tab_to("Keys that begin with")
     press("<img", Keys.ENTER)
-    wait_for_text("1 of 2 keys match")
+    wait_for_text("1 of 3 keys match")
     tab_to("<img")
     press(Keys.ENTER)
     wait_for_text("Replicas")
@@ -98,20 +89,45 @@ def a_key_is_found_by_keyboard_and_its_markup_stays_text():
     assert browser.get_log("browser") == []
 
 
+def a_long_value_is_seen_whole():
+    visit("key?key=long", "The whole value")
+    assert "the end" not in text()
+    tab_to("The whole value")
+    press(Keys.ENTER)
+    wait_for_text(LONG)
+    screenshot("long")
+
+
 def a_killed_node_is_named_and_the_copied_command_starts_it():
+    visit("ring", "Partition 0 belongs to")
+    wait_until("a ring without red", lambda: red_parts_of_the_ring() == 0)
     browser.get(f"{URL}/ui")
-    wait_for_text("OK: 3 of 3")
-    os.kill(int(PID), signal.SIGKILL)
+    wait_for_verdict("Healthy", 8, 0, 0)
+    wait_for_texts("#identity span", ["cluster shop via n1", "access control is off"])
+    screenshot("healthy")
+    kill(3)
     killed = time.monotonic()
     wait_for_text("n3 does not answer gossip")
     print(f"the page named the killed node after {time.monotonic() - killed:.1f} s")
     wait_for_text("2 of 3 nodes report that they serve, 1 problem")
-    assert "mks node replace 3 --by 4" in text()
+    wait_for_verdict("Degraded: n3 is down", 0, 8, 0)
+    wait_for_text("The graphs lack n3")
     screenshot("down")
+    visit("ring", "n3 is down")
+    # Neighbouring partitions with equal owners are one slice.
+    wait_until("a red part in each slice", lambda: red_parts_of_the_ring() == len(texts(".ring > svg a")) > 0)
+    screenshot("ring-down")
+    visit("nodes", "UTC, for")
+    assert texts("[aria-label=Load] tr[data-key=n3] td")[1].startswith("downsince 2"), text()
+    screenshot("nodes-down")
+    visit("health", "2 of 3 nodes report that they serve, 1 problem")
+    tab_to("If that does not help")
+    press(Keys.ENTER)
+    wait_for_text("mks node replace 3 --by 4")
     tab_to("Copy the command for NODE_DOWN")
     press(Keys.ENTER)
     subprocess.run(browser.execute_script("return getSelection().toString()"), shell=True, check=True)
-    wait_for_text("OK: 3 of 3")
+    wait_for_text(HEALTHY)
 
 
 def backups_their_failures_and_restores_are_shown():
@@ -129,39 +145,91 @@ def backups_their_failures_and_restores_are_shown():
     mks("restore", "--abort")
     wait_for_text("No restore is running")
     browser.get(f"{URL}/ui/#health")
-    wait_for_text("OK: 3 of 3")
+    wait_for_text(HEALTHY)
 
 
 def the_login_of_the_cluster_applies():
     mks("role", "grant", "observer", "observe")
     mks("user", "add", "ann", "--role", "observer", "--password", stdin="correct horse battery\n")
     mks("user", "add", "admin", "--role", "admin")
+    mks("role", "grant", "shopper", "read:carts")
+    mks("user", "add", "bob", "--role", "shopper")
     mks("access", "on")
     wait_for_text("Use the token")
     screenshot("login")
     press("ann", Keys.TAB, "correct horse", Keys.ENTER)
     wait_for_text("wrong user name or password")
     press(" battery", Keys.ENTER)
-    wait_for_text("OK: 3 of 3")
-    browser.get(f"{URL}/ui/#key?keyspace=carts&key=cart")
-    wait_for_text("[FORBIDDEN]")
+    wait_for_text(HEALTHY)
+    assert texts("#identity b") == ["shop", "ann"]
+    visit("key?keyspace=carts&key=cart", "[FORBIDDEN]")
+    log_in_as("admin")
+    wait_for_text("2 of 2")
+
+
+def log_in_as(user):
     tab_to("Log out")
     press(Keys.ENTER)
     wait_for_text("Use the token")
     tab_to("API token")
-    press(mks("token", "create", "admin"), Keys.ENTER)
-    wait_for_text("2 of 2")
+    press(mks("token", "create", user), Keys.ENTER)
+    wait_for_text(f"user {user}")
 
 
-mks("keyspace", "create", "carts", "--resolver", "keep-siblings")
-for value in ["milk", "eggs"]:
-    mks("put", "cart", value, "--keyspace", "carts", "--w", "3")
-    mks("put", "greeting", value, "--w", "3")
-mks("put", MARKUP, MARKUP)
-os.makedirs(SCREENSHOTS, exist_ok=True)
-with start_browser() as browser:
+def a_user_who_may_only_read_lands_on_the_data():
+    visit("", HEALTHY)
+    log_in_as("bob")
+    wait_for_text("Keys that begin with")
+    assert browser.current_url.endswith("#data") and set(texts("option")) == {"carts"}
+    assert texts("nav a:not([hidden])") == ["Ring", "Keyspaces", "Data"]
+    screenshot("reader")
+    log_in_as("admin")
+
+
+def an_outage_has_its_verdict():
+    visit("health", HEALTHY)
+    kill(2)
+    kill(3)
+    wait_for_verdict("Outage: requests fail", 0, 0, 8)
+    dashboard_load.a_failed_operation_is_drawn_as_an_error()
+    screenshot("outage")
+
+
+def a_page_whose_node_is_frozen_shows_nothing_as_current():
+    os.kill(int(PID), signal.SIGSTOP)
+    try:
+        wait_for_text("is not current")
+        # A response that was already on its way may end the first notice.
+        wait_until("a page without verdict", lambda: "Outage" not in text() and "p99" not in text())
+        screenshot("frozen")
+    finally:
+        os.kill(int(PID), signal.SIGCONT)
+    wait_for_text("Outage: requests fail")
+
+
+def fill():
+    mks("keyspace", "create", "carts", "--resolver", "keep-siblings")
+    for value in ["milk", "eggs"]:
+        mks("put", "cart", value, "--keyspace", "carts", "--w", "3")
+        mks("put", "greeting", value, "--w", "3")
+    mks("put", MARKUP, MARKUP)
+    mks("put", "long", LONG)
+
+
+with browser:
+    os.makedirs(SCREENSHOTS, exist_ok=True)
+    fill()
     all_pages_fit_and_load_nothing_from_other_hosts()
     a_key_is_found_by_keyboard_and_its_markup_stays_text()
+    a_long_value_is_seen_whole()
+    dashboard_load.a_load_appears_within_five_seconds()
+    dashboard_load.the_latencies_and_the_disk_use_agree_with_the_metrics()
+    dashboard_load.the_graphs_are_read_by_keyboard_pointer_and_table()
+    dashboard_load.a_refresh_keeps_what_the_user_did_and_a_hidden_tab_has_none()
+    dashboard_load.the_markup_of_a_busy_key_stays_text()
     a_killed_node_is_named_and_the_copied_command_starts_it()
     backups_their_failures_and_restores_are_shown()
     the_login_of_the_cluster_applies()
+    a_user_who_may_only_read_lands_on_the_data()
+    an_outage_has_its_verdict()
+    a_page_whose_node_is_frozen_shows_nothing_as_current()

@@ -67,20 +67,24 @@ async fn the_dashboard_shows_a_cluster_and_the_command_that_repairs_it() {
     for (id, setup) in (1..).zip([NodeSetup::founder(3), NodeSetup::joiner(&[1]), NodeSetup::joiner(&[1])]) {
         let node = cluster.add(id, &setup);
         // On a busy machine, a scan of 256 partitions takes longer than the page searches.
-        node.set_arguments(&[&setting, &targets, "--set=cluster.partition_bits=3"]);
+        node.set_arguments(&[&setting, &targets, "--set=cluster.partition_bits=3", "--set=cluster.name=shop"]);
         node.start();
     }
     cluster.wait_ready();
     let paths =
         [repository("tests/cluster/python/dashboard.py"), mks_binary(), cluster.key_path(), kept.join("dashboard")];
     let mut arguments = paths.map(|path| path.display().to_string()).to_vec();
-    arguments.extend([cluster.addresses(), cluster.node(1).url(""), cluster.node(3).pid().to_string()]);
+    arguments.extend([cluster.addresses(), cluster.node(1).url(""), cluster.node(1).pid().to_string()]);
     arguments.push(cluster.path("").display().to_string());
     let browser =
         std::thread::spawn(move || run_slow(python, &arguments.iter().map(String::as_str).collect::<Vec<_>>()));
     while !browser.is_finished() {
+        for id in [2, 3] {
+            if std::fs::remove_file(cluster.path(&format!("kill-{id}"))).is_ok() {
+                cluster.node_mut(id).kill();
+            }
+        }
         if std::fs::remove_file(&asked).is_ok() {
-            cluster.node_mut(3).kill();
             cluster.node_mut(3).start();
         }
         if std::fs::remove_file(cluster.path("begin-restore")).is_ok() {

@@ -1,0 +1,91 @@
+// The size and the traffic of each keyspace, and its busiest keys.
+
+import { admin } from "./api.js";
+import { address, h, icon, meter, quiet, table } from "./dom.js";
+import { count, fromBase64, latency, names, rate, shown, size } from "./format.js";
+
+/** The node reads a sample of its store for each estimate of the sizes, so the page asks for one rarely. */
+const USAGE_MS = 10000;
+/** Characters of a busy key that its row shows. */
+const KEY_MAX = 80;
+
+let usage = { askedAt: Number.NEGATIVE_INFINITY, keyspaces: /** @type {KeyspaceUsage[]} */ ([]) };
+
+async function sizes() {
+  const askedAt = performance.now();
+  if (askedAt - usage.askedAt > USAGE_MS) usage = { askedAt, keyspaces: (await admin("usage")).keyspaces };
+  return usage.keyspaces;
+}
+
+/** @type {(traffic: KeyspaceTraffic, usage: KeyspaceUsage | undefined) => import("./dom.js").Child[]} */
+function row(traffic, usage) {
+  const { name, keys_hidden } = traffic;
+  const about = usage?.lower_bound ? "at least " : usage?.exact ? "" : "about ";
+  return [
+    keys_hidden ? name : h("a", { href: address("data", { keyspace: name }) }, name),
+    usage ? about + count(usage.keys) : "-",
+    usage ? about + size(usage.bytes) : "-",
+    rate(traffic.reads_per_second),
+    rate(traffic.writes_per_second),
+    rate(traffic.conflicts_per_second),
+    `${latency(traffic.plugin_ms_per_second)}/s`,
+    count(traffic.conflicts),
+    latency(traffic.plugin_ms),
+  ];
+}
+
+/** @param {KeyspaceTraffic} traffic */
+function busiest({ name, busiest, keys_hidden, reads_per_second, writes_per_second }) {
+  const all = reads_per_second + writes_per_second;
+  if (all === 0 && busiest.length === 0) return null;
+  const rows = busiest.map((key) => {
+    const text = [shown(fromBase64(key.partition_key), KEY_MAX)];
+    if (key.sort_key) text.push(h("span", {}, " / "), shown(fromBase64(key.sort_key), KEY_MAX));
+    const href = address("key", { keyspace: name, key_base64: key.partition_key });
+    const share = Math.min(1, (key.reads_per_second + key.writes_per_second) / all || 0);
+    return [
+      // The beginning of a key names another key, so it gets no link.
+      key.truncated ? h("span", { class: "key" }, ...text, " (cut)") : h("a", { class: "key", href }, ...text),
+      meter(share, `${Math.round(100 * share)} %`),
+      rate(key.reads_per_second),
+      rate(key.writes_per_second),
+    ];
+  });
+  const none = keys_hidden ? "Only users who may read this keyspace see its keys." : "No key stands out.";
+  return h(
+    "section",
+    { class: "busiest", "data-key": name },
+    h("h3", {}, name),
+    rows.length > 0 ? table(`Busiest keys of ${name}`, ["key", "#share", "#reads", "#writes"], rows) : quiet(none),
+  );
+}
+
+/**
+ * @param {URLSearchParams} _query
+ * @param {AdminApi["identity"]} identity
+ */
+export async function keyspaces(_query, { observes }) {
+  const why = h("a", { href: "#nodes" }, "See why.");
+  const [traffic, used] = await Promise.all([admin("traffic"), sizes()]);
+  const rows = traffic.keyspaces.map((keyspace) =>
+    row(
+      keyspace,
+      used.find(({ id }) => id === keyspace.id),
+    ),
+  );
+  const header = ["keyspace", "#keys", "#size", "#reads", "#writes", "#conflicts", "#in plugin"];
+  const busy = traffic.keyspaces.map(busiest).filter(Boolean);
+  return [
+    h("h1", {}, "Keyspaces"),
+    table("Keyspaces", [...header, "#all conflicts", "#all plugin time"], rows),
+    quiet(
+      "Rates are those of the last 10 seconds. The last two columns count since the nodes started. ",
+      "A write that replaces a value is a conflict on each owner.",
+    ),
+    traffic.missing.length > 0 &&
+      h("p", { class: "notes" }, icon("note"), `The rates lack ${names(traffic.missing)}. `, observes && why),
+    h("h2", {}, "Busiest keys"),
+    quiet(busy.length > 0 ? "Estimated from a sample of the requests." : "No keyspace has requests now."),
+    h("div", { class: "tiles", "data-key": "busiest" }, ...busy),
+  ];
+}
