@@ -41,5 +41,7 @@ async def main(name: str, ttl: str = "10") -> None:
                 await asyncio.sleep(1)
 
 
+if len(sys.argv) not in (2, 3):
+    sys.exit(__doc__)
 with contextlib.suppress(KeyboardInterrupt):
     asyncio.run(main(*sys.argv[1:]))

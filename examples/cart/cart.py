@@ -4,6 +4,8 @@ import sys
 
 from mks_client import Client
 
+if len(sys.argv) not in (2, 4):
+    sys.exit(__doc__)
 user, *change = sys.argv[1:]
 with Client(keyspace="carts") as carts:
     record = carts.get(user)  # resolver.rs has merged all concurrent versions
