@@ -89,9 +89,9 @@ impl Node {
         // Add a per-node offset, so that two coordinators that overwrite the same version choose different timestamps.
         let above = Hlc(above.0.saturating_add(self.me.0 % NODE_SLOTS));
         self.clock.observe(above, now, AHEAD_MAX_MS);
-        // Ignore this node's wall clock if it is too far from the peers' clocks. The clock was checked when the write
-        // arrived, but may have jumped since.
-        let wall_ms = if self.clock_off(now).is_none() { now.wall_ms } else { 0 };
+        // Ignore this node's wall clock unless the peers' clocks confirm it. It was checked when a write arrived,
+        // but may have jumped since. A backup's request arrives without that check.
+        let wall_ms = if self.can_check_clock() && self.clock_off(now).is_none() { now.wall_ms } else { 0 };
         let written = self.clock.tick(Now { wall_ms, ..now });
         if written > above {
             return written;
