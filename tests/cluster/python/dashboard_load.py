@@ -54,10 +54,10 @@ def http(url, method="GET", body=None):
         return response.read().decode()
 
 
-def send(url, key, method="GET", body=None, query=""):
+def send(url, key, method="GET", body=None):
     # On a busy machine a request may time out. The page must then count it as /metrics does.
     with contextlib.suppress(urllib.error.HTTPError):
-        http(f"{url}/v1/keyspaces/default/keys/{quote(key, safe='')}{query}", method, body)
+        http(f"{url}/v1/keyspaces/default/keys/{quote(key, safe='')}", method, body)
 
 
 def node_urls():
@@ -134,7 +134,9 @@ def the_latencies_and_the_disk_use_agree_with_the_metrics():
 
 
 def a_failed_operation_is_drawn_as_an_error():
-    send(URL, "greeting", "PUT", b"lost", "?deadline_ms=100")
+    # The request needs the page's token, because access control is on by now.
+    script("""import("./api.js").then(({ request }) => request("keyspaces/default/keys/lost?deadline_ms=100"))
+              .catch(() => null)""")
     wait_until("an error", lambda: texts("[data-key='Errors per second'] .plot .alarm"))
 
 
