@@ -24,7 +24,7 @@ impl Reports for OtherNodes {
     }
 
     fn load<'a>(&'a self, _: &'a str, _: LoadReportRequest) -> BoxFuture<'a, Result<LoadReport, String>> {
-        ready(Err("it runs an older release".into())).boxed()
+        ready(Err("connection refused".into())).boxed()
     }
 }
 

@@ -7,7 +7,7 @@ use super::make::{FIRST, LAST, agreed, asked, commands, perform};
 use super::{CASES, Case};
 use mks_client::{Client, if_absent, key, put_if_request};
 use mks_proto::v1::Durability;
-use mks_tests_cluster::{Cluster, Load, LwwWorkload, Node, NodeSetup, TextClient as _, mks_at, run};
+use mks_tests_cluster::{Cluster, Load, LwwWorkload, Node, NodeSetup, TextClient as _, curl, metric_sum, mks_at, run};
 use std::fs;
 use std::path::PathBuf;
 use std::time::Instant;
@@ -91,6 +91,18 @@ async fn assert_conditions_work(cluster: &Cluster) {
     }
 }
 
+/// Asserts that the history of the upgraded node `id` explains why it lacks the `old_nodes`, and does not ask them.
+async fn assert_history_spares(cluster: &Cluster, id: u64, old_nodes: &[u64]) {
+    let malformed = |old: &u64| metric_sum(&cluster.node(*old).metrics(), "mks_malformed_inputs_total", &[]) as u64;
+    let before: u64 = old_nodes.iter().map(malformed).sum();
+    let explains = async |cluster: &Cluster| {
+        let history = curl(&[&cluster.node(id).url("/v1/admin/history")]).text();
+        history.matches("it runs an older release").count() == old_nodes.len()
+    };
+    cluster.eventually("the history names the nodes of the release", explains).await;
+    assert_eq!(old_nodes.iter().map(malformed).sum::<u64>(), before);
+}
+
 async fn restart(cluster: &mut Cluster, id: u64) {
     assert!(cluster.node_mut(id).terminate().success(), "node {id} stops cleanly");
     cluster.node_mut(id).set_binary(None);
@@ -125,6 +137,7 @@ async fn assert_upgrades(order: [u64; 3]) {
     for (stage, id) in (1..).zip(order) {
         assert_conditions_are_refused(&cluster, &order[stage - 1..]).await;
         restart(&mut cluster, id).await;
+        assert_history_spares(&cluster, id, &order[stage..]).await;
         assert_nodes_serve(&cluster, &old_text, stage).await;
         println!("node {id} is upgraded after {:.1} s", begun.elapsed().as_secs_f64());
     }

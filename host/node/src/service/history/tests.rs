@@ -7,7 +7,8 @@ use mks_proto::v1::{AbsentPeer, NodeLoad};
 
 /// The start of each test, in Unix seconds.
 const START: u64 = 1_800_000_000;
-const UP: [Member; 2] = [Member { node: NodeId(1), is_down: false }, Member { node: NodeId(2), is_down: false }];
+const FIRST: Member = Member { node: NodeId(1), is_down: false, is_older: false };
+const UP: [Member; 2] = [FIRST, Member { node: NodeId(2), ..FIRST }];
 const SECOND_DOWN: [Member; 2] = [UP[0], Member { is_down: true, ..UP[1] }];
 
 const fn ms(second: u64) -> u64 {
@@ -169,8 +170,8 @@ fn a_member_gets_one_request_at_a_time() {
     let (history, node) = (History::default(), NodeId(2));
     assert!(!history.begin_fetch(node, Duration::ZERO).unwrap().has_failed);
     assert!(history.begin_fetch(node, Duration::ZERO).is_none());
-    history.end_fetch(node, Err("it runs an older release".into()));
-    assert_eq!(history.points(&UP, 0, 10).nodes[1].missing, "it runs an older release");
+    history.end_fetch(node, Err("connection refused".into()));
+    assert_eq!(history.points(&UP, 0, 10).nodes[1].missing, "connection refused");
     assert!(history.begin_fetch(node, Duration::from_secs(3_600)).is_none());
     assert!(history.begin_fetch(node, Duration::ZERO).unwrap().has_failed);
 }

@@ -5,6 +5,7 @@ use crate::observe::metrics::resident_bytes;
 use crate::os::clock::cpu_time;
 use crate::service::handle::Handle;
 use crate::service::history::{Fetch, Member, Reading};
+use crate::service::view::PeerView;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use mks_logic::model::id::NodeId;
@@ -14,6 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_blocking};
 
+/// The feature level from which nodes answer `Peer.Load`. An older node would count the call as a malformed input.
+const LOAD_LEVEL: u32 = 6;
 /// How often a node copies the seconds of each other member while no client asks. At most these are lost with a member.
 const COPY_PERIOD: Duration = Duration::from_secs(10);
 /// A client's call fetches only reports older than this. So a member gets few requests, however many clients ask.
@@ -82,8 +85,11 @@ fn reading(handle: &Handle, store: &StoreStats, cores: u32) -> Reading {
 
 fn members(handle: &Handle) -> Vec<Member> {
     let view = handle.view.load();
-    let member =
-        |&node: &NodeId| Member { node, is_down: view.peers.iter().any(|peer| peer.node == node && !peer.alive) };
+    let member = |&node: &NodeId| {
+        let peer = view.peers.iter().find(|peer| peer.node == node);
+        let is_older = peer.and_then(|peer| peer.level).is_some_and(|level| level < LOAD_LEVEL);
+        Member { node, is_down: peer.is_some_and(|peer| !peer.alive), is_older }
+    };
     handle.state.load().members.keys().map(member).collect()
 }
 
@@ -96,7 +102,8 @@ async fn refresh(handle: &Handle) {
 /// Each request is a task, so that it ends properly even if the client that caused it disconnects.
 fn fetch_reports(handle: &Handle, age: Duration) -> Vec<JoinHandle<()>> {
     let (state, view, mut awaited) = (handle.state.load(), handle.view.load(), Vec::new());
-    for peer in view.peers.iter().filter(|peer| peer.alive && peer.linked && state.has_living(peer.node)) {
+    let answers = |peer: &&PeerView| peer.alive && peer.linked && peer.level >= Some(LOAD_LEVEL);
+    for peer in view.peers.iter().filter(answers).filter(|peer| state.has_living(peer.node)) {
         let Some(member) = state.members.get(&peer.node) else { continue };
         let Some(Fetch { request, has_failed }) = handle.history.begin_fetch(peer.node, age) else { continue };
         let (history, reports) = (Arc::clone(&handle.history), Arc::clone(&handle.reports));
