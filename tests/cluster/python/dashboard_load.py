@@ -127,6 +127,8 @@ def the_latencies_and_the_disk_use_agree_with_the_metrics():
 
     def disk_agrees():
         number, unit = texts("[data-key='Disk use'] dd")[0].split()
+        if unit == "data":
+            return False
         shown = float(number) * 1024 ** ["B", "KiB", "MiB", "GiB"].index(unit)
         return math.isclose(shown, sum(value for _, value in samples("mks_store_disk_bytes")), rel_tol=0.06)
 
