@@ -29,12 +29,30 @@ pub(super) struct JournalSync {
     directory: PathBuf,
     /// The journal file that was the newest one at the last fsync. The mutex serializes fsyncs. If two ran at once,
     /// Linux would report a write error to only one of them.
-    newest: Mutex<Option<(PathBuf, File)>>,
+    newest: Mutex<Option<Journal>>,
     unsynced: AtomicU64,
     failure: Failure,
     /// Wakes the background thread. `None` only during `drop`.
     wake: Option<SyncSender<()>>,
     thread: Option<JoinHandle<()>>,
+}
+
+/// An open journal file.
+struct Journal {
+    file: File,
+    path: PathBuf,
+    /// The path of the journal that fjall creates next.
+    next: PathBuf,
+}
+
+impl Journal {
+    /// Whether fjall still writes to this journal. The check costs much less than a listing of the directory.
+    ///
+    /// fjall deletes its journals oldest first. So if the next one is missing, and this one exists after that, the next
+    /// one was never created.
+    fn is_newest(&self) -> io::Result<bool> {
+        Ok(!self.next.try_exists()? && self.path.try_exists()?)
+    }
 }
 
 impl JournalSync {
@@ -72,7 +90,7 @@ impl JournalSync {
     pub(super) fn sync(&self) -> Result<(), StoreError> {
         let mut newest = lock(&self.newest);
         let synced = switch_to_newest(&self.directory, &mut newest)
-            .and_then(|()| newest.as_ref().map_or(Ok(()), |(_, journal)| journal.sync_data()));
+            .and_then(|()| newest.as_ref().map_or(Ok(()), |journal| journal.file.sync_data()));
         if let Err(e) = synced {
             self.failure.set(not_written(&e));
         }
@@ -104,15 +122,16 @@ fn write_back(directory: &Path) -> io::Result<()> {
 
 /// Points `newest` at the newest journal file. Syncs the previous file before closing it, so that a write error pending
 /// on our descriptor is not lost.
-fn switch_to_newest(directory: &Path, newest: &mut Option<(PathBuf, File)>) -> io::Result<()> {
-    let Some((_, path)) = journal::list(directory)?.pop() else { return Ok(()) };
-    if newest.as_ref().is_some_and(|(known, _)| *known == path) {
-        return Ok(());
+fn switch_to_newest(directory: &Path, newest: &mut Option<Journal>) -> io::Result<()> {
+    if let Some(known) = newest {
+        if known.is_newest()? {
+            return Ok(());
+        }
+        known.file.sync_data()?;
     }
-    if let Some((_, before)) = newest {
-        before.sync_data()?;
-    }
-    *newest = open(&path)?.map(|journal| (path, journal));
+    let Some((number, path)) = journal::list(directory)?.pop() else { return Ok(()) };
+    let next = directory.join(format!("{}.jnl", number + 1));
+    *newest = open(&path)?.map(|file| Journal { file, path, next });
     Ok(())
 }
 
@@ -152,5 +171,19 @@ mod tests {
         assert!(matches!(trail.wrote(0), Err(StoreError::Fatal(why)) if why.contains("written back")));
         std::fs::remove_file(directory.path().join("2.jnl")).expect("a socket");
         assert!(trail.sync().is_err(), "the failure is permanent");
+    }
+
+    #[test]
+    fn a_sync_follows_a_rotation_even_if_the_next_journal_is_gone_again() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (path, mut newest) = (|number: u64| directory.path().join(format!("{number}.jnl")), None);
+        let mut after = |created: u64, deleted: &[u64]| {
+            std::fs::write(path(created), "").expect("a file");
+            deleted.iter().for_each(|number| std::fs::remove_file(path(*number)).expect("a file"));
+            switch_to_newest(directory.path(), &mut newest).expect("a journal");
+            newest.as_ref().map(|journal| journal.path.clone())
+        };
+        assert_eq!([after(1, &[]), after(1, &[]), after(2, &[])], [1, 1, 2].map(|number| Some(path(number))));
+        assert_eq!(after(4, &[1, 2]), Some(path(4)));
     }
 }
