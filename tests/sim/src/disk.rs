@@ -5,12 +5,15 @@ use mks_logic::index::metadata::{Fingerprint, META_BYTES, MetaTable, RecordMeta}
 use mks_logic::model::record::Record;
 use mks_logic::port::{Batch, Change, Durability, FreeSpace, Read, Store, StoreError, StoreStats, Table, Visit};
 use mks_logic::protocol::job::HintId;
-use mks_logic::replica::{MetaCache, scrub};
+use mks_logic::protocol::message::{Refused, Want};
+use mks_logic::replica::{MetaCache, ReadRecord, scrub};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The simulated cache of record metadata holds only six entries, so that evictions are frequent.
 const META_CACHE_BYTES: usize = 6 * META_BYTES;
+/// The further memory of a cache that also holds whole records. About four of them fit.
+const RECORD_CACHE_BYTES: usize = 1_000;
 
 /// The fault that is injected into a disk.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -52,10 +55,19 @@ struct DiskState {
     skips_fsync: bool,
     /// The in-memory cache of record metadata, which a crash of the node discards.
     meta_cache: Option<MetaTable>,
+    /// Whether the cache also holds whole records. Such a record hides a later fault of the disk from reads.
+    caches_records: bool,
+    /// Injected bug: the records in this cache stay there when their keys change.
+    stale_records: Option<Rows>,
     fsyncs: u64,
 }
 
 impl DiskState {
+    fn cache(&mut self) -> &mut MetaTable {
+        let records = if self.caches_records { RECORD_CACHE_BYTES } else { 0 };
+        self.meta_cache.get_or_insert_with(|| MetaTable::new(META_CACHE_BYTES + records).with_records(records))
+    }
+
     /// Returns a stored value as a read sees it, with a flipped bit if the record is corrupt.
     fn read_back(&self, table: Table, key: &[u8], value: &Bytes) -> Bytes {
         match &self.flipped {
@@ -120,6 +132,12 @@ impl Disk {
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.state().stopped
+    }
+
+    /// Lets the cache hold whole records. With `stay_stale`, it keeps them when their keys change.
+    pub fn cache_records(&self, stay_stale: bool) {
+        let mut state = self.state();
+        (state.caches_records, state.stale_records) = (true, stay_stale.then(Rows::new));
     }
 
     /// Makes every later fsync report success without persisting anything.
@@ -211,12 +229,6 @@ impl Disk {
         let back = unsynced.iter().filter(|(_, before)| synced && before.is_some()).map(|(key, _)| key);
         rows.keys().filter(lasts).chain(back).filter_map(|key| HintId::from_engine_key(key)).collect()
     }
-
-    /// The hash that the node's metadata cache holds for a record, if the record is cached.
-    #[must_use]
-    pub fn cached_digest(&self, key: &[u8]) -> Option<u64> {
-        MetaCache::get(self, key).map(|meta| meta.digest)
-    }
 }
 
 /// Decodes a stored record. An invalid record becomes an empty record, which an invariant then reports as lost data.
@@ -234,8 +246,7 @@ impl MetaCache for Disk {
     }
 
     fn put(&self, key: &[u8], meta: RecordMeta) {
-        let mut state = self.state();
-        state.meta_cache.get_or_insert_with(|| MetaTable::new(META_CACHE_BYTES)).put(fingerprint(key), meta);
+        self.state().cache().put(fingerprint(key), meta);
     }
 
     fn forget(&self, key: &[u8]) {
@@ -246,6 +257,23 @@ impl MetaCache for Disk {
 
     fn clear(&self) {
         self.state().meta_cache = None;
+    }
+
+    fn record(&self, key: &[u8]) -> Option<Bytes> {
+        let mut state = self.state();
+        let stale = state.stale_records.as_ref().and_then(|records| records.get(key).cloned());
+        stale.or_else(|| state.meta_cache.as_mut()?.record(fingerprint(key)))
+    }
+
+    fn load(&self, key: &[u8], want: Want, read: ReadRecord<'_>) -> Result<Record, Refused> {
+        let ((record, encoded), mut state) = (read()?, self.state());
+        if state.caches_records {
+            state.cache().offer(fingerprint(key), &record, (want == Want::Record).then_some(&encoded));
+        }
+        if let Some(records) = state.stale_records.as_mut().filter(|_| !record.is_empty()) {
+            records.insert(Bytes::copy_from_slice(key), encoded);
+        }
+        Ok(record)
     }
 }
 

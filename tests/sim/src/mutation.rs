@@ -191,6 +191,8 @@ mutations! {
     SessionForgets, "session-forgets";
     /// Injected bug: a read with a session token keeps waiting for a version that tombstone GC has purged.
     SessionWaitsForPurged, "session-waits-for-purged";
+    /// Injected bug: a node keeps a cached record after a write of its key, and serves it to reads.
+    StaleRecordCached, "stale-record-cached";
     /// Injected bug: a node ignores changes to a role, and keeps enforcing the role's original permissions.
     GrantsCached, "grants-cached";
     /// Injected bug: a node ignores the revocation of certificates.

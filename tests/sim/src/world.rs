@@ -285,6 +285,11 @@ impl World {
             if plan.mutation == Some(Mutation::NoSync) {
                 machine.disk.skip_fsyncs();
             }
+            // Most runs cache no whole records, so that their reads meet the faults of the disk.
+            let stay_stale = plan.mutation == Some(Mutation::StaleRecordCached);
+            if matches!(plan.seed % 16, 2..6) || stay_stale {
+                machine.disk.cache_records(stay_stale);
+            }
             self.open_digests(id);
             self.open(id);
         }

@@ -1,11 +1,15 @@
-//! Caches the metadata of records, so that writes and digest reads need not read the stored record.
+//! Caches the metadata of records, so that writes and digest reads need not read the stored record. Also caches
+//! whole records that clients read, so that the event loop can answer their gets.
 //!
 //! The cache has a bounded size and is never stale. After each change of [`crate::port::Table::Records`], the writer
 //! thread updates or removes the entry of the changed record.
 
+mod fingerprint;
+mod records;
 mod table;
 
-pub use table::{Fingerprint, META_BYTES, MetaTable};
+pub use fingerprint::Fingerprint;
+pub use table::{META_BYTES, MetaTable};
 
 use crate::model::context::Context;
 use crate::model::id::{Dot, Epoch};

@@ -22,5 +22,5 @@ mod run;
 pub use decide::decide;
 pub use merge::{MergeStats, SIBLINGS_MAX, merge, merge_writes, merge_writes_shadowed, resolved, siblings};
 pub use page::read_page;
-pub use ports::{MetaCache, Ports};
-pub use read::{cached_digest, find, refusal};
+pub use ports::{MetaCache, Ports, ReadRecord};
+pub use read::{find, find_cached, refusal};

@@ -5,7 +5,8 @@ use crate::index::dots::DotAllocator;
 use crate::index::metadata::RecordMeta;
 use crate::model::record::Record;
 use crate::port::{DataTypes, Resolve, Store};
-use crate::protocol::message::Refused;
+use crate::protocol::message::{Refused, Want};
+use bytes::Bytes;
 
 /// The store, the indexes and the plugins that a disk job uses.
 #[derive(Clone, Copy)]
@@ -26,7 +27,7 @@ pub struct Ports<'a> {
     pub partition_bits: u8,
 }
 
-/// A cache of record metadata, shared by the writer thread and the threads that serve digest reads.
+/// A cache of record metadata and of hot records, shared by the writer thread and the threads that serve reads.
 pub trait MetaCache: Send + Sync {
     /// Returns a record's metadata, if it is cached. `key` is the record's storage key.
     fn get(&self, key: &[u8]) -> Option<RecordMeta>;
@@ -39,11 +40,25 @@ pub trait MetaCache: Send + Sync {
 
     fn clear(&self);
 
-    /// Returns the digest of a record from the cache. On a miss, calls `read` to load the record.
+    /// Returns a record's digest, if its metadata is cached.
+    fn digest(&self, key: &[u8]) -> Option<u64> {
+        self.get(key).map(|meta| meta.digest)
+    }
+
+    /// Returns a record in its storage format, if it is cached.
+    fn record(&self, _key: &[u8]) -> Option<Bytes> {
+        None
+    }
+
+    /// Loads a record with `read`, which also returns its storage format. The cache may keep what a reader of this kind
+    /// wants.
     ///
     /// # Errors
     /// When `read` fails.
-    fn digest(&self, key: &[u8], read: &dyn Fn() -> Result<Record, Refused>) -> Result<u64, Refused> {
-        self.get(key).map_or_else(|| Ok(read()?.digest()), |meta| Ok(meta.digest))
+    fn load(&self, _key: &[u8], _want: Want, read: ReadRecord<'_>) -> Result<Record, Refused> {
+        Ok(read()?.0)
     }
 }
+
+/// Reads one record from the store, and returns it with its storage format.
+pub type ReadRecord<'a> = &'a dyn Fn() -> Result<(Record, Bytes), Refused>;

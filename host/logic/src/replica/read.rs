@@ -5,6 +5,7 @@ use crate::model::id::Key;
 use crate::model::record::{DecodeError, Record};
 use crate::port::{Store, StoreError, Table};
 use crate::protocol::message::{ReadOutcome, Refused, Want};
+use bytes::Bytes;
 
 /// Converts a store error into the refusal that is sent to the coordinator.
 #[must_use]
@@ -15,28 +16,37 @@ pub fn refusal(error: &StoreError) -> Refused {
     }
 }
 
-/// Answers a digest read from the metadata cache, without disk access. Returns `None` on a cache miss.
+/// Answers a read from the cache, without disk access. Returns `None` on a cache miss.
 #[must_use]
-pub fn cached_digest(meta_cache: &dyn MetaCache, key: &Key, partition_bits: u8) -> Option<ReadOutcome> {
-    meta_cache.get(&key.engine_key(partition_bits)).map(|meta| ReadOutcome::Digest(meta.digest))
+pub fn find_cached(cache: &dyn MetaCache, engine_key: &[u8], want: Want) -> Option<ReadOutcome> {
+    match want {
+        Want::Digest => cache.digest(engine_key).map(ReadOutcome::Digest),
+        Want::Record => Record::decode(&cache.record(engine_key)?).ok().map(ReadOutcome::Record),
+    }
 }
 
-/// Reads this owner's record of `key`, or its digest. A cached digest needs no disk access.
+/// Reads this owner's record of `key`, or its digest, from the cache or else from the store.
 #[must_use]
 pub fn find(ports: Ports<'_>, key: &Key, want: Want) -> ReadOutcome {
     let key = key.engine_key(ports.partition_bits);
-    let record = || read(ports.store, &key);
-    let found = match want {
-        Want::Record => record().map(ReadOutcome::Record),
-        Want::Digest => ports.meta_cache.digest(&key, &record).map(ReadOutcome::Digest),
-    };
-    found.unwrap_or_else(ReadOutcome::Refused)
+    find_cached(ports.meta_cache, &key, want).unwrap_or_else(|| {
+        match (ports.meta_cache.load(&key, want, &|| read_encoded(ports.store, &key)), want) {
+            (Ok(record), Want::Record) => ReadOutcome::Record(record),
+            (Ok(record), Want::Digest) => ReadOutcome::Digest(record.digest()),
+            (Err(refused), _) => ReadOutcome::Refused(refused),
+        }
+    })
 }
 
 pub(super) fn read(store: &dyn Store, key: &[u8]) -> Result<Record, Refused> {
-    let bytes = store.get(Table::Records, key).map_err(|error| refusal(&error))?;
-    Record::decode(&bytes.unwrap_or_default()).map_err(|error| match error {
-        DecodeError::FutureFormat(_) => Refused::Store,
-        DecodeError::Malformed | DecodeError::Damaged => Refused::DamagedRecord,
-    })
+    Ok(read_encoded(store, key)?.0)
+}
+
+fn read_encoded(store: &dyn Store, key: &[u8]) -> Result<(Record, Bytes), Refused> {
+    let encoded = store.get(Table::Records, key).map_err(|error| refusal(&error))?.unwrap_or_default();
+    match Record::decode(&encoded) {
+        Ok(record) => Ok((record, encoded)),
+        Err(DecodeError::FutureFormat(_)) => Err(Refused::Store),
+        Err(DecodeError::Malformed | DecodeError::Damaged) => Err(Refused::DamagedRecord),
+    }
 }

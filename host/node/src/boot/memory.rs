@@ -23,13 +23,14 @@ pub(super) fn log(budget: &Budget) {
     }
 }
 
-/// Creates the metadata cache and its metrics. With a memory limit, a task resizes the cache periodically.
+/// Creates the metadata cache and its metrics. Its whole records may take as much memory as the storage engine. With a
+/// memory limit, a task resizes the cache periodically.
 pub(super) fn meta_cache(
     budget: &Budget,
     metrics: &Metrics,
     tasks: &mut JoinSet<()>,
 ) -> anyhow::Result<Arc<SharedMetaCache>> {
-    let meta_cache = SharedMetaCache::new(budget.meta_cache_now(0, resident_bytes()));
+    let meta_cache = SharedMetaCache::new(budget.meta_cache_now(0, resident_bytes()), budget.engine);
     let meta_cache = Arc::new(meta_cache.context("can't get random numbers from the system")?);
     let (seen, bytes_max) = (Arc::clone(&meta_cache), budget.meta_cache);
     metrics.register(Box::new(move || samples(&seen, bytes_max)));
@@ -43,7 +44,10 @@ async fn keep_within(budget: Arc<Budget>, meta_cache: Arc<SharedMetaCache>) {
     loop {
         tokio::time::sleep(PERIOD).await;
         let (budget, meta_cache) = (Arc::clone(&budget), Arc::clone(&meta_cache));
-        let resize = move || meta_cache.resize(budget.meta_cache_now(meta_cache.usage().bytes, resident_bytes()));
+        let resize = move || {
+            let usage = meta_cache.usage();
+            meta_cache.resize(budget.meta_cache_now(usage.bytes + usage.record_bytes, resident_bytes()));
+        };
         if spawn_blocking(resize).await.is_err() {
             return;
         }
@@ -57,5 +61,7 @@ fn samples(meta_cache: &SharedMetaCache, bytes_max: u64) -> Vec<Sample> {
         gauge("outline_cache_keys", "Keys whose metadata is in memory, so that a write needs no read", usage.keys),
         gauge("outline_cache_bytes", "Memory that the metadata cache uses, bytes", usage.bytes),
         gauge("outline_cache_max_bytes", "Memory limit of the metadata cache, bytes", bytes_max),
+        gauge("record_cache_bytes", "Memory that cached records use, bytes", usage.record_bytes),
+        plain("record_cache_hits", "Reads that a cached record answered", SampleKind::Counter, usage.record_hits),
     ]
 }

@@ -21,7 +21,6 @@ pub use parts::DiskParts;
 
 use crate::runtime::event::Event;
 use mks_logic::protocol::job::{Done, Job, Outcome, Queue, ReadJob};
-use mks_logic::protocol::message::Want;
 use mks_logic::replica::{self, MetaCache};
 use readers::{DISPATCH_READS_MAX, is_point_read, run_background_jobs, run_plugin_jobs, run_read_jobs};
 use std::io;
@@ -94,12 +93,11 @@ impl Disk {
         })
     }
 
-    /// Queues a disk job. If the job only reads a key's digest and the metadata cache has that digest, returns the
-    /// result at once instead.
+    /// Queues a disk job. If the job reads a key and the cache has the answer, returns the result at once instead.
     #[must_use]
     pub fn submit(&mut self, job: Job) -> Option<Done> {
-        if let Job::Read(ReadJob { key, want: Want::Digest, .. }) = &job
-            && let Some(outcome) = replica::cached_digest(&*self.meta_cache, key, self.partition_bits)
+        if let Job::Read(ReadJob { key, want, .. }) = &job
+            && let Some(outcome) = replica::find_cached(&*self.meta_cache, &key.engine_key(self.partition_bits), *want)
         {
             return Some(job.done(Outcome::Found(outcome)));
         }

@@ -112,8 +112,8 @@ struct EventLoop {
     parts: EventLoopParts,
     /// A reused buffer for the effects that the state machine returns for one input.
     effects: Vec<Effect>,
-    /// Disk reads that were answered from the metadata cache. The state machine gets these results right after its
-    /// current input.
+    /// Disk reads that were answered from the cache. The state machine gets these results right after its current
+    /// input.
     cache_hits: VecDeque<Done>,
     /// The number of tickets issued so far. A ticket is the id that matches a reply to its client request.
     tickets: u64,

@@ -1,10 +1,12 @@
-//! Checks that a node's in-memory cache of record metadata matches the records on its disk.
+//! Checks that a node's in-memory cache of metadata and records matches its disk.
 
 use super::{Invariant, Verdict};
 use crate::log::PARTITION_BITS;
 use crate::sim_state::SimState;
 use mks_logic::model::id::{Key, NodeId};
 use mks_logic::protocol::job::WriteJob;
+use mks_logic::protocol::message::{ReadOutcome, Want};
+use mks_logic::replica::find_cached;
 
 #[derive(Debug, Default)]
 pub(super) struct MetaCache;
@@ -12,9 +14,16 @@ pub(super) struct MetaCache;
 fn check_key(sim: &SimState, node: NodeId, key: &Key) -> Verdict {
     let engine_key = key.engine_key(PARTITION_BITS);
     let disk = &sim.machine(node).disk;
-    match disk.cached_digest(&engine_key) {
-        Some(digest) if !disk.is_stopped() && digest != disk.record(&engine_key).digest() => {
+    if disk.is_stopped() {
+        return Ok(());
+    }
+    let stored = || disk.record(&engine_key);
+    match [Want::Digest, Want::Record].map(|want| find_cached(disk, &engine_key, want)) {
+        [Some(ReadOutcome::Digest(digest)), _] if digest != stored().digest() => {
             Err(format!("{node} caches metadata of {key:?} that differs from its disk"))
+        }
+        [_, Some(ReadOutcome::Record(record))] if record != stored() => {
+            Err(format!("{node} caches a record of {key:?} that differs from its disk"))
         }
         _ => Ok(()),
     }

@@ -1,39 +1,19 @@
 //! The hash table of the metadata cache, with FIFO eviction. An entry takes one CPU cache line.
-//!
-//! The table stores a 128-bit SipHash of each key instead of the key. The hash is keyed with a secret of this process,
-//! so clients can't construct collisions. The chance of an accidental collision is below 2^-95 for each lookup.
 
+use super::fingerprint::Fingerprint;
+use super::records::RecordTable;
 use super::{RecordMeta, Row};
 use crate::model::id::{Dot, Epoch, Incarnation, NodeId};
+use crate::model::record::Record;
 use crate::model::time::Hlc;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use bytes::Bytes;
 use core::num::NonZeroU32;
 use hashbrown::HashTable;
-use siphasher::sip128::SipHasher13;
 
 /// Bytes of memory for a typical cached record: its entry, its slot in the hash table, and spare capacity.
 pub const META_BYTES: usize = size_of::<Entry>() + 16;
-
-/// A keyed 128-bit hash of a record's storage key. It identifies the record in the metadata cache.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Fingerprint(u64, u64);
-
-impl Fingerprint {
-    /// Hashes a record's key for the metadata cache. All keys in one cache must be hashed with the same `secret`.
-    #[must_use]
-    pub fn of(secret: &[u8; 16], key: &[u8]) -> Self {
-        let (first, second) = SipHasher13::new_with_key(secret).hash(key).as_u64();
-        Self(first, second)
-    }
-
-    /// Returns the byte of the key's hash that selects a shard of the metadata cache. The hash table within a shard
-    /// uses other bits of the hash.
-    #[must_use]
-    pub const fn shard(self) -> u8 {
-        self.1 as u8
-    }
-}
 
 /// Packed metadata for the common case: a record with one version and no superseded dots.
 #[derive(Clone, Copy, Debug)]
@@ -128,6 +108,9 @@ struct Entry {
 
 /// A cache of record metadata with a limit in bytes. It allocates memory on demand, and evicts the oldest entries when
 /// full.
+///
+/// Memory that the metadata leaves free may hold whole records. A record is cached only together with its metadata, and
+/// goes when that metadata is replaced or removed. So a cached record is never staler than the metadata.
 #[derive(Debug)]
 pub struct MetaTable {
     entries: Vec<Entry>,
@@ -137,14 +120,59 @@ pub struct MetaTable {
     hand: usize,
     bytes: usize,
     bytes_max: usize,
+    records: RecordTable,
+    /// The part of `bytes_max` that records may take.
+    record_bytes_max: usize,
 }
 
 impl MetaTable {
+    /// Creates a table that caches no whole records.
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
-        let mut table = Self { entries: Vec::new(), index: HashTable::new(), hand: 0, bytes: 0, bytes_max: 0 };
+        let (entries, index, records) = Default::default();
+        let mut table = Self { entries, index, hand: 0, bytes: 0, bytes_max: 0, records, record_bytes_max: 0 };
         table.resize(bytes_max);
         table
+    }
+
+    /// Lets whole records take up to `record_bytes_max` of the table's memory.
+    #[must_use]
+    pub fn with_records(self, record_bytes_max: usize) -> Self {
+        Self { record_bytes_max, ..self }
+    }
+
+    /// The digest of a record, if its metadata is cached.
+    #[must_use]
+    pub fn digest(&self, key: Fingerprint) -> Option<u64> {
+        Some(match &self.entries[self.position(key)?].meta {
+            Packed::Single(single) => single.record_digest,
+            Packed::Other(meta) => meta.digest,
+        })
+    }
+
+    /// A record in its storage format, if it is cached.
+    pub fn record(&mut self, key: Fingerprint) -> Option<Bytes> {
+        self.records.get(key)
+    }
+
+    /// Caches what a reader has found on disk: the metadata of `record`, and its storage format if that is `encoded`.
+    /// The writer must not have changed the key's entry since the read began.
+    pub fn offer(&mut self, key: Fingerprint, record: &Record, encoded: Option<&[u8]>) {
+        // Otherwise reads of absent keys could evict the entries of existing keys.
+        if record.is_empty() {
+            return;
+        }
+        if self.position(key).is_none() {
+            self.put(key, RecordMeta::of(record));
+        }
+        // The digests differ if the reader has seen a write whose commit is not complete.
+        if let Some(encoded) = encoded.filter(|_| self.digest(key) == Some(record.digest())) {
+            self.records.put(key, encoded, self.room_for_records());
+        }
+    }
+
+    fn room_for_records(&self) -> usize {
+        self.record_bytes_max.min(self.bytes_max.saturating_sub(self.bytes))
     }
 
     /// The metadata of a record, if it is cached.
@@ -158,7 +186,12 @@ impl MetaTable {
 
     /// Caches the metadata of a record, and evicts other entries if necessary.
     pub fn put(&mut self, key: Fingerprint, meta: RecordMeta) {
-        let meta = Packed::of(meta);
+        self.records.release(key);
+        self.put_packed(key, Packed::of(meta));
+        self.records.evict_to(self.room_for_records());
+    }
+
+    fn put_packed(&mut self, key: Fingerprint, meta: Packed) {
         if meta.bytes() > self.bytes_max {
             return self.forget(key);
         }
@@ -185,7 +218,7 @@ impl MetaTable {
     }
 
     pub fn clear(&mut self) {
-        *self = Self::new(self.bytes_max);
+        *self = Self::new(self.bytes_max).with_records(self.record_bytes_max);
     }
 
     /// Changes the memory limit. Entries that no longer fit are evicted, and their memory is freed.
@@ -197,6 +230,7 @@ impl MetaTable {
             entries.shrink_to_fit();
             index.shrink_to_fit(|position| entries[*position as usize].key.0);
         }
+        self.records.shrink_to(self.room_for_records());
     }
 
     /// The number of cached keys.
@@ -205,7 +239,13 @@ impl MetaTable {
         self.entries.len()
     }
 
-    /// The approximate memory of all entries, in bytes.
+    /// The approximate memory of the cached records, in bytes.
+    #[must_use]
+    pub const fn record_bytes(&self) -> usize {
+        self.records.bytes()
+    }
+
+    /// The approximate memory of the metadata, in bytes.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
@@ -229,6 +269,7 @@ impl MetaTable {
     fn remove(&mut self, position: usize) {
         let removed = self.entries.swap_remove(position);
         self.bytes -= removed.meta.bytes();
+        self.records.release(removed.key);
         if let Ok(found) = self.index.find_entry(removed.key.0, |at| *at as usize == position) {
             found.remove();
         }
@@ -244,6 +285,7 @@ impl MetaTable {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::version::{Lineage, Version};
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
@@ -309,6 +351,36 @@ mod tests {
                 prop_assert_eq!((table.keys(), table.index.len()), (cached.len(), cached.len()));
                 prop_assert_eq!(table.bytes(), table.entries.iter().map(|entry| entry.meta.bytes()).sum::<usize>());
                 prop_assert!(table.bytes() <= table.bytes_max);
+            }
+        }
+    }
+
+    fn record(counter: u64) -> Record {
+        let (dot, value) = (Dot { counter, ..Dot::default() }, Some(vec![0; counter as usize * 40].into()));
+        let (written, epoch, lineage) = (Hlc(counter), Epoch(1), Lineage::NONE);
+        Record::of(Version { dot, written, epoch, expires_ms: 0, digest: counter, value, lineage, trail: None })
+    }
+
+    proptest! {
+        #[test]
+        fn a_cached_record_always_matches_its_cached_metadata(
+            steps in prop::collection::vec((0..8u8, 0..12u64, 1..4u64), 0..200),
+        ) {
+            let mut table = MetaTable::new(6_000).with_records(5_000);
+            for (step, number, counter) in steps {
+                let (key, record) = (key(number), record(counter));
+                match step {
+                    0 => table.put(key, RecordMeta::of(&record)),
+                    1 => table.forget(key),
+                    2 => table.resize(number as usize * 500),
+                    _ => table.offer(key, &record, Some(&record.encode())),
+                }
+                for key in (0..12).map(self::key) {
+                    let current = (1..4).map(self::record).find(|record| Some(record.digest()) == table.digest(key));
+                    let current = current.map(|record| record.encode());
+                    prop_assert!(table.record(key).is_none_or(|cached| Some(cached) == current));
+                }
+                prop_assert!(table.record_bytes() <= 5_000 && table.bytes() + table.record_bytes() <= table.bytes_max);
             }
         }
     }

@@ -1,9 +1,10 @@
-//! The metadata cache, sharded so that the event loop and the disk threads can share it.
+//! The cache of metadata and hot records, sharded so that the event loop and the disk threads can share it.
 
+use bytes::Bytes;
 use mks_logic::index::metadata::{Fingerprint, MetaTable, RecordMeta};
 use mks_logic::model::record::Record;
-use mks_logic::protocol::message::Refused;
-use mks_logic::replica::MetaCache;
+use mks_logic::protocol::message::{Refused, Want};
+use mks_logic::replica::{MetaCache, ReadRecord};
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 use std::io;
@@ -26,6 +27,7 @@ struct Shard {
     /// Counts the writer thread's updates to this cache shard. A reader compares the count before and after a disk read
     /// to detect a concurrent write.
     changes: u64,
+    record_hits: u64,
 }
 
 /// The current size of the metadata cache.
@@ -33,19 +35,24 @@ struct Shard {
 pub struct MetaCacheUsage {
     /// The number of cached keys.
     pub keys: u64,
-    /// The approximate memory that the metadata cache uses.
+    /// The approximate memory that the metadata uses.
     pub bytes: u64,
+    /// The approximate memory that whole records use.
+    pub record_bytes: u64,
+    /// The number of reads so far that got a whole record from the cache.
+    pub record_hits: u64,
 }
 
 impl SharedMetaCache {
-    /// Creates an empty cache.
+    /// Creates an empty cache of `bytes_max`, of which whole records may take `record_bytes_max`.
     ///
     /// # Errors
     /// If the operating system's random number generator fails.
-    pub fn new(bytes_max: u64) -> io::Result<Self> {
+    pub fn new(bytes_max: u64, record_bytes_max: u64) -> io::Result<Self> {
         let mut secret = [0; 16];
         SysRng.try_fill_bytes(&mut secret).map_err(io::Error::other)?;
-        let shard = |_| Mutex::new(Shard { table: MetaTable::new(shard_bytes_max(bytes_max)), changes: 0 });
+        let table = || MetaTable::new(shard_bytes_max(bytes_max)).with_records(shard_bytes_max(record_bytes_max));
+        let shard = |_| Mutex::new(Shard { table: table(), changes: 0, record_hits: 0 });
         Ok(Self { secret, shards: (0..SHARDS).map(shard).collect() })
     }
 
@@ -59,6 +66,8 @@ impl SharedMetaCache {
         self.shards.iter().map(lock).fold(MetaCacheUsage::default(), |sum, shard| MetaCacheUsage {
             keys: sum.keys + shard.table.keys() as u64,
             bytes: sum.bytes + shard.table.bytes() as u64,
+            record_bytes: sum.record_bytes + shard.table.record_bytes() as u64,
+            record_hits: sum.record_hits + shard.record_hits,
         })
     }
 
@@ -94,27 +103,27 @@ impl MetaCache for SharedMetaCache {
         self.shards.iter().for_each(|shard| lock(shard).table_for_update().clear());
     }
 
-    /// Returns a record's digest, from the cache or else from disk. A result from disk is not cached if a concurrent
-    /// write may have made it stale.
-    fn digest(&self, key: &[u8], read: &dyn Fn() -> Result<Record, Refused>) -> Result<u64, Refused> {
+    fn digest(&self, key: &[u8]) -> Option<u64> {
         let key = Fingerprint::of(&self.secret, key);
-        let changes = {
-            let shard = self.shard(key);
-            if let Some(meta) = shard.table.get(key) {
-                return Ok(meta.digest);
-            }
-            shard.changes
-        };
-        let record = read()?;
-        let meta = RecordMeta::of(&record);
-        let digest = meta.digest;
+        self.shard(key).table.digest(key)
+    }
+
+    fn record(&self, key: &[u8]) -> Option<Bytes> {
+        let key = Fingerprint::of(&self.secret, key);
         let mut shard = self.shard(key);
-        // Do not cache a key that has no record. Otherwise reads of absent keys could evict the entries of existing
-        // keys.
-        if shard.changes == changes && !record.is_empty() {
-            shard.table.put(key, meta);
+        shard.table.record(key).inspect(|_| shard.record_hits += 1)
+    }
+
+    /// Does not cache the result if a concurrent write may have made it stale.
+    fn load(&self, key: &[u8], want: Want, read: ReadRecord<'_>) -> Result<Record, Refused> {
+        let key = Fingerprint::of(&self.secret, key);
+        let changes = self.shard(key).changes;
+        let (record, encoded) = read()?;
+        let mut shard = self.shard(key);
+        if shard.changes == changes {
+            shard.table.offer(key, &record, (want == Want::Record).then_some(&encoded));
         }
-        Ok(digest)
+        Ok(record)
     }
 }
 
@@ -147,36 +156,51 @@ mod tests {
         })
     }
 
-    #[test]
-    fn a_record_is_cached_unless_it_is_absent_or_unreadable() {
-        let cache = SharedMetaCache::new(1 << 20).unwrap();
-        assert_eq!(cache.digest(b"key", &|| Err(Refused::DamagedRecord)), Err(Refused::DamagedRecord));
-        assert_eq!(cache.digest(b"key", &|| Ok(Record::default())), Ok(0));
-        assert_eq!(cache.digest(b"key", &|| Ok(record(1))), Ok(record(1).digest()));
-        assert_eq!(cache.digest(b"key", &|| Err(Refused::Store)), Ok(record(1).digest()));
+    fn cache() -> SharedMetaCache {
+        SharedMetaCache::new(1 << 20, 1 << 20).unwrap()
+    }
+
+    fn stored(record: Record) -> Result<(Record, Bytes), Refused> {
+        let encoded = record.encode();
+        Ok((record, encoded))
     }
 
     #[test]
-    fn a_read_that_races_with_a_change_is_not_cached() {
+    fn a_read_caches_what_it_wanted_unless_the_record_is_absent_or_unreadable() {
+        let cache = cache();
+        let cached = || (cache.digest(b"key"), cache.record(b"key"));
+        assert_eq!(cache.load(b"key", Want::Record, &|| Err(Refused::DamagedRecord)), Err(Refused::DamagedRecord));
+        assert_eq!(cache.load(b"key", Want::Record, &|| stored(Record::default())), Ok(Record::default()));
+        assert_eq!(cached(), (None, None));
+        assert_eq!(cache.load(b"key", Want::Digest, &|| stored(record(1))), Ok(record(1)));
+        assert_eq!(cached(), (Some(record(1).digest()), None));
+        assert_eq!(cache.load(b"key", Want::Record, &|| stored(record(1))), Ok(record(1)));
+        assert_eq!(cached(), (Some(record(1).digest()), Some(record(1).encode())));
+        assert_eq!(cache.usage().record_hits, 1);
+    }
+
+    #[test]
+    fn a_change_drops_a_cached_record_and_a_read_that_races_with_it_is_not_cached() {
         let changes: [fn(&SharedMetaCache); 3] = [
             |cache| cache.put(b"key", RecordMeta::of(&record(2))),
             |cache| cache.forget(b"key"),
             SharedMetaCache::clear,
         ];
         for change in changes {
-            let cache = SharedMetaCache::new(1 << 20).unwrap();
+            let cache = cache();
+            cache.load(b"key", Want::Record, &|| stored(record(1))).unwrap();
             let overtaken = || {
                 change(&cache);
-                Ok(record(1))
+                stored(record(1))
             };
-            assert_eq!(cache.digest(b"key", &overtaken), Ok(record(1).digest()));
-            assert_ne!(cache.get(b"key"), Some(RecordMeta::of(&record(1))));
+            assert_eq!(cache.load(b"key", Want::Record, &overtaken), Ok(record(1)));
+            assert!(cache.record(b"key").is_none() && cache.digest(b"key") != Some(record(1).digest()));
         }
     }
 
     #[test]
     fn a_smaller_limit_evicts_and_a_larger_one_admits() {
-        let cache = SharedMetaCache::new(1 << 20).unwrap();
+        let cache = cache();
         let fill = || (0..2_000u64).for_each(|key| cache.put(&key.to_be_bytes(), RecordMeta::of(&record(key))));
         fill();
         assert_eq!(cache.usage().keys, 2_000);
