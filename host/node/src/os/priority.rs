@@ -19,7 +19,7 @@ pub(crate) fn lower() {
 
 /// Does nothing. Outside Linux, `nice` would lower the priority of the whole process, not just of the calling thread.
 #[cfg(not(target_os = "linux"))]
-pub(crate) const fn step_back() {}
+pub(crate) const fn lower() {}
 
 /// Runs `work` at low priority and waits for it. Threads that `work` spawns keep the low priority.
 pub(crate) fn run_low<T: Send>(work: impl FnOnce() -> T + Send) -> T {
