@@ -1,7 +1,7 @@
 //! Reads several keys in one call. Each key is an ordinary get, with its own quorum and read repair.
 //!
 //! The gets run in waves. The sizes of the results so far decide the size of the next wave, so a node reads few large
-//! values that it has no room to return.
+//! values that do not fit into the response.
 
 use crate::format::fault::Fault;
 use crate::net::Unread;

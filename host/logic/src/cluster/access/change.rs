@@ -112,7 +112,7 @@ impl Access {
         }
     }
 
-    /// Limits the tokens that users create for themselves. Half of the cluster's room is kept for administrators.
+    /// Limits the tokens that users create for themselves. Half of the cluster's limit is kept for administrators.
     fn check_own_tokens(&self, user: &str) -> Result<(), Refusal> {
         let own = self.tokens.values().filter(|token| token.user == user).count();
         ensure(own <= OWN_TOKENS_MAX, || {

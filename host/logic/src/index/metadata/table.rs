@@ -167,11 +167,11 @@ impl MetaTable {
         }
         // The digests differ if the reader has seen a write whose commit is not complete.
         if let Some(encoded) = encoded.filter(|_| self.digest(key) == Some(record.digest())) {
-            self.records.put(key, encoded, self.room_for_records());
+            self.records.put(key, encoded, self.space_for_records());
         }
     }
 
-    fn room_for_records(&self) -> usize {
+    fn space_for_records(&self) -> usize {
         self.record_bytes_max.min(self.bytes_max.saturating_sub(self.bytes))
     }
 
@@ -188,7 +188,7 @@ impl MetaTable {
     pub fn put(&mut self, key: Fingerprint, meta: RecordMeta) {
         self.records.release(key);
         self.put_packed(key, Packed::of(meta));
-        self.records.evict_to(self.room_for_records());
+        self.records.evict_to(self.space_for_records());
     }
 
     fn put_packed(&mut self, key: Fingerprint, meta: Packed) {
@@ -230,7 +230,7 @@ impl MetaTable {
             entries.shrink_to_fit();
             index.shrink_to_fit(|position| entries[*position as usize].key.0);
         }
-        self.records.shrink_to(self.room_for_records());
+        self.records.shrink_to(self.space_for_records());
     }
 
     /// The number of cached keys.

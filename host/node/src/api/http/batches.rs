@@ -26,7 +26,7 @@ use mks_proto::v1::{
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// How many times larger than the node's limit for a batch its JSON may be. Base64 and escapes need the extra room.
+/// How many times larger than the node's limit for a batch its JSON may be. Base64 and escapes need the extra space.
 const JSON_GROWTH: usize = 2;
 
 /// `POST /v1/keyspaces/{keyspace}/get?r=&node_confirms=&deadline_ms=`. The body lists the keys.
