@@ -119,7 +119,7 @@ impl Client {
     /// do not fit into one response, the client makes several calls.
     ///
     /// # Errors
-    /// When a key is invalid, or no node answered.
+    /// When a key is invalid, or no node answered. A node of an earlier release rejects the call.
     pub async fn get_many(&self, mut request: GetManyRequest) -> Result<Vec<GetResult>, Error> {
         let mut session = match &self.session {
             Some(session) => Some(session.lock().await),

@@ -19,7 +19,7 @@ use alloc::format;
 /// - 3: [`HELD_NAMES_LEVEL`].
 /// - 4: [`PURGE_LEVEL`].
 /// - 5: [`LINEARIZABLE_LEVEL`].
-/// - 6: [`BACKUP_LEVEL`]; [`OWN_ACCOUNT_LEVEL`].
+/// - 6: [`BACKUP_LEVEL`]; [`OWN_ACCOUNT_LEVEL`]; [`LOAD_LEVEL`].
 pub const LEVEL: u32 = 6;
 
 /// From this feature level on, the cluster can take, schedule and restore backups.
@@ -27,6 +27,9 @@ pub const BACKUP_LEVEL: u32 = 6;
 
 /// From this feature level on, users can change their own password and API tokens without the right `users`.
 pub const OWN_ACCOUNT_LEVEL: u32 = 6;
+
+/// From this feature level on, nodes answer `Peer.Load`. An older node would count the call as a malformed input.
+pub const LOAD_LEVEL: u32 = 6;
 
 /// From this feature level on, the cluster can have linearizable keyspaces, whose writes may have conditions.
 pub const LINEARIZABLE_LEVEL: u32 = 5;

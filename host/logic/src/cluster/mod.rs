@@ -54,7 +54,7 @@ pub use history::{Event, HISTORY_MAX};
 pub use horizons::{Horizon, Horizons};
 pub use level::{
     ACCESS_LEVEL, ADDRESSES_MOVE_LEVEL, BACKUP_LEVEL, DROP_LEVEL, HELD_NAMES_LEVEL, LEVEL, LINEARIZABLE_LEVEL,
-    OWN_ACCOUNT_LEVEL, PAUSE_LEVEL, PURGE_LEVEL, QUERIES_LEVEL,
+    LOAD_LEVEL, OWN_ACCOUNT_LEVEL, PAUSE_LEVEL, PURGE_LEVEL, QUERIES_LEVEL,
 };
 pub use names::{VERSION_BYTES_MAX, check_name};
 use parts::check_zone;

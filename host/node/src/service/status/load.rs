@@ -8,6 +8,7 @@ use crate::service::history::{Fetch, Member, Reading};
 use crate::service::view::PeerView;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
+use mks_logic::cluster::LOAD_LEVEL;
 use mks_logic::model::id::NodeId;
 use mks_logic::port::StoreStats;
 use mks_proto::v1::{AbsentPeer, HistoryResponse, KeyspaceTraffic, NodeLoad, TrafficResponse};
@@ -15,8 +16,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-/// The feature level from which nodes answer `Peer.Load`. An older node would count the call as a malformed input.
-const LOAD_LEVEL: u32 = 6;
 /// How often a node copies the seconds of each other member while no client asks. At most these are lost with a member.
 const COPY_PERIOD: Duration = Duration::from_secs(10);
 /// A client's call fetches only reports older than this. So a member gets few requests, however many clients ask.
