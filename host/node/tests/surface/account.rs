@@ -68,3 +68,9 @@ async fn users_create_list_and_revoke_only_their_own_tokens() {
     assert_eq!(revoke(&login).await.status, 200);
     assert_eq!(send(&guarded, new, "GET /v1/account", Value::Null).await.status, 401);
 }
+
+#[tokio::test]
+async fn a_login_has_at_most_8_kib() {
+    let body = json!({ "user": "ada", "password": "x".repeat(8 << 10) });
+    assert_eq!(send(&Guarded::start().await, "", "POST /v1/login", body).await.status, 413);
+}

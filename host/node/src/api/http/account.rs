@@ -23,7 +23,10 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 
-const BODY_BYTES_MAX: usize = 16 << 10;
+/// The size limit of a login, which clients send without a credential.
+const LOGIN_BYTES_MAX: usize = 8 << 10;
+/// The size limit of a change of an account, which may have two passwords.
+const CHANGE_BYTES_MAX: usize = 2 * LOGIN_BYTES_MAX;
 
 pub(super) fn routes() -> [(&'static str, MethodRouter<Handle>); 5] {
     [
@@ -44,7 +47,7 @@ async fn login(State(handle): State<Handle>, Extension(caller): Called, headers:
     }
     let answer = async {
         let form = r#"{"user": "NAME", "password": "PASSWORD"}"#;
-        let Login { user, password } = read_json(&handle, &headers, body, form).await?;
+        let Login { user, password } = read_json(&handle, &headers, body, LOGIN_BYTES_MAX, form).await?;
         Ok(respond("LoginResponse", caller.log_in(user, &password).await.map(tonic::Response::new)))
     };
     answer.await.unwrap_or_else(|refusal: Refusal| refusal.counted(&handle))
@@ -70,7 +73,8 @@ async fn change_password(
     }
     audited(&caller, async {
         let form = r#"{"old_password": "OLD", "new_password": "NEW"}"#;
-        let Passwords { old_password, new_password } = read_json(&handle, &headers, body, form).await?;
+        let Passwords { old_password, new_password } =
+            read_json(&handle, &headers, body, CHANGE_BYTES_MAX, form).await?;
         let request = request(Arc::clone(&caller), ChangePasswordRequest { old_password, new_password });
         Ok(AccessService::new(handle).change_password(request).await?)
     })
@@ -93,7 +97,8 @@ async fn create_token(
     }
     audited(&caller, async {
         let form = r#"{"lifetime_ms": 86400000}, with an optional list "roles""#;
-        let Settings { lifetime_ms: Whole(lifetime_ms), roles } = read_json(&handle, &headers, body, form).await?;
+        let Settings { lifetime_ms: Whole(lifetime_ms), roles } =
+            read_json(&handle, &headers, body, CHANGE_BYTES_MAX, form).await?;
         let request = request(Arc::clone(&caller), CreateTokenRequest { roles, lifetime_ms });
         Ok(AccessService::new(handle).create_token(request).await?)
     })
@@ -133,10 +138,11 @@ async fn read_json<T: DeserializeOwned>(
     handle: &Handle,
     headers: &HeaderMap,
     body: Body,
+    bytes_max: usize,
     form: &str,
 ) -> Result<T, Refusal> {
     origin::check(headers, &handle.http_origins)?;
-    let body = read_body(handle, body, "the body", BODY_BYTES_MAX).await?;
+    let body = read_body(handle, body, "the body", bytes_max).await?;
     // Discard the JSON parser's error message, which could quote a password.
     let object = str::from_utf8(&body).ok().and_then(|text| input::object(text.trim_start_matches('\u{feff}')).ok());
     Ok(object.ok_or_else(|| Fault::invalid(format!("the body must be like {form}")))?)
