@@ -8,12 +8,12 @@ const KNOWN: [&str; 9] = ["key", "value", "sort", "r", "w", "durability", "ttl_m
 pub fn run(input: &[u8]) {
     let end = input.iter().position(|byte| *byte == b'\n').unwrap_or(input.len());
     if let Ok(path) = std::str::from_utf8(&input[..end])
-        && let Ok((keyspace, key)) = keyspace_and_key(path)
+        && let Ok((keyspace, key)) = keyspace_and_key(path, "keys")
     {
         assert!(keyspace.len() + key.len() < path.len(), "decoding never grows");
         let encoded = |bytes: &[u8]| bytes.iter().map(|byte| format!("%{byte:02X}")).collect::<String>();
         let again = format!("/v1/keyspaces/{}/keys/{}", encoded(keyspace.as_bytes()), encoded(&key));
-        assert_eq!(keyspace_and_key(&again), Ok((keyspace, key)));
+        assert_eq!(keyspace_and_key(&again, "keys"), Ok((keyspace, key)));
     }
     let query = input.get(end + 1..).unwrap_or_default();
     match Params::parse(query, &KNOWN) {

@@ -108,6 +108,13 @@ pub(super) fn put_token(headers: &mut HeaderMap, name: HeaderName, token: &Bytes
     }
 }
 
+/// Responds with `json`, and with the next session token if there is one.
+pub(super) fn with_session(json: Value, session: &Bytes) -> Response {
+    let mut response = Json(json).into_response();
+    put_token(response.headers_mut(), SESSION, session);
+    response
+}
+
 impl From<Fault> for Refusal {
     fn from(fault: Fault) -> Self {
         Self {

@@ -1,8 +1,8 @@
 //! The HTTP handlers that read or write several keys of one keyspace. A request body is a JSON array, or JSON lines.
 
-use super::answer::{Refusal, SESSION, put_token};
+use super::answer::{Refusal, with_session};
 use super::body::read_body;
-use super::keys::{WRITE_PARAMS, answer, query, session_of, write_options, written_fields};
+use super::keys::{WRITE_PARAMS, answer, call_write, query, session_of, write_options, written_fields};
 use super::params::{Params, keyspace_of};
 use super::{Called, origin};
 use crate::format::fault::{Fault, Reason};
@@ -12,11 +12,11 @@ use crate::net::Unread;
 use crate::service::convert::{self, check};
 use crate::service::get_many::get_many;
 use crate::service::handle::Handle;
+use axum::Extension;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
-use axum::response::{IntoResponse, Response};
-use axum::{Extension, Json};
+use axum::response::Response;
 use bytes::Bytes;
 use mks_logic::protocol::operation::OperationKind;
 use mks_proto::v1::{
@@ -68,15 +68,8 @@ pub(super) async fn write(
         let options = Some(write_options(&mut params, &headers)?);
         check(&handle, &caller, |checker| checker.preview().keyspace(OperationKind::Put, &keyspace).map(drop))?;
         let items = read_list(&handle, body, "item", |text| input::write(text, &keyspace)).await?;
-        let (disclosure, request) = check(&handle, &caller, |checker| {
-            let request = checker.batch_if(BatchIfRequest { items, options })?;
-            Ok((checker.disclosure(&request, usize::MAX), request))
-        })?;
-        let signer = handle.signer(&request);
-        let mut reply = handle.call(request).await;
-        disclosure.apply(&mut reply);
-        drop(unread.hold(&mut reply)?);
-        caller.charge(&reply);
+        let request = BatchIfRequest { items, options };
+        let (reply, signer) = call_write(&handle, &caller, unread, |checker| checker.batch_if(request)).await?;
         let batch = convert::batch(reply, &signer)?;
         let results: Vec<Value> = batch.results.into_iter().map(result_json).collect();
         let failed = results.iter().filter(|result| result.get("error").is_some()).count();
@@ -142,10 +135,4 @@ fn with_context(mut json: Value, context: &Bytes) -> Value {
         json["context"] = text.into();
     }
     json
-}
-
-fn with_session(json: Value, session: &Bytes) -> Response {
-    let mut response = Json(json).into_response();
-    put_token(response.headers_mut(), SESSION, session);
-    response
 }

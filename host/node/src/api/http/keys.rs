@@ -7,6 +7,7 @@ use super::conditions::{ReadVerdict, put_etag, read_verdict, write_condition};
 use super::params::{Params, keyspace_and_key, token_of};
 use super::{Called, origin};
 use crate::format::fault::{Fault, Reason};
+use crate::format::token::TokenSigner;
 use crate::net::Unread;
 use crate::security::Caller;
 use crate::service::convert::{self, Checker, check};
@@ -23,7 +24,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use mks_logic::protocol::answer::Reply;
-use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::request;
 use mks_proto::context_text;
 use mks_proto::v1::{
@@ -31,6 +31,7 @@ use mks_proto::v1::{
     WriteOptions, WriteResponse,
 };
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 /// The HTTP header with a version's timestamp, from a hybrid logical clock: Unix milliseconds * 65536 + counter.
 const WRITTEN: HeaderName = HeaderName::from_static("mks-written");
@@ -61,7 +62,7 @@ pub(super) async fn get(
 ) -> Response {
     let found = async {
         let mut params = Params::parse(query(&uri), &["sort", "r", "node_confirms", "deadline_ms"])?;
-        let key = key_of(&uri, &mut params)?;
+        let key = key_of(&uri, "keys", &mut params)?;
         let options = ReadOptions { session: session_of(&headers)?, ..params.read_options()? };
         read(&handle, &caller, GetRequest { key: Some(key), options: Some(options) }).await
     };
@@ -81,7 +82,7 @@ pub(super) async fn put(
         origin::check(&headers, &handle.http_origins)?;
         let known = [&["sort", "ttl_ms", "expires_ms"][..], &WRITE_PARAMS].concat();
         let mut params = Params::parse(query(&uri), &known)?;
-        let (key, options) = (key_of(&uri, &mut params)?, key_write_options(&mut params, &headers)?);
+        let (key, options) = (key_of(&uri, "keys", &mut params)?, key_write_options(&mut params, &headers)?);
         let condition = write_condition(&headers)?;
         let put = |checker: Checker<'_>, value| {
             let put = PutRequest { key: Some(key.clone()), value, options: Some(options.clone()) };
@@ -108,7 +109,7 @@ pub(super) async fn delete(
     let written = async {
         origin::check(&headers, &handle.http_origins)?;
         let mut params = Params::parse(query(&uri), &[&["sort"][..], &WRITE_PARAMS].concat())?;
-        let (key, options) = (key_of(&uri, &mut params)?, key_write_options(&mut params, &headers)?);
+        let (key, options) = (key_of(&uri, "keys", &mut params)?, key_write_options(&mut params, &headers)?);
         let condition = write_condition(&headers)?;
         let request = DeleteRequest { key: Some(key), options: Some(options) };
         let delete = |checker: Checker<'_>| match condition {
@@ -194,16 +195,26 @@ pub(super) async fn write(
     caller: &Caller,
     make: impl FnOnce(Checker<'_>) -> Result<request::Request, Fault>,
 ) -> Result<WriteResponse, Refusal> {
+    let (reply, signer) = call_write(handle, caller, Unread::new(handle.buffer_budget.clone()), make).await?;
+    Ok(convert::written(reply, &signer)?)
+}
+
+/// Validates and runs a write or a batch. A failed condition keeps the key's current value only if the caller may read
+/// it, and `unread` has memory for it.
+pub(super) async fn call_write(
+    handle: &Handle,
+    caller: &Caller,
+    unread: Arc<Unread>,
+    make: impl FnOnce(Checker<'_>) -> Result<request::Request, Fault>,
+) -> Result<(Reply, TokenSigner), Fault> {
     let checked = |checker: Checker<'_>| make(checker).map(|made| (checker.disclosure(&made, usize::MAX), made));
     let (disclosure, request) = check(handle, caller, checked)?;
     let signer = handle.signer(&request);
     let mut reply = handle.call(request).await;
-    if matches!(reply, Err(OpError::ConditionFailed { .. })) {
-        disclosure.apply(&mut reply);
-        drop(Unread::new(handle.buffer_budget.clone()).hold(&mut reply)?);
-        caller.charge(&reply);
-    }
-    Ok(convert::written(reply, &signer)?)
+    disclosure.apply(&mut reply);
+    drop(unread.hold(&mut reply)?);
+    caller.charge(&reply);
+    Ok((reply, signer))
 }
 
 fn is_form(headers: &HeaderMap) -> bool {
@@ -251,8 +262,9 @@ pub(super) fn query(uri: &Uri) -> &[u8] {
     uri.query().unwrap_or_default().as_bytes()
 }
 
-fn key_of(uri: &Uri, params: &mut Params) -> Result<Key, Fault> {
-    let (keyspace, partition_key) = keyspace_and_key(uri.path())?;
+/// The key of a request to the route `what`, such as `keys`.
+pub(super) fn key_of(uri: &Uri, what: &str, params: &mut Params) -> Result<Key, Fault> {
+    let (keyspace, partition_key) = keyspace_and_key(uri.path(), what)?;
     Ok(Key { keyspace, partition_key, sort_key: params.take("sort").unwrap_or_default() })
 }
 

@@ -1,8 +1,8 @@
 //! The handlers for ranges (a page as JSON), scans (JSON lines) and watches (server-sent events).
 
-use super::answer::{Refusal, SESSION, UNBUFFERED, error_json, put_token};
+use super::answer::{Refusal, UNBUFFERED, error_json, with_session};
 use super::keys::{call_read, query, session_of, write_options};
-use super::params::{Params, keyspace_of, range_of, token_of};
+use super::params::{Params, keyspace_and_key, keyspace_of, token_of};
 use super::{Called, events, origin};
 use crate::format::fault::Fault;
 use crate::format::items::{Detail, json as item_json, token_text};
@@ -33,7 +33,7 @@ pub(super) async fn range(
     headers: HeaderMap,
 ) -> Response {
     let page = async {
-        let (keyspace, partition_key) = range_of(uri.path())?;
+        let (keyspace, partition_key) = keyspace_and_key(uri.path(), "range")?;
         let mut request = Params::range(query(&uri), keyspace, partition_key)?;
         request.options.get_or_insert_default().session = session_of(&headers)?;
         let detail = detail(request.show);
@@ -69,7 +69,7 @@ pub(super) async fn delete_range(
     ];
     let deleted = async {
         origin::check(&headers, &handle.http_origins)?;
-        let (keyspace, partition_key) = range_of(uri.path())?;
+        let (keyspace, partition_key) = keyspace_and_key(uri.path(), "range")?;
         let mut params = Params::parse(query(&uri), &KNOWN)?;
         let mut request = params.delete_range(keyspace, partition_key)?;
         request.options = Some(write_options(&mut params, &headers)?);
@@ -78,9 +78,7 @@ pub(super) async fn delete_range(
         if let Some(error) = page.error {
             body["error"] = json!({ "reason": error.reason, "message": error.message });
         }
-        let mut response = Json(body).into_response();
-        put_token(response.headers_mut(), SESSION, &page.session);
-        Ok(response)
+        Ok(with_session(body, &page.session))
     };
     deleted.await.unwrap_or_else(|refusal: Refusal| refusal.counted(&handle))
 }

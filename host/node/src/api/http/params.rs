@@ -248,32 +248,20 @@ pub(super) fn token_of(name: &str, text: &[u8]) -> Result<Bytes, Fault> {
     context_text::from_text(text).map_err(bad)
 }
 
-/// The keyspace and key of a path `/v1/keyspaces/{keyspace}/keys/{key}`. The key may be any bytes, percent-encoded.
-///
-/// # Errors
-/// If the path has another form, or the keyspace name is not UTF-8.
-pub fn keyspace_and_key(path: &str) -> Result<(String, Bytes), Fault> {
-    parts_of(path, "keys")
-}
-
-/// The keyspace and partition key of a path `/v1/keyspaces/{keyspace}/range/{key}`.
-///
-/// # Errors
-/// If the path has another form, or the keyspace name is not UTF-8.
-pub fn range_of(path: &str) -> Result<(String, Bytes), Fault> {
-    parts_of(path, "range")
-}
-
 /// Extracts the keyspace name from a path `/v1/keyspaces/{keyspace}/{what}`, where `what` is a word like `scan`.
 ///
 /// # Errors
 /// If the path has another form, or the keyspace name is not UTF-8.
 pub fn keyspace_of(path: &str, what: &str) -> Result<String, Fault> {
-    parts_of(&format!("{path}/"), what).map(|(keyspace, _)| keyspace)
+    keyspace_and_key(&format!("{path}/"), what).map(|(keyspace, _)| keyspace)
 }
 
-/// The keyspace and partition key of a path `/v1/keyspaces/{keyspace}/{what}/{key}`.
-pub(super) fn parts_of(path: &str, what: &str) -> Result<(String, Bytes), Fault> {
+/// The keyspace and partition key of a path `/v1/keyspaces/{keyspace}/{what}/{key}`. The key may be any bytes,
+/// percent-encoded.
+///
+/// # Errors
+/// If the path has another form, or the keyspace name is not UTF-8.
+pub fn keyspace_and_key(path: &str, what: &str) -> Result<(String, Bytes), Fault> {
     let parts = path.strip_prefix("/v1/keyspaces/").and_then(|rest| rest.split_once(&format!("/{what}/")));
     let wrong = || Fault::invalid(format!("the path is not /v1/keyspaces/KEYSPACE/{what}/KEY"));
     let (keyspace, key) = parts.ok_or_else(wrong)?;
@@ -303,10 +291,10 @@ mod tests {
 
     #[test]
     fn a_key_in_a_path_may_be_any_bytes() {
-        let (keyspace, key) = keyspace_and_key("/v1/keyspaces/a%20b/keys/%2Fetc%2f..%00+%FF").unwrap();
+        let (keyspace, key) = keyspace_and_key("/v1/keyspaces/a%20b/keys/%2Fetc%2f..%00+%FF", "keys").unwrap();
         assert_eq!(keyspace, "a b");
         assert_eq!(key, &b"/etc/..\0+\xff"[..]);
-        assert!(keyspace_and_key("/v1/keyspaces/%FF/keys/k").is_err());
+        assert!(keyspace_and_key("/v1/keyspaces/%FF/keys/k", "keys").is_err());
     }
 
     #[test]

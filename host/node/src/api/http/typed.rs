@@ -3,12 +3,11 @@
 use super::answer::Refusal;
 use super::body::read_body;
 use super::keys::{
-    NO_SNIFFING, WRITE_PARAMS, answer, call_read, query, session_of, with_tokens, write, write_options, written_fields,
-    written_json,
+    NO_SNIFFING, WRITE_PARAMS, answer, call_read, key_of, query, session_of, with_tokens, write, write_options,
+    written_fields, written_json,
 };
-use super::params::{Params, parts_of};
+use super::params::Params;
 use super::{Called, origin};
-use crate::format::fault::Fault;
 use crate::format::items;
 use crate::service::convert::{self, Checker, check};
 use crate::service::handle::Handle;
@@ -95,11 +94,6 @@ fn write_target(
     origin::check(headers, &handle.http_origins)?;
     let mut params = Params::parse(query(uri), &[&["sort", "ttl_ms", "expires_ms"][..], &WRITE_PARAMS].concat())?;
     Ok((key_of(uri, what, &mut params)?, write_options(&mut params, headers)?))
-}
-
-fn key_of(uri: &Uri, what: &str, params: &mut Params) -> Result<Key, Fault> {
-    let (keyspace, partition_key) = parts_of(uri.path(), what)?;
-    Ok(Key { keyspace, partition_key, sort_key: params.take("sort").unwrap_or_default() })
 }
 
 fn applied_json(ApplyResponse { written, acks, hints, reply, revision }: ApplyResponse) -> Response {
