@@ -21,7 +21,7 @@ use mks_proto::v1::{
 use std::collections::HashSet;
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, MutexGuard, watch};
 use tonic::{Code, Response, Status};
 
 /// How long the client waits beyond the request's deadline. The node's own error is more informative than a local
@@ -125,7 +125,12 @@ impl Client {
 
     /// The token with which another client can continue this session. `None`: this client has no session.
     pub async fn session_token(&self) -> Option<Bytes> {
-        Some(self.session.as_ref()?.lock().await.clone())
+        Some(self.lock_session().await?.clone())
+    }
+
+    /// Waits for the session's running request, and returns its token. `None`: this client has no session.
+    pub(crate) async fn lock_session(&self) -> Option<MutexGuard<'_, Bytes>> {
+        Some(self.session.as_ref()?.lock().await)
     }
 
     pub(crate) fn routes(&self) -> Option<Arc<Routes>> {

@@ -66,10 +66,7 @@ impl Client {
     /// When no delete of the page is acknowledged. [`Error::may_have_happened`] shows whether keys may still be
     /// deleted. The same request continues the work.
     pub async fn delete_range(&self, mut request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Error> {
-        let mut session = match &self.session {
-            Some(session) => Some(session.lock().await),
-            None => None,
-        };
+        let mut session = self.lock_session().await;
         let options = request.options.get_or_insert_default();
         options.deadline_ms = options.deadline_ms.or(self.deadline_ms);
         if let Some(token) = &session {
@@ -121,10 +118,7 @@ impl Client {
     /// # Errors
     /// When a key is invalid, or no node answered. A node of an earlier release rejects the call.
     pub async fn get_many(&self, mut request: GetManyRequest) -> Result<Vec<GetResult>, Error> {
-        let mut session = match &self.session {
-            Some(session) => Some(session.lock().await),
-            None => None,
-        };
+        let mut session = self.lock_session().await;
         let options = request.options.get_or_insert_default();
         options.deadline_ms = options.deadline_ms.or(self.deadline_ms);
         let (deadline, mut results) = (options.deadline_ms.map(Duration::from_millis), Vec::new());
@@ -235,10 +229,7 @@ impl Client {
     }
 
     async fn call(&self, retry: Retry, mut operation: Operation) -> Result<Answer, Error> {
-        let mut session = match &self.session {
-            Some(session) => Some(session.lock().await),
-            None => None,
-        };
+        let mut session = self.lock_session().await;
         let deadline = fill_options(&mut operation, self.deadline_ms, session.as_deref());
         let routes = self.routes();
         let first = keys_of(&operation).next();
