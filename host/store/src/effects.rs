@@ -2,61 +2,65 @@
 
 use bytes::Bytes;
 use mks_logic::port::{Batch, Change, StoreError, Table};
-use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 /// Maximum number of stored keys that one `DeleteRange` may cover on an engine without range tombstones.
 pub const RANGE_DELETE_KEYS_MAX: usize = 100_000;
 
-/// The final change of each key: the value to set, or `None` to delete the key.
-pub(crate) type Effects = BTreeMap<(Table, Bytes), Option<Bytes>>;
+/// The final change of each key, ordered by table and key: the value to set, or `None` to delete the key.
+pub(crate) type Effects = Vec<((Table, Bytes), Option<Bytes>)>;
 
 /// Lists the stored keys of a table in `start..end` until the visitor breaks.
 pub(crate) type ListKeys<'a> =
     &'a dyn Fn(Table, &[u8], &[u8], &mut dyn FnMut(&[u8]) -> ControlFlow<()>) -> Result<(), StoreError>;
 
-/// Applies the changes of `batch` in order to a map, and expands each range delete into single deletes.
+/// Keeps the last change of each key in `batch`, and expands each range delete into single deletes.
 ///
 /// The caller must exclude other writers until it has committed the result.
 ///
 /// # Errors
 /// If `list` fails, or a range holds more than [`RANGE_DELETE_KEYS_MAX`] keys.
 pub(crate) fn collapse(batch: Batch, list: ListKeys<'_>) -> Result<Effects, StoreError> {
-    let mut effects = Effects::new();
+    let (mut effects, mut stored) = (Effects::with_capacity(batch.len()), Effects::new());
     for change in batch {
         match change {
-            Change::Put { table, key, value } => {
-                effects.insert((table, key), Some(value));
-            }
-            Change::Delete { table, key } => {
-                effects.insert((table, key), None);
-            }
+            Change::Put { table, key, value } => effects.push(((table, key), Some(value))),
+            Change::Delete { table, key } => effects.push(((table, key), None)),
             Change::DeleteRange { table, start, end } => {
-                if let Some((from, to)) = crate::engine::clamp(&start, Some(&end)) {
-                    delete_range(&mut effects, table, from, to, list)?;
-                }
+                let Some((from, to)) = crate::engine::clamp(&start, Some(&end)) else { continue };
+                let covered = effects.iter_mut().filter(|((of, key), _)| *of == table && (from..to).contains(&&key[..]));
+                covered.for_each(|(_, value)| *value = None);
+                delete_stored(&mut stored, table, (from, to), list)?;
             }
         }
     }
+    // The deletes of stored keys go first, so that every other change of such a key wins.
+    effects.splice(..0, stored);
+    // The sort is stable, and takes linear time for the sorted records of a group commit.
+    effects.sort_by(|(left, _), (right, _)| left.cmp(right));
+    effects.dedup_by(|(key, later), (kept_key, kept)| {
+        if key == kept_key {
+            *kept = later.take();
+        }
+        key == kept_key
+    });
     Ok(effects)
 }
 
-fn delete_range(
+/// Appends a delete for each stored key in `start..end`.
+fn delete_stored(
     effects: &mut Effects,
     table: Table,
-    start: &[u8],
-    end: &[u8],
+    (start, end): (&[u8], &[u8]),
     list: ListKeys<'_>,
 ) -> Result<(), StoreError> {
-    let bound = |key: &[u8]| (table, Bytes::copy_from_slice(key));
-    effects.range_mut(bound(start)..bound(end)).for_each(|(_, value)| *value = None);
     let mut covered = 0;
     list(table, start, end, &mut |key| {
         covered += 1;
         if covered > RANGE_DELETE_KEYS_MAX {
             return ControlFlow::Break(());
         }
-        effects.insert(bound(key), None);
+        effects.push(((table, Bytes::copy_from_slice(key)), None));
         ControlFlow::Continue(())
     })?;
     if covered > RANGE_DELETE_KEYS_MAX {
@@ -81,7 +85,7 @@ mod tests {
         let range = Change::DeleteRange { table: Table::Records, start: "a".into(), end: "c".into() };
         let batch = vec![put("a", "1"), put("c", "1"), range, put("b", "2"), put("b", "3")];
         let effects = collapse(batch, &|_, _, _, visit| {
-            let _ = visit(b"aa");
+            let _ = (visit(b"aa"), visit(b"b"));
             Ok(())
         })
         .unwrap();

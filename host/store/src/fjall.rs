@@ -36,7 +36,7 @@ use bytes::Bytes;
 use fjall::compaction::Leveled;
 use fjall::config::CompressionPolicy;
 use fjall::{
-    AbstractTree, CompressionType, Database, Keyspace, KeyspaceCreateOptions, LsmError, PersistMode, Readable, Slice,
+    AbstractTree, CompressionType, Database, Keyspace, KeyspaceCreateOptions, LsmError, OwnedWriteBatch, PersistMode, Readable, Slice,
     Snapshot,
 };
 use journal_sync::JournalSync;
@@ -194,17 +194,18 @@ impl Fjall {
     }
 
     fn commit(&self, effects: Effects) -> Result<(), StoreError> {
-        let mut batch = self.database.batch();
+        let mut batch = OwnedWriteBatch::with_capacity(self.database.clone(), effects.len())
+            .durability(Some(PersistMode::Buffer));
         let mut bytes = 0;
         for ((table, key), value) in effects {
             bytes += (key.len() + value.as_ref().map_or(0, Bytes::len)) as u64;
             let keyspace = self.tables.of(table);
-            // Copy the key and the value. A slice of a network frame in a memtable would keep the whole frame
-            // allocated.
-            let key = Slice::new(&key);
+            // A slice of a network frame in a memtable would keep the whole frame allocated, so it is copied. The keys
+            // and values of records are encoded for the batch, and need no copy.
+            let own = |bytes: Bytes| if table == Table::Records { Slice::from(bytes) } else { Slice::new(&bytes) };
             match value {
-                Some(value) => batch.insert(keyspace, key, Slice::new(&value)),
-                None => batch.remove(keyspace, key),
+                Some(value) => batch.insert(keyspace, own(key), own(value)),
+                None => batch.remove(keyspace, Slice::new(&key)),
             }
         }
         match catch_unwind(AssertUnwindSafe(|| batch.commit().and_then(|()| self.rotate_oversized()))) {
