@@ -46,7 +46,9 @@ async fn measure_store(
     args: &BenchArgs,
     shell: Shell,
 ) -> Result<Comparison, Error> {
-    let args = &BenchArgs { client: ClientKind::Unary, ..args.clone() };
+    // etcd has no way to pipeline independent operations.
+    let pipelines = store == OtherStore::Redis && args.client != ClientKind::Unary;
+    let args = &BenchArgs { client: if pipelines { ClientKind::Session } else { ClientKind::Unary }, ..args.clone() };
     let servers = store.start(args).await?;
     let target = Target::Other(store, &servers.addresses);
     let revisions = window::fill(target, args, shell).await?;

@@ -14,7 +14,7 @@ from when it was sent. So a stalled node shows in the latencies although the cli
 --limits also measures the network alone (three processes of this binary that store nothing) and the raw storage engine.
 It compares the cluster with their sum: limit = network + 3 engine writes per put, + 2 engine reads per get.
 --against starts three processes of each other store on this machine, sends them the same load, and removes them again.
-They get one request per operation: for the same client on both sides, add --client unary.
+Redis gets pipelines as deep as the sessions, and etcd one call per operation. With --client unary, no store pipelines.
 To measure linearizable reads, name a linearizable keyspace with --keyspace. There, --conditional measures
 compare-and-set; etcd then gets transactions. A put whose condition fails is a conflict, and not an operation.";
 
@@ -182,7 +182,7 @@ pub(super) enum ClientKind {
 pub(super) enum OtherStore {
     /// Three members
     Etcd,
-    /// A primary and two replicas; each put is followed by WAIT 1
+    /// A primary and two replicas; each put or pipeline of puts is followed by WAIT 1
     Redis,
 }
 

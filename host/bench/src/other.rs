@@ -1,5 +1,5 @@
-//! The other stores that `--against` measures. Each has three processes on loopback, and a client that sends one
-//! request per operation.
+//! The other stores that `--against` measures. Each has three processes on loopback, and a client of its own
+//! protocol.
 //!
 //! The clients are minimal, and use the same runtime and gRPC library as the mks client. Differences in the results
 //! therefore come from the servers.

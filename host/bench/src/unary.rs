@@ -1,6 +1,6 @@
-//! Workers that wait for each answer: with one request per operation, or through the client library.
+//! Workers that wait for each answer: to one request, to a call of the client library, or to a pipeline of Redis.
 
-use crate::load::{Load, Next, Outcome};
+use crate::load::{Load, Next, Outcome, Ticket};
 use crate::other::{etcd, redis};
 use crate::session::{RECONNECT_PAUSE, conflict, reason_of};
 use crate::workload::Op;
@@ -16,7 +16,6 @@ enum Caller {
     Node(KvClient<Channel>),
     Library(Client),
     Etcd(etcd::Connection),
-    Redis(redis::Connection),
 }
 
 /// Why an operation failed.
@@ -40,10 +39,19 @@ pub(super) async fn run_etcd(load: Load, address: String, slots: u32) {
     run_slots(load, slots, async || etcd::Connection::open(&address).await, Caller::Etcd).await;
 }
 
-/// Keeps one operation in flight at the Redis primary until the load is over.
-pub(super) async fn run_redis(load: Load, address: String) {
-    if let Some(connection) = connected(&load, async || redis::Connection::open(&address).await).await {
-        run_sequentially(load, Caller::Redis(connection)).await;
+/// Sends pipelines of up to `depth` operations to the Redis primary, one after the other, until the load is over.
+pub(super) async fn run_redis(load: Load, address: String, depth: u32) {
+    let Some(mut connection) = connected(&load, async || redis::Connection::open(&address).await).await else { return };
+    while let Some(first) = next_due(&load).await {
+        let more = (1..depth)
+            .map_while(|_| if let Next::Send(op, ticket) = load.next(None) { Some((op, ticket)) } else { None });
+        let (ops, tickets): (Vec<_>, Vec<_>) = [first].into_iter().chain(more).unzip();
+        if let Ok(outcomes) = connection.pipeline(ops).await {
+            tickets.into_iter().zip(outcomes).for_each(|(ticket, outcome)| load.done(ticket, outcome));
+        } else {
+            tickets.into_iter().for_each(|ticket| load.done(ticket, Outcome::Failed(UNREACHABLE.into())));
+            tokio::time::sleep(RECONNECT_PAUSE).await;
+        }
     }
 }
 
@@ -68,27 +76,28 @@ async fn connected<C>(load: &Load, connect: impl AsyncFn() -> Option<C>) -> Opti
     }
 }
 
-async fn run_sequentially(load: Load, mut caller: Caller) {
+/// Waits until the next operation is due. `None` if the load is over.
+async fn next_due(load: &Load) -> Option<(Op, Ticket)> {
     let mut idle_since = None;
     loop {
-        let (op, ticket) = match load.next(idle_since) {
-            Next::Send(op, ticket) => (op, ticket),
+        match load.next(idle_since) {
+            Next::Send(op, ticket) => return Some((op, ticket)),
             Next::Wait(until) => {
                 idle_since.get_or_insert_with(Instant::now);
                 tokio::time::sleep_until(until.into()).await;
-                continue;
             }
-            Next::Stop => return,
-        };
-        idle_since = None;
+            Next::Stop => return None,
+        }
+    }
+}
+
+async fn run_sequentially(load: Load, mut caller: Caller) {
+    while let Some((op, ticket)) = next_due(&load).await {
         let answer = match &mut caller {
             Caller::Node(client) => call_node(client, op).await,
             Caller::Library(client) => call_library(client, op).await,
             Caller::Etcd(connection) => {
                 connection.call(op).await.map_err(|status| Failed { reason: reason_of(&status), code: status.code() })
-            }
-            Caller::Redis(connection) => {
-                connection.call(op).await.map_err(|_| Failed { reason: UNREACHABLE.into(), code: Code::Unavailable })
             }
         };
         let pauses = matches!(answer, Err(Failed { code: Code::Unavailable, .. }));

@@ -42,8 +42,15 @@ pub(super) fn spawn(load: &Load, target: Target<'_>, args: &BenchArgs) -> JoinSe
             }
         }
         Target::Other(OtherStore::Redis, addresses) => {
-            for _ in 0..concurrency {
-                workers.spawn_local(unary::run_redis(load.clone(), addresses[0].clone()));
+            // Like the sessions, there is one pipeline for each server. But only the primary gets them.
+            let depths: Vec<u32> = match args.client {
+                ClientKind::Unary => vec![1; concurrency as usize],
+                ClientKind::Session | ClientKind::Ring => {
+                    shares(addresses, concurrency).map(|(_, slots)| slots).collect()
+                }
+            };
+            for depth in depths {
+                workers.spawn_local(unary::run_redis(load.clone(), addresses[0].clone(), depth));
             }
         }
     }

@@ -3,6 +3,7 @@
 use super::servers::{Servers, free_ports};
 use crate::load::Outcome;
 use crate::workload::{Op, Operands};
+use bytes::Bytes;
 use std::io::{self, ErrorKind, Write as _};
 use std::process::Command;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -22,7 +23,7 @@ enum Reply {
     Error(String),
 }
 
-/// A connection with one operation in flight. `WAIT` blocks a connection, so operations can't share one.
+/// A connection with one pipeline of operations in flight. `WAIT` blocks a connection, so pipelines can't overlap.
 #[derive(Debug)]
 pub(crate) struct Connection {
     stream: BufReader<TcpStream>,
@@ -36,41 +37,51 @@ impl Connection {
         Some(Self { stream: BufReader::new(stream), buffer: Vec::new() })
     }
 
-    pub(crate) async fn call(&mut self, op: Op) -> io::Result<Outcome> {
-        match op.into_operands() {
-            Operands { key, value: Some(value), .. } => self.set(&key, &value, 1).await,
-            Operands { key, value: None, .. } => {
-                self.send(&[&[b"GET", &key]]).await?;
-                Ok(match self.reply().await? {
-                    Reply::Null => Outcome::Absent,
-                    Reply::Error(reason) => Outcome::Failed(reason),
-                    Reply::Value | Reply::Number(_) => Outcome::Done,
-                })
-            }
-        }
+    /// Sends the operations with one system call, and returns their outcomes in order.
+    pub(crate) async fn pipeline(&mut self, ops: impl IntoIterator<Item = Op>) -> io::Result<Vec<Outcome>> {
+        let operands = ops.into_iter().map(Op::into_operands);
+        self.run(&operands.map(|Operands { key, value, .. }| (key, value)).collect::<Vec<_>>(), 1).await
     }
 
-    async fn set(&mut self, key: &[u8], value: &[u8], replicas: u8) -> io::Result<Outcome> {
-        self.send(&[&[b"SET", key, value], &[b"WAIT", &[b'0' + replicas], WAIT_MS]]).await?;
-        Ok(match (self.reply().await?, self.reply().await?) {
-            (Reply::Error(reason), _) | (_, Reply::Error(reason)) => Outcome::Failed(reason),
-            (_, Reply::Number(reached)) if reached >= replicas.into() => Outcome::Done,
-            _ => Outcome::Failed("NOT_REPLICATED".to_owned()),
-        })
-    }
-
-    /// Sends the commands with one system call.
-    async fn send(&mut self, commands: &[&[&[u8]]]) -> io::Result<()> {
+    /// Sends a `SET` for each key with a value, and a `GET` for the others. One `WAIT` at the end covers all puts.
+    async fn run(&mut self, commands: &[(Bytes, Option<Bytes>)], replicas: u8) -> io::Result<Vec<Outcome>> {
+        let has_puts = commands.iter().any(|(_, value)| value.is_some());
         self.buffer.clear();
         for command in commands {
-            write!(self.buffer, "*{}\r\n", command.len())?;
-            for word in *command {
-                write!(self.buffer, "${}\r\n", word.len())?;
-                self.buffer.extend_from_slice(word);
-                self.buffer.extend_from_slice(b"\r\n");
+            match command {
+                (key, Some(value)) => self.encode(&[b"SET", key, value])?,
+                (key, None) => self.encode(&[b"GET", key])?,
             }
         }
-        self.stream.write_all(&self.buffer).await
+        if has_puts {
+            self.encode(&[b"WAIT", &[b'0' + replicas], WAIT_MS])?;
+        }
+        self.stream.write_all(&self.buffer).await?;
+        let mut outcomes = Vec::with_capacity(commands.len());
+        for _ in commands {
+            outcomes.push(match self.reply().await? {
+                Reply::Null => Outcome::Absent,
+                Reply::Error(reason) => Outcome::Failed(reason),
+                Reply::Value | Reply::Number(_) => Outcome::Done,
+            });
+        }
+        if has_puts && !matches!(self.reply().await?, Reply::Number(reached) if reached >= replicas.into()) {
+            let puts = outcomes.iter_mut().zip(commands).filter(|(_, (_, value))| value.is_some());
+            for (outcome, _) in puts.filter(|(outcome, _)| **outcome == Outcome::Done) {
+                *outcome = Outcome::Failed("NOT_REPLICATED".to_owned());
+            }
+        }
+        Ok(outcomes)
+    }
+
+    fn encode(&mut self, command: &[&[u8]]) -> io::Result<()> {
+        write!(self.buffer, "*{}\r\n", command.len())?;
+        for word in command {
+            write!(self.buffer, "${}\r\n", word.len())?;
+            self.buffer.extend_from_slice(word);
+            self.buffer.extend_from_slice(b"\r\n");
+        }
+        Ok(())
     }
 
     async fn reply(&mut self) -> io::Result<Reply> {
@@ -119,7 +130,7 @@ pub(super) async fn start(mut servers: Servers, syncs: bool) -> anyhow::Result<S
 
 async fn both_replicate(addresses: &[String]) -> bool {
     let Some(mut primary) = Connection::open(&addresses[0]).await else { return false };
-    matches!(primary.set(b"ready", b"", 2).await, Ok(Outcome::Done))
+    primary.run(&[("ready".into(), Some(Bytes::new()))], 2).await.is_ok_and(|outcomes| outcomes == [Outcome::Done])
 }
 
 #[cfg(test)]
