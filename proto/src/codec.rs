@@ -9,13 +9,19 @@ use bytes::Buf;
 use prost::{Message, decode_length_delimiter};
 use std::any::TypeId;
 use std::marker::PhantomData;
-use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
+use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Code, Status};
 use tonic_prost::{ProstDecoder, ProstEncoder};
 
 /// The limit on the operations in one gRPC message. Operations of a `Kv.Session` stream and items of batches both
 /// count.
 pub const ITEMS_MAX: usize = 65_536;
+
+/// The size of a call's buffers before its first message. tonic's default of 8 KiB is mostly wasted, and a decoded key
+/// or value keeps its whole buffer allocated.
+const BUFFER_BYTES: usize = 256;
+/// A stream passes its encoded messages on when they have this many bytes. This is tonic's default.
+const YIELD_BYTES: usize = 32 << 10;
 
 /// The protobuf field numbers that lead to the batch items in a stream message, outermost first:
 /// `SessionRequest.operations`, then `SessionOperation.batch` or `batch_if`, then the `items` of that batch.
@@ -40,15 +46,33 @@ where
 {
     type Encode = T;
     type Decode = U;
-    type Encoder = ProstEncoder<T>;
+    type Encoder = SizedEncoder<T>;
     type Decoder = BoundedDecoder<U>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        ProstEncoder::new(BufferSettings::default())
+        SizedEncoder(ProstEncoder::new(BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)))
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        BoundedDecoder(ProstDecoder::new(BufferSettings::default()))
+        BoundedDecoder(ProstDecoder::new(BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)))
+    }
+}
+
+/// Encodes with prost, into a buffer that grows once for each message.
+#[derive(Debug)]
+pub struct SizedEncoder<T>(ProstEncoder<T>);
+
+impl<T: Message> Encoder for SizedEncoder<T> {
+    type Item = T;
+    type Error = Status;
+
+    fn encode(&mut self, message: T, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.reserve(message.encoded_len());
+        self.0.encode(message, buffer)
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        self.0.buffer_settings()
     }
 }
 
