@@ -2,19 +2,20 @@
 
 use super::authority::Authorities;
 use super::budget::{BufferBudget, Metered};
+use super::cork::Corked;
 use super::outgoing::Outgoing;
 use super::oversize::{Bounded, Refused};
 use super::unread::Unread;
 use crate::net::{self, Rewound, Stopping};
 use crate::observe::metrics::{Metrics, Surface};
 use crate::security::{Caller, Connection, Security};
+use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::header::CONTENT_TYPE;
 use hyper::server::conn::http2;
-use hyper::service::{Service, service_fn};
+use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
 use mks_logic::model::limits::Limits;
 use mks_tls::{Port, Stream};
 use std::convert::Infallible;
@@ -24,8 +25,10 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tonic::body::Body;
+use tonic::server::NamedService;
 use tonic::service::Routes;
 use tonic::{Code, Status};
+use tower::Service;
 
 /// The path of `Kv.Session`, the only gRPC method whose call survives an oversized message.
 const SESSION_PATH: &str = "/mks.v1.Kv/Session";
@@ -89,16 +92,55 @@ impl CallLimits {
     }
 }
 
-/// Serves the gRPC `routes` until `stopping` fires. Open calls then get a limited time to finish.
+type Answer = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+type Handler = Arc<dyn Fn(Request<Body>) -> Answer + Send + Sync>;
+
+/// The gRPC services of a port.
+#[derive(Clone)]
+#[expect(missing_debug_implementations, reason = "it has a closure")]
+pub struct Services {
+    routes: Routes,
+    /// The service that gets most calls, with the prefix of its paths. It bypasses the router, which allocates several
+    /// times for each call.
+    busiest: Option<(Arc<str>, Handler)>,
+}
+
+impl From<Routes> for Services {
+    fn from(routes: Routes) -> Self {
+        Self { routes: routes.prepare(), busiest: None }
+    }
+}
+
+impl Services {
+    /// Adds the service that gets most calls. Like all of tonic's services, it must always be ready.
+    #[must_use]
+    pub fn with_busiest<S>(self, service: S) -> Self
+    where
+        S: Service<Request<Body>, Future = Answer> + NamedService + Clone + Send + Sync + 'static,
+    {
+        let handler = Arc::new(move |request| service.clone().call(request));
+        Self { busiest: Some((format!("/{}/", S::NAME).into(), handler)), ..self }
+    }
+
+    fn call(&self, request: Request<Body>) -> Answer {
+        match &self.busiest {
+            Some((prefix, handler)) if request.uri().path().starts_with(&**prefix) => handler(request),
+            // The router's future is large. Boxed, it is not copied with the task of every call.
+            _ => Box::pin(self.routes.clone().call(request)),
+        }
+    }
+}
+
+/// Serves the gRPC `services` until `stopping` fires. Open calls then get a limited time to finish.
 ///
 /// Traffic that is not gRPC is rejected, and counted in the metrics of the port `surface`. Partly received requests are
 /// charged to the memory budget `budget`.
 ///
-/// The services in `routes` have their own message size limits. The caller must set each to
+/// The services have their own message size limits. The caller must set each to
 /// [`CallLimits::message_bytes_max`].
 pub async fn serve_routes(
     listener: TcpListener,
-    routes: Routes,
+    services: Services,
     limits: CallLimits,
     surface: Surface,
     (metrics, budget, security): (Arc<Metrics>, Arc<BufferBudget>, Arc<Security>),
@@ -106,16 +148,7 @@ pub async fn serve_routes(
 ) {
     let (shared, stop) = (metrics.clone(), stopping.clone());
     let timeouts = Timeouts::of(surface);
-    let server = Server {
-        routes: routes.prepare(),
-        limits,
-        timeouts,
-        surface,
-        metrics: shared,
-        budget,
-        security,
-        stopping: stop,
-    };
+    let server = Server { services, limits, timeouts, surface, metrics: shared, budget, security, stopping: stop };
     net::accept(listener, surface, metrics, stopping, move |stream, _| server.clone().connection(stream)).await;
 }
 
@@ -141,7 +174,7 @@ impl Timeouts {
 /// The state that all connections of one port share.
 #[derive(Clone)]
 struct Server {
-    routes: Routes,
+    services: Services,
     limits: CallLimits,
     timeouts: Timeouts,
     surface: Surface,
@@ -178,7 +211,7 @@ impl Server {
             async move { Ok::<_, Infallible>(served_connection.call(request).await) }
         });
         let mut authorities = Authorities::new(PREFACE.len());
-        let io = TokioIo::new(Rewound::new(head, stream, move |bytes: &mut [u8]| authorities.pass(bytes)));
+        let io = TokioIo::new(Rewound::new(head, Corked::new(stream), move |bytes: &mut [u8]| authorities.pass(bytes)));
         let connection = protocol().serve_connection(io, service);
         tokio::pin!(connection);
         let ended = tokio::select! {
@@ -224,14 +257,13 @@ impl Server {
         }
         let request = request.map(|body| {
             let body = Bounded::new(body, self.limits.message_bytes_max, refused);
-            Metered::new(body, Arc::clone(&self.budget), self.timeouts.message)
+            Body::new(Metered::new(body, Arc::clone(&self.budget), self.timeouts.message))
         });
-        let answer = TowerToHyperService::new(self.routes.clone()).call(request);
-        let Ok(answer) = tokio::time::timeout(self.limits.answer_timeout, answer).await else {
+        let Ok(Ok(response)) = tokio::time::timeout(self.limits.answer_timeout, self.services.call(request)).await
+        else {
             return Status::deadline_exceeded("no answer in time: the request arrived too slowly, or takes too long")
                 .into_http();
         };
-        let response = answer.unwrap_or_else(|error| Status::internal(error.to_string()).into_http());
         if refused_undecoded(&response) {
             self.metrics.malformed(self.surface);
         }
@@ -301,6 +333,7 @@ fn protocol() -> http2::Builder<TokioExecutor> {
     let mut protocol = http2::Builder::new(TokioExecutor::new());
     protocol
         .timer(TokioTimer::new())
+        .auto_date_header(false)
         .max_concurrent_streams(STREAMS_MAX)
         .max_pending_accept_reset_streams(CANCELLED_MAX)
         .max_local_error_reset_streams(LATE_FRAMES_MAX)
@@ -390,7 +423,7 @@ mod tests {
         let client = tokio::spawn(client);
         let (_stop, stopping) = watch::channel(false);
         let server = Server {
-            routes,
+            services: routes.into(),
             limits: CallLimits::new(&Limits::default()),
             timeouts: Timeouts { call: Duration::from_millis(500), message: None },
             surface: Surface::Peer,

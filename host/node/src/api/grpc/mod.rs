@@ -10,7 +10,7 @@ pub(crate) use access::AccessService;
 pub(crate) use admin::AdminService;
 pub use session::SESSION_WINDOW;
 
-use crate::net::{CallLimits, Stopping, serve_routes};
+use crate::net::{CallLimits, Services, Stopping, serve_routes};
 use crate::observe::metrics::Surface;
 use crate::service::handle::Handle;
 use crate::service::status;
@@ -51,16 +51,16 @@ pub async fn serve(listener: TcpListener, handle: Handle, shutdown: impl Future<
     let admin = AdminServer::new(AdminService::new(handle.clone()));
     let backup = BackupServer::new(AdminService::new(handle.clone()));
     let routes = Routes::default()
-        .add_service(kv.max_decoding_message_size(limits.message_bytes_max))
         .add_service(admin.max_decoding_message_size(limits.message_bytes_max))
         .add_service(backup.max_decoding_message_size(limits.message_bytes_max))
         .add_service(AccessServer::new(AccessService::new(handle.clone())).max_decoding_message_size(ACCESS_BYTES_MAX))
         .add_service(health)
         .add_service(reflection().build_v1().context("descriptors for reflection")?)
         .add_service(reflection().build_v1alpha().context("descriptors for reflection")?);
+    let services = Services::from(routes).with_busiest(kv.max_decoding_message_size(limits.message_bytes_max));
 
     let shared = (handle.metrics.clone(), handle.buffer_budget.clone(), handle.security.clone());
-    let serving = serve_routes(listener, routes, limits, Surface::Grpc, shared, stopping);
+    let serving = serve_routes(listener, services, limits, Surface::Grpc, shared, stopping);
     let life = async {
         tokio::select! {
             () = watch_health(&handle, &reporter) => {}

@@ -80,7 +80,8 @@ pub async fn serve(
     // Do not limit the memory for frames from peers. Peers are few and authenticated, and rejecting a frame would break
     // the sender's stream.
     let intake = BufferBudget::new(usize::MAX);
-    serve_routes(listener, Routes::new(service), limits, Surface::Peer, (metrics, intake, security), stopping).await;
+    serve_routes(listener, Routes::new(service).into(), limits, Surface::Peer, (metrics, intake, security), stopping)
+        .await;
 }
 
 /// The authenticated node that sent the request.
