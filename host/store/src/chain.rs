@@ -434,6 +434,10 @@ impl<S: Store> Store for Adapted<S> {
         self.store.compact()
     }
 
+    fn set_background_percent(&self, percent: u8) {
+        self.store.set_background_percent(percent);
+    }
+
     fn snapshot(&self) -> Box<dyn Read + Send + '_> {
         Box::new(View { view: self.store.snapshot(), chain: &self.chain })
     }

@@ -3,8 +3,8 @@
 
 use crate::mutex::lock;
 use crate::space::SpaceMonitor;
-use mks_logic::port::{StoreError, Table};
-use std::sync::atomic::{AtomicU64, Ordering};
+use mks_logic::port::{FreeSpace, StoreError, Table};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -67,6 +67,8 @@ pub(crate) struct Compaction {
     pub(crate) space: Arc<SpaceMonitor>,
     pub(crate) closing: Arc<Closing>,
     pub(crate) bytes_per_second: u64,
+    /// The percentage of its rate that the compaction gives up, because clients wait. Below 100.
+    pub(crate) yielded_percent: Arc<AtomicU8>,
     /// The initial size of the tables that this compaction rewrites, bytes.
     pub(crate) total_bytes: u64,
     pub(crate) done_bytes: AtomicU64,
@@ -82,12 +84,15 @@ impl Compaction {
     }
 
     /// Applies the compaction's rate limit: sleeps in proportion to `bytes`. Does not sleep while client writes are
-    /// rejected for lack of disk space.
+    /// rejected for lack of disk space, and does not yield to clients while disk space is low.
     ///
     /// # Errors
     /// If the store is closing.
     pub(crate) fn throttle(&self, bytes: u64) -> Result<(), StoreError> {
-        let seconds = if self.space.is_below_reserve() { 0.0 } else { bytes as f64 / self.bytes_per_second as f64 };
+        let may_yield = self.space.level() == FreeSpace::Enough;
+        let percent = 100 - if may_yield { self.yielded_percent.load(Ordering::Relaxed) } else { 0 };
+        let rate = self.bytes_per_second as f64 * f64::from(percent) / 100.0;
+        let seconds = if self.space.is_below_reserve() { 0.0 } else { bytes as f64 / rate };
         self.pause(Duration::from_secs_f64(seconds))
     }
 

@@ -321,6 +321,10 @@ impl Store for Guard {
         self.reclaimer.request()
     }
 
+    fn set_background_percent(&self, percent: u8) {
+        self.reclaimer.set_percent(percent);
+    }
+
     fn snapshot(&self) -> Box<dyn Read + Send + '_> {
         let _no_batch_in_progress = lock(&self.write_lock);
         Box::new(View { health: &self.health, view: self.engine.view() })

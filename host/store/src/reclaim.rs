@@ -10,7 +10,7 @@ use crate::mutex::lock;
 use crate::space::SpaceMonitor;
 use mks_logic::port::{FreeSpace, ReclaimStats, StoreError, Table};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -62,6 +62,7 @@ struct Shared {
     reported_bytes: AtomicU64,
     state: Mutex<State>,
     closing: Arc<Closing>,
+    yielded_percent: Arc<AtomicU8>,
 }
 
 #[derive(Default)]
@@ -91,6 +92,11 @@ impl Reclaimer {
         if self.thread.is_some() {
             self.shared.reported_bytes.fetch_add(bytes, Ordering::Relaxed);
         }
+    }
+
+    /// Lowers the rate limit to `percent` of the configured one, also for a running compaction.
+    pub(crate) fn set_percent(&self, percent: u8) {
+        self.shared.yielded_percent.store(100 - percent.clamp(1, 100), Ordering::Relaxed);
     }
 
     /// Requests a compaction of all tables. Returns the value that the counter of ended compactions will have once this
@@ -240,6 +246,7 @@ impl Worker {
             space: Arc::clone(&self.space),
             closing: Arc::clone(&self.shared.closing),
             bytes_per_second: self.bytes_per_second.max(1),
+            yielded_percent: Arc::clone(&self.shared.yielded_percent),
             done_bytes: AtomicU64::new(0),
         });
         state.started += 1;

@@ -42,6 +42,8 @@ pub struct Limits {
     pub sync_sessions_max: usize,
     /// Maximum number of anti-entropy requests from peers that this node serves at the same time.
     pub sync_served_max: usize,
+    /// The percentage of its rate that background work keeps while clients wait all the time. 100: it never slows.
+    pub background_percent_min: u8,
     /// Bytes per second that this node's anti-entropy sessions may send and receive.
     pub sync_bytes_per_second: u64,
     /// Approximate size limit of an anti-entropy message, in bytes. One record or the digests of one bucket may exceed
@@ -143,6 +145,7 @@ impl Default for Limits {
             sync_period_ms: 60_000,
             sync_sessions_max: 4,
             sync_served_max: 16,
+            background_percent_min: 25,
             sync_bytes_per_second: 32 << 20,
             sync_message_bytes_max: 256 << 10,
             sync_steps_max: 4_096,

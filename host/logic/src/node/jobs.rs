@@ -39,6 +39,10 @@ impl JobFor {
     const fn is_background(self) -> bool {
         matches!(self, Self::Sync(_) | Self::Scrub | Self::Move | Self::Gc)
     }
+
+    const fn is_for_peer(self) -> bool {
+        matches!(self, Self::Peer { .. } | Self::Acceptor)
+    }
 }
 
 /// The unfinished disk jobs of a node.
@@ -46,6 +50,7 @@ impl JobFor {
 pub(crate) struct Jobs {
     running: BTreeMap<JobId, JobFor>,
     in_background: usize,
+    for_peers: usize,
     /// The value size in bytes of each running write job whose value is larger than [`LARGE_BYTES`].
     large: BTreeMap<JobId, usize>,
     large_bytes: usize,
@@ -54,6 +59,7 @@ pub(crate) struct Jobs {
 impl Jobs {
     pub(crate) fn insert(&mut self, job: JobId, origin: JobFor) {
         self.in_background += usize::from(origin.is_background());
+        self.for_peers += usize::from(origin.is_for_peer());
         self.running.insert(job, origin);
     }
 
@@ -69,6 +75,7 @@ impl Jobs {
     fn remove(&mut self, job: JobId) -> Option<JobFor> {
         let origin = self.running.remove(&job)?;
         self.in_background -= usize::from(origin.is_background());
+        self.for_peers -= usize::from(origin.is_for_peer());
         self.large_bytes -= self.large.remove(&job).unwrap_or(0);
         Some(origin)
     }
@@ -80,6 +87,11 @@ impl Jobs {
     /// The number of unfinished disk jobs that serve client requests, whichever node coordinates those requests.
     pub(crate) fn for_clients(&self) -> usize {
         self.running.len() - self.in_background
+    }
+
+    /// The number of unfinished disk jobs that this node runs as an owner, for requests that others may coordinate.
+    pub(crate) const fn for_peers(&self) -> usize {
+        self.for_peers
     }
 
     pub(crate) const fn large_bytes(&self) -> usize {

@@ -120,6 +120,14 @@ pub(crate) struct Op {
     kind: Kind,
 }
 
+impl Op {
+    /// Whether a client waits for a read or write of one key. Watches and backups wait by design, and do not count.
+    fn keeps_client_waiting(&self) -> bool {
+        self.waiter != Waiter::Replied
+            && matches!(self.kind, Kind::Write { .. } | Kind::Read(_) | Kind::Peek(_) | Kind::Queued(_))
+    }
+}
+
 /// The state of an operation that this node coordinates. There is one variant for each type of operation.
 #[derive(Debug)]
 pub(crate) enum Kind {
@@ -189,8 +197,9 @@ pub struct Node {
     ops: BTreeMap<Tag, Op>,
     /// The memory used by operations that have not replied yet.
     ops_bytes: usize,
-    /// The memory used by operations whose client already has its reply, but which still await answers from slow
-    /// owners. Not part of `ops_bytes`.
+    /// The number of operations in `ops` for which [`Op::keeps_client_waiting`] is true.
+    awaited: usize,
+    /// The number of operations that have replied, and only wait for slow owners.
     lingering: usize,
     /// The memory used by operations that have replied, and only wait for slow owners. Not part of `ops_bytes`.
     lingering_bytes: usize,
@@ -228,6 +237,7 @@ pub struct Node {
     repairs: Repairs,
     hints: Hints,
     stats: Stats,
+    pace: background::pace::Pace,
     anti_entropy: background::anti_entropy::AntiEntropy,
     scrub: background::scrub::Scrubber,
     moves: background::moves::Moves,
@@ -266,6 +276,7 @@ impl Node {
             serial: Serial::new((options.boot_id as u64) >> 1, options.seed),
             ops: BTreeMap::new(),
             ops_bytes: 0,
+            awaited: 0,
             lingering: 0,
             lingering_bytes: 0,
             deadlines: BTreeSet::new(),
@@ -287,6 +298,7 @@ impl Node {
             repairs: Repairs::default(),
             hints: Hints::default(),
             stats: Stats::default(),
+            pace: background::pace::Pace::default(),
             anti_entropy: background::anti_entropy::AntiEntropy::default(),
             scrub: background::scrub::Scrubber::new(options.unverified),
             moves: background::moves::Moves::default(),
@@ -313,6 +325,13 @@ impl Node {
             Input::Repair { partition } => self.sync_demanded(&mut step, partition),
             Input::Scrub { partition } => self.scrub_requested(&mut step, partition),
         }
+        self.pace.observe(now.mono_us, self.awaited + self.jobs.for_peers() > 0);
+    }
+
+    /// The percentage of its rate limit at which background work should run now. It falls while clients wait.
+    #[must_use]
+    pub fn background_percent(&self) -> u8 {
+        self.pace.percent(self.limits.background_percent_min)
     }
 
     /// The time at which the next [`Input::Tick`] is due, if any. An early tick is harmless.
@@ -363,6 +382,7 @@ impl Node {
     pub fn load(&self) -> Load {
         Load {
             operations: self.operations(),
+            awaited: self.awaited,
             lingering: self.lingering,
             operations_bytes: self.ops_bytes,
             deadlines: self.deadlines.len(),

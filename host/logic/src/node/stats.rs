@@ -56,6 +56,8 @@ pub struct PaxosStats {
 pub struct Load {
     /// Number of client requests that the node is coordinating and has not answered yet.
     pub operations: usize,
+    /// The operations that slow background work: reads and writes of one key that have not replied yet.
+    pub awaited: usize,
     /// Operations that have replied, and only wait for slow owners.
     pub lingering: usize,
     /// The size of the keys and values in the operations that have not replied yet.

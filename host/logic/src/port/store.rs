@@ -144,6 +144,10 @@ pub trait Store: Read + Send + Sync {
         0
     }
 
+    /// Lowers the rate limit of the compactions that free space to `percent` of the configured one, until the next
+    /// call.
+    fn set_background_percent(&self, _percent: u8) {}
+
     /// Takes a snapshot that contains only whole batches. The call waits for a batch that is being written.
     fn snapshot(&self) -> Box<dyn Read + Send + '_>;
 

@@ -20,6 +20,7 @@ pub use meta_cache::{MetaCacheUsage, SharedMetaCache};
 pub use parts::DiskParts;
 
 use crate::runtime::event::Event;
+use mks_logic::port::Store;
 use mks_logic::protocol::job::{Done, Job, Outcome, Queue, ReadJob};
 use mks_logic::replica::{self, MetaCache};
 use readers::{DISPATCH_READS_MAX, is_point_read, run_background_jobs, run_plugin_jobs, run_read_jobs};
@@ -38,6 +39,7 @@ use writer::write_jobs;
 /// running the job.
 #[expect(missing_debug_implementations, reason = "made of trait objects")]
 pub struct Disk {
+    store: Arc<dyn Store>,
     meta_cache: Arc<dyn MetaCache>,
     partition_bits: u8,
     /// Jobs for the writer thread that are buffered until the next [`Disk::dispatch`].
@@ -81,6 +83,7 @@ impl Disk {
         let (meta_cache, partition_bits) = (Arc::clone(&parts.meta_cache), parts.partition_bits);
         let (pending_writes, pending_reads) = (Vec::new(), Vec::new());
         Ok(Self {
+            store: Arc::clone(&parts.store),
             meta_cache,
             partition_bits,
             pending_writes,
@@ -110,6 +113,17 @@ impl Disk {
             Queue::Plugin => drop(self.plugin_calls.send(job)),
         }
         None
+    }
+
+    /// The number of jobs that wait for [`Disk::dispatch`].
+    #[must_use]
+    pub const fn buffered(&self) -> usize {
+        self.pending_writes.len() + self.pending_reads.len()
+    }
+
+    /// Slows the store's compactions that free space to `percent` of their rate.
+    pub fn set_background_percent(&self, percent: u8) {
+        self.store.set_background_percent(percent);
     }
 
     /// Sends the buffered jobs to the writer thread and the reader threads.

@@ -419,6 +419,7 @@ impl EventLoop {
             ahead_ms: node.clock().ms().saturating_sub(now.wall_ms),
             peers: node.peers().map(peer).collect(),
             operations: node.operations() as u64,
+            yielded_percent: 100 - node.background_percent(),
             sync: node.sync_stats(),
             disputed: node.disputed_keys(now.mono_us),
             scrub: ScrubView { stats: node.scrub_stats(), faults: node.disk_faults().copied().collect() },
@@ -426,6 +427,7 @@ impl EventLoop {
             gc: Some(node.gc_progress()),
             change: self.change,
         }));
+        self.parts.disk.set_background_percent(node.background_percent());
         let stats = self.parts.node.stats();
         self.parts.metrics.logic(self.last_stats, stats);
         self.last_stats = stats;

@@ -13,9 +13,14 @@ use mks_logic::protocol::operation::Operation;
 use mks_logic::protocol::pack::{Pack, Packed};
 use mks_logic::protocol::request::Request;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 /// How long an owner may compare and read for one request. A longer comparison goes on, and a retry waits for it.
 const PACK_DEADLINE_MS: u64 = 10_000;
+/// The limits of the pause after a request. The timer would make a shorter one much longer.
+const PAUSE_MIN: Duration = Duration::from_micros(500);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Describes the keyspaces and plugins of the cluster, and its users if `with_users` is set.
 pub(crate) async fn catalog(handle: &Handle, with_users: bool) -> Result<Catalog, Fault> {
@@ -35,14 +40,25 @@ pub(crate) fn decode_users(users: &[u8]) -> Result<Access, Fault> {
     postcard::from_bytes(users).map_err(damaged)
 }
 
-/// Asks an owner for digests or records.
+/// Asks an owner for digests or records. While clients wait for this node, a pause follows, which slows the backup.
 pub(crate) async fn pack(handle: &Handle, pack: Pack) -> Reply {
     let request = Request { deadline_ms: Some(PACK_DEADLINE_MS), ..Request::new(Operation::Pack(Box::new(pack))) };
-    match handle.call(request).await {
+    let begun = Instant::now();
+    let reply = handle.call(request).await;
+    let pause = pause_after(begun.elapsed(), handle.view.load().yielded_percent);
+    if pause >= PAUSE_MIN {
+        sleep(pause).await;
+    }
+    match reply {
         // Only the epoch log can tell a dropped keyspace from one that an owner has not heard of yet.
         Err(OpError::UnknownKeyspace(id)) if !handle.state.load().is_dropped(id) => Err(OpError::NoOwner),
         reply => reply,
     }
+}
+
+/// The pause with which work that `took` this long gives up `yielded_percent` of its rate.
+fn pause_after(took: Duration, yielded_percent: u8) -> Duration {
+    (took * u32::from(yielded_percent) / u32::from(100 - yielded_percent).max(1)).min(PAUSE_MAX)
 }
 
 /// Reads the component of an uploaded plugin from this node's disk.
@@ -82,5 +98,17 @@ fn source_error(Fault { reason, message, .. }: Fault) -> SourceError {
         (Reason::UnknownKeyspace | Reason::UnknownResolver, _) => SourceError::Dropped,
         (_, Retry::Yes | Retry::Elsewhere | Retry::SameId) => SourceError::Transient(message),
         _ => SourceError::Fatal(message),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pause_leaves_a_backup_its_share_of_the_time() {
+        let pause_ms =
+            |(took_ms, yielded_percent)| pause_after(Duration::from_millis(took_ms), yielded_percent).as_millis();
+        assert_eq!([(10, 0), (10, 50), (10, 75), (9_000, 99)].map(pause_ms), [0, 10, 30, 1_000]);
     }
 }

@@ -44,6 +44,8 @@ pub struct NodeView {
     pub peers: Vec<PeerView>,
     /// The number of operations that this node is coordinating.
     pub operations: u64,
+    /// The percentage of its rate that background work gives up, because clients wait.
+    pub yielded_percent: u8,
     /// Anti-entropy statistics.
     pub sync: SyncStats,
     /// Keys whose replicas still differ after repeated anti-entropy.

@@ -195,6 +195,23 @@ fn closing_the_store_abandons_a_running_compaction() {
 }
 
 #[test]
+fn a_running_compaction_follows_the_percentage_of_its_rate() {
+    for engine in durable().filter(|engine| *engine == Engine::Fjall) {
+        let home = tempfile::tempdir().unwrap();
+        let store = open(&Options { memtable_bytes: 8 << 20, ..small(engine, home.path()) }).unwrap();
+        fill(&*store, 0..KEYS);
+        // At a hundredth of 32 MiB/s, the 16 MiB take 50 s.
+        store.set_background_percent(1);
+        let number = store.compact();
+        wait_until(&*store, || store.stats().reclaim.running.is_some_and(|(done, _)| done > 0));
+        sleep(Duration::from_secs(2));
+        assert!(store.stats().reclaim.running.is_some_and(|(done, _)| done < 12 << 20), "{:?}", store.stats());
+        store.set_background_percent(100);
+        wait_until(&*store, || store.stats().reclaim.compactions >= number);
+    }
+}
+
+#[test]
 fn the_first_write_takes_little_space() {
     for engine in durable() {
         let home = tempfile::tempdir().unwrap();

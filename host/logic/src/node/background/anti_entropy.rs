@@ -355,8 +355,9 @@ impl Node {
     }
 
     fn sync_send_request(&mut self, step: &mut Step<'_>, tag: Tag, ask: SyncAsk) {
+        let rate = self.pace.rate(self.limits.sync_bytes_per_second, self.limits.background_percent_min);
         let Some(running) = self.anti_entropy.running.get_mut(&tag) else { return };
-        self.anti_entropy.budget.spend(step.now.mono_us, ask.bytes(), self.limits.sync_bytes_per_second);
+        self.anti_entropy.budget.spend(step.now.mono_us, ask.bytes(), rate);
         running.deadline = step.now.mono_us + self.limits.sync_answer_ms * 1_000;
         running.waits = WaitingFor::Answer(ask.clone());
         let peer = running.pair.1;
@@ -379,7 +380,8 @@ impl Node {
             return;
         }
         let WaitingFor::Answer(ask) = core::mem::replace(&mut running.waits, WaitingFor::Disk(0)) else { return };
-        self.anti_entropy.budget.spend(step.now.mono_us, answer.bytes(), self.limits.sync_bytes_per_second);
+        let rate = self.pace.rate(self.limits.sync_bytes_per_second, self.limits.background_percent_min);
+        self.anti_entropy.budget.spend(step.now.mono_us, answer.bytes(), rate);
         let turn = running.session.answered(&ask, answer);
         self.sync_retag(step, tag, turn);
     }

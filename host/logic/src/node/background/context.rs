@@ -1,5 +1,6 @@
 //! Gives background work, such as scrub, access to the state of this node.
 
+use super::pace::Pace;
 use crate::cluster::State;
 use crate::model::id::{NodeId, PartitionId};
 use crate::model::limits::Limits;
@@ -15,6 +16,7 @@ pub(crate) struct NodeContext<'a> {
     pub(crate) now: Now,
     pub(crate) me: NodeId,
     pub(crate) limits: &'a Limits,
+    pub(crate) pace: Pace,
     pub(crate) state: &'a State,
     pub(crate) peers: &'a BTreeMap<NodeId, Peer>,
     pub(crate) serial: &'a mut Serial,

@@ -2,6 +2,7 @@
 
 pub(crate) mod agenda;
 pub(crate) mod budget;
+pub(crate) mod pace;
 pub(crate) mod context;
 pub(crate) mod anti_entropy;
 pub(crate) mod scrub;

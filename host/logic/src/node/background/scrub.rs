@@ -441,6 +441,7 @@ impl Scrubber {
     }
 
     fn spend(&mut self, node: &NodeContext<'_>, bytes: usize) {
-        self.budget.spend(node.now.mono_us, bytes, node.limits.scrub_bytes_per_second);
+        let rate = node.pace.rate(node.limits.scrub_bytes_per_second, node.limits.background_percent_min);
+        self.budget.spend(node.now.mono_us, bytes, rate);
     }
 }

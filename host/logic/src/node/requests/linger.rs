@@ -71,6 +71,7 @@ impl Node {
         self.deadlines.insert((until, tag));
         self.awaiting_epoch.remove(&tag);
         self.ops_bytes -= op.bytes;
+        self.awaited -= usize::from(op.keeps_client_waiting());
         self.lingering += 1;
         self.lingering_bytes += bytes;
         (op.deadline, op.bytes, op.waiter) = (until, bytes, Waiter::Replied);

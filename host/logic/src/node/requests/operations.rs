@@ -121,6 +121,7 @@ impl Node {
     pub(crate) fn insert_op(&mut self, tag: Tag, op: Op) {
         self.deadlines.insert((op.deadline, tag));
         self.ops_bytes += op.bytes;
+        self.awaited += usize::from(op.keeps_client_waiting());
         self.ops.insert(tag, op);
     }
 
@@ -136,6 +137,7 @@ impl Node {
     pub(crate) fn remove_op(&mut self, tag: Tag) -> Option<Op> {
         let op = self.ops.remove(&tag)?;
         self.deadlines.remove(&(op.deadline, tag));
+        self.awaited -= usize::from(op.keeps_client_waiting());
         if op.waiter == Waiter::Replied {
             self.lingering -= 1;
             self.lingering_bytes -= op.bytes;

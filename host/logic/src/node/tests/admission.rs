@@ -200,3 +200,16 @@ fn messages_from_a_member_that_was_declared_dead_are_ignored() {
     assert_eq!(acks(reply(&solo.written(N3, tag(&asked), WriteOutcome::Stored))), 2);
     assert_eq!(solo.receive(N2, write_of(&key("k"), version(2, 1, timestamp(0), Some("v")), true)), []);
 }
+
+#[test]
+fn background_work_yields_only_while_a_client_has_no_reply() {
+    let mut solo = Solo::bounded(1, &formed(3, (3, 2, 2)), Limits { deadline_default_ms: 9_000, ..Limits::default() });
+    let sent = solo.submit(put("v"));
+    assert_eq!(solo.node.background_percent(), 100);
+    solo.after(2_000);
+    assert_eq!(solo.node.background_percent(), 25);
+    solo.store_local(&sent);
+    assert_eq!(acks(reply(&solo.written(N2, tag(&sent), WriteOutcome::Stored))), 2);
+    solo.after(2_000);
+    assert_eq!(solo.node.background_percent(), 100);
+}

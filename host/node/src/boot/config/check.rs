@@ -235,6 +235,7 @@ fn check_sync(limits: &Limits, out: &mut Vec<Complaint>) {
     in_range(out, &["limits.sync_period_ms"], limits.sync_period_ms, 100, 30 * 86_400_000);
     in_range(out, &["limits.sync_sessions_max"], limits.sync_sessions_max as u64, 1, 256);
     in_range(out, &["limits.sync_served_max"], limits.sync_served_max as u64, 1, 1_024);
+    in_range(out, &["limits.background_percent_min"], limits.background_percent_min.into(), 1, 100);
     in_range(out, &["limits.sync_bytes_per_second"], limits.sync_bytes_per_second, 16 << 10, 1 << 40);
     in_range(out, &["limits.sync_message_bytes_max"], limits.sync_message_bytes_max as u64, 16 << 10, 4 << 20);
     in_range(out, &["limits.sync_steps_max"], limits.sync_steps_max.into(), 8, 1 << 24);

@@ -386,6 +386,7 @@ struct LimitFields {
     sync_period_ms: u64,
     sync_sessions_max: usize,
     sync_served_max: usize,
+    background_percent_min: u8,
     #[serde(deserialize_with = "size::setting")]
     sync_bytes_per_second: u64,
     #[serde(deserialize_with = "size::setting")]

@@ -26,6 +26,7 @@ pub fn gauges(handle: &Handle) -> Vec<Sample> {
     let copies_left: u64 = waits().map(|gainers| gainers.len() as u64).sum();
     let bytes_left = store.disk_bytes.checked_div(owned).unwrap_or(0) * copies_left;
     let has_leader = handle.epoch_log.status().leader.is_some();
+    let background = 100 - handle.view.load().yielded_percent;
     let mut samples = vec![
         gauge("node_id", "The number of this node", handle.node.0),
         gauge("ready", "1 if /ready answers 200", not_ready(handle).is_none().into()),
@@ -34,6 +35,7 @@ pub fn gauges(handle: &Handle) -> Vec<Sample> {
         gauge("partitions_owned", "Partitions that this node owns", owned),
         gauge("moves_partitions_left", "Partitions of the cluster that still move", waits().count() as u64),
         gauge("moves_bytes_left", "Bytes that still move, estimated from this node's own partitions", bytes_left),
+        gauge("background_percent", "Percentage of its rate at which background work runs now", background.into()),
     ];
     if let Some(disk) = store.disk {
         samples.push(gauge("disk_free_bytes", "Free space on the disk of the store, bytes", disk.free_bytes));

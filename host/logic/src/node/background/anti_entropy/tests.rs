@@ -4,6 +4,7 @@ use super::*;
 use crate::model::id::Epoch;
 use crate::model::limits::Limits;
 use crate::model::time::Hlc;
+use crate::node::JobFor;
 use crate::node::test_cluster::TestCluster;
 use crate::protocol::event::{Input, Ticket};
 use crate::protocol::exchange::SyncRefused;
@@ -244,6 +245,22 @@ fn a_small_budget_slows_comparisons_and_does_not_stop_them() {
     cluster.advance(60_000);
     assert!(cluster.are_equal());
     assert!(cluster.stats(1).bytes < 20_000 * 63);
+}
+
+#[test]
+fn a_comparison_slows_down_while_a_client_waits_and_does_not_stop() {
+    let bytes_after_8_s = |background_percent_min| {
+        let slow = Limits { sync_period_ms: 1 << 40, sync_bytes_per_second: 4_000, ..Limits::default() };
+        let mut cluster = differing(&Limits { background_percent_min, ..slow });
+        // A peer's disk job that never ends.
+        cluster.nodes.get_mut(&NodeId(1)).unwrap().0.new_job(JobFor::Peer { node: NodeId(2), tag: Tag(1) });
+        cluster.advance(5_000);
+        cluster.repair(1);
+        cluster.advance(8_000);
+        cluster.stats(1).bytes
+    };
+    let (yielding, full) = (bytes_after_8_s(25), bytes_after_8_s(100));
+    assert!(yielding >= 8_000 && yielding < full * 2 / 3, "{yielding} and {full} bytes");
 }
 
 #[test]

@@ -29,6 +29,7 @@ impl Node {
             now,
             me: self.me,
             limits: &self.limits,
+            pace: self.pace,
             state: &self.state,
             peers: &self.peers,
             serial: &mut self.serial,
