@@ -99,10 +99,10 @@ fn migrate(args: &MigrateArgs, output: &Output) -> Result<(), Failure> {
         // `storage.options` belongs to the new engine, so clear it for the old chain.
         let from = args.place.load("--from", Some(chain), &[("storage.options", "{}")])?;
         let from = adapters::choose(&from, &sandbox)?;
-        check_from(&from.adapters.stack(from.options.engine), &found)?;
+        check_from(&from.adapters.stack(&from.options), &found)?;
         adapters.earlier.extend(from.adapters.chain);
     }
-    let asked = adapters.stack(options.engine);
+    let asked = adapters.stack(&options);
     let (began, bar) = (Instant::now(), progress("copying", Some(0)));
     let migrated = mks_store::migrate(&options, &adapters, &mut |swapping| show(&bar, &swapping));
     bar.finish_and_clear();
@@ -134,7 +134,7 @@ fn ensure_on_disk(config: &Config) -> anyhow::Result<()> {
 }
 
 fn check_from(claimed: &Stack, found: &Stack) -> anyhow::Result<()> {
-    if claimed == found {
+    if claimed.reads_like(found) {
         Ok(())
     } else {
         Err(anyhow!("the data was written by {found}, not by {claimed}; nothing was changed"))

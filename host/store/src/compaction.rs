@@ -21,6 +21,23 @@ pub(crate) struct Usage {
     /// The number of entries, including overwritten values and the engine's tombstones.
     pub(crate) entries: u64,
     pub(crate) tombstones: u64,
+    pub(crate) blobs: BlobUsage,
+}
+
+/// The blob files of one table, if the engine leaves it to [`crate::reclaim`] to free their dead values.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct BlobUsage {
+    pub(crate) bytes: u64,
+    /// The values that the engine knows to be overwritten or deleted.
+    pub(crate) dead_bytes: u64,
+    /// An upper estimate of the further dead values, which the engine finds only when it merges its levels.
+    pub(crate) hidden_bytes_max: u64,
+}
+
+impl BlobUsage {
+    pub(crate) const fn dead_bytes_max(self) -> u64 {
+        self.dead_bytes + self.hidden_bytes_max
+    }
 }
 
 impl Usage {
@@ -58,6 +75,8 @@ pub(crate) struct Plan {
     pub(crate) tables: Vec<Table>,
     /// Also discard the journal (write-ahead log) if it has at least this many bytes. `None`: always keep it.
     pub(crate) journal_bytes_min: Option<u64>,
+    /// How much of the blob files may stay dead, in percent.
+    pub(crate) dead_percent: u64,
 }
 
 /// One running compaction.

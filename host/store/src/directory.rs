@@ -22,7 +22,7 @@ use crate::memory::Memory;
 use crate::options::{Engine, Options};
 #[cfg(feature = "rocksdb")]
 use crate::rocks::Rocks;
-use crate::stack::{FORMAT, FORMAT_ADAPTED, FORMAT_COMPONENT, Requested, Stack};
+use crate::stack::{FORMAT, FORMAT_ADAPTED, FORMAT_COMPONENT, FORMAT_SEPARATED, Requested, Stack};
 use mks_logic::port::StoreError;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -162,20 +162,26 @@ pub(crate) struct Marker {
 impl Marker {
     const FILE: &str = "marker";
 
-    /// Returns `options` with the engine and memtable size that the store was created with.
+    /// Returns `options` with the engine, the memtable size and the value separation that the store was created with.
     pub(crate) fn override_options(&self, options: &Options) -> Options {
-        Options { engine: self.stack.engine, memtable_bytes: self.memtable_bytes, ..options.clone() }
+        let Stack { engine, value_separation_bytes: fixed, .. } = self.stack;
+        let value_separation_bytes = if engine == Engine::Fjall { fixed } else { options.value_separation_bytes };
+        Options { engine, memtable_bytes: self.memtable_bytes, value_separation_bytes, ..options.clone() }
     }
 
     fn write(&self, directory: &Path) -> io::Result<()> {
         let mut file = File::create_new(directory.join(Self::FILE))?;
-        let Self { stack: Stack { engine, forms }, memtable_bytes } = self;
+        let Self { stack: Stack { engine, value_separation_bytes, forms }, memtable_bytes } = self;
         let (format, kind) = match engine {
             Engine::Component(_) => (FORMAT_COMPONENT, COMPONENT),
+            _ if *value_separation_bytes > 0 => (FORMAT_SEPARATED, ""),
             _ if forms.is_empty() => (FORMAT, ""),
             _ => (FORMAT_ADAPTED, ""),
         };
         let mut text = format!("format = {format}\nengine = {kind}{engine}\nmemtable_bytes = {memtable_bytes}\n");
+        if format == FORMAT_SEPARATED {
+            text += &format!("value_separation_bytes = {value_separation_bytes}\n");
+        }
         for (i, form) in forms.iter().enumerate() {
             text += &format!("adapter_{} = {form}\n", i + 1);
         }
@@ -193,22 +199,29 @@ impl Marker {
         let number = |name| lines.get(name).and_then(|value| value.parse::<u64>().ok());
         let unreadable = || home.corrupt(format!("its marker file can't be read: {text:?}"));
         let found = number("format").and_then(|format| u32::try_from(format).ok()).ok_or_else(unreadable)?;
-        if found > FORMAT_COMPONENT {
+        if found > FORMAT_SEPARATED {
             return Err(OpenError::FutureFormat { directory: home.directory.to_owned(), found });
         }
         let form = |i| lines.get(format!("adapter_{i}").as_str()).map(|form| (*form).to_owned());
         let forms: Box<[String]> = (1..).map_while(form).collect();
+        let value_separation_bytes = number("value_separation_bytes").and_then(|bytes| u32::try_from(bytes).ok());
+        let is_consistent = match found {
+            FORMAT => forms.is_empty(),
+            FORMAT_ADAPTED => !forms.is_empty(),
+            FORMAT_COMPONENT => true,
+            _ => found == FORMAT_SEPARATED && value_separation_bytes.is_some(),
+        };
         match (lines.get("engine"), number("memtable_bytes")) {
-            (Some(engine), Some(memtable_bytes))
-                if found == FORMAT_COMPONENT || ((found == FORMAT_ADAPTED) != forms.is_empty() && found > 0) =>
-            {
+            (Some(engine), Some(memtable_bytes)) if is_consistent => {
                 // Reject a marker file that names the in-memory engine, because that engine never writes files.
                 let known = match engine.strip_prefix(COMPONENT).filter(|_| found == FORMAT_COMPONENT) {
                     Some(name) => Engine::component(name).ok(),
                     None => engine.parse::<Engine>().ok().filter(|engine| *engine != Engine::Memory),
                 };
                 let strange = || home.corrupt(format!("its marker file names an unknown engine, {engine:?}"));
-                Ok(Self { stack: Stack { engine: known.ok_or_else(strange)?, forms }, memtable_bytes })
+                let (engine, value_separation_bytes) =
+                    (known.ok_or_else(strange)?, value_separation_bytes.unwrap_or(0));
+                Ok(Self { stack: Stack { engine, value_separation_bytes, forms }, memtable_bytes })
             }
             _ => Err(unreadable()),
         }

@@ -28,7 +28,8 @@ pub(crate) fn collapse(batch: Batch, list: ListKeys<'_>) -> Result<Effects, Stor
             Change::Delete { table, key } => effects.push(((table, key), None)),
             Change::DeleteRange { table, start, end } => {
                 let Some((from, to)) = crate::engine::clamp(&start, Some(&end)) else { continue };
-                let covered = effects.iter_mut().filter(|((of, key), _)| *of == table && (from..to).contains(&&key[..]));
+                let covered =
+                    effects.iter_mut().filter(|((of, key), _)| *of == table && (from..to).contains(&&key[..]));
                 covered.for_each(|(_, value)| *value = None);
                 delete_stored(&mut stored, table, (from, to), list)?;
             }

@@ -1,7 +1,7 @@
 //! Errors from opening a store.
 
 use crate::options::{BUILT, Engine};
-use crate::stack::{FORMAT_COMPONENT, Stack};
+use crate::stack::{FORMAT_SEPARATED, Stack};
 use std::path::{Path, PathBuf};
 
 /// Why a store can't be opened. The stored data is unchanged. An interrupted creation or migration restarts at the next
@@ -46,7 +46,7 @@ pub enum OpenError {
     NoReader {
         directory: PathBuf,
         /// The storage engine and the value encodings (such as compression) of the existing data.
-        found: Stack,
+        found: Box<Stack>,
         /// The storage engine and the value encodings (such as compression) that the configuration asks for.
         asked: Stack,
         /// The name of the stored values' encoding, for which no decoding plugin is configured.
@@ -59,7 +59,7 @@ pub enum OpenError {
     NoSpaceToSwap {
         directory: PathBuf,
         /// The storage engine and the value encodings (such as compression) of the existing data.
-        found: Stack,
+        found: Box<Stack>,
         /// The storage engine and the value encodings (such as compression) that the configuration asks for.
         asked: Stack,
         /// Size of the existing store on disk, bytes.
@@ -80,7 +80,7 @@ pub enum OpenError {
         asked: Stack,
     },
     /// The directory was written by a newer release.
-    #[error("{} has format {found}, and this release knows up to {FORMAT_COMPONENT}; start the newer release",
+    #[error("{} has format {found}, and this release knows up to {FORMAT_SEPARATED}; start the newer release",
         directory.display())]
     FutureFormat {
         directory: PathBuf,

@@ -15,9 +15,9 @@
 //!   of the journals forces idle keyspaces to flush.
 //! - fjall compacts and deletes files only in response to writes: see [`rewrite`].
 //! - fjall does not fsync the directories of new keyspaces, so this module does.
-//! - fjall can store large values in blob files, like WiscKey, but this module disables that. fjall frees a blob file
-//!   only when one compaction covers all SSTables that refer to it. In a large store, that never happens.
+//! - fjall frees dead values in blob files only within large compactions: see [`blobs`].
 
+mod blobs;
 mod compactor;
 mod maintenance;
 mod journal;
@@ -31,13 +31,14 @@ use crate::effects::{Effects, collapse};
 use crate::engine::{self, Engine, OpenMode};
 use crate::failure::Failure;
 use crate::files;
+use crate::mutex::lock;
 use crate::options::Options;
 use bytes::Bytes;
 use fjall::compaction::Leveled;
 use fjall::config::CompressionPolicy;
 use fjall::{
-    AbstractTree, CompressionType, Database, Keyspace, KeyspaceCreateOptions, LsmError, OwnedWriteBatch, PersistMode, Readable, Slice,
-    Snapshot,
+    AbstractTree, CompressionType, Database, Keyspace, KeyspaceCreateOptions, LsmError, OwnedWriteBatch, PersistMode,
+    Readable, Slice, Snapshot,
 };
 use journal_sync::JournalSync;
 use maintenance::Maintenance;
@@ -47,7 +48,7 @@ use std::io::ErrorKind;
 use std::ops::{Bound, ControlFlow};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use write_back::{PacingFilter, WriteBack};
 
 /// The total size of full journals at which fjall flushes in order to delete them. It is the lowest that fjall accepts
@@ -85,6 +86,8 @@ pub(crate) struct Fjall {
     journal_sync: JournalSync,
     maintenance: Maintenance,
     failure: Failure,
+    /// Keeps the writes of clients out while a compaction checks and moves a batch of separated values.
+    write_lock: Mutex<()>,
     tables: Tables,
     database: Database,
     directory: PathBuf,
@@ -142,7 +145,7 @@ impl Fjall {
             if mode == OpenMode::Existing && !database.keyspace_exists(table.name()) {
                 return Err(StoreError::Corrupt(format!("table {} is missing", table.name())));
             }
-            database.keyspace(table.name(), || create_options(options)).map_err(|e| read_error(&e))
+            database.keyspace(table.name(), || create_options(options, table)).map_err(|e| read_error(&e))
         };
         let tables = Tables {
             records: keyspace(Table::Records)?,
@@ -163,6 +166,7 @@ impl Fjall {
             journal_sync,
             maintenance,
             failure,
+            write_lock: Mutex::default(),
             tables,
             database,
             directory: directory.to_owned(),
@@ -194,8 +198,8 @@ impl Fjall {
     }
 
     fn commit(&self, effects: Effects) -> Result<(), StoreError> {
-        let mut batch = OwnedWriteBatch::with_capacity(self.database.clone(), effects.len())
-            .durability(Some(PersistMode::Buffer));
+        let mut batch =
+            OwnedWriteBatch::with_capacity(self.database.clone(), effects.len()).durability(Some(PersistMode::Buffer));
         let mut bytes = 0;
         for ((table, key), value) in effects {
             bytes += (key.len() + value.as_ref().map_or(0, Bytes::len)) as u64;
@@ -247,7 +251,7 @@ pub(crate) fn compaction_bytes(options: &Options) -> u64 {
     COMPACTED_TABLES * table_bytes(options)
 }
 
-fn create_options(options: &Options) -> KeyspaceCreateOptions {
+fn create_options(options: &Options, table: Table) -> KeyspaceCreateOptions {
     let compression = if options.compression { CompressionType::Lz4 } else { CompressionType::None };
     // Levels 0 and 1 are rewritten soon, so compressing them would waste CPU.
     let policy = CompressionPolicy::new([CompressionType::None, CompressionType::None, compression]);
@@ -255,6 +259,7 @@ fn create_options(options: &Options) -> KeyspaceCreateOptions {
         .max_memtable_size(options.memtable())
         .compaction_strategy(Arc::new(Leveled::default().with_table_target_size(table_bytes(options))))
         .data_block_compression_policy(policy)
+        .with_kv_separation(blobs::separation(options, compression).filter(|_| table == Table::Records))
 }
 
 /// Runs `work`, which reads fjall's files, and reports a panic as [`StoreError::Corrupt`]. fjall panics on some corrupt
@@ -353,6 +358,7 @@ impl Engine for Fjall {
     }
 
     fn write(&self, batch: Batch) -> Result<(), StoreError> {
+        let _no_moved_values = lock(&self.write_lock);
         self.failure.check()?;
         let effects = collapse(batch, &|table, start, end, visit| self.list_keys(table, start, end, visit))?;
         self.commit(effects)

@@ -52,7 +52,15 @@ pub fn open_with_progress(
     let home = StoreDirectory { directory: &options.directory };
     files::make_directories(home.directory).map_err(|e| home.io(&e))?;
     let lock = home.lock()?;
-    let Ready { engine, beacons, reserve, .. } = ready(&home, asked, on_progress)?;
+    let Ready { engine, beacons, reserve, .. } = ready(&home, asked, on_progress).or_else(|error| match &error {
+        // Only the place of the values would change, so the node can serve as it is.
+        OpenError::NoSpaceToSwap { found, asked: wanted, .. } if found.reads_like(wanted) => {
+            tracing::warn!("separate_values_from has no effect until a start with more disk space: {error}");
+            let options = Options { value_separation_bytes: found.value_separation_bytes, ..options.clone() };
+            ready(&home, Requested { options: &options, adapters }, on_progress)
+        }
+        _ => Err(error),
+    })?;
     let shadow_setup = shadow::prepare(&home, asked, &beacons, reserve)?;
     let disk = Disk {
         beacons,

@@ -128,7 +128,7 @@ pub struct Options {
     /// disables this key-value separation.
     ///
     /// Compactions do not copy separated values. But RocksDB's blob GC rewrites files regardless of how much of them is
-    /// garbage. fjall ignores this option.
+    /// garbage. With fjall, a change of this option migrates the store.
     pub value_separation_bytes: u32,
     /// Threads that flush and compact. At least 2 are used, so that a compaction never delays a flush.
     pub workers: u32,

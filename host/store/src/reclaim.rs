@@ -2,9 +2,10 @@
 //!
 //! An LSM tree compacts only in response to writes, and does not know how much data a tombstone hides. So this module
 //! adds up the deleted bytes that the caller reports. It also polls the engine's own count of tombstones, which
-//! survives a restart and covers deletes that the caller does not report.
+//! survives a restart and covers deletes that the caller does not report. In fjall's blob files, overwritten values
+//! count too.
 
-use crate::compaction::{Closing, Compaction, Plan, Usage};
+use crate::compaction::{BlobUsage, Closing, Compaction, Plan, Usage};
 use crate::engine::Engine;
 use crate::mutex::lock;
 use crate::space::SpaceMonitor;
@@ -20,7 +21,7 @@ const REQUEST_POLL: Duration = Duration::from_millis(250);
 
 /// Interval at which the amount of deleted data is checked. It is also the shortest pause between two compactions.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
-/// Interval at which the amount of deleted data is checked while disk space is low.
+/// Interval at which the amount of deleted data is checked while disk space is low, or if there are blob files.
 const CHECK_EVERY_LOW: Duration = Duration::from_secs(1);
 
 /// The pause before a failed compaction is retried. It ends early if the disk is full, or if the deleted data grows by
@@ -34,6 +35,13 @@ const SHARE_LOW: u64 = 16;
 /// On a full disk, even compactions that free very little may run. Each first waits this many times as long as the
 /// previous one took.
 const FULL_PAUSE_FACTOR: u32 = 4;
+
+/// Blob files are compacted when this many percent of them may be dead, until [`DEAD_PERCENT_AFTER`] are. The emptiest
+/// files go first, so a freed byte costs less than one moved byte.
+const DEAD_PERCENT_DUE: u64 = 40;
+const DEAD_PERCENT_AFTER: u64 = 30;
+/// While there is enough disk space, less than this many bytes of overwritten values justify no compaction.
+const DEAD_BYTES_MIN: u64 = 128 << 20;
 
 /// Minimum bytes of deleted data that justify a compaction.
 const GARBAGE_BYTES_MIN: u64 = 1 << 20;
@@ -150,6 +158,12 @@ impl Garbage {
         self.reported_bytes.max(self.counted_bytes())
     }
 
+    /// The blob files of the records. No other table has any.
+    fn blobs(&self) -> BlobUsage {
+        let records = self.tables.iter().find(|(table, _)| *table == Table::Records);
+        records.map(|(_, usage)| usage.blobs).unwrap_or_default()
+    }
+
     fn size_of(&self, tables: &[Table]) -> u64 {
         self.tables.iter().filter(|(table, _)| tables.contains(table)).map(|(_, usage)| usage.bytes).sum()
     }
@@ -159,7 +173,7 @@ impl Garbage {
         const REPORTED: [Table; 2] = [Table::Records, Table::Digests];
         let is_reported = self.reported_bytes >= GARBAGE_BYTES_MIN.max(self.size_of(&REPORTED) / share);
         let is_due = |table: Table, usage: Usage| {
-            let garbage = usage.garbage_bytes();
+            let garbage = usage.garbage_bytes().max(if share > SHARE { usage.blobs.dead_bytes } else { 0 });
             let is_large = garbage >= GARBAGE_BYTES_MIN || usage.tombstones >= TOMBSTONES_MIN;
             (is_reported && REPORTED.contains(&table)) || (is_large && garbage >= usage.bytes / share)
         };
@@ -175,6 +189,8 @@ struct Previous {
     failed_at_bytes: Option<u64>,
     /// Whether the engine's journal may still contain deleted data after the compaction.
     kept_journal: bool,
+    /// The lowest estimate of dead values in blob files since the compaction, bytes.
+    dead_bytes_left: u64,
 }
 
 impl Previous {
@@ -192,10 +208,17 @@ impl Previous {
         };
         let tables = garbage.due(share);
         if !tables.is_empty() {
-            return Some(Plan { tables, journal_bytes_min: is_full.then_some(JOURNAL_BYTES_MIN) });
+            let journal_bytes_min = is_full.then_some(JOURNAL_BYTES_MIN);
+            return Some(Plan { tables, journal_bytes_min, dead_percent: 50 / share });
         }
-        let worthwhile = JOURNAL_BYTES_MIN.max(garbage.size_of(&Table::ALL) / SHARE);
-        (self.kept_journal && elapsed >= QUIET_AFTER).then_some(Plan { tables, journal_bytes_min: Some(worthwhile) })
+        // Require new dead values, or those that a compaction can't free would start one after the other.
+        let (blobs, least) = (garbage.blobs(), DEAD_BYTES_MIN.max(self.dead_bytes_left + DEAD_BYTES_MIN / 4));
+        if blobs.dead_bytes_max() >= least.max(blobs.bytes / 100 * DEAD_PERCENT_DUE) {
+            let tables = vec![Table::Records];
+            return Some(Plan { tables, journal_bytes_min: None, dead_percent: DEAD_PERCENT_AFTER });
+        }
+        let journal_bytes_min = Some(JOURNAL_BYTES_MIN.max(garbage.size_of(&Table::ALL) / SHARE));
+        (self.kept_journal && elapsed >= QUIET_AFTER).then(|| Plan { journal_bytes_min, ..Plan::default() })
     }
 }
 
@@ -209,13 +232,16 @@ struct Worker {
 impl Worker {
     fn run(&self) {
         let (mut previous, mut ended, mut checked) = (Previous::default(), Instant::now(), Instant::now());
+        let mut has_blobs = false;
         while !self.shared.closing.wait(REQUEST_POLL) {
             let free = self.space.level();
-            let period = if free == FreeSpace::Enough { CHECK_EVERY } else { CHECK_EVERY_LOW };
+            let period = if free == FreeSpace::Enough && !has_blobs { CHECK_EVERY } else { CHECK_EVERY_LOW };
             if checked.elapsed() < period && !lock(&self.shared.state).is_requested {
                 continue;
             }
             let garbage = self.measure();
+            has_blobs = garbage.blobs().bytes > 0;
+            previous.dead_bytes_left = previous.dead_bytes_left.min(garbage.blobs().dead_bytes_max());
             let plan = previous.next_plan(ended.elapsed(), &garbage, free, self.space.is_below_reserve());
             if let Some(compaction) = self.begin(plan, &garbage) {
                 previous = self.compact(&compaction, &garbage);
@@ -237,7 +263,7 @@ impl Worker {
     fn begin(&self, due: Option<Plan>, garbage: &Garbage) -> Option<Arc<Compaction>> {
         let mut state = lock(&self.shared.state);
         let plan = match std::mem::take(&mut state.is_requested) {
-            true => Plan { tables: Table::ALL.into(), journal_bytes_min: Some(GARBAGE_BYTES_MIN) },
+            true => Plan { tables: Table::ALL.into(), journal_bytes_min: Some(GARBAGE_BYTES_MIN), dead_percent: 0 },
             false => due?,
         };
         let compaction = Arc::new(Compaction {
@@ -273,7 +299,7 @@ impl Worker {
         if outcome.is_ok() && compaction.plan.tables.contains(&Table::Records) {
             self.shared.reported_bytes.fetch_sub(garbage.reported_bytes, Ordering::Relaxed);
         }
-        self.measure();
+        let dead_bytes_left = self.measure().blobs().dead_bytes_max();
         let mut state = lock(&self.shared.state);
         (state.ended, state.running) = (state.started, None);
         state.reclaimed_bytes += freed;
@@ -281,6 +307,7 @@ impl Worker {
             took: began.elapsed(),
             failed_at_bytes: outcome.is_err().then(|| garbage.bytes()),
             kept_journal: !compaction.plan.tables.is_empty(),
+            dead_bytes_left,
         }
     }
 }
@@ -320,7 +347,7 @@ mod tests {
     fn tombstones_in_a_small_table_do_not_rewrite_the_records() {
         let mut garbage = large(0);
         let hints = garbage.tables.iter_mut().find(|(table, _)| *table == Table::Hints).unwrap();
-        hints.1 = Usage { bytes: 50_000, entries: 2 * TOMBSTONES_MIN, tombstones: TOMBSTONES_MIN };
+        hints.1 = Usage { bytes: 50_000, entries: 2 * TOMBSTONES_MIN, tombstones: TOMBSTONES_MIN, ..Usage::default() };
         assert_eq!(garbage.due(SHARE), [Table::Hints]);
     }
 
@@ -329,6 +356,20 @@ mod tests {
         let previous = Previous { kept_journal: true, ..Previous::default() };
         let plan = |elapsed| previous.next_plan(elapsed, &large(0), FreeSpace::Enough, false);
         assert_eq!(plan(CHECK_EVERY), None);
-        assert_eq!(plan(QUIET_AFTER), Some(Plan { tables: Vec::new(), journal_bytes_min: Some(25 * GIB) }));
+        assert_eq!(plan(QUIET_AFTER), Some(Plan { journal_bytes_min: Some(25 * GIB), ..Plan::default() }));
+    }
+
+    #[test]
+    fn overwritten_values_start_a_compaction_and_known_ones_do_so_earlier_on_a_low_disk() {
+        let after = |left_gib: u64, dead_gib: u64, free| {
+            let mut garbage = large(0);
+            let records = garbage.tables.iter_mut().find(|(table, _)| *table == Table::Records).unwrap();
+            records.1.blobs = BlobUsage { bytes: 100 * GIB, dead_bytes: dead_gib * GIB, hidden_bytes_max: 10 * GIB };
+            let previous = Previous { dead_bytes_left: left_gib * GIB, ..Previous::default() };
+            previous.next_plan(CHECK_EVERY, &garbage, free, false).map(|plan| plan.dead_percent)
+        };
+        assert_eq!([29, 30].map(|dead| after(0, dead, FreeSpace::Enough)), [None, Some(DEAD_PERCENT_AFTER)]);
+        assert_eq!([6, 7].map(|dead| after(0, dead, FreeSpace::Low)), [None, Some(3)]);
+        assert_eq!([40, 41].map(|dead| after(50, dead, FreeSpace::Enough)), [None, Some(DEAD_PERCENT_AFTER)]);
     }
 }

@@ -397,6 +397,7 @@ impl Engine for Rocks {
                 + self.property(table, "rocksdb.total-blob-file-size"),
             entries: sum(|file| file.num_entries, "rocksdb.num-entries-active-mem-table"),
             tombstones: sum(|file| file.num_deletions, "rocksdb.num-deletes-active-mem-table"),
+            ..Usage::default()
         }
     }
 

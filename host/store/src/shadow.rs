@@ -78,7 +78,7 @@ pub(crate) fn prepare(
         return Ok(None);
     };
     let shadow_home = StoreDirectory { directory: &directory };
-    let stack = asked.adapters.stack(options.engine.engine);
+    let stack = asked.adapters.stack(&options.engine);
     let in_sync = mark == Some(beacons.covered_by_sync())
         && Marker::read(&shadow_home, &shadow_home.live()).is_ok_and(|marker| marker.stack == stack);
     Ok(Some(ShadowSetup {

@@ -17,6 +17,10 @@ pub(crate) const FORMAT_ADAPTED: u32 = 2;
 /// Format version of a store whose storage engine is a plugin, whether or not its values are compressed or encrypted.
 pub(crate) const FORMAT_COMPONENT: u32 = 3;
 
+/// Format version of a store of fjall with separated values, with or without adapters. An earlier release refuses to
+/// open this version, because it would never free dead values.
+pub(crate) const FORMAT_SEPARATED: u32 = 4;
+
 /// The storage adapters that transform values on their way to and from the engine.
 #[derive(Clone, Default)]
 pub struct Adapters {
@@ -27,10 +31,15 @@ pub struct Adapters {
 }
 
 impl Adapters {
-    /// Describes a store that is written with `engine` and the active adapters.
+    /// Describes a store that is written with `options` and the active adapters.
     #[must_use]
-    pub fn stack(&self, engine: Engine) -> Stack {
-        Stack { engine, forms: self.chain.iter().map(|adapter| adapter.form().to_owned()).collect() }
+    pub fn stack(&self, options: &Options) -> Stack {
+        Stack {
+            engine: options.engine,
+            // RocksDB can change this setting without a migration.
+            value_separation_bytes: if options.engine == Engine::Fjall { options.value_separation_bytes } else { 0 },
+            forms: self.chain.iter().map(|adapter| adapter.form().to_owned()).collect(),
+        }
     }
 }
 
@@ -45,13 +54,26 @@ impl fmt::Debug for Adapters {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Stack {
     pub engine: Engine,
+    /// The size from which fjall keeps values apart from its tree. Zero: never, or another engine.
+    pub value_separation_bytes: u32,
     /// The value format of each adapter (such as compression or encryption), in the order in which they encode a value.
     pub forms: Box<[String]>,
+}
+
+impl Stack {
+    /// Whether both stacks have the same engine and the same value formats, wherever the engine keeps the values.
+    #[must_use]
+    pub fn reads_like(&self, other: &Self) -> bool {
+        self.engine == other.engine && self.forms == other.forms
+    }
 }
 
 impl fmt::Display for Stack {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the engine {}", self.engine)?;
+        if self.value_separation_bytes > 0 {
+            write!(f, " with values from {} bytes apart", self.value_separation_bytes)?;
+        }
         if self.forms.is_empty() { Ok(()) } else { write!(f, " behind {}", self.forms.join(", ")) }
     }
 }
@@ -65,7 +87,7 @@ pub(crate) struct Requested<'a> {
 
 impl Requested<'_> {
     pub(crate) fn stack(&self) -> Stack {
-        self.adapters.stack(self.options.engine)
+        self.adapters.stack(self.options)
     }
 
     pub(crate) fn chain(&self) -> Chain {

@@ -152,7 +152,7 @@ pub(crate) fn swap(
     let free = space.free().map_err(|e| home.store_error(e))?;
     if free < needed.saturating_add(reserve) {
         let directory = home.directory.to_owned();
-        return Err(OpenError::NoSpaceToSwap { directory, found, asked: to, needed, reserve, free });
+        return Err(OpenError::NoSpaceToSwap { directory, found: found.into(), asked: to, needed, reserve, free });
     }
     tracing::info!(from = %found, %to, bytes = needed, "copying the store to another engine");
     let records_estimate = engine.records_estimate();
@@ -177,7 +177,7 @@ fn chain_of(home: &StoreDirectory<'_>, found: &Stack, asked: Requested<'_>) -> R
     let reader = |form: &String| {
         known().find(|adapter| adapter.form() == form).cloned().ok_or_else(|| OpenError::NoReader {
             directory: home.directory.to_owned(),
-            found: found.clone(),
+            found: found.clone().into(),
             asked: asked.stack(),
             form: form.clone(),
         })

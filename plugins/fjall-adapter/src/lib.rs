@@ -31,10 +31,6 @@ impl StorageAdapter for FjallAdapter {
             compression: Compression::Lz4,
             workers: 4,
         })?;
-        if tuning.separate_values_from.is_some() {
-            let why = "fjall has all values in its tree: set separate_values_from to never, or leave it out";
-            return Err(Refusal::Other(why.into()));
-        }
         Ok(Plan { engine: "fjall".into(), sees: Sees::None, tuning })
     }
 }
@@ -66,7 +62,7 @@ mod tests {
             open::<FjallAdapter>(&[("separate_values_from", "never"), ("workers", "7")], 256 * MIB).expect("a plan");
         assert_eq!((plan.tuning.separate_values_from, plan.tuning.workers), (None, 7));
         let apart = open::<FjallAdapter>(&[("separate_values_from", "64 KiB")], 256 * MIB);
-        assert!(matches!(apart, Err(Refusal::Other(why)) if why.contains("in its tree")));
+        assert_eq!(apart.expect("a plan").tuning.separate_values_from, Some(64 << 10));
         assert_eq!(open::<FjallAdapter>(&[("turbo", "1")], 256 * MIB), Err(Refusal::UnknownOption("turbo".into())));
     }
 

@@ -64,6 +64,27 @@ async fn the_memory_engine_does_not_start_beside_data_that_it_would_hide() {
     assert_eq!(cluster.node(1).client().get_text("kept").await.unwrap(), Some("value".to_owned()));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_separates_its_values_by_config_and_keeps_them_through_a_kill() {
+    let mut cluster = Cluster::of(1);
+    let value = |number: u64| format!("{number:04}").repeat(1 << 10);
+    let apart = NodeSetup::founder(1).with("options = { separate_values_from = '1 KiB', memtable = '256 KiB' }");
+    for numbers in [0..100, 100..300] {
+        for number in numbers {
+            cluster.node(1).client().put_text(&number.to_string(), &value(number)).await.unwrap();
+        }
+        cluster.node_mut(1).kill();
+        cluster.reconfigure(1, &apart);
+        cluster.node_mut(1).start();
+        cluster.node_mut(1).wait_ready();
+    }
+    let stack = mks_store::stack_of(&cluster.node(1).data_dir().join("store")).unwrap().unwrap();
+    assert_eq!(stack.value_separation_bytes, 1 << 10);
+    for number in 0..300 {
+        assert_eq!(cluster.node(1).client().get_text(&number.to_string()).await.unwrap(), Some(value(number)));
+    }
+}
+
 /// Runs `mks repair` on a node until it reaches all other owners. Returns the number of comparisons without a
 /// difference, and the number of records transferred.
 async fn repair(cluster: &Cluster, id: u64) -> (u64, u64) {

@@ -51,6 +51,10 @@ fn durable() -> impl Iterator<Item = Engine> {
     engine(NAME).into_iter()
 }
 
+fn layouts() -> impl Iterator<Item = Options> {
+    durable().map(|engine| small(engine, Path::new("")))
+}
+
 fn pairs() -> impl Iterator<Item = (Engine, Engine)> {
     durable().flat_map(|engine| [(Engine::Fjall, engine), (engine, Engine::Fjall)])
 }

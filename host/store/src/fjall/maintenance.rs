@@ -1,6 +1,7 @@
 //! Helper threads for fjall. They spread its bursts of disk I/O over time ([`super::write_back`], [`super::trash`]),
 //! and run overdue compactions ([`super::compactor`]).
 
+use super::blobs;
 use super::compactor;
 use super::journal;
 use super::trash::Trash;
@@ -81,6 +82,11 @@ impl Maintenance {
         now
     }
 
+    /// Makes the background thread free the space of a file gradually, once fjall has deleted it.
+    pub(super) fn hold(&self, path: PathBuf) {
+        let _ = self.trash.as_ref().map(|trash| trash.send(TrashTask::Hold(path)));
+    }
+
     /// Whether the space of all files that fjall deleted before `time` is free.
     pub(super) fn has_emptied_trash_since(&self, time: Instant) -> bool {
         *lock(&self.trash_emptied) >= time
@@ -118,6 +124,9 @@ fn follow_tables(mut next: Vec<(Keyspace, u64)>, files: &WriteBack, woken: &Rece
     while woken.recv_timeout(period) != Err(RecvTimeoutError::Disconnected) {
         for (keyspace, next) in &mut next {
             let end = keyspace.tree.next_table_id();
+            if end > *next && keyspace.is_kv_separated() {
+                files.follow(blobs::path(keyspace, blobs::next_file(keyspace)));
+            }
             for number in std::mem::replace(next, end)..end {
                 let path = keyspace.path().join("tables").join(number.to_string());
                 files.follow(path.clone());

@@ -4,7 +4,7 @@
 //! combines the strategies that fjall has. `docs/design/storage.md` describes the steps.
 
 use super::write_back::with_compaction;
-use super::{Fjall, catch_corruption, io_error, journal, read_error};
+use super::{Fjall, blobs, catch_corruption, io_error, journal, read_error};
 use crate::compaction::{Compaction, Usage};
 use crate::files;
 use fjall::{AbstractTree as _, Keyspace, PersistMode};
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The last of the seven levels of an LSM tree. fjall drops tombstones only when it compacts into this level.
-const LAST_LEVEL: u8 = 6;
+pub(super) const LAST_LEVEL: u8 = 6;
 
 /// The maximum input and output of a major compaction, as multiples of the target SSTable size. A major compaction
 /// blocks all other compactions of its keyspace, so it must be short.
@@ -52,6 +52,7 @@ pub(super) fn usage(keyspace: &Keyspace) -> Usage {
         bytes: keyspace.disk_space() + memtable.size(),
         entries: keyspace.approximate_len() as u64,
         tombstones: keyspace.tree.tombstone_count() + unflushed,
+        blobs: blobs::usage(keyspace),
     }
 }
 
@@ -64,7 +65,7 @@ fn level(keyspace: &Keyspace, level: u8) -> Vec<lsm_tree::Table> {
 }
 
 /// Returns the table files in the `levels` of `keyspace`. A file keeps its disk space while the result refers to it.
-fn files_in(keyspace: &Keyspace, levels: RangeInclusive<u8>) -> Vec<lsm_tree::Table> {
+pub(super) fn files_in(keyspace: &Keyspace, levels: RangeInclusive<u8>) -> Vec<lsm_tree::Table> {
     let version = keyspace.tree.current_version();
     let levels = levels.filter_map(|level| version.level(level.into()));
     levels.flat_map(|level| level.iter()).flat_map(|run| run.iter().cloned()).collect()
@@ -232,18 +233,43 @@ impl Rewrite<'_> {
         Ok(())
     }
 
-    /// Merges all files of `table` into the last level. Returns their size before the merge, in bytes.
+    /// Rewrites `table` without its deleted data. Returns its size before that, in bytes.
     fn rewrite(&self, table: Table) -> Result<u64, StoreError> {
+        let keyspace = self.fjall.tables.of(table);
+        let (bytes, blob_files_end) = (keyspace.disk_space(), blobs::next_file(keyspace));
+        if blob_files_end == 0 {
+            return self.merge_levels(table).map(|()| bytes);
+        }
+        let mut emptied = Vec::new();
+        loop {
+            let victims = self.move_values(blob_files_end)?;
+            self.flush(&[table])?;
+            self.merge_levels(table)?;
+            // fjall deletes a blob file in the first merge after the one that dropped its last pointer. These two
+            // levels are empty now, so this merge does nothing else.
+            self.merge(keyspace, |seqno| keyspace.tree.compact(Arc::new(PullDown(1, 2)), seqno))?;
+            if !victims.has_more {
+                return Ok(bytes);
+            }
+            if victims.files.is_empty() || victims.files == emptied {
+                let why = "the disk has no space to move the live values of a blob file; free some disk space";
+                return Err(StoreError::Full(why.into()));
+            }
+            emptied = victims.files;
+            self.release()?;
+        }
+    }
+
+    /// Merges all SSTables of `table` into the last level.
+    fn merge_levels(&self, table: Table) -> Result<(), StoreError> {
         let (keyspace, table_bytes) = (self.fjall.tables.of(table), self.fjall.table_bytes);
-        let bytes = keyspace.disk_space();
-        let is_small = bytes <= MAJOR_INPUT_MAX * table_bytes;
+        let is_small = bytes_of(&files_in(keyspace, 0..=LAST_LEVEL)) <= MAJOR_INPUT_MAX * table_bytes;
         let output = if is_small { self.make_space(&files_in(keyspace, 0..=LAST_LEVEL), LAST_LEVEL)? } else { None };
         if output.is_some_and(|output| output <= MAJOR_OUTPUT_MAX * table_bytes) {
-            self.merge(keyspace, |seqno| keyspace.tree.major_compact(table_bytes, seqno))?;
-            return Ok(bytes);
+            return self.merge(keyspace, |seqno| keyspace.tree.major_compact(table_bytes, seqno)).map(drop);
         }
         // If the disk has no space to merge one level, still merge the deeper levels, which may free space.
-        let mut outcome = Ok(bytes);
+        let mut outcome = Ok(());
         for upper in 0..LAST_LEVEL {
             match self.pull_down(table, upper) {
                 Err(full @ StoreError::Full(_)) => outcome = Err(full),

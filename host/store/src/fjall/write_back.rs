@@ -20,6 +20,8 @@ use std::time::{Duration, Instant};
 
 /// Bytes that one `sync_file_range` call writes back.
 const PIECE_BYTES: u64 = 256 << 10;
+/// The approximate size of a pointer to a value in a blob file.
+const POINTER_BYTES: usize = 12;
 /// An SSTable that has not grown for this long is assumed to be complete.
 const COMPLETE_AFTER: Duration = Duration::from_millis(200);
 
@@ -48,13 +50,19 @@ pub(super) fn with_compaction(
     merged.map(|()| has_merged)
 }
 
+/// Whether blob files have grown by a quarter during `compaction`. It then ignores its rate limit: no other compaction
+/// frees dead values, so they would pile up.
+pub(super) fn is_outrun(compaction: &Compaction, keyspace: &Keyspace) -> bool {
+    keyspace.is_kv_separated() && keyspace.disk_space() > compaction.total_bytes + compaction.total_bytes / 4
+}
+
 /// If this thread runs a rate-limited compaction, records `bytes` of progress and applies the rate limit.
 fn throttle(bytes: u64) -> std::io::Result<()> {
     RUNNING.with_borrow(|running| {
         let Some((compaction, keyspace)) = running else { return Ok(()) };
         compaction.advance(bytes);
         compaction.space.use_set_aside(bytes);
-        let is_urgent = keyspace.tree.l0_run_count() >= RUNS_HURRY;
+        let is_urgent = keyspace.tree.l0_run_count() >= RUNS_HURRY || is_outrun(compaction, keyspace);
         compaction.throttle(if is_urgent { 0 } else { bytes }).map_err(std::io::Error::other)
     })
 }
@@ -144,7 +152,9 @@ impl Factory for PacingFilter {
 
 impl CompactionFilter for PacingFilter {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
-        self.bytes += (item.key().len() + item.value()?.len()) as u64;
+        // A merge copies only the pointer of a separated value, and `value` would read the value itself.
+        let value_bytes = if item.is_indirection() { POINTER_BYTES } else { item.value()?.len() };
+        self.bytes += (item.key().len() + value_bytes) as u64;
         if self.bytes >= PIECE_BYTES {
             self.files.catch_up();
             throttle(std::mem::take(&mut self.bytes))?;

@@ -321,8 +321,8 @@ fn changing_the_adapter_chain_migrates_the_store_in_both_directions() {
             });
             assert_eq!(contents(&*store.unwrap()), before);
             let forms: Box<[String]> = chain.iter().map(|mask| mask.form.clone()).collect();
-            assert_eq!(progress.expect("a copy").to, Stack { engine, forms: forms.clone() });
-            assert_eq!(stack_of(directory.path()).unwrap(), Some(Stack { engine, forms }));
+            assert_eq!(progress.expect("a copy").to, Stack { engine, value_separation_bytes: 0, forms: forms.clone() });
+            assert_eq!(stack_of(directory.path()).unwrap(), Some(Stack { engine, value_separation_bytes: 0, forms }));
             // Reopening the store with the same adapters does not migrate it.
             let mut copied = false;
             let again = open_with_progress(&options, &adapters, &mut |_| {

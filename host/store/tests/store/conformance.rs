@@ -1,16 +1,18 @@
-use crate::{durable, small};
+use crate::history::placed;
+use crate::{layouts, small};
 use mks_logic::port::Store;
 use mks_store::{Engine, conformance, open};
 use std::cell::RefCell;
+use std::path::Path;
 use std::sync::Arc;
 
 #[test]
 fn every_engine_passes_the_conformance_suite() {
-    for engine in durable().chain([Engine::Memory]) {
+    for layout in layouts().chain([small(Engine::Memory, Path::new(""))]) {
         let directories = RefCell::new(Vec::new());
         let empty = || -> Arc<dyn Store> {
             let directory = tempfile::tempdir().unwrap();
-            let store = open(&small(engine, directory.path())).unwrap();
+            let store = open(&placed(&layout, directory.path())).unwrap();
             directories.borrow_mut().push(directory);
             store
         };
@@ -20,8 +22,8 @@ fn every_engine_passes_the_conformance_suite() {
 
 #[test]
 fn every_durable_engine_survives_reopening() {
-    for engine in durable() {
+    for layout in layouts() {
         let directory = tempfile::tempdir().unwrap();
-        conformance::survives_reopening(&|| open(&small(engine, directory.path())).unwrap());
+        conformance::survives_reopening(&|| open(&placed(&layout, directory.path())).unwrap());
     }
 }

@@ -1,5 +1,5 @@
-use crate::history::{Model, Writer};
-use crate::{durable, small};
+use crate::history::{Model, Writer, placed, run_time};
+use crate::{durable, layouts, small};
 use mks_logic::port::Durability;
 use mks_store::{Engine, open};
 use std::thread::sleep;
@@ -12,16 +12,16 @@ fn rounds(engine: Engine, of_fjall: u32) -> u32 {
 
 #[test]
 fn acknowledged_writes_survive_kill_9() {
-    for engine in durable() {
+    for layout in layouts() {
         for durability in [Durability::Sync, Durability::Os] {
             let directory = tempfile::tempdir().unwrap();
-            let mut model = Model::default();
+            let (options, engine, mut model) = (placed(&layout, directory.path()), layout.engine, Model::default());
             for round in 0..rounds(engine, 6) {
-                let mut writer = Writer::start(engine, directory.path(), durability);
+                let mut writer = Writer::start(&options, durability);
                 assert!(writer.wait_for_ack(), "{engine}: the writer starts in round {round}");
-                sleep(Duration::from_millis(u64::from(40 + round * 37 % 200)));
+                sleep(run_time(&options, u64::from(40 + round * 37 % 200)));
                 let acked = writer.kill();
-                model.check(&*open(&small(engine, directory.path())).unwrap(), acked);
+                model.check(&*open(&options).unwrap(), acked);
             }
         }
     }
@@ -34,7 +34,7 @@ fn a_kill_during_creation_leaves_a_directory_that_opens() {
         for round in 0..rounds(engine, 30) {
             let directory = tempfile::tempdir().unwrap();
             let path = directory.path().join("store");
-            let mut writer = Writer::start(engine, &path, Durability::Sync);
+            let mut writer = Writer::start(&small(engine, &path), Durability::Sync);
             // Wait until the writer process begins to create the store, and kill it after a delay. The delay grows with
             // each round, so the kills hit every stage from the first file to the first writes.
             while !path.join("building").exists() && !path.join("live").exists() {

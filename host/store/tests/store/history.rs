@@ -53,6 +53,17 @@ pub(crate) fn batch(n: u64) -> Batch {
     batch
 }
 
+/// Returns `layout` for a store in `directory`.
+pub(crate) fn placed(layout: &Options, directory: &Path) -> Options {
+    Options { directory: directory.to_owned(), ..layout.clone() }
+}
+
+/// How long a writer runs before a crash. A store with separated values gets time to begin its first compaction.
+pub(crate) fn run_time(options: &Options, ms: u64) -> Duration {
+    let compacts = options.engine == Engine::Fjall && options.value_separation_bytes > 0;
+    Duration::from_millis(if compacts { 230 + 2 * ms } else { ms })
+}
+
 /// The number of the last batch that the store holds.
 pub(crate) fn last(store: &dyn Store) -> u64 {
     let value = store.get(Table::Meta, LAST).expect("the store can be read");
@@ -94,22 +105,14 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    pub(crate) fn start(engine: Engine, directory: &Path, durability: Durability) -> Self {
-        Self::start_shadowed(engine, None, directory, durability)
-    }
-
-    /// Starts the child process that writes to the store, optionally with a shadow (mirror) engine.
-    pub(crate) fn start_shadowed(
-        engine: Engine,
-        shadow: Option<Engine>,
-        directory: &Path,
-        durability: Durability,
-    ) -> Self {
+    pub(crate) fn start(options: &Options, durability: Durability) -> Self {
+        let shadow = options.shadow.as_ref().map(|shadow| shadow.engine.engine);
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--ignored", "--exact", "history::child_writes", "--nocapture"])
-            .env("MKS_STORE_TEST_ENGINE", engine.name())
+            .env("MKS_STORE_TEST_ENGINE", options.engine.name())
+            .env("MKS_STORE_TEST_SEPARATION", options.value_separation_bytes.to_string())
             .env("MKS_STORE_TEST_SHADOW", shadow.map_or("", Engine::name))
-            .env("MKS_STORE_TEST_DIRECTORY", directory)
+            .env("MKS_STORE_TEST_DIRECTORY", &options.directory)
             .env("MKS_STORE_TEST_DURABILITY", if durability == Durability::Sync { "sync" } else { "os" })
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
@@ -164,10 +167,15 @@ fn child_writes() {
         "" => crate::small(engine, Path::new(&directory)),
         shadow => crate::shadow::shadowed((engine, crate::engine(shadow).unwrap()), Path::new(&directory)),
     };
-    let store = mks_store::open(&options).unwrap();
+    let value_separation_bytes = var("MKS_STORE_TEST_SEPARATION").parse().unwrap();
+    let store = mks_store::open(&Options { value_separation_bytes, ..options }).unwrap();
     let mut n = last(&*store);
     loop {
         n += 1;
+        if engine == Engine::Fjall && value_separation_bytes > 0 {
+            // Keep moving values between blob files, so that a crash interrupts that too.
+            store.compact();
+        }
         store.apply(batch(n), durability).unwrap();
         let mut out = std::io::stdout().lock();
         writeln!(out, "ack {n}").and_then(|()| out.flush()).unwrap();

@@ -14,6 +14,7 @@ mod power;
 #[cfg(target_os = "linux")]
 mod power_disk;
 mod reclaim;
+mod separated;
 mod shadow;
 mod skip;
 mod snapshots;
@@ -38,14 +39,24 @@ fn engine(name: &str) -> Option<Engine> {
     name.parse().ok()
 }
 
-/// Options with buffers so small that a test's data passes through flushes, compactions and blob files.
+/// Each persistent engine, and fjall again with separated values. The options name no directory.
+fn layouts() -> impl Iterator<Item = Options> {
+    durable().map(|engine| small(engine, Path::new(""))).chain([separated(Path::new(""))])
+}
+
+/// Options of fjall with which most values of the tests go to blob files.
+fn separated(directory: &Path) -> Options {
+    Options { value_separation_bytes: 200, ..small(Engine::Fjall, directory) }
+}
+
+/// Options with buffers so small that a test's data passes through flushes, compactions and RocksDB's blob files.
 fn small(engine: Engine, directory: &Path) -> Options {
     Options {
         directory: directory.to_owned(),
         engine,
         cache_bytes: 1 << 20,
         memtable_bytes: 128 << 10,
-        value_separation_bytes: 4 << 10,
+        value_separation_bytes: if engine == Engine::Fjall { 0 } else { 4 << 10 },
         reserve_bytes: 0,
         ..Options::default()
     }

@@ -1,6 +1,6 @@
-use crate::history::{self, Model, Writer};
+use crate::history::{self, Model, Writer, placed, run_time};
 use crate::power_disk::PowerDisk;
-use crate::{durable, small};
+use crate::{durable, layouts, small};
 use mks_logic::port::{Durability, StoreError, Table};
 use mks_store::{Engine, open};
 use std::fs;
@@ -29,26 +29,29 @@ pub(crate) fn unmount(session: fuser::BackgroundSession) {
 /// Cuts the power of the same disk many times. Every second cut keeps a random part of the unsynced data.
 #[test]
 fn synced_writes_survive_power_cuts() {
-    for engine in durable() {
-        let mountpoint = tempfile::tempdir().unwrap();
+    for layout in layouts() {
+        let (mountpoint, engine) = (tempfile::tempdir().unwrap(), layout.engine);
         let disk = disk(engine, 7);
         let mut model = Model::default();
         let mut acked = 0;
         for cut in 0..cuts(engine) {
             let Some(session) = disk.mount(mountpoint.path()) else { return };
-            let directory = mountpoint.path().join("store");
-            let mut writer = Writer::start(engine, &directory, Durability::Sync);
+            let options = placed(&layout, &mountpoint.path().join("store"));
+            let mut writer = Writer::start(&options, Durability::Sync);
             // Every fifth power cut happens while the store is being opened or created.
-            if cut % 5 != 0 {
+            let ms = u64::from(cut * 29 % 120);
+            if cut % 5 == 0 {
+                sleep(Duration::from_millis(ms));
+            } else {
                 assert!(writer.wait_for_ack(), "{engine}: the writer starts before cut {cut}");
+                sleep(run_time(&options, ms));
             }
-            sleep(Duration::from_millis(u64::from(cut * 29 % 120)));
             disk.cut(cut % 2 == 1);
             acked = writer.kill().max(acked);
             unmount(session);
             disk.restore();
             let session = disk.mount(mountpoint.path()).expect("it mounted before");
-            let store = open(&small(engine, &directory)).unwrap_or_else(|e| panic!("{engine}: after cut {cut}: {e}"));
+            let store = open(&options).unwrap_or_else(|e| panic!("{engine}: after cut {cut}: {e}"));
             model.check(&*store, acked);
             acked = history::last(&*store);
             drop(store);
@@ -62,21 +65,21 @@ fn synced_writes_survive_power_cuts() {
 /// A power cut may lose unsynced batches, but the surviving batches must be a prefix of those that were written.
 #[test]
 fn a_power_cut_loses_only_a_suffix_of_the_unsynced_writes() {
-    for engine in durable() {
+    for layout in layouts() {
         for cut in 0..6 {
-            let mountpoint = tempfile::tempdir().unwrap();
+            let (mountpoint, engine) = (tempfile::tempdir().unwrap(), layout.engine);
             let disk = disk(engine, cut);
             let Some(session) = disk.mount(mountpoint.path()) else { return };
-            let directory = mountpoint.path().join("store");
-            let mut writer = Writer::start(engine, &directory, Durability::Os);
+            let options = placed(&layout, &mountpoint.path().join("store"));
+            let mut writer = Writer::start(&options, Durability::Os);
             assert!(writer.wait_for_ack(), "{engine}: the writer starts before cut {cut}");
-            sleep(Duration::from_millis(30 + cut * 20));
+            sleep(run_time(&options, 30 + cut * 20));
             disk.cut(cut % 2 == 1);
             writer.kill();
             unmount(session);
             disk.restore();
             let session = disk.mount(mountpoint.path()).expect("it mounted before");
-            let store = open(&small(engine, &directory)).unwrap_or_else(|e| panic!("{engine}: after cut {cut}: {e}"));
+            let store = open(&options).unwrap_or_else(|e| panic!("{engine}: after cut {cut}: {e}"));
             Model::default().check(&*store, 0);
             drop(store);
             unmount(session);

@@ -12,15 +12,15 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-const VALUE_BYTES: u64 = 16 << 10;
+pub(crate) const VALUE_BYTES: u64 = 16 << 10;
 /// Number of keys in the standard test data set. With values of `VALUE_BYTES`, the set takes 16 MiB.
-const KEYS: u64 = 1_024;
+pub(crate) const KEYS: u64 = 1_024;
 /// Test records with an index at or above this one are small: they have 1 KiB values, and keys that begin with a hash.
 const SMALL: u64 = 1 << 32;
 /// Allowance for an engine's manifests and info logs, bytes.
-const FIXED_BYTES: u64 = 4 << 20;
+pub(crate) const FIXED_BYTES: u64 = 4 << 20;
 
-fn key(n: u64) -> Bytes {
+pub(crate) fn key(n: u64) -> Bytes {
     let mut hasher = DefaultHasher::new();
     hasher.write_u64(n);
     let prefix = if n < SMALL { 0 } else { hasher.finish() };
@@ -32,7 +32,7 @@ const fn value_bytes(n: u64) -> u64 {
 }
 
 /// Returns the incompressible value of key number `n`.
-fn value(n: u64) -> Bytes {
+pub(crate) fn value(n: u64) -> Bytes {
     let mut state = n.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut value = Vec::new();
     for _ in 0..value_bytes(n) / 8 {
@@ -44,16 +44,16 @@ fn value(n: u64) -> Bytes {
     value.into()
 }
 
-fn put(store: &dyn Store, n: u64) -> Result<(), StoreError> {
+pub(crate) fn put(store: &dyn Store, n: u64) -> Result<(), StoreError> {
     store.apply(vec![Change::Put { table: Table::Records, key: key(n), value: value(n) }], Durability::Os)
 }
 
-fn fill(store: &dyn Store, keys: Range<u64>) {
+pub(crate) fn fill(store: &dyn Store, keys: Range<u64>) {
     keys.for_each(|n| put(store, n).unwrap());
 }
 
 /// Deletes `keys`, and returns the bytes of their values.
-fn delete(store: &dyn Store, keys: impl Iterator<Item = u64>) -> u64 {
+pub(crate) fn delete(store: &dyn Store, keys: impl Iterator<Item = u64>) -> u64 {
     let mut bytes = 0;
     let keys = keys.inspect(|n| bytes += value_bytes(*n));
     let batch = keys.map(|n| Change::Delete { table: Table::Records, key: key(n) }).collect();
@@ -61,7 +61,7 @@ fn delete(store: &dyn Store, keys: impl Iterator<Item = u64>) -> u64 {
     bytes
 }
 
-fn assert_holds(store: &dyn Store, keys: impl Iterator<Item = u64>) {
+pub(crate) fn assert_holds(store: &dyn Store, keys: impl Iterator<Item = u64>) {
     let mut found = Vec::new();
     let mut visit = |key: &[u8], stored: &[u8]| {
         let n = u64::from_be_bytes(key[8..].try_into().unwrap());
@@ -74,13 +74,13 @@ fn assert_holds(store: &dyn Store, keys: impl Iterator<Item = u64>) {
     assert_eq!(found, Vec::from_iter(keys));
 }
 
-fn du(directory: &Path) -> u64 {
+pub(crate) fn du(directory: &Path) -> u64 {
     let output = Command::new("du").arg("-sk").arg(directory).output().unwrap();
     String::from_utf8(output.stdout).unwrap().split_whitespace().next().unwrap().parse::<u64>().unwrap() << 10
 }
 
 #[track_caller]
-fn wait_until(store: &dyn Store, mut is_done: impl FnMut() -> bool) {
+pub(crate) fn wait_until(store: &dyn Store, mut is_done: impl FnMut() -> bool) {
     let began = Instant::now();
     while !is_done() {
         assert!(began.elapsed() < Duration::from_secs(180), "{:?}", store.stats());
@@ -88,7 +88,7 @@ fn wait_until(store: &dyn Store, mut is_done: impl FnMut() -> bool) {
     }
 }
 
-fn compact(store: &dyn Store) {
+pub(crate) fn compact(store: &dyn Store) {
     let number = store.compact();
     wait_until(store, || store.stats().reclaim.compactions >= number);
 }

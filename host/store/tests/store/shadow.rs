@@ -315,7 +315,7 @@ fn after_kill_9_the_shadow_is_backfilled_and_shows_no_difference() {
         let options = shadowed(pair, directory.path());
         let mut model = Model::default();
         for round in 0..3_u64 {
-            let mut writer = Writer::start_shadowed(pair.0, Some(pair.1), directory.path(), Durability::Os);
+            let mut writer = Writer::start(&shadowed(pair, directory.path()), Durability::Os);
             assert!(writer.wait_for_ack(), "{pair:?}: the writer starts in round {round}");
             sleep(Duration::from_millis(300 + round * 170));
             let acked = writer.kill();
