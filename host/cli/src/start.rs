@@ -3,7 +3,6 @@
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::plugin;
-use anyhow::Context as _;
 use clap::{Args, Subcommand, ValueEnum};
 use mks::boot::config::{Config, EXAMPLE, Flag, Sources};
 use mks::boot::{self, Expelled, Reload, adapters, log};
@@ -38,7 +37,7 @@ pub(super) struct StartArgs {
     /// Share of the data relative to other nodes; 100 is usual
     #[arg(long, value_name = "NUMBER")]
     weight: Option<String>,
-    /// Threads that serve requests
+    /// Threads that serve requests; 0 follows the number of cores
     #[arg(long, value_name = "COUNT")]
     workers: Option<String>,
     /// Where to listen for clients (gRPC)
@@ -145,9 +144,8 @@ pub(super) fn start(args: &StartArgs) -> Result<(), Failure> {
     let log = log::start(&config.log)?;
     config.check_data_dir()?;
     sources.ignored().iter().for_each(|variable| tracing::warn!("{variable}"));
-    let runtime = runtime(config.node.workers).context("can't start the runtime")?;
     let reload = Reload { sources, set_level: log.set_level.clone() };
-    runtime.block_on(boot::run(config, reload)).map_err(|error| match error.downcast::<Expelled>() {
+    boot::run(config, reload).map_err(|error| match error.downcast::<Expelled>() {
         Ok(expelled) => Failure::Expelled(expelled),
         Err(error) => Failure::Local(error),
     })
@@ -172,15 +170,6 @@ pub(super) fn config(command: &ConfigCommand, output: &Output) -> Result<(), Fai
             })
         }
     }
-}
-
-/// Builds the tokio runtime. With one worker it is single-threaded, because on two cores more threads cost a third more
-/// CPU (docs/design/architecture.md, Threads).
-fn runtime(workers: usize) -> std::io::Result<tokio::runtime::Runtime> {
-    if workers == 1 {
-        return tokio::runtime::Builder::new_current_thread().enable_all().build();
-    }
-    tokio::runtime::Builder::new_multi_thread().worker_threads(workers).thread_name("mks-worker").enable_all().build()
 }
 
 #[cfg(test)]

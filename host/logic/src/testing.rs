@@ -501,5 +501,5 @@ pub(crate) fn non_owner(state: &State, key: &Key) -> NodeId {
 /// Builds the input that tells a node that the disk operation `job` has finished without changing a key. For tests that
 /// simulate the disk themselves.
 pub(crate) const fn done(job: JobId, outcome: Outcome) -> Input {
-    Input::Done(Done { job, outcome, changed: Vec::new(), damaged: None })
+    Input::Done(Done { job, outcome, changed: None, damaged: None })
 }

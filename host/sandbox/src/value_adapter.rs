@@ -38,7 +38,7 @@ const OVERHEAD_BYTES_MAX: usize = 1_024;
 const ANSWER_BYTES_MAX: usize = 8 << 20;
 /// The maximum number of idle plugin instances that are kept per built-in adapter. This is enough for the writer thread
 /// and all reader threads.
-const WARM_MAX: usize = 8;
+const WARM_MAX: usize = 10;
 
 /// What a storage plugin (an engine or a value encoder) needs to start: the WebAssembly runtime, loader and deadlines.
 #[derive(Clone, Copy)]

@@ -27,13 +27,15 @@ pub struct NodeSetup {
     pub expect: u32,
     /// Name or path of the storage adapter, or a list of them as TOML.
     pub adapter: String,
+    /// The setting `node.cores`. Zero leaves it out.
+    pub cores: u32,
     /// More TOML, for sections that the harness does not write itself.
     pub more: String,
 }
 
 impl Default for NodeSetup {
     fn default() -> Self {
-        Self { bootstrap: false, seeds: Vec::new(), expect: 1, adapter: "fjall".into(), more: String::new() }
+        Self { bootstrap: false, seeds: Vec::new(), expect: 1, adapter: "fjall".into(), cores: 0, more: String::new() }
     }
 }
 
@@ -170,6 +172,13 @@ impl Cluster {
         Self::empty().formed(count, |id, setup| setup.with_adapter(adapters[id as usize - 1]))
     }
 
+    /// As [`Cluster::of`], with the number of cores for which each node plans its threads.
+    #[must_use]
+    pub fn with_cores(cores: &[u32]) -> Self {
+        let count = u32::try_from(cores.len()).expect("tests have few nodes");
+        Self::empty().formed(count, |id, setup| NodeSetup { cores: cores[id as usize - 1], ..setup })
+    }
+
     /// Starts the nodes 1 to `count`, and waits until they are ready. `setup` can change the settings of each node.
     fn formed(mut self, count: u32, setup: impl Fn(u64, NodeSetup) -> NodeSetup) -> Self {
         for id in 1..=u64::from(count) {
@@ -226,8 +235,9 @@ impl Cluster {
             .collect();
         let is_list = setup.adapter.starts_with('[');
         let adapter = if is_list { setup.adapter.clone() } else { format!("{:?}", setup.adapter) };
+        let cores = if setup.cores > 0 { format!("cores = {}\n", setup.cores) } else { String::new() };
         format!(
-            "[node]\nid = {}\ndata_dir = {:?}\n\
+            "[node]\nid = {}\ndata_dir = {:?}\n{cores}\
              [listen]\nclient = \"{}\"\npeer = \"{}\"\nhttp = \"{}\"\n\
              [cluster]\nkey_file = {:?}\nbootstrap = {}\njoin = [{}]\nexpect = {}\n\
              [storage]\nadapter = {}\n{}",

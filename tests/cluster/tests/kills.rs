@@ -86,7 +86,8 @@ async fn after_random_kills_digests_match_the_records_and_no_write_is_lost() {
     let mut cluster = Cluster::empty();
     for id in 1..=3 {
         let first = if id == 1 { NodeSetup::founder(3) } else { NodeSetup::joiner(&[1]) };
-        cluster.add(id, &first.with(often)).start();
+        // The nodes have the threads of a small, a medium and a large server.
+        cluster.add(id, &NodeSetup { cores: 1 << id, ..first.with(often) }).start();
     }
     cluster.wait_ready();
     let workload = LwwWorkload::start(&clients(&cluster), 3, KEYS);

@@ -68,7 +68,8 @@ async fn assert_linearizable(cluster: Cluster, workload: Workload) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_are_linearizable_while_nodes_are_killed_and_paused() {
-    let mut cluster = Cluster::of(3);
+    // Two nodes have the threads of a large server.
+    let mut cluster = Cluster::with_cores(&[8, 1, 8]);
     let workload = start_workload(&cluster).await;
     for id in 1..=3 {
         cluster.node_mut(id).kill();

@@ -15,7 +15,7 @@ use mks_logic::protocol::job::{
 };
 use mks_logic::protocol::message::WriteOutcome;
 use mks_logic::replica::shadow::Trial;
-use mks_logic::replica::{self, hint, moves, scrub};
+use mks_logic::replica::{self, Fsync, hint, moves, scrub};
 use std::collections::BTreeMap;
 
 impl World {
@@ -94,14 +94,19 @@ impl World {
         machine.committing = false;
         let shadows = machine.state.shadowed();
         let before = self.rows_before(id, &group);
-        let (outcomes, _, trials) = replica::merge_writes_shadowed(self.machine(id).ports(), &group, &shadows);
+        let fsync = self.fsync();
+        let (outcomes, _, trials) = replica::merge_writes_shadowed(self.machine(id).ports(), &group, &shadows, fsync);
         self.add_again(id, before);
         trials.iter().for_each(run_shadow);
         let machine = self.machine(id);
         let (stopped, slow) = (machine.disk.is_stopped(), machine.slow);
         self.check(|invariant, sim| invariant.committed(sim, id, &group));
         let delay = self.rng.between(10, MS) * slow;
-        if mutation != Some(Mutation::AckBeforeCommit) {
+        if fsync == Fsync::Later && replica::needs_fsync(&group, &outcomes) && mutation != Some(Mutation::AckBeforeSync)
+        {
+            // The fsync takes long enough for further commits, reads and crashes to come before its end.
+            self.local(id, 5 * delay, Local::Sync(group.into_iter().zip(outcomes).collect()));
+        } else if mutation != Some(Mutation::AckBeforeCommit) {
             for (job, mut outcome) in group.into_iter().zip(outcomes) {
                 if let (Some(Mutation::OldName), WriteOutcome::DotAllocated(dot)) = (mutation, &mut outcome) {
                     (dot.counter, dot.skipped) = (dot.counter - 1, 0);
@@ -113,6 +118,25 @@ impl World {
             self.die_soon(id, delay);
         }
         self.commit_soon(id);
+    }
+
+    /// When the nodes of this run sync their commits. In every twelfth run, other work comes between the two.
+    fn fsync(&self) -> Fsync {
+        match self.sim.plan.mutation {
+            Some(Mutation::AckBeforeSync) => Fsync::Later,
+            None if self.sim.plan.seed % 12 == 11 => Fsync::Later,
+            _ => Fsync::Now,
+        }
+    }
+
+    pub(crate) fn sync(&mut self, id: NodeId, mut written: Vec<(WriteJob, WriteOutcome)>) {
+        replica::sync_writes(&self.machine(id).disk, written.iter_mut().map(|(_, outcome)| outcome));
+        for (job, outcome) in written {
+            self.report_done(id, 0, Job::Write(job).done(Outcome::Written(outcome)));
+        }
+        if self.machine(id).disk.is_stopped() {
+            self.die_soon(id, 0);
+        }
     }
 
     fn call_plugin(&mut self, id: NodeId, mut job: PluginJob) {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use mks_logic::cluster::ring::Ring;
 use mks_logic::cluster::{Copies, State};
 use mks_logic::index::digest::{Digests, difference};
-use mks_logic::index::metadata::{RecordMeta, Row};
+use mks_logic::index::metadata::{RecordMeta, Rows};
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{KeyspaceId, NodeId};
 use mks_logic::model::time::Hlc;
@@ -40,6 +40,8 @@ macro_rules! mutations {
 mutations! {
     /// Injected bug: a replica acknowledges a write before its disk has committed the write.
     AckBeforeCommit, "ack-before-commit";
+    /// Injected bug: a replica that syncs apart from its commits acknowledges a write before that fsync.
+    AckBeforeSync, "ack-before-sync";
     /// Injected bug: the coordinator counts a replica's refusal as an acknowledgement.
     RefusalAsAck, "refusal-as-ack";
     /// Injected bug: a replica accepts a client's write even if it stores a later timestamp for the key. A correct
@@ -270,7 +272,7 @@ impl World {
 
     /// Returns the version metadata of each record that the writes in `group` are about to change. Only the injected
     /// bug [`Mutation::NothingSubtracted`] needs this metadata, so the result is empty in other runs.
-    pub(crate) fn rows_before(&self, id: NodeId, group: &[WriteJob]) -> BTreeMap<Vec<u8>, Vec<Row>> {
+    pub(crate) fn rows_before(&self, id: NodeId, group: &[WriteJob]) -> BTreeMap<Vec<u8>, Rows> {
         if self.sim.plan.mutation != Some(Mutation::NothingSubtracted) {
             return BTreeMap::new();
         }
@@ -281,7 +283,7 @@ impl World {
 
     /// Injects the bug [`Mutation::NothingSubtracted`], in which overwritten versions stay in the anti-entropy hashes.
     /// The real commit code has already subtracted those versions, so this function adds them back.
-    pub(crate) fn add_again(&self, id: NodeId, before: BTreeMap<Vec<u8>, Vec<Row>>) {
+    pub(crate) fn add_again(&self, id: NodeId, before: BTreeMap<Vec<u8>, Rows>) {
         if before.is_empty() {
             return;
         }

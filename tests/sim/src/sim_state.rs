@@ -74,7 +74,7 @@ impl SimState {
     #[must_use]
     pub fn owners(&self, key: &Key) -> Vec<NodeId> {
         let state = &self.log.state;
-        state.owners_of(key.place(state.partition_bits).partition, key.keyspace).all()
+        state.owners_of(key.place(state.partition_bits).partition, key.keyspace).all().into_vec()
     }
 
     /// Whether a purged tombstone supersedes the write with timestamp `written`. `key` is an index into `keys`.

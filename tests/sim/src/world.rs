@@ -26,8 +26,8 @@ use mks_logic::cluster::Entry;
 use mks_logic::model::id::{Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use mks_logic::model::time::Clocks;
 use mks_logic::protocol::event::{Effect, Input, Ticket};
-use mks_logic::protocol::job::{ListJob, MoveJob, ReadJob};
-use mks_logic::protocol::message::Message;
+use mks_logic::protocol::job::{ListJob, MoveJob, ReadJob, WriteJob};
+use mks_logic::protocol::message::{Message, WriteOutcome};
 use mks_logic::protocol::request::Request;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -125,6 +125,8 @@ impl Event {
 #[derive(Debug)]
 pub(crate) enum Local {
     Commit,
+    /// The fsync of committed writes, on a node that syncs apart from its commits.
+    Sync(Vec<(WriteJob, WriteOutcome)>),
     Read(Box<ReadJob>),
     List(Box<ListJob>),
     Move(MoveJob),
@@ -456,6 +458,7 @@ impl World {
                 if self.machine(node).boot_id == boot_id && self.machine(node).node.is_some() {
                     match what {
                         Local::Commit => self.commit(node),
+                        Local::Sync(written) => self.sync(node, written),
                         Local::Read(job) => self.read(node, *job, 0),
                         Local::List(job) => self.list(node, *job, 0),
                         Local::Move(job) => self.moves(node, job),

@@ -8,6 +8,9 @@ use toml::{Table, Value};
 const EXAMPLES: [&str; 2] = ["node.id", "node.data_dir"];
 /// Renamed values of settings: the setting, the value in an earlier release, and its current name.
 const RENAMED_WORDS: [(&str, &str, &str); 1] = [("log.format", "people", "text")];
+/// Defaults that have changed: the setting, and its default in an earlier release. That value must still be valid. Only
+/// a default that decides nothing but speed may change.
+const EARLIER_DEFAULTS: [(&str, i64); 1] = [("node.workers", 1)];
 
 pub(super) fn lines() -> Lines {
     let mut lines = Lines::new();
@@ -28,6 +31,10 @@ pub(super) fn lines() -> Lines {
                 });
                 lines.extend(words(section, field).into_iter().map(|word| format!("{name} may be {word}")));
             }
+            for (_, earlier) in EARLIER_DEFAULTS.into_iter().filter(|(setting, _)| *setting == name) {
+                with_value(section, field, earlier.into()).unwrap();
+                lines.insert(format!("{name} = {earlier}"));
+            }
             for (_, earlier, present) in RENAMED_WORDS.into_iter().filter(|(setting, ..)| *setting == name) {
                 assert_eq!(with_word(section, field, earlier).unwrap(), with_word(section, field, present).unwrap());
                 lines.insert(format!("{name} may be {earlier}"));
@@ -41,7 +48,11 @@ pub(super) fn lines() -> Lines {
 }
 
 fn with_word(section: &str, field: &str, word: &str) -> Result<Config, toml::de::Error> {
-    let inner = Table::from_iter([(field.to_owned(), Value::String(word.into()))]);
+    with_value(section, field, word.into())
+}
+
+fn with_value(section: &str, field: &str, value: Value) -> Result<Config, toml::de::Error> {
+    let inner = Table::from_iter([(field.to_owned(), value)]);
     Table::from_iter([(section.to_owned(), Value::Table(inner))]).try_into()
 }
 

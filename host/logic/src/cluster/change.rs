@@ -20,6 +20,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 /// Maximum number of former members. The cluster state keeps all of them, because a node id is never reused.
 pub const REMOVED_MAX: usize = 65_536;
@@ -92,6 +93,9 @@ pub struct Removed {
     pub epoch: Epoch,
 }
 
+/// A list of nodes that needs no allocation for the owners of a typical key.
+pub type Nodes = SmallVec<[NodeId; 4]>;
+
 /// The owners and quorums of a partition in one keyspace. While the partition moves, it has old and new owners.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Owners<'a> {
@@ -111,9 +115,9 @@ pub struct Owners<'a> {
 impl Owners<'_> {
     /// All owners of the partition without duplicates: first the old owners, then the new owners.
     #[must_use]
-    pub fn all(&self) -> Vec<NodeId> {
-        let mut all = self.old.to_vec();
-        all.extend(self.next.iter().copied().flatten().filter(|node| !self.old.contains(node)));
+    pub fn all(&self) -> Nodes {
+        let mut all = Nodes::from_slice(self.old);
+        all.extend(self.next.into_iter().flatten().copied().filter(|node| !self.old.contains(node)));
         all
     }
 }

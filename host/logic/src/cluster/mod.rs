@@ -46,7 +46,7 @@ pub use admission::BootIds;
 pub use backups::{
     BackupChange, Backups, BeginRestore, Completed, Restore, RestoreMode, Schedule, Timing, check_target_name,
 };
-pub use change::{Change, ChangeRequest, Owners, REMOVED_MAX, Removed};
+pub use change::{Change, ChangeRequest, Nodes, Owners, REMOVED_MAX, Removed};
 pub use gc::{Awaited, CONFIRM_MAX, GcState, Watermark};
 pub use held_names::HeldName;
 use history::Signed;

@@ -21,6 +21,7 @@ use crate::protocol::message::{ReadOutcome, Refused, Want};
 use crate::replica;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
+use smallvec::SmallVec;
 
 /// The digest of the empty record.
 const ABSENT: u64 = 0;
@@ -337,7 +338,7 @@ impl ReadOp {
             owner.asked = Some(want);
             asks.push((owner.node, want));
         };
-        let held: Vec<u64> = self.owners.iter().filter_map(Owner::record_digest).collect();
+        let held: SmallVec<[u64; 4]> = self.owners.iter().filter_map(Owner::record_digest).collect();
         if held.is_empty() {
             // No owner has sent the full record yet, so make sure that one is asked for it. When hedging, ask another
             // one too: an owner may answer digests quickly from its cache, yet be slow to read the record from disk.

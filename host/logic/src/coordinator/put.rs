@@ -13,7 +13,7 @@
 //! - **The partition moves.** The write needs a quorum of the old owners and a quorum of the new owners.
 //! - **The quorum is sloppy.** Fallback nodes store hints for unavailable owners, and count towards W.
 
-use crate::cluster::{Owners, RingDigest};
+use crate::cluster::{Nodes, Owners, RingDigest};
 use crate::coordinator::quorum::{OWNERS_MAX, Spread, Tally, Verdict};
 use crate::coordinator::retry::WriteIdentity;
 use crate::index::dots::Allocated;
@@ -55,7 +55,7 @@ struct Fallback {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ReplicaSet {
     /// The owners of the key's partition. While the partition moves, its old owners come first, then its new ones.
-    pub owners: Vec<NodeId>,
+    pub owners: Nodes,
     /// Bit sets that mark a moving partition's old and new owners in the field `owners`. Both are zero without a move.
     pub owner_sets: [u16; 2],
     /// The write quorum W, as `[old owners, new owners]`. Only the first applies unless the partition is moving.
@@ -128,7 +128,7 @@ pub struct WriteOp {
     /// The coordinator's epoch when the request began. For a CRDT operation, that is before its initial read.
     pub began: Epoch,
     /// The owners of the key. Quorum counting identifies each owner by its index in this list.
-    pub owners: Vec<NodeId>,
+    pub owners: Nodes,
     /// The durability that an owner must reach before it acknowledges the write.
     pub durability: Durability,
     /// The conflict resolution policy of the keyspace.
@@ -204,7 +204,7 @@ impl WriteOp {
             superseded,
             apply: None,
             receipt: None,
-            owners: Vec::new(),
+            owners: Nodes::new(),
             durability,
             policy,
             sloppy: false,

@@ -17,7 +17,7 @@ use crate::model::lineage;
 use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::model::version::Version;
-use alloc::vec::Vec;
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The metadata of one version: everything except its value.
@@ -55,11 +55,14 @@ impl Row {
     }
 }
 
+/// The metadata of the versions of a record. A single version needs no allocation.
+pub type Rows = SmallVec<[Row; 1]>;
+
 /// The metadata of a record: everything except its values.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RecordMeta {
     /// The metadata of each version of the record, ordered by dot.
-    pub rows: Vec<Row>,
+    pub rows: Rows,
     /// The dots that the record's versions replaced.
     pub superseded: Context,
     /// The hash of the whole record, as [`Record::digest`] returns it.

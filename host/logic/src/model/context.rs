@@ -210,7 +210,7 @@ impl FromIterator<Span> for Context {
 }
 
 /// Appends an unsigned LEB128 varint: seven bits per byte, least significant first.
-pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
+pub(crate) fn put_varint(out: &mut impl BufMut, mut value: u64) {
     while value >= 0x80 {
         out.put_u8(value as u8 | 0x80);
         value >>= 7;

@@ -140,14 +140,24 @@ impl Key {
     /// This layout makes each partition, each bucket, and the sort keys of each partition key a contiguous range.
     #[must_use]
     pub fn engine_key(&self, partition_bits: u8) -> Vec<u8> {
+        let mut out = Vec::with_capacity(self.engine_key_capacity());
+        self.append_engine_key(partition_bits, &mut out);
+        out
+    }
+
+    /// The length of the [storage key](Self::engine_key), if the partition key has no zero bytes.
+    pub(crate) const fn engine_key_capacity(&self) -> usize {
+        10 + self.partition_key.len() + self.sort_key.len()
+    }
+
+    /// Appends the [storage key](Self::engine_key) to `out`.
+    pub fn append_engine_key(&self, partition_bits: u8, out: &mut Vec<u8>) {
         let place = self.place(partition_bits);
-        let mut out = Vec::with_capacity(10 + self.partition_key.len() + self.sort_key.len());
         out.extend_from_slice(&place.partition.0.to_be_bytes());
         out.extend_from_slice(&place.bucket.to_be_bytes());
         out.extend_from_slice(&self.keyspace.0.to_be_bytes());
-        escape(&self.partition_key, &mut out);
+        escape(&self.partition_key, out);
         out.extend_from_slice(&self.sort_key);
-        out
     }
 
     /// Parses a record's storage key. Returns `None` if the bytes are malformed.

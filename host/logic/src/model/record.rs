@@ -47,6 +47,9 @@ pub const FORMAT_TRAIL: u8 = 4;
 
 const FORMATS: [u8; 4] = [FORMAT, FORMAT_CAUSAL, FORMAT_LINEAGE, FORMAT_TRAIL];
 
+/// The longest metadata of a version without a trail: seven varints, three words and the flags.
+const VERSION_BYTES_MAX: usize = 7 * 10 + 3 * 8 + 1;
+
 const FLAG_TOMBSTONE: u8 = 1;
 const FLAG_LINEAGE: u8 = 2;
 const FLAG_TRAIL: u8 = 4;
@@ -85,6 +88,17 @@ impl Record {
     #[must_use]
     pub fn of(version: Version) -> Self {
         Self { versions: alloc::vec![version], superseded: Context::default() }
+    }
+
+    /// Creates a record of `versions`, as if each was [inserted](Self::insert).
+    #[must_use]
+    pub fn of_all(versions: Vec<Version>) -> Self {
+        if versions.is_sorted_by(|left, right| left.dot < right.dot) {
+            return Self { versions, superseded: Context::default() };
+        }
+        let mut record = Self::default();
+        versions.into_iter().for_each(|version| record.insert(version));
+        record
     }
 
     /// Adds dots to the record's superseded set, and drops the versions with those dots.
@@ -200,53 +214,52 @@ impl Record {
     /// A hash of the record's metadata, which includes the digests of the values. Equal records have equal digests.
     #[must_use]
     pub fn digest(&self) -> u64 {
-        if self.is_empty() { 0 } else { xxh3_64(&self.encode_meta()) }
+        if self.is_empty() { 0 } else { self.with_meta(xxh3_64) }
     }
 
-    fn encode_meta(&self) -> Vec<u8> {
+    /// Encodes the meta part, and passes it to `read`. A typical record needs no allocation for that.
+    fn with_meta<T>(&self, read: impl FnOnce(&[u8]) -> T) -> T {
+        if let [only @ Version { trail: None, .. }] = &self.versions[..]
+            && self.superseded.is_empty()
+        {
+            let mut buffer = [0; 1 + VERSION_BYTES_MAX];
+            let mut rest = &mut buffer[..];
+            put_varint(&mut rest, 1);
+            encode_version(only, &mut rest);
+            let unused = rest.len();
+            return read(&buffer[..buffer.len() - unused]);
+        }
         let mut out = Vec::with_capacity(4 + 56 * self.versions.len() + self.superseded.bytes());
         put_varint(&mut out, self.versions.len() as u64);
-        for v in &self.versions {
-            put_varint(&mut out, v.dot.node.0);
-            put_varint(&mut out, v.dot.incarnation.0);
-            put_varint(&mut out, v.dot.counter);
-            out.put_u64_le(v.written.0);
-            put_varint(&mut out, v.epoch.0);
-            put_varint(&mut out, v.expires_ms);
-            let has_lineage = v.lineage != Lineage::NONE;
-            let flags =
-                [(v.is_tombstone(), FLAG_TOMBSTONE), (has_lineage, FLAG_LINEAGE), (v.trail.is_some(), FLAG_TRAIL)];
-            out.put_u8(flags.into_iter().map(|(is_set, flag)| u8::from(is_set) * flag).sum());
-            out.put_u64_le(v.digest);
-            put_varint(&mut out, v.value_bytes() as u64);
-            if has_lineage {
-                out.put_u64_le(v.lineage.born.0);
-                put_varint(&mut out, v.lineage.cutoff.0);
-            }
-            if let Some(trail) = &v.trail {
+        for version in &self.versions {
+            encode_version(version, &mut out);
+            if let Some(trail) = &version.trail {
                 trail.encode(&mut out);
             }
         }
         if !self.superseded.is_empty() {
             self.superseded.encode(&mut out);
         }
-        out
+        read(&out)
     }
 
     /// Encodes the record in the storage format.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let meta = self.encode_meta();
-        let values: usize = self.versions.iter().map(Version::value_bytes).sum();
-        let mut out = Vec::with_capacity(16 + meta.len() + values);
-        out.put_u8(self.format());
-        put_varint(&mut out, meta.len() as u64);
-        out.put_slice(&meta);
-        out.put_u32_le(checksum(&meta));
-        for value in self.versions.iter().filter_map(|v| v.value.as_ref()) {
-            out.put_slice(value);
-        }
-        out.into()
+        self.with_meta(|meta| {
+            let values: usize = self.versions.iter().map(Version::value_bytes).sum();
+            // With the exact capacity, `Bytes` takes the buffer without another allocation.
+            let length_bytes = meta.len().ilog2() as usize / 7 + 1;
+            let mut out = Vec::with_capacity(1 + length_bytes + meta.len() + 4 + values);
+            out.put_u8(self.format());
+            put_varint(&mut out, meta.len() as u64);
+            out.put_slice(meta);
+            out.put_u32_le(checksum(meta));
+            for value in self.versions.iter().filter_map(|v| v.value.as_ref()) {
+                out.put_slice(value);
+            }
+            out.into()
+        })
     }
 
     /// Decodes a stored record without copying its values. Empty bytes decode to the empty record.
@@ -280,7 +293,7 @@ impl Record {
             return Err(DecodeError::Damaged);
         }
         let count = get_varint(&mut meta)?;
-        let mut versions: Vec<Version> = Vec::new();
+        let mut versions: Vec<Version> = Vec::with_capacity(usize::from(count > 0));
         for _ in 0..count {
             let version = decode_version(&mut meta, &mut at)?;
             if versions.last().is_some_and(|last| last.dot >= version.dot) {
@@ -296,6 +309,25 @@ impl Record {
             return Err(DecodeError::Malformed);
         }
         Ok(record)
+    }
+}
+
+/// Encodes the metadata of a version, up to its trail.
+fn encode_version(version: &Version, out: &mut impl BufMut) {
+    put_varint(out, version.dot.node.0);
+    put_varint(out, version.dot.incarnation.0);
+    put_varint(out, version.dot.counter);
+    out.put_u64_le(version.written.0);
+    put_varint(out, version.epoch.0);
+    put_varint(out, version.expires_ms);
+    let (has_lineage, has_trail) = (version.lineage != Lineage::NONE, version.trail.is_some());
+    let flags = [(version.is_tombstone(), FLAG_TOMBSTONE), (has_lineage, FLAG_LINEAGE), (has_trail, FLAG_TRAIL)];
+    out.put_u8(flags.into_iter().map(|(is_set, flag)| u8::from(is_set) * flag).sum());
+    out.put_u64_le(version.digest);
+    put_varint(out, version.value_bytes() as u64);
+    if has_lineage {
+        out.put_u64_le(version.lineage.born.0);
+        put_varint(out, version.lineage.cutoff.0);
     }
 }
 

@@ -118,7 +118,7 @@ impl Node {
         if let Some(key) = damaged {
             self.scrub_damage_found(step, &key);
         }
-        for key in &changed {
+        if let Some(key) = &changed {
             self.log_change(step, key);
             if matches!(outcome, Outcome::Scrubbed(_)) {
                 self.note_restored(key);

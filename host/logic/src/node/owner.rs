@@ -279,6 +279,7 @@ impl Node {
 }
 
 /// A write for one owner: the body of a [`Message::Write`], plus options that only local writes use.
+#[derive(Clone)]
 pub(crate) struct OwnerWrite {
     pub(crate) key: Key,
     pub(crate) version: Version,

@@ -8,7 +8,7 @@
 //! and no quorum combines answers from different rings.
 
 use super::{Kind, Node, Op, Step};
-use crate::cluster::{RingDigest, State};
+use crate::cluster::{Nodes, RingDigest, State};
 use crate::coordinator::get::ReadOp;
 use crate::coordinator::put::ReplicaSet;
 use crate::coordinator::quorum::Spread;
@@ -86,14 +86,14 @@ impl Node {
         &self,
         (keyspace, partition): (KeyspaceId, PartitionId),
         (quorum, zones_min): (Option<u8>, Option<u8>),
-    ) -> Result<(Vec<NodeId>, u8, Spread), OpError> {
+    ) -> Result<(Nodes, u8, Spread), OpError> {
         let me = self.me;
         let assigned = self.state.owners_of(partition, keyspace);
         let owners = assigned.read;
         let needed = quorum.unwrap_or(assigned.r).min(owners.len().max(1) as u8);
         // Ask this node first, so that the full record comes from the local store. The reachable owners follow in
         // round-robin order.
-        let mut others: Vec<NodeId> = owners.iter().copied().filter(|o| *o != me).collect();
+        let mut others: Nodes = owners.iter().copied().filter(|o| *o != me).collect();
         let rotation = self.serial.last() as usize % others.len().max(1);
         others.rotate_left(rotation);
         others.sort_by_key(|o| (!self.is_linked(*o), !self.is_alive(*o)));

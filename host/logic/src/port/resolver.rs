@@ -119,6 +119,23 @@ impl Columns {
     /// The flag in [`Self::marks`] that marks a version as a tombstone.
     pub const TOMBSTONE: u8 = 1;
 
+    /// Creates an empty batch with capacity for `conflicts` conflicts of two versions.
+    #[must_use]
+    pub fn with_capacity(conflicts: usize) -> Self {
+        let words = || Vec::with_capacity(2 * conflicts);
+        Self {
+            ends: Vec::with_capacity(conflicts),
+            nodes: words(),
+            incarnations: words(),
+            counters: words(),
+            written: words(),
+            sizes: Vec::with_capacity(2 * conflicts),
+            marks: Vec::with_capacity(2 * conflicts),
+            digests: words(),
+            keys: Vec::with_capacity(conflicts),
+        }
+    }
+
     /// Appends one sibling's metadata to this batch of resolver input. After the last sibling of a key, call
     /// [`Self::close`].
     pub fn row(&mut self, dot: Dot, written: u64, size: u32, tombstone: bool, digest: u64) {

@@ -8,11 +8,11 @@
 //! other owners stay siblings until the next operation joins them.
 
 use super::ports::Ports;
-use super::read::{read, refusal};
+use super::read::read;
 use crate::cluster::Shadows;
 use crate::index::digest::{self, Delta};
 use crate::index::dots::DotAllocator;
-use crate::index::metadata::{RecordMeta, Row};
+use crate::index::metadata::{RecordMeta, Row, Rows};
 use crate::index::purgeable::PurgeEntries;
 use crate::index::receipt::{self, Receipt};
 use crate::model::context::Context;
@@ -21,8 +21,7 @@ use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::model::version::{Version, value_digest};
 use crate::port::{
-    Batch, Change, Columns, Durability, Merged, Policy, Resolve, ResolveError, ResolverHash, Role, Siblings, Store,
-    Table, Verdict,
+    Batch, Change, Columns, Merged, Policy, Resolve, ResolveError, ResolverHash, Role, Siblings, Table, Verdict,
 };
 use crate::protocol::job::WriteJob;
 use crate::protocol::message::{Refused, WriteOutcome};
@@ -30,9 +29,17 @@ use crate::replica::shadow::{Trial, TrialCollector};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::mem::take;
+use core::slice;
+use keys::Keys;
+use smallvec::SmallVec;
 
+mod commit;
+mod keys;
 mod typed;
 mod valued;
+
+pub use commit::{Fsync, needs_fsync, sync_writes};
 
 /// The maximum number of siblings that client writes may create for one key.
 ///
@@ -43,6 +50,9 @@ pub const SIBLINGS_MAX: usize = 64;
 /// enough for one message between nodes, even after diverged replicas merge.
 const SIBLING_BYTES_MAX: usize = 16 << 20;
 
+/// The number of changes that the digests usually add to a batch, at most.
+const DIGEST_CHANGES: usize = 4;
+
 /// A stored or incoming version during a merge. `fresh` is `None` if only its metadata (`row`) has been read.
 struct Candidate {
     row: Row,
@@ -51,12 +61,14 @@ struct Candidate {
 
 /// The working copy of one record while a group commit merges writes into it.
 struct Slot {
+    /// The record's storage key.
+    key: Bytes,
     policy: Policy,
     keyspace: KeyspaceId,
     /// The position of this record's first write in the group commit's list of writes.
     first: usize,
     /// The stored versions before the merge, ordered by dot.
-    before: Vec<Row>,
+    before: Rows,
     /// The time (Unix seconds) under which the expiry index lists this record. Zero: the record is not listed.
     expires_s: u32,
     /// The versions that are not superseded, ordered by dot, without duplicates.
@@ -65,7 +77,7 @@ struct Slot {
     /// Whether the current group commit has added dots to this record's set of superseded dots.
     superseded_grew: bool,
     changed: bool,
-    jobs: Vec<usize>,
+    jobs: SmallVec<[usize; 2]>,
     /// Whether any write to this record in the group commit comes from a client. The sibling limits apply to such
     /// writes.
     from_client: bool,
@@ -103,63 +115,76 @@ impl core::ops::AddAssign for MergeStats {
 /// requires. If the store fails, the jobs are refused and nothing is written, except possibly after
 /// `StoreError::Fatal`.
 pub fn merge_writes(ports: Ports<'_>, jobs: &[WriteJob]) -> (Vec<WriteOutcome>, MergeStats) {
-    let (outcomes, stats, _) = merge_writes_shadowed(ports, jobs, &Shadows::new());
+    let (outcomes, stats, _) = merge_writes_shadowed(ports, jobs, &Shadows::new(), Fsync::Now);
     (outcomes, stats)
 }
 
 /// Like [`merge_writes`], but also returns the resolved conflicts, so that candidate resolvers can be tested on them.
+/// The fsync may be left to the caller.
 pub fn merge_writes_shadowed(
     ports: Ports<'_>,
     jobs: &[WriteJob],
     shadows: &Shadows,
+    fsync: Fsync,
 ) -> (Vec<WriteOutcome>, MergeStats, Vec<Trial>) {
-    let (mut outcomes, mut stats, mut trials) = merge_group(ports, jobs, shadows);
+    let (mut outcomes, mut stats, mut trials) = merge_group(ports, jobs, shadows, fsync);
     let full = WriteOutcome::Refused(Refused::DiskFull);
     if jobs.len() > 1 && outcomes.contains(&full) {
         // A full disk refused the whole group commit. Retry each write alone, because some may fit. For example, a
         // delete must not fail because it was grouped with an insert.
         stats = MergeStats::default();
-        let mut durability = Durability::Os;
         for (job, outcome) in jobs.iter().zip(&mut outcomes).filter(|(_, outcome)| **outcome == full) {
-            let quick = WriteJob { durability: Durability::Os, ..job.clone() };
-            let (alone, its, tried) = merge_group(ports, &[quick], shadows);
+            let (alone, its, tried) = merge_group(ports, slice::from_ref(job), shadows, Fsync::Later);
             alone.into_iter().for_each(|of_it| *outcome = of_it);
-            if outcome.is_stored() {
-                durability = durability.max(job.durability);
-            }
             stats += its;
             trials.extend(tried);
         }
         // A single fsync makes all the retried writes durable.
-        commit_as(ports.store, (durability, false), Batch::new(), &mut outcomes);
+        if fsync == Fsync::Now && needs_fsync(jobs, &outcomes) {
+            sync_writes(ports.store, &mut outcomes);
+        }
     }
     (outcomes, stats, trials)
 }
 
-/// Merges a group of writes into their records and commits them in one batch, without retries.
-fn merge_group(ports: Ports<'_>, jobs: &[WriteJob], shadows: &Shadows) -> (Vec<WriteOutcome>, MergeStats, Vec<Trial>) {
+/// Merges each write into the working copy of its record. Returns the copies in key order, and the writes' outcomes.
+fn fill_slots(
+    ports: Ports<'_>,
+    jobs: &[WriteJob],
+    collector: &mut TrialCollector<'_>,
+) -> (Vec<Slot>, Vec<WriteOutcome>) {
+    let Keys { sorted: mut keys, positions } = Keys::of(jobs, ports.partition_bits);
+    let mut slots: Vec<Option<Slot>> = keys.iter().map(|_| None).collect();
     let mut outcomes = Vec::with_capacity(jobs.len());
-    let mut slots: BTreeMap<Vec<u8>, Slot> = BTreeMap::new();
-    let mut collector = TrialCollector::new(shadows);
-    for (i, job) in jobs.iter().enumerate() {
-        let key = job.key.engine_key(ports.partition_bits);
-        let slot = slots.entry(key).or_insert_with_key(|key| Slot::open(ports, key, i, job));
+    for (i, (job, position)) in jobs.iter().zip(positions).enumerate() {
+        let slot = slots[position].get_or_insert_with(|| Slot::open(ports, take(&mut keys[position]), i, job));
         // The keyspace's conflict resolution policy may change between two writes to one record in a group commit. Use
         // the last write's policy.
         slot.policy = job.policy;
         outcomes.push(match &job.apply {
-            Some(apply) => slot.apply(i, job, apply, ports, &mut collector),
+            Some(apply) => slot.apply(i, job, apply, ports, collector),
             None => slot.add_write(i, job, ports.dots),
         });
     }
+    (slots.into_iter().map_while(|slot| slot).collect(), outcomes)
+}
+
+/// Merges a group of writes into their records and commits them in one batch, without retries.
+fn merge_group(
+    ports: Ports<'_>,
+    jobs: &[WriteJob],
+    shadows: &Shadows,
+    fsync: Fsync,
+) -> (Vec<WriteOutcome>, MergeStats, Vec<Trial>) {
+    let mut collector = TrialCollector::new(shadows);
+    let (mut slots, mut outcomes) = fill_slots(ports, jobs, &mut collector);
     let mut stats = resolve_conflicts(ports, jobs, &mut slots, &mut collector);
-    let mut batch = Vec::new();
-    let mut metas = Vec::new();
-    let mut deltas = Vec::new();
-    let mut receipts = Vec::new();
-    let mut garbage = 0;
-    for (key, slot) in &mut slots {
-        let record = slot.record(ports, key);
+    let mut batch = Vec::with_capacity(slots.len() + DIGEST_CHANGES);
+    let (mut metas, mut deltas) = (Vec::with_capacity(slots.len()), Vec::with_capacity(2 * slots.len()));
+    let (mut receipts, mut garbage) = (Vec::new(), 0);
+    for slot in &mut slots {
+        let key = take(&mut slot.key);
+        let record = slot.record(ports, &key);
         if record.is_ok() {
             receipts.append(&mut slot.receipts);
         }
@@ -167,10 +192,10 @@ fn merge_group(ports: Ports<'_>, jobs: &[WriteJob], shadows: &Shadows) -> (Vec<W
             Ok(None) => {}
             Ok(Some(record)) => {
                 let value = record.encode();
-                batch.push(Change::Put { table: Table::Records, key: Bytes::copy_from_slice(key), value });
+                batch.push(Change::Put { table: Table::Records, key: key.clone(), value });
                 stats.written += 1;
-                let meta = slot.meta(key, &record, &mut deltas);
-                slot.index(key, &record, &mut batch);
+                let meta = slot.meta(&key, &record, &mut deltas);
+                slot.index(&key, &record, &mut batch);
                 garbage += slot.deleted_bytes(&record);
                 metas.push((key, meta));
             }
@@ -183,7 +208,7 @@ fn merge_group(ports: Ports<'_>, jobs: &[WriteJob], shadows: &Shadows) -> (Vec<W
     }
     batch.extend(receipt::changes(ports.store, &receipts));
     batch.extend(ports.digests.stage(deltas));
-    let committed = commit(ports.store, jobs, batch, &mut outcomes);
+    let committed = commit::commit(ports.store, (jobs, &mut outcomes), batch, fsync);
     ports.digests.finish(committed);
     if !committed {
         stats.written = 0;
@@ -193,49 +218,21 @@ fn merge_group(ports: Ports<'_>, jobs: &[WriteJob], shadows: &Shadows) -> (Vec<W
     for (key, meta) in metas {
         // A failed commit may or may not have changed the record. So evict the record's cached metadata, which forces
         // the next job to read the store.
-        if committed { ports.meta_cache.put(key, meta) } else { ports.meta_cache.forget(key) }
+        if committed { ports.meta_cache.put(&key, meta) } else { ports.meta_cache.forget(&key) }
     }
     let trials = if committed { collector.trials() } else { Vec::new() };
     (outcomes, stats, trials)
 }
 
-/// Commits the batch. On failure, turns all successful outcomes into refusals and returns false.
-fn commit(store: &dyn Store, jobs: &[WriteJob], batch: Batch, outcomes: &mut [WriteOutcome]) -> bool {
-    let held = |outcomes: &[WriteOutcome], i: usize| outcomes[i].is_stored();
-    let durability = (0..jobs.len()).filter(|&i| held(outcomes, i)).map(|i| jobs[i].durability).max();
-    let only_deletes = jobs.iter().all(WriteJob::is_delete);
-    commit_as(store, (durability.unwrap_or(Durability::Os), only_deletes), batch, outcomes)
-}
-
-fn commit_as(
-    store: &dyn Store,
-    (durability, only_deletes): (Durability, bool),
-    batch: Batch,
-    outcomes: &mut [WriteOutcome],
-) -> bool {
-    // Sync even an empty batch if a write requests an fsync. A superseded or duplicate write changes nothing, but its
-    // acknowledgement still promises a durable record. The stored record may not have been synced yet.
-    if batch.is_empty() && durability == Durability::Os {
-        return true;
-    }
-    let done = if only_deletes { store.apply_deletes(batch, durability) } else { store.apply(batch, durability) };
-    let Err(error) = done else { return true };
-    let refused = refusal(&error);
-    for outcome in outcomes.iter_mut().filter(|o| o.is_stored()) {
-        *outcome = WriteOutcome::Refused(refused);
-    }
-    false
-}
-
 impl Slot {
-    fn open(ports: Ports<'_>, key: &[u8], first: usize, job: &WriteJob) -> Self {
+    fn open(ports: Ports<'_>, key: Bytes, first: usize, job: &WriteJob) -> Self {
         let copies = ports.digests.copies(job.key.keyspace);
-        let (meta, mut failed) = match ports.meta_cache.get(key) {
+        let (meta, mut failed) = match ports.meta_cache.get(&key) {
             Some(meta) => (meta, None),
-            None => match read(ports.store, key) {
+            None => match read(ports.store, &key) {
                 Ok(record) => {
                     let meta = RecordMeta::of(&record);
-                    ports.meta_cache.put(key, meta.clone());
+                    ports.meta_cache.put(&key, meta.clone());
                     (meta, None)
                 }
                 // With N = 1, no other owner can restore a damaged record. So a client's write overwrites the damaged
@@ -248,11 +245,13 @@ impl Slot {
             // Refuse writes to an unknown keyspace, because anti-entropy has no digests to track its records.
             failed = Some(Refused::UnknownKeyspace);
         }
-        let candidates = meta.rows.iter().map(|&row| Candidate { row, fresh: None }).collect();
+        let mut candidates = Vec::with_capacity(meta.rows.len() + 1);
+        candidates.extend(meta.rows.iter().map(|&row| Candidate { row, fresh: None }));
         let RecordMeta { rows: before, superseded, expires_s, .. } = meta;
-        let (policy, keyspace, jobs) = (job.policy, job.key.keyspace, Vec::new());
+        let (policy, keyspace, jobs) = (job.policy, job.key.keyspace, SmallVec::new());
         let (superseded_grew, changed, from_client, stored, receipts) = (false, false, false, None, Vec::new());
         Self {
+            key,
             policy,
             keyspace,
             first,
@@ -408,10 +407,8 @@ impl Slot {
         if self.from_client && versions.len() > 1 && bytes > SIBLING_BYTES_MAX {
             return Err(Refused::TooManySiblings);
         }
-        let mut record = Record::default();
-        versions.into_iter().for_each(|version| record.insert(version));
         self.candidates.clear();
-        Ok(Some(record.with_superseded(&self.superseded)))
+        Ok(Some(Record::of_all(versions).with_superseded(&self.superseded)))
     }
 
     /// Returns the record's surviving versions with their values. Reads missing values from the store.
@@ -424,7 +421,9 @@ impl Slot {
             let stored = || stored.iter().find(|v| v.dot == candidate.row.dot).cloned();
             candidate.fresh.clone().or_else(stored).ok_or(Refused::Store)
         };
-        self.candidates.iter().map(of).collect()
+        let mut versions = Vec::with_capacity(self.candidates.len());
+        self.candidates.iter().try_for_each(|candidate| of(candidate).map(|version| versions.push(version)))?;
+        Ok(versions)
     }
 
     /// Returns the metadata of the updated `record`. Appends the resulting changes of the anti-entropy digests to
@@ -455,13 +454,15 @@ impl Slot {
 fn resolve_conflicts(
     ports: Ports<'_>,
     jobs: &[WriteJob],
-    slots: &mut BTreeMap<Vec<u8>, Slot>,
+    slots: &mut [Slot],
     collector: &mut TrialCollector<'_>,
 ) -> MergeStats {
     let mut stats = MergeStats::default();
     let mut by_resolver: BTreeMap<ResolverHash, (Columns, Vec<&mut Slot>)> = BTreeMap::new();
-    for (key, slot) in slots.iter_mut().filter(|(_, slot)| slot.failed.is_none() && slot.candidates.len() > 1) {
+    let records = slots.len();
+    for slot in slots.iter_mut().filter(|slot| slot.failed.is_none() && slot.candidates.len() > 1) {
         if slot.policy.role == Role::WriteMerger {
+            let key = &slot.key.clone();
             stats.conflicts += 1;
             stats.unresolved += u64::from(!slot.resolve_by_value(ports, key, &jobs[slot.first].key, collector));
         }
@@ -469,9 +470,11 @@ fn resolve_conflicts(
             slot.limit_siblings();
             continue;
         }
-        let (columns, conflicts) = by_resolver.entry(slot.policy.resolver).or_default();
+        let (columns, conflicts) = by_resolver
+            .entry(slot.policy.resolver)
+            .or_insert_with(|| (Columns::with_capacity(records), Vec::with_capacity(records)));
         describe(slot.candidates.iter().map(|c| c.row), columns);
-        columns.keys.push(digest::key_hash(key));
+        columns.keys.push(digest::key_hash(&slot.key));
         conflicts.push(slot);
     }
     for (resolver, (columns, conflicts)) in by_resolver {
@@ -528,8 +531,9 @@ fn describe(rows: impl Iterator<Item = Row>, columns: &mut Columns) {
 /// only metadata then resolves any remaining conflict.
 #[must_use]
 pub fn merge(resolve: &dyn Resolve, policy: Policy, records: impl IntoIterator<Item = Record>) -> Record {
-    let mut merged = Record::default();
-    records.into_iter().for_each(|record| merged.merge(record));
+    let mut records = records.into_iter();
+    let mut merged = records.next().unwrap_or_default();
+    records.for_each(|record| merged.merge(record));
     if merged.versions().len() > 1 && policy.role == Role::Resolver {
         let mut columns = Columns::default();
         describe(merged.versions().iter().map(Row::of), &mut columns);

@@ -20,7 +20,10 @@ mod decide;
 mod run;
 
 pub use decide::decide;
-pub use merge::{MergeStats, SIBLINGS_MAX, merge, merge_writes, merge_writes_shadowed, resolved, siblings};
+pub use merge::{
+    Fsync, MergeStats, SIBLINGS_MAX, merge, merge_writes, merge_writes_shadowed, needs_fsync, resolved, siblings,
+    sync_writes,
+};
 pub use page::read_page;
 pub use ports::{MetaCache, Ports, ReadRecord};
 pub use read::{find, find_cached, refusal};

@@ -20,7 +20,7 @@
 mod tests;
 
 use crate::index::digest::{self, Contributions, Delta};
-use crate::index::metadata::RecordMeta;
+use crate::index::metadata::{RecordMeta, Rows};
 use crate::index::purgeable::PurgeEntries;
 use crate::model::id::{BUCKETS, Epoch, Key, KeyspaceId, PartitionId, Place};
 use crate::model::record::{DecodeError, Record};
@@ -110,7 +110,7 @@ fn unreadable(error: &StoreError, bucket: u16) -> ScrubOutcome {
 /// The result of decoding a stored record.
 enum Seen {
     /// The record's keyspace and the metadata of its versions.
-    Versions(KeyspaceId, Vec<crate::index::metadata::Row>),
+    Versions(KeyspaceId, Rows),
     /// The record is malformed or fails its checksum.
     Damaged,
     /// The record was written in a newer release's format, or its key can't be parsed. Scrub does not count the record

@@ -56,6 +56,7 @@ use std::time::{Duration, Instant};
 pub use storage::lock;
 use supervisor::{Notification, Supervisor};
 use tokio::net::TcpListener;
+use tokio::runtime::Builder;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
@@ -69,8 +70,6 @@ const OPERATORS_MAX: usize = 16;
 const EVENTS_MAX: usize = 4_096;
 /// The interval between progress messages in the log while startup reads or copies every record of the store.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// The number of threads that read the disk.
-const READERS: usize = 1;
 
 /// The cluster has permanently rejected this data directory, so a restart can't help.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -82,7 +81,16 @@ pub struct Expelled(String);
 /// # Errors
 /// Any error that keeps the node from starting or makes it stop, with a message for the operator. [`Expelled`] if a
 /// restart can't help.
-pub async fn run(config: Config, reload: Reload) -> anyhow::Result<()> {
+pub fn run(config: Config, reload: Reload) -> anyhow::Result<()> {
+    // The compiler generates the code of a future in the crate that polls it. With the runtime here, a change of the
+    // command line does not compile the node again.
+    let workers = config.node.threads().workers;
+    let mut builder = if workers == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
+    let runtime = builder.worker_threads(workers).thread_name("mks-worker").enable_all().build();
+    runtime.context("can't start the runtime")?.block_on(run_in_runtime(config, reload))
+}
+
+async fn run_in_runtime(config: Config, reload: Reload) -> anyhow::Result<()> {
     // Raise the limit of open files before the store opens its files.
     let files = net::files_max();
     tracing::debug!(files, "limit of open files");
@@ -337,7 +345,7 @@ impl Booted {
             node,
             me,
             resolve: Arc::clone(&self.basics.sandbox) as _,
-            disk: Disk::start(&disk, READERS).context("can't start the disk threads")?,
+            disk: Disk::start(&disk, self.config.node.threads()).context("can't start the disk threads")?,
             digests,
             shadows: Arc::clone(self.basics.plugins.shadows()),
             links: LinkParts {

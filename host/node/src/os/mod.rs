@@ -4,3 +4,4 @@ pub mod clock;
 pub(crate) mod priority;
 pub mod memory;
 pub mod lifecycle;
+pub mod threads;

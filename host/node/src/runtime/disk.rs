@@ -2,6 +2,7 @@
 //!
 //! - The writer thread merges all queued writes with the stored records ([`replica::merge_writes`]), and commits them
 //!   with at most one fsync. There is only one writer, so merges of a key never race.
+//! - On a machine with many cores, the sync thread does that fsync, while the writer merges the next group.
 //! - The reader threads serve the reads that clients wait for.
 //! - The background thread reads at a low priority, for anti-entropy, scrubs and scans.
 //! - The plugin thread calls plugins for reads: it queries CRDTs and merges siblings.
@@ -13,12 +14,14 @@ mod parts;
 mod readers;
 mod scheduler;
 mod shares;
+mod syncer;
 mod writer;
 
 pub use digests::SharedDigests;
 pub use meta_cache::{MetaCacheUsage, SharedMetaCache};
 pub use parts::DiskParts;
 
+use crate::os::threads::Threads;
 use crate::runtime::event::Event;
 use mks_logic::port::Store;
 use mks_logic::protocol::job::{Done, Job, Outcome, Queue, ReadJob};
@@ -30,6 +33,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
+use syncer::sync_commits;
 use writer::write_jobs;
 
 /// The job queues of the disk threads. The queues need no bound, because the node's state machine limits its
@@ -42,6 +46,8 @@ pub struct Disk {
     store: Arc<dyn Store>,
     meta_cache: Arc<dyn MetaCache>,
     partition_bits: u8,
+    /// A reused buffer for the storage key of a read.
+    engine_key: Vec<u8>,
     /// Jobs for the writer thread that are buffered until the next [`Disk::dispatch`].
     pending_writes: Vec<Job>,
     /// Single-key reads that are buffered until the next [`Disk::dispatch`].
@@ -64,16 +70,21 @@ fn spawn(name: &str, parts: &DiskParts, work: impl FnOnce(&DiskParts) + Send + '
 }
 
 impl Disk {
-    /// Starts the writer thread, `readers` reader threads, the background thread and the plugin thread.
+    /// Starts the disk threads that `plan` asks for.
     ///
     /// # Errors
     /// If the operating system can't create a thread.
-    pub fn start(parts: &DiskParts, readers: usize) -> io::Result<Self> {
+    pub fn start(parts: &DiskParts, plan: Threads) -> io::Result<Self> {
         let (writes, write_queue) = channel();
         let (reads, read_queue) = channel();
-        let mut threads = vec![spawn("mks-writer", parts, move |parts| write_jobs(parts, &write_queue))?];
+        let (syncer, sync_queue) = plan.syncs_apart.then(channel).unzip();
+        let mut threads =
+            vec![spawn("mks-writer", parts, move |parts| write_jobs(parts, &write_queue, syncer.as_ref()))?];
+        if let Some(queue) = sync_queue {
+            threads.push(spawn("mks-syncer", parts, move |parts| sync_commits(parts, &queue))?);
+        }
         let read_queue = Arc::new(Mutex::new(read_queue));
-        for i in 0..readers.max(1) {
+        for i in 0..plan.readers {
             let queue = Arc::clone(&read_queue);
             threads.push(spawn(&format!("mks-reader-{i}"), parts, move |parts| run_read_jobs(parts, &queue))?);
         }
@@ -86,6 +97,7 @@ impl Disk {
             store: Arc::clone(&parts.store),
             meta_cache,
             partition_bits,
+            engine_key: Vec::new(),
             pending_writes,
             pending_reads,
             writes,
@@ -99,10 +111,12 @@ impl Disk {
     /// Queues a disk job. If the job reads a key and the cache has the answer, returns the result at once instead.
     #[must_use]
     pub fn submit(&mut self, job: Job) -> Option<Done> {
-        if let Job::Read(ReadJob { key, want, .. }) = &job
-            && let Some(outcome) = replica::find_cached(&*self.meta_cache, &key.engine_key(self.partition_bits), *want)
-        {
-            return Some(job.done(Outcome::Found(outcome)));
+        if let Job::Read(ReadJob { key, want, .. }) = &job {
+            self.engine_key.clear();
+            key.append_engine_key(self.partition_bits, &mut self.engine_key);
+            if let Some(outcome) = replica::find_cached(&*self.meta_cache, &self.engine_key, *want) {
+                return Some(job.done(Outcome::Found(outcome)));
+            }
         }
         // A send fails only if the receiving thread has exited, and in that case the node is stopping.
         match job.queue() {
@@ -129,7 +143,9 @@ impl Disk {
     /// Sends the buffered jobs to the writer thread and the reader threads.
     pub fn dispatch(&mut self) {
         if !self.pending_writes.is_empty() {
-            drop(self.writes.send(mem::take(&mut self.pending_writes)));
+            // The next batch is probably as large as this one.
+            let next = Vec::with_capacity(self.pending_writes.len());
+            drop(self.writes.send(mem::replace(&mut self.pending_writes, next)));
         }
         while !self.pending_reads.is_empty() {
             let rest = self.pending_reads.split_off(self.pending_reads.len().min(DISPATCH_READS_MAX));

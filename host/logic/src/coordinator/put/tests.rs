@@ -10,7 +10,7 @@ fn op(needed: u8) -> WriteOp {
 }
 
 fn three() -> ReplicaSet {
-    ReplicaSet { owners: [1, 2, 3].map(NodeId).to_vec(), needed: [2; 2], ordering: [2; 2], ..ReplicaSet::default() }
+    ReplicaSet { owners: (1..=3).map(NodeId).collect(), needed: [2; 2], ordering: [2; 2], ..ReplicaSet::default() }
 }
 
 fn op_for(replicas: ReplicaSet) -> WriteOp {
@@ -147,7 +147,7 @@ fn moving() -> ReplicaSet {
 fn a_write_to_a_moving_partition_needs_quorums_of_old_and_new_owners() {
     let ack = |op: &mut WriteOp, node| op.answered(NodeId(node), &WriteOutcome::Stored);
     let mut op = op_for(moving());
-    assert_eq!(op.owners, [1, 2, 3, 4].map(NodeId));
+    assert_eq!(op.owners[..], [1, 2, 3, 4].map(NodeId));
     assert_eq!((ack(&mut op, 1), ack(&mut op, 3)), (Next::Wait, Next::Wait), "only one new owner has it");
     assert!(matches!(ack(&mut op, 4), Next::Done(Ok(Answer::Written { acks: 3, .. }))));
     let mut both = op_for(moving());

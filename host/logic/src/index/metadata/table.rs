@@ -73,7 +73,7 @@ impl Single {
             superseded: 0,
         };
         let (digest, expires_s) = (self.record_digest, self.expires_s);
-        RecordMeta { rows: alloc::vec![row], digest, expires_s, ..RecordMeta::default() }
+        RecordMeta { rows: [row].into(), digest, expires_s, ..RecordMeta::default() }
     }
 }
 
@@ -93,7 +93,7 @@ impl Packed {
         match self {
             Self::Single(_) => META_BYTES,
             Self::Other(meta) => {
-                let rows = meta.rows.capacity() * size_of::<Row>();
+                let rows = if meta.rows.spilled() { meta.rows.capacity() * size_of::<Row>() } else { 0 };
                 META_BYTES + size_of::<RecordMeta>() + rows + size_of_val(meta.superseded.spans())
             }
         }
@@ -297,7 +297,7 @@ mod tests {
         let dot = Dot { node: NodeId(1), incarnation: Incarnation(1), counter: digest };
         let row =
             Row { dot, written: Hlc(digest), epoch: Epoch(1), digest, size: 100, tombstone: false, superseded: 0 };
-        RecordMeta { expires_s: 7, rows: vec![row], digest, ..RecordMeta::default() }
+        RecordMeta { expires_s: 7, rows: [row].into(), digest, ..RecordMeta::default() }
     }
 
     /// Generates metadata of all shapes, with numbers at the limits of the packed fields.
@@ -312,7 +312,7 @@ mod tests {
         (prop::collection::vec(row, 0..3), prop::bool::weighted(0.2), any::<u64>()).prop_map(
             |(rows, superseded, digest)| {
                 let superseded = rows.iter().filter(|_| superseded).map(|row| row.dot).collect();
-                RecordMeta { rows, superseded, digest, expires_s: digest as u32 }
+                RecordMeta { rows: rows.into(), superseded, digest, expires_s: digest as u32 }
             },
         )
     }

@@ -55,7 +55,7 @@ impl Node {
         // Skip owners whose release has no range reads. The remaining owners suffice for the quorum.
         owners.sort_by_key(|owner| old.contains(owner));
         let (spread, _) = self.spread(&owners, &[], quorum.1)?;
-        let op = ListOp::new(listing, owners, (needed, spread), policy).with_quorum(quorum.0).without(&old);
+        let op = ListOp::new(listing, owners.into_vec(), (needed, spread), policy).with_quorum(quorum.0).without(&old);
         Ok(op.within(self.limits.page_bytes_max, self.limits.page_records_max))
     }
 

@@ -6,7 +6,7 @@ use crate::model::time::Hlc;
 use crate::node::{Client, Kind, Node, Op, Step, Waiter};
 use crate::protocol::error::OpError;
 use crate::protocol::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
-use alloc::vec::Vec;
+use smallvec::SmallVec;
 
 /// The interval between retries of a read with a session token. The read is retried while the owners return only
 /// versions older than the one that the session has seen.
@@ -58,7 +58,7 @@ impl Node {
 
     pub(crate) fn begin_read(&mut self, step: &mut Step<'_>, op: Op) {
         let Kind::Read(read) = &op.kind else { return };
-        let (key, asks): (Key, Vec<_>) = (read.key.clone(), read.unanswered().collect());
+        let (key, asks): (Key, SmallVec<[_; 4]>) = (read.key.clone(), read.unanswered().collect());
         let is_repeated = read.timestamp_min() > Hlc::ZERO && read.begun().0 < step.now.mono_us;
         let hedge_after_us = if is_repeated { RETRY_INTERVAL_US } else { self.hedge_after_us() };
         let tag = self.next_tag();

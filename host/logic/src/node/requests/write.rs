@@ -3,7 +3,7 @@
 //! [`WriteOp`] counts the acknowledgements. This module connects it to the node's clock, store and peers.
 
 use super::dedup::DedupResult;
-use crate::cluster::{Keyspace, PURGE_LEVEL};
+use crate::cluster::{Keyspace, Nodes, PURGE_LEVEL};
 use crate::coordinator::put::{self, ReplicaSet, WriteOp};
 use crate::coordinator::retry::{Seen, WriteIdentity, fingerprint};
 use crate::index::receipt::ReceiptId;
@@ -23,6 +23,7 @@ use alloc::boxed::Box;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::iter::repeat_n;
 
 /// The change that a client's write makes to its key.
 pub(crate) enum Update {
@@ -250,15 +251,12 @@ impl Node {
         // After the client has its reply, send the write as a repair, so that owners with a newer version don't refuse
         // it. That refusal only serves to order a write after those already acknowledged.
         let fresh = *waiter != Waiter::Replied;
-        let new_write = || {
-            let plain = OwnerWrite::plain(op.key.clone(), op.version.clone(), op.superseded.clone(), fresh, durability);
-            OwnerWrite { apply: op.apply.clone(), receipt: op.receipt.map(|(id, _)| id), ordered, ..plain }
-        };
-        let wanted = |o: &NodeId| only.is_none_or(|only| only == *o);
-        let jobs: Vec<_> = op.unanswered().filter(wanted).map(|owner| (owner, new_write())).collect();
+        let plain = OwnerWrite::plain(op.key.clone(), op.version.clone(), op.superseded.clone(), fresh, durability);
+        let write = OwnerWrite { apply: op.apply.clone(), receipt: op.receipt.map(|(id, _)| id), ordered, ..plain };
+        let owners: Nodes = op.unanswered().filter(|owner| only.is_none_or(|only| only == *owner)).collect();
         let mut refused = false;
-        for (owner, write) in jobs {
-            if owner == self.me && self.store_refuses(self.place_of(&write.key)) {
+        for (write, owner) in repeat_n(write, owners.len()).zip(owners) {
+            if owner == self.me && busy {
                 refused = true;
             } else if owner == self.me {
                 self.write_local(step, JobFor::Own(tag), write, policy);

@@ -14,7 +14,7 @@ use crate::testing::{PARTITION_BITS, formed, key};
 fn non_owner() -> (Solo, NodeId, Request) {
     let state = formed(2, (1, 1, 1));
     let owners = |key: &crate::model::id::Key| state.owners_of(key.place(PARTITION_BITS).partition, key.keyspace).all();
-    let key = (0..).map(|number| key(&number.to_string())).find(|key| owners(key) == [NodeId(2)]).unwrap();
+    let key = (0..).map(|number| key(&number.to_string())).find(|key| owners(key)[..] == [NodeId(2)]).unwrap();
     (Solo::member(1, &state), NodeId(2), Request::new(Operation::Get { key }))
 }
 

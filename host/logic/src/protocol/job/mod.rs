@@ -26,7 +26,6 @@ use crate::model::time::Hlc;
 use crate::protocol::exchange::Found;
 use crate::protocol::message::{PageOutcome, ReadOutcome, Refused, WriteOutcome};
 use alloc::boxed::Box;
-use alloc::vec::Vec;
 
 /// Identifies a disk job within one process. A later job has a greater id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -98,16 +97,15 @@ pub enum Outcome {
     Packed(Box<PackOutcome>),
 }
 
-/// A finished disk job, with its outcome and the keys that the job changed. [`Job::done`] is the only constructor, and
-/// always fills in those keys.
+/// A finished disk job, with its outcome and the key that the job changed. [`Job::done`] is the only constructor, and
+/// always fills in that key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Done {
     pub job: JobId,
     pub outcome: Outcome,
-    /// The keys whose visible state this disk operation may have changed. The node notifies the clients that watch
-    /// them.
-    pub changed: Vec<Key>,
+    /// The key whose visible state this disk operation may have changed. The node notifies the clients that watch it.
+    pub changed: Option<Key>,
     /// A key whose stored record failed its checksum during this disk operation. The node restores the record from
     /// other owners.
     pub damaged: Option<Key>,
@@ -156,7 +154,7 @@ impl Job {
     }
 
     /// Builds the completion event that the node's state machine receives for this disk job. Besides `outcome`, the
-    /// event lists the keys that the job changed or found corrupt.
+    /// event names the key that the job changed or found corrupt.
     #[must_use]
     pub fn done(self, outcome: Outcome) -> Done {
         let job = self.id();
@@ -166,36 +164,36 @@ impl Job {
             }
             _ => None,
         };
-        let changed = self.changed_keys(&outcome);
+        let changed = self.changed_key(&outcome);
         Done { job, outcome, changed, damaged }
     }
 
-    /// Returns the keys whose values this disk operation may have changed. The `match` lists every kind of `Job`, so
+    /// Returns the key whose value this disk operation may have changed. The `match` lists every kind of `Job`, so
     /// that the compiler flags a new kind.
-    fn changed_keys(self, outcome: &Outcome) -> Vec<Key> {
+    fn changed_key(self, outcome: &Outcome) -> Option<Key> {
         match self {
             Self::Write(job) => {
                 // Report the key as changed even if the write failed. Despite a store error, readers may see the write.
                 let is_stored = matches!(outcome, Outcome::Written(written) if written.is_stored());
-                (is_stored || outcome.refusal().is_some()).then_some(job.key).into_iter().collect()
+                (is_stored || outcome.refusal().is_some()).then_some(job.key)
             }
             Self::Scrub(job) => match job.work {
-                ScrubWork::Restore { key, .. } => alloc::vec![key],
-                ScrubWork::Scan { .. } | ScrubWork::Check { .. } | ScrubWork::Trust { .. } => Vec::new(),
+                ScrubWork::Restore { key, .. } => Some(key),
+                ScrubWork::Scan { .. } | ScrubWork::Check { .. } | ScrubWork::Trust { .. } => None,
             },
             Self::Move(job) => match job.work {
                 // Report no changed keys when deleting the data of a dropped partition or keyspace. Clients' watches on
                 // those keys have already ended.
-                MoveWork::Drop { .. } | MoveWork::Sweep { .. } => Vec::new(),
-                MoveWork::Flush | MoveWork::Survey | MoveWork::CheckSpace => Vec::new(),
+                MoveWork::Drop { .. } | MoveWork::Sweep { .. } => None,
+                MoveWork::Flush | MoveWork::Survey | MoveWork::CheckSpace => None,
             },
             Self::Gc(job) => match job.work {
                 // Purging a tombstone changes nothing for readers: the key is absent before and after.
-                GcWork::Purge(_) => Vec::new(),
-                GcWork::Watermarks | GcWork::Drain { .. } | GcWork::Flush | GcWork::Receipts { .. } => Vec::new(),
+                GcWork::Purge(_) => None,
+                GcWork::Watermarks | GcWork::Drain { .. } | GcWork::Flush | GcWork::Receipts { .. } => None,
             },
-            Self::Read(_) | Self::List(_) | Self::Plugin(_) | Self::Hint(_) | Self::Compare(_) => Vec::new(),
-            Self::Bound(_) | Self::Decide(_) | Self::Pack(_) => Vec::new(),
+            Self::Read(_) | Self::List(_) | Self::Plugin(_) | Self::Hint(_) | Self::Compare(_) => None,
+            Self::Bound(_) | Self::Decide(_) | Self::Pack(_) => None,
         }
     }
 }
@@ -241,11 +239,11 @@ mod tests {
     fn a_job_reports_its_key_as_changed_unless_it_is_certainly_unchanged() {
         let write = || Job::Write(job(&key("k"), version(1, 1, Hlc(1), Some("v"))));
         let changed = |outcome| write().done(Outcome::Written(outcome)).changed;
-        assert_eq!(changed(WriteOutcome::Stored), [key("k")]);
-        assert_eq!(changed(WriteOutcome::Refused(Refused::Store)), [key("k")]);
-        assert_eq!(changed(WriteOutcome::StaleTimestamp { latest: Hlc(2) }), []);
+        assert_eq!(changed(WriteOutcome::Stored), Some(key("k")));
+        assert_eq!(changed(WriteOutcome::Refused(Refused::Store)), Some(key("k")));
+        assert_eq!(changed(WriteOutcome::StaleTimestamp { latest: Hlc(2) }), None);
         let work = ScrubWork::Restore { key: key("k"), record: Record::default() };
         let restored = Job::Scrub(ScrubJob { job: JobId(1), work }).done(Outcome::Scrubbed(ScrubOutcome::Restored));
-        assert_eq!(restored.changed, [key("k")]);
+        assert_eq!(restored.changed, Some(key("k")));
     }
 }

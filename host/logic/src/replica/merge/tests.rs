@@ -8,7 +8,7 @@ use crate::index::digest::{Age, Range};
 use crate::model::id::Epoch;
 use crate::model::time::Hlc;
 use crate::model::version::Version;
-use crate::port::StoreError;
+use crate::port::{Durability, Store as _, StoreError};
 use crate::testing::{ALONE, Disk, FIRST, FIRST_PLUGIN, FakeResolver, formed, job, key, version};
 use proptest::prelude::*;
 

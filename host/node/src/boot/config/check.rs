@@ -57,7 +57,8 @@ impl Config {
             out.push((&["node.data_dir"], "is missing; set the data directory of this node (--data-dir PATH)".into()));
         }
         in_range(out, &["node.weight"], node.weight.into(), 1, 10_000);
-        in_range(out, &["node.workers"], node.workers as u64, 1, 256);
+        in_range(out, &["node.workers"], node.workers as u64, 0, 256);
+        in_range(out, &["node.cores"], node.cores as u64, 0, 4_096);
         in_range(out, &["node.drain_ms"], node.drain_ms, 0, 600_000);
         if node.zone.len() > 64 {
             out.push((&["node.zone"], format!("is {} bytes, the longest is 64", node.zone.len())));

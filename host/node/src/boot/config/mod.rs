@@ -20,6 +20,7 @@ pub use secret::{ClusterKey, KeyError, read_key};
 pub use source::{ConfigError, Flag, Problem, RENAMED, Sources};
 
 use crate::format::size;
+use crate::os::threads::Threads;
 use crate::security::settings::{Audit, Policy, Tls};
 use mks_logic::cluster::Addresses;
 use mks_logic::cluster::gossip::GossipSettings;
@@ -106,8 +107,9 @@ pub struct Node {
     pub zone: String,
     /// The node's share of the data, relative to other nodes. The default is 100.
     pub weight: u32,
-    /// The number of threads that serve requests. A single thread is fastest if several nodes share few cores (see
-    /// "Threads" in docs/design/architecture.md).
+    /// The number of cores for which the node plans its threads. Zero: those that the process may use.
+    pub cores: usize,
+    /// The number of threads that serve requests. Zero derives it from `cores`.
     pub workers: usize,
     /// The limit of the process's resident memory. Zero derives it from the container's limit. See
     /// [`crate::os::memory`].
@@ -119,6 +121,14 @@ pub struct Node {
     pub test_clock_offset_ms: i64,
 }
 
+impl Node {
+    /// The threads that these settings give on this machine.
+    #[must_use]
+    pub fn threads(&self) -> Threads {
+        Threads::new(self.cores, self.workers)
+    }
+}
+
 impl Default for Node {
     fn default() -> Self {
         Self {
@@ -126,7 +136,8 @@ impl Default for Node {
             data_dir: PathBuf::new(),
             zone: String::new(),
             weight: 100,
-            workers: 1,
+            cores: 0,
+            workers: 0,
             memory_bytes_max: 0,
             drain_ms: 0,
             test_clock_offset_ms: 0,

@@ -46,7 +46,8 @@ impl Conflicts {
         resolvers: impl Iterator<Item = (KeyspaceId, ResolverHash)>,
     ) {
         let (all, now) = (self.lock(), Instant::now());
-        for (keyspace, active) in resolvers {
+        let mut previous = None;
+        for (keyspace, active) in resolvers.filter(|resolver| previous.replace(resolver.0) != Some(resolver.0)) {
             let is_due = all.get(&keyspace).is_none_or(|latest| now >= latest.taken + PERIOD);
             if is_due && !settings.get(&keyspace).is_some_and(|shadow| shadow.runs) {
                 Arc::make_mut(settings).insert(keyspace, Shadow { active, candidate: active, runs: true });

@@ -117,6 +117,9 @@ impl WriteScheduler {
     /// After a group commit, updates each keyspace's estimated plugin time per write, and pauses the slow keyspaces.
     /// `took` holds each plugin's run time in that commit.
     pub(super) fn committed(&mut self, now: Instant, writes: &[(KeyspaceId, ResolverHash)], took: &Costs) {
+        if self.queues.is_empty() && took.values().all(|took| *took < SLOW_THRESHOLD) {
+            return;
+        }
         let mut per_plugin: BTreeMap<ResolverHash, u32> = BTreeMap::new();
         let mut per_keyspace: BTreeMap<(KeyspaceId, ResolverHash), u32> = BTreeMap::new();
         for write in writes {

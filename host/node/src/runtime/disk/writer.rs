@@ -3,6 +3,7 @@
 use super::parts::{DiskParts, total_if_doubled};
 use super::scheduler::{Costs, WriteScheduler};
 use super::shares;
+use super::syncer::Committed;
 use bytes::Bytes;
 use mks_logic::index::digest::key_hash;
 use mks_logic::model::id::Dot;
@@ -12,11 +13,11 @@ use mks_logic::port::{
     Columns, DataTypes, Merged, NewState, Resolve, ResolveError, ResolverHash, Role, Siblings, TypeError, Verdict,
 };
 use mks_logic::protocol::job::{HintJob, HintWork, Job, Outcome, WriteJob};
-use mks_logic::replica::{self, Ports, hint};
+use mks_logic::replica::{self, Fsync, Ports, hint};
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 use std::sync::atomic::AtomicU64;
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -34,8 +35,8 @@ const MAINTENANCE_PAUSE_FACTOR: u32 = 3;
 /// The number of siblings that were kept because a resolver failed, since the start of the process.
 static UNRESOLVED: AtomicU64 = AtomicU64::new(0);
 
-/// The main loop of the writer thread. Runs until the node stops.
-pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>) {
+/// The main loop of the writer thread. Runs until the node stops. Without a `syncer`, it waits for each fsync itself.
+pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>, syncer: Option<&Sender<Committed>>) {
     let timer = PluginTimer::new(parts);
     let (mut waiting, mut scheduler, mut arrived) = (VecDeque::new(), WriteScheduler::default(), 0);
     let (mut maintenance, mut paused_until) = (VecDeque::new(), Instant::now());
@@ -59,7 +60,7 @@ pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>) {
         }
         waiting.extend(queue.try_iter().flatten());
         let (mut jobs, mut bytes) = (0, 0);
-        let (mut writes, mut hints) = (Vec::new(), Vec::new());
+        let (mut writes, mut hints) = (Vec::with_capacity(waiting.len().min(GROUP_JOBS_MAX)), Vec::new());
         while jobs < GROUP_JOBS_MAX && bytes < GROUP_BYTES_MAX {
             let Some(work) = waiting.pop_front() else { break };
             (jobs, arrived) = (jobs + 1, arrived + 1);
@@ -73,7 +74,7 @@ pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>) {
         writes.extend(scheduler.due(Instant::now()));
         // Commit writes before hints. Clients wait for every write, but they wait for a hint only in a sloppy quorum.
         let clients_write = writes.iter().any(|job| job.fresh);
-        if !(commit(parts, &timer, &mut scheduler, writes) && commit_hints(parts, hints)) {
+        if !(commit((parts, syncer), &timer, &mut scheduler, writes) && commit_hints(parts, hints)) {
             return;
         }
         let begun = Instant::now();
@@ -128,16 +129,22 @@ fn rewritten_bytes(parts: &DiskParts, work: &Job) -> usize {
     known.map_or(0, |known| known.rows.iter().map(|row| row.size as usize).sum())
 }
 
-/// Commits a group of writes and sends their results to the event loop. Returns false if the node is stopping or the
-/// store has failed permanently.
-fn commit(parts: &DiskParts, timer: &PluginTimer<'_>, scheduler: &mut WriteScheduler, group: Vec<WriteJob>) -> bool {
+/// Commits a group of writes and passes on their results. Returns false if the node is stopping or the store has failed
+/// permanently.
+fn commit(
+    (parts, syncer): (&DiskParts, Option<&Sender<Committed>>),
+    timer: &PluginTimer<'_>,
+    scheduler: &mut WriteScheduler,
+    group: Vec<WriteJob>,
+) -> bool {
     if group.is_empty() {
         return true;
     }
     let ports = Ports { resolve: timer, types: timer, ..parts.ports() };
     let resolved = group.iter().filter(|job| job.policy.role != Role::DataType);
     let shadows = parts.shadows.settings(resolved.map(|job| (job.key.keyspace, job.policy.resolver)));
-    let (outcomes, stats, trials) = replica::merge_writes_shadowed(ports, &group, &shadows);
+    // Even without a sync thread the fsync comes last, so that the indexes are updated while the CPU caches have them.
+    let (outcomes, stats, trials) = replica::merge_writes_shadowed(ports, &group, &shadows, Fsync::Later);
     let plugins: Vec<_> = group.iter().map(|job| (job.key.keyspace, job.policy.resolver)).collect();
     let (took, conflicts) = timer.take();
     scheduler.committed(Instant::now(), &plugins, &took);
@@ -153,8 +160,12 @@ fn commit(parts: &DiskParts, timer: &PluginTimer<'_>, scheduler: &mut WriteSched
     if let Some(siblings_kept) = total_if_doubled(&UNRESOLVED, stats.unresolved) {
         tracing::warn!(siblings_kept, "a resolver failed: all versions were kept, and reads return them as siblings");
     }
-    let done = |(job, outcome)| Job::Write(job).done(Outcome::Written(outcome));
-    let keep_running = parts.report(group.into_iter().zip(outcomes).map(done).collect());
+    let committed = Committed { jobs: group, outcomes };
+    let keep_running = match syncer {
+        _ if !replica::needs_fsync(&committed.jobs, &committed.outcomes) => committed.report(parts),
+        Some(syncer) => syncer.send(committed).is_ok(),
+        None => committed.sync_and_report(parts),
+    };
     parts.shadows.offer(trials);
     keep_running
 }

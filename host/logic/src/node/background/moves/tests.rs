@@ -67,7 +67,7 @@ fn grown() -> TestCluster {
 }
 
 fn owners(cluster: &TestCluster, key: &Key) -> Vec<NodeId> {
-    cluster.state.owners_of(key.place(PARTITION_BITS).partition, key.keyspace).all()
+    cluster.state.owners_of(key.place(PARTITION_BITS).partition, key.keyspace).all().into_vec()
 }
 
 /// The nodes that store a record of `key`.

@@ -12,7 +12,7 @@ fn shadows() -> Shadows {
 }
 
 fn collect_trials(disk: &Disk, rules: FakeResolver, shadows: &Shadows, jobs: &[WriteJob]) -> Vec<Trial> {
-    merge_writes_shadowed(disk.ports(&rules), jobs, shadows).2
+    merge_writes_shadowed(disk.ports(&rules), jobs, shadows, Fsync::Now).2
 }
 
 fn run(trials: &[Trial], rules: FakeResolver) -> Findings {
@@ -43,7 +43,8 @@ proptest! {
             one.fail(error.clone());
             other.fail(error.clone());
             let alone = merge_writes(one.ports(&FakeResolver::Work), group);
-            let (outcomes, stats, trials) = merge_writes_shadowed(other.ports(&FakeResolver::Work), group, &shadows());
+            let ports = other.ports(&FakeResolver::Work);
+            let (outcomes, stats, trials) = merge_writes_shadowed(ports, group, &shadows(), Fsync::Now);
             prop_assert_eq!(alone, (outcomes, stats));
             prop_assert!(trials.is_empty() || error.is_none(), "a failed commit yields no trials");
             for trial in trials {

@@ -126,7 +126,7 @@ fn a_shadow_resolver_receives_conflicts_with_their_values() {
     let disk = Disk::default();
     let shadows = [(WORDS, Shadow { active: WORDS_PLUGIN, candidate: UNION_PLUGIN, runs: true })].into();
     let jobs = [words(1, 5, Some("a")), words(2, 6, Some("b"))];
-    let (.., trials) = merge_writes_shadowed(disk.ports(&FakeResolver::Work), &jobs, &shadows);
+    let (.., trials) = merge_writes_shadowed(disk.ports(&FakeResolver::Work), &jobs, &shadows, Fsync::Now);
     let [trial] = &trials[..] else { panic!("{trials:?}") };
     let Findings { conflicts, differs, samples, .. } = trial.run(&FakeResolver::Work, &Tallies);
     assert_eq!((conflicts, differs), (1, 1));
