@@ -3,6 +3,10 @@
 //! The loop receives client requests, peer messages, disk results and timer ticks in batches, and passes each to the
 //! logic as an [`Input`]. It then executes the [`Effect`]s that the logic returns, such as sending a message or queuing
 //! a disk job. The loop never blocks on a disk, a socket or a lock.
+//!
+//! A system call or the wake-up of a thread costs more than a request does in the logic. So the loop holds back disk
+//! jobs, messages and replies while further input is ready, and then passes them on in batches. It never waits for a
+//! timer to fill a batch.
 
 use crate::cluster::gossip::{AddressBook, GossipReceiver, GossipSender};
 use crate::cluster::plugins::Shadows;
@@ -34,6 +38,13 @@ use tokio::time::{Instant, MissedTickBehavior, Sleep, interval, sleep_until};
 const EVENT_BATCH_MAX: usize = 64;
 /// The most client requests that one iteration of the event loop handles.
 const CALL_BATCH_MAX: usize = 256;
+/// The loop looks for further input at most this many times before it passes on its output.
+const GATHER_ROUNDS_MAX: usize = 4;
+/// The loop passes on its output after this many looks that found no input. A request takes two turns of the runtime
+/// from its socket to the loop.
+const GATHER_MISSES_MAX: usize = 2;
+/// The loop passes on its output as soon as that has this many disk jobs, messages and replies.
+const GATHER_OUTPUT_MAX: usize = 256;
 /// How often the members' gossip addresses are resolved again.
 const LOOKUP_PERIOD: Duration = Duration::from_secs(30);
 /// How often the event loop publishes its [`NodeView`] and updates the metrics.
@@ -118,6 +129,8 @@ struct EventLoop {
     /// The number of tickets issued so far. A ticket is the id that matches a reply to its client request.
     tickets: u64,
     waiting: BTreeMap<Ticket, PendingRequest>,
+    /// The replies to single requests that wait for [`Self::flush`].
+    replies: Vec<(Waiter, Reply)>,
     links: BTreeMap<NodeId, Link>,
     /// The feature level that each peer supports, according to its latest frame.
     levels: BTreeMap<NodeId, u32>,
@@ -144,6 +157,7 @@ pub async fn run(parts: EventLoopParts, mut stop: watch::Receiver<bool>) -> Exit
         cache_hits: VecDeque::new(),
         tickets: 0,
         waiting: BTreeMap::new(),
+        replies: Vec::new(),
         links: BTreeMap::new(),
         levels: BTreeMap::new(),
         addresses: AddressBook::new(parts.gossip.is_ipv6(), LOOKUP_PERIOD),
@@ -176,7 +190,10 @@ impl EventLoop {
         view.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut wake = std::pin::pin!(sleep_until(Instant::now()));
         loop {
-            self.parts.disk.dispatch();
+            self.flush();
+            if let Some(ended) = self.exit.take() {
+                return ended;
+            }
             self.arm_timer(wake.as_mut());
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => return ExitReason::Stopped,
@@ -205,10 +222,41 @@ impl EventLoop {
                 () = wake.as_mut() => self.step(Input::Tick),
                 _ = view.tick() => self.publish(),
             }
-            if let Some(ended) = self.exit.take() {
-                return ended;
+            self.gather().await;
+        }
+    }
+
+    /// Lets the other tasks read their sockets, and handles the input that they deliver.
+    async fn gather(&mut self) {
+        let mut misses = 0;
+        for _ in 0..GATHER_ROUNDS_MAX {
+            if misses == GATHER_MISSES_MAX || !(1..GATHER_OUTPUT_MAX).contains(&self.held_back()) {
+                return;
+            }
+            tokio::task::yield_now().await;
+            let (events, calls) = (self.parts.events.len(), self.parts.calls.len());
+            misses += usize::from(events + calls == 0);
+            for _ in 0..events.min(EVENT_BATCH_MAX) {
+                let Ok(event) = self.parts.events.try_recv() else { break };
+                self.event(event);
+            }
+            let since = Instant::now();
+            for _ in 0..calls.min(CALL_BATCH_MAX) {
+                let Ok(call) = self.parts.calls.try_recv() else { break };
+                self.call(call, since);
             }
         }
+    }
+
+    /// The number of disk jobs, messages and replies that wait for [`Self::flush`].
+    fn held_back(&self) -> usize {
+        self.parts.disk.buffered() + self.replies.len() + self.links.values().map(Link::buffered).sum::<usize>()
+    }
+
+    fn flush(&mut self) {
+        self.parts.disk.dispatch();
+        self.links.values_mut().for_each(Link::flush);
+        self.replies.drain(..).for_each(|(waiter, reply)| waiter.answer(reply));
     }
 
     /// Sets the timer to the time at which the state machine next needs a tick. An early tick is harmless, so a pending
@@ -307,7 +355,7 @@ impl EventLoop {
         let trace = self.traced.as_mut().and_then(|traced| traced.effect(&effect));
         match effect {
             Effect::Send { to, message } => {
-                if self.links.get(&to).is_some_and(|link| !link.send(message, trace)) {
+                if self.links.get_mut(&to).is_some_and(|link| !link.send(message, trace)) {
                     self.parts.metrics.peer_dropped();
                 }
             }
@@ -330,7 +378,11 @@ impl EventLoop {
             if let Some(kind) = kind {
                 self.parts.metrics.reply(kind, &reply, since.elapsed().as_micros() as u64);
             }
-            waiter.answer(reply);
+            match waiter {
+                Waiter::One(_) => self.replies.push((waiter, reply)),
+                // A session charges each reply to its memory limit, and must do so before more requests are admitted.
+                Waiter::Session { .. } => waiter.answer(reply),
+            }
         }
     }
 

@@ -52,6 +52,8 @@ pub struct LinkParts {
 #[derive(Debug)]
 pub struct Link {
     address: String,
+    /// The messages that wait for [`Link::flush`]. `load` includes them.
+    buffered: Vec<Queued>,
     outbox: mpsc::UnboundedSender<Queued>,
     load: Arc<Load>,
     bytes_max: usize,
@@ -81,7 +83,7 @@ impl Link {
         let (outbox, queue) = mpsc::unbounded_channel();
         let (load, bytes_max) = (Arc::new(Load::default()), parts.outbox_bytes_max);
         let task = tokio::spawn(stay_connected(peer, address.clone(), parts, queue, Arc::clone(&load)));
-        Self { address, outbox, load, bytes_max, task }
+        Self { address, buffered: Vec::new(), outbox, load, bytes_max, task }
     }
 
     /// The peer's address at the time the link was started.
@@ -90,9 +92,10 @@ impl Link {
         &self.address
     }
 
-    /// Queues a message. Drops it and returns false if the outbox is full or the message exceeds the peer's size limit.
+    /// Buffers a message until [`Link::flush`]. Drops it and returns false if the outbox is full, or if the message
+    /// exceeds the peer's size limit.
     #[must_use]
-    pub fn send(&self, message: Message, trace: Option<Parent>) -> bool {
+    pub fn send(&mut self, message: Message, trace: Option<Parent>) -> bool {
         let bytes = message_bytes(&message);
         if bytes > MESSAGE_BYTES_MAX {
             // Drop an oversized message. All messages to this peer share one stream, and every attempt to send this
@@ -112,7 +115,19 @@ impl Link {
         }
         self.load.messages.fetch_add(1, Ordering::Relaxed);
         self.load.bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.outbox.send((message, trace)).is_ok()
+        self.buffered.push((message, trace));
+        !self.outbox.is_closed()
+    }
+
+    /// The number of messages that wait for [`Link::flush`].
+    #[must_use]
+    pub const fn buffered(&self) -> usize {
+        self.buffered.len()
+    }
+
+    /// Passes the buffered messages to the task that sends them.
+    pub fn flush(&mut self) {
+        self.buffered.drain(..).for_each(|queued| drop(self.outbox.send(queued)));
     }
 }
 
@@ -233,7 +248,7 @@ fn frames(
     let mut idle: Interval = interval(IDLE_PERIOD);
     idle.set_missed_tick_behavior(MissedTickBehavior::Delay);
     stream::poll_fn(move |cx| {
-        let mut messages: Vec<PeerMessage> = Vec::new();
+        let mut messages: Vec<PeerMessage> = Vec::with_capacity(queue.len().min(FRAME_MESSAGES_MAX));
         let (mut bytes, mut traces) = (0, Vec::new());
         while messages.len() < FRAME_MESSAGES_MAX && bytes < FRAME_BYTES {
             match queue.poll_recv(cx) {
@@ -314,7 +329,7 @@ mod tests {
         let (trust, metrics, clock) = (Trust::of_test(1), Metrics::new(), NodeClock::new(0));
         // No server listens at the test peer's address, so sent messages stay in the outbox.
         let parts = LinkParts { trust, metrics, events, clock, outbox_bytes_max: 128 << 20 };
-        let link = Link::start(NodeId(2), "127.0.0.1:1".to_owned(), parts);
+        let mut link = Link::start(NodeId(2), "127.0.0.1:1".to_owned(), parts);
         let viewed = |bytes: usize| {
             let answer = Some(vec![0; bytes].into());
             Message::Forwarded { tag: Tag(1), reply: Ok(Answer::Viewed { answer }) }
