@@ -18,10 +18,10 @@ use std::time::{Duration, Instant};
 use tonic::transport::{Channel, Endpoint};
 
 /// The limits for a call that is alone, and so pays for whole commits and frames.
-const PUT_MAX: u64 = 250;
+const PUT_MAX: u64 = 260;
 const GET_MAX: u64 = 66;
 /// The limit for each put of a batch, which shares commits and frames as the puts of a busy node do.
-const BATCHED_PUT_MAX: u64 = 33;
+const BATCHED_PUT_MAX: u64 = 40;
 
 const BATCH: u64 = 100;
 const CALLS: u64 = 51;

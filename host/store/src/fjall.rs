@@ -68,13 +68,13 @@ const FILES_MAX: usize = 512;
 const TABLE_BYTES_MAX: u64 = 64 << 20;
 
 /// How many SSTables' worth of free disk space compactions need for their output. Three can run at once, and they write
-/// about 6, 9 and 9 files.
+/// 7 to 9 files each.
 const COMPACTED_TABLES: u64 = 24;
 
-/// Flush backlog, in memtables, at which writers are throttled (`SOFT`) and blocked (`HARD`). fjall itself blocks
-/// writers at 4 full memtables of one keyspace.
+/// Flush backlog, in memtables of the records, at which writers are throttled (`SOFT`) and blocked (`HARD`). fjall
+/// itself blocks writers at 4 full memtables of one keyspace, and those of an older store are a third smaller.
 const MEMTABLES_SOFT: f64 = 1.0;
-const MEMTABLES_HARD: f64 = 3.5;
+const MEMTABLES_HARD: f64 = 2.5;
 
 /// Sorted runs in level 0 at which writers are throttled (`SOFT`) and blocked (`HARD`). fjall itself compacts at 4
 /// runs, slows writers down at 20 and blocks them at 30.
@@ -204,12 +204,12 @@ impl Fjall {
         for ((table, key), value) in effects {
             bytes += (key.len() + value.as_ref().map_or(0, Bytes::len)) as u64;
             let keyspace = self.tables.of(table);
-            // A slice of a network frame in a memtable would keep the whole frame allocated, so it is copied. The keys
-            // and values of records are encoded for the batch, and need no copy.
-            let own = |bytes: Bytes| if table == Table::Records { Slice::from(bytes) } else { Slice::new(&bytes) };
+            // fjall's own type for bytes costs a copy, but keeps the first four bytes inline. Those differ between
+            // records, so a search in a memtable seldom has to load a key.
+            let key = Slice::new(&key);
             match value {
-                Some(value) => batch.insert(keyspace, own(key), own(value)),
-                None => batch.remove(keyspace, Slice::new(&key)),
+                Some(value) => batch.insert(keyspace, key, Slice::new(&value)),
+                None => batch.remove(keyspace, key),
             }
         }
         match catch_unwind(AssertUnwindSafe(|| batch.commit().and_then(|()| self.rotate_oversized()))) {
@@ -223,8 +223,9 @@ impl Fjall {
     /// Rotates each memtable that is well above the configured size, so that fjall flushes it. fjall's own threshold is
     /// fixed when the store is created, and may be larger than the configured size.
     fn rotate_oversized(&self) -> Result<(), fjall::Error> {
-        for keyspace in Table::ALL.map(|table| self.tables.of(table)) {
-            if keyspace.tree.active_memtable().size() > self.memtable_bytes + self.memtable_bytes / 4 {
+        for table in Table::ALL {
+            let (keyspace, bytes) = (self.tables.of(table), memtable_bytes(self.memtable_bytes, table));
+            if keyspace.tree.active_memtable().size() > bytes + bytes / 4 {
                 keyspace.rotate_memtable()?;
             }
         }
@@ -239,8 +240,14 @@ impl Fjall {
     }
 }
 
-/// Target size of an SSTable in bytes: two memtables, up to a limit. Level 1 (4 SSTables) is then about as large as
-/// level 0, so merging them has a write amplification of about 2.
+/// The size of the memtable of `table`, for the `configured` size. The records get most of the memory: each merge of
+/// level 0 rewrites level 1, so larger flushes mean fewer rewrites.
+const fn memtable_bytes(configured: u64, table: Table) -> u64 {
+    if matches!(table, Table::Records) { configured / 2 * 3 } else { configured / 2 }
+}
+
+/// Target size of an SSTable in bytes: twice the configured memtable, up to a limit. Level 1 (4 SSTables) is then
+/// about as large as level 0, so merging them has a write amplification of about 2.
 fn table_bytes(options: &Options) -> u64 {
     options.memtable().saturating_mul(2).min(TABLE_BYTES_MAX)
 }
@@ -256,7 +263,7 @@ fn create_options(options: &Options, table: Table) -> KeyspaceCreateOptions {
     // Levels 0 and 1 are rewritten soon, so compressing them would waste CPU.
     let policy = CompressionPolicy::new([CompressionType::None, CompressionType::None, compression]);
     KeyspaceCreateOptions::default()
-        .max_memtable_size(options.memtable())
+        .max_memtable_size(memtable_bytes(options.memtable(), table))
         .compaction_strategy(Arc::new(Leveled::default().with_table_target_size(table_bytes(options))))
         .data_block_compression_policy(policy)
         .with_kv_separation(blobs::separation(options, compression).filter(|_| table == Table::Records))
@@ -305,7 +312,7 @@ impl Read for View<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         catch_corruption(|| {
             let value = self.snapshot.get(self.tables.of(table), key).map_err(|e| read_error(&e))?;
-            Ok(value.map(Bytes::from))
+            Ok(value.map(Bytes::from_owner))
         })
     }
 
@@ -384,8 +391,10 @@ impl Engine for Fjall {
     }
 
     fn pressure(&self) -> f64 {
-        let memtables = self.backlog() as f64 / self.memtable_bytes as f64;
+        let memtables = self.backlog() as f64 / memtable_bytes(self.memtable_bytes, Table::Records) as f64;
         let runs = self.tables.records.tree.l0_run_count() as f64;
+        // Hints can arrive as fast as records, and fill their smaller memtables sooner.
+        let memtables = memtables.max(self.tables.hints.tree.sealed_memtable_count() as f64 - 1.0);
         let memtables = (memtables - MEMTABLES_SOFT) / (MEMTABLES_HARD - MEMTABLES_SOFT);
         let runs = (runs - RUNS_SOFT) / (RUNS_HARD - RUNS_SOFT);
         memtables.max(runs).max(0.0)

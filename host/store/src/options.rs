@@ -119,7 +119,8 @@ pub struct Options {
     pub engine: Engine,
     /// Size of the block cache, which all tables share.
     pub cache_bytes: u64,
-    /// Size of each table's memtable (write buffer). At most seven full memtables are in memory at a time.
+    /// Size of a table's memtable (write buffer). fjall gives the records more, and the other tables less. All
+    /// memtables together take up to about seven times this size.
     ///
     /// Smaller memtables are flushed in shorter bursts, and larger ones cause less compaction. With fjall, the size
     /// can't be raised above the value that the store was created with.

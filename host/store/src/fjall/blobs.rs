@@ -193,7 +193,7 @@ impl Rewrite<'_> {
                 Ok(Some(value)) => {
                     // The key is copied, because it may be a slice of a whole block.
                     let (seqno, key) = (key.seqno, Bytes::copy_from_slice(&key.user_key));
-                    batch.push(Moved { key, value: value.into(), seqno });
+                    batch.push(Moved { key, value: Bytes::from_owner(value), seqno });
                 }
                 // A damaged value keeps its file until scrub has replaced the record.
                 Ok(None) | Err(StoreError::Corrupt(_)) => {}
