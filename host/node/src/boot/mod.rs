@@ -28,6 +28,8 @@ use crate::observe::metrics::Metrics;
 use crate::observe::trace::Tracer;
 use crate::os::clock::NodeClock;
 use crate::os::lifecycle::{Lifecycle, Opened};
+use crate::os::priority;
+use crate::os::threads::Threads;
 use crate::runtime::disk::{Disk, DiskParts, SharedDigests};
 use crate::runtime::event::Event;
 use crate::runtime::event_loop::{self, EventLoopParts, ExitReason};
@@ -84,7 +86,10 @@ pub struct Expelled(String);
 pub fn run(config: Config, reload: Reload) -> anyhow::Result<()> {
     // The compiler generates the code of a future in the crate that polls it. With the runtime here, a change of the
     // command line does not compile the node again.
-    let workers = config.node.threads().workers;
+    let Threads { workers, share_cores, .. } = config.node.threads();
+    if share_cores {
+        priority::run_in_batches();
+    }
     let mut builder = if workers == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
     let runtime = builder.worker_threads(workers).thread_name("mks-worker").enable_all().build();
     runtime.context("can't start the runtime")?.block_on(run_in_runtime(config, reload))

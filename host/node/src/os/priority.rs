@@ -1,4 +1,4 @@
-//! Lowers the CPU priority of background threads, so that they don't delay client requests on machines with few cores.
+//! Tells the kernel how to schedule the node's threads, which matters on machines with few cores.
 
 use std::panic::resume_unwind;
 use std::thread;
@@ -21,6 +21,23 @@ pub(crate) fn lower() {
 #[cfg(not(target_os = "linux"))]
 pub(crate) const fn lower() {}
 
+/// Keeps the calling thread, and the threads that it spawns afterwards, from preempting others when they wake up. They
+/// keep their share of the CPU, and find more work when they run. A policy that the operator has chosen stays.
+#[cfg(target_os = "linux")]
+#[expect(unsafe_code, reason = "the standard library does not have these calls")]
+pub(crate) fn run_in_batches() {
+    // SAFETY: all zeros are a valid `sched_param`, and it outlives the call. The process id 0 means this thread.
+    unsafe {
+        if libc::sched_getscheduler(0) == libc::SCHED_OTHER {
+            libc::sched_setscheduler(0, libc::SCHED_BATCH, &std::mem::zeroed());
+        }
+    }
+}
+
+/// Does nothing, because only Linux has this policy.
+#[cfg(not(target_os = "linux"))]
+pub(crate) const fn run_in_batches() {}
+
 /// Runs `work` at low priority and waits for it. Threads that `work` spawns keep the low priority.
 pub(crate) fn run_low<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     let work = || {
@@ -35,9 +52,14 @@ mod tests {
     use super::*;
 
     fn nice() -> i32 {
+        stat_field(16)
+    }
+
+    /// A field of this thread's `stat`, counted from the one after its name.
+    fn stat_field(index: usize) -> i32 {
         let stat = std::fs::read_to_string("/proc/thread-self/stat").expect("Linux has it");
         let fields = stat.rsplit(')').next().expect("a name in parentheses");
-        fields.split_whitespace().nth(16).and_then(|nice| nice.parse().ok()).expect("a number")
+        fields.split_whitespace().nth(index).and_then(|field| field.parse().ok()).expect("a number")
     }
 
     #[test]
@@ -46,5 +68,16 @@ mod tests {
         let started = run_low(|| thread::spawn(nice));
         assert_eq!(started.join().expect("it does not panic"), (before + NICE).min(19));
         assert_eq!(nice(), before);
+    }
+
+    #[test]
+    fn spawned_threads_inherit_the_batch_policy() {
+        let policy = || stat_field(38);
+        let expected = if policy() == libc::SCHED_OTHER { libc::SCHED_BATCH } else { policy() };
+        let started = thread::spawn(move || {
+            run_in_batches();
+            thread::spawn(policy).join()
+        });
+        assert_eq!(started.join().expect("it does not panic").ok(), Some(expected));
     }
 }

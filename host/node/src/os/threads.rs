@@ -15,6 +15,8 @@ pub struct Threads {
     pub readers: usize,
     /// Whether a thread of its own waits for the fsync of each group commit.
     pub syncs_apart: bool,
+    /// Whether the threads compete for cores, so that one that wakes up should not preempt another.
+    pub share_cores: bool,
 }
 
 impl Threads {
@@ -29,6 +31,7 @@ impl Threads {
             workers: if workers == 0 { half.min(WORKERS_MAX) } else { workers },
             readers: half.min(READERS_MAX),
             syncs_apart: cores >= CORES_TO_SPREAD,
+            share_cores: cores < CORES_TO_SPREAD,
         }
     }
 }
@@ -40,7 +43,8 @@ mod tests {
     #[test]
     fn threads_follow_the_cores_unless_the_workers_are_set() {
         let plan = |(cores, workers)| {
-            let Threads { workers, readers, syncs_apart } = Threads::new(cores, workers);
+            let Threads { workers, readers, syncs_apart, share_cores } = Threads::new(cores, workers);
+            assert_ne!(syncs_apart, share_cores);
             (workers, readers, syncs_apart)
         };
         let plans = [(1, 0), (3, 0), (4, 0), (64, 0), (64, 1), (2, 3)].map(plan);
