@@ -22,6 +22,7 @@ mod compactor;
 mod maintenance;
 mod journal;
 mod journal_sync;
+mod race;
 mod rewrite;
 mod trash;
 mod write_back;
@@ -43,6 +44,7 @@ use fjall::{
 use journal_sync::JournalSync;
 use maintenance::Maintenance;
 use mks_logic::port::{Batch, Read, StoreError, Table, Visit};
+use race::Race;
 use rewrite::Rewrite;
 use std::io::ErrorKind;
 use std::ops::{Bound, ControlFlow};
@@ -88,6 +90,7 @@ pub(crate) struct Fjall {
     failure: Failure,
     /// Keeps the writes of clients out while a compaction checks and moves a batch of separated values.
     write_lock: Mutex<()>,
+    race: Arc<Race>,
     tables: Tables,
     database: Database,
     directory: PathBuf,
@@ -167,6 +170,7 @@ impl Fjall {
             maintenance,
             failure,
             write_lock: Mutex::default(),
+            race: Arc::default(),
             tables,
             database,
             directory: directory.to_owned(),
@@ -197,7 +201,8 @@ impl Fjall {
         })
     }
 
-    fn commit(&self, effects: Effects) -> Result<(), StoreError> {
+    /// Writes one batch, and returns the bytes of its keys and values.
+    fn commit(&self, effects: Effects) -> Result<u64, StoreError> {
         let mut batch =
             OwnedWriteBatch::with_capacity(self.database.clone(), effects.len()).durability(Some(PersistMode::Buffer));
         let mut bytes = 0;
@@ -217,7 +222,7 @@ impl Fjall {
             Ok(Err(e)) => return Err(StoreError::Fatal(format!("fjall could not commit: {e:?}"))),
             Err(_) => return Err(StoreError::Fatal("fjall panicked in a commit".into())),
         }
-        self.journal_sync.wrote(bytes)
+        self.journal_sync.wrote(bytes).map(|()| bytes)
     }
 
     /// Rotates each memtable that is well above the configured size, so that fjall flushes it. fjall's own threshold is
@@ -230,6 +235,17 @@ impl Fjall {
             }
         }
         Ok(())
+    }
+
+    /// How close fjall is to a write stall, as in [`Engine::pressure`].
+    fn backlog_pressure(&self) -> f64 {
+        let memtables = self.backlog() as f64 / memtable_bytes(self.memtable_bytes, Table::Records) as f64;
+        let runs = self.tables.records.tree.l0_run_count() as f64;
+        // Hints can arrive as fast as records, and fill their smaller memtables sooner.
+        let memtables = memtables.max(self.tables.hints.tree.sealed_memtable_count() as f64 - 1.0);
+        let memtables = (memtables - MEMTABLES_SOFT) / (MEMTABLES_HARD - MEMTABLES_SOFT);
+        let runs = (runs - RUNS_SOFT) / (RUNS_HARD - RUNS_SOFT);
+        memtables.max(runs).max(0.0)
     }
 
     /// Bytes in full memtables that wait for a flush.
@@ -368,7 +384,7 @@ impl Engine for Fjall {
         let _no_moved_values = lock(&self.write_lock);
         self.failure.check()?;
         let effects = collapse(batch, &|table, start, end, visit| self.list_keys(table, start, end, visit))?;
-        self.commit(effects)
+        self.commit(effects).map(|bytes| self.race.client_wrote(bytes))
     }
 
     fn sync(&self) -> Result<(), StoreError> {
@@ -391,13 +407,7 @@ impl Engine for Fjall {
     }
 
     fn pressure(&self) -> f64 {
-        let memtables = self.backlog() as f64 / memtable_bytes(self.memtable_bytes, Table::Records) as f64;
-        let runs = self.tables.records.tree.l0_run_count() as f64;
-        // Hints can arrive as fast as records, and fill their smaller memtables sooner.
-        let memtables = memtables.max(self.tables.hints.tree.sealed_memtable_count() as f64 - 1.0);
-        let memtables = (memtables - MEMTABLES_SOFT) / (MEMTABLES_HARD - MEMTABLES_SOFT);
-        let runs = (runs - RUNS_SOFT) / (RUNS_HARD - RUNS_SOFT);
-        memtables.max(runs).max(0.0)
+        self.backlog_pressure().max(self.race.pressure())
     }
 
     fn records_estimate(&self) -> u64 {
@@ -414,6 +424,8 @@ impl Engine for Fjall {
     }
 
     fn compact(&self, compaction: &Arc<Compaction>) -> Result<(), StoreError> {
-        Rewrite { fjall: self, compaction }.run()
+        let outcome = Rewrite { fjall: self, compaction }.run();
+        self.race.restart(0);
+        outcome
     }
 }

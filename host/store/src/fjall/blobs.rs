@@ -6,11 +6,10 @@
 //! writes them again, in small batches between the writes of clients.
 
 use super::rewrite::{LAST_LEVEL, Rewrite, files_in};
-use super::write_back::is_outrun;
 use super::{catch_corruption, io_error, read_error};
 use crate::compaction::BlobUsage;
 use crate::effects::Effects;
-use crate::engine::wait_for_capacity;
+use crate::engine::{Engine as _, wait_for_low_pressure};
 use crate::mutex::lock;
 use crate::options::Options;
 use bytes::Bytes;
@@ -26,6 +25,10 @@ use std::time::Duration;
 const HEADER_BYTES: u64 = 38;
 /// Moved values are committed when a batch has this many bytes. Clients wait for such a commit, so it is small.
 const BATCH_BYTES: u64 = 128 << 10;
+/// A round moves at most 1/`ROUND_SHARE` of the blob files, and lets clients write as much meanwhile. Both take space
+/// until the round ends. Each round also merges the whole tree, so smaller rounds would write more.
+const ROUND_SHARE: u64 = 8;
+const ROUND_BYTES_MIN: u64 = 128 << 20;
 /// A scan of the tree checks after this many entries whether the store is closing.
 const SCAN_STEP: usize = 1 << 14;
 
@@ -43,6 +46,10 @@ pub(super) fn usage(keyspace: &Keyspace) -> BlobUsage {
     let entries = |levels| files_in(keyspace, levels).iter().map(|file| file.metadata.item_count).sum::<u64>() as f64;
     let unmerged = entries(0..=LAST_LEVEL - 1) / entries(0..=LAST_LEVEL).max(1.0);
     BlobUsage { bytes, dead_bytes, hidden_bytes_max: (bytes.saturating_sub(dead_bytes) as f64 * unmerged) as u64 }
+}
+
+fn round_bytes(usage: BlobUsage) -> u64 {
+    ROUND_BYTES_MIN.max(usage.bytes / ROUND_SHARE)
 }
 
 /// The id after the newest blob file of `keyspace`. The next flush usually takes this id.
@@ -96,14 +103,14 @@ pub(super) struct Victims {
     /// The ids of the files, in ascending order.
     pub(super) files: Vec<u64>,
     live_bytes: u64,
-    /// Whether more files are due, for whose live values the disk has no space yet.
+    /// Whether more files are due, whose live values do not fit into this round.
     pub(super) has_more: bool,
 }
 
-/// Chooses the emptiest files until at most `dead_percent` of the remaining bytes are dead. Their live values must fit
-/// into `budget`.
-fn choose(files: &BTreeMap<u64, Occupancy>, dead_percent: u64, budget: u64) -> Victims {
-    let mut order: Vec<_> = files.iter().filter(|(_, file)| file.dead_bytes() > 0).collect();
+/// Chooses the emptiest files until at most `dead_percent` of the remaining bytes are dead. Their ids must be below `end`,
+/// and their live values must fit into `budget`.
+fn choose(files: &BTreeMap<u64, Occupancy>, end: u64, dead_percent: u64, budget: u64) -> Victims {
+    let mut order: Vec<_> = files.range(..end).filter(|(_, file)| file.dead_bytes() > 0).collect();
     order.sort_by_key(|(_, file)| file.live_bytes * 1_000 / file.bytes);
     let mut all: u64 = files.values().map(|file| file.bytes).sum();
     let mut dead: u64 = files.values().map(|file| file.dead_bytes()).sum();
@@ -133,6 +140,13 @@ struct Moved {
 }
 
 impl Rewrite<'_> {
+    /// Limits what clients may write until the next round. A store that only grows has little to free, and no limit.
+    pub(super) fn begin_round(&self) {
+        let usage = usage(&self.fjall.tables.records);
+        let frees_values = self.compaction.plan.tables.contains(&Table::Records) && usage.dead_bytes > usage.bytes / 10;
+        self.fjall.race.restart(if frees_values { round_bytes(usage) } else { 0 });
+    }
+
     /// Writes the live values of the emptiest blob files again. Considers only files with an id below `end`.
     ///
     /// The files are dead once a merge has dropped the old pointers.
@@ -140,7 +154,7 @@ impl Rewrite<'_> {
         let keyspace = &self.fjall.tables.records;
         // List the blob files before the SSTables. A newer blob file would seem dead, for lack of its pointers.
         let mut files = BTreeMap::new();
-        for file in keyspace.tree.current_version().blob_files.iter().filter(|file| file.id() < end) {
+        for file in keyspace.tree.current_version().blob_files.iter() {
             let bytes = file.path().metadata().map_err(|e| io_error(&e))?.len();
             files.insert(file.id(), Occupancy { bytes, values: file.len(), ..Occupancy::default() });
         }
@@ -152,8 +166,8 @@ impl Rewrite<'_> {
             Ok(())
         })?;
         // A moved value is in the journal and in a new blob file for a while.
-        let budget = self.compaction.space.compaction_budget()? / 2;
-        let victims = choose(&files, self.compaction.plan.dead_percent, budget);
+        let budget = round_bytes(usage(keyspace)).min(self.compaction.space.compaction_budget()? / 2);
+        let victims = choose(&files, end, self.compaction.plan.dead_percent, budget);
         victims.files.iter().for_each(|file| self.fjall.maintenance.hold(path(keyspace, *file)));
         if victims.live_bytes > 0 {
             self.compaction.space.set_aside(victims.live_bytes);
@@ -211,7 +225,7 @@ impl Rewrite<'_> {
     /// Commits the values whose keys have no newer write, and applies the rate limit.
     fn commit_moved(&self, batch: Vec<Moved>, bytes: u64) -> Result<(), StoreError> {
         let (fjall, keyspace) = (self.fjall, &self.fjall.tables.records);
-        wait_for_capacity(fjall)?;
+        wait_for_low_pressure(fjall.name(), || fjall.backlog_pressure())?;
         let no_other_write = lock(&fjall.write_lock);
         fjall.failure.check()?;
         let mut effects = Effects::with_capacity(batch.len());
@@ -225,7 +239,7 @@ impl Rewrite<'_> {
         drop(no_other_write);
         self.compaction.advance(bytes);
         self.compaction.space.use_set_aside(bytes);
-        self.compaction.throttle(if is_outrun(self.compaction, keyspace) { 0 } else { bytes })
+        self.compaction.throttle(if fjall.race.compacted(bytes) { 0 } else { bytes })
     }
 }
 
@@ -259,12 +273,13 @@ mod tests {
         let file = |live| Occupancy { bytes: 100, values: 100, live_bytes: live, live_values: live };
         let files: BTreeMap<_, _> = (0..).zip([50, 100, 0, 90, 20].map(file)).collect();
         let chosen = |dead_percent, budget| {
-            let victims = choose(&files, dead_percent, budget);
+            let victims = choose(&files, 5, dead_percent, budget);
             (victims.files, victims.has_more)
         };
         assert_eq!(chosen(60, 1_000), (vec![2], false), "a dead file costs nothing");
         assert_eq!(chosen(30, 1_000), (vec![2, 4], false));
         assert_eq!(chosen(0, 1_000), (vec![0, 2, 3, 4], false));
         assert_eq!(chosen(0, 70), (vec![0, 2, 4], true));
+        assert_eq!(choose(&files, 4, 30, 1_000).files, [0, 2], "a newer file counts, but is not chosen");
     }
 }

@@ -134,6 +134,7 @@ pub(super) struct Rewrite<'a> {
 
 impl Rewrite<'_> {
     pub(super) fn run(&self) -> Result<(), StoreError> {
+        self.begin_round();
         // First free the files that fjall's own compactions have made obsolete, because they may fill the disk.
         if self.compaction.space.free()? > 2 * self.fjall.memtable_bytes {
             self.release()?;
@@ -141,6 +142,7 @@ impl Rewrite<'_> {
         self.flush_all()?;
         let rewritten = self.compaction.each_table(|table| self.rewrite(table));
         self.release()?;
+        self.fjall.race.restart(0);
         if let Some(bytes_min) = self.compaction.plan.journal_bytes_min {
             self.replace_journal(bytes_min)?;
         }
@@ -257,6 +259,7 @@ impl Rewrite<'_> {
             }
             emptied = victims.files;
             self.release()?;
+            self.begin_round();
         }
     }
 
@@ -424,7 +427,8 @@ impl Rewrite<'_> {
     fn merge(&self, keyspace: &Keyspace, merge: impl FnOnce(u64) -> lsm_tree::Result<()>) -> Result<bool, StoreError> {
         let seqno = self.fjall.database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
         let _merging = self.fjall.maintenance.merging();
-        let merged = self.change(|| Ok(with_compaction(self.compaction, keyspace, || merge(seqno))?));
+        let merged =
+            self.change(|| Ok(with_compaction(self.compaction, (keyspace, &self.fjall.race), || merge(seqno))?));
         self.compaction.space.set_aside(0);
         merged
     }

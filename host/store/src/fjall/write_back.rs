@@ -8,6 +8,7 @@
 //! compaction to the speed of the disk. During a memtable flush, a helper thread calls it. fjall's own fsync still
 //! provides durability and reports errors.
 
+use super::race::Race;
 use crate::compaction::Compaction;
 use crate::mutex::lock;
 use fjall::compaction::filter::{CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict};
@@ -28,10 +29,12 @@ const COMPLETE_AFTER: Duration = Duration::from_millis(200);
 /// When level 0 has this many sorted runs, a compaction ignores its rate limit, because writers would soon stall.
 const RUNS_HURRY: usize = 8;
 
+type Running = (Arc<Compaction>, Keyspace, Arc<Race>);
+
 thread_local! {
     /// The compaction running on this thread, and the LSM tree that it compacts. The compaction filter reads this to
     /// apply the rate limit.
-    static RUNNING: RefCell<Option<(Arc<Compaction>, Keyspace)>> = const { RefCell::new(None) };
+    static RUNNING: RefCell<Option<Running>> = const { RefCell::new(None) };
     /// Whether fjall has begun a merge on this thread. Set when fjall creates the merge's compaction filter.
     static HAS_MERGED: Cell<bool> = const { Cell::new(false) };
 }
@@ -40,29 +43,23 @@ thread_local! {
 /// Returns whether fjall has merged any files.
 pub(super) fn with_compaction(
     compaction: &Arc<Compaction>,
-    keyspace: &Keyspace,
+    (keyspace, race): (&Keyspace, &Arc<Race>),
     merge: impl FnOnce() -> lsm_tree::Result<()>,
 ) -> lsm_tree::Result<bool> {
-    RUNNING.set(Some((Arc::clone(compaction), keyspace.clone())));
+    RUNNING.set(Some((Arc::clone(compaction), keyspace.clone(), Arc::clone(race))));
     let merged = merge();
     RUNNING.set(None);
     let has_merged = HAS_MERGED.take();
     merged.map(|()| has_merged)
 }
 
-/// Whether blob files have grown by a quarter during `compaction`. It then ignores its rate limit: no other compaction
-/// frees dead values, so they would pile up.
-pub(super) fn is_outrun(compaction: &Compaction, keyspace: &Keyspace) -> bool {
-    keyspace.is_kv_separated() && keyspace.disk_space() > compaction.total_bytes + compaction.total_bytes / 4
-}
-
 /// If this thread runs a rate-limited compaction, records `bytes` of progress and applies the rate limit.
 fn throttle(bytes: u64) -> std::io::Result<()> {
     RUNNING.with_borrow(|running| {
-        let Some((compaction, keyspace)) = running else { return Ok(()) };
+        let Some((compaction, keyspace, race)) = running else { return Ok(()) };
         compaction.advance(bytes);
         compaction.space.use_set_aside(bytes);
-        let is_urgent = keyspace.tree.l0_run_count() >= RUNS_HURRY || is_outrun(compaction, keyspace);
+        let is_urgent = race.compacted(bytes) || keyspace.tree.l0_run_count() >= RUNS_HURRY;
         compaction.throttle(if is_urgent { 0 } else { bytes }).map_err(std::io::Error::other)
     })
 }
