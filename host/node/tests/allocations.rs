@@ -1,7 +1,7 @@
 //! Holds the number of allocations that three nodes make for a put and for a get.
 //!
-//! The nodes run in a child process of their own, so that other tests do not add to the count. Each figure is a median
-//! over many calls, which leaves out the allocations of timers.
+//! The nodes run in a child process of their own, so that other tests do not add to the count. Each figure is the
+//! lowest of many calls, because timers add to some calls, and to most on a busy machine.
 
 use bytes::Bytes;
 use mks::boot::config::{Config, Sources};
@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 use tonic::transport::{Channel, Endpoint};
 
 /// The limits for a call that is alone, and so pays for whole commits and frames.
-const PUT_MAX: u64 = 260;
-const GET_MAX: u64 = 66;
+const PUT_MAX: u64 = 240;
+const GET_MAX: u64 = 56;
 /// The limit for each put of a batch, which shares commits and frames as the puts of a busy node do.
 const BATCHED_PUT_MAX: u64 = 40;
 
@@ -99,8 +99,8 @@ async fn connect_and_fill(batch: &BatchRequest) -> KvClient<Channel> {
     }
 }
 
-/// The median number of allocations from the start of one call to the start of the next.
-async fn median(mut call: impl AsyncFnMut()) -> u64 {
+/// The lowest number of allocations from the start of one call to the start of the next.
+async fn fewest(mut call: impl AsyncFnMut()) -> u64 {
     let mut counts = Vec::new();
     for _ in 0..CALLS {
         let before = ALLOCATIONS.load(Ordering::Relaxed);
@@ -109,8 +109,7 @@ async fn median(mut call: impl AsyncFnMut()) -> u64 {
         tokio::time::sleep(Duration::from_millis(10)).await;
         counts.push(ALLOCATIONS.load(Ordering::Relaxed) - before);
     }
-    counts.sort_unstable();
-    counts[counts.len() / 2]
+    counts.into_iter().min().expect("there were calls")
 }
 
 #[tokio::test]
@@ -122,10 +121,10 @@ async fn child_counts() {
     let item = |number| BatchItem { key: key(number), value: Some(value()), ..BatchItem::default() };
     let batch = BatchRequest { items: (0..BATCH).map(item).collect(), options: None };
     let mut client = connect_and_fill(&batch).await;
-    let batched = median(async || drop(client.batch(batch.clone()).await.unwrap())).await / BATCH;
+    let batched = fewest(async || drop(client.batch(batch.clone()).await.unwrap())).await / BATCH;
     let put = PutRequest { key: key(0), value: value(), options: None };
-    let put = median(async || drop(client.put(put.clone()).await.unwrap())).await;
-    let get = median(async || drop(client.get(GetRequest { key: key(0), options: None }).await.unwrap())).await;
+    let put = fewest(async || drop(client.put(put.clone()).await.unwrap())).await;
+    let get = fewest(async || drop(client.get(GetRequest { key: key(0), options: None }).await.unwrap())).await;
     let counts = format!("{put} for a put, {get} for a get, {batched} for a put in a batch");
     assert!(put <= PUT_MAX && get <= GET_MAX && batched <= BATCHED_PUT_MAX, "too many allocations: {counts}");
     assert!(put > PUT_MAX / 2 && get > GET_MAX / 2 && batched > BATCHED_PUT_MAX / 2, "lower the limits: {counts}");
