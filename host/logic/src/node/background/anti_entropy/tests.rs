@@ -249,18 +249,21 @@ fn a_small_budget_slows_comparisons_and_does_not_stop_them() {
 
 #[test]
 fn a_comparison_slows_down_while_a_client_waits_and_does_not_stop() {
-    let bytes_after_8_s = |background_percent_min| {
-        let slow = Limits { sync_period_ms: 1 << 40, sync_bytes_per_second: 4_000, ..Limits::default() };
+    let seconds_of_a_repair = |background_percent_min| {
+        let slow = Limits { sync_period_ms: 1 << 40, sync_bytes_per_second: 20_000, ..Limits::default() };
         let mut cluster = differing(&Limits { background_percent_min, ..slow });
         // A peer's disk job that never ends.
         cluster.nodes.get_mut(&NodeId(1)).unwrap().0.new_job(JobFor::Peer { node: NodeId(2), tag: Tag(1) });
         cluster.advance(5_000);
         cluster.repair(1);
-        cluster.advance(8_000);
-        cluster.stats(1).bytes
+        let has_ended = |_: &u32| {
+            cluster.advance(1_000);
+            cluster.stats(1).demanded + cluster.stats(1).running == 0
+        };
+        (1..600).find(has_ended).expect("the repair ends")
     };
-    let (yielding, full) = (bytes_after_8_s(25), bytes_after_8_s(100));
-    assert!(yielding >= 8_000 && yielding < full * 2 / 3, "{yielding} and {full} bytes");
+    let (yielding, full) = (seconds_of_a_repair(25), seconds_of_a_repair(100));
+    assert!((2 * full..=5 * full).contains(&yielding), "{yielding} and {full} seconds");
 }
 
 #[test]
