@@ -8,7 +8,7 @@
 //!   this module's threads fails.
 //! - fjall panics on some corrupt files. This module reports a panic during an open or a read as corruption.
 //! - fjall stalls writers abruptly. They sleep in steps of 100 ms while a keyspace has 4 full memtables, and spin while
-//!   level 0 has 20 or more sorted runs. [`Fjall::pressure`] reports a full backlog before either happens.
+//!   level 0 has 20 or more sorted runs. [`backlog`] throttles them before either happens.
 //! - Writers block while fjall syncs its journal before each flush: see [`journal_sync`].
 //! - fjall writes and deletes SSTables in bursts of I/O, and may leave level 0 full: see [`maintenance`].
 //! - fjall deletes a journal only after all keyspaces have flushed the journal's entries. So a limit on the total size
@@ -17,6 +17,7 @@
 //! - fjall does not fsync the directories of new keyspaces, so this module does.
 //! - fjall frees dead values in blob files only within large compactions: see [`blobs`].
 
+mod backlog;
 mod blobs;
 mod compactor;
 mod maintenance;
@@ -72,16 +73,6 @@ const TABLE_BYTES_MAX: u64 = 64 << 20;
 /// How many SSTables' worth of free disk space compactions need for their output. Three can run at once, and they write
 /// 7 to 9 files each.
 const COMPACTED_TABLES: u64 = 24;
-
-/// Flush backlog, in memtables of the records, at which writers are throttled (`SOFT`) and blocked (`HARD`). fjall
-/// itself blocks writers at 4 full memtables of one keyspace, and those of an older store are a third smaller.
-const MEMTABLES_SOFT: f64 = 1.0;
-const MEMTABLES_HARD: f64 = 2.5;
-
-/// Sorted runs in level 0 at which writers are throttled (`SOFT`) and blocked (`HARD`). fjall itself compacts at 4
-/// runs, slows writers down at 20 and blocks them at 30.
-const RUNS_SOFT: f64 = 10.0;
-const RUNS_HARD: f64 = 19.0;
 
 /// A fjall database and the helper threads that keep its write latency low.
 pub(crate) struct Fjall {
@@ -235,24 +226,6 @@ impl Fjall {
             }
         }
         Ok(())
-    }
-
-    /// How close fjall is to a write stall, as in [`Engine::pressure`].
-    fn backlog_pressure(&self) -> f64 {
-        let memtables = self.backlog() as f64 / memtable_bytes(self.memtable_bytes, Table::Records) as f64;
-        let runs = self.tables.records.tree.l0_run_count() as f64;
-        // Hints can arrive as fast as records, and fill their smaller memtables sooner.
-        let memtables = memtables.max(self.tables.hints.tree.sealed_memtable_count() as f64 - 1.0);
-        let memtables = (memtables - MEMTABLES_SOFT) / (MEMTABLES_HARD - MEMTABLES_SOFT);
-        let runs = (runs - RUNS_SOFT) / (RUNS_HARD - RUNS_SOFT);
-        memtables.max(runs).max(0.0)
-    }
-
-    /// Bytes in full memtables that wait for a flush.
-    fn backlog(&self) -> u64 {
-        let filling: u64 =
-            Table::ALL.into_iter().map(|table| self.tables.of(table).tree.active_memtable().size()).sum();
-        self.database.write_buffer_size().saturating_sub(filling)
     }
 }
 

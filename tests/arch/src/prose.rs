@@ -62,7 +62,7 @@ const IN_IDENTIFIERS: [Banned; 26] = [
 ];
 
 /// Identifiers that keep a banned word because users or the standard library define them, and where they may occur.
-const PUBLIC_IDENTIFIERS: [(&str, &[&str]); 5] = [
+const PUBLIC_IDENTIFIERS: [(&str, &[&str]); 6] = [
     // The fields of admin.proto.
     (
         "mended mended_ms sealed seals SealStatus settled standing Standing set_standing wish Wish wishes",
@@ -81,6 +81,8 @@ const PUBLIC_IDENTIFIERS: [(&str, &[&str]); 5] = [
     // The state of an engine on trial and the code of a warning, which operators see. Both are about opening a store.
     ("Opening StoreOpening", &["host/logic/src/port/store.rs", "host/node/"]),
     ("mks_guest_sdk floor_char_boundary", &[""]),
+    // A method of fjall.
+    ("sealed_memtable_count", &["host/store/src/fjall"]),
 ];
 
 /// Splits a source file whose comments begin with slashes into its code, and its comments and strings.
