@@ -96,14 +96,10 @@ pub(crate) trait Engine: Read + Send + Sync {
 /// # Errors
 /// [`StoreError::Io`] if the backlog stays high for [`STALL_MAX`].
 pub(crate) fn wait_for_capacity(engine: &dyn Engine) -> Result<(), StoreError> {
-    wait_for_low_pressure(engine.name(), || engine.pressure())
-}
-
-/// Like [`wait_for_capacity`], with another measure of the backlog of the engine `name`.
-pub(crate) fn wait_for_low_pressure(name: &str, pressure: impl Fn() -> f64) -> Result<(), StoreError> {
     let stalled_since = Instant::now();
-    while pressure() > PRESSURE_MAX {
+    while engine.pressure() > PRESSURE_MAX {
         if stalled_since.elapsed() > STALL_MAX {
+            let name = engine.name();
             return Err(StoreError::Io(format!("the engine {name} has flushed nothing for {STALL_MAX:?}")));
         }
         sleep(STALL_POLL);

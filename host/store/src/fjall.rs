@@ -20,6 +20,7 @@
 mod backlog;
 mod blobs;
 mod compactor;
+mod filter;
 mod maintenance;
 mod journal;
 mod journal_sync;
@@ -33,7 +34,6 @@ use crate::effects::{Effects, collapse};
 use crate::engine::{self, Engine, OpenMode};
 use crate::failure::Failure;
 use crate::files;
-use crate::mutex::lock;
 use crate::options::Options;
 use bytes::Bytes;
 use fjall::compaction::Leveled;
@@ -51,8 +51,8 @@ use std::io::ErrorKind;
 use std::ops::{Bound, ControlFlow};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
-use write_back::{PacingFilter, WriteBack};
+use std::sync::Arc;
+use write_back::WriteBack;
 
 /// The total size of full journals at which fjall flushes in order to delete them. It is the lowest that fjall accepts
 /// (one journal), because replaying journals dominates startup time.
@@ -79,8 +79,6 @@ pub(crate) struct Fjall {
     journal_sync: JournalSync,
     maintenance: Maintenance,
     failure: Failure,
-    /// Keeps the writes of clients out while a compaction checks and moves a batch of separated values.
-    write_lock: Mutex<()>,
     race: Arc<Race>,
     tables: Tables,
     database: Database,
@@ -125,9 +123,9 @@ impl Fjall {
             return Err(StoreError::Corrupt("fjall's version file is missing".into()));
         }
         let growing = Arc::<WriteBack>::default();
-        let pace = Arc::new(PacingFilter::new(Arc::clone(&growing)));
+        let filter = Arc::new(filter::Filter::new(Arc::clone(&growing)));
         let database = Database::builder(directory)
-            .with_compaction_filter_factories(Arc::new(move |_| Some(Arc::clone(&pace) as _)))
+            .with_compaction_filter_factories(Arc::new(move |_| Some(Arc::clone(&filter) as _)))
             .cache_size(options.cache_bytes)
             .worker_threads((options.workers as usize).max(WORKERS_MIN))
             .max_journaling_size(JOURNALS_BYTES_MAX)
@@ -160,7 +158,6 @@ impl Fjall {
             journal_sync,
             maintenance,
             failure,
-            write_lock: Mutex::default(),
             race: Arc::default(),
             tables,
             database,
@@ -354,7 +351,6 @@ impl Engine for Fjall {
     }
 
     fn write(&self, batch: Batch) -> Result<(), StoreError> {
-        let _no_moved_values = lock(&self.write_lock);
         self.failure.check()?;
         let effects = collapse(batch, &|table, start, end, visit| self.list_keys(table, start, end, visit))?;
         self.commit(effects).map(|bytes| self.race.client_wrote(bytes))
@@ -397,7 +393,7 @@ impl Engine for Fjall {
     }
 
     fn compact(&self, compaction: &Arc<Compaction>) -> Result<(), StoreError> {
-        let outcome = Rewrite { fjall: self, compaction }.run();
+        let outcome = Rewrite { fjall: self, compaction, victims: &blobs::Victims::default() }.run();
         self.race.restart(0);
         outcome
     }

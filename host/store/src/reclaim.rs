@@ -38,8 +38,8 @@ const FULL_PAUSE_FACTOR: u32 = 4;
 
 /// Blob files are compacted when this many percent of them may be dead, until [`DEAD_PERCENT_AFTER`] are. The emptiest
 /// files go first, so a freed byte costs about one moved byte.
-const DEAD_PERCENT_DUE: u64 = 35;
-const DEAD_PERCENT_AFTER: u64 = 25;
+const DEAD_PERCENT_DUE: u64 = 40;
+const DEAD_PERCENT_AFTER: u64 = 30;
 /// While there is enough disk space, less than this many bytes of overwritten values justify no compaction.
 const DEAD_BYTES_MIN: u64 = 128 << 20;
 
@@ -368,7 +368,7 @@ mod tests {
             let previous = Previous { dead_bytes_left: left_gib * GIB, ..Previous::default() };
             previous.next_plan(CHECK_EVERY, &garbage, free, false).map(|plan| plan.dead_percent)
         };
-        assert_eq!([24, 25].map(|dead| after(0, dead, FreeSpace::Enough)), [None, Some(DEAD_PERCENT_AFTER)]);
+        assert_eq!([29, 30].map(|dead| after(0, dead, FreeSpace::Enough)), [None, Some(DEAD_PERCENT_AFTER)]);
         assert_eq!([6, 7].map(|dead| after(0, dead, FreeSpace::Low)), [None, Some(3)]);
         assert_eq!([40, 41].map(|dead| after(50, dead, FreeSpace::Enough)), [None, Some(DEAD_PERCENT_AFTER)]);
     }

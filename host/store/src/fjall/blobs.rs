@@ -1,40 +1,37 @@
 //! Keeps large values of records in blob files, apart from the LSM tree (WiscKey), and frees their dead values.
 //!
-//! fjall deletes a blob file once no value in it is alive. It can also move the live values of a file, but only inside
-//! a compaction that covers every SSTable with a pointer into that file. Such a compaction takes as long as the values
-//! are large, and may block level 0 meanwhile. So this module turns that off, and moves values as Badger does: it
-//! writes them again, in small batches between the writes of clients.
+//! fjall deletes a blob file once no value in it is alive. It can also move the live values of a file, but picks the
+//! files by age, and moves them inside its own compactions, without regard to free space or to writers. So this module
+//! turns that off. It chooses the emptiest files, and lets the merge into the last level [move](Relocation) their
+//! values.
 
 use super::rewrite::{LAST_LEVEL, Rewrite, files_in};
-use super::{catch_corruption, io_error, read_error};
+use super::{catch_corruption, io_error, read_error, table_bytes};
 use crate::compaction::BlobUsage;
-use crate::effects::Effects;
-use crate::engine::{Engine as _, wait_for_low_pressure};
-use crate::mutex::lock;
 use crate::options::Options;
-use bytes::Bytes;
-use fjall::{AbstractTree as _, CompressionType, Keyspace, KvSeparationOptions, SeqNo};
+use fjall::{AbstractTree as _, CompressionType, Keyspace, KvSeparationOptions};
 use lsm_tree::merge::Merger;
-use lsm_tree::{InternalValue, ValueType};
+use lsm_tree::{InternalValue, UserKey, ValueType};
 use mks_logic::port::{StoreError, Table};
 use std::collections::BTreeMap;
+use std::iter::Peekable;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// The bytes that a blob file stores for a value besides the key and the value.
 const HEADER_BYTES: u64 = 38;
-/// Moved values are committed when a batch has this many bytes. Clients wait for such a commit, so it is small.
-const BATCH_BYTES: u64 = 128 << 10;
 /// A round moves at most 1/`ROUND_SHARE` of the blob files, and lets clients write as much meanwhile. Both take space
 /// until the round ends. Each round also merges the whole tree, so smaller rounds would write more.
 const ROUND_SHARE: u64 = 8;
 const ROUND_BYTES_MIN: u64 = 128 << 20;
-/// A scan of the tree checks after this many entries whether the store is closing.
+/// A scan of the tree checks after this many pointers whether the store is closing.
 const SCAN_STEP: usize = 1 << 14;
 
 /// The settings of fjall's key-value separation, or `None` if all values stay in the tree.
 pub(super) fn separation(options: &Options, compression: CompressionType) -> Option<KvSeparationOptions> {
-    let separation = KvSeparationOptions::default().separation_threshold(options.value_separation_bytes);
+    let separation = KvSeparationOptions::default()
+        .separation_threshold(options.value_separation_bytes)
+        .file_target_size(table_bytes(options));
     // With an age cutoff of zero, fjall picks no blob file for its own relocation.
     (options.value_separation_bytes > 0).then(|| separation.compression(compression).age_cutoff(0.0))
 }
@@ -52,13 +49,17 @@ fn round_bytes(usage: BlobUsage) -> u64 {
     ROUND_BYTES_MIN.max(usage.bytes / ROUND_SHARE)
 }
 
-/// The id after the newest blob file of `keyspace`. The next flush usually takes this id.
+/// The id after the newest complete blob file of `keyspace`.
 pub(super) fn next_file(keyspace: &Keyspace) -> u64 {
     keyspace.tree.current_version().blob_files.list_ids().max().map_or(0, |newest| newest + 1)
 }
 
+pub(super) fn directory(keyspace: &Keyspace) -> PathBuf {
+    keyspace.path().join("blobs")
+}
+
 pub(super) fn path(keyspace: &Keyspace, file: u64) -> PathBuf {
-    keyspace.path().join("blobs").join(file.to_string())
+    directory(keyspace).join(file.to_string())
 }
 
 /// Where the value of an entry of the tree is stored.
@@ -82,6 +83,22 @@ impl Pointer {
     }
 }
 
+/// The newest entry of each key from `first` on in the SSTables `tree`, if its value is in a blob file.
+fn newest_pointers(tree: &[lsm_tree::Table], first: &UserKey) -> Pointers {
+    let mut previous = None;
+    let entries = Merger::new(tree.iter().map(|table| table.range(first.clone()..)).collect());
+    Box::new(entries.filter_map(move |entry| match entry {
+        Ok(entry) if previous.as_ref() == Some(&entry.key.user_key) => None,
+        Ok(entry) => {
+            previous = Some(entry.key.user_key.clone());
+            Pointer::of(&entry).map(|pointer| Ok((entry.key.user_key, pointer)))
+        }
+        Err(failed) => Some(Err(failed)),
+    }))
+}
+
+type Pointers = Box<dyn Iterator<Item = lsm_tree::Result<(UserKey, Pointer)>>>;
+
 /// The size of a blob file, and how much of it is alive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Occupancy {
@@ -102,13 +119,13 @@ impl Occupancy {
 pub(super) struct Victims {
     /// The ids of the files, in ascending order.
     pub(super) files: Vec<u64>,
-    live_bytes: u64,
+    pub(super) live_bytes: u64,
     /// Whether more files are due, whose live values do not fit into this round.
     pub(super) has_more: bool,
 }
 
-/// Chooses the emptiest files until at most `dead_percent` of the remaining bytes are dead. Their ids must be below `end`,
-/// and their live values must fit into `budget`.
+/// Chooses the emptiest files until at most `dead_percent` of the remaining bytes are dead. Their ids must be below
+/// `end`, and their live values must fit into `budget`.
 fn choose(files: &BTreeMap<u64, Occupancy>, end: u64, dead_percent: u64, budget: u64) -> Victims {
     let mut order: Vec<_> = files.range(..end).filter(|(_, file)| file.dead_bytes() > 0).collect();
     order.sort_by_key(|(_, file)| file.live_bytes * 1_000 / file.bytes);
@@ -131,12 +148,41 @@ fn choose(files: &BTreeMap<u64, Occupancy>, end: u64, dead_percent: u64, budget:
     victims
 }
 
-/// A value on its way out of a blob file.
-struct Moved {
-    key: Bytes,
-    value: Bytes,
-    /// The sequence number of the write that stored the value.
-    seqno: SeqNo,
+/// Tells one merge into the last level which values it must write to a new blob file.
+///
+/// A moved value keeps its sequence number, so it can't replace a newer write. It also bypasses the journal.
+///
+/// fjall does not show a compaction filter the pointer of an entry. So this reads the merge's input a second time, in
+/// step with the merge.
+pub(super) struct Relocation {
+    victims: Vec<u64>,
+    input: Vec<lsm_tree::Table>,
+    /// Begins at the first key of the merge.
+    pointers: Option<Peekable<Pointers>>,
+}
+
+impl Relocation {
+    /// `None` if no value has to move.
+    pub(super) fn of(keyspace: &Keyspace, victims: &Victims) -> Option<Self> {
+        (victims.live_bytes > 0).then(|| Self {
+            victims: victims.files.clone(),
+            input: files_in(keyspace, LAST_LEVEL - 1..=LAST_LEVEL),
+            pointers: None,
+        })
+    }
+
+    /// Whether the newest value of `key` is in a file that must be emptied. Keys must come in ascending order. An older
+    /// version of the same key is not moved.
+    pub(super) fn moves(&mut self, key: &UserKey) -> lsm_tree::Result<bool> {
+        let pointers = self.pointers.get_or_insert_with(|| newest_pointers(&self.input, key).peekable());
+        while let Some(next) = pointers.next_if(|next| !next.as_ref().is_ok_and(|(next, _)| next > key)) {
+            let (next, pointer) = next?;
+            if next == *key {
+                return Ok(self.victims.binary_search(&pointer.file).is_ok());
+            }
+        }
+        Ok(false)
+    }
 }
 
 impl Rewrite<'_> {
@@ -147,10 +193,8 @@ impl Rewrite<'_> {
         self.fjall.race.restart(if frees_values { round_bytes(usage) } else { 0 });
     }
 
-    /// Writes the live values of the emptiest blob files again. Considers only files with an id below `end`.
-    ///
-    /// The files are dead once a merge has dropped the old pointers.
-    pub(super) fn move_values(&self, end: u64) -> Result<Victims, StoreError> {
+    /// Chooses the blob files that the next merge of the tree empties. Considers only files with an id below `end`.
+    pub(super) fn choose_victims(&self, end: u64) -> Result<Victims, StoreError> {
         let keyspace = &self.fjall.tables.records;
         // List the blob files before the SSTables. A newer blob file would seem dead, for lack of its pointers.
         let mut files = BTreeMap::new();
@@ -158,88 +202,22 @@ impl Rewrite<'_> {
             let bytes = file.path().metadata().map_err(|e| io_error(&e))?.len();
             files.insert(file.id(), Occupancy { bytes, values: file.len(), ..Occupancy::default() });
         }
-        let tree = files_in(keyspace, 0..=LAST_LEVEL);
-        self.each_pointer(&tree, |_, pointer| {
+        let mut pointers = newest_pointers(&files_in(keyspace, 0..=LAST_LEVEL), &UserKey::empty());
+        for number in 0.. {
+            let next = catch_corruption(|| pointers.next().transpose().map_err(|e| read_error(&e.into())))?;
+            let Some((_, pointer)) = next else { break };
             if let Some(file) = files.get_mut(&pointer.file) {
                 (file.live_bytes, file.live_values) = (file.live_bytes + pointer.bytes, file.live_values + 1);
-            }
-            Ok(())
-        })?;
-        // A moved value is in the journal and in a new blob file for a while.
-        let budget = round_bytes(usage(keyspace)).min(self.compaction.space.compaction_budget()? / 2);
-        let victims = choose(&files, end, self.compaction.plan.dead_percent, budget);
-        victims.files.iter().for_each(|file| self.fjall.maintenance.hold(path(keyspace, *file)));
-        if victims.live_bytes > 0 {
-            self.compaction.space.set_aside(victims.live_bytes);
-            self.move_out_of(&victims.files, &tree)?;
-        }
-        Ok(victims)
-    }
-
-    /// Visits the newest entry of each key in the SSTables `tree`, if its value is in a blob file.
-    fn each_pointer(
-        &self,
-        tree: &[lsm_tree::Table],
-        mut visit: impl FnMut(&InternalValue, Pointer) -> Result<(), StoreError>,
-    ) -> Result<(), StoreError> {
-        let (mut entries, mut previous) = (Merger::new(tree.iter().map(lsm_tree::Table::iter).collect()), None);
-        for number in 0.. {
-            let next = catch_corruption(|| entries.next().transpose().map_err(|e| read_error(&e.into())))?;
-            let Some(entry) = next else { break };
-            if previous.as_ref() != Some(&entry.key.user_key) {
-                Pointer::of(&entry).map_or(Ok(()), |pointer| visit(&entry, pointer))?;
-                previous = Some(entry.key.user_key);
             }
             if number % SCAN_STEP == 0 {
                 self.compaction.pause(Duration::ZERO)?;
             }
         }
-        Ok(())
-    }
-
-    fn move_out_of(&self, files: &[u64], tree: &[lsm_tree::Table]) -> Result<(), StoreError> {
-        let (keyspace, mut batch, mut bytes) = (&self.fjall.tables.records, Vec::new(), 0);
-        self.each_pointer(tree, |InternalValue { key, .. }, pointer| {
-            if files.binary_search(&pointer.file).is_err() {
-                return Ok(());
-            }
-            match catch_corruption(|| keyspace.get(&key.user_key).map_err(|e| read_error(&e))) {
-                Ok(Some(value)) => {
-                    // The key is copied, because it may be a slice of a whole block.
-                    let (seqno, key) = (key.seqno, Bytes::copy_from_slice(&key.user_key));
-                    batch.push(Moved { key, value: Bytes::from_owner(value), seqno });
-                }
-                // A damaged value keeps its file until scrub has replaced the record.
-                Ok(None) | Err(StoreError::Corrupt(_)) => {}
-                Err(failed) => return Err(failed),
-            }
-            bytes += pointer.bytes;
-            if bytes >= BATCH_BYTES {
-                self.commit_moved(std::mem::take(&mut batch), std::mem::take(&mut bytes))?;
-            }
-            Ok(())
-        })?;
-        self.commit_moved(batch, bytes)
-    }
-
-    /// Commits the values whose keys have no newer write, and applies the rate limit.
-    fn commit_moved(&self, batch: Vec<Moved>, bytes: u64) -> Result<(), StoreError> {
-        let (fjall, keyspace) = (self.fjall, &self.fjall.tables.records);
-        wait_for_low_pressure(fjall.name(), || fjall.backlog_pressure())?;
-        let no_other_write = lock(&fjall.write_lock);
-        fjall.failure.check()?;
-        let mut effects = Effects::with_capacity(batch.len());
-        for Moved { key, value, seqno } in batch {
-            let newest = || keyspace.tree.get_internal_entry(&key, SeqNo::MAX).map_err(|e| read_error(&e.into()));
-            if catch_corruption(newest)?.is_some_and(|newest| newest.key.seqno == seqno) {
-                effects.push(((Table::Records, key), Some(value)));
-            }
-        }
-        fjall.commit(effects).inspect_err(|e| fjall.failure.set(format!("a compaction failed: {e}")))?;
-        drop(no_other_write);
-        self.compaction.advance(bytes);
-        self.compaction.space.use_set_aside(bytes);
-        self.compaction.throttle(if fjall.race.compacted(bytes) { 0 } else { bytes })
+        // The rest of the free space is for the merges of the tree.
+        let budget = round_bytes(usage(keyspace)).min(self.compaction.space.compaction_budget()? / 3);
+        let victims = choose(&files, end, self.compaction.plan.dead_percent, budget);
+        victims.files.iter().for_each(|file| self.fjall.maintenance.hold(path(keyspace, *file)));
+        Ok(victims)
     }
 }
 
@@ -248,13 +226,16 @@ mod tests {
     use super::*;
     use fjall::{Database, KeyspaceCreateOptions};
 
+    fn separated_keyspace(directory: &std::path::Path) -> Keyspace {
+        let database = Database::builder(directory).worker_threads_unchecked(0).open().unwrap();
+        let apart = separation(&Options { value_separation_bytes: 100, ..Options::default() }, CompressionType::None);
+        database.keyspace("records", || KeyspaceCreateOptions::default().with_kv_separation(apart)).unwrap()
+    }
+
     #[test]
     fn pointers_add_up_to_the_files_that_fjall_has_written() {
         let directory = tempfile::tempdir().unwrap();
-        let database = Database::builder(directory.path()).worker_threads_unchecked(0).open().unwrap();
-        let apart = separation(&Options { value_separation_bytes: 100, ..Options::default() }, CompressionType::None);
-        let keyspace = database.keyspace("records", || KeyspaceCreateOptions::default().with_kv_separation(apart));
-        let keyspace = keyspace.unwrap();
+        let keyspace = separated_keyspace(directory.path());
         for file in 0..2 {
             keyspace.insert("small", [0xff; 99]).unwrap();
             (0..300_u32).for_each(|key| keyspace.insert(key.to_be_bytes(), vec![1; 100 + key as usize]).unwrap());
@@ -281,5 +262,20 @@ mod tests {
         assert_eq!(chosen(0, 1_000), (vec![0, 2, 3, 4], false));
         assert_eq!(chosen(0, 70), (vec![0, 2, 4], true));
         assert_eq!(choose(&files, 4, 30, 1_000).files, [0, 2], "a newer file counts, but is not chosen");
+    }
+
+    #[test]
+    fn only_the_newest_value_of_a_key_moves_and_only_out_of_a_victim() {
+        let directory = tempfile::tempdir().unwrap();
+        let keyspace = separated_keyspace(directory.path());
+        for keys in [&["a", "b", "c", "e"][..], &["b", "d"]] {
+            keys.iter().for_each(|key| keyspace.insert(*key, [1; 100]).unwrap());
+            keyspace.tree.flush_active_memtable(0).unwrap();
+        }
+        keyspace.tree.major_compact(1 << 20, 0).unwrap();
+        let victims = Victims { files: vec![0], live_bytes: 1, has_more: false };
+        let mut relocation = Relocation::of(&keyspace, &victims).unwrap();
+        let moves = ["b", "b", "c", "d", "dd", "e", "e", "f"].map(|key| relocation.moves(&key.into()).unwrap());
+        assert_eq!(moves, [false, false, true, false, false, true, false, false]);
     }
 }

@@ -1,7 +1,6 @@
 //! Helper threads for fjall. They spread its bursts of disk I/O over time ([`super::write_back`], [`super::trash`]),
 //! and run overdue compactions ([`super::compactor`]).
 
-use super::blobs;
 use super::compactor;
 use super::journal;
 use super::trash::Trash;
@@ -125,7 +124,7 @@ fn follow_tables(mut next: Vec<(Keyspace, u64)>, files: &WriteBack, woken: &Rece
         for (keyspace, next) in &mut next {
             let end = keyspace.tree.next_table_id();
             if end > *next && keyspace.is_kv_separated() {
-                files.follow(blobs::path(keyspace, blobs::next_file(keyspace)));
+                files.follow_blob_files(keyspace);
             }
             for number in std::mem::replace(next, end)..end {
                 let path = keyspace.path().join("tables").join(number.to_string());

@@ -3,7 +3,8 @@
 //! fjall can't compact a chosen key range, and other crates can't implement its compaction strategies. So this module
 //! combines the strategies that fjall has. `docs/design/storage.md` describes the steps.
 
-use super::write_back::with_compaction;
+use super::blobs::{Relocation, Victims};
+use super::filter::{self, Running};
 use super::{Fjall, blobs, catch_corruption, io_error, journal, read_error};
 use crate::compaction::{Compaction, Usage};
 use crate::files;
@@ -130,6 +131,8 @@ fn step_strategy(keyspace: &Keyspace, number: u8, input_bytes: u64, table_bytes:
 pub(super) struct Rewrite<'a> {
     pub(super) fjall: &'a Fjall,
     pub(super) compaction: &'a Arc<Compaction>,
+    /// The blob files that merges into the last level empty.
+    pub(super) victims: &'a Victims,
 }
 
 impl Rewrite<'_> {
@@ -244,9 +247,8 @@ impl Rewrite<'_> {
         }
         let mut emptied = Vec::new();
         loop {
-            let victims = self.move_values(blob_files_end)?;
-            self.flush(&[table])?;
-            self.merge_levels(table)?;
+            let victims = self.choose_victims(blob_files_end)?;
+            Rewrite { victims: &victims, ..*self }.merge_levels(table)?;
             // fjall deletes a blob file in the first merge after the one that dropped its last pointer. These two
             // levels are empty now, so this merge does nothing else.
             self.merge(keyspace, |seqno| keyspace.tree.compact(Arc::new(PullDown(1, 2)), seqno))?;
@@ -266,7 +268,8 @@ impl Rewrite<'_> {
     /// Merges all SSTables of `table` into the last level.
     fn merge_levels(&self, table: Table) -> Result<(), StoreError> {
         let (keyspace, table_bytes) = (self.fjall.tables.of(table), self.fjall.table_bytes);
-        let is_small = bytes_of(&files_in(keyspace, 0..=LAST_LEVEL)) <= MAJOR_INPUT_MAX * table_bytes;
+        let is_small = self.victims.live_bytes == 0
+            && bytes_of(&files_in(keyspace, 0..=LAST_LEVEL)) <= MAJOR_INPUT_MAX * table_bytes;
         let output = if is_small { self.make_space(&files_in(keyspace, 0..=LAST_LEVEL), LAST_LEVEL)? } else { None };
         if output.is_some_and(|output| output <= MAJOR_OUTPUT_MAX * table_bytes) {
             return self.merge(keyspace, |seqno| keyspace.tree.major_compact(table_bytes, seqno)).map(drop);
@@ -285,12 +288,13 @@ impl Rewrite<'_> {
     /// Sets disk space aside for a merge of `input` into the level `target`. Returns an upper bound of the merge's
     /// output in bytes, or `None` if the disk has too little space.
     fn make_space(&self, input: &[lsm_tree::Table], target: u8) -> Result<Option<u64>, StoreError> {
-        let (mut bytes, budget) = (bytes_of(input), self.compaction.space.compaction_budget()?);
+        let moved = if target == LAST_LEVEL { self.victims.live_bytes } else { 0 };
+        let (mut bytes, budget) = (bytes_of(input), self.compaction.space.compaction_budget()?.saturating_sub(moved));
         if bytes > budget {
             bytes = self.measure_output(input, target, budget)?;
         }
         let bytes = (bytes <= budget).then_some(bytes);
-        self.compaction.space.set_aside(bytes.unwrap_or(0));
+        self.compaction.space.set_aside(bytes.map_or(0, |bytes| bytes + moved));
         Ok(bytes)
     }
 
@@ -427,8 +431,13 @@ impl Rewrite<'_> {
     fn merge(&self, keyspace: &Keyspace, merge: impl FnOnce(u64) -> lsm_tree::Result<()>) -> Result<bool, StoreError> {
         let seqno = self.fjall.database.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
         let _merging = self.fjall.maintenance.merging();
-        let merged =
-            self.change(|| Ok(with_compaction(self.compaction, (keyspace, &self.fjall.race), || merge(seqno))?));
+        let running = Running {
+            compaction: Arc::clone(self.compaction),
+            keyspace: keyspace.clone(),
+            race: Arc::clone(&self.fjall.race),
+            relocation: Relocation::of(keyspace, self.victims),
+        };
+        let merged = self.change(|| Ok(filter::run(running, || merge(seqno))?));
         self.compaction.space.set_aside(0);
         merged
     }

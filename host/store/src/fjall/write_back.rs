@@ -8,61 +8,18 @@
 //! compaction to the speed of the disk. During a memtable flush, a helper thread calls it. fjall's own fsync still
 //! provides durability and reports errors.
 
-use super::race::Race;
-use crate::compaction::Compaction;
+use super::blobs;
 use crate::mutex::lock;
-use fjall::compaction::filter::{CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict};
-use fjall::{AbstractTree as _, Keyspace};
-use std::cell::{Cell, RefCell};
+use fjall::Keyspace;
 use std::fs::File;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// Bytes that one `sync_file_range` call writes back.
-const PIECE_BYTES: u64 = 256 << 10;
-/// The approximate size of a pointer to a value in a blob file.
-const POINTER_BYTES: usize = 12;
+pub(super) const PIECE_BYTES: u64 = 256 << 10;
 /// An SSTable that has not grown for this long is assumed to be complete.
 const COMPLETE_AFTER: Duration = Duration::from_millis(200);
-
-/// When level 0 has this many sorted runs, a compaction ignores its rate limit, because writers would soon stall.
-const RUNS_HURRY: usize = 8;
-
-type Running = (Arc<Compaction>, Keyspace, Arc<Race>);
-
-thread_local! {
-    /// The compaction running on this thread, and the LSM tree that it compacts. The compaction filter reads this to
-    /// apply the rate limit.
-    static RUNNING: RefCell<Option<Running>> = const { RefCell::new(None) };
-    /// Whether fjall has begun a merge on this thread. Set when fjall creates the merge's compaction filter.
-    static HAS_MERGED: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Runs `merge` so that it obeys the rate limit of `compaction`, reports its progress, and fails when the store closes.
-/// Returns whether fjall has merged any files.
-pub(super) fn with_compaction(
-    compaction: &Arc<Compaction>,
-    (keyspace, race): (&Keyspace, &Arc<Race>),
-    merge: impl FnOnce() -> lsm_tree::Result<()>,
-) -> lsm_tree::Result<bool> {
-    RUNNING.set(Some((Arc::clone(compaction), keyspace.clone(), Arc::clone(race))));
-    let merged = merge();
-    RUNNING.set(None);
-    let has_merged = HAS_MERGED.take();
-    merged.map(|()| has_merged)
-}
-
-/// If this thread runs a rate-limited compaction, records `bytes` of progress and applies the rate limit.
-fn throttle(bytes: u64) -> std::io::Result<()> {
-    RUNNING.with_borrow(|running| {
-        let Some((compaction, keyspace, race)) = running else { return Ok(()) };
-        compaction.advance(bytes);
-        compaction.space.use_set_aside(bytes);
-        let is_urgent = race.compacted(bytes) || keyspace.tree.l0_run_count() >= RUNS_HURRY;
-        compaction.throttle(if is_urgent { 0 } else { bytes }).map_err(std::io::Error::other)
-    })
-}
 
 /// Tracks the SSTables that fjall is writing, to write them back to disk incrementally.
 #[derive(Debug, Default)]
@@ -78,9 +35,19 @@ struct Growing {
 }
 
 impl WriteBack {
-    /// Starts to track a table file that fjall has begun to write.
+    /// Starts to track a file that fjall has begun to write, unless it is tracked already.
     pub(super) fn follow(&self, path: PathBuf) {
-        lock(&self.0).push(Growing { path, file: None, written_back: 0, grew: Instant::now() });
+        let mut files = lock(&self.0);
+        if files.iter().all(|file| file.path != path) {
+            files.push(Growing { path, file: None, written_back: 0, grew: Instant::now() });
+        }
+    }
+
+    /// Starts to track the blob files of `keyspace` that are not complete yet. fjall does not tell their ids.
+    pub(super) fn follow_blob_files(&self, keyspace: &Keyspace) {
+        let (first, listed) = (blobs::next_file(keyspace), std::fs::read_dir(blobs::directory(keyspace)));
+        let ids = listed.into_iter().flatten().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+        ids.filter(|id: &u64| *id >= first).for_each(|id| self.follow(blobs::path(keyspace, id)));
     }
 
     /// Writes the new data of growing SSTables back to disk in fixed-size chunks, and waits for the disk. Returns false
@@ -122,43 +89,6 @@ fn write_range(file: &File, offset: u64, bytes: u64) {
 /// Does nothing, because only Linux has `sync_file_range`.
 #[cfg(not(target_os = "linux"))]
 const fn write_range(_: &File, _: u64, _: u64) {}
-
-/// A compaction filter that keeps every entry. It slows the compaction to disk speed by waiting for write-back.
-#[derive(Clone)]
-pub(super) struct PacingFilter {
-    files: Arc<WriteBack>,
-    bytes: u64,
-}
-
-impl PacingFilter {
-    pub(super) const fn new(files: Arc<WriteBack>) -> Self {
-        Self { files, bytes: 0 }
-    }
-}
-
-impl Factory for PacingFilter {
-    fn name(&self) -> &'static str {
-        "pace"
-    }
-
-    fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
-        HAS_MERGED.set(true);
-        Box::new(self.clone())
-    }
-}
-
-impl CompactionFilter for PacingFilter {
-    fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
-        // A merge copies only the pointer of a separated value, and `value` would read the value itself.
-        let value_bytes = if item.is_indirection() { POINTER_BYTES } else { item.value()?.len() };
-        self.bytes += (item.key().len() + value_bytes) as u64;
-        if self.bytes >= PIECE_BYTES {
-            self.files.catch_up();
-            throttle(std::mem::take(&mut self.bytes))?;
-        }
-        Ok(Verdict::Keep)
-    }
-}
 
 #[cfg(test)]
 mod tests {

@@ -1,0 +1,122 @@
+//! The compaction filter. It is the only code of ours that runs inside a merge of fjall.
+//!
+//! It slows every merge to the speed of the disk ([`super::write_back`]). In the merges of [`super::rewrite`], it also
+//! applies the rate limit, reports progress, and moves values out of blob files.
+
+use super::blobs::Relocation;
+use super::catch_corruption;
+use super::race::Race;
+use super::write_back::{PIECE_BYTES, WriteBack};
+use crate::compaction::Compaction;
+use fjall::compaction::filter::{CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict};
+use fjall::{AbstractTree as _, Keyspace, Slice};
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+
+/// The approximate size of a pointer to a value in a blob file.
+const POINTER_BYTES: usize = 12;
+/// When level 0 has this many sorted runs, a compaction ignores its rate limit, because writers would soon stall.
+const RUNS_HURRY: usize = 8;
+/// A merge that moves values looks for its new blob files after this many pieces.
+const PIECES_PER_LISTING: u64 = 8;
+
+/// A merge that frees space.
+pub(super) struct Running {
+    pub(super) compaction: Arc<Compaction>,
+    pub(super) keyspace: Keyspace,
+    pub(super) race: Arc<Race>,
+    pub(super) relocation: Option<Relocation>,
+}
+
+thread_local! {
+    /// fjall creates the filter on the thread that merges, and passes it nothing of ours.
+    static RUNNING: RefCell<Option<Running>> = const { RefCell::new(None) };
+    /// Whether fjall has begun a merge on this thread. Set when fjall creates the merge's compaction filter.
+    static HAS_MERGED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs `merge` on behalf of `running`. It fails when the store closes. Returns whether fjall has merged any files.
+pub(super) fn run(running: Running, merge: impl FnOnce() -> lsm_tree::Result<()>) -> lsm_tree::Result<bool> {
+    RUNNING.set(Some(running));
+    let merged = merge();
+    RUNNING.set(None);
+    let has_merged = HAS_MERGED.take();
+    merged.map(|()| has_merged)
+}
+
+impl Running {
+    /// Records `bytes` of progress, and applies the rate limit.
+    fn throttle(&self, bytes: u64) -> std::io::Result<()> {
+        self.compaction.advance(bytes);
+        self.compaction.space.use_set_aside(bytes);
+        let is_urgent = self.race.compacted(bytes) || self.keyspace.tree.l0_run_count() >= RUNS_HURRY;
+        self.compaction.throttle(if is_urgent { 0 } else { bytes }).map_err(std::io::Error::other)
+    }
+}
+
+/// Returns the separated value of `item`, if the merge on this thread must move it.
+fn moved_value(item: &ItemAccessor<'_>) -> lsm_tree::Result<Option<Slice>> {
+    let moves = RUNNING.with_borrow_mut(|running| {
+        let relocation = running.as_mut().and_then(|running| running.relocation.as_mut());
+        relocation.map_or(Ok(false), |relocation| relocation.moves(item.key()))
+    })?;
+    // A value that can't be read keeps its file until scrub has replaced the record.
+    Ok(if moves { catch_corruption(|| Ok(item.value().ok())).ok().flatten() } else { None })
+}
+
+/// Keeps every entry.
+#[derive(Clone)]
+pub(super) struct Filter {
+    files: Arc<WriteBack>,
+    /// The output since the last piece.
+    bytes: u64,
+    pieces: u64,
+}
+
+impl Filter {
+    pub(super) const fn new(files: Arc<WriteBack>) -> Self {
+        Self { files, bytes: 0, pieces: 0 }
+    }
+
+    /// Waits until the disk has the output so far, and for the rate limit.
+    fn end_piece(&mut self) -> std::io::Result<()> {
+        self.files.catch_up();
+        self.pieces += 1;
+        let bytes = std::mem::take(&mut self.bytes);
+        RUNNING.with_borrow(|running| {
+            let Some(running) = running else { return Ok(()) };
+            if running.relocation.is_some() && self.pieces % PIECES_PER_LISTING == 1 {
+                self.files.follow_blob_files(&running.keyspace);
+            }
+            running.throttle(bytes)
+        })
+    }
+}
+
+impl Factory for Filter {
+    fn name(&self) -> &'static str {
+        "pace"
+    }
+
+    fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
+        HAS_MERGED.set(true);
+        Box::new(self.clone())
+    }
+}
+
+impl CompactionFilter for Filter {
+    fn filter_item(&mut self, item: ItemAccessor<'_>, context: &Context) -> CompactionFilterResult {
+        let moved = if item.is_indirection() && context.is_last_level { moved_value(&item)? } else { None };
+        let value_bytes = match &moved {
+            Some(value) => value.len(),
+            // A merge copies only the pointer of a separated value, and `value` would read the value itself.
+            None if item.is_indirection() => POINTER_BYTES,
+            None => item.value()?.len(),
+        };
+        self.bytes += (item.key().len() + value_bytes) as u64;
+        if self.bytes >= PIECE_BYTES {
+            self.end_piece()?;
+        }
+        Ok(moved.map_or(Verdict::Keep, Verdict::ReplaceValue))
+    }
+}
