@@ -2,6 +2,8 @@
 
 use crate::full::SmallDisk;
 use crate::history::{self, Model};
+use crate::power::unmount;
+use crate::power_disk::PowerDisk;
 use crate::reclaim::{FIXED_BYTES, KEYS, VALUE_BYTES, assert_holds, compact, delete, du, fill, key, put, wait_until};
 use crate::{separated, small};
 use bytes::Bytes;
@@ -65,6 +67,32 @@ fn a_moved_value_never_replaces_a_newer_write_or_a_delete() {
             store.apply(history::batch(written), Durability::Os).unwrap();
         }
         model.check(&*store, written);
+    }
+}
+
+/// The power fails while a compaction moves separated values, or after it has deleted their old files.
+#[test]
+fn moved_values_survive_power_cuts() {
+    for cut in 0..4 {
+        let (mountpoint, disk) = (tempfile::tempdir().unwrap(), PowerDisk::new(cut).like_linux());
+        let Some(session) = disk.mount(mountpoint.path()) else { return };
+        let options = Options { reclaim_bytes_per_second: 2 << 20, ..separated(&mountpoint.path().join("store")) };
+        let store = open(&options).unwrap();
+        fill(&*store, 0..128);
+        delete(&*store, (1..128).step_by(2));
+        let keyspaces = std::fs::read_dir(options.directory.join("live/engine/keyspaces")).unwrap();
+        let mut blob_files = keyspaces.map(|keyspace| keyspace.unwrap().path().join("blobs/0"));
+        let oldest = blob_files.find(|file| file.exists()).expect("a memtable was flushed");
+        store.compact();
+        let is_moving = || store.stats().reclaim.running.is_some_and(|(done_bytes, _)| done_bytes > 0);
+        wait_until(&*store, || !oldest.exists() || (cut < 2 && is_moving()));
+        disk.cut(cut % 2 == 1);
+        drop(store);
+        unmount(session);
+        disk.restore();
+        let session = disk.mount(mountpoint.path()).expect("it mounted before");
+        assert_holds(&*open(&options).unwrap_or_else(|e| panic!("after cut {cut}: {e}")), (0..128).step_by(2));
+        unmount(session);
     }
 }
 
