@@ -36,8 +36,8 @@ const SHARE_LOW: u64 = 16;
 /// previous one took.
 const FULL_PAUSE_FACTOR: u32 = 4;
 
-/// Blob files are compacted when this many percent of them may be dead, until [`DEAD_PERCENT_AFTER`] are. The emptiest
-/// files go first, so a freed byte costs about one moved byte.
+/// Blob files are compacted when this many percent of them may be dead, until [`DEAD_PERCENT_AFTER`] are. Lower
+/// shares would move more live values for each freed byte.
 const DEAD_PERCENT_DUE: u64 = 40;
 const DEAD_PERCENT_AFTER: u64 = 30;
 /// While there is enough disk space, less than this many bytes of overwritten values justify no compaction.
@@ -189,7 +189,7 @@ struct Previous {
     failed_at_bytes: Option<u64>,
     /// Whether the engine's journal may still contain deleted data after the compaction.
     kept_journal: bool,
-    /// The lowest estimate of dead values in blob files since the compaction, bytes.
+    /// The lowest estimate of dead values in blob files since the last compaction of the records, bytes.
     dead_bytes_left: u64,
 }
 
@@ -206,19 +206,27 @@ impl Previous {
             FreeSpace::Enough => SHARE,
             FreeSpace::Low | FreeSpace::Exhausted => SHARE_LOW,
         };
-        let tables = garbage.due(share);
-        if !tables.is_empty() {
-            let journal_bytes_min = is_full.then_some(JOURNAL_BYTES_MIN);
-            return Some(Plan { tables, journal_bytes_min, dead_percent: 50 / share });
+        let (mut tables, mut dead_percent) = (garbage.due(share), 50 / share);
+        if !tables.contains(&Table::Records) && self.are_blobs_due(garbage.blobs()) {
+            tables.insert(0, Table::Records);
+            dead_percent = DEAD_PERCENT_AFTER;
         }
-        // Require new dead values, or those that a compaction can't free would start one after the other.
-        let (blobs, least) = (garbage.blobs(), DEAD_BYTES_MIN.max(self.dead_bytes_left + DEAD_BYTES_MIN / 4));
-        if blobs.dead_bytes_max() >= least.max(blobs.bytes / 100 * DEAD_PERCENT_DUE) {
-            let tables = vec![Table::Records];
-            return Some(Plan { tables, journal_bytes_min: None, dead_percent: DEAD_PERCENT_AFTER });
+        if !tables.is_empty() {
+            return Some(Plan { tables, journal_bytes_min: is_full.then_some(JOURNAL_BYTES_MIN), dead_percent });
         }
         let journal_bytes_min = Some(JOURNAL_BYTES_MIN.max(garbage.size_of(&Table::ALL) / SHARE));
         (self.kept_journal && elapsed >= QUIET_AFTER).then(|| Plan { journal_bytes_min, ..Plan::default() })
+    }
+
+    fn are_blobs_due(&self, blobs: BlobUsage) -> bool {
+        // Require new dead values, or those that a compaction can't free would start one after the other.
+        let least = DEAD_BYTES_MIN.max(self.dead_bytes_left + DEAD_BYTES_MIN / 4);
+        blobs.dead_bytes_max() >= least.max(blobs.bytes / 100 * DEAD_PERCENT_DUE)
+    }
+
+    /// The value of `dead_bytes_left` after `plan` has run. Only a compaction of the records has tried to free `blobs`.
+    fn dead_bytes_after(&self, plan: &Plan, blobs: BlobUsage) -> u64 {
+        if plan.tables.contains(&Table::Records) { blobs.dead_bytes_max() } else { self.dead_bytes_left }
     }
 }
 
@@ -244,7 +252,7 @@ impl Worker {
             previous.dead_bytes_left = previous.dead_bytes_left.min(garbage.blobs().dead_bytes_max());
             let plan = previous.next_plan(ended.elapsed(), &garbage, free, self.space.is_below_reserve());
             if let Some(compaction) = self.begin(plan, &garbage) {
-                previous = self.compact(&compaction, &garbage);
+                previous = self.compact(&compaction, &garbage, &previous);
                 ended = Instant::now();
             }
             checked = Instant::now();
@@ -280,7 +288,7 @@ impl Worker {
         Some(compaction)
     }
 
-    fn compact(&self, compaction: &Arc<Compaction>, garbage: &Garbage) -> Previous {
+    fn compact(&self, compaction: &Arc<Compaction>, garbage: &Garbage, previous: &Previous) -> Previous {
         let (began, bytes_before) = (Instant::now(), self.engine.disk_bytes());
         let compact = || {
             compaction.pause(Duration::ZERO)?;
@@ -299,7 +307,7 @@ impl Worker {
         if outcome.is_ok() && compaction.plan.tables.contains(&Table::Records) {
             self.shared.reported_bytes.fetch_sub(garbage.reported_bytes, Ordering::Relaxed);
         }
-        let dead_bytes_left = self.measure().blobs().dead_bytes_max();
+        let dead_bytes_left = previous.dead_bytes_after(&compaction.plan, self.measure().blobs());
         let mut state = lock(&self.shared.state);
         (state.ended, state.running) = (state.started, None);
         state.reclaimed_bytes += freed;
@@ -371,5 +379,24 @@ mod tests {
         assert_eq!([29, 30].map(|dead| after(0, dead, FreeSpace::Enough)), [None, Some(DEAD_PERCENT_AFTER)]);
         assert_eq!([6, 7].map(|dead| after(0, dead, FreeSpace::Low)), [None, Some(3)]);
         assert_eq!([40, 41].map(|dead| after(50, dead, FreeSpace::Enough)), [None, Some(DEAD_PERCENT_AFTER)]);
+    }
+
+    #[test]
+    fn compactions_of_other_tables_do_not_put_off_the_blob_files() {
+        let blobs = BlobUsage { bytes: 100 * GIB, dead_bytes: 40 * GIB, hidden_bytes_max: 0 };
+        let mut garbage = large(0);
+        for (table, usage) in &mut garbage.tables {
+            match table {
+                Table::Records => usage.blobs = blobs,
+                Table::Digests => *usage = Usage { bytes: GIB, entries: 2, tombstones: 1, ..Usage::default() },
+                _ => {}
+            }
+        }
+        let digests = Plan { tables: vec![Table::Digests], ..Plan::default() };
+        let dead_bytes_left = Previous::default().dead_bytes_after(&digests, blobs);
+        let previous = Previous { dead_bytes_left, ..Previous::default() };
+        let plan = previous.next_plan(CHECK_EVERY, &garbage, FreeSpace::Enough, false).unwrap();
+        assert_eq!((&plan.tables[..], plan.dead_percent), (&[Table::Records, Table::Digests][..], DEAD_PERCENT_AFTER));
+        assert_eq!(previous.dead_bytes_after(&plan, blobs), 40 * GIB);
     }
 }

@@ -187,10 +187,11 @@ impl Relocation {
 
 impl Rewrite<'_> {
     /// Limits what clients may write until the next round. A store that only grows has little to free, and no limit.
+    ///
+    /// The limit also holds during a compaction of other tables, because no dead value is freed until that has ended.
     pub(super) fn begin_round(&self) {
         let usage = usage(&self.fjall.tables.records);
-        let frees_values = self.compaction.plan.tables.contains(&Table::Records) && usage.dead_bytes > usage.bytes / 10;
-        self.fjall.race.restart(if frees_values { round_bytes(usage) } else { 0 });
+        self.fjall.race.restart(if usage.dead_bytes > usage.bytes / 10 { round_bytes(usage) } else { 0 });
     }
 
     /// Chooses the blob files that the next merge of the tree empties. Considers only files with an id below `end`.
