@@ -76,13 +76,16 @@ fn filter_of(level: &str) -> anyhow::Result<EnvFilter> {
     Ok(EnvFilter::builder().parse(directives(level))?)
 }
 
+/// fjall warns, and asks for a bug report, when it declines a merge of busy files. The store expects that, and retries.
+const FJALL_DIRECTIVES: &str = "lsm_tree::compaction::worker=error";
+
 /// Expands `log.level` to filter directives. A plain level applies to the crates of mks; libraries log only warnings
 /// and errors.
 fn directives(level: &str) -> String {
     if level.contains([',', '=']) {
         return level.split(',').map(with_present_module).collect::<Vec<_>>().join(",");
     }
-    format!("warn,{OPENRAFT_DIRECTIVES},mks={level},mks_store={level},mks_sandbox={level}")
+    format!("warn,{OPENRAFT_DIRECTIVES},{FJALL_DIRECTIVES},mks={level},mks_store={level},mks_sandbox={level}")
 }
 
 /// Modules that old log filters name without their parent, grouped by parent. For example, `gossip` is now
