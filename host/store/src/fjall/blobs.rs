@@ -12,7 +12,7 @@ use crate::options::Options;
 use fjall::{AbstractTree as _, CompressionType, Keyspace, KvSeparationOptions};
 use lsm_tree::merge::Merger;
 use lsm_tree::{InternalValue, UserKey, ValueType};
-use mks_logic::port::{StoreError, Table};
+use mks_logic::port::StoreError;
 use std::collections::BTreeMap;
 use std::iter::Peekable;
 use std::path::PathBuf;
