@@ -22,7 +22,7 @@ use std::time::Duration;
 const HEADER_BYTES: u64 = 38;
 /// A round moves at most 1/`ROUND_SHARE` of the blob files, and lets clients write as much meanwhile. Both take space
 /// until the round ends. Each round also merges the whole tree, so smaller rounds would write more.
-const ROUND_SHARE: u64 = 8;
+const ROUND_SHARE: u64 = 12;
 const ROUND_BYTES_MIN: u64 = 128 << 20;
 /// A scan of the tree checks after this many pointers whether the store is closing.
 const SCAN_STEP: usize = 1 << 14;

@@ -252,6 +252,8 @@ impl Rewrite<'_> {
             // fjall deletes a blob file in the first merge after the one that dropped its last pointer. These two
             // levels are empty now, so this merge does nothing else.
             self.merge(keyspace, |seqno| keyspace.tree.compact(Arc::new(PullDown(1, 2)), seqno))?;
+            self.release()?;
+            self.begin_round();
             if !victims.has_more {
                 return Ok(bytes);
             }
@@ -260,8 +262,6 @@ impl Rewrite<'_> {
                 return Err(StoreError::Full(why.into()));
             }
             emptied = victims.files;
-            self.release()?;
-            self.begin_round();
         }
     }
 
