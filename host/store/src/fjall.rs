@@ -21,6 +21,7 @@ mod backlog;
 mod blobs;
 mod compactor;
 mod filter;
+mod levels;
 mod maintenance;
 mod journal;
 mod journal_sync;
@@ -36,7 +37,6 @@ use crate::failure::Failure;
 use crate::files;
 use crate::options::Options;
 use bytes::Bytes;
-use fjall::compaction::Leveled;
 use fjall::config::CompressionPolicy;
 use fjall::{
     AbstractTree, CompressionType, Database, Keyspace, KeyspaceCreateOptions, LsmError, OwnedWriteBatch, PersistMode,
@@ -71,7 +71,7 @@ const FILES_MAX: usize = 512;
 const TABLE_BYTES_MAX: u64 = 64 << 20;
 
 /// How many SSTables' worth of free disk space compactions need for their output. Three can run at once, and they write
-/// 7 to 9 files each.
+/// 7 to 10 files each.
 const COMPACTED_TABLES: u64 = 24;
 
 /// A fjall database and the helper threads that keep its write latency low.
@@ -232,8 +232,7 @@ const fn memtable_bytes(configured: u64, table: Table) -> u64 {
     if matches!(table, Table::Records) { configured / 2 * 3 } else { configured / 2 }
 }
 
-/// Target size of an SSTable in bytes: twice the configured memtable, up to a limit. Level 1 (4 SSTables) is then
-/// about as large as level 0, so merging them has a write amplification of about 2.
+/// The largest target size of an SSTable in bytes: twice the configured memtable, up to a limit.
 fn table_bytes(options: &Options) -> u64 {
     options.memtable().saturating_mul(2).min(TABLE_BYTES_MAX)
 }
@@ -250,7 +249,7 @@ fn create_options(options: &Options, table: Table) -> KeyspaceCreateOptions {
     let policy = CompressionPolicy::new([CompressionType::None, CompressionType::None, compression]);
     KeyspaceCreateOptions::default()
         .max_memtable_size(memtable_bytes(options.memtable(), table))
-        .compaction_strategy(Arc::new(Leveled::default().with_table_target_size(table_bytes(options))))
+        .compaction_strategy(Arc::new(levels::strategy(options, table)))
         .data_block_compression_policy(policy)
         .with_kv_separation(blobs::separation(options, compression).filter(|_| table == Table::Records))
 }

@@ -10,8 +10,8 @@ const MEMTABLES_SOFT: f64 = 1.0;
 const MEMTABLES_HARD: f64 = 2.5;
 
 /// Sorted runs in level 0 at which writers are throttled (`SOFT`) and blocked (`HARD`). fjall itself compacts at 4
-/// runs, slows writers down at 20 and blocks them at 30.
-const RUNS_SOFT: f64 = 10.0;
+/// or 7 runs, slows writers down at 20 and blocks them at 30.
+const RUNS_SOFT: f64 = 12.0;
 const RUNS_HARD: f64 = 19.0;
 
 impl Fjall {

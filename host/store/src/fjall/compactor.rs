@@ -3,6 +3,7 @@
 //! fjall tries to compact only after a flush, and does not retry if the levels are busy at that moment. So level 0 can
 //! stay full, which blocks writers. Without writes, the next flush never comes.
 
+use super::levels::overdue_runs;
 use super::{catch_corruption, read_error};
 use fjall::{AbstractTree as _, Database, Keyspace, PersistMode};
 use lsm_tree::compaction::{CompactionStrategy, PullDown};
@@ -11,10 +12,9 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-/// Sorted runs in level 0 at which fjall compacts.
-const RUNS: usize = 4;
-/// Sorted runs at which level 0 is merged into level 1, if a long compaction keeps its usual, deeper target level busy.
-const RUNS_DIVERTED: usize = 6;
+/// Overdue runs at which level 0 is merged into level 1, if a long compaction keeps its usual, deeper target level
+/// busy.
+const RUNS_DIVERTED: usize = 2;
 /// Interval at which level 0 is polled while a compaction is due (`BUSY`), and while none is (`IDLE`).
 const BUSY_PERIOD: Duration = Duration::from_millis(10);
 const IDLE_PERIOD: Duration = Duration::from_millis(250);
@@ -31,14 +31,14 @@ pub(super) fn run(
 ) -> Result<(), StoreError> {
     let mut period = IDLE_PERIOD;
     while stopped.recv_timeout(period) == Err(RecvTimeoutError::Timeout) {
-        let fullest = keyspaces.iter().max_by_key(|keyspace| keyspace.tree.l0_run_count());
-        period = match fullest.filter(|keyspace| keyspace.tree.l0_run_count() >= RUNS) {
+        let due = keyspaces.iter().filter_map(|keyspace| Some((overdue_runs(keyspace)?, keyspace)));
+        period = match due.max_by_key(|(runs, _)| *runs) {
             None => IDLE_PERIOD,
             Some(_) if database.active_compactions() > 0 => BUSY_PERIOD,
-            Some(keyspace) if is_merging() && keyspace.tree.l0_run_count() >= RUNS_DIVERTED => {
+            Some((runs, keyspace)) if is_merging() && runs >= RUNS_DIVERTED => {
                 compact(database, keyspace, Arc::new(PullDown(0, 1))).map(|()| BUSY_PERIOD)?
             }
-            Some(keyspace) => {
+            Some((_, keyspace)) => {
                 compact(database, keyspace, keyspace.config.compaction_strategy.clone()).map(|()| BUSY_PERIOD)?
             }
         };
@@ -89,7 +89,7 @@ mod tests {
         std::thread::scope(|scope| {
             let (database, keyspaces, begun) = (&database, [keyspace.clone()], Instant::now());
             scope.spawn(move || run(database, &keyspaces, &|| false, &stopped).unwrap());
-            while keyspace.tree.l0_run_count() >= RUNS && begun.elapsed() < Duration::from_secs(60) {
+            while overdue_runs(&keyspace).is_some() && begun.elapsed() < Duration::from_secs(60) {
                 std::thread::sleep(BUSY_PERIOD);
             }
             drop(running);

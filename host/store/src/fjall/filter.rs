@@ -5,18 +5,19 @@
 
 use super::blobs::Relocation;
 use super::catch_corruption;
+use super::levels::overdue_runs;
 use super::race::Race;
 use super::write_back::{PIECE_BYTES, WriteBack};
 use crate::compaction::Compaction;
 use fjall::compaction::filter::{CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor, Verdict};
-use fjall::{AbstractTree as _, Keyspace, Slice};
+use fjall::{Keyspace, Slice};
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
 /// The approximate size of a pointer to a value in a blob file.
 const POINTER_BYTES: usize = 12;
-/// When level 0 has this many sorted runs, a compaction ignores its rate limit, because writers would soon stall.
-const RUNS_HURRY: usize = 8;
+/// With this many overdue runs in level 0, a compaction ignores its rate limit, because writers would soon stall.
+const RUNS_HURRY: usize = 4;
 /// A merge that moves values looks for its new blob files after this many pieces.
 const PIECES_PER_LISTING: u64 = 8;
 
@@ -49,7 +50,7 @@ impl Running {
     fn throttle(&self, bytes: u64) -> std::io::Result<()> {
         self.compaction.advance(bytes);
         self.compaction.space.use_set_aside(bytes);
-        let is_urgent = self.race.compacted(bytes) || self.keyspace.tree.l0_run_count() >= RUNS_HURRY;
+        let is_urgent = self.race.compacted(bytes) || overdue_runs(&self.keyspace) >= Some(RUNS_HURRY);
         self.compaction.throttle(if is_urgent { 0 } else { bytes }).map_err(std::io::Error::other)
     }
 }
