@@ -84,9 +84,11 @@ impl Pointer {
 }
 
 /// The newest entry of each key from `first` on in the SSTables `tree`, if its value is in a blob file.
-fn newest_pointers(tree: &[lsm_tree::Table], first: &UserKey) -> Pointers {
+fn newest_pointers(tree: Vec<lsm_tree::Table>, first: &UserKey) -> Pointers {
     let mut previous = None;
     let entries = Merger::new(tree.iter().map(|table| table.range(first.clone()..)).collect());
+    // An iterator does not keep its SSTable from being deleted after a merge, so the scan owns the tables.
+    let entries = entries.inspect(move |_| _ = tree.len());
     Box::new(entries.filter_map(move |entry| match entry {
         Ok(entry) if previous.as_ref() == Some(&entry.key.user_key) => None,
         Ok(entry) => {
@@ -174,7 +176,7 @@ impl Relocation {
     /// Whether the newest value of `key` is in a file that must be emptied. Keys must come in ascending order. An older
     /// version of the same key is not moved.
     pub(super) fn moves(&mut self, key: &UserKey) -> lsm_tree::Result<bool> {
-        let pointers = self.pointers.get_or_insert_with(|| newest_pointers(&self.input, key).peekable());
+        let pointers = self.pointers.get_or_insert_with(|| newest_pointers(self.input.clone(), key).peekable());
         while let Some(next) = pointers.next_if(|next| !next.as_ref().is_ok_and(|(next, _)| next > key)) {
             let (next, pointer) = next?;
             if next == *key {
@@ -203,7 +205,7 @@ impl Rewrite<'_> {
             let bytes = file.path().metadata().map_err(|e| io_error(&e))?.len();
             files.insert(file.id(), Occupancy { bytes, values: file.len(), ..Occupancy::default() });
         }
-        let mut pointers = newest_pointers(&files_in(keyspace, 0..=LAST_LEVEL), &UserKey::empty());
+        let mut pointers = newest_pointers(files_in(keyspace, 0..=LAST_LEVEL), &UserKey::empty());
         for number in 0.. {
             let next = catch_corruption(|| pointers.next().transpose().map_err(|e| read_error(&e.into())))?;
             let Some((_, pointer)) = next else { break };
@@ -248,6 +250,19 @@ mod tests {
             let trailer = path(&keyspace, file).metadata().unwrap().len() - values;
             assert!((300..600).contains(&trailer), "the file has {trailer} bytes that no pointer explains");
         }
+    }
+
+    #[test]
+    fn a_scan_of_the_pointers_outlasts_a_merge_of_its_sstables() {
+        let directory = tempfile::tempdir().unwrap();
+        let keyspace = separated_keyspace(directory.path());
+        for _ in 0..2 {
+            (0..3_000_u32).for_each(|key| keyspace.insert(key.to_be_bytes(), [1; 100]).unwrap());
+            keyspace.tree.flush_active_memtable(0).unwrap();
+        }
+        let pointers = newest_pointers(files_in(&keyspace, 0..=LAST_LEVEL), &UserKey::empty());
+        keyspace.tree.major_compact(1 << 20, u64::MAX).unwrap();
+        assert_eq!(pointers.collect::<Result<Vec<_>, _>>().unwrap().len(), 3_000);
     }
 
     #[test]
