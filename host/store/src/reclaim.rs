@@ -24,8 +24,8 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 /// Interval at which the amount of deleted data is checked while disk space is low, or if there are blob files.
 const CHECK_EVERY_LOW: Duration = Duration::from_secs(1);
 
-/// The pause before a failed compaction is retried. It ends early if the disk is full, or if the deleted data grows by
-/// a quarter (at least 1 MiB).
+/// The pause before a failed compaction is retried. It ends early if the disk is full, or if the deleted and
+/// overwritten data grows by a quarter (at least 1 MiB).
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// A table is compacted when a quarter of it is deleted data. So freeing one byte rewrites at most three live bytes.
@@ -158,6 +158,11 @@ impl Garbage {
         self.reported_bytes.max(self.counted_bytes())
     }
 
+    /// The deleted data and the overwritten values in blob files, bytes.
+    fn waiting_bytes(&self) -> u64 {
+        self.bytes() + self.blobs().dead_bytes_max()
+    }
+
     /// The blob files of the records. No other table has any.
     fn blobs(&self) -> BlobUsage {
         let records = self.tables.iter().find(|(table, _)| *table == Table::Records);
@@ -185,7 +190,7 @@ impl Garbage {
 #[derive(Default)]
 struct Previous {
     took: Duration,
-    /// How many bytes of deleted data were waiting when the compaction began. Set only if it failed.
+    /// [`Garbage::waiting_bytes`] when the compaction began. Set only if it failed.
     failed_at_bytes: Option<u64>,
     /// Whether the engine's journal may still contain deleted data after the compaction.
     kept_journal: bool,
@@ -196,7 +201,7 @@ struct Previous {
 impl Previous {
     /// Returns the compaction that is due now, if any. `elapsed` is the time since the previous compaction ended.
     fn next_plan(&self, elapsed: Duration, garbage: &Garbage, free: FreeSpace, is_full: bool) -> Option<Plan> {
-        let has_grown = |bytes: u64| garbage.bytes() >= bytes + GARBAGE_BYTES_MIN.max(bytes / SHARE);
+        let has_grown = |bytes: u64| garbage.waiting_bytes() >= bytes + GARBAGE_BYTES_MIN.max(bytes / SHARE);
         let retry_after = if is_full { CHECK_EVERY } else { RETRY_AFTER };
         if elapsed < retry_after && self.failed_at_bytes.is_some_and(|bytes| !has_grown(bytes)) {
             return None;
@@ -313,7 +318,7 @@ impl Worker {
         state.reclaimed_bytes += freed;
         Previous {
             took: began.elapsed(),
-            failed_at_bytes: outcome.is_err().then(|| garbage.bytes()),
+            failed_at_bytes: outcome.is_err().then(|| garbage.waiting_bytes()),
             kept_journal: !compaction.plan.tables.is_empty(),
             dead_bytes_left,
         }
@@ -330,6 +335,14 @@ mod tests {
     fn large(reported_bytes: u64) -> Garbage {
         let usage = |table| Usage { bytes: if table == Table::Records { 100 * GIB } else { 0 }, ..Usage::default() };
         Garbage { tables: Table::ALL.map(|table| (table, usage(table))), reported_bytes }
+    }
+
+    /// A store with 100 GiB of blob files, in which `dead_gib` are known to be dead, and 10 GiB more may be.
+    fn separated(dead_gib: u64) -> Garbage {
+        let mut garbage = large(0);
+        let records = garbage.tables.iter_mut().find(|(table, _)| *table == Table::Records).unwrap();
+        records.1.blobs = BlobUsage { bytes: 100 * GIB, dead_bytes: dead_gib * GIB, hidden_bytes_max: 10 * GIB };
+        garbage
     }
 
     #[test]
@@ -352,6 +365,14 @@ mod tests {
     }
 
     #[test]
+    fn a_failed_compaction_is_retried_after_more_overwrites() {
+        let previous = Previous { failed_at_bytes: Some(40 * GIB), ..Previous::default() };
+        let is_due =
+            |dead_gib| previous.next_plan(CHECK_EVERY, &separated(dead_gib), FreeSpace::Enough, false).is_some();
+        assert_eq!([39, 40].map(is_due), [false, true]);
+    }
+
+    #[test]
     fn tombstones_in_a_small_table_do_not_rewrite_the_records() {
         let mut garbage = large(0);
         let hints = garbage.tables.iter_mut().find(|(table, _)| *table == Table::Hints).unwrap();
@@ -370,11 +391,8 @@ mod tests {
     #[test]
     fn overwritten_values_start_a_compaction_and_known_ones_do_so_earlier_on_a_low_disk() {
         let after = |left_gib: u64, dead_gib: u64, free| {
-            let mut garbage = large(0);
-            let records = garbage.tables.iter_mut().find(|(table, _)| *table == Table::Records).unwrap();
-            records.1.blobs = BlobUsage { bytes: 100 * GIB, dead_bytes: dead_gib * GIB, hidden_bytes_max: 10 * GIB };
             let previous = Previous { dead_bytes_left: left_gib * GIB, ..Previous::default() };
-            previous.next_plan(CHECK_EVERY, &garbage, free, false).map(|plan| plan.dead_percent)
+            previous.next_plan(CHECK_EVERY, &separated(dead_gib), free, false).map(|plan| plan.dead_percent)
         };
         assert_eq!([29, 30].map(|dead| after(0, dead, FreeSpace::Enough)), [None, Some(DEAD_PERCENT_AFTER)]);
         assert_eq!([6, 7].map(|dead| after(0, dead, FreeSpace::Low)), [None, Some(3)]);
