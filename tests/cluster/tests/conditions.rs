@@ -339,9 +339,9 @@ impl Background {
 
     /// Holds the lock `job` for a shell script, which first runs `prelude`, and then waits for a child in another
     /// process group. Returns when the script runs, with the fencing token and the ids of the script and its child.
-    async fn holder(cluster: &Cluster, prelude: &str) -> (Self, u64, [u64; 2]) {
+    async fn holder(cluster: &Cluster, ttl: &str, prelude: &str) -> (Self, u64, [u64; 2]) {
         let script = format!("{prelude}\ntimeout 120 sleep 120 &\necho started $MKS_FENCING_TOKEN $$ $!\nwait; wait");
-        let holder = Self::start(cluster, "holder", &["lock", "job", "--ttl", "5s", "--", "sh", "-c", &script]);
+        let holder = Self::start(cluster, "holder", &["lock", "job", "--ttl", ttl, "--", "sh", "-c", &script]);
         cluster.eventually("the command runs", async |_| holder.output().contains("started")).await;
         let output = holder.output();
         let numbers = output.split_once("started").unwrap().1.split_whitespace().map(|word| word.parse().unwrap());
@@ -388,7 +388,7 @@ async fn mks_lock_excludes_others_and_passes_on_signals_and_the_exit_code() {
     assert_eq!(mks(&cluster, "lock job --no-wait -- no-such-program").status, 127);
     for (signal, code) in [("TERM", 42), ("INT", 43)] {
         let (mut holder, token, processes) =
-            Background::holder(&cluster, "trap 'exit 42' TERM; trap 'exit 43' INT").await;
+            Background::holder(&cluster, "5s", "trap 'exit 42' TERM; trap 'exit 43' INT").await;
         for option in ["--no-wait", "--wait 300ms"] {
             let refused = mks(&cluster, &format!("lock job {option} -- echo ran"));
             assert_eq!((refused.status, refused.text().as_str()), (CONDITION_FAILED, ""), "{refused:?}");
@@ -405,7 +405,7 @@ async fn mks_lock_excludes_others_and_passes_on_signals_and_the_exit_code() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_whose_holder_is_killed_is_free_after_its_lifetime() {
     let cluster = cluster().await;
-    let (holder, token, processes) = Background::holder(&cluster, "trap '' TERM").await;
+    let (holder, token, processes) = Background::holder(&cluster, "5s", "trap '' TERM").await;
     let expires_ms = json(&cluster, "get job")["expires_ms"].as_u64().unwrap();
     holder.signal("KILL");
     wait_ended(&cluster, processes).await;
@@ -426,7 +426,7 @@ async fn a_holder_that_is_paused_beyond_the_lifetime_is_stopped_by_its_fencing_t
         };
         client.try_update(key("strict", "resource"), check).await.map(drop).map_err(|error| error.to_string())
     };
-    let (mut holder, token, processes) = Background::holder(&cluster, "trap '' TERM").await;
+    let (mut holder, token, processes) = Background::holder(&cluster, "5s", "trap '' TERM").await;
     assert_eq!(use_resource(token).await, Ok(()));
     holder.signal("STOP");
     let next = client.lock(key("strict", "job"), Duration::from_secs(60)).await.unwrap();
@@ -441,11 +441,12 @@ async fn a_holder_that_is_paused_beyond_the_lifetime_is_stopped_by_its_fencing_t
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_survives_a_paused_node_and_its_command_is_ended_without_a_majority() {
     let mut cluster = cluster().await;
-    let (mut holder, _, processes) = Background::holder(&cluster, "trap 'echo got TERM; sleep 120' TERM").await;
+    // A lifetime of 5 s would leave a renewal 1.7 s, of which the client waits 1 s for the paused node.
+    let (mut holder, _, processes) = Background::holder(&cluster, "10s", "trap 'echo got TERM; sleep 120' TERM").await;
     // One of the three nodes coordinates the key. Each pause is longer than the holder can go without a renewal.
     for id in 1..=3 {
         cluster.node(id).signal("STOP");
-        tokio::time::sleep(Duration::from_secs(4)).await;
+        tokio::time::sleep(Duration::from_secs(7)).await;
         cluster.node(id).signal("CONT");
         cluster.wait_back(id).await;
         assert!(holder.process.try_wait().unwrap().is_none(), "{}", holder.output());
