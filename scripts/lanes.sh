@@ -182,13 +182,15 @@ run_python_tests() {
 
 # Runs the lane $1. Further arguments are filters.
 run_lane() {
-  local lane=$1 logs="$report/$1" begin=$SECONDS built test_options=("${test_options[@]}")
+  local lane=$1 logs="$report/$1" begin=$SECONDS built test_options=("${test_options[@]}") test_wrapper=()
   shift
   step "lane $lane"
   need_lane_tools "$lane"
   build_workspace_tests
   [ "$lane" != kubernetes ] || build_tests -p mks-operator
   [ "$lane" != fresh-seeds ] || test_options+=(--ignored)
+  # The simulator has no real timers, so it can yield to everything else.
+  [[ $lane != deliberate-bugs && $lane != fresh-seeds ]] || test_wrapper=(chrt --idle 0)
   [ "$lane" != python ] || install_python_client "$python_client_venv"
   built=$SECONDS
   rm -rf "$logs"
