@@ -76,8 +76,9 @@ fn filter_of(level: &str) -> anyhow::Result<EnvFilter> {
     Ok(EnvFilter::builder().parse(directives(level))?)
 }
 
-/// fjall warns, and asks for a bug report, when it declines a merge of busy files. The store expects that, and retries.
-const FJALL_DIRECTIVES: &str = "lsm_tree::compaction::worker=error";
+/// This module of fjall reports two expected events as faults: a declined merge of busy files, and a merge that a
+/// shutdown aborts. Its callers, the store and fjall's workers, log the real failures.
+const FJALL_DIRECTIVES: &str = "lsm_tree::compaction::worker=off";
 
 /// Expands `log.level` to filter directives. A plain level applies to the crates of mks; libraries log only warnings
 /// and errors.
