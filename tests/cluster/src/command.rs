@@ -68,13 +68,13 @@ pub fn mks(arguments: &[&str]) -> Output {
     run(mks_binary(), arguments, b"")
 }
 
-/// Runs `mks --addr RESERVATION_BYTES ARGUMENTS`.
+/// Runs `mks --addr ADDRESSES ARGUMENTS`.
 #[must_use]
 pub fn mks_at(addresses: &str, arguments: &[&str]) -> Output {
     mks(&[&["--addr", addresses], arguments].concat())
 }
 
-/// Runs `mks --addr RESERVATION_BYTES --json ARGUMENTS`, asserts that it succeeds, and parses the output.
+/// Runs `mks --addr ADDRESSES --json ARGUMENTS`, asserts that it succeeds, and parses the output.
 #[must_use]
 pub fn mks_json(addresses: &str, arguments: &[&str]) -> Value {
     let output = mks_at(addresses, &[&["--json"], arguments].concat());
