@@ -6,11 +6,11 @@ use crate::engine::EngineCost;
 use crate::load::Recorder;
 use crate::shell::{Error, NewTable};
 use hdrhistogram::Histogram;
-use mks_client::{Client, connect};
-use mks_proto::v1::StatusRequest;
+use mks_client::{Client, Retry, connect};
 use mks_proto::v1::admin_client::AdminClient;
+use mks_proto::v1::{MembersRequest, StatusRequest};
 use serde::Serialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
 
@@ -66,7 +66,8 @@ pub(super) struct EngineWork {
     pub(super) batches: u64,
     /// Fsyncs, all nodes together.
     pub(super) fsyncs: u64,
-    /// Replica writes per fsync, which shows how well group commit works. Null without fsyncs.
+    /// Replica writes per fsync, which shows how well group commit works. Null without fsyncs, or if the addresses
+    /// of the run do not lead to all nodes.
     pub(super) writes_per_fsync: Option<f64>,
     /// The time that the engines stalled writes, in microseconds.
     pub(super) stall_us: u64,
@@ -376,16 +377,24 @@ impl Settings {
 pub(super) struct Engines {
     name: Option<String>,
     work: Option<EngineWork>,
+    /// The ids and incarnations of the nodes that have reported. A proxy can lead to another node each time.
+    nodes: BTreeSet<(u64, u64)>,
+    /// Whether these are all nodes that are up.
+    has_all_nodes: bool,
 }
 
-/// Queries every node, and sums their engine counters. The result is unknown if any node does not respond.
+/// Queries every address, and sums the engine counters of the nodes. The result is unknown if any does not respond.
 pub(super) async fn engines(client: &Client) -> Engines {
     let mut sum = EngineWork::default();
-    let mut names = Vec::new();
+    let (mut names, mut nodes) = (Vec::new(), BTreeSet::new());
     for address in client.addresses() {
         let Ok(channel) = connect(address, client.credentials()).await else { return Engines::default() };
         let Ok(status) = AdminClient::new(channel).status(StatusRequest {}).await else { return Engines::default() };
-        let Some(store) = status.into_inner().store else { return Engines::default() };
+        let status = status.into_inner();
+        let Some(store) = status.store else { return Engines::default() };
+        if !nodes.insert((status.node, status.incarnation)) {
+            continue;
+        }
         sum.batches += store.batches;
         sum.fsyncs += store.fsyncs;
         sum.stall_us += store.stall_us;
@@ -393,22 +402,25 @@ pub(super) async fn engines(client: &Client) -> Engines {
     }
     names.dedup();
     let name = if names.len() == 1 { names.pop() } else { None };
-    Engines { name, work: Some(sum) }
+    let list = |mut admin: AdminClient<_>| async move { admin.members(MembersRequest {}).await };
+    let up = client.admin(Retry::Read, list).await.map(|listed| listed.members.iter().filter(|m| m.alive).count());
+    Engines { name, work: Some(sum), has_all_nodes: up.is_ok_and(|up| up <= nodes.len()), nodes }
 }
 
 impl Engines {
     /// The engine work since `earlier`. `owner_writes` is the number of replica writes in that interval.
     pub(super) fn since(self, earlier: &Self, owner_writes: u64) -> Self {
-        let work = self.work.zip(earlier.work.as_ref()).map(|(now, then)| {
+        let comparable = earlier.work.as_ref().filter(|_| self.nodes == earlier.nodes);
+        let work = self.work.as_ref().zip(comparable).map(|(now, then)| {
             let fsyncs = now.fsyncs.saturating_sub(then.fsyncs);
             EngineWork {
                 batches: now.batches.saturating_sub(then.batches),
                 fsyncs,
-                writes_per_fsync: (fsyncs > 0).then(|| owner_writes as f64 / fsyncs as f64),
+                writes_per_fsync: (fsyncs > 0 && self.has_all_nodes).then(|| owner_writes as f64 / fsyncs as f64),
                 stall_us: now.stall_us.saturating_sub(then.stall_us),
             }
         });
-        Self { name: self.name, work }
+        Self { work, ..self }
     }
 }
 
@@ -504,9 +516,23 @@ pub(super) mod tests {
         assert!(text.contains("20.0 us on all 1 nodes"), "{text}");
     }
 
+    /// The counters of a cluster that has only the node 1.
+    fn at(fsyncs: u64) -> Engines {
+        let work = Some(EngineWork { fsyncs, ..EngineWork::default() });
+        Engines { name: None, work, nodes: [(1, 1)].into(), has_all_nodes: true }
+    }
+
     #[test]
-    fn writes_per_fsync_need_fsyncs() {
-        let at = |fsyncs| Engines { name: None, work: Some(EngineWork { fsyncs, ..EngineWork::default() }) };
+    fn counters_of_another_node_or_of_a_restarted_one_are_not_subtracted() {
+        for node in [(2, 1), (1, 2)] {
+            assert_eq!(Engines { nodes: [node].into(), ..at(17) }.since(&at(7), 100).work, None);
+        }
+    }
+
+    #[test]
+    fn writes_per_fsync_need_the_fsyncs_of_all_nodes() {
+        let some = Engines { has_all_nodes: false, ..at(17) }.since(&at(7), 100).work.unwrap();
+        assert_eq!((some.fsyncs, some.writes_per_fsync), (10, None));
         assert_eq!(at(7).since(&at(7), 100).work.unwrap().writes_per_fsync, None);
         assert_eq!(at(17).since(&at(7), 100).work.unwrap().writes_per_fsync, Some(10.0));
         assert_eq!(at(7).since(&Engines::default(), 100).work, None);
