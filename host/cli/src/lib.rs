@@ -61,6 +61,10 @@ use mks_proto::address::CLIENT_PORT;
 use output::Output;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
+
+/// How long a finished command waits for its threads.
+const EXIT_WAIT: Duration = Duration::from_secs(1);
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -241,7 +245,7 @@ fn run(common: &Common, command: Command, output: &Output) -> Result<(), Failure
     }
     let client = common.credentials.client(&common.addr)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(anyhow::Error::from)?;
-    runtime.block_on(async {
+    let done = runtime.block_on(async {
         let Some(path) = &common.session else { return run_remote(&client, command, output).await };
         let token = state_file::read_token(path)?.unwrap_or(NEW_SESSION.into());
         // Write the file first, so that an unwritable file fails the command before any key changes.
@@ -250,7 +254,10 @@ fn run(common: &Common, command: Command, output: &Output) -> Result<(), Failure
         let done = run_remote(&client, command, output).await;
         state_file::write_token(path, &client.session_token().await.unwrap_or_default())?;
         done
-    })
+    });
+    // A DNS lookup may still hang in a thread of the runtime, and it can't be cancelled.
+    runtime.shutdown_timeout(EXIT_WAIT);
+    done
 }
 
 /// Runs a command that talks to nodes.
