@@ -42,7 +42,11 @@ pub async fn diagnose(handle: &Handle) -> DiagnoseResponse {
     }
     while let Some((node, answer)) = answers.next().await {
         match answer {
-            Ok(report) => nodes.push(report),
+            Ok(report) if report.node == node.0 => nodes.push(report),
+            Ok(other) => {
+                let reason = format!("its address leads to {}", NodeId(other.node));
+                add(&mut findings, me, for_site(handle, no_report(node, &reason)));
+            }
             Err(reason) => add(&mut findings, me, for_site(handle, no_report(node, &reason))),
         }
     }
