@@ -10,6 +10,7 @@ use rustls::{ClientConfig, ConfigBuilder, WantsVerifier};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 /// The name of HTTP/2 in protocol negotiation (ALPN).
@@ -47,7 +48,7 @@ impl ClientTls {
     pub async fn connect(&self, address: &str) -> io::Result<Stream> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        handshake(self.load().map_err(io::Error::other)?, name, address).await
+        handshake(self.load().map_err(io::Error::other)?, name, Stream::socket(address).await?).await
     }
 }
 
@@ -64,8 +65,7 @@ pub(crate) fn for_grpc(mut config: ClientConfig) -> Arc<ClientConfig> {
 pub(crate) async fn handshake(
     config: Arc<ClientConfig>,
     name: ServerName<'static>,
-    address: &str,
+    socket: TcpStream,
 ) -> io::Result<Stream> {
-    let socket = buffered(Stream::socket(address).await?);
-    TlsConnector::from(config).connect(name, socket).await.map(Stream::tls).map_err(explain_connect)
+    TlsConnector::from(config).connect(name, buffered(socket)).await.map(Stream::tls).map_err(explain_connect)
 }

@@ -102,12 +102,12 @@ impl NodeTls {
         accepted.map(Stream::tls).map_err(|(error, socket)| (explain(error), socket.into_inner()))
     }
 
-    /// Connects to the peer port of the node `expected`, or of any node.
+    /// Starts TLS on a connection to the peer port of the node `expected`, or of any node.
     ///
     /// # Errors
-    /// When the connection or the handshake fails, or the certificate belongs to another holder.
-    pub async fn connect(&self, address: &str, expected: Option<u64>) -> io::Result<Stream> {
-        let stream = handshake(Arc::clone(&self.outgoing), any_host(), address).await?;
+    /// When the handshake fails, or the certificate belongs to another holder.
+    pub async fn connect(&self, socket: TcpStream, expected: Option<u64>) -> io::Result<Stream> {
+        let stream = handshake(Arc::clone(&self.outgoing), any_host(), socket).await?;
         let certificate = stream.certificate().ok_or_else(|| io::Error::other("its certificate can't be read"))?;
         if matches!(certificate.name, Some(Name::Node(id)) if expected.is_none_or(|expected| expected == id)) {
             return Ok(stream);

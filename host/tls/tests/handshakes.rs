@@ -59,8 +59,9 @@ async fn handshake(server: &NodeTls, port: Port, connect: impl AsyncFn(&str) -> 
 async fn nodes_check_the_ca_and_the_id_and_not_the_host() {
     let ca = Ca::new();
     let (first, second, foreign) = (ca.node(1, "moved.test"), ca.node(2, "moved.test"), Ca::new().node(2, "127.0.0.1"));
-    let call =
-        async |server, expected| handshake(server, Port::Peer, async |to| first.connect(to, expected).await).await;
+    let call = async |server, expected| {
+        handshake(server, Port::Peer, async |to| first.connect(Stream::socket(to).await?, expected).await).await
+    };
     assert_eq!([call(&second, Some(2)).await, call(&second, None).await], ["node 1"; 2]);
     assert_eq!(call(&second, Some(3)).await, "it has the certificate of node 2, not that of node 3");
     assert!(call(&foreign, Some(2)).await.contains("not signed by a trusted CA"));
@@ -147,7 +148,8 @@ async fn a_root_above_the_ca_of_the_cluster_admits_other_clusters_and_is_named()
     let stranger = load(2, &stranger, &[&root]);
     for (cas, is_wide) in [(&[&root][..], true), (&[&production, &root], true), (&[&production], false)] {
         let node = load(1, &node, cas);
-        let outcome = handshake(&node, Port::Peer, async |to| stranger.connect(to, None).await).await;
+        let connect = async |to: &str| stranger.connect(Stream::socket(to).await?, None).await;
+        let outcome = handshake(&node, Port::Peer, connect).await;
         assert_eq!((node.shared_ca.as_deref(), outcome == "node 2"), (is_wide.then_some("CN=root"), is_wide));
     }
     assert_eq!(Ca::new().node(1, "a.test").shared_ca, None);

@@ -18,6 +18,7 @@ mod replication_factor;
 mod data_types;
 mod deleting;
 mod deploy;
+mod dns;
 mod dropping;
 mod engines;
 mod failover;

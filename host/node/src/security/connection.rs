@@ -6,6 +6,7 @@ use super::settings::setting_of;
 use super::{Security, lock, random};
 use crate::format::fault::{Fault, Reason};
 use crate::os::clock::wall_ms;
+use crate::os::dns;
 use mks_logic::model::id::NodeId;
 use mks_tls::{Certificate, Port, Stream};
 use std::io::{self, ErrorKind};
@@ -128,9 +129,9 @@ impl Security {
     /// Connects to the peer port at `address`. If `expected` is set and TLS is used, the certificate must belong to
     /// that node.
     pub(crate) async fn connect(self: &Arc<Self>, address: &str, expected: Option<NodeId>) -> io::Result<Stream> {
-        let plain = async || Stream::socket(address).await.map(Stream::from);
+        let plain = async || dns::connect(address).await.map(Stream::from);
         let Some(tls) = self.tls.load_full() else { return plain().await };
-        let mut stream = match tls.connect(address, expected.map(|node| node.0)).await {
+        let mut stream = match tls.connect(dns::connect(address).await?, expected.map(|node| node.0)).await {
             Err(error) if mks_tls::is_tls_unsupported(&error) && !self.settings.tls.is_required(Port::Peer) => {
                 return plain().await;
             }

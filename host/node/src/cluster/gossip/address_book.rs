@@ -1,6 +1,7 @@
 //! Resolves the members' gossip addresses with DNS. Background tasks repeat each lookup periodically, because a member
 //! may restart at another IP address under the same name.
 
+use crate::os::dns;
 use mks_logic::model::id::NodeId;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -47,7 +48,7 @@ impl AddressBook {
         let mut lookup = JoinSet::new();
         lookup.spawn(async move {
             loop {
-                let all: Vec<_> = tokio::net::lookup_host(&name).await.map(Iterator::collect).unwrap_or_default();
+                let all = dns::resolve(&name).await.unwrap_or_default();
                 let Some(address) = choose(&all, is_ipv6) else {
                     sleep(RETRY).await;
                     continue;

@@ -1,5 +1,6 @@
 //! Whether an address leads to this node's own peer port, under any name and through any address translation.
 
+use crate::os::dns;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use std::io;
 use std::time::Duration;
@@ -21,7 +22,7 @@ async fn probe(port: &TcpListener, address: &str) -> io::Result<()> {
     use rand::TryRng as _;
     let mut nonce = [0; 16];
     rand::rngs::SysRng.try_fill_bytes(&mut nonce).map_err(io::Error::other)?;
-    let mut sent = TcpStream::connect(address).await?;
+    let mut sent = dns::connect(address).await?;
     sent.write_all(&nonce).await?;
     let mut arrivals = FuturesUnordered::new();
     loop {

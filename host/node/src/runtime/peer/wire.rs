@@ -4,6 +4,7 @@ use super::dial::{PeerChannel, reason};
 use super::{Trust, own_port};
 use crate::cluster::epoch_log::{Kind, Wire, WireError};
 use crate::cluster::plugins::Source;
+use crate::os::dns;
 use crate::service::handle::Reports;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -29,7 +30,8 @@ const CHANNELS_MAX: usize = 1_024;
 #[derive(Debug)]
 pub struct PeerWire {
     trust: Trust,
-    channels: Mutex<BTreeMap<String, PeerChannel>>,
+    /// Each channel, with the number of [changes](dns::changes) of its name at its creation.
+    channels: Mutex<BTreeMap<String, (PeerChannel, u64)>>,
     /// This node's peer listener, for detecting addresses that lead back to this node. Only available until the peer
     /// server starts.
     own_port: Weak<TcpListener>,
@@ -48,7 +50,8 @@ impl PeerWire {
 
     fn channel(&self, address: &str) -> Result<PeerChannel, WireError> {
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(channel) = channels.get(address) {
+        let changes = dns::changes(address);
+        if let Some((channel, _)) = channels.get(address).filter(|(_, then)| *then == changes) {
             return Ok(channel.clone());
         }
         let unreachable = |error: tonic::transport::Error| WireError::Unreachable {
@@ -59,7 +62,7 @@ impl PeerWire {
         if channels.len() >= CHANNELS_MAX {
             channels.clear();
         }
-        channels.insert(address.to_owned(), channel.clone());
+        channels.insert(address.to_owned(), (channel.clone(), changes));
         Ok(channel)
     }
 }
