@@ -134,6 +134,11 @@ impl Disk {
         self.state().stopped
     }
 
+    /// Stops the store, as a failed fsync does.
+    pub fn stop(&self) {
+        self.state().stopped = true;
+    }
+
     /// Lets the cache hold whole records. With `stay_stale`, it keeps them when their keys change.
     pub fn cache_records(&self, stay_stale: bool) {
         let mut state = self.state();

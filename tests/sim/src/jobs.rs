@@ -130,7 +130,12 @@ impl World {
     }
 
     pub(crate) fn sync(&mut self, id: NodeId, mut written: Vec<(WriteJob, WriteOutcome)>) {
-        replica::sync_writes(&self.machine(id).disk, written.iter_mut().map(|(_, outcome)| outcome));
+        let disk = &self.machine(id).disk;
+        replica::sync_writes(disk, written.iter_mut().map(|(_, outcome)| outcome));
+        // A real store that can't sync takes no more writes until it is reopened, whatever the error is.
+        if !written.iter().any(|(_, outcome)| outcome.is_stored()) {
+            disk.stop();
+        }
         for (job, outcome) in written {
             self.report_done(id, 0, Job::Write(job).done(Outcome::Written(outcome)));
         }

@@ -2,7 +2,7 @@
 
 use crate::port::{Batch, Durability, Store};
 use crate::protocol::job::WriteJob;
-use crate::protocol::message::WriteOutcome;
+use crate::protocol::message::{Refused, WriteOutcome};
 use crate::replica::read::refusal;
 
 /// When the writes of a group commit get their fsync.
@@ -23,8 +23,9 @@ pub fn needs_fsync(jobs: &[WriteJob], outcomes: &[WriteOutcome]) -> bool {
 
 /// Makes all committed writes durable. If that fails, turns the successful `outcomes` into refusals.
 pub fn sync_writes<'a>(store: &dyn Store, outcomes: impl IntoIterator<Item = &'a mut WriteOutcome>) {
-    if let Err(error) = store.apply(Batch::new(), Durability::Sync) {
-        refuse(outcomes, &WriteOutcome::Refused(refusal(&error)));
+    if store.apply(Batch::new(), Durability::Sync).is_err() {
+        // The writes are visible already. `Refused::DiskFull` would tell the coordinator that nothing was written.
+        refuse(outcomes, &WriteOutcome::Refused(Refused::Store));
     }
 }
 

@@ -151,6 +151,15 @@ fn a_full_disk_refuses_the_whole_group_and_writes_nothing() {
 }
 
 #[test]
+fn a_write_has_an_unknown_outcome_if_the_disk_fills_up_before_its_fsync() {
+    let disk = Disk::default();
+    let (mut outcomes, _) = commit_group(&disk, FakeResolver::Work, &[put("a", 1, 10)]);
+    disk.fail(Some(StoreError::Full("no space".into())));
+    sync_writes(&disk, &mut outcomes);
+    assert_eq!((outcomes, versions_of(&disk, "a").len()), (vec![WriteOutcome::Refused(Refused::Store)], 1));
+}
+
+#[test]
 fn on_a_full_disk_the_writes_that_fit_still_succeed() {
     let disk = Disk::default();
     commit_group(&disk, FakeResolver::Work, &[put("a", 1, 10), put("b", 1, 10)]);
