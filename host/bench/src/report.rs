@@ -6,9 +6,9 @@ use crate::engine::EngineCost;
 use crate::load::Recorder;
 use crate::shell::{Error, NewTable};
 use hdrhistogram::Histogram;
-use mks_client::{Client, Retry, connect};
+use mks_client::{Client, connect};
+use mks_proto::v1::StatusRequest;
 use mks_proto::v1::admin_client::AdminClient;
-use mks_proto::v1::{MembersRequest, StatusRequest};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -402,8 +402,7 @@ pub(super) async fn engines(client: &Client) -> Engines {
     }
     names.dedup();
     let name = if names.len() == 1 { names.pop() } else { None };
-    let list = |mut admin: AdminClient<_>| async move { admin.members(MembersRequest {}).await };
-    let up = client.admin(Retry::Read, list).await.map(|listed| listed.members.iter().filter(|m| m.alive).count());
+    let up = client.members().await.map(|members| members.iter().filter(|member| member.alive).count());
     Engines { name, work: Some(sum), has_all_nodes: up.is_ok_and(|up| up <= nodes.len()), nodes }
 }
 
