@@ -6,7 +6,7 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, ToSocketAddrs};
 use tokio_rustls::TlsStream;
 
 /// rustls reads 4 KiB at a time. Without a buffer, each of those reads is a system call.
@@ -48,8 +48,8 @@ impl Stream {
     /// Opens a socket that sends small messages at once (`TCP_NODELAY`).
     ///
     /// # Errors
-    /// When `HOST:PORT` can't be resolved or reached.
-    pub async fn socket(address: &str) -> io::Result<TcpStream> {
+    /// When the address can't be resolved or reached.
+    pub async fn socket(address: impl ToSocketAddrs) -> io::Result<TcpStream> {
         let socket = TcpStream::connect(address).await?;
         socket.set_nodelay(true)?;
         Ok(socket)

@@ -3,6 +3,7 @@
 //! Nodes use that answer while DNS is slow or down. It may be outdated, which is safe: streams and Raft messages name
 //! the node that they are for, and every other node rejects them.
 
+use mks_tls::Stream;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, ToSocketAddrs as _};
@@ -34,14 +35,12 @@ pub(crate) async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
     }
 }
 
-/// Connects to `HOST:PORT`. The socket sends small messages at once (`TCP_NODELAY`).
+/// Connects to `HOST:PORT`.
 ///
 /// # Errors
 /// If the name can't be [resolved](resolve), or none of its addresses accepts the connection.
 pub(crate) async fn connect(name: &str) -> io::Result<TcpStream> {
-    let socket = TcpStream::connect(&resolve(name).await?[..]).await?;
-    socket.set_nodelay(true)?;
-    Ok(socket)
+    Stream::socket(&resolve(name).await?[..]).await
 }
 
 /// How often the addresses of `HOST:PORT` have changed. A connection from before a change may lead to another node.
