@@ -150,13 +150,20 @@ impl Cluster {
     /// # Panics
     /// If that takes longer than [`WAIT_MAX`].
     pub async fn wait_back(&self, id: u64) {
-        self.eventually("the node is back", async |cluster| {
-            let other = 1 + id % 3;
-            let members = cluster.node(other).client().members().await;
-            members.is_ok_and(|members| members.iter().all(|m| m.node == other || (m.alive && m.linked)))
+        self.wait_linked(1 + id % 3).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+
+    /// Waits until the node `id` sees every other member as alive, and has a connection to it.
+    ///
+    /// # Panics
+    /// If that takes longer than [`WAIT_MAX`].
+    pub async fn wait_linked(&self, id: u64) {
+        self.eventually(&format!("node {id} reaches all others"), async |cluster| {
+            let members = cluster.node(id).client().members().await;
+            members.is_ok_and(|members| members.iter().all(|m| m.node == id || (m.alive && m.linked)))
         })
         .await;
-        tokio::time::sleep(Duration::from_secs(1)).await;
     }
 
     /// As [`Cluster::of`], with more lines in each config.

@@ -44,21 +44,13 @@ impl Named {
         cluster.wait_ready();
         Some(Self { cluster, _name_server: name_server })
     }
-
-    async fn wait_linked(&self, id: u64) {
-        let is_linked = async |cluster: &Cluster| {
-            let members = cluster.node(id).client().members().await;
-            members.is_ok_and(|members| members.iter().all(|m| m.node == id || (m.alive && m.linked)))
-        };
-        self.cluster.eventually(&format!("node {id} reaches all others"), is_linked).await;
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_forms_although_each_lookup_takes_longer_than_the_timeout_of_a_connect() {
     let Some(named) = Named::start("slow DNS", "dns files", "timeout:3 attempts:1") else { return };
     for id in 1..=3 {
-        named.wait_linked(id).await;
+        named.cluster.wait_linked(id).await;
         named.cluster.node(id).client().put_text("key", "value").await.unwrap();
     }
 }
@@ -67,13 +59,13 @@ async fn a_cluster_forms_although_each_lookup_takes_longer_than_the_timeout_of_a
 async fn a_node_reconnects_and_stops_while_its_lookups_hang() {
     // A lookup of an unknown name takes longer than any wait of the harness.
     let Some(mut named) = Named::start("DNS outage", "files dns", "timeout:30 attempts:5") else { return };
-    named.wait_linked(1).await;
+    named.cluster.wait_linked(1).await;
     let etc = named.cluster.path("etc-1");
     fs::write(etc.join("hosts"), "").unwrap();
     named.cluster.node_mut(2).kill();
     named.cluster.node_mut(2).start();
     named.cluster.wait_ready();
-    named.wait_linked(1).await;
+    named.cluster.wait_linked(1).await;
     named.cluster.node_mut(3).kill();
     named.cluster.node(1).client().put_text("key", "value").await.unwrap();
 
@@ -88,7 +80,7 @@ async fn a_node_reconnects_and_stops_while_its_lookups_hang() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_is_reached_again_after_its_name_has_led_to_another_node() {
     let Some(mut named) = Named::start("outdated DNS", "files", "attempts:1") else { return };
-    named.wait_linked(1).await;
+    named.cluster.wait_linked(1).await;
     let file = named.cluster.path("etc-1/hosts");
     let right = fs::read_to_string(&file).unwrap();
     let [second, third] = [2, 3].map(|id| named.cluster.node(id).peer_address().ip().to_string());
