@@ -2,6 +2,7 @@
 
 use super::{Invariant, Verdict};
 use crate::sim_state::SimState;
+use crate::workloads::Workload;
 use mks_logic::model::id::NodeId;
 use mks_logic::protocol::event::Effect;
 use mks_logic::replica::SIBLINGS_MAX;
@@ -19,11 +20,11 @@ impl Invariant for Bounds {
         let (load, limits) = (process.load(), &sim.plan.limits);
         // A node may legitimately exceed its load limits in three cases:
         // - Repairing a local record may queue one extra disk task for each sibling.
-        // - An idle node accepts one request even if that request alone exceeds a limit.
-        // - A batch may exceed the limit on operations, because each item counts as one and the batch itself as
-        //   another.
-        let batch = sim.keys.len() + 1;
-        let operations = limits.operations_max.max(batch) + 1;
+        // - An idle node accepts one batch even if its items alone exceed the limit on operations.
+        // - The last request that a node admits may take one further operation: the batch that collects its items, or
+        //   the read before a plugin call.
+        let items = if matches!(sim.plan.workload, Workload::Batches | Workload::Sets) { sim.keys.len() } else { 1 };
+        let operations = limits.operations_max.max(items) + 1;
         let fits = load.operations <= operations
             && load.jobs <= limits.disk_jobs_max + SIBLINGS_MAX
             && load.early <= limits.early_messages_max;

@@ -22,14 +22,12 @@ impl Node {
             let (joined, expected) = (self.state.members.len() as u32, self.state.expect);
             return Err(OpError::Forming { joined, expected });
         }
-        let (bytes, operations) = (request.bytes(), request.operation.count());
-        // An idle node admits even a request that exceeds its memory or operation limit. Otherwise that request could
-        // never run.
-        let full = self.ops_bytes > 0 && self.ops_bytes + bytes > self.limits.operations_bytes_max;
-        let running = self.operations();
-        if full || running > 0 && running + operations > self.limits.operations_max {
-            return Err(OpError::Busy { operations: running as u64 });
+        let bytes = request.bytes();
+        // An idle node admits even a request that exceeds its memory limit. Otherwise that request could never run.
+        if self.ops_bytes > 0 && self.ops_bytes + bytes > self.limits.operations_bytes_max {
+            return Err(OpError::Busy { operations: self.operations() as u64 });
         }
+        self.check_capacity(request.operation.count() + self.reads_of_items(&request.operation))?;
         if request.deadline_ms == Some(0) {
             return Err(OpError::Invalid("the deadline of the request has already passed; nothing was done".into()));
         }
@@ -60,6 +58,23 @@ impl Node {
                 self.check_span(request, &pack.span, Show::Keys).and_then(|()| self.check_level(BACKUP_LEVEL))
             }
         }
+    }
+
+    /// Checks that the node may start `more` operations. An idle node may start any number, because a large batch could
+    /// otherwise never run.
+    ///
+    /// A request may then take one further operation: the batch that collects its items, or the read before a plugin
+    /// call. A request that starts this read only later must pass the check again.
+    pub(crate) fn check_capacity(&self, more: usize) -> Result<(), OpError> {
+        let running = self.operations();
+        let is_full = running > 0 && running + more > self.limits.operations_max;
+        if is_full { Err(OpError::Busy { operations: running as u64 }) } else { Ok(()) }
+    }
+
+    /// The number of a batch's items that delete a CRDT. Each of them runs a quorum read as a second operation.
+    fn reads_of_items(&self, operation: &Operation) -> usize {
+        let Operation::Batch { items } = operation else { return 0 };
+        items.iter().filter(|item| self.is_crdt(&item.key)).count()
     }
 
     /// Checks that this node may coordinate writes. The node must have registered with the cluster since startup, and

@@ -356,12 +356,9 @@ impl Node {
         let dedup = DedupResult { claim: op.claim, known, began: op.began };
         // Next, the retried CRDT operation reads the key's current state from a quorum. That read is a new operation,
         // so check the limit on running operations.
-        let running = self.operations();
-        let begun = if running > 0 && running >= self.limits.operations_max {
-            Err(OpError::Busy { operations: running as u64 })
-        } else {
-            self.read_for_apply(step, (waiter, deadline), op.request, (op.key, op.action), Some(dedup))
-        };
+        let begun = self
+            .check_capacity(1)
+            .and_then(|()| self.read_for_apply(step, (waiter, deadline), op.request, (op.key, op.action), Some(dedup)));
         if let Err(error) = begun {
             self.reply(step, waiter, Err(error));
         }

@@ -140,9 +140,12 @@ impl Node {
 
     /// Whether the request modifies a single key in a CRDT keyspace. Owners deduplicate the retries of such a request.
     pub(crate) fn is_typed_write(&self, request: &Request) -> bool {
-        let is_typed =
-            |key: &Key| self.keyspace(key.keyspace).is_ok_and(|keyspace| keyspace.typed() && keyspace.is_causal());
-        !request.operation.reads() && request.operation.key().is_some_and(is_typed)
+        !request.operation.reads() && request.operation.key().is_some_and(|key| self.is_crdt(key))
+    }
+
+    /// Whether `key` is in a causal keyspace with a data type.
+    pub(crate) fn is_crdt(&self, key: &Key) -> bool {
+        self.keyspace(key.keyspace).is_ok_and(|keyspace| keyspace.typed() && keyspace.is_causal())
     }
 
     /// Starts a CRDT update. If the request may be a retry, first asks the replicas whether they already applied it.

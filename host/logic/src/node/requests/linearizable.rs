@@ -91,7 +91,11 @@ impl Node {
                 return Err(OpError::NoOwner);
             }
             return match &request.operation {
-                Operation::View { query, .. } => self.start_view_of(step, client, request.clone(), key, query.clone()),
+                Operation::View { query, .. } => {
+                    // A query takes one operation while it is forwarded, and two once this node has taken it over.
+                    self.check_capacity(1)?;
+                    self.start_view_of(step, client, request.clone(), key, query.clone())
+                }
                 _ => self.join_round(step, client, &request, key),
             };
         };

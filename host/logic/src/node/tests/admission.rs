@@ -2,18 +2,18 @@
 
 use super::coordinator::{N2, N3, acks, get, put, solo};
 use super::solo::{Solo, own_read, own_write, reply, sends, tag, timestamp, write_of};
-use crate::cluster::MemberState;
+use crate::cluster::{KeyspaceKind, LEVEL, MemberState};
 use crate::model::id::{Incarnation, Key, KeyspaceId, NodeId};
 use crate::model::limits::Limits;
 use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::protocol::error::OpError;
-use crate::protocol::event::Input;
+use crate::protocol::event::{Effect, Input};
 use crate::protocol::job::Outcome;
 use crate::protocol::message::{ReadOutcome, WriteOutcome};
 use crate::protocol::operation::{Item, Operation};
 use crate::protocol::request::Request;
-use crate::testing::{FIRST, done, formed, key, version};
+use crate::testing::{FIRST, TALLIES, done, formed, key, owners, version};
 use bytes::Bytes;
 
 #[test]
@@ -79,6 +79,37 @@ fn a_node_at_its_operation_limit_is_busy_until_an_operation_ends() {
     };
     assert_eq!(solo.refusal(Request::new(batch)), Err(OpError::Busy { operations: 1 }), "a batch counts its items");
     assert_eq!(sends(&solo.submit(get())).len(), 1);
+}
+
+#[test]
+fn queries_that_a_node_takes_over_stay_within_its_operation_limit() {
+    let (mut state, key) = (formed(3, (3, 2, 2)), Key { keyspace: TALLIES, ..key("k") });
+    state.keyspaces.get_mut(&TALLIES).unwrap().kind = KeyspaceKind::Linearizable;
+    let owners = owners(&state, &key);
+    let mut solo = Solo::bounded(owners[1].0, &state, Limits { operations_max: 4, ..Limits::default() });
+    for _ in 0..4 {
+        let out = solo.submit(Request::new(Operation::View { key: key.clone(), query: Bytes::new() }));
+        assert_eq!(sends(&out)[0].0, owners[0], "the query is forwarded");
+    }
+    let out = solo.link(owners[0], false);
+    let is_busy = |effect: &&Effect| matches!(effect, Effect::Reply { reply: Err(OpError::Busy { .. }), .. });
+    assert_eq!((solo.node.operations(), out.iter().filter(is_busy).count()), (4, 2), "each query takes two");
+}
+
+#[test]
+fn a_batch_counts_each_delete_of_a_crdt_twice() {
+    let mut state = formed(3, (3, 2, 2));
+    state.level = LEVEL;
+    let mut solo = Solo::bounded(1, &state, Limits { operations_max: 5, ..Limits::default() });
+    let deletes = |names: &[&str]| {
+        let key = |name: &str| Key { keyspace: TALLIES, ..key(name) };
+        let item = |name: &&str| Item { key: key(name), value: None, context: None, expires_ms: None, condition: None };
+        Request::new(Operation::Batch { items: names.iter().map(item).collect() })
+    };
+    solo.submit(get());
+    assert_eq!(solo.refusal(deletes(&["a", "b", "c"])), Err(OpError::Busy { operations: 1 }));
+    solo.submit(deletes(&["a", "b"]));
+    assert_eq!(solo.node.operations(), 6, "the get, the batch, and two for each item");
 }
 
 #[test]
