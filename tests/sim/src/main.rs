@@ -3,7 +3,7 @@
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use mks_tests_sim::fault::Fault;
 use mks_tests_sim::mutation::Mutation;
-use mks_tests_sim::plan::{Plan, Reduction};
+use mks_tests_sim::plan::{Plan, Reduction, Scenario};
 use mks_tests_sim::run::{Report, Violation, run, shrink};
 use mks_tests_sim::trace::Retention;
 use mks_tests_sim::workloads::Workload;
@@ -22,7 +22,10 @@ usage: mks-sim [--seeds N] [--from SEED] [--minutes M] [--jobs J]     fresh seed
        mks-sim --linearizable [--seeds N] [--seed SEED]                   a linearizable keyspace under all faults
        mks-sim --backups [--linearizable] [--seeds N] [--seed SEED]       backups, and a restore into a second cluster
        mks-sim --digests [--seeds N] [--from SEED]                        a hash of each history, to compare two builds
-       either may have a deliberate bug: [--mutation NAME]; many seeds may be those of one workload: [--workload NAME]";
+       mks-sim --plan NAME [--seeds N] [--seed SEED]                      a directed plan, or `ordinary`
+       mks-sim --mutation NAME [--seeds N] [--seed SEED]                  a deliberate bug, by default in its own plan
+       mks-sim --catch-rates [--mutation NAME | --plan NAME] [--seeds N]  how many seeds catch each deliberate bug
+       many seeds may be those of one workload: [--workload NAME]";
 
 /// The number of trace lines that are printed for a failing seed.
 const LINES_SHOWN: usize = 60;
@@ -36,6 +39,7 @@ struct Options {
     jobs: Option<usize>,
     reduction: Reduction,
     mutation: Option<Mutation>,
+    scenario: Option<&'static Scenario>,
     workload: Option<Workload>,
     trace: bool,
     measure: bool,
@@ -43,6 +47,7 @@ struct Options {
     linearizable: bool,
     backups: bool,
     digests: bool,
+    catch_rates: bool,
 }
 
 fn parse(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
@@ -55,6 +60,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
             "--backups" => Some(&mut options.backups),
             "--month" => Some(&mut options.month),
             "--digests" => Some(&mut options.digests),
+            "--catch-rates" => Some(&mut options.catch_rates),
             _ => None,
         };
         if let Some(switch) = switch {
@@ -82,8 +88,17 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
                 let known = Mutation::ALL.iter().find(|mutation| mutation.name() == value);
                 options.mutation = Some(*known.ok_or_else(|| format!("there is no mutation {value:?}"))?);
             }
+            "--plan" => {
+                let names = || Scenario::all().map(|scenario| scenario.name).collect::<Vec<_>>().join(", ");
+                let known = Scenario::named(&value);
+                options.scenario = Some(known.ok_or_else(|| format!("there is no plan {value:?}; use {}", names()))?);
+            }
             _ => return Err(format!("{word} is unknown")),
         }
+    }
+    let has_other_plan = options.measure || options.month || options.linearizable || options.backups;
+    if has_other_plan && (options.scenario.is_some() || options.catch_rates) {
+        return Err("--plan and --catch-rates exclude --measure, --month, --linearizable and --backups".into());
     }
     Ok(options)
 }
@@ -95,6 +110,7 @@ fn main() -> ExitCode {
     }
     match parse(std::env::args().skip(1)) {
         Ok(options) if options.digests => digests(&options),
+        Ok(options) if options.catch_rates => catch_rates(&options),
         Ok(options) if options.seed.is_some() => one(&options),
         Ok(options) => many(&options),
         Err(error) => {
@@ -115,8 +131,31 @@ fn full_plan(seed: u64, options: &Options) -> Plan {
         _ if options.linearizable && options.backups => Plan::linearizable(seed).with_backups(),
         _ if options.backups => Plan::backups(seed),
         _ if options.linearizable => Plan::linearizable(seed),
-        _ => Plan::draw(seed),
+        _ => match options.scenario.or(options.mutation.map(Scenario::of)) {
+            Some(scenario) => scenario.plan(seed),
+            None => Plan::draw(seed),
+        },
     }
+}
+
+/// Prints for each deliberate bug how many seeds of its plan catch it, and with which invariants. `--plan` selects the
+/// bugs of one plan, or with `--mutation` the plan to try.
+fn catch_rates(options: &Options) -> ExitCode {
+    let (from, seeds) = (options.from.unwrap_or(0), options.seeds.unwrap_or(20));
+    let is_selected = |bug: &Mutation| match options.mutation {
+        Some(only) => only == *bug,
+        None => options.scenario.is_none_or(|only| only.name == Scenario::of(*bug).name),
+    };
+    for bug in Mutation::ALL.iter().copied().filter(is_selected) {
+        let scenario = options.scenario.unwrap_or_else(|| Scenario::of(bug));
+        let violation = |at| run(&scenario.plan(from.wrapping_add(at)).with(bug), Retention::Nothing).violation;
+        let mut invariants: Vec<&str> = (0..seeds).filter_map(violation).map(|found| found.invariant).collect();
+        let caught = invariants.len();
+        invariants.sort_unstable();
+        invariants.dedup();
+        println!("{:<25} {:<19} {caught:>3} of {seeds}  {}", bug.name(), scenario.name, invariants.join(", "));
+    }
+    ExitCode::SUCCESS
 }
 
 /// Prints a hash of each seed's operation history. A refactoring that preserves behaviour leaves all hashes unchanged.
@@ -263,6 +302,7 @@ fn explain(plan: &Plan, violation: &Violation, options: &Options) {
     match (options.measure, options.month) {
         (true, _) => println!("again: {} --measure", small.line(&reduction)),
         (_, true) => println!("again: {} --month", small.line(&reduction)),
+        _ if small.mutation.is_some() => println!("again: {}", small.line(&reduction)),
         _ => println!("again: {}\nkeep it: add that line to tests/sim/seeds.txt", small.line(&reduction)),
     }
 }

@@ -68,7 +68,7 @@ mutations! {
     NoSync, "no-sync";
     /// Injected bug: one node resolves conflicts by keeping the earliest write instead of the latest.
     WrongWinner, "wrong-winner";
-    /// Injected bug: one node computes a different ring than the other nodes from the same cluster configuration.
+    /// Injected bug: one node skips some entries of the epoch log.
     LogGap, "log-gap";
     /// Injected bug: one node computes a different ring than the other nodes from the same cluster configuration.
     ForkedTable, "forked-table";
@@ -148,8 +148,7 @@ mutations! {
     ExpiredKept, "expired-kept";
     /// Injected bug: a node forgets the version ids (dots) of purged records, and allocates them again.
     PurgedDotsForgotten, "purged-dots-forgotten";
-    /// Injected bug: a new replication factor takes effect immediately, so quorums count new replicas that have fetched
-    /// no data.
+    /// Injected bug: the tombstone of a CRDT loses its cutoff, which says which earlier operations the delete erases.
     CutoffLost, "cutoff-lost";
     /// Injected bug: a new replication factor takes effect immediately, so quorums count new replicas that have fetched
     /// no data.
@@ -225,20 +224,6 @@ mutations! {
     NoDoubtAfterMove, "no-doubt-after-move";
     /// Injected bug: while a partition moves, a Paxos round needs a majority in only one of the two rings.
     OneMajority, "one-majority";
-}
-
-impl Mutation {
-    /// Whether the bug shows only in runs with a linearizable keyspace.
-    #[must_use]
-    pub fn is_of_paxos(self) -> bool {
-        self as usize >= Self::PromisesIgnored as usize
-    }
-
-    /// Whether the bug shows only in runs with backups.
-    #[must_use]
-    pub fn is_of_backups(self) -> bool {
-        (Self::PackUncompared as usize..=Self::RestoreOpen as usize).contains(&(self as usize))
-    }
 }
 
 impl SimState {

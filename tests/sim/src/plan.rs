@@ -2,14 +2,17 @@
 
 pub(crate) mod part;
 mod special;
+mod scripts;
+mod directed;
+
+pub use directed::Scenario;
 
 use crate::fault::{Fault, FaultSet};
 use crate::linearizable::PaxosPlan;
-use crate::log::PARTITION_BITS;
-use crate::machine::START_MS;
 use crate::mutation::Mutation;
 use crate::rng::Rng;
 use crate::workloads::Workload;
+use crate::world::World;
 use mks_logic::cluster::gossip::GossipSettings;
 use mks_logic::model::limits::Limits;
 use mks_logic::port::Durability;
@@ -33,6 +36,8 @@ const UPGRADE_PERCENT: u64 = 15;
 const PAGES_PERCENT: u64 = 15;
 /// Share of runs in which the old owner of a moved partition keeps its data for a while.
 const KEEPS_PERCENT: u64 = 35;
+/// Share of the runs with a last-write-wins keyspace in which clients use session tokens.
+const SESSIONS_PERCENT: u64 = 25;
 /// The network faults that tombstone GC runs choose from.
 const GC_NETWORK_FAULTS: [Fault; 6] =
     [Fault::Late, Fault::Break, Fault::Cut, Fault::OneWay, Fault::Isolate, Fault::SlowLink];
@@ -55,6 +60,10 @@ pub struct Reduction {
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub seed: u64,
+    /// The name of the [`Scenario`] that the run is from, if any.
+    pub scenario: Option<&'static str>,
+    /// Sends requests and injects faults in a fixed order, at the start of the load phase.
+    pub script: Option<fn(&mut World)>,
     /// The initial number of nodes, 3 to 7.
     pub nodes: u64,
     /// The number of spare nodes that may join the cluster later.
@@ -67,6 +76,8 @@ pub struct Plan {
     pub weak_percent: u64,
     /// Share of writes that request a sloppy quorum.
     pub sloppy_percent: u64,
+    /// The chance that the clients of a last-write-wins keyspace use session tokens.
+    pub sessions_percent: u64,
     /// The enabled fault classes.
     pub faults: FaultSet,
     /// The mean time between two faults of one class.
@@ -94,9 +105,9 @@ pub struct Plan {
     pub paxos: Option<PaxosPlan>,
     /// Whether a client takes backups, one of which is then restored into a second cluster.
     pub backups: bool,
-    /// The cluster has 2^`partition_bits` partitions. Most invariants work only with [`PARTITION_BITS`].
+    /// The cluster has 2^`partition_bits` partitions. Most invariants work only with `PARTITION_BITS`.
     pub partition_bits: u8,
-    /// Unix time at the start of the run, in milliseconds. Most invariants work only with [`START_MS`].
+    /// Unix time at the start of the run, in milliseconds. Most invariants work only with `START_MS`.
     pub start_ms: u64,
     pub keys: u64,
     pub clients: usize,
@@ -180,16 +191,17 @@ fn limits(rng: &mut Rng) -> Limits {
 /// Picks the gossip settings. 15 % of simulation runs use the defaults. The other runs use slower gossip, which is
 /// cheaper to simulate.
 fn gossip(rng: &mut Rng) -> GossipSettings {
-    let slow = GossipSettings {
-        probe_period_ms: 1_000,
-        probe_timeout_ms: 400,
-        suspicion_ms: 2_000,
-        gossip_period_ms: 1_000,
-        announce_period_ms: 3_000,
-        fanout: 2,
-    };
-    if rng.chance(15) { GossipSettings::default() } else { slow }
+    if rng.chance(15) { GossipSettings::default() } else { SLOW_GOSSIP }
 }
+
+const SLOW_GOSSIP: GossipSettings = GossipSettings {
+    probe_period_ms: 1_000,
+    probe_timeout_ms: 400,
+    suspicion_ms: 2_000,
+    gossip_period_ms: 1_000,
+    announce_period_ms: 3_000,
+    fanout: 2,
+};
 
 impl Plan {
     /// Derives all parameters of a simulation run from its seed.
@@ -210,9 +222,7 @@ impl Plan {
         let clients = rng.between(2, 6) as usize;
         let load_us = (operations * (think_us + 20 * MS) / clients as u64).clamp(500 * MS, 6_000 * MS);
         Self {
-            seed,
             nodes,
-            spares: 0,
             quorums: quorums(&mut rng, nodes),
             durability: if rng.chance(80) { Durability::Sync } else { Durability::Os },
             weak_percent: rng.pick(&[0, 0, 0, 20]),
@@ -221,17 +231,6 @@ impl Plan {
             every_us: rng.between(load_us / 30, load_us / 2),
             lasting_us: rng.between(20 * MS, load_us / 3),
             workload: workload(seed, &mut rng),
-            delete_once: false,
-            neighbour: false,
-            lists: false,
-            watched: false,
-            deletes_types: false,
-            ttl_ms: 0,
-            rests: false,
-            paxos: None,
-            backups: false,
-            partition_bits: PARTITION_BITS,
-            start_ms: START_MS,
             keys: rng.between(1, 7),
             clients,
             operations,
@@ -239,14 +238,11 @@ impl Plan {
             load_us,
             delay_us: rng.pick(&[1, 3, 10]) * MS,
             lag_us: rng.pick(&[1, 20, 200]) * MS,
-            epoch_us: u64::MAX / 4,
-            behind_us: 0,
-            idle_us: 500 * MS,
-            away_us: 0,
             skew_ms: rng.pick(&[20, 240, 240, 1_000]),
             limits: limits(&mut rng),
             gossip: gossip(&mut rng),
-            mutation: None,
+            sessions_percent: SESSIONS_PERCENT,
+            ..Self::calm(seed)
         }
         .variants()
     }
@@ -341,11 +337,15 @@ impl Plan {
 
     /// In some tombstone GC runs, tries to resurrect deleted keys with late hints. One node is isolated while clients
     /// delete each key once. Its hints arrive long after it reconnects.
-    fn late_hints(mut self) -> Self {
+    fn late_hints(self) -> Self {
         let mut rng = Rng::new(self.seed, part::LATE_HINTS);
         if !rng.chance(LATE_HINTS_PERCENT) || self.faults.has(Fault::Members) {
             return self;
         }
+        self.with_late_hints()
+    }
+
+    fn with_late_hints(mut self) -> Self {
         self.delete_once = true;
         self.faults = FaultSet::default().with(Fault::Isolate);
         (self.behind_us, self.lag_us) = (self.epoch_us, self.epoch_us / 8);
@@ -498,11 +498,11 @@ impl Plan {
     #[must_use]
     pub fn line(&self, reduction: &Reduction) -> String {
         let mut line = format!("mks-sim --seed {}", self.seed);
-        if self.paxos.is_some() {
-            line += " --linearizable";
-        }
-        if self.backups {
-            line += " --backups";
+        if let Some(scenario) = self.scenario {
+            line += &format!(" --plan {scenario}");
+        } else {
+            line += if self.paxos.is_some() { " --linearizable" } else { "" };
+            line += if self.backups { " --backups" } else { "" };
         }
         if let Some(nodes) = reduction.nodes {
             line += &format!(" --nodes {nodes}");

@@ -118,6 +118,9 @@ const MOVES_MS_MAX: u64 = 60_000;
 fn load(world: &mut World) {
     let ran_us = |world: &World| world.sim.now_us - world.sim.skipped_us;
     let end = world.sim.plan.load_us;
+    if let Some(script) = world.sim.plan.script {
+        script(world);
+    }
     while ran_us(world) < end && world.violation.is_none() && !world.is_exhausted() {
         let step = (end - ran_us(world)).min(100 * MS);
         world.advance(step);

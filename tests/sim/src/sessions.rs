@@ -18,8 +18,6 @@ use mks_logic::protocol::session::{KEYS_MAX, Session};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// The chance that clients use session tokens (read-your-writes) in a run with a last-write-wins keyspace.
-const SESSIONS_PERCENT: u64 = 25;
 /// The range of request ids that is reserved for the extra reads that test read-your-writes. These reads use R = 1.
 pub(crate) const TICKETS: Range<u64> = 1 << 60..1 << 61;
 
@@ -58,7 +56,7 @@ pub struct SessionRead {
 impl Sessions {
     pub(crate) fn new(plan: &Plan) -> Self {
         let mut rng = Rng::new(plan.seed, part::SESSIONS);
-        let count = if plan.last_write_wins() && rng.chance(SESSIONS_PERCENT) { plan.clients } else { 0 };
+        let count = if plan.last_write_wins() && rng.chance(plan.sessions_percent) { plan.clients } else { 0 };
         Self { rng, clients: vec![SessionClient::default(); count], reads: Vec::new() }
     }
 

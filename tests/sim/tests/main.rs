@@ -1,49 +1,29 @@
 //! Runs the simulator on regression seeds, fixed seeds and fresh seeds. Also tests that the simulator is deterministic
 //! and catches every deliberate bug.
 
+mod sources;
+
 use mks_tests_sim::mutation::Mutation;
-use mks_tests_sim::plan::{Plan, Reduction};
+use mks_tests_sim::plan::{Plan, Reduction, Scenario};
 use mks_tests_sim::run::{Report, run, shrink};
 use mks_tests_sim::trace::Retention;
+use std::collections::BTreeSet;
 
 /// The number of fixed seeds in each test run. `SIM_FIXED_SEEDS` overrides it.
 const FIXED: u64 = 500;
-/// The number of extra simulation runs, whose random seeds depend on the git commit. `SIM_SEEDS` overrides the number.
+/// The number of fresh seeds, which depend on the sources of the logic and the simulator. `SIM_SEEDS` overrides it.
 const FRESH: u64 = 2_000;
 /// The number of runs with a linearizable keyspace is that of the other runs, divided by this number.
 const LINEARIZABLE_DIVISOR: u64 = 4;
 /// The number of runs with backups is that of the other runs, divided by this number.
 const BACKUPS_DIVISOR: u64 = 16;
-/// A deliberate bug counts as missed if this number of seeds does not catch it.
-const MUTANT_SEEDS_MAX: u64 = 2_000;
-/// Injected bugs that few simulation runs detect. Each is listed with a seed that is likely to detect it, which the
-/// test tries first. The test prints the seed that detected each bug.
-const RARE: [(&str, u64); 11] = [
-    ("hint-dropped-early", 1_734),
-    ("rid-early", 845),
-    ("dead-session", 721),
-    ("apply-unread", 895),
-    ("merge-nothing", 188),
-    ("range-no-tombstones", 96),
-    ("no-doubt-after-restart", 4_812),
-    ("no-doubt-after-move", 969),
-    ("promises-forgotten", 174),
-    ("one-majority", 151),
-    ("no-doubt", 139),
-];
+/// A deliberate bug counts as missed if this number of seeds does not catch it. If a change lowers a bug's catch rate
+/// to one in ten, the chance of a miss is still below one in a billion.
+const MUTANT_SEEDS_MAX: u64 = 200;
 
 fn number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
     Some(text.parse().unwrap_or_else(|error| panic!("{name}={text:?}: {error}")))
-}
-
-/// Returns the first random seed for the extra simulation runs. The seed derives from the git commit, so tests of one
-/// commit are repeatable. Outside a git repository, the seed derives from the clock.
-fn fresh() -> u64 {
-    let git = std::process::Command::new("git").args(["rev-parse", "HEAD"]).output();
-    let commit =
-        git.ok().and_then(|output| u64::from_str_radix(std::str::from_utf8(&output.stdout).ok()?.get(..10)?, 16).ok());
-    commit.unwrap_or_else(|| std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs())) << 24
 }
 
 /// Runs one simulation. If an invariant is violated, minimizes the failing run and panics with its trace.
@@ -63,7 +43,9 @@ fn parse_seed_line(line: &str) -> (Plan, Reduction) {
     let without = value("--without").unwrap_or_default().parse().unwrap_or_else(|error| panic!("{line}: {error}"));
     let reduction = Reduction { nodes: number("--nodes"), operations: number("--operations"), without };
     let plan_of = if words.contains(&"--linearizable") { Plan::linearizable } else { Plan::draw };
-    let plan = plan_of(number("--seed").expect("each line of seeds.txt has --seed"));
+    let seed = number("--seed").expect("each line of seeds.txt has --seed");
+    let scenario = value("--plan").map(|name| Scenario::named(name).unwrap_or_else(|| panic!("{line}: no such plan")));
+    let plan = scenario.map_or_else(|| plan_of(seed), |scenario| scenario.plan(seed));
     (if words.contains(&"--backups") { plan.with_backups() } else { plan }, reduction)
 }
 
@@ -124,10 +106,10 @@ fn fixed_seeds_with_backups_hold() {
 #[test]
 #[ignore = "the lane `fresh-seeds` runs it"]
 fn fresh_seeds_hold() {
-    let count = number("SIM_SEEDS").unwrap_or(FRESH);
-    all_hold(Plan::draw, fresh(), count);
-    all_hold(Plan::linearizable, fresh(), count / LINEARIZABLE_DIVISOR);
-    all_hold(Plan::backups, fresh(), count / BACKUPS_DIVISOR);
+    let (from, count) = (sources::fresh(), number("SIM_SEEDS").unwrap_or(FRESH));
+    all_hold(Plan::draw, from, count);
+    all_hold(Plan::linearizable, from, count / LINEARIZABLE_DIVISOR);
+    all_hold(Plan::backups, from, count / BACKUPS_DIVISOR);
 }
 
 #[test]
@@ -143,22 +125,32 @@ fn a_seed_gives_the_same_trace_again() {
 
 #[test]
 fn every_deliberate_bug_is_caught() {
-    let mut missed = Vec::new();
-    for mutation in Mutation::ALL {
-        let known = RARE.iter().filter(|(name, _)| *name == mutation.name()).map(|(_, seed)| *seed);
-        let plan_of = match mutation {
-            _ if mutation.is_of_backups() => Plan::backups,
-            _ if mutation.is_of_paxos() => Plan::linearizable,
-            _ => Plan::draw,
-        };
-        let caught = known.chain(0..MUTANT_SEEDS_MAX).find_map(|seed| {
-            let violation = run(&plan_of(seed).with(*mutation), Retention::Nothing).violation?;
-            Some((seed, violation.invariant))
+    let (mut missed, mut held) = (Vec::new(), BTreeSet::new());
+    for bug in Mutation::ALL.iter().copied() {
+        let scenario = Scenario::of(bug);
+        let caught = (0..MUTANT_SEEDS_MAX).map(|seed| scenario.plan(seed).with(bug)).find_map(|plan| {
+            let violation = run(&plan, Retention::Nothing).violation?;
+            Some((plan, violation.invariant))
         });
-        println!("{}: {caught:?}", mutation.name());
-        missed.extend(caught.is_none().then(|| mutation.name()));
+        let Some((plan, invariant)) = caught else {
+            missed.push(bug.name());
+            continue;
+        };
+        println!("`{invariant}` catches {}", plan.line(&Reduction::default()));
+        // The violation proves nothing if the same run fails without the bug.
+        if held.insert((scenario.name, plan.seed)) {
+            must_hold(&scenario.plan(plan.seed), &Reduction::default());
+        }
     }
-    assert!(missed.is_empty(), "not caught in {MUTANT_SEEDS_MAX} seeds: {missed:?}");
+    assert!(missed.is_empty(), "not caught in {MUTANT_SEEDS_MAX} seeds: {missed:?}; see `mks-sim --catch-rates`");
+}
+
+#[test]
+fn the_printed_line_of_a_directed_plan_gives_the_same_plan() {
+    for plan in Scenario::all().map(|scenario| scenario.plan(7)) {
+        let (parsed, reduction) = parse_seed_line(&plan.line(&Reduction::default()));
+        assert_eq!(format!("{:?}", parsed.reduce(&reduction)), format!("{plan:?}"));
+    }
 }
 
 #[test]

@@ -29,6 +29,8 @@ pub(crate) const TICKETS: Range<u64> = 1 << 58..1 << 59;
 /// In a run with bursts, clients read this many of the latest keys again after each restart and each ring change.
 const REREAD_KEYS: usize = 8;
 const DEADLINES_MS: [Option<u64>; 4] = [Some(30), Some(100), Some(400), None];
+/// The deadline of a script's requests. Each has ended before the script's next step.
+const SCRIPTED_DEADLINE_MS: u64 = 100;
 
 /// A request that waits for its reply, or for its retry.
 #[derive(Debug)]
@@ -183,6 +185,19 @@ impl World {
         self.send_request(Pending { client: None, node, request, event });
         let end = self.sim.now_us + 2 * DEADLINE_MS * MS;
         self.advance_while(end, |world| world.registers.waiting() > 0);
+    }
+
+    /// Sends a read or an unconditional put for a script. The request may fail.
+    pub(super) fn send_scripted(&mut self, node: NodeId, key: usize, writes: bool) {
+        let (request, event) = loop {
+            let (request, event) = self.generate(None, key, writes);
+            if !matches!(request.operation, Operation::Delete { .. }) {
+                break (request, event);
+            }
+        };
+        let event = Some(self.sim.history.begin_register(event));
+        let request = Request { deadline_ms: Some(SCRIPTED_DEADLINE_MS), ..request };
+        self.send_request(Pending { client: Some(0), node, request, event });
     }
 
     /// Records the reply to a request of these clients, and schedules the client's next request.

@@ -6,6 +6,7 @@
 pub mod check;
 mod bugs;
 mod clients;
+pub(crate) mod scripts;
 
 pub(crate) use bugs::Bugs;
 pub(crate) use clients::{RegisterClients, TICKETS};

@@ -1,8 +1,10 @@
 //! Hand-written parameters for special simulation runs, which random seeds never produce.
 
-use super::{DEADLINE_MS, MS, Plan, part, quorums, usual_limits};
+use super::{DEADLINE_MS, MS, Plan, SLOW_GOSSIP, part, quorums, usual_limits};
 use crate::fault::{Fault, FaultSet};
 use crate::linearizable::PaxosPlan;
+use crate::log::PARTITION_BITS;
+use crate::machine::START_MS;
 use crate::rng::Rng;
 use crate::workloads::Workload;
 use mks_logic::cluster::Copies;
@@ -11,6 +13,52 @@ use mks_logic::model::limits::Limits;
 use mks_logic::port::Durability;
 
 impl Plan {
+    /// A short and busy run on three nodes, without faults or optional features. Other plans build on it.
+    pub(super) fn calm(seed: u64) -> Self {
+        Self {
+            seed,
+            scenario: None,
+            script: None,
+            nodes: 3,
+            spares: 0,
+            quorums: (3, 2, 2),
+            durability: Durability::Sync,
+            weak_percent: 0,
+            sloppy_percent: 0,
+            sessions_percent: 0,
+            faults: FaultSet::default(),
+            every_us: 80 * MS,
+            lasting_us: 150 * MS,
+            workload: Workload::Registers,
+            delete_once: false,
+            neighbour: false,
+            lists: false,
+            watched: false,
+            deletes_types: false,
+            ttl_ms: 0,
+            rests: false,
+            paxos: None,
+            backups: false,
+            partition_bits: PARTITION_BITS,
+            start_ms: START_MS,
+            keys: 4,
+            clients: 5,
+            operations: 300,
+            think_us: 4 * MS,
+            load_us: 1_000 * MS,
+            delay_us: MS,
+            lag_us: 5 * MS,
+            epoch_us: 1_000 * MS,
+            behind_us: 0,
+            idle_us: 500 * MS,
+            away_us: 0,
+            skew_ms: 20,
+            limits: usual_limits(),
+            gossip: SLOW_GOSSIP,
+            mutation: None,
+        }
+    }
+
     /// The plan for measuring the simulator's speed: five nodes, four clients and 13 requests per second for a minute.
     /// Nodes crash, and links are cut in one or both directions.
     #[must_use]

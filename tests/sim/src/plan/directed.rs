@@ -1,0 +1,328 @@
+//! Directed plans: runs whose load and faults aim at the situation in which a deliberate bug shows.
+//!
+//! A directed plan fixes the cluster, the workload and the classes of faults. The seed decides the requests, the
+//! delays, and where and when faults strike. A large share of the seeds catches the bug, however the logic uses random
+//! numbers.
+
+use super::{MS, Plan, scripts, usual_limits};
+use crate::fault::{Fault, FaultSet};
+use crate::linearizable::{self, PaxosPlan};
+use crate::mutation::Mutation as Bug;
+use crate::workloads::Workload;
+use crate::world::World;
+use mks_logic::model::limits::Limits;
+
+/// A kind of run with a name, and the deliberate bugs that its seeds must catch.
+#[derive(Debug)]
+pub struct Scenario {
+    /// The name that selects this scenario with `--plan`.
+    pub name: &'static str,
+    plan_of: fn(u64) -> Plan,
+    bugs: &'static [Bug],
+}
+
+const fn scenario(name: &'static str, plan_of: fn(u64) -> Plan, bugs: &'static [Bug]) -> Scenario {
+    Scenario { name, plan_of, bugs }
+}
+
+/// The random runs of [`Plan::draw`]. They must catch each bug that has no directed plan.
+static ORDINARY: Scenario = scenario("ordinary", Plan::draw, &[]);
+
+static DIRECTED: &[Scenario] = &[
+    scenario("power-cuts", power_cuts, &[Bug::StaleMetadata, Bug::SameIncarnation]),
+    scenario("full-disks", full_disks, &[Bug::RefusalAsAck, Bug::AckTwice]),
+    scenario("unread-record", unread_record, &[Bug::NoScrub]),
+    scenario("skewed-clocks", skewed_clocks, &[Bug::NoFreshMark, Bug::OrderForgotten]),
+    scenario("clocks-ahead", clocks_ahead, &[Bug::NoWallClock]),
+    scenario("one-clock-ahead", one_clock_ahead, &[Bug::AnyClock]),
+    scenario("stale-owners", stale_owners, &[Bug::ReadQuorumShort, Bug::WrongWinner]),
+    scenario("siblings", siblings, &[Bug::WriteWithoutContext, Bug::PlainMaximum, Bug::OldName]),
+    scenario("failing-resolver", failing_resolver, &[Bug::MergeOne, Bug::MergeNothing]),
+    scenario("joins", joins, &[Bug::JoinNewTimestamp]),
+    scenario("counters", counters, &[Bug::ApplyTwice, Bug::ApplyAgain, Bug::NoReceipts, Bug::ViewUnjoined]),
+    scenario("stale-sets", stale_sets, &[Bug::ApplyBlind, Bug::ApplyUnread, Bug::CutoffLost]),
+    scenario("sessions", sessions, &[Bug::SessionForgets]),
+    scenario(
+        "only-hints",
+        only_hints,
+        &[Bug::HintsCount, Bug::HintNotSynced, Bug::HintNotKept, Bug::HintsForgotten, Bug::HintDroppedEarly],
+    ),
+    scenario("old-hints", old_hints, &[Bug::DrainedWithHints]),
+    scenario("moves", moves, &[Bug::UnionQuorum, Bug::AnyEpoch, Bug::NothingDropped]),
+    scenario("moves-of-only-copies", moves_of_only_copies, &[Bug::CutoverBeforeSync, Bug::DeadSession]),
+    scenario("copies", copies, &[Bug::CopiesAtOnce, Bug::UngroupedDigests]),
+    scenario(
+        "operators",
+        operators,
+        &[Bug::DroppedKept, Bug::NameFreedEarly, Bug::GrantsCached, Bug::RevokedKeyAccepted],
+    ),
+    scenario("upgrade", upgrade, &[Bug::LevelUnasked]),
+    scenario(
+        "ranges",
+        ranges,
+        &[Bug::RangeShort, Bug::RangeNoTombstones, Bug::RangeNoDigests, Bug::ScanSkipsBucket, Bug::ScanOldOwner],
+    ),
+    scenario("watches", watches, &[Bug::FollowSkips, Bug::TokenAhead]),
+    scenario("watched-deletes", watched_deletes, &[Bug::SinceEarly, Bug::PurgedUnseen]),
+    scenario("missed-deletes", missed_deletes, &[Bug::PurgeEarly, Bug::ConfirmUnseen]),
+    scenario("late-writes", late_writes, &[Bug::ClosedTaken, Bug::SessionWaitsForPurged]),
+    scenario("late-hints", late_hints, &[Bug::EpochAlone]),
+    scenario("kept-partitions", kept_partitions, &[Bug::RidEarly]),
+    scenario("expiry", expiry, &[Bug::ExpiryByOwnClock, Bug::ExpiredKept]),
+    scenario("reused-keys", reused_keys, &[Bug::PurgedDotsForgotten]),
+    scenario("backups", backups, &[Bug::PackUncompared, Bug::ReuseAnyRun, Bug::RestoreOpen]),
+    scenario("restored-revisions", restored_revisions, &[Bug::RestoreRaw, Bug::RestoreNoClock]),
+    scenario("rival-proposers", rival_proposers, &[Bug::PromisesIgnored, Bug::NoTrail, Bug::NoWriteBack]),
+    scenario("moving-registers", moving_registers, &[Bug::OneMajority]),
+    scenario("outbid-repair", outbid_repair, &[Bug::NoDoubt]),
+    scenario("outbid-restart", outbid_restart, &[Bug::PromisesForgotten, Bug::NoDoubtAfterRestart]),
+    scenario("outbid-move", outbid_move, &[Bug::NoDoubtAfterMove]),
+];
+
+impl Scenario {
+    pub fn all() -> impl Iterator<Item = &'static Self> {
+        std::iter::once(&ORDINARY).chain(DIRECTED)
+    }
+
+    #[must_use]
+    pub fn named(name: &str) -> Option<&'static Self> {
+        Self::all().find(|scenario| scenario.name == name)
+    }
+
+    /// The scenario whose seeds must catch `bug`.
+    #[must_use]
+    pub fn of(bug: Bug) -> &'static Self {
+        DIRECTED.iter().find(|scenario| scenario.bugs.contains(&bug)).unwrap_or(&ORDINARY)
+    }
+
+    /// The parameters of one run, without a deliberate bug.
+    #[must_use]
+    pub fn plan(&self, seed: u64) -> Plan {
+        Plan { scenario: Some(self.name), ..(self.plan_of)(seed) }
+    }
+}
+
+/// A short and busy run on three nodes, with frequent faults of the given classes.
+fn busy(seed: u64, workload: Workload, faults: &[Fault]) -> Plan {
+    let faults = faults.iter().copied().fold(FaultSet::default(), FaultSet::with);
+    Plan { workload, faults, ..Plan::calm(seed) }
+}
+
+/// A run in which the epoch advances often, so that tombstone GC purges records during the load.
+fn purging(seed: u64, workload: Workload, faults: &[Fault]) -> Plan {
+    Plan {
+        keys: 12,
+        operations: 300,
+        think_us: 10 * MS,
+        load_us: 4_000 * MS,
+        epoch_us: 80 * MS,
+        every_us: 600 * MS,
+        lasting_us: 900 * MS,
+        limits: Limits { move_retry_ms: 40, hint_retry_ms: 100, hint_after_ms: 50, ..usual_limits() },
+        ..busy(seed, workload, faults)
+    }
+}
+
+/// Lets `script` inject the faults of `plan`, instead of the random schedule.
+fn scripted(script: fn(&mut World), plan: Plan) -> Plan {
+    Plan { script: Some(script), every_us: u64::MAX / 4, ..plan }
+}
+
+fn power_cuts(seed: u64) -> Plan {
+    Plan { weak_percent: 50, lasting_us: 30 * MS, ..busy(seed, Workload::Registers, &[Fault::PowerCut]) }
+}
+
+fn full_disks(seed: u64) -> Plan {
+    busy(seed, Workload::Registers, &[Fault::DiskFull])
+}
+
+fn unread_record(seed: u64) -> Plan {
+    let plan = busy(seed, Workload::Registers, &[Fault::BitFlip, Fault::Drop]);
+    scripted(scripts::corrupt_unread_record, Plan { operations: 0, ..plan })
+}
+
+/// Writes of one key compete, and the clocks of their coordinators disagree.
+fn skewed_clocks(seed: u64) -> Plan {
+    Plan { keys: 1, skew_ms: 200, ..busy(seed, Workload::Registers, &[Fault::Skew, Fault::OneWay]) }
+}
+
+/// Clocks are hours ahead for long enough to give timestamps, and are then set back.
+fn clocks_ahead(seed: u64) -> Plan {
+    let plan = busy(seed, Workload::Registers, &[Fault::SetBack]);
+    Plan { think_us: 30 * MS, load_us: 1_300 * MS, every_us: 1_200 * MS, lasting_us: 600 * MS, ..plan }
+}
+
+fn one_clock_ahead(seed: u64) -> Plan {
+    scripted(scripts::set_one_clock_ahead, busy(seed, Workload::Registers, &[Fault::SetBack]))
+}
+
+/// Owners miss writes, but still reach a quorum for their own requests.
+fn stale_owners(seed: u64) -> Plan {
+    busy(seed, Workload::Deletes, &[Fault::Cut, Fault::SlowLink])
+}
+
+fn siblings(seed: u64) -> Plan {
+    Plan { keys: 2, ..busy(seed, Workload::Sets, &[]) }
+}
+
+fn failing_resolver(seed: u64) -> Plan {
+    Plan { keys: 1, ..busy(seed, Workload::Unions, &[Fault::Resolver]) }
+}
+
+fn joins(seed: u64) -> Plan {
+    busy(seed, Workload::Joins, &[])
+}
+
+/// Increments of one counter overlap, and crashes make clients retry them.
+fn counters(seed: u64) -> Plan {
+    Plan { keys: 1, lasting_us: 20 * MS, ..busy(seed, Workload::Counts, &[Fault::Kill]) }
+}
+
+/// Clients change and delete sets through owners that have missed earlier operations. No read repair helps them.
+fn stale_sets(seed: u64) -> Plan {
+    let limits = Limits { repairs_max: 0, ..usual_limits() };
+    Plan { workload: Workload::Additions, deletes_types: true, keys: 2, limits, ..stale_owners(seed) }
+}
+
+fn sessions(seed: u64) -> Plan {
+    Plan { sessions_percent: 100, ..stale_owners(seed) }
+}
+
+/// Each key has one owner, whose disk is often full. A hint is then the only copy of a write, and its first delivery
+/// fails. There are many keys, so that no later write hides a loss.
+fn only_hints(seed: u64) -> Plan {
+    let plan = busy(seed, Workload::Registers, &[Fault::DiskFull, Fault::PowerCut]);
+    let limits = Limits { hint_retry_ms: 50, hint_after_ms: 20, ..usual_limits() };
+    Plan { quorums: (1, 1, 1), sloppy_percent: 60, keys: 60, clients: 12, think_us: 20 * MS, limits, ..plan }
+}
+
+/// Hints are the only copies of writes, and wait for many epochs.
+fn old_hints(seed: u64) -> Plan {
+    let (faults, plan) = (FaultSet::default().with(Fault::DiskFull), only_hints(seed));
+    let limits = Limits { hint_retry_ms: 700, move_retry_ms: 40, ..plan.limits };
+    Plan { faults, epoch_us: 50 * MS, limits, ..plan }
+}
+
+/// Partitions move under load. There are enough clients that some continue while others wait for a lagging node.
+fn moves(seed: u64) -> Plan {
+    let plan = Plan { nodes: 4, keys: 16, clients: 16, ..busy(seed, Workload::Registers, &[Fault::Members]) };
+    let plan = Plan { operations: 1_500, think_us: 30 * MS, load_us: 1_800 * MS, lasting_us: 100 * MS, ..plan };
+    scripted(scripts::move_back_and_forth, plan)
+}
+
+/// Each key has one owner, so no other copy hides a write that a move has missed.
+fn moves_of_only_copies(seed: u64) -> Plan {
+    Plan { nodes: 3, quorums: (1, 1, 1), ..moves(seed) }
+}
+
+/// N rises, so that a quorum of the new owners misses the old ones.
+fn copies(seed: u64) -> Plan {
+    let plan = busy(seed, Workload::Registers, &[Fault::Copies]);
+    Plan { nodes: 5, quorums: (1, 1, 1), keys: 30, clients: 12, think_us: 20 * MS, load_us: 600 * MS, ..plan }
+}
+
+fn operators(seed: u64) -> Plan {
+    Plan { every_us: 30 * MS, ..busy(seed, Workload::Registers, &[Fault::Drop, Fault::Access]) }
+}
+
+fn upgrade(seed: u64) -> Plan {
+    busy(seed, Workload::Registers, &[Fault::Releases])
+}
+
+/// Range reads and scans meet owners that have missed writes and deletes. One node owns no copy of each key.
+fn ranges(seed: u64) -> Plan {
+    let limits = Limits { page_records_max: 2, ..usual_limits() };
+    Plan { nodes: 4, lists: true, keys: 12, limits, ..stale_owners(seed) }
+}
+
+/// Clients watch keys that are written about once, so that no later change hides one that they have missed.
+fn watches(seed: u64) -> Plan {
+    let (limits, plan) = (Limits { page_records_max: 1, ..usual_limits() }, busy(seed, Workload::Registers, &[]));
+    Plan { watched: true, keys: 100, operations: 150, think_us: 20 * MS, load_us: 600 * MS, limits, ..plan }
+}
+
+/// Watching clients disconnect for long enough that the change log overflows and tombstones are purged.
+fn watched_deletes(seed: u64) -> Plan {
+    let plan = purging(seed, Workload::Tombstones, &[Fault::Cut]);
+    let limits = Limits { change_log_bytes_max: 200, page_records_max: 1, ..plan.limits };
+    Plan { watched: true, keys: 30, lasting_us: 200 * MS, limits, ..plan }
+}
+
+/// Power cuts take back deletes that an owner has acknowledged, so it gets no hint. Anti-entropy is too rare to help.
+fn missed_deletes(seed: u64) -> Plan {
+    let plan = purging(seed, Workload::Tombstones, &[Fault::PowerCut]);
+    let limits = Limits { sync_period_ms: 60_000, ..plan.limits };
+    let plan = Plan { clients: 2, think_us: 3 * MS, load_us: 3_000 * MS, ..plan };
+    Plan { weak_percent: 100, keys: 60, every_us: 200 * MS, lasting_us: 20 * MS, limits, ..plan }
+}
+
+/// Writes and the reads of sessions arrive after their key was deleted and purged.
+fn late_writes(seed: u64) -> Plan {
+    let plan = purging(seed, Workload::Tombstones, &[Fault::Late, Fault::Cut]);
+    Plan { keys: 40, sessions_percent: 100, ..plan }
+}
+
+fn late_hints(seed: u64) -> Plan {
+    Plan { think_us: 5 * MS, load_us: 6_000 * MS, ..purging(seed, Workload::Tombstones, &[]) }.with_late_hints()
+}
+
+/// An old owner keeps its copies of moved partitions, while clients delete the keys in them.
+fn kept_partitions(seed: u64) -> Plan {
+    let plan = purging(seed, Workload::Deletes, &[Fault::Members]);
+    let limits = Limits { move_keep_ms: 3_000, ..plan.limits };
+    scripted(scripts::move_away, Plan { nodes: 4, keys: 24, load_us: 1_500 * MS, lasting_us: 20 * MS, limits, ..plan })
+}
+
+/// Values expire and are purged while the clocks disagree.
+fn expiry(seed: u64) -> Plan {
+    Plan { ttl_ms: 1_500, rests: true, skew_ms: 240, ..purging(seed, Workload::Deletes, &[Fault::Skew]) }
+}
+
+/// The siblings of a key expire and are purged. Clients then write it again, with their old causal contexts.
+fn reused_keys(seed: u64) -> Plan {
+    let plan = purging(seed, Workload::Carts, &[]);
+    Plan { ttl_ms: 20, rests: true, keys: 20, clients: 3, operations: 900, think_us: MS, ..plan }
+}
+
+fn backups(seed: u64) -> Plan {
+    Plan { workload: Workload::Carts, keys: 12, ..stale_owners(seed) }.with_backups()
+}
+
+const REGISTERS: PaxosPlan =
+    PaxosPlan { typed: false, lost_percent: 0, repair_percent: 0, bursts: false, revisit_percent: 0 };
+
+/// A linearizable keyspace is restored. Its revisions show a timestamp that has gone back.
+fn restored_revisions(seed: u64) -> Plan {
+    Plan { paxos: Some(REGISTERS), keys: 12, operations: 40, ..busy(seed, Workload::Registers, &[]) }.with_backups()
+}
+
+/// Cut links make several owners coordinate the same key, and many of their proposals are lost.
+fn rival_proposers(seed: u64) -> Plan {
+    let paxos = Some(PaxosPlan { lost_percent: 20, ..REGISTERS });
+    Plan { paxos, keys: 2, ..busy(seed, Workload::Registers, &[Fault::Cut]) }
+}
+
+fn moving_registers(seed: u64) -> Plan {
+    Plan { paxos: Some(REGISTERS), ..moves_of_only_copies(seed) }
+}
+
+/// A run in which `script` sends all requests. Only its proposer stores each new value.
+fn outbid(seed: u64, script: fn(&mut World)) -> Plan {
+    let paxos = Some(PaxosPlan { lost_percent: 100, bursts: true, ..REGISTERS });
+    scripted(script, Plan { paxos, operations: 0, epoch_us: 5_000 * MS, ..Plan::calm(seed) })
+}
+
+fn outbid_repair(seed: u64) -> Plan {
+    outbid(seed, linearizable::scripts::read_after_repair)
+}
+
+fn outbid_restart(seed: u64) -> Plan {
+    outbid(seed, linearizable::scripts::read_after_restart)
+}
+
+/// The keys are in all partitions, so that the script finds one that moves in the way it needs.
+fn outbid_move(seed: u64) -> Plan {
+    let (faults, plan) =
+        (FaultSet::default().with(Fault::Members), outbid(seed, linearizable::scripts::read_after_move));
+    Plan { faults, spares: 1, keys: 100, lasting_us: 20 * MS, ..plan }
+}
