@@ -338,7 +338,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: operator
-          image: localhost/mks-operator:0.2.0
+          image: localhost/mks-operator:0.3.0
           args:
             - --listen=0.0.0.0:8080
             - --log-level=info
