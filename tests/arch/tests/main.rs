@@ -1,7 +1,6 @@
 //! Tests of the repository itself: links lead somewhere, words are plain, and crates depend only on those below them.
 //!
 //! These tests only read files. None of them runs a node.
-#![cfg(test)]
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
