@@ -3,14 +3,13 @@
 # shellcheck disable=SC2154
 
 cmd_release() {
-  local adapter=fjall
   case ${1:-} in
     '') ;;
-    --rocksdb) adapter=rocksdb; rocksdb_from_source ;;
+    --rocksdb) rocksdb_from_source ;;
     *) die "release has no option $1; see ./dev help" ;;
   esac
   need_toolchain; need_package_tools
-  build_mks release "$adapter"
+  build_mks release
   deploy/package "$(built_in release)/mks" dist
   build_operator release
   deploy/package "$(built_in release)/mks-operator" dist image
@@ -100,7 +99,7 @@ make_image() {
   local binary=${MKS_BIN:-}
   [ -z "${MKS_IMAGE:-}" ] || { echo "$MKS_IMAGE" >"$containers/image"; return; }
   need_toolchain; need_package_tools
-  if [ -z "$binary" ]; then build_mks "$1" fjall; binary="$(built_in "$1")/mks"; fi
+  if [ -z "$binary" ]; then build_mks "$1"; binary="$(built_in "$1")/mks"; fi
   rm -rf "$containers/dist"
   deploy/package "$binary" "$containers/dist" image >/dev/null
   "$ENGINE" load --quiet --input "$containers"/dist/*.tar >/dev/null

@@ -12,7 +12,7 @@ cmd_up() {
       --nodes=*) nodes=${1#*=} ;;
       --adapter) adapter=${2:-}; shift ;;
       --adapter=*) adapter=${1#*=} ;;
-      --release) profile=release ;;
+      --profiling | --release) profile=${1#--} ;;
       *) die "up has no option $1; see ./dev help" ;;
     esac
     shift || true
@@ -28,7 +28,7 @@ cmd_up() {
   check_ports "${ids[@]}"
   need_toolchain
   [ "$adapter" != rocksdb ] || need_rocksdb
-  build_mks "$profile" "$adapter"
+  build_mks "$profile"
 
   mkdir -p "$state/bin"
   install -m 755 "$(built_in "$profile")/mks" "$mks"

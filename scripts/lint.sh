@@ -61,10 +61,9 @@ lint_python() {
 }
 
 cmd_lint() {
-  local begin=$SECONDS installed
+  local begin=$SECONDS
   open_report
   need_toolchain; need_lint_tools; want_rocksdb
-  installed=$SECONDS
   step "rustfmt"
   cargo fmt --all --check
   rustfmt --edition 2024 --check examples/cart/resolver.rs
@@ -83,5 +82,5 @@ cmd_lint() {
   bounded "$build_timeout" cargo clippy --locked --workspace --all-targets "${rocksdb_flags[@]}" -- -D warnings
   step "cargo doc"
   RUSTDOCFLAGS="-D warnings" bounded "$build_timeout" cargo doc --locked --keep-going --workspace --lib --no-deps "${rocksdb_flags[@]}"
-  record_time lint $((installed - begin)) $((SECONDS - installed))
+  record_time lint "$begin"
 }

@@ -3,7 +3,7 @@
 # shellcheck disable=SC2154
 
 cmd_bench() {
-  [ "$(cat "$state/profile" 2>/dev/null)" = release ] || note "these nodes are a debug build, which is slow; for meaningful results run: ./dev down; ./dev up --release"
+  [ "$(cat "$state/profile" 2>/dev/null)" != dev ] || note "these nodes are a debug build, which is slow; for meaningful results run: ./dev down; ./dev up --profiling"
   cmd_mks bench "$@"
 }
 

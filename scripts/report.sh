@@ -5,16 +5,18 @@
 # report, and each summary covers all of it.
 report="${MKS_DEV_REPORT:-$CARGO_TARGET_DIR/report}"
 allowed_skips=tests/skips.txt
+# Set by --no-skips: any skipped test fails the run.
+forbids_skips=''
 
 open_report() {
   [ -n "${MKS_DEV_REPORT:-}" ] || rm -rf "$report"
   mkdir -p "$report"
 }
 
-# Records the duration of the lane $1: $2 seconds for its tools and build, and $3 seconds for its tests.
+# Records the duration of the step $1, which began when $SECONDS was $2.
 record_time() {
-  printf '%-16s %3d min %02d s (tools and build %d s, run %d s)\n' "$1" $((($2 + $3) / 60)) $((($2 + $3) % 60)) "$2" "$3" |
-    tee -a "$report/times" | sed 's/^/    /'
+  local seconds=$((SECONDS - $2))
+  printf '%-16s %3d min %02d s\n' "$1" $((seconds / 60)) $((seconds % 60)) | tee -a "$report/times" | sed 's/^/    /' >&2
 }
 
 # Filters the output of the test binary $1: shows failures, tests of 10 seconds or more, and the result.
@@ -52,14 +54,13 @@ show_failures() {
 # Prints the heading $1 and the lines on stdin, if there are any.
 section() { awk -v heading="$1" 'NR == 1 { print "==> " heading } { print "    " $0 }'; }
 
-# Prints the summary. Fails if a test failed, if no test ran, or if CI skipped a test that tests/skips.txt does not
-# name.
+# Prints the summary. Fails if a test failed, if no test ran, or if a test was skipped that must run.
 summarize() {
   local passed failed
   read -r passed failed < <(all_logs out | awk '/^test result:/ { p += $4; f += $6 } END { print p + 0, f + 0 }')
   show_failures
   skipped_tests | section "skipped on this machine"
-  section "lanes" <"$report/times"
+  section "times; some lanes run side by side" <"$report/times"
   all_logs out | sed -En 's/^test ([^ ]+) \.\.\. .*<([0-9]+)\.[0-9]+s>$/\2 \1/p' | sort -rn |
     awk 'NR <= 10 { printf "%4d s  %s\n", $1, $2 }' | section "the slowest tests"
   all_logs out | sed -En 's/^test (.+) \.\.\. FAILED.*/\1/p' | section "failed"
@@ -67,6 +68,7 @@ summarize() {
 
   [ -z "$(all_logs failed)" ] || die "tests failed in: $(all_logs failed | paste -sd' ')"
   ((passed > 0)) || die "no test has run. A filter applies only to the chosen lanes; --all chooses all of them"
+  [[ -z $forbids_skips || -z $(skipped_tests) ]] || die "tests were skipped, and --no-skips forbids that; see above for what they need"
   if in_ci && [ -n "$(forbidden_skips)" ]; then
     forbidden_skips | section "skipped, and not named in $allowed_skips"
     die "CI must run these tests. Give its machine what they need, or name them with a reason in $allowed_skips"

@@ -79,7 +79,7 @@ cmd_k8_operator() {
   local image
   k8_runs || in_k8
   need_toolchain
-  [ -n "${MKS_BIN:-}" ] || build_mks dev fjall
+  [ -n "${MKS_BIN:-}" ] || build_mks dev
   build_operator dev
   pack_k8_images "$k8/images"
   step "loading the images, and starting the operator"
