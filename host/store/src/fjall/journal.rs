@@ -18,8 +18,11 @@
 //! Journals are preallocated, so zeros follow the last batch.
 
 use mks_logic::port::StoreError;
+use rustix::fs::SeekFrom;
+use rustix::io::Errno;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
+use std::io::{self, BufReader, Read};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -29,6 +32,7 @@ const END: u8 = 3;
 const CLEAR: u8 = 4;
 const TRAILER: [u8; 4] = *b"FJL\x03";
 const READ_BYTES: usize = 1 << 20;
+const PADDING_READ_BYTES: usize = 64 << 10;
 
 /// Validates the journals in `directory`, and truncates a torn batch at the end of the newest journal.
 ///
@@ -74,17 +78,25 @@ fn first_damage(path: &Path) -> io::Result<Option<u64>> {
     while let Some(bytes) = batch(&mut file)? {
         end += bytes;
     }
-    file.seek(SeekFrom::Start(end))?;
+    Ok(has_content_from(file.get_ref(), end)?.then_some(end))
+}
+
+/// Whether the file has a byte other than zero at the offset `from` or later.
+fn has_content_from(file: &File, mut from: u64) -> io::Result<bool> {
+    let mut buffer = vec![0; PADDING_READ_BYTES];
     loop {
-        let rest = file.fill_buf()?;
-        if rest.iter().any(|&byte| byte != 0) {
-            return Ok(Some(end));
+        // The padding of a journal is a hole of up to 64 MiB. Reading it would slow down every start.
+        from = match rustix::fs::seek(file, SeekFrom::Data(from)) {
+            Ok(data) => data,
+            Err(Errno::NXIO) => return Ok(false),
+            // This file system can't find holes.
+            Err(_) => from,
+        };
+        match file.read_at(&mut buffer, from)? {
+            0 => return Ok(false),
+            read if buffer[..read].iter().any(|&byte| byte != 0) => return Ok(true),
+            read => from += read as u64,
         }
-        if rest.is_empty() {
-            return Ok(None);
-        }
-        let read = rest.len();
-        file.consume(read);
     }
 }
 
