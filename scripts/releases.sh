@@ -64,22 +64,25 @@ run_ignored() {
   mkdir -p "$logs"
   list_tests | grep -E "$2" >"$logs/selected" || die "no test matches $2"
   run_tests "$logs" "$logs/selected"
-  record_time "$1" 0 $((SECONDS - begin))
+  record_time "$1" "$begin"
 }
 
 cmd_keep_release() {
   local place="$root/tests/released/${1:-}"
   [[ $# -eq 1 && $1 != -* ]] || die "keep-release takes the commit or tag of the release; see ./dev help"
   check_revision "$1"
-  [ -n "${MKS_BIN:-}" ] || git diff --quiet "$1" -- Cargo.toml Cargo.lock guest-sdk host plugins proto ||
+  [ -n "${MKS_BIN:-}" ] || git diff --quiet "$1" -- Cargo.toml Cargo.lock clients guest-sdk host plugins proto ||
     die "this is not the code of $1; check that out, or name its binary in MKS_BIN"
   need_programs xz:xz-utils clang wasm-ld:lld
   need_rocksdb
+  need_python
+  install_python_client "$python_client_venv"
   build_workspace_tests
   open_report
   mkdir -p "$place"
   MKS_SURFACE_OUT="$place/surface" run_ignored surface ' released::write_the_surface$'
-  MKS_DATA_OUT="$place/data" run_ignored data ' released::(make|clients)::close_'
+  "$python_client_venv/bin/python" -B clients/python/tests/test_released.py >"$place/surface/python.txt"
+  MKS_DATA_OUT="$place/data" run_ignored data ' released::[a-z]+::close_'
   MKS_WIRE_OUT="$place/wire.txt" run_ignored wire ' released::record::'
   MKS_ANSWERS_OUT="$place" run_ignored answers ' released::shapes::write_'
   summarize

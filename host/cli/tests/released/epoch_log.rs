@@ -7,7 +7,7 @@
 use super::wire::{bytes, lines, recorded};
 use mks::cluster::epoch_log::storage::{LogStore, Machine, TypeConfig};
 use mks::cluster::epoch_log::{Kind, wire};
-use mks_logic::cluster::Entry;
+use mks_logic::cluster::{BACKUP_LEVEL, Entry, HELD_NAMES_LEVEL, PURGE_LEVEL};
 use mks_logic::model::id::NodeId;
 use mks_logic::port::{Change, Durability, Store, Table};
 use mks_store::{Engine, Options};
@@ -15,7 +15,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse, VoteRequest,
     VoteResponse,
 };
-use openraft::{RaftLogReader, RaftSnapshotBuilder};
+use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
@@ -72,6 +72,27 @@ fn raft_calls_stay_compatible_with_each_release() {
     }
 }
 
+/// The level that has introduced an entry. `None` for the entries of the levels 0 to 2.
+fn level_of(entry: &Entry) -> Option<u32> {
+    match entry {
+        Entry::Signed { entry, .. } => level_of(entry),
+        Entry::DropsApplied { .. } => Some(HELD_NAMES_LEVEL),
+        Entry::DrainedAt { .. } => Some(PURGE_LEVEL),
+        Entry::Backup { .. } => Some(BACKUP_LEVEL),
+        _ => None,
+    }
+}
+
+/// Asserts that a recorded log has an entry of each level that has introduced one, up to the release's `level`.
+fn assert_covers(entries: &[openraft::Entry<TypeConfig>], level: u32) {
+    let found = entries.iter().filter_map(|entry| match &entry.payload {
+        EntryPayload::Normal(entry) => level_of(entry),
+        _ => None,
+    });
+    let expected = [HELD_NAMES_LEVEL, PURGE_LEVEL, BACKUP_LEVEL].into_iter().filter(|known| *known <= level);
+    assert_eq!(BTreeSet::from_iter(found), BTreeSet::from_iter(expected), "the levels of the recorded entries");
+}
+
 #[tokio::test]
 async fn the_stored_log_and_state_stay_compatible_with_each_release() {
     for text in recorded() {
@@ -91,12 +112,14 @@ async fn the_stored_log_and_state_stay_compatible_with_each_release() {
 
         let entries: Vec<_> = rows.iter().filter(|(key, _)| key[0] == b'e').collect();
         let mut log = LogStore::open(Arc::clone(&store)).await.unwrap();
-        assert_eq!(log.try_get_log_entries(..).await.unwrap().len(), entries.len());
+        let decoded = log.try_get_log_entries(..).await.unwrap();
+        assert_eq!(decoded.len(), entries.len());
         entries.iter().for_each(|(_, value)| assert_compatible::<openraft::Entry<TypeConfig>>(value));
 
         let mut machine = Machine::open(store).await.unwrap();
         let state = Arc::clone(&machine.watch().borrow());
         assert!(state.ring.is_some() && state.members.len() == 4, "{state:?}");
+        assert_covers(&decoded, state.level);
         // The encoded state is the end of the stored image, and the whole body of a snapshot.
         let (_, image) = rows.iter().find(|(key, _)| key == b"m").expect("the state is stored under `m`");
         let snapshot = machine.build_snapshot().await.unwrap().snapshot.into_inner();

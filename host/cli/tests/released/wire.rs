@@ -9,8 +9,9 @@ use mks::cluster::gossip::crypto::Decryptor;
 use mks::format::keys::ClusterKeys;
 use mks::runtime::peer::convert::{from_wire, to_wire};
 use mks_logic::model::id::NodeId;
-use mks_proto::v1::PeerMessage;
-use prost::Message as _;
+use mks_proto::v1::peer_message::Body;
+use mks_proto::v1::{LoadReport, LoadReportRequest, PeerMessage, paxos, vote};
+use prost::Message;
 use std::collections::BTreeSet;
 use std::fs;
 
@@ -46,6 +47,44 @@ fn peer_messages_of_each_release_round_trip_to_the_same_bytes() {
         }
         assert!(kinds.len() >= 8, "only {} kinds of messages were replayed", kinds.len());
     }
+}
+
+/// A field that the current code has lost would be missing in the new encoding.
+fn assert_round_trips<M: Message + Default + std::fmt::Debug>(hex: &str) {
+    let message = M::decode(&bytes(hex)[..]).unwrap();
+    assert_eq!(message.encode_to_vec(), bytes(hex), "{message:?} has other bytes");
+}
+
+#[test]
+fn load_reports_of_each_release_round_trip_to_the_same_bytes() {
+    let texts = recorded();
+    let calls: Vec<_> = texts.iter().flat_map(|text| lines(text, "load")).collect();
+    assert!(!calls.is_empty(), "no release left a load report");
+    for call in calls {
+        let (request, report) = call.split_once(' ').expect("a request and a report");
+        assert_round_trips::<LoadReportRequest>(request);
+        assert_round_trips::<LoadReport>(report);
+    }
+}
+
+#[test]
+fn the_recorded_messages_have_each_step_of_paxos() {
+    let texts = recorded();
+    let step = |hex| match PeerMessage::decode(&bytes(hex)[..]).unwrap().body? {
+        Body::Paxos(request) => Some(match request.ask? {
+            paxos::Ask::Peek(_) => "peek",
+            paxos::Ask::Prepare(_) => "prepare",
+            paxos::Ask::Accept(_) => "accept",
+        }),
+        Body::Vote(response) => match response.vote? {
+            vote::Vote::Report(_) => Some("report"),
+            vote::Vote::Accepted(_) => Some("accepted"),
+            _ => None,
+        },
+        _ => None,
+    };
+    let steps: BTreeSet<_> = texts.iter().flat_map(|text| lines(text, "message")).filter_map(step).collect();
+    assert_eq!(steps, ["peek", "prepare", "accept", "report", "accepted"].into());
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::ops::Index;
 use std::path::Path;
 
 /// Fields whose values differ between reads, between nodes, or over time.
-const VOLATILE: [&str; 5] = ["context", "epoch", "here", "node", "usage"];
+const VOLATILE: [&str; 6] = ["age_ms", "context", "epoch", "here", "node", "usage"];
 
 /// A command with its exit code and its output.
 #[derive(Clone, Debug, PartialEq)]
@@ -42,13 +42,19 @@ impl Answer {
     /// Asserts that no field is missing or changed in `now`. New fields are allowed.
     pub(super) fn assert_same(&self, now: &Self, place: &str) {
         assert_eq!(self.status, now.status, "{place}: {:?}: was {self:?}, is {now:?}", self.command);
-        if let Some(lost) = lost(&self.json, &now.json, "") {
-            panic!("{place}: {:?} has lost {lost}: was {}, is {}", self.command, self.json, now.json);
-        }
+        assert_kept(&self.json, &now.json, &format!("{place}: {:?}", self.command));
     }
 
     pub(super) fn is_same(&self, now: &Self) -> bool {
         self.status == now.status && lost(&self.json, &now.json, "").is_none()
+    }
+}
+
+/// Asserts that no field of `old` is missing or changed in `new`. New fields are allowed.
+#[track_caller]
+pub(super) fn assert_kept(old: &Value, new: &Value, what: &str) {
+    if let Some(lost) = lost(old, new, "") {
+        panic!("{what} has lost {lost}: was {old}, is {new}");
     }
 }
 
@@ -60,6 +66,8 @@ fn lost(old: &Value, new: &Value, path: &str) -> Option<String> {
             match new.get(name) {
                 None => Some(path),
                 Some(_) if VOLATILE.contains(&name.as_str()) => None,
+                // In a linearizable keyspace, the timestamp is a ballot, which a read can raise. The revision stays.
+                Some(_) if name.starts_with("written") && old.contains_key("revision") => None,
                 Some(now) => lost(value, now, &path),
             }
         }),

@@ -3,16 +3,16 @@
 //!
 //! The archive `cluster-users` has a cluster with access control, and the files of its clients in the folder `clients`.
 
-use super::make::{out_directory, pack, start};
-use super::{Case, releases, unpacked};
+use super::Case;
+use super::archive::{archives, clock_at, close, closed_ms, now_ms, start_unpacked, unpacked};
+use super::make::start;
 use crate::security::{fails, succeeds};
 use mks_client::v1::{ApplyRequest, WriteOptions};
 use mks_client::{Credentials, key};
-use mks_tests_cluster::{Cluster, Node};
+use mks_tests_cluster::Cluster;
 use std::fs;
-use std::time::UNIX_EPOCH;
 
-const CASE: Case = Case { name: "cluster-users", place: 8, engine: "fjall", nodes: 3, away: None };
+const CASE: Case = Case { name: "cluster-users", place: 8, engine: "fjall", nodes: 3, away: None, config: "" };
 /// A shell prefix that changes to the folder `clients` and authenticates as an administrator.
 const AS_ADMIN: &str = "cd clients; export MKS_TOKEN=$(cat admin.token)";
 
@@ -55,28 +55,22 @@ root user alter former --disable
 root access on --force
 "#;
 
-/// Adds 5 to a counter, always with the same request id.
-async fn add(cluster: &Cluster, node: u64, retried: bool) {
+/// Adds 5 to a counter, always with the same request id. Returns whether all owners have acknowledged it.
+async fn add(cluster: &Cluster, node: u64, retried: bool) -> bool {
     let token = fs::read_to_string(cluster.path("clients/admin.token")).unwrap();
     let client = cluster.node(node).client().with_credentials(Credentials::default().with_token(token.trim()).unwrap());
     let options = WriteOptions { request_id: vec![0x44; 16].into(), retried, w: Some(3), ..WriteOptions::default() };
     let request = ApplyRequest { key: Some(key("hits", "page")), operation: "add 5".into(), options: Some(options) };
-    client.apply(request).await.unwrap();
-}
-
-fn now_ms() -> i128 {
-    UNIX_EPOCH.elapsed().unwrap().as_millis().cast_signed()
+    client.apply(request).await.inspect_err(|error| println!("the addition failed: {error}")).is_ok()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "makes files for a release"]
 async fn close_a_cluster_with_users_and_keep_what_its_clients_hold() {
-    let mut cluster = start(&CASE);
+    let mut cluster = start(&CASE).await;
     succeeds(&cluster, WITH_THE_RELEASE);
-    add(&cluster, 1, false).await;
-    cluster.nodes().for_each(|node| assert!(node.terminate().success()));
-    fs::write(cluster.path("clients/closed_ms"), now_ms().to_string()).unwrap();
-    pack(&mut cluster, "clients", &out_directory().join(CASE.name).with_extension("tar.xz"));
+    assert!(add(&cluster, 1, false).await);
+    close(&mut cluster, &CASE, "clients");
 }
 
 fn assert_rights(cluster: &Cluster, age_ms: i128) {
@@ -130,18 +124,20 @@ fn assert_exports_are_imported(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_dropped_keyspaces_and_client_state_of_a_release_stay_valid() {
-    for archive in releases(&CASE) {
+    for archive in archives(&CASE) {
         let mut cluster = unpacked(&CASE, &archive);
         // Receipts of request ids expire after ten minutes, so the clocks continue where the release stopped.
-        let closed_ms: i128 = fs::read_to_string(cluster.path("clients/closed_ms")).unwrap().parse().unwrap();
-        let offset = format!("--test-clock-offset-ms={}", closed_ms - now_ms());
-        cluster.nodes().for_each(|node| node.set_arguments(&[&offset]));
-        cluster.nodes().for_each(Node::start);
-        cluster.wait_ready();
-        succeeds(&cluster, "mks --cluster-key cluster.key token create admin >clients/admin.token 2>/dev/null");
+        let closed_ms = closed_ms(&cluster, "clients");
+        start_unpacked(&mut cluster, &[&clock_at(closed_ms)]);
+        let new_token = "mks --cluster-key cluster.key token create admin >clients/admin.token 2>/dev/null; echo $?";
+        let has_leader = async |cluster: &Cluster| succeeds(cluster, &format!("set +e; {new_token}")) == "0";
+        cluster.eventually("the cluster creates a token", has_leader).await;
         let admin = |commands: &str| succeeds(&cluster, &format!("{AS_ADMIN}; {commands}"));
 
-        add(&cluster, 2, true).await;
+        for id in [2, 3, 1] {
+            let adds = async |cluster: &Cluster| add(cluster, id, true).await;
+            cluster.eventually("the node knows the token, and reaches all owners", adds).await;
+        }
         assert_eq!(admin("mks counter get page --keyspace hits"), "5", "the retry is deduplicated");
         fails(&cluster, &format!("{AS_ADMIN}; mks get old --keyspace dropped"), "UNKNOWN_KEYSPACE");
         assert_eq!(admin("mks list --keyspace reused --count; mks get new --keyspace reused"), "1\nvalue");

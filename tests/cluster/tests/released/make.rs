@@ -1,16 +1,25 @@
 //! Creates the archives that [`super`] opens, with the binary of a release. `./dev keep-release` runs this module.
 
 use super::answers::{self, Answer, answer_of};
-use super::{ANSWERS, CASES, Case, DIRECTORY};
+use super::archive::{DIRECTORY, directory, pack};
+use super::{ANSWERS, CASES, Case, SEPARATED};
 use crate::plugins::build;
-use mks_tests_cluster::{Cluster, NodeSetup, mks, mks_at, mks_slow, run};
+use mks_tests_cluster::{Cluster, Node, NodeSetup, mks, mks_at, mks_slow, run};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::sync::LazyLock;
 
-/// The environment variable with the output directory.
-const OUT: &str = "MKS_DATA_OUT";
 /// A small memory budget for the engine, which keeps the files small.
 const SMALL: &str = "memory_bytes = 16_777_216\n";
+
+/// The component of the resolver `biggest`. A plugin in C is small and builds quickly.
+static PLUGIN: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let directory = tempfile::tempdir().unwrap();
+    let place = directory.path().join("biggest").to_string_lossy().into_owned();
+    assert_eq!(mks(&["plugin", "new", "biggest", "--lang", "c", "--directory", &place]).status, 0);
+    let built = build(&place).unwrap_or_else(|reason| panic!("no plugin can be built here: {reason}"));
+    fs::read(built["file"].as_str().unwrap()).unwrap()
+});
 
 /// The commands that run while all nodes are up, one per line. `_` stands for a space and `LONG` for a file. `COPIES`
 /// is a replication factor below that of the keyspace "default", or 1 on a single node.
@@ -57,6 +66,20 @@ apply ann set_mail_a@example.org --keyspace users
 apply high offer_12 --keyspace peaks
 apply today add_ann --keyspace guests
 ";
+/// The commands after [`FIRST`] that need level 5: linearizable keyspaces, and deleted values of a data type.
+pub(super) const FROM_LEVEL_5: &str = "
+keyspace create names --linearizable
+keyspace create tickets --linearizable --datatype stock
+put ada first --if-absent --keyspace names
+put ada second --if-present --keyspace names
+put left value --ttl 20000d --keyspace names
+del left --if-present --keyspace names
+apply show add_10 --keyspace tickets
+apply show take_3 --keyspace tickets
+counter add reset 9 --keyspace hits
+del reset --keyspace hits
+counter add reset 2 --keyspace hits
+";
 /// The commands that run after one node has stopped.
 pub(super) const LAST: &str = "
 put missed value
@@ -68,7 +91,7 @@ counter add page 5 --keyspace hits
 set rm post green --keyspace tags
 ";
 /// The queries whose output is recorded at the end.
-const ASKED: &str = "
+pub(super) const ASKED: &str = "
 get plain
 get empty
 get long
@@ -95,6 +118,13 @@ view today --keyspace guests
 keyspace list
 plugin list
 ";
+/// The queries for the data of [`FROM_LEVEL_5`].
+pub(super) const ASKED_FROM_LEVEL_5: &str = "
+get ada --keyspace names
+get left --keyspace names
+view show --keyspace tickets
+view reset --keyspace hits
+";
 
 pub(super) fn commands(text: &str, case: &Case, long: &Path) -> Vec<Vec<String>> {
     let word = |word: &str| match word {
@@ -103,6 +133,11 @@ pub(super) fn commands(text: &str, case: &Case, long: &Path) -> Vec<Vec<String>>
         word => word.replace('_', " "),
     };
     text.lines().filter(|line| !line.is_empty()).map(|line| line.split(' ').map(word).collect()).collect()
+}
+
+/// The lines of a list of commands that need no uploaded plugin.
+pub(super) fn without_plugin(text: &str) -> String {
+    text.lines().filter(|line| !line.contains("doc")).collect::<Vec<_>>().join("\n")
 }
 
 /// The adapters of a node, as TOML. The nodes of a cluster have none, `compress` and `encrypt`; a single node has both
@@ -118,24 +153,20 @@ fn adapters(case: &Case, id: u64, key: &Path) -> String {
     }
 }
 
-pub(super) fn start(case: &Case) -> Cluster {
+pub(super) async fn start(case: &Case) -> Cluster {
     let mut cluster = Cluster::at(case.place);
-    let key = cluster.path("storage.key");
+    let (key, config) = (cluster.path("storage.key"), case.config.replace(DIRECTORY, &directory(&cluster)));
     assert_eq!(mks(&["keygen", &key.to_string_lossy()]).status, 0);
     for id in case.ids() {
         let setup = if id == 1 { NodeSetup::founder(case.nodes as u32) } else { NodeSetup::joiner(&[1]) };
-        let node = cluster.add(id, &setup.with_adapter(&adapters(case, id, &key)).with(SMALL));
+        let node = cluster.add(id, &setup.with_adapter(&adapters(case, id, &key)).with(SMALL).with(&config));
         // Few partitions keep the digest table small.
         node.set_arguments(&["--set", "cluster.partition_bits=3"]);
         node.start();
     }
     cluster.wait_ready();
+    case.wait_linked(&cluster).await;
     cluster
-}
-
-/// The queries to run on every node after [`FIRST`] and [`LAST`].
-pub(super) fn asked(case: &Case, long: &Path) -> Vec<Vec<String>> {
-    commands(ASKED, case, long)
 }
 
 /// Runs the commands, and asserts that each succeeds.
@@ -146,8 +177,21 @@ pub(super) fn perform(addresses: &str, commands: &[Vec<String>]) {
     }
 }
 
+/// Waits until the nodes `ids` have applied every change of the configuration that one of them has applied.
+pub(super) async fn wait_same_epoch(cluster: &Cluster, ids: &[u64]) {
+    let epoch = async |id: &u64| cluster.node(*id).client().status().await.unwrap().epoch;
+    let mut highest = 0;
+    for id in ids {
+        highest = highest.max(epoch(id).await);
+    }
+    for id in ids {
+        cluster.eventually("the node has the latest epoch", async |_| epoch(id).await >= highest).await;
+    }
+}
+
 /// Waits until the nodes `ids` return the same answers to the queries, and returns those answers.
 pub(super) async fn agreed(cluster: &Cluster, ids: &[u64], asked: &[Vec<String>]) -> Vec<Answer> {
+    wait_same_epoch(cluster, ids).await;
     let mut answers = Vec::new();
     cluster
         .eventually("all nodes return the same answers", async |cluster| {
@@ -167,15 +211,43 @@ async fn hints(cluster: &Cluster, ids: &[u64]) -> u64 {
     hints
 }
 
-async fn make(case: &Case, plugin: &str, out: &Path) {
-    let mut cluster = start(case);
-    let long = cluster.path("long");
+/// Installs the plugin, and runs the commands that need all nodes.
+pub(super) fn fill(cluster: &Cluster, case: &Case) {
+    let (long, plugin) = (cluster.path("long"), cluster.path("biggest.wasm").to_string_lossy().into_owned());
     let lines: String = (0..800).map(|i| format!("line {i} of a value that compresses well\n")).collect();
     fs::write(&long, [lines.as_bytes(), &(0..=255).collect::<Vec<u8>>()].concat()).unwrap();
-    let installed = mks_slow(&["--addr", &cluster.addresses(), "plugin", "install", plugin, "--wait", "120s"]);
+    fs::write(&plugin, &*PLUGIN).unwrap();
+    let address = cluster.node(1).client_address().to_string();
+    let installed = mks_slow(&["--addr", &address, "plugin", "install", &plugin, "--wait", "120s"]);
     assert_eq!(installed.status, 0, "{installed:?}");
-    let asked = asked(case, &long);
-    perform(&cluster.addresses(), &commands(FIRST, case, &long));
+    let mut commands = commands(&format!("{FIRST}{FROM_LEVEL_5}"), case, &long);
+    // Each new keyspace begins an epoch. After a few of them, tombstone GC would purge what the archive must keep.
+    commands.sort_by_key(|command| command[0] != "keyspace");
+    perform(&address, &commands);
+}
+
+/// Makes a single node write its memtables to files, and compact these.
+pub(super) fn compact(cluster: &Cluster) {
+    let compacted = mks_slow(&["--addr", &cluster.addresses(), "storage", "compact"]);
+    assert_eq!(compacted.status, 0, "{compacted:?}");
+}
+
+/// Whether fjall or RocksDB keeps values of this node apart from its tree.
+pub(super) fn has_blob_files(node: &Node) -> bool {
+    let store = node.data_dir().join("store").to_string_lossy().into_owned();
+    let blobs = ["-type", "f", "-size", "+1", "(", "-path", "*/blobs/*", "-o", "-name", "*.blob", ")"];
+    !run("find", &[&[store.as_str()], &blobs[..]].concat(), b"").stdout.is_empty()
+}
+
+async fn make(case: &Case) {
+    let mut cluster = start(case).await;
+    fill(&cluster, case);
+    if case.config == SEPARATED {
+        compact(&cluster);
+        assert!(has_blob_files(cluster.node(1)), "{} has no separated values", case.name);
+    }
+    let long = cluster.path("long");
+    let asked = commands(&format!("{ASKED}{ASKED_FROM_LEVEL_5}"), case, &long);
     agreed(&cluster, &case.ids().collect::<Vec<_>>(), &asked).await;
 
     if let Some(away) = case.away {
@@ -194,51 +266,13 @@ async fn make(case: &Case, plugin: &str, out: &Path) {
         assert!(cluster.node_mut(id).terminate().success());
     }
     answers::write(&cluster.path(ANSWERS), hints, &answers);
-    pack(&mut cluster, ANSWERS, &out.join(case.name).with_extension("tar.xz"));
-}
-
-/// Packs the keys, the configs and data of stopped nodes, and the file or folder `more`.
-pub(super) fn pack(cluster: &mut Cluster, more: &str, archive: &Path) {
-    let directory = cluster.path("").to_string_lossy().trim_end_matches('/').to_owned();
-    let mut files = ["cluster.key", "storage.key", more].map(str::to_owned).to_vec();
-    for node in cluster.nodes() {
-        let config = fs::read_to_string(node.config_path()).unwrap();
-        node.configure(&config.replace(&directory, DIRECTORY));
-        files.extend(["mks.toml", "data"].map(|name| format!("node-{}/{name}", node.id())));
-    }
-    let archive = archive.to_string_lossy();
-    // Leave out the native code: it is only a cache, and larger than everything else.
-    let how = [
-        "--create",
-        "--exclude=plugins/native",
-        "--sort=name",
-        "--owner=0",
-        "--group=0",
-        "--numeric-owner",
-        "--directory",
-        &directory,
-    ];
-    let files: Vec<&str> = files.iter().map(String::as_str).collect();
-    let packed = run("tar", &[&how[..], &["--use-compress-program=xz -9e", "--file", &archive], &files].concat(), b"");
-    assert_eq!(packed.status, 0, "{packed:?}");
-}
-
-pub(super) fn out_directory() -> PathBuf {
-    let out = PathBuf::from(std::env::var_os(OUT).expect("MKS_DATA_OUT names a directory"));
-    fs::create_dir_all(&out).unwrap();
-    out
+    pack(&mut cluster, case, ANSWERS);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "makes files for a release"]
 async fn close_the_data_directories_of_a_release() {
-    let out = out_directory();
-    let directory = tempfile::tempdir().unwrap();
-    let place = directory.path().join("biggest").to_string_lossy().into_owned();
-    // A plugin in C is small and builds quickly.
-    assert_eq!(mks(&["plugin", "new", "biggest", "--lang", "c", "--directory", &place]).status, 0);
-    let built = build(&place).unwrap_or_else(|reason| panic!("no plugin can be built here: {reason}"));
     for case in &CASES {
-        make(case, built["file"].as_str().unwrap(), &out).await;
+        make(case).await;
     }
 }

@@ -5,7 +5,11 @@
 //! archives with [`make`].
 
 mod answers;
+mod archive;
+mod backups;
 mod clients;
+mod increments;
+mod linearizable;
 mod make;
 mod record;
 mod shapes;
@@ -14,17 +18,22 @@ mod upgrade;
 use crate::engines::lacks_rocksdb;
 use crate::space::{SHORT_EPOCHS, listed};
 use answers::{Answer, answer_of};
+use archive::{archives, start_unpacked, unpacked};
 use mks_logic::model::record::Record;
 use mks_logic::port::Table;
 use mks_store::Options;
-use mks_tests_cluster::{Cluster, Node, NodeSetup, metric_sum, mks_at, run};
-use std::fs;
+use mks_tests_cluster::{Cluster, Node, metric_sum, mks_at};
 use std::ops::ControlFlow;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use tokio::sync::Mutex;
 
-/// The placeholder for the test's directory in the configs of an archive.
-const DIRECTORY: &str = "@DIRECTORY@";
 const ANSWERS: &str = "answers.jsonl";
+/// The setting with which an engine keeps most values in blob files.
+const SEPARATED: &str = "options = { separate_values_from = '64 B' }";
+
+/// Several tests open the archives `cluster-fjall`, which have one network. They take turns here, because
+/// [`Cluster::at`] waits only for a limited time.
+static CLUSTER_FJALL: Mutex<()> = Mutex::const_new(());
 
 /// The cluster in one archive.
 struct Case {
@@ -36,16 +45,18 @@ struct Case {
     nodes: u64,
     /// The node that was down during the last writes, so that the others stored hints for it.
     away: Option<u64>,
+    /// More TOML for the configs of a new archive. It begins in the section `storage`.
+    config: &'static str,
 }
 
 /// The nodes of a cluster have different adapters. `away` varies, so that some case has hints behind each adapter.
 const CASES: [Case; 6] = [
-    Case { name: "cluster-fjall", place: 1, engine: "fjall", nodes: 3, away: Some(3) },
-    Case { name: "cluster-rocksdb", place: 2, engine: "rocksdb", nodes: 3, away: Some(1) },
-    Case { name: "cluster-bitcask", place: 3, engine: "bitcask", nodes: 3, away: Some(2) },
-    Case { name: "single-fjall", place: 4, engine: "fjall", nodes: 1, away: None },
-    Case { name: "single-rocksdb", place: 5, engine: "rocksdb", nodes: 1, away: None },
-    Case { name: "single-bitcask", place: 6, engine: "bitcask", nodes: 1, away: None },
+    Case { name: "cluster-fjall", place: 1, engine: "fjall", nodes: 3, away: Some(3), config: "" },
+    Case { name: "cluster-rocksdb", place: 2, engine: "rocksdb", nodes: 3, away: Some(1), config: "" },
+    Case { name: "cluster-bitcask", place: 3, engine: "bitcask", nodes: 3, away: Some(2), config: "" },
+    Case { name: "single-fjall", place: 4, engine: "fjall", nodes: 1, away: None, config: SEPARATED },
+    Case { name: "single-rocksdb", place: 5, engine: "rocksdb", nodes: 1, away: None, config: SEPARATED },
+    Case { name: "single-bitcask", place: 6, engine: "bitcask", nodes: 1, away: None, config: "" },
 ];
 
 impl Case {
@@ -56,36 +67,18 @@ impl Case {
     fn ids(&self) -> std::ops::RangeInclusive<u64> {
         1..=self.nodes
     }
-}
 
-/// The archives of this case, from all releases.
-fn releases(case: &Case) -> Vec<PathBuf> {
-    let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("../released");
-    let archives = fs::read_dir(all).unwrap().map(|entry| entry.unwrap().path().join("data").join(case.name));
-    let archives: Vec<_> = archives.map(|path| path.with_extension("tar.xz")).filter(|path| path.is_file()).collect();
-    assert!(!archives.is_empty(), "no release left data of {}", case.name);
-    archives
-}
-
-/// The nodes of an archive with their configs, ready to start.
-fn unpacked(case: &Case, archive: &Path) -> Cluster {
-    let mut cluster = Cluster::at(case.place);
-    for id in case.ids() {
-        cluster.add(id, &NodeSetup::default());
+    /// Waits until each node reaches all others.
+    async fn wait_linked(&self, cluster: &Cluster) {
+        for id in self.ids() {
+            cluster.wait_linked(id).await;
+        }
     }
-    let directory = cluster.path("").to_string_lossy().trim_end_matches('/').to_owned();
-    let output =
-        run("tar", &["--extract", "--xz", "--file", &archive.to_string_lossy(), "--directory", &directory], b"");
-    assert_eq!(output.status, 0, "{}: {output:?}", archive.display());
-    for node in cluster.nodes() {
-        let config = fs::read_to_string(node.config_path()).unwrap();
-        node.configure(&config.replace(DIRECTORY, &directory));
-    }
-    cluster
 }
 
-/// Waits until every hint in the archive is delivered to its owner.
+/// Waits until the nodes reach each other, and every hint in the archive is delivered to its owner.
 async fn assert_delivered(cluster: &Cluster, case: &Case, hints: u64) {
+    case.wait_linked(cluster).await;
     let delivered = async |cluster: &Cluster| {
         let (mut waiting, mut replayed) = (0, 0.0);
         for id in case.ids() {
@@ -138,22 +131,27 @@ fn assert_tombstone(node: &Node, key: &str) {
     assert!(deleted, "node {} has no tombstone of {key:?}", node.id());
 }
 
+fn assert_answers(node: &Node, answers: &[Answer], archive: &Path) {
+    for answer in answers {
+        answer.assert_same(&answer_of(node, &answer.command), &format!("{}, node {}", archive.display(), node.id()));
+    }
+}
+
 async fn assert_opens(name: &str) {
     let case = Case::named(name);
     if case.engine == "rocksdb" && lacks_rocksdb(&format!("released data of {name}")) {
         return;
     }
-    for archive in releases(case) {
+    for archive in archives(case) {
         let mut cluster = unpacked(case, &archive);
         let (hints, answers) = answers::read(&cluster.path(ANSWERS));
-        cluster.nodes().for_each(Node::start);
-        cluster.wait_ready();
+        start_unpacked(&mut cluster, &[]);
         assert_delivered(&cluster, case, hints).await;
-        for id in case.ids() {
-            for answer in &answers {
-                let now = answer_of(cluster.node(id), &answer.command);
-                answer.assert_same(&now, &format!("{}, node {id}", archive.display()));
-            }
+        case.ids().for_each(|id| assert_answers(cluster.node(id), &answers, &archive));
+        if make::has_blob_files(cluster.node(1)) {
+            // A compaction moves the live values out of the release's blob files.
+            make::compact(&cluster);
+            assert_answers(cluster.node(1), &answers, &archive);
         }
         assert_writable(&cluster, &answers);
         for node in cluster.nodes() {
@@ -167,15 +165,11 @@ async fn assert_opens(name: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expired_values_and_tombstones_of_a_release_are_purged() {
-    let case = Case::named("cluster-fjall");
-    for archive in releases(case) {
+    let (case, _turn) = (Case::named("cluster-fjall"), CLUSTER_FJALL.lock().await);
+    for archive in archives(case) {
         let mut cluster = unpacked(case, &archive);
         let (hints, answers) = answers::read(&cluster.path(ANSWERS));
-        for node in cluster.nodes() {
-            node.set_arguments(&SHORT_EPOCHS);
-            node.start();
-        }
-        cluster.wait_ready();
+        start_unpacked(&mut cluster, &SHORT_EPOCHS);
         assert_delivered(&cluster, case, hints).await;
         // The release left the expired value of "brief", and the tombstones of "lost" and "gone".
         let has_purged = |node: &Node| {
@@ -184,14 +178,13 @@ async fn expired_values_and_tombstones_of_a_release_are_purged() {
         };
         let all_have_purged = async |cluster: &Cluster| case.ids().all(|id| has_purged(cluster.node(id)));
         cluster.eventually("all nodes have purged three records", all_have_purged).await;
-        for answer in &answers {
-            answer.assert_same(&answer_of(cluster.node(3), &answer.command), &archive.display().to_string());
-        }
+        assert_answers(cluster.node(3), &answers, &archive);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_released_cluster_on_fjall_opens_with_all_its_data() {
+    let _turn = CLUSTER_FJALL.lock().await;
     assert_opens("cluster-fjall").await;
 }
 

@@ -1,9 +1,9 @@
-//! Records the peer messages of a release, for the tests that replay them (`host/node`).
+//! Records the peer messages of a release, for the tests that replay them (`host/cli/tests`).
 //!
 //! Every node advertises the address of a recording proxy as its peer address. The proxy forwards calls and datagrams,
 //! and keeps the shortest message of each shape.
 
-use super::make::{FIRST, LAST, commands, perform};
+use super::make::{FIRST, FROM_LEVEL_5, LAST, commands, perform, wait_same_epoch, without_plugin};
 use super::{CASES, Case};
 use crate::security::succeeds;
 use mks_logic::port::Table;
@@ -15,7 +15,7 @@ use mks_proto::v1::{
     ForwardedRequest, Frame, LoadReport, LoadReportRequest, NodeReport, PeerMessage,
 };
 use mks_store::Options;
-use mks_tests_cluster::{Cluster, NodeSetup, mks_at, mks_json};
+use mks_tests_cluster::{Cluster, NodeSetup, curl, mks_at, mks_json};
 use prost::Message as _;
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Write as _};
@@ -84,14 +84,15 @@ fn variants(text: &str) -> String {
     names.take(3).collect::<Vec<_>>().join(" ")
 }
 
-/// Reduces a debug text to its shape by removing strings and numbers. Zero and false stay distinct from other values,
-/// because protobuf does not encode them.
+/// Reduces a debug text to its shape by removing strings and numbers. Zero, false and empty strings stay distinct
+/// from other values, because protobuf does not encode them.
 fn shape(text: &str) -> String {
     let (mut shape, mut quoted, mut before) = (String::new(), false, ' ');
     for sign in text.chars() {
         match sign {
             '"' if before != '\\' => quoted = !quoted,
-            _ if quoted => {}
+            _ if quoted && shape.ends_with('_') => {}
+            _ if quoted => shape.push('_'),
             '1'..='9' if shape.ends_with('9') => {}
             '1'..='9' => shape.push('9'),
             '0' if shape.ends_with('9') => {}
@@ -153,7 +154,11 @@ impl Peer for Recorder {
     }
 
     async fn load(&self, request: Request<LoadReportRequest>) -> Result<Response<LoadReport>, Status> {
-        self.node.clone().load(request).await
+        let request_hex = hex(&request.get_ref().encode_to_vec());
+        let answer = self.node.clone().load(request).await?;
+        let line = format!("load {request_hex} {}", hex(&answer.get_ref().encode_to_vec()));
+        self.kept.keep("load".into(), answer.get_ref().has_keyspaces.to_string(), line);
+        Ok(answer)
     }
 }
 
@@ -187,7 +192,8 @@ async fn start_recorder(node: SocketAddr, kept: Kept) -> SocketAddr {
 async fn add_node(cluster: &mut Cluster, id: u64, kept: &Kept) {
     let setup = if id == 1 { NodeSetup::founder(3) } else { NodeSetup::joiner(&[1]) };
     let often = "[limits]\nsync_period_ms = 2000\nsync_quiet_ms = 200";
-    let address = cluster.add(id, &setup.with(often)).peer_address();
+    let target = format!("[backup.targets.near]\nurl = {:?}\nplain = true", cluster.path("scheduled"));
+    let address = cluster.add(id, &setup.with(often).with(&target)).peer_address();
     let place = start_recorder(address, kept.clone()).await;
     let advertised = format!("listen.advertise_peer={place}");
     let node = cluster.node_mut(id);
@@ -207,6 +213,12 @@ fn query(cluster: &Cluster, id: u64) {
           mks range pair-$i --keyspace pairs --reverse --keys
           mks watch pair-$i --keyspace pairs --existing --limit 1
         done
+        mks put name-{id} value --if-absent --keyspace names
+        mks put ada other --if-absent --keyspace names || [ $? = 6 ]
+        mks put ada other --if-revision 7 --keyspace names || [ $? = 6 ]
+        mks get ada --keyspace names
+        mks del name-{id} --if-present --keyspace names
+        mks apply show 'take 100' --keyspace tickets || true
         mks list --keyspace pairs
         mks list --keyspace carts --count
         mks watch --all --keyspace pairs --existing --limit 5
@@ -216,7 +228,22 @@ fn query(cluster: &Cluster, id: u64) {
     succeeds(cluster, &commands);
 }
 
-/// Commands that create epoch log entries for a dropped keyspace and for access control.
+/// Commands for each of four nodes, one of which owns no copy of a key and forwards its requests. The writes of `ada`
+/// begin with the first phase of Paxos, because the ring has changed.
+const FORWARDED: &str = r#"
+for MKS_ADDR in ${MKS_ADDR//,/ }; do
+  mks put ada again --keyspace names
+  mks apply show 'add 1' --keyspace tickets
+  mks view show --keyspace tickets
+  mks counter add page --keyspace hits --ttl 1d
+  mks export --states --keyspace views >states.jsonl
+  mks import states.jsonl --keyspace views
+  mks put cart tea --keyspace carts
+  mks get cart --keyspace carts || true
+done
+"#;
+
+/// Commands that create epoch log entries for a dropped keyspace, access control, backups and restores.
 const ADMINISTRATION: &str = r#"
 mks keyspace drop letters --yes
 root() { mks --cluster-key cluster.key "$@"; }
@@ -225,6 +252,14 @@ echo 'a long password' | root user add report --role reader --password --operati
 root token create report
 root token revoke "$(root token create report 2>/dev/null | cut -d. -f2)"
 root user alter report --disable
+mks keygen backup.key
+repository='--from by-hand --key-file backup.key'
+root backup create first $repository
+root restore first $repository --keyspace names --as restored --users
+mks backup schedule near --every 1d --at 02:30 --keep 2
+until mks status | grep 'last backup: near'; do sleep 0.2; done
+mks backup schedule near --off
+mks backup schedule near --every 7d
 root access trial
 "#;
 
@@ -251,13 +286,14 @@ async fn write_what_nodes_say() {
         add_node(&mut cluster, id, &kept).await;
     }
     cluster.wait_ready();
-    let without_plugin = |text: &str| text.lines().filter(|line| !line.contains("doc")).collect::<Vec<_>>().join("\n");
+    case.wait_linked(&cluster).await;
     let long = cluster.path("long");
     fs::write(&long, "a value of a file").unwrap();
-    perform(&cluster.addresses(), &commands(&without_plugin(FIRST), case, &long));
+    perform(&cluster.addresses(), &commands(&without_plugin(&format!("{FIRST}{FROM_LEVEL_5}")), case, &long));
+    wait_same_epoch(&cluster, &[1, 2, 3]).await;
     assert!(cluster.node_mut(3).terminate().success());
     let up = [1, 2].map(|id| cluster.node(id).client_address().to_string()).join(",");
-    perform(&up, &commands(&without_plugin(LAST), case, &long));
+    perform(&up, &commands(&without_plugin(&format!("{LAST}put ada third --keyspace names")), case, &long));
     for i in 0..30 {
         let done = mks_at(&up, &["put", &format!("pair-{i}"), "stands in", "--keyspace", "pairs", "--sloppy"]);
         assert_eq!(done.status, 0, "{done:?}");
@@ -278,6 +314,13 @@ async fn write_what_nodes_say() {
     cluster.wait_ready();
     let accepted = mks_at(&cluster.addresses(), &["node", "accept", "4", "--wait"]);
     assert_eq!(accepted.status, 0, "{accepted:?}");
+    succeeds(&cluster, FORWARDED);
+    let has_load = async |cluster: &Cluster| {
+        let asked = ["history", "traffic"].map(|page| curl(&[&cluster.node(1).url(&format!("/v1/admin/{page}"))]));
+        assert!(asked.iter().all(|answer| answer.status == 200), "{asked:?}");
+        kept.0.lock().unwrap().get("load").is_some_and(|shapes| shapes.contains_key("true"))
+    };
+    cluster.eventually("a node asks the others for their load", has_load).await;
     succeeds(&cluster, ADMINISTRATION);
     let status = mks_json(&cluster.addresses(), &["status"]);
     for id in 1..=4 {

@@ -4,18 +4,21 @@
 //! `tests/released/RELEASE/answers.txt` lists those of a release, one per line. Each must still exist, with a value of
 //! the same type. Both binaries run on the archive `cluster-fjall`, so they have the same data.
 
-use super::{Case, unpacked};
-use mks_tests_cluster::{Cluster, Node, mks_at};
+use super::archive::{archives, start_unpacked, unpacked};
+use super::{ANSWERS, CLUSTER_FJALL, Case, answers, assert_delivered};
+use mks_tests_cluster::{Cluster, WAIT_MAX, mks_at};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 /// The environment variable with the output directory of [`write_the_shapes`].
 const OUT: &str = "MKS_ANSWERS_OUT";
 const FILE: &str = "answers.txt";
 
-const COMMANDS: [&str; 21] = [
+/// The commands whose output is compared, in the order in which they run.
+const COMMANDS: [&str; 27] = [
     "status",
     "ring",
     "ring plain",
@@ -37,7 +40,15 @@ const COMMANDS: [&str; 21] = [
     "view page --keyspace hits",
     "counter get page --keyspace hits",
     "set members post --keyspace tags",
+    "keyspace create strong --linearizable",
+    "put shape value --if-absent --keyspace strong",
+    "put shape other --if-absent --keyspace strong",
+    "get shape --keyspace strong",
+    "del shape --if-present --keyspace strong",
+    "storage compact",
 ];
+/// The commands that can be repeated, and whose output depends on the progress of background work.
+const REPORTS: [&str; 6] = ["status", "node list", "epoch", "keyspace list", "repair", "scrub"];
 
 /// Types that were seen at each path.
 type Shapes = BTreeMap<String, BTreeSet<&'static str>>;
@@ -60,15 +71,14 @@ fn add(path: &str, value: &Value, shapes: &mut Shapes) {
     shapes.entry(path.to_owned()).or_default().insert(kind);
 }
 
-/// Collects the JSON fields and the metric series of a running cluster.
-fn shapes(cluster: &Cluster) -> Shapes {
-    let mut shapes = Shapes::new();
-    for command in COMMANDS {
+/// Adds the JSON fields of the commands, and the metric series of a running cluster.
+fn collect<'a>(cluster: &Cluster, commands: impl IntoIterator<Item = &'a str>, shapes: &mut Shapes) {
+    for command in commands {
         let words: Vec<&str> = ["--json"].into_iter().chain(command.split(' ')).collect();
-        let output = mks_at(&cluster.addresses(), &words);
-        let text = if output.status == 0 { output.text() } else { output.stderr.clone() };
+        let output = mks_at(&cluster.node(1).client_address().to_string(), &words);
+        let text = if output.stdout.is_empty() { output.stderr.clone() } else { output.text() };
         let json = serde_json::from_str(&text).unwrap_or_else(|error| panic!("{command}: {error}: {output:?}"));
-        add(&format!("mks {command}, exit code {}:", output.status), &json, &mut shapes);
+        add(&format!("mks {command}, exit code {}:", output.status), &json, shapes);
     }
     for line in cluster.node(1).metrics().lines().filter(|line| !line.starts_with('#')) {
         let series = line.split([' ', '{']).next().unwrap_or_default();
@@ -77,39 +87,50 @@ fn shapes(cluster: &Cluster) -> Shapes {
         let labels = labels[..labels.len().saturating_sub(1)].join(",");
         shapes.entry(format!("metric {series}{{{labels}}}")).or_default().insert("number");
     }
-    shapes
 }
 
 async fn opened(archive: &Path) -> Cluster {
-    let mut cluster = unpacked(Case::named("cluster-fjall"), archive);
-    cluster.nodes().for_each(Node::start);
-    cluster.wait_ready();
-    for id in 1..=3 {
-        cluster.wait_back(id).await;
-    }
+    let case = Case::named("cluster-fjall");
+    let mut cluster = unpacked(case, archive);
+    start_unpacked(&mut cluster, &[]);
+    assert_delivered(&cluster, case, answers::read(&cluster.path(ANSWERS)).0).await;
     cluster
+}
+
+/// The lines of a release's file that `shapes` lacks.
+fn lost<'a>(released: &'a str, shapes: &Shapes) -> Vec<&'a str> {
+    let is_kept = |line: &&str| {
+        let (path, kind) = line.rsplit_once(" = ").expect("a path and its type");
+        // A field that is null in this run may have a value in another run.
+        shapes.get(path).is_some_and(|kinds| kinds.contains(kind) || kinds.contains("null"))
+    };
+    released.lines().filter(|line| !line.starts_with('#') && !is_kept(line)).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scripts_and_dashboards_of_a_release_find_every_field() {
-    for archive in super::releases(Case::named("cluster-fjall")) {
+    let _turn = CLUSTER_FJALL.lock().await;
+    for archive in archives(Case::named("cluster-fjall")) {
         let release = archive.ancestors().nth(2).unwrap();
         let released = fs::read_to_string(release.join(FILE)).unwrap();
-        let shapes = shapes(&opened(&archive).await);
-        let is_kept = |line: &&str| {
-            let (path, kind) = line.rsplit_once(" = ").expect("a path and its type");
-            // A field that is null in this run may have a value in another run.
-            shapes.get(path).is_some_and(|kinds| kinds.contains(kind) || kinds.contains("null"))
-        };
-        let lost: Vec<&str> = released.lines().filter(|line| !line.starts_with('#') && !is_kept(line)).collect();
         assert!(released.lines().count() > 300, "the release left nothing to compare with");
-        assert!(
-            lost.is_empty(),
-            "fields of {} are missing or have another type:\n{}",
-            release.display(),
-            lost.join("\n")
-        );
+        let (cluster, mut shapes) = (opened(&archive).await, Shapes::new());
+        let is_released = |command: &&str| released.contains(&format!("\nmks {command}, exit code"));
+        collect(&cluster, COMMANDS.into_iter().filter(is_released), &mut shapes);
+        let begun = Instant::now();
+        while !lost(&released, &shapes).is_empty() && begun.elapsed() < WAIT_MAX {
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            collect(&cluster, REPORTS, &mut shapes);
+        }
+        let lost = lost(&released, &shapes).join("\n");
+        assert!(lost.is_empty(), "fields of {} are missing or have another type:\n{lost}", release.display());
     }
+}
+
+async fn shapes_of(archive: &Path) -> Shapes {
+    let mut shapes = Shapes::new();
+    collect(&opened(archive).await, COMMANDS, &mut shapes);
+    shapes
 }
 
 /// `./dev keep-release` runs this test with the binary of the release, after it has created the archives.
@@ -118,9 +139,9 @@ async fn scripts_and_dashboards_of_a_release_find_every_field() {
 async fn write_the_shapes() {
     let release = PathBuf::from(std::env::var_os(OUT).expect("MKS_ANSWERS_OUT names the directory of the release"));
     let archive = release.join("data/cluster-fjall.tar.xz");
-    let first = shapes(&opened(&archive).await);
+    let first = shapes_of(&archive).await;
     // Only fields that appear in both runs are guaranteed.
-    let second = shapes(&opened(&archive).await);
+    let second = shapes_of(&archive).await;
     let mut text = String::from("# Written by `./dev keep-release`. See tests/cluster/tests/released/shapes.rs.\n");
     for (path, kinds) in &first {
         let both = second.get(path).into_iter().flat_map(|again| kinds.intersection(again));

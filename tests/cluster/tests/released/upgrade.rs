@@ -3,13 +3,20 @@
 //! `./dev test-upgrade` runs these tests, with the binary of the release in `MKS_OLD_BIN`.
 
 use super::answers::Answer;
-use super::make::{FIRST, LAST, agreed, asked, commands, perform};
+use super::increments::Increments;
+use super::make::{
+    ASKED, ASKED_FROM_LEVEL_5, FIRST, FROM_LEVEL_5, LAST, agreed, commands, perform, wait_same_epoch, without_plugin,
+};
 use super::{CASES, Case};
 use mks_client::{Client, if_absent, key, put_if_request};
+use mks_logic::cluster::{BACKUP_LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL};
 use mks_proto::v1::Durability;
-use mks_tests_cluster::{Cluster, Load, LwwWorkload, Node, NodeSetup, TextClient as _, curl, metric_sum, mks_at, run};
+use mks_tests_cluster::{
+    Cluster, Load, LwwWorkload, Node, NodeSetup, TextClient as _, curl, metric_sum, mks_at, mks_binary, mks_json, run,
+    run_slow,
+};
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 /// The environment variable with the binary of the release.
@@ -17,12 +24,21 @@ const OLD: &str = "MKS_OLD_BIN";
 const IDS: [u64; 3] = [1, 2, 3];
 /// Keys that clients put, delete and read at the same time.
 const KEYS: u64 = 60;
-/// A linearizable keyspace, which the release can't have.
+/// A linearizable keyspace. If the release has none, it is created after the upgrade.
 const STRONG: &str = "strong";
+/// The writes that each load gets acknowledged at least, with each mix of releases.
+const WRITES_PER_STAGE: u64 = 50;
+
+/// The level that the cluster has reached. Zero for the first release, which has no levels.
+fn level(cluster: &Cluster) -> u32 {
+    let epochs = mks_json(&cluster.node(1).client_address().to_string(), &["epoch"]);
+    let level_of = |what: &str| what.split_once("reached level ")?.1.split(':').next()?.parse().ok();
+    epochs["events"].as_array().unwrap().iter().filter_map(|event| level_of(event["what"].as_str()?)).max().unwrap_or(0)
+}
 
 /// Sends several kinds of writes and configuration changes through each node, and asserts that all nodes agree on the
 /// counter.
-async fn assert_nodes_serve(cluster: &Cluster, old: &str, stage: usize) {
+fn assert_nodes_serve(cluster: &Cluster, old: &Path, stage: usize) {
     let count = |id: u64| {
         let output =
             mks_at(&cluster.node(id).client_address().to_string(), &["counter", "get", "stages", "--keyspace", "hits"]);
@@ -56,7 +72,8 @@ async fn assert_nodes_serve(cluster: &Cluster, old: &str, stage: usize) {
     }
 }
 
-/// Asserts that no node creates a linearizable keyspace, or writes a conditional put, while one runs the release.
+/// Asserts that no node creates a linearizable keyspace, or writes a conditional put, while one runs a release
+/// without them.
 async fn assert_conditions_are_refused(cluster: &Cluster, old_nodes: &[u64]) {
     for id in IDS {
         let (address, client) = (cluster.node(id).client_address().to_string(), cluster.node(id).client());
@@ -77,11 +94,11 @@ async fn assert_conditions_are_refused(cluster: &Cluster, old_nodes: &[u64]) {
     }
 }
 
-/// Asserts that an upgraded cluster creates a linearizable keyspace, and that each node checks conditions in it.
+/// Asserts that the cluster creates a linearizable keyspace, and that each node checks conditions in it.
 async fn assert_conditions_work(cluster: &Cluster) {
     let create = ["keyspace", "create", STRONG, "--linearizable"];
     let creates = async |cluster: &Cluster| mks_at(&cluster.addresses(), &create).status == 0;
-    cluster.eventually("the cluster knows that all members are upgraded", creates).await;
+    cluster.eventually("the cluster knows that all members support the keyspace", creates).await;
     for id in IDS {
         let client = cluster.node(id).client();
         cluster.eventually("the keyspace is known", async |_| client.get_text_in(STRONG, "name").await.is_ok()).await;
@@ -91,16 +108,34 @@ async fn assert_conditions_work(cluster: &Cluster) {
     }
 }
 
-/// Asserts that the history of the upgraded node `id` explains why it lacks the `old_nodes`, and does not ask them.
-async fn assert_history_spares(cluster: &Cluster, id: u64, old_nodes: &[u64]) {
+/// Asserts that the history of the upgraded node `id` sends the `old_nodes` only calls that they know. If they can't
+/// report their load at their `level`, the history must explain why it lacks them.
+async fn assert_history_spares(cluster: &Cluster, id: u64, old_nodes: &[u64], level: u32) {
+    let lacking = if level < LOAD_LEVEL { old_nodes.len() } else { 0 };
     let malformed = |old: &u64| metric_sum(&cluster.node(*old).metrics(), "mks_malformed_inputs_total", &[]) as u64;
     let before: u64 = old_nodes.iter().map(malformed).sum();
     let explains = async |cluster: &Cluster| {
-        let history = curl(&[&cluster.node(id).url("/v1/admin/history")]).text();
-        history.matches("it runs an older release").count() == old_nodes.len()
+        let history = curl(&[&cluster.node(id).url("/v1/admin/history")]);
+        history.status == 200 && history.text().matches("it runs an older release").count() == lacking
     };
     cluster.eventually("the history names the nodes of the release", explains).await;
     assert_eq!(old_nodes.iter().map(malformed).sum::<u64>(), before);
+}
+
+/// Asserts that the command lines of both releases back up the cluster, and that the current one reads the result.
+fn assert_backups_work(cluster: &Cluster, old: &Path, stage: usize) {
+    let (repository, addresses) = (cluster.path("backups").to_string_lossy().into_owned(), cluster.addresses());
+    let done = |binary: &Path, arguments: &[&str]| {
+        let output = run_slow(binary, &[arguments, &["--addr", &addresses, "--from", &repository, "--plain"]].concat());
+        assert_eq!(output.status, 0, "stage {stage}: {} {arguments:?}: {output:?}", binary.display());
+        output.text()
+    };
+    // The release writes only before the current binary does, because a later format may shut it out.
+    let writer = if stage < 2 { old.to_owned() } else { mks_binary() };
+    let (name, key) = (format!("stage-{stage}"), format!("stage-{stage}-1"));
+    done(&writer, &["backup", "create", &name, "--keyspace", "default", "--keyspace", STRONG]);
+    done(&mks_binary(), &["backup", "verify", &name, "--deep"]);
+    assert!(done(&mks_binary(), &["export", "--backup", &name, "--key", &key]).contains(&key));
 }
 
 async fn restart(cluster: &mut Cluster, id: u64) {
@@ -111,37 +146,65 @@ async fn restart(cluster: &mut Cluster, id: u64) {
     cluster.wait_back(id).await;
 }
 
-async fn assert_upgrades(order: [u64; 3]) {
-    let old = PathBuf::from(std::env::var_os(OLD).expect("MKS_OLD_BIN names the binary of a release"));
-    let old_text = old.to_string_lossy().into_owned();
+/// Starts a cluster of the release, and fills it. Returns it with its level, and its answers to queries.
+async fn old_cluster(old: &Path) -> (Cluster, u32, Vec<Answer>) {
     let mut cluster = Cluster::empty();
     for id in IDS {
         let setup = if id == 1 { NodeSetup::founder(3) } else { NodeSetup::joiner(&[1]) };
         let node = cluster.add(id, &setup);
-        node.set_binary(Some(&old));
+        node.set_binary(Some(old));
         node.start();
     }
     cluster.wait_ready();
     let (case, long) = (&Case { name: "upgrade", ..CASES[0] }, cluster.path("long"));
+    case.wait_linked(&cluster).await;
     fs::write(&long, "a value of a file").unwrap();
-    let without_plugin = |text: &str| text.lines().filter(|line| !line.contains("doc")).collect::<Vec<_>>().join("\n");
-    perform(&cluster.addresses(), &commands(&without_plugin(&format!("{FIRST}{LAST}")), case, &long));
-    let asked: Vec<_> = asked(case, &long).into_iter().filter(|command| command[0] != "keyspace").collect();
-    let asked: Vec<_> = asked.into_iter().filter(|command| !command.iter().any(|word| word.contains("doc"))).collect();
-    let before: Vec<Answer> = agreed(&cluster, &IDS, &asked).await;
+    let level = level(&cluster);
+    let (more, more_asked) = if level >= LINEARIZABLE_LEVEL { (FROM_LEVEL_5, ASKED_FROM_LEVEL_5) } else { ("", "") };
+    let address = cluster.node(1).client_address().to_string();
+    perform(&address, &commands(&without_plugin(&format!("{FIRST}{more}{LAST}")), case, &long));
+    let mut asked = commands(&without_plugin(&format!("{ASKED}{more_asked}")), case, &long);
+    asked.retain(|command| command[0] != "keyspace");
+    let answers = agreed(&cluster, &IDS, &asked).await;
+    (cluster, level, answers)
+}
 
+async fn assert_upgrades(order: [u64; 3]) {
+    let old = PathBuf::from(std::env::var_os(OLD).expect("MKS_OLD_BIN names the binary of a release"));
+    let (mut cluster, level, before) = old_cluster(&old).await;
+    println!("the release is at level {level}");
+    let mut increments = None;
+    if level >= LINEARIZABLE_LEVEL {
+        assert_conditions_work(&cluster).await;
+        increments = Some(Increments::start(&cluster, STRONG));
+    }
     let clients: Vec<Client> = IDS.map(|id| cluster.node(id).client()).to_vec();
     let load = Load::start_with_failover(&clients, 2, Durability::Sync);
     let (workload, begun) = (LwwWorkload::start(&clients, 1, KEYS), Instant::now());
-    assert_nodes_serve(&cluster, &old_text, 0).await;
-    for (stage, id) in (1..).zip(order) {
-        assert_conditions_are_refused(&cluster, &order[stage - 1..]).await;
-        restart(&mut cluster, id).await;
-        assert_history_spares(&cluster, id, &order[stage..]).await;
-        assert_nodes_serve(&cluster, &old_text, stage).await;
-        println!("node {id} is upgraded after {:.1} s", begun.elapsed().as_secs_f64());
+    // The number of a stage is that of the upgraded nodes.
+    for stage in 0..=order.len() {
+        let (upgraded, old_nodes) = order.split_at(stage);
+        if let Some(&id) = upgraded.last() {
+            restart(&mut cluster, id).await;
+            assert_history_spares(&cluster, id, old_nodes, level).await;
+            println!("node {id} is upgraded after {:.1} s", begun.elapsed().as_secs_f64());
+        }
+        load.writes(WRITES_PER_STAGE).await;
+        workload.writes(WRITES_PER_STAGE).await;
+        assert_nodes_serve(&cluster, &old, stage);
+        wait_same_epoch(&cluster, &IDS).await;
+        match &increments {
+            Some(increments) => increments.go_on(&cluster).await,
+            None if old_nodes.is_empty() => assert_conditions_work(&cluster).await,
+            None => assert_conditions_are_refused(&cluster, old_nodes).await,
+        }
+        if level >= BACKUP_LEVEL {
+            assert_backups_work(&cluster, &old, stage);
+        }
     }
-    assert_conditions_work(&cluster).await;
+    if let Some(increments) = increments {
+        increments.assert_exact(&clients[0]).await;
+    }
     let (report, history) = (load.stop().await, workload.stop().await);
     println!(
         "{} puts and {} writes of contested keys were acknowledged",
@@ -155,6 +218,7 @@ async fn assert_upgrades(order: [u64; 3]) {
     cluster.nodes().for_each(|node| assert!(node.terminate().success()));
     cluster.nodes().for_each(Node::start);
     cluster.wait_ready();
+    let asked: Vec<_> = before.iter().map(|answer| answer.command.clone()).collect();
     let after = agreed(&cluster, &IDS, &asked).await;
     for (before, after) in before.iter().zip(&after) {
         before.assert_same(after, "after the upgrade");
