@@ -13,13 +13,15 @@ use mks_proto::v1::{
 use mks_tests_cluster::{Cluster, Node, TextClient as _, mks_at, mks_repair, skipped, text};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 /// The number of rounds with kills. `MKS_UPGRADE_ROUNDS` overrides it.
 const ROUNDS: usize = 8;
 /// The number of keys that the background writers use.
-const KEYS: u64 = 100;
+const KEYS: u64 = 30;
+/// The pause of a background writer between two puts, which leaves CPU time for other tests.
+const PAUSE: Duration = Duration::from_millis(20);
 /// Keeps the biggest value.
 const BIGGEST: &str = "biggest@0.1.0";
 /// Keeps the smallest value, so the winner shows which resolver ran.
@@ -156,18 +158,26 @@ async fn assert_one_rule(cluster: &Cluster, clients: &[Client], round: usize, in
     }
 }
 
+/// What the test shares with the background writers.
+#[derive(Default)]
+struct Writing {
+    acknowledged: AtomicU64,
+    is_over: AtomicBool,
+}
+
 /// Writes values of varying sizes, so that every epoch has conflicts. Returns the keys with an acknowledged write.
-async fn write(clients: Vec<Client>, mut rng: u64, stop: Arc<AtomicBool>) -> BTreeSet<String> {
+async fn write(clients: Vec<Client>, mut rng: u64, writing: Arc<Writing>) -> BTreeSet<String> {
     let mut acknowledged = BTreeSet::new();
-    while !stop.load(Relaxed) {
+    while !writing.is_over.load(Relaxed) {
         let number = next_random(&mut rng);
         let name = format!("key-{}", number % KEYS);
         let value = format!("{number:0>size$}", size = 20 + (number >> 32) as usize % 40);
         let client = &clients[(number >> 16) as usize % clients.len()];
         if client.put(put_request(key("docs", name.clone()), value)).await.is_ok() {
             acknowledged.insert(name);
+            writing.acknowledged.fetch_add(1, Relaxed);
         }
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        tokio::time::sleep(PAUSE).await;
     }
     acknowledged
 }
@@ -222,13 +232,13 @@ async fn each_epoch_has_one_resolver_despite_kills_during_resolver_changes() {
     done(&ask(&cluster, 1, &["keyspace", "create", "docs", "--resolver", BIGGEST]));
     wait_resolver(&cluster, "docs", BIGGEST).await;
     let clients: Vec<Client> = (1..=3).map(|id| cluster.node(id).client()).collect();
-    let stop = Arc::new(AtomicBool::new(false));
-    let writers = [1, 2].map(|seed| tokio::spawn(write(clients.clone(), seed, Arc::clone(&stop))));
+    let writing = Arc::new(Writing::default());
+    let writers = [1, 2].map(|seed| tokio::spawn(write(clients.clone(), seed, Arc::clone(&writing))));
 
     let mut rng = u64::from(std::process::id()) << 20 | 1;
     let (mut rules, addresses) = (Rules::default(), cluster.addresses());
     for (round, change) in (0..rounds()).zip(Change::ALL.into_iter().cycle()) {
-        let begun = Instant::now();
+        let (begun, enough) = (Instant::now(), writing.acknowledged.load(Relaxed) + KEYS);
         let command = change.command(&built.smallest.to_string_lossy());
         let run = {
             let (addresses, command) = (addresses.clone(), command.clone());
@@ -244,13 +254,15 @@ async fn each_epoch_has_one_resolver_despite_kills_during_resolver_changes() {
             known
         };
         cluster.eventually(&format!("round {round}: all nodes know of {change:?}"), everywhere).await;
+        let has_conflicts = async |_: &Cluster| writing.acknowledged.load(Relaxed) >= enough;
+        cluster.eventually("the writers have written in this round", has_conflicts).await;
         let in_force = if matches!(change, Change::Activate) { SMALLEST } else { BIGGEST };
         assert_one_rule(&cluster, &clients, round, in_force).await;
         println!("round {round}: {change:?}, nodes {victims:?} killed, {:.1} s", begun.elapsed().as_secs_f64());
     }
     println!("{} rounds, {} epochs seen", rounds(), rules.0.len());
 
-    stop.store(true, Relaxed);
+    writing.is_over.store(true, Relaxed);
     let mut acknowledged = BTreeSet::new();
     for writer in writers {
         acknowledged.extend(writer.await.unwrap());
