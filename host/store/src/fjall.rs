@@ -16,6 +16,7 @@
 //! - fjall compacts and deletes files only in response to writes: see [`rewrite`].
 //! - fjall does not fsync the directories of new keyspaces, so this module does.
 //! - fjall frees dead values in blob files only within large compactions: see [`blobs`].
+//! - fjall does not check the length of a value in a blob file: see [`blobs::with_true_length`].
 
 mod backlog;
 mod blobs;
@@ -293,40 +294,51 @@ struct View<'a> {
     tables: &'a Tables,
 }
 
+impl View<'_> {
+    fn checked(&self, table: Table, key: &[u8], value: Slice) -> Result<Option<Slice>, StoreError> {
+        blobs::with_true_length(&self.snapshot, self.tables.of(table), key, value).map_err(|e| read_error(&e))
+    }
+
+    /// Visits the entries of a key range, in the order in which `step` takes them.
+    fn walk(
+        &self,
+        table: Table,
+        (start, end): (&[u8], Option<&[u8]>),
+        step: impl Fn(&mut fjall::Iter) -> Option<fjall::Guard>,
+        visit: Visit<'_>,
+    ) -> Result<(), StoreError> {
+        let Some((start, end)) = engine::clamp(start, end) else { return Ok(()) };
+        let mut entries =
+            catch_corruption(|| Ok(self.snapshot.range::<&[u8], _>(self.tables.of(table), span(start, end))))?;
+        let mut next = || {
+            let Some(entry) = step(&mut entries) else { return Ok(None) };
+            let (key, value) = entry.into_inner().map_err(|e| read_error(&e))?;
+            self.checked(table, &key, value).map(|value| Some((key, value)))
+        };
+        while let Some((key, value)) = catch_corruption(&mut next)? {
+            if value.is_some_and(|value| visit(&key, &value).is_break()) {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
 impl Read for View<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         catch_corruption(|| {
             let value = self.snapshot.get(self.tables.of(table), key).map_err(|e| read_error(&e))?;
-            Ok(value.map(Bytes::from_owner))
+            let Some(value) = value else { return Ok(None) };
+            Ok(self.checked(table, key, value)?.map(Bytes::from_owner))
         })
     }
 
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
-        let Some((start, end)) = engine::clamp(start, end) else { return Ok(()) };
-        let mut entries =
-            catch_corruption(|| Ok(self.snapshot.range::<&[u8], _>(self.tables.of(table), span(start, end))))?;
-        loop {
-            let next = catch_corruption(|| {
-                entries.next().map(|entry| entry.into_inner().map_err(|e| read_error(&e))).transpose()
-            })?;
-            match next {
-                Some((key, value)) if visit(&key, &value).is_continue() => {}
-                _ => return Ok(()),
-            }
-        }
+        self.walk(table, (start, end), Iterator::next, visit)
     }
 
     fn scan_back(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
-        let Some((start, end)) = engine::clamp(start, end) else { return Ok(()) };
-        let mut entries =
-            catch_corruption(|| Ok(self.snapshot.range::<&[u8], _>(self.tables.of(table), span(start, end))))?;
-        loop {
-            let last = || entries.next_back().map(|entry| entry.into_inner().map_err(|e| read_error(&e))).transpose();
-            match catch_corruption(last)? {
-                Some((key, value)) if visit(&key, &value).is_continue() => {}
-                _ => return Ok(()),
-            }
-        }
+        self.walk(table, (start, end), DoubleEndedIterator::next_back, visit)
     }
 }
 

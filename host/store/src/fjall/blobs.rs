@@ -9,7 +9,7 @@ use super::rewrite::{LAST_LEVEL, Rewrite, files_in};
 use super::{catch_corruption, io_error, read_error, table_bytes};
 use crate::compaction::BlobUsage;
 use crate::options::Options;
-use fjall::{AbstractTree as _, CompressionType, Keyspace, KvSeparationOptions};
+use fjall::{AbstractTree as _, CompressionType, Keyspace, KvSeparationOptions, Readable as _, Slice, Snapshot};
 use lsm_tree::merge::Merger;
 use lsm_tree::{InternalValue, UserKey, ValueType};
 use mks_logic::port::StoreError;
@@ -62,24 +62,55 @@ pub(super) fn path(keyspace: &Keyspace, file: u64) -> PathBuf {
     directory(keyspace).join(file.to_string())
 }
 
+/// Returns `value`, which `snapshot` has given for `key`, with the length that its pointer in the tree has.
+///
+/// No checksum covers the length in a blob file. If damage has raised it, fjall returns the right value followed by
+/// uninitialised memory. Returns `None` if a concurrent write has deleted the key.
+pub(super) fn with_true_length(
+    snapshot: &Snapshot,
+    keyspace: &Keyspace,
+    key: &[u8],
+    value: Slice,
+) -> fjall::Result<Option<Slice>> {
+    let separation = keyspace.config.kv_separation_opts.as_ref();
+    if separation.is_none_or(|separation| value.len() < separation.separation_threshold as usize) {
+        return Ok(Some(value));
+    }
+    let Some(length) = snapshot.size_of(keyspace, key)?.map(|length| length as usize) else { return Ok(None) };
+    if value.len() == length {
+        return Ok(Some(value));
+    }
+    // A snapshot from the middle of a batch sees the rest of that batch arrive. The length may be that of a new value.
+    let again = snapshot.get(keyspace, key)?;
+    if again.as_ref().is_none_or(|again| again.len() == length) {
+        return Ok(again);
+    }
+    tracing::warn!("the length of a value in a blob file is damaged; check the disk");
+    let whole = value.get(..length).ok_or(fjall::Error::Storage(lsm_tree::Error::InvalidHeader("Blob")))?;
+    Ok(Some(Slice::new(whole)))
+}
+
 /// Where the value of an entry of the tree is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Pointer {
     file: u64,
     /// The space that the value takes in the file.
     bytes: u64,
+    /// The length of the value before compression.
+    length: u64,
 }
 
 impl Pointer {
-    /// Decodes a pointer: the offset, the file and the stored size, as varints. `None` if the value is not in a blob
-    /// file.
+    /// Decodes a pointer: the offset, the file, the stored size and the length, as varints. `None` if the value is not
+    /// in a blob file.
     fn of(entry: &InternalValue) -> Option<Self> {
         let mut numbers = entry
             .value
             .split_inclusive(|byte| byte & 0x80 == 0)
             .map(|digits| digits.iter().rev().fold(0, |number: u64, digit| number << 7 | u64::from(digit & 0x7f)));
         let file = (entry.key.value_type == ValueType::Indirection).then(|| numbers.nth(1))??;
-        Some(Self { file, bytes: numbers.next()? + entry.key.user_key.len() as u64 + HEADER_BYTES })
+        let bytes = numbers.next()? + entry.key.user_key.len() as u64 + HEADER_BYTES;
+        Some(Self { file, bytes, length: numbers.next()? })
     }
 }
 
@@ -173,17 +204,17 @@ impl Relocation {
         })
     }
 
-    /// Whether the newest value of `key` is in a file that must be emptied. Keys must come in ascending order. An older
-    /// version of the same key is not moved.
-    pub(super) fn moves(&mut self, key: &UserKey) -> lsm_tree::Result<bool> {
+    /// Returns the length of the newest value of `key`, if it is in a file that must be emptied. Keys must come in
+    /// ascending order. An older version of the same key is not moved.
+    pub(super) fn moves(&mut self, key: &UserKey) -> lsm_tree::Result<Option<u64>> {
         let pointers = self.pointers.get_or_insert_with(|| newest_pointers(self.input.clone(), key).peekable());
         while let Some(next) = pointers.next_if(|next| !next.as_ref().is_ok_and(|(next, _)| next > key)) {
             let (next, pointer) = next?;
             if next == *key {
-                return Ok(self.victims.binary_search(&pointer.file).is_ok());
+                return Ok(self.victims.binary_search(&pointer.file).is_ok().then_some(pointer.length));
             }
         }
-        Ok(false)
+        Ok(None)
     }
 }
 
@@ -292,6 +323,6 @@ mod tests {
         let victims = Victims { files: vec![0], live_bytes: 1, has_more: false };
         let mut relocation = Relocation::of(&keyspace, &victims).unwrap();
         let moves = ["b", "b", "c", "d", "dd", "e", "e", "f"].map(|key| relocation.moves(&key.into()).unwrap());
-        assert_eq!(moves, [false, false, true, false, false, true, false, false]);
+        assert_eq!(moves, [None, None, Some(100), None, None, Some(100), None, None]);
     }
 }

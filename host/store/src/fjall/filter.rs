@@ -57,12 +57,15 @@ impl Running {
 
 /// Returns the separated value of `item`, if the merge on this thread must move it.
 fn moved_value(item: &ItemAccessor<'_>) -> lsm_tree::Result<Option<Slice>> {
-    let moves = RUNNING.with_borrow_mut(|running| {
+    let length = RUNNING.with_borrow_mut(|running| {
         let relocation = running.as_mut().and_then(|running| running.relocation.as_mut());
-        relocation.map_or(Ok(false), |relocation| relocation.moves(item.key()))
+        relocation.map_or(Ok(None), |relocation| relocation.moves(item.key()))
     })?;
+    let Some(length) = length else { return Ok(None) };
     // A value that can't be read keeps its file until scrub has replaced the record.
-    Ok(if moves { catch_corruption(|| Ok(item.value().ok())).ok().flatten() } else { None })
+    let value = catch_corruption(|| Ok(item.value().ok())).ok().flatten();
+    // A value with a damaged length keeps its file too. Its new pointer would confirm the wrong length.
+    Ok(value.filter(|value| value.len() as u64 == length))
 }
 
 /// Keeps every entry.

@@ -1,15 +1,17 @@
 //! Corrupts each file of a closed store in several ways. The store must never panic or return wrong data.
 
-use crate::{durable, history, small};
+use crate::history::{self, placed};
+use crate::layouts;
 use mks_logic::port::{Durability, StoreError};
 use mks_store::conformance::{self, Contents};
-use mks_store::{Engine, OpenError, open};
+use mks_store::{OpenError, Options, open};
 use std::fs;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 const BATCHES: u64 = 400;
 
-fn files(directory: &Path) -> Vec<PathBuf> {
+pub(crate) fn files(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
@@ -36,27 +38,80 @@ pub(crate) fn copy(from: &Path, to: &Path) {
     }
 }
 
-fn damages(path: &Path) -> Vec<(String, Option<Vec<u8>>)> {
-    let whole = fs::read(path).unwrap();
-    // Journals are preallocated with zeros, so corrupt only the bytes before the trailing zeros.
-    let used = whole.len() - whole.iter().rev().take_while(|&&byte| byte == 0).count();
-    let mut damages = vec![("gone".to_owned(), None), ("emptied".to_owned(), Some(Vec::new()))];
-    if used > 1 {
-        damages.push(("cut in half".to_owned(), Some(whole[..used / 2].to_vec())));
+/// Adds 65,536 to the length of each value in a blob file of fjall. No checksum covers that field.
+pub(crate) fn with_raised_lengths(mut file: Vec<u8>) -> Vec<u8> {
+    let mut at = 0;
+    // A header has 38 bytes. It ends with the lengths of the key, of the value, and of the compressed value.
+    while file[at..].starts_with(b"BLOB") {
+        let key = u16::from_le_bytes(file[at + 28..at + 30].try_into().unwrap());
+        let stored = u32::from_le_bytes(file[at + 34..at + 38].try_into().unwrap());
+        file[at + 32] += 1;
+        at += 38 + usize::from(key) + stored as usize;
     }
-    for at in [0, used / 3, used * 2 / 3, used.saturating_sub(1)] {
-        if let Some(byte) = whole.get(at) {
-            let mut flipped = whole.clone();
-            flipped[at] = byte ^ 0x10;
-            damages.push((format!("flipped at {at} of {used}"), Some(flipped)));
+    assert!(at > 0, "this is no blob file");
+    file
+}
+
+pub(crate) fn is_blob_file(path: &Path) -> bool {
+    path.parent().is_some_and(|parent| parent.ends_with("blobs"))
+}
+
+/// The content of a file. Journals are preallocated with megabytes of zeros, which are slow to copy.
+#[derive(Clone)]
+struct Content {
+    /// The bytes before the trailing zeros.
+    used: Vec<u8>,
+    length: usize,
+}
+
+impl Content {
+    fn of(mut used: Vec<u8>) -> Self {
+        let length = used.len();
+        while used.ends_with(&[0; 4_096]) {
+            used.truncate(used.len() - 4_096);
         }
+        while used.pop_if(|byte| *byte == 0).is_some() {}
+        used.shrink_to_fit();
+        Self { used, length }
+    }
+
+    fn write(&self, path: &Path) {
+        let mut file = fs::File::create(path).unwrap();
+        file.write_all(&self.used).and_then(|()| file.set_len(self.length as u64)).unwrap();
+    }
+}
+
+/// The damaged forms of a file, each with its description. `None` stands for a file that is gone.
+fn damages(path: &Path, whole: &Content) -> Vec<(String, Option<Content>)> {
+    let used = whole.used.len();
+    let mut damages = vec![("gone".to_owned(), None), ("emptied".to_owned(), Some(Content::of(Vec::new())))];
+    if used > 1 {
+        damages.push(("cut in half".to_owned(), Some(Content::of(whole.used[..used / 2].to_vec()))));
+    }
+    for at in [0, used / 3, used * 2 / 3, used.saturating_sub(1)].into_iter().filter(|at| *at < whole.length) {
+        let mut flipped = whole.clone();
+        flipped.used.resize(used.max(1), 0);
+        flipped.used[at] ^= 0x10;
+        damages.push((format!("flipped at {at} of {used}"), Some(flipped)));
+    }
+    if is_blob_file(path) {
+        let raised = with_raised_lengths(fs::read(path).unwrap());
+        damages.push(("with raised lengths".to_owned(), Some(Content::of(raised))));
     }
     damages
 }
 
+/// Creates the directories of `from` in `to`, without their files.
+fn copy_directories(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap().map(Result::unwrap).filter(|entry| entry.path().is_dir()) {
+        copy_directories(&entry.path(), &to.join(entry.file_name()));
+    }
+}
+
 /// Opens the corrupted store and reads all of it. Asserts that any error is of a kind that corruption may cause.
-fn open_and_read(engine: Engine, directory: &Path) -> Result<Contents, String> {
-    let store = open(&small(engine, directory)).map_err(|e| {
+fn open_and_read(options: &Options) -> Result<Contents, String> {
+    let store = open(options).map_err(|e| {
         let other_engine = matches!(e, OpenError::WrongEngine { .. } | OpenError::NoComponent { .. });
         let typed = other_engine || matches!(e, OpenError::Corrupt { .. } | OpenError::FutureFormat { .. });
         assert!(typed, "corruption was reported as another error: {e:?}");
@@ -70,25 +125,29 @@ fn open_and_read(engine: Engine, directory: &Path) -> Result<Contents, String> {
 
 #[test]
 fn a_corrupt_file_causes_a_typed_error_or_is_harmless() {
-    for engine in durable() {
-        let origin = tempfile::tempdir().unwrap();
-        let store = open(&small(engine, origin.path())).unwrap();
+    for layout in layouts() {
+        let (origin, engine) = (tempfile::tempdir().unwrap(), layout.engine);
+        let store = open(&placed(&layout, origin.path())).unwrap();
         for n in 1..=BATCHES {
             store.apply(history::batch(n), Durability::Os).unwrap();
         }
         let whole = conformance::contents(&*store);
         drop(store);
         let (mut noticed, mut harmless) = (0, 0);
-        for file in files(origin.path()) {
-            let name = file.strip_prefix(origin.path()).unwrap();
-            for (what, bytes) in damages(&file) {
+        let read = |file: PathBuf| {
+            (file.strip_prefix(origin.path()).unwrap().to_owned(), Content::of(fs::read(&file).unwrap()))
+        };
+        let originals: Vec<_> = files(origin.path()).into_iter().map(read).collect();
+        for (name, original) in &originals {
+            for (what, damaged) in damages(&origin.path().join(name), original) {
                 let victim = tempfile::tempdir().unwrap();
-                copy(origin.path(), victim.path());
-                match bytes {
-                    Some(bytes) => fs::write(victim.path().join(name), bytes).unwrap(),
+                copy_directories(origin.path(), victim.path());
+                originals.iter().for_each(|(name, content)| content.write(&victim.path().join(name)));
+                match damaged {
+                    Some(damaged) => damaged.write(&victim.path().join(name)),
                     None => fs::remove_file(victim.path().join(name)).unwrap(),
                 }
-                match open_and_read(engine, victim.path()) {
+                match open_and_read(&placed(&layout, victim.path())) {
                     Ok(found) if found == whole => harmless += 1,
                     Ok(_) => panic!("{engine}: {} {what}: wrong data without an error", name.display()),
                     Err(_) => noticed += 1,

@@ -1,14 +1,18 @@
 //! Tests fjall with values apart from its tree: dead values are freed, live ones survive, and the setting can change.
 
+use crate::damage::{files, is_blob_file, with_raised_lengths};
 use crate::full::SmallDisk;
 use crate::history::{self, Model};
 use crate::power::unmount;
 use crate::power_disk::PowerDisk;
-use crate::reclaim::{FIXED_BYTES, KEYS, VALUE_BYTES, assert_holds, compact, delete, du, fill, key, put, wait_until};
+use crate::reclaim::{
+    FIXED_BYTES, KEYS, VALUE_BYTES, assert_holds, compact, delete, du, fill, key, put, value, wait_until,
+};
 use crate::{separated, small};
 use bytes::Bytes;
 use mks_logic::port::{Change, Durability, Store, Table};
 use mks_store::{Engine, Options, open, stack_of};
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::process::Command;
 
@@ -68,6 +72,32 @@ fn a_moved_value_never_replaces_a_newer_write_or_a_delete() {
         }
         model.check(&*store, written);
     }
+}
+
+#[test]
+fn a_value_whose_length_is_damaged_reads_right_before_and_after_a_compaction() {
+    let home = tempfile::tempdir().unwrap();
+    let store = open(&separated(home.path())).unwrap();
+    fill(&*store, 0..32);
+    compact(&*store);
+    drop(store);
+    let blob_files: Vec<_> = files(home.path()).into_iter().filter(|file| is_blob_file(file)).collect();
+    assert!(!blob_files.is_empty());
+    for file in blob_files {
+        std::fs::write(&file, with_raised_lengths(std::fs::read(&file).unwrap())).unwrap();
+    }
+    let store = open(&separated(home.path())).unwrap();
+    assert!(store.get(Table::Records, &key(0)) == Ok(Some(value(0))));
+    let mut lengths = Vec::new();
+    let mut visit = |_: &[u8], value: &[u8]| {
+        lengths.push(value.len() as u64);
+        ControlFlow::Continue(())
+    };
+    store.scan_back(Table::Records, &[], None, &mut visit).unwrap();
+    assert_eq!(lengths, [VALUE_BYTES; 32]);
+    delete(&*store, (1..32).step_by(2));
+    compact(&*store);
+    assert_holds(&*store, (0..32).step_by(2));
 }
 
 /// The power fails while a compaction moves separated values, or after it has deleted their old files.
