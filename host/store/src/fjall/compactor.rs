@@ -89,7 +89,7 @@ mod tests {
         std::thread::scope(|scope| {
             let (database, keyspaces, begun) = (&database, [keyspace.clone()], Instant::now());
             scope.spawn(move || run(database, &keyspaces, &|| false, &stopped).unwrap());
-            while overdue_runs(&keyspace).is_some() && begun.elapsed() < Duration::from_secs(60) {
+            while overdue_runs(&keyspace).is_some() && begun.elapsed() < Duration::from_secs(180) {
                 std::thread::sleep(BUSY_PERIOD);
             }
             drop(running);

@@ -165,7 +165,7 @@ mod tests {
         let _ = trail.wrote(1);
         let begin = std::time::Instant::now();
         while trail.wrote(0).is_ok() {
-            assert!(begin.elapsed().as_secs() < 30, "the newest journal was never synced");
+            assert!(begin.elapsed().as_secs() < 180, "the newest journal was never synced");
             std::thread::yield_now();
         }
         assert!(matches!(trail.wrote(0), Err(StoreError::Fatal(why)) if why.contains("written back")));

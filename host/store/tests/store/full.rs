@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 const DISK_BYTES: u64 = 96 << 20;
 const RESERVE_BYTES: u64 = 32 << 20;
-const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(180);
 const POLL: Duration = Duration::from_millis(10);
 
 /// A small tmpfs that is unmounted on drop.

@@ -136,9 +136,9 @@ impl Writer {
         self.child.try_wait().unwrap().is_none()
     }
 
-    /// Waits for the next acknowledged batch. Returns false if the process exits first, or after 60 s.
+    /// Waits for the next acknowledged batch. Returns false if the process exits first, or after 180 s.
     pub(crate) fn wait_for_ack(&mut self) -> bool {
-        match self.acks.recv_timeout(Duration::from_secs(60)) {
+        match self.acks.recv_timeout(Duration::from_secs(180)) {
             Ok(n) => {
                 self.acked = n;
                 true

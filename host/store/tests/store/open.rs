@@ -25,20 +25,6 @@ fn a_directory_in_use_is_refused_and_names_the_process() {
 }
 
 #[test]
-fn open_waits_for_a_lock_that_is_released_soon() {
-    for engine in durable() {
-        let directory = tempfile::tempdir().unwrap();
-        let store = open(&small(engine, directory.path())).unwrap();
-        let other = std::thread::spawn(move || {
-            std::thread::sleep(std::time::Duration::from_millis(200));
-            drop(store);
-        });
-        open(&small(engine, directory.path())).expect("the lock is released in time");
-        other.join().unwrap();
-    }
-}
-
-#[test]
 fn a_newer_format_and_a_corrupt_marker_give_different_errors() {
     for engine in durable() {
         let directory = tempfile::tempdir().unwrap();
@@ -115,6 +101,25 @@ fn a_store_takes_writes_with_much_smaller_memtables_than_it_was_created_with() {
                 store.apply(vec![Change::Put { table: Table::Records, key, value }], Durability::Os).unwrap();
             }
             assert!(store.get(Table::Records, &[0, 0]).unwrap().is_some(), "{engine}");
+        }
+    }
+}
+
+/// `open` waits 2 s for a lock.
+mod real_time {
+    use super::*;
+
+    #[test]
+    fn open_waits_for_a_lock_that_is_released_soon() {
+        for engine in durable() {
+            let directory = tempfile::tempdir().unwrap();
+            let store = open(&small(engine, directory.path())).unwrap();
+            let other = std::thread::spawn(move || {
+                std::thread::sleep(std::time::Duration::from_millis(200));
+                drop(store);
+            });
+            open(&small(engine, directory.path())).expect("the lock is released in time");
+            other.join().unwrap();
         }
     }
 }

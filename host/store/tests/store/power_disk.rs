@@ -271,6 +271,16 @@ impl PowerDisk {
         self
     }
 
+    /// Creates another disk with the same files, and the same unsynced data. `seed` is as for [`Self::new`].
+    pub(crate) fn copy(&self, seed: u64) -> Self {
+        let (copy, from) = (Self::new(seed), self.state());
+        let mut to = copy.state();
+        (to.nodes, to.removed) = (from.nodes.clone(), from.removed.clone());
+        (to.next, to.keeps_new_names) = (from.next, from.keeps_new_names);
+        drop(to);
+        copy
+    }
+
     /// Mounts the disk until the returned handle is dropped. If FUSE is not available, reports the test as skipped and
     /// returns `None`.
     pub(crate) fn mount(&self, at: &Path) -> Option<BackgroundSession> {

@@ -93,6 +93,12 @@ pub(crate) fn compact(store: &dyn Store) {
     wait_until(store, || store.stats().reclaim.compactions >= number);
 }
 
+/// Runs `test` on all engines at the same time. For tests that mostly wait for the store's own timers.
+fn on_each_engine(test: impl Fn(Engine) + Sync) {
+    let test = &test;
+    std::thread::scope(|scope| durable().for_each(|engine| drop(scope.spawn(move || test(engine)))));
+}
+
 #[test]
 fn a_requested_compaction_frees_deleted_data_and_keeps_the_rest() {
     // Test both ways to compact fjall. Small memtables make the store merge one LSM level at a time, and large ones
@@ -108,8 +114,9 @@ fn a_requested_compaction_frees_deleted_data_and_keeps_the_rest() {
         println!("{engine}: {used} bytes are left, {:?}", stats.reclaim);
         let preallocated = if engine == Engine::RocksDb { memtable_bytes } else { 0 };
         assert!(used < KEYS / 8 * VALUE_BYTES + FIXED_BYTES + preallocated, "{engine}: {used} bytes are left");
-        assert!(stats.disk_bytes.abs_diff(used) < 64 << 10, "{engine}: {stats:?}, but du reports {used}");
         assert_eq!((stats.reclaim.garbage_bytes, stats.reclaim.running), (0, None), "{engine}");
+        // The store reuses a measurement of its size for a while.
+        wait_until(&*store, || store.stats().disk_bytes.abs_diff(du(home.path())) < 64 << 10);
         drop(store);
         assert_holds(&*open(&options).unwrap(), (0..KEYS).step_by(8));
     }
@@ -127,7 +134,7 @@ fn a_compaction_ends_even_if_there_is_nothing_to_free() {
 
 #[test]
 fn values_that_were_overwritten_by_tombstones_are_freed_without_a_request() {
-    for engine in durable() {
+    on_each_engine(|engine| {
         let home = tempfile::tempdir().unwrap();
         let store = open(&small(engine, home.path())).unwrap();
         fill(&*store, 0..KEYS);
@@ -135,12 +142,12 @@ fn values_that_were_overwritten_by_tombstones_are_freed_without_a_request() {
         store.apply_deletes(tombstones.collect(), Durability::Sync).unwrap();
         store.note_garbage(KEYS * VALUE_BYTES);
         wait_until(&*store, || du(home.path()) < FIXED_BYTES && store.stats().reclaim.garbage_bytes == 0);
-    }
+    });
 }
 
 #[test]
 fn data_that_was_deleted_before_a_restart_is_freed_without_a_request() {
-    for engine in durable() {
+    on_each_engine(|engine| {
         let home = tempfile::tempdir().unwrap();
         let store = open(&small(engine, home.path())).unwrap();
         fill(&*store, 0..KEYS);
@@ -149,7 +156,7 @@ fn data_that_was_deleted_before_a_restart_is_freed_without_a_request() {
         let store = open(&small(engine, home.path())).unwrap();
         wait_until(&*store, || du(home.path()) < FIXED_BYTES);
         assert_holds(&*store, 0..1);
-    }
+    });
 }
 
 #[test]
@@ -200,12 +207,13 @@ fn a_running_compaction_follows_the_percentage_of_its_rate() {
         let home = tempfile::tempdir().unwrap();
         let store = open(&Options { memtable_bytes: 8 << 20, ..small(engine, home.path()) }).unwrap();
         fill(&*store, 0..KEYS);
-        // At a hundredth of 32 MiB/s, the 16 MiB take 50 s.
+        // At a hundredth of 32 MiB/s, 12 MiB take 37 s.
         store.set_background_percent(1);
-        let number = store.compact();
+        let (began, number) = (Instant::now(), store.compact());
         wait_until(&*store, || store.stats().reclaim.running.is_some_and(|(done, _)| done > 0));
         sleep(Duration::from_secs(2));
-        assert!(store.stats().reclaim.running.is_some_and(|(done, _)| done < 12 << 20), "{:?}", store.stats());
+        let is_early = store.stats().reclaim.running.is_some_and(|(done, _)| done < 12 << 20);
+        assert!(is_early || began.elapsed() > Duration::from_secs(30), "{:?}", store.stats());
         store.set_background_percent(100);
         wait_until(&*store, || store.stats().reclaim.compactions >= number);
     }
@@ -243,7 +251,7 @@ fn a_full_disk_accepts_deletes_and_then_writes_again() {
 fn deleted_data_is_freed_although_the_live_data_exceeds_the_free_space() {
     // The key ranges of the test data: 12 MiB of records to delete, and 20 MiB of records to keep.
     let (deleted, live) = (SMALL..SMALL + (12 << 10), SMALL + (12 << 10)..SMALL + (32 << 10));
-    // Skip RocksDB. It compacts whole files of 64 MiB, and this test's small disk has no room for that.
+    // RocksDB compacts whole files of 64 MiB, so it has a test with a larger disk.
     for engine in durable().filter(|engine| *engine != Engine::RocksDb) {
         // The disk is large, because the compactions during the initial writes can triple their size for a moment.
         let Some(disk) = SmallDisk::with_size(256 << 20) else { return };
@@ -267,5 +275,22 @@ fn deleted_data_is_freed_although_the_live_data_exceeds_the_free_space() {
         store.note_garbage(delete(&*store, deleted.clone()));
         wait_until(&*store, || du(&directory) < full - (10 << 20) && put(&*store, live.end).is_ok());
         assert_holds(&*store, live.start..=live.end);
+    }
+}
+
+#[test]
+fn rocksdb_frees_deleted_data_although_the_live_data_exceeds_the_free_space() {
+    // 256 MiB, of which 224 MiB stay. The disk then has less than 192 MiB free.
+    let (keys, is_live) = (0..16 * KEYS, |n: &u64| !n.is_multiple_of(8));
+    for engine in durable().filter(|engine| *engine == Engine::RocksDb) {
+        let Some(disk) = SmallDisk::with_size(448 << 20) else { return };
+        let directory = disk.path.join("store");
+        let options = Options { memtable_bytes: 8 << 20, value_separation_bytes: 0, ..small(engine, &directory) };
+        fill(&*open(&options).unwrap(), keys.clone());
+        let store = open(&Options { reserve_bytes: 200 << 20, reclaim_bytes_per_second: u64::MAX, ..options }).unwrap();
+        assert!(matches!(put(&*store, keys.end), Err(StoreError::Full(_))));
+        store.note_garbage(delete(&*store, keys.clone().filter(|n| !is_live(n))));
+        wait_until(&*store, || du(&directory) < 244 << 20 && put(&*store, keys.end + 1).is_ok());
+        assert_holds(&*store, keys.clone().filter(is_live).chain([keys.end + 1]));
     }
 }

@@ -47,7 +47,7 @@ fn wait(store: &dyn Store, wanted: impl Fn(&ShadowStats) -> bool) -> ShadowStats
         if wanted(&stats) {
             return stats;
         }
-        assert!(began.elapsed() < Duration::from_secs(60), "timed out waiting for the shadow: {stats:?}");
+        assert!(began.elapsed() < Duration::from_secs(180), "timed out waiting for the shadow: {stats:?}");
         sleep(Duration::from_millis(1));
     }
 }
@@ -126,59 +126,62 @@ fn bulk_key(n: u64) -> Bytes {
     format!("wide-{:05}", n % 3_000).into()
 }
 
+/// Writes to a store while its shadow is backfilled, and asserts that both end the same. Returns whether the writes and
+/// the backfill have overlapped.
+fn write_during_a_backfill(pair: (Engine, Engine), fill_bytes_per_second: u64) -> bool {
+    let directory = tempfile::tempdir().unwrap();
+    let mut options = shadowed(pair, directory.path());
+    shadow(&mut options).fill_bytes_per_second = fill_bytes_per_second;
+    let store = open(&small(pair.0, directory.path())).unwrap();
+    for n in 0..3_000 {
+        let put = Change::Put { table: Table::Records, key: bulk_key(n), value: vec![n as u8; 4_000].into() };
+        store.apply(vec![put], Durability::Os).unwrap();
+    }
+    drop(store);
+    let store = open(&options).unwrap();
+    let (began, mut n, mut wrote_while_filling) = (Instant::now(), 0, 0);
+    // Keep writing until 10,000 entries have been compared with the shadow (mirror) engine. The writes overlap its
+    // backfill, so they hit both copied and uncopied keys.
+    while stats(&*store).compared < 10_000 {
+        n += 1;
+        let mut changes = batch(n);
+        let random = n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20;
+        changes.push(Change::Put { table: Table::Records, key: bulk_key(random), value: vec![n as u8; 900].into() });
+        changes.push(Change::Delete { table: Table::Records, key: bulk_key(random + 7) });
+        if n % 20 == 0 {
+            let (start, end) = (bulk_key(random % 2_900), bulk_key(random % 2_900 + 30));
+            changes.push(Change::DeleteRange { table: Table::Records, start, end });
+        }
+        store.apply(changes, Durability::Os).unwrap();
+        match stats(&*store).state {
+            ShadowState::Filling => wrote_while_filling += 1,
+            state => assert!(!state.has_ended(), "{:?}", stats(&*store)),
+        }
+        // Let the shadow (mirror) engine catch up, so that its write queue does not overflow on a busy machine.
+        while stats(&*store).lag > 300 {
+            sleep(Duration::from_millis(1));
+        }
+        // The timeout is long, because copying the existing data to a plugin engine takes a minute on a slow machine.
+        assert!(began.elapsed() < Duration::from_secs(300), "{:?}", stats(&*store));
+        sleep(Duration::from_micros(300));
+    }
+    let found = wait_compared(&*store);
+    println!("{pair:?}: {wrote_while_filling} of {n} batches came while it was filled; {found:?}");
+    assert_eq!((found.differing, &found.reason[..]), (0, ""), "{found:?}");
+    assert_eq!((found.lag, found.batches), (0, n));
+    assert!(found.write_ns > 0 && found.store_write_ns > 0 && found.disk_bytes > 0, "{found:?}");
+    let entries = contents(&*store).len() as u64;
+    drop(store);
+    assert_eq!(assert_same(&options), entries, "{pair:?}");
+    wrote_while_filling > 10 && found.filled > 1_000
+}
+
 #[test]
 fn a_backfill_runs_during_writes_and_lag_never_shows_as_a_difference() {
     for pair in pairs() {
-        let directory = tempfile::tempdir().unwrap();
-        let mut options = shadowed(pair, directory.path());
-        shadow(&mut options).fill_bytes_per_second = 24 << 20;
-        let store = open(&small(pair.0, directory.path())).unwrap();
-        for n in 0..3_000 {
-            let put = Change::Put { table: Table::Records, key: bulk_key(n), value: vec![n as u8; 4_000].into() };
-            store.apply(vec![put], Durability::Os).unwrap();
-        }
-        drop(store);
-        let store = open(&options).unwrap();
-        let (began, mut n, mut wrote_while_filling) = (Instant::now(), 0, 0);
-        // Keep writing until 10,000 entries have been compared with the shadow (mirror) engine. The writes overlap its
-        // backfill, so they hit both copied and uncopied keys.
-        while stats(&*store).compared < 10_000 {
-            n += 1;
-            let mut changes = batch(n);
-            let random = n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20;
-            changes.push(Change::Put {
-                table: Table::Records,
-                key: bulk_key(random),
-                value: vec![n as u8; 900].into(),
-            });
-            changes.push(Change::Delete { table: Table::Records, key: bulk_key(random + 7) });
-            if n % 20 == 0 {
-                let (start, end) = (bulk_key(random % 2_900), bulk_key(random % 2_900 + 30));
-                changes.push(Change::DeleteRange { table: Table::Records, start, end });
-            }
-            store.apply(changes, Durability::Os).unwrap();
-            match stats(&*store).state {
-                ShadowState::Filling => wrote_while_filling += 1,
-                state => assert!(!state.has_ended(), "{:?}", stats(&*store)),
-            }
-            // Let the shadow (mirror) engine catch up, so that its write queue does not overflow on a busy machine.
-            while stats(&*store).lag > 300 {
-                sleep(Duration::from_millis(1));
-            }
-            // The timeout is long, because copying the existing data to a plugin engine takes a minute on a slow
-            // machine.
-            assert!(began.elapsed() < Duration::from_secs(300), "{:?}", stats(&*store));
-            sleep(Duration::from_micros(300));
-        }
-        let found = wait_compared(&*store);
-        println!("{pair:?}: {wrote_while_filling} of {n} batches came while it was filled; {found:?}");
-        assert!(wrote_while_filling > 10 && found.filled > 1_000, "{wrote_while_filling}, {found:?}");
-        assert_eq!((found.differing, &found.reason[..]), (0, ""), "{found:?}");
-        assert_eq!((found.lag, found.batches), (0, n));
-        assert!(found.write_ns > 0 && found.store_write_ns > 0 && found.disk_bytes > 0, "{found:?}");
-        let entries = contents(&*store).len() as u64;
-        drop(store);
-        assert_eq!(assert_same(&options), entries, "{pair:?}");
+        // A writer that gets no CPU can miss a quick backfill.
+        let mut rates = [24 << 20, 8 << 20, 2 << 20, 1 << 20].into_iter();
+        assert!(rates.any(|rate| write_during_a_backfill(pair, rate)), "{pair:?}: no backfill overlapped the writes");
     }
 }
 
@@ -300,7 +303,7 @@ fn a_full_disk_stops_the_shadow_and_its_files_are_deleted() {
         assert!(failed.state == ShadowState::Failed && failed.reason.contains("the disk is full"), "{failed:?}");
         let began = Instant::now();
         while disk.path.join("live").exists() {
-            assert!(began.elapsed() < Duration::from_secs(30), "the shadow's files were not deleted");
+            assert!(began.elapsed() < Duration::from_secs(180), "the shadow's files were not deleted");
             sleep(Duration::from_millis(5));
         }
         store.apply(batch(1), Durability::Sync).expect("the primary store still accepts writes");

@@ -229,14 +229,17 @@ fn a_power_cut_at_any_step_loses_nothing() {
     for (from, to) in pairs() {
         let mountpoint = tempfile::tempdir().unwrap();
         let directory = mountpoint.path().join("store");
+        // fjall assumes that an fsync of a new file also persists the file's directory entry. Linux guarantees that,
+        // but POSIX does not.
+        let filled = PowerDisk::new(0).like_linux();
+        let Some(session) = filled.mount(mountpoint.path()) else { return };
+        fill(from, &directory);
+        unmount(session);
         let cuts = (1..=RENAMES).flat_map(|rename| [(rename, false), (rename, true)]);
         let cuts = cuts.chain([(RENAMES + 1, false)]).flat_map(|cut| [(cut, false), (cut, true)]);
         for ((rename, after), torn) in cuts {
-            // fjall assumes that an fsync of a new file also persists the file's directory entry. Linux guarantees
-            // that, but POSIX does not.
-            let disk = PowerDisk::new(u64::from(rename)).like_linux();
-            let Some(session) = disk.mount(mountpoint.path()) else { return };
-            fill(from, &directory);
+            let disk = filled.copy(u64::from(rename));
+            let session = disk.mount(mountpoint.path()).expect("it mounted before");
             disk.cut_at_rename(rename, after, torn);
             let status = Command::new(std::env::current_exe().unwrap())
                 .args(["--ignored", "--exact", "swap::child_swaps"])
