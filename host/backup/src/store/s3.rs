@@ -23,6 +23,9 @@ const ROLE_VARIABLES: [(&str, Setting); 5] = [
     ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", Setting::ContainerAuthorizationTokenFile),
 ];
 
+/// Returns the value of an environment variable.
+type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
+
 pub(super) struct S3 {
     client: AmazonS3,
     bucket: String,
@@ -51,11 +54,15 @@ impl Drop for S3 {
 
 impl S3 {
     pub(super) fn new(target: &Target, bucket: &str, prefix: &str) -> Result<Self> {
+        Self::in_environment(target, bucket, prefix, &|name| std::env::var(name).ok())
+    }
+
+    fn in_environment(target: &Target, bucket: &str, prefix: &str, variable: Environment<'_>) -> Result<Self> {
         let endpoint = target.endpoint()?.map(|url| url.as_str().trim_end_matches('/').to_owned());
         let is_http = endpoint.as_ref().is_some_and(|endpoint| endpoint.starts_with("http://"));
         let tls = (!is_http).then(|| WebTls::new(target.ca_file.as_deref())).transpose();
         let tls = tls.map_err(|error| Error::invalid(shown(error), "Set `ca_file` to the CA of the S3 server"))?;
-        let mut builder = with_credentials(AmazonS3Builder::new(), target)?
+        let mut builder = with_credentials(AmazonS3Builder::new(), target, variable)?
             .with_bucket_name(bucket)
             .with_http_connector(Http::new(tls))
             // The repository retries, and reports why it waits.
@@ -118,9 +125,13 @@ impl S3 {
 
 const NOT_S3: &str = "Check that the endpoint is the S3 port of the server, and read the server's log";
 
-fn with_credentials(mut builder: AmazonS3Builder, target: &Target) -> Result<AmazonS3Builder> {
+fn with_credentials(
+    mut builder: AmazonS3Builder,
+    target: &Target,
+    variable: Environment<'_>,
+) -> Result<AmazonS3Builder> {
     if target.credentials == Credentials::Instance {
-        let set = ROLE_VARIABLES.into_iter().filter_map(|(name, setting)| Some((setting, std::env::var(name).ok()?)));
+        let set = ROLE_VARIABLES.into_iter().filter_map(|(name, setting)| Some((setting, variable(name)?)));
         return Ok(set.fold(builder, |builder, (setting, value)| builder.with_config(setting, value)));
     }
     // `Target::location` has checked that both keys have a file. Without them, the client would ask the cloud.
@@ -247,5 +258,49 @@ impl Store for S3 {
             Ok(paths.filter_map(|path| Some(path.as_ref().strip_prefix(&prefix)?.to_owned())).collect())
         };
         self.run("", list).await.map_err(|failure| self.explain("list", "", failure))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::servers::{Treatment, proxy};
+    use std::sync::mpsc::channel;
+
+    const ROLE: &str = r#"{
+        "AccessKeyId": "role-key", "SecretAccessKey": "secret", "Token": "session", "Expiration": "2099-01-01T00:00:00Z"
+    }"#;
+
+    #[tokio::test]
+    async fn instance_credentials_come_from_the_service_that_the_environment_names() {
+        let (sender, heads) = channel();
+        let endpoint = proxy(String::new(), move |head| {
+            sender.send(head.to_owned()).unwrap();
+            Treatment::Answer(if head.starts_with("GET /role ") { ROLE } else { "" })
+        });
+        let (service, token) =
+            (format!("{}/role", endpoint.as_ref().unwrap()), tempfile::NamedTempFile::new().unwrap());
+        std::fs::write(&token, "pod-token").unwrap();
+        let variable = |name: &str| match name {
+            "AWS_CONTAINER_CREDENTIALS_FULL_URI" => Some(service.clone()),
+            "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE" => Some(token.path().display().to_string()),
+            _ => None,
+        };
+        let credentials = Credentials::Instance;
+        let target = Target { url: "s3://bucket".into(), endpoint, credentials, ..Target::default() };
+        let store = S3::in_environment(&target, "bucket", "", &variable).unwrap();
+        // Check this before the first request. A client that ignores the variables would ask the machine's real cloud.
+        let provider = format!("{:?}", store.client.credentials());
+        assert!(provider.contains(&format!("url: {service:?}")), "{provider}");
+
+        for path in ["a", "b"] {
+            store.put(path, "content".into()).await.unwrap();
+        }
+        let heads: Vec<_> = heads.try_iter().collect();
+        let [role, first, second] = &heads[..] else { panic!("the credential is not fetched just once: {heads:?}") };
+        assert!(role.starts_with("GET /role ") && role.contains("authorization: pod-token"), "{role}");
+        for put in [first, second] {
+            assert!(put.contains("Credential=role-key/") && put.contains("x-amz-security-token: session"), "{put}");
+        }
     }
 }

@@ -3,8 +3,9 @@
 mod cluster;
 mod stores;
 
-mod servers;
+pub(crate) mod servers;
 
+mod conditional_puts;
 mod creating;
 mod damage;
 mod deleting;

@@ -196,8 +196,10 @@ fn exchange(address: &str, head: &str, body: &[u8]) -> std::io::Result<Vec<u8>> 
 
 /// What the proxy does with a request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Treatment {
+pub(crate) enum Treatment {
     Pass,
+    /// Answers with the status 200 and this body.
+    Answer(&'static str),
     /// Answers with this status and this error code, and repeats the request in the text, as AWS does.
     Refuse(u16, &'static str),
     /// Passes on half of the request's body, and closes both connections.
@@ -207,7 +209,7 @@ pub(super) enum Treatment {
 }
 
 /// Starts a proxy on loopback, and returns its endpoint. `treat` gets the head of each request.
-pub(super) fn proxy(server: String, treat: impl Fn(&str) -> Treatment + Send + Sync + 'static) -> Option<String> {
+pub(crate) fn proxy(server: String, treat: impl Fn(&str) -> Treatment + Send + Sync + 'static) -> Option<String> {
     let (listener, treat) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(treat));
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
     std::thread::spawn(move || {
@@ -228,6 +230,10 @@ fn relay(mut client: &TcpStream, server: &str, treat: &dyn Fn(&str) -> Treatment
     reader.read_exact(&mut body)?;
     match treat(head) {
         Treatment::Pass => client.write_all(&exchange(server, head, &body)?),
+        Treatment::Answer(body) => {
+            let head = "HTTP/1.1 200 OK\r\nconnection: close\r\netag: \"1\"";
+            write!(client, "{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+        }
         Treatment::Refuse(status, code) => {
             let xml = format!("<?xml version=\"1.0\"?>\n<Error><Code>{code}</Code><Region>eu-7</Region>{head}</Error>");
             write!(client, "HTTP/1.1 {status} No\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{xml}", xml.len())
