@@ -1,13 +1,20 @@
 //! Tests of the native code cache: a plugin is compiled once, and a modified cache file is never used.
 
+use crate::conflicts;
 use crate::handwritten::{KEEP_FIRST, resolver};
 use crate::modules::storage_engine;
-use crate::{conflicts, sandbox_in};
 use mks_logic::port::{Resolve, ResolverHash, Role, Verdict};
-use mks_sandbox::{CacheState, Plugin, Sandbox};
+use mks_sandbox::{CacheState, Plugin, Sandbox, SandboxOptions};
 use std::fs;
 use std::path::PathBuf;
+use std::sync::Arc;
 use tempfile::TempDir;
+
+/// Opens a sandbox on the cache that earlier sandboxes have left in `home`.
+fn sandbox_in(home: &TempDir) -> Arc<Sandbox> {
+    let options = SandboxOptions { directory: home.path().join("plugins"), ..SandboxOptions::default() };
+    Sandbox::new(options).expect("a sandbox")
+}
 
 fn native_files(home: &TempDir) -> Vec<PathBuf> {
     let entries = fs::read_dir(home.path().join("plugins/native")).expect("there");
@@ -123,7 +130,7 @@ fn an_unusable_directory_is_rejected_with_its_path() {
     let home = tempfile::tempdir().expect("a directory");
     let file = home.path().join("plugins");
     fs::write(&file, b"in the way").expect("writable");
-    let options = mks_sandbox::SandboxOptions { directory: file.clone(), ..Default::default() };
+    let options = SandboxOptions { directory: file.clone(), ..Default::default() };
     let error = Sandbox::new(options).expect_err("the path is a file").to_string();
     assert!(error.contains(&file.display().to_string()), "{error}");
 }

@@ -1,7 +1,7 @@
 //! Tests of data type (CRDT) plugins: the standard ones merge correctly, and a hostile one can cause only an error.
 
 use crate::modules::data_type;
-use crate::{conflicts, handwritten, sandbox};
+use crate::{conflicts, default_options, handwritten, patient_options, sandbox, sandbox_for, sandbox_with};
 use bytes::Bytes;
 use mks_guest_sdk::codec::Writer;
 use mks_logic::model::id::{Dot, Incarnation, NodeId};
@@ -69,7 +69,7 @@ fn summaries_find_what_a_peer_lacks() {
 #[test]
 fn an_installed_data_type_is_found_by_its_hash_and_installed_once() {
     let home = tempfile::tempdir().expect("a directory");
-    let options = SandboxOptions { directory: home.path().into(), data_types_max: 1, ..SandboxOptions::default() };
+    let options = SandboxOptions { data_types_max: 1, ..patient_options(&home) };
     let sandbox = Sandbox::new(options).expect("a sandbox");
     let counter = sandbox.install_data_type("g-counter", STANDARD[0].1).expect("within the limit");
     assert_eq!(sandbox.install_data_type("again", STANDARD[0].1).expect("known").hash(), counter.hash());
@@ -110,7 +110,7 @@ fn a_data_type_that_fails_repeatedly_is_suspended_until_resumed() {
 #[test]
 fn built_in_data_types_are_exempt_from_the_limit_and_from_suspension() {
     let home = tempfile::tempdir().expect("a directory");
-    let options = SandboxOptions { directory: home.path().into(), data_types_max: 1, ..SandboxOptions::default() };
+    let options = SandboxOptions { data_types_max: 1, ..patient_options(&home) };
     let sandbox = Sandbox::new(options).expect("a sandbox");
     let builtin = Sandbox::builtin_plugins().into_iter().filter(|(.., role)| *role == Role::DataType);
     for (name, hash, _) in builtin {
@@ -128,7 +128,7 @@ fn built_in_data_types_are_exempt_from_the_limit_and_from_suspension() {
 fn built_ins_of_another_binary_are_exempt_from_limits_and_suspension() {
     let home = tempfile::tempdir().expect("a directory");
     let (resolvers_max, data_types_max) = (0, 0);
-    let options = SandboxOptions { directory: home.path().into(), resolvers_max, data_types_max, ..Default::default() };
+    let options = SandboxOptions { resolvers_max, data_types_max, ..patient_options(&home) };
     let sandbox = Sandbox::new(options).expect("a sandbox");
     let (resolver, data_type) = (handwritten::resolver("(unreachable)"), data_type("(unreachable)"));
     let [resolves, types] = [&resolver, &data_type].map(|bytes| ResolverHash(*blake3::hash(bytes).as_bytes()));
@@ -149,7 +149,7 @@ fn built_ins_of_another_binary_are_exempt_from_limits_and_suspension() {
 /// Asserts that a data type plugin with the WebAssembly code `body` fails with an error that contains `said`. Also
 /// asserts that the sandbox still works afterwards.
 fn assert_fails(body: &str, said: &str) {
-    let (_home, sandbox) = sandbox();
+    let (_home, sandbox) = sandbox_for(said);
     let hostile = sandbox.install_data_type("by-hand.wasm", &data_type(body)).expect("it is a data type");
     for error in [hostile.update(dot(1), Hlc(1), None, b"x").err(), hostile.merge(&[b"a", b"b"]).err()] {
         let Some(DataTypeError::Failed(reason)) = &error else { panic!("{body}: {error:?}") };
@@ -178,7 +178,7 @@ fn hostile_data_types_are_contained() {
 #[test]
 fn oversized_states_operations_and_lists_are_rejected() {
     let home = tempfile::tempdir().expect("a directory");
-    let options = SandboxOptions { directory: home.path().into(), state_bytes_max: 1_000, ..SandboxOptions::default() };
+    let options = SandboxOptions { state_bytes_max: 1_000, ..patient_options(&home) };
     // The input of a plugin call is limited to a quarter of the plugin's memory.
     let most = options.data_type_bytes_max / 4;
     let sandbox = Sandbox::new(options).expect("a sandbox");
@@ -219,7 +219,8 @@ fn or_set(node: u64, items: std::ops::Range<u64>) -> Bytes {
 
 #[test]
 fn a_value_of_maximum_size_can_still_be_merged_read_and_shrunk() {
-    let (_home, sandbox) = sandbox();
+    // The default deadlines must grow with the state. They count CPU time, so a busy machine does not shorten them.
+    let (_home, sandbox) = sandbox_with(default_options);
     // Test that a large value does not trip the circuit breaker for slow or failing plugins. Built-in plugins are
     // exempt from it, so upload a copy of the or-set.
     let set = sandbox.install_data_type("or-set", STANDARD[2].1).expect("a data type").hash();

@@ -1,10 +1,12 @@
 //! Tests with hostile and broken plugins: the caller gets an error, and the next call succeeds.
 
 use crate::handwritten::{self, KEEP_FIRST, resolver, resolver_with};
-use crate::{conflicts, sandbox};
+use crate::{conflicts, default_options, patient_options, sandbox, sandbox_for, sandbox_with};
 use mks_logic::port::{Columns, Resolve, ResolveError, ResolverHash, Verdict};
 use mks_sandbox::{Sandbox, SandboxError, SandboxOptions};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
 
 const MEMORY: &str = "(memory (export \"memory\") 1)";
 /// WebAssembly code that loops for a few hundred milliseconds. The loop counter starts at zero in every call, because
@@ -31,7 +33,7 @@ fn assert_still_works(sandbox: &Arc<Sandbox>) {
 
 /// Asserts that a resolver plugin with the code `body` fails twice with `reason`, and that the sandbox still works.
 fn assert_fails(body: &str, reason: &str) {
-    let (_home, sandbox) = sandbox();
+    let (_home, sandbox) = sandbox_for(reason);
     for _ in 0..2 {
         let Err(ResolveError::Failed(said)) = ask(&sandbox, body) else { panic!("it must fail") };
         assert!(said.contains(reason), "`{said}` does not say `{reason}`");
@@ -200,7 +202,8 @@ fn a_truncated_component_is_refused() {
 
 #[test]
 fn a_flipped_bit_in_a_component_never_crashes_the_sandbox() {
-    let (_home, sandbox) = sandbox();
+    // A flipped bit can make a loop endless.
+    let (_home, sandbox) = sandbox_with(default_options);
     for i in 0..24 {
         let mut bytes = handwritten::LWW.to_vec();
         let at = bytes.len() * i / 24 + i;
@@ -227,11 +230,16 @@ fn a_component_beyond_the_size_limit_is_refused_unread() {
     // The size limit for components in this test. The built-in plugins are all smaller, so they still load.
     const LIMIT: usize = 1 << 20;
     let home = tempfile::tempdir().expect("a directory");
-    let options =
-        SandboxOptions { directory: home.path().into(), component_bytes_max: LIMIT, ..SandboxOptions::default() };
+    let options = SandboxOptions { component_bytes_max: LIMIT, ..patient_options(&home) };
     let sandbox = Sandbox::new(options).expect("a sandbox");
     let bytes = vec![0; LIMIT + 1];
     assert!(matches!(refusal(&sandbox, &bytes), SandboxError::TooLarge { .. }));
+}
+
+/// How many bytes this thread has read from files. Only Linux reports that.
+fn bytes_read() -> Option<u64> {
+    let counters = std::fs::read_to_string("/proc/thread-self/io").ok()?;
+    counters.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok())
 }
 
 #[test]
@@ -239,11 +247,11 @@ fn a_file_of_200_mib_is_refused_by_its_size_alone() {
     let (home, sandbox) = sandbox();
     let path = home.path().join("huge.wasm");
     std::fs::File::create(&path).and_then(|file| file.set_len(200 << 20)).expect("a sparse file");
-    let begin = std::time::Instant::now();
+    let before = bytes_read();
     let error = sandbox.read(&path).expect_err("too large");
     assert!(matches!(error, SandboxError::TooLarge { bytes: 209_715_200, .. }), "{error}");
     assert!(error.to_string().contains("raise the limit"), "{error}");
-    assert!(begin.elapsed().as_millis() < 1_000, "it was read");
+    assert!(before.zip(bytes_read()).is_none_or(|(before, after)| after - before < 1 << 20), "it was read");
 }
 
 #[test]
@@ -289,7 +297,7 @@ fn a_plugin_with_a_failing_describe_or_an_invalid_name_is_rejected() {
 #[test]
 fn resolvers_are_installed_up_to_a_limit_and_each_once() {
     let home = tempfile::tempdir().expect("a directory");
-    let options = SandboxOptions { directory: home.path().into(), resolvers_max: 1, ..SandboxOptions::default() };
+    let options = SandboxOptions { resolvers_max: 1, ..patient_options(&home) };
     let sandbox = Sandbox::new(options).expect("a sandbox");
     let first = sandbox.install_resolver("a", &resolver(KEEP_FIRST)).expect("within the limit");
     assert_eq!(sandbox.install_resolver("a", &resolver(KEEP_FIRST)), Ok(first));
@@ -301,7 +309,7 @@ fn resolvers_are_installed_up_to_a_limit_and_each_once() {
 #[test]
 fn an_oversized_batch_is_rejected_before_the_plugin_is_called() {
     let home = tempfile::tempdir().expect("a directory");
-    let options = SandboxOptions { directory: home.path().into(), batch_rows_max: 10, ..SandboxOptions::default() };
+    let options = SandboxOptions { batch_rows_max: 10, ..patient_options(&home) };
     let sandbox = Sandbox::new(options).expect("a sandbox");
     let lww = Sandbox::builtin_resolvers()[0].1;
     assert!(sandbox.resolve(lww, &conflicts(5)).is_ok());
@@ -326,25 +334,6 @@ fn columns_that_contradict_each_other_are_an_error() {
     assert_still_works(&sandbox);
     let failures = sandbox.counters().resolvers[0].failures;
     assert_eq!(failures, 3);
-}
-
-#[test]
-fn a_slow_resolver_that_blocks_the_writer_thread_is_suspended() {
-    let home = tempfile::tempdir().expect("a directory");
-    // Use a long deadline, so that no call times out.
-    let options =
-        SandboxOptions { directory: home.path().into(), resolver_deadline_ms: 60_000, ..SandboxOptions::default() };
-    let sandbox = Sandbox::new(options).expect("a sandbox");
-    let slow = resolver(&format!("{SLOW}{KEEP_FIRST}"));
-    let hash = sandbox.install_resolver("by-hand.wasm", &slow).expect("it is a resolver");
-    let mut calls = 0;
-    while sandbox.has(hash) {
-        assert_eq!(sandbox.resolve(hash, &conflicts(1)), Ok(vec![Verdict::Keep(0)]));
-        calls += 1;
-        assert!(calls < 100, "the slow resolver was not suspended");
-    }
-    let suspended = sandbox.suspended();
-    assert!(matches!(&suspended[..], [(_, reason)] if reason.contains("it is slow")), "{suspended:?}");
 }
 
 #[test]
@@ -378,8 +367,7 @@ fn an_exhausted_instance_pool_is_not_a_failure_of_the_resolver() {
     let (slow, quick) = (resolver(&format!("{SLOW}{KEEP_FIRST}")), resolver(KEEP_FIRST));
     // Find the smallest pool of plugin instances with which the sandbox opens and both test resolvers install.
     let open = |instances_max| {
-        let options =
-            SandboxOptions { directory: home.path().into(), resolver_deadline_ms: 60_000, ..SandboxOptions::default() };
+        let options = patient_options(&home);
         let sandbox = Sandbox::new(SandboxOptions { instances_max, ..options }).ok()?;
         let install = |bytes: &[u8]| sandbox.install_resolver("by-hand.wasm", bytes);
         let hashes = (install(&slow).ok()?, install(&quick).ok()?);
@@ -387,17 +375,24 @@ fn an_exhausted_instance_pool_is_not_a_failure_of_the_resolver() {
     };
     let (sandbox, (slow, quick)) = (1..64).find_map(open).expect("a pool of under 64 slots is enough");
     assert_eq!(sandbox.resolve(quick, &conflicts(1)), Ok(vec![Verdict::Keep(0)]));
+    let (begun, is_enough) = (Instant::now(), AtomicBool::new(false));
     let refused = std::thread::scope(|scope| {
-        let busy =
-            scope.spawn(|| while matches!(sandbox.resolve(slow, &conflicts(1)), Err(ResolveError::NoSpace(_))) {});
+        // The other thread may get no CPU during a whole slow call, so the call is repeated.
+        let busy = scope.spawn(|| {
+            while !is_enough.load(Relaxed) && begun.elapsed() < Duration::from_secs(180) {
+                sandbox.resume(slow);
+                drop(sandbox.resolve(slow, &conflicts(1)));
+            }
+        });
         let mut refused = 0;
-        while !busy.is_finished() {
+        while !busy.is_finished() && refused <= 5 {
             match sandbox.resolve(quick, &conflicts(1)) {
                 Ok(_) => {}
                 Err(ResolveError::NoSpace(_)) => refused += 1,
                 Err(other) => panic!("{other}"),
             }
         }
+        is_enough.store(true, Relaxed);
         refused
     });
     assert!(refused > 5, "the slow call must hold the only free slot");
@@ -405,4 +400,26 @@ fn an_exhausted_instance_pool_is_not_a_failure_of_the_resolver() {
     assert!(sandbox.shortages() >= refused);
     let quick = sandbox.counters().resolvers.into_iter().find(|resolver| resolver.hash == quick).expect("it is there");
     assert_eq!(quick.failures, 0);
+}
+
+/// A resolver is slow if it gets 250 ms of CPU time within a second.
+mod real_time {
+    use super::*;
+
+    #[test]
+    fn a_slow_resolver_that_blocks_the_writer_thread_is_suspended() {
+        let home = tempfile::tempdir().expect("a directory");
+        let options = patient_options(&home);
+        let sandbox = Sandbox::new(options).expect("a sandbox");
+        let slow = resolver(&format!("{SLOW}{KEEP_FIRST}"));
+        let hash = sandbox.install_resolver("by-hand.wasm", &slow).expect("it is a resolver");
+        let mut calls = 0;
+        while sandbox.has(hash) {
+            assert_eq!(sandbox.resolve(hash, &conflicts(1)), Ok(vec![Verdict::Keep(0)]));
+            calls += 1;
+            assert!(calls < 100, "the slow resolver was not suspended");
+        }
+        let suspended = sandbox.suspended();
+        assert!(matches!(&suspended[..], [(_, reason)] if reason.contains("it is slow")), "{suspended:?}");
+    }
 }

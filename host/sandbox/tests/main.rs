@@ -15,19 +15,58 @@ mod values;
 use mks_logic::model::id::{Dot, Incarnation, NodeId};
 use mks_logic::port::Columns;
 use mks_sandbox::{Sandbox, SandboxOptions};
-use std::sync::Arc;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, LazyLock};
 use tempfile::TempDir;
 
-/// Creates a sandbox in a temporary directory. The directory is deleted when the `TempDir` is dropped.
-fn sandbox() -> (TempDir, Arc<Sandbox>) {
+/// A deadline that no plugin of these tests reaches on a slow machine, unless it loops forever.
+const LONG_MS: u64 = 60_000;
+
+/// The files of a native code cache that has the built-in resolvers. Compiling them takes longer than most tests.
+static CACHE: LazyLock<Vec<(PathBuf, Vec<u8>)>> = LazyLock::new(|| {
     let home = tempfile::tempdir().expect("a directory");
-    let sandbox = sandbox_in(&home);
+    Sandbox::new(SandboxOptions { directory: home.path().into(), ..SandboxOptions::default() }).expect("a sandbox");
+    let native = fs::read_dir(home.path().join("native")).expect("there");
+    let names = native.map(|entry| Path::new("native").join(entry.expect("readable").file_name()));
+    let read = |name: PathBuf| (name.clone(), fs::read(home.path().join(name)).expect("readable"));
+    names.chain(["fingerprint".into()]).map(read).collect()
+});
+
+/// Fills a native code cache in `home`, and returns the default options with that cache.
+fn default_options(home: &TempDir) -> SandboxOptions {
+    let directory = home.path().join("plugins");
+    fs::create_dir_all(directory.join("native")).expect("writable");
+    CACHE.iter().for_each(|(name, bytes)| fs::write(directory.join(name), bytes).expect("writable"));
+    SandboxOptions { directory, ..SandboxOptions::default() }
+}
+
+/// Fills a native code cache in `home`, and returns options with that cache and long deadlines.
+fn patient_options(home: &TempDir) -> SandboxOptions {
+    SandboxOptions {
+        resolver_deadline_ms: LONG_MS,
+        adapter_deadline_ms: LONG_MS,
+        values_deadline_ms: LONG_MS,
+        engine_deadline_ms: LONG_MS,
+        data_type_deadline_ms: LONG_MS,
+        ..default_options(home)
+    }
+}
+
+/// Creates a sandbox with long deadlines in a temporary directory. Dropping the `TempDir` deletes the directory.
+fn sandbox() -> (TempDir, Arc<Sandbox>) {
+    sandbox_with(patient_options)
+}
+
+fn sandbox_with(options: impl FnOnce(&TempDir) -> SandboxOptions) -> (TempDir, Arc<Sandbox>) {
+    let home = tempfile::tempdir().expect("a directory");
+    let sandbox = Sandbox::new(options(&home)).expect("a sandbox");
     (home, sandbox)
 }
 
-fn sandbox_in(home: &TempDir) -> Arc<Sandbox> {
-    let options = SandboxOptions { directory: home.path().join("plugins"), ..SandboxOptions::default() };
-    Sandbox::new(options).expect("a sandbox")
+/// Creates a sandbox for a plugin that must fail with `reason`. Only a test of a timeout gets the default deadlines.
+fn sandbox_for(reason: &str) -> (TempDir, Arc<Sandbox>) {
+    if reason.starts_with("no answer within") { sandbox_with(default_options) } else { sandbox() }
 }
 
 /// Builds `count` conflicts of two versions each. The second version is the newer.

@@ -1,7 +1,7 @@
 //! Tests of storage engine plugins: `bitcask` meets the engine contract, and a misbehaving plugin causes only errors.
 
 use crate::modules::{storage_engine, value_adapter};
-use crate::sandbox;
+use crate::{patient_options, sandbox};
 use mks_logic::port::{FileError, Files, PluginEngine, StartEngine as _, StoreError, Table};
 use mks_sandbox::{AdapterConfig, AdapterSource, Plugin, Sandbox, SandboxError, SandboxOptions, StorageEngine, check};
 use mks_store::{Components, Engine, OpenError, Options, open};
@@ -75,8 +75,7 @@ impl Files for NoFiles {
 /// Opens a storage engine plugin without data, whose `get` runs the WebAssembly code `body`.
 fn by_hand(body: &str) -> Box<dyn PluginEngine> {
     let home = tempfile::tempdir().expect("a directory");
-    let directory = home.path().join("plugins");
-    let sandbox = Sandbox::new(SandboxOptions { directory, engine_deadline_ms: 50, ..SandboxOptions::default() });
+    let sandbox = Sandbox::new(SandboxOptions { engine_deadline_ms: 50, ..patient_options(&home) });
     let path = home.path().join("engine.wasm");
     fs::write(&path, storage_engine(body)).expect("writable");
     let engine = engine(&sandbox.expect("a sandbox"), &AdapterSource::Path(path), &[]);

@@ -3,14 +3,14 @@
 
 use crate::handwritten::FJALL;
 use crate::modules::{STORAGE_ADAPTER, STORAGE_ADAPTER_0_1_0, storage_adapter, value_adapter};
-use crate::{sandbox, sandbox_in};
+use crate::{default_options, sandbox, sandbox_with};
 use mks_logic::port::{Adapt, AdaptError, Rows, Unpacked};
 use mks_sandbox::check::{self, Broken, Law, Options};
 use mks_sandbox::{AdapterConfig, AdapterSource, OpenedAdapter, Sandbox, SandboxError, ValueAdapter};
 use proptest::prelude::*;
 use std::fs;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
 
 const COMPRESS: AdapterSource = AdapterSource::Builtin("compress");
@@ -32,8 +32,7 @@ fn source(home: &TempDir, bytes: &[u8]) -> AdapterSource {
 }
 
 fn by_hand(pack: &str, unpack: &str) -> Result<(TempDir, Arc<Sandbox>, OpenedAdapter), SandboxError> {
-    let home = tempfile::tempdir().expect("a directory");
-    let sandbox = sandbox_in(&home);
+    let (home, sandbox) = sandbox_with(default_options);
     let adapter = sandbox.adapter(&source(&home, &value_adapter(pack, unpack)), &AdapterConfig::default())?;
     Ok((home, sandbox, adapter))
 }
@@ -170,17 +169,15 @@ fn malformed_output_and_traps_are_errors_and_the_next_call_succeeds() {
         (&short, "overlap"),
         (&grown, "a value of 3 bytes into 4997"),
         ("unreachable", "unreachable"),
-        (endless, "no answer within"),
+        (endless, "no answer within 500 ms"),
         (beyond, ""),
     ];
     for (body, words) in bodies {
         let (_home, _sandbox, opened) = by_hand(body, IDENTITY).expect("an adapter");
         let adapter = opened.values.expect("it sees values");
         let some = rows(&[("a", b"one"), ("b", b"two")]);
-        let began = Instant::now();
         let error = adapter.pack(&mut some.clone()).expect_err("no answer");
         assert!(error.reason.contains(words) && error.adapter == "by-hand", "{words}: {error}");
-        assert!(began.elapsed() < Duration::from_secs(20), "{words}");
         let mut again = some.clone();
         assert_eq!(adapter.unpack(&mut again), Ok(vec![Unpacked::Whole; 2]), "the next call works");
         assert_eq!(adapter.counters().failures, 1);

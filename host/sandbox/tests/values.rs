@@ -1,7 +1,7 @@
 //! Tests of resolver plugins that read values: what they may read and return, and compatibility with older contracts.
 
 use crate::modules::{self, ANSWERS, RESOLVER, RESOLVER_0_1_0, value_resolver, value_resolver_with};
-use crate::{conflicts, sandbox};
+use crate::{conflicts, default_options, sandbox, sandbox_with};
 use mks_logic::model::id::Dot;
 use mks_logic::port::{Columns, Merged, Resolve, ResolveError, ResolverHash, Role, Siblings, Verdict};
 use mks_sandbox::check::{self, Law, Options};
@@ -97,16 +97,27 @@ fn verdicts_with_invalid_rows_or_an_oversized_value_are_rejected() {
 }
 
 #[test]
+fn an_endless_by_value_call_ends() {
+    let (_home, sandbox) = sandbox_with(default_options);
+    for (body, said) in [
+        ("(loop (br 0)) (unreachable)", "no answer within 20 ms"),
+        ("(loop (call $value (i32.const 0) (i32.const 80)) (br 0)) (unreachable)", ""),
+    ] {
+        let Err(ResolveError::Failed(reason)) = resolve(&sandbox, body) else { panic!("{body} must fail") };
+        assert!(reason.contains(said), "`{reason}` does not say `{said}`");
+    }
+    assert_eq!(resolve(&sandbox, &verdict(2, "(i32.const 0)", 0)), Ok(Outcome::KeepAll));
+}
+
+#[test]
 fn a_failed_by_value_call_returns_the_reason() {
     let (_home, sandbox) = sandbox();
     let long = "x".repeat(10_000);
     for (body, said) in [
         ("(unreachable)", "unreachable"),
-        ("(loop (br 0)) (unreachable)", "no answer within 20 ms"),
         ("(loop (drop (memory.grow (i32.const 16))) (br 0)) (unreachable)", "memory"),
         ("(call $deeper (local.get $rows))", "stack"),
         ("(call $value (i32.const 2) (i32.const 80)) (unreachable)", "row 2 of a conflict with 2 versions"),
-        ("(loop (call $value (i32.const 0) (i32.const 80)) (br 0)) (unreachable)", ""),
         ("(i32.const 0x7ffffff0)", ""),
     ] {
         let Err(ResolveError::Failed(reason)) = resolve(&sandbox, body) else { panic!("{body} must fail") };

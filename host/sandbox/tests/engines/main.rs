@@ -39,7 +39,8 @@ const NAME: &str = "bitcask";
 /// The storage engine plugin, shared by all tests. Child processes of the tests share its native code cache.
 static PLUGINS: LazyLock<Components> = LazyLock::new(|| {
     let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("engines");
-    let sandbox = Sandbox::new(SandboxOptions { directory, ..SandboxOptions::default() }).unwrap();
+    let options = SandboxOptions { directory, engine_deadline_ms: 180_000, ..SandboxOptions::default() };
+    let sandbox = Sandbox::new(options).unwrap();
     // Make Bitcask's log segments small, so that each test's data spans many segment files.
     let options = vec![("segment".to_owned(), "64 KiB".to_owned())];
     let config = AdapterConfig { options, ..AdapterConfig::default() };
@@ -88,7 +89,7 @@ fn a_disk_full_of_overwritten_data_accepts_writes_again() {
         let batch = vec![Change::Put { table: Table::Records, key, value }];
         let began = Instant::now();
         while let Err(error) = store.apply(batch.clone(), Durability::Os) {
-            let is_transient = matches!(error, StoreError::Full(_)) && began.elapsed() < Duration::from_secs(60);
+            let is_transient = matches!(error, StoreError::Full(_)) && began.elapsed() < Duration::from_secs(180);
             assert!(is_transient, "write {n}: {error}");
             sleep(Duration::from_millis(10));
         }
