@@ -358,7 +358,6 @@ mod tests {
     use mks_proto::v1::{ApplyRequest, GetRequest};
     use std::cell::RefCell;
     use std::sync::atomic::{AtomicUsize, Ordering};
-    use std::time::Instant;
     use tokio::net::TcpListener;
     use tonic::transport::Server;
     use tonic::transport::server::TcpIncoming;
@@ -427,16 +426,6 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_write_skips_a_paused_node_and_is_sent_once() {
-        // A listener that never calls `accept` acts like a paused process: the kernel still completes connections.
-        let paused = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let addresses = vec![paused.local_addr().unwrap().to_string(), node().await];
-        let begun = Instant::now();
-        assert_eq!(ask(addresses, Retry::Write, vec![Ok(7)]).await.unwrap(), 7);
-        assert!(begun.elapsed() < Duration::from_secs(5), "it took {:?}", begun.elapsed());
-    }
-
-    #[tokio::test]
     async fn a_request_fails_over_from_a_node_without_a_leader() {
         let addresses = vec![node().await, node().await];
         assert_eq!(ask(addresses.clone(), Retry::Write, vec![Err(no_leader()), Ok(7)]).await.unwrap(), 7);
@@ -460,23 +449,6 @@ mod tests {
         assert!(matches!(error, Error::Lost { .. }), "the first node may have applied it: {error}");
     }
 
-    #[tokio::test]
-    async fn a_client_connects_when_it_is_first_used_and_again_after_a_failure() {
-        let (address, accepted) = counting_node().await;
-        let client = Client::new([address]).unwrap();
-        let ask = async |answer: Result<u8, Status>| {
-            let ask = |_: &str, _| {
-                let answer = answer.clone().map(Response::new);
-                async move { answer }
-            };
-            let answer = client.clone().dispatch(Retry::Write, (Change::Data, None), &[], ask).await;
-            (answer.is_ok(), accepted.load(Ordering::Relaxed))
-        };
-        assert_eq!(accepted.load(Ordering::Relaxed), 0);
-        assert_eq!([ask(Ok(1)).await, ask(Ok(2)).await], [(true, 1), (true, 1)]);
-        assert_eq!([ask(broken()).await, ask(Ok(3)).await], [(false, 1), (true, 2)]);
-    }
-
     #[test]
     fn requests_can_be_sent_from_spawned_tasks() {
         fn is_send(_: impl Send) {}
@@ -496,5 +468,38 @@ mod tests {
         let error = client.get(GetRequest::default()).await.unwrap_err();
         let text = error.to_string();
         assert!(text.contains("127.0.0.1:1: ") && text.contains("[::1]:1: "), "{text}");
+    }
+
+    /// The client waits 10 s for a node, and reuses a connection for 5 s.
+    mod real_time {
+        use super::*;
+        use std::time::Instant;
+
+        #[tokio::test]
+        async fn a_write_skips_a_paused_node_and_is_sent_once() {
+            // A listener that never calls `accept` acts like a paused process: the kernel still completes connections.
+            let paused = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let addresses = vec![paused.local_addr().unwrap().to_string(), node().await];
+            let begun = Instant::now();
+            assert_eq!(ask(addresses, Retry::Write, vec![Ok(7)]).await.unwrap(), 7);
+            assert!(begun.elapsed() < Duration::from_secs(5), "it took {:?}", begun.elapsed());
+        }
+
+        #[tokio::test]
+        async fn a_client_connects_when_it_is_first_used_and_again_after_a_failure() {
+            let (address, accepted) = counting_node().await;
+            let client = Client::new([address]).unwrap();
+            let ask = async |answer: Result<u8, Status>| {
+                let ask = |_: &str, _| {
+                    let answer = answer.clone().map(Response::new);
+                    async move { answer }
+                };
+                let answer = client.clone().dispatch(Retry::Write, (Change::Data, None), &[], ask).await;
+                (answer.is_ok(), accepted.load(Ordering::Relaxed))
+            };
+            assert_eq!(accepted.load(Ordering::Relaxed), 0);
+            assert_eq!([ask(Ok(1)).await, ask(Ok(2)).await], [(true, 1), (true, 1)]);
+            assert_eq!([ask(broken()).await, ask(Ok(3)).await], [(false, 1), (true, 2)]);
+        }
     }
 }

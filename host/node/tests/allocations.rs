@@ -131,13 +131,20 @@ async fn child_counts() {
     println!("allocations: {counts}");
 }
 
-#[test]
-fn a_put_and_a_get_stay_within_their_allocations() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut child = Command::new(std::env::current_exe().unwrap());
-    child.args(["--ignored", "--exact", "allocations::child_counts", "--nocapture"]).env(DIRECTORY, directory.path());
-    let output = child.output().unwrap();
-    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    println!("{said}");
-    assert!(output.status.success() && said.contains("allocations: "), "{said}");
+/// Timers and late replicas change the counts on a busy machine.
+mod real_time {
+    use super::*;
+
+    #[test]
+    fn a_put_and_a_get_stay_within_their_allocations() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        child
+            .args(["--ignored", "--exact", "allocations::child_counts", "--nocapture"])
+            .env(DIRECTORY, directory.path());
+        let output = child.output().unwrap();
+        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        println!("{said}");
+        assert!(output.status.success() && said.contains("allocations: "), "{said}");
+    }
 }

@@ -31,10 +31,13 @@ fn open(engine: Engine, directory: &TempDir) -> Arc<dyn Store> {
 
 #[test]
 fn every_engine_passes_the_openraft_storage_suite() {
-    for &engine in BUILT {
-        std::println!("{engine}");
-        Suite::test_all(Builder(engine)).unwrap_or_else(|error| panic!("{engine}: {error}"));
-    }
+    // The suite sleeps for most of its time, so the engines take it at the same time.
+    std::thread::scope(|scope| {
+        for &engine in BUILT {
+            let suite = move || Suite::test_all(Builder(engine)).unwrap_or_else(|error| panic!("{engine}: {error}"));
+            std::thread::Builder::new().name(engine.to_string()).spawn_scoped(scope, suite).unwrap();
+        }
+    });
 }
 
 mod reopened {

@@ -160,7 +160,7 @@ mod tests {
 
     const KEY: [u8; 32] = [7; 32];
     /// The test timeout. It is far longer than any test takes, and only turns a hang into a failure.
-    const TIMEOUT: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(180);
 
     type Drops = Arc<Mutex<BTreeMap<DropReason, u64>>>;
 

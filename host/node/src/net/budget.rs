@@ -293,10 +293,10 @@ mod tests {
         }
     }
 
-    /// Polls a request body for its next chunk. `None` if there is no result within 500 ms.
+    /// Polls a request body for its next chunk. `None` if there is no result within three minutes.
     async fn next(body: &mut Metered<Stalled>) -> Option<Result<(), tonic::Status>> {
         let frame = std::future::poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx));
-        let frame = tokio::time::timeout(Duration::from_millis(500), frame).await.ok()?;
+        let frame = tokio::time::timeout(Duration::from_secs(180), frame).await.ok()?;
         frame.map(|frame| frame.map(drop).map_err(tonic::Status::from_error))
     }
 
@@ -317,7 +317,8 @@ mod tests {
         }
         let mut whole = begun(&message);
         next(&mut whole).await.unwrap().unwrap();
-        assert!(next(&mut whole).await.is_none(), "a client may be silent between two messages");
+        let silence = tokio::time::timeout(Duration::from_millis(500), next(&mut whole)).await;
+        assert!(silence.is_err(), "a client may be silent between two messages");
     }
 
     #[tokio::test]

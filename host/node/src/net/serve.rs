@@ -440,23 +440,6 @@ mod tests {
         Err(Status::unauthenticated("who are you?"))
     }
 
-    #[tokio::test]
-    async fn a_connection_stays_open_only_if_a_call_was_accepted() {
-        let (_reporter, health) = tonic_health::server::health_reporter();
-        let strangers = Routes::new(InterceptedService::new(health.clone(), without_key));
-        let soon = Duration::from_secs(20);
-        let (silent, refused, elsewhere, served) = tokio::join!(
-            timeout(soon, serve_one(Routes::new(health.clone()), false)),
-            timeout(soon, serve_one(strangers, true)),
-            timeout(soon, serve_one(Routes::default(), true)),
-            timeout(Duration::from_secs(2), serve_one(Routes::new(health), true)),
-        );
-        assert!(silent.is_ok(), "the client made no call");
-        assert!(refused.is_ok(), "the caller had no key");
-        assert!(elsewhere.is_ok(), "the call was for another port");
-        assert!(served.is_err(), "a used connection must stay open");
-    }
-
     /// One frame of HTTP/2.
     fn frame(kind: u8, flags: u8, stream: usize, payload: &[u8]) -> Vec<u8> {
         let (length, stream) = ((payload.len() as u32).to_be_bytes(), (stream as u32).to_be_bytes());
@@ -495,7 +478,7 @@ mod tests {
         };
         tokio::select! {
             ended = protocol().serve_connection(io, service) => Err(format!("{ended:?}")),
-            all = timeout(Duration::from_secs(20), all) => all.map_err(|_| "a call did not reach the service".into()),
+            all = timeout(Duration::from_secs(180), all) => all.map_err(|_| "a call did not reach the service".into()),
         }
     }
 
@@ -532,5 +515,27 @@ mod tests {
     fn short_client_deadlines_do_not_limit_operator_requests() {
         let limits = Limits { deadline_max_ms: 1_000, ..Limits::default() };
         assert!(CallLimits::new(&limits).answer_timeout > OPERATOR_WAIT);
+    }
+
+    /// The client has 500 ms for its first call.
+    mod real_time {
+        use super::*;
+
+        #[tokio::test]
+        async fn a_connection_stays_open_only_if_a_call_was_accepted() {
+            let (_reporter, health) = tonic_health::server::health_reporter();
+            let strangers = Routes::new(InterceptedService::new(health.clone(), without_key));
+            let soon = Duration::from_secs(20);
+            let (silent, refused, elsewhere, served) = tokio::join!(
+                timeout(soon, serve_one(Routes::new(health.clone()), false)),
+                timeout(soon, serve_one(strangers, true)),
+                timeout(soon, serve_one(Routes::default(), true)),
+                timeout(Duration::from_secs(2), serve_one(Routes::new(health), true)),
+            );
+            assert!(silent.is_ok(), "the client made no call");
+            assert!(refused.is_ok(), "the caller had no key");
+            assert!(elsewhere.is_ok(), "the call was for another port");
+            assert!(served.is_err(), "a used connection must stay open");
+        }
     }
 }

@@ -148,7 +148,7 @@ async fn a_bootstrap_node_with_an_empty_disk_waits_for_the_other_nodes_to_answer
     let mut cluster = Cluster::new(3);
     let founding = tokio::spawn(RaftLog::start(cluster.options(1)));
     cluster.start(2).await;
-    sleep(Duration::from_millis(800)).await;
+    cluster.keeps_calling(1, 3).await;
     assert!(!founding.is_finished(), "node 3 might know of a cluster");
     cluster.start(3).await;
     let founder = founding.await.unwrap().expect("there was no cluster");
@@ -160,7 +160,7 @@ async fn a_bootstrap_node_with_an_empty_disk_waits_for_the_other_nodes_to_answer
     let mut options = cluster.options(1);
     options.store = memory();
     let again = tokio::spawn(RaftLog::start(options));
-    sleep(Duration::from_millis(800)).await;
+    cluster.keeps_calling(1, 3).await;
     cluster.start(3).await;
     let refused = again.await.unwrap().map(drop);
     assert_eq!(refused, Err(StartError::ClusterExists { address: address(3), cluster: state.cluster }));

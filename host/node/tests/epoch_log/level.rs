@@ -5,18 +5,6 @@ use mks::cluster::epoch_log::{EpochLog, StartError};
 use mks_logic::cluster::LEVEL;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_cluster_has_its_level_before_it_serves() {
-    let mut cluster = Cluster::new(3);
-    for node in 1..=3 {
-        cluster.start(node).await;
-    }
-    let mut state = cluster.logs[&1].watch();
-    let formed = state.wait_for(|state| state.ring.is_some()).await.unwrap().clone();
-    assert_eq!(formed.level, LEVEL);
-    cluster.converged().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_level_rises_when_the_last_member_is_upgraded_and_older_releases_are_refused() {
     let mut cluster = Cluster::new(3);
     cluster.old = [2, 3, 4].into();
@@ -43,4 +31,21 @@ async fn the_level_rises_when_the_last_member_is_upgraded_and_older_releases_are
     let options = cluster.options(2);
     let refused = cluster.start_with(2, options).await;
     assert_eq!(refused, Err(StartError::OldRelease { level: LEVEL, supported: 0 }), "a downgrade");
+}
+
+/// The leader of a new cluster waits 2 s for the level.
+mod real_time {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_new_cluster_has_its_level_before_it_serves() {
+        let mut cluster = Cluster::new(3);
+        for node in 1..=3 {
+            cluster.start(node).await;
+        }
+        let mut state = cluster.logs[&1].watch();
+        let formed = state.wait_for(|state| state.ring.is_some()).await.unwrap().clone();
+        assert_eq!(formed.level, LEVEL);
+        cluster.converged().await;
+    }
 }

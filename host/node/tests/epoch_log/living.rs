@@ -1,14 +1,17 @@
 //! Tests the Raft log (epoch log) of a running cluster: proposals, elections, isolated nodes and snapshots.
 
-use super::net::{Cluster, create, propose_with_retry, wait};
-use mks::cluster::epoch_log::{EpochLog, Fence, ProposeError};
+use super::net::{Cluster, NO_ELECTION_MS, create, propose_with_retry, wait};
+use mks::cluster::epoch_log::{EpochLog, Fence, ProposeError, RaftLog};
 use mks_logic::cluster::{Applied, ChangeRequest, Entry, MemberState, Refusal};
 use mks_logic::model::id::{KeyspaceId, NodeId};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 async fn three() -> Cluster {
-    let mut cluster = Cluster::new(3);
+    started(Cluster::new(3)).await
+}
+
+async fn started(mut cluster: Cluster) -> Cluster {
     for node in 1..=3 {
         cluster.start(node).await;
     }
@@ -17,15 +20,29 @@ async fn three() -> Cluster {
     cluster
 }
 
+/// Proposes a keyspace with the `name` of each attempt, until a proposal is applied or refused.
+async fn first_answer(log: &RaftLog, name: impl Fn(u32) -> String) -> (String, Result<Applied, ProposeError>) {
+    for name in (0..30).map(name) {
+        match log.propose(create(&name)).await {
+            Err(ProposeError::Timeout | ProposeError::NoLeader { .. }) => {}
+            answer => return (name, answer),
+        }
+    }
+    panic!("no proposal was answered");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_can_propose_and_sees_its_own_entry_applied() {
-    let cluster = three().await;
+    let mut cluster = Cluster::new(3);
+    cluster.timing.election_ms = NO_ELECTION_MS;
+    let cluster = started(cluster).await;
     for node in 1..=3u64 {
-        let name = format!("from-{node}");
-        let applied = cluster.logs[&node].propose(create(&name)).await;
-        assert_eq!(applied, Ok(Applied::Keyspace(KeyspaceId(1 + node as u32))));
-        assert!(cluster.state(node).keyspace(&name).is_some(), "applied here when the call returns");
-        let again = cluster.logs[&node].propose(create(&name)).await;
+        // An unconfirmed proposal may still be committed, so each attempt has its own name.
+        let (name, applied) = first_answer(&cluster.logs[&node], |attempt| format!("from-{node}-{attempt}")).await;
+        let state = cluster.state(node);
+        assert_eq!(applied, Ok(Applied::Keyspace(KeyspaceId(state.keyspaces.len() as u32))));
+        assert!(state.keyspace(&name).is_some(), "applied here when the call returns");
+        let (name, again) = first_answer(&cluster.logs[&node], |_| name.clone()).await;
         assert_eq!(again, Err(ProposeError::Refused(Refusal::KeyspaceExists(name))));
     }
     cluster.converged().await;

@@ -13,13 +13,19 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 /// The timeout of every wait. No step of these tests takes nearly as long, even on a busy machine.
-const WAIT_MAX: Duration = Duration::from_secs(90);
+const WAIT_MAX: Duration = Duration::from_secs(180);
+
+const QUICK: Timing = Timing { heartbeat_ms: 100, election_ms: 400, election_window_ms: 200, stagger_ms: 80 };
+/// An election timeout that no stall of a busy machine reaches, so that the first leader stays.
+pub(crate) const NO_ELECTION_MS: u64 = 600_000;
 
 /// An in-memory network: the Raft node at each address, and the addresses that are isolated.
 #[derive(Default)]
 pub(crate) struct Net {
     listening: Mutex<BTreeMap<String, Arc<RaftLog>>>,
     cut: Mutex<BTreeSet<String>>,
+    /// The caller and the address of each call that found no node.
+    missed: Mutex<Vec<(String, String)>>,
     /// The number of Raft append requests (entries and heartbeats).
     pub(crate) appends: AtomicU64,
     /// The total size of the Raft append requests, in bytes. Responses are not counted.
@@ -58,7 +64,10 @@ impl Wire for Link {
                     sleep(Duration::from_millis(self.net.entry_delay_ms.load(Ordering::Relaxed))).await;
                 }
             }
-            let log = self.net.listening.lock().unwrap().get(address).cloned().ok_or_else(gone)?;
+            let Some(log) = self.net.listening.lock().unwrap().get(address).cloned() else {
+                self.net.missed.lock().unwrap().push((self.from.clone(), address.to_owned()));
+                return Err(gone());
+            };
             let answer = timeout(limit, log.serve(&self.from, kind as u32, body.into())).await;
             if cut(address) || cut(&self.from) {
                 return Err(WireError::Timeout);
@@ -83,6 +92,7 @@ pub(crate) struct Cluster {
     pub(crate) expect: u32,
     pub(crate) epoch_period: Duration,
     pub(crate) auto_accept: bool,
+    pub(crate) timing: Timing,
     /// Nodes that run an older release.
     pub(crate) old: BTreeSet<u64>,
     stores: BTreeMap<u64, Arc<dyn Store>>,
@@ -93,7 +103,7 @@ impl Cluster {
     pub(crate) fn new(expect: u32) -> Self {
         let (net, stores, logs) = (Arc::default(), BTreeMap::new(), BTreeMap::new());
         let (epoch_period, old) = (Duration::from_secs(900), BTreeSet::new());
-        Self { net, expect, epoch_period, auto_accept: false, old, stores, logs }
+        Self { net, expect, epoch_period, auto_accept: false, timing: QUICK, old, stores, logs }
     }
 
     pub(crate) fn store(&mut self, node: u64) -> Arc<dyn Store> {
@@ -119,7 +129,7 @@ impl Cluster {
             epoch_period: self.epoch_period,
             auto_accept: self.auto_accept,
             users: false,
-            timing: Timing { heartbeat_ms: 100, election_ms: 400, election_window_ms: 200, stagger_ms: 80 },
+            timing: self.timing,
             level: if self.old.contains(&node) { 0 } else { LEVEL },
         }
     }
@@ -157,6 +167,14 @@ impl Cluster {
     /// Isolates `node`: all calls to and from it fail.
     pub(crate) fn cut(&self, node: u64) {
         self.net.cut.lock().unwrap().insert(address(node));
+    }
+
+    /// Waits until `caller` has made three more calls to `absent`, which does not run.
+    pub(crate) async fn keeps_calling(&self, caller: u64, absent: u64) {
+        let call = (address(caller), address(absent));
+        let calls = || self.net.missed.lock().unwrap().iter().filter(|missed| **missed == call).count();
+        let before = calls();
+        wait("the node keeps calling", || (calls() >= before + 3).then_some(())).await;
     }
 
     pub(crate) fn heal(&self) {

@@ -291,36 +291,6 @@ async fn get_unread(client: &mut http2::SendRequest<Body>, name: &'static str) -
 }
 
 #[tokio::test]
-async fn unread_responses_do_not_exhaust_the_memory() {
-    // Unread responses may use 1 MiB in total, enough for five values of 200 KiB. One connection's share fits only one
-    // such value.
-    let node = FakeNode::start_with(|handle| handle.buffer_budget = BufferBudget::new(1 << 20)).await;
-    let large = PutRequest { key: key("large"), value: vec![b'x'; 200 << 10].into(), options: None };
-    node.kv().await.put(large).await.unwrap();
-    let mut slow = slow_client(&node).await;
-    let first = get_unread(&mut slow, "large").await.unwrap();
-    assert_eq!(get_unread(&mut slow, "large").await.unwrap_err(), Code::ResourceExhausted);
-
-    let mut others = Vec::new();
-    for _ in 0..4 {
-        let mut other = slow_client(&node).await;
-        let answer = get_unread(&mut other, "large").await.expect("a slow client does not block others");
-        others.push((other, answer));
-    }
-    assert_eq!(ask(&node, "GET", "/get?key=large").await.error(), (503, "BUSY".into()));
-    assert_serves(&node).await;
-    assert_eq!(ask(&node, "GET", "/get?key=still").await.status, 200, "small responses are still sent");
-
-    drop((first, others));
-    let served = async {
-        while ask(&node, "GET", "/get?key=large").await.status != 200 || get_unread(&mut slow, "large").await.is_err() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), served).await.expect("the memory is released");
-}
-
-#[tokio::test]
 async fn calls_above_the_limit_of_a_connection_are_queued() {
     let node = FakeNode::start().await;
     let kv = node.kv().await;
@@ -339,5 +309,42 @@ async fn calls_above_the_limit_of_a_connection_are_queued() {
     node.release();
     for call in calls {
         assert_eq!(call.await.unwrap().unwrap_err().code(), Code::NotFound);
+    }
+}
+
+/// The node closes the connection of a client that reads nothing for 2 s.
+mod real_time {
+    use super::*;
+
+    #[tokio::test]
+    async fn unread_responses_do_not_exhaust_the_memory() {
+        // Unread responses may use 1 MiB in total, enough for five values of 200 KiB. One connection's share fits only
+        // one such value.
+        let node = FakeNode::start_with(|handle| handle.buffer_budget = BufferBudget::new(1 << 20)).await;
+        let large = PutRequest { key: key("large"), value: vec![b'x'; 200 << 10].into(), options: None };
+        node.kv().await.put(large).await.unwrap();
+        let mut slow = slow_client(&node).await;
+        let first = get_unread(&mut slow, "large").await.unwrap();
+        assert_eq!(get_unread(&mut slow, "large").await.unwrap_err(), Code::ResourceExhausted);
+
+        let mut others = Vec::new();
+        for _ in 0..4 {
+            let mut other = slow_client(&node).await;
+            let answer = get_unread(&mut other, "large").await.expect("a slow client does not block others");
+            others.push((other, answer));
+        }
+        assert_eq!(ask(&node, "GET", "/get?key=large").await.error(), (503, "BUSY".into()));
+        assert_serves(&node).await;
+        assert_eq!(ask(&node, "GET", "/get?key=still").await.status, 200, "small responses are still sent");
+
+        drop((first, others));
+        let served = async {
+            while ask(&node, "GET", "/get?key=large").await.status != 200
+                || get_unread(&mut slow, "large").await.is_err()
+            {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(20), served).await.expect("the memory is released");
     }
 }

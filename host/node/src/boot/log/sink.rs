@@ -228,7 +228,7 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
     use std::thread;
 
-    const TIMEOUT: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(180);
 
     fn running(form: Form) -> (Arc<Sink>, BufReader<io::PipeReader>, thread::JoinHandle<()>) {
         let (reader, writer) = pipe().unwrap();

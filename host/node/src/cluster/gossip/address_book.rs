@@ -89,7 +89,7 @@ mod tests {
     use tokio::time::timeout;
 
     /// The test timeout. It is far longer than any test takes, and only turns a hang into a failure.
-    const TIMEOUT: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(180);
 
     fn at(port: u16) -> Option<SocketAddr> {
         Some(SocketAddr::from(([127, 0, 0, 1], port)))

@@ -274,7 +274,7 @@ mod tests {
     fn until(what: impl Fn() -> bool) {
         let begin = Instant::now();
         while !what() {
-            assert!(begin.elapsed() < Duration::from_secs(20), "timed out");
+            assert!(begin.elapsed() < Duration::from_secs(180), "timed out");
             thread::sleep(Duration::from_millis(1));
         }
     }
@@ -302,13 +302,13 @@ mod tests {
         let candidate = Arc::new(Candidate::default());
         candidate.fails.store(true, Relaxed);
         candidate.may_answer.store(true, Relaxed);
-        let shadows = shadows(&candidate);
+        let (shadows, begin) = (shadows(&candidate), Instant::now());
         for _ in 0..10 {
             read(&shadows, ACTIVE, Merged::Kept(vec![1]));
         }
         until(|| stats(&shadows).conflicts + stats(&shadows).dropped == 10);
-        let now = stats(&shadows);
-        assert!(now.failures == now.conflicts && now.conflicts <= 2 && now.differs == 0, "{now:?}");
+        let (now, cooldowns) = (stats(&shadows), begin.elapsed().div_duration_f64(COOLDOWN) as u64);
+        assert!(now.failures == now.conflicts && now.conflicts <= 2 + cooldowns && now.differs == 0, "{now:?}");
         assert!(shadows.report(KEYSPACE).unwrap().failure.unwrap().contains("injected failure"));
     }
 

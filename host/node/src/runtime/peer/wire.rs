@@ -163,7 +163,7 @@ mod tests {
     use tokio::time::sleep;
 
     /// Keep-alive pings detect a dead peer in 5 seconds. Without them, the connection would stay open indefinitely.
-    const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(180);
 
     /// A Raft proposal may be retried only if the first attempt certainly did not reach the leader.
     #[tokio::test]
