@@ -1,6 +1,6 @@
 //! The [`Handle`] through which the gRPC and HTTP handlers send requests to the event loop and read the node's state.
 
-use crate::cluster::epoch_log::EpochLog;
+use crate::cluster::epoch_log::{EpochLog, ProposeError};
 use crate::cluster::plugins::Plugins;
 use crate::format::token::{TokenSigner, Tokens};
 use crate::net::BufferBudget;
@@ -16,7 +16,7 @@ use crate::service::usage::{Sampler, Source};
 use crate::service::view::NodeView;
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
-use mks_logic::cluster::{Copies, State};
+use mks_logic::cluster::{Applied, Copies, Entry, State};
 use mks_logic::model::id::{NodeId, PartitionId};
 use mks_logic::model::limits::Limits;
 use mks_logic::node::{ScrubStats, SyncStats};
@@ -27,7 +27,11 @@ use mks_logic::protocol::request::Request;
 use mks_proto::v1::{LoadReport, LoadReportRequest, NodeReport};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot};
+
+/// How long the answer to a committed change waits for the event loop. Only a stopping node takes this long.
+const EVENT_LOOP_WAIT: Duration = Duration::from_secs(5);
 
 /// Fetches the status reports of other nodes, for a diagnosis of the cluster and for its history.
 pub trait Reports: Send + Sync {
@@ -116,6 +120,18 @@ impl Handle {
     #[must_use]
     pub fn signer(&self, request: &Request) -> TokenSigner {
         TokenSigner::of(&self.tokens, &self.state.load(), request)
+    }
+
+    /// Commits an entry to the epoch log, and waits until the event loop has the resulting epoch. So the caller's next
+    /// request to this node sees the change.
+    pub(crate) async fn propose(&self, entry: Entry) -> Result<Applied, ProposeError> {
+        let applied = self.epoch_log.propose(entry).await?;
+        let epoch = self.epoch_log.watch().borrow().epoch;
+        let begun = Instant::now();
+        while self.state.load().epoch < epoch && begun.elapsed() < EVENT_LOOP_WAIT {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        Ok(applied)
     }
 
     /// Sends a request to the event loop and waits for the reply, which arrives within the request's deadline.

@@ -49,6 +49,13 @@ async fn a_new_keyspace_gets_defaults_for_omitted_settings() {
 }
 
 #[tokio::test]
+async fn a_node_knows_a_keyspace_as_soon_as_it_has_created_it() {
+    let node = FakeNode::start().await;
+    node.admin().await.create_keyspace(create(named("orders"))).await.unwrap();
+    assert!(node.handle.state.load().keyspace("orders").is_some());
+}
+
+#[tokio::test]
 async fn an_altered_keyspace_keeps_omitted_settings() {
     let node = FakeNode::start().await;
     let mut admin = node.admin().await;

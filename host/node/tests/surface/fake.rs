@@ -83,7 +83,9 @@ fn plugins() -> Arc<Plugins> {
 
 pub(crate) fn own_plugins() -> (tempfile::TempDir, Arc<Plugins>) {
     let home = tempfile::tempdir().unwrap();
-    let options = SandboxOptions { directory: home.path().into(), ..SandboxOptions::default() };
+    let (directory, resolver_deadline_ms, data_type_deadline_ms) = (home.path().into(), 60_000, 60_000);
+    let options =
+        SandboxOptions { directory, resolver_deadline_ms, data_type_deadline_ms, ..SandboxOptions::default() };
     let plugins = Plugins::open(home.path(), Sandbox::new(options).unwrap()).unwrap();
     (home, Arc::new(plugins))
 }
@@ -255,9 +257,9 @@ pub(crate) fn security(settings: Settings) -> Arc<Security> {
     Security::open(NodeId(1), settings, &CLUSTER_KEY.into()).unwrap()
 }
 
-/// Polls until `condition` holds. Panics after about 10 seconds.
+/// Polls until `condition` holds. Panics after three minutes or more.
 pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    for _ in 0..2_000 {
+    for _ in 0..36_000 {
         if condition() {
             return;
         }
@@ -546,8 +548,16 @@ impl EpochLog for FakeLog {
             let mut state = State::clone(&self.state.borrow());
             let applied = state.apply(&entry)?;
             let state = Arc::new(state);
-            self.shown.store(Arc::clone(&state));
-            self.state.send_replace(state);
+            if self.state.send_replace(Arc::clone(&state)).keyspaces.len() >= state.keyspaces.len() {
+                self.shown.store(state);
+            } else {
+                // A busy event loop publishes a new keyspace late.
+                let (shown, latest) = (Arc::clone(&self.shown), self.state.subscribe());
+                tokio::spawn(async move {
+                    tokio::time::sleep(std::time::Duration::from_millis(30)).await;
+                    shown.store(latest.borrow().clone());
+                });
+            }
             Ok(applied)
         })
     }

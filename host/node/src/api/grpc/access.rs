@@ -64,7 +64,7 @@ impl AccessService {
         let summary = change.to_string();
         let token_id = if let AccessChange::AddToken(id, _) = &change { format!("{id:016x}") } else { String::new() };
         let entry = caller.sign(Entry::Access { author, change: Box::new(change) }, "")?;
-        self.handle.epoch_log.propose(entry).await.map_err(Fault::from)?;
+        self.handle.propose(entry).await.map_err(Fault::from)?;
         Ok(Response::new(ChangeAccessResponse { summary, token: token.unwrap_or_default(), token_id }))
     }
 

@@ -78,7 +78,7 @@ impl AdminService {
     }
 
     async fn propose(&self, entry: Entry) -> Result<Applied, Fault> {
-        self.handle.epoch_log.propose(entry).await.map_err(Fault::from)
+        self.handle.propose(entry).await.map_err(Fault::from)
     }
 
     async fn create(&self, request: Request<CreateKeyspaceRequest>) -> Result<KeyspaceResponse, Fault> {

@@ -28,7 +28,7 @@ impl AdminService {
             self.try_data_type(&state, id, &keyspace).await?;
             let seen = request.planned_in.map_or(state.epoch, Epoch);
             let entry = Entry::AlterPlanned { keyspace: keyspace.clone(), seen };
-            match self.handle.epoch_log.propose(sign(entry)?).await {
+            match self.handle.propose(sign(entry)?).await {
                 // The cluster state changed after this node read it. The settings that the request omits were copied
                 // from the old state, and may be outdated. So retry with the current state.
                 Err(ProposeError::Refused(Refusal::Stale { now, .. }))

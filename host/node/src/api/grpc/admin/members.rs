@@ -62,7 +62,7 @@ impl AdminService {
             // Reject the request's first membership change if the epoch has advanced since the operator saw the plan.
             // Later changes skip this check, because the first change may itself advance the epoch.
             let entry = Entry::Change { request: change.clone(), seen: seen.take() };
-            if let Err(error) = self.handle.epoch_log.propose(sign(entry)?).await {
+            if let Err(error) = self.handle.propose(sign(entry)?).await {
                 let fault = match error {
                     ProposeError::Refused(refusal) => refused(refusal),
                     other => other.into(),
