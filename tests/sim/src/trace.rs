@@ -34,13 +34,13 @@ impl Trace {
         if self.keep == Retention::Nothing {
             return;
         }
-        let line = format!("{:>9}.{:03} {}", at_us / 1_000, at_us % 1_000, short(&line()));
-        line.hash(&mut self.hash);
+        let line = line();
+        (at_us, &line).hash(&mut self.hash);
         if let Retention::Lines(max) = self.keep {
             if self.lines.len() >= max {
                 self.lines.pop_front();
             }
-            self.lines.push_back(line);
+            self.lines.push_back(format!("{:>9}.{:03} {}", at_us / 1_000, at_us % 1_000, short(&line)));
         }
     }
 
