@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # `./dev test`: the lanes, the tools that each needs, and the order in which they run. ./dev sources this file.
-# shellcheck disable=SC2154
+# shellcheck disable=SC2034,SC2154
 
 # A test's full name is its binary and its path in that binary, such as `tests/cluster:cluster kills::a_claim`. Each
 # lane has a pattern for these names. The lane `product` has every test that no other lane has. The lane `python`

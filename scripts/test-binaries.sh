@@ -13,8 +13,8 @@ choose_rocksdb=want_rocksdb
 
 # The binary whose tests start clusters. They wait for timers much of the time.
 cluster_tests='^tests/cluster:cluster '
-# The binaries of storage engines and of the sandbox. They wait for disks and for compactions much of the time.
-storage_tests='^host/(sandbox|store):'
+# The binaries of the storage engines. They wait for disks and for compactions much of the time.
+storage_tests='^host/store:'
 # The binaries whose tests have no real timers. They can yield to everything else.
 timerless_tests='^(guest-sdk|host/logic|plugins|proto|tests/arch|tests/sim)[:/]'
 at_idle_priority=(chrt --idle 0)

@@ -1,21 +1,21 @@
 """Adds to counters through all nodes at once, with the retry policy that gRPC clients usually have.
 
-Usage: retries.py SECONDS KEYSPACE HOST:PORT [HOST:PORT ...]. Prints, for each counter, how many additions were
-acknowledged and how many have an unknown outcome, and every other failure.
+Usage: retries.py STOP_FILE KEYSPACE HOST:PORT [HOST:PORT ...]. Runs until STOP_FILE exists. Prints, for each counter,
+how many additions were acknowledged and how many have an unknown outcome, and every other failure.
 """
 
 import json
 import sys
 import threading
-import time
 import uuid
+from pathlib import Path
 
 import grpc
 from mks.v1 import kv_pb2, kv_pb2_grpc
 
 COUNTERS = 3
 WORKERS = 9
-DEADLINE_SECONDS = 20
+DEADLINE_SECONDS = 60
 POLICY = {
     "loadBalancingConfig": [{"round_robin": {}}],
     "methodConfig": [
@@ -33,7 +33,7 @@ POLICY = {
 }
 
 
-def main(seconds, keyspace, addresses):
+def main(stop_file, keyspace, addresses):
     options = [
         ("grpc.service_config", json.dumps(POLICY)),
         ("grpc.default_authority", "mks"),
@@ -42,13 +42,13 @@ def main(seconds, keyspace, addresses):
     ]
     channel = grpc.insecure_channel("ipv4:" + ",".join(addresses), options=options)
     kv = kv_pb2_grpc.KvStub(channel)
-    end, lock = time.monotonic() + seconds, threading.Lock()
+    lock = threading.Lock()
     acked, unknown, failures = [0] * COUNTERS, [0] * COUNTERS, []
 
     def work(worker):
         counter = worker % COUNTERS
         key = kv_pb2.Key(keyspace=keyspace, partition_key=b"counter %d" % counter)
-        while time.monotonic() < end:
+        while stop_file.parent.exists() and not stop_file.exists():
             write = kv_pb2.WriteOptions(request_id=uuid.uuid4().bytes)
             request = kv_pb2.ApplyRequest(key=key, operation=b"add 1", options=write)
             try:
@@ -68,4 +68,4 @@ def main(seconds, keyspace, addresses):
     print(json.dumps({"acked": acked, "unknown": unknown, "failures": failures}))
 
 
-main(float(sys.argv[1]), sys.argv[2], sys.argv[3:])
+main(Path(sys.argv[1]), sys.argv[2], sys.argv[3:])

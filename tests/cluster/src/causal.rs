@@ -9,16 +9,16 @@
 
 use crate::client::texts;
 use crate::cluster::Cluster;
+use crate::progress::{Failure, Progress, RequestEnd};
 use bytes::Bytes;
 use mks_client::{Client, Error, get_request, key, put_request};
 use mks_proto::v1::{DeleteRequest, GetRequest, PutRequest, ReadOptions, WriteOptions};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tokio::task::JoinHandle;
 
-const DEADLINE_MS: u64 = 1_000;
 /// Limit on the requests of one worker.
 const OPERATIONS_MAX: usize = 100_000;
 /// A worker that has seen this number of siblings stops writing without a context, because a key may have only 64.
@@ -57,8 +57,7 @@ pub struct CausalKeyHistory {
 #[derive(Clone, Debug, Default)]
 pub struct CausalHistory {
     pub by_key: BTreeMap<String, CausalKeyHistory>,
-    /// The start time, the index of the client, and the error of every failed request.
-    pub failures: Vec<(Instant, usize, String)>,
+    pub failures: Vec<Failure>,
 }
 
 /// The siblings that one owner stores, by key. Absent keys have no entry.
@@ -165,13 +164,6 @@ impl CausalHistory {
         Ok(())
     }
 
-    /// The number of acknowledged writes that began between `from` and `to`.
-    #[must_use]
-    pub fn acknowledged_between(&self, from: Instant, to: Instant) -> usize {
-        let writes = self.by_key.values().flat_map(|operations| &operations.writes);
-        writes.filter(|write| write.acknowledged && (from..to).contains(&write.begun)).count()
-    }
-
     fn merge(&mut self, other: Self) {
         for (name, operations) in other.by_key {
             let own = self.by_key.entry(name).or_default();
@@ -213,7 +205,7 @@ async fn siblings(
 ) -> Result<Siblings, Error> {
     let mut held = Siblings::new();
     for name in names {
-        let options = ReadOptions { r: Some(1), deadline_ms: Some(5_000), ..ReadOptions::default() };
+        let options = ReadOptions { r: Some(1), ..ReadOptions::default() };
         let request = GetRequest { options: Some(options), ..get_request(key(keyspace, name.clone())) };
         let shown = texts(client.get_siblings(request).await?.versions);
         if !shown.is_empty() {
@@ -227,31 +219,39 @@ async fn siblings(
 /// last context of the key, which may be stale, or sometimes no context.
 #[derive(Debug)]
 pub struct CausalWorkload {
-    stop: Arc<AtomicBool>,
+    progress: Arc<Progress>,
     workers: Vec<JoinHandle<CausalHistory>>,
+}
+
+impl Deref for CausalWorkload {
+    type Target = Progress;
+
+    fn deref(&self) -> &Progress {
+        &self.progress
+    }
 }
 
 impl CausalWorkload {
     /// Starts `workers` for each client, on `keys` keys. Needs a multi-threaded runtime.
     #[must_use]
     pub fn start(clients: &[Client], keyspace: &str, workers: usize, keys: u64) -> Self {
-        let stop = Arc::new(AtomicBool::new(false));
-        let count = Arc::new(AtomicU64::new(0));
+        let count = workers * clients.len();
+        let progress = Arc::new(Progress::new(count));
         let spawn = |number: usize| {
             let at = number % clients.len();
             let worker = Worker {
                 client: clients[at].clone(),
                 at,
                 keyspace: keyspace.to_owned(),
-                number: number as u64,
-                count: Arc::clone(&count),
+                number,
+                puts: 0,
                 known: BTreeMap::new(),
                 history: CausalHistory::default(),
             };
-            tokio::spawn(worker.work(keys, Arc::clone(&stop)))
+            tokio::spawn(worker.work(keys, Arc::clone(&progress)))
         };
-        let workers = (0..workers * clients.len()).map(spawn).collect();
-        Self { stop, workers }
+        let workers = (0..count).map(spawn).collect();
+        Self { progress, workers }
     }
 
     /// Waits for the requests in flight, and merges the histories of all workers.
@@ -259,7 +259,7 @@ impl CausalWorkload {
     /// # Panics
     /// If a worker panicked.
     pub async fn stop(self) -> CausalHistory {
-        self.stop.store(true, Ordering::Relaxed);
+        self.progress.stop();
         let mut history = CausalHistory::default();
         for worker in self.workers {
             history.merge(worker.await.expect("a worker does not panic"));
@@ -279,19 +279,17 @@ struct Worker {
     client: Client,
     at: usize,
     keyspace: String,
-    number: u64,
-    count: Arc<AtomicU64>,
+    number: usize,
+    /// The number of puts so far, which makes each value unique.
+    puts: u64,
     known: BTreeMap<String, Known>,
     history: CausalHistory,
 }
 
 impl Worker {
-    async fn work(mut self, keys: u64, stop: Arc<AtomicBool>) -> CausalHistory {
-        let mut rng = self.number.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
-        for _ in 0..OPERATIONS_MAX {
-            if stop.load(Ordering::Relaxed) {
-                break;
-            }
+    async fn work(mut self, keys: u64, progress: Arc<Progress>) -> CausalHistory {
+        let mut rng = (self.number as u64 + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        for _ in (0..OPERATIONS_MAX).take_while(|_| !progress.is_stopped()) {
             rng ^= rng << 13;
             rng ^= rng >> 7;
             rng ^= rng << 17;
@@ -305,31 +303,32 @@ impl Worker {
                 12..14 if known.seen.len() < SIBLINGS_ENOUGH => self.write(name, Known::default(), true, begun).await,
                 _ => self.write(name, known, true, begun).await,
             };
-            if let Err(failure) = done {
-                self.history.failures.push((begun, self.at, format!("{failure:?}")));
-                // Keeps the loop from spinning when requests fail immediately.
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
+            let end = done.unwrap_or_else(|error| {
+                let failure = Failure { begun, ended: Instant::now(), client: self.at, error: format!("{error:?}") };
+                self.history.failures.push(failure);
+                RequestEnd::Failed
+            });
+            progress.request_ended(self.number, end).await;
         }
         self.history
     }
 
-    async fn read(&mut self, name: String, begun: Instant) -> Result<(), Error> {
-        let options = ReadOptions { deadline_ms: Some(DEADLINE_MS), ..ReadOptions::default() };
-        let request = GetRequest { options: Some(options), ..get_request(key(&self.keyspace, name.clone())) };
+    async fn read(&mut self, name: String, begun: Instant) -> Result<RequestEnd, Error> {
+        let request = get_request(key(&self.keyspace, name.clone()));
         let mks_client::Siblings { versions, context } = self.client.get_siblings(request).await?;
         let shown = texts(versions);
         self.known.insert(name.clone(), Known { seen: shown.iter().cloned().collect(), context });
         let read = CausalRead { begun, ended: Instant::now(), shown };
         self.history.by_key.entry(name).or_default().reads.push(read);
-        Ok(())
+        Ok(RequestEnd::Read)
     }
 
     /// Puts a new value, or deletes the key, with the context in `known`.
-    async fn write(&mut self, name: String, known: Known, puts: bool, begun: Instant) -> Result<(), Error> {
-        let value = puts.then(|| format!("{}-{}", self.number, self.count.fetch_add(1, Ordering::Relaxed)));
+    async fn write(&mut self, name: String, known: Known, puts: bool, begun: Instant) -> Result<RequestEnd, Error> {
+        self.puts += u64::from(puts);
+        let value = puts.then(|| format!("{}-{}", self.number, self.puts));
         let Known { mut seen, context } = known;
-        let options = WriteOptions { deadline_ms: Some(DEADLINE_MS), context, ..WriteOptions::default() };
+        let options = WriteOptions { context, ..WriteOptions::default() };
         let key = key(&self.keyspace, name.clone());
         let done = match value.clone() {
             Some(value) => self.client.put(PutRequest { options: Some(options), ..put_request(key, value) }).await,
@@ -341,13 +340,14 @@ impl Worker {
         let context = done?.context;
         seen.extend(value);
         self.known.insert(name, Known { seen, context });
-        Ok(())
+        Ok(RequestEnd::Written)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     /// The instant `second` seconds after a fixed origin.
     fn at(second: u64) -> Instant {

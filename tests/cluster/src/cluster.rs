@@ -7,12 +7,11 @@ use std::fmt::Write as _;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Limit on clusters that run at the same time. Clusters are mostly idle, so two cores are enough for this number.
-const CLUSTERS_AT_ONCE_MAX: u32 = 3;
+/// Test clusters have 16 partitions. With 256, an idle cluster needs twice the CPU time, and scans are much slower.
+const PARTITION_BITS: u8 = 4;
 /// The second address byte of the networks of [`Cluster::at`]. [`free_network`] uses smaller values.
 const KNOWN_NETWORKS: u8 = 251;
 
@@ -29,13 +28,23 @@ pub struct NodeSetup {
     pub adapter: String,
     /// The setting `node.cores`. Zero leaves it out.
     pub cores: u32,
+    /// The setting `cluster.partition_bits`. `None` leaves it out, which means 256 partitions.
+    pub partition_bits: Option<u8>,
     /// More TOML, for sections that the harness does not write itself.
     pub more: String,
 }
 
 impl Default for NodeSetup {
     fn default() -> Self {
-        Self { bootstrap: false, seeds: Vec::new(), expect: 1, adapter: "fjall".into(), cores: 0, more: String::new() }
+        Self {
+            bootstrap: false,
+            seeds: Vec::new(),
+            expect: 1,
+            adapter: "fjall".into(),
+            cores: 0,
+            partition_bits: Some(PARTITION_BITS),
+            more: String::new(),
+        }
     }
 }
 
@@ -59,6 +68,12 @@ impl NodeSetup {
         self
     }
 
+    /// Leaves the number of partitions to the node's default.
+    #[must_use]
+    pub fn with_default_partitions(self) -> Self {
+        Self { partition_bits: None, ..self }
+    }
+
     /// Appends TOML to the config.
     #[must_use]
     pub fn with(mut self, toml: &str) -> Self {
@@ -70,7 +85,7 @@ impl NodeSetup {
 /// Nodes that share a cluster key. Dropping the cluster kills the nodes, and prints their logs if the test failed.
 #[derive(Debug)]
 pub struct Cluster {
-    // Fields drop in this order: the processes end before their files are removed and before the permit is released.
+    // Fields drop in this order: the processes end before their files are removed.
     nodes: Vec<Node>,
     directory: TempDir,
     hosts: Option<Hosts>,
@@ -78,15 +93,13 @@ pub struct Cluster {
     network: [u8; 3],
     /// A bound port that locks a fixed network ([`Cluster::at`]) against other test runs.
     _network_lock: Option<TcpListener>,
-    _permit: Permit,
 }
 
 impl Cluster {
     /// A cluster without nodes.
     #[must_use]
     pub fn empty() -> Self {
-        let permit = Permit::acquire();
-        Self::on(free_network(), None, permit)
+        Self::on(free_network(), None)
     }
 
     /// A cluster without nodes on the fixed network `place`, for data directories that store their addresses. Waits
@@ -96,7 +109,6 @@ impl Cluster {
     /// If the network is in use for longer than [`WAIT_MAX`].
     #[must_use]
     pub fn at(place: u8) -> Self {
-        let permit = Permit::acquire();
         let (network, begin) = ([127, KNOWN_NETWORKS, place], Instant::now());
         let listener = loop {
             match TcpListener::bind((Ipv4Addr::new(127, KNOWN_NETWORKS, place, 254), 7401)) {
@@ -105,7 +117,7 @@ impl Cluster {
             }
             std::thread::sleep(Duration::from_millis(100));
         };
-        let mut cluster = Self::on(network, None, permit);
+        let mut cluster = Self::on(network, None);
         cluster._network_lock = Some(listener);
         cluster
     }
@@ -123,14 +135,13 @@ impl Cluster {
     /// # Errors
     /// If this machine can't create network namespaces.
     pub fn empty_on_hosts(count: u8) -> Result<Self, String> {
-        let permit = Permit::acquire();
         let hosts = Hosts::make(count)?;
-        Ok(Self::on(hosts.network(), Some(hosts), permit))
+        Ok(Self::on(hosts.network(), Some(hosts)))
     }
 
-    fn on(network: [u8; 3], hosts: Option<Hosts>, permit: Permit) -> Self {
+    fn on(network: [u8; 3], hosts: Option<Hosts>) -> Self {
         let directory = TempDir::with_prefix("mks-test-").expect("there is a writable temporary directory");
-        let cluster = Self { nodes: Vec::new(), directory, hosts, network, _network_lock: None, _permit: permit };
+        let cluster = Self { nodes: Vec::new(), directory, hosts, network, _network_lock: None };
         let key: String =
             (0..32_u8).map(|byte| format!("{:02x}", byte.wrapping_mul(37) ^ cluster.network[2])).collect();
         std::fs::write(cluster.key_path(), key).expect("the test's directory is writable");
@@ -144,14 +155,47 @@ impl Cluster {
         Self::with(&vec!["fjall"; count as usize])
     }
 
-    /// Waits until another node sees the restarted node `id` alive and linked, as an operator does in a rolling
-    /// restart.
+    /// Waits until the restarted node `id` and all other members see each other alive and linked, as an operator does
+    /// in a rolling restart.
     ///
     /// # Panics
     /// If that takes longer than [`WAIT_MAX`].
     pub async fn wait_back(&self, id: u64) {
-        self.wait_linked(1 + id % 3).await;
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        self.wait_linked(id).await;
+        for member in self.node(id).client().members().await.expect("a running node lists the members") {
+            self.wait_linked(member.node).await;
+        }
+    }
+
+    /// Waits until all ready nodes have the latest epoch, and so know all keyspaces. A change is confirmed before
+    /// other nodes have applied it.
+    ///
+    /// # Panics
+    /// If that takes longer than [`WAIT_MAX`].
+    pub async fn wait_same_epoch(&self) {
+        let epoch_of = async |node: &Node| node.client().status().await.expect("a ready node has a status").epoch;
+        let ready: Vec<&Node> = self.nodes.iter().filter(|node| node.is_ready()).collect();
+        let mut latest = 0;
+        for node in &ready {
+            latest = latest.max(epoch_of(node).await);
+        }
+        for node in ready {
+            self.eventually("the node has the latest epoch", async |_| epoch_of(node).await >= latest).await;
+        }
+    }
+
+    /// Waits until each of the nodes `observers` reports the node `id` as down.
+    ///
+    /// # Panics
+    /// If that takes longer than [`WAIT_MAX`].
+    pub async fn wait_down(&self, id: u64, observers: &[u64]) {
+        for &observer in observers {
+            self.eventually(&format!("node {observer} reports node {id} as down"), async |cluster| {
+                let members = cluster.node(observer).client().members().await;
+                members.is_ok_and(|members| members.iter().any(|member| member.node == id && !member.alive))
+            })
+            .await;
+        }
     }
 
     /// Waits until the node `id` sees every other member as alive, and has a connection to it.
@@ -172,6 +216,12 @@ impl Cluster {
         Self::empty().formed(count, |_, setup| setup.with(config))
     }
 
+    /// As [`Cluster::configured`], with 256 partitions. It is for tests of placement and scale, and for measurements.
+    #[must_use]
+    pub fn with_default_partitions(count: u32, config: &str) -> Self {
+        Self::empty().formed(count, |_, setup| setup.with(config).with_default_partitions())
+    }
+
     /// As [`Cluster::of`], with a storage adapter for each node.
     #[must_use]
     pub fn with(adapters: &[&str]) -> Self {
@@ -187,7 +237,8 @@ impl Cluster {
     }
 
     /// Starts the nodes 1 to `count`, and waits until they are ready. `setup` can change the settings of each node.
-    fn formed(mut self, count: u32, setup: impl Fn(u64, NodeSetup) -> NodeSetup) -> Self {
+    #[must_use]
+    pub fn formed(mut self, count: u32, setup: impl Fn(u64, NodeSetup) -> NodeSetup) -> Self {
         for id in 1..=u64::from(count) {
             let usual = if id == 1 { NodeSetup::founder(count) } else { NodeSetup::joiner(&[1]) };
             self.add(id, &setup(id, usual)).start();
@@ -243,10 +294,11 @@ impl Cluster {
         let is_list = setup.adapter.starts_with('[');
         let adapter = if is_list { setup.adapter.clone() } else { format!("{:?}", setup.adapter) };
         let cores = if setup.cores > 0 { format!("cores = {}\n", setup.cores) } else { String::new() };
+        let partitions = setup.partition_bits.map(|bits| format!("partition_bits = {bits}\n")).unwrap_or_default();
         format!(
             "[node]\nid = {}\ndata_dir = {:?}\n{cores}\
              [listen]\nclient = \"{}\"\npeer = \"{}\"\nhttp = \"{}\"\n\
-             [cluster]\nkey_file = {:?}\nbootstrap = {}\njoin = [{}]\nexpect = {}\n\
+             [cluster]\nkey_file = {:?}\nbootstrap = {}\njoin = [{}]\nexpect = {}\n{partitions}\
              [storage]\nadapter = {}\n{}",
             node.id(),
             node.data_dir(),
@@ -355,34 +407,5 @@ fn free_network() -> [u8; 3] {
         if TcpListener::bind(probe).is_ok() {
             return network;
         }
-    }
-}
-
-/// A semaphore permit to run one cluster. There are [`CLUSTERS_AT_ONCE_MAX`] permits.
-#[derive(Debug)]
-struct Permit(());
-
-static RUNNING: Mutex<u32> = Mutex::new(0);
-static FREED: Condvar = Condvar::new();
-
-fn lock() -> MutexGuard<'static, u32> {
-    RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-impl Permit {
-    fn acquire() -> Self {
-        let mut running = lock();
-        while *running >= CLUSTERS_AT_ONCE_MAX {
-            running = FREED.wait(running).unwrap_or_else(PoisonError::into_inner);
-        }
-        *running += 1;
-        Self(())
-    }
-}
-
-impl Drop for Permit {
-    fn drop(&mut self) {
-        *lock() -= 1;
-        FREED.notify_one();
     }
 }

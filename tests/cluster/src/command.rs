@@ -7,10 +7,10 @@ use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 /// Seconds until a hanging program is killed. coreutils' `timeout` then exits with 124.
-const COMMAND_SECONDS: &str = "60";
+const COMMAND_SECONDS: &str = "180";
 /// The time limit for slow commands. Installing packages downloads some megabytes, and the first build of a plugin
 /// compiles a standard library.
-pub(crate) const INSTALL_SECONDS: &str = "600";
+pub(crate) const INSTALL_SECONDS: &str = "1200";
 
 /// The exit status and the output of a finished program.
 #[derive(Clone, Debug)]
@@ -107,7 +107,7 @@ pub fn run_slow(program: impl AsRef<OsStr>, arguments: &[&str]) -> Output {
 /// Sends an HTTP request with curl. The arguments are passed to curl.
 #[must_use]
 pub fn curl(arguments: &[&str]) -> Output {
-    let common = ["--silent", "--show-error", "--max-time", "20", "--write-out", "\n%{http_code}"];
+    let common = ["--silent", "--show-error", "--max-time", "60", "--write-out", "\n%{http_code}"];
     let mut output = run("curl", &[&common, arguments].concat(), b"");
     let end = output.stdout.iter().rposition(|&byte| byte == b'\n').unwrap_or(0);
     let status = String::from_utf8_lossy(&output.stdout[end..]).trim().parse();

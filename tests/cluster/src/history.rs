@@ -5,16 +5,15 @@
 
 use crate::client::text_and_timestamp;
 use crate::cluster::Cluster;
-use crate::load::wait_for;
-use mks_client::{Client, Error, get_request, key, put_request};
-use mks_proto::v1::{DeleteRequest, GetRequest, PutRequest, ReadOptions, WriteOptions};
+use crate::progress::{Failure, Progress, RequestEnd};
+use mks_client::{Client, Error, delete_request, get_request, key, put_request};
+use mks_proto::v1::{GetRequest, ReadOptions};
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tokio::task::JoinHandle;
 
-const DEADLINE_MS: u64 = 1_000;
 /// Limit on the requests of one worker.
 const OPERATIONS_MAX: usize = 100_000;
 
@@ -49,8 +48,7 @@ pub struct KeyHistory {
 #[derive(Clone, Debug, Default)]
 pub struct History {
     pub by_key: BTreeMap<String, KeyHistory>,
-    /// The start time, the index of the client, and the error of every failed request.
-    pub failures: Vec<(Instant, usize, String)>,
+    pub failures: Vec<Failure>,
 }
 
 impl KeyHistory {
@@ -158,13 +156,6 @@ impl History {
         self.by_key.values().flat_map(|operations| &operations.writes).filter(|write| write.timestamp.is_some()).count()
     }
 
-    /// The number of acknowledged writes that began between `from` and `to`.
-    #[must_use]
-    pub fn acknowledged_between(&self, from: Instant, to: Instant) -> usize {
-        let writes = self.by_key.values().flat_map(|operations| &operations.writes);
-        writes.filter(|write| write.timestamp.is_some() && (from..to).contains(&write.begun)).count()
-    }
-
     fn merge(&mut self, other: Self) {
         for (name, operations) in other.by_key {
             let own = self.by_key.entry(name).or_default();
@@ -207,7 +198,7 @@ pub type Holdings = BTreeMap<String, (String, u64)>;
 async fn holdings(client: &Client, names: impl IntoIterator<Item = &String>) -> Result<Holdings, Error> {
     let mut held = Holdings::new();
     for name in names {
-        let options = ReadOptions { r: Some(1), deadline_ms: Some(5_000), ..ReadOptions::default() };
+        let options = ReadOptions { r: Some(1), ..ReadOptions::default() };
         let request = GetRequest { options: Some(options), ..get_request(key("", name.clone())) };
         if let Some(found) = client.get(request).await.map(text_and_timestamp)? {
             held.insert(name.clone(), found);
@@ -216,35 +207,34 @@ async fn holdings(client: &Client, names: impl IntoIterator<Item = &String>) -> 
     Ok(held)
 }
 
-/// Workers that concurrently put, delete and get the same few keys, through all nodes.
+/// Workers that concurrently put, delete and get the same few keys, through all nodes. Requests have the deadline of
+/// their client.
 #[derive(Debug)]
 pub struct LwwWorkload {
-    stop: Arc<AtomicBool>,
-    acknowledged: Arc<AtomicU64>,
+    progress: Arc<Progress>,
     workers: Vec<JoinHandle<History>>,
+}
+
+impl Deref for LwwWorkload {
+    type Target = Progress;
+
+    fn deref(&self) -> &Progress {
+        &self.progress
+    }
 }
 
 impl LwwWorkload {
     /// Starts `workers` for each client, on `keys` keys. Needs a multi-threaded runtime.
     #[must_use]
     pub fn start(clients: &[Client], workers: usize, keys: u64) -> Self {
-        let stop = Arc::new(AtomicBool::new(false));
-        let (count, acknowledged) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+        let count = workers * clients.len();
+        let progress = Arc::new(Progress::new(count));
         let spawn = |worker: usize| {
             let at = worker % clients.len();
-            let counts = (Arc::clone(&count), Arc::clone(&acknowledged));
-            tokio::spawn(work(clients[at].clone(), at, worker as u64, keys, counts, Arc::clone(&stop)))
+            tokio::spawn(work(clients[at].clone(), at, worker, keys, Arc::clone(&progress)))
         };
-        let workers = (0..workers * clients.len()).map(spawn).collect();
-        Self { stop, acknowledged, workers }
-    }
-
-    /// Waits until `further` more writes are acknowledged.
-    ///
-    /// # Panics
-    /// If that takes longer than [`WAIT_MAX`](crate::WAIT_MAX).
-    pub async fn writes(&self, further: u64) {
-        wait_for(&self.acknowledged, further).await;
+        let workers = (0..count).map(spawn).collect();
+        Self { progress, workers }
     }
 
     /// Waits for the requests in flight, and merges the histories of all workers.
@@ -252,7 +242,7 @@ impl LwwWorkload {
     /// # Panics
     /// If a worker panicked.
     pub async fn stop(self) -> History {
-        self.stop.store(true, Ordering::Relaxed);
+        self.progress.stop();
         let mut history = History::default();
         for worker in self.workers {
             history.merge(worker.await.expect("a worker does not panic"));
@@ -261,60 +251,43 @@ impl LwwWorkload {
     }
 }
 
-async fn work(
-    client: Client,
-    at: usize,
-    worker: u64,
-    keys: u64,
-    (count, acknowledged): (Arc<AtomicU64>, Arc<AtomicU64>),
-    stop: Arc<AtomicBool>,
-) -> History {
+async fn work(client: Client, at: usize, worker: usize, keys: u64, progress: Arc<Progress>) -> History {
     let mut history = History::default();
-    let mut rng = worker.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
-    for _ in 0..OPERATIONS_MAX {
-        if stop.load(Ordering::Relaxed) {
-            break;
-        }
+    let mut rng = (worker as u64 + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+    for number in (0..OPERATIONS_MAX).take_while(|_| !progress.is_stopped()) {
         rng ^= rng << 13;
         rng ^= rng >> 7;
         rng ^= rng << 17;
         let name = format!("contested-{}", (rng >> 32) % keys);
         let operations = history.by_key.entry(name.clone()).or_default();
         let begun = Instant::now();
-        let failure = if rng % 10 < 4 {
-            let request = get_request(key("", name));
-            let options = ReadOptions { deadline_ms: Some(DEADLINE_MS), ..ReadOptions::default() };
-            match client.get(GetRequest { options: Some(options), ..request }).await.map(text_and_timestamp) {
-                Ok(found) => {
-                    operations.reads.push(Read { begun, ended: Instant::now(), found });
-                    None
-                }
-                Err(failure) => Some(failure),
-            }
+        let result = if rng % 10 < 4 {
+            client.get(get_request(key("", name))).await.map(|found| {
+                operations.reads.push(Read { begun, ended: Instant::now(), found: text_and_timestamp(found) });
+                RequestEnd::Read
+            })
         } else {
-            let value = (rng % 10 > 5).then(|| format!("{worker}-{}", count.fetch_add(1, Ordering::Relaxed)));
+            let value = (rng % 10 > 5).then(|| format!("{worker}-{number}"));
             let written = write(&client, &name, value.clone()).await;
             let timestamp = written.as_ref().ok().copied();
-            acknowledged.fetch_add(u64::from(timestamp.is_some()), Ordering::Relaxed);
             operations.writes.push(Write { begun, ended: Instant::now(), value, timestamp });
-            written.err()
+            written.map(|_| RequestEnd::Written)
         };
-        if let Some(failure) = failure {
-            history.failures.push((begun, at, format!("{failure:?}")));
-            // Keeps the loop from spinning when requests fail immediately.
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        let end = result.unwrap_or_else(|error| {
+            history.failures.push(Failure { begun, ended: Instant::now(), client: at, error: format!("{error:?}") });
+            RequestEnd::Failed
+        });
+        progress.request_ended(worker, end).await;
     }
     history
 }
 
 /// Puts `value`, or deletes the key if it is `None`. Returns the timestamp.
 async fn write(client: &Client, name: &str, value: Option<String>) -> Result<u64, Error> {
-    let options = WriteOptions { deadline_ms: Some(DEADLINE_MS), ..WriteOptions::default() };
     let key = key("", name.to_owned());
     let written = match value {
-        Some(value) => client.put(PutRequest { options: Some(options), ..put_request(key, value) }).await?,
-        None => client.delete(DeleteRequest { key: Some(key), options: Some(options) }).await?,
+        Some(value) => client.put(put_request(key, value)).await?,
+        None => client.delete(delete_request(key)).await?,
     };
     Ok(written.written)
 }
@@ -322,6 +295,7 @@ async fn write(client: &Client, name: &str, value: Option<String>) -> Result<u64
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     /// The instant `second` seconds after a fixed origin.
     fn at(second: u64) -> Instant {

@@ -17,6 +17,7 @@ mod hosts;
 mod load;
 mod native_code;
 mod node;
+mod progress;
 mod python;
 mod text;
 
@@ -27,6 +28,7 @@ pub use command::{Output, curl, mks, mks_at, mks_json, mks_repair, mks_slow, run
 pub use history::{History, Holdings, KeyHistory, LwwWorkload, Read, Write};
 pub use hosts::Hosts;
 pub use load::{Load, Report};
-pub use node::{Node, WAIT_MAX, copy_directory, mks_binary};
+pub use node::{DEADLINE, Node, SHORT_DEADLINE, WAIT_MAX, copy_directory, mks_binary};
+pub use progress::{Failure, Progress};
 pub use python::{python_modules, python_venv};
 pub use text::{metric, metric_sum};

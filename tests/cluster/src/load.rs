@@ -1,18 +1,21 @@
 //! A background load of puts and gets that records which writes were acknowledged.
 
 use crate::client::{TextClient as _, text};
-use crate::node::WAIT_MAX;
+use crate::progress::{Failure, Progress, RequestEnd};
 use mks_client::{Client, Error, get_request, key, put_request};
 use mks_proto::v1::Durability;
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::task::{JoinHandle, JoinSet};
 
 /// Limit on the keys that one worker writes.
 const KEYS_PER_WORKER_MAX: usize = 50_000;
-const DEADLINE_MS: u64 = 3_000;
+/// A load runs until this number of puts is acknowledged at least, so that its report shows something.
+const PUTS_MIN: u64 = 60;
+/// The pause before a retry on the next node.
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// Attempts per request of a worker with failover.
 const TRIES: usize = 10;
 /// Concurrent reads when the acknowledged puts are verified.
@@ -23,38 +26,26 @@ const READS_AT_ONCE: usize = 16;
 pub struct Report {
     /// The key and value of every acknowledged put.
     pub acknowledged: BTreeMap<String, String>,
-    /// The start time and the error of every failed request.
-    pub failures: Vec<(Instant, String)>,
-    /// The latency of every successful request.
-    pub times: Vec<Duration>,
+    pub failures: Vec<Failure>,
 }
 
 impl Report {
-    /// Failures of requests that began after `moment`.
-    #[must_use]
-    pub fn failures_since(&self, moment: Instant) -> Vec<&str> {
-        let late = self.failures.iter().filter(|(begun, _)| *begun >= moment);
-        late.map(|(_, why)| why.as_str()).collect()
-    }
-
-    /// The 99th percentile latency of the successful requests.
-    #[must_use]
-    pub fn p99(&self) -> Duration {
-        let mut times = self.times.clone();
-        times.sort_unstable();
-        times.get(times.len() * 99 / 100).copied().unwrap_or_default()
-    }
-
     /// Asserts that no request failed, and that `client` reads every acknowledged put.
     ///
     /// # Panics
-    /// If a request failed, a put is lost, or there were too few requests to be meaningful.
+    /// If a request failed, or a put is lost.
     pub async fn assert_unaffected(&self, client: &Client) {
-        let Self { acknowledged, failures, times } = self;
-        assert!(failures.is_empty(), "{} requests failed: {failures:#?}", failures.len());
-        assert!(times.len() > 100, "too few responses: {}", times.len());
+        assert!(self.failures.is_empty(), "{} requests failed: {:#?}", self.failures.len(), self.failures);
+        self.assert_kept(client).await;
+    }
+
+    /// Asserts that `client` reads every acknowledged put.
+    ///
+    /// # Panics
+    /// If a put is lost.
+    pub async fn assert_kept(&self, client: &Client) {
         let mut reads = JoinSet::new();
-        for (name, value) in acknowledged.clone() {
+        for (name, value) in self.acknowledged.clone() {
             if reads.len() >= READS_AT_ONCE {
                 reads.join_next().await.expect("reads are in flight").expect("the read succeeds");
             }
@@ -70,19 +61,30 @@ impl Report {
     }
 }
 
-/// Running workers. In a loop, each worker puts a new key and reads it back.
+/// Running workers. In a loop, each worker puts a new key and reads it back. Requests have the deadline of their
+/// client.
 #[derive(Debug)]
 pub struct Load {
-    stop: Arc<AtomicBool>,
-    acknowledged: Arc<AtomicU64>,
+    progress: Arc<Progress>,
     workers: Vec<JoinHandle<Report>>,
+}
+
+impl Deref for Load {
+    type Target = Progress;
+
+    fn deref(&self) -> &Progress {
+        &self.progress
+    }
 }
 
 impl Load {
     /// Starts `workers`, spread over `clients`. Needs a multi-threaded runtime, because the test itself blocks.
     #[must_use]
     pub fn start(clients: &[Client], workers: usize, durability: Durability) -> Self {
-        let retrier = |worker: usize| Retrier { clients: vec![clients[worker % clients.len()].clone()], tries: 1 };
+        let retrier = |worker: usize| {
+            let first = worker % clients.len();
+            Retrier { clients: vec![clients[first].clone()], first, tries: 1 }
+        };
         Self::of((0..workers).map(retrier), durability)
     }
 
@@ -91,41 +93,30 @@ impl Load {
     pub fn start_with_failover(clients: &[Client], workers: usize, durability: Durability) -> Self {
         let retrier = |worker: usize| {
             let first = worker % clients.len();
-            Retrier { clients: [&clients[first..], &clients[..first]].concat(), tries: TRIES }
+            Retrier { clients: [&clients[first..], &clients[..first]].concat(), first, tries: TRIES }
         };
         Self::of((0..workers).map(retrier), durability)
     }
 
-    fn of(retriers: impl Iterator<Item = Retrier>, durability: Durability) -> Self {
-        let stop = Arc::new(AtomicBool::new(false));
-        let acknowledged = Arc::new(AtomicU64::new(0));
-        let spawn = |(worker, retrier)| {
-            tokio::spawn(work(retrier, worker, durability, Arc::clone(&acknowledged), Arc::clone(&stop)))
-        };
+    fn of(retriers: impl ExactSizeIterator<Item = Retrier>, durability: Durability) -> Self {
+        let progress = Arc::new(Progress::new(retriers.len()));
+        let spawn = |(worker, retrier)| tokio::spawn(work(retrier, worker, durability, Arc::clone(&progress)));
         let workers = retriers.enumerate().map(spawn).collect();
-        Self { stop, acknowledged, workers }
+        Self { progress, workers }
     }
 
-    /// Waits until `further` more puts are acknowledged.
-    ///
-    /// # Panics
-    /// If that takes longer than [`WAIT_MAX`].
-    pub async fn writes(&self, further: u64) {
-        wait_for(&self.acknowledged, further).await;
-    }
-
-    /// Waits for the requests in flight, and merges the reports of all workers.
+    /// Waits until the load has some dozens of acknowledged puts, stops it, and merges the reports of all workers.
     ///
     /// # Panics
     /// If a worker read a value other than the one that it wrote.
     pub async fn stop(self) -> Report {
-        self.stop.store(true, Ordering::Relaxed);
+        self.progress.writes_in_all(PUTS_MIN).await;
+        self.progress.stop();
         let mut sum = Report::default();
         for worker in self.workers {
             let report = worker.await.expect("no worker read a wrong value");
             sum.acknowledged.extend(report.acknowledged);
             sum.failures.extend(report.failures);
-            sum.times.extend(report.times);
         }
         sum
     }
@@ -135,6 +126,8 @@ impl Load {
 #[derive(Debug)]
 struct Retrier {
     clients: Vec<Client>,
+    /// The index that the first of `clients` has among the clients of the load.
+    first: usize,
     /// Attempts per request.
     tries: usize,
 }
@@ -147,30 +140,21 @@ impl Retrier {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => last = Some(failure),
             }
-            pause().await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
         Err(last.expect("there is at least one attempt"))
     }
 }
 
-async fn work(
-    retrier: Retrier,
-    worker: usize,
-    durability: Durability,
-    acknowledged: Arc<AtomicU64>,
-    stop: Arc<AtomicBool>,
-) -> Report {
+async fn work(retrier: Retrier, worker: usize, durability: Durability, progress: Arc<Progress>) -> Report {
     let mut report = Report::default();
-    for number in 0..KEYS_PER_WORKER_MAX {
-        if stop.load(Ordering::Relaxed) {
-            break;
-        }
+    let failure = |begun, error| Failure { begun, ended: Instant::now(), client: retrier.first, error };
+    for number in (0..KEYS_PER_WORKER_MAX).take_while(|_| !progress.is_stopped()) {
         let name = format!("load-{worker}-{number}");
         let value = format!("value {number} of worker {worker}");
         let begun = Instant::now();
         let mut put = put_request(key("", name.clone()), value.clone());
         let options = put.options.get_or_insert_default();
-        options.deadline_ms = Some(DEADLINE_MS);
         options.set_durability(durability);
         // The request id lets the nodes deduplicate retries.
         options.request_id = format!("{:16}", format!("{worker}-{number}")).into();
@@ -178,14 +162,14 @@ async fn work(
             let put = put.clone();
             async move { client.put(put).await }
         };
-        if let Err(failure) = retrier.send(ask).await {
-            report.failures.push((begun, format!("put {name}: {failure:?}")));
+        if let Err(error) = retrier.send(ask).await {
+            report.failures.push(failure(begun, format!("put {name}: {error:?}")));
+            progress.request_ended(worker, RequestEnd::Failed).await;
             continue;
         }
-        report.times.push(begun.elapsed());
         report.acknowledged.insert(name.clone(), value.clone());
-        acknowledged.fetch_add(1, Ordering::Relaxed);
 
+        // The get follows without a pause, so that the slowest owner may still lack the value.
         let begun = Instant::now();
         let get = get_request(key("", name.clone()));
         let ask = |client: Client| {
@@ -193,26 +177,10 @@ async fn work(
             async move { client.get(get).await.map(text) }
         };
         match retrier.send(ask).await {
-            Ok(found) => {
-                assert_eq!(found.as_ref(), Some(&value), "a quorum read missed the acknowledged put of {name}");
-                report.times.push(begun.elapsed());
-            }
-            Err(failure) => report.failures.push((begun, format!("get {name}: {failure:?}"))),
+            Ok(found) => assert_eq!(found, Some(value), "a quorum read missed the acknowledged put of {name}"),
+            Err(error) => report.failures.push(failure(begun, format!("get {name}: {error:?}"))),
         }
+        progress.request_ended(worker, RequestEnd::Written).await;
     }
     report
-}
-
-/// Waits until a count of acknowledged writes has grown by `further`.
-pub(crate) async fn wait_for(acknowledged: &AtomicU64, further: u64) {
-    let (begun, enough) = (Instant::now(), acknowledged.load(Ordering::Relaxed) + further);
-    while acknowledged.load(Ordering::Relaxed) < enough {
-        assert!(begun.elapsed() < WAIT_MAX, "{further} writes were not acknowledged within {WAIT_MAX:?}");
-        pause().await;
-    }
-}
-
-/// Keeps a loop from spinning when requests fail immediately.
-async fn pause() {
-    tokio::time::sleep(Duration::from_millis(10)).await;
 }

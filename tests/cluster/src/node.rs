@@ -1,6 +1,5 @@
 //! Controls one `mks start` process: its files, its ports, and starting and stopping it.
 
-use crate::command::curl;
 use crate::native_code;
 use mks_client::Client;
 use std::fs::{File, OpenOptions};
@@ -10,12 +9,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-/// How long a test waits for a condition. Only a failing test or a busy machine takes this long.
-pub const WAIT_MAX: Duration = Duration::from_secs(60);
-/// The default deadline of requests.
-const DEADLINE: Duration = Duration::from_secs(5);
+/// How long a test waits for a condition. Only a failing test takes this long, even on a busy machine.
+pub const WAIT_MAX: Duration = Duration::from_secs(180);
+/// The deadline of requests that must succeed, and the default of [`Node::client`].
+pub const DEADLINE: Duration = Duration::from_secs(30);
+/// The deadline of requests that must or may fail. No test relies on a success within it.
+pub const SHORT_DEADLINE: Duration = Duration::from_secs(1);
 /// The polling interval.
-const POLL: Duration = Duration::from_millis(20);
+const POLL: Duration = Duration::from_millis(40);
 /// Lines of a node's log that a failed test shows.
 const LOG_LINES_SHOWN: usize = 40;
 
@@ -252,16 +253,17 @@ impl Node {
     /// Whether `/ready` returns 200.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        // Avoids curl: starting a process for each poll would take a whole core.
-        let probe = || -> io::Result<bool> {
-            let mut stream = TcpStream::connect_timeout(&self.http_address(), DEADLINE)?;
-            stream.set_read_timeout(Some(DEADLINE))?;
-            let request = format!("GET /ready HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", self.http_address());
-            stream.write_all(request.as_bytes())?;
-            let mut answer = Vec::new();
-            stream.read_to_end(&mut answer).map(|_| answer.starts_with(b"HTTP/1.1 200"))
-        };
-        probe().unwrap_or(false)
+        self.http_get("/ready").is_ok_and(|answer| answer.split(' ').nth(1) == Some("200"))
+    }
+
+    /// The whole response to a GET. Tests poll with it, and starting curl for each poll would take a whole core.
+    fn http_get(&self, path: &str) -> io::Result<String> {
+        let mut stream = TcpStream::connect_timeout(&self.http_address(), DEADLINE)?;
+        stream.set_read_timeout(Some(DEADLINE))?;
+        // In HTTP/1.0, the body has no chunks and ends with the connection.
+        stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {}\r\n\r\n", self.http_address()).as_bytes())?;
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).map(|_| answer)
     }
 
     /// Waits until the node serves clients.
@@ -291,7 +293,8 @@ impl Node {
     /// The body of `/metrics`.
     #[must_use]
     pub fn metrics(&self) -> String {
-        curl(&[&self.url("/metrics")]).text()
+        let answer = self.http_get("/metrics").unwrap_or_default();
+        answer.split_once("\r\n\r\n").map(|(_, body)| body.to_owned()).unwrap_or_default()
     }
 
     /// A gRPC client of this node, connected when it is first used.

@@ -14,14 +14,7 @@ use tempfile::TempDir;
 
 /// Starts a cluster with 2^`partition_bits` partitions. Few partitions keep a backup short.
 fn cluster(count: u32, partition_bits: u8, setup: impl Fn(NodeSetup) -> NodeSetup) -> Cluster {
-    let mut cluster = Cluster::empty();
-    for id in 1..=u64::from(count) {
-        let node = cluster.add(id, &setup(if id == 1 { NodeSetup::founder(count) } else { NodeSetup::joiner(&[1]) }));
-        node.set_wrapper(&["env", &format!("MKS_CLUSTER__PARTITION_BITS={partition_bits}")]);
-        node.start();
-    }
-    cluster.wait_ready();
-    cluster
+    Cluster::empty().formed(count, |_, usual| NodeSetup { partition_bits: Some(partition_bits), ..setup(usual) })
 }
 
 /// An operator's shell, in a directory that outlives clusters. `$REPO` has the options of the repository `repo`.
@@ -143,17 +136,5 @@ impl Drop for Running {
         // An error means that the process has already exited.
         drop(self.0.kill());
         drop(self.0.wait());
-    }
-}
-
-/// Waits until the running nodes have applied the same epoch, so that each knows all keyspaces.
-async fn same_epoch(cluster: &Cluster, ids: impl IntoIterator<Item = u64> + Clone) {
-    let mut highest = 0;
-    for id in ids.clone() {
-        highest = highest.max(cluster.node(id).client().status().await.unwrap().epoch);
-    }
-    for id in ids {
-        let has_it = async |cluster: &Cluster| cluster.node(id).client().status().await.unwrap().epoch >= highest;
-        cluster.eventually("the node has the latest epoch", has_it).await;
     }
 }

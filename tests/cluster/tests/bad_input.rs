@@ -5,7 +5,7 @@ use mks_client::{Client, Error, connect, get_request, key, kv_client, put_reques
 use mks_proto::v1::batch_result::Result as ItemResult;
 use mks_proto::v1::peer_client::PeerClient;
 use mks_proto::v1::{BatchItem, BatchRequest, BatchResponse, ControlRequest, Frame, GetRequest, PutRequest};
-use mks_tests_cluster::{Cluster, Node, TextClient as _, metric_sum};
+use mks_tests_cluster::{Cluster, Node, TextClient as _, WAIT_MAX, metric_sum};
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
@@ -111,7 +111,7 @@ async fn truncated_altered_and_replayed_datagrams_are_dropped_and_counted() {
     let place = cluster.node(3).peer_address();
     cluster.node_mut(3).kill();
     let socket = UdpSocket::bind(place).unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    socket.set_read_timeout(Some(WAIT_MAX)).unwrap();
     let mut captured = Vec::new();
     let mut buffer = [0; 65_536];
     while captured.len() < 5 {
@@ -119,29 +119,23 @@ async fn truncated_altered_and_replayed_datagrams_are_dropped_and_counted() {
         captured.push(buffer[..length].to_vec());
     }
 
-    let before = dropped(cluster.node(1)) + dropped(cluster.node(2));
-    let mut sent = 0.0;
+    let mut variants = Vec::new();
     for original in &captured {
         for cut in 0..original.len() {
             let mut changed = original.clone();
             changed[cut] ^= 1 << (cut % 8);
-            for target in [cluster.node(1).peer_address(), cluster.node(2).peer_address()] {
-                socket.send_to(&original[..cut], target).unwrap();
-                socket.send_to(&changed, target).unwrap();
-                socket.send_to(original, target).unwrap();
-                sent += 3.0;
-            }
-            // Pace the datagrams. Otherwise the kernel drops them before the node reads them.
-            if cut % 8 == 0 {
-                tokio::time::sleep(Duration::from_millis(2)).await;
-            }
+            variants.extend([original[..cut].to_vec(), changed, original.clone()]);
         }
     }
-    cluster
-        .eventually("most datagrams arrived and were dropped", async |cluster| {
-            dropped(cluster.node(1)) + dropped(cluster.node(2)) > before + sent / 2.0
-        })
-        .await;
+    // A socket's buffer holds one part, so the kernel drops no datagram.
+    for (part, id) in variants.chunks(120).flat_map(|part| [(part, 1), (part, 2)]) {
+        let before = dropped(cluster.node(id));
+        for datagram in part {
+            socket.send_to(datagram, cluster.node(id).peer_address()).unwrap();
+        }
+        let are_counted = async |cluster: &Cluster| dropped(cluster.node(id)) > before + part.len() as f64 / 2.0;
+        cluster.eventually("most datagrams arrived and were dropped", are_counted).await;
+    }
     drop(socket);
     cluster.node_mut(3).start();
     cluster.wait_ready();

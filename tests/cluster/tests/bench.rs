@@ -1,6 +1,6 @@
 //! `mks bench --against` with real servers of etcd and Redis.
 
-use mks_tests_cluster::{Cluster, mks_at, mks_binary, mks_slow, run, skipped};
+use mks_tests_cluster::{Cluster, WAIT_MAX, mks_at, mks_binary, mks_slow, run, skipped};
 use serde_json::Value;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -18,92 +18,6 @@ fn is_empty(directory: &Path) -> bool {
 }
 
 #[test]
-fn other_stores_get_the_same_load_and_are_cleaned_up() {
-    if !is_installed("other_stores_get_the_same_load_and_are_cleaned_up") {
-        return;
-    }
-    let cluster = Cluster::of(1);
-    let (address, scratch) = (cluster.addresses(), cluster.path("scratch"));
-    std::fs::create_dir(&scratch).unwrap();
-    let bench = |more: &[&str]| {
-        let common = ["--addr", &address, "bench", "--against", "redis,etcd", "--dir", scratch.to_str().unwrap()];
-        let output = mks_slow(&[&common[..], &LOAD, more].concat());
-        assert_eq!(output.status, 0, "{output:?}");
-        assert!(is_empty(&scratch));
-        output
-    };
-
-    let report: Value = serde_json::from_slice(&bench(&["--json", "--fill", "--probe"]).stdout).unwrap();
-    let others = report["against"].as_array().unwrap();
-    assert_eq!(Vec::from_iter(others.iter().map(|other| &other["store"])), ["etcd", "redis"]);
-    for other in others {
-        for measured in ["put", "get", "probe"] {
-            assert!(other[measured]["count"].as_u64().unwrap() > 0, "{other}");
-        }
-        assert_eq!(other["absent"], 0, "every key was filled: {other}");
-        assert!(other["server_cpu_us_per_op"].as_f64().unwrap() > 0.0, "{other}");
-        let servers = other["servers"].as_array().unwrap();
-        assert_eq!(servers.len(), 3);
-        assert!(servers.iter().all(|server| !Path::new(&format!("/proc/{}", server["pid"])).exists()), "{other}");
-    }
-
-    let text = bench(&["--reads", "1", "--durability", "os"]).text();
-    assert!(text.contains("etcd: a put is on 2 of 3 members, without fsync"), "{text}");
-    assert_eq!(text.matches("gets found no value").count(), 2, "only the other stores start empty: {text}");
-}
-
-#[test]
-fn conditional_puts_follow_the_revisions_of_both_stores() {
-    if !is_installed("conditional_puts_follow_the_revisions_of_both_stores") {
-        return;
-    }
-    let cluster = Cluster::of(1);
-    let address = cluster.addresses();
-    assert_eq!(mks_at(&address, &["keyspace", "create", "strong", "--linearizable"]).status, 0);
-    let bench = |more: &[&str]| {
-        let common = ["--addr", &address, "--json", "bench", "--conditional", "--warmup", "0s", "--duration", "1s"];
-        mks_slow(&[&common[..], more].concat())
-    };
-    let refused = bench(&[]);
-    assert!(refused.status == 2 && format!("{refused:?}").contains("needs a linearizable keyspace"), "{refused:?}");
-
-    // One operation at a time never conflicts. Four on one key do, and must learn the revision from the conflict.
-    for (client, concurrency) in [("unary", "1"), ("unary", "4"), ("session", "4"), ("ring", "4")] {
-        let against = if client == "unary" { &["--against", "etcd"][..] } else { &[] };
-        let load = ["--keyspace", "strong", "--keys", "1", "--client", client, "--concurrency", concurrency];
-        let output = bench(&[&load[..], against].concat());
-        assert_eq!(output.status, 0, "{output:?}");
-        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-        assert_eq!(report["linearizable"], true);
-        for store in [&report].into_iter().chain(report["against"].as_array().into_iter().flatten()) {
-            assert!(store["put"]["count"].as_u64().unwrap() > 1 && store["errors"] == serde_json::json!({}), "{store}");
-            assert_eq!(store["conflicts"] == 0, concurrency == "1", "{store}");
-        }
-    }
-}
-
-#[test]
-fn a_benchmark_that_is_stopped_stops_the_other_store() {
-    if !is_installed("a_benchmark_that_is_stopped_stops_the_other_store") {
-        return;
-    }
-    let cluster = Cluster::of(1);
-    let scratch = cluster.path("scratch");
-    std::fs::create_dir(&scratch).unwrap();
-    let mut bench = Command::new(mks_binary());
-    bench.args(["--addr", &cluster.addresses(), "bench", "--against", "redis"]).args(LOAD).arg("--dir").arg(&scratch);
-    let bench = bench.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    let begun = Instant::now();
-    while is_empty(&scratch) && begun.elapsed() < Duration::from_secs(60) {
-        std::thread::sleep(Duration::from_millis(10));
-    }
-    assert_eq!(run("kill", &["-TERM", &bench.id().to_string()], b"").status, 0);
-    let ended = bench.wait_with_output().unwrap();
-    assert!(String::from_utf8_lossy(&ended.stderr).contains("the servers of redis were stopped"), "{ended:?}");
-    assert!(!ended.status.success() && is_empty(&scratch));
-}
-
-#[test]
 fn a_missing_store_is_reported_before_the_benchmark_starts() {
     let binary = mks_binary();
     let output = run("env", &["PATH=/nowhere", binary.to_str().unwrap(), "bench", "--against", "etcd"], b"");
@@ -114,4 +28,102 @@ fn a_missing_store_is_reported_before_the_benchmark_starts() {
 fn engine_dir_is_refused_without_the_limits_flag() {
     let output = mks_slow(&["bench", "--engine-dir", "/tmp"]);
     assert!(output.status == 2 && output.stderr.contains("--limits"), "{output:?}");
+}
+
+/// These tests need requests within the seconds that a benchmark lasts.
+mod real_time {
+    use super::*;
+
+    #[test]
+    fn other_stores_get_the_same_load_and_are_cleaned_up() {
+        if !is_installed("other_stores_get_the_same_load_and_are_cleaned_up") {
+            return;
+        }
+        let cluster = Cluster::of(1);
+        let (address, scratch) = (cluster.addresses(), cluster.path("scratch"));
+        std::fs::create_dir(&scratch).unwrap();
+        let bench = |more: &[&str]| {
+            let common = ["--addr", &address, "bench", "--against", "redis,etcd", "--dir", scratch.to_str().unwrap()];
+            let output = mks_slow(&[&common[..], &LOAD, more].concat());
+            assert_eq!(output.status, 0, "{output:?}");
+            assert!(is_empty(&scratch));
+            output
+        };
+
+        let report: Value = serde_json::from_slice(&bench(&["--json", "--fill", "--probe"]).stdout).unwrap();
+        let others = report["against"].as_array().unwrap();
+        assert_eq!(Vec::from_iter(others.iter().map(|other| &other["store"])), ["etcd", "redis"]);
+        for other in others {
+            for measured in ["put", "get", "probe"] {
+                assert!(other[measured]["count"].as_u64().unwrap() > 0, "{other}");
+            }
+            assert_eq!(other["absent"], 0, "every key was filled: {other}");
+            assert!(other["server_cpu_us_per_op"].as_f64().unwrap() > 0.0, "{other}");
+            let servers = other["servers"].as_array().unwrap();
+            assert_eq!(servers.len(), 3);
+            assert!(servers.iter().all(|server| !Path::new(&format!("/proc/{}", server["pid"])).exists()), "{other}");
+        }
+
+        let text = bench(&["--reads", "1", "--durability", "os"]).text();
+        assert!(text.contains("etcd: a put is on 2 of 3 members, without fsync"), "{text}");
+        assert_eq!(text.matches("gets found no value").count(), 2, "only the other stores start empty: {text}");
+    }
+
+    #[test]
+    fn conditional_puts_follow_the_revisions_of_both_stores() {
+        if !is_installed("conditional_puts_follow_the_revisions_of_both_stores") {
+            return;
+        }
+        let cluster = Cluster::of(1);
+        let address = cluster.addresses();
+        assert_eq!(mks_at(&address, &["keyspace", "create", "strong", "--linearizable"]).status, 0);
+        let bench = |more: &[&str]| {
+            let common = ["--addr", &address, "--json", "bench", "--conditional", "--warmup", "0s", "--duration", "1s"];
+            mks_slow(&[&common[..], more].concat())
+        };
+        let refused = bench(&[]);
+        assert!(refused.status == 2 && format!("{refused:?}").contains("needs a linearizable keyspace"), "{refused:?}");
+
+        // One operation at a time never conflicts. Four on one key do, and must learn the revision from the conflict.
+        for (client, concurrency) in [("unary", "1"), ("unary", "4"), ("session", "4"), ("ring", "4")] {
+            let against = if client == "unary" { &["--against", "etcd"][..] } else { &[] };
+            let load = ["--keyspace", "strong", "--keys", "1", "--client", client, "--concurrency", concurrency];
+            let output = bench(&[&load[..], against].concat());
+            assert_eq!(output.status, 0, "{output:?}");
+            let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+            assert_eq!(report["linearizable"], true);
+            for store in [&report].into_iter().chain(report["against"].as_array().into_iter().flatten()) {
+                assert!(
+                    store["put"]["count"].as_u64().unwrap() > 1 && store["errors"] == serde_json::json!({}),
+                    "{store}"
+                );
+                assert_eq!(store["conflicts"] == 0, concurrency == "1", "{store}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_benchmark_that_is_stopped_stops_the_other_store() {
+        if !is_installed("a_benchmark_that_is_stopped_stops_the_other_store") {
+            return;
+        }
+        let cluster = Cluster::of(1);
+        let scratch = cluster.path("scratch");
+        std::fs::create_dir(&scratch).unwrap();
+        let mut bench = Command::new(mks_binary());
+        bench
+            .args(["--addr", &cluster.addresses(), "bench", "--against", "redis"])
+            .args(LOAD)
+            .arg("--dir")
+            .arg(&scratch);
+        let bench = bench.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+        let begun = Instant::now();
+        while is_empty(&scratch) && begun.elapsed() < WAIT_MAX {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        assert_eq!(run("kill", &["-TERM", &bench.id().to_string()], b"").status, 0);
+        let ended = bench.wait_with_output().unwrap();
+        assert!(String::from_utf8_lossy(&ended.stderr).contains("the servers of redis were stopped"), "{ended:?}");
+        assert!(!ended.status.success() && is_empty(&scratch));
+    }
 }

@@ -9,8 +9,8 @@ const NOT_FOUND: i32 = 3;
 const TIMEOUT: i32 = 4;
 const UNREACHABLE: i32 = 5;
 
-#[test]
-fn exit_codes_distinguish_the_outcomes() {
+#[tokio::test]
+async fn exit_codes_distinguish_the_outcomes() {
     let mut cluster = Cluster::of(3);
     let address = cluster.node(1).client_address().to_string();
     assert_eq!(mks_at(&address, &["put", "k", "v"]).status, 0);
@@ -25,9 +25,12 @@ fn exit_codes_distinguish_the_outcomes() {
     assert_eq!(mks_at(&address, &["put", "k", "v", "--w", "4"]).status, REFUSED);
 
     cluster.node_mut(3).kill();
-    let late = mks_at(&address, &["put", "k", "v", "--w", "3", "--deadline", "1s"]);
-    assert_eq!(late.status, TIMEOUT, "{late:?}");
-    assert!(late.stderr.contains("2 of 3 owners"), "the error counts the acknowledgements: {}", late.stderr);
+    let counts_acks = async |_: &Cluster| {
+        let late = mks_at(&address, &["put", "k", "v", "--w", "3", "--deadline", "1s"]);
+        assert_eq!(late.status, TIMEOUT, "{late:?}");
+        late.stderr.contains("2 of 3 owners")
+    };
+    cluster.eventually("both running owners answer in time, and the error counts them", counts_acks).await;
     let dead = cluster.node(3).client_address().to_string();
     let unreachable = mks_at(&dead, &["get", "k"]);
     assert_eq!(unreachable.status, UNREACHABLE, "{unreachable:?}");

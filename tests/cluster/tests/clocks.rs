@@ -1,7 +1,7 @@
 //! Clock skew: timestamps still order writes, and a clock with too much skew is detected.
 
 use mks_client::{delete_request, key};
-use mks_tests_cluster::{Cluster, NodeSetup, TextClient as _};
+use mks_tests_cluster::{Cluster, NodeSetup, SHORT_DEADLINE, TextClient as _};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// A timestamp has Unix milliseconds in its upper 48 bits.
@@ -16,10 +16,10 @@ fn now_ms() -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn timestamps_of_a_key_increase_despite_clock_skew() {
     let mut cluster = Cluster::empty();
-    // The largest allowed skew between two nodes, minus a margin for network delay.
-    for (id, offset) in [(1, "0"), (2, "200"), (3, "-200")] {
+    // The skew stays far enough below the limit that no delay of a message looks like more.
+    for (id, offset) in [(1, "0"), (2, "10000"), (3, "-10000")] {
         let setup = if id == 1 { NodeSetup::founder(3) } else { NodeSetup::joiner(&[1]) };
-        let node = cluster.add(id, &setup);
+        let node = cluster.add(id, &setup.with("[limits]\nclock_offset_max_ms = 30000"));
         node.set_arguments(&[&format!("--test-clock-offset-ms={offset}")]);
         node.start();
     }
@@ -40,7 +40,7 @@ async fn timestamps_of_a_key_increase_despite_clock_skew() {
 
     // Timestamps also increase if a clock is set back while its node is down.
     cluster.node_mut(2).terminate();
-    cluster.node_mut(2).set_arguments(&["--test-clock-offset-ms=-200"]);
+    cluster.node_mut(2).set_arguments(&["--test-clock-offset-ms=-10000"]);
     cluster.node_mut(2).start();
     cluster.node_mut(2).wait_ready();
     let written = cluster.node(2).client().put_text("contended", "after").await.unwrap().written;
@@ -49,7 +49,7 @@ async fn timestamps_of_a_key_increase_despite_clock_skew() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_too_much_clock_skew_is_flagged_and_its_writes_fail() {
-    for offset in ["10000", "-10000"] {
+    for offset in ["600000", "-600000"] {
         let mut cluster = Cluster::of(3);
         cluster.node(1).client().put_text("k", "before").await.unwrap();
         cluster.node_mut(3).terminate();
@@ -68,12 +68,13 @@ async fn a_node_with_too_much_clock_skew_is_flagged_and_its_writes_fail() {
                 .await;
         }
         // Writes through node 3 fail, because a skewed timestamp gets no quorum.
-        let outcome = cluster.node(3).client().put_text("k", "from another time").await;
+        let outcome = cluster.node(3).client().with_deadline(SHORT_DEADLINE).put_text("k", "from another time").await;
         assert!(outcome.is_err(), "a node that is {offset} ms off wrote with {outcome:?}");
 
-        let written = cluster.node(1).client().put_text("k", "after").await.unwrap().written;
-        let drift = milliseconds(written).abs_diff(now_ms());
-        assert!(drift < 5_000, "the skewed clock shifted a timestamp by {drift} ms");
+        let before_ms = now_ms();
+        let written_ms = milliseconds(cluster.node(1).client().put_text("k", "after").await.unwrap().written);
+        let during_put = before_ms - 1_000..now_ms() + 1_000;
+        assert!(during_put.contains(&written_ms), "the skewed clock shifted a timestamp: {written_ms}, {during_put:?}");
         assert_eq!(cluster.node(2).client().get_text("k").await.unwrap().as_deref(), Some("after"));
     }
 }

@@ -1,10 +1,12 @@
-//! Conditional writes and locks in linearizable keyspaces, through the command line, HTTP and the Rust client.
+//! Conditional writes in linearizable keyspaces, through the command line, HTTP and the Rust client.
+
+mod locks;
 
 use bytes::Bytes;
 use mks_client::v1::batch_result::Result as ItemResult;
 use mks_client::v1::{BatchIfItem, BatchIfRequest, BatchItem, KeyspaceDefinition};
-use mks_client::{Client, LockLost, delete_request, if_absent, key, put_request};
-use mks_tests_cluster::{Cluster, Output, TextClient as _, curl, mks_at, mks_binary, mks_json, run};
+use mks_client::{Client, if_absent, key, put_request};
+use mks_tests_cluster::{Cluster, DEADLINE, Output, TextClient as _, curl, mks_at, mks_binary, mks_json, run};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -15,7 +17,6 @@ use std::time::Duration;
 
 const NOT_FOUND: i32 = 3;
 const CONDITION_FAILED: i32 = 6;
-const LOCK_LOST: i32 = 10;
 
 /// Waits until all three nodes know a keyspace.
 async fn wait_known(cluster: &Cluster, name: &str) {
@@ -238,37 +239,11 @@ fn increment(value: Option<Bytes>) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_of_16_clients_gets_its_turn_at_one_key() {
-    let cluster = cluster().await;
-    let is_done = Arc::new(AtomicBool::new(false));
-    let mut tasks = Vec::new();
-    for id in 0..16 {
-        // Each client asks only one node, so two thirds of them reach the key's coordinator with a detour.
-        let (client, is_done) = (cluster.node(id % 3 + 1).client(), Arc::clone(&is_done));
-        tasks.push(tokio::spawn(async move {
-            let mut count = 0_u64;
-            while !is_done.load(Ordering::Relaxed) {
-                client.update(key("strict", "n"), increment).await.unwrap();
-                count += 1;
-                is_done.fetch_or(count == 50, Ordering::Relaxed);
-            }
-            count
-        }));
-    }
-    let mut counts = Vec::new();
-    for task in tasks {
-        counts.push(task.await.unwrap());
-    }
-    println!("updates of each client: {counts:?}");
-    assert_eq!(mks(&cluster, "get n").text(), counts.iter().sum::<u64>().to_string());
-    assert!(counts.iter().all(|count| *count >= 5), "{counts:?}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn writes_in_a_new_keyspace_succeed_once_although_a_node_is_paused_and_then_killed() {
     let mut cluster = Cluster::of(3);
     let addresses = cluster.addresses();
     let clients = [Client::connect(addresses.split(',')).await.unwrap(), Client::new(addresses.split(',')).unwrap()];
+    let clients = clients.map(|client| client.with_deadline(DEADLINE));
     let definition = KeyspaceDefinition { name: "strict".into(), linearizable: Some(true), ..Default::default() };
     clients[0].create_keyspace(definition).await.unwrap();
     wait_known(&cluster, "strict").await;
@@ -297,28 +272,6 @@ async fn writes_in_a_new_keyspace_succeed_once_although_a_node_is_paused_and_the
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_lock_is_renewed_until_it_is_released_or_its_key_is_deleted() {
-    let cluster = cluster().await;
-    let client = Client::connect(cluster.addresses().split(',')).await.unwrap();
-    let (name, ttl) = (key("strict", "job"), Duration::from_secs(4));
-    let first = client.lock(name.clone(), ttl).await.unwrap();
-    assert!(tokio::time::timeout(ttl + Duration::from_secs(1), first.lost()).await.is_err());
-    assert!(client.try_lock(name.clone(), ttl).await.unwrap().is_none());
-    let token = first.fencing_token();
-    let (second, released) = tokio::join!(client.lock(name.clone(), ttl), first.release());
-    let (second, ()) = (second.unwrap(), released.unwrap());
-    assert!(second.fencing_token() > token);
-
-    client.delete(delete_request(name.clone())).await.unwrap();
-    let third = client.lock(name.clone(), Duration::from_secs(3_600)).await.unwrap();
-    assert_eq!((second.lost().await, second.remaining()), (LockLost::Replaced, Duration::ZERO));
-    second.release().await.unwrap();
-    assert!(client.try_lock(name.clone(), ttl).await.unwrap().is_none(), "a former holder can't release the lock");
-    drop(third);
-    cluster.eventually("a dropped lock is free", async |cluster| mks(cluster, "get job").status == NOT_FOUND).await;
-}
-
 /// An `mks` command in the keyspace `strict` that runs beside the test, and is killed at its end.
 struct Background {
     process: Child,
@@ -335,18 +288,6 @@ impl Background {
         mks.args(options).args(["--keyspace", "strict"]).args(command).env("MKS_ADDR", cluster.addresses());
         let process = mks.stdin(Stdio::null()).stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap();
         Self { process, output }
-    }
-
-    /// Holds the lock `job` for a shell script, which first runs `prelude`, and then waits for a child in another
-    /// process group. Returns when the script runs, with the fencing token and the ids of the script and its child.
-    async fn holder(cluster: &Cluster, ttl: &str, prelude: &str) -> (Self, u64, [u64; 2]) {
-        let script = format!("{prelude}\ntimeout 120 sleep 120 &\necho started $MKS_FENCING_TOKEN $$ $!\nwait; wait");
-        let holder = Self::start(cluster, "holder", &["lock", "job", "--ttl", ttl, "--", "sh", "-c", &script]);
-        cluster.eventually("the command runs", async |_| holder.output().contains("started")).await;
-        let output = holder.output();
-        let numbers = output.split_once("started").unwrap().1.split_whitespace().map(|word| word.parse().unwrap());
-        let numbers: Vec<u64> = numbers.collect();
-        (holder, numbers[0], [numbers[1], numbers[2]])
     }
 
     /// Stdout and stderr so far.
@@ -370,90 +311,34 @@ impl Drop for Background {
     }
 }
 
-async fn wait_ended(cluster: &Cluster, processes: [u64; 2]) {
-    let has_ended = |id| !fs::read_to_string(format!("/proc/{id}/stat")).is_ok_and(|stat| !stat.contains(") Z "));
-    cluster.eventually("the command and its child end", async |_| processes.into_iter().all(has_ended)).await;
-}
+/// Which client gets its turn depends on how the threads are scheduled.
+mod real_time {
+    use super::*;
 
-/// Waits for the lock `job`, releases it, and returns its fencing token.
-fn next_token(cluster: &Cluster) -> u64 {
-    let output = mks(cluster, "lock job -- printenv MKS_FENCING_TOKEN");
-    output.text().trim().parse().unwrap_or_else(|_| panic!("{output:?}"))
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn mks_lock_excludes_others_and_passes_on_signals_and_the_exit_code() {
-    let cluster = cluster().await;
-    assert_eq!(mks(&cluster, "lock job -- false").status, 1);
-    assert_eq!(mks(&cluster, "lock job --no-wait -- no-such-program").status, 127);
-    for (signal, code) in [("TERM", 42), ("INT", 43)] {
-        let (mut holder, token, processes) =
-            Background::holder(&cluster, "5s", "trap 'exit 42' TERM; trap 'exit 43' INT").await;
-        for option in ["--no-wait", "--wait 300ms"] {
-            let refused = mks(&cluster, &format!("lock job {option} -- echo ran"));
-            assert_eq!((refused.status, refused.text().as_str()), (CONDITION_FAILED, ""), "{refused:?}");
-            assert!(refused.stderr.contains(&format!("held by process {} on", holder.process.id())), "{refused:?}");
+    #[tokio::test(flavor = "multi_thread")]
+    async fn each_of_16_clients_gets_its_turn_at_one_key() {
+        let cluster = cluster().await;
+        let is_done = Arc::new(AtomicBool::new(false));
+        let mut tasks = Vec::new();
+        for id in 0..16 {
+            // Each client asks only one node, so two thirds of them reach the key's coordinator with a detour.
+            let (client, is_done) = (cluster.node(id % 3 + 1).client(), Arc::clone(&is_done));
+            tasks.push(tokio::spawn(async move {
+                let mut count = 0_u64;
+                while !is_done.load(Ordering::Relaxed) {
+                    client.update(key("strict", "n"), increment).await.unwrap();
+                    count += 1;
+                    is_done.fetch_or(count == 50, Ordering::Relaxed);
+                }
+                count
+            }));
         }
-        holder.signal(signal);
-        assert_eq!(holder.exit_code(&cluster).await, Some(code), "{}", holder.output());
-        wait_ended(&cluster, processes).await;
-        assert_eq!(mks(&cluster, "get job").status, NOT_FOUND, "the lock is released");
-        assert!(next_token(&cluster) > token);
+        let mut counts = Vec::new();
+        for task in tasks {
+            counts.push(task.await.unwrap());
+        }
+        println!("updates of each client: {counts:?}");
+        assert_eq!(mks(&cluster, "get n").text(), counts.iter().sum::<u64>().to_string());
+        assert!(counts.iter().all(|count| *count >= 5), "{counts:?}");
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_lock_whose_holder_is_killed_is_free_after_its_lifetime() {
-    let cluster = cluster().await;
-    let (holder, token, processes) = Background::holder(&cluster, "5s", "trap '' TERM").await;
-    let expires_ms = json(&cluster, "get job")["expires_ms"].as_u64().unwrap();
-    holder.signal("KILL");
-    wait_ended(&cluster, processes).await;
-    let next = next_token(&cluster);
-    assert!(next > token);
-    assert!(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() >= expires_ms.into(), "the lock was free too early");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_holder_that_is_paused_beyond_the_lifetime_is_stopped_by_its_fencing_token() {
-    let cluster = cluster().await;
-    // The protected resource is a key that holds the highest token, and refuses lower ones.
-    let client = cluster.node(1).client();
-    let use_resource = async |token: u64| {
-        let check = |highest: Option<Bytes>| match highest.map(|text| str::from_utf8(&text).unwrap().parse::<u64>()) {
-            Some(Ok(highest)) if highest > token => Err(Box::<dyn std::error::Error>::from("fenced")),
-            _ => Ok(token.to_string()),
-        };
-        client.try_update(key("strict", "resource"), check).await.map(drop).map_err(|error| error.to_string())
-    };
-    let (mut holder, token, processes) = Background::holder(&cluster, "5s", "trap '' TERM").await;
-    assert_eq!(use_resource(token).await, Ok(()));
-    holder.signal("STOP");
-    let next = client.lock(key("strict", "job"), Duration::from_secs(60)).await.unwrap();
-    assert_eq!(use_resource(next.fencing_token()).await, Ok(()));
-    assert_eq!(use_resource(token).await, Err("fenced".into()));
-    wait_ended(&cluster, processes).await;
-    holder.signal("CONT");
-    assert_eq!(holder.exit_code(&cluster).await, Some(LOCK_LOST), "{}", holder.output());
-    assert_eq!(mks(&cluster, "lock job --no-wait -- true").status, CONDITION_FAILED, "the next holder keeps the lock");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_lock_survives_a_paused_node_and_its_command_is_ended_without_a_majority() {
-    let mut cluster = cluster().await;
-    // A lifetime of 5 s would leave a renewal 1.7 s, of which the client waits 1 s for the paused node.
-    let (mut holder, _, processes) = Background::holder(&cluster, "10s", "trap 'echo got TERM; sleep 120' TERM").await;
-    // One of the three nodes coordinates the key. Each pause is longer than the holder can go without a renewal.
-    for id in 1..=3 {
-        cluster.node(id).signal("STOP");
-        tokio::time::sleep(Duration::from_secs(7)).await;
-        cluster.node(id).signal("CONT");
-        cluster.wait_back(id).await;
-        assert!(holder.process.try_wait().unwrap().is_none(), "{}", holder.output());
-    }
-    cluster.node_mut(1).kill();
-    cluster.node_mut(2).kill();
-    assert_eq!(holder.exit_code(&cluster).await, Some(LOCK_LOST), "{}", holder.output());
-    assert!(holder.output().contains("got TERM") && holder.output().contains("not renewed"), "{}", holder.output());
-    wait_ended(&cluster, processes).await;
 }

@@ -1,6 +1,6 @@
 //! A node with an invalid config refuses to start, reports the location and the reason, and creates no files.
 
-use mks_tests_cluster::{Cluster, NodeSetup};
+use mks_tests_cluster::{Cluster, NodeSetup, WAIT_MAX};
 
 #[test]
 fn an_unknown_setting_is_refused_with_its_line_and_name() {
@@ -52,7 +52,7 @@ fn a_node_with_another_cluster_key_cannot_join() {
     outsider.start();
     let begun = std::time::Instant::now();
     while !outsider.log().contains("key") {
-        assert!(begun.elapsed().as_secs() < 60, "the log does not mention the key:\n{}", outsider.log());
+        assert!(begun.elapsed() < WAIT_MAX, "the log does not mention the key:\n{}", outsider.log());
         std::thread::sleep(std::time::Duration::from_millis(50));
     }
     assert!(!outsider.is_ready(), "a node with another key serves no client");

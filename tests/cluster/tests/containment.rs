@@ -6,13 +6,9 @@ use mks_client::{Channel, Client, Retry, key, put_request};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{Durability, InstallPluginRequest};
 use mks_tests_cluster::{Cluster, Load, TextClient as _, skipped};
-use std::time::Duration;
 
 /// The real size of an upload that declares only 1,000 bytes, in MiB.
 const FLOOD_MIB: usize = 200;
-/// Limit on the p99 latency of the background load. It is generous because other tests and compilers run at the same
-/// time, so it catches only a stalled node. The module `plugin_costs` measures the real effect.
-const P99_MAX: Duration = Duration::from_secs(2);
 
 /// Starts a background load with failover on the keyspace "default".
 pub(crate) fn background_load(cluster: &Cluster) -> Load {
@@ -20,12 +16,10 @@ pub(crate) fn background_load(cluster: &Cluster) -> Load {
     Load::start_with_failover(&clients, 2, Durability::Os)
 }
 
-/// Stops the background load, and asserts that no request failed, no write was lost, and the p99 is within its limit.
+/// Stops the background load, and asserts that no request failed and no write was lost. The module `plugin_costs`
+/// measures its latency.
 pub(crate) async fn assert_load_unaffected(others: Load, client: &Client) {
-    let report = others.stop().await;
-    report.assert_unaffected(client).await;
-    let p99 = report.p99();
-    assert!(p99 < P99_MAX, "the p99 was {p99:?} over {} requests", report.times.len());
+    others.stop().await.assert_unaffected(client).await;
 }
 
 /// Triggers resolver failures in the keyspace "docs" until all nodes have quarantined the plugin. Asserts that both

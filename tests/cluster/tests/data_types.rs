@@ -3,13 +3,11 @@
 use mks_client::{Channel, Client, Error, Retry, get_request, key, put_request};
 use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::{ApplyRequest, ApplyResponse, KeyspaceDefinition, ViewRequest, WriteOptions};
-use mks_tests_cluster::{Cluster, mks_at, mks_binary, run};
+use mks_tests_cluster::{Cluster, DEADLINE, mks_at, mks_binary, run};
 use serde_json::Value;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tonic::Code;
-
-const DEADLINE: Duration = Duration::from_secs(2);
 
 /// Applies an operation with the request id `id`, or without a request id if `id` is 0.
 async fn apply_as(client: &Client, keyspace: &str, operation: &str, id: u128) -> Result<ApplyResponse, Error> {
@@ -238,10 +236,11 @@ async fn counters_and_sets_have_commands_of_their_own() {
     assert_eq!(tags(&["members", "absent"])["members"], serde_json::json!([]));
 }
 
-#[test]
-fn a_command_that_is_repeated_through_another_node_counts_once() {
+#[tokio::test]
+async fn a_command_that_is_repeated_through_another_node_counts_once() {
     let mut cluster = Cluster::of(3);
     json(&cluster.addresses(), &["keyspace", "create", "hits", "--datatype", "pn-counter"]);
+    cluster.wait_same_epoch().await;
     let add = |cluster: &Cluster, node: u64, machine: &str, more: &str| {
         let line = format!(
             "XDG_STATE_HOME={} {} --addr {} counter add page --keyspace hits --request-id {:032x} {more}",

@@ -23,6 +23,7 @@ fn records(cluster: &Cluster, id: u64) -> u64 {
 async fn a_dropped_keyspace_is_deleted_everywhere_and_its_name_can_be_reused() {
     let mut cluster = Cluster::of(3);
     done(&ask(&cluster, 1, &["keyspace", "create", "trial", "--resolver", "keep-siblings"]));
+    cluster.wait_same_epoch().await;
     fill(&cluster, 2, "before").await;
     cluster.node(2).client().put_text("other", "stays").await.unwrap();
     // The hints for node 3 are obsolete by the time it returns.

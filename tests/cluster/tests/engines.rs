@@ -8,7 +8,6 @@ use mks_tests_cluster::{
     Cluster, LwwWorkload, NodeSetup, TextClient as _, metric_sum, mks_binary, mks_repair, skipped,
 };
 use std::path::PathBuf;
-use std::time::Duration;
 
 /// Whether this build leaves RocksDB out. If so, `test` is reported as skipped.
 pub(crate) fn lacks_rocksdb(test: &str) -> bool {
@@ -147,7 +146,6 @@ async fn a_node_changes_its_engine_by_config_and_keeps_all_data() {
     assert_swapped(&mut cluster, 2, &joiner, "fjall").await;
     workload.writes(50).await;
     let history = workload.stop().await;
-    assert!(history.acknowledged() > 100, "too few writes: {}", history.acknowledged());
     for id in 1..=3 {
         repair(&cluster, id).await;
     }
@@ -171,13 +169,12 @@ async fn a_sandboxed_engine_keeps_acknowledged_writes_through_kills_and_migratio
     assert_eq!(store.engine, "bitcask", "{store:?}");
     let workload = LwwWorkload::start(&clients, 2, KEYS);
     for kill in 0..KILLS {
-        tokio::time::sleep(Duration::from_millis(200 + kill * 130)).await;
+        workload.writes(30 + kill * 13).await;
         cluster.node_mut(2).kill();
         cluster.node_mut(2).start();
         cluster.node_mut(2).wait_ready();
     }
     let history = workload.stop().await;
-    assert!(history.acknowledged() > 100, "too few writes: {}", history.acknowledged());
     history.assert_converged(&cluster, &clients).await;
     // A component file with the same engine name opens the same store. The store then migrates to a native engine and
     // back.

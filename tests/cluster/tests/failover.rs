@@ -203,7 +203,7 @@ async fn measure_etcd(cluster: &Cluster) -> Vec<Gaps> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "it measures; see docs/development/benchmarks.md"]
 async fn how_long_keys_are_unavailable_after_a_kill() {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_default_partitions(3, "");
     show("mks, a node is killed (goal: 200 ms)", &measure_mks(&mut cluster).await);
     cluster.nodes().for_each(Node::kill);
     if run("etcd", &["--version"], b"").status == 0 {

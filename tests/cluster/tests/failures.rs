@@ -1,9 +1,9 @@
 //! Node failures: acknowledged writes survive, and quorum requests keep succeeding.
 
+use crate::quorums::put_at;
 use mks_client::Client;
 use mks_proto::v1::Durability;
-use mks_tests_cluster::{Cluster, Load, Node, TextClient as _, definition};
-use std::time::{Duration, Instant};
+use mks_tests_cluster::{Cluster, Load, Node, Report, TextClient as _, definition};
 
 const WORKERS: usize = 8;
 
@@ -12,49 +12,47 @@ fn clients(cluster: &Cluster, ids: &[u64]) -> Vec<Client> {
     ids.iter().map(|&id| cluster.node(id).client()).collect()
 }
 
-async fn run_for(duration: Duration) {
-    tokio::time::sleep(duration).await;
+/// Starts a load on the nodes `ids`, and returns while its requests are in flight.
+async fn running_load(cluster: &Cluster, ids: &[u64], durability: Durability) -> Load {
+    let load = Load::start(&clients(cluster, ids), WORKERS, durability);
+    load.writes(100).await;
+    load
+}
+
+/// Lets the load run until the nodes `others` report the node `failed` as down, and for some requests after that.
+async fn outlast_detection(cluster: &Cluster, load: &Load, failed: u64, others: &[u64]) {
+    cluster.wait_down(failed, others).await;
+    load.request_of_each_worker().await;
+    load.writes(100).await;
+}
+
+/// Waits until a write with W = 3 succeeds.
+async fn wait_three_owners(cluster: &Cluster) {
+    let client = cluster.node(1).client();
+    cluster.eventually("a write to all three owners", async |_| put_at(&client, "after", 3).await.is_ok()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn quorum_requests_succeed_while_one_of_three_nodes_is_down() {
     let mut cluster = Cluster::of(3);
-    let load = Load::start(&clients(&cluster, &[1, 2]), WORKERS, Durability::Os);
-    run_for(Duration::from_secs(1)).await;
-
-    let killed = Instant::now();
+    let load = running_load(&cluster, &[1, 2], Durability::Os).await;
     cluster.node_mut(3).kill();
-    run_for(Duration::from_secs(5)).await;
+    outlast_detection(&cluster, &load, 3, &[1, 2]).await;
     let report = load.stop().await;
-    let late = report.failures_since(killed + Duration::from_secs(1));
-    assert!(late.is_empty(), "requests begun a second after the kill or later failed: {late:#?}");
-    assert!(report.times.len() > 100, "too few responses: {}", report.times.len());
 
     cluster.node_mut(3).start();
     cluster.node_mut(3).wait_ready();
-    // Node 3 has rejoined when a write with W = 3 succeeds.
-    cluster
-        .eventually("a write to all three owners", async |cluster| {
-            crate::quorums::put_at(&cluster.node(1).client(), "after", 3, 2_000).await.is_ok()
-        })
-        .await;
-    let client = cluster.node(3).client();
-    for (name, value) in report.acknowledged.iter().step_by(7) {
-        assert_eq!(client.get_text(name).await.unwrap().as_ref(), Some(value), "{name} was acknowledged");
-    }
+    wait_three_owners(&cluster).await;
+    report.assert_unaffected(&cluster.node(3).client()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_cluster_survives_the_loss_of_its_bootstrap_node_and_leader() {
     let mut cluster = Cluster::of(3);
-    let load = Load::start(&clients(&cluster, &[2, 3]), WORKERS, Durability::Os);
-    run_for(Duration::from_secs(1)).await;
-    let killed = Instant::now();
+    let load = running_load(&cluster, &[2, 3], Durability::Os).await;
     cluster.node_mut(1).kill();
-    run_for(Duration::from_secs(4)).await;
-    let report = load.stop().await;
-    let late = report.failures_since(killed + Duration::from_secs(1));
-    assert!(late.is_empty(), "requests begun a second after the kill or later failed: {late:#?}");
+    outlast_detection(&cluster, &load, 1, &[2, 3]).await;
+    load.stop().await.assert_unaffected(&cluster.node(2).client()).await;
 
     // Another node becomes the leader, so configuration changes succeed too.
     cluster
@@ -78,62 +76,42 @@ async fn the_cluster_survives_the_loss_of_its_bootstrap_node_and_leader() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_acknowledged_with_sync_is_lost_when_all_nodes_are_killed_at_once() {
     let mut cluster = Cluster::of(3);
-    let mut acknowledged = std::collections::BTreeMap::new();
+    let mut all = Report::default();
     for round in 0..2 {
-        let load = Load::start(&clients(&cluster, &[1, 2, 3]), WORKERS, Durability::Sync);
-        run_for(Duration::from_secs(2)).await;
+        let load = running_load(&cluster, &[1, 2, 3], Durability::Sync).await;
+        // The second round writes the same keys with the same values again, so it must get beyond the first one.
+        load.writes(100 + 300 * round).await;
         cluster.nodes().for_each(Node::kill);
-        let report = load.stop().await;
-        assert!(report.acknowledged.len() > 20, "too few writes: {}", report.acknowledged.len());
-        // The second round writes the same keys with the same values again, so both rounds may be checked at the end.
-        acknowledged.extend(report.acknowledged);
+        all.acknowledged.extend(load.stop().await.acknowledged);
 
         cluster.nodes().for_each(Node::start);
         cluster.wait_ready();
-        let client = cluster.node(1 + round).client();
-        for (name, value) in &acknowledged {
-            assert_eq!(client.get_text(name).await.unwrap().as_ref(), Some(value), "{name} was acknowledged");
-        }
+        all.assert_kept(&cluster.node(1 + round).client()).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_paused_node_blocks_no_request_and_rejoins_when_it_resumes() {
     let mut cluster = Cluster::of(3);
-    let load = Load::start(&clients(&cluster, &[1, 2]), WORKERS, Durability::Os);
-    run_for(Duration::from_secs(1)).await;
-    let paused = Instant::now();
+    let load = running_load(&cluster, &[1, 2], Durability::Os).await;
     // A stopped process keeps its connections open, so its peers detect the failure only by timeouts.
     cluster.node(3).signal("STOP");
-    run_for(Duration::from_secs(4)).await;
+    outlast_detection(&cluster, &load, 3, &[1, 2]).await;
     cluster.node(3).signal("CONT");
-    run_for(Duration::from_secs(1)).await;
-    let report = load.stop().await;
-    let late = report.failures_since(paused + Duration::from_secs(1));
-    assert!(late.is_empty(), "requests begun a second after the pause or later failed: {late:#?}");
-    cluster
-        .eventually("a write to all three owners", async |cluster| {
-            crate::quorums::put_at(&cluster.node(1).client(), "after", 3, 2_000).await.is_ok()
-        })
-        .await;
+    wait_three_owners(&cluster).await;
+    load.writes(100).await;
+    load.stop().await.assert_unaffected(&cluster.node(1).client()).await;
     assert!(cluster.node_mut(3).running());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_stops_gracefully_under_load_and_loses_nothing() {
     let mut cluster = Cluster::of(3);
-    let load = Load::start(&clients(&cluster, &[1, 2]), WORKERS, Durability::Os);
-    run_for(Duration::from_secs(1)).await;
-    let stopped = Instant::now();
+    let load = running_load(&cluster, &[1, 2], Durability::Os).await;
     assert_eq!(cluster.node_mut(3).terminate().code(), Some(0));
-    run_for(Duration::from_secs(2)).await;
+    outlast_detection(&cluster, &load, 3, &[1, 2]).await;
     let report = load.stop().await;
-    let late = report.failures_since(stopped + Duration::from_secs(1));
-    assert!(late.is_empty(), "requests begun a second after the stop or later failed: {late:#?}");
     cluster.node_mut(3).start();
     cluster.wait_ready();
-    let client = cluster.node(3).client();
-    for (name, value) in report.acknowledged.iter().step_by(5) {
-        assert_eq!(client.get_text(name).await.unwrap().as_ref(), Some(value), "{name} was acknowledged");
-    }
+    report.assert_unaffected(&cluster.node(3).client()).await;
 }

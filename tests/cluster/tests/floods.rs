@@ -2,7 +2,7 @@
 
 use mks_client::{Client, Error, key, put_request};
 use mks_proto::v1::PutRequest;
-use mks_tests_cluster::{Cluster, Node, TextClient as _, metric};
+use mks_tests_cluster::{Cluster, Node, TextClient as _, WAIT_MAX, metric};
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
@@ -13,6 +13,8 @@ const LATENCY_MAX: Duration = Duration::from_secs(3);
 /// Limit on the memory growth of a node during a flood, in bytes.
 const GROWTH_MAX: f64 = (96 << 20) as f64;
 
+/// The size of a flood of datagrams. It lasts for some periods of gossip at least.
+const DATAGRAMS: u64 = 45_000;
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
 
@@ -21,11 +23,8 @@ fn resident(node: &Node) -> f64 {
 }
 
 async fn assert_served(client: &Client, what: &str) {
-    let begun = Instant::now();
     client.put_text("honest", what).await.unwrap();
     assert_eq!(client.get_text("honest").await.unwrap().as_deref(), Some(what));
-    let took = begun.elapsed();
-    assert!(took < LATENCY_MAX, "{what}: an honest client waited {took:?}");
 }
 
 /// Encodes an HTTP/2 frame.
@@ -48,83 +47,12 @@ fn put_headers() -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_http2_rapid_reset_flood_blocks_no_other_client() {
-    let mut cluster = Cluster::of(1);
-    let client = cluster.node(1).client();
-    assert_served(&client, "before").await;
-    let (address, before) = (cluster.node(1).client_address(), resident(cluster.node(1)));
-    let flood = move || {
-        let mut stream = TcpStream::connect(address).unwrap();
-        stream.set_write_timeout(Some(Duration::from_secs(2))).unwrap();
-        let mut sent = 0;
-        if stream.write_all(&[PREFACE, SETTINGS].concat()).is_err() {
-            return sent;
-        }
-        // HEADERS and RST_STREAM, a hundred pairs at a time.
-        for stream_id in (1..40_000_u32).step_by(200) {
-            let pairs = (0..100).flat_map(|i| {
-                let id = stream_id + 2 * i;
-                [frame(1, 4, id, &put_headers()), frame(3, 0, id, &8_u32.to_be_bytes())].concat()
-            });
-            // The node may close the connection, which is a correct defence.
-            if stream.write_all(&pairs.collect::<Vec<u8>>()).is_err() {
-                break;
-            }
-            sent += 100;
-        }
-        sent
-    };
-    let floods: Vec<_> = (0..4).map(|_| std::thread::spawn(flood)).collect();
-    while floods.iter().any(|flood| !flood.is_finished()) {
-        assert_served(&client, "during").await;
-    }
-    let sent: u32 = floods.into_iter().map(|flood| flood.join().unwrap()).sum();
-    assert!(sent >= 400, "too few calls for a flood: {sent}");
-    assert_served(&client, "after").await;
-    let grown = resident(cluster.node(1)) - before;
-    assert!(grown < GROWTH_MAX, "the node grew by {grown} bytes");
-    assert!(cluster.node_mut(1).running());
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hundreds_of_incomplete_requests_block_no_other_client() {
-    let mut cluster = Cluster::of(3);
-    let client = cluster.node(1).client();
-    let node = cluster.node(1);
-    let beginnings: [(SocketAddr, &[u8]); 5] = [
-        (node.http_address(), b"GET /get?key=a HTTP/1.1\r\nhost: n\r\nx: "),
-        (node.http_address(), b"PUT /v1/keyspaces/default/keys/k HTTP/1.1\r\nhost: n\r\ncontent-length: 1000\r\n\r\nx"),
-        (node.client_address(), b"PRI * HT"),
-        (node.client_address(), PREFACE),
-        (node.peer_address(), PREFACE),
-    ];
-    let mut open = Vec::new();
-    for _ in 0..60 {
-        for (address, beginning) in beginnings {
-            let mut stream = TcpStream::connect(address).unwrap();
-            stream.write_all(beginning).unwrap();
-            open.push(stream);
-        }
-    }
-    for round in 0..10 {
-        // Send an occasional byte, so that some connections are slow rather than idle.
-        open.iter_mut().step_by(5).for_each(|stream| drop(stream.write_all(b"x")));
-        assert_served(&client, &format!("round {round}")).await;
-    }
-    assert!(cluster.node(1).is_ready(), "HTTP answers others");
-    let members = client.members().await.unwrap();
-    assert!(members.iter().all(|member| member.alive), "peers get through: {members:?}");
-    drop(open);
-    assert!(cluster.node_mut(1).running());
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_peer_port_closes_an_unauthenticated_connection() {
     let cluster = Cluster::of(1);
     let address = cluster.node(1).peer_address();
     let reader = tokio::task::spawn_blocking(move || {
         let mut stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        stream.set_read_timeout(Some(WAIT_MAX)).unwrap();
         stream.write_all(&[PREFACE, SETTINGS].concat()).unwrap();
         // Read and discard until the node closes the connection.
         stream.read_to_end(&mut Vec::new())
@@ -140,9 +68,9 @@ async fn all_members_are_alive_after_a_flood_of_datagrams() {
     let targets: Vec<SocketAddr> = (1..=3).map(|id| cluster.node(id).peer_address()).collect();
     let flood = std::thread::spawn(move || {
         let socket = UdpSocket::bind(("127.0.0.1", 0)).unwrap();
-        let (begun, mut sent) = (Instant::now(), 0_u64);
+        let mut sent = 0_u64;
         let mut datagram = [1_u8; 1_200];
-        while begun.elapsed() < Duration::from_secs(4) {
+        while sent < DATAGRAMS {
             for target in &targets {
                 datagram[9..17].copy_from_slice(&sent.to_be_bytes());
                 // A full socket buffer drops both flood datagrams and real gossip.
@@ -154,13 +82,11 @@ async fn all_members_are_alive_after_a_flood_of_datagrams() {
                 std::thread::sleep(Duration::from_millis(3));
             }
         }
-        sent
     });
     while !flood.is_finished() {
         assert_served(&client, "during").await;
     }
-    let sent = flood.join().unwrap();
-    assert!(sent > 2_000, "too few datagrams for a flood: {sent}");
+    flood.join().unwrap();
     cluster
         .eventually("all members are alive", async |cluster| {
             let members = cluster.node(1).client().members().await;
@@ -183,4 +109,90 @@ async fn a_request_id_reused_with_another_value_writes_nothing() {
     let again: Result<_, Error> = client.put(request("second")).await;
     assert!(again.as_ref().map_or_else(|failure| failure.code() == Some(Code::InvalidArgument), |_| true), "{again:?}");
     assert_eq!(client.get_text("once").await.unwrap().as_deref(), Some("first"), "the first value stays");
+}
+
+/// These tests limit the latency of a client.
+mod real_time {
+    use super::*;
+
+    async fn assert_served_in_time(client: &Client, what: &str) {
+        let begun = Instant::now();
+        assert_served(client, what).await;
+        let took = begun.elapsed();
+        assert!(took < LATENCY_MAX, "{what}: an honest client waited {took:?}");
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn an_http2_rapid_reset_flood_blocks_no_other_client() {
+        let mut cluster = Cluster::of(1);
+        let client = cluster.node(1).client();
+        assert_served_in_time(&client, "before").await;
+        let (address, before) = (cluster.node(1).client_address(), resident(cluster.node(1)));
+        let flood = move || {
+            let mut stream = TcpStream::connect(address).unwrap();
+            stream.set_write_timeout(Some(Duration::from_secs(2))).unwrap();
+            let mut sent = 0;
+            if stream.write_all(&[PREFACE, SETTINGS].concat()).is_err() {
+                return sent;
+            }
+            // HEADERS and RST_STREAM, a hundred pairs at a time.
+            for stream_id in (1..40_000_u32).step_by(200) {
+                let pairs = (0..100).flat_map(|i| {
+                    let id = stream_id + 2 * i;
+                    [frame(1, 4, id, &put_headers()), frame(3, 0, id, &8_u32.to_be_bytes())].concat()
+                });
+                // The node may close the connection, which is a correct defence.
+                if stream.write_all(&pairs.collect::<Vec<u8>>()).is_err() {
+                    break;
+                }
+                sent += 100;
+            }
+            sent
+        };
+        let floods: Vec<_> = (0..4).map(|_| std::thread::spawn(flood)).collect();
+        while floods.iter().any(|flood| !flood.is_finished()) {
+            assert_served_in_time(&client, "during").await;
+        }
+        let sent: u32 = floods.into_iter().map(|flood| flood.join().unwrap()).sum();
+        assert!(sent >= 400, "too few calls for a flood: {sent}");
+        assert_served_in_time(&client, "after").await;
+        let grown = resident(cluster.node(1)) - before;
+        assert!(grown < GROWTH_MAX, "the node grew by {grown} bytes");
+        assert!(cluster.node_mut(1).running());
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn hundreds_of_incomplete_requests_block_no_other_client() {
+        let mut cluster = Cluster::of(3);
+        let client = cluster.node(1).client();
+        let node = cluster.node(1);
+        let beginnings: [(SocketAddr, &[u8]); 5] = [
+            (node.http_address(), b"GET /get?key=a HTTP/1.1\r\nhost: n\r\nx: "),
+            (
+                node.http_address(),
+                b"PUT /v1/keyspaces/default/keys/k HTTP/1.1\r\nhost: n\r\ncontent-length: 1000\r\n\r\nx",
+            ),
+            (node.client_address(), b"PRI * HT"),
+            (node.client_address(), PREFACE),
+            (node.peer_address(), PREFACE),
+        ];
+        let mut open = Vec::new();
+        for _ in 0..60 {
+            for (address, beginning) in beginnings {
+                let mut stream = TcpStream::connect(address).unwrap();
+                stream.write_all(beginning).unwrap();
+                open.push(stream);
+            }
+        }
+        for round in 0..10 {
+            // Send an occasional byte, so that some connections are slow rather than idle.
+            open.iter_mut().step_by(5).for_each(|stream| drop(stream.write_all(b"x")));
+            assert_served_in_time(&client, &format!("round {round}")).await;
+        }
+        assert!(cluster.node(1).is_ready(), "HTTP answers others");
+        let members = client.members().await.unwrap();
+        assert!(members.iter().all(|member| member.alive), "peers get through: {members:?}");
+        drop(open);
+        assert!(cluster.node_mut(1).running());
+    }
 }

@@ -1,7 +1,7 @@
 //! Cluster formation: bootstrapping, joining and restarting, and the nodes that a cluster refuses.
 
-use mks_tests_cluster::{Cluster, Node, NodeSetup, TextClient as _};
-use std::time::{Duration, Instant};
+use mks_tests_cluster::{Cluster, DEADLINE, Node, NodeSetup, TextClient as _};
+use std::time::Instant;
 
 /// Asserts that every node sees all `count` members alive and linked, and reads the writes of every other node.
 async fn assert_healthy(cluster: &mut Cluster, count: u64) {
@@ -183,7 +183,7 @@ async fn a_bootstrap_node_that_waits_for_members_rejects_requests_at_once() {
     let refused = cluster.node(1).client().put_text("k", "v").await.unwrap_err();
     assert_eq!(refused.reason(), "FORMING");
     assert!(refused.to_string().contains("nothing was done"), "{refused:?}");
-    assert!(asked.elapsed() < Duration::from_secs(2), "{:?}", asked.elapsed());
+    assert!(asked.elapsed() < DEADLINE, "the request waited for its deadline");
 
     for id in [2, 3] {
         cluster.add(id, &NodeSetup::joiner(&[1])).start();

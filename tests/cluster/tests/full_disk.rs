@@ -2,7 +2,7 @@
 
 use crate::rebalancing::{joined, node};
 use mks_client::Client;
-use mks_tests_cluster::{Cluster, NodeSetup, TextClient as _, skipped};
+use mks_tests_cluster::{Cluster, NodeSetup, TextClient as _, run, skipped};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -10,6 +10,9 @@ use std::process::Command;
 const DISK: &str = "size=560M";
 /// The smallest allowed memtable and disk reserve.
 const STORAGE: &str = "options = { memtable = \"1 MiB\" }\nreserve_bytes = 268_435_456";
+const RESERVE_BYTES: u64 = 256 << 20;
+/// The space that the test fills with values.
+const WRITABLE_BYTES: u64 = 24 << 20;
 const VALUE_BYTES: usize = 64 << 10;
 
 /// A tmpfs mount that is unmounted on drop.
@@ -21,6 +24,15 @@ impl SmallDisk {
         let mut mount = Command::new("mount");
         let output = mount.args(["-t", "tmpfs", "-o", DISK, "tmpfs"]).arg(at).output().map_err(|e| e.to_string())?;
         if output.status.success() { Ok(Self(at.to_owned())) } else { Err("mounting a tmpfs needs root".into()) }
+    }
+
+    /// Fills the disk with another file, until only the reserve and `WRITABLE_BYTES` are free.
+    fn fill(&self) {
+        let path = self.0.to_str().unwrap();
+        let listed = run("df", &["--output=avail", "--block-size=1", path], b"").text();
+        let free: u64 = listed.lines().last().unwrap().trim().parse().unwrap();
+        let length = (free - RESERVE_BYTES - WRITABLE_BYTES).to_string();
+        assert_eq!(run("fallocate", &["--length", &length, &format!("{path}/ballast")], b"").status, 0);
     }
 }
 
@@ -64,6 +76,7 @@ async fn nodes_with_full_disks_can_be_replaced_by_larger_ones() {
         cluster.node_mut(id).start();
     }
     cluster.wait_ready();
+    disks.iter().for_each(SmallDisk::fill);
     let client = cluster.node(1).client();
     let mut written = 0;
     let refused = loop {
@@ -84,7 +97,7 @@ async fn nodes_with_full_disks_can_be_replaced_by_larger_ones() {
     for number in written..written + 100 {
         put(&client, number).await.expect("two of three owners have free space");
     }
-    for number in (0..written).step_by(97) {
+    for number in (0..written).step_by(7) {
         let found = client.get_text(&format!("key-{number}")).await.expect("all owners are up");
         assert!(found == Some(noise(number)), "key-{number}");
     }

@@ -11,7 +11,7 @@ use mks_tests_cluster::{Cluster, LwwWorkload, Node, NodeSetup};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// The number of kills. `MKS_KILL_ROUNDS` overrides it.
 const ROUNDS: u64 = 10;
@@ -97,13 +97,13 @@ async fn after_random_kills_digests_match_the_records_and_no_write_is_lost() {
         rng ^= rng << 13;
         rng ^= rng >> 7;
         rng ^= rng << 17;
-        let (id, wait) = (1 + rng % 3, 20 + (rng >> 32) % 400);
-        tokio::time::sleep(Duration::from_millis(wait)).await;
+        let (id, writes) = (1 + rng % 3, 15 + (rng >> 32) % 60);
+        workload.writes(writes).await;
         cluster.node_mut(id).kill();
         records = assert_digests_match(cluster.node(id), Engine::Fjall).max(records);
         cluster.node_mut(id).start();
         cluster.node_mut(id).wait_ready();
-        println!("round {round}: node {id} after {wait} ms, {records} records at most so far");
+        println!("round {round}: node {id} after {writes} writes, {records} records at most so far");
     }
     let took = begun.elapsed();
     let history = workload.stop().await;

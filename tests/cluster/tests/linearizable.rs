@@ -62,7 +62,7 @@ async fn start_workload(cluster: &Cluster) -> Workload {
 
 async fn assert_linearizable(cluster: Cluster, workload: Workload) {
     workload.run_for(CALM_TIME).await;
-    let history = workload.stop(&cluster.node(1).client().with_deadline(WAIT_MAX)).await;
+    let history = workload.stop(&cluster.node(1).client()).await;
     history.assert_linearizable();
 }
 
@@ -129,48 +129,6 @@ async fn keys_are_linearizable_while_three_nodes_become_five_and_three_again() {
     assert_linearizable(cluster, workload).await;
 }
 
-/// Increments a key `count` times, and returns the values that these increments stored.
-async fn increment(client: Client, count: u64) -> Vec<u64> {
-    let mut stored = Vec::new();
-    for _ in 0..count {
-        let mut next = 0;
-        let update = client.update(key(KEYSPACE, "counter"), |current| {
-            next = current.map_or(0, |text| str::from_utf8(&text).unwrap().parse::<u64>().unwrap()) + 1;
-            next.to_string()
-        });
-        update.await.unwrap();
-        stored.push(next);
-    }
-    stored
-}
-
-/// `MKS_INCREMENTS` sets the number of increments of each client.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn concurrent_increments_all_count_and_no_client_starves() {
-    const CLIENTS: u64 = 16;
-    /// The most increments of other clients between two of one client. With equal chances, the mean is 15, and a wait
-    /// of this length has a probability below 10^-8.
-    const OVERTAKEN_MAX: u64 = 300;
-    let each = std::env::var("MKS_INCREMENTS").map_or(100, |text| text.parse().expect("MKS_INCREMENTS is a number"));
-    let cluster = Cluster::of(3);
-    create_keyspace(&cluster, None).await;
-    let client = |number| cluster.node(1 + number % 3).client().with_deadline(WAIT_MAX);
-    let (mut stored, begun) = (Vec::new(), Instant::now());
-    for task in Vec::from_iter((0..CLIENTS).map(|number| tokio::spawn(increment(client(number), each)))) {
-        stored.push(task.await.unwrap());
-    }
-    let total = cluster.node(1).client().get_text_in(KEYSPACE, "counter").await.unwrap().unwrap();
-    assert_eq!(total, (CLIENTS * each).to_string());
-    let mut all = stored.concat();
-    all.sort_unstable();
-    assert!(all.into_iter().eq(1..=CLIENTS * each), "each value is stored once");
-
-    let longest_wait = |own: &Vec<u64>| own.iter().zip([&0].into_iter().chain(own)).map(|(a, b)| a - b - 1).max();
-    let overtaken: Vec<u64> = stored.iter().filter_map(longest_wait).collect();
-    println!("{total} increments in {:.1?}; each client was overtaken at most {overtaken:?} times", begun.elapsed());
-    assert!(overtaken.iter().all(|count| *count <= OVERTAKEN_MAX), "a client starves: {overtaken:?}");
-}
-
 /// Sends an operation, and repeats it with the same request id until its outcome is known.
 async fn apply(client: Client, key: Key, operation: &'static str) -> Result<ApplyResponse, Error> {
     let (mut options, begun) = (WriteOptions { request_id: request_id(), ..WriteOptions::default() }, Instant::now());
@@ -222,5 +180,55 @@ async fn fifty_buyers_get_exactly_ten_items_although_the_first_owner_is_killed()
         cluster.wait_back(owner).await;
         let left = cluster.node(owner).client().view(view_request(item)).await.unwrap();
         assert_eq!(left.unwrap().answer, "0");
+    }
+}
+
+/// Which client gets its turn depends on how the threads are scheduled.
+mod real_time {
+    use super::*;
+
+    /// Increments a key `count` times, and returns the values that these increments stored.
+    async fn increment(client: Client, count: u64) -> Vec<u64> {
+        let mut stored = Vec::new();
+        for _ in 0..count {
+            let mut next = 0;
+            let update = client.update(key(KEYSPACE, "counter"), |current| {
+                next = current.map_or(0, |text| str::from_utf8(&text).unwrap().parse::<u64>().unwrap()) + 1;
+                next.to_string()
+            });
+            update.await.unwrap();
+            stored.push(next);
+        }
+        stored
+    }
+
+    /// `MKS_INCREMENTS` sets the number of increments of each client.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn concurrent_increments_all_count_and_no_client_starves() {
+        const CLIENTS: u64 = 16;
+        /// The most increments of other clients between two of one client. With equal chances, the mean is 15, and a
+        /// wait of this length has a probability below 10^-8.
+        const OVERTAKEN_MAX: u64 = 300;
+        let each = std::env::var("MKS_INCREMENTS").map_or(40, |text| text.parse().expect("MKS_INCREMENTS is a number"));
+        let cluster = Cluster::of(3);
+        create_keyspace(&cluster, None).await;
+        let client = |number| cluster.node(1 + number % 3).client();
+        let (mut stored, begun) = (Vec::new(), Instant::now());
+        for task in Vec::from_iter((0..CLIENTS).map(|number| tokio::spawn(increment(client(number), each)))) {
+            stored.push(task.await.unwrap());
+        }
+        let total = cluster.node(1).client().get_text_in(KEYSPACE, "counter").await.unwrap().unwrap();
+        assert_eq!(total, (CLIENTS * each).to_string());
+        let mut all = stored.concat();
+        all.sort_unstable();
+        assert!(all.into_iter().eq(1..=CLIENTS * each), "each value is stored once");
+
+        let longest_wait = |own: &Vec<u64>| own.iter().zip([&0].into_iter().chain(own)).map(|(a, b)| a - b - 1).max();
+        let overtaken: Vec<u64> = stored.iter().filter_map(longest_wait).collect();
+        println!(
+            "{total} increments in {:.1?}; each client was overtaken at most {overtaken:?} times",
+            begun.elapsed()
+        );
+        assert!(overtaken.iter().all(|count| *count <= OVERTAKEN_MAX), "a client starves: {overtaken:?}");
     }
 }

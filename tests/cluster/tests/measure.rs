@@ -21,7 +21,7 @@ pub(crate) fn keys() -> u64 {
 /// = 100000000`.
 pub(crate) fn setup(first: bool) -> NodeSetup {
     let limits = std::env::var("MKS_MEASURE_LIMITS").unwrap_or_default().replace(';', "\n");
-    let setup = if first { NodeSetup::founder(3) } else { NodeSetup::joiner(&[1]) };
+    let setup = if first { NodeSetup::founder(3).with_default_partitions() } else { NodeSetup::joiner(&[1]) };
     setup.with(&format!("[limits]\n{limits}"))
 }
 

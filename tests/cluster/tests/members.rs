@@ -83,7 +83,7 @@ async fn operators_can_list_members_and_events_and_plan_a_change() {
         })
         .await;
     let plan = mks_json(&addresses, &["node", "accept", "4", "--plan"]);
-    assert_eq!((plan["partitions"].as_u64(), plan["moved"].as_u64()), (Some(192), Some(192)), "{plan}");
+    assert_eq!((plan["partitions"].as_u64(), plan["moved"].as_u64()), (Some(12), Some(12)), "{plan}");
     assert_eq!(plan["loads"].as_array().unwrap().len(), 4);
     assert!(mks_at(&addresses, &["node", "accept", "4", "--plan"]).text().contains("will own"));
     assert_eq!(mks_at(&addresses, &["node", "accept", "4", "--plan", "--wait"]).status, USAGE, "nothing to wait for");

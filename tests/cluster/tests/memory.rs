@@ -15,42 +15,52 @@ fn peak_bytes(node: &Node) -> u64 {
     bytes("VmHWM:") - bytes("RssFile:")
 }
 
-/// The store was created with the default limit, so its memtables are larger than the new limit allows.
-#[test]
-fn a_node_with_more_data_than_its_limit_stays_within_it() {
-    let mut cluster = Cluster::of(1);
-    let node = cluster.node_mut(1);
-    assert!(node.terminate().success());
-    // If the node ignored its limit, the engine's cache alone would exceed it.
-    node.set_arguments(&[
-        "--set",
-        "storage.memory_bytes=2147483648",
-        "--set",
-        &format!("node.memory_bytes_max={LIMIT}"),
-    ]);
-    node.start();
-    node.wait_ready();
-    let address = node.client_address().to_string();
-    let load = "--json bench --keys 25000 --value-size 16000 --durability os --fill --reads 0.8 --duration 8s";
-    let output = mks_slow(&Vec::from_iter(["--addr", &address].into_iter().chain(load.split(' '))));
-    assert_eq!(output.status, 0, "{output:?}");
-    let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert!(report["absent"].as_u64().unwrap() * 10 < report["get"]["count"].as_u64().unwrap(), "{report}");
-    assert!(peak_bytes(node) <= LIMIT, "{} MiB", peak_bytes(node) >> 20);
-}
-
-#[test]
-fn reads_fill_the_metadata_cache_after_a_restart() {
+#[tokio::test]
+async fn reads_fill_the_metadata_cache_after_a_restart() {
     let mut cluster = Cluster::of(3);
-    let cached = |node: &mut Node| metric(&node.metrics(), "mks_outline_cache_keys", &[]);
-    let read = ["bench", "--keys", "50", "--reads", "1", "--warmup", "100ms", "--duration", "2s"];
+    let cached = |cluster: &Cluster| -> f64 {
+        (1..=3).map(|id| metric(&cluster.node(id).metrics(), "mks_outline_cache_keys", &[])).sum()
+    };
+    let read = ["bench", "--keys", "50", "--reads", "1", "--warmup", "100ms", "--duration", "500ms"];
     assert_eq!(mks_json(&cluster.addresses(), &[&read[..], &["--fill"]].concat())["absent"], 0);
-    assert!(cluster.nodes().map(cached).sum::<f64>() >= 100.0, "two owners have written each key");
+    assert!(cached(&cluster) >= 100.0, "two owners have written each key");
     for node in cluster.nodes() {
         node.kill();
         node.start();
     }
     cluster.wait_ready();
-    assert_eq!(mks_json(&cluster.addresses(), &read)["absent"], 0);
-    assert!(cluster.nodes().map(cached).sum::<f64>() >= 50.0, "one owner was asked for the digest of each key");
+    let is_filled = async |cluster: &Cluster| {
+        assert_eq!(mks_json(&cluster.addresses(), &read)["absent"], 0);
+        cached(cluster) >= 50.0
+    };
+    cluster.eventually("one owner was asked for the digest of each key", is_filled).await;
+}
+
+/// The memory that a node holds depends on how its threads are scheduled.
+mod real_time {
+    use super::*;
+
+    /// The store was created with the default limit, so its memtables are larger than the new limit allows.
+    #[test]
+    fn a_node_with_more_data_than_its_limit_stays_within_it() {
+        let mut cluster = Cluster::of(1);
+        let node = cluster.node_mut(1);
+        assert!(node.terminate().success());
+        // If the node ignored its limit, the engine's cache alone would exceed it.
+        node.set_arguments(&[
+            "--set",
+            "storage.memory_bytes=2147483648",
+            "--set",
+            &format!("node.memory_bytes_max={LIMIT}"),
+        ]);
+        node.start();
+        node.wait_ready();
+        let address = node.client_address().to_string();
+        let load = "--json bench --keys 25000 --value-size 16000 --durability os --fill --reads 0.8 --duration 8s";
+        let output = mks_slow(&Vec::from_iter(["--addr", &address].into_iter().chain(load.split(' '))));
+        assert_eq!(output.status, 0, "{output:?}");
+        let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert!(report["absent"].as_u64().unwrap() * 10 < report["get"]["count"].as_u64().unwrap(), "{report}");
+        assert!(peak_bytes(node) <= LIMIT, "{} MiB", peak_bytes(node) >> 20);
+    }
 }

@@ -44,7 +44,7 @@ async fn resident_mib(cluster: &Cluster) -> Vec<f64> {
 #[ignore = "it measures; see docs/development/benchmarks.md"]
 async fn how_soon_a_plugin_is_armed_and_what_it_costs_while_idle() {
     let components = many().expect("this machine builds plugins");
-    let cluster = Cluster::of(3);
+    let cluster = Cluster::with_default_partitions(3, "");
     let armed_ms = |component: &PathBuf| done(&install(&cluster, 1, component))["ms"].as_u64().unwrap();
     // The first install also allocates the memory that all plugins share.
     let first = armed_ms(&components[0]);
@@ -69,7 +69,7 @@ async fn p99_ms(addresses: &str, more: &[&str]) -> f64 {
 #[ignore = "it measures; see docs/development/benchmarks.md"]
 async fn what_clients_of_another_keyspace_notice_of_a_resolver_that_goes_wrong() {
     let built = built().expect("this machine builds plugins");
-    let cluster = Cluster::of(3);
+    let cluster = Cluster::with_default_partitions(3, "");
     done(&install(&cluster, 1, &built.wild));
     done(&ask(&cluster, 1, &["keyspace", "create", "docs", "--resolver", "wild"]));
     wait_resolver(&cluster, "docs", "wild@1.0.0").await;

@@ -32,7 +32,7 @@ async fn write(client: &Client, keys: usize, value: Option<&str>, w: u32) {
             value: value.map(|value| Bytes::copy_from_slice(value.as_bytes())),
             ..BatchItem::default()
         };
-        let options = WriteOptions { w: Some(w), deadline_ms: Some(20_000), ..WriteOptions::default() };
+        let options = WriteOptions { w: Some(w), ..WriteOptions::default() };
         let request = BatchRequest { items: part.iter().map(item).collect(), options: Some(options) };
         let response = client.batch(request).await.expect("enough owners are up");
         let written = |result: &BatchResult| matches!(result.result, Some(Outcome::Written(_)));
@@ -143,7 +143,7 @@ async fn a_down_node_blocks_tombstone_gc_visibly_and_resurrects_nothing() {
     }
     wait_purged(&cluster, deleted_in).await;
     for id in 1..=3 {
-        let options = ReadOptions { r: Some(1), deadline_ms: Some(2_000), ..ReadOptions::default() };
+        let options = ReadOptions { r: Some(1), ..ReadOptions::default() };
         for i in 0..KEYS {
             let request = GetRequest { options: Some(options.clone()), ..get_request(key("", name(i))) };
             assert_eq!(
@@ -188,7 +188,7 @@ async fn a_snapshot_from_before_a_purge_is_refused() {
 #[ignore = "a measurement"]
 async fn a_million_deleted_keys_leave_the_disks() {
     let keys = std::env::var("MKS_PURGE_KEYS").map_or(MEASURED_KEYS, |text| text.parse().expect("a number"));
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_default_partitions(3, "");
     let client = cluster.node(1).client();
     let begin = Instant::now();
     write(&client, keys, Some("value"), 3).await;
@@ -206,7 +206,7 @@ async fn a_million_deleted_keys_leave_the_disks() {
         (1..=3).all(|id| over(cluster.node(id)))
     };
     while !is_over(&cluster) {
-        assert!(begin.elapsed() < WAIT_MAX * 20, "{:?}", gc_status(cluster.node(1)));
+        assert!(begin.elapsed() < WAIT_MAX * 7, "{:?}", gc_status(cluster.node(1)));
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     let over = begin.elapsed();

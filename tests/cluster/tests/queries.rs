@@ -4,14 +4,14 @@ use mks_client::{Client, key, put_request};
 use mks_proto::v1::{
     BatchItem, BatchRequest, GetManyRequest, GetResult, Key, RangeRequest, ScanRequest, WriteOptions, get_result,
 };
-use mks_tests_cluster::{Cluster, mks_at, mks_json};
+use mks_tests_cluster::{Cluster, DEADLINE, mks_at, mks_json};
 use std::collections::BTreeMap;
 
 /// Enough keys for a scan of several messages, each of at most 1 MiB.
 const KEYS: usize = 4_000;
 
 fn client(cluster: &Cluster) -> Client {
-    Client::new(cluster.addresses().split(',')).unwrap()
+    Client::new(cluster.addresses().split(',')).unwrap().with_deadline(DEADLINE)
 }
 
 async fn fill(client: &Client, count: usize, value: &str) {
@@ -29,7 +29,7 @@ async fn fill(client: &Client, count: usize, value: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_scan_reads_each_key_once_while_its_node_is_killed_and_comes_back() {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_default_partitions(3, "");
     let client = client(&cluster);
     fill(&client, KEYS, &"x".repeat(1_000)).await;
     let mut scan = client.scan(ScanRequest::default());
@@ -106,7 +106,6 @@ async fn an_export_imports_into_another_cluster_and_exports_the_same_lines() {
     for name in ["first.jsonl", "first.csv"] {
         assert_eq!(mks_json(&cluster.addresses(), &["export", &path(name)])["keys"], 504);
     }
-    // The harness limits the number of running clusters, so release this cluster before starting the next.
     drop((client, cluster));
 
     let cluster = Cluster::with(&["memory"]);

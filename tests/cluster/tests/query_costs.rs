@@ -92,7 +92,7 @@ async fn beside_an_export(cluster: &Cluster, half_load: f64) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "it measures; see docs/development/benchmarks.md"]
 async fn what_a_scan_costs() {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_default_partitions(3, "");
     clients(&cluster, None, &["--fill", "--durability", "os", "--reads", "1"]).await;
     wait_idle(&cluster).await;
     beside_an_export(&cluster, clients(&cluster, None, &[]).await["ops_per_s"].as_f64().unwrap() / 2.0).await;
@@ -119,7 +119,7 @@ async fn what_a_scan_costs() {
 #[ignore = "it measures; see docs/development/benchmarks.md"]
 async fn what_a_range_costs() {
     const CALLS: u32 = 1_000;
-    let cluster = Cluster::of(3);
+    let cluster = Cluster::with_default_partitions(3, "");
     let (client, item) = (cluster.node(1).client(), |i: u32| Key { sort_key: i.to_string().into(), ..key("", "list") });
     for i in 0..100 {
         client.put(put_request(item(i), vec![b'v'; 100])).await.unwrap();
@@ -148,7 +148,8 @@ async fn what_a_thousand_watchers_cost_a_writer() {
 
 /// Two clusters take the same load at the same time. `mks bench` writes 100,000 keys that begin with `key`.
 async fn beside_watchers(what: &str, prefix: &str) {
-    let (unwatched, watched, mut watchers) = (Cluster::of(3), Cluster::of(3), JoinSet::new());
+    let (unwatched, watched, mut watchers) =
+        (Cluster::with_default_partitions(3, ""), Cluster::with_default_partitions(3, ""), JoinSet::new());
     let nodes = [1, 2, 3].map(|id| watched.node(id).client());
     for (number, client) in (0..1_000).zip(nodes.iter().cycle()) {
         let key = Some(key("", format!("{prefix}-{number:012}")));
@@ -176,7 +177,10 @@ async fn beside_watchers(what: &str, prefix: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "it measures; see docs/development/benchmarks.md"]
 async fn many_keys_come_back_the_same_from_another_size_and_engine() {
-    let (from, to) = (Cluster::configured(3, UNLIMITED), Cluster::with(&["rocksdb"]));
+    let (from, to) = (
+        Cluster::with_default_partitions(3, UNLIMITED),
+        Cluster::empty().formed(1, |_, setup| setup.with_adapter("rocksdb").with_default_partitions()),
+    );
     let [made, first, second] = ["made", "first", "second"].map(|name| format!("{}.jsonl", from.path(name).display()));
     let line = |i: u64| {
         let rest = match i % 3 {

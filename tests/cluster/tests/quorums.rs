@@ -2,29 +2,37 @@
 
 use mks_client::{Client, Error, delete_request, get_request, key, put_request};
 use mks_proto::v1::{KeyspaceDefinition, WriteResponse};
-use mks_tests_cluster::{Cluster, TextClient as _, definition, text};
+use mks_tests_cluster::{Cluster, SHORT_DEADLINE, TextClient as _, definition, text};
 use std::time::{Duration, Instant};
 use tonic::Code;
 
-/// A put that needs `w` acknowledgements within `deadline_ms`.
-pub(crate) async fn put_at(client: &Client, name: &str, w: u32, deadline_ms: u64) -> Result<WriteResponse, Error> {
+/// A put that needs `w` acknowledgements.
+pub(crate) async fn put_at(client: &Client, name: &str, w: u32) -> Result<WriteResponse, Error> {
     let mut request = put_request(key("", name.to_owned()), "value");
-    let options = request.options.get_or_insert_default();
-    options.w = Some(w);
-    options.deadline_ms = Some(deadline_ms);
+    request.options.get_or_insert_default().w = Some(w);
     client.put(request).await
 }
 
+/// Repeats a put that can't get `w` acknowledgements, until all `running` owners answer within its short deadline.
+async fn missed_quorum(cluster: &Cluster, name: &str, w: u32, running: u32) -> Error {
+    let client = cluster.node(1).client().with_deadline(SHORT_DEADLINE);
+    let mut last = None;
+    let all_answer = async |_: &Cluster| {
+        let failure = last.insert(put_at(&client, name, w).await.unwrap_err());
+        failure.detail().is_some_and(|detail| detail.acks >= running)
+    };
+    cluster.eventually("the error counts the running owners", all_answer).await;
+    last.unwrap()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_that_misses_its_quorum_fails_in_time_and_counts_the_acks() {
+async fn a_write_that_misses_its_quorum_fails_and_counts_the_acks() {
     let mut cluster = Cluster::of(3);
     let client = cluster.node(1).client();
-    assert_eq!(put_at(&client, "all", 3, 5_000).await.unwrap().acks, 3);
+    assert_eq!(put_at(&client, "all", 3).await.unwrap().acks, 3);
 
     cluster.node_mut(3).kill();
-    let begun = Instant::now();
-    let failure = put_at(&client, "all", 3, 1_000).await.unwrap_err();
-    assert!(begun.elapsed() < Duration::from_secs(2), "a deadline of one second took {:?}", begun.elapsed());
+    let failure = missed_quorum(&cluster, "all", 3, 2).await;
     let detail = failure.detail().expect("the error comes from a node");
     assert!(matches!(failure.reason(), "TIMEOUT" | "QUORUM_LOST" | "NO_OWNER"), "{failure:?}");
     assert!(matches!(failure.code(), Some(Code::DeadlineExceeded | Code::Unavailable)), "{failure:?}");
@@ -42,12 +50,10 @@ async fn without_a_majority_quorum_requests_and_configuration_changes_fail() {
     cluster.node_mut(2).kill();
     cluster.node_mut(3).kill();
 
-    let begun = Instant::now();
-    let failure = put_at(&client, "before", 2, 1_000).await.unwrap_err();
-    assert!(begun.elapsed() < Duration::from_secs(2), "a deadline of one second took {:?}", begun.elapsed());
+    let failure = missed_quorum(&cluster, "before", 2, 1).await;
     assert_eq!(failure.detail().map(|detail| (detail.needed, detail.owners)), Some((2, 3)), "{failure:?}");
     // Requests with W = 1 or R = 1 still succeed.
-    assert!(put_at(&client, "alone", 1, 1_000).await.is_ok());
+    assert!(put_at(&client, "alone", 1).await.is_ok());
     let mut read = get_request(key("", "alone"));
     read.options.get_or_insert_default().r = Some(1);
     assert_eq!(client.get(read).await.map(text).unwrap().as_deref(), Some("value"));
@@ -61,7 +67,7 @@ async fn invalid_quorums_are_refused() {
     let cluster = Cluster::of(3);
     let client = cluster.node(1).client();
     for w in [0, 4, 1_000] {
-        let failure = put_at(&client, "k", w, 5_000).await.unwrap_err();
+        let failure = put_at(&client, "k", w).await.unwrap_err();
         assert_eq!(
             (failure.code(), failure.reason()),
             (Some(Code::InvalidArgument), "INVALID"),
@@ -110,9 +116,35 @@ async fn a_deleted_key_is_absent_on_every_node_and_may_be_written_again() {
 async fn a_value_is_absent_after_its_ttl() {
     let cluster = Cluster::of(3);
     let client = cluster.node(1).client();
-    let mut request = put_request(key("", "short"), "value");
-    request.options.get_or_insert_default().ttl_ms = Some(2_000);
-    client.put(request).await.unwrap();
-    assert_eq!(client.get_text("short").await.unwrap().as_deref(), Some("value"));
+    let (begun, ttl) = (Instant::now(), Duration::from_secs(2));
+    for (name, ttl) in [("short", ttl), ("long", Duration::from_secs(3_600))] {
+        let mut request = put_request(key("", name), "value");
+        request.options.get_or_insert_default().ttl_ms = Some(ttl.as_millis() as u64);
+        client.put(request).await.unwrap();
+    }
     cluster.eventually("the value expires", async |_| client.get_text("short").await.unwrap().is_none()).await;
+    // Nodes count whole milliseconds.
+    assert!(begun.elapsed() + Duration::from_millis(1) >= ttl, "the value expired after {:?}", begun.elapsed());
+    assert_eq!(client.get_text("long").await.unwrap().as_deref(), Some("value"));
+}
+
+/// These tests limit how late an answer may come.
+mod real_time {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_write_that_misses_its_quorum_fails_in_time() {
+        let mut cluster = Cluster::of(3);
+        let client = cluster.node(1).client().with_deadline(SHORT_DEADLINE);
+        for (killed, w) in [(3, 3), (2, 2)] {
+            cluster.node_mut(killed).kill();
+            let begun = Instant::now();
+            put_at(&client, "key", w).await.unwrap_err();
+            assert!(
+                begun.elapsed() < 2 * SHORT_DEADLINE,
+                "a deadline of {SHORT_DEADLINE:?} took {:?}",
+                begun.elapsed()
+            );
+        }
+    }
 }

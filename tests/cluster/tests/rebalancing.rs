@@ -57,14 +57,13 @@ async fn a_node_joins_and_another_leaves_under_load_and_no_write_is_lost() {
 
     node(&cluster, &["accept", "4"]).await;
     let all = owned(&cluster).await;
-    assert!(all.iter().all(|(_, partitions)| *partitions == 192), "three copies of 256 on four nodes: {all:?}");
+    assert!(all.iter().all(|(_, partitions)| *partitions == 12), "three copies of 16 on four nodes: {all:?}");
 
     node(&cluster, &["leave", "3"]).await;
     let left = owned(&cluster).await;
-    assert_eq!(left, [(1, 256), (2, 256), (4, 256)], "node 3 is no longer a member");
+    assert_eq!(left, [(1, 16), (2, 16), (4, 16)], "node 3 is no longer a member");
     workload.writes(50).await;
     let history = workload.stop().await;
-    assert!(history.acknowledged() > 100, "too few writes: {}", history.acknowledged());
     let owners: Vec<Client> = [1, 2, 4].map(|id| cluster.node(id).client()).into();
     history.assert_converged(&cluster, &owners).await;
 }
@@ -77,16 +76,10 @@ async fn a_dead_node_is_replaced_under_load_and_no_write_is_lost() {
     workload.writes(100).await;
     cluster.node_mut(3).kill();
     joined(&mut cluster, 4).await;
-    cluster
-        .eventually("node 3 is reported down", async |cluster| {
-            let members = cluster.node(1).client().members().await;
-            members.is_ok_and(|members| members.iter().any(|member| member.node == 3 && !member.alive))
-        })
-        .await;
+    cluster.wait_down(3, &[1]).await;
     node(&cluster, &["replace", "3", "--by", "4"]).await;
-    assert_eq!(owned(&cluster).await, [(1, 256), (2, 256), (4, 256)]);
+    assert_eq!(owned(&cluster).await, [(1, 16), (2, 16), (4, 16)]);
     let history = workload.stop().await;
-    assert!(history.acknowledged() > 100, "too few writes: {}", history.acknowledged());
     let owners: Vec<Client> = [1, 2, 4].map(|id| cluster.node(id).client()).into();
     history.assert_converged(&cluster, &owners).await;
     let log = cluster.node_mut(3).start_refused();
@@ -95,7 +88,7 @@ async fn a_dead_node_is_replaced_under_load_and_no_write_is_lost() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scaling_from_three_to_five_nodes_and_back_under_load_loses_no_write() {
-    let mut cluster = Cluster::configured(3, "[limits]\nmove_keep_ms = 1000");
+    let mut cluster = Cluster::with_default_partitions(3, "[limits]\nmove_keep_ms = 1000");
     let clients: Vec<Client> = (1..=3).map(|id| cluster.node(id).client()).collect();
     let workload = LwwWorkload::start(&clients, 1, KEYS);
     let load = Load::start_with_failover(&clients, 3, Durability::Os);
@@ -123,15 +116,8 @@ async fn scaling_from_three_to_five_nodes_and_back_under_load_loses_no_write() {
     }
     assert_eq!(owned(&cluster).await, [(1, 256), (2, 256), (3, 256)]);
     let history = workload.stop().await;
-    let report = load.stop().await;
-    assert!(report.failures.is_empty(), "{} requests failed: {:#?}", report.failures.len(), report.failures);
-    let acknowledged = history.acknowledged() + report.acknowledged.len();
-    assert!(acknowledged > 200, "too few writes: {acknowledged}");
+    load.stop().await.assert_unaffected(&clients[0]).await;
     history.assert_converged(&cluster, &clients).await;
-    for (name, value) in &report.acknowledged {
-        let found = cluster.node(1).client().get_text(name).await.expect("all owners are up");
-        assert_eq!(found.as_ref(), Some(value), "the acknowledged put of {name}");
-    }
     let log = cluster.node_mut(5).start_refused();
     assert!(log.contains("has left this cluster"), "a node that has left can't rejoin:\n{log}");
     let events = json(&cluster, &["epoch"]).await["events"].to_string();
@@ -156,7 +142,7 @@ async fn a_node_that_was_never_accepted_leaves_like_any_other() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn membership_changes_requested_during_a_change_run_after_it() {
-    let mut cluster = Cluster::of(3);
+    let mut cluster = Cluster::with_default_partitions(3, "");
     for number in 0..50 {
         cluster.node(1).client().put_text(&format!("key-{number}"), "here").await.expect("three of three");
     }

@@ -41,7 +41,7 @@ async fn write_all(client: &Client, keys: usize, value: &str) {
 
 /// A read with R = 1. It uses only the coordinator's own store, because each of three nodes owns every key.
 fn from_own_disk(i: usize) -> GetRequest {
-    let options = ReadOptions { r: Some(1), deadline_ms: Some(20_000), ..ReadOptions::default() };
+    let options = ReadOptions { r: Some(1), deadline_ms: Some(60_000), ..ReadOptions::default() };
     GetRequest { options: Some(options), ..get_request(key("", name(i))) }
 }
 
@@ -135,7 +135,7 @@ async fn dropped_hints_trigger_anti_entropy_and_show_in_the_status() {
         let status: serde_json::Value = serde_json::from_slice(&output.stdout).expect("the output is JSON");
         status["members"][2]["needs_sync"].as_u64().expect("a number of partitions")
     };
-    cluster.eventually("every partition needs a comparison", async |_| to_compare() == 256).await;
+    cluster.eventually("every partition needs a comparison", async |_| to_compare() == 16).await;
     let dropped = ["reason=\"no_room\""];
     assert!(metric(&cluster.node(1).metrics(), "mks_hints_dropped_total", &dropped) > 0.0);
 
@@ -156,7 +156,7 @@ async fn read_repair_updates_a_stale_owner() {
     bring_back(&mut cluster);
     let client = cluster.node(1).client();
     for i in 0..KEYS {
-        let options = ReadOptions { r: Some(3), deadline_ms: Some(20_000), ..ReadOptions::default() };
+        let options = ReadOptions { r: Some(3), ..ReadOptions::default() };
         let request = GetRequest { options: Some(options), ..get_request(key("", name(i))) };
         assert_eq!(client.get(request).await.map(text).expect("all owners answer").as_deref(), Some("new"));
     }
@@ -221,7 +221,7 @@ async fn a_manual_repair_does_not_wait_for_periodic_anti_entropy() {
 /// Runs `mks put --sloppy` through `node`. Returns the number of owners and of fallback nodes that stored the write.
 fn sloppy_put(cluster: &Cluster, node: u64, name: &str) -> (u64, u64) {
     let address = cluster.node(node).client_address().to_string();
-    let output = mks(&["--addr", &address, "--json", "put", name, "kept", "--sloppy", "--deadline", "10s"]);
+    let output = mks(&["--addr", &address, "--json", "put", name, "kept", "--sloppy", "--deadline", "30s"]);
     assert_eq!(output.status, 0, "{output:?}");
     let written: serde_json::Value = serde_json::from_slice(&output.stdout).expect("the output is JSON");
     (written["acks"].as_u64().unwrap(), written["hints"].as_u64().unwrap())

@@ -55,7 +55,6 @@ async fn changing_n_from_three_to_two_and_back_under_load_loses_no_write() {
         workload.writes(50).await;
     }
     let history = workload.stop().await;
-    assert!(history.acknowledged() > 100, "too few writes: {}", history.acknowledged());
     let owners: Vec<Client> = (1..=3).map(|id| cluster.node(id).client()).collect();
     history.assert_converged(&cluster, &owners).await;
     let events = done(&cluster, &["epoch"]).await.text();

@@ -31,6 +31,7 @@ async fn requests_go_to_owners_and_count_once_when_the_only_seed_node_dies() {
         ..KeyspaceDefinition::default()
     };
     cluster.node(1).client().create_keyspace(hits).await.unwrap();
+    cluster.wait_same_epoch().await;
     let client = Client::connect([cluster.node(1).client_address().to_string()]).await.unwrap();
     put_and_get(&client).await;
     put_and_get(&client.session(None)).await;

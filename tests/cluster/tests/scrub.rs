@@ -35,7 +35,7 @@ pub(crate) async fn fill(cluster: &Cluster) {
 
 /// Reads a key from the node's own store, with R = 1. Each of three nodes owns every key.
 async fn own(client: &Client, i: usize) -> Option<String> {
-    let options = ReadOptions { r: Some(1), deadline_ms: Some(2_000), ..ReadOptions::default() };
+    let options = ReadOptions { r: Some(1), ..ReadOptions::default() };
     let request = GetRequest { options: Some(options), ..get_request(key("", name(i))) };
     client.get(request).await.map(text).ok().flatten()
 }

@@ -16,8 +16,12 @@ async fn a_session_never_reads_an_older_value_from_a_stale_node() {
     [2, 3].into_iter().for_each(|id| cluster.node_mut(id).wait_ready());
 
     assert_eq!(mks(2, "get k --r 1").text(), "old");
-    let behind = mks(2, &format!("get k --r 1 --deadline 1s --session {file}"));
-    assert!(behind.status == 4 && behind.stderr.contains("that the session has seen"), "{behind:?}");
+    let names_the_session = async |_: &Cluster| {
+        let behind = mks(2, &format!("get k --r 1 --deadline 1s --session {file}"));
+        assert_eq!(behind.status, 4, "{behind:?}");
+        behind.stderr.contains("that the session has seen")
+    };
+    cluster.eventually("an owner answers in time, and the error says that it is behind", names_the_session).await;
     cluster.node_mut(1).start();
-    assert_eq!(mks(2, &format!("get k --r 1 --deadline 20s --session {file}")).text(), "new");
+    assert_eq!(mks(2, &format!("get k --r 1 --deadline 60s --session {file}")).text(), "new");
 }

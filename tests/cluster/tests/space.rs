@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mks_client::key;
-use mks_proto::v1::{BatchItem, BatchRequest, WriteOptions};
+use mks_proto::v1::{BatchItem, BatchRequest};
 use mks_tests_cluster::{Cluster, Node, NodeSetup, curl, metric, mks_at, mks_json};
 use serde_json::{Value, json};
 
@@ -116,8 +116,7 @@ async fn fill(node: &Node, keyspace: &str, count: u64) {
         let value: Bytes = (0..64 << 10).map(|_| random()).collect();
         let item =
             BatchItem { key: Some(key(keyspace, format!("k{index}"))), value: Some(value), ..BatchItem::default() };
-        let options = WriteOptions { deadline_ms: Some(20_000), ..WriteOptions::default() };
-        node.client().batch(BatchRequest { items: vec![item], options: Some(options) }).await.unwrap();
+        node.client().batch(BatchRequest { items: vec![item], options: None }).await.unwrap();
     }
 }
 

@@ -2,10 +2,9 @@
 
 use mks_client::{Client, Credentials, connect, get_request, key, kv_client, put_request};
 use mks_proto::v1::{ScanRequest, WatchRequest};
-use mks_tests_cluster::{Cluster, TextClient as _, metric};
+use mks_tests_cluster::{Cluster, TextClient as _, WAIT_MAX, metric};
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::time::Duration;
 
 const LIMIT: u64 = 256 << 20;
 const VALUE_BYTES: usize = 4_000_000;
@@ -48,31 +47,6 @@ async fn assert_large_get_is_served(cluster: &Cluster, client: &Client) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stalled_streams_block_no_get_and_no_other_stream() {
-    let (cluster, client) = small_node().await;
-    let (mut sockets, mut watches, mut scans) = (Vec::new(), Vec::new(), Vec::new());
-    for _ in 0..CLIENTS / 4 {
-        sockets.extend(["watch?key=large&existing", "scan"].map(|path| stalled_http(&cluster, &[path])));
-        let address = cluster.addresses();
-        let kv = async || kv_client(connect(&address, &Credentials::default()).await.unwrap());
-        watches.push(kv().await.watch(watch_of_large()).await.unwrap());
-        scans.push(kv().await.scan(ScanRequest::default()).await.unwrap());
-    }
-    let mut watch = client.watch(watch_of_large());
-    for round in 0..3 {
-        client.put(put_request(key("", "large"), vec![b'0' + round; VALUE_BYTES])).await.unwrap();
-        assert_eq!(client.get_text("small").await.unwrap().as_deref(), Some("hello"));
-        client.get(get_request(key("", "large"))).await.unwrap();
-        let arrives = async {
-            let value = |change: &mks_proto::v1::Change| change.item.clone()?.record?.version?.value.first().copied();
-            while !watch.next().await.unwrap().changes.iter().any(|change| value(change) == Some(b'0' + round)) {}
-        };
-        tokio::time::timeout(Duration::from_secs(120), arrives).await.expect("a watcher that reads gets its change");
-    }
-    assert!(metric(&cluster.node(1).metrics(), "mks_process_resident_bytes", &[]) <= LIMIT as f64);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn responses_that_are_never_read_release_their_memory() {
     let (cluster, client) = small_node().await;
     // The kernel's socket buffers take the first one or two responses.
@@ -80,4 +54,35 @@ async fn responses_that_are_never_read_release_their_memory() {
     let is_closed = async |cluster: &Cluster| cluster.node(1).log().contains("had stopped reading");
     cluster.eventually("stalled connections are closed", is_closed).await;
     assert_large_get_is_served(&cluster, &client).await;
+}
+
+/// The memory that a node holds depends on how its threads are scheduled.
+mod real_time {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn stalled_streams_block_no_get_and_no_other_stream() {
+        let (cluster, client) = small_node().await;
+        let (mut sockets, mut watches, mut scans) = (Vec::new(), Vec::new(), Vec::new());
+        for _ in 0..CLIENTS / 4 {
+            sockets.extend(["watch?key=large&existing", "scan"].map(|path| stalled_http(&cluster, &[path])));
+            let address = cluster.addresses();
+            let kv = async || kv_client(connect(&address, &Credentials::default()).await.unwrap());
+            watches.push(kv().await.watch(watch_of_large()).await.unwrap());
+            scans.push(kv().await.scan(ScanRequest::default()).await.unwrap());
+        }
+        let mut watch = client.watch(watch_of_large());
+        for round in 0..3 {
+            client.put(put_request(key("", "large"), vec![b'0' + round; VALUE_BYTES])).await.unwrap();
+            assert_eq!(client.get_text("small").await.unwrap().as_deref(), Some("hello"));
+            client.get(get_request(key("", "large"))).await.unwrap();
+            let arrives = async {
+                let value =
+                    |change: &mks_proto::v1::Change| change.item.clone()?.record?.version?.value.first().copied();
+                while !watch.next().await.unwrap().changes.iter().any(|change| value(change) == Some(b'0' + round)) {}
+            };
+            tokio::time::timeout(WAIT_MAX, arrives).await.expect("a watcher that reads gets its change");
+        }
+        assert!(metric(&cluster.node(1).metrics(), "mks_process_resident_bytes", &[]) <= LIMIT as f64);
+    }
 }

@@ -156,7 +156,7 @@ async fn run_page(cluster: &mut Cluster, page: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_tutorial_works_as_written() {
-    run_page(&mut Cluster::of(3), "tutorial.md").await;
+    run_page(&mut Cluster::with_default_partitions(3, ""), "tutorial.md").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,13 +3,9 @@
 use crate::tutorial::scale;
 use mks_client::v1::{ApplyRequest, Change, Key, KeyspaceDefinition, Scope, WatchRequest};
 use mks_client::{Client, Watch, delete_request, key, put_request};
-use mks_tests_cluster::{Cluster, definition, mks_at, run, text};
+use mks_tests_cluster::{Cluster, WAIT_MAX, definition, mks_at, run, text};
 use std::collections::BTreeMap;
-use std::time::Duration;
 use tokio::time::timeout;
-
-/// Only a hanging watch takes this long. A write that an owner has missed may need a round of anti-entropy.
-const WAIT_MAX: Duration = Duration::from_secs(150);
 
 async fn live(client: &Client, key: Key, scope: Scope) -> Watch {
     let mut watch = client.watch(WatchRequest { key: Some(key), scope: scope.into(), ..WatchRequest::default() });
@@ -46,7 +42,8 @@ async fn follow_until(watch: &mut Watch, mirror: &mut Mirror, wanted: &BTreeMap<
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_of_a_keyspace_misses_nothing_while_each_node_is_killed_and_two_join() {
-    let mut cluster = Cluster::of(3);
+    // A write that an owner has missed may need a round of anti-entropy.
+    let mut cluster = Cluster::configured(3, "[limits]\nsync_period_ms = 5000\nsync_quiet_ms = 500");
     let client = Client::connect(cluster.addresses().split(',')).await.unwrap();
     let (mut watch, mut mirror) = (live(&client, key("", ""), Scope::Keyspace).await, Mirror::new());
     let mut stored = BTreeMap::new();
@@ -147,7 +144,7 @@ fn the_command_line_and_server_sent_events_continue_from_a_token() {
 
 #[test]
 fn short_runs_of_a_watch_of_a_keyspace_print_each_change_once() {
-    let cluster = Cluster::of(1);
+    let cluster = Cluster::with_default_partitions(1, "");
     let mks = |arguments: &[&str]| printed(&cluster, arguments);
     let file = cluster.path("position").to_string_lossy().into_owned();
     mks(&["put", "first", "v"]);

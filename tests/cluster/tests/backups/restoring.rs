@@ -1,6 +1,6 @@
 //! Restores into a cluster that is in use, and interrupts restores.
 
-use super::{Shell, cluster, same_epoch};
+use super::{Shell, cluster};
 use mks_client::key;
 use mks_client::v1::{Scope, WatchRequest};
 use mks_tests_cluster::{Cluster, WAIT_MAX};
@@ -14,7 +14,7 @@ async fn backed_up(count: u32) -> (Shell, Cluster) {
     let (mut shell, cluster) = (Shell::new(), cluster(count, 3, |setup| setup));
     shell.connect(&cluster);
     shell.succeeds("mks keyspace create orders; mks put greeting hello");
-    same_epoch(&cluster, 1..=count.into()).await;
+    cluster.wait_same_epoch().await;
     shell.fill("orders", KEYS, "old");
     shell.succeeds("mks backup create monday $REPO");
     (shell, cluster)

@@ -1,6 +1,6 @@
 //! Restores all kinds of keyspaces into a cluster of another size, engine and number of partitions.
 
-use super::{Shell, cluster, same_epoch};
+use super::{Shell, cluster};
 use crate::engines::lacks_rocksdb;
 use crate::plugin_lifecycle::{built, done, install};
 use mks_tests_cluster::skipped;
@@ -68,7 +68,7 @@ async fn three_nodes_on_fjall_are_restored_to_five_on_rocksdb_with_other_partiti
     let token = shell.succeeds(&format!(
         "({root} role grant reader read:default; {root} user add report --role reader) >&2; {root} token create report"
     ));
-    same_epoch(&source, 1..=3).await;
+    source.wait_same_epoch().await;
     shell.fill("default", 100, "old");
     shell.succeeds(VALUES);
     let created = shell.run(&format!("mks backup create anonymous $REPO; {root} backup create monday $REPO"));

@@ -66,7 +66,6 @@ async fn the_dashboard_shows_a_cluster_and_the_command_that_repairs_it() {
     let targets = format!("--set=backup.targets={{nightly={good},broken={broken}}}");
     for (id, setup) in (1..).zip([NodeSetup::founder(3), NodeSetup::joiner(&[1]), NodeSetup::joiner(&[1])]) {
         let node = cluster.add(id, &setup);
-        // On a busy machine, a scan of 256 partitions takes longer than the page searches.
         node.set_arguments(&[&setting, &targets, "--set=cluster.partition_bits=3", "--set=cluster.name=shop"]);
         node.start();
     }

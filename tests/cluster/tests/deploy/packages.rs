@@ -14,7 +14,7 @@ fn isolated(script: &str, programs: &[&str], arguments: &[&str]) {
     if lacks(script, programs) {
         return;
     }
-    // The empty cluster provides a temporary directory, and counts towards the limit on running clusters.
+    // The empty cluster provides a temporary directory.
     let cluster = Cluster::empty();
     let paths = [repository("tests/cluster/shell").join(script), mks_binary(), cluster.path("")];
     let paths = paths.each_ref().map(|path| path.to_str().unwrap());

@@ -19,23 +19,6 @@ fn health(node: &Node) -> i32 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_answers_probes_and_operators_while_it_copies_its_store() {
-    let mut cluster = Cluster::of(1);
-    let address = cluster.addresses();
-    _ = mks_json(
-        &address,
-        &["bench", "--fill", "--keys", "30000", "--durability", "os", "--warmup", "0s", "--duration", "100ms"],
-    );
-    assert!(cluster.node_mut(1).terminate().success());
-    cluster.reconfigure(1, &NodeSetup::founder(1).with_adapter(r#"["compress", "bitcask"]"#));
-    cluster.node_mut(1).start();
-    until_ready_says(&cluster, " the store from the engine fjall to ").await;
-    assert_eq!(health(cluster.node(1)), 200);
-    assert_eq!(mks_json(&address, &["status"])["node"], 1);
-    cluster.wait_ready();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn probes_are_answered_while_clients_hold_all_connections() {
     let mut cluster = Cluster::empty();
     cluster.add(1, &NodeSetup::founder(1)).set_wrapper(&["prlimit", "--nofile=256"]);
@@ -101,50 +84,72 @@ async fn a_draining_node_serves_until_a_second_signal() {
     assert!(cluster.node_mut(1).terminate().success());
 }
 
-/// The proxy of the compose file in front of this cluster. Its retries are off, so only the drain can hide a stop.
-fn proxy(cluster: &Cluster) -> Server {
-    let shipped = fs::read_to_string(repository("deploy/compose/haproxy.cfg")).unwrap();
-    let (http, _) = shipped.split_once("listen grpc").unwrap();
-    let mut config = http.replace("retries 3", "retries 0").replace("check port 7402", "check");
-    config = config.replace("parse-resolv-conf", &format!("nameserver none {}", beside(cluster, 5353)));
-    config = config.replace("bind :8080", &format!("bind {}", beside(cluster, 8080)));
-    for id in 1..=3 {
-        config = config.replace(&format!("store-{id}:7402"), &cluster.node(id).http_address().to_string());
-    }
-    fs::write(cluster.path("haproxy.cfg"), config).unwrap();
-    Server::start(Command::new("haproxy").arg("-db").arg("-f").arg(cluster.path("haproxy.cfg")))
-}
+/// These tests must act within a time that the node sets: while it copies its store, or while it drains.
+mod real_time {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn behind_a_proxy_no_request_fails_in_a_rolling_restart() {
-    if lacks("behind_a_proxy_no_request_fails_in_a_rolling_restart", &["haproxy"]) {
-        return;
-    }
-    let mut cluster = Cluster::empty();
-    for id in 1..=3 {
-        let node = cluster.add(id, &if id == 1 { NodeSetup::founder(3) } else { NodeSetup::joiner(&[1]) });
-        node.set_arguments(&["--set=node.drain_ms=3000"]);
-        node.start();
-    }
-    cluster.wait_ready();
-    let (_proxy, url) = (proxy(&cluster), format!("http://{}/set?key=k&value=v", beside(&cluster, 8080)));
-    cluster.eventually("the proxy serves", async |_| curl(&[&url]).status == 200).await;
-    let served = Arc::new(AtomicU64::new(0));
-    let counter = Arc::downgrade(&served);
-    let client = std::thread::spawn(move || {
-        let answers = std::iter::from_fn(|| {
-            counter.upgrade().map(|served| (served.fetch_add(1, Ordering::Relaxed), curl(&[&url])))
-        });
-        answers.filter(|(_, answer)| answer.status != 200).collect::<Vec<_>>()
-    });
-    for id in 1..=3 {
-        assert!(cluster.node_mut(id).terminate().success());
-        cluster.node_mut(id).start();
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_node_answers_probes_and_operators_while_it_copies_its_store() {
+        let mut cluster = Cluster::of(1);
+        let address = cluster.addresses();
+        _ = mks_json(
+            &address,
+            &["bench", "--fill", "--keys", "30000", "--durability", "os", "--warmup", "0s", "--duration", "100ms"],
+        );
+        assert!(cluster.node_mut(1).terminate().success());
+        cluster.reconfigure(1, &NodeSetup::founder(1).with_adapter(r#"["compress", "bitcask"]"#));
+        cluster.node_mut(1).start();
+        until_ready_says(&cluster, " the store from the engine fjall to ").await;
+        assert_eq!(health(cluster.node(1)), 200);
+        assert_eq!(mks_json(&address, &["status"])["node"], 1);
         cluster.wait_ready();
-        cluster.wait_back(id).await;
     }
-    assert!(served.load(Ordering::Relaxed) > 30);
-    drop(served);
-    let failed = client.join().unwrap();
-    assert!(failed.is_empty(), "{failed:#?}");
+
+    /// The proxy of the compose file in front of this cluster. Its retries are off, so only the drain can hide a stop.
+    fn proxy(cluster: &Cluster) -> Server {
+        let shipped = fs::read_to_string(repository("deploy/compose/haproxy.cfg")).unwrap();
+        let (http, _) = shipped.split_once("listen grpc").unwrap();
+        let mut config = http.replace("retries 3", "retries 0").replace("check port 7402", "check");
+        config = config.replace("parse-resolv-conf", &format!("nameserver none {}", beside(cluster, 5353)));
+        config = config.replace("bind :8080", &format!("bind {}", beside(cluster, 8080)));
+        for id in 1..=3 {
+            config = config.replace(&format!("store-{id}:7402"), &cluster.node(id).http_address().to_string());
+        }
+        fs::write(cluster.path("haproxy.cfg"), config).unwrap();
+        Server::start(Command::new("haproxy").arg("-db").arg("-f").arg(cluster.path("haproxy.cfg")))
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn behind_a_proxy_no_request_fails_in_a_rolling_restart() {
+        if lacks("behind_a_proxy_no_request_fails_in_a_rolling_restart", &["haproxy"]) {
+            return;
+        }
+        let mut cluster = Cluster::empty();
+        for id in 1..=3 {
+            let node = cluster.add(id, &if id == 1 { NodeSetup::founder(3) } else { NodeSetup::joiner(&[1]) });
+            node.set_arguments(&["--set=node.drain_ms=3000"]);
+            node.start();
+        }
+        cluster.wait_ready();
+        let (_proxy, url) = (proxy(&cluster), format!("http://{}/set?key=k&value=v", beside(&cluster, 8080)));
+        cluster.eventually("the proxy serves", async |_| curl(&[&url]).status == 200).await;
+        let served = Arc::new(AtomicU64::new(0));
+        let counter = Arc::downgrade(&served);
+        let client = std::thread::spawn(move || {
+            let answers = std::iter::from_fn(|| {
+                counter.upgrade().map(|served| (served.fetch_add(1, Ordering::Relaxed), curl(&[&url])))
+            });
+            answers.filter(|(_, answer)| answer.status != 200).collect::<Vec<_>>()
+        });
+        for id in 1..=3 {
+            assert!(cluster.node_mut(id).terminate().success());
+            cluster.node_mut(id).start();
+            cluster.wait_ready();
+            cluster.wait_back(id).await;
+        }
+        assert!(served.load(Ordering::Relaxed) > 30);
+        drop(served);
+        let failed = client.join().unwrap();
+        assert!(failed.is_empty(), "{failed:#?}");
+    }
 }

@@ -3,13 +3,15 @@
 use super::python::{addresses, interpreter};
 use mks_client::{Client, key};
 use mks_proto::v1::{KeyspaceDefinition, ViewRequest};
-use mks_tests_cluster::{Cluster, python_modules, run, skipped};
+use mks_tests_cluster::{Cluster, python_modules, run_slow, skipped};
 use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
 
-/// How long the client with a retry policy adds to counters, seconds.
-const RETRIES_SECONDS: u32 = 20;
+/// The number of faults. Every fourth is a pause, and the others are kills.
+const ROUNDS: u64 = 8;
+/// The first counter grows by this much at least before each fault.
+const ADDITIONS_PER_ROUND: u64 = 20;
 
 fn script(name: &str) -> String {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("python").join(name).to_string_lossy().into_owned()
@@ -18,8 +20,7 @@ fn script(name: &str) -> String {
 async fn counter(client: &Client, number: usize) -> u64 {
     let key = Some(key("hits", format!("counter {number}")));
     let request = ViewRequest { key, ..ViewRequest::default() };
-    let answer = client.view(request).await.unwrap().expect("every counter was changed").answer;
-    std::str::from_utf8(&answer).unwrap().parse().unwrap()
+    client.view(request).await.unwrap().map_or(0, |found| str::from_utf8(&found.answer).unwrap().parse().unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -36,15 +37,19 @@ async fn additions_count_once_with_a_retry_policy_while_nodes_are_killed_and_pau
         ..KeyspaceDefinition::default()
     };
     cluster.node(1).client().create_keyspace(definition).await.unwrap();
-    let ([a, b, c], seconds) = (addresses(&cluster), RETRIES_SECONDS.to_string());
+    cluster.wait_same_epoch().await;
+    let [a, b, c] = addresses(&cluster);
+    let stop_file = cluster.path("stop").display().to_string();
     let client = std::thread::spawn(move || {
         let (python, script) = (python.to_string_lossy().into_owned(), script("retries.py"));
-        run("env", &[&path, &python, &script, &seconds, "hits", &a, &b, &c], b"")
+        run_slow("env", &[&path, &python, &script, &stop_file, "hits", &a, &b, &c])
     });
-    let mut rounds = 0;
-    while !client.is_finished() {
-        let id = 1 + rounds % 3;
-        if rounds % 4 == 3 {
+    for round in 0..ROUNDS {
+        let reader = cluster.node(1).client();
+        let goal = counter(&reader, 0).await + ADDITIONS_PER_ROUND;
+        cluster.eventually("the client adds", async |_| counter(&reader, 0).await >= goal).await;
+        let id = 1 + round % 3;
+        if round % 4 == 3 {
             cluster.node(id).signal("STOP");
             tokio::time::sleep(Duration::from_millis(700)).await;
             cluster.node(id).signal("CONT");
@@ -53,15 +58,14 @@ async fn additions_count_once_with_a_retry_policy_while_nodes_are_killed_and_pau
             cluster.node_mut(id).start();
         }
         cluster.wait_ready();
+        cluster.wait_back(id).await;
         // The client reconnects within this time. Before that, the next node to be killed may be its only one.
         tokio::time::sleep(Duration::from_millis(600)).await;
-        rounds += 1;
     }
+    std::fs::write(cluster.path("stop"), "").unwrap();
     let output = client.join().unwrap();
     assert_eq!(output.status, 0, "{output:?}");
     let report: Value = serde_json::from_str(&output.text()).unwrap();
-    println!("{rounds} rounds: {report}");
-    assert!(rounds >= 4 && report["acked"][0].as_u64() > Some(100), "{rounds} rounds: {report}");
     let client = cluster.node(1).client();
     for number in 0..3 {
         let of = |what: &str| report[what][number].as_u64().unwrap();

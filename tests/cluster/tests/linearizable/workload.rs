@@ -7,14 +7,19 @@ use mks_client::{Client, Error, delete_request, get_request, key, put_request};
 use mks_tests_cluster::WAIT_MAX;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 /// All clients work on two of these keys at a time, and move on together. So they compete, each key lives through all
 /// faults, and its history stays short: the checker's time and memory grow with the square of the length.
 const KEYS: u64 = 24;
+/// A new key replaces one that has this number of calls.
+const CALLS_PER_KEY_MAX: usize = 400;
+/// A new key replaces one that has this number of writes with unknown outcomes. Each of them can double the number of
+/// orders that the checker tries.
+const UNKNOWN_PER_KEY_MAX: usize = 10;
 /// The clients move on by one key after this number of responses.
 const RESPONSES_PER_KEY: u64 = 16;
 /// The longest pause of a client between two requests, in milliseconds.
@@ -25,6 +30,7 @@ const DEADLINE: Duration = Duration::from_millis(1_500);
 const HURRIED: u64 = 24;
 /// Each kind of request must have each of its outcomes at least this often.
 const EACH_KIND_MIN: usize = 10;
+const KINDS: [&str; 8] = ["get", "get of nothing", "put", "delete", "put if", "swap", "delete if", "refused"];
 
 #[derive(Default)]
 struct Shared {
@@ -33,13 +39,14 @@ struct Shared {
     /// The number of calls with a known outcome.
     responses: AtomicU64,
     is_over: AtomicBool,
+    history: Mutex<History>,
 }
 
 /// Running clients.
 pub(super) struct Workload {
     keyspace: &'static str,
     shared: Arc<Shared>,
-    clients: JoinSet<Vec<(u64, Call)>>,
+    clients: JoinSet<()>,
 }
 
 impl Workload {
@@ -63,13 +70,22 @@ impl Workload {
         }
     }
 
-    /// Stops the clients, and reads each key through `reader`, so that a lost write shows in the history.
+    /// Stops the clients when all kinds of calls have occurred. Then reads each key through `reader`, so that a lost
+    /// write shows in the history.
     pub(super) async fn stop(self, reader: &Client) -> History {
-        self.shared.is_over.store(true, SeqCst);
-        let mut history = History::default();
-        for (number, call) in self.clients.join_all().await.into_iter().flatten() {
-            history.0.entry(number).or_default().push(call);
+        let begun = Instant::now();
+        loop {
+            let counts = self.shared.history.lock().unwrap().counts();
+            let is_frequent = |kind: &&str| counts.get(kind).is_some_and(|count| *count >= EACH_KIND_MIN);
+            if KINDS.iter().all(is_frequent) && counts.contains_key("unknown") {
+                break;
+            }
+            assert!(begun.elapsed() < WAIT_MAX, "some kinds of calls are too rare: {counts:?}");
+            self.run_for(Duration::ZERO).await;
         }
+        self.shared.is_over.store(true, SeqCst);
+        self.clients.join_all().await;
+        let mut history = std::mem::take(&mut *self.shared.history.lock().unwrap());
         for (number, calls) in &mut history.0 {
             let begun = self.shared.clock.fetch_add(2, SeqCst);
             let response = send(reader, key(self.keyspace, number.to_string()), Request::Get, None).await.unwrap();
@@ -80,12 +96,13 @@ impl Workload {
     }
 }
 
-/// Sends requests until the workload is over. Returns the calls that may have had an effect or a result, by key.
-async fn work(client: Client, id: usize, keyspace: &str, shared: Arc<Shared>) -> Vec<(u64, Call)> {
-    let (mut calls, mut revisions) = (Vec::new(), BTreeMap::new());
+/// Sends requests until the workload is over. Records the calls that may have had an effect or a result.
+async fn work(client: Client, id: usize, keyspace: &str, shared: Arc<Shared>) {
+    let mut revisions = BTreeMap::new();
     let random = |below: u64| RandomState::new().hash_one(id) % below;
     while !shared.is_over.load(SeqCst) {
-        let number = (shared.responses.load(SeqCst) / RESPONSES_PER_KEY + random(2)) % KEYS;
+        let slot = (shared.responses.load(SeqCst) / RESPONSES_PER_KEY + random(2)) % KEYS;
+        let number = shared.history.lock().unwrap().key_in_use(slot);
         let key = key(keyspace, number.to_string());
         // A second request follows at once, so that a condition on a revision has a chance to hold.
         for _ in 0..2 {
@@ -111,7 +128,8 @@ async fn work(client: Client, id: usize, keyspace: &str, shared: Arc<Shared>) ->
                 }
             };
             let ended = shared.clock.fetch_add(1, SeqCst);
-            calls.push((number, Call { client: id, begun, ended, request, response }));
+            let call = Call { client: id, begun, ended, request, response };
+            shared.history.lock().unwrap().0.entry(number).or_default().push(call);
             match response {
                 Response::Unknown => break,
                 Response::Found(None) | Response::Refused(None) => revisions.remove(&number),
@@ -123,7 +141,6 @@ async fn work(client: Client, id: usize, keyspace: &str, shared: Arc<Shared>) ->
         }
         tokio::time::sleep(Duration::from_millis(PAUSE_MS_MAX / 2 + random(PAUSE_MS_MAX / 2))).await;
     }
-    calls
 }
 
 async fn send(client: &Client, key: Key, request: Request, deadline_ms: Option<u64>) -> Result<Response, Error> {
@@ -171,7 +188,22 @@ async fn send(client: &Client, key: Key, request: Request, deadline_ms: Option<u
 pub(super) struct History(BTreeMap<u64, Vec<Call>>);
 
 impl History {
-    /// Asserts that the checker accepts every key, that it rejects a spoiled copy, and that all kinds of calls occur.
+    /// The first of the keys `slot`, `slot + KEYS` and so on whose history is still quick to check.
+    fn key_in_use(&self, slot: u64) -> u64 {
+        let is_full = |calls: &Vec<Call>| {
+            let unknown = calls.iter().filter(|call| call.response == Response::Unknown).count();
+            calls.len() >= CALLS_PER_KEY_MAX || unknown >= UNKNOWN_PER_KEY_MAX
+        };
+        (slot..).step_by(KEYS as usize).find(|number| !self.0.get(number).is_some_and(is_full)).unwrap()
+    }
+
+    fn counts(&self) -> BTreeMap<&'static str, usize> {
+        let mut counts = BTreeMap::new();
+        self.0.values().flatten().for_each(|call| *counts.entry(kind(call)).or_default() += 1);
+        counts
+    }
+
+    /// Asserts that the checker accepts every key, and that it rejects a spoiled copy.
     pub(super) fn assert_linearizable(&self) {
         let begun = Instant::now();
         for (number, calls) in &self.0 {
@@ -180,14 +212,7 @@ impl History {
         }
         let spoiled = self.0.values().find_map(|calls| with_stale_read(calls)).expect("a read follows two puts");
         assert!(!is_linearizable(&spoiled), "the checker accepts a stale read");
-
-        let mut counts = BTreeMap::<&str, usize>::new();
-        self.0.values().flatten().for_each(|call| *counts.entry(kind(call)).or_default() += 1);
-        println!("checked in {:.1?}: {counts:?}", begun.elapsed());
-        for kind in ["get", "get of nothing", "put", "delete", "put if", "swap", "delete if", "refused"] {
-            assert!(counts.get(kind).is_some_and(|count| *count >= EACH_KIND_MIN), "too few of {kind:?}: {counts:?}");
-        }
-        assert!(counts.contains_key("unknown"), "no write has an unknown outcome: {counts:?}");
+        println!("checked in {:.1?}: {:?}", begun.elapsed(), self.counts());
     }
 }
 

@@ -35,9 +35,9 @@ fn show(what: &str, ratio: impl Fn(&str) -> f64) {
 #[test]
 #[ignore = "it measures; see docs/development/benchmarks.md"]
 fn what_tls_costs() {
-    let (open, mut secured) = (Cluster::of(3), Cluster::empty());
+    let (open, mut secured) = (Cluster::with_default_partitions(3, ""), Cluster::empty());
     for id in IDS {
-        secured.add(id, &setup(id).with(&tls_section(&secured, id)));
+        secured.add(id, &setup(id).with_default_partitions().with(&tls_section(&secured, id)));
     }
     init(&mut secured, "secure");
     start(&mut secured);
@@ -47,7 +47,7 @@ fn what_tls_costs() {
 #[test]
 #[ignore = "it measures; see docs/development/benchmarks.md"]
 fn what_permission_checks_cost() {
-    let clusters = [Cluster::of(3), Cluster::of(3)];
+    let clusters = [Cluster::with_default_partitions(3, ""), Cluster::with_default_partitions(3, "")];
     let root = |at: usize, command| succeeds(&clusters[at], &format!("mks --cluster-key cluster.key {command}"));
     let tokens = [0, 1].map(|at| {
         root(at, "role grant app read:default write:default");

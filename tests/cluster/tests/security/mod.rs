@@ -65,6 +65,7 @@ pub(crate) fn initialized(count: u64) -> Cluster {
     for id in 1..=count {
         let config = fs::read_to_string(cluster.path(&format!("secure/node-{id}/mks.toml"))).unwrap();
         cluster.node_mut(id).configure(&config);
+        cluster.node_mut(id).set_arguments(&["--set=cluster.partition_bits=4"]);
     }
     cluster
 }
