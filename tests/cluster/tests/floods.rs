@@ -78,7 +78,7 @@ async fn all_members_are_alive_after_a_flood_of_datagrams() {
                 sent += 1;
             }
             // About 20,000 datagrams a second. A higher rate would only use up the CPU of a small machine.
-            if sent % 60 == 0 {
+            if sent.is_multiple_of(60) {
                 std::thread::sleep(Duration::from_millis(3));
             }
         }
