@@ -1,7 +1,7 @@
 //! Clients that increment the keys of a linearizable keyspace with conditional puts, while a test upgrades the nodes.
 
 use mks_client::{Client, key};
-use mks_tests_cluster::{Cluster, TextClient as _, WAIT_MAX};
+use mks_tests_cluster::{Cluster, TextClient as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -11,6 +11,8 @@ use tokio::task::JoinSet;
 const KEYS: u64 = 8;
 /// The pause of a client between two increments, which leaves CPU time for other tests.
 const PAUSE: Duration = Duration::from_millis(20);
+/// The longest deadline that a node accepts.
+const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Running clients. Each returns the key and the number of every increment that it has stored.
 pub(super) struct Increments {
@@ -27,7 +29,7 @@ impl Increments {
         let mut addresses: Vec<String> = cluster.addresses().split(',').map(str::to_owned).collect();
         for _ in 0..addresses.len() {
             addresses.rotate_left(1);
-            let client = Client::new(addresses.clone()).unwrap().with_deadline(WAIT_MAX);
+            let client = Client::new(addresses.clone()).unwrap().with_deadline(DEADLINE);
             all.clients.spawn(increment(client, keyspace, Arc::clone(&all.count), Arc::clone(&all.is_over)));
         }
         all
