@@ -140,7 +140,8 @@ fn a_corrupt_file_causes_a_typed_error_or_is_harmless() {
         let originals: Vec<_> = files(origin.path()).into_iter().map(read).collect();
         for (name, original) in &originals {
             for (what, damaged) in damages(&origin.path().join(name), original) {
-                let victim = tempfile::tempdir().unwrap();
+                // Each open calls fsync several times, so use a directory in memory if the machine has one.
+                let victim = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
                 copy_directories(origin.path(), victim.path());
                 originals.iter().for_each(|(name, content)| content.write(&victim.path().join(name)));
                 match damaged {
