@@ -1,23 +1,29 @@
-//! Runs each fuzz target on its corpus, and on mutations of the corpus for a second.
+//! Runs each fuzz target on its corpus, and on a fixed number of mutations of the corpus.
 
 use mks_tests_fuzz::{inputs, short_run, target};
 use std::time::Duration;
 
-/// `./dev fuzz` is for longer runs.
-const ROUNDS_MAX: u64 = 20_000;
-const TIME: Duration = Duration::from_secs(1);
+/// The number of mutations, which is the same on every machine. They take about a second at most. `./dev fuzz` is for
+/// longer runs.
+fn rounds(name: &str) -> u64 {
+    match name {
+        "node" => 2_000,
+        "component" | "datagram" => 4_000,
+        _ => 20_000,
+    }
+}
 
-/// The limits on rounds and time. `MKS_FUZZ_SECONDS` sets a longer time, without a limit on rounds.
-fn bounds() -> (u64, Duration) {
+/// The limits on rounds and time. `MKS_FUZZ_SECONDS` sets a time instead of the limit on rounds.
+fn bounds(name: &str) -> (u64, Duration) {
     let seconds = std::env::var("MKS_FUZZ_SECONDS").ok();
     let seconds = seconds.map(|text| text.parse().expect("MKS_FUZZ_SECONDS is a number"));
-    seconds.map_or((ROUNDS_MAX, TIME), |seconds| (u64::MAX, Duration::from_secs(seconds)))
+    seconds.map_or((rounds(name), Duration::MAX), |seconds| (u64::MAX, Duration::from_secs(seconds)))
 }
 
 fn survives(name: &str) {
     let target = target(name).expect("the target exists");
     assert!(!(target.seeds)().is_empty(), "mutations need valid seeds");
-    let (rounds_max, time) = bounds();
+    let (rounds_max, time) = bounds(name);
     let rounds = short_run(target, rounds_max, time);
     println!("{name}: {} kept inputs, {rounds} mutations", inputs(target).len());
 }
