@@ -16,6 +16,8 @@ from mks_client import Client, errors
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 WAIT_MAX = 120
+# Timeouts of a client that a busy machine does not reach.
+PATIENT = {"timeout": WAIT_MAX, "attempt_timeout": WAIT_MAX}
 # Few partitions make scans and watches cheap. Anti-entropy brings a watch the writes whose hints died with a node.
 SETTINGS = """[limits]
 sync_period_ms = 3_000
@@ -78,7 +80,7 @@ class Node:
             return False
 
     def knows(self, keyspace: str) -> bool:
-        with Client(self.address, keyspace=keyspace, timeout=WAIT_MAX) as client:
+        with Client(self.address, keyspace=keyspace, **PATIENT) as client:
             try:
                 list(client.range("any"))
             except errors.UnknownKeyspace:

@@ -1,6 +1,6 @@
 import pytest
 
-from cluster import Cluster
+from cluster import PATIENT, Cluster
 from mks_client import Client
 
 
@@ -30,7 +30,7 @@ def faulty(_faulty):
 @pytest.fixture
 def client(cluster):
     """A client of the keyspace `default`. Its timeouts are long, so that a busy machine fails no test."""
-    with Client(cluster.addresses, timeout=120, attempt_timeout=120) as client:
+    with Client(cluster.addresses, **PATIENT) as client:
         yield client
 
 

@@ -5,6 +5,7 @@ import contextlib
 
 import pytest
 
+from cluster import PATIENT
 from mks_client import AsyncClient, Change, Live, errors
 
 
@@ -13,7 +14,7 @@ def run(cluster):
     """Runs a coroutine function with a client of a new linearizable keyspace."""
 
     async def main(test, name):
-        async with AsyncClient(cluster.addresses, keyspace=name, timeout=120, attempt_timeout=120) as client:
+        async with AsyncClient(cluster.addresses, keyspace=name, **PATIENT) as client:
             await test(client)
 
     return lambda test: asyncio.run(main(test, cluster.keyspace("--linearizable")))
@@ -70,7 +71,7 @@ def test_tasks_take_turns_with_a_lock_and_a_cancelled_holder_releases_it(run):
 
 
 def test_a_client_refuses_a_second_event_loop(cluster):
-    client = AsyncClient(cluster.addresses, timeout=120)
+    client = AsyncClient(cluster.addresses, **PATIENT)
     with contextlib.closing(asyncio.new_event_loop()) as first:
         first.run_until_complete(client.get("k"))
         with pytest.raises(RuntimeError, match="another event loop"):

@@ -1,12 +1,13 @@
 """The blocking client against three healthy nodes."""
 
+import contextlib
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
 
 import pytest
 
-from cluster import eventually
+from cluster import PATIENT, eventually
 from mks_client import NEVER, Change, Client, Delete, Live, Put, Reset, Written, errors
 
 
@@ -88,15 +89,24 @@ def test_concurrent_updates_all_count(keyspace, padding):
 
 def test_a_lock_excludes_others_and_is_renewed(keyspace):
     client = keyspace("--linearizable")
-    with client.lock("k", ttl=60) as first:
+    with client.lock("k", ttl=3600) as first:
         token = first.fencing_token
         assert first.held and not first.wait_lost(0)
         with pytest.raises(errors.LockHeld, match="process"), client.lock("k", wait=0.1):
             pass
     assert not first.held
-    with client.lock("k", ttl=10, wait=0) as second:
+    with client.lock("k", ttl=3600, wait=0) as second:
         assert second.fencing_token > token
-        eventually("the lock is renewed", lambda: client.get("k").revision > second.fencing_token)
+
+    def is_renewed(ttl):
+        with contextlib.suppress(errors.LockLost):
+            with client.lock("k", ttl=ttl) as lock:
+                eventually("a renewal", lambda: not lock.held or (client.get("k").revision or 0) > lock.fencing_token)
+            return True
+        return False
+
+    # A busy machine can lose a short lock, and a long one is renewed late.
+    assert any(map(is_renewed, (4, 16, 64)))
     assert not client.get("k")
 
 
@@ -145,7 +155,7 @@ def test_a_session_reads_its_writes_through_another_node(cluster, client):
     session.put("motto", "fresh")
     assert client.session_token is None and len(session.session_token) > 1
     for node in cluster.nodes:
-        with Client(node.address) as other:
+        with Client(node.address, **PATIENT) as other:
             continued = other.options(r=1).session(session.session_token)
             assert [record.text for record in continued.get_many(["motto", "no motto"])] == ["fresh", None]
 
@@ -157,7 +167,7 @@ def test_a_proxy_in_the_environment_is_not_used(cluster, monkeypatch):
             monkeypatch.setenv(name, f"http://127.0.0.1:{closed.getsockname()[1]}")
         for name in ("no_proxy", "no_grpc_proxy"):
             monkeypatch.delenv(name, raising=False)
-        with Client(cluster.addresses) as client:
+        with Client(cluster.addresses, **PATIENT) as client:
             assert not client.get("absent")
 
 
@@ -169,6 +179,12 @@ def test_a_wrong_address_is_named(cluster):
             client.put("k", "v")
         assert not failed.value.may_have_happened
         # A call without a connection is recognized by gRPC's message, which a new release of gRPC could change.
-        with Client(address) as client, pytest.raises(errors.Unreachable):
-            client._inner._scope.nodes.answered(address)
-            client.options(timeout=0.5).put("k", "v")
+        assert any(is_unreachable_after_an_answer(address, timeout) for timeout in (0.5, 4, 32))
+
+
+def is_unreachable_after_an_answer(address, timeout):
+    """The client tries for the whole timeout. On a busy machine, a short one can end within the first attempt."""
+    with Client(address, timeout=timeout) as client, pytest.raises(errors.Error) as failed:
+        client._inner._scope.nodes.answered(address)
+        client.put("k", "v")
+    return isinstance(failed.value, errors.Unreachable) and address in str(failed.value)

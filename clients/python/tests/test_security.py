@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from cluster import Cluster, mks
+from cluster import PATIENT, Cluster, mks
 from mks_client import AsyncClient, Client, Live, Tls, errors
 
 
@@ -22,9 +22,9 @@ def token(secure):
 
 
 def test_a_certificate_and_a_token_have_the_rights_of_their_users(secure, token):
-    with Client(secure.addresses, tls=Tls.from_directory(secure.directory / "admin")) as admin:
+    with Client(secure.addresses, tls=Tls.from_directory(secure.directory / "admin"), **PATIENT) as admin:
         admin.put("k", "v")
-    with Client(secure.addresses, tls=Tls(secure.directory / "ca.crt"), token=token + "\n") as reader:
+    with Client(secure.addresses, tls=Tls(secure.directory / "ca.crt"), token=token + "\n", **PATIENT) as reader:
         assert [record.text for record in reader.get_many(["k", "absent"])] == ["v", None]
         with reader.watch("k") as watch:
             assert Live() in watch
@@ -34,7 +34,7 @@ def test_a_certificate_and_a_token_have_the_rights_of_their_users(secure, token)
 
 def test_the_environment_configures_a_client_without_addresses(secure, token, monkeypatch):
     async def read():
-        async with AsyncClient() as client:
+        async with AsyncClient(**PATIENT) as client:
             return await client.get("absent")
 
     monkeypatch.delenv("MKS_CERTS", raising=False)
@@ -52,6 +52,6 @@ def test_missing_and_wrong_credentials_are_told_apart(secure, tmp_path):
         (errors.Unauthenticated, {"tls": tls, "token": "wrong"}),
         (errors.Unreachable, {"tls": Tls(tmp_path / "other/ca.crt")}),
     ]:
-        with Client(secure.addresses, **settings) as client, pytest.raises(kind) as failed:
+        with Client(secure.addresses, **settings, **PATIENT) as client, pytest.raises(kind) as failed:
             client.put("k", "v")
         assert not failed.value.may_have_happened

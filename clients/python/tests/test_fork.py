@@ -1,0 +1,34 @@
+"""After a `fork`, a process may use the clients that had sent no request before it."""
+
+import subprocess
+import sys
+
+import pytest
+
+from cluster import PATIENT, WAIT_MAX
+
+# It runs in a process of its own, because pytest has the threads and clients of other tests.
+PROGRAM = f"""
+import os, signal, sys
+from mks_client import Client
+
+addresses, key, sends_before = sys.argv[1:]
+parent, unused = Client(addresses, **{PATIENT}), Client(addresses, **{PATIENT})
+if sends_before == "True":
+    parent.put(key, "before")
+if os.fork() == 0:
+    signal.alarm({WAIT_MAX})
+    unused.put(key, "unused")
+    new = Client(addresses, **{PATIENT})
+    new.put(key, new.get(key).text + " and new")
+    os._exit(0)
+assert os.wait()[1] == 0
+print(parent.get(key).text, unused.get(key).text, sep="\\n")
+"""
+
+
+@pytest.mark.parametrize("sends_before", [False, True])
+def test_a_child_process_uses_an_unused_client_and_a_new_one(cluster, sends_before):
+    command = [sys.executable, "-c", PROGRAM, cluster.addresses, f"fork {sends_before}", str(sends_before)]
+    printed = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
+    assert printed.splitlines() == ["unused and new"] * 2
