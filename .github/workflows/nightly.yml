@@ -22,8 +22,25 @@ jobs:
       - uses: ./.github/actions/setup
       - run: for release in tests/released/*/; do .github/as-root ./dev test-upgrade "$(basename "$release")"; done
 
-  # This job needs a runner with cgroup v1. On other runners, its cluster tests are skipped.
   kubernetes:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    env:
+      KUBE_LOCAL_CGROUP: /sys/fs/cgroup/mks-tests
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+      - name: Prepare the runner for the built-in cluster
+        run: |
+          echo '+cpu +cpuset +memory +pids' | sudo tee /sys/fs/cgroup/cgroup.subtree_control
+          sudo mkdir "$KUBE_LOCAL_CGROUP"
+          # Without this module, a pod gets no answer from a Service whose pods are on the same bridge.
+          sudo modprobe br_netfilter
+      - run: .github/as-root ./dev test --no-skips --lane kubernetes -- --include-ignored
+
+  python-lowest:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
@@ -31,7 +48,19 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/setup
-      - run: .github/as-root ./dev test --lane kubernetes -- --include-ignored
+      - name: The Python client works with the lowest versions that it allows
+        run: |
+          pins=()
+          for package in grpcio grpcio-tools protobuf; do
+            lowest=$(grep -oP "\"$package>=\K[0-9.]+" clients/python/pyproject.toml)
+            pins+=("$package==$lowest")
+            sed -i "s/^$package==.*/$package==$lowest/" clients/python/requirements-dev.txt
+          done
+          # The lowest grpcio-tools imports pkg_resources, which later versions of setuptools lack.
+          echo 'setuptools<81' >>clients/python/requirements-dev.txt
+          ./dev test --no-skips --lane python
+          # This fails if the tests ran with other versions.
+          ~/.cache/mks/target/python-client/bin/pip install --dry-run --no-index "${pins[@]}"
 
   fuzzing:
     runs-on: ubuntu-24.04
@@ -51,7 +80,9 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/setup
-      - run: ./dev sim --minutes 90
+      - run: ./dev sim --minutes 45
+      - run: ./dev sim --linearizable --minutes 30
+      - run: ./dev sim --backups --minutes 15
       - run: ./dev sim --month --seeds 200
 
   dependencies:

@@ -1,5 +1,5 @@
 name: Set up
-description: Installs Rust, and restores the build cache of this job.
+description: Installs Rust and micromamba, and restores the build cache of this job.
 
 runs:
   using: composite
@@ -10,6 +10,11 @@ runs:
         version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
         rustup toolchain install "$version" --profile minimal --component rustfmt,clippy --target wasm32-unknown-unknown
         echo "RUSTUP_TOOLCHAIN=$version" >>"$GITHUB_ENV"
+    # ./dev installs MinIO, RocksDB and Kubernetes with micromamba, and skips their tests without it.
+    - shell: bash
+      run: |
+        "$CONDA/bin/conda" create --yes --quiet --prefix "$RUNNER_TEMP/mamba" --override-channels --channel conda-forge micromamba
+        sudo ln -sf "$RUNNER_TEMP/mamba/bin/micromamba" /usr/local/bin/micromamba
     - uses: actions/cache@v4
       with:
         # The unpacked servers are not cached: they need libraries that ./dev installs when it unpacks them.

@@ -9,7 +9,10 @@ fn the_commands_of_the_manual_work_as_written() {
     let page = shell("cat docs/operations/kubernetes.md");
     let blocks = page.split("```console\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
     // A trailing backslash continues a command. The lines after a command are its expected output.
-    for command in blocks.flat_map(|block| block.split("$ ").skip(1)).filter(|command| !command.starts_with("./dev")) {
+    let commands = blocks.flat_map(|block| block.split("$ ").skip(1));
+    let commands: Vec<_> = commands.filter(|command| !command.starts_with("./dev")).collect();
+    assert!(!commands.is_empty(), "the page has no commands");
+    for command in commands {
         let command = command.replace("\\\n", "");
         let (command, expected) = command.split_once('\n').unwrap();
         let output = shell(command);
