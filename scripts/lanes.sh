@@ -136,10 +136,18 @@ run_lane() {
   record_time "$lane" "$begin"
 }
 
-# Runs those of the given lanes that are chosen, one after the other.
+# Runs those of the given lanes that are chosen, one after the other. A lane that breaks off counts as failed.
 run_lanes() {
-  local lane
-  for lane; do ! is_chosen "$lane" || run_lane "$lane"; done
+  local lane status
+  for lane; do
+    is_chosen "$lane" || continue
+    # A subshell before || would ignore `set -e`.
+    set +e
+    (set -e; run_lane "$lane")
+    status=$?
+    set -e
+    [ "$status" = 0 ] || logged "$report/$lane/lane" "the lane $lane" die "it broke off; see above"
+  done
 }
 
 run_real_time_tests() {

@@ -89,6 +89,8 @@ run_binaries() {
     mapfile -t names < <(awk -v binary="$binary" '$1 == binary { print $2 }' <<<"$2")
     logged "$1/${binary//\//-}" "$binary" \
       in_test_binary "$binary" -Z unstable-options --report-time "${test_options[@]}" --exact "${names[@]}"
+    # A test that exits the process leaves no result, and the exit code may be 0.
+    grep -q '^test result: ' "$1/${binary//\//-}.out" || echo "$binary" >"$1/${binary//\//-}.failed"
   done
 }
 
