@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 pub const WAIT_MAX: Duration = Duration::from_secs(180);
 /// The deadline of requests that must succeed, and the default of [`Node::client`].
 pub const DEADLINE: Duration = Duration::from_secs(30);
-/// The deadline of requests that must or may fail. No test relies on a success within it.
+/// The deadline of requests that must or may fail. No test relies on the success of a single such request.
 pub const SHORT_DEADLINE: Duration = Duration::from_secs(1);
 /// The polling interval.
 const POLL: Duration = Duration::from_millis(40);

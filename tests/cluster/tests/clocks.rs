@@ -13,13 +13,12 @@ fn now_ms() -> u64 {
     u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis()).unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn timestamps_of_a_key_increase_despite_clock_skew() {
+/// Starts nodes whose clocks are right, `offset_ms` ahead and `offset_ms` behind, and writes one key through all.
+async fn assert_timestamps_increase(offset_ms: i64, config: &str) {
     let mut cluster = Cluster::empty();
-    // The skew stays far enough below the limit that no delay of a message looks like more.
-    for (id, offset) in [(1, "0"), (2, "10000"), (3, "-10000")] {
+    for (id, offset) in [(1, 0), (2, offset_ms), (3, -offset_ms)] {
         let setup = if id == 1 { NodeSetup::founder(3) } else { NodeSetup::joiner(&[1]) };
-        let node = cluster.add(id, &setup.with("[limits]\nclock_offset_max_ms = 30000"));
+        let node = cluster.add(id, &setup.with(config));
         node.set_arguments(&[&format!("--test-clock-offset-ms={offset}")]);
         node.start();
     }
@@ -40,7 +39,7 @@ async fn timestamps_of_a_key_increase_despite_clock_skew() {
 
     // Timestamps also increase if a clock is set back while its node is down.
     cluster.node_mut(2).terminate();
-    cluster.node_mut(2).set_arguments(&["--test-clock-offset-ms=-10000"]);
+    cluster.node_mut(2).set_arguments(&[&format!("--test-clock-offset-ms=-{offset_ms}")]);
     cluster.node_mut(2).start();
     cluster.node_mut(2).wait_ready();
     let written = cluster.node(2).client().put_text("contended", "after").await.unwrap().written;
@@ -48,8 +47,13 @@ async fn timestamps_of_a_key_increase_despite_clock_skew() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn timestamps_of_a_key_increase_despite_clock_skew() {
+    assert_timestamps_increase(10_000, "[limits]\nclock_offset_max_ms = 30000").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_too_much_clock_skew_is_flagged_and_its_writes_fail() {
-    for offset in ["600000", "-600000"] {
+    for offset in ["10000", "-10000"] {
         let mut cluster = Cluster::of(3);
         cluster.node(1).client().put_text("k", "before").await.unwrap();
         cluster.node_mut(3).terminate();
@@ -116,4 +120,14 @@ async fn writes_succeed_after_all_clocks_are_set_back_by_two_hours() {
             warnings.iter().any(|text| text.contains("minutes ahead of this node's clock"))
         })
         .await;
+}
+
+/// A delayed message looks like more skew.
+mod real_time {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_skew_just_below_the_default_limit_fails_no_write() {
+        assert_timestamps_increase(200, "").await;
+    }
 }

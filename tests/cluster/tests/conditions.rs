@@ -212,7 +212,7 @@ async fn values_and_states_are_exported_and_imported() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_checks_the_items_of_a_batch_separately_and_updates_values_of_any_size() {
     let cluster = cluster().await;
-    let routed = Client::connect(cluster.addresses().split(',')).await.unwrap();
+    let routed = Client::connect(cluster.addresses().split(',')).await.unwrap().with_deadline(DEADLINE);
     for (name, client) in [("routed", routed), ("direct", cluster.node(2).client())] {
         client.put(put_request(key("strict", name), vec![b'x'; 100_000])).await.unwrap();
         let item = |name: String| BatchIfItem {

@@ -105,6 +105,16 @@ async fn a_paused_node_blocks_no_request_and_rejoins_when_it_resumes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_paused_node_blocks_no_request_before_gossip_detects_it() {
+    let cluster = Cluster::configured(3, "[gossip]\nsuspicion_ms = 600000");
+    let load = running_load(&cluster, &[1, 2], Durability::Os).await;
+    cluster.node(3).signal("STOP");
+    load.request_of_each_worker().await;
+    load.writes(100).await;
+    load.stop().await.assert_unaffected(&cluster.node(1).client()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_stops_gracefully_under_load_and_loses_nothing() {
     let mut cluster = Cluster::of(3);
     let load = running_load(&cluster, &[1, 2], Durability::Os).await;

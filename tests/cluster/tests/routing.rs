@@ -2,7 +2,7 @@
 
 use mks_client::v1::{ApplyRequest, KeyspaceDefinition, ViewRequest};
 use mks_client::{Client, key};
-use mks_tests_cluster::{Cluster, TextClient as _};
+use mks_tests_cluster::{Cluster, DEADLINE, TextClient as _};
 use tokio::task::JoinSet;
 
 fn forwards(cluster: &Cluster) -> u64 {
@@ -32,7 +32,7 @@ async fn requests_go_to_owners_and_count_once_when_the_only_seed_node_dies() {
     };
     cluster.node(1).client().create_keyspace(hits).await.unwrap();
     cluster.wait_same_epoch().await;
-    let client = Client::connect([cluster.node(1).client_address().to_string()]).await.unwrap();
+    let client = Client::connect([cluster.node(1).client_address().to_string()]).await.unwrap().with_deadline(DEADLINE);
     put_and_get(&client).await;
     put_and_get(&client.session(None)).await;
     assert_eq!(client.get_text_in("unknown", "k").await.unwrap_err().reason(), "UNKNOWN_KEYSPACE");
