@@ -284,9 +284,15 @@ fn rocksdb_frees_deleted_data_although_the_live_data_exceeds_the_free_space() {
     let (keys, is_live) = (0..16 * KEYS, |n: &u64| !n.is_multiple_of(8));
     for engine in durable().filter(|engine| *engine == Engine::RocksDb) {
         let Some(disk) = SmallDisk::with_size(448 << 20) else { return };
-        let directory = disk.path.join("store");
-        let options = Options { memtable_bytes: 8 << 20, value_separation_bytes: 0, ..small(engine, &directory) };
-        fill(&*open(&options).unwrap(), keys.clone());
+        // The compactions during the initial writes can double their size, so the store is filled on a larger disk.
+        let (home, directory) = (tempfile::tempdir().unwrap(), disk.path.join("store"));
+        let options = Options { memtable_bytes: 8 << 20, value_separation_bytes: 0, ..small(engine, home.path()) };
+        let store = open(&Options { reclaim_bytes_per_second: u64::MAX, ..options.clone() }).unwrap();
+        fill(&*store, keys.clone());
+        compact(&*store);
+        drop(store);
+        assert!(Command::new("cp").arg("-r").arg(home.path()).arg(&directory).status().unwrap().success());
+        let options = Options { directory: directory.clone(), ..options };
         let store = open(&Options { reserve_bytes: 200 << 20, reclaim_bytes_per_second: u64::MAX, ..options }).unwrap();
         assert!(matches!(put(&*store, keys.end), Err(StoreError::Full(_))));
         store.note_garbage(delete(&*store, keys.clone().filter(|n| !is_live(n))));
