@@ -5,7 +5,7 @@ mod locks;
 use bytes::Bytes;
 use mks_client::v1::batch_result::Result as ItemResult;
 use mks_client::v1::{BatchIfItem, BatchIfRequest, BatchItem, KeyspaceDefinition};
-use mks_client::{Client, if_absent, key, put_request};
+use mks_client::{Client, if_absent, key, put_request, request_id};
 use mks_tests_cluster::{Cluster, DEADLINE, Output, TextClient as _, curl, mks_at, mks_binary, mks_json, run};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -31,6 +31,11 @@ async fn wait_known(cluster: &Cluster, name: &str) {
         };
         cluster.eventually("the keyspace is known", knows).await;
     }
+}
+
+/// A request id for the command line. `mks` remembers the ids that it has sent, so a fixed one would count as a retry.
+pub(crate) fn new_request_id() -> String {
+    format!("{:032x}", u128::from_be_bytes(request_id()[..].try_into().unwrap()))
 }
 
 async fn create(cluster: &Cluster, name: &str, options: &[&str]) {
@@ -92,7 +97,7 @@ async fn the_command_line_writes_only_if_the_condition_holds() {
     let deleted = revision(&json(&cluster, &format!("del k --if-revision {second}")));
     assert_eq!(current(&cluster, "del k --if-present"), Value::Null);
 
-    let once = "put k three --if-absent --request-id 5f0c1a52d3b84e6f9a7b1c2d3e4f5061";
+    let once = &format!("put k three --if-absent --request-id {}", new_request_id());
     let third = revision(&json(&cluster, once));
     assert_eq!(revision(&json(&cluster, once)), third, "a retry learns the first outcome");
     assert!(first < second && second < deleted && deleted < third);

@@ -1,5 +1,6 @@
 //! Range deletes, and the deletes, lifetimes and exports of data types, through the command line and HTTP.
 
+use crate::conditions::new_request_id;
 use mks_tests_cluster::{Cluster, Output, curl, mks_at};
 use serde_json::Value;
 
@@ -59,7 +60,7 @@ async fn a_counter_is_deleted_expires_and_moves_through_an_export() {
     // The leader raises the feature level shortly after the cluster has formed.
     cluster.eventually("deletes work", async |cluster| mks(cluster, "del page --keyspace hits").status == 0).await;
     hits("counter add page 5");
-    let delete = "del page --request-id 5f0c1a52d3b84e6f9a7b1c2d3e4f5061";
+    let delete = &format!("del page --request-id {}", new_request_id());
     hits(delete);
     hits("counter add page 2 --ttl 7d");
     hits(delete);
