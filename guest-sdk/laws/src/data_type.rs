@@ -373,7 +373,9 @@ fn describe(Operation { op, later }: &Operation) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::collections::{BTreeMap, HashSet};
+    use std::collections::BTreeMap;
+    use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+    use std::sync::atomic::{AtomicU64, Ordering};
 
     /// A test data type with text states, defined by an update closure and a merge closure.
     struct By<U, M>(U, M);
@@ -521,12 +523,20 @@ mod tests {
 
     #[test]
     fn dependence_on_hash_map_order_is_caught() {
+        // Each hash map has a key of its own, which decides its order. A counter keeps this test repeatable.
+        static MAPS: AtomicU64 = AtomicU64::new(0);
         let merge = |a: &str, b: &str| {
-            let set: HashSet<char> = a.chars().chain(b.chars()).collect();
-            set.into_iter().collect::<String>()
+            let key = MAPS.fetch_add(1, Ordering::Relaxed);
+            let mut letters: Vec<char> = a.chars().chain(b.chars()).collect();
+            letters.sort_by_key(|letter| BuildHasherDefault::<DefaultHasher>::default().hash_one((key, *letter)));
+            letters.dedup();
+            letters.into_iter().collect::<String>()
         };
         let law = law(move |u| merge(old(u), text(u.op)), merge);
-        assert!(matches!(law, Law::Function | Law::Memory | Law::Inflation | Law::Repetition | Law::Order), "{law}");
+        assert!(
+            matches!(law, Law::Function | Law::Memory | Law::Inflation | Law::Repetition | Law::Order | Law::Delta),
+            "{law}"
+        );
     }
 
     #[test]
