@@ -11,6 +11,9 @@ test_wrapper=()
 # Becomes need_rocksdb if the user asks for RocksDB.
 choose_rocksdb=want_rocksdb
 
+# Property tests draw the same cases in every run, unless the user names another seed.
+export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
+
 # The binary whose tests start clusters. They wait for timers much of the time.
 cluster_tests='^tests/cluster:cluster '
 # The binaries of the storage engines. They wait for disks and for compactions much of the time.

@@ -84,6 +84,8 @@ jobs:
       - run: ./dev sim --linearizable --minutes 30
       - run: ./dev sim --backups --minutes 15
       - run: ./dev sim --month --seeds 200
+      - name: The property tests of the logic hold for new cases
+        run: PROPTEST_RNG_SEED=$GITHUB_RUN_ID ./dev quick
 
   dependencies:
     runs-on: ubuntu-24.04
