@@ -14,7 +14,8 @@ declare -A lane_pattern=(
   [deliberate-bugs]='^tests/sim:sim every_deliberate_bug_is_caught$'
   [fresh-seeds]='^tests/sim:sim fresh_seeds_hold$'
 )
-# The tests in a module `real_time` limit how long something takes. They run one at a time, after all other tests.
+# The tests in a module `real_time` limit how long something takes. They run one at a time, and only work at idle
+# priority runs beside them.
 real_time_tests='[ :]real_time::'
 # The virtual environment in which the Python client is linted and tested.
 python_client_venv="$CARGO_TARGET_DIR/python-client"
@@ -128,7 +129,10 @@ run_lane() {
   step "lane $lane"
   [ "$lane" != fresh-seeds ] || test_options+=(--ignored)
   case $lane in
-    product) run_tests "$logs" "$logs/selected" | run_doctests "$logs" ;;
+    product)
+      { run_timed_tests "$logs" "$logs/selected"; run_real_time_tests product; } |
+        run_timerless_tests "$logs" "$logs/selected" | run_doctests "$logs"
+      ;;
     python) run_python_tests "$logs" ;;
     kubernetes) run_kubernetes_tests "$logs" "$logs/selected" ;;
     *) run_tests "$logs" "$logs/selected" ;;
@@ -150,16 +154,17 @@ run_lanes() {
   done
 }
 
+# Runs the real-time tests of those of the given lanes that are chosen.
 run_real_time_tests() {
-  local lane names begin=$SECONDS
-  for lane in "${chosen[@]}"; do
-    [ -s "$report/$lane/real-time" ] || continue
+  local lane names begin
+  for lane; do
+    { is_chosen "$lane" && [ -s "$report/$lane/real-time" ]; } || continue
     step "the tests of the lane $lane that run alone"
-    names=$(cat "$report/$lane/real-time")
+    names=$(cat "$report/$lane/real-time") begin=$SECONDS
     mkdir "$report/$lane/alone"
     RUST_TEST_THREADS=1 run_binaries "$report/$lane/alone" "$names"
+    record_time "$lane, real time" "$begin"
   done
-  [ -z "${names:-}" ] || record_time "real time" "$begin"
 }
 
 # The lanes on the two sides of a pipe run at the same time.
@@ -167,7 +172,7 @@ run_chosen_lanes() {
   run_lanes product | run_lanes deliberate-bugs fresh-seeds
   # The simulator must have ended before containers start, because its idle priority counts only within one cgroup.
   run_lanes languages python deploy bench | run_lanes kubernetes
-  run_real_time_tests
+  run_real_time_tests languages deploy kubernetes bench
 }
 
 # --- commands --------------------------------------------------------------------------------------------------------

@@ -16,7 +16,7 @@ open_report() {
 # Records the duration of the step $1, which began when $SECONDS was $2.
 record_time() {
   local seconds=$((SECONDS - $2))
-  printf '%-16s %3d min %02d s\n' "$1" $((seconds / 60)) $((seconds % 60)) | tee -a "$report/times" | sed 's/^/    /' >&2
+  printf '%-20s %3d min %02d s\n' "$1" $((seconds / 60)) $((seconds % 60)) | tee -a "$report/times" | sed 's/^/    /' >&2
 }
 
 # Filters the output of the test binary $1: shows failures, tests of 10 seconds or more, and the result.

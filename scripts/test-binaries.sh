@@ -50,7 +50,7 @@ test_threads() {
   cores=$(nproc)
   case $1 in
     # Beyond a dozen clusters, the disk is the limit.
-    tests/cluster:cluster) echo "${RUST_TEST_THREADS:-$((cores < 5 ? 2 * cores + 1 : 12))}" ;;
+    tests/cluster:cluster) echo "${RUST_TEST_THREADS:-$((cores < 4 ? 3 * cores : 12))}" ;;
     # These tests kill the operator and Kubernetes nodes, so they can't run in parallel.
     operator:cluster) echo 1 ;;
     *) echo "${RUST_TEST_THREADS:-$cores}" ;;
@@ -103,12 +103,17 @@ yielding() {
   "$@"
 }
 
-# Runs the tests whose full names are in the file $2, in four queues at once. Logs go to the directory $1.
+# Runs the tests in the file $2 that have timers, in three queues at once. Logs go to the directory $1.
 #
 # The pipes carry no data. Unlike background jobs, the commands of a pipeline receive Ctrl-C.
-run_tests() {
+run_timed_tests() {
   run_binaries "$1" "$(grep -E "$cluster_tests" "$2")" |
     run_binaries "$1" "$(grep -E "$storage_tests" "$2")" |
-    run_binaries "$1" "$(grep -Ev "$cluster_tests|$storage_tests|$timerless_tests" "$2")" |
-    yielding run_binaries "$1" "$(grep -E "$timerless_tests" "$2")"
+    run_binaries "$1" "$(grep -Ev "$cluster_tests|$storage_tests|$timerless_tests" "$2")"
 }
+
+# Runs the tests in the file $2 that have no timers. Logs go to the directory $1.
+run_timerless_tests() { yielding run_binaries "$1" "$(grep -E "$timerless_tests" "$2")"; }
+
+# Runs the tests whose full names are in the file $2. Logs go to the directory $1.
+run_tests() { run_timed_tests "$@" | run_timerless_tests "$@"; }
