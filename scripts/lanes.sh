@@ -17,6 +17,8 @@ declare -A lane_pattern=(
 # The tests in a module `real_time` limit how long something takes. They run one at a time, and only work at idle
 # priority runs beside them.
 real_time_tests='[ :]real_time::'
+# The real-time tests of locks only wait for lifetimes to end. They share one turn.
+lock_tests='::lock[a-z_]*::real_time::'
 # The virtual environment in which the Python client is linted and tested.
 python_client_venv="$CARGO_TARGET_DIR/python-client"
 
@@ -161,8 +163,9 @@ run_real_time_tests() {
     { is_chosen "$lane" && [ -s "$report/$lane/real-time" ]; } || continue
     step "the tests of the lane $lane that run alone"
     names=$(cat "$report/$lane/real-time") begin=$SECONDS
-    mkdir "$report/$lane/alone"
-    RUST_TEST_THREADS=1 run_binaries "$report/$lane/alone" "$names"
+    mkdir "$report/$lane/alone" "$report/$lane/locks"
+    RUST_TEST_THREADS=1 run_binaries "$report/$lane/alone" "$(grep -Ev "$lock_tests" <<<"$names")"
+    RUST_TEST_THREADS=4 run_binaries "$report/$lane/locks" "$(grep -E "$lock_tests" <<<"$names")"
     record_time "$lane, real time" "$begin"
   done
 }
