@@ -157,8 +157,8 @@ fn write_during_a_backfill(pair: (Engine, Engine), fill_bytes_per_second: u64) -
             ShadowState::Filling => wrote_while_filling += 1,
             state => assert!(!state.has_ended(), "{:?}", stats(&*store)),
         }
-        // Let the shadow (mirror) engine catch up, so that its write queue does not overflow on a busy machine.
-        while stats(&*store).lag > 300 {
+        // The backfill and the comparison advance only while the shadow's queue is empty.
+        while n % 20 == 0 && stats(&*store).lag > 0 {
             sleep(Duration::from_millis(1));
         }
         // The timeout is long, because copying the existing data to a plugin engine takes a minute on a slow machine.
