@@ -150,7 +150,8 @@ impl Kv for KvService {
 
     async fn put_if(&self, request: Request<PutIfRequest>) -> Result<Response<WriteResponse>, Status> {
         let (reply, signer) = self.execute(request, |checker, message| checker.put_if(message)).await?;
-        Ok(Response::new(convert::written(reply, &signer)?))
+        let clock_offset_max_ms = self.handle.limits.clock_offset_max_ms;
+        Ok(Response::new(WriteResponse { clock_offset_max_ms, ..convert::written(reply, &signer)? }))
     }
 
     async fn delete_if(&self, request: Request<DeleteIfRequest>) -> Result<Response<WriteResponse>, Status> {

@@ -130,7 +130,7 @@ impl<I> Session<I> {
                 self.ready.push_back(match reply {
                     Ok((reply, held)) => {
                         self.caller.charge(&reply);
-                        (convert::session_result(id, &signer, reply), Some(held))
+                        (convert::session_result(id, &signer, reply, &self.handle.limits), Some(held))
                     }
                     Err(fault) => (convert::session_fault(id, fault), None),
                 });

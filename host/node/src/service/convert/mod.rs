@@ -14,6 +14,7 @@ use crate::format::fault::{Fault, Reason};
 use crate::format::token::TokenSigner;
 use crate::format::version::{revision_number, version_message};
 use bytes::Bytes;
+use mks_logic::model::limits::Limits;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version;
 use mks_logic::protocol::answer::{Answer, Reply};
@@ -116,13 +117,14 @@ fn apply_response(
 
 /// Builds the result of a session operation. `id` is the client's id for the operation.
 #[must_use]
-pub fn session_result(id: u64, signer: &TokenSigner, reply: Reply) -> SessionResult {
+pub fn session_result(id: u64, signer: &TokenSigner, reply: Reply, limits: &Limits) -> SessionResult {
     use session_result::Result;
     let session = signer.sign_session(&reply);
     let result = match reply {
         Ok(Answer::Written { written, revision, acks, hints, context }) => {
             let written = write_response((written, revision), (acks, hints), signer.sign(0, context.as_ref()));
-            Result::Written(WriteResponse { session, ..written })
+            let clock_offset_max_ms = revision.map_or(0, |_| limits.clock_offset_max_ms);
+            Result::Written(WriteResponse { session, clock_offset_max_ms, ..written })
         }
         Ok(Answer::Found { versions, context, .. }) => match get_response(versions, signer.sign(0, context.as_ref())) {
             Ok(found) => Result::Found(GetResponse { session, ..found }),
@@ -151,7 +153,7 @@ pub fn session_fault(id: u64, fault: Fault) -> SessionResult {
 
 fn write_response((written, revision): (Hlc, Option<Hlc>), (acks, hints): (u8, u8), context: Bytes) -> WriteResponse {
     let (written, revision) = (written.0, revision_number(revision));
-    WriteResponse { written, revision, acks: acks.into(), hints: hints.into(), context, session: Bytes::new() }
+    WriteResponse { written, revision, acks: acks.into(), hints: hints.into(), context, ..WriteResponse::default() }
 }
 
 /// Builds the response to a get from the key's versions. If the key is absent, returns `Err` with the key's causal
