@@ -60,6 +60,8 @@ pub struct Client {
     /// keyspace is not linearizable.
     pub(crate) plain_keyspaces: Arc<RwLock<HashSet<String>>>,
     pub(crate) turns: Arc<Turns>,
+    /// Each acquisition of a lock has a receiver of this channel, until its release has ended.
+    pub(crate) leases: watch::Sender<()>,
     /// The latest ring and connections. `None` if the client does not discover the cluster.
     pub(crate) routes: Option<watch::Receiver<Arc<Routes>>>,
     /// The session token. A request holds the lock until its response arrives.
@@ -81,6 +83,7 @@ impl Client {
             cached: Arc::default(),
             plain_keyspaces: Arc::default(),
             turns: Arc::default(),
+            leases: watch::Sender::new(()),
             routes: None,
             session: None,
         })

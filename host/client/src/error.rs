@@ -9,6 +9,8 @@ use tonic::{Code, Status};
 pub(crate) const NO_LEADER: &str = "NO_LEADER";
 /// The error reason of a write whose condition does not hold.
 pub(crate) const CONDITION_FAILED: &str = "CONDITION_FAILED";
+/// The error reason of a release that found its lock lost. The client creates this error, not a node.
+pub(crate) const LOCK_LOST: &str = "LOCK_LOST";
 /// Prefix of [`Attempt::reason`] if the request was sent and timed out.
 pub(crate) const TIMEOUT_PREFIX: &str = "no answer within";
 
@@ -97,6 +99,12 @@ impl Error {
     #[must_use]
     pub fn is_condition_failed(&self) -> bool {
         self.reason() == CONDITION_FAILED
+    }
+
+    /// Whether [`Lock::release`](crate::Lock::release) found the lock lost. Another client may have held it meanwhile.
+    #[must_use]
+    pub fn is_lock_lost(&self) -> bool {
+        self.reason() == LOCK_LOST
     }
 
     /// After a failed condition: the key's version, or `None` if the key is absent. The version lacks its value if

@@ -60,6 +60,7 @@
 //! ```
 
 // Bottom up: each module imports only modules above it, and a test checks that.
+mod boot_clock;
 mod durability;
 mod duration;
 mod request;
@@ -78,6 +79,7 @@ mod kinds;
 mod resend;
 mod kv;
 mod update;
+mod lease;
 mod lock;
 mod streams;
 
@@ -87,7 +89,8 @@ pub use credentials::{Bearer, Channel, Credentials, MalformedToken};
 pub use durability::{Durability, durability};
 pub use duration::duration;
 pub use error::{Attempt, Change, Error};
-pub use lock::{LOCK_TTL_MIN, Lock, LockLost};
+pub use lease::LOCK_TTL_MIN;
+pub use lock::{Lock, LockLost};
 /// The request and response messages of the gRPC API.
 pub use mks_proto::v1;
 pub use mks_tls::{ClientTls, Identity};

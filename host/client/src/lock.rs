@@ -1,28 +1,18 @@
-//! A lock with a lifetime (a lease) and a fencing token, stored as one key of a linearizable keyspace.
-//!
-//! A client acquires the lock with a put-if-absent that has a lifetime. It renews and releases the lock on condition
-//! of the revision that it wrote last. The value names the holder, and is unique for each acquisition.
+//! A lock with a lifetime and a fencing token: waits for its lease, renews it, and reports its loss.
 
+use crate::boot_clock::{now, sleep_until};
 use crate::client::Client;
-use crate::error::Error;
-use crate::request::{delete_if_request, get_request, if_absent, if_revision};
-use crate::request_id::request_id;
-use bytes::Bytes;
-use mks_proto::v1::{Condition, ErrorDetail, Key, PutIfRequest, PutRequest, WriteOptions};
+use crate::error::{Error, LOCK_LOST};
+use crate::lease::{Lease, check_ttl, client_error, random};
+use mks_proto::v1::Key;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::sleep;
 use tonic::Code;
 
-/// The shortest lifetime of a lock. A holder can't use the last second, and needs time to renew the lock before it.
-pub const LOCK_TTL_MIN: Duration = Duration::from_secs(2);
-/// The longest lifetime of a lock, which is 365 days.
-const LOCK_TTL_MAX: Duration = Duration::from_secs(365 * 86_400);
-/// A lock counts as lost this long before its lifetime ends. Nodes expire it by their own clocks, which may differ.
-const CLOCK_MARGIN: Duration = Duration::from_secs(1);
-/// A holder renews its lock after this fraction of the usable lifetime.
-const RENEWALS_PER_LIFETIME: u32 = 3;
 /// The pause after a failed renewal, and the first pause of a client that waits for a lock.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 /// Pauses double up to this length.
@@ -43,9 +33,21 @@ pub enum LockLost {
 /// How long a holder may rely on its lock.
 #[derive(Clone, Debug)]
 struct Validity {
-    until: Instant,
+    /// A reading of the boot clock.
+    until: Duration,
     /// What [`Lock::lost`] reports once `until` has passed.
     reason: LockLost,
+}
+
+impl Validity {
+    /// The validity after an acknowledged write of the lease.
+    fn of(lease: &Lease) -> Self {
+        Self { until: lease.valid_until(), reason: LockLost::NotRenewed(lease.ttl_problem()) }
+    }
+
+    fn remaining(&self) -> Duration {
+        self.until.saturating_sub(now())
+    }
 }
 
 /// A lock that this client holds. A background task renews it until it is released, dropped or lost.
@@ -53,28 +55,57 @@ struct Validity {
 /// A holder can be paused just after it has checked the lock. So pass [`Self::fencing_token`] with each change to the
 /// protected resource, and let the resource reject tokens below the highest that it has seen.
 ///
-/// Dropping the lock releases it in the background. If the runtime ends first, the lock is free after its lifetime.
+/// Dropping the lock releases it in the background, and reports no loss. If the runtime ends first, the lock is free
+/// after its lifetime. [`Client::wait_for_releases`] prevents that.
 #[derive(Debug)]
 #[must_use = "dropping a lock releases it"]
 pub struct Lock {
     fencing_token: u64,
+    margin: Duration,
     validity: watch::Receiver<Validity>,
+    /// Whether a method has returned the loss of the lock to the holder.
+    is_loss_known: AtomicBool,
     /// Dropping this sender makes the task release the lock.
     held: oneshot::Sender<()>,
-    task: JoinHandle<Result<(), Error>>,
+    /// Its result is that of [`Lease::release`].
+    task: JoinHandle<Result<bool, Error>>,
 }
 
 impl Lock {
+    /// Starts the task that renews the lease, and releases it in the end.
+    fn keep(mut lease: Lease, fencing_token: u64) -> Self {
+        let (margin, (sender, validity)) = (lease.margin(), watch::channel(Validity::of(&lease)));
+        let (held, mut released) = oneshot::channel();
+        let task = tokio::spawn(async move {
+            tokio::select! {
+                _ = &mut released => {}
+                // The holder of a lost lock may still be stopping its work, so do not free the lock before it says so.
+                () = renew(&mut lease, &sender) => drop(released.await),
+            }
+            lease.release().await
+        });
+        Self { fencing_token, margin, validity, is_loss_known: AtomicBool::new(false), held, task }
+    }
+
     /// A number that is higher than that of every earlier holder of this lock. Renewals do not change it.
     #[must_use]
     pub const fn fencing_token(&self) -> u64 {
         self.fencing_token
     }
 
+    /// How long before the end of its lifetime the lock counts as lost, because the clocks of nodes differ. This is
+    /// twice the `limits.clock_offset_max_ms` that a node reported at the acquisition, and at least 1 s.
+    #[must_use]
+    pub const fn margin(&self) -> Duration {
+        self.margin
+    }
+
     /// How long the lock stays valid without a further renewal. Zero: the lock is lost.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        self.validity.borrow().until.saturating_duration_since(Instant::now())
+        let remaining = self.validity.borrow().remaining();
+        self.is_loss_known.fetch_or(remaining.is_zero(), Ordering::Relaxed);
+        remaining
     }
 
     /// Waits until the lock is lost. The holder must then stop its work at once. A lost lock never becomes valid again.
@@ -86,145 +117,101 @@ impl Lock {
     pub async fn expiring(&self, notice: Duration) -> LockLost {
         let mut validity = self.validity.clone();
         loop {
-            let Validity { until, reason } = validity.borrow_and_update().clone();
-            let Some(wait) = until.checked_duration_since(Instant::now()).and_then(|left| left.checked_sub(notice))
-            else {
-                return reason;
-            };
+            let until = validity.borrow_and_update().until;
+            if self.remaining() <= notice {
+                return validity.borrow().reason.clone();
+            }
             tokio::select! {
                 Ok(()) = validity.changed() => {}
-                () = sleep(wait) => {}
+                () = sleep_until(until.saturating_sub(notice)) => {}
             }
         }
     }
 
-    /// Frees the lock for other clients. If another client holds it by now, this changes nothing.
+    /// Frees the lock for other clients. If another client holds it by now, this changes nothing. If the future is
+    /// dropped, the release continues in the background.
     ///
     /// # Errors
-    /// When the delete fails. The lock is then free after its lifetime at the latest.
+    /// When the lock was lost, unless [`Self::lost`] or [`Self::remaining`] has already reported that.
+    /// [`Error::is_lock_lost`] is then true. Any other error means that the delete was not confirmed. The lock is then
+    /// free after its lifetime at the latest.
     pub async fn release(self) -> Result<(), Error> {
+        let loss = {
+            let validity = self.validity.borrow();
+            validity.remaining().is_zero().then(|| validity.reason.clone())
+        };
         drop(self.held);
         // The task is cancelled only if its runtime has shut down.
-        self.task.await.unwrap_or_else(|_| Err(Error::Unreachable(Vec::new())))
-    }
-}
-
-/// One acquisition of a lock.
-struct Lease {
-    client: Client,
-    key: Key,
-    value: Bytes,
-    ttl: Duration,
-    /// The revision of the latest write of `value` that this client knows of.
-    revision: u64,
-    /// When the latest acknowledged write was sent. Its lifetime began after that.
-    sent: Instant,
-}
-
-impl Lease {
-    fn valid_until(&self) -> Instant {
-        self.sent + self.ttl.saturating_sub(CLOCK_MARGIN)
-    }
-
-    fn renewal_due(&self) -> Instant {
-        self.sent + self.ttl.saturating_sub(CLOCK_MARGIN) / RENEWALS_PER_LIFETIME
-    }
-
-    /// Writes the value with a new lifetime. Returns false if the key has neither the expected state nor this value.
-    async fn write(&mut self, mut condition: Condition) -> Result<bool, Error> {
-        loop {
-            let ttl_ms = Some(u64::try_from(self.ttl.as_millis()).unwrap_or(u64::MAX));
-            let options = Some(WriteOptions { ttl_ms, ..WriteOptions::default() });
-            let put = Some(PutRequest { key: Some(self.key.clone()), value: self.value.clone(), options });
-            let sent = Instant::now();
-            match self.client.put_if(PutIfRequest { put, condition: Some(condition) }).await {
-                Ok(written) => {
-                    (self.revision, self.sent) = (written.revision, sent);
-                    return Ok(true);
-                }
-                Err(error) if self.revision == 0 && error.is_condition_failed() => return Ok(false),
-                Err(error) => match self.own_revision(error).await? {
-                    Some(revision) => condition = if_revision(revision),
-                    None => return Ok(false),
-                },
+        let released = self.task.await.unwrap_or_else(|_| Err(Error::Unreachable(Vec::new())));
+        match loss.or(matches!(released, Ok(false)).then_some(LockLost::Replaced)) {
+            Some(loss) if !self.is_loss_known.into_inner() => {
+                let message = format!(
+                    "the lock was lost before its release, because {loss}. Another client may have held it meanwhile, \
+                     so check the work that it protected"
+                );
+                Err(client_error(Code::Aborted, LOCK_LOST, message))
             }
+            _ => released.map(drop),
         }
     }
+}
 
-    /// After a failed condition: the key's revision if the key still has this lease's value. That happens if a renewal
-    /// took effect without being acknowledged. Any other error is returned.
-    async fn own_revision(&self, error: Error) -> Result<Option<u64>, Error> {
-        let current = match error.detail().filter(|_| error.is_condition_failed()) {
-            Some(detail) if detail.value_omitted => self.client.get(get_request(self.key.clone())).await?.version,
-            Some(detail) => detail.current.clone(),
-            None => return Err(error),
+/// Renews the lease until it is lost.
+async fn renew(lease: &mut Lease, validity: &watch::Sender<Validity>) {
+    let mut pause = PAUSE_MIN;
+    loop {
+        sleep_until(lease.renewal_due()).await;
+        let until = lease.valid_until();
+        let written = tokio::select! {
+            biased;
+            () = sleep_until(until) => return,
+            written = lease.write() => written,
         };
-        Ok(current.filter(|current| current.value == self.value).map(|current| current.revision))
-    }
-
-    /// Renews the lease until it is lost.
-    async fn renew(&mut self, validity: &watch::Sender<Validity>) {
-        let mut pause = PAUSE_MIN;
-        loop {
-            sleep_until(self.renewal_due()).await;
-            let until = self.valid_until();
-            if Instant::now() >= until {
-                return;
-            }
-            match timeout_at(until, self.write(if_revision(self.revision))).await {
-                Ok(Ok(true)) => {
-                    // Check the time under the channel's lock, so that a lock that was seen as lost stays lost.
-                    let extend = |validity: &mut Validity| {
-                        let is_in_time = Instant::now() < validity.until;
-                        if is_in_time {
-                            *validity = Validity { until: self.valid_until(), reason: LockLost::NotRenewed(None) };
-                        }
-                        is_in_time
-                    };
-                    if !validity.send_if_modified(extend) {
-                        return;
+        match written {
+            Ok(true) => {
+                // Check the time under the channel's lock, so that a lock that was seen as lost stays lost.
+                let extend = |validity: &mut Validity| {
+                    let is_in_time = !validity.remaining().is_zero();
+                    if is_in_time {
+                        *validity = Validity::of(lease);
                     }
-                    pause = PAUSE_MIN;
-                }
-                Ok(Ok(false)) => {
-                    validity.send_replace(Validity { until: Instant::now().min(until), reason: LockLost::Replaced });
+                    is_in_time
+                };
+                if !validity.send_if_modified(extend) {
                     return;
                 }
-                Ok(Err(error)) => {
-                    validity.send_modify(|validity| validity.reason = LockLost::NotRenewed(Some(error.to_string())));
-                    back_off(&mut pause).await;
-                }
-                Err(_) => return,
+                pause = PAUSE_MIN;
+            }
+            Ok(false) => {
+                validity.send_replace(Validity { until: Duration::ZERO, reason: LockLost::Replaced });
+                return;
+            }
+            Err(error) => {
+                validity.send_modify(|validity| validity.reason = LockLost::NotRenewed(Some(error.to_string())));
+                back_off(&mut pause).await;
             }
         }
     }
+}
 
-    /// Deletes the key if it still has this lease's value.
-    async fn release(&self) -> Result<(), Error> {
-        let mut own = Some(self.revision);
-        while let Some(revision) = own {
-            own = match self.client.delete_if(delete_if_request(self.key.clone(), if_revision(revision))).await {
-                Ok(_) => None,
-                Err(error) => self.own_revision(error).await?,
-            };
-        }
-        Ok(())
+/// A lease that is being acquired. If this is dropped with its lease, a task removes what the lease may have written.
+struct Acquisition(Option<Lease>);
+
+impl Acquisition {
+    async fn run(mut self) -> Result<Option<Lock>, Error> {
+        let Some(lease) = &mut self.0 else { return Ok(None) };
+        let fencing_token = lease.acquire().await?;
+        Ok(self.0.take().zip(fencing_token).map(|(lease, fencing_token)| Lock::keep(lease, fencing_token)))
     }
+}
 
-    /// Starts the task that renews the lease, and releases it in the end.
-    fn keep(mut self, fencing_token: u64) -> Lock {
-        let (sender, validity) =
-            watch::channel(Validity { until: self.valid_until(), reason: LockLost::NotRenewed(None) });
-        let (held, mut released) = oneshot::channel();
-        let task = tokio::spawn(async move {
-            tokio::select! {
-                _ = &mut released => {}
-                // The holder of a lost lock may still be stopping its work, so do not free the lock before it says so.
-                () = self.renew(&sender) => drop(released.await),
-            }
-            self.release().await
-        });
-        Lock { fencing_token, validity, held, task }
+impl Drop for Acquisition {
+    fn drop(&mut self) {
+        if let Some(lease) = self.0.take().filter(Lease::may_have_written)
+            && let Ok(runtime) = Handle::try_current()
+        {
+            runtime.spawn(lease.abandon());
+        }
     }
 }
 
@@ -233,7 +220,7 @@ impl Client {
     /// client dies, the lock is free again within the lifetime `ttl`.
     ///
     /// Waiting clients poll a few times per second, and are served in no particular order. To limit the wait, use a
-    /// timeout. If that cancels a write that then takes effect, the lock stays taken for one lifetime.
+    /// timeout. If that cancels a write that then takes effect, a background task releases the lock.
     ///
     /// ```no_run
     /// # async fn work(_token: u64) {}
@@ -254,10 +241,10 @@ impl Client {
         loop {
             match self.try_lock(key.clone(), ttl).await {
                 Ok(Some(lock)) => return Ok(lock),
-                Ok(None) => answered = Some(Instant::now()),
+                Ok(None) => answered = Some(now()),
                 Err(error) => {
                     let may_pass = error.is_transient() || error.may_have_happened();
-                    if !may_pass || answered.is_none_or(|answered| answered.elapsed() > ttl) {
+                    if !may_pass || answered.is_none_or(|answered| now() > answered + ttl) {
                         return Err(error);
                     }
                 }
@@ -270,41 +257,20 @@ impl Client {
     /// names that client's process and machine.
     ///
     /// # Errors
-    /// When `ttl` is below [`LOCK_TTL_MIN`] or above a year, the keyspace is not linearizable, or the write fails. If
-    /// [`Error::may_have_happened`] is true, the lock may stay taken for one lifetime.
+    /// When `ttl` is above a year, or less than 1 s above the [margin](Lock::margin), and so always below
+    /// [`LOCK_TTL_MIN`](crate::LOCK_TTL_MIN). Also when the keyspace is not linearizable, or the write fails. If
+    /// [`Error::may_have_happened`] is true, a background task tries to release the lock. If that fails too, the lock
+    /// may stay taken for one lifetime.
     pub async fn try_lock(&self, key: Key, ttl: Duration) -> Result<Option<Lock>, Error> {
         check_ttl(ttl)?;
-        // Requests of one session run one after the other, and a renewal must not wait for the holder's own requests.
-        let mut client = self.clone();
-        client.session = None;
-        let mut lease = Lease { client, key, value: holder().into(), ttl, revision: 0, sent: Instant::now() };
-        if !lease.write(if_absent()).await? {
-            return Ok(None);
-        }
-        let fencing_token = lease.revision;
-        // After a slow answer, little or nothing of the lifetime may be left.
-        if Instant::now() > lease.renewal_due() && !lease.write(if_revision(lease.revision)).await? {
-            return Ok(None);
-        }
-        Ok(Some(lease.keep(fencing_token)))
+        Acquisition(Some(Lease::new(self, key, ttl))).run().await
     }
-}
 
-fn check_ttl(ttl: Duration) -> Result<(), Error> {
-    if (LOCK_TTL_MIN..=LOCK_TTL_MAX).contains(&ttl) {
-        return Ok(());
+    /// Waits until this client and its clones hold no lock, and their releases in the background have succeeded or
+    /// failed. Call it before the runtime ends, if a [`Lock`] or a wait for one was dropped.
+    pub async fn wait_for_releases(&self) {
+        self.leases.closed().await;
     }
-    let message = format!(
-        "the lock was not acquired, because its lifetime of {ttl:?} is not between {LOCK_TTL_MIN:?} and 365 days. A \
-         holder must stop {CLOCK_MARGIN:?} before the lifetime ends, as the clocks of nodes differ. Try 10s"
-    );
-    let (code, reason) = (Code::InvalidArgument as u32, "INVALID".to_owned());
-    Err(Error::Refused(Box::new(ErrorDetail { code, reason, message, ..ErrorDetail::default() })))
-}
-
-/// 64 random bits, which are the last ones of a new request id.
-fn random() -> u64 {
-    request_id().last_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }
 
 /// Sleeps for a random time between half of `pause` and all of it, and doubles `pause` for the next call.
@@ -313,17 +279,12 @@ async fn back_off(pause: &mut Duration) {
     *pause = (*pause * 2).min(PAUSE_MAX);
 }
 
-/// The value of a lock: this process, its machine, and a random id of the acquisition.
-fn holder() -> String {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").or_else(|_| std::env::var("HOSTNAME"));
-    let host = host.as_deref().map_or("an unknown machine", str::trim);
-    format!("process {} on {host} (id {:016x})", std::process::id(), random())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::boot_clock::SUSPENDED;
     use crate::request::key;
+    use tokio::net::TcpSocket;
 
     #[tokio::test]
     async fn a_lifetime_that_leaves_no_time_to_hold_the_lock_is_refused() {
@@ -334,8 +295,24 @@ mod tests {
         }
     }
 
-    #[test]
-    fn each_acquisition_has_its_own_value() {
-        assert_ne!(holder(), holder());
+    #[tokio::test]
+    async fn the_time_of_a_suspend_counts_against_a_lock() {
+        // A socket that does not listen refuses connections.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let client = Client::new([socket.local_addr().unwrap().to_string()]).unwrap();
+        let hour = Duration::from_secs(3_600);
+        let [watched, unwatched] = [1, 2].map(|token| Lock::keep(Lease::new(&client, key("locks", "a"), hour), token));
+        assert!(!watched.remaining().is_zero());
+        let suspend = async {
+            tokio::task::yield_now().await;
+            SUSPENDED.set(hour);
+        };
+        let (loss, ()) = tokio::join!(tokio::time::timeout(hour / 20, watched.lost()), suspend);
+        assert_eq!((loss, watched.remaining()), (Ok(LockLost::NotRenewed(None)), Duration::ZERO));
+
+        // No node confirms either delete.
+        assert!(!watched.release().await.unwrap_err().is_lock_lost(), "the holder knows of the loss");
+        assert!(unwatched.release().await.unwrap_err().is_lock_lost());
     }
 }
