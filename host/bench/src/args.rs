@@ -92,6 +92,12 @@ pub struct BenchArgs {
 }
 
 impl BenchArgs {
+    /// Whether the run starts the servers of other stores. It then handles SIGINT and SIGTERM, to remove them.
+    #[must_use]
+    pub fn starts_other_stores(&self) -> bool {
+        !self.against.is_empty()
+    }
+
     /// Rejects invalid values and combinations that clap can't detect.
     pub(super) fn check(&self) -> Result<(), String> {
         if self.duration < Duration::from_millis(100) {

@@ -35,9 +35,12 @@ pub enum Failure {
     /// `mks lock` did not get its lock. Holds a description of the holder.
     #[error("the command was not run, because the lock is held by {0}")]
     LockHeld(String),
-    /// `mks lock` lost its lock.
-    #[error("the lock was lost, because {0}. The command was ended, and its work may be incomplete")]
-    LockLost(LockLost),
+    /// `mks lock` lost its lock. The text says what has become of the command.
+    #[error("the lock was lost, because {0}. {1}")]
+    LockLost(LockLost, String),
+    /// `mks lock` got this signal before it had started its command.
+    #[error("the command was not run, because signal {0} arrived")]
+    Signalled(i32),
     /// `mks lock` could not start this program.
     #[error("can't run {0}: {1}")]
     NotStarted(String, io::Error),
@@ -111,7 +114,8 @@ impl Failure {
             Self::Request(Error::Refused(detail)) if is_quorum_missed(detail) => 4,
             Self::Request(error) if error.is_condition_failed() => 6,
             Self::LockHeld(_) => 6,
-            Self::LockLost(_) => 10,
+            Self::LockLost(..) => 10,
+            Self::Signalled(signal) => u8::try_from(128 + signal).unwrap_or(1),
             Self::NotStarted(_, error) if error.kind() == io::ErrorKind::NotFound => 127,
             Self::NotStarted(..) => 126,
             Self::Exited(code) => *code,
@@ -132,8 +136,8 @@ impl Failure {
             Self::Expelled(_) => "EXPELLED",
             Self::Unhealthy(_) => "UNHEALTHY",
             Self::LockHeld(_) => "LOCK_HELD",
-            Self::LockLost(_) => "LOCK_LOST",
-            Self::Local(_) | Self::NotStarted(..) | Self::Exited(_) => "LOCAL",
+            Self::LockLost(..) => "LOCK_LOST",
+            Self::Local(_) | Self::NotStarted(..) | Self::Exited(_) | Self::Signalled(_) => "LOCAL",
             Self::Request(Error::Silent { .. }) => "SILENT",
             Self::Request(Error::Unreachable(_)) => "UNREACHABLE",
             Self::Request(Error::Lost { .. }) => "CONNECTION_LOST",

@@ -11,6 +11,7 @@ mod state_file;
 mod credentials;
 mod sent_ids;
 mod busy;
+mod signals;
 mod process_group;
 
 mod access;
@@ -80,7 +81,7 @@ Exit codes:
   7  `mks start`: the cluster no longer accepts this data directory, so a restart can't help
   8  `mks doctor`: there are warnings
   9  `mks doctor`: there are critical problems
- 10  `mks lock`: the lock was lost, and the command was ended
+ 10  `mks lock`: the lock was lost before its release
 
 Environment: MKS_ADDR is the default of --addr; MKS_TOKEN has an API token or a login token;
 MKS_CONFIG and MKS_SECTION__FIELD configure `mks start`.";
@@ -222,6 +223,7 @@ pub fn main() -> ExitCode {
         Err(Failure::Local(error)) if is_broken_pipe(&error) => ExitCode::SUCCESS,
         // `mks doctor` has already printed the problems, and the command of `mks lock` its errors.
         Err(failure @ (Failure::Unhealthy(_) | Failure::Exited(_))) => ExitCode::from(failure.exit_code()),
+        Err(Failure::Signalled(signal)) => signals::exit_by(signal),
         Err(failure) => {
             output.failure(&failure);
             ExitCode::from(failure.exit_code())
@@ -230,6 +232,12 @@ pub fn main() -> ExitCode {
 }
 
 fn run(common: &Common, command: Command, output: &Output) -> Result<(), Failure> {
+    match &command {
+        // These commands have their own handlers.
+        Command::Start(_) | Command::Lock(_) => {}
+        Command::Bench(args) if args.starts_other_stores() => {}
+        _ => signals::allow_stop_as_first_process().map_err(anyhow::Error::from)?,
+    }
     match command {
         Command::Start(args) => return start::start(&args),
         Command::Config(command) => return start::config(&command, output),

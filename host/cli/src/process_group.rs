@@ -3,58 +3,74 @@
 //! The command runs in a new process group, whose leader is a *guard*: a second `mks` process that reads deadlines from
 //! a pipe. The guard kills the command and its children when the pipe closes or the latest deadline passes.
 
+use crate::output::remark;
+use crate::signals::{STOP_SIGNALS, send, set_ignored};
 use anyhow::Context as _;
 use libc::{c_int, pid_t};
+use nix::errno::Errno;
+use nix::time::ClockId;
+use nix::unistd::{Pid, getpgrp, tcgetpgrp, tcsetpgrp};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::process::CommandExt as _;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::mpsc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 /// The hidden subcommand that runs [`guard`].
 pub(crate) const GUARD_COMMAND: &str = "lock-guard";
+/// The longest time after a suspend until the guard reads the clock again.
+const CLOCK_CHECK_PERIOD: Duration = Duration::from_millis(500);
+/// A deadline that has moved by less than this is not sent to the guard again.
+const DEADLINE_PRECISION: Duration = Duration::from_millis(10);
 
-/// Safe wrappers of the system calls for signals and job control.
-#[expect(unsafe_code, reason = "the standard library does not have these calls")]
-mod system {
-    use libc::{c_int, pid_t};
-    use std::fs::File;
-    use std::os::fd::AsRawFd as _;
+/// Reads the clock of the deadlines. It is the same in all processes, and on Linux it counts the time of a suspend.
+fn boot_time() -> Duration {
+    #[cfg(target_os = "linux")]
+    let clock = ClockId::CLOCK_BOOTTIME;
+    #[cfg(not(target_os = "linux"))]
+    let clock = ClockId::CLOCK_MONOTONIC;
+    clock.now().expect("every kernel that Rust supports has this clock").into()
+}
 
-    /// Signals a process group. A group that has ended is not an error.
-    pub(super) fn signal_group(group: pid_t, signal: c_int) {
-        // SAFETY: the call takes no pointers.
-        unsafe { libc::killpg(group, signal) };
-    }
+/// Makes `to` the foreground group of the terminal, provided that `from` is that now.
+fn pass_terminal(terminal: &File, from: Pid, to: Pid) -> bool {
+    tcgetpgrp(terminal) == Ok(from) && tcsetpgrp(terminal, to).is_ok()
+}
 
-    pub(super) fn ignore(signal: c_int) {
-        // SAFETY: no handler is installed.
-        unsafe { libc::signal(signal, libc::SIG_IGN) };
-    }
+/// Returns a child that has exited, stopped or continued, without waiting for one.
+#[expect(unsafe_code, reason = "nix loses the status of a child that a real-time signal has ended")]
+fn changed_child() -> Option<(pid_t, ExitStatus)> {
+    let mut status = 0;
+    // SAFETY: the call only writes to `status`.
+    let id = unsafe { libc::waitpid(-1, &raw mut status, libc::WNOHANG | libc::WUNTRACED | libc::WCONTINUED) };
+    (id > 0).then(|| (id, ExitStatus::from_raw(status)))
+}
 
-    pub(super) fn own_group() -> pid_t {
-        // SAFETY: the call takes no arguments.
-        unsafe { libc::getpgrp() }
-    }
+/// Whether this process lacks the permission to signal another one. A signal to a group does not show that, because it
+/// succeeds if it reaches any member.
+pub(crate) fn is_protected(process: pid_t) -> bool {
+    send(process, 0) == Err(Errno::EPERM)
+}
 
-    /// Makes `to` the foreground group of the terminal, provided that `from` is that now.
-    pub(super) fn pass_terminal(terminal: &File, from: pid_t, to: pid_t) -> bool {
-        // SAFETY: the calls take no pointers, and the file is open.
-        unsafe { libc::tcgetpgrp(terminal.as_raw_fd()) == from && libc::tcsetpgrp(terminal.as_raw_fd(), to) == 0 }
-    }
+/// Names processes, as in `processes 7, 8`.
+pub(crate) fn named(processes: &[pid_t]) -> String {
+    let ids: Vec<String> = processes.iter().map(pid_t::to_string).collect();
+    format!("{} {}", if ids.len() == 1 { "process" } else { "processes" }, ids.join(", "))
+}
 
-    /// The signal that has stopped a child, if it is stopped.
-    pub(super) fn stop_signal(child: u32) -> Option<c_int> {
-        // SAFETY: all zeros are a valid `siginfo_t`, and the pointer to it is valid during the call.
-        unsafe {
-            let mut info: libc::siginfo_t = std::mem::zeroed();
-            let flags = libc::WSTOPPED | libc::WNOHANG | libc::WNOWAIT;
-            (libc::waitid(libc::P_PID, child, &raw mut info, flags) == 0 && info.si_pid() != 0)
-                .then(|| info.si_status())
-        }
-    }
+/// Reports the processes that are left after SIGKILL.
+pub(crate) fn survivors_text(processes: &[pid_t]) -> String {
+    let cause = match processes.iter().copied().any(is_protected) {
+        true => "this user lacks the permission",
+        false => "SIGKILL had no effect",
+    };
+    format!(
+        "The command's {} could not be ended, as {cause}. That work may still run while another client holds the lock. \
+         End it as root or as its own user",
+        named(processes)
+    )
 }
 
 /// A running process, as `/proc` describes it.
@@ -85,8 +101,8 @@ impl Process {
 /// The process groups of a command and its descendants. Some programs, such as `timeout`, start a group of their own.
 #[derive(Debug)]
 struct Groups {
-    /// The id of the guard, and of the group in which the command starts.
-    guard: pid_t,
+    /// The id of the guard, and of the group in which the command starts. `None` once the guard was reaped.
+    guard: Option<pid_t>,
     /// The id of the command while it runs.
     command: Option<pid_t>,
     others: BTreeSet<pid_t>,
@@ -94,35 +110,45 @@ struct Groups {
 
 impl Groups {
     const fn new(guard: pid_t) -> Self {
-        Self { guard, command: None, others: BTreeSet::new() }
+        Self { guard: Some(guard), command: None, others: BTreeSet::new() }
     }
 
-    /// Finds the current groups among `all` processes. Returns whether any process except the guard runs in them.
-    fn update(&mut self, all: &[Process]) -> bool {
+    /// Finds the current groups among `all` processes. Returns their members, except the guard.
+    fn update(&mut self, all: &[Process]) -> Vec<pid_t> {
         // Forget empty groups, because the system reuses their ids.
         self.others.retain(|group| all.iter().any(|process| process.group == *group));
         loop {
-            let is_known = |group| group == self.guard || self.others.contains(&group);
+            let is_known = |group| Some(group) == self.guard || self.others.contains(&group);
             let members: BTreeSet<_> = all.iter().filter(|one| is_known(one.group)).map(|one| one.id).collect();
             let has_left = |one: &&Process| {
                 !is_known(one.group) && (Some(one.id) == self.command || members.contains(&one.parent))
             };
             match all.iter().filter(has_left).find(|process| process.group > 1) {
                 Some(process) => self.others.insert(process.group),
-                None => return members.iter().any(|id| *id != self.guard),
+                None => return members.into_iter().filter(|id| Some(*id) != self.guard).collect(),
             };
         }
+    }
+
+    /// The command and its descendants, as far as they still run.
+    fn processes(&mut self) -> Vec<pid_t> {
+        let mut processes = self.update(&Process::all());
+        // `/proc` may hide the processes of other users.
+        processes.extend(self.command.filter(|command| !processes.contains(command)));
+        processes
     }
 
     /// Signals all groups. The command's group is first, so that the command gets the signal before it sees its
     /// children exit. For SIGKILL the guard's group is last, because the guard itself may be the caller.
     fn signal(&mut self, signal: c_int) {
         self.update(&Process::all());
-        let mut groups: Vec<pid_t> = [self.guard].into_iter().chain(self.others.iter().copied()).collect();
+        let mut groups: Vec<pid_t> = self.guard.into_iter().chain(self.others.iter().copied()).collect();
         if signal == libc::SIGKILL {
             groups.reverse();
         }
-        groups.into_iter().for_each(|group| system::signal_group(group, signal));
+        for group in groups {
+            let _ = send(-group, signal);
+        }
     }
 }
 
@@ -130,8 +156,11 @@ impl Groups {
 #[derive(Debug)]
 pub(crate) struct Guarded {
     guard: Child,
-    command: Option<Child>,
     groups: Groups,
+    /// The latest change of the command's state: it has stopped, continued or exited.
+    status: Option<ExitStatus>,
+    /// The deadline and the id of the command, as the guard knows them.
+    announced: (Duration, Option<pid_t>),
     /// The terminal, if it was passed to the command.
     terminal: Option<File>,
 }
@@ -147,55 +176,87 @@ impl Guarded {
             io::Result::Ok(guard)
         };
         let guard = start().context("can't start the process that guards the command, so the command was not run")?;
-        Ok(Self { groups: Groups::new(guard.id().cast_signed()), guard, command: None, terminal: None })
+        let groups = Groups::new(guard.id().cast_signed());
+        Ok(Self { guard, groups, status: None, announced: (Duration::ZERO, None), terminal: None })
+    }
+
+    /// The group in which the command starts.
+    fn first_group(&self) -> Pid {
+        Pid::from_raw(self.guard.id().cast_signed())
     }
 
     /// Starts the command.
     pub(crate) fn spawn(&mut self, command: &mut Command) -> io::Result<()> {
+        let group = self.groups.guard.ok_or_else(|| io::Error::other("the process that guards it was killed"))?;
         // Ctrl-Z would suspend only one of the two process groups. The command inherits this setting.
-        system::ignore(libc::SIGTSTP);
-        let command = command.process_group(self.groups.guard).spawn()?;
+        set_ignored(libc::SIGTSTP, true);
+        self.groups.command = Some(command.process_group(group).spawn()?.id().cast_signed());
         // This process must be able to print, and to take the terminal back, while the command has the terminal.
-        system::ignore(libc::SIGTTOU);
-        self.groups.command = Some(command.id().cast_signed());
-        self.command = Some(command);
+        set_ignored(libc::SIGTTOU, true);
         Ok(())
     }
 
-    /// Tells the guard to kill the command after this time, unless a later call sets another time.
-    pub(crate) fn kill_after(&mut self, time: Duration) {
-        let line = format!("{} {}\n", time.as_millis(), self.groups.command.unwrap_or_default());
+    /// Tells the guard to kill the command after the time `remaining`, unless a later call sets another time.
+    pub(crate) fn kill_after(&mut self, remaining: impl FnOnce() -> Duration) {
+        // The clock is read first, so that a pause of this process can't postpone the deadline.
+        let (deadline, command) = (boot_time() + remaining(), self.groups.command);
+        if deadline.abs_diff(self.announced.0) < DEADLINE_PRECISION && command == self.announced.1 {
+            return;
+        }
+        self.announced = (deadline, command);
+        let line = format!("{} {}\n", deadline.as_millis(), command.unwrap_or_default());
         // If the guard was killed, this process still ends the command in time.
         drop(self.guard.stdin.as_mut().map(|pipe| pipe.write_all(line.as_bytes())));
     }
 
-    /// The command's exit status, once it has ended.
-    pub(crate) fn status(&mut self) -> io::Result<Option<ExitStatus>> {
-        let status = self.command.as_mut().map(Child::try_wait).transpose()?.flatten();
-        if status.is_some() {
-            self.groups.command = None;
+    /// Reaps all children that have exited. In the first process of a container, they include all orphans.
+    pub(crate) fn reap(&mut self) {
+        while let Some((id, status)) = changed_child() {
+            let has_exited = status.code().or(status.signal()).is_some();
+            if Some(id) == self.groups.command {
+                (self.status, self.groups.command) = (Some(status), (!has_exited).then_some(id));
+            } else if has_exited && Some(id) == self.groups.guard {
+                self.groups.others.extend(self.groups.guard.take());
+            }
         }
-        Ok(status)
     }
 
-    /// Whether the command or any of its children still runs.
-    pub(crate) fn is_running(&mut self) -> bool {
-        matches!(self.status(), Ok(None)) || self.groups.update(&Process::all())
+    /// The command's exit status, once it was reaped.
+    pub(crate) fn exit_status(&self) -> Option<ExitStatus> {
+        self.status.filter(|_| self.groups.command.is_none())
     }
 
-    /// Signals the command and its children, and continues those that are stopped, so that they handle the signal.
+    /// The command and its descendants, as far as they still run.
+    pub(crate) fn processes(&mut self) -> Vec<pid_t> {
+        self.reap();
+        self.groups.processes()
+    }
+
+    /// Passes a signal on. The command's children get only the signals that a terminal would send them, and SIGTERM.
+    /// Any other signal has its meaning from the command, and would kill children that do not expect it.
     pub(crate) fn signal(&mut self, signal: c_int) {
-        self.groups.signal(signal);
-        self.groups.signal(libc::SIGCONT);
+        if STOP_SIGNALS.contains(&signal) {
+            self.groups.signal(signal);
+            // A stopped process handles the signal only when it continues.
+            self.groups.signal(libc::SIGCONT);
+        } else if signal == libc::SIGWINCH {
+            self.groups.signal(signal);
+        } else if let Some(command) = self.groups.command {
+            let _ = send(command, signal);
+        }
+    }
+
+    /// Sends SIGKILL to the command, its children and the guard.
+    pub(crate) fn kill(&mut self) {
+        self.groups.signal(libc::SIGKILL);
     }
 
     /// Passes the terminal to the command if the command was stopped for using it, for example to ask for a password.
     /// Other commands don't get the terminal, because a pager in the same pipeline may need it.
     pub(crate) fn share_terminal(&mut self) {
-        let stopped_by = self.command.as_ref().and_then(|command| system::stop_signal(command.id()));
-        if matches!(stopped_by, Some(libc::SIGTTIN | libc::SIGTTOU))
+        if matches!(self.status.and_then(|status| status.stopped_signal()), Some(libc::SIGTTIN | libc::SIGTTOU))
             && let Ok(terminal) = File::open("/dev/tty")
-            && system::pass_terminal(&terminal, system::own_group(), self.groups.guard)
+            && pass_terminal(&terminal, getpgrp(), self.first_group())
         {
             self.terminal = Some(terminal);
             self.groups.signal(libc::SIGCONT);
@@ -205,31 +266,52 @@ impl Guarded {
 
 impl Drop for Guarded {
     fn drop(&mut self) {
-        self.groups.signal(libc::SIGKILL);
+        self.kill();
         if let Some(terminal) = &self.terminal {
-            system::pass_terminal(terminal, self.groups.guard, system::own_group());
+            pass_terminal(terminal, self.first_group(), getpgrp());
         }
-        drop(self.guard.wait());
+        if self.groups.guard.is_some() {
+            drop(self.guard.wait());
+        }
     }
 }
 
-/// The main function of the guard. Each line of stdin has a time in milliseconds and the id of the command.
+/// The main function of the guard.
 pub(crate) fn guard() -> anyhow::Result<()> {
-    let id = std::process::id().cast_signed();
-    anyhow::ensure!(system::own_group() == id, "only `mks lock` can start this command");
+    anyhow::ensure!(getpgrp() == Pid::this(), "only `mks lock` can start this command");
     // The guard gets every signal that is meant for the command's group.
-    (1..32).for_each(system::ignore);
+    (1..32).for_each(|signal| set_ignored(signal, true));
     let (sender, lines) = mpsc::channel();
     std::thread::Builder::new()
         .spawn(move || io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line)))?;
     io::stdout().write_all(b"\n")?;
-    let (mut groups, mut time) = (Groups::new(id), Duration::MAX);
-    while let Ok(line) = lines.recv_timeout(time) {
-        let (ms, command) = line.split_once(' ').unwrap_or_default();
-        (time, groups.command) = (Duration::from_millis(ms.parse().unwrap_or(0)), command.parse().ok());
+    let mut groups = Groups { command: wait_for_deadline(&lines, boot_time), ..Groups::new(Pid::this().as_raw()) };
+    let mut survivors = groups.processes();
+    if survivors.iter().copied().any(is_protected) {
+        // The signal to the groups ends the guard too, and printing may block. So kill the others one by one first.
+        survivors.retain(|process| send(*process, libc::SIGKILL) == Err(Errno::EPERM));
+        remark(&format!("mks: the lock is no longer renewed. {}", survivors_text(&survivors)));
     }
     groups.signal(libc::SIGKILL);
     Ok(())
+}
+
+/// Waits until the lines end, or the latest deadline has passed. Returns the id of the command, if it runs.
+///
+/// Each line has a time of `clock` in milliseconds, and the id of the command or zero.
+fn wait_for_deadline(lines: &Receiver<String>, mut clock: impl FnMut() -> Duration) -> Option<pid_t> {
+    let (mut deadline, mut command) = (Duration::MAX, None);
+    loop {
+        let left = deadline.saturating_sub(clock());
+        match lines.recv_timeout(left.min(CLOCK_CHECK_PERIOD)) {
+            Ok(line) => {
+                let (ms, id) = line.split_once(' ').unwrap_or_default();
+                (deadline, command) = (Duration::from_millis(ms.parse().unwrap_or(0)), id.parse().ok());
+            }
+            Err(RecvTimeoutError::Timeout) if !left.is_zero() => {}
+            Err(_) => return command.filter(|id| *id > 0),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -249,10 +331,19 @@ mod tests {
         };
         let (caller, guard, stranger) = ([9, 1, 9], [10, 9, 10], [20, 1, 20]);
         let mut groups = Groups { command: Some(11), ..Groups::new(10) };
-        assert!(groups.update(&all(&[caller, guard, stranger, [13, 12, 13], [12, 11, 11], [11, 9, 11]])));
+        let descendants = [[13, 12, 13], [12, 11, 11], [11, 9, 11]];
+        assert_eq!(groups.update(&all(&[[caller, guard, stranger], descendants].concat())), [11, 12, 13]);
         assert_eq!(groups.others, [11, 13].into());
-        assert!(groups.update(&all(&[caller, guard, stranger, [13, 1, 13]])));
-        assert!(!groups.update(&all(&[caller, guard, stranger])));
+        assert_eq!(groups.update(&all(&[caller, guard, stranger, [13, 1, 13]])), [13]);
+        assert!(groups.update(&all(&[caller, guard, stranger])).is_empty());
         assert!(groups.others.is_empty());
+    }
+
+    #[test]
+    fn the_guard_notices_a_deadline_that_has_passed_during_a_suspend() {
+        let (sender, lines) = mpsc::channel();
+        sender.send("3600000 7".to_owned()).unwrap();
+        let mut seconds = [0, 0, 3_600].into_iter();
+        assert_eq!(wait_for_deadline(&lines, || Duration::from_secs(seconds.next().unwrap())), Some(7));
     }
 }

@@ -1,5 +1,6 @@
 //! Conditional writes in linearizable keyspaces, through the command line, HTTP and the Rust client.
 
+mod lock_signals;
 mod locks;
 
 use bytes::Bytes;
@@ -18,9 +19,9 @@ use std::time::Duration;
 const NOT_FOUND: i32 = 3;
 const CONDITION_FAILED: i32 = 6;
 
-/// Waits until all three nodes know a keyspace.
+/// Waits until all nodes know a keyspace.
 async fn wait_known(cluster: &Cluster, name: &str) {
-    for id in 1..=3 {
+    for id in (1..).take(cluster.addresses().split(',').count()) {
         let knows = async |cluster: &Cluster| {
             !cluster
                 .node(id)
@@ -47,6 +48,13 @@ async fn create(cluster: &Cluster, name: &str, options: &[&str]) {
 /// Three nodes with the linearizable keyspace `strict`.
 async fn cluster() -> Cluster {
     let cluster = Cluster::of(3);
+    create(&cluster, "strict", &[]).await;
+    cluster
+}
+
+/// One node with these settings, and with the linearizable keyspace `strict`.
+async fn one_node(config: &str) -> Cluster {
+    let cluster = Cluster::configured(1, config);
     create(&cluster, "strict", &[]).await;
     cluster
 }
@@ -285,11 +293,18 @@ struct Background {
 
 impl Background {
     fn start(cluster: &Cluster, name: &str, arguments: &[&str]) -> Self {
+        Self::start_under(&[], cluster, name, arguments)
+    }
+
+    /// Starts `mks` as the last argument of the command `wrapper`.
+    fn start_under(wrapper: &[&str], cluster: &Cluster, name: &str, arguments: &[&str]) -> Self {
         let output = cluster.path(name);
         let file = File::create(&output).unwrap();
         let (options, command) =
             arguments.split_at(arguments.iter().position(|word| *word == "--").unwrap_or(arguments.len()));
-        let mut mks = Command::new(mks_binary());
+        // A shell starts background jobs with SIGINT and SIGQUIT ignored, and `mks` would inherit that.
+        let mut mks = Command::new("env");
+        mks.arg("--default-signal").args(wrapper).arg(mks_binary());
         mks.args(options).args(["--keyspace", "strict"]).args(command).env("MKS_ADDR", cluster.addresses());
         let process = mks.stdin(Stdio::null()).stdout(file.try_clone().unwrap()).stderr(file).spawn().unwrap();
         Self { process, output }
@@ -301,13 +316,21 @@ impl Background {
     }
 
     fn signal(&self, name: &str) {
-        assert_eq!(run("sh", &["-c", &format!("kill -{name} {}", self.process.id())], b"").status, 0);
+        send_signal(self.process.id().into(), name);
+    }
+
+    async fn wait_for_output(&self, cluster: &Cluster, text: &str) {
+        cluster.eventually(&format!("the output has {text:?}"), async |_| self.output().contains(text)).await;
     }
 
     async fn exit_code(&mut self, cluster: &Cluster) -> Option<i32> {
         cluster.eventually("mks exits", async |_| self.process.try_wait().unwrap().is_some()).await;
         self.process.wait().unwrap().code()
     }
+}
+
+fn send_signal(process: u64, name: &str) {
+    assert_eq!(run("sh", &["-c", &format!("kill -{name} {process}")], b"").status, 0);
 }
 
 impl Drop for Background {

@@ -1,13 +1,16 @@
 //! Locks in linearizable keyspaces, through `mks lock` and the Rust client.
 
-use super::{Background, CONDITION_FAILED, NOT_FOUND, cluster, json, mks};
+use super::{Background, CONDITION_FAILED, NOT_FOUND, cluster, json, mks, one_node};
 use bytes::Bytes;
-use mks_client::{Client, LockLost, delete_request, key};
-use mks_tests_cluster::Cluster;
+use mks_client::{Client, LockLost, delete_request, get_request, key, put_request};
+use mks_tests_cluster::{Cluster, mks_binary};
 use std::fs;
+use std::future::poll_fn;
+use std::task::Poll;
 use std::time::Duration;
 
-const LOCK_LOST: i32 = 10;
+pub(super) const LOCK_LOST: i32 = 10;
+const HOUR: Duration = Duration::from_secs(3_600);
 
 /// Holds the lock `job` for a shell script, which first runs `prelude`, and then waits for a child in another
 /// process group. Returns when the script runs, with the fencing token and the ids of the script and its child.
@@ -51,6 +54,73 @@ async fn mks_lock_excludes_others_and_passes_on_signals_and_the_exit_code() {
         assert_eq!(mks(&cluster, "get job").status, NOT_FOUND, "the lock is released");
         assert!(next_token(&cluster) > token);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_that_is_found_lost_at_its_release_is_reported() {
+    let cluster = one_node("").await;
+    let (client, name) = (cluster.node(1).client(), key("strict", "job"));
+    let deleted = client.lock(name.clone(), HOUR).await.unwrap();
+    client.delete(delete_request(name.clone())).await.unwrap();
+    assert!(deleted.release().await.unwrap_err().is_lock_lost());
+    let overwritten = client.lock(name.clone(), HOUR).await.unwrap();
+    client.put(put_request(name.clone(), "successor")).await.unwrap();
+    assert!(overwritten.release().await.unwrap_err().is_lock_lost());
+    assert_eq!(mks(&cluster, "get job").text(), "successor");
+
+    let script = format!("'{}' del other --keyspace strict; exit 7", mks_binary().display());
+    let mut holder =
+        Background::start(&cluster, "holder", &["lock", "other", "--ttl", "1h", "--", "sh", "-c", &script]);
+    assert_eq!(holder.exit_code(&cluster).await, Some(LOCK_LOST), "{}", holder.output());
+    assert!(holder.output().contains("exited with code 7"), "{}", holder.output());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_release_that_no_node_confirms_is_no_loss() {
+    let mut cluster = one_node("").await;
+    let lock = cluster.node(1).client().lock(key("strict", "other"), HOUR).await.unwrap();
+    let (mut holder, ..) = start_holder(&cluster, "1h", "trap 'exit 0' TERM").await;
+    cluster.node_mut(1).kill();
+    assert!(!lock.release().await.unwrap_err().is_lock_lost());
+    holder.signal("TERM");
+    assert_eq!(holder.exit_code(&cluster).await, Some(0), "{}", holder.output());
+    assert!(holder.output().contains("the lock was not released"), "{}", holder.output());
+}
+
+#[tokio::test]
+async fn a_wait_that_is_dropped_at_any_step_leaves_no_lock() {
+    let cluster = one_node("").await;
+    let (client, name) = (Client::connect([cluster.addresses()]).await.unwrap(), key("strict", "job"));
+    let is_taken = async || client.get(get_request(name.clone())).await.unwrap().version.is_some();
+    for has_taken_effect in [false, true] {
+        let mut wait = Box::pin(client.lock(name.clone(), HOUR));
+        // The first poll hands the write to the connection's task, which can't run before this one waits.
+        assert!(poll_fn(|context| Poll::Ready(wait.as_mut().poll(context).is_pending())).await);
+        if has_taken_effect {
+            cluster.eventually("the write takes effect", async |_| is_taken().await).await;
+        }
+        drop(wait);
+        client.wait_for_releases().await;
+        assert!(!is_taken().await, "{has_taken_effect}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_margin_of_a_lock_follows_the_clock_limit_of_the_cluster() {
+    let cluster = one_node("[limits]\nclock_offset_max_ms = 30000").await;
+    let (name, margin) = (key("strict", "job"), Duration::from_secs(60));
+    // One client makes unary calls, and the other has a stream.
+    for client in [cluster.node(1).client(), Client::connect([cluster.addresses()]).await.unwrap()] {
+        let lock = client.lock(name.clone(), HOUR).await.unwrap();
+        assert!(lock.margin() == margin && lock.remaining() <= HOUR - margin, "{lock:?}");
+        lock.release().await.unwrap();
+        let error = client.lock(name.clone(), margin).await.unwrap_err();
+        assert!(error.reason() == "INVALID" && error.to_string().contains("at least 61s"), "{error}");
+        assert_eq!(mks(&cluster, "get job").status, NOT_FOUND);
+    }
+    let refused = mks(&cluster, "lock job -- echo ran");
+    assert_eq!((refused.status, refused.text().as_str()), (1, ""), "{refused:?}");
+    assert!(refused.stderr.contains("limits.clock_offset_max_ms is 30000"), "{refused:?}");
 }
 
 /// These tests have locks with lifetimes of a few seconds, which must be renewed in time.
