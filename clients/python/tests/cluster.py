@@ -106,7 +106,7 @@ class Node:
 
 
 class Cluster:
-    def __init__(self, directory: Path, count: int = 3, *, secure: bool = False) -> None:
+    def __init__(self, directory: Path, count: int = 3, *, secure: bool = False, limits: str = "") -> None:
         network, self._reservation = _reserve_network()
         self.directory = directory
         self.nodes = [Node(f"{network}.{number}", directory / f"node-{number}") for number in range(1, count + 1)]
@@ -116,7 +116,7 @@ class Cluster:
         mks("cert", "init", directory, "--in-place", *hosts)
         for node in self.nodes:
             config = node.directory / "mks.toml"
-            text = config.read_text().replace("[cluster]\n", SETTINGS)
+            text = config.read_text().replace("[cluster]\n", SETTINGS.replace("[limits]", f"[limits]\n{limits}"))
             config.write_text(text if secure else text.partition("[tls]")[0])
 
     def __enter__(self) -> "Cluster":

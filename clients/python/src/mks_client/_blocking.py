@@ -98,7 +98,7 @@ class Lock(_Wrapper[AsyncLock]):
 
     @property
     def held(self) -> bool:
-        """Whether this client may still rely on the lock. A lost lock never becomes valid again."""
+        """Whether this process may still rely on the lock. A lost lock never becomes valid again."""
         return self._inner.held
 
     def __enter__(self) -> "Lock":

@@ -21,6 +21,12 @@ _TURN_KEYS_MAX = 64
 async def put(
     scope: Scope, key: kv.Key, value: bytes, options: kv.WriteOptions, condition: kv.Condition | None
 ) -> Written:
+    return written_of(await send_put(scope, key, value, options, condition))
+
+
+async def send_put(
+    scope: Scope, key: kv.Key, value: bytes, options: kv.WriteOptions, condition: kv.Condition | None
+) -> kv.WriteResponse:
     request = kv.PutRequest(key=key, value=value, options=options)
     if condition is None:
         return await _write(scope, "Put", request, request, Repeat.IF_LINEARIZABLE)
@@ -32,19 +38,19 @@ async def put(
 async def delete(scope: Scope, key: kv.Key, options: kv.WriteOptions, condition: kv.Condition | None) -> Written:
     request = kv.DeleteRequest(key=key, options=options)
     if condition is None:
-        return await _write(scope, "Delete", request, request, Repeat.IF_LINEARIZABLE_OR_DATA_TYPE)
+        return written_of(await _write(scope, "Delete", request, request, Repeat.IF_LINEARIZABLE_OR_DATA_TYPE))
     conditional = kv.DeleteIfRequest(delete=request, condition=condition)
-    return await _write(scope, "DeleteIf", conditional, conditional.delete, Repeat.ONCE)
+    return written_of(await _write(scope, "DeleteIf", conditional, conditional.delete, Repeat.ONCE))
 
 
 async def _write(
     scope: Scope, method: str, request: Message, write: kv.PutRequest | kv.DeleteRequest, repeat: Repeat
-) -> Written:
+) -> kv.WriteResponse:
     async with scope.turn(write.options):
         call = Call(scope, KV + method, request, write.options, repeat, write.key)
         response = kv.WriteResponse.FromString(await call.send())
         scope.keep_token(response.session)
-    return written_of(response)
+    return response
 
 
 def unchanged(revision: int) -> kv.Condition | None:

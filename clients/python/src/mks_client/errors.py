@@ -88,7 +88,7 @@ class LockHeld(Error):
 
 
 class LockLost(Error):
-    """The lock was lost before its `with` block ended. Another client may have held it meanwhile."""
+    """The lock was lost before its release. Another client may have held it meanwhile."""
 
 
 # Errors that nodes report.
