@@ -117,6 +117,23 @@ def test_an_interrupt_leaves_no_lock(client, key, intercept, monkeypatch, method
     assert not client.get(key)
 
 
+def test_a_channel_is_not_used_again_after_an_interrupt(client, key, monkeypatch):
+    start, interrupted = Threads._start, []
+
+    def interrupt_once(runtime, kind, address, *arguments):
+        if not interrupted:
+            interrupted.append((runtime, address, runtime._channel(address)))
+            raise KeyboardInterrupt
+        return start(runtime, kind, address, *arguments)
+
+    monkeypatch.setattr(Threads, "_start", interrupt_once)
+    with pytest.raises(KeyboardInterrupt):
+        client.get(key)
+    runtime, address, channel = interrupted[0]
+    assert runtime._channel(address) is not channel
+    assert not client.get(key)
+
+
 @pytest.mark.parametrize(("method", "is_sent"), [("PutIf", True), ("DeleteIf", False)])
 @pytest.mark.parametrize("cancellations", [1, 2])
 def test_a_cancelled_task_leaves_no_lock(cluster, locks, client, key, intercept, method, is_sent, cancellations):

@@ -194,6 +194,11 @@ class Threads(Runtime):
             answer: bytes | Failure = self._start("unary_unary", address, path, request, timeout)
         except grpc.RpcError as error:
             return _failure(error)
+        except (KeyboardInterrupt, SystemExit):
+            # An interrupt inside grpcio can leave the channel's mutex taken. Every later call on it would hang.
+            with self._guard:
+                self._channels.pop(address, None)
+            raise
         return answer
 
     def stream(self, address: str, path: str, request: bytes) -> Stream:
