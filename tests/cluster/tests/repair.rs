@@ -155,15 +155,15 @@ async fn read_repair_updates_a_stale_owner() {
     forget_what_needs_sync(&mut cluster);
     bring_back(&mut cluster);
     let client = cluster.node(1).client();
-    for i in 0..KEYS {
-        let options = ReadOptions { r: Some(3), ..ReadOptions::default() };
-        let request = GetRequest { options: Some(options), ..get_request(key("", name(i))) };
-        assert_eq!(client.get(request).await.map(text).expect("all owners answer").as_deref(), Some("new"));
-    }
     // Don't read through node 3 yet: as the coordinator, it would repair itself. A key is absent on node 3 if the node
-    // was killed before it stored the first write.
+    // was killed before it stored the first write. Node 1 skips repairs while node 3 is slow, so the reads repeat.
     cluster
         .eventually("node 1 has sent the read repairs", async |cluster| {
+            for i in 0..KEYS {
+                let options = ReadOptions { r: Some(3), ..ReadOptions::default() };
+                let request = GetRequest { options: Some(options), ..get_request(key("", name(i))) };
+                assert_eq!(client.get(request).await.map(text).expect("all owners answer").as_deref(), Some("new"));
+            }
             let metrics = cluster.node(1).metrics();
             let repaired = |cause: &str| metric(&metrics, "mks_repairs_total", &[&format!("cause=\"{cause}\"")]);
             repaired("stale") + repaired("absent") >= KEYS as f64 * 0.95
