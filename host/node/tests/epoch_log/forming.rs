@@ -232,6 +232,23 @@ async fn two_nodes_that_exchange_addresses_are_members_again() {
     assert_eq!(now, [at("node1"), at("node3"), at("node2")]);
 }
 
+/// Only the leader knows the way to a majority, and that leads through the new address.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_at_a_new_address_is_admitted_although_the_leader_needs_its_vote() {
+    let mut cluster = Cluster::new(3);
+    for node in 1..=3 {
+        cluster.start(node).await;
+    }
+    cluster.converged().await;
+    let leader = wait("there is a leader", || cluster.leader()).await;
+    let moved = leader % 3 + 1;
+    cluster.kill(moved).await;
+    cluster.kill(moved % 3 + 1).await;
+    move_to(&mut cluster, moved, at("moved"), &[&format!("node{leader}")]).await;
+    let is_admitted = || cluster.state(leader).members[&NodeId(moved)].addresses == at("moved");
+    wait("the log has the new address", || is_admitted().then_some(())).await;
+}
+
 /// A transport that records each call instead of sending it, and returns a timeout.
 #[derive(Default)]
 struct RecordingWire(Mutex<Vec<(String, Kind, Bytes)>>);

@@ -160,12 +160,12 @@ async fn accept(core: &Arc<Core>, joined: Joined) -> Result<(), JoinError> {
 /// Serves a join request: the leader admits the sender, and any other node forwards the request to the leader.
 pub(super) async fn receive(core: &Arc<Core>, join: Join, release: Release) -> Joined {
     let me = core.options.node;
+    // Record the joining node's address first, as it may be new. The leader may need that node's vote to admit it, and
+    // a follower's last known leader may be that node.
+    core.discovered.record_join(&core.state.borrow(), &join);
     if core.is_leader() {
         return admit(core, &join, release).await;
     }
-    // Record the joining node's address before looking up the leader's address. The joining node may itself be the last
-    // known leader, which has restarted at a new address.
-    core.discovered.record_join(&core.state.borrow(), &join);
     let Some((_, leader)) = core.leader_address() else {
         return Joined::Later(format!("{me} knows no leader yet"));
     };
