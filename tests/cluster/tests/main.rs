@@ -34,6 +34,7 @@ mod languages;
 mod linearizable;
 mod members;
 mod memory;
+mod old_copies;
 mod repair;
 mod merge_at_read;
 mod rebalancing;

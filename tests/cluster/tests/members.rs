@@ -1,59 +1,9 @@
-//! Membership: the operator's commands, and the refusal of outdated data directories.
+//! Membership: the operator's commands.
 
-use mks_tests_cluster::{Cluster, Node, NodeSetup, TextClient as _, copy_directory, definition, mks_at, mks_json};
+use mks_tests_cluster::{Cluster, NodeSetup, mks_at, mks_json};
 
 const REFUSED: i32 = 1;
 const USAGE: i32 = 2;
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_copy_of_a_data_directory_is_refused_and_affects_no_other_node() {
-    let mut cluster = Cluster::of(3);
-    cluster.node(1).client().put_text("before", "1").await.expect("three of three");
-    let copied = cluster.path("copy");
-    assert!(cluster.node_mut(3).terminate().success());
-    cluster.node_mut(3).copy_data_dir(&copied);
-    cluster.node_mut(3).start();
-    cluster.wait_ready();
-    // Advance the epoch log, so that the copy is behind in the log too.
-    for i in 0..5 {
-        cluster
-            .node(1)
-            .client()
-            .create_keyspace(definition(&format!("since-{i}"), "lww"))
-            .await
-            .expect("a majority is up");
-    }
-    cluster.node_mut(3).kill();
-    let lost = cluster.path("lost");
-    cluster.node_mut(3).take_data_dir(&lost);
-    copy_directory(&copied, &cluster.node(3).data_dir());
-    // A service manager restarts the node repeatedly. A first start without reachable peers must not hide that the copy
-    // is old.
-    let before = cluster.node(3).log().len();
-    cluster.nodes().take(2).for_each(Node::kill);
-    cluster.node_mut(3).start();
-    let waits = async |cluster: &Cluster| cluster.node(3).log()[before..].contains("waiting for the cluster");
-    cluster.eventually("the copy waits for the other nodes", waits).await;
-    cluster.node_mut(3).kill();
-    cluster.nodes().take(2).for_each(Node::start);
-    cluster.nodes().take(2).for_each(Node::wait_ready);
-    for start in 1..=4 {
-        let log = cluster.node_mut(3).start_refused();
-        let has_advice = log.contains("old copy") && log.contains("replace n3");
-        assert!(has_advice, "start {start}: the log has the cause and the remedy:\n{log}");
-    }
-
-    for id in [1, 2] {
-        assert!(cluster.node_mut(id).running(), "node {id} still runs:\n{}", cluster.node(id).log_tail());
-        assert_eq!(cluster.node(id).client().get_text("before").await.expect("two of three").as_deref(), Some("1"));
-    }
-    cluster.node(2).client().create_keyspace(definition("after", "lww")).await.expect("the epoch log has a majority");
-    // The node's current directory is still accepted.
-    std::fs::remove_dir_all(cluster.node(3).data_dir()).expect("the copy is removed");
-    std::fs::rename(&lost, cluster.node(3).data_dir()).expect("both paths are in the test's directory");
-    cluster.node_mut(3).start();
-    cluster.node_mut(3).wait_ready();
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn operators_can_list_members_and_events_and_plan_a_change() {

@@ -39,6 +39,7 @@ mod ring_digest;
 #[cfg(test)]
 mod tests;
 mod voters;
+mod witness;
 pub mod gossip;
 
 use access::{Access, AccessChange, Credential};
@@ -65,6 +66,7 @@ pub use refusal::Refusal;
 pub use ring_digest::RingDigest;
 pub use shadows::{Shadow, Shadows};
 pub use voters::VOTERS_MAX;
+pub use witness::{DiskHistory, DiskMark, Witness};
 
 /// Maximum number of members of a cluster.
 pub const MEMBERS_MAX: usize = CANDIDATES_MAX;

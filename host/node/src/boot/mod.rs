@@ -20,13 +20,14 @@ mod signals;
 
 use crate::boot::config::{Config, JoinPolicy};
 use crate::cluster::epoch_log::storage::RetryingStore;
-use crate::cluster::epoch_log::{EpochLog, Fence, Options as RaftOptions, RaftLog, Timing};
+use crate::cluster::epoch_log::{EpochLog, Fence, Options as RaftOptions, RaftLog, StartError, Timing};
+use crate::cluster::marks::{MarkedStore, Marks};
 use crate::cluster::{gossip, plugins};
 use crate::format::keys::ClusterKeys;
 use crate::net::{self, Stopping};
 use crate::observe::metrics::Metrics;
 use crate::observe::trace::Tracer;
-use crate::os::clock::NodeClock;
+use crate::os::clock::{NodeClock, wall_ms};
 use crate::os::lifecycle::{Lifecycle, Opened};
 use crate::os::priority;
 use crate::os::threads::Threads;
@@ -160,6 +161,12 @@ async fn start(
     let Some(opened) = storage::open(&config, sandbox, metrics, Arc::clone(lifecycle), stopped.clone()).await? else {
         return Ok(());
     };
+    let marked = MarkedStore::new(opened.store, Arc::clone(&trust.marks)).context("can't read the disk mark")?;
+    if config.node.accept_old_copy {
+        marked.overtake_original(wall_ms());
+    }
+    let opened = Opened { store: Arc::new(marked), adapter: opened.adapter };
+    tasks.spawn(Arc::clone(&trust.marks).save_changes(Arc::clone(&opened.store)));
     // Bind the peer port only after the store is open. Otherwise peers would connect and then hang while the store
     // opens.
     let peer = Arc::new(bind("other nodes", listen.peer).await?);
@@ -170,8 +177,9 @@ async fn start(
     supervisor.notify(Notification::Started);
     let log_store = Arc::new(RetryingStore::new(Arc::clone(&opened.store)));
     let wire = PeerWire::new(trust.clone()).with_own_port(&peer);
+    let options = raft_options(&config, &addresses, Arc::clone(&log_store) as _, wire, Arc::clone(&trust.marks));
     let log = tokio::select! {
-        log = RaftLog::start(raft_options(&config, &addresses, Arc::clone(&log_store) as _, wire)) => log?,
+        log = RaftLog::start(options) => log.map_err(start_error)?,
         broke = front.exited() => return broke,
         _ = stopped.wait_for(|stop| *stop) => return Ok(()),
     };
@@ -194,11 +202,24 @@ fn bind_error(purpose: &str, address: SocketAddr, error: std::io::Error) -> anyh
     anyhow::Error::new(error).context(format!("can't listen for {purpose} on {address}: {hint}"))
 }
 
-fn raft_options(config: &Config, addresses: &Addresses, store: Arc<dyn Store>, wire: PeerWire) -> RaftOptions {
+fn raft_options(
+    config: &Config,
+    addresses: &Addresses,
+    store: Arc<dyn Store>,
+    wire: PeerWire,
+    marks: Arc<Marks>,
+) -> RaftOptions {
+    if config.node.accept_old_copy {
+        tracing::warn!(
+            "node.accept_old_copy is on, so no witness refuses this data directory. Turn it off for the next start"
+        );
+    }
     RaftOptions {
         node: config.node.id,
         store,
         wire: Arc::new(wire),
+        marks,
+        accept_old_copy: config.node.accept_old_copy,
         addresses: addresses.clone(),
         zone: config.node.zone.clone(),
         weight: config.node.weight,
@@ -212,6 +233,13 @@ fn raft_options(config: &Config, addresses: &Addresses, store: Arc<dyn Store>, w
         users: config.security.users,
         timing: Timing::default(),
         level: LEVEL,
+    }
+}
+
+fn start_error(error: StartError) -> anyhow::Error {
+    match error {
+        StartError::OldCopy(_) | StartError::StillRuns { .. } => Expelled(error.to_string()).into(),
+        error => error.into(),
     }
 }
 
@@ -286,6 +314,7 @@ impl Booted {
         self.log_store.set_waiting(false);
         self.log.shutdown().await;
         let _ = peers_stop.send(true);
+        self.basics.trust.marks.save(&self.opened.store).await;
         ended
     }
 
@@ -436,6 +465,7 @@ fn fence(node: NodeId, fence: Option<watch::Ref<'_, Option<Fence>>>) -> Option<a
     };
     match fence.and_then(|fence| fence.clone()) {
         Some(Fence::Left(_)) => None,
+        Some(Fence::OldCopy(old_copy)) => Some(Expelled(old_copy.to_string()).into()),
         Some(Fence::MustStop(reason)) if is_final(&reason) => Some(Expelled(reason).into()),
         Some(fence) => Some(fence.into()),
         None => Some(anyhow!("the epoch log has stopped")),

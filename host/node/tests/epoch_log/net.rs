@@ -118,6 +118,8 @@ impl Cluster {
             node: NodeId(node),
             store: self.store(node),
             wire: Arc::new(Link { net: Arc::clone(&self.net), from: address(node) }),
+            marks: Arc::default(),
+            accept_old_copy: false,
             addresses: Addresses { client: at(7001), peer: address(node), http: at(7003) },
             zone: String::new(),
             weight: 100,

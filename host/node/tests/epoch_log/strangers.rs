@@ -1,8 +1,9 @@
 //! Tests that the Raft layer refuses duplicate nodes, data directories of other clusters and malformed messages.
 
-use super::net::{Cluster, memory, wait};
+use super::net::{Cluster, address, memory, propose_with_retry, wait};
 use bytes::Bytes;
 use mks::cluster::epoch_log::{Kind, ServeError, StartError};
+use mks_logic::cluster::{BootIds, Entry, Member};
 use mks_logic::model::id::{Incarnation, NodeId};
 use std::time::Duration;
 
@@ -40,11 +41,22 @@ async fn a_second_node_with_a_taken_id_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_processes_on_one_directory_the_earlier_one_must_stop() {
+async fn a_clone_of_a_running_member_does_not_start() {
     let mut cluster = three().await;
-    let mut copy = cluster.options(2);
-    copy.addresses.peer = "copy:2".to_owned();
-    cluster.start_with(22, copy).await.unwrap();
+    let mut clone = cluster.options(2);
+    clone.addresses.peer = "copy:2".to_owned();
+    let refused = cluster.start_with(22, clone).await;
+    assert_eq!(refused, Err(StartError::StillRuns { node: NodeId(2), address: address(2) }));
+    assert_eq!(*cluster.logs[&2].fenced().borrow(), None, "the original node keeps running");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_process_stops_when_the_log_admits_another_one_in_its_place() {
+    let cluster = three().await;
+    let Member { directory, addresses, zone, weight, .. } = cluster.state(1).members[&NodeId(2)].clone();
+    let boot_ids = BootIds::default();
+    let open = Entry::Open { node: NodeId(2), directory, boot_id: 7, addresses, zone, weight, boot_ids };
+    propose_with_retry(&cluster.logs[&1], open).await;
     let reason = fence(&cluster, 2).await;
     assert!(reason.contains("another process"), "{reason}");
     assert_eq!(cluster.incarnations(1)[&2], Incarnation(2));

@@ -117,6 +117,8 @@ pub struct Node {
     pub memory_bytes_max: u64,
     /// How long the node keeps serving after SIGTERM, while it reports that it is not ready.
     pub drain_ms: u64,
+    /// Whether the node starts although a witness has seen its data directory in a later state.
+    pub accept_old_copy: bool,
     /// An offset that is added to the node's wall clock, to simulate clock skew in tests.
     pub test_clock_offset_ms: i64,
 }
@@ -140,6 +142,7 @@ impl Default for Node {
             workers: 0,
             memory_bytes_max: 0,
             drain_ms: 0,
+            accept_old_copy: false,
             test_clock_offset_ms: 0,
         }
     }

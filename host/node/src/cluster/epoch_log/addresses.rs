@@ -24,6 +24,9 @@ const ANSWER_WAIT: Duration = Duration::from_secs(3);
 /// after the first response.
 const LATER_WAIT: Duration = Duration::from_millis(500);
 
+/// How long a member has to answer before another process may take its place. It delays a node that has moved.
+const ORIGINAL_WAIT: Duration = Duration::from_secs(1);
+
 type ProbeResult = Result<(Status, Process), WireError>;
 
 /// Probes addresses in this order of preference: the leader, the seed nodes, addresses reported by other nodes, and the
@@ -94,6 +97,17 @@ pub(super) async fn check_addresses(core: &Core, state: &State, join: &Join) -> 
         Ok((status, _)) => Err(AddressConflict::Unproven(format!("{} answers at {address}, not {node}", status.node))),
         Err(error) => Err(AddressConflict::Unproven(format!("{node} does not answer at {address} yet: {error}"))),
     }
+}
+
+/// Whether the member that `join` is for still runs as another process. The joining process is then a clone.
+pub(super) async fn original_runs(core: &Core, join: &Join) -> bool {
+    let member = core.state.borrow().members.get(&join.node).cloned();
+    let Some(member) = member.filter(|member| member.directory == join.directory && member.boot_id != join.boot_id)
+    else {
+        return false;
+    };
+    let answer = request_status(core.options.wire.as_ref(), &member.addresses.peer, ORIGINAL_WAIT).await;
+    answer.is_ok_and(|(_, process)| process.release.boot_id == member.boot_id)
 }
 
 /// Refuses the join if the joining node wants an `address` that the member `other` is still using.

@@ -1,7 +1,7 @@
 //! Admits a node to the cluster, at its first start and after each restart. Each time, the cluster gives the node a new
 //! incarnation number.
 
-use super::addresses::{AddressConflict, check_addresses, discover};
+use super::addresses::{AddressConflict, check_addresses, discover, original_runs};
 use super::fence::old_release;
 use super::identity::confirm_boot_id;
 use super::interface::Fence;
@@ -160,6 +160,9 @@ async fn accept(core: &Arc<Core>, joined: Joined) -> Result<(), JoinError> {
 /// Serves a join request: the leader admits the sender, and any other node forwards the request to the leader.
 pub(super) async fn receive(core: &Arc<Core>, join: Join, release: Release) -> Joined {
     let me = core.options.node;
+    if original_runs(core, &join).await {
+        return Joined::Refused(Refusal::RolledBack { node: join.node }.into());
+    }
     // Record the joining node's address first, as it may be new. The leader may need that node's vote to admit it, and
     // a follower's last known leader may be that node.
     core.discovered.record_join(&core.state.borrow(), &join);

@@ -6,21 +6,27 @@ use mks_logic::cluster::{MemberState, Refusal, State};
 use mks_logic::model::id::NodeId;
 use std::sync::Arc;
 
-/// Stops this node if it has left the cluster, if another process uses its identity, or if Raft has failed.
+/// Stops this node if it has left the cluster, if another process uses its identity, if a witness refuses its data
+/// directory, or if Raft has failed.
 pub(super) async fn watch_fences(core: Arc<Core>) {
     let mut state = core.state.clone();
     let mut metrics = core.raft.metrics();
+    let mut refusal = core.options.marks.refusal();
     let (mut granted, mut leaving) = (false, false);
     loop {
         let fence = fence_by(&core, &state.borrow_and_update(), &mut granted, &mut leaving);
         if let Some(fence) = fence {
             core.fence(fence);
         }
+        if let Some(old_copy) = *refusal.borrow_and_update() {
+            core.fence(Fence::OldCopy(old_copy));
+        }
         if let Err(fatal) = &metrics.borrow_and_update().running_state {
             core.fence(Fence::MustStop(format!("the epoch log can't continue: {fatal}")));
         }
         tokio::select! {
             changed = state.changed() => if changed.is_err() { return },
+            changed = refusal.changed() => if changed.is_err() { return },
             changed = metrics.changed() => if changed.is_err() { return },
         }
     }

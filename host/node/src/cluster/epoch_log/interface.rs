@@ -1,5 +1,6 @@
 //! The interface of the epoch log for the rest of the node. It exposes no openraft types.
 
+use crate::cluster::marks::OldCopy;
 use futures_util::future::BoxFuture;
 use mks_logic::cluster::{Applied, Entry, Refusal, State};
 use mks_logic::model::id::NodeId;
@@ -58,6 +59,8 @@ pub enum Fence {
     /// The node has handed over its data and left the cluster, as the operator requested.
     #[error("{0} has left this cluster, and other nodes hold all its data. You can delete its data directory")]
     Left(NodeId),
+    #[error(transparent)]
+    OldCopy(OldCopy),
     /// Another process has this node's id or data directory, the cluster rejected the node, or Raft has failed.
     #[error("{0}")]
     MustStop(String),

@@ -1,6 +1,7 @@
 //! The options and errors for starting the Raft log that replicates the cluster state.
 
 use super::wire::Wire;
+use crate::cluster::marks::{Marks, OldCopy};
 use mks_logic::cluster::Addresses;
 use mks_logic::model::id::NodeId;
 use mks_logic::port::{ResolverHash, Store, StoreError};
@@ -13,6 +14,10 @@ pub struct Options {
     pub store: Arc<dyn Store>,
     /// The transport for calls to other nodes.
     pub wire: Arc<dyn Wire>,
+    /// The disk marks, which the transport shows and checks. The epoch log loads them when it starts.
+    pub marks: Arc<Marks>,
+    /// Whether to start although a witness has seen the data directory in a later state.
+    pub accept_old_copy: bool,
     /// The addresses that this node advertises to other nodes.
     pub addresses: Addresses,
     /// The failure domain of this node, such as a rack.
@@ -125,6 +130,18 @@ pub enum StartError {
         address: String,
         /// The seed node's reason for refusing to report its cluster.
         reason: String,
+    },
+    #[error(transparent)]
+    OldCopy(#[from] OldCopy),
+    /// The data directory is a copy, and the member still runs on the original.
+    #[error(
+        "{node} still runs at {address}, so this data directory is a copy of its own. The running node stays the \
+         member. To add a node, start it with an empty data directory and a new node id"
+    )]
+    StillRuns {
+        node: NodeId,
+        /// The peer address of the running member.
+        address: String,
     },
     /// A newer release wrote the data directory, at a feature level that this release does not support.
     #[error(

@@ -12,6 +12,7 @@ use super::shared::Core;
 use super::storage::{LogStore, Machine, stored_level};
 use super::wire::{Kind, ServeError};
 use super::{admission, level, reconcile, seeds};
+use crate::cluster::marks::save_history;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mks_logic::cluster::{Applied, Entry, State, VOTERS_MAX};
@@ -56,21 +57,22 @@ impl RaftLog {
             return Err(StartError::OldRelease { level, supported });
         }
         let mut identity = Identity::open(options.store.as_ref(), options.node)?;
-        if identity.cluster == 0 {
-            if options.bootstrap {
-                seeds::check_no_cluster(&options).await?;
-                identity = Identity { cluster: random_id()?, founder: true, ..identity };
-                identity.save(options.store.as_ref())?;
-            } else if options.join.iter().all(|address| *address == options.addresses.peer) {
-                return Err(StartError::NoCluster);
-            }
-        } else {
-            seeds::check_same_cluster(&options, identity.cluster).await?;
-        }
         let log = LogStore::open(Arc::clone(&options.store)).await?;
         let machine = Machine::open(Arc::clone(&options.store)).await?;
         let state = machine.watch();
         let boot_id = random_id()?;
+        let history = options.marks.load(&*options.store, identity.directory, boot_id, options.accept_old_copy)?;
+        if identity.cluster != 0 {
+            let known = Arc::clone(&state.borrow());
+            seeds::check_return(&options, identity.cluster, &known).await?;
+        } else if options.bootstrap {
+            seeds::check_no_cluster(&options).await?;
+            identity = Identity { cluster: random_id()?, founder: true, ..identity };
+            identity.save(options.store.as_ref())?;
+        } else if options.join.iter().all(|address| *address == options.addresses.peer) {
+            return Err(StartError::NoCluster);
+        }
+        save_history(options.store.as_ref(), &history)?;
         let boot_ids = add_boot_id(options.store.as_ref(), boot_id, state.borrow().epoch)?;
         let cluster = watch::Sender::new(identity.cluster);
         let metrics = Arc::new(OnceLock::new());

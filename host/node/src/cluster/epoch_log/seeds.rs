@@ -1,7 +1,9 @@
-//! Checks which cluster the seed nodes (`--join`) belong to, before this node starts Raft.
+//! Asks the seed nodes (`--join`) and the members whether this node may start, before it starts Raft.
 
 use super::options::{Options, StartError};
-use super::wire::{WireError, request_status};
+use super::wire::{Status, WireError, request_status};
+use mks_logic::cluster::State;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tracing::info;
@@ -15,8 +17,8 @@ const REPORT_EVERY: Duration = Duration::from_secs(10);
 
 /// The result of a status request to a seed address.
 enum SeedStatus {
-    /// The seed's cluster id, or zero if it has none yet.
-    Cluster(u128),
+    /// The seed's node id and cluster id. That is zero if it has no cluster yet.
+    Answered(Status),
     /// The seed rejected the request, with this reason.
     Refused(String),
     /// The seed node did not respond. The string describes the error.
@@ -37,8 +39,10 @@ pub(super) async fn check_no_cluster(options: &Options) -> Result<(), StartError
         let mut why = String::new();
         for (address, seed) in query_all(options, &silent, ANSWER_WAIT).await {
             match seed {
-                SeedStatus::Cluster(0) => silent.retain(|other| *other != address),
-                SeedStatus::Cluster(cluster) => return Err(StartError::ClusterExists { address, cluster }),
+                SeedStatus::Answered(Status { cluster: 0, .. }) => silent.retain(|other| *other != address),
+                SeedStatus::Answered(Status { cluster, .. }) => {
+                    return Err(StartError::ClusterExists { address, cluster });
+                }
                 SeedStatus::Refused(reason) => return Err(StartError::SeedRefused { address, reason }),
                 // Don't wait for a seed address that points to this node itself. This node does not serve calls yet, so
                 // it can't respond.
@@ -63,23 +67,27 @@ pub(super) async fn check_no_cluster(options: &Options) -> Result<(), StartError
     }
 }
 
-/// Checks that no seed belongs to a cluster other than `ours`. Without this check, a node with another cluster's data
-/// directory would silently ignore `--join`. Seeds that don't respond are skipped, because all nodes may start at the
-/// same time.
+/// Asks all seeds and all members of `state` whether this node may return to the cluster `ours`. Nodes that don't
+/// respond are skipped, because all nodes may start at the same time. A witness among them refuses an old copy later.
 ///
 /// # Errors
-/// [`StartError::OtherCluster`].
-pub(super) async fn check_same_cluster(options: &Options, ours: u128) -> Result<(), StartError> {
-    let limit = Duration::from_millis(options.timing.election_ms);
-    for (address, seed) in query_all(options, &others(options), limit).await {
-        if let SeedStatus::Cluster(theirs) = seed
-            && theirs != 0
-            && theirs != ours
-        {
+/// - [`StartError::OtherCluster`] for a seed. A node with another cluster's data directory would ignore `--join`.
+/// - [`StartError::StillRuns`] or [`StartError::OldCopy`] if the data directory is a copy.
+pub(super) async fn check_return(options: &Options, ours: u128, state: &State) -> Result<(), StartError> {
+    let (seeds, limit) = (others(options), Duration::from_millis(options.timing.election_ms));
+    let members = state.members.values().map(|member| member.addresses.peer.clone());
+    let members = members.filter(|address| !address.is_empty() && *address != options.addresses.peer);
+    let addresses: BTreeSet<String> = members.chain(seeds.clone()).collect();
+    for (address, seed) in query_all(options, &Vec::from_iter(addresses), limit).await {
+        let SeedStatus::Answered(Status { node, cluster: theirs }) = seed else { continue };
+        if theirs == ours && node == options.node {
+            return Err(StartError::StillRuns { node, address });
+        }
+        if theirs != 0 && theirs != ours && seeds.contains(&address) {
             return Err(StartError::OtherCluster { address, ours, theirs });
         }
     }
-    Ok(())
+    options.marks.refusal().borrow().map_or(Ok(()), |old_copy| Err(old_copy.into()))
 }
 
 /// The seed addresses, without this node's own address.
@@ -90,7 +98,7 @@ fn others(options: &Options) -> Vec<String> {
 async fn query_all(options: &Options, addresses: &[String], limit: Duration) -> Vec<(String, SeedStatus)> {
     let query = async |address: &String| {
         let seed = match request_status(options.wire.as_ref(), address, limit).await {
-            Ok((status, _)) => SeedStatus::Cluster(status.cluster),
+            Ok((status, _)) => SeedStatus::Answered(status),
             Err(WireError::Refused(reason)) => SeedStatus::Refused(reason),
             Err(WireError::Timeout) => SeedStatus::NoResponse(format!("{address} does not answer")),
             Err(error @ (WireError::Unreachable { .. } | WireError::Broken { .. })) => {

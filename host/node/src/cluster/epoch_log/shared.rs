@@ -73,7 +73,7 @@ impl Core {
             if first {
                 match &fence {
                     Fence::Left(_) => info!("{fence}"),
-                    Fence::MustStop(_) => error!("this node must stop: {fence}"),
+                    Fence::OldCopy(_) | Fence::MustStop(_) => error!("this node must stop: {fence}"),
                 }
                 *fenced = Some(fence);
             }

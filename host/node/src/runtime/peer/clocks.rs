@@ -12,10 +12,11 @@ const NEAR_MS: u64 = 250;
 /// Builds a frame that carries `messages` to a peer, together with this node's hybrid logical clock and wall clock.
 #[must_use]
 pub fn to_wire(Clocks { hybrid, wall_ms }: Clocks, messages: Vec<PeerMessage>) -> Frame {
+    let frame = Frame { messages, wall_ms, level: LEVEL, ..Frame::default() };
     if hybrid.ms() <= wall_ms + NEAR_MS {
-        Frame { clock: hybrid.0, messages, wall_ms, hybrid: 0, level: LEVEL, traces: Vec::new() }
+        Frame { clock: hybrid.0, ..frame }
     } else {
-        Frame { clock: Hlc::from_ms(wall_ms).0, messages, wall_ms, hybrid: hybrid.0, level: LEVEL, traces: Vec::new() }
+        Frame { clock: Hlc::from_ms(wall_ms).0, hybrid: hybrid.0, ..frame }
     }
 }
 

@@ -61,7 +61,7 @@ impl PeerChannel {
             self.challenge.store(Arc::new(challenge.to_owned()));
             answer = call(self.client.clone(), self.signed(message)).await;
         }
-        answer.map(Response::into_inner)
+        answer.map(Response::into_inner).inspect_err(|status| self.trust.note_refusal(status))
     }
 }
 

@@ -225,7 +225,7 @@ async fn serve(
     while let Ok((message, _)) = queue.try_recv() {
         load.subtract(&message);
     }
-    let frames = frames(queue, Arc::clone(load), Arc::clone(&parts.metrics), Arc::clone(&parts.clock));
+    let frames = frames(queue, Arc::clone(load), parts.clone());
     let request = channel.signed(frames);
     let mut inbound = channel.client.stream(request).await?.into_inner();
     tracing::info!(%peer, "connected to another node");
@@ -242,8 +242,7 @@ async fn serve(
 fn frames(
     mut queue: tokio::sync::OwnedMutexGuard<mpsc::UnboundedReceiver<Queued>>,
     load: Arc<Load>,
-    metrics: Arc<Metrics>,
-    clock: Arc<NodeClock>,
+    LinkParts { metrics, clock, trust, .. }: LinkParts,
 ) -> impl Stream<Item = Frame> + Send + 'static {
     let mut idle: Interval = interval(IDLE_PERIOD);
     idle.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -266,7 +265,7 @@ fn frames(
             return Poll::Pending;
         }
         metrics.peer_sent(messages.len() as u64);
-        Poll::Ready(Some(Frame { traces, ..clocks::to_wire(clock.frame(), messages) }))
+        Poll::Ready(Some(Frame { traces, disk_mark: trust.marks.synced(), ..clocks::to_wire(clock.frame(), messages) }))
     })
 }
 
@@ -317,6 +316,7 @@ mod tests {
             hybrid: u64::MAX,
             level: u32::MAX,
             traces: Vec::new(),
+            disk_mark: u64::MAX,
         }
         .encoded_len();
         assert!(bytes < FRAME_BYTES_LIMIT, "{bytes}");

@@ -3,6 +3,7 @@
 
 use super::trust::challenge_of;
 use super::{FRAME_BYTES_LIMIT, Trust, clocks, convert};
+use crate::cluster::marks::Marks;
 use crate::net::{BufferBudget, CallLimits, Stopping, serve_routes};
 use crate::observe::metrics::{Metrics, Surface};
 use crate::observe::trace::Parent;
@@ -13,6 +14,7 @@ use crate::service::status;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
+use mks_logic::cluster::DiskMark;
 use mks_logic::model::id::NodeId;
 use mks_logic::port::ResolverHash;
 use mks_logic::protocol::message::Tag;
@@ -41,8 +43,13 @@ const PIECE_BYTES_MAX: u64 = 1 << 20;
 /// The timeout for answering another node's control call, such as a Raft request. A later answer would be useless.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The boot id of the process that has made a call.
+#[derive(Clone, Copy)]
+struct BootId(u128);
+
 struct PeerService {
     handle: Handle,
+    marks: Arc<Marks>,
     events: mpsc::Sender<Event>,
     control: Arc<dyn ControlPlane>,
     /// True once the event loop is receiving events.
@@ -60,7 +67,8 @@ pub async fn serve(
     stopping: Stopping,
 ) {
     let metrics = Arc::clone(&handle.metrics);
-    let service = PeerService { handle, events, control, runs, stopping: stopping.clone() };
+    let service =
+        PeerService { handle, marks: Arc::clone(&trust.marks), events, control, runs, stopping: stopping.clone() };
     let service = PeerServer::new(service)
         .max_decoding_message_size(FRAME_BYTES_LIMIT)
         .max_encoding_message_size(FRAME_BYTES_LIMIT);
@@ -73,6 +81,9 @@ pub async fn serve(
                 guarded.malformed(Surface::Peer);
             }
         })?;
+        if let Some(boot_id) = trust.check_disk(from, request.metadata())? {
+            request.extensions_mut().insert(BootId(boot_id));
+        }
         request.extensions_mut().insert(from);
         Ok(request)
     });
@@ -101,6 +112,13 @@ impl Peer for PeerService {
         let from = sender(&request)?;
         let (metrics, events, stopping) =
             (Arc::clone(&self.handle.metrics), self.events.clone(), self.stopping.clone());
+        let (boot_id, marks, state) =
+            (request.extensions().get().copied(), Arc::clone(&self.marks), Arc::clone(&self.handle.state));
+        let observe = move |batches| {
+            if let Some(BootId(boot_id)) = boot_id {
+                marks.observe(&state.load(), from, DiskMark { boot_id, batches });
+            }
+        };
         let (mut frames, mut runs) = (request.into_inner(), self.runs.clone());
         // The response stream carries no data. This node ends it to tell the peer that it has stopped reading the
         // peer's messages.
@@ -109,7 +127,7 @@ impl Peer for PeerService {
                 // Do not read the peer's frames until the event loop runs. Otherwise the frames would pile up on this
                 // node.
                 let runs = runs.wait_for(|runs| *runs).await.is_ok();
-                if runs { receive_frames(from, &mut frames, &metrics, &events).await } else { Ok(()) }
+                if runs { receive_frames(from, &mut frames, observe, &metrics, &events).await } else { Ok(()) }
             };
             let taken = tokio::select! {
                 () = stopping.wait() => Ok(()),
@@ -153,6 +171,7 @@ impl Peer for PeerService {
 async fn receive_frames(
     from: NodeId,
     frames: &mut Streaming<Frame>,
+    observe_mark: impl Fn(u64),
     metrics: &Metrics,
     events: &mpsc::Sender<Event>,
 ) -> Result<(), Status> {
@@ -160,6 +179,7 @@ async fn receive_frames(
         return Ok(());
     }
     while let Some(frame) = frames.message().await? {
+        observe_mark(frame.disk_mark);
         let (clock, level, messages) = (clocks::from_wire(&frame), frame.level, frame.messages);
         metrics.peer_received(messages.len() as u64);
         let mut good = Vec::with_capacity(messages.len());

@@ -6,11 +6,14 @@
 //!
 //! Nodes of the first release use a constant MAC instead. For compatibility, newer nodes also send and accept that MAC
 //! until the cluster's protocol version reaches [`ACCESS_LEVEL`].
+//!
+//! Each call also shows the history of the caller's disk, so that a witness can refuse an old copy of a data directory.
 
+use crate::cluster::marks::{self, Marks, OldCopy};
 use crate::format::keys::ClusterKeys;
 use crate::security::{Connection, Security};
 use blake3::Hash;
-use mks_logic::cluster::ACCESS_LEVEL;
+use mks_logic::cluster::{ACCESS_LEVEL, DiskHistory};
 use mks_logic::model::id::NodeId;
 use mks_tls::Name;
 use std::sync::Arc;
@@ -28,6 +31,10 @@ const PROOF: &str = "mks-proof";
 /// server rejects that call and returns a challenge. The caller then includes the challenge in later calls.
 const CHALLENGE: &str = "mks-challenge";
 const RESPONSE: &str = "mks-response";
+/// The header with the caller's [`DiskHistory`]. Earlier releases neither send nor check it.
+const DISK: &str = "mks-disk-bin";
+/// The header with which a witness refuses an old copy of a data directory. It has the id of the witness.
+const WITNESS: &str = "mks-witness";
 
 /// Signs outgoing peer calls and verifies incoming ones.
 #[derive(Clone, Debug)]
@@ -37,6 +44,7 @@ pub struct Trust {
     pub(super) to: Option<NodeId>,
     keys: ClusterKeys,
     pub(super) security: Arc<Security>,
+    pub marks: Arc<Marks>,
 }
 
 /// Computes the MAC that answers an authentication challenge. For an empty challenge, the result is the constant MAC
@@ -64,7 +72,7 @@ impl Trust {
     /// Creates a signer and verifier of peer calls. It trusts every node that has the cluster key.
     #[must_use]
     pub fn new(me: NodeId, keys: &ClusterKeys, security: Arc<Security>) -> Self {
-        Self { me, to: None, keys: keys.derive("my-key-store 1 peer stream proof"), security }
+        Self { me, to: None, keys: keys.derive("my-key-store 1 peer stream proof"), security, marks: Arc::default() }
     }
 
     #[cfg(test)]
@@ -87,6 +95,9 @@ impl Trust {
         metadata.insert(FROM, MetadataValue::from(self.me.0));
         if let Some(to) = self.to {
             metadata.insert(TO, MetadataValue::from(to.0));
+        }
+        if let Some(history) = self.marks.shown() {
+            metadata.insert_bin(DISK, MetadataValue::from_bytes(history));
         }
         put(metadata, CHALLENGE, challenge);
         if !challenge.is_empty() {
@@ -114,6 +125,27 @@ impl Trust {
                 Err(Status::failed_precondition(format!("this is {}, but the call is for another node", self.me)))
             }
             _ => Ok(from),
+        }
+    }
+
+    /// Refuses an authenticated call if its process runs on an old copy of a data directory. Returns the boot id of
+    /// that process, unless it runs an earlier release.
+    pub(super) fn check_disk(&self, from: NodeId, metadata: &MetadataMap) -> Result<Option<u128>, Status> {
+        let shown = metadata.get_bin(DISK).and_then(|value| value.to_bytes().ok());
+        let Some(history) = shown.and_then(|bytes| marks::decode::<DiskHistory>(&bytes)) else { return Ok(None) };
+        if !self.marks.is_old_copy(from, &history) {
+            return Ok(Some(history.boot_id));
+        }
+        tracing::warn!(node = %from, "refused a process that runs on an old copy of a member's data directory");
+        let mut status = Status::failed_precondition(OldCopy { node: from, witness: self.me }.to_string());
+        status.metadata_mut().insert(WITNESS, MetadataValue::from(self.me.0));
+        Err(status)
+    }
+
+    /// Stops this process if `status` is a witness's refusal of its data directory.
+    pub(super) fn note_refusal(&self, status: &Status) {
+        if let Some(witness) = text(status.metadata(), WITNESS).and_then(|id| id.parse().ok()).map(NodeId) {
+            self.marks.note_refusal(OldCopy { node: self.me, witness });
         }
     }
 
