@@ -41,10 +41,30 @@ pub struct Call {
     pub writes: Option<Value>,
 }
 
+/// What the rest of a history can tell about an operation with an unknown outcome.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Effect {
+    expect: Expect,
+    /// `None` for a value that never expires, and that no operation names.
+    writes: Option<Option<Value>>,
+}
+
+impl Effect {
+    fn of(call: &Call, calls: &[Call], expiries: &BTreeMap<u64, TimeUs>) -> Self {
+        let is_named =
+            |value| calls.iter().any(|other| [Expect::Is(value), Expect::IsNot(value)].contains(&other.expect));
+        let is_anonymous =
+            matches!(call.writes, Some(Some(value)) if !expiries.contains_key(&value) && !is_named(Some(value)));
+        Self { expect: call.expect, writes: (!is_anonymous).then_some(call.writes) }
+    }
+}
+
 struct Search<'a> {
     /// The operations with a known outcome, ordered by their start.
     known: Vec<&'a Call>,
     unknown: Vec<&'a Call>,
+    /// What each unknown operation does. The search tries only one of those that do the same.
+    effects: Vec<Effect>,
     /// The earliest time at which each value may expire.
     expiries: &'a BTreeMap<u64, TimeUs>,
     /// For each value and set of placed known operations: the sets of unknown operations that the search had used when
@@ -64,8 +84,9 @@ pub fn check(calls: &[Call], expiries: &BTreeMap<u64, TimeUs>) -> Result<(), Str
     let (mut known, unknown): (Vec<&Call>, Vec<&Call>) = calls.iter().partition(|call| call.ended.is_some());
     known.sort_by_key(|call| call.began);
     let (mut placed, mut used) = (vec![false; known.len()], vec![false; unknown.len()]);
-    let mut search = Search { known, unknown, expiries, visited: BTreeMap::new(), states: 0, stuck_at: 0 };
-    if search.continues(None, &mut placed, &mut used) {
+    let effects = unknown.iter().map(|call| Effect::of(call, calls, expiries)).collect();
+    let mut search = Search { known, unknown, effects, expiries, visited: BTreeMap::new(), states: 0, stuck_at: 0 };
+    if search.continues(None, None, &mut placed, &mut used) {
         return Ok(());
     }
     let why = if search.states > STATES_MAX { "the search gave up at" } else { "no order explains" };
@@ -74,7 +95,14 @@ pub fn check(calls: &[Call], expiries: &BTreeMap<u64, TimeUs>) -> Result<(), Str
 
 impl Search<'_> {
     /// Whether the operations that are not `placed` yet have a valid order that begins with the register at `value`.
-    fn continues(&mut self, value: Value, placed: &mut Vec<bool>, used: &mut Vec<bool>) -> bool {
+    /// If an unknown operation has just written `value`, then `replaced` is the value before it.
+    fn continues(
+        &mut self,
+        value: Value,
+        replaced: Option<Value>,
+        placed: &mut Vec<bool>,
+        used: &mut Vec<bool>,
+    ) -> bool {
         let open: Vec<usize> = (0..placed.len()).filter(|i| !placed[*i]).collect();
         let Some(first_end) = open.iter().filter_map(|i| self.known[*i].ended).min() else { return true };
         self.stuck_at = self.stuck_at.max(open[0]);
@@ -90,7 +118,7 @@ impl Search<'_> {
             let call = self.known[i];
             if call.writes.is_none() || !is_needed || call.expect == Expect::Is(value) {
                 placed[i] = true;
-                if self.continues(call.writes.unwrap_or(value), placed, used) {
+                if self.continues(call.writes.unwrap_or(value), None, placed, used) {
                     return true;
                 }
                 placed[i] = false;
@@ -100,13 +128,18 @@ impl Search<'_> {
             return false;
         }
         let may_expire = value.and_then(|value| self.expiries.get(&value)).is_some_and(|at| *at <= first_end);
-        if may_expire && self.continues(None, placed, used) {
+        if may_expire && self.continues(None, None, placed, used) {
             return true;
         }
+        let mut tried = Vec::new();
         for i in 0..used.len() {
-            if !used[i] && fits(self.unknown[i]) {
+            let call = self.unknown[i];
+            // An operation that also fits the replaced value does not need the unknown one before it.
+            let is_detour = replaced.is_some_and(|replaced| call.expect.holds(replaced));
+            if !used[i] && fits(call) && !is_detour && !tried.contains(&self.effects[i]) {
+                tried.push(self.effects[i]);
                 used[i] = true;
-                if self.continues(self.unknown[i].writes.unwrap_or(value), placed, used) {
+                if self.continues(call.writes.unwrap_or(value), Some(value), placed, used) {
                     return true;
                 }
                 used[i] = false;
@@ -163,6 +196,15 @@ mod tests {
         let calls = [put(1, Expect::Any, 0, None), put(2, Expect::Any, 1, Some(2)), read(Some(1), 8, 9)];
         assert!(holds(&calls));
         assert!(!holds(&[&calls[..], &[read(Some(1), 0, 0)]].concat()));
+    }
+
+    #[test]
+    fn many_unknown_writes_do_not_exhaust_the_search() {
+        let unknown = (10..300).map(|value| put(value, Expect::Any, 0, None));
+        let calls: Vec<Call> = unknown.chain([put(1, Expect::Any, 0, Some(1)), read(Some(299), 2, 3)]).collect();
+        assert!(holds(&calls));
+        let stale = check(&[&calls[..], &[read(None, 4, 5)]].concat(), &BTreeMap::new());
+        assert!(stale.is_err_and(|why| why.starts_with("no order explains")));
     }
 
     #[test]
