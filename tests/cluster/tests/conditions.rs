@@ -2,6 +2,7 @@
 
 mod lock_signals;
 mod locks;
+mod retries;
 
 use bytes::Bytes;
 use mks_client::v1::batch_result::Result as ItemResult;

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use mks_logic::cluster::gossip::{GossipSettings, Membership};
 use mks_logic::cluster::{Addresses, Member, MemberState};
 use mks_logic::model::id::{Incarnation, NodeId};
-use mks_logic::model::time::Now;
+use mks_logic::model::time::MonoUs;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
@@ -108,10 +108,10 @@ impl TestCluster {
 
     /// Runs `call` on a node's gossip state. Then schedules the node's next timer tick, and the delivery of the
     /// datagrams that `call` produced.
-    fn with(&mut self, id: NodeId, call: impl FnOnce(&mut Membership, Now, &mut Vec<(NodeId, Bytes)>)) {
+    fn with(&mut self, id: NodeId, call: impl FnOnce(&mut Membership, MonoUs, &mut Vec<(NodeId, Bytes)>)) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let mut out = Vec::new();
-        call(node, Now { mono_us: self.now, wall_ms: 0 }, &mut out);
+        call(node, self.now, &mut out);
         if let Some(at) = node.next_wake().filter(|at| self.wakes.get(&id) != Some(at)) {
             self.wakes.insert(id, at);
             self.schedule(at, Event::Wake(id));

@@ -186,6 +186,7 @@ impl Clients {
             expires_ms: None,
             request_id: writes.then(|| id(self.rng.draw(), sim)),
             retried: false,
+            first_arrived_ms: None,
             context: context.map(|context| context_to_send(context, &sim.plan)),
             sloppy: writes && self.sloppy.chance(sim.plan.sloppy_percent),
             node_confirms: None,
@@ -219,7 +220,7 @@ impl Clients {
             // Set no explicit quorum in runs that change the replication factor N. The quorum could become too small,
             // or larger than N.
             _ if plan.faults.has(Fault::Copies) => None,
-            _ => chosen,
+            _ => plan.full_read_quorum().filter(|_| !writes).or(chosen),
         }
     }
 
@@ -302,7 +303,9 @@ impl Clients {
             let client = pending.client.unwrap_or(self.known.len() - 1);
             self.observe(client, &sim.history.events[at], &reply, sim.plan.workload);
         }
-        let retry = !all_good && pending.coordinates && self.rng.chance(60);
+        let is_write = !pending.request.operation.reads();
+        let reply_is_lost = is_write && sim.plan.full_read_quorum().is_some() && self.retries.chance(50);
+        let retry = (!all_good || reply_is_lost) && pending.coordinates && self.rng.chance(60);
         if let Some(client) = pending.client.filter(|_| retry) {
             self.to_retry[client] = Some(pending.clone());
         }

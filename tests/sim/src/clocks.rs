@@ -14,6 +14,7 @@ use crate::world::{Event, World};
 use mks_logic::model::id::NodeId;
 use mks_logic::model::time::{Clocks, Hlc};
 use mks_logic::node::Node;
+use mks_logic::protocol::message::{Message, PaxosAsk};
 
 const HOUR_MS: u64 = 3_600_000;
 /// How far ahead a faulty wall clock can be. The values lie on both sides of one day, because nodes ignore a peer's
@@ -35,6 +36,14 @@ impl Plan {
         }
         if restart && !self.delete_once {
             self.faults = self.faults.with(Fault::Restart);
+        }
+        self
+    }
+
+    /// Lets one clock jump within Paxos rounds, in half of the linearizable runs in which values expire.
+    pub(crate) fn round_jumps(mut self) -> Self {
+        if self.ttl_ms > 0 && !self.faults.has(Fault::SetBack) && Rng::new(self.seed, part::ROUND_JUMPS).chance(50) {
+            self.faults = self.faults.with(Fault::RoundJump);
         }
         self
     }
@@ -75,6 +84,17 @@ impl World {
         for id in (1..=machines).map(NodeId) {
             let after = lasts + (number >> 24).rotate_left(id.0 as u32 * 7) % (50 * MS);
             self.schedule(after, Event::FaultEnd(FaultEnd::ClockAhead(id)));
+        }
+    }
+
+    /// Sets the clock of node 1 ahead, if that is due and the node has just begun a Paxos round with `message`.
+    pub(crate) fn may_jump_in_round(&mut self, id: NodeId, message: &Message) {
+        let is_prepare = matches!(message, Message::Paxos { ask: PaxosAsk::Prepare { .. }, .. });
+        let is_due = is_prepare && id == NodeId(1) && self.sim.phase == Phase::Safety;
+        if let Some(lasts) = self.next_round_jump_us.take_if(|_| is_due) {
+            self.note(|| format!("FAULT the clock of {id} jumps"));
+            self.machine(id).ahead_ms = HOUR_MS;
+            self.schedule(lasts, Event::FaultEnd(FaultEnd::ClockAhead(id)));
         }
     }
 

@@ -210,6 +210,19 @@ impl Disk {
         }
     }
 
+    /// A snapshot of the disk, with its unsynced writes.
+    #[must_use]
+    pub fn copy(&self) -> Self {
+        let state = self.state();
+        Self { state: Mutex::new(DiskState { rows: state.rows.clone(), fsyncs: state.fsyncs, ..DiskState::default() }) }
+    }
+
+    /// Replaces all data by those of a snapshot.
+    pub fn roll_back_to(&self, copy: &Self) {
+        let mut state = self.state();
+        (state.rows, state.unsynced) = (copy.state().rows.clone(), Default::default());
+    }
+
     /// Returns a record as it was written, without injected I/O errors or corruption.
     #[must_use]
     pub fn record(&self, key: &[u8]) -> Record {
@@ -338,8 +351,7 @@ impl Store for Disk {
     }
 
     fn snapshot(&self) -> Box<dyn Read + Send + '_> {
-        let rows = self.state().rows.clone();
-        Box::new(Self { state: Mutex::new(DiskState { rows, ..DiskState::default() }) })
+        Box::new(self.copy())
     }
 
     fn stats(&self) -> StoreStats {

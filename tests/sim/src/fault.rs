@@ -90,12 +90,20 @@ faults! {
     Drop, "drop";
     /// Administrators change users, roles and tokens.
     Access, "access";
+    /// A process starts on an earlier copy of a machine's disk, in place of the node or beside it.
+    OldDisk, "old-disk";
+    /// The first owner of a hot linearizable key pauses for about as long as a take-over takes.
+    OwnerPause, "owner-pause";
+    /// The wall clock of one node jumps an hour ahead while that node runs a Paxos round.
+    RoundJump, "round-jump";
+    /// Eleven minutes pass at once, so that linearizable keys forget the writes that clients still retry.
+    LateRetry, "late-retry";
 }
 
 impl Fault {
     /// The fault classes that [`crate::plan`] skips when it randomly switches off faults for a membership test.
     /// Including them would draw extra random numbers, and so change what the regression seeds replay.
-    pub(crate) const LATER: [Self; 9] = [
+    pub(crate) const LATER: [Self; 13] = [
         Self::Quarantine,
         Self::Late,
         Self::Copies,
@@ -105,15 +113,17 @@ impl Fault {
         Self::Restart,
         Self::Drop,
         Self::Access,
+        Self::OldDisk,
+        Self::OwnerPause,
+        Self::RoundJump,
+        Self::LateRetry,
     ];
 
     /// Whether a dedicated random number generator decides if this fault class is enabled in a simulation run. A
     /// dedicated generator leaves the run's other random parameters unchanged.
     #[must_use]
-    pub const fn has_own_rng(self) -> bool {
-        let is_later = matches!(self, Self::Quarantine | Self::Late | Self::Copies | Self::Upgrade | Self::Releases)
-            || matches!(self, Self::SetBack | Self::Restart | Self::Drop | Self::Access);
-        is_later || matches!(self, Self::Members | Self::LogStall | Self::Away)
+    pub fn has_own_rng(self) -> bool {
+        Self::LATER.contains(&self) || matches!(self, Self::Members | Self::LogStall | Self::Away)
     }
 }
 

@@ -146,6 +146,10 @@ impl World {
             Fault::Restart => self.restart_all(lasts / 2),
             Fault::Drop => self.churn_keyspace(number),
             Fault::Access => self.administer(number),
+            Fault::OldDisk => self.old_disk(a, lasts, number),
+            Fault::OwnerPause => self.pause_first_owner(number),
+            Fault::RoundJump => self.next_round_jump_us = Some(lasts),
+            Fault::LateRetry => self.outlast_trail(),
             // These faults need no start event, because they are active for the whole run.
             Fault::Datagrams | Fault::Skew | Fault::Drift | Fault::Late => {}
         }
@@ -266,8 +270,8 @@ impl World {
                 let stream = self.net.stream(from, to);
                 stream.cuts = stream.cuts.saturating_sub(1);
                 if stream.cuts == 0 {
-                    for (clock, frame) in std::mem::take(&mut stream.held) {
-                        self.transmit(from, to, clock, frame);
+                    for (header, frame) in std::mem::take(&mut stream.held) {
+                        self.transmit(from, to, header, frame);
                     }
                 }
             }

@@ -4,6 +4,7 @@ use crate::digests::SharedDigests;
 use crate::disk::Disk;
 use crate::log;
 use crate::mutation::Mutation;
+use crate::old_disks::Marks;
 use crate::plan::MS;
 use crate::plugins::MockPlugins;
 use crate::world::{Event, World};
@@ -35,6 +36,7 @@ pub struct Machine {
     /// The users and access rights that this node enforces.
     pub enforced: Access,
     pub disk: Disk,
+    pub marks: Marks,
     /// The in-memory hashes of stored records, which anti-entropy compares between replicas.
     pub digests: SharedDigests,
     /// The keys that were restored after corruption and still await an anti-entropy check. Loaded from disk at startup.
@@ -96,6 +98,7 @@ impl Machine {
             level: LEVEL,
             enforced: Access::default(),
             disk: Disk::default(),
+            marks: Marks::default(),
             digests: SharedDigests::default(),
             unverified: Vec::new(),
             dots: DotAllocator::default(),
@@ -260,6 +263,7 @@ impl World {
         let (boot_id, unverified) = (machine.boot_id, std::mem::take(&mut machine.unverified));
         machine.node = Some(Node::new(NodeOptions { me: id, boot_id, limits, gossip, seed, unverified }));
         self.note(|| format!("{id} starts as {boot_id}"));
+        self.show_disk(id);
         self.publish_state(id);
         for to in (1..=self.sim.plan.machines()).map(NodeId).filter(|other| *other != id) {
             self.net.stream(id, to).breaking = false;

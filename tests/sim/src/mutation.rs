@@ -224,6 +224,14 @@ mutations! {
     NoDoubtAfterMove, "no-doubt-after-move";
     /// Injected bug: while a partition moves, a Paxos round needs a majority in only one of the two rings.
     OneMajority, "one-majority";
+    /// Injected bug: an owner takes a forwarded write for a new one, however long it has waited.
+    DelayUnnoticed, "delay-unnoticed";
+    /// Injected bug: a Paxos round lets values expire by its coordinator's clock, without checking that clock again.
+    RoundClockUnchecked, "round-clock-unchecked";
+    /// Injected bug: the retry of a CRDT operation does not wait for an owner that is cut off and is a quorum alone.
+    CutOffOwnerSkipped, "cut-off-owner-skipped";
+    /// Injected bug: a node serves from an old copy of its disk, although a peer has seen it store later writes.
+    OldDiskServes, "old-disk-serves";
 }
 
 impl SimState {

@@ -11,6 +11,7 @@ use crate::sim_state::{Phase, SimState};
 use crate::workloads::Workload;
 use crate::world::{Event, Local, World};
 use bytes::Bytes;
+use mks_logic::cluster::DiskMark;
 use mks_logic::index::digest::{Age, Range};
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Epoch, Incarnation, NodeId};
@@ -41,6 +42,13 @@ pub enum Frame {
     Message(Box<Message>),
 }
 
+/// What every frame tells about its sender.
+#[derive(Clone, Copy, Debug)]
+pub struct Header {
+    clock: Clocks,
+    mark: DiskMark,
+}
+
 /// The one-way connection from one node to another.
 #[derive(Clone, Debug, Default)]
 pub struct Stream {
@@ -58,7 +66,7 @@ pub struct Stream {
     /// The extra delay of each message while a fault slows this network link, in microseconds.
     pub slow_us: u64,
     /// The messages that were sent while the network link was cut, and that wait for the cut to end.
-    pub held: Vec<(Clocks, Frame)>,
+    pub held: Vec<(Header, Frame)>,
 }
 
 /// The simulated connections between all pairs of nodes.
@@ -119,22 +127,22 @@ impl World {
         let now_us = self.sim.now_us;
         let machine = self.sim.machine(from);
         let Some(node) = machine.node.as_ref().filter(|_| !machine.dying) else { return };
-        let clock = self.sim.clocks(node, machine.now(now_us).wall_ms);
+        let header = Header { clock: self.sim.clocks(node, machine.now(now_us).wall_ms), mark: machine.mark() };
         let stream = self.net.stream(from, to);
         if stream.connected && stream.cuts > 0 {
-            stream.held.push((clock, frame));
+            stream.held.push((header, frame));
         } else {
-            self.transmit(from, to, clock, frame);
+            self.transmit(from, to, header, frame);
         }
     }
 
-    pub(crate) fn transmit(&mut self, from: NodeId, to: NodeId, clock: Clocks, frame: Frame) {
+    pub(crate) fn transmit(&mut self, from: NodeId, to: NodeId, header: Header, frame: Frame) {
         let now_us = self.sim.now_us;
         let usual = self.sim.plan.delay_us;
         let longest = if self.rng.chance(8) { 5 * usual } else { usual };
         if self.breaks_at(from, to, &frame) {
             let boot_id = self.machine(to).boot_id;
-            self.lost((from, to), boot_id, clock, frame);
+            self.lost((from, to), boot_id, header.clock, frame);
             self.break_stream(from, to);
             return;
         }
@@ -145,7 +153,7 @@ impl World {
         if stream.connected {
             stream.last_arrival = stream.last_arrival.max(now_us + delay + stream.slow_us);
             let (after, connection) = (stream.last_arrival - now_us, stream.connection);
-            self.schedule(after, Event::Arrive { from, to, connection, boot_id, clock, frame });
+            self.schedule(after, Event::Arrive { from, to, connection, boot_id, header, frame });
         }
     }
 
@@ -153,15 +161,16 @@ impl World {
         &mut self,
         (from, to): (NodeId, NodeId),
         (connection, boot_id): (u32, u128),
-        clock: Clocks,
+        header: Header,
         frame: Frame,
     ) {
         let stream = self.net.stream(from, to);
         if !stream.connected || stream.connection != connection {
-            self.lost((from, to), boot_id, clock, frame);
+            self.lost((from, to), boot_id, header.clock, frame);
             return;
         }
-        let clock = self.received_clocks(to, clock);
+        self.observe_mark(from, to, header.mark);
+        let clock = self.received_clocks(to, header.clock);
         match frame {
             Frame::Opened => {
                 self.step(to, Input::Arrived { peer: from });
@@ -335,8 +344,8 @@ impl World {
             let (boot_id, delay) = (self.machine(from).boot_id, self.rng.below(20 * MS));
             self.schedule(delay, Event::Broken { from, to, boot_id });
             let boot_id = self.machine(to).boot_id;
-            for (clock, frame) in held {
-                self.lost((from, to), boot_id, clock, frame);
+            for (header, frame) in held {
+                self.lost((from, to), boot_id, header.clock, frame);
             }
         }
     }

@@ -38,6 +38,8 @@ const PAGES_PERCENT: u64 = 15;
 const KEEPS_PERCENT: u64 = 35;
 /// Share of the runs with a last-write-wins keyspace in which clients use session tokens.
 const SESSIONS_PERCENT: u64 = 25;
+/// Share of runs with very small limits for background work.
+const SMALL_TABLES_PERCENT: u64 = 10;
 /// The network faults that tombstone GC runs choose from.
 const GC_NETWORK_FAULTS: [Fault; 6] =
     [Fault::Late, Fault::Break, Fault::Cut, Fault::OneWay, Fault::Isolate, Fault::SlowLink];
@@ -266,6 +268,9 @@ impl Plan {
             .normalize()
             .watchers()
             .endings()
+            .old_disks()
+            .small_tables()
+            .lone_owners()
     }
 
     /// Whether the workload's keyspace resolves conflicts by timestamp alone (last write wins).
@@ -437,6 +442,24 @@ impl Plan {
         let mut rng = Rng::new(self.seed, part::KEEPS);
         if rng.chance(KEEPS_PERCENT) {
             self.limits.move_keep_ms = rng.pick(&[50, 300, 2_000]);
+        }
+        self
+    }
+
+    /// Shrinks the tables of slow owners, repairs, hints and anti-entropy in some runs, so that each of them overflows.
+    fn small_tables(mut self) -> Self {
+        let mut rng = Rng::new(self.seed, part::SMALL_TABLES);
+        if !self.delete_once && rng.chance(SMALL_TABLES_PERCENT) {
+            let limits = &mut self.limits;
+            let tables = [
+                &mut limits.lingering_max,
+                &mut limits.repairs_max,
+                &mut limits.hint_window_max,
+                &mut limits.needs_sync_max,
+                &mut limits.sync_sessions_max,
+                &mut limits.sync_served_max,
+            ];
+            tables.into_iter().for_each(|max| *max = rng.between(1, 4) as usize);
         }
         self
     }

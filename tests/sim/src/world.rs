@@ -12,7 +12,7 @@ use crate::lists;
 use crate::log::{self, KEYSPACE, Log, NEIGHBOUR, PARTITION_BITS};
 use crate::machine::Machine;
 use crate::mutation::Mutation;
-use crate::network::{Frame, Network};
+use crate::network::{Frame, Header, Network};
 use crate::plan::{MS, Plan, part};
 use crate::plugins::MockPlugins;
 use crate::rng::Rng;
@@ -31,6 +31,7 @@ use mks_logic::protocol::message::{Message, WriteOutcome};
 use mks_logic::protocol::request::Request;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 /// A scheduled event of the simulation.
@@ -42,7 +43,7 @@ pub(crate) enum Event {
         connection: u32,
         /// Identifies the receiver's process at the time of sending, to detect a restart before the message arrives.
         boot_id: u128,
-        clock: Clocks,
+        header: Header,
         frame: Frame,
     },
     /// A write reaches a replica long after its connection broke.
@@ -196,6 +197,8 @@ pub struct World {
     pub(crate) registers: RegisterClients,
     pub(crate) backups: BackupClient,
     pub(crate) bugs: Bugs,
+    /// Set while a clock is about to jump in the next Paxos round: for how long it will stay ahead.
+    pub(crate) next_round_jump_us: Option<u64>,
     pub(crate) net: Network,
     pub(crate) fault_rngs: Vec<Rng>,
     pub(crate) rng: Rng,
@@ -256,6 +259,7 @@ impl World {
             registers: RegisterClients::new(plan),
             backups: BackupClient::new(plan),
             bugs: Bugs::default(),
+            next_round_jump_us: None,
             net: Network::new(plan.machines() as usize),
             fault_rngs: (0..Fault::ALL.len() as u64).map(|i| Rng::new(seed, part::FAULTS + i)).collect(),
             rng: Rng::new(seed, part::NET),
@@ -370,6 +374,8 @@ impl World {
     /// Sends a request to a node and waits for the reply. For each written key, `observed` has the values that the
     /// client had seen.
     pub fn send_and_wait(&mut self, node: NodeId, (request, observed): (Request, Vec<Observed>)) {
+        let quorum = request.quorum.or(self.sim.plan.full_read_quorum().filter(|_| request.operation.reads()));
+        let request = Request { quorum, ..request };
         let ticket = self.clients.register(None, node, (request.clone(), observed), &mut self.sim);
         self.step(node, Input::Client { ticket, request });
         let end = self.sim.now_us + 2 * crate::plan::DEADLINE_MS * MS;
@@ -432,8 +438,8 @@ impl World {
             return;
         }
         match event {
-            Event::Arrive { from, to, connection, boot_id, clock, frame } => {
-                self.arrive((from, to), (connection, boot_id), clock, frame);
+            Event::Arrive { from, to, connection, boot_id, header, frame } => {
+                self.arrive((from, to), (connection, boot_id), header, frame);
             }
             Event::Late { from, to, boot_id, clock, message } => {
                 if self.machine(to).boot_id == boot_id {
@@ -508,10 +514,14 @@ impl World {
         let now = machine.now(now_us);
         let Some(node) = &mut machine.node else { return };
         self.report.steps += 1;
-        self.sim.clock_errors.note(now.wall_ms, now_us);
+        // A single clock that jumps must not make a linearizable value expire, so its jump excuses nothing.
+        let jump_ms = if self.sim.plan.faults.has(Fault::RoundJump) { machine.ahead_ms } else { 0 };
+        self.sim.clock_errors.note(now.wall_ms - jump_ms, now_us);
         self.trace.line(now_us, || format!("{id} <- {input:?}"));
         let mut effects = std::mem::take(&mut self.effects);
-        node.step(now, input, &machine.plugins, &mut effects);
+        if catch_unwind(AssertUnwindSafe(|| node.step(now, input, &machine.plugins, &mut effects))).is_err() {
+            return self.violate("assertions", format!("{id} has panicked; its message is on the standard error"));
+        }
         let late = if self.sim.plan.mutation == Some(Mutation::LateTick) { 30 * MS } else { 0 };
         let next = node.next_wake();
         // An overdue timer fires at the current time, so that simulated time never goes back.
@@ -533,6 +543,8 @@ impl World {
                     *ordered &= mutation != Some(Mutation::OrderForgotten);
                 }
                 self.may_lose_proposal(id, to, &message);
+                self.answer_for_absent_owners(id, &message);
+                self.may_jump_in_round(id, &message);
                 self.send(id, to, Frame::Message(Box::new(message)));
             }
             Effect::Datagram { to, data } => self.datagram(id, to, &data),

@@ -233,7 +233,7 @@ class ConditionFailed(Error):
 
 
 class OutcomeUnknown(Error):
-    """A write in a linearizable keyspace was retried too late to learn the outcome of its earlier attempt."""
+    """A client or a node repeated a write too late to learn the outcome of its earlier attempt."""
 
     reason = "OUTCOME_UNKNOWN"
     may_have_happened = True

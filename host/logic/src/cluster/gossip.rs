@@ -9,7 +9,7 @@
 
 use crate::cluster;
 use crate::model::id::{Incarnation, NodeId};
-use crate::model::time::{MonoUs, Now};
+use crate::model::time::MonoUs;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -223,7 +223,7 @@ impl Membership {
     /// This node gossips only with the listed members, and forgets all others. It assumes that a new or restarted
     /// member is alive, and starts to probe it. If that member is in fact down, the probes detect this in the usual
     /// time.
-    pub fn roster(&mut self, now: Now, members: &BTreeMap<NodeId, cluster::Member>, out: &mut Datagrams) {
+    pub fn roster(&mut self, now: MonoUs, members: &BTreeMap<NodeId, cluster::Member>, out: &mut Datagrams) {
         let mut roster = BTreeMap::new();
         // A node that is not a member gossips with no other node.
         if members.contains_key(&self.me) {
@@ -262,7 +262,7 @@ impl Membership {
     /// [`Dropped`] if the datagram is rejected. The failure detector is then unchanged.
     pub fn datagram(
         &mut self,
-        now: Now,
+        now: MonoUs,
         from: NodeId,
         incarnation: Incarnation,
         data: &[u8],
@@ -293,7 +293,7 @@ impl Membership {
     }
 
     /// Fires all timers that are due.
-    pub fn tick(&mut self, now: Now, out: &mut Datagrams) {
+    pub fn tick(&mut self, now: MonoUs, out: &mut Datagrams) {
         let now = self.running_time(now);
         // The loop terminates because no period is zero: a timer that fires is rescheduled for later than `now`.
         while let Some(due) = self.timers.pop(now) {
@@ -442,8 +442,8 @@ impl Membership {
     ///
     /// Right after a pause, the acks of other members are still unread in the socket. If the pause counted, all pending
     /// probes would time out.
-    fn running_time(&mut self, now: Now) -> MonoUs {
-        let seen = now.mono_us.saturating_sub(self.paused_us);
+    fn running_time(&mut self, now: MonoUs) -> MonoUs {
+        let seen = now.saturating_sub(self.paused_us);
         match self.timers.next() {
             Some(due) if seen.saturating_sub(due) > self.pause_min_us => {
                 self.paused_us += seen - due;

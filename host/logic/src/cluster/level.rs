@@ -20,7 +20,11 @@ use alloc::format;
 /// - 4: [`PURGE_LEVEL`].
 /// - 5: [`LINEARIZABLE_LEVEL`].
 /// - 6: [`BACKUP_LEVEL`]; [`OWN_ACCOUNT_LEVEL`]; [`LOAD_LEVEL`].
-pub const LEVEL: u32 = 6;
+/// - 7: [`ATTEMPTS_LEVEL`].
+pub const LEVEL: u32 = 7;
+
+/// From this feature level on, a linearizable key records which of its writes were take-overs or retries.
+pub const ATTEMPTS_LEVEL: u32 = 7;
 
 /// From this feature level on, the cluster can take, schedule and restore backups.
 pub const BACKUP_LEVEL: u32 = 6;

@@ -1,7 +1,7 @@
 //! Deduplicates retried writes by request id, so that a retry gets the original reply and is not applied again.
 
 use crate::model::id::{Dot, Epoch, Incarnation, Key, NodeId};
-use crate::model::time::Hlc;
+use crate::model::time::{AHEAD_MAX_MS, Hlc};
 use crate::model::version::Version;
 use crate::protocol::answer::{Answer, Reply};
 use alloc::collections::{BTreeMap, VecDeque};
@@ -28,6 +28,12 @@ pub fn item_id(batch: RequestId, item: u32) -> RequestId {
 pub const fn made_ms(id: RequestId) -> Option<u64> {
     let (version, variant) = (id >> 76 & 0xF, id >> 62 & 3);
     if version == 7 && variant == 2 { Some((id >> 80) as u64) } else { None }
+}
+
+/// The creation time of a request id, if it is within a day of `now_ms`. One random id in 64 looks like a UUIDv7.
+#[must_use]
+pub fn plausible_made_ms(id: RequestId, now_ms: u64) -> Option<u64> {
+    made_ms(id).filter(|made_ms| made_ms.abs_diff(now_ms) <= AHEAD_MAX_MS)
 }
 
 /// Builds a UUIDv7 from its creation time in Unix milliseconds, and from 74 bits of `random`.

@@ -23,6 +23,7 @@
 use crate::model::context::{get_varint, put_varint};
 use crate::model::id::{Dot, Incarnation, Key, NodeId};
 use crate::model::time::Hlc;
+use crate::model::trail::{CLIENT_CLOCK_ERROR_MS, RETRY_WINDOW_MS};
 use crate::port::{Change, Store, StoreError, Table};
 use alloc::vec::Vec;
 use bytes::{Buf, BufMut, Bytes};
@@ -30,8 +31,8 @@ use core::ops::ControlFlow;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The minimum time for which a replica keeps a receipt, in milliseconds. A receipt proves that the replica applied an
-/// operation.
-pub const KEPT_MS: u64 = 600_000;
+/// operation. It outlasts every retry that is young enough by its id, even if the client's clock is ahead.
+pub const KEPT_MS: u64 = RETRY_WINDOW_MS + 2 * CLIENT_CLOCK_ERROR_MS;
 
 /// A deduplication receipt that seems older than this many milliseconds indicates a jump of the wall clock. Under
 /// steady writes, expired receipts are removed long before they reach this age.
@@ -218,6 +219,14 @@ mod tests {
         }
         let kept = per_minute * KEPT_MS / 60_000;
         assert!((kept..kept * 3 / 2).contains(&most), "{most} stored, {kept} needed");
+    }
+
+    #[test]
+    fn a_receipt_outlasts_the_retries_of_a_client_whose_clock_is_ahead() {
+        let (disk, first) = (Disk::default(), receipt(10, 1_000));
+        disk.apply_all(changes(&disk, &[first]));
+        disk.apply_all(changes(&disk, &[receipt(5, 1_000 + CLIENT_CLOCK_ERROR_MS + RETRY_WINDOW_MS)]));
+        assert_eq!(find(&disk, first.id).unwrap(), Some(first));
     }
 
     #[test]

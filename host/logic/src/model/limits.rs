@@ -1,5 +1,7 @@
 //! The limits of a node. A request that exceeds a limit fails with an error, so that no queue grows without bound.
 
+use crate::model::trail::TRAIL_MAX;
+
 /// The limits of one node, as set in the `[limits]` section of the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
@@ -28,6 +30,8 @@ pub struct Limits {
     pub fallback_after_ms: u64,
     /// Maximum number of request ids that a coordinator caches to deduplicate retried writes.
     pub request_ids_max: usize,
+    /// Maximum number of first attempts that a linearizable key remembers. It is no setting: only tests lower it.
+    pub trail_writes_max: usize,
     /// Maximum offset between the wall clocks of two nodes, in milliseconds. A clock with a larger offset counts as
     /// wrong.
     pub clock_offset_max_ms: u64,
@@ -139,6 +143,7 @@ impl Default for Limits {
             hedge_after_min_ms: 1,
             fallback_after_ms: 100,
             request_ids_max: 65_536,
+            trail_writes_max: TRAIL_MAX,
             clock_offset_max_ms: 500,
             disk_jobs_max: 65_536,
             early_messages_max: 4_096,

@@ -1,10 +1,11 @@
 //! The data model: identifiers, clocks, versions, causal contexts and records.
 
+pub(crate) mod impossible;
 pub mod id;
-pub mod limits;
 pub mod time;
 pub mod context;
 pub mod trail;
+pub mod limits;
 pub mod version;
 pub mod lineage;
 pub mod record;

@@ -6,7 +6,7 @@
 //! meta = varint count, then per version, ordered by dot:
 //!        varint node, incarnation, counter | u64 written | varint epoch, expires_ms | u8 flags | u64 digest |
 //!        varint size | if the flags have `FLAG_LINEAGE`: u64 born | varint cutoff |
-//!        if the flags have `FLAG_TRAIL`: an encoded `Trail`
+//!        if the flags have `FLAG_TRAIL`: an encoded `Trail`, with its attempts if they have `FLAG_ATTEMPTS`
 //!        and then the superseded dots, if there are any, as an encoded `Context`
 //! ```
 //!
@@ -44,8 +44,10 @@ pub const FORMAT_CAUSAL: u8 = 2;
 pub const FORMAT_LINEAGE: u8 = 3;
 /// The format byte of a record in a linearizable keyspace, which includes a revision ([`Trail`]).
 pub const FORMAT_TRAIL: u8 = 4;
+/// The format byte of a record whose [`Trail`] tells first attempts, take-overs and retries apart.
+pub const FORMAT_ATTEMPTS: u8 = 5;
 
-const FORMATS: [u8; 4] = [FORMAT, FORMAT_CAUSAL, FORMAT_LINEAGE, FORMAT_TRAIL];
+const FORMATS: [u8; 5] = [FORMAT, FORMAT_CAUSAL, FORMAT_LINEAGE, FORMAT_TRAIL, FORMAT_ATTEMPTS];
 
 /// The longest metadata of a version without a trail: seven varints, three words and the flags.
 const VERSION_BYTES_MAX: usize = 7 * 10 + 3 * 8 + 1;
@@ -53,6 +55,7 @@ const VERSION_BYTES_MAX: usize = 7 * 10 + 3 * 8 + 1;
 const FLAG_TOMBSTONE: u8 = 1;
 const FLAG_LINEAGE: u8 = 2;
 const FLAG_TRAIL: u8 = 4;
+const FLAG_ATTEMPTS: u8 = 8;
 
 /// All versions of a key that are not superseded. There is usually one, and none if the key was never written.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -163,7 +166,9 @@ impl Record {
 
     /// The earliest storage format that can hold the record.
     fn format(&self) -> u8 {
-        if self.versions.iter().any(|version| version.trail.is_some()) {
+        if self.versions.iter().any(has_attempts) {
+            FORMAT_ATTEMPTS
+        } else if self.versions.iter().any(|version| version.trail.is_some()) {
             FORMAT_TRAIL
         } else if self.versions.iter().any(|version| version.lineage != Lineage::NONE) {
             FORMAT_LINEAGE
@@ -312,6 +317,10 @@ impl Record {
     }
 }
 
+fn has_attempts(version: &Version) -> bool {
+    version.trail.as_deref().is_some_and(Trail::has_attempts)
+}
+
 /// Encodes the metadata of a version, up to its trail.
 fn encode_version(version: &Version, out: &mut impl BufMut) {
     put_varint(out, version.dot.node.0);
@@ -321,7 +330,12 @@ fn encode_version(version: &Version, out: &mut impl BufMut) {
     put_varint(out, version.epoch.0);
     put_varint(out, version.expires_ms);
     let (has_lineage, has_trail) = (version.lineage != Lineage::NONE, version.trail.is_some());
-    let flags = [(version.is_tombstone(), FLAG_TOMBSTONE), (has_lineage, FLAG_LINEAGE), (has_trail, FLAG_TRAIL)];
+    let flags = [
+        (version.is_tombstone(), FLAG_TOMBSTONE),
+        (has_lineage, FLAG_LINEAGE),
+        (has_trail, FLAG_TRAIL),
+        (has_attempts(version), FLAG_ATTEMPTS),
+    ];
     out.put_u8(flags.into_iter().map(|(is_set, flag)| u8::from(is_set) * flag).sum());
     out.put_u64_le(version.digest);
     put_varint(out, version.value_bytes() as u64);
@@ -344,8 +358,12 @@ fn decode_version(meta: &mut Bytes, values: &mut Bytes) -> Result<Version, Decod
     let digest = get_u64(meta)?;
     let size = usize::try_from(get_varint(meta)?).map_err(|_| DecodeError::Malformed)?;
     let lineage = if flags & FLAG_LINEAGE == 0 { Lineage::NONE } else { decode_lineage(meta)? };
-    let trail = if flags & FLAG_TRAIL == 0 { None } else { Some(Arc::new(Trail::decode(meta)?)) };
-    let value = match flags & !(FLAG_LINEAGE | FLAG_TRAIL) {
+    let trail = match (flags & FLAG_TRAIL != 0, flags & FLAG_ATTEMPTS != 0) {
+        (true, has_attempts) => Some(Arc::new(Trail::decode(meta, has_attempts)?)),
+        (false, false) => None,
+        (false, true) => return Err(DecodeError::Malformed),
+    };
+    let value = match flags & !(FLAG_LINEAGE | FLAG_TRAIL | FLAG_ATTEMPTS) {
         0 if size <= values.remaining() => Some(values.split_to(size)),
         FLAG_TOMBSTONE if size == 0 => None,
         _ => return Err(DecodeError::Malformed),
@@ -369,223 +387,4 @@ fn get_u64(bytes: &mut Bytes) -> Result<u64, DecodeError> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::model::trail::TrailEntry;
-    use crate::model::version::value_digest;
-    use proptest::prelude::*;
-
-    pub(crate) fn version() -> impl Strategy<Value = Version> {
-        let dot = (any::<u64>(), any::<u64>(), any::<u64>());
-        let value = prop::option::of(prop::collection::vec(any::<u8>(), 0..300));
-        let lineage = prop::option::weighted(0.2, (any::<u64>(), any::<u64>()));
-        let lineage = lineage.prop_map(|of| of.map(|(born, cutoff)| Lineage { born: Hlc(born), cutoff: Hlc(cutoff) }));
-        let fields = (dot, any::<u64>(), any::<u64>(), any::<u64>(), value, lineage);
-        fields.prop_map(|(d, written, epoch, expires_ms, value, lineage)| Version {
-            dot: Dot { node: NodeId(d.0), incarnation: Incarnation(d.1), counter: d.2 },
-            written: Hlc(written),
-            epoch: Epoch(epoch),
-            expires_ms,
-            digest: value_digest(value.as_deref()),
-            value: value.map(Bytes::from),
-            lineage: lineage.unwrap_or_default(),
-            trail: None,
-        })
-    }
-
-    fn record() -> impl Strategy<Value = Record> {
-        let superseded = prop::option::of(prop::collection::vec((any::<u64>(), any::<u64>(), any::<u64>()), 1..5));
-        (prop::collection::vec(version(), 0..5), superseded).prop_map(|(versions, superseded)| {
-            let mut record = Record::default();
-            for version in versions {
-                record.insert(version);
-            }
-            let dot = |(n, i, counter)| Dot { node: NodeId(n), incarnation: Incarnation(i), counter };
-            record.with_superseded(&superseded.unwrap_or_default().into_iter().map(dot).collect())
-        })
-    }
-
-    /// Builds one record for each write of a key. `seen[i]` selects the earlier writes that write `i` supersedes.
-    fn causal(seen: &[Vec<prop::sample::Index>]) -> Vec<Record> {
-        let version = |i: u64| Version {
-            dot: Dot { node: NodeId(1 + i % 3), incarnation: Incarnation(1), counter: 10 + i },
-            written: Hlc(i),
-            epoch: Epoch(1),
-            expires_ms: 0,
-            digest: value_digest(None),
-            value: None,
-            lineage: Lineage::NONE,
-            trail: None,
-        };
-        let mut contexts: Vec<Context> = Vec::new();
-        let mut records = Vec::new();
-        for (i, seen) in seen.iter().enumerate() {
-            let mut superseded = Context::default();
-            seen.iter().filter(|_| i > 0).for_each(|at| _ = superseded.unite(&contexts[at.index(i)]));
-            let record = Record::of(version(i as u64)).with_superseded(&superseded);
-            contexts.push(record.context());
-            records.push(record);
-        }
-        records
-    }
-
-    proptest! {
-        #[test]
-        fn a_record_round_trips(record in record()) {
-            prop_assert_eq!(Record::decode(&record.encode()), Ok(record));
-        }
-
-        #[test]
-        fn decoding_detects_every_flipped_bit(record in record(), at: prop::sample::Index, bit in 0u8..8) {
-            let mut bytes = record.encode().to_vec();
-            let i = at.index(bytes.len());
-            bytes[i] ^= 1 << bit;
-            prop_assert!(Record::decode(&bytes.into()).is_err());
-        }
-
-        #[test]
-        fn a_corrupt_format_byte_is_not_mistaken_for_a_future_format(record in record(), format: u8) {
-            prop_assume!(!FORMATS.contains(&format));
-            let mut bytes = record.encode().to_vec();
-            bytes[0] = format;
-            prop_assert_eq!(Record::decode(&bytes.into()), Err(DecodeError::Damaged));
-        }
-
-        #[test]
-        fn decoding_detects_truncation(record in record(), at: prop::sample::Index) {
-            let bytes = record.encode();
-            let cut = 1 + at.index(bytes.len() - 1);
-            prop_assume!(cut < bytes.len());
-            prop_assert!(Record::decode(&bytes.slice(..cut)).is_err());
-        }
-
-        #[test]
-        fn decoding_arbitrary_bytes_does_not_panic(bytes: Vec<u8>) {
-            let _ = Record::decode(&bytes.into());
-        }
-
-        /// Merging the writes of a causal keyspace always gives the same record. Order, grouping and duplicates don't
-        /// matter. Neither does merging versions one at a time. Exactly the versions that no write superseded remain.
-        #[test]
-        fn merging_is_a_join_and_keeps_exactly_the_concurrent_versions(
-            seen in prop::collection::vec(prop::collection::vec(any::<prop::sample::Index>(), 0..3), 1..10),
-            order in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>()), 0..30),
-        ) {
-            let writes = causal(&seen);
-            let mut whole = Record::default();
-            writes.iter().for_each(|write| whole.merge(write.clone()));
-            let lives = |v: &&Version| !writes.iter().any(|write| write.superseded().covers(v.dot));
-            let expected: Vec<Version> = writes.iter().flat_map(Record::versions).filter(lives).cloned().collect();
-            let mut left = whole.versions().to_vec();
-            left.sort_by_key(|v| v.written);
-            prop_assert_eq!(left, expected);
-            let mut places = writes.clone();
-            for (from, to) in order {
-                let (from, to) = (from.index(places.len()), to.index(places.len()));
-                let given = places[from].clone();
-                // Copy the record from one simulated owner to another, as read repair and anti-entropy do. Each version
-                // travels separately, with the dots of all versions that the record has overwritten.
-                for version in given.versions() {
-                    places[to].merge(Record::of(version.clone()).with_superseded(given.superseded()));
-                }
-            }
-            for place in places.into_iter().rev() {
-                whole.merge(place.clone());
-                prop_assert!(whole.context().includes(&place.context()));
-            }
-            let mut again = Record::default();
-            writes.iter().rev().for_each(|write| again.merge(write.clone()));
-            prop_assert_eq!(again.encode(), whole.encode());
-        }
-
-        #[test]
-        fn equal_digests_mean_equal_records(a in record(), b in record()) {
-            prop_assert_eq!(a.digest() == b.digest(), a == b);
-        }
-    }
-
-    /// A record that the first release wrote. Every later release must decode it.
-    const V1: &[u8] = include_bytes!("../../fixtures/record_v1.bin");
-
-    fn v1() -> Record {
-        let version = |counter, value: Option<&'static [u8]>| Version {
-            dot: Dot { node: NodeId(3), incarnation: Incarnation(2), counter },
-            written: Hlc(0x0192_5D3A_7F00_0001),
-            epoch: Epoch(7),
-            expires_ms: 1_800_000_000_000,
-            digest: value_digest(value),
-            value: value.map(Bytes::from_static),
-            lineage: Lineage::NONE,
-            trail: None,
-        };
-        let mut record = Record::of(version(300, Some(b"a value")));
-        record.insert(version(301, None));
-        record
-    }
-
-    #[test]
-    fn format_1_stays_compatible() {
-        assert_eq!(Record::decode(&Bytes::from_static(V1)), Ok(v1()));
-        assert_eq!(v1().encode(), V1);
-    }
-
-    /// A test fixture: the bytes of a record in storage format 2, which also lists the dots of overwritten versions.
-    const V2: &[u8] = include_bytes!("../../fixtures/record_v2.bin");
-
-    #[test]
-    fn format_2_stays_compatible() {
-        let dots = [(3, 2, 280), (3, 2, 281), (3, 2, 299), (4, 1, 7)];
-        let dot = |(n, i, counter)| Dot { node: NodeId(n), incarnation: Incarnation(i), counter };
-        let record = v1().with_superseded(&dots.map(dot).into_iter().collect());
-        assert_eq!(record.encode(), V2);
-        assert_eq!(Record::decode(&Bytes::from_static(V2)), Ok(record));
-    }
-
-    /// A record in format 3, the first format that supports deleting CRDT values.
-    const V3: &[u8] = include_bytes!("../../fixtures/record_v3.bin");
-
-    #[test]
-    fn format_3_stays_compatible() {
-        let mut record = Record::decode(&Bytes::from_static(V2)).unwrap();
-        record.versions[0].lineage = Lineage { born: Hlc(0x0192_5D3A_7E00_0002), cutoff: Hlc::ZERO };
-        record.versions[1].lineage = Lineage { born: Hlc::ZERO, cutoff: Hlc(0x0192_5D3A_7F00_0001) };
-        assert_eq!(record.encode(), V3);
-        assert_eq!(Record::decode(&Bytes::from_static(V3)), Ok(record));
-    }
-
-    /// A record in format 4, the first format for linearizable keyspaces.
-    const V4: &[u8] = include_bytes!("../../fixtures/record_v4.bin");
-
-    #[test]
-    fn format_4_stays_compatible() {
-        let (revision, made_ms) = (Hlc(0x0192_5D3A_7EFF_FFC1), 0x0192_5D3A_7EF0);
-        let mut trail = Trail::forgetting(Hlc(0x0192_5D3A_7000_0040));
-        trail.push(TrailEntry { id: 7, revision, made_ms, is_applied: true });
-        trail.push(TrailEntry { id: u64::MAX, revision: revision.next(), made_ms: made_ms + 99, is_applied: false });
-        let version = Version { dot: Version::REGISTER_DOT, trail: Some(Arc::new(trail)), ..v1().versions[0].clone() };
-        assert_eq!(version.revision(), Some(revision));
-        assert_eq!(Record::of(version.clone()).encode(), V4);
-        assert_eq!(Record::decode(&Bytes::from_static(V4)), Ok(Record::of(version)));
-    }
-
-    #[test]
-    fn a_record_that_supersedes_its_own_version_is_malformed() {
-        let mut record = v1();
-        record.superseded.add(record.versions[0].dot);
-        assert_eq!(Record::decode(&record.encode()), Err(DecodeError::Malformed));
-    }
-
-    #[test]
-    fn of_two_versions_with_one_dot_the_later_timestamp_wins() {
-        let (old, new) = (v1().versions[0].clone(), Version { written: Hlc(u64::MAX), ..v1().versions[0].clone() });
-        let mut record = Record::of(old.clone());
-        record.insert(new.clone());
-        record.insert(old.clone());
-        assert!(record.holds(&new) && !record.holds(&old) && record.versions().len() == 1);
-    }
-
-    #[test]
-    fn an_unknown_format_is_reported_as_a_future_format() {
-        assert_eq!(Record::decode(&Bytes::from_static(&[5, 0])), Err(DecodeError::FutureFormat(5)));
-    }
-}
+mod tests;

@@ -1,12 +1,20 @@
 //! The *trail* of a key in a linearizable keyspace: its revision, and the ids of its latest writes.
 //!
 //! The trail is stored in the same version as the value, so Paxos agrees on both together. A retried write finds its
-//! own id there, and so is not applied twice. The trail is bounded, and records how far back it is complete.
+//! own id there, and so is not applied twice. The trail is bounded, and keeps a summary of the writes that it drops.
 //!
 //! ```text
-//! varint revision | varint forgotten revision, forgotten time | varint count, then per entry, oldest first:
-//! u64 id | varint revision minus the previous entry's | zigzag varint time minus the revision's | u8 applied
+//! varint revision | varint forgotten revision, forgotten time of first attempts | varint count, then per entry, oldest
+//! first: u64 id | varint revision minus the previous entry's | zigzag varint arrival minus the revision's | u8 applied
+//!
+//! and then, if the trail has attempts:
+//! varint forgotten time of take-overs, of retries | varint count, then per range of ids: varint start, length |
+//! per entry: u8 attempt | varint time of the id minus the arrival
 //! ```
+
+mod forgotten;
+
+pub use forgotten::{Arrival, Attempt, CLIENT_CLOCK_ERROR_MS, Forgotten};
 
 use crate::model::context::{MalformedContext, get_varint, put_varint};
 use crate::model::time::Hlc;
@@ -14,7 +22,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::{Buf, BufMut, Bytes};
 
-/// The most writes that a trail lists. Each takes about 15 bytes.
+/// The most writes of each kind that a trail lists. Each takes about 15 bytes.
 pub const TRAIL_MAX: usize = 256;
 /// A trail keeps this many writes regardless of their age, so that a jump of the clock can't empty it.
 const TRAIL_MIN: usize = 16;
@@ -26,31 +34,51 @@ pub const RETRY_WINDOW_MS: u64 = 600_000;
 pub struct Trail {
     /// The revision of the write that stored the value. It rises with every write of the key.
     pub revision: Hlc,
-    /// The highest revision among the writes that the trail no longer lists.
-    pub forgotten_revision: Hlc,
-    /// The latest creation time among the writes that the trail no longer lists, in Unix milliseconds.
-    pub forgotten_ms: u64,
+    pub forgotten: Forgotten,
     entries: VecDeque<TrailEntry>,
 }
 
 /// The outcome of one write, kept so that a retry of the write gets the same outcome.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TrailEntry {
     /// A hash of the request id and the content of the write.
     pub id: u64,
     /// The revision that the write got, or would have got if it had been applied.
     pub revision: Hlc,
-    /// When the client created the request, in Unix milliseconds.
-    pub made_ms: u64,
+    pub attempt: Attempt,
+    /// When the first node received the request, in Unix milliseconds.
+    pub arrived_ms: u64,
+    /// By how many milliseconds the time in the request id is later than the arrival.
+    pub ahead_ms: u64,
     /// False if the write was rejected, for example because its condition failed.
     pub is_applied: bool,
+}
+
+/// A trail counts each kind of write apart, so that frequent writes don't push out those that are costly to forget.
+#[derive(PartialEq, Eq)]
+enum Kind {
+    First,
+    /// Once it is forgotten, first attempts that were sent before it fail.
+    Repeated,
+    /// A retry from a client whose clock is ahead. Once it is forgotten, first attempts fail until the time in its id.
+    RetriedAhead,
+}
+
+impl TrailEntry {
+    const fn kind(&self) -> Kind {
+        match self.attempt {
+            Attempt::First => Kind::First,
+            Attempt::Retried if self.ahead_ms > 0 => Kind::RetriedAhead,
+            Attempt::TakenOver | Attempt::Retried => Kind::Repeated,
+        }
+    }
 }
 
 impl Trail {
     /// Creates the trail of a key without a record. GC may have purged writes of the key up to the timestamp `purged`.
     #[must_use]
     pub fn forgetting(purged: Hlc) -> Self {
-        Self { forgotten_revision: purged, forgotten_ms: purged.ms(), ..Self::default() }
+        Self { forgotten: Forgotten::of_first_attempts(purged, purged.ms()), ..Self::default() }
     }
 
     /// Creates a trail that has only a revision, for a reply to a client.
@@ -74,67 +102,96 @@ impl Trail {
     #[must_use]
     pub fn revision_before(&self, later: TrailEntry) -> Option<Hlc> {
         let earlier = self.entries.iter().take_while(|entry| **entry != later);
-        earlier.filter(|entry| entry.is_applied).last().map(|entry| entry.revision)
+        let latest = earlier.filter(|entry| entry.is_applied).last().map(|entry| entry.revision);
+        latest.filter(|revision| *revision > self.forgotten.revision)
     }
 
     /// Whether the key's history may include a write with this revision: the trail lists it, or may have forgotten it.
     #[must_use]
     pub fn may_include(&self, revision: Hlc) -> bool {
-        revision <= self.forgotten_revision || self.entries.iter().any(|entry| entry.revision == revision)
+        revision <= self.forgotten.revision || self.entries.iter().any(|entry| entry.revision == revision)
     }
 
-    /// The latest creation time of any write of the key, in Unix milliseconds.
+    /// The latest time of any arrival or request id among the key's writes, in Unix milliseconds.
     #[must_use]
     pub fn latest_made_ms(&self) -> u64 {
-        self.entries.iter().map(|entry| entry.made_ms).fold(self.forgotten_ms, u64::max)
+        let listed = self.entries.iter().map(|entry| entry.arrived_ms.saturating_add(entry.ahead_ms));
+        listed.fold(self.forgotten.latest_ms(), u64::max)
     }
 
-    /// Adds the latest write, and drops the oldest ones if they are too many or too old.
-    pub fn push(&mut self, entry: TrailEntry) {
+    /// Adds the latest write. Drops the writes that are too old, and the oldest one of its kind beyond `writes_max`.
+    pub fn push(&mut self, entry: TrailEntry, writes_max: usize) {
         if entry.is_applied {
             self.revision = entry.revision;
         }
         self.entries.push_back(entry);
-        while let Some(&oldest) = self.entries.front() {
-            let is_old = oldest.revision.ms() + RETRY_WINDOW_MS < entry.revision.ms();
-            if self.entries.len() <= if is_old { TRAIL_MIN } else { TRAIL_MAX } {
-                break;
-            }
-            self.entries.pop_front();
-            self.forgotten_revision = self.forgotten_revision.max(oldest.revision);
-            self.forgotten_ms = self.forgotten_ms.max(oldest.made_ms);
+        while self.entries.len() > TRAIL_MIN && self.entries[0].revision.ms() + RETRY_WINDOW_MS < entry.revision.ms() {
+            self.forget(0);
         }
+        let is_alike = |other: &TrailEntry| other.kind() == entry.kind();
+        if self.entries.iter().filter(|other| is_alike(other)).count() > writes_max
+            && let Some(oldest) = self.entries.iter().position(is_alike)
+        {
+            self.forget(oldest);
+        }
+    }
+
+    fn forget(&mut self, at: usize) {
+        if let Some(TrailEntry { revision, attempt, arrived_ms, ahead_ms, .. }) = self.entries.remove(at) {
+            self.forgotten.add(revision, attempt, arrived_ms, ahead_ms);
+        }
+    }
+
+    /// Whether the trail has more than first attempts with punctual ids. It then needs a later format.
+    pub(super) fn has_attempts(&self) -> bool {
+        let is_plain = |entry: &TrailEntry| entry.attempt == Attempt::First && entry.ahead_ms == 0;
+        self.forgotten.has_attempts() || !self.entries.iter().all(is_plain)
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        for number in [self.revision.0, self.forgotten_revision.0, self.forgotten_ms, self.entries.len() as u64] {
+        let (mut previous, first_ms) = (self.forgotten.revision, self.forgotten.arrived_ms[Attempt::First as usize]);
+        for number in [self.revision.0, previous.0, first_ms, self.entries.len() as u64] {
             put_varint(out, number);
         }
-        let mut previous = self.forgotten_revision;
         for entry in &self.entries {
-            let ahead_ms = entry.made_ms.wrapping_sub(entry.revision.ms()) as i64;
+            let later_ms = entry.arrived_ms.wrapping_sub(entry.revision.ms()) as i64;
             out.put_u64_le(entry.id);
             put_varint(out, entry.revision.0.wrapping_sub(previous.0));
-            put_varint(out, (ahead_ms << 1 ^ ahead_ms >> 63) as u64);
+            put_varint(out, (later_ms << 1 ^ later_ms >> 63) as u64);
             out.put_u8(entry.is_applied.into());
             previous = entry.revision;
         }
+        if self.has_attempts() {
+            self.forgotten.encode_attempts(out);
+            for entry in &self.entries {
+                out.put_u8(entry.attempt as u8);
+                put_varint(out, entry.ahead_ms);
+            }
+        }
     }
 
-    pub(super) fn decode(bytes: &mut Bytes) -> Result<Self, MalformedContext> {
-        let (revision, forgotten_revision) = (Hlc(get_varint(bytes)?), Hlc(get_varint(bytes)?));
-        let mut trail =
-            Self { revision, forgotten_revision, forgotten_ms: get_varint(bytes)?, entries: VecDeque::new() };
-        let mut revision = forgotten_revision;
+    /// Decodes a trail. `has_attempts` is what [`Self::has_attempts`] has returned for it.
+    pub(super) fn decode(bytes: &mut Bytes, has_attempts: bool) -> Result<Self, MalformedContext> {
+        let (latest, mut revision) = (Hlc(get_varint(bytes)?), Hlc(get_varint(bytes)?));
+        let forgotten = Forgotten::of_first_attempts(revision, get_varint(bytes)?);
+        let mut trail = Self { revision: latest, forgotten, entries: VecDeque::new() };
         for _ in 0..get_varint(bytes)? {
             let id = bytes.try_get_u64_le().map_err(|_| MalformedContext)?;
             revision = Hlc(revision.0.wrapping_add(get_varint(bytes)?));
             let zigzag = get_varint(bytes)?;
-            let made_ms = revision.ms().wrapping_add(zigzag >> 1 ^ (zigzag & 1).wrapping_neg());
+            let arrived_ms = revision.ms().wrapping_add(zigzag >> 1 ^ (zigzag & 1).wrapping_neg());
             let is_applied = bytes.try_get_u8().ok().filter(|flag| *flag <= 1).ok_or(MalformedContext)? == 1;
-            trail.entries.push_back(TrailEntry { id, revision, made_ms, is_applied });
+            trail.entries.push_back(TrailEntry { id, revision, arrived_ms, is_applied, ..TrailEntry::default() });
         }
-        Ok(trail)
+        if has_attempts {
+            trail.forgotten.decode_attempts(bytes)?;
+            for entry in &mut trail.entries {
+                let attempt = bytes.try_get_u8().ok().and_then(|number| Attempt::ALL.get(usize::from(number)));
+                entry.attempt = *attempt.ok_or(MalformedContext)?;
+                entry.ahead_ms = get_varint(bytes)?;
+            }
+        }
+        if trail.has_attempts() == has_attempts { Ok(trail) } else { Err(MalformedContext) }
     }
 }
 
@@ -143,13 +200,14 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
+    fn entry(id: u64, arrived_ms: u64) -> TrailEntry {
+        TrailEntry { id, revision: Hlc::from_ms(arrived_ms), arrived_ms, is_applied: true, ..TrailEntry::default() }
+    }
+
     /// A trail of `count` writes, one every `period_ms`. Write `i` has the id `i`.
     fn written(count: u64, period_ms: u64) -> Trail {
         let mut trail = Trail::default();
-        for id in 1..=count {
-            let made_ms = id * period_ms;
-            trail.push(TrailEntry { id, revision: Hlc::from_ms(made_ms), made_ms, is_applied: true });
-        }
+        (1..=count).for_each(|id| trail.push(entry(id, id * period_ms), TRAIL_MAX));
         trail
     }
 
@@ -157,7 +215,24 @@ mod tests {
     fn a_full_trail_drops_its_oldest_write_and_records_that() {
         let trail = written(TRAIL_MAX as u64 + 2, 1);
         assert!(trail.find(2).is_none() && trail.find(3).is_some());
-        assert_eq!((trail.forgotten_revision, trail.forgotten_ms), (Hlc::from_ms(2), 2));
+        assert_eq!(trail.forgotten, Forgotten::of_first_attempts(Hlc::from_ms(2), 2));
+    }
+
+    #[test]
+    fn one_retry_from_a_fast_clock_does_not_fail_the_first_attempts_of_others() {
+        let (mut trail, retry) = (Trail::default(), |id| TrailEntry { attempt: Attempt::Retried, ..entry(id, id) });
+        trail.push(TrailEntry { ahead_ms: 9_000, ..retry(1) }, 2);
+        (2..9).for_each(|id| trail.push(retry(id), 2));
+        assert!(!trail.forgotten.may_include(Arrival { attempt: Attempt::First, at_ms: 9, id_ms: Some(9) }));
+    }
+
+    #[test]
+    fn first_attempts_do_not_push_a_retry_out() {
+        let (mut trail, retry) = (Trail::default(), TrailEntry { attempt: Attempt::Retried, ..entry(1, 1) });
+        trail.push(retry, 2);
+        (2..9).for_each(|id| trail.push(entry(id, id), 2));
+        assert_eq!((trail.find(1), trail.entries.len()), (Some(retry), 3));
+        assert_eq!([7, 8].map(|id| trail.revision_before(entry(id, id))), [None, Some(Hlc::from_ms(7))]);
     }
 
     #[test]
@@ -169,20 +244,22 @@ mod tests {
     #[test]
     fn a_rejected_write_leaves_the_revision_unchanged() {
         let mut trail = written(1, 5);
-        trail.push(TrailEntry { id: 9, revision: Hlc::from_ms(6), made_ms: 6, is_applied: false });
+        trail.push(TrailEntry { is_applied: false, ..entry(9, 6) }, TRAIL_MAX);
         assert_eq!(trail.revision, Hlc::from_ms(5));
     }
 
     proptest! {
         #[test]
-        fn a_trail_round_trips(purged: u64, entries: Vec<(u64, u64, u64, bool)>) {
-            let mut trail = Trail::forgetting(Hlc(purged));
-            for (id, revision, made_ms, is_applied) in entries {
-                trail.push(TrailEntry { id, revision: Hlc(revision), made_ms, is_applied });
+        fn a_trail_round_trips(purged: u64, entries: Vec<(u64, u64, u32, u64, u8, bool)>, writes_max in 1usize..40) {
+            let mut trail = Trail::forgetting(Hlc(purged >> 30));
+            for (id, revision, arrived_ms, ahead_ms, kind, is_applied) in entries {
+                let (revision, attempt) = (Hlc(revision), Attempt::ALL[usize::from(kind % 3)]);
+                let arrived_ms = arrived_ms.into();
+                trail.push(TrailEntry { id, revision, attempt, arrived_ms, ahead_ms, is_applied }, writes_max);
             }
             let mut bytes = Vec::new();
             trail.encode(&mut bytes);
-            prop_assert_eq!(Trail::decode(&mut bytes.into()), Ok(trail));
+            prop_assert_eq!(Trail::decode(&mut bytes.into(), trail.has_attempts()), Ok(trail));
         }
     }
 }

@@ -14,6 +14,7 @@ use super::{JobFor, Node, Step};
 use crate::cluster::Keyspace;
 use crate::model::context::Context;
 use crate::model::id::{Epoch, Key, NodeId, PartitionId};
+use crate::model::impossible::impossible;
 use crate::model::time::Hlc;
 use crate::model::version::Version;
 use crate::port::{Durability, Policy};
@@ -275,7 +276,7 @@ impl Node {
 
     /// Answers a peek or a prepare with the record that its disk job has read.
     pub(crate) fn register_found(&mut self, step: &mut Step<'_>, job: JobId, outcome: ReadOutcome) {
-        let Some(Query { asker, hash, doubt }) = self.acceptor.reads.remove(&job) else { return };
+        let Some(Query { asker, hash, doubt }) = self.acceptor.reads.remove(&job) else { return impossible() };
         let (digest, version) = match outcome {
             ReadOutcome::Record(record) => (record.digest(), record.into_versions().pop()),
             ReadOutcome::Digest(digest) => (digest, None),

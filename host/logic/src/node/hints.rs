@@ -14,6 +14,7 @@ mod sloppy;
 use super::requests::linger::Ending;
 use super::{HintDropped, Kind, Node, Op, Step};
 use crate::model::id::{Epoch, NodeId, PartitionId};
+use crate::model::impossible::impossible;
 use crate::model::time::MonoUs;
 use crate::port::Durability;
 use crate::protocol::event::Effect;
@@ -283,7 +284,7 @@ impl Node {
 
     /// Handles the outcome of a disk job on this node's stored hints.
     pub(crate) fn hint_job_done(&mut self, step: &mut Step<'_>, job: JobId, outcome: HintOutcome) {
-        let Some(purpose) = self.hints.jobs.remove(&job) else { return };
+        let Some(purpose) = self.hints.jobs.remove(&job) else { return impossible() };
         match (purpose, outcome) {
             (HintJobFor::Count, HintOutcome::Counted(counts)) => self.hints_counted(step, counts),
             (HintJobFor::Count, _) => {

@@ -63,6 +63,7 @@ use alloc::vec::Vec;
 pub use background::anti_entropy::SyncStats;
 pub use background::scrub::{DiskFault, FaultKind, ScrubStats};
 pub use background::tombstone_gc::{GcProgress, Undrained};
+use clocks::{CheckedTime, Reading};
 use hints::Hints;
 pub use hints::NeedsSync;
 use jobs::{JobFor, Jobs};
@@ -248,7 +249,7 @@ pub struct Node {
 
 /// The context of one [`Node::step`]: the time, the conflict resolver and the list of effects.
 pub(crate) struct Step<'a> {
-    now: Now,
+    now: Reading,
     resolve: &'a dyn Resolve,
     out: &'a mut Vec<Effect>,
 }
@@ -309,11 +310,11 @@ impl Node {
 
     /// Handles one input. Appends the effects to `out` in the order in which they must happen.
     pub fn step(&mut self, now: Now, input: Input, resolve: &dyn Resolve, out: &mut Vec<Effect>) {
-        let mut step = Step { now, resolve, out };
+        let mut step = Step { now: Reading::of(now), resolve, out };
         match input {
             Input::Client { ticket, request } => self.handle_request(&mut step, Waiter::Client(ticket), request),
             Input::Peer { from, clock, message } => self.on_peer_message(&mut step, from, clock, message),
-            Input::Clock { from, clock } if self.state.has_living(from) => self.observe_clock(now, from, clock),
+            Input::Clock { from, clock } if self.state.has_living(from) => self.observe_clock(step.now, from, clock),
             Input::Clock { .. } => {}
             Input::Link { peer, up } => self.on_link_change(&mut step, peer, up),
             Input::Arrived { peer } => self.on_peer_stream(&mut step, peer),
@@ -426,7 +427,7 @@ impl Node {
         }
         if let Some(membership) = &mut self.membership {
             let mut datagrams = Vec::new();
-            membership.roster(step.now, &self.state.members, &mut datagrams);
+            membership.roster(step.now.mono_us, &self.state.members, &mut datagrams);
             step.datagrams(datagrams);
         }
         if before.epoch != self.state.epoch {
@@ -460,7 +461,7 @@ impl Node {
     fn tick(&mut self, step: &mut Step<'_>) {
         if let Some(membership) = &mut self.membership {
             let mut datagrams = Vec::new();
-            membership.tick(step.now, &mut datagrams);
+            membership.tick(step.now.mono_us, &mut datagrams);
             step.datagrams(datagrams);
         }
         self.dedup_tick(step);

@@ -7,6 +7,7 @@ use super::{JobFor, Node, Step};
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
 use crate::model::id::{Dot, Epoch, Key, KeyspaceId, NodeId, PartitionId};
+use crate::model::impossible::impossible;
 use crate::model::version::Version;
 use crate::port::{Durability, Policy};
 use crate::protocol::event::Effect;
@@ -25,7 +26,7 @@ impl Node {
             Message::Read { epoch, ring_digest, .. }
             | Message::List { epoch, ring_digest, .. }
             | Message::Paxos { epoch, ring_digest, .. } => (*epoch, Some(*ring_digest)),
-            _ => return,
+            _ => return impossible(),
         };
         // The coordinator is in a later epoch than this node. Queue the message until this node catches up.
         if epoch > self.state.epoch {
@@ -73,7 +74,7 @@ impl Node {
             Message::List { tag, epoch, ask, .. } => self.serve_list(step, from, (tag, epoch), ask),
             Message::Paxos { tag, key, ask, .. } => self.serve_paxos(step, (from, tag), key, epoch, ask),
             Message::StoreHint { .. } => self.serve_store_hint(step, from, message),
-            _ => {}
+            _ => impossible(),
         }
     }
 
@@ -114,7 +115,7 @@ impl Node {
                 let vote = refused.map_or(Vote::StaleEpoch { current }, Vote::Refused);
                 self.send(step, from, Message::Voted { tag, vote });
             }
-            _ => {}
+            _ => impossible(),
         }
     }
 

@@ -151,7 +151,7 @@ impl Node {
     pub(crate) fn on_gossip(&mut self, step: &mut Step<'_>, from: NodeId, incarnation: Incarnation, data: &[u8]) {
         let Some(membership) = &mut self.membership else { return };
         let mut datagrams = Vec::new();
-        if let Err(dropped) = membership.datagram(step.now, from, incarnation, data, &mut datagrams) {
+        if let Err(dropped) = membership.datagram(step.now.mono_us, from, incarnation, data, &mut datagrams) {
             self.stats.gossip_dropped[dropped as usize] += 1;
         }
         step.datagrams(datagrams);

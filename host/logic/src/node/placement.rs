@@ -13,6 +13,7 @@ use crate::coordinator::get::ReadOp;
 use crate::coordinator::put::ReplicaSet;
 use crate::coordinator::quorum::Spread;
 use crate::model::id::{Epoch, Key, KeyspaceId, NodeId, PartitionId};
+use crate::model::impossible::impossible;
 use crate::model::time::Hlc;
 use crate::protocol::error::OpError;
 use crate::protocol::message::Tag;
@@ -112,7 +113,7 @@ impl Node {
         let timestamp_min = self.above_watermark(&op.key, op.timestamp_min());
         match self.read_op(op.key.clone(), (quorum, Some(zones_min))).map(|op| op.at_least(timestamp_min)) {
             Ok(op) => {
-                let Some(Op { waiter, deadline, .. }) = self.remove_op(tag) else { return };
+                let Some(Op { waiter, deadline, .. }) = self.remove_op(tag) else { return impossible() };
                 let kind = Kind::Read(op.began((began_us, self.state.epoch)).with_deletes(includes_deletes));
                 self.begin_read(step, Op { waiter, deadline, bytes: 0, kind });
             }

@@ -113,12 +113,11 @@ pub enum OpError {
     /// absent. The version may lack its value.
     #[error("the condition does not hold: {}; nothing was written", current_clause(.current.as_deref()))]
     ConditionFailed { current: Option<Box<Version>> },
-    /// A write in a linearizable keyspace was retried, but the key no longer records whether an earlier attempt was
-    /// applied.
+    /// A write may have been sent before, but the owners no longer record whether another attempt was applied.
     #[error(
-        "an earlier attempt of this write may have been applied, but the key remembers only its last {TRAIL_MAX} \
-         writes, for ten minutes. This attempt changed nothing. Read the key, then send the write with a new request \
-         id if needed. If this was a first attempt, correct the client's clock"
+        "another attempt of this write may have been applied, but owners remember writes for only ten minutes, and \
+         at most {TRAIL_MAX} of a linearizable key. This attempt changed nothing. Read the key, then send the write \
+         with a new UUIDv7 as its request id if needed. If this was a first attempt, correct the client's clock"
     )]
     Forgotten,
     /// A restore is filling the keyspace, so clients can't use it.

@@ -26,6 +26,9 @@ pub struct Request {
     pub request_id: Option<u128>,
     /// The client sent this request before, to this node or to another one.
     pub retried: bool,
+    /// For a client's first attempt of a linearizable write: when the first node received it, in Unix milliseconds.
+    /// That node sets the time. If `retried` is true as well, a node has repeated the request, and not the client.
+    pub first_arrived_ms: Option<u64>,
     /// For a put or a delete in a causal keyspace: the context of the preceding read, whose versions the write
     /// supersedes. `None`: the write supersedes nothing. Items of a batch have their own contexts.
     pub context: Option<Context>,
@@ -59,6 +62,7 @@ impl Request {
             expires_ms: None,
             request_id: None,
             retried: false,
+            first_arrived_ms: None,
             context: None,
             sloppy: false,
             node_confirms: None,
@@ -102,6 +106,8 @@ impl Request {
             // An older release may safely ignore `retried`: a retry always reaches the same owner, which recognizes the
             // request id.
             retried: _,
+            // Without `first_arrived_ms`, an older release takes a take-over for a client's retry, which is stricter.
+            first_arrived_ms: _,
             // A node on an older release may safely ignore the request's connection id. The id only attributes plugin
             // failures to a client, and never changes the reply.
             connection: _,

@@ -5,7 +5,7 @@
 
 use crate::model::id::Dot;
 use crate::model::time::Hlc;
-use crate::model::trail::{RETRY_WINDOW_MS, Trail, TrailEntry};
+use crate::model::trail::{Arrival, Attempt, RETRY_WINDOW_MS, Trail, TrailEntry};
 use crate::model::version::{Lineage, Version, value_digest};
 use crate::port::{DataTypes, NewState, ResolverHash, TypeError};
 use crate::protocol::job::{Action, Command, Decided, Decision, Draft};
@@ -13,10 +13,6 @@ use crate::protocol::operation::Condition;
 use alloc::format;
 use alloc::sync::Arc;
 use bytes::Bytes;
-
-/// A request whose id is older than this many milliseconds is treated as a retry, even if it is not marked as one. It
-/// may be a delayed first attempt whose retry has already finished.
-const DELAYED_MS: u64 = 2_000;
 
 /// The data type plugin of a keyspace, if it has one.
 type DataType<'a> = Option<(&'a dyn DataTypes, ResolverHash)>;
@@ -93,10 +89,7 @@ impl<'a> Register<'a> {
         if let Some(earlier) = self.trail.find(command.id) {
             return self.repeat(command, earlier);
         }
-        let wall_ms = self.draft.wall_ms;
-        let is_delayed = |made_ms: u64| (DELAYED_MS..RETRY_WINDOW_MS).contains(&wall_ms.saturating_sub(made_ms));
-        let is_retry = command.retried || command.made_ms.is_some_and(is_delayed);
-        if self.may_be_forgotten(command, is_retry) {
+        if self.may_be_forgotten(command) {
             return Decided::Forgotten;
         }
         let result = self.write(command, revision);
@@ -104,12 +97,23 @@ impl<'a> Register<'a> {
         // Record the rejection of a retry too. Another attempt may still be on its way, and must not succeed after the
         // client was told that the write failed.
         let is_rejected = matches!(result, Decided::ConditionFailed(_) | Decided::NotApplied(TypeError::Refused(_)));
-        if is_applied || is_rejected && (is_retry || command.proposed.is_some()) {
-            let made_ms = command.made_ms.map_or(wall_ms, |made_ms| made_ms.min(wall_ms + RETRY_WINDOW_MS));
-            self.trail.push(TrailEntry { id: command.id, revision, made_ms, is_applied });
+        let may_have_copy = command.arrival.attempt != Attempt::First || command.proposed.is_some();
+        if is_applied || is_rejected && may_have_copy {
+            let entry = TrailEntry { id: command.id, revision, is_applied, ..self.times_of(command.arrival) };
+            self.trail.push(entry, self.draft.trail_writes_max);
             self.is_change = true;
         }
         result
+    }
+
+    /// What the trail records of a write's arrival.
+    fn times_of(&self, Arrival { attempt, at_ms, id_ms }: Arrival) -> TrailEntry {
+        let latest_ms = id_ms.map_or(at_ms, |id_ms| id_ms.max(at_ms));
+        if self.draft.records_attempts {
+            return TrailEntry { attempt, arrived_ms: at_ms, ahead_ms: latest_ms - at_ms, ..TrailEntry::default() };
+        }
+        // Earlier releases keep one time for all forgotten writes. Limit how long a wrong id can block retries.
+        TrailEntry { arrived_ms: latest_ms.min(self.draft.wall_ms + RETRY_WINDOW_MS), ..TrailEntry::default() }
     }
 
     /// Gives a retry the outcome of its earlier attempt.
@@ -134,18 +138,17 @@ impl<'a> Register<'a> {
         }
     }
 
-    /// Whether an earlier attempt of the write could be among the writes that the trail no longer lists.
-    fn may_be_forgotten(&self, command: &Command, is_retry: bool) -> bool {
-        let Trail { forgotten_revision, forgotten_ms, .. } = self.trail;
+    /// Whether another copy of the write could be among the writes that the trail no longer lists.
+    fn may_be_forgotten(&self, command: &Command) -> bool {
+        let forgotten = &self.trail.forgotten;
         // A write that expects a revision can only have been applied directly after that revision.
         if let Some(Condition::Revision(expected)) = command.condition
-            && (forgotten_revision <= expected || self.revision() == Some(expected))
+            && (forgotten.revision <= expected || self.revision() == Some(expected))
         {
             return false;
         }
-        let wall_ms = self.draft.wall_ms;
-        let made_ms = command.made_ms.map_or(wall_ms.saturating_sub(RETRY_WINDOW_MS), |made_ms| made_ms.min(wall_ms));
-        is_retry && made_ms <= forgotten_ms || command.proposed.is_some_and(|proposed| proposed <= forgotten_revision)
+        forgotten.may_include(command.arrival)
+            || command.proposed.is_some_and(|proposed| proposed <= forgotten.revision)
     }
 
     fn write(&mut self, command: &Command, revision: Hlc) -> Decided {

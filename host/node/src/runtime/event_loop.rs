@@ -468,6 +468,7 @@ impl EventLoop {
             incarnation: node.incarnation(),
             hears_clocks: node.can_check_clock(),
             clock_off_ms: node.clock_off(now),
+            expired_ms: node.expired_ms(now),
             ahead_ms: node.clock().ms().saturating_sub(now.wall_ms),
             peers: node.peers().map(peer).collect(),
             operations: node.operations() as u64,

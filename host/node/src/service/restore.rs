@@ -18,6 +18,8 @@ use std::time::Duration;
 
 /// The number of keys of one call that are written at the same time. They share the owners' fsyncs.
 const KEYS_IN_FLIGHT: usize = 128;
+/// The event loop checks the clock more often than this, in milliseconds.
+const CHECK_AGE_MS: u64 = 500;
 /// How long a failing write is retried. The caller may then send all its records again, to any node.
 const RETRY_LIMIT: RetryLimit = RetryLimit::AfterFailure(Duration::from_secs(5));
 
@@ -30,9 +32,11 @@ pub(crate) async fn load(
     // Only a retried put in a causal keyspace could add a second copy of a value, so only it needs a request id.
     let needs_ids = state.keyspaces.get(&keyspace).is_some_and(|keyspace| keyspace.is_causal() && !keyspace.typed());
     let plugins = Arc::clone(&handle.plugins);
+    // A restore leaves expired values out. So the clock may be only a little later than when it was last checked.
+    let expired_ms = wall_ms().min(handle.view.load().expired_ms + CHECK_AGE_MS);
     // Checksums and plugins must not delay the event loop.
     let begun = tokio::task::spawn_blocking(move || {
-        let begin = |stored| begin(&state, plugins.data_types(), keyspace, stored);
+        let begin = |stored| begin(&state, plugins.data_types(), keyspace, stored, expired_ms);
         records.iter().map(begin).collect::<Result<Vec<_>, _>>()
     });
     let keys = begun.await.map_err(|_| Fault::new(Reason::Internal, "a thread panicked; this is a bug"))??;
@@ -56,12 +60,13 @@ fn begin(
     types: &dyn DataTypes,
     keyspace: KeyspaceId,
     stored: &StoredRecord,
+    expired_ms: u64,
 ) -> Result<(Key, Progress), Fault> {
     let invalid = |why: String| Fault::invalid(format!("{why}. Check the backup with `mks backup verify --deep`"));
     let key = Key::from_engine_key(&stored.storage_key).ok_or_else(|| invalid("a storage key is malformed".into()))?;
     let key = Key { keyspace, ..key };
     let record = Record::decode(&stored.record).map_err(|error| naming(&key, invalid(error.to_string())))?;
-    let progress = KeyRestore::begin(state, types, key.clone(), &record, wall_ms());
+    let progress = KeyRestore::begin(state, types, key.clone(), &record, expired_ms);
     progress.map(|progress| (key.clone(), progress)).map_err(|error| naming(&key, error.into()))
 }
 

@@ -37,6 +37,8 @@ pub struct NodeView {
     /// The offset of this node's clock from most other nodes' clocks. Positive means ahead. Set only if the offset
     /// exceeds the allowed clock skew. This node then refuses to coordinate writes.
     pub clock_off_ms: Option<i64>,
+    /// The wall time up to which lifetimes have ended, by a clock that this node has checked against its peers.
+    pub expired_ms: u64,
     /// How far this node's hybrid logical clock is ahead of its wall clock. A gap appears after a wall clock was set
     /// back.
     pub ahead_ms: u64,

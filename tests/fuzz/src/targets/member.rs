@@ -5,7 +5,6 @@ use super::{parts, script};
 use mks_logic::cluster::Member;
 use mks_logic::cluster::gossip::{DATAGRAM_BYTES_MAX, Datagrams, GossipSettings, Membership};
 use mks_logic::model::id::{Incarnation, NodeId};
-use mks_logic::model::time::Now;
 use mks_tests_sim::log::form;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -17,27 +16,23 @@ const ANSWERS_MAX: usize = 64;
 
 static ROSTER: LazyLock<BTreeMap<NodeId, Member>> = LazyLock::new(|| form(MEMBERS).members);
 
-fn now(mono_us: u64) -> Now {
-    Now { mono_us, wall_ms: 1_800_000_000_000 + mono_us / 1_000 }
-}
-
 fn membership(me: NodeId) -> Membership {
     Membership::new(me, ROSTER[&me].incarnation, me.0, &GossipSettings::default())
 }
 
 pub fn run(input: &[u8]) {
     let (mut me, mut out, mut time) = (membership(ME), Datagrams::new(), 1_000_000);
-    me.roster(now(time), &ROSTER, &mut out);
+    me.roster(time, &ROSTER, &mut out);
     // The opcode of a step selects the sender (0 to 7), its incarnation, and the time that passes.
     for (what, datagram) in parts(input) {
         time += u64::from(what >> 5) * 150_000;
-        me.tick(now(time), &mut out);
+        me.tick(time, &mut out);
         out.clear();
         let from = NodeId(u64::from(what & 7));
         let known = ROSTER.get(&from).map_or(0, |member| member.incarnation.0);
         let incarnation = Incarnation(known + u64::from(what >> 3 & 3) % 3);
         let before = format!("{me:?}");
-        let taken = me.datagram(now(time), from, incarnation, datagram, &mut out);
+        let taken = me.datagram(time, from, incarnation, datagram, &mut out);
         let trusted = from != ME && ROSTER.contains_key(&from) && incarnation == ROSTER[&from].incarnation;
         assert!(trusted || taken.is_err(), "{from} in {incarnation} is not a trusted sender");
         if taken.is_err() {
@@ -48,7 +43,7 @@ pub fn run(input: &[u8]) {
         assert!(strays.is_none(), "invalid datagrams were sent: {strays:?}");
         assert!(me.is_alive(ME) && !me.is_alive(NodeId(99)));
     }
-    me.tick(now(time + 3_000_000), &mut out);
+    me.tick(time + 3_000_000, &mut out);
 }
 
 /// The datagrams that node 1 receives in a simulated cluster of four members, in which the last member fails.
@@ -58,7 +53,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let mut received: Vec<(u8, Vec<u8>)> = Vec::new();
     let mut flying: Vec<(NodeId, NodeId, bytes::Bytes)> = Vec::new();
     for round in 0..60_u64 {
-        let time = now(1_000_000 + round * 50_000);
+        let time = 1_000_000 + round * 50_000;
         let mut out = Datagrams::new();
         for (from, to, bytes) in std::mem::take(&mut flying) {
             if to == ME {

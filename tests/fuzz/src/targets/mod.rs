@@ -28,7 +28,7 @@ use mks_logic::cluster::{Entry, Keyspace, KeyspaceKind, LEVEL, State};
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Dot, Epoch, Incarnation, NodeId};
 use mks_logic::model::time::Hlc;
-use mks_logic::model::trail::{Trail, TrailEntry};
+use mks_logic::model::trail::{Attempt, TRAIL_MAX, Trail, TrailEntry};
 use mks_logic::model::version::{Lineage, Version, value_digest};
 #[cfg(feature = "node")]
 use mks_logic::protocol::operation::Operation;
@@ -84,7 +84,8 @@ fn register(value: Option<&'static [u8]>) -> Version {
     let base = version(1, 128, value);
     let mut trail = Trail::of_revision(base.written);
     for (id, revision) in [(7, Hlc(base.written.0 - 1)), (8, base.written)] {
-        trail.push(TrailEntry { id, revision, made_ms: revision.ms(), is_applied: id == 8 });
+        let (attempt, arrived_ms) = (if id == 8 { Attempt::Retried } else { Attempt::First }, revision.ms());
+        trail.push(TrailEntry { id, revision, attempt, arrived_ms, ahead_ms: 0, is_applied: id == 8 }, TRAIL_MAX);
     }
     Version { dot: Version::REGISTER_DOT, trail: Some(trail.into()), ..base }
 }

@@ -28,7 +28,9 @@ impl Invariant for Bounds {
         let fits = load.operations <= operations
             && load.jobs <= limits.disk_jobs_max + SIBLINGS_MAX
             && load.early <= limits.early_messages_max;
-        let fits = fits && load.lingering <= limits.lingering_max && load.hint_jobs <= limits.disk_jobs_max + 64;
+        // A CRDT operation lingers beyond the limit for as long as its disk job runs.
+        let fits = fits && load.lingering <= limits.lingering_max + load.jobs;
+        let fits = fits && load.hint_jobs <= limits.disk_jobs_max + 64;
         let fits = fits && load.repairs <= limits.repairs_max + SIBLINGS_MAX;
         let fits = fits && load.deadlines == load.operations + load.lingering && load.awaiting_epoch <= load.operations;
         if fits { Ok(()) } else { Err(format!("{node} holds {load:?}")) }

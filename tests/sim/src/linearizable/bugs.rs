@@ -50,6 +50,12 @@ impl World {
             (Mutation::NoTrail, Message::Forward { request, .. }) if request.retried => {
                 request.request_id = request.request_id.map(|id| id + 2);
             }
+            (Mutation::DelayUnnoticed, Message::Forward { request, .. }) if !request.retried => {
+                request.first_arrived_ms = None;
+            }
+            (Mutation::RoundClockUnchecked, Message::Voted { vote: Vote::Report(report), .. }) => {
+                report.purged.expired_ms = self.sim.machine(to).now(self.sim.now_us).wall_ms;
+            }
             (Mutation::NoDoubtAfterMove, Message::Synced { promised, .. }) => {
                 _ = self.bugs.inherited.insert((to, *promised))
             }

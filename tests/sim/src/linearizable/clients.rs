@@ -2,6 +2,7 @@
 //! with an unknown outcome on any node.
 
 use super::check::{Call, Expect, Value};
+use super::copies::ABANDONED;
 use crate::clients::{number, numbers};
 use crate::history::{RegisterEvent, Seen};
 use crate::lists;
@@ -12,7 +13,6 @@ use crate::rng::Rng;
 use crate::sim_state::Phase;
 use crate::world::{Event, World};
 use bytes::Bytes;
-use mks_logic::coordinator::retry::uuid_v7;
 use mks_logic::model::id::NodeId;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::Version;
@@ -113,6 +113,7 @@ impl World {
             request.quorum = listing.is_none().then_some(1);
             request.operation = listing.map_or(request.operation, Operation::List);
         }
+        self.may_overlap(client, &alive, &mut request);
         self.send_request(Pending { client: Some(client), node, request, event });
         self.may_repair(key);
         let other = self.registers.rng.below(key as u64 + 1);
@@ -166,8 +167,8 @@ impl World {
             event.expires_ms = now_ms + rng.between(1, sim.plan.ttl_ms);
         }
         event.call = Call { expect, writes: Some((!deletes).then_some(number)), ..call };
-        let (request_id, expires_ms) = (Some(uuid_v7(now_ms, rng.draw().into())), Some(event.expires_ms));
-        (Request { condition, request_id, expires_ms, ..Request::new(operation) }, event)
+        let request_id = sim.plan.paxos.map(|paxos| paxos.request_id(client, now_ms, rng.draw()));
+        (Request { condition, request_id, expires_ms: Some(event.expires_ms), ..Request::new(operation) }, event)
     }
 
     fn send_request(&mut self, pending: Pending) {
@@ -202,6 +203,9 @@ impl World {
 
     /// Records the reply to a request of these clients, and schedules the client's next request.
     pub(crate) fn register_replied(&mut self, node: NodeId, ticket: Ticket, reply: &Reply) {
+        if ticket == ABANDONED {
+            return;
+        }
         let Some(pending) = self.registers.open.remove(&ticket) else {
             return self.violate("replies", format!("{node} answers twice: {reply:?}"));
         };

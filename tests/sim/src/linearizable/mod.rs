@@ -5,6 +5,7 @@
 
 pub mod check;
 mod bugs;
+mod copies;
 mod clients;
 pub(crate) mod scripts;
 
@@ -46,6 +47,23 @@ pub struct PaxosPlan {
     pub bursts: bool,
     /// In a run with bursts: the share of requests that read an earlier key, and so end its unfinished rounds.
     pub revisit_percent: u64,
+    /// The share of writes whose retry overtakes their first attempt.
+    pub overlap_percent: u64,
+    /// Whether some clients have wrong clocks, or request ids without a time.
+    pub wrong_clocks: bool,
+}
+
+impl PaxosPlan {
+    /// Plain registers, without any further fault.
+    pub(crate) const REGISTERS: Self = Self {
+        typed: false,
+        lost_percent: 0,
+        repair_percent: 0,
+        bursts: false,
+        revisit_percent: 0,
+        overlap_percent: 0,
+        wrong_clocks: false,
+    };
 }
 
 impl Plan {
@@ -56,8 +74,14 @@ impl Plan {
         let (typed, bursts) = (rng.chance(20), rng.chance(40));
         let (lost_percent, repair_percent) = (rng.pick(&[0, 0, 5, 20, 50]), rng.pick(&[0, 0, 10, 50]));
         let lost_percent = if bursts { 20 + lost_percent } else { lost_percent };
-        plan.paxos =
-            Some(PaxosPlan { typed, lost_percent, repair_percent, bursts, revisit_percent: rng.pick(&[2, 10, 30]) });
+        plan.paxos = Some(PaxosPlan {
+            typed,
+            lost_percent,
+            repair_percent,
+            bursts,
+            revisit_percent: rng.pick(&[2, 10, 30]),
+            ..PaxosPlan::REGISTERS
+        });
         let Copies { n, r, w } = Copies::majority(plan.quorums.0);
         (plan.quorums, plan.durability) = ((n, r, w), Durability::Sync);
         if plan.workload != Workload::Tombstones {
@@ -75,7 +99,7 @@ impl Plan {
                 plan = plan.with_only(rng.pick(&[Fault::Kill, Fault::Members]));
             }
         }
-        plan
+        plan.hot_key().round_jumps()
     }
 
     /// Leaves a single class of faults, so that unfinished rounds are not settled by accident before it strikes.

@@ -77,6 +77,10 @@ static DIRECTED: &[Scenario] = &[
     scenario("outbid-repair", outbid_repair, &[Bug::NoDoubt]),
     scenario("outbid-restart", outbid_restart, &[Bug::PromisesForgotten, Bug::NoDoubtAfterRestart]),
     scenario("outbid-move", outbid_move, &[Bug::NoDoubtAfterMove]),
+    scenario("paused-owner", paused_owner, &[Bug::DelayUnnoticed]),
+    scenario("jump-in-round", jump_in_round, &[Bug::RoundClockUnchecked]),
+    scenario("lone-owners", lone_owners, &[Bug::CutOffOwnerSkipped]),
+    scenario("old-disk", old_disk, &[Bug::OldDiskServes]),
 ];
 
 impl Scenario {
@@ -288,8 +292,7 @@ fn backups(seed: u64) -> Plan {
     Plan { workload: Workload::Carts, keys: 12, ..stale_owners(seed) }.with_backups()
 }
 
-const REGISTERS: PaxosPlan =
-    PaxosPlan { typed: false, lost_percent: 0, repair_percent: 0, bursts: false, revisit_percent: 0 };
+const REGISTERS: PaxosPlan = PaxosPlan::REGISTERS;
 
 /// A linearizable keyspace is restored. Its revisions show a timestamp that has gone back.
 fn restored_revisions(seed: u64) -> Plan {
@@ -304,6 +307,29 @@ fn rival_proposers(seed: u64) -> Plan {
 
 fn moving_registers(seed: u64) -> Plan {
     Plan { paxos: Some(REGISTERS), ..moves_of_only_copies(seed) }
+}
+
+/// The first owner of a counter wakes up with writes that the key has applied and forgotten meanwhile.
+fn paused_owner(seed: u64) -> Plan {
+    let (paxos, limits) = (PaxosPlan { typed: true, ..REGISTERS }, Limits { trail_writes_max: 1, ..usual_limits() });
+    let plan = busy(seed, Workload::Registers, &[Fault::OwnerPause]);
+    Plan { paxos: Some(paxos), keys: 1, clients: 8, load_us: 2_000 * MS, every_us: 500 * MS, limits, ..plan }
+}
+
+/// Locks are read and claimed while the clock of their coordinator jumps.
+fn jump_in_round(seed: u64) -> Plan {
+    let plan = busy(seed, Workload::Registers, &[Fault::RoundJump]);
+    Plan { paxos: Some(REGISTERS), keys: 6, ttl_ms: 1_500, every_us: 30 * MS, lasting_us: 20 * MS, ..plan }
+}
+
+fn lone_owners(seed: u64) -> Plan {
+    Plan { keys: 1, ..busy(seed, Workload::Counts, &[]) }.with_lone_owners()
+}
+
+/// A node returns to a disk that has values whose deletes were purged since.
+fn old_disk(seed: u64) -> Plan {
+    let plan = purging(seed, Workload::Tombstones, &[Fault::OldDisk]);
+    scripted(scripts::return_to_old_disk, Plan { keys: 40, operations: 200, ..plan })
 }
 
 /// A run in which `script` sends all requests. Only its proposer stores each new value.

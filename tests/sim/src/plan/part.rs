@@ -31,6 +31,11 @@ pub(crate) const ACCESS: u64 = 35;
 pub(crate) const ENDINGS: u64 = 36;
 pub(crate) const PAXOS: u64 = 37;
 pub(crate) const BACKUPS: u64 = 38;
+pub(crate) const OLD_DISKS: u64 = 39;
+pub(crate) const HOT_KEY: u64 = 40;
+pub(crate) const ROUND_JUMPS: u64 = 41;
+pub(crate) const LONE_OWNERS: u64 = 42;
+pub(crate) const SMALL_TABLES: u64 = 43;
 /// Each fault class has its own random number generator. The generator for class `i` is seeded from the run's seed and
 /// `FAULTS + i`.
 pub(crate) const FAULTS: u64 = 100;

@@ -41,3 +41,11 @@ pub(super) fn corrupt_unread_record(world: &mut World) {
     let number = world.rng.draw();
     world.machine(NODE).disk.flip(number);
 }
+
+/// Copies the disk of one node early in the load, and starts the node on that copy once tombstone GC has run.
+pub(super) fn return_to_old_disk(world: &mut World) {
+    for after_us in [500 * MS, 7_000 * MS] {
+        world.advance(after_us);
+        world.old_disk(NODE, 20 * MS, 0);
+    }
+}

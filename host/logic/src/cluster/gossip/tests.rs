@@ -90,8 +90,8 @@ impl Net {
         self.nodes.keys().filter(idle).copied().collect()
     }
 
-    fn clock(&self) -> Now {
-        Now { mono_us: self.now, wall_ms: 0 }
+    fn clock(&self) -> MonoUs {
+        self.now
     }
 
     /// Returns the next random number of the simulated network (SplitMix64).

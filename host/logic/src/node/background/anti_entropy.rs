@@ -17,6 +17,7 @@ use crate::cluster::Keyspace;
 use crate::index::digest::{Age, Range};
 use crate::model::context::Context;
 use crate::model::id::{Epoch, Key, NodeId, PartitionId};
+use crate::model::impossible::impossible;
 use crate::model::record::Record;
 use crate::model::time::{Hlc, MonoUs};
 use crate::model::version::Version;
@@ -379,7 +380,9 @@ impl Node {
         if !matches!(running.waits, WaitingFor::Answer(_)) {
             return;
         }
-        let WaitingFor::Answer(ask) = core::mem::replace(&mut running.waits, WaitingFor::Disk(0)) else { return };
+        let WaitingFor::Answer(ask) = core::mem::replace(&mut running.waits, WaitingFor::Disk(0)) else {
+            return impossible();
+        };
         let rate = self.pace.rate(self.limits.sync_bytes_per_second, self.limits.background_percent_min);
         self.anti_entropy.budget.spend(step.now.mono_us, answer.bytes(), rate);
         let turn = running.session.answered(&ask, answer);

@@ -4,16 +4,16 @@ use super::pace::Pace;
 use crate::cluster::State;
 use crate::model::id::{NodeId, PartitionId};
 use crate::model::limits::Limits;
-use crate::model::time::Now;
-use crate::node::Peer;
 use crate::node::serial::Serial;
+use crate::node::{CheckedTime, Peer, Reading};
 use alloc::collections::{BTreeMap, BTreeSet};
 
 /// The node state that a background task, such as scrub, may read. The task may change only `serial`, the counter that
 /// generates ids. For every other effect, the task returns an action that the node executes.
 #[derive(Debug)]
 pub(crate) struct NodeContext<'a> {
-    pub(crate) now: Now,
+    pub(crate) now: Reading,
+    pub(crate) time: CheckedTime,
     pub(crate) me: NodeId,
     pub(crate) limits: &'a Limits,
     pub(crate) pace: Pace,

@@ -5,6 +5,7 @@
 
 use super::anti_entropy::{Pair, Purpose};
 use crate::model::id::{NodeId, PartitionId};
+use crate::model::impossible::impossible;
 use crate::model::time::Hlc;
 use crate::node::{Client, JobFor, Kind, Node, Op, SHORT_RETRY_DIVISOR, Step, Waiter};
 use crate::protocol::answer::Answer;
@@ -112,7 +113,7 @@ impl Node {
 
     fn read_pack(&mut self, step: &mut Step<'_>, tag: Tag, stage: Stage) {
         let job = self.new_job(JobFor::Own(tag));
-        let Some(Op { kind: Kind::Pack(op), .. }) = self.ops.get_mut(&tag) else { return };
+        let Some(Op { kind: Kind::Pack(op), .. }) = self.ops.get_mut(&tag) else { return impossible() };
         op.stage = stage;
         let (pack, bytes_max) = (op.pack.clone(), self.limits.page_bytes_max);
         let job = PackJob { job, pack, bytes_max, is_exclusive: stage == Stage::Recheck };
@@ -162,7 +163,7 @@ impl Node {
 
     /// Passes a backup's request to another owner. It fails with `error` if it was forwarded here, or no owner is left.
     fn pack_elsewhere(&mut self, step: &mut Step<'_>, tag: Tag, error: OpError) {
-        let Some(Op { waiter, deadline, kind: Kind::Pack(op), .. }) = self.remove_op(tag) else { return };
+        let Some(Op { waiter, deadline, kind: Kind::Pack(op), .. }) = self.remove_op(tag) else { return impossible() };
         let (place, request) = (op.pack.span.place(), Request::new(Operation::Pack(Box::new(op.pack))));
         let tried = BTreeSet::from([self.me]);
         if matches!(waiter, Waiter::Peer { .. })

@@ -357,7 +357,7 @@ impl Scrubber {
     fn replaced(&mut self, node: &NodeContext<'_>, key: Key) {
         self.stats.restored += 1;
         let hash = key_hash(&key.engine_key(node.state.partition_bits));
-        self.faults.mark_restored(node.now.wall_ms, |fault| fault.key == Some(hash));
+        self.faults.mark_restored(node.time.unix_ms(), |fault| fault.key == Some(hash));
         let writes_end = node.now.mono_us + node.limits.in_flight_us();
         self.restored.push_back(Restored { key, writes_end, is_compared: false });
     }
@@ -369,7 +369,7 @@ impl Scrubber {
         if distrust.owners_left.is_empty() {
             self.trust(node, partition);
             let is_there = |fault: &DiskFault| fault.place.partition == partition && fault.kind == FaultKind::Altered;
-            self.faults.mark_restored(node.now.wall_ms, is_there);
+            self.faults.mark_restored(node.time.unix_ms(), is_there);
         }
     }
 }
@@ -429,7 +429,7 @@ impl Scrubber {
     }
 
     fn add_fault(&mut self, node: &NodeContext<'_>, place: Place, key: Option<u64>, kind: FaultKind) {
-        let fault = DiskFault { place, key, kind, found_ms: node.now.wall_ms, restored_ms: None };
+        let fault = DiskFault { place, key, kind, found_ms: node.time.unix_ms(), restored_ms: None };
         if !self.faults.add(fault) {
             return;
         }

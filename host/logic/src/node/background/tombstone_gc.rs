@@ -15,9 +15,10 @@ mod tests;
 use super::agenda::{self, Due};
 use crate::cluster::{Entry, PURGE_LEVEL, Watermark};
 use crate::model::id::{Epoch, NodeId, PartitionId};
-use crate::model::time::{Clocks, Hlc, MonoUs, Now};
+use crate::model::impossible::impossible;
+use crate::model::time::{Clocks, Hlc, MonoUs};
 use crate::model::version::Version;
-use crate::node::{JobFor, Kind, Node, Op, SHORT_RETRY_DIVISOR, Step};
+use crate::node::{JobFor, Kind, Node, Op, Reading, SHORT_RETRY_DIVISOR, Step};
 use crate::protocol::event::Effect;
 use crate::protocol::job::{GcJob, GcOutcome, GcWork, Job, JobId, Purge};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -296,9 +297,10 @@ impl Node {
     /// Updates tombstone GC after the cluster state has changed.
     pub(crate) fn gc_cluster(&mut self, step: &mut Step<'_>) {
         let (now, epoch, clock) = (step.now.mono_us, self.state.epoch, self.clock.latest());
+        let wall_ms = self.time_passed(step.now).unix_ms();
         let gc = &mut self.gc;
         if gc.entered.back().is_none_or(|(entered, _)| *entered < epoch) {
-            gc.entered.push_back((epoch, Clocks { hybrid: clock, wall_ms: step.now.wall_ms }));
+            gc.entered.push_back((epoch, Clocks { hybrid: clock, wall_ms }));
             if gc.entered.len() > ENTERED_KEPT {
                 gc.entered.pop_front();
             }
@@ -416,7 +418,7 @@ impl Node {
     }
 
     /// The Raft entries that this node must propose to report its progress in tombstone GC.
-    fn gc_entries(&mut self, now: Now) -> Vec<Entry> {
+    fn gc_entries(&mut self, now: Reading) -> Vec<Entry> {
         let node = self.me;
         let mut entries = Vec::new();
         if let Drain::Done(watermark) = self.gc.drain {
@@ -431,7 +433,7 @@ impl Node {
 
     /// Builds the Raft entry which reports that this node has no in-flight writes and no stored hints up to
     /// `watermark`.
-    fn drained_entry(&self, watermark: Watermark, now: Now) -> Entry {
+    fn drained_entry(&self, watermark: Watermark, now: Reading) -> Entry {
         let (node, incarnation) = (self.me, self.incarnation);
         if self.state.level < PURGE_LEVEL {
             return Entry::Drained { node, incarnation, watermark };
@@ -439,7 +441,7 @@ impl Node {
         // A wall clock that jumps forward could make GC purge values before they expire. So report the lower of two
         // readings: now, and at the end of `watermark.epoch`. A jump that lasts less than an epoch can't affect both.
         let earlier = self.gc.clocks_after(watermark.epoch).map_or(0, |clocks| clocks.wall_ms);
-        Entry::DrainedAt { node, incarnation, watermark, wall_ms: earlier.min(now.wall_ms) }
+        Entry::DrainedAt { node, incarnation, watermark, wall_ms: earlier.min(self.time_passed(now).unix_ms()) }
     }
 
     /// Whether this node must now report that it has deleted the partitions that it no longer owns. Tombstone GC waits
@@ -547,7 +549,7 @@ impl Node {
 
     /// Handles the outcome of a tombstone GC disk job.
     pub(crate) fn gc_job_done(&mut self, step: &mut Step<'_>, job: JobId, outcome: &GcOutcome) {
-        let Some(purpose) = self.gc.jobs.remove(&job) else { return };
+        let Some(purpose) = self.gc.jobs.remove(&job) else { return impossible() };
         let now = step.now.mono_us;
         match (purpose, outcome) {
             (JobPurpose::Watermarks, GcOutcome::Watermarks(watermarks)) => {

@@ -9,6 +9,7 @@ use super::HintWaiter;
 use crate::cluster::MemberState;
 use crate::coordinator::quorum::{OWNERS_MAX, Spread};
 use crate::model::id::{Key, NodeId};
+use crate::model::impossible::impossible;
 use crate::model::version::{Version, value_digest};
 use crate::node::{Kind, Node, Op, Step, Waiter};
 use crate::protocol::error::OpError;
@@ -83,7 +84,7 @@ impl Node {
         }
         let may = |node: &NodeId| self.can_be_fallback(*node) && self.is_reachable(*node);
         let available: BTreeSet<NodeId> = self.state.members.keys().copied().filter(may).collect();
-        let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get_mut(&tag) else { return };
+        let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get_mut(&tag) else { return impossible() };
         for (node, owner) in op.choose_fallbacks(|node| available.contains(&node)) {
             self.stats.fallbacks += 1;
             self.send_to_fallback(step, tag, node, owner);
@@ -123,7 +124,9 @@ impl Node {
 
     /// Serves a coordinator's request to store a hint as the fallback node for an owner.
     pub(crate) fn serve_store_hint(&mut self, step: &mut Step<'_>, from: NodeId, message: Message) {
-        let Message::StoreHint { tag, owner, key, version, superseded, durability, .. } = message else { return };
+        let Message::StoreHint { tag, owner, key, version, superseded, durability, .. } = message else {
+            return impossible();
+        };
         let waiter = HintWaiter::Peer { node: from, tag };
         if !self.accepts_epoch(version.epoch) {
             self.answer_store_hint(step, waiter, WriteOutcome::StaleEpoch { current: self.state.epoch });

@@ -4,8 +4,7 @@ use super::plugin::check_quarantine;
 use crate::cluster::{BACKUP_LEVEL, Keyspace, PURGE_LEVEL};
 use crate::model::context::Context;
 use crate::model::id::{Key, KeyspaceId, NodeId};
-use crate::model::time::Now;
-use crate::node::Node;
+use crate::node::{CheckedTime, Node, Reading};
 use crate::port::Durability;
 use crate::protocol::error::OpError;
 use crate::protocol::operation::{Condition, Item, Operation};
@@ -79,11 +78,8 @@ impl Node {
 
     /// Checks that this node may coordinate writes. The node must have registered with the cluster since startup, and
     /// its clock must agree with the peers' clocks.
-    pub(crate) fn check_coordinates(&self, now: Now) -> Result<(), OpError> {
-        if self.incarnation.0 == 0 || !self.can_check_clock() {
-            return Err(OpError::NotAdmitted);
-        }
-        self.clock_off(now).map_or(Ok(()), |offset_ms| Err(OpError::ClockOff { offset_ms }))
+    pub(crate) fn check_coordinates(&self, now: Reading) -> Result<CheckedTime, OpError> {
+        if self.incarnation.0 == 0 { Err(OpError::NotAdmitted) } else { self.check_clock(now) }
     }
 
     /// Validates a CRDT operation or query. Only keyspaces with a data type accept them.

@@ -12,19 +12,22 @@
 //!
 //! The check skips a replica that gossip declared dead before the operation was created (a UUIDv7 request id gives that
 //! time). That replica may only be paused or cut off, and may still run the first attempt later. So after a pause or a
-//! reconnect, a node checks for receipts before it applies any waiting operation.
+//! reconnect, a node checks for receipts before it applies any waiting operation. If the replicas that are away are
+//! enough for a read quorum, they can apply an operation among themselves, and the check skips none of them.
 //!
 //! Receipts don't move with their partition. So after a ring change the coordinator asks all members, until the old
 //! receipts expire. A removed member's receipts are lost, so for operations from before its removal it counts as a
 //! replica that does not answer.
 
 use crate::cluster::{Keyspace, RingDigest, State};
-use crate::coordinator::retry::made_ms;
+use crate::coordinator::retry::{RequestId, made_ms, plausible_made_ms};
 use crate::index::receipt::{KEPT_MS, ReceiptId};
 use crate::model::context::Context;
 use crate::model::id::{Dot, Epoch, Key, NodeId};
+use crate::model::impossible::impossible;
 use crate::model::record::Record;
 use crate::model::time::{Hlc, MonoUs};
+use crate::model::trail::RETRY_WINDOW_MS;
 use crate::model::version::{Lineage, Version};
 use crate::node::owner::OwnerWrite;
 use crate::node::{Client, JobFor, Kind, Node, Op, Step};
@@ -34,7 +37,6 @@ use crate::protocol::job::{Apply, ApplyAction};
 use crate::protocol::message::{Message, Refused, Tag, WriteOutcome};
 use crate::protocol::request::Request;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
-use alloc::format;
 use alloc::vec::Vec;
 
 /// If two timer ticks are further apart than this limit, the process was paused. The limit is shorter than the time
@@ -89,6 +91,8 @@ pub(crate) struct Claims {
     max: usize,
     latest: BTreeMap<ReceiptId, Hlc>,
     order: VecDeque<ReceiptId>,
+    /// The highest claim that was evicted.
+    evicted: Hlc,
     /// The current ring's digest, and when this process first saw it. A process start counts as a ring change, because
     /// the ring may have changed just before the start.
     ring: (RingDigest, MonoUs),
@@ -109,7 +113,7 @@ impl Claims {
     pub(crate) fn new(max: usize) -> Self {
         let (latest, order, away) = (BTreeMap::new(), VecDeque::new(), BTreeMap::new());
         let ring = (RingDigest::default(), 0);
-        Self { max: max.max(1), latest, order, ring, away, last_tick: 0, dedup_until: 0, linked: 0 }
+        Self { max: max.max(1), latest, order, evicted: Hlc::ZERO, ring, away, last_tick: 0, dedup_until: 0, linked: 0 }
     }
 
     /// Records `claim` as the timestamp of the latest attempt of the CRDT operation `id`. Attempts with earlier
@@ -126,7 +130,7 @@ impl Claims {
         if self.order.len() > self.max
             && let Some(oldest) = self.order.pop_front()
         {
-            self.latest.remove(&oldest);
+            self.evicted = self.evicted.max(self.latest.remove(&oldest).unwrap_or_default());
         }
         Ok(())
     }
@@ -154,8 +158,8 @@ impl Node {
     pub(crate) fn dedup_cluster(&mut self, step: &Step<'_>, before: &State) {
         // Remember removed members, which may have applied an operation that a client will retry. At startup, skip
         // those that left before the deduplication window (`KEPT_MS`).
-        let (starts, now) = (before.cluster == 0, step.now);
-        let is_old = |node| self.state.left_by_ms(node).is_some_and(|left| now.wall_ms.saturating_sub(left) > KEPT_MS);
+        let (starts, now, now_ms) = (before.cluster == 0, step.now, self.time_passed(step.now).unix_ms());
+        let is_old = |node| self.state.left_by_ms(node).is_some_and(|left| now_ms.saturating_sub(left) > KEPT_MS);
         let gone = self.state.removed.keys().filter(|node| !before.removed.contains_key(node));
         for node in gone.filter(|node| !starts || !is_old(**node)) {
             self.claims.away.entry(*node).or_insert(now.mono_us);
@@ -195,23 +199,27 @@ impl Node {
         resumes || step.now.mono_us < dedup_until || begun < linked
     }
 
-    /// The nodes that may have applied an operation on `key` that the client created at `made_ms` (Unix time).
-    fn may_have_applied(&self, step: &Step<'_>, key: &Key, made_ms: Option<u64>) -> BTreeSet<NodeId> {
-        let partition = key.place(self.state.partition_bits).partition;
-        let mut nodes: BTreeSet<NodeId> = self.state.owners_of(partition, key.keyspace).all().into_iter().collect();
+    /// The nodes that may have applied the operation `request` on `key`.
+    fn may_have_applied(&self, step: &Step<'_>, key: &Key, request: Option<RequestId>) -> BTreeSet<NodeId> {
+        let owners = self.state.owners_of(key.place(self.state.partition_bits).partition, key.keyspace);
+        let mut nodes: BTreeSet<NodeId> = owners.all().into_iter().collect();
         if step.now.mono_us < self.claims.ring.1 + KEPT_MS * 1_000 {
             nodes.extend(self.state.members.keys());
         }
         nodes.extend(self.claims.away.keys().filter(|node| !self.state.members.contains_key(node)));
         // A replica that failed before the client created the operation can't have applied it. Allow for clock skew
         // twice: between nodes, and between node and client.
-        let margin_ms = 2 * self.limits.clock_offset_max_ms;
+        let (now_ms, margin_ms) = (self.cluster_time(step.now).unix_ms(), 2 * self.limits.clock_offset_max_ms);
+        let made_ms = request.and_then(made_ms).filter(|made_ms| *made_ms <= now_ms + margin_ms);
         let away_ms = |since: &MonoUs| (step.now.mono_us - since) / 1_000;
-        let is_away = |node: &NodeId| {
-            let since_ms = self.claims.away.get(node).map(|since| step.now.wall_ms.saturating_sub(away_ms(since)));
+        let was_away = |node: &NodeId| {
+            let since_ms = self.claims.away.get(node).map(|since| now_ms.saturating_sub(away_ms(since)));
             since_ms.zip(made_ms).is_some_and(|(since_ms, made_ms)| since_ms + margin_ms < made_ms)
         };
-        nodes.retain(|node| !is_away(node));
+        // An operation begins with a read quorum. Owners that are only cut off may have one among themselves.
+        let is_cut_off = |node: &NodeId| self.claims.away.contains_key(node) && self.state.has_living(*node);
+        let have_quorum = owners.all().into_iter().filter(is_cut_off).count() >= usize::from(owners.r);
+        nodes.retain(|node| !was_away(node) || have_quorum && is_cut_off(node));
         nodes
     }
 
@@ -223,9 +231,14 @@ impl Node {
         (key, action): (&Key, &ApplyAction),
         begun: MonoUs,
     ) -> Option<ReceiptId> {
-        let id = ReceiptId::of(request.request_id?, key, &action.input());
-        let again = request.retried || self.may_have_seemed_dead(step, begun) || !self.claims.allows(id, Hlc::ZERO);
-        (again && !self.request_ids.can_answer(request.request_id?)).then_some(id)
+        let request_id = request.request_id?;
+        let id = ReceiptId::of(request_id, key, &action.input());
+        // A retry may have fenced off this attempt, with a claim that the table no longer has.
+        let made_ms = plausible_made_ms(request_id, self.claims.evicted.ms());
+        let may_be_fenced =
+            !self.claims.allows(id, Hlc::ZERO) || made_ms.is_some_and(|made_ms| made_ms <= self.claims.evicted.ms());
+        let again = request.retried || self.may_have_seemed_dead(step, begun) || may_be_fenced;
+        (again && !self.request_ids.can_answer(request_id)).then_some(id)
     }
 
     /// Starts to ask all replicas whether an earlier attempt of the operation was applied.
@@ -237,16 +250,10 @@ impl Node {
         (key, action): (Key, ApplyAction),
         id: ReceiptId,
     ) -> Result<(), OpError> {
-        self.check_coordinates(step.now)?;
-        let age_ms = request.request_id.and_then(made_ms).map_or(0, |made| step.now.wall_ms.saturating_sub(made));
-        if age_ms > KEPT_MS {
-            return Err(OpError::Invalid(format!(
-                "the request id is {} minutes old, and owners remember operations for {}: an earlier attempt may have \
-                 been applied. This one changed nothing. Read the value, then send the operation with a new id if \
-                 needed",
-                age_ms / 60_000,
-                KEPT_MS / 60_000
-            )));
+        let now_ms = self.check_coordinates(step.now)?.unix_ms();
+        let age_ms = request.request_id.and_then(made_ms).map_or(0, |made_ms| now_ms.saturating_sub(made_ms));
+        if age_ms > RETRY_WINDOW_MS {
+            return Err(OpError::Forgotten);
         }
         let (began, unanswered) = (self.state.epoch, BTreeSet::new());
         let op = DedupOp { request, key, action, began, id, claim: Hlc::ZERO, claims: 0, unanswered };
@@ -260,9 +267,9 @@ impl Node {
     /// the replicas to reject older attempts. Late answers to a previous round are ignored.
     fn start_claim(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
         let claim = self.timestamp(step.now, above);
-        let Some(mut taken) = self.remove_op(tag) else { return };
+        let Some(mut taken) = self.remove_op(tag) else { return impossible() };
         if let Kind::Dedup(op) = &mut taken.kind {
-            op.unanswered = self.may_have_applied(step, &op.key, op.request.request_id.and_then(made_ms));
+            op.unanswered = self.may_have_applied(step, &op.key, op.request.request_id);
             (op.claim, op.claims) = (claim, op.claims + 1);
         }
         let tag = self.next_tag();
@@ -352,7 +359,7 @@ impl Node {
     /// Stops asking the replicas whether they already applied a retried CRDT operation, and starts the quorum read of
     /// its key.
     fn finish_dedup(&mut self, step: &mut Step<'_>, tag: Tag, known: Option<(Dot, Record)>) {
-        let Some(Op { waiter, deadline, kind: Kind::Dedup(op), .. }) = self.remove_op(tag) else { return };
+        let Some(Op { waiter, deadline, kind: Kind::Dedup(op), .. }) = self.remove_op(tag) else { return impossible() };
         let dedup = DedupResult { claim: op.claim, known, began: op.began };
         // Next, the retried CRDT operation reads the key's current state from a quorum. That read is a new operation,
         // so check the limit on running operations.

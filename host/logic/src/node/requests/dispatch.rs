@@ -168,7 +168,7 @@ impl Node {
     /// Starts each item of a batch as a request of its own, and collects their replies.
     fn start_batch(&mut self, step: &mut Step<'_>, (waiter, deadline): Client, batch: &Request, items: &[Item]) {
         let deadline_ms = Some(((deadline - step.now.mono_us) / 1_000).max(1));
-        let tag = self.next_tag();
+        let (tag, now_ms) = (self.next_tag(), self.cluster_time(step.now).unix_ms());
         self.insert_op(tag, Op { waiter, deadline, bytes: 0, kind: Kind::Batch(BatchOp::new(items.len())) });
         for (Item { key, value, context, expires_ms, condition }, item) in items.iter().cloned().zip(0..) {
             let operation = match value {
@@ -179,7 +179,7 @@ impl Node {
             let request_id = batch.request_id.map(|id| item_id(id, item));
             let expires_ms = expires_ms.or(batch.expires_ms);
             // Send the expiry time as a TTL too. Nodes on the first release of this software understand only TTLs.
-            let left = |at: u64| if at == 0 { 0 } else { at.saturating_sub(step.now.wall_ms).max(1) };
+            let left = |at: u64| if at == 0 { 0 } else { at.saturating_sub(now_ms).max(1) };
             let (ttl_ms, session) = (expires_ms.map(left).or(batch.ttl_ms), batch.session.clone());
             let request = Request {
                 operation,

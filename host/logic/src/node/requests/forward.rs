@@ -1,6 +1,7 @@
 //! Forwards a request to an owner, which then coordinates it, and relays the reply.
 
 use crate::model::id::{Incarnation, KeyspaceId, NodeId, PartitionId};
+use crate::model::impossible::impossible;
 use crate::node::{Client, Kind, Node, Op, Step};
 use crate::protocol::answer::Reply;
 use crate::protocol::error::OpError;
@@ -85,7 +86,7 @@ impl Node {
         incarnation: Incarnation,
     ) -> Tag {
         let tag = self.next_tag();
-        let Kind::Forward { to, request, .. } = &kind else { return tag };
+        let Kind::Forward { to, request, .. } = &kind else { return impossible() };
         self.stats.forwards += 1;
         let remaining_ms = (deadline.saturating_sub(step.now.mono_us) / 1_000).max(1);
         self.send(step, *to, Message::Forward { tag, request: request.clone(), remaining_ms, incarnation });
@@ -131,7 +132,7 @@ impl Node {
 
     /// Handles a lost connection to the owner that coordinates a forwarded request.
     pub(crate) fn forward_lost(&mut self, step: &mut Step<'_>, tag: Tag) {
-        let Some(Op { kind: Kind::Forward { request, .. }, .. }) = self.ops.get(&tag) else { return };
+        let Some(Op { kind: Kind::Forward { request, .. }, .. }) = self.ops.get(&tag) else { return impossible() };
         if self.forwards_linearizable(tag) {
             return self.take_over(step, tag, true);
         }
@@ -146,7 +147,7 @@ impl Node {
     fn forward_to_next(&mut self, step: &mut Step<'_>, tag: Tag, may_retry: bool, error: OpError) {
         let Some(Op { waiter, deadline, kind: Kind::Forward { request, place, tried, .. }, .. }) = self.remove_op(tag)
         else {
-            return;
+            return impossible();
         };
         let tries_next = may_retry && tried.len() < FORWARD_ATTEMPTS_MAX;
         let outcome =

@@ -12,9 +12,9 @@ use super::plugin::prefer_unknown;
 use super::rounds::found;
 use crate::cluster::{Keyspace, RingDigest};
 use crate::coordinator::quorum::Verdict;
-use crate::coordinator::retry::uuid_v7;
 use crate::coordinator::votes::Votes;
 use crate::model::id::{Epoch, Incarnation, Key, NodeId};
+use crate::model::impossible::impossible;
 use crate::node::{Client, Kind, Node, Op, Step, Waiter};
 use crate::port::TypeError;
 use crate::protocol::answer::Reply;
@@ -56,10 +56,8 @@ impl Node {
         mut request: Request,
         key: Key,
     ) -> Result<(), OpError> {
-        if !request.operation.reads() && request.request_id.is_none() {
-            // Nodes retry a write by themselves, so every write needs an id.
-            let random = [(); 2].map(|()| u128::from(self.serial.random_below(u64::MAX)));
-            request.request_id = Some(uuid_v7(step.now.wall_ms, random[0] << 64 | random[1]));
+        if !request.operation.reads() && !matches!(client.0, Waiter::Peer { .. }) {
+            self.identify_write(step, &mut request);
         }
         let (keyspace, partition) = self.place_of(&key);
         let is_owner = self.state.owners_of(partition, keyspace).read.contains(&self.me);
@@ -115,7 +113,9 @@ impl Node {
 
     /// Handles the reply to a linearizable request that this node has forwarded.
     pub(crate) fn linearizable_forwarded(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
-        let Some(Op { kind: Kind::Forward { request, is_retry, .. }, .. }) = self.ops.get(&tag) else { return };
+        let Some(Op { kind: Kind::Forward { request, is_retry, .. }, .. }) = self.ops.get(&tag) else {
+            return impossible();
+        };
         let unknown = is_retry.then(|| self.unknown_outcome(request));
         match reply {
             Err(error) if is_local_failure(&error) => self.take_over(step, tag, false),
@@ -130,9 +130,9 @@ impl Node {
         let Some(Op { waiter, deadline, kind: Kind::Forward { mut request, tried, is_retry, .. }, .. }) =
             self.remove_op(tag)
         else {
-            return;
+            return impossible();
         };
-        let Some(key) = request.operation.key().cloned() else { return };
+        let Some(key) = request.operation.key().cloned() else { return impossible() };
         let is_retry = is_retry || may_have_run && !request.operation.reads();
         request.retried |= is_retry;
         let unknown = is_retry.then(|| self.unknown_outcome(&request));
@@ -202,8 +202,8 @@ impl Node {
         }
         let Some(Op { kind: Kind::Peek(peek), .. }) = self.ops.get(&tag) else { return };
         let (votes, version) = (&peek.votes, peek.votes.latest());
-        let is_expired =
-            version.is_some_and(|version| version.is_expired(step.now.wall_ms.max(votes.purged().expired_ms)));
+        let expired_ms = self.time_passed(step.now).unix_ms().max(votes.purged().expired_ms);
+        let is_expired = version.is_some_and(|version| version.is_expired(expired_ms));
         // Answers from the owners of an earlier ring prove nothing if they were given in a later epoch.
         let is_current = self.is_for_current_owners(&peek.key, votes);
         if votes.is_chosen() && is_current && !is_expired {
@@ -219,7 +219,9 @@ impl Node {
         if waits && is_current && !is_expired {
             return;
         }
-        let Some(Op { waiter, deadline, kind: Kind::Peek(peek), .. }) = self.remove_op(tag) else { return };
+        let Some(Op { waiter, deadline, kind: Kind::Peek(peek), .. }) = self.remove_op(tag) else {
+            return impossible();
+        };
         if let Err(error) =
             self.route_linearizable(step, (waiter, deadline), peek.request, peek.key, Default::default())
         {

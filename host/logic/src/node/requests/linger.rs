@@ -4,6 +4,7 @@
 //! and a read until all owners that it asked have. Lingering operations stay in `Node::ops`, but have their own limits.
 
 use crate::model::id::NodeId;
+use crate::model::impossible::impossible;
 use crate::node::{Kind, Node, Op, Step, Waiter};
 use crate::protocol::answer::Reply;
 use crate::protocol::error::OpError;
@@ -110,7 +111,7 @@ impl Node {
 
     /// Handles an owner's answer to a write, when the answer arrives after the coordinator has replied to the client.
     pub(crate) fn written_late(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: &WriteOutcome) {
-        let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get_mut(&tag) else { return };
+        let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get_mut(&tag) else { return impossible() };
         if op.lacks_dot() {
             // The client got a timeout while the local store was still assigning the write's dot. If the store has
             // since succeeded, the write exists on this node only, so store hints for the other owners.
@@ -126,7 +127,7 @@ impl Node {
 
     /// Handles an owner's answer to a read whose client already has its reply.
     pub(crate) fn found_late(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: ReadOutcome) {
-        let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get_mut(&tag) else { return };
+        let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get_mut(&tag) else { return impossible() };
         op.answered_late(owner, outcome);
         let done = op.unanswered().next().is_none();
         self.read_repair(step, tag, Ending::Success);

@@ -5,6 +5,7 @@ use crate::cluster::QUERIES_LEVEL;
 use crate::coordinator::get::ReadOp;
 use crate::coordinator::list::{Found, Interval, ListOp, Next};
 use crate::model::id::{Key, NodeId};
+use crate::model::impossible::impossible;
 use crate::model::lineage;
 use crate::model::record::Record;
 use crate::model::version::{Version, value_digest};
@@ -60,7 +61,7 @@ impl Node {
     }
 
     pub(crate) fn begin_list(&mut self, step: &mut Step<'_>, op: Op) {
-        let Kind::List(list) = &op.kind else { return };
+        let Kind::List(list) = &op.kind else { return impossible() };
         let asks = list.unanswered();
         let tag = self.next_tag();
         self.insert_op(tag, op);
@@ -131,7 +132,7 @@ impl Node {
     fn merge_pages(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: Kind::List(op), waiter, .. }) = self.ops.get(&tag) else { return };
         let waiter = *waiter;
-        let Interval { found, stop, differing } = op.interval(step.resolve, step.now.wall_ms);
+        let Interval { found, stop, differing } = op.interval(step.resolve, self.time_passed(step.now).unix_ms());
         let (policy, show) = (op.policy(), op.listing().show);
         for (key, held) in differing {
             match waiter {
@@ -159,7 +160,9 @@ impl Node {
             return self.reject_busy(step, tag);
         }
         let job = self.new_job(JobFor::Own(tag));
-        let Some(Op { deadline: until, kind: Kind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
+        let Some(Op { deadline: until, kind: Kind::List(op), .. }) = self.ops.get_mut(&tag) else {
+            return impossible();
+        };
         let key = found[0].listed.key.clone();
         op.suspend(found, stop);
         let input = PluginInput::Many(inputs);
@@ -225,7 +228,9 @@ impl Node {
         let ((quorum, zones_min), (began_us, _)) = (op.requirements(), op.begun());
         match self.list_op(op.listing().clone(), (quorum, Some(zones_min))) {
             Ok(next) => {
-                let Some(Op { waiter, deadline, kind: Kind::List(op), .. }) = self.remove_op(tag) else { return };
+                let Some(Op { waiter, deadline, kind: Kind::List(op), .. }) = self.remove_op(tag) else {
+                    return impossible();
+                };
                 let next = next.began((began_us, self.state.epoch)).continuing(*op);
                 let bytes = next.held_bytes();
                 self.begin_list(step, Op { waiter, deadline, bytes, kind: Kind::List(Box::new(next)) });

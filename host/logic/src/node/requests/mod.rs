@@ -11,6 +11,7 @@ pub(crate) mod plugin;
 pub(crate) mod check;
 pub(crate) mod list;
 pub(crate) mod forward;
+mod attempts;
 pub(crate) mod rounds;
 pub(crate) mod linearizable;
 pub(crate) mod operations;

@@ -122,7 +122,8 @@ impl Node {
         self.deadlines.insert((op.deadline, tag));
         self.ops_bytes += op.bytes;
         self.awaited += usize::from(op.keeps_client_waiting());
-        self.ops.insert(tag, op);
+        let replaced = self.ops.insert(tag, op);
+        debug_assert!(replaced.is_none(), "each operation has its own tag");
     }
 
     /// Records how much memory an operation uses. Returns false if all operations together now exceed the node's memory

@@ -17,6 +17,7 @@ use super::write::{ApplyInput, Update};
 use crate::cluster::Keyspace;
 use crate::model::context::Context;
 use crate::model::id::{Epoch, Key};
+use crate::model::impossible::impossible;
 use crate::model::lineage;
 use crate::model::time::{Hlc, MonoUs};
 use crate::model::version::Version;
@@ -151,8 +152,8 @@ impl Node {
         // The plugin may have been stopped for repeated failures (quarantined) during the read.
         let (versions, context) = match self.keyspace(op.key.keyspace).and_then(check_quarantine).and(reply) {
             Ok(Answer::Found { versions, context, .. }) => (versions, context),
-            // Unreachable: a successful quorum read always answers `Found`.
-            Ok(_) => return self.reject_busy(step, tag),
+            // A successful quorum read always answers `Found`.
+            Ok(_) => return impossible(),
             Err(error) => return self.finish(step, tag, Err(error)),
         };
         match &op.call {
@@ -168,7 +169,9 @@ impl Node {
 
     /// Starts the write of a CRDT operation, once the quorum read has returned the key's current state.
     fn apply_operation(&mut self, step: &mut Step<'_>, tag: Tag, action: ApplyAction, input: ApplyInput) {
-        let Some(Op { waiter, deadline, kind: Kind::Plugin(op), .. }) = self.remove_op(tag) else { return };
+        let Some(Op { waiter, deadline, kind: Kind::Plugin(op), .. }) = self.remove_op(tag) else {
+            return impossible();
+        };
         let PluginOp { request, key, begun, .. } = op;
         // Check again whether this CRDT operation is a duplicate. If this node stalled during the quorum read, the
         // client may have retried the operation on another node.
@@ -195,7 +198,7 @@ impl Node {
 
     /// Calls the data type plugin to answer a client's query on the CRDT states that a quorum read returned.
     fn start_view(&mut self, step: &mut Step<'_>, tag: Tag, versions: &[Version], text: Bytes) {
-        let alive = lineage::alive(versions, step.now.wall_ms);
+        let alive = lineage::alive(versions, self.time_passed(step.now).unix_ms());
         let states: Vec<Bytes> = alive.filter_map(|version| version.value.clone()).collect();
         let Some(policy) = self.plugin_policy(tag).filter(|_| !states.is_empty()) else {
             return self.finish(step, tag, Ok(Answer::Viewed { answer: None }));
@@ -216,7 +219,7 @@ impl Node {
         if is_busy && policy.is_some_and(|policy| policy.role == Role::WriteMerger) {
             return self.reject_busy(step, tag);
         }
-        let Some(Op { kind: Kind::Plugin(op), .. }) = self.ops.get(&tag) else { return };
+        let Some(Op { kind: Kind::Plugin(op), .. }) = self.ops.get(&tag) else { return impossible() };
         if !needs_merge || is_busy {
             return self.finish(step, tag, Ok(found_answer(versions, context)));
         }
@@ -231,7 +234,9 @@ impl Node {
         (plugin, input): (ResolverHash, PluginInput),
         pending: PendingCall,
     ) {
-        let Some(Op { bytes, deadline: until, kind: Kind::Plugin(op), .. }) = self.ops.get_mut(&tag) else { return };
+        let Some(Op { bytes, deadline: until, kind: Kind::Plugin(op), .. }) = self.ops.get_mut(&tag) else {
+            return impossible();
+        };
         let (key, until) = (op.key.clone(), *until);
         op.pending = Some(pending);
         let held = *bytes + input.bytes();
@@ -271,7 +276,7 @@ impl Node {
     /// Handles a plugin call that missed the deadline.
     pub(crate) fn plugin_timed_out(&mut self, step: &mut Step<'_>, tag: Tag) {
         let by_owners = self.plugin_policy(tag).is_some_and(|policy| policy.role == Role::WriteMerger);
-        let Some(Op { kind: Kind::Plugin(op), .. }) = self.ops.get_mut(&tag) else { return };
+        let Some(Op { kind: Kind::Plugin(op), .. }) = self.ops.get_mut(&tag) else { return impossible() };
         let reply = match op.pending.take() {
             Some(PendingCall::Merge { .. }) if by_owners => return self.reject_busy(step, tag),
             Some(PendingCall::Merge { versions, context }) => Ok(found_answer(versions, context)),

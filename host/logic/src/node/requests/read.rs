@@ -2,6 +2,7 @@
 
 use crate::coordinator::get;
 use crate::model::id::{Key, NodeId};
+use crate::model::impossible::impossible;
 use crate::model::time::Hlc;
 use crate::node::{Client, Kind, Node, Op, Step, Waiter};
 use crate::protocol::error::OpError;
@@ -42,7 +43,7 @@ impl Node {
 
     /// Asks more owners, because the answers to a read are slow, or older than a version that the client has seen.
     pub(crate) fn hedge_read(&mut self, step: &mut Step<'_>, tag: Tag) {
-        let Some(Op { kind: Kind::Read(op), deadline, .. }) = self.ops.get(&tag) else { return };
+        let Some(Op { kind: Kind::Read(op), deadline, .. }) = self.ops.get(&tag) else { return impossible() };
         let again_at = step.now.mono_us + RETRY_INTERVAL_US;
         if op.timestamp_min() > Hlc::ZERO && again_at < *deadline {
             if op.is_behind() && !op.unanswered().any(|(owner, _)| self.is_reachable(owner)) {
@@ -50,14 +51,14 @@ impl Node {
             }
             self.hedges.insert((again_at, tag));
         }
-        let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get_mut(&tag) else { return };
+        let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get_mut(&tag) else { return impossible() };
         let next = op.hedge();
         self.stats.hedges += 1;
         self.advance_read(step, tag, next);
     }
 
     pub(crate) fn begin_read(&mut self, step: &mut Step<'_>, op: Op) {
-        let Kind::Read(read) = &op.kind else { return };
+        let Kind::Read(read) = &op.kind else { return impossible() };
         let (key, asks): (Key, SmallVec<[_; 4]>) = (read.key.clone(), read.unanswered().collect());
         let is_repeated = read.timestamp_min() > Hlc::ZERO && read.begun().0 < step.now.mono_us;
         let hedge_after_us = if is_repeated { RETRY_INTERVAL_US } else { self.hedge_after_us() };
@@ -96,6 +97,7 @@ impl Node {
 
     /// Handles an owner's answer to a read.
     pub(crate) fn on_found(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: ReadOutcome) {
+        let expired_ms = self.time_passed(step.now).unix_ms();
         let Some(Op { kind: Kind::Read(op), waiter, .. }) = self.ops.get_mut(&tag) else {
             // An owner on an older release treats a deduplication request as a plain read. Count its answer as
             // "operation not applied".
@@ -116,7 +118,7 @@ impl Node {
             }
             return;
         }
-        let next = op.answered(owner, outcome, step.resolve, step.now.wall_ms);
+        let next = op.answered(owner, outcome, step.resolve, expired_ms);
         let held = op.bytes();
         if self.reserve_bytes(tag, held) || matches!(next, get::Next::Done(_)) {
             self.advance_read(step, tag, next);
@@ -138,7 +140,7 @@ impl Node {
                 self.finish(step, tag, reply);
             }
             get::Next::Ask(asks) => {
-                let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get(&tag) else { return };
+                let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get(&tag) else { return impossible() };
                 let key = op.key.clone();
                 for (owner, want) in asks {
                     self.stats.records_fetched += u64::from(want == Want::Record);

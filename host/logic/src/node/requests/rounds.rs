@@ -13,14 +13,15 @@ mod leads;
 
 use super::plugin::{check_quarantine, prefer_unknown};
 use super::write::expiry_ms;
-use crate::cluster::RingDigest;
+use crate::cluster::{ATTEMPTS_LEVEL, RingDigest};
 use crate::coordinator::quorum::Verdict;
-use crate::coordinator::retry::made_ms;
 use crate::coordinator::votes::Votes;
 use crate::index::digest::key_hash;
 use crate::index::receipt::ReceiptId;
 use crate::model::id::{Epoch, Key, NodeId};
+use crate::model::impossible::impossible;
 use crate::model::time::{Hlc, MonoUs};
+use crate::model::trail::Attempt;
 use crate::model::version::Version;
 use crate::node::{Client, JobFor, Kind, Node, Op, Step};
 use crate::port::TypeError;
@@ -151,7 +152,7 @@ impl Node {
         request: &Request,
         key: Key,
     ) -> Result<(), OpError> {
-        self.check_coordinates(step.now)?;
+        let now = self.check_coordinates(step.now)?;
         let keyspace = self.keyspace(key.keyspace)?;
         let action = match &request.operation {
             Operation::Put { value, .. } => Action::Put(value.clone()),
@@ -170,11 +171,9 @@ impl Node {
         let sets_expiry = request.ttl_ms.or(request.expires_ms).is_some() || keyspace.ttl_ms != 0;
         let command = Command {
             condition: request.condition,
-            expires_ms: (sets_expiry || !matches!(action, Action::Apply(_)))
-                .then(|| expiry_ms(request, keyspace, step.now)),
+            expires_ms: (sets_expiry || !matches!(action, Action::Apply(_))).then(|| expiry_ms(request, keyspace, now)),
             id: write_id(request, &key, &action),
-            made_ms: request.request_id.and_then(made_ms),
-            retried: request.retried,
+            arrival: self.arrival_of(request, now),
             proposed: None,
             connection: request.connection,
             action,
@@ -289,7 +288,7 @@ impl Node {
 
     /// Continues a round after a majority has answered its prepare or its accept.
     fn step_won(&mut self, step: &mut Step<'_>, tag: Tag) {
-        let Some(mut round) = self.rounds.running.remove(&tag) else { return };
+        let Some(mut round) = self.rounds.running.remove(&tag) else { return impossible() };
         let Stage::Accept { decision, next, purged } = core::mem::replace(&mut round.stage, Stage::Prepare) else {
             let (base, purged) = (round.votes.latest().cloned(), round.votes.purged());
             let lead = Lead { ballot: round.ballot, epoch: round.epoch, base, purged };
@@ -312,8 +311,19 @@ impl Node {
             commands.iter().any(|command| matches!(command.action, Action::Apply(_) | Action::PutState(_)));
         let plugin = self.keyspace(round.key.keyspace).map(|keyspace| keyspace.policy().resolver).ok();
         let Lead { ballot, epoch, base, purged } = lead.clone();
+        debug_assert!(base.as_ref().is_none_or(|base| base.written < ballot), "the ballots of a key rise");
         let key_hash = key_hash(&round.key.engine_key(self.state.partition_bits));
-        let draft = Draft { key_hash, base, purged, ballot, epoch, wall_ms: step.now.wall_ms, commands };
+        let draft = Draft {
+            key_hash,
+            base,
+            purged,
+            ballot,
+            epoch,
+            wall_ms: self.time_passed(step.now).unix_ms(),
+            trail_writes_max: self.limits.trail_writes_max,
+            records_attempts: self.state.level >= ATTEMPTS_LEVEL,
+            commands,
+        };
         let tag = self.enter_step(Round { stage: Stage::Decide { lead, is_fresh }, ..round });
         match plugin.filter(|_| needs_plugin) {
             Some(plugin) => {
@@ -327,7 +337,9 @@ impl Node {
     /// Proposes the version that a round's requests have produced, unless the round can answer without a write.
     pub(crate) fn on_decided(&mut self, step: &mut Step<'_>, tag: Tag, decision: Decision) {
         let Some(mut round) = self.rounds.running.remove(&tag) else { return };
-        let Stage::Decide { lead, is_fresh } = core::mem::replace(&mut round.stage, Stage::Prepare) else { return };
+        let Stage::Decide { lead, is_fresh } = core::mem::replace(&mut round.stage, Stage::Prepare) else {
+            return impossible();
+        };
         if !decision.is_change && !is_fresh {
             // The remembered version may be outdated. A prepare checks that without an fsync.
             return self.prepare_round(step, round);
@@ -335,10 +347,12 @@ impl Node {
         if !decision.is_change && round.votes.is_chosen() {
             return self.end_round(step, round, decision.results, Some(lead));
         }
-        for request in &round.requests {
+        for (request, result) in round.requests.iter().zip(&decision.results) {
             if let Some(Op { kind: Kind::Queued(queued), .. }) = self.ops.get_mut(request) {
+                // Later writes of the same round may have pushed this one out of the trail.
+                let applied = if let Decided::Applied { revision, .. } = result { Some(*revision) } else { None };
                 let entry = decision.version.trail.as_ref().and_then(|trail| trail.find(queued.command.id));
-                queued.command.proposed = queued.command.proposed.or(entry.map(|entry| entry.revision));
+                queued.command.proposed = queued.command.proposed.or(applied).or(entry.map(|entry| entry.revision));
             }
         }
         let (next, votes) = (self.ballot(step, round.ballot), Votes::new(round.votes.replicas().clone()));
@@ -350,6 +364,7 @@ impl Node {
 
     /// Replies to the requests of a round that has succeeded, and starts the key's next round.
     fn end_round(&mut self, step: &mut Step<'_>, round: Round, results: Vec<Decided>, lead: Option<Lead>) {
+        debug_assert_eq!(results.len(), round.requests.len(), "each request of a round has one result");
         // The key's latest ballot goes into session tokens. A round that wrote nothing has not stored its own.
         let latest = lead.as_ref().map_or(Some(round.ballot), |lead| lead.base.as_ref().map(|base| base.written));
         if let Some(lead) = lead {
@@ -386,7 +401,8 @@ impl Node {
             }
             Decided::NotApplied(error @ TypeError::Refused(_)) => Err(OpError::Type { error }),
             Decided::NotApplied(error) => {
-                let unknown = (command.retried || command.proposed.is_some()).then(|| round.votes.timed_out(true));
+                let may_have_run = command.arrival.attempt != Attempt::First || command.proposed.is_some();
+                let unknown = may_have_run.then(|| round.votes.timed_out(true));
                 let busy = matches!(error, TypeError::NoSpace(_))
                     .then(|| OpError::Busy { operations: self.operations() as u64 });
                 Err(prefer_unknown(unknown, busy.unwrap_or(OpError::Type { error })))
@@ -397,7 +413,7 @@ impl Node {
 
     /// Fails the requests of a round that too many owners have refused, and starts the key's next round.
     fn round_lost(&mut self, step: &mut Step<'_>, tag: Tag) {
-        let Some(round) = self.rounds.running.remove(&tag) else { return };
+        let Some(round) = self.rounds.running.remove(&tag) else { return impossible() };
         for tag in round.requests {
             let writes = self.command(tag).is_some_and(|command| command.action != Action::Read);
             self.finish(step, tag, Err(round.votes.lost(writes)));
@@ -418,7 +434,7 @@ impl Node {
 
     /// Handles the deadline of a request that waits for a round. Abandons the round if it has no requests left.
     pub(crate) fn queued_timed_out(&mut self, step: &mut Step<'_>, tag: Tag) {
-        let Some(Op { kind: Kind::Queued(queued), .. }) = self.ops.get(&tag) else { return };
+        let Some(Op { kind: Kind::Queued(queued), .. }) = self.ops.get(&tag) else { return impossible() };
         let (writes, round) =
             (queued.command.action != Action::Read, self.rounds.queues.get(&queued.key).map(|queue| queue.round));
         let round = round.unwrap_or_default();

@@ -9,10 +9,11 @@ use crate::coordinator::retry::{Seen, WriteIdentity, fingerprint};
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
 use crate::model::id::{Dot, Epoch, Key, NodeId};
-use crate::model::time::{Hlc, Now};
+use crate::model::impossible::impossible;
+use crate::model::time::Hlc;
 use crate::model::version::{Lineage, Version, value_digest};
 use crate::node::owner::OwnerWrite;
-use crate::node::{Client, JobFor, Kind, Node, Op, Step, Waiter};
+use crate::node::{CheckedTime, Client, JobFor, Kind, Node, Op, Reading, Step, Waiter};
 use crate::port::Policy;
 use crate::protocol::error::OpError;
 use crate::protocol::job::{Apply, ApplyAction};
@@ -67,13 +68,13 @@ impl ApplyInput {
 }
 
 /// When the value of a put expires, in Unix milliseconds. Zero means never.
-pub(super) fn expiry_ms(request: &Request, keyspace: &Keyspace, now: Now) -> u64 {
+pub(super) fn expiry_ms(request: &Request, keyspace: &Keyspace, now: CheckedTime) -> u64 {
     if !keyspace.takes_lifetimes() && !request.restores {
         return 0;
     }
     request.expires_ms.unwrap_or_else(|| match request.ttl_ms.unwrap_or(keyspace.ttl_ms) {
         0 => 0,
-        ttl_ms => now.wall_ms.saturating_add(ttl_ms),
+        ttl_ms => now.unix_ms().saturating_add(ttl_ms),
     })
 }
 
@@ -87,7 +88,7 @@ impl Node {
         key: &Key,
         update: Update,
     ) -> Result<(), OpError> {
-        self.check_coordinates(step.now)?;
+        let now = self.check_coordinates(step.now)?;
         let keyspace = self.keyspace(key.keyspace)?;
         let (policy, durability) = (keyspace.policy(), request.durability.unwrap_or(keyspace.durability));
         let replicas = self.replica_set(key, request.sloppy, (request.quorum, request.node_confirms))?;
@@ -96,7 +97,7 @@ impl Node {
         let mut began = self.state.epoch;
         let write_hash = match update {
             Update::Put(bytes) => {
-                expires_ms = expiry_ms(request, keyspace, step.now);
+                expires_ms = expiry_ms(request, keyspace, now);
                 fingerprint(key, Some(value.insert(bytes)))
             }
             Update::Delete => fingerprint(key, None),
@@ -104,8 +105,8 @@ impl Node {
             Update::Apply(action, input) => {
                 receipt = request.request_id.map(|id| ReceiptId::of(id, key, &action.input()));
                 let write_hash = fingerprint(key, Some(&action.input()));
-                (expires_ms, began) = (expiry_ms(request, keyspace, step.now), input.began);
-                let (begun, seen, of_retry) = input.apply(self.new_apply(step.now, request, keyspace, action));
+                (expires_ms, began) = (expiry_ms(request, keyspace, now), input.began);
+                let (begun, seen, of_retry) = input.apply(self.new_apply(now, request, keyspace, action));
                 (apply, superseded, claim) = (Some(begun), seen, of_retry);
                 write_hash
             }
@@ -144,10 +145,10 @@ impl Node {
 
     /// Builds the request that tells the local store to apply a CRDT operation. The key's current CRDT states, read
     /// from a quorum, are added to this request later.
-    fn new_apply(&self, now: Now, request: &Request, keyspace: &Keyspace, action: ApplyAction) -> Apply {
+    fn new_apply(&self, now: CheckedTime, request: &Request, keyspace: &Keyspace, action: ApplyAction) -> Apply {
         Apply {
             connection: request.connection,
-            wall_ms: now.wall_ms,
+            wall_ms: now.unix_ms(),
             keeps_expiry: request.ttl_ms.or(request.expires_ms).is_none() && keyspace.ttl_ms == 0,
             with_lineage: self.state.level >= PURGE_LEVEL,
             ..Apply::new(action)
@@ -165,7 +166,7 @@ impl Node {
 
     /// Continues a write whose earlier attempt ended with an unknown outcome. The retry reuses that attempt's version,
     /// so that the write takes effect only once.
-    fn continue_attempt(&mut self, now: Now, op: &mut WriteOp, earlier: WriteIdentity) {
+    fn continue_attempt(&mut self, now: Reading, op: &mut WriteOp, earlier: WriteIdentity) {
         let WriteIdentity { dot, written, epoch, expires_ms, ordered, skipped } = earlier;
         if op.policy.typed() {
             if let Some(apply) = op.apply.as_mut().filter(|_| dot.counter != 0) {
@@ -190,7 +191,7 @@ impl Node {
     /// Sends a new or restarted write to its owners. A sloppy write also starts its timer for turning to fallback
     /// nodes.
     fn begin_write(&mut self, step: &mut Step<'_>, tag: Tag) {
-        let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get_mut(&tag) else { return };
+        let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get_mut(&tag) else { return impossible() };
         op.ring_digest = self.ring_digests.of(op.version.epoch);
         if op.is_sloppy() {
             self.hedges.insert((step.now.mono_us + self.limits.fallback_after_ms * 1_000, tag));
@@ -231,7 +232,7 @@ impl Node {
     pub(crate) fn send_write(&mut self, step: &mut Step<'_>, tag: Tag, only: Option<NodeId>) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
         let (me, busy) = (self.me, self.store_refuses(self.place_of(&op.key)));
-        let Some(Op { kind: Kind::Write { op, .. }, waiter, .. }) = self.ops.get_mut(&tag) else { return };
+        let Some(Op { kind: Kind::Write { op, .. }, waiter, .. }) = self.ops.get_mut(&tag) else { return impossible() };
         let only = if op.lacks_dot() {
             if only.is_some() {
                 return;
@@ -339,8 +340,8 @@ impl Node {
             Ok(_) => return self.finish(step, tag, Err(OpError::NoDot { refused: Refused::NotOwner.to_string() })),
             Err(error) => return self.finish(step, tag, Err(error)),
         };
-        let Some(mut taken) = self.remove_op(tag) else { return };
-        let Kind::Write { op, .. } = &mut taken.kind else { return };
+        let Some(mut taken) = self.remove_op(tag) else { return impossible() };
+        let Kind::Write { op, .. } = &mut taken.kind else { return impossible() };
         let Version { value, expires_ms, .. } = op.version.clone();
         // The new timestamp must also exceed the previous attempt's timestamp. That timestamp may be ahead of this
         // node's clock.

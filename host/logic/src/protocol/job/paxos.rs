@@ -3,6 +3,7 @@
 use super::JobId;
 use crate::model::id::Epoch;
 use crate::model::time::Hlc;
+use crate::model::trail::Arrival;
 use crate::model::version::Version;
 use crate::port::{ResolverHash, TypeError};
 use crate::protocol::message::Purged;
@@ -37,8 +38,12 @@ pub struct Draft {
     pub purged: Purged,
     pub ballot: Hlc,
     pub epoch: Epoch,
-    /// The coordinator's wall clock in Unix milliseconds.
+    /// Values have expired up to this Unix time in milliseconds.
     pub wall_ms: u64,
+    /// The most first attempts that the key's trail lists.
+    pub trail_writes_max: usize,
+    /// Whether the trail may tell attempts apart, which needs [`crate::cluster::ATTEMPTS_LEVEL`].
+    pub records_attempts: bool,
     /// At most [`Self::COMMANDS_MAX`] requests.
     pub commands: Vec<Command>,
 }
@@ -58,10 +63,7 @@ pub struct Command {
     pub expires_ms: Option<u64>,
     /// Identifies the write across its attempts: a hash of the request id and the content.
     pub id: u64,
-    /// The creation time that the request id contains, in Unix milliseconds. `None` unless the id is a UUIDv7.
-    pub made_ms: Option<u64>,
-    /// Whether the request was sent before, to this node or to another one.
-    pub retried: bool,
+    pub arrival: Arrival,
     /// The revision under which this coordinator first proposed the write, in a round that did not finish.
     pub proposed: Option<Hlc>,
     /// The client connection that sent the request. A plugin failure is attributed to this connection.

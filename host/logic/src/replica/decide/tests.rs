@@ -1,5 +1,6 @@
 use super::*;
 use crate::model::id::Epoch;
+use crate::model::record::{FORMAT_ATTEMPTS, FORMAT_TRAIL, Record};
 use crate::model::trail::TRAIL_MAX;
 use crate::protocol::message::Purged;
 use crate::testing::{TALLY_PLUGIN, Tallies};
@@ -13,7 +14,17 @@ struct History(Draft);
 impl History {
     fn new() -> Self {
         let (ballot, purged) = (Hlc::from_ms(NOW_MS), Purged::default());
-        Self(Draft { key_hash: 0, base: None, purged, ballot, epoch: Epoch(1), wall_ms: NOW_MS, commands: Vec::new() })
+        Self(Draft {
+            key_hash: 0,
+            base: None,
+            purged,
+            ballot,
+            epoch: Epoch(1),
+            wall_ms: NOW_MS,
+            trail_writes_max: TRAIL_MAX,
+            records_attempts: true,
+            commands: Vec::new(),
+        })
     }
 
     /// Runs a round whose version is chosen. Each round takes one millisecond.
@@ -30,17 +41,22 @@ impl History {
         self.round([command]).results.remove(0)
     }
 
-    /// Overwrites the key until its trail lists no earlier write.
-    fn overflow(&mut self) {
-        for id in 0..TRAIL_MAX as u64 {
-            self.run(Command { made_ms: Some(self.0.wall_ms), ..put(1_000 + id, None) });
+    /// A copy of a request that the client has made just now.
+    const fn arrival(&self, attempt: Attempt) -> Arrival {
+        Arrival { attempt, at_ms: self.0.wall_ms, id_ms: Some(self.0.wall_ms) }
+    }
+
+    /// Overwrites the key until its trail lists no earlier write that is such an attempt.
+    fn overflow(&mut self, attempt: Attempt) {
+        for _ in 0..TRAIL_MAX {
+            self.run(Command { arrival: self.arrival(attempt), ..put(self.0.wall_ms, None) });
         }
     }
 }
 
 fn command(id: u64, action: Action) -> Command {
-    let (condition, expires_ms, made_ms) = (None, Some(0), Some(NOW_MS));
-    Command { action, condition, expires_ms, id, made_ms, retried: false, proposed: None, connection: 0 }
+    let arrival = Arrival { attempt: Attempt::First, at_ms: NOW_MS, id_ms: Some(NOW_MS) };
+    Command { action, condition: None, expires_ms: Some(0), id, arrival, proposed: None, connection: 0 }
 }
 
 fn put(id: u64, condition: Option<Condition>) -> Command {
@@ -48,7 +64,7 @@ fn put(id: u64, condition: Option<Condition>) -> Command {
 }
 
 fn retry(command: Command) -> Command {
-    Command { retried: true, ..command }
+    Command { arrival: Arrival { attempt: Attempt::Retried, ..command.arrival }, ..command }
 }
 
 #[track_caller]
@@ -102,20 +118,42 @@ fn a_delayed_first_attempt_fails_after_its_retry_has_failed() {
 fn a_retry_beyond_the_trail_changes_nothing_and_says_so() {
     let mut history = History::new();
     let first = revision(&history.run(put(1, None)));
-    history.overflow();
+    history.overflow(Attempt::First);
     assert_eq!(history.run(retry(put(1, None))), Decided::Forgotten);
-    assert_eq!(history.run(Command { made_ms: None, ..retry(put(1, None)) }), Decided::Forgotten);
+    let arrival = Arrival { id_ms: None, ..history.arrival(Attempt::Retried) };
+    assert_eq!(history.run(Command { arrival, ..put(1, None) }), Decided::Forgotten);
     assert_eq!(history.run(Command { proposed: Some(first), ..put(1, None) }), Decided::Forgotten);
-    history.0.wall_ms += DELAYED_MS;
-    assert_eq!(history.run(put(1, None)), Decided::Forgotten, "an old id may belong to a delayed first attempt");
+}
+
+#[test]
+fn a_delayed_first_attempt_is_not_applied_after_its_take_over_or_its_retry() {
+    for attempt in [Attempt::TakenOver, Attempt::Retried] {
+        let mut history = History::new();
+        let applied = history.run(Command { arrival: history.arrival(attempt), ..put(1, None) });
+        history.overflow(Attempt::First);
+        assert_eq!(history.run(put(1, None)), applied);
+        history.overflow(attempt);
+        assert_eq!(history.run(put(1, None)), Decided::Forgotten);
+    }
+}
+
+#[test]
+fn a_record_keeps_the_earlier_format_until_all_members_are_upgraded() {
+    let format = |records_attempts| {
+        let mut history = History::new();
+        history.0.records_attempts = records_attempts;
+        let arrival = Arrival { id_ms: Some(NOW_MS + 5), ..history.arrival(Attempt::Retried) };
+        Record::of(history.round([Command { arrival, ..put(1, None) }]).version).encode()[0]
+    };
+    assert_eq!([false, true].map(format), [FORMAT_TRAIL, FORMAT_ATTEMPTS]);
 }
 
 #[test]
 fn a_full_trail_still_proves_that_a_recent_request_was_not_applied() {
     let mut history = History::new();
     history.run(put(1, None));
-    history.overflow();
-    let recent = revision(&history.run(Command { made_ms: Some(history.0.wall_ms), ..retry(put(2, None)) }));
+    history.overflow(Attempt::First);
+    let recent = revision(&history.run(Command { arrival: history.arrival(Attempt::Retried), ..put(2, None) }));
     history.run(put(3, None));
     let failed = history.run(retry(put(4, Some(Condition::Revision(recent)))));
     assert!(matches!(failed, Decided::ConditionFailed(_)), "{failed:?}");

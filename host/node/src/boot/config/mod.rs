@@ -393,6 +393,8 @@ struct LimitFields {
     #[serde(alias = "stand_in_after_ms")]
     fallback_after_ms: u64,
     request_ids_max: usize,
+    #[serde(skip)]
+    trail_writes_max: usize,
     clock_offset_max_ms: u64,
     disk_jobs_max: usize,
     #[serde(rename = "future_epoch_messages_max", alias = "early_messages_max")]

@@ -163,7 +163,7 @@ reasons! {
     /// The condition of a write does not hold, so nothing was written. This is an answer, not a fault.
     ConditionFailed = "CONDITION_FAILED", FailedPrecondition, PRECONDITION_FAILED, No,
         "Decide again with the current value and revision, which the error has.", from(OpError::ConditionFailed { .. });
-    /// A write in a linearizable keyspace was retried too late to learn the outcome of its earlier attempt.
+    /// A client or a node repeated a write too late to learn the outcome of its earlier attempt.
     OutcomeUnknown = "OUTCOME_UNKNOWN", Aborted, CONFLICT, No,
         "Read the key, then write with a new request id if needed.", from(OpError::Forgotten);
     /// The data type of the keyspace refuses the operation or the question.

@@ -3,9 +3,8 @@
 use super::fetch::FetchAnswer;
 use super::{Action, DiskFault, ScrubStats, Scrubber};
 use crate::model::id::{Key, NodeId, PartitionId};
-use crate::model::time::Now;
 use crate::node::background::context::NodeContext;
-use crate::node::{JobFor, Node, Step};
+use crate::node::{JobFor, Node, Reading, Step};
 use crate::protocol::event::Effect;
 use crate::protocol::job::{Job, JobId, ScrubOutcome};
 use crate::protocol::message::{Message, ReadOutcome, Tag, Want};
@@ -24,9 +23,10 @@ impl Node {
     }
 
     /// Returns a mutable reference to the scrubber, and a view of the node state that the scrubber needs.
-    fn scrubber(&mut self, now: Now) -> (&mut Scrubber, NodeContext<'_>) {
+    fn scrubber(&mut self, now: Reading) -> (&mut Scrubber, NodeContext<'_>) {
         let context = NodeContext {
             now,
+            time: self.cluster_time(now),
             me: self.me,
             limits: &self.limits,
             pace: self.pace,

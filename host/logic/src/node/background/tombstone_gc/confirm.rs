@@ -7,6 +7,7 @@
 use super::JobPurpose;
 use crate::cluster::{CONFIRM_MAX, Entry};
 use crate::model::id::{Epoch, NodeId, PartitionId};
+use crate::model::impossible::impossible;
 use crate::model::time::MonoUs;
 use crate::node::background::anti_entropy::{Pair, Purpose};
 use crate::node::{Node, SHORT_RETRY_DIVISOR, Step};
@@ -168,7 +169,7 @@ impl Node {
         let Some(node) = missing.into_iter().find(|node| self.is_linked(*node)) else {
             return self.confirm_postpone(now, partition, false);
         };
-        let Some(one) = self.gc.confirming.get_mut(&partition) else { return };
+        let Some(one) = self.gc.confirming.get_mut(&partition) else { return impossible() };
         let closed = one.closed;
         one.phase = Phase::Comparing(node);
         if !self.sync_start_full(step, (partition, node), Purpose::Gc(closed)) {

@@ -25,7 +25,7 @@ impl Node {
         self.gc.receipts_at = Some(IN_PROGRESS);
         // Receipts carry hybrid clock timestamps, which may be ahead of the wall clock. So expire them by the later of
         // the two clocks.
-        let now_ms = step.now.wall_ms.max(self.clock.latest().ms());
+        let now_ms = self.time_passed(step.now).unix_ms().max(self.clock.latest().ms());
         self.gc_job(step, JobPurpose::Receipts, GcWork::Receipts { now_ms, after });
     }
 

@@ -41,6 +41,7 @@ fn requests() -> Vec<Request> {
         sloppy: number > 0,
         node_confirms: Some(number),
         retried: number > 0,
+        first_arrived_ms: Some(number.into()),
         session: Some(Box::default()),
         expires_ms: Some(number.into()),
         ..Request::new(Operation::Delete { key: some_key() })
