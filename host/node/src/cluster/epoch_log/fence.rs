@@ -4,6 +4,7 @@ use super::interface::Fence;
 use super::shared::Core;
 use mks_logic::cluster::{MemberState, Refusal, State};
 use mks_logic::model::id::NodeId;
+use openraft::error::Fatal;
 use std::sync::Arc;
 
 /// Stops this node if it has left the cluster, if another process uses its identity, if a witness refuses its data
@@ -25,10 +26,14 @@ pub(super) async fn watch_fences(core: Arc<Core>) {
             core.fence(Fence::MustStop(format!("the epoch log can't continue: {fatal}")));
         }
         tokio::select! {
-            changed = state.changed() => if changed.is_err() { return },
-            changed = refusal.changed() => if changed.is_err() { return },
-            changed = metrics.changed() => if changed.is_err() { return },
+            changed = state.changed() => if changed.is_err() { break },
+            changed = refusal.changed() => if changed.is_err() { break },
+            changed = metrics.changed() => if changed.is_err() { break },
         }
+    }
+    // A panic ends Raft's task without a report in its metrics.
+    if let Err(fatal @ Fatal::Panicked) = core.raft.with_raft_state(|_| ()).await {
+        core.fence(Fence::MustStop(format!("the epoch log can't continue: {fatal}")));
     }
 }
 
