@@ -69,6 +69,19 @@ need_rust() {
   fi
   found=$(rustc --version 2>/dev/null | cut -d' ' -f2) || true
   at_least "$wanted" "${found:-0}" || die "the build needs Rust $wanted or later, but found ${found:-none}; run: rustup update stable"
+  forget_other_clone
+}
+
+# Cargo compares only the times of files. It would keep what another clone has compiled, with that clone's sources and
+# paths.
+forget_other_clone() {
+  local last="$CARGO_TARGET_DIR/clone"
+  mkdir -p "$CARGO_TARGET_DIR"
+  if [ -e "$last" ] && [ "$(cat "$last")" != "$root" ]; then
+    step "the last build was that of $(cat "$last"), so the project's crates are compiled again"
+    find "$CARGO_TARGET_DIR" -maxdepth 5 -name released -prune -o -path '*/.fingerprint/mks-*' -prune -exec rm -r {} +
+  fi
+  echo "$root" >"$last"
 }
 
 # Installs the distribution's rustup, or else its compiler if that has at least the version $1. Otherwise asks the user
