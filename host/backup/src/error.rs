@@ -36,6 +36,8 @@ pub enum ErrorKind {
     Store,
     /// A file of the repository is missing, or is not what was written.
     Damaged,
+    /// The store has the file in an archive, from which it can't be read.
+    Archived,
     /// A later release wrote the file.
     FutureFormat,
     /// The cluster did not deliver its data.
@@ -77,9 +79,10 @@ impl Error {
         self.kind
     }
 
-    /// Whether the content of one file is the cause, so that other files may still be readable.
-    pub(crate) const fn is_of_one_file(&self) -> bool {
-        matches!(self.kind, ErrorKind::Damaged | ErrorKind::FutureFormat)
+    /// Whether one file is the cause, so that other files may still be readable.
+    #[must_use]
+    pub const fn is_of_one_file(&self) -> bool {
+        matches!(self.kind, ErrorKind::Damaged | ErrorKind::Archived | ErrorKind::FutureFormat)
     }
 }
 

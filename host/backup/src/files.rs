@@ -75,9 +75,12 @@ pub(crate) fn each<I, F: Future>(items: Vec<I>, call: impl FnMut(I) -> F) -> imp
     stream::iter(items).map(call).buffered(FILES_IN_FLIGHT)
 }
 
-/// Turns the error of a damaged file into `None`.
+/// Turns the error of a damaged or archived file into `None`.
 pub(crate) fn unless_damaged<T>(result: Result<Option<T>>) -> Result<Option<T>> {
-    result.or_else(|error| if error.kind() == ErrorKind::Damaged { Ok(None) } else { Err(error) })
+    match result {
+        Err(error) if matches!(error.kind(), ErrorKind::Damaged | ErrorKind::Archived) => Ok(None),
+        result => result,
+    }
 }
 
 /// The sizes of the objects of a repository.

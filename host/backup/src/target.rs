@@ -31,6 +31,8 @@ pub struct Target {
     pub endpoint: Option<String>,
     /// The region of the bucket. The default is `us-east-1`.
     pub region: Option<String>,
+    /// Puts the bucket into the host name of each request, instead of its path.
+    pub virtual_hosted: bool,
     pub access_key_file: Option<PathBuf>,
     pub secret_key_file: Option<PathBuf>,
     /// The token of a temporary credential.
@@ -100,6 +102,7 @@ impl Target {
         let only_for_s3 = [
             ("endpoint", self.endpoint.is_some()),
             ("region", self.region.is_some()),
+            ("virtual_hosted", self.virtual_hosted),
             ("access_key_file", self.access_key_file.is_some()),
             ("secret_key_file", self.secret_key_file.is_some()),
             ("session_token_file", self.session_token_file.is_some()),
@@ -135,11 +138,23 @@ impl Target {
             let problem = format!("the region \"{}\" of the backup target is invalid", shown(region));
             return Err(Error::invalid(problem, "Use a name such as eu-central-1"));
         }
-        self.endpoint().map(drop)
+        match self.endpoint()? {
+            Some(url) if self.virtual_hosted && url.domain().is_none() => Err(Error::invalid(
+                "the backup target has `virtual_hosted`, but its endpoint is an IP address",
+                "Use the host name of the server, or remove that setting",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// The endpoint for the S3 client. With `virtual_hosted`, its host name begins with the bucket.
+    pub(crate) fn endpoint_of(&self, bucket: &str) -> Result<Option<String>> {
+        let separator = if self.virtual_hosted { format!("://{bucket}.") } else { "://".to_owned() };
+        Ok(self.endpoint()?.map(|url| url.as_str().trim_end_matches('/').replacen("://", &separator, 1)))
     }
 
     /// The checked endpoint, in the normal form that signatures use: in lower case, and without a default port.
-    pub(crate) fn endpoint(&self) -> Result<Option<Url>> {
+    fn endpoint(&self) -> Result<Option<Url>> {
         let Some(endpoint) = &self.endpoint else { return Ok(None) };
         let Some(url) = Url::parse(endpoint).ok().filter(is_endpoint) else {
             let remedy = "Use https://HOST or https://HOST:PORT, without a user, a password or a query";

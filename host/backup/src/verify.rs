@@ -184,7 +184,7 @@ fn records_of(piece: &Piece) -> Affected {
 
 /// Turns the error of a damaged object into a finding. Any other error ends the verification.
 fn damage(object: &Object, affected: Affected, error: Error) -> Result<Damage> {
-    if error.kind() != ErrorKind::Damaged {
+    if !matches!(error.kind(), ErrorKind::Damaged | ErrorKind::Archived) {
         return Err(error);
     }
     Ok(Damage { object: object.id, problem: error.problem, affected, other_backups: Vec::new(), is_noted: false })

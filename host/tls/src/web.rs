@@ -3,13 +3,9 @@
 use crate::client::builder;
 use crate::error::Error;
 use crate::pem::Roots;
-use crate::stream::{Stream, buffered};
-use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use tokio_rustls::TlsConnector;
 
 /// TLS for HTTP/1.1. It checks that the server's certificate has the host that the client connects to.
 #[derive(Clone, Debug)]
@@ -22,19 +18,23 @@ impl WebTls {
     /// When there is no usable CA.
     pub fn new(ca: Option<&Path>) -> Result<Self, Error> {
         let roots = ca.map_or_else(system_roots, |ca| Roots::read(ca).map(|roots| roots.store))?;
-        Ok(Self(Arc::new(builder().with_root_certificates(roots).with_no_client_auth())))
+        Ok(Self::trusting(roots))
     }
 
-    /// Connects to `HOST:PORT`.
-    ///
-    /// # Errors
-    /// When the connection fails. A failed handshake has the kind [`io::ErrorKind::InvalidData`].
-    pub async fn connect(&self, address: &str) -> io::Result<Stream> {
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
-        let name = ServerName::try_from(host.to_owned());
-        let name = name.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        let socket = buffered(Stream::socket(address).await?);
-        TlsConnector::from(self.0.clone()).connect(name, socket).await.map(Stream::tls)
+    /// Trusts no server. A client that uses only plain HTTP then needs no CAs on its machine.
+    #[must_use]
+    pub fn without_cas() -> Self {
+        Self::trusting(Arc::new(RootCertStore::empty()))
+    }
+
+    fn trusting(roots: Arc<RootCertStore>) -> Self {
+        Self(Arc::new(builder().with_root_certificates(roots).with_no_client_auth()))
+    }
+}
+
+impl From<WebTls> for Arc<ClientConfig> {
+    fn from(tls: WebTls) -> Self {
+        tls.0
     }
 }
 

@@ -3,18 +3,19 @@
 use super::FILE_BYTES_MAX;
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
+use hyper::StatusCode;
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper::header::{HOST, HeaderValue};
-use hyper::{StatusCode, Uri};
-use hyper_util::rt::TokioIo;
-use mks_tls::{Stream, WebTls};
+use hyper_rustls::HttpsConnector;
+use hyper_util::client::legacy::{Client, connect};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use mks_tls::WebTls;
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpService,
 };
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::error::Error;
+use std::io;
+use std::time::Duration;
 use tokio::time::timeout;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,7 +28,16 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 const IDLE_CONNECTIONS_MAX: usize = 16;
 const ERROR_BYTES_MAX: u64 = 64 << 10;
 
-/// Why a request failed. The S3 client passes it through, as the source of its own error.
+/// A request that failed. The S3 client passes it through, as the source of its own error.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{origin}: {failure}")]
+pub(super) struct FailedRequest {
+    /// The scheme and the host. They are those of the S3 server, or of the cloud's service for credentials.
+    pub(super) origin: String,
+    pub(super) failure: Failure,
+}
+
+/// Why a request failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum Failure {
     /// The server answered with an error.
@@ -49,74 +59,27 @@ pub(super) enum Failure {
     TooLarge,
 }
 
-#[derive(Debug)]
-struct Idle {
-    origin: String,
-    since: Instant,
-    sender: SendRequest<HttpRequestBody>,
-}
-
-/// An HTTP/1.1 client that keeps its connections open.
+/// An HTTP/1.1 client that keeps its connections open. It tries all addresses of a host.
 #[derive(Clone, Debug)]
-pub(super) struct Http {
-    /// `None` if the endpoint has no TLS.
-    tls: Option<WebTls>,
-    idle: Arc<Mutex<Vec<Idle>>>,
-}
+pub(super) struct Http(Client<HttpsConnector<connect::HttpConnector>, HttpRequestBody>);
 
 impl Http {
-    pub(super) fn new(tls: Option<WebTls>) -> Self {
-        Self { tls, idle: Arc::default() }
+    pub(super) fn new(tls: WebTls) -> Self {
+        let mut sockets = connect::HttpConnector::new();
+        sockets.enforce_http(false);
+        sockets.set_nodelay(true);
+        sockets.set_connect_timeout(Some(CONNECT_TIMEOUT));
+        let mut builder = Client::builder(TokioExecutor::new());
+        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_MAX).pool_max_idle_per_host(IDLE_CONNECTIONS_MAX);
+        Self(builder.build(HttpsConnector::from((sockets, tls))))
     }
 
-    fn idle(&self) -> MutexGuard<'_, Vec<Idle>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn take_idle(&self, origin: &str) -> Option<SendRequest<HttpRequestBody>> {
-        let mut idle = self.idle();
-        idle.retain(|idle| idle.since.elapsed() < IDLE_MAX && !idle.sender.is_closed());
-        let at = idle.iter().rposition(|idle| idle.origin == origin && idle.sender.is_ready())?;
-        Some(idle.remove(at).sender)
-    }
-
-    async fn open(&self, uri: &Uri) -> Result<SendRequest<HttpRequestBody>, Failure> {
-        let is_tls = uri.scheme_str() != Some("http");
-        let port = uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-        let address = format!("{}:{port}", uri.host().unwrap_or_default());
-        let stream = match &self.tls {
-            _ if !is_tls => Stream::socket(&address).await.map(Stream::from),
-            Some(tls) => tls.connect(&address).await,
-            None => return Err(Failure::Tls("the backup target has no CAs".into())),
-        };
-        let stream = stream.map_err(|error| match error.kind() {
-            std::io::ErrorKind::InvalidData => Failure::Tls(error.to_string()),
-            _ => broken(error),
-        })?;
-        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-        tokio::spawn(connection);
-        Ok(sender)
-    }
-
-    async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, Failure> {
-        let uri = request.uri().clone();
-        let authority = uri.authority().map_or("", |authority| authority.as_str());
-        let origin = format!("{}://{authority}", uri.scheme_str().unwrap_or_default());
-        let mut sender = match self.take_idle(&origin) {
-            Some(sender) => sender,
-            None => timeout(CONNECT_TIMEOUT, self.open(&uri)).await.map_err(silent)??,
-        };
-        request.headers_mut().insert(HOST, HeaderValue::from_str(authority).map_err(broken)?);
-        *request.uri_mut() = uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
+    async fn send(&self, request: HttpRequest) -> Result<HttpResponse, Failure> {
         let upload = Duration::from_secs(request.body().content_length() as u64 / UPLOAD_BYTES_PER_SECOND_MIN);
-        let response = timeout(SILENCE_TIMEOUT + upload, sender.send_request(request)).await.map_err(silent)?;
-        let (head, body) = response.map_err(broken)?.into_parts();
+        let response = timeout(SILENCE_TIMEOUT + upload, self.0.request(request)).await.map_err(silent)?;
+        let (head, body) = response.map_err(|error| unsent(&error))?.into_parts();
         let is_success = head.status.is_success();
-        let body = read_body(body, if is_success { FILE_BYTES_MAX } else { ERROR_BYTES_MAX }).await;
-        if body.is_ok() && self.idle().len() < IDLE_CONNECTIONS_MAX {
-            self.idle().push(Idle { origin, since: Instant::now(), sender });
-        }
-        let body = match body {
+        let body = match read_body(body, if is_success { FILE_BYTES_MAX } else { ERROR_BYTES_MAX }).await {
             Ok(body) if is_success => return Ok(HttpResponse::from_parts(head, body.into())),
             Err(Failure::TooLarge) if !is_success => Bytes::new(),
             body => body?,
@@ -137,12 +100,30 @@ impl HttpConnector for Http {
 #[async_trait::async_trait]
 impl HttpService for Http {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        self.send(request).await.map_err(|failure| HttpError::new(HttpErrorKind::Unknown, failure))
+        let uri = request.uri();
+        let host = uri.authority().map_or("", |authority| authority.as_str());
+        let origin = format!("{}://{host}", uri.scheme_str().unwrap_or_default());
+        let failed = |failure| HttpError::new(HttpErrorKind::Unknown, FailedRequest { origin, failure });
+        self.send(request).await.map_err(failed)
     }
 }
 
-fn broken(error: impl std::error::Error) -> Failure {
-    Failure::Connection(error.source().map_or_else(|| error.to_string(), ToString::to_string))
+/// An error and its causes. [`Error::source`] alone would skip an error that an [`io::Error`] wraps.
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |&error| match error.downcast_ref::<io::Error>() {
+        Some(wrapper) => wrapper.get_ref().map(|inner| inner as _),
+        None => error.source(),
+    })
+}
+
+fn unsent(error: &hyper_util::client::legacy::Error) -> Failure {
+    let mut io_errors = causes(error).filter_map(|cause| cause.downcast_ref::<io::Error>());
+    let handshake = io_errors.find(|cause| error.is_connect() && cause.kind() == io::ErrorKind::InvalidData);
+    handshake.map_or_else(|| broken(error), |cause| Failure::Tls(cause.to_string()))
+}
+
+fn broken(error: &(dyn Error + 'static)) -> Failure {
+    Failure::Connection(causes(error).last().unwrap_or(error).to_string())
 }
 
 fn silent(_: tokio::time::error::Elapsed) -> Failure {
@@ -152,7 +133,7 @@ fn silent(_: tokio::time::error::Elapsed) -> Failure {
 async fn read_body(mut body: Incoming, bytes_max: u64) -> Result<Bytes, Failure> {
     let mut content = Vec::new();
     while let Some(frame) = timeout(SILENCE_TIMEOUT, body.frame()).await.map_err(silent)? {
-        let data = frame.map_err(broken)?.into_data().unwrap_or_default();
+        let data = frame.map_err(|error| broken(&error))?.into_data().unwrap_or_default();
         if (content.len() + data.len()) as u64 > bytes_max {
             return Err(Failure::TooLarge);
         }

@@ -1,21 +1,23 @@
 //! A repository below a prefix of an S3 bucket.
 
-use super::http::{Failure, Http};
+use super::http::{FailedRequest, Failure, Http};
 use super::{LISTED_MAX, Listed, Store, too_large, too_many};
 use crate::error::{Error, ErrorKind, Result, shown};
 use crate::target::{Credentials, Target, read_credential};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use mks_tls::WebTls;
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Setting};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Setting, Checksum};
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::path::Path;
 use object_store::{ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
 /// The variables by which AWS gives a pod or a container its role. Only [`Credentials::Instance`] reads them.
-const ROLE_VARIABLES: [(&str, Setting); 5] = [
+const ROLE_VARIABLES: [(&str, Setting); 6] = [
+    ("AWS_REGION", Setting::Region),
     ("AWS_WEB_IDENTITY_TOKEN_FILE", Setting::WebIdentityTokenFile),
     ("AWS_ROLE_ARN", Setting::RoleArn),
     ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", Setting::ContainerCredentialsRelativeUri),
@@ -23,16 +25,21 @@ const ROLE_VARIABLES: [(&str, Setting); 5] = [
     ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", Setting::ContainerAuthorizationTokenFile),
 ];
 
+/// The result of a request. The error `None` stands for an answer that the S3 client could not parse.
+type Answer<T> = Result<T, Option<FailedRequest>>;
+
 /// Returns the value of an environment variable.
 type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 pub(super) struct S3 {
+    /// Sends the SHA-256 checksum of each upload. A bucket with Object Lock requires that.
     client: AmazonS3,
+    /// For uploads to a server that does not know such checksums.
+    client_without_checksums: AmazonS3,
+    refuses_checksums: AtomicBool,
     bucket: String,
     /// Empty, or with a slash at its end.
     prefix: String,
-    /// The server, as errors name it.
-    server: String,
     /// Signatures hash each upload, and TLS encrypts it. This runtime keeps both off the caller's thread.
     runtime: Option<Runtime>,
 }
@@ -58,12 +65,13 @@ impl S3 {
     }
 
     fn in_environment(target: &Target, bucket: &str, prefix: &str, variable: Environment<'_>) -> Result<Self> {
-        let endpoint = target.endpoint()?.map(|url| url.as_str().trim_end_matches('/').to_owned());
+        let endpoint = target.endpoint_of(bucket)?;
         let is_http = endpoint.as_ref().is_some_and(|endpoint| endpoint.starts_with("http://"));
-        let tls = (!is_http).then(|| WebTls::new(target.ca_file.as_deref())).transpose();
+        let tls = if is_http { Ok(WebTls::without_cas()) } else { WebTls::new(target.ca_file.as_deref()) };
         let tls = tls.map_err(|error| Error::invalid(shown(error), "Set `ca_file` to the CA of the S3 server"))?;
         let mut builder = with_credentials(AmazonS3Builder::new(), target, variable)?
             .with_bucket_name(bucket)
+            .with_virtual_hosted_style_request(target.virtual_hosted)
             .with_http_connector(Http::new(tls))
             // The repository retries, and reports why it waits.
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
@@ -75,20 +83,23 @@ impl S3 {
             builder = builder.with_endpoint(endpoint);
         }
         let failed = |error: String| Error::invalid(format!("can't start the S3 client: {error}"), "Check the target");
-        let client = builder.build().map_err(|error| failed(shown(error)))?;
+        let client = builder.clone().with_checksum_algorithm(Checksum::SHA256).build();
+        let client = client.map_err(|error| failed(shown(error)))?;
+        let client_without_checksums = builder.with_credentials(client.credentials().clone()).build();
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(1).thread_name("mks-s3").enable_io().enable_time().build();
         Ok(Self {
             client,
+            client_without_checksums: client_without_checksums.map_err(|error| failed(shown(error)))?,
+            refuses_checksums: false.into(),
             bucket: bucket.to_owned(),
             prefix: if prefix.is_empty() { String::new() } else { format!("{prefix}/") },
-            server: endpoint.unwrap_or_else(|| "AWS S3".into()),
             runtime: Some(runtime.map_err(|error| failed(shown(error)))?),
         })
     }
 
     /// Runs a request on the runtime of this store. Dropping the future aborts the request.
-    async fn run<T, F>(&self, path: &str, request: impl FnOnce(AmazonS3, Path) -> F) -> Result<T, Option<Failure>>
+    async fn run<T, F>(&self, path: &str, request: impl FnOnce(AmazonS3, Path) -> F) -> Answer<T>
     where
         T: Send + 'static,
         F: Future<Output = object_store::Result<T>> + Send + 'static,
@@ -99,9 +110,24 @@ impl S3 {
         task.join_next().await.and_then(Result::ok).ok_or(None)?.map_err(|error| failure_in(&error))
     }
 
-    /// Explains a failed request. `None` stands for an answer that the S3 client could not parse.
-    fn explain(&self, verb: &str, path: &str, failure: Option<Failure>) -> Error {
-        let (server, action) = (&self.server, format!("{verb} {self:?}{path}"));
+    /// Uploads a file with its checksum, unless the server takes only uploads without one.
+    async fn upload(&self, path: &str, content: &Bytes, mode: PutMode) -> Answer<()> {
+        let put = async |client: &AmazonS3| {
+            let (client, payload, options) = (client.clone(), content.clone().into(), mode.clone().into());
+            self.run(path, |_, path| async move { client.put_opts(&path, payload, options).await }).await.map(drop)
+        };
+        if !self.refuses_checksums.load(Relaxed) {
+            let answer = put(&self.client).await;
+            if !matches!(refusal(&answer), Some((501, _) | (400, "InvalidArgument"))) {
+                return answer;
+            }
+        }
+        put(&self.client_without_checksums).await.inspect(|()| self.refuses_checksums.store(true, Relaxed))
+    }
+
+    fn explain(&self, verb: &str, path: &str, failed: Option<FailedRequest>) -> Error {
+        let (server, failure) = failed.map(|failed| (failed.origin, failed.failure)).unzip();
+        let (server, action) = (shown(server.as_deref().unwrap_or("the server")), format!("{verb} {self:?}{path}"));
         let (kind, problem, remedy) = match failure {
             Some(Failure::Refused { status, code, region }) => {
                 let (kind, problem, remedy) = classify(status.as_u16(), &code, region.as_deref());
@@ -147,13 +173,23 @@ fn with_credentials(
     Ok(builder)
 }
 
-fn failure_in(error: &(dyn std::error::Error + 'static)) -> Option<Failure> {
+fn failure_in(error: &(dyn std::error::Error + 'static)) -> Option<FailedRequest> {
     std::iter::successors(Some(error), |error| error.source()).find_map(|error| error.downcast_ref().cloned())
 }
 
+/// The status and the error code with which the server has refused a request.
+fn refusal<T>(answer: &Answer<T>) -> Option<(u16, &str)> {
+    match answer {
+        Err(Some(FailedRequest { failure: Failure::Refused { status, code, .. }, .. })) => {
+            Some((status.as_u16(), code))
+        }
+        _ => None,
+    }
+}
+
 /// Whether the bucket exists, but the file does not.
-fn is_absent(failure: Option<&Failure>) -> bool {
-    matches!(failure, Some(Failure::Refused { code, .. }) if code == "NoSuchKey")
+fn is_absent<T>(answer: &Answer<T>) -> bool {
+    matches!(refusal(answer), Some((_, "NoSuchKey")))
 }
 
 /// The kind of an error answer, what it says about the server, and the remedy.
@@ -181,6 +217,14 @@ fn classify(status: u16, code: &str, region: Option<&str>) -> (ErrorKind, &'stat
         (507, _) | (_, "QuotaExceeded" | "XMinioAdminBucketQuotaExceeded") => {
             (ErrorKind::Full, "has no space left", "Free space or raise the quota there, or delete old backups")
         }
+        (_, "InvalidObjectState") => (
+            ErrorKind::Archived,
+            "has moved the file to an archive",
+            "Bring the file back with the provider's tools, and end the lifecycle rule that archives these files",
+        ),
+        (_, "SecondLevelDomainForbidden" | "PathStyleDomainForbidden") => {
+            (ErrorKind::Invalid, "wants the bucket in the host name", "Set `virtual_hosted`")
+        }
         (403, _) => (
             ErrorKind::Denied,
             "denies access",
@@ -201,14 +245,13 @@ impl Store for S3 {
         match self.run(path, |client, path| async move { client.get(&path).await?.bytes().await }).await {
             Ok(content) if content.len() as u64 > bytes_max => Err(too_large(path)),
             Ok(content) => Ok(Some(content)),
-            Err(failure) if is_absent(failure.as_ref()) => Ok(None),
+            answer if is_absent(&answer) => Ok(None),
             Err(failure) => Err(self.explain("read", path, failure)),
         }
     }
 
     async fn put(&self, path: &str, content: Bytes) -> Result<()> {
-        let put = self.run(path, |client, path| async move { client.put(&path, content.into()).await });
-        put.await.map(drop).map_err(|failure| self.explain("write", path, failure))
+        self.upload(path, &content, PutMode::Overwrite).await.map_err(|failure| self.explain("write", path, failure))
     }
 
     async fn put_new(&self, path: &str, content: Bytes) -> Result<bool> {
@@ -218,21 +261,17 @@ impl Store for S3 {
             Err(error) if !error.is_of_one_file() => return Err(error),
             _ => return Ok(false),
         }
-        let payload = content.clone().into();
-        let put = |client: AmazonS3, path| async move { client.put_opts(&path, payload, PutMode::Create.into()).await };
-        match self.run(path, put).await {
-            Ok(_) => Ok(true),
-            Err(Some(Failure::Refused { status, .. })) if matches!(status.as_u16(), 304 | 412) => Ok(false),
-            Err(Some(Failure::Refused { status, .. })) if status == 501 => self.put(path, content).await.map(|()| true),
-            Err(failure) => Err(self.explain("write", path, failure)),
+        let answer = self.upload(path, &content, PutMode::Create).await;
+        match refusal(&answer).map(|(status, _)| status) {
+            Some(304 | 412) => Ok(false),
+            Some(501) => self.put(path, content).await.map(|()| true),
+            _ => answer.map(|()| true).map_err(|failure| self.explain("write", path, failure)),
         }
     }
 
     async fn remove(&self, path: &str) -> Result<()> {
-        match self.run(path, |client, path| async move { client.delete(&path).await }).await {
-            Err(failure) if !is_absent(failure.as_ref()) => Err(self.explain("remove", path, failure)),
-            _ => Ok(()),
-        }
+        let answer = self.run(path, |client, path| async move { client.delete(&path).await }).await;
+        if is_absent(&answer) { Ok(()) } else { answer.map_err(|failure| self.explain("remove", path, failure)) }
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<Listed>> {

@@ -35,6 +35,7 @@ async fn a_put_that_conflicts_with_another_is_repeated_with_its_condition() {
 
 #[tokio::test]
 async fn a_server_without_conditional_puts_gets_a_plain_one() {
-    let answers = [Treatment::Refuse(501, "NotImplemented"), Treatment::Answer("")];
-    assert_eq!(put_new(answers).await, (true, vec![true, false]));
+    // The second put has no checksum, because the answer does not say what the server lacks.
+    let refusal = || Treatment::Refuse(501, "NotImplemented");
+    assert_eq!(put_new([refusal(), refusal(), Treatment::Answer("")]).await, (true, vec![true, true, false]));
 }

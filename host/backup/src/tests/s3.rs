@@ -144,6 +144,8 @@ async fn the_errors_of_aws_are_explained_without_their_text() {
         (Treatment::Refuse(301, "PermanentRedirect"), ErrorKind::Invalid, "Set `region` to eu-7"),
         (Treatment::Refuse(507, "XMinioStorageFull"), ErrorKind::Full, "no space left"),
         (Treatment::Refuse(503, "SlowDown"), ErrorKind::Unreachable, "overloaded"),
+        (Treatment::Refuse(403, "InvalidObjectState"), ErrorKind::Archived, "has moved the file to an archive"),
+        (Treatment::Refuse(403, "SecondLevelDomainForbidden"), ErrorKind::Invalid, "Set `virtual_hosted`"),
         (Treatment::Refuse(404, "\x1b[2J"), ErrorKind::Store, "S3 port"),
         (Treatment::CutRequest, ErrorKind::Unreachable, "is unreachable"),
     ] {
@@ -154,6 +156,41 @@ async fn the_errors_of_aws_are_explained_without_their_text() {
         let repository = Repository::on(crate::store::open(&target).await.unwrap(), "proxy", None);
         let text = failure(repository.with_patience(Patience::of(Duration::ZERO)).list().await, kind);
         assert!(text.contains(piece) && !text.contains("hunter2"), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn a_bucket_with_object_lock_takes_backups_and_deletes() {
+    let Some(server) = Server::start().await.filter(|server| server.weed.is_none()) else { return };
+    server.create_locked_bucket("locked");
+    let target = Target { url: "s3://locked/a".into(), ..server.target("") };
+    let (repository, cluster) = (open(&target).await.unwrap(), Cluster::new(1, 50));
+    for name in ["a", "b"] {
+        cluster.put("key-1", name.as_bytes());
+        cluster.back_up(&repository, name).await.unwrap();
+    }
+    repository.delete("a").await.unwrap();
+    cluster.assert_is_in(&repository, "b").await;
+    assert_is_tidy(&repository).await;
+}
+
+#[tokio::test]
+async fn uploads_have_checksums_unless_the_server_refuses_them() {
+    let Some(server) = Server::start().await else { return };
+    for (prefix, treatment, expected) in
+        [("a", Treatment::Pass, [true; 3]), ("b", Treatment::Refuse(501, "NotImplemented"), [true, false, false])]
+    {
+        let (sender, uploads) = std::sync::mpsc::channel();
+        let endpoint = proxy(server.address(), move |head| {
+            let has_checksum = head.contains("\nx-amz-checksum-sha256: ");
+            if head.starts_with("PUT ") {
+                sender.send(has_checksum).unwrap();
+            }
+            if has_checksum { treatment } else { Treatment::Pass }
+        });
+        let repository = open(&Target { endpoint, ..server.target(prefix) }).await.unwrap();
+        Cluster::new(1, 5).back_up(&repository, "a").await.unwrap();
+        assert_eq!(uploads.try_iter().take(3).collect::<Vec<_>>(), expected);
     }
 }
 

@@ -166,20 +166,35 @@ impl Server {
         let policy = format!(r#"{{"Version":"2012-10-17","Statement":[{{{allow}}}]}}"#);
         let policy = percent_encoding::utf8_percent_encode(&policy, percent_encoding::NON_ALPHANUMERIC);
         let form = format!("Action=AssumeRole&Version=2011-06-15&DurationSeconds=900&Policy={policy}");
-        let request = hyper::Request::post(format!("http://{}/", self.address()));
-        let request = request.header("content-type", "application/x-www-form-urlencoded");
-        let mut request = request.body(HttpRequestBody::from(form.clone())).unwrap();
-        let root = AwsCredential { key_id: ACCESS_KEY.into(), secret_key: SECRET_KEY.into(), token: None };
-        AwsAuthorizer::new(&root, "sts", "us-east-1").try_authorize(&mut request, None).unwrap();
-        let headers = request.headers().iter().map(|(name, value)| format!("{name}: {}\r\n", value.to_str().unwrap()));
-        let head = format!("POST / HTTP/1.1\r\nhost: {}\r\ncontent-length: {}\r\n", self.address(), form.len());
-        let head = head + &headers.collect::<String>();
-        let answer = String::from_utf8(exchange(&self.address(), &head, form.as_bytes()).unwrap()).unwrap();
+        let answer = self.send_signed("sts", "POST /", &[("content-type", "application/x-www-form-urlencoded")], &form);
         let file =
             |name| self.file(answer.split_once(&format!("<{name}>")).expect(&answer).1.split('<').next().unwrap());
         let [access_key_file, secret_key_file, session_token_file] =
             ["AccessKeyId", "SecretAccessKey", "SessionToken"].map(file);
         Target { access_key_file, secret_key_file, session_token_file, ..self.target(prefix) }
+    }
+
+    /// Creates a bucket in which no user can remove a version of a file for a day.
+    pub(super) fn create_locked_bucket(&self, name: &str) {
+        let created = self.send_signed("s3", &format!("PUT /{name}"), &[("x-amz-bucket-object-lock-enabled", "true")], "");
+        let rule = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>\
+                    <Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
+        let configured = self.send_signed("s3", &format!("PUT /{name}?object-lock="), &[], rule);
+        assert!([&created, &configured].iter().all(|answer| answer.starts_with("HTTP/1.1 200")), "{created}{configured}");
+    }
+
+    /// Sends a request of the root user, such as `POST /`. Returns the whole answer.
+    fn send_signed(&self, service: &str, line: &str, headers: &[(&str, &str)], body: &str) -> String {
+        let (method, path) = line.split_once(' ').unwrap();
+        let request = hyper::Request::builder().method(method).uri(format!("http://{}{path}", self.address()));
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let mut request = request.body(HttpRequestBody::from(body.to_owned())).unwrap();
+        let root = AwsCredential { key_id: ACCESS_KEY.into(), secret_key: SECRET_KEY.into(), token: None };
+        AwsAuthorizer::new(&root, service, "us-east-1").try_authorize(&mut request, None).unwrap();
+        let headers = request.headers().iter().map(|(name, value)| format!("{name}: {}\r\n", value.to_str().unwrap()));
+        let head = format!("{line} HTTP/1.1\r\nhost: {}\r\ncontent-length: {}\r\n", self.address(), body.len());
+        let head = head + &headers.collect::<String>();
+        String::from_utf8(exchange(&self.address(), &head, body.as_bytes()).unwrap()).unwrap()
     }
 }
 

@@ -20,8 +20,8 @@ fn usual_targets_are_accepted() {
         target(&format!("{S3}endpoint = '{endpoint}'")).check().unwrap();
     }
     target(&format!("{S3}endpoint = 'http://minio.default:9000'\nallow_http = true")).check().unwrap();
-    let endpoint = target(&format!("{S3}endpoint = 'HTTPS://S3.Example.org:443'")).endpoint().unwrap().unwrap();
-    assert_eq!(endpoint.as_str(), "https://s3.example.org/", "the header Host must be the signed one");
+    let endpoint = target(&format!("{S3}endpoint = 'HTTPS://S3.Example.org:443'")).endpoint_of("b").unwrap().unwrap();
+    assert_eq!(endpoint.as_str(), "https://s3.example.org", "the header Host must be the signed one");
     let instance = target("url = 's3://bucket'\ncredentials = 'instance'\nkey_file = 'k'");
     assert_eq!((instance.credentials, instance.check()), (Credentials::Instance, Ok(())));
     assert!(toml::from_str::<Target>("url = 'a'\nsecret_key = 'b'").is_err());
@@ -120,4 +120,21 @@ async fn a_repository_starts_only_in_an_empty_folder() {
     assert!(failure(Repository::open_for_create(&target(""), None).await, ErrorKind::Foreign).contains("thesis"));
     assert!(failure(Repository::open(&target(".DS_Store"), None).await, ErrorKind::Invalid).contains("Name a folder"));
     assert_eq!(files_in(folder.path()).len(), 2);
+}
+
+#[test]
+fn a_virtual_hosted_bucket_is_part_of_the_host_name() {
+    let target = |endpoint: &str| Target {
+        url: "s3://shop/a".into(),
+        endpoint: Some(endpoint.into()),
+        credentials: Credentials::Instance,
+        virtual_hosted: true,
+        plain: true,
+        ..Target::default()
+    };
+    assert_eq!(
+        target("https://S3.example.org:443/").endpoint_of("shop").unwrap().unwrap(),
+        "https://shop.s3.example.org"
+    );
+    assert!(failure(target("https://127.0.0.1:9000").check(), ErrorKind::Invalid).contains("is an IP address"));
 }

@@ -39,6 +39,9 @@ pub(crate) struct TargetArgs {
     /// Region of the bucket [default: us-east-1]
     #[arg(long, value_name = "NAME", help_heading = HEADING)]
     region: Option<String>,
+    /// Put the bucket into the host name of each request, as some providers require
+    #[arg(long, help_heading = HEADING)]
+    virtual_hosted: bool,
     /// File with the access key for S3
     #[arg(long, value_name = "FILE", help_heading = HEADING)]
     access_key_file: Option<PathBuf>,
@@ -102,6 +105,7 @@ impl TargetArgs {
             url: base.url,
             endpoint: given.endpoint.or(base.endpoint),
             region: given.region.or(base.region),
+            virtual_hosted: given.virtual_hosted || base.virtual_hosted,
             access_key_file: given.access_key_file.or(base.access_key_file),
             secret_key_file: given.secret_key_file.or(base.secret_key_file),
             session_token_file: given.session_token_file.or(base.session_token_file),
