@@ -522,6 +522,10 @@ impl World {
         if catch_unwind(AssertUnwindSafe(|| node.step(now, input, &machine.plugins, &mut effects))).is_err() {
             return self.violate("assertions", format!("{id} has panicked; its message is on the standard error"));
         }
+        // A node that its peers contradict goes by their last messages, whose time is behind by their delay.
+        if self.sim.plan.ttl_ms > 0 && node.clock_off(now).is_some() {
+            self.sim.clock_errors.note(node.expired_ms(now), now_us);
+        }
         let late = if self.sim.plan.mutation == Some(Mutation::LateTick) { 30 * MS } else { 0 };
         let next = node.next_wake();
         // An overdue timer fires at the current time, so that simulated time never goes back.
