@@ -2,7 +2,7 @@
 
 use crate::decide::ChangeRequest;
 use crate::names::{CLIENT_PORT, MONITOR, Names, TARGET};
-use crate::resource::{Number, Timing};
+use crate::resource::{KeptPeriods, Number, Timing};
 use crate::seen::{ClosedKeyspace, Cluster, Member, MemberState, Schedule};
 use futures_util::future::join_all;
 use mks_client::v1::access_client::AccessClient;
@@ -114,8 +114,12 @@ fn member(status: &v1::MemberStatus) -> Member {
 
 fn schedule(status: v1::BackupSchedule) -> Schedule {
     let v1::BackupTiming { every_ms, offset_ms, keep } = status.timing.unwrap_or_default();
+    let v1::BackupOptions { keep_hourly, keep_daily, keep_weekly, keep_monthly, .. } =
+        status.options.unwrap_or_default();
+    let keep_by_age =
+        KeptPeriods { hourly: keep_hourly, daily: keep_daily, weekly: keep_weekly, monthly: keep_monthly };
     Schedule {
-        timing: Timing { every_ms, offset_ms, keep },
+        timing: Timing { every_ms, offset_ms, keep, keep_by_age },
         last: status.last.map(|last| (last.name, last.began_ms)),
         failure: Some(status.failure).filter(|failure| !failure.is_empty()),
     }
@@ -149,9 +153,17 @@ pub(crate) async fn add_monitor(client: &Client) -> Result<(), Error> {
 }
 
 pub(crate) async fn set_schedule(client: &Client, timing: Option<Timing>) -> Result<(), Error> {
-    let timing = timing.map(|Timing { every_ms, offset_ms, keep }| v1::BackupTiming { every_ms, offset_ms, keep });
-    let send = |mut backup: Backup| async move {
-        backup.schedule(v1::ScheduleRequest { target: TARGET.into(), timing }).await
+    let options = timing.map(|Timing { keep_by_age, .. }| v1::BackupOptions {
+        keep_hourly: keep_by_age.hourly,
+        keep_daily: keep_by_age.daily,
+        keep_weekly: keep_by_age.weekly,
+        keep_monthly: keep_by_age.monthly,
+        ..v1::BackupOptions::default()
+    });
+    let timing = timing.map(|Timing { every_ms, offset_ms, keep, .. }| v1::BackupTiming { every_ms, offset_ms, keep });
+    let send = |mut backup: Backup| {
+        let request = v1::ScheduleRequest { target: TARGET.into(), timing, options: options.clone() };
+        async move { backup.schedule(request).await }
     };
     client.backup(Retry::Write, send).await.map(drop)
 }

@@ -82,17 +82,30 @@ pub struct Backup {
     pub every: String,
     /// A time of day in UTC at which a backup is due, such as `03:30`.
     pub at: Option<String>,
-    /// The number of backups to keep. Zero: all.
+    /// The number of newest backups to keep. Zero: all, unless `keep_by_age` has a rule.
     pub keep: u32,
+    #[serde(rename = "keepByAge")]
+    pub keep_by_age: KeptPeriods,
 }
 
-/// When the cluster takes backups, and how many it keeps. It mirrors `BackupTiming` of admin.proto.
+/// For how many hours, days, weeks and months the last backup stays.
+#[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq)]
+#[serde(default)]
+pub struct KeptPeriods {
+    pub hourly: u32,
+    pub daily: u32,
+    pub weekly: u32,
+    pub monthly: u32,
+}
+
+/// When the cluster takes backups, and which it keeps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Timing {
     pub every_ms: u64,
     /// A backup is due this long after each multiple of `every_ms`, in Unix time.
     pub offset_ms: u64,
     pub keep: u32,
+    pub keep_by_age: KeptPeriods,
 }
 
 impl Backup {
@@ -104,7 +117,7 @@ impl Backup {
         let every_ms = units.into_iter().find_map(|(unit, ms)| Some(number(self.every.strip_suffix(unit)?)? * ms))?;
         let (hours, minutes) = self.at.as_deref().unwrap_or("00:00").split_once(':')?;
         let offset_ms = ((number(hours)? * 60 + number(minutes)?) * 60_000).checked_rem(every_ms)?;
-        Some(Timing { every_ms, offset_ms, keep: self.keep })
+        Some(Timing { every_ms, offset_ms, keep: self.keep, keep_by_age: self.keep_by_age })
     }
 }
 
@@ -148,6 +161,9 @@ pub struct S3 {
     /// The user's Secret with the CA of the server.
     pub ca_secret: Option<String>,
     pub allow_http: bool,
+    /// Whether the bucket is part of the host name. Left out if false, so that earlier specs keep their hash.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub virtual_hosted: bool,
 }
 
 /// A folder on a volume that all pods can mount at the same time.

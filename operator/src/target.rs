@@ -38,6 +38,9 @@ pub(crate) fn section(target: &Target) -> Value {
     if let Some(s3) = &target.s3 {
         section["url"] = s3.url.as_str().into();
         section["allow_http"] = s3.allow_http.into();
+        if s3.virtual_hosted {
+            section["virtual_hosted"] = true.into();
+        }
         section["credentials"] = if s3.instance_role { "instance" } else { "files" }.into();
         for (setting, value) in [("endpoint", &s3.endpoint), ("region", &s3.region)] {
             value.iter().for_each(|value| section[setting] = value.as_str().into());

@@ -1,14 +1,14 @@
-//! The start of a backup: it gets its name, and a new attempt or the one that was interrupted.
+//! The start of a backup: it gets its name, and finds the interrupted attempts whose objects it can use.
 
 use crate::catalog::Catalog;
 use crate::error::{Error, ErrorKind, Result};
 use crate::header::Header;
 use crate::layout::{DELETED, HEADER, Part, name_at};
-use crate::manifest::Manifest;
 use crate::parts::Attempt;
 use crate::repository::{Found, Listing, Repository};
 use crate::source::CreateOptions;
-use crate::system::{now_ms, random_id};
+use crate::system::random_id;
+use std::collections::BTreeSet;
 
 /// A backup that may now read the cluster.
 #[derive(Debug)]
@@ -16,14 +16,8 @@ pub(crate) struct Begun {
     pub(crate) name: String,
     pub(crate) attempt: Attempt,
     pub(crate) is_resumed: bool,
-    /// An unfinished backup without a chosen name that is too old to resume. This one uses its runs, and replaces it.
-    pub(crate) replaces: Option<String>,
-}
-
-pub(crate) enum Start {
-    Begun(Begun),
-    /// An earlier call was interrupted after it had written this manifest.
-    Finished(Manifest),
+    /// The unfinished backups of the same call without a name, oldest first. This one uses their runs, and ends them.
+    pub(crate) replaces: Vec<String>,
 }
 
 impl Repository {
@@ -48,57 +42,66 @@ impl Repository {
         }
     }
 
-    pub(crate) async fn begin(&self, options: &CreateOptions, new: Attempt, listing: &Listing) -> Result<Start> {
+    pub(crate) async fn begin(&self, options: &CreateOptions, new: Attempt, listing: &Listing) -> Result<Begun> {
         let deleted = self.files.names(DELETED).await?;
         let Some(name) = &options.name else {
-            return self.begin_unnamed(new, listing, |name| deleted.contains(name)).await.map(Start::Begun);
+            return self.begin_unnamed(new, listing, |name| deleted.contains(name)).await;
         };
         if deleted.contains(name) {
             let problem = "a delete of a backup with this name is not finished";
             return Err(Error::new(ErrorKind::Deleted, problem, "Run that delete again, or choose another name"));
         }
-        let can_resume = |found: &Attempt| found.cluster == new.cluster && found.is_fresh(new.began_ms);
         if listing.has_manifest(name) {
-            let Some(found) = self.read_attempt(name).await?.filter(can_resume) else { return Err(exists()) };
-            let manifest = self.read_manifest(name).await?.filter(|manifest| manifest.id == found.id);
-            self.files.remove_parts(name).await?;
-            return manifest.filter(|_| found.keyspaces == new.keyspaces).map(Start::Finished).ok_or_else(exists);
+            self.remove_leftovers(listing).await?;
+            return Err(exists());
         }
         let (path, mut found) = (Part::Attempt.path(name), None);
         let file = self.files.encode(&path, new.clone()).await?;
         if !self.files.put_new(&path, file.clone()).await? {
-            found = self.read_attempt(name).await?.filter(can_resume);
+            found = self.read_attempt(name).await?.filter(|found| found.cluster == new.cluster);
             if found.is_none() {
                 self.files.put(&path, file).await?;
             }
         }
-        let (name, is_resumed) = (name.clone(), found.is_some());
-        Ok(Start::Begun(Begun { name, attempt: found.unwrap_or(new), is_resumed, replaces: None }))
+        // The earlier call may still run. With another id, it would take its backup for deleted.
+        let attempt = Attempt { id: found.as_ref().map_or(new.id, |found| found.id), ..new };
+        Ok(Begun { name: name.clone(), attempt, is_resumed: found.is_some(), replaces: Vec::new() })
     }
 
-    async fn begin_unnamed(&self, new: Attempt, listing: &Listing, is_deleted: impl Fn(&str) -> bool) -> Result<Begun> {
-        let mut newest: Option<(String, Attempt)> = None;
-        for name in listing.unfinished.iter().map(|unfinished| &unfinished.name).filter(|name| !is_deleted(name)) {
+    /// Finds the unfinished backups of the same call as `new`, oldest first. Removes those whose checkpoints later
+    /// ones have too, so that a call which keeps failing leaves few files.
+    async fn interrupted(&self, new: &Attempt, names: Vec<&String>) -> Result<Vec<String>> {
+        let mut attempts = Vec::new();
+        for name in names {
             let Some(found) = self.read_attempt(name).await? else { continue };
             let is_same_call = !found.is_named
                 && (found.cluster, &found.schedule, &found.keyspaces) == (new.cluster, &new.schedule, &new.keyspaces);
-            if is_same_call && newest.as_ref().is_none_or(|(_, newest)| newest.began_ms < found.began_ms) {
-                newest = Some((name.clone(), found));
-            }
+            attempts.extend(is_same_call.then(|| (found.began_ms, name.clone())));
         }
-        let replaces = match newest {
-            Some((name, attempt)) if attempt.is_fresh(new.began_ms) => {
-                return Ok(Begun { name, attempt, is_resumed: true, replaces: None });
-            }
-            newest => newest.map(|(name, _)| name),
-        };
+        if attempts.len() < 2 {
+            return Ok(attempts.into_iter().map(|(_, name)| name).collect());
+        }
+        attempts.sort();
+        let (mut parts, mut seen, mut useful) = (self.files.parts().await?, BTreeSet::new(), Vec::new());
+        for (_, name) in attempts.into_iter().rev() {
+            let known = seen.len();
+            seen.extend(parts.remove(&name).unwrap_or_default());
+            if seen.len() > known { useful.insert(0, name) } else { self.files.remove_parts(&name).await? }
+        }
+        Ok(useful)
+    }
+
+    /// Begins a backup that is named after its time. An interrupted backup gives it its objects, but not its name.
+    async fn begin_unnamed(&self, new: Attempt, listing: &Listing, is_deleted: impl Fn(&str) -> bool) -> Result<Begun> {
+        let unfinished = listing.unfinished.iter().map(|unfinished| &unfinished.name);
+        let replaces = self.interrupted(&new, unfinished.filter(|name| !is_deleted(name)).collect()).await?;
         let (time, mut number) = (name_at(new.schedule.as_deref(), new.began_ms), 1);
         loop {
             let name = if number == 1 { time.clone() } else { format!("{time}-{number}") };
             let path = Part::Attempt.path(&name);
             let is_free = !listing.has_manifest(&name) && !is_deleted(&name);
             if is_free && self.files.put_new(&path, self.files.encode(&path, new.clone()).await?).await? {
-                return Ok(Begun { name, attempt: new, is_resumed: false, replaces });
+                return Ok(Begun { name, attempt: new, is_resumed: !replaces.is_empty(), replaces });
             }
             number += 1;
         }
@@ -108,9 +111,7 @@ impl Repository {
     pub(crate) async fn remove_leftovers(&self, listing: &Listing) -> Result<()> {
         for name in self.files.parts().await?.into_keys() {
             let Some(backup) = listing.backups.iter().find(|backup| backup.name == name) else { continue };
-            // The parts of a recent named backup let its own call report success.
-            let is_needed = |found: Attempt| found.id != backup.id || (found.is_named && found.is_fresh(now_ms()));
-            if self.read_attempt(&name).await?.is_some_and(|found| !is_needed(found)) {
+            if self.read_attempt(&name).await?.is_some_and(|found| found.id == backup.id) {
                 self.files.remove_parts(&name).await?;
             }
         }

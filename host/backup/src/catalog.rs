@@ -4,7 +4,7 @@
 
 use crate::error::{Error, ErrorKind, Result, shown};
 use crate::layout::is_name;
-use mks_logic::cluster::{KEYSPACES_MAX, Keyspace, KeyspaceKind, PLUGINS_MAX, State};
+use mks_logic::cluster::{BACKUP_FORMAT_2_LEVEL, KEYSPACES_MAX, Keyspace, KeyspaceKind, PLUGINS_MAX, State};
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{Durability, ResolverHash, Role};
 use serde::{Deserialize, Serialize};
@@ -138,6 +138,9 @@ pub struct Catalog {
     pub hints: u64,
     /// The users, in a form that only the cluster reads. Only an encrypted backup stores them.
     pub users: Option<Vec<u8>>,
+    /// The cluster's feature level. Zero in the catalog of a release that does not send it.
+    #[serde(default)]
+    pub level: u32,
 }
 
 impl Catalog {
@@ -157,7 +160,13 @@ impl Catalog {
             plugins: plugins.collect(),
             hints,
             users,
+            level: state.level,
         }
+    }
+
+    /// Whether all nodes can read format 2. Until then, a backup has no patches and lacks no unreadable keyspace.
+    pub(crate) const fn allows_format_2(&self) -> bool {
+        self.level >= BACKUP_FORMAT_2_LEVEL
     }
 
     /// Encodes the catalog as JSON.

@@ -14,8 +14,8 @@ use chacha20poly1305::{AeadInOut as _, KeyInit as _, XChaCha20Poly1305};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// The version of the repository format that this release writes, and the latest one that it reads.
-pub const FORMAT: u8 = 1;
+/// The latest version of the repository format. Each file has the earliest version that can hold it.
+pub const FORMAT: u8 = 2;
 /// The size limit of the content of an object.
 pub(crate) const OBJECT_BYTES_MAX: usize = 64 << 20;
 /// The size limit of the content of any other file. A manifest of this size describes about 5 TB.
@@ -31,6 +31,28 @@ const CHANGED: &str = "its content is not what was written";
 /// The largest file that content of `bytes` can become.
 pub(crate) const fn file_bytes_max(bytes: usize) -> u64 {
     (bytes + bytes / LZ4_RATIO_MAX + 128) as u64
+}
+
+/// A manifest or a part. Format 1 is its fields in postcard, and format 2 appends further ones.
+pub(crate) trait Document: Serialize + DeserializeOwned + Send + 'static {
+    /// Encodes the fields of format 2. Returns `None` if they are all empty.
+    fn appendix(&self) -> Option<Vec<u8>> {
+        None
+    }
+
+    /// Decodes the fields of format 2. Returns `None` if they are malformed.
+    fn with_appendix(self, _appendix: &[u8]) -> Option<Self> {
+        None
+    }
+}
+
+/// Decodes a value that takes all of `bytes`.
+pub(crate) fn from_postcard<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    postcard::take_from_bytes(bytes).ok().filter(|(_, rest)| rest.is_empty()).map(|(value, _)| value)
+}
+
+pub(crate) fn to_postcard(value: &impl Serialize) -> Vec<u8> {
+    postcard::to_stdvec(value).expect("the stored types have only numbers, texts and lists of known length")
 }
 
 /// The keys of a repository.
@@ -115,22 +137,30 @@ impl Codec {
         if is_intact { Ok(content) } else { Err(Error::damaged(&id.path(), CHANGED)) }
     }
 
-    /// Encodes a manifest or a part: the byte [`FORMAT`], and then the value in postcard.
-    pub(crate) fn encode_document(&self, path: &str, value: &impl Serialize) -> Result<Bytes> {
-        let content = postcard::to_extend(value, vec![FORMAT]).ok().filter(|all| all.len() <= DOCUMENT_BYTES_MAX);
-        let problem = || format!("{path} would have more than {} MiB", DOCUMENT_BYTES_MAX >> 20);
-        let content = content.ok_or_else(|| Error::invalid(problem(), "Back up fewer keyspaces at a time"))?;
+    /// Encodes a manifest or a part: the version of its format, and then its fields.
+    pub(crate) fn encode_document(&self, path: &str, document: &impl Document) -> Result<Bytes> {
+        let appendix = document.appendix();
+        let format = if appendix.is_some() { 2 } else { 1 };
+        let content = [vec![format], to_postcard(document), appendix.unwrap_or_default()].concat();
+        if content.len() > DOCUMENT_BYTES_MAX {
+            let problem = format!("{path} would have more than {} MiB", DOCUMENT_BYTES_MAX >> 20);
+            return Err(Error::invalid(problem, "Back up fewer keyspaces at a time"));
+        }
         Ok(self.encode(path, &content))
     }
 
-    pub(crate) fn decode_document<T: DeserializeOwned>(&self, path: &str, file: Bytes) -> Result<T> {
+    pub(crate) fn decode_document<T: Document>(&self, path: &str, file: Bytes) -> Result<T> {
         let content = self.decode(path, file, DOCUMENT_BYTES_MAX)?;
-        let value = match content.split_first() {
-            Some((&FORMAT, rest)) => postcard::take_from_bytes(rest).ok().filter(|(_, rest)| rest.is_empty()),
+        let document = match content.split_first() {
+            Some((1, fields)) => from_postcard(fields),
+            Some((2, fields)) => {
+                let first = postcard::take_from_bytes::<T>(fields).ok();
+                first.and_then(|(document, appendix)| document.with_appendix(appendix))
+            }
             Some((&format, _)) if format > FORMAT => return Err(Error::future_format(path, format.into())),
             _ => None,
         };
-        value.map(|(value, _)| value).ok_or_else(|| Error::damaged(path, "its content is malformed"))
+        document.ok_or_else(|| Error::damaged(path, "its content is malformed"))
     }
 }
 

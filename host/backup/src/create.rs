@@ -1,13 +1,13 @@
 //! Creates a backup. docs/design/backup-format.md explains how that is safe beside a delete.
 
-use crate::begin::{Begun, Start, exists, new_attempt};
+use crate::begin::{Begun, exists, new_attempt};
 use crate::cutter::Sizes;
 use crate::draft::Draft;
 use crate::error::{Error, ErrorKind, Result};
 use crate::files::{Patience, unless_damaged};
 use crate::layout::{DELETED, LATEST, Part, check_name, manifest_path};
 use crate::lease::{Moment, wait_for_deletes};
-use crate::manifest::Manifest;
+use crate::manifest::{Lacking, Manifest};
 use crate::packer::{Meter, Packer};
 use crate::parts::Claim;
 use crate::repository::{Listing, Repository};
@@ -23,11 +23,13 @@ const ROUNDS_MAX: usize = 8;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Created {
     pub manifest: Manifest,
+    /// The keyspaces that the backup should have, but lacks. Only a manifest of format 2 lists them too.
+    pub lacking: Vec<Lacking>,
     /// Whether an earlier call began the backup.
     pub is_resumed: bool,
     /// What this call read and sent.
     pub progress: Progress,
-    /// Lines for the operator, such as which keyspaces were left out.
+    /// Lines for the operator, such as which keyspaces were dropped meanwhile.
     pub remarks: Vec<String>,
 }
 
@@ -37,8 +39,8 @@ impl Repository {
     /// The future may be dropped at any time. A later call with the same options then resumes the backup.
     ///
     /// # Errors
-    /// If a finished backup has the name, or the repository belongs to another cluster. Also if the cluster or the
-    /// store fails for longer than [`CreateOptions::patience`].
+    /// If a finished backup has the name, or the repository belongs to another cluster. Also if the store, or all
+    /// keyspaces, fail for longer than [`CreateOptions::patience`]. [`Created::lacking`] lists single keyspaces that do.
     pub async fn create(&self, source: &impl Source, options: &CreateOptions) -> Result<Created> {
         self.create_with(source, options, Sizes::DEFAULT).await
     }
@@ -61,15 +63,10 @@ impl Repository {
     async fn run<S: Source>(&self, packer: &Packer<'_, S>, options: &CreateOptions) -> Result<Created> {
         let began_ms = now_ms();
         let catalog = packer.catalog().await?;
-        let mut draft = Draft::new(catalog.clone(), &options.keyspaces)?;
+        let mut draft = Draft::new(catalog.clone(), options)?;
         self.adopt(catalog.cluster).await?;
         let listing = self.list().await?;
-        let begun = match self.begin(options, new_attempt(options, &catalog, &listing, began_ms), &listing).await? {
-            Start::Begun(begun) => begun,
-            Start::Finished(manifest) => {
-                return Ok(Created { manifest, is_resumed: true, progress: packer.meter.get(), remarks: Vec::new() });
-            }
-        };
+        let begun = self.begin(options, new_attempt(options, &catalog, &listing, began_ms), &listing).await?;
         packer.meter.update(|progress| (progress.name, progress.partitions) = (begun.name.clone(), draft.partitions()));
         self.learn(&mut draft, &begun, &listing).await?;
         packer.take_inventory().await?;
@@ -86,11 +83,11 @@ impl Repository {
                 return Err(error);
             }
         };
-        let mut remarks = draft.remarks;
+        let (lacking, mut remarks) = (draft.lacking().to_vec(), draft.remarks);
         if let Err(error) = self.with_patience(Patience::of(options.patience / 20)).tidy(&begun, &listing).await {
             remarks.push(format!("the backup is complete, but some of its temporary files remain: {}", error.problem));
         }
-        Ok(Created { manifest, is_resumed: begun.is_resumed, progress: packer.meter.get(), remarks })
+        Ok(Created { manifest, lacking, is_resumed: begun.is_resumed, progress: packer.meter.get(), remarks })
     }
 
     /// Gives `draft` the runs of the latest backup of each keyspace, and those of the checkpoints.
@@ -106,7 +103,7 @@ impl Repository {
             }
         }
         for name in begun.replaces.iter().chain([&begun.name]) {
-            draft.learn_parts(&self.files, name, begun.attempt.id).await?;
+            draft.learn_parts(&self.files, name).await?;
         }
         Ok(())
     }
@@ -214,7 +211,8 @@ fn check_options(options: &CreateOptions) -> Result<()> {
 }
 
 fn deleted() -> Error {
-    Error::new(ErrorKind::Deleted, "it was deleted while it was being created", "Create it again if you need it")
+    let problem = "it was deleted, or a later command has replaced it, while it was being created";
+    Error::new(ErrorKind::Deleted, problem, "Create it again if you need it")
 }
 
 /// Adds to `error` which backup failed, and how to go on. `begun` is its name if the repository has its attempt.

@@ -4,12 +4,11 @@
 //! [`Sizes::max`], so that a changed key costs one object. A bucket above that size gets several objects. Their
 //! boundaries depend on the keys (content-defined chunking), so that an insert does not move all later ones.
 
-use crate::codec::{Codec, OBJECT_BYTES_MAX};
-use crate::manifest::{Object, StoredRun};
+use crate::codec::{Codec, OBJECT_BYTES_MAX, to_postcard};
+use crate::manifest::{Object, Patching, StoredRun};
 use crate::object::{Checker, RECORD_OVERHEAD_BYTES, append_record};
 use bytes::Bytes;
-use mks_logic::backup::record_digest;
-use mks_logic::model::id::{KeyspaceId, PartitionId};
+use mks_logic::backup::{IndexEntry, RecordId, RunIndex, record_digest};
 use mks_logic::model::record::DecodeError;
 use mks_logic::model::time::Hlc;
 use std::ops::Range;
@@ -20,24 +19,56 @@ use std::sync::Arc;
 pub(crate) struct Sizes {
     pub(crate) target: usize,
     pub(crate) max: usize,
+    /// A smaller run gets no index, because a patch would save too little.
+    pub(crate) indexed_min: usize,
 }
 
 impl Sizes {
-    pub(crate) const DEFAULT: Self = Self { target: 4 << 20, max: 16 << 20 };
+    pub(crate) const DEFAULT: Self = Self { target: 4 << 20, max: 16 << 20, indexed_min: 8 << 10 };
 }
 
+/// A checked record from the cluster.
 #[derive(Debug)]
-struct Item {
+pub(crate) struct Item {
     key: Bytes,
     record: Bytes,
-    digest: u128,
-    bucket: u16,
+    pub(crate) digest: u128,
+    pub(crate) bucket: u16,
     is_living: bool,
+    /// The latest timestamp of the record.
+    pub(crate) clock: Hlc,
 }
 
 impl Item {
-    fn bytes(&self) -> usize {
+    pub(crate) fn new(checker: &mut Checker, key: Bytes, record: Bytes, now_ms: u64) -> Result<Self, DecodeError> {
+        let (bucket, decoded) = checker.check(&key, &record)?;
+        let (digest, is_living) = (record_digest(&key, &decoded), !decoded.is_absent(now_ms));
+        let item = Self { key, record, digest, bucket, is_living, clock: decoded.latest().unwrap_or_default() };
+        if item.bytes() <= OBJECT_BYTES_MAX { Ok(item) } else { Err(DecodeError::Malformed) }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
         RECORD_OVERHEAD_BYTES + self.key.len() + self.record.len()
+    }
+
+    /// `None` for a record without versions. It changes no digest, and a restore needs nothing of it.
+    pub(crate) fn index_entry(&self) -> Option<IndexEntry> {
+        (self.digest != 0).then(|| IndexEntry { bytes: self.bytes() as u32, is_living: self.is_living })
+    }
+}
+
+/// Takes the records that a backup reads, in the order of their keys.
+pub(crate) trait Sink: Send + 'static {
+    fn add(&mut self, item: Item);
+
+    /// Returns the objects that are ready to be uploaded, with their files.
+    fn take_ready(&mut self) -> Vec<(Object, Bytes)> {
+        Vec::new()
+    }
+
+    /// Whether further records would be of no use.
+    fn has_given_up(&self) -> bool {
+        false
     }
 }
 
@@ -55,52 +86,47 @@ enum Mode {
 pub(crate) struct Cutter {
     codec: Arc<Codec>,
     sizes: Sizes,
-    checker: Checker,
     mode: Mode,
     /// The records of the next object, and their size.
     items: Vec<Item>,
     bytes: usize,
     /// The run that is being filled. Its buckets reach to the end of the range.
     open: StoredRun,
+    /// The index of the latest object.
+    index: RunIndex,
     pub(crate) runs: Vec<StoredRun>,
-    /// The objects that are ready to be uploaded, with their files.
-    pub(crate) ready: Vec<(Object, Bytes)>,
-    /// The latest timestamp of all records.
-    pub(crate) clock: Hlc,
+    ready: Vec<(Object, Bytes)>,
+}
+
+impl Sink for Cutter {
+    fn add(&mut self, item: Item) {
+        self.place(item);
+    }
+
+    fn take_ready(&mut self) -> Vec<(Object, Bytes)> {
+        std::mem::take(&mut self.ready)
+    }
 }
 
 impl Cutter {
     pub(crate) fn new(
-        (codec, sizes): (Arc<Codec>, Sizes),
-        (keyspace, partition): (KeyspaceId, PartitionId),
+        codec: Arc<Codec>,
+        sizes: Sizes,
+        partition: u16,
         buckets: Range<u16>,
         is_known_run: bool,
     ) -> Self {
         Self {
             codec,
             sizes,
-            checker: Checker::new(keyspace, partition, buckets.clone()),
             mode: if is_known_run { Mode::Whole } else { Mode::Buckets },
             items: Vec::new(),
             bytes: 0,
-            open: StoredRun { partition: partition.0, buckets, digest: 0, objects: Vec::new() },
+            open: StoredRun { partition, buckets, digest: 0, objects: Vec::new(), patching: None },
+            index: RunIndex::new(),
             runs: Vec::new(),
             ready: Vec::new(),
-            clock: Hlc::ZERO,
         }
-    }
-
-    /// Checks and adds the next record.
-    pub(crate) fn add(&mut self, key: Bytes, record: Bytes, now_ms: u64) -> Result<(), DecodeError> {
-        let (bucket, decoded) = self.checker.check(&key, &record)?;
-        self.clock = self.clock.max(decoded.latest().unwrap_or_default());
-        let (digest, is_living) = (record_digest(&key, &decoded), !decoded.is_absent(now_ms));
-        let item = Item { key, record, digest, bucket, is_living };
-        if item.bytes() > OBJECT_BYTES_MAX - self.sizes.max {
-            return Err(DecodeError::Malformed);
-        }
-        self.place(item);
-        Ok(())
     }
 
     /// Ends the last run.
@@ -116,6 +142,7 @@ impl Cutter {
                 self.mode = Mode::Buckets;
             }
             Mode::Buckets if begins_bucket && self.bytes >= self.sizes.target => self.end_run(item.bucket),
+            Mode::Within(_) if self.bytes + item.bytes() > OBJECT_BYTES_MAX => self.end_object(),
             _ => {}
         }
         self.bytes += item.bytes();
@@ -157,15 +184,11 @@ impl Cutter {
         if self.items.is_empty() {
             return;
         }
-        let mut content = Vec::with_capacity(std::mem::take(&mut self.bytes));
-        let (records, mut living) = (self.items.len() as u32, 0);
-        for item in self.items.drain(..) {
-            append_record(&mut content, &item.key, &item.record);
-            self.open.digest = self.open.digest.wrapping_add(item.digest);
-            living += u32::from(item.is_living);
-        }
-        let (object, file) = encode_object(&self.codec, &content);
-        let object = Object { records, living, ..object };
+        let (items, content) = (std::mem::take(&mut self.items), Vec::with_capacity(std::mem::take(&mut self.bytes)));
+        self.open.digest = items.iter().fold(self.open.digest, |sum, item| sum.wrapping_add(item.digest));
+        let indexed = |item: &Item| Some((RecordId::new(item.bucket, item.digest), item.index_entry()?));
+        self.index = items.iter().filter_map(indexed).collect();
+        let (object, file) = encode_records(&self.codec, content, &items);
         self.open.objects.push(object);
         self.ready.push((object, file));
     }
@@ -173,13 +196,29 @@ impl Cutter {
     /// Ends the open run before the bucket `end`, and opens the next one there.
     fn end_run(&mut self, end: u16) {
         self.end_object();
-        let next = StoredRun { buckets: end..self.open.buckets.end, digest: 0, objects: Vec::new(), ..self.open };
+        let (partition, buckets) = (self.open.partition, end..self.open.buckets.end);
+        let next = StoredRun { partition, buckets, digest: 0, objects: Vec::new(), patching: None };
         let mut run = std::mem::replace(&mut self.open, next);
         run.buckets.end = end;
+        if let [only] = run.objects[..]
+            && (self.sizes.indexed_min..=self.sizes.max).contains(&(only.bytes as usize))
+        {
+            let (index, file) = encode_object(&self.codec, &to_postcard(&self.index));
+            run.patching = Some(Patching { index, patched: None });
+            self.ready.push((index, file));
+        }
         if !run.objects.is_empty() {
             self.runs.push(run);
         }
     }
+}
+
+/// Appends `items` to `content`, and encodes the result as an object. Returns it with its file.
+pub(crate) fn encode_records(codec: &Codec, mut content: Vec<u8>, items: &[Item]) -> (Object, Bytes) {
+    items.iter().for_each(|item| append_record(&mut content, &item.key, &item.record));
+    let (object, file) = encode_object(codec, &content);
+    let living = items.iter().filter(|item| item.is_living).count() as u32;
+    (Object { records: items.len() as u32, living, ..object }, file)
 }
 
 /// Encodes content of up to [`OBJECT_BYTES_MAX`] as an object without records, and returns it with its file.

@@ -4,10 +4,10 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::files::{each, unless_damaged};
 use crate::layout::{BACKUPS, DELETED, LATEST, ObjectId, Part, check_name, deleted_path, manifest_path};
 use crate::lease::{Lease, poll_pause};
-use crate::manifest::Manifest;
-use crate::parts::{Checkpoint, Claim};
+use crate::manifest::{Manifest, StoredRun};
+use crate::parts::{Attempt, Checkpoint, Claim};
 use crate::repository::Repository;
-use crate::system::now_ms;
+use crate::retention::Retention;
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use std::collections::BTreeSet;
@@ -30,7 +30,7 @@ impl Repository {
     /// created meanwhile. After an interruption, the same call goes on.
     ///
     /// # Errors
-    /// If there is no such backup, or the store fails.
+    /// If there is no such backup, another process reads it, or the store fails.
     pub async fn delete(&self, name: &str) -> Result<Deleted> {
         check_name("backup", name)?;
         if name == LATEST {
@@ -41,33 +41,38 @@ impl Repository {
         let exists = self.files.parts().await?.contains_key(name)
             || self.files.names(BACKUPS).await?.contains(name)
             || self.files.names(DELETED).await?.contains(name);
-        if exists { self.delete_all(vec![name.to_owned()]).await } else { Err(self.no_backup(name)) }
+        if !exists {
+            return Err(self.no_backup(name));
+        }
+        let deleted = self.delete_all(vec![name.to_owned()]).await?;
+        if deleted.backups.is_empty() {
+            let problem = format!("a restore or an export is reading the backup \"{name}\"");
+            return Err(Error::new(ErrorKind::InUse, problem, "Nothing was deleted. Try again when it has ended"));
+        }
+        Ok(deleted)
     }
 
-    /// Deletes all but the newest `keep` backups that `schedule` created of `cluster`. The newest one always stays.
-    /// Also deletes the unfinished backups of that schedule that a later one has replaced.
+    /// Deletes the backups that `schedule` created of `cluster`, unless `retention` keeps them or a process reads them.
+    /// Also deletes the unfinished backups of that schedule that a finished one has replaced.
     ///
     /// # Errors
     /// If the store fails. The next call goes on.
-    pub async fn prune(&self, cluster: u128, schedule: &str, keep: usize) -> Result<Deleted> {
+    pub async fn prune(&self, cluster: u128, schedule: &str, retention: Retention) -> Result<Deleted> {
         let listing = self.list().await?;
         let is_ours = |of: u128, by: Option<&str>| of == cluster && by == Some(schedule);
-        let mut finished = listing.backups.clone();
-        finished.retain(|backup| is_ours(backup.cluster, backup.schedule.as_deref()));
-        let old = finished.len().saturating_sub(keep.max(1));
-        let mut names: Vec<String> = finished[..old].iter().map(|backup| backup.name.clone()).collect();
-        let mut attempts = Vec::new();
+        let finished: Vec<_> =
+            listing.backups.iter().filter(|it| is_ours(it.cluster, it.schedule.as_deref())).collect();
+        let kept = retention.kept(&finished);
+        let mut names: Vec<String> = finished.iter().map(|backup| backup.name.clone()).collect();
+        names.retain(|name| !kept.contains(name.as_str()));
+        let newest = finished.last().map(|backup| (backup.sequence, backup.began_ms));
+        let is_replaced = |attempt: Attempt| {
+            is_ours(attempt.cluster, attempt.schedule.as_deref())
+                && Some((attempt.sequence, attempt.began_ms)) <= newest
+        };
         for unfinished in &listing.unfinished {
-            let attempt = self.read_attempt(&unfinished.name).await?;
-            let attempt = attempt.filter(|attempt| is_ours(attempt.cluster, attempt.schedule.as_deref()));
-            attempts.extend(attempt.map(|attempt| (attempt, unfinished.name.clone())));
-        }
-        let newest_finished = finished.last().map(|backup| (backup.sequence, backup.began_ms));
-        let newest_attempt = attempts.iter().map(|(attempt, _)| (attempt.sequence, attempt.began_ms)).max();
-        for (attempt, name) in attempts {
-            let order = Some((attempt.sequence, attempt.began_ms));
-            if order <= newest_finished || (order < newest_attempt && !attempt.is_fresh(now_ms())) {
-                names.push(name);
+            if self.read_attempt(&unfinished.name).await?.is_some_and(is_replaced) {
+                names.push(unfinished.name.clone());
             }
         }
         // An interrupted delete that has removed its backup has only objects left to free.
@@ -79,33 +84,37 @@ impl Repository {
         if names.is_empty() { Ok(Deleted::default()) } else { self.delete_all(names).await }
     }
 
+    /// Deletes those of the backups that no process reads.
     async fn delete_all(&self, names: Vec<String>) -> Result<Deleted> {
         let deleted = async {
-            for name in &names {
-                self.remove_backup(name).await?;
+            let mut backups = Vec::new();
+            for name in names {
+                if self.remove_backup(&name).await? {
+                    backups.push(name);
+                }
             }
-            let deleted = self.sweep().await?;
-            for name in &names {
+            let deleted = if backups.is_empty() { Deleted::default() } else { self.sweep().await? };
+            for name in &backups {
                 self.files.remove(&deleted_path(name)).await?;
             }
-            Ok(deleted)
+            Ok(Deleted { backups, ..deleted })
         };
-        match deleted.await {
-            Ok(deleted) => Ok(Deleted { backups: names, ..deleted }),
-            Err(error) => Err(interrupted(&error)),
-        }
+        deleted.await.map_err(|error| interrupted(&error))
     }
 
-    /// Removes the manifest and the parts of a backup.
-    async fn remove_backup(&self, name: &str) -> Result<()> {
+    /// Removes the manifest and the parts of a backup, unless a process reads it. Returns whether they are gone.
+    async fn remove_backup(&self, name: &str) -> Result<bool> {
         self.files.put(&deleted_path(name), Bytes::new()).await?;
         // A create with a claim may have missed the mark. It writes its manifest within the lease time, or not at all.
         let marked = Instant::now();
         while marked.elapsed() < self.lease && self.has_claim(name).await? {
             tokio::time::sleep(poll_pause(marked)).await;
         }
+        if self.is_being_read(name).await? {
+            return self.files.remove(&deleted_path(name)).await.map(|()| false);
+        }
         self.files.remove(&manifest_path(name)).await?;
-        self.files.remove_parts(name).await
+        self.files.remove_parts(name).await.map(|()| true)
     }
 
     async fn has_claim(&self, name: &str) -> Result<bool> {
@@ -172,8 +181,8 @@ impl Repository {
             Part::Claim(_) => unless_damaged(self.files.read(path).await)?.map_or_else(Vec::new, |Claim(ids)| ids),
             Part::Checkpoint(_) => {
                 let checkpoint: Option<Checkpoint> = unless_damaged(self.files.read(path).await)?;
-                let runs = checkpoint.into_iter().flat_map(|it| it.slices).flat_map(|slice| slice.runs);
-                runs.flat_map(|run| run.objects).map(|object| object.id).collect()
+                let runs = checkpoint.iter().flat_map(|it| &it.slices).flat_map(|slice| &slice.runs);
+                runs.flat_map(StoredRun::all_objects).map(|object| object.id).collect()
             }
         })
     }

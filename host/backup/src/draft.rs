@@ -5,18 +5,19 @@ use crate::catalog::{Catalog, Definition, PluginInfo};
 use crate::error::{Error, ErrorKind, Result, shown};
 use crate::files::{Files, each, unless_damaged};
 use crate::layout::Part;
-use crate::manifest::{Manifest, StoredKeyspace, StoredPlugin, are_valid_runs};
+use crate::manifest::{Lacking, Manifest, StoredKeyspace, StoredPlugin, are_valid_runs};
 use crate::packer::Packer;
 use crate::parts::{Checkpoint, Slice};
-use crate::source::Source;
+use crate::source::{CreateOptions, Source};
 use crate::system::now_ms;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 
 /// Each partition in flight holds about one object in memory, and the file that is made of it.
 const PARTITIONS_IN_FLIGHT: usize = 4;
 
-/// One keyspace in one partition, and whether this attempt has read it.
+/// One keyspace in one partition, and whether this call has read it.
 #[derive(Clone, Debug)]
 struct Entry {
     slice: Slice,
@@ -29,6 +30,9 @@ pub(crate) struct Draft {
     catalog: Catalog,
     /// Whether the caller named the keyspaces.
     is_chosen: bool,
+    /// Whether a keyspace that the caller named may be lacking. A schedule must save the others.
+    is_scheduled: bool,
+    lacking: Vec<Lacking>,
     /// By partition and keyspace id. An entry that is not current has the runs of an earlier backup or attempt.
     entries: BTreeMap<(u16, u32), Entry>,
     /// The plugins that have an object, by hash.
@@ -37,17 +41,27 @@ pub(crate) struct Draft {
     pub(crate) remarks: Vec<String>,
 }
 
+/// The first error with which the cluster failed to deliver each keyspace, by the keyspace's id.
+type Failures = BTreeMap<u32, OnceLock<Error>>;
+
 impl Draft {
-    /// Selects the keyspaces `chosen`, or all.
-    pub(crate) fn new(mut catalog: Catalog, chosen: &[String]) -> Result<Self> {
-        if let Some(name) = chosen.iter().find(|name| catalog.keyspaces.iter().all(|other| other.name != **name)) {
-            let problem = format!("the cluster has no keyspace \"{}\"", shown(name));
+    /// Selects the keyspaces that `options` choose.
+    pub(crate) fn new(mut catalog: Catalog, options: &CreateOptions) -> Result<Self> {
+        let (chosen, is_scheduled) = (&options.keyspaces, options.schedule.is_some());
+        let is_unknown = |name: &&String| catalog.keyspaces.iter().all(|other| other.name != **name);
+        let absent = |name: &String| Lacking { keyspace: name.clone(), reason: "it does not exist".into() };
+        let lacking: Vec<Lacking> = chosen.iter().filter(is_unknown).map(absent).collect();
+        if let Some(keyspace) = chosen.iter().chain(&options.except).find(is_unknown).filter(|_| !is_scheduled) {
+            let problem = format!("the cluster has no keyspace \"{}\"", shown(keyspace));
             return Err(Error::invalid(problem, "`mks keyspace list` shows the names"));
         }
-        catalog.keyspaces.retain(|keyspace| chosen.is_empty() || chosen.contains(&keyspace.name));
+        let is_chosen = |name| (chosen.is_empty() || chosen.contains(name)) && !options.except.contains(name);
+        catalog.keyspaces = catalog.keyspaces.iter().filter(|keyspace| is_chosen(&keyspace.name)).cloned().collect();
         let mut draft = Self {
             catalog: Catalog { plugins: Vec::new(), ..catalog.clone() },
             is_chosen: !chosen.is_empty(),
+            is_scheduled,
+            lacking,
             entries: BTreeMap::new(),
             stored_plugins: BTreeMap::new(),
             plugin_bytes_sent: 0,
@@ -59,7 +73,15 @@ impl Draft {
     /// Takes over the changes of the cluster's configuration. Records may depend on a plugin that came meanwhile.
     pub(crate) fn follow(&mut self, now: &Catalog) -> Result<()> {
         for id in &now.restoring {
-            self.leave_out(*id, "is being restored", "Wait until `mks restore --status` reports the end")?;
+            let Some(keyspace) = self.remove(*id) else { continue };
+            let remedy = "Wait until `mks restore --status` reports the end";
+            self.check_not_named(&keyspace, "is being restored", remedy)?;
+            self.lacking.push(Lacking { keyspace, reason: "it is being restored".into() });
+        }
+        if self.catalog.keyspaces.is_empty() {
+            let lacking: Vec<String> = self.lacking.iter().map(|lacking| format!(", not {lacking}")).collect();
+            let problem = format!("there is no keyspace to back up{}", lacking.concat());
+            return Err(Error::invalid(problem, "`mks keyspace list` shows the keyspaces"));
         }
         // A keyspace that was dropped after it was read stays in the backup.
         for keyspace in &mut self.catalog.keyspaces {
@@ -79,16 +101,17 @@ impl Draft {
         self.catalog.keyspaces.iter().any(|keyspace| keyspace.resolver_hash == plugin.hash)
     }
 
-    /// Removes a keyspace with a remark. Fails if the caller named it.
-    fn leave_out(&mut self, id: u32, why: &str, remedy: &str) -> Result<()> {
-        let Some(at) = self.catalog.keyspaces.iter().position(|keyspace| keyspace.id == id) else { return Ok(()) };
-        let problem = format!("the keyspace \"{}\" {why}", self.catalog.keyspaces.remove(at).name);
-        if self.is_chosen {
-            return Err(Error::invalid(problem, remedy));
-        }
-        self.remarks.push(format!("{problem}, so the backup does not have it"));
+    /// Takes a keyspace out of the backup, and returns its name.
+    fn remove(&mut self, id: u32) -> Option<String> {
+        let at = self.catalog.keyspaces.iter().position(|keyspace| keyspace.id == id)?;
         self.entries.retain(|(_, keyspace), _| *keyspace != id);
-        Ok(())
+        Some(self.catalog.keyspaces.remove(at).name)
+    }
+
+    /// Fails if a command asked for the keyspaces by their names.
+    fn check_not_named(&self, keyspace: &str, why: &str, remedy: &str) -> Result<()> {
+        let is_named = self.is_chosen && !self.is_scheduled;
+        if is_named { Err(Error::invalid(format!("the keyspace \"{keyspace}\" {why}"), remedy)) } else { Ok(()) }
     }
 
     pub(crate) fn keyspace_ids(&self) -> BTreeSet<u32> {
@@ -117,22 +140,21 @@ impl Draft {
         }
     }
 
-    /// Learns the runs of a checkpoint. Those of the attempt `current` need not be read again.
-    pub(crate) fn learn_checkpoint(&mut self, partition: u16, checkpoint: Checkpoint, current: u128) {
-        let (ids, is_current) = (self.keyspace_ids(), checkpoint.attempt == current);
-        for mut slice in checkpoint.slices {
+    /// Learns the runs of a checkpoint. They are compared with the cluster again, which may have later writes.
+    fn learn_checkpoint(&mut self, partition: u16, checkpoint: Checkpoint) {
+        let ids = self.keyspace_ids();
+        for slice in checkpoint.slices {
             let is_valid = u32::from(partition) < self.partitions()
                 && are_valid_runs(&slice.runs, self.catalog.partition_bits)
                 && slice.runs.iter().all(|run| run.partition == partition);
             if is_valid && ids.contains(&slice.keyspace) {
-                slice.bytes_sent *= u64::from(is_current);
-                self.entries.insert((partition, slice.keyspace), Entry { slice, is_current });
+                self.entries.insert((partition, slice.keyspace), Entry { slice, is_current: false });
             }
         }
     }
 
     /// Learns the checkpoints of the unfinished backup `name`.
-    pub(crate) async fn learn_parts(&mut self, files: &Files, name: &str, current: u128) -> Result<()> {
+    pub(crate) async fn learn_parts(&mut self, files: &Files, name: &str) -> Result<()> {
         let parts = files.parts().await?.remove(name).unwrap_or_default();
         let partition = |part| if let Part::Checkpoint(partition) = part { Some(partition) } else { None };
         let mut reads = each(parts.into_iter().filter_map(partition).collect(), |partition| async move {
@@ -140,13 +162,13 @@ impl Draft {
         });
         while let Some((partition, checkpoint)) = reads.try_next().await? {
             if let Some(checkpoint) = checkpoint {
-                self.learn_checkpoint(partition, checkpoint, current);
+                self.learn_checkpoint(partition, checkpoint);
             }
         }
         Ok(())
     }
 
-    /// The partitions with a keyspace that this attempt has not read, or whose objects are missing.
+    /// The partitions with a keyspace that this call has not read, or whose objects are missing.
     fn open_partitions<S: Source>(&self, packer: &Packer<'_, S>) -> Vec<u16> {
         let is_done = |partition, id| {
             self.entries.get(&(partition, id)).is_some_and(|it| it.is_current && packer.has_all(&it.slice.runs))
@@ -185,15 +207,20 @@ impl Draft {
         let open = self.open_partitions(packer);
         let (all, done) = (self.partitions(), self.partitions() - open.len() as u32);
         packer.meter.update(|progress| (progress.partitions, progress.partitions_done) = (all, done));
+        let failures: Failures = self.keyspace_ids().into_iter().map(|id| (id, OnceLock::new())).collect();
         let mut read = Vec::new();
         {
             let this = &*self;
-            let store = |partition| this.store_partition(packer, begun, partition);
+            let store = |partition| this.store_partition(packer, begun, partition, &failures);
             let mut results = stream::iter(open).map(store).buffer_unordered(PARTITIONS_IN_FLIGHT);
             while let Some(partition) = results.try_next().await? {
                 packer.meter.update(|progress| progress.partitions_done += 1);
                 read.push(partition);
             }
+        }
+        for (id, error) in failures.into_iter().filter_map(|(id, error)| Some((id, error.into_inner()?))) {
+            let lacking = self.remove(id).map(|keyspace| Lacking { keyspace, reason: error.problem });
+            self.lacking.extend(lacking);
         }
         let mut dropped = self.keyspace_ids();
         dropped.retain(|id| read.iter().any(|(_, slices)| slices.iter().all(|slice| slice.keyspace != *id)));
@@ -201,26 +228,45 @@ impl Draft {
             let entry = |slice: Slice| ((partition, slice.keyspace), Entry { slice, is_current: true });
             self.entries.extend(slices.into_iter().map(entry));
         }
-        let remedy = "Leave it out, or restore it from an earlier backup";
-        dropped.into_iter().try_for_each(|id| self.leave_out(id, "was dropped during the backup", remedy))
+        for id in dropped {
+            let (Some(keyspace), why) = (self.remove(id), "was dropped during the backup") else { continue };
+            self.check_not_named(&keyspace, why, "Leave it out, or restore it from an earlier backup")?;
+            self.remarks.push(format!("the keyspace \"{keyspace}\" {why}, so the backup does not have it"));
+        }
+        Ok(())
     }
 
-    /// Returns the slices of all keyspaces that were not dropped. Writes a checkpoint if that took any records.
+    /// Returns the slices of all keyspaces that can be read. Writes a checkpoint if that took any records.
     async fn store_partition<S: Source>(
         &self,
         packer: &Packer<'_, S>,
         begun: &Begun,
         partition: u16,
+        failures: &Failures,
     ) -> Result<(u16, Vec<Slice>)> {
         let (mut slices, mut has_read) = (Vec::new(), false);
-        for Definition { id, name, .. } in &self.catalog.keyspaces {
+        let has_failed = |keyspace: &Definition| failures[&keyspace.id].get().is_some();
+        for Definition { id, name, .. } in self.catalog.keyspaces.iter().filter(|keyspace| !has_failed(keyspace)) {
             let entry = self.entries.get(&(partition, *id));
             let known = entry.map_or_else(|| Slice { keyspace: *id, ..Slice::default() }, |entry| entry.slice.clone());
             if entry.is_some_and(|entry| entry.is_current) && packer.has_all(&known.runs) {
                 slices.push(known);
-            } else if let Some((slice, read)) = packer.slice(name, partition, known).await? {
-                has_read |= read;
-                slices.push(slice);
+                continue;
+            }
+            match packer.slice(&self.catalog, name, partition, known).await {
+                Ok(None) => {}
+                Ok(Some((slice, read))) => {
+                    has_read |= read;
+                    slices.push(slice);
+                }
+                Err(error) if error.kind() == ErrorKind::Source && self.catalog.allows_format_2() => {
+                    let first = failures[id].get_or_init(|| error);
+                    if self.catalog.keyspaces.iter().all(has_failed) {
+                        return Err(first.clone());
+                    }
+                    packer.lose_patience();
+                }
+                Err(error) => return Err(error),
             }
         }
         if has_read {
@@ -228,6 +274,10 @@ impl Draft {
             packer.files.write(&Part::Checkpoint(partition).path(&begun.name), checkpoint).await?;
         }
         Ok((partition, slices))
+    }
+
+    pub(crate) fn lacking(&self) -> &[Lacking] {
+        &self.lacking
     }
 
     /// The manifest of the backup, if it ended now.
@@ -261,6 +311,7 @@ impl Draft {
             keyspaces,
             plugins: self.catalog.plugins.iter().filter_map(plugin).collect(),
             users: self.catalog.users.clone().filter(|_| is_encrypted),
+            lacking: if self.catalog.allows_format_2() { self.lacking.clone() } else { Vec::new() },
         };
         manifest.bytes_reused = manifest.totals().stored_bytes.saturating_sub(bytes_sent);
         manifest

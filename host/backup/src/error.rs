@@ -23,6 +23,8 @@ pub enum ErrorKind {
     Exists,
     /// The backup was deleted while it was being created.
     Deleted,
+    /// Another process reads the backup, so it was not deleted.
+    InUse,
     /// The disk or the quota of the store is full.
     Full,
     /// The store knows the caller, and refuses the access.

@@ -1,6 +1,6 @@
 //! Reads and writes the files of a repository, and tries again while the store is unreachable.
 
-use crate::codec::Codec;
+use crate::codec::{Codec, Document, file_bytes_max};
 use crate::error::{Error, ErrorKind, Result};
 use crate::layout::{DAMAGED, OBJECTS, ObjectId, PARTS, Part, is_name};
 use crate::manifest::Object;
@@ -8,8 +8,6 @@ use crate::store::{FILE_BYTES_MAX, Listed, Store};
 use crate::system::{blocking, random_bytes};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -139,20 +137,32 @@ impl Files {
         self.retry(|| self.store.flush()).await
     }
 
+    /// Reads an object, and runs `then` with its checked content on a thread that may block.
+    pub(crate) async fn read_object<T: Send + 'static>(
+        &self,
+        object: Object,
+        then: impl FnOnce(Bytes) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let (path, bytes, codec) = (object.id.path(), object.bytes as usize, self.codec.clone());
+        let file = self.get(&path, file_bytes_max(bytes)).await?;
+        let file = file.ok_or_else(|| Error::damaged(&path, "it is missing"))?;
+        blocking(move || then(codec.decode_object(object.id, file, bytes)?)).await
+    }
+
     /// Reads a manifest or a part.
-    pub(crate) async fn read<T: DeserializeOwned + Send + 'static>(&self, path: &str) -> Result<Option<T>> {
+    pub(crate) async fn read<T: Document>(&self, path: &str) -> Result<Option<T>> {
         let Some(file) = self.get(path, FILE_BYTES_MAX).await? else { return Ok(None) };
         let (codec, path) = (self.codec.clone(), path.to_owned());
         blocking(move || codec.decode_document(&path, file)).await.map(Some)
     }
 
     /// Encodes a manifest or a part as the file at `path`.
-    pub(crate) async fn encode(&self, path: &str, value: impl Serialize + Send + 'static) -> Result<Bytes> {
+    pub(crate) async fn encode(&self, path: &str, value: impl Document) -> Result<Bytes> {
         let (codec, path) = (self.codec.clone(), path.to_owned());
         blocking(move || codec.encode_document(&path, &value)).await
     }
 
-    pub(crate) async fn write(&self, path: &str, value: impl Serialize + Send + 'static) -> Result<()> {
+    pub(crate) async fn write(&self, path: &str, value: impl Document) -> Result<()> {
         self.put(path, self.encode(path, value).await?).await
     }
 

@@ -1,11 +1,12 @@
 //! The file `mks-backup.json`, which says whose repository this is, and which key encrypts it.
 
-use crate::codec::FORMAT;
 use crate::error::{Error, ErrorKind, Result};
 use crate::layout::{HEADER, parse_id};
 use bytes::Bytes;
 use serde::Deserialize;
 
+/// The version of the header. Manifests and parts have their own.
+const FORMAT: u8 = 1;
 pub(crate) const HEADER_BYTES_MAX: u64 = 64 << 10;
 
 #[derive(Clone, PartialEq, Eq, Debug)]

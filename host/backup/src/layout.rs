@@ -1,12 +1,15 @@
 //! The paths of a repository. Every path is built from a checked name or from a hash.
 
 use crate::error::{Error, Result, shown};
+use crate::system::utc;
 use mks_logic::cluster::NAME_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 pub(crate) const HEADER: &str = "mks-backup.json";
-/// Records and plugins, by the hash of their content.
+/// A random id, by which a schedule recognises its repository.
+pub(crate) const IDENTITY: &str = "mks-backup.id";
+/// Records, patches, indexes and plugins, by the hash of their content.
 pub(crate) const OBJECTS: &str = "objects";
 /// The manifests of finished backups.
 pub(crate) const BACKUPS: &str = "backups";
@@ -16,6 +19,8 @@ pub(crate) const PARTS: &str = "parts";
 pub(crate) const DELETED: &str = "deleted";
 /// The leases of running deletes.
 pub(crate) const DELETING: &str = "deleting";
+/// One empty file for each process that reads a backup.
+pub(crate) const READING: &str = "reading";
 /// One empty file for each object that a verification found damaged.
 pub(crate) const DAMAGED: &str = "damaged";
 
@@ -31,6 +36,12 @@ impl ObjectId {
     #[must_use]
     pub fn path(&self) -> String {
         format!("{OBJECTS}/{:02x}/{self}", self.0[0])
+    }
+
+    /// A number that rises with the id.
+    pub(crate) const fn position(&self) -> u64 {
+        let [a, b, c, d, e, f, g, h, ..] = self.0;
+        u64::from_be_bytes([a, b, c, d, e, f, g, h])
     }
 
     pub(crate) fn note_path(&self) -> String {
@@ -120,22 +131,10 @@ impl Part {
     }
 }
 
-/// A name from a time in UTC, such as `2026-03-01-041500`, with the name of the schedule before it.
+/// A name from a time in UTC: `2026-03-01-041500`, or for a schedule `offsite-20260301-041500`.
 pub(crate) fn name_at(schedule: Option<&str>, unix_ms: u64) -> String {
-    let (mut days, seconds) = (unix_ms / 86_400_000, unix_ms / 1_000 % 86_400);
-    let (mut year, mut month) = (1970_u64, 1);
-    loop {
-        let is_leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-        let length = [31, 28 + u64::from(is_leap), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31][month - 1];
-        let Some(left) = days.checked_sub(length) else { break };
-        (days, year, month) = (left, year + u64::from(month == 12), month % 12 + 1);
-    }
-    let prefix = schedule.map(|schedule| format!("{schedule:.40}-")).unwrap_or_default();
-    format!(
-        "{prefix}{year}-{month:02}-{:02}-{:02}{:02}{:02}",
-        days + 1,
-        seconds / 3_600,
-        seconds / 60 % 60,
-        seconds % 60
-    )
+    let time = utc(unix_ms);
+    let (date, (hour, minute, second)) = (time.date().to_string(), time.as_hms());
+    let start = schedule.map_or_else(|| date.clone(), |schedule| format!("{schedule:.40}-{}", date.replace('-', "")));
+    format!("{start}-{hour:02}{minute:02}{second:02}")
 }

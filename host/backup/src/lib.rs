@@ -35,13 +35,21 @@ mod object;
 
 mod verify;
 
+mod checks;
+
 mod lease;
+
+mod readers;
+
+mod retention;
 
 mod delete;
 
 mod source;
 
 mod cutter;
+
+mod patcher;
 
 mod packer;
 
@@ -55,13 +63,17 @@ mod create;
 mod tests;
 
 pub use catalog::{Catalog, Definition, PluginInfo, StoredDurability, StoredKind, StoredRole};
+pub use checks::Checked;
 pub use codec::FORMAT;
 pub use create::Created;
 pub use delete::Deleted;
 pub use error::{Error, ErrorKind};
 pub use layout::{LATEST, ObjectId};
-pub use manifest::{Manifest, Object, Piece, StoredKeyspace, StoredPlugin, StoredRun, Summary, Totals};
+pub use manifest::{
+    Lacking, Manifest, Object, Patched, Patching, Piece, StoredKeyspace, StoredPlugin, StoredRun, Summary, Totals,
+};
 pub use repository::{Listing, Repository, Unfinished};
+pub use retention::Retention;
 pub use source::{CreateOptions, OnProgress, Progress, Source, SourceError};
 pub use target::{Credentials, Target};
 pub use verify::{Affected, Damage, Verified};
@@ -84,5 +96,6 @@ fn futures_are_send(
     send(repository.records(piece));
     send(repository.plugin(&manifest.plugins[0]));
     send(repository.delete(LATEST));
-    send(repository.prune(0, LATEST, 1));
+    send(repository.prune(0, LATEST, Retention::default()));
+    send(repository.check_share(0, 1.0));
 }

@@ -1,19 +1,23 @@
 //! The manifest, which describes one finished backup.
 //!
-//! The structs that derive `Serialize` are the stored format, in postcard. Their fields must not change.
+//! The structs that derive `Serialize` are the stored format, in postcard. Their fields must not change. The fields
+//! with `serde(skip)` are those of format 2, which appends them.
 
 use crate::catalog::{Definition, PluginInfo, are_valid};
-use crate::codec::{OBJECT_BYTES_MAX, file_bytes_max};
-use crate::error::{Error, Result};
+use crate::codec::{Document, OBJECT_BYTES_MAX, file_bytes_max, from_postcard, to_postcard};
+use crate::error::{Error, Result, shown};
 use crate::layout::{ObjectId, is_name, manifest_path};
 use bytes::Bytes;
-use mks_logic::cluster::PLUGINS_MAX;
+use mks_logic::cluster::{KEYSPACES_MAX, PLUGINS_MAX};
 use mks_logic::model::id::{BUCKETS, Key, KeyspaceId, PartitionId};
 use mks_logic::model::time::Hlc;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// One file with records or with a plugin.
+/// The most patches of one run. A restore reads each of them.
+pub(crate) const PATCHES_MAX: usize = 64;
+
+/// One file with records, a patch, an index or a plugin.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Object {
     pub id: ObjectId,
@@ -45,6 +49,78 @@ pub struct StoredRun {
     pub digest: u128,
     /// The records in the order of their keys. Only a run with one very large bucket has several objects.
     pub objects: Vec<Object>,
+    /// Set if later backups can patch the run, which then has one object.
+    #[serde(skip)]
+    pub patching: Option<Patching>,
+}
+
+/// What lets a backup store only the changed records of a run.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Patching {
+    /// The index of the records in the run's object. Only later backups read it.
+    pub index: Object,
+    pub patched: Option<Patched>,
+}
+
+/// The changes of a run since its object was written.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Patched {
+    /// Oldest first.
+    pub patches: Vec<Object>,
+    /// How all patches together change the index. Only the next backup reads it.
+    pub index_changes: Object,
+    /// The number of records of the patched run, with tombstones and expired values.
+    pub records: u32,
+    /// The number of keys that had a value when their record was stored.
+    pub living: u32,
+    /// The size of the records of the patched run.
+    pub bytes: u32,
+}
+
+impl StoredRun {
+    pub(crate) fn patched(&self) -> Option<&Patched> {
+        self.patching.as_ref()?.patched.as_ref()
+    }
+
+    pub(crate) fn patches(&self) -> &[Object] {
+        self.patched().map_or(&[], |patched| &patched.patches)
+    }
+
+    /// The objects that only later backups read.
+    pub(crate) fn indexes(&self) -> impl Iterator<Item = &Object> {
+        let index = self.patching.iter().map(|patching| &patching.index);
+        index.chain(self.patched().map(|patched| &patched.index_changes))
+    }
+
+    pub(crate) fn all_objects(&self) -> impl Iterator<Item = &Object> {
+        self.objects.iter().chain(self.patches()).chain(self.indexes())
+    }
+
+    fn totals(&self) -> Totals {
+        let content = self.patched().map_or_else(
+            || Totals::of(&self.objects),
+            |&Patched { records, living, bytes, .. }| Totals {
+                records: records.into(),
+                living: living.into(),
+                bytes: bytes.into(),
+                ..Totals::default()
+            },
+        );
+        let Totals { objects, stored_bytes, .. } = Totals::of(self.all_objects());
+        Totals { objects, stored_bytes, ..content }
+    }
+}
+
+/// The part of an appendix that belongs to `runs`. It is empty if no run has an index.
+pub(crate) fn patching_of<'a>(runs: impl Iterator<Item = &'a StoredRun> + Clone) -> Vec<Option<Patching>> {
+    let is_needed = runs.clone().any(|run| run.patching.is_some());
+    runs.filter(|_| is_needed).map(|run| run.patching.clone()).collect()
+}
+
+/// Undoes [`patching_of`]. Returns `None` if the numbers of runs differ.
+pub(crate) fn set_patching(runs: Vec<&mut StoredRun>, patching: Vec<Option<Patching>>) -> Option<()> {
+    let fits = patching.is_empty() || patching.len() == runs.len();
+    fits.then(|| runs.into_iter().zip(patching).for_each(|(run, patching)| run.patching = patching))
 }
 
 /// Whether the runs are valid, in order, and do not overlap.
@@ -54,7 +130,9 @@ pub(crate) fn are_valid_runs(runs: &[StoredRun], partition_bits: u8) -> bool {
             && !run.buckets.is_empty()
             && u32::from(run.buckets.end) <= BUCKETS
             && !run.objects.is_empty()
-            && run.objects.iter().all(Object::is_valid)
+            && (run.patching.is_none() || run.objects.len() == 1)
+            && run.patches().len() <= PATCHES_MAX
+            && run.all_objects().all(Object::is_valid)
     };
     let is_before = |a: &StoredRun, b: &StoredRun| (a.partition, a.buckets.end) <= (b.partition, b.buckets.start);
     runs.iter().all(is_valid) && runs.is_sorted_by(is_before)
@@ -70,7 +148,8 @@ pub struct StoredKeyspace {
     pub runs: Vec<StoredRun>,
 }
 
-/// An object with records, and its place in a backup. [`Repository::records`](crate::Repository::records) reads it.
+/// An object with records, its patches, and its place in a backup.
+/// [`Repository::records`](crate::Repository::records) reads it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Piece {
     /// The name of the keyspace.
@@ -79,6 +158,12 @@ pub struct Piece {
     pub partition: PartitionId,
     pub buckets: Range<u16>,
     pub object: Object,
+    /// Oldest first.
+    pub patches: Vec<Object>,
+    /// The number of records after the patches.
+    pub records: u32,
+    /// The digest of the whole run.
+    pub run_digest: u128,
 }
 
 /// Sums over objects.
@@ -89,20 +174,33 @@ pub struct Totals {
     pub records: u64,
     /// The number of keys that had a value when their object was written.
     pub living: u64,
-    /// The size of the content.
+    /// The size of the records and plugins, without those that patches have replaced.
     pub bytes: u64,
     /// The size of the files.
     pub stored_bytes: u64,
 }
 
 impl Totals {
-    pub(crate) fn of<'a>(objects: impl IntoIterator<Item = &'a Object>) -> Self {
-        objects.into_iter().fold(Self::default(), |sum, object| Self {
-            objects: sum.objects + 1,
-            records: sum.records + u64::from(object.records),
-            living: sum.living + u64::from(object.living),
-            bytes: sum.bytes + u64::from(object.bytes),
-            stored_bytes: sum.stored_bytes + u64::from(object.stored_bytes),
+    fn of<'a>(objects: impl IntoIterator<Item = &'a Object>) -> Self {
+        let of_one = |object: &Object| Self {
+            objects: 1,
+            records: object.records.into(),
+            living: object.living.into(),
+            bytes: object.bytes.into(),
+            stored_bytes: object.stored_bytes.into(),
+        };
+        objects.into_iter().map(of_one).sum()
+    }
+}
+
+impl std::iter::Sum for Totals {
+    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
+        all.fold(Self::default(), |sum, more| Self {
+            objects: sum.objects + more.objects,
+            records: sum.records + more.records,
+            living: sum.living + more.living,
+            bytes: sum.bytes + more.bytes,
+            stored_bytes: sum.stored_bytes + more.stored_bytes,
         })
     }
 }
@@ -116,10 +214,10 @@ impl StoredKeyspace {
 
     #[must_use]
     pub fn totals(&self) -> Totals {
-        Totals::of(self.runs.iter().flat_map(|run| &run.objects))
+        self.runs.iter().map(StoredRun::totals).sum()
     }
 
-    /// All objects, in the order of their keys. The order is fixed, so a restore can resume at an index.
+    /// All pieces, in the order of their keys. The order is fixed, so a restore can resume at an index.
     pub fn pieces(&self) -> impl Iterator<Item = Piece> {
         self.runs.iter().flat_map(|run| self.pieces_of(run))
     }
@@ -131,6 +229,9 @@ impl StoredKeyspace {
             partition: PartitionId(run.partition),
             buckets: run.buckets.clone(),
             object: *object,
+            patches: run.patches().to_vec(),
+            records: run.patched().map_or(object.records, |patched| patched.records),
+            run_digest: run.digest,
         };
         run.objects.iter().map(piece).collect()
     }
@@ -141,6 +242,20 @@ impl StoredKeyspace {
 pub struct StoredPlugin {
     pub info: PluginInfo,
     pub object: Object,
+}
+
+/// A keyspace that a backup should have, but could not read.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Lacking {
+    pub keyspace: String,
+    /// One line.
+    pub reason: String,
+}
+
+impl std::fmt::Display for Lacking {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "keyspace \"{}\" ({})", self.keyspace, shown(&self.reason))
+    }
 }
 
 /// A finished backup. Its names are checked when it is read, so they are safe in paths and on a terminal.
@@ -168,6 +283,21 @@ pub struct Manifest {
     pub plugins: Vec<StoredPlugin>,
     /// The users, in a form that only a cluster reads. `None` in a repository without encryption.
     pub users: Option<Vec<u8>>,
+    #[serde(skip)]
+    pub lacking: Vec<Lacking>,
+}
+
+impl Document for Manifest {
+    fn appendix(&self) -> Option<Vec<u8>> {
+        let patching = patching_of(self.keyspaces.iter().flat_map(|keyspace| &keyspace.runs));
+        (!patching.is_empty() || !self.lacking.is_empty()).then(|| to_postcard(&(patching, &self.lacking)))
+    }
+
+    fn with_appendix(mut self, appendix: &[u8]) -> Option<Self> {
+        let (patching, lacking) = from_postcard(appendix)?;
+        set_patching(self.keyspaces.iter_mut().flat_map(|keyspace| &mut keyspace.runs).collect(), patching)?;
+        Some(Self { lacking, ..self })
+    }
 }
 
 /// A manifest without its runs.
@@ -184,7 +314,15 @@ pub struct Summary {
     pub bytes_sent: u64,
     pub bytes_reused: u64,
     pub keyspaces: Vec<Definition>,
+    pub lacking: Vec<Lacking>,
     pub totals: Totals,
+}
+
+impl Summary {
+    #[must_use]
+    pub fn has_keyspace(&self, name: &str) -> bool {
+        self.keyspaces.iter().any(|keyspace| keyspace.name == name)
+    }
 }
 
 impl Manifest {
@@ -199,7 +337,7 @@ impl Manifest {
         self.plugins.iter().find(|plugin| plugin.info.hash == definition.resolver_hash)
     }
 
-    /// The objects of `keyspace` that may hold records with this partition key. They hold other records too.
+    /// The pieces of `keyspace` that may hold records with this partition key. They hold other records too.
     #[must_use]
     pub fn pieces_of_key(&self, keyspace: &StoredKeyspace, partition_key: &[u8]) -> Vec<Piece> {
         let partition_key = Bytes::copy_from_slice(partition_key);
@@ -212,7 +350,8 @@ impl Manifest {
     /// The sums over all keyspaces and plugins.
     #[must_use]
     pub fn totals(&self) -> Totals {
-        Totals::of(self.objects())
+        let plugins = Totals::of(self.plugins.iter().map(|plugin| &plugin.object));
+        self.keyspaces.iter().map(StoredKeyspace::totals).chain([plugins]).sum()
     }
 
     #[must_use]
@@ -229,19 +368,22 @@ impl Manifest {
             bytes_sent: self.bytes_sent,
             bytes_reused: self.bytes_reused,
             keyspaces: self.keyspaces.iter().map(|keyspace| keyspace.definition.clone()).collect(),
+            lacking: self.lacking.clone(),
             totals: self.totals(),
         }
     }
 
     pub(crate) fn objects(&self) -> impl Iterator<Item = &Object> {
         let runs = self.keyspaces.iter().flat_map(|keyspace| &keyspace.runs);
-        runs.flat_map(|run| &run.objects).chain(self.plugins.iter().map(|plugin| &plugin.object))
+        runs.flat_map(StoredRun::all_objects).chain(self.plugins.iter().map(|plugin| &plugin.object))
     }
 
     /// Checks a manifest that was read as the backup `name`.
     pub(crate) fn check(&self, name: &str) -> Result<()> {
         let has_names = self.name == name
             && self.schedule.as_deref().is_none_or(is_name)
+            && self.lacking.len() <= 2 * KEYSPACES_MAX
+            && self.lacking.iter().all(|lacking| is_name(&lacking.keyspace))
             && are_valid(self.keyspaces.iter().map(|keyspace| &keyspace.definition));
         // A backup has the plugins of its beginning and of its end.
         let has_plugins = self.plugins.len() <= 2 * PLUGINS_MAX

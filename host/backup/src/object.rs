@@ -1,19 +1,23 @@
-//! The content of objects: records in the order of their keys, or the component of a plugin.
+//! The content of objects: records in the order of their keys, a patch of such records, or the component of a plugin.
 //!
 //! ```text
 //! per record: u32 length of the key | u32 length of the record | engine key | record as the owner stores it
+//! patch:      the ids of the records that it removes, as a list in postcard | the records that it adds
 //! ```
 
-use crate::codec::file_bytes_max;
 use crate::error::{Error, Result};
+use crate::files::each;
 use crate::manifest::{Object, Piece, StoredPlugin};
 use crate::repository::Repository;
 use crate::system::blocking;
 use bytes::{Buf as _, Bytes};
-use mks_logic::backup::record_digest;
+use futures_util::TryStreamExt as _;
+use mks_logic::backup::{RecordId, record_digest};
 use mks_logic::model::id::{Key, KeyspaceId, PartitionId, Place};
 use mks_logic::model::record::{DecodeError, Record};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 /// The bytes that an object needs for each record, beside its key and its content.
 pub(crate) const RECORD_OVERHEAD_BYTES: usize = 8;
@@ -57,50 +61,95 @@ impl Checker {
     }
 }
 
-/// Checks the records of an object, gives each to `visit`, and returns the sum of their digests.
-pub(crate) fn parse(piece: &Piece, mut content: Bytes, mut visit: impl FnMut(Bytes, Bytes)) -> Result<u128> {
-    let path = piece.object.id.path();
-    let malformed = || Error::damaged(&path, "its records are not those that the manifest describes");
+/// A checked record of an object.
+pub(crate) struct Parsed {
+    key: Bytes,
+    encoded: Bytes,
+    id: RecordId,
+    digest: u128,
+}
+
+pub(crate) fn digest_of<'a>(records: impl IntoIterator<Item = &'a Parsed>) -> u128 {
+    records.into_iter().fold(0, |sum, record| sum.wrapping_add(record.digest))
+}
+
+fn malformed(object: &Object) -> Error {
+    Error::damaged(&object.id.path(), "its records are not those that the manifest describes")
+}
+
+pub(crate) fn wrong_digest(object: &Object) -> Error {
+    Error::damaged(&object.id.path(), "its records do not have the digest of their run")
+}
+
+/// Checks the records of `object`, which belongs to `piece`.
+fn parse(piece: &Piece, object: &Object, mut content: Bytes) -> Result<Vec<Parsed>> {
     let mut checker = Checker::new(piece.keyspace_id, piece.partition, piece.buckets.clone());
-    let mut digest = 0_u128;
-    for _ in 0..piece.object.records {
-        let (key, encoded) = take_record(&mut content).ok_or_else(malformed)?;
-        let (_, record) = checker.check(&key, &encoded).map_err(|error| match error {
-            DecodeError::FutureFormat(format) => Error::future_format(&format!("a record in {path}"), format.into()),
-            DecodeError::Malformed | DecodeError::Damaged => malformed(),
+    let mut records = Vec::new();
+    for _ in 0..object.records {
+        let (key, encoded) = take_record(&mut content).ok_or_else(|| malformed(object))?;
+        let (bucket, record) = checker.check(&key, &encoded).map_err(|error| match error {
+            DecodeError::FutureFormat(format) => {
+                Error::future_format(&format!("a record in {}", object.id.path()), format.into())
+            }
+            DecodeError::Malformed | DecodeError::Damaged => malformed(object),
         })?;
-        digest = digest.wrapping_add(record_digest(&key, &record));
-        visit(key, encoded);
+        let digest = record_digest(&key, &record);
+        records.push(Parsed { key, encoded, id: RecordId::new(bucket, digest), digest });
     }
-    if content.is_empty() { Ok(digest) } else { Err(malformed()) }
+    if content.is_empty() { Ok(records) } else { Err(malformed(object)) }
+}
+
+struct Patch {
+    removed: BTreeSet<RecordId>,
+    added: Vec<Parsed>,
+}
+
+fn parse_patch(piece: &Piece, object: &Object, content: &Bytes) -> Result<Patch> {
+    let (removed, records) = postcard::take_from_bytes(content).map_err(|_| malformed(object))?;
+    Ok(Patch { removed, added: parse(piece, object, content.slice_ref(records))? })
+}
+
+/// Applies patches, oldest first. Returns the records in the order of their keys.
+fn apply(records: Vec<Parsed>, patches: Vec<Patch>) -> Vec<Parsed> {
+    // Going backwards checks each record once: it stays unless a later patch has removed it.
+    let (mut removed, mut by_key) = (BTreeSet::new(), BTreeMap::new());
+    let first = Patch { removed: BTreeSet::new(), added: records };
+    for patch in patches.into_iter().rev().chain([first]) {
+        for record in patch.added.into_iter().filter(|record| !removed.contains(&record.id)) {
+            by_key.entry(record.key.clone()).or_insert(record);
+        }
+        removed.extend(patch.removed);
+    }
+    by_key.into_values().collect()
 }
 
 impl Repository {
-    /// Reads an object, and runs `then` with its checked content on a thread that may block.
-    pub(crate) async fn read_object<T: Send + 'static>(
-        &self,
-        object: Object,
-        then: impl FnOnce(Bytes) -> Result<T> + Send + 'static,
-    ) -> Result<T> {
-        let (path, bytes, codec) = (object.id.path(), object.bytes as usize, self.files.codec.clone());
-        let file = self.files.get(&path, file_bytes_max(bytes)).await?;
-        let file = file.ok_or_else(|| Error::damaged(&path, "it is missing"))?;
-        blocking(move || then(codec.decode_object(object.id, file, bytes)?)).await
-    }
-
-    /// Reads the records of one object, in the order of their keys: each engine key with its encoded record.
+    /// Reads the records of one piece, in the order of their keys: each engine key with its encoded record.
     ///
     /// All are checked, so [`Key::from_engine_key`] and [`Record::decode`] accept them.
     ///
     /// # Errors
-    /// If the store fails, or the object is damaged. The error says which records that affects.
+    /// If the store fails, or an object is damaged. The error says which records that affects.
     pub async fn records(&self, piece: &Piece) -> Result<Vec<(Bytes, Bytes)>> {
-        let owned = piece.clone();
-        let read = self.read_object(piece.object, move |content| {
-            let mut records = Vec::new();
-            parse(&owned, content, |key, record| records.push((key, record))).map(|_| records)
-        });
-        read.await.map_err(|error| affecting(error, &describe(&piece.keyspace, piece.partition, piece.object.records)))
+        let read = self.read_piece(piece).await;
+        let records =
+            read.map_err(|error| affecting(error, &describe(&piece.keyspace, piece.partition, piece.records)))?;
+        Ok(records.into_iter().map(|record| (record.key, record.encoded)).collect())
+    }
+
+    pub(crate) async fn read_piece(&self, piece: &Piece) -> Result<Vec<Parsed>> {
+        let shared = Arc::new(piece.clone());
+        let owned = shared.clone();
+        let records =
+            self.files.read_object(piece.object, move |content| parse(&owned, &owned.object, content)).await?;
+        let Some(latest) = piece.patches.last() else { return Ok(records) };
+        let read_patch = |patch: Object| {
+            let piece = shared.clone();
+            self.files.read_object(patch, move |content| parse_patch(&piece, &patch, &content))
+        };
+        let patches = each(piece.patches.clone(), read_patch).try_collect().await?;
+        let records = blocking(move || apply(records, patches)).await;
+        if digest_of(&records) == piece.run_digest { Ok(records) } else { Err(wrong_digest(latest)) }
     }
 
     /// Reads the component of a plugin, and checks its hash.
@@ -120,7 +169,7 @@ impl Repository {
                 .then_some(content)
                 .ok_or_else(|| Error::damaged(&path, "it is not the plugin that the manifest names"))
         };
-        self.read_object(plugin.object, check).await
+        self.files.read_object(plugin.object, check).await
     }
 }
 

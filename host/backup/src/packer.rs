@@ -2,12 +2,14 @@
 
 use crate::catalog::{Catalog, PluginInfo};
 use crate::codec::OBJECT_BYTES_MAX;
-use crate::cutter::{Cutter, Sizes, encode_object};
+use crate::cutter::{Cutter, Item, Sink, Sizes, encode_object};
 use crate::error::{Error, ErrorKind, Result, shown};
-use crate::files::{Files, Inventory};
+use crate::files::{Files, Inventory, Patience};
 use crate::layout::ObjectId;
 use crate::manifest::{Object, StoredPlugin, StoredRun};
+use crate::object::Checker;
 use crate::parts::Slice;
+use crate::patcher::Patcher;
 use crate::source::{CreateOptions, OnProgress, Progress, Source, SourceError};
 use crate::system::{blocking, now_ms, random_id};
 use bytes::Bytes;
@@ -64,6 +66,17 @@ pub(crate) struct Packer<'a, S> {
     /// Until when the bytes that were read use up the rate.
     busy_until: Mutex<Instant>,
     present: Mutex<Present>,
+    /// How long to repeat a request while the cluster is unavailable.
+    patience: Mutex<Patience>,
+}
+
+/// One keyspace in one partition, while it is read.
+struct Reading {
+    /// How errors name it.
+    what: String,
+    partition: u16,
+    sizes: Sizes,
+    slice: Slice,
 }
 
 impl<'a, S: Source> Packer<'a, S> {
@@ -76,7 +89,13 @@ impl<'a, S: Source> Packer<'a, S> {
     ) -> Self {
         let (attempt, bytes_per_second) = (random_id() as u64, options.bytes_per_second);
         let (busy_until, present) = (Mutex::new(Instant::now()), Mutex::default());
-        Self { files, meter, source, sizes, attempt, bytes_per_second, busy_until, present }
+        let patience = Mutex::new(files.patience.clone());
+        Self { files, meter, source, sizes, attempt, bytes_per_second, busy_until, present, patience }
+    }
+
+    /// Shortens all further waits for the cluster. Other keyspaces may need the owners that one has waited for in vain.
+    pub(crate) fn lose_patience(&self) {
+        lock(&self.patience).limit = self.files.patience.limit / 10;
     }
 
     /// Lists the objects that the repository has now.
@@ -94,7 +113,7 @@ impl<'a, S: Source> Packer<'a, S> {
     }
 
     pub(crate) fn has_all(&self, runs: &[StoredRun]) -> bool {
-        runs.iter().flat_map(|run| &run.objects).all(|object| self.has(object))
+        runs.iter().flat_map(StoredRun::all_objects).all(|object| self.has(object))
     }
 
     /// Asks the cluster for `what` until it answers. Returns `None` if that no longer exists.
@@ -103,12 +122,13 @@ impl<'a, S: Source> Packer<'a, S> {
         F: Future<Output = Result<T, SourceError>>,
     {
         let transient = |error: &SourceError| matches!(error, SourceError::Transient(_)).then(|| shown(error));
-        let (why, remedy) = match self.files.patience.retry(transient, call).await {
+        let patience = lock(&self.patience).clone();
+        let (why, remedy) = match patience.retry(transient, call).await {
             Ok(answer) => return Ok(Some(answer)),
             Err(SourceError::Dropped) => return Ok(None),
             Err(SourceError::Fatal(why)) => (why, "Remove the cause".to_owned()),
             Err(SourceError::Transient(why)) => {
-                (why, format!("Gave up after {} s. Check `mks status`", self.files.patience.limit.as_secs()))
+                (why, format!("Gave up after {} s. Check `mks status`", patience.limit.as_secs()))
             }
         };
         Err(Error::new(ErrorKind::Source, format!("can't read {what}: {}", shown(why.trim_end_matches('.'))), remedy))
@@ -124,79 +144,129 @@ impl<'a, S: Source> Packer<'a, S> {
         self.ask(what, || self.source.pack(pack.clone())).await
     }
 
-    /// Stores one keyspace in one partition. Reuses the unchanged runs of `known`. Returns the slice, and whether any
+    /// Stores one keyspace in one partition. Reuses or patches the runs of `known`. Returns the slice, and whether any
     /// records were read. Returns `None` if the keyspace was dropped.
-    pub(crate) async fn slice(&self, name: &str, partition: u16, known: Slice) -> Result<Option<(Slice, bool)>> {
+    pub(crate) async fn slice(
+        &self,
+        catalog: &Catalog,
+        name: &str,
+        partition: u16,
+        known: Slice,
+    ) -> Result<Option<(Slice, bool)>> {
         let what = format!("partition {partition} of keyspace \"{name}\"");
-        let place = (KeyspaceId(known.keyspace), PartitionId(partition));
-        let Some(answer) = self.pack(&what, &Pack::digests(self.attempt, place.0, place.1)).await? else {
-            return Ok(None);
+        let asked = Pack::digests(self.attempt, KeyspaceId(known.keyspace), PartitionId(partition));
+        let Some(answer) = self.pack(&what, &asked).await? else { return Ok(None) };
+        let indexed_min = if catalog.allows_format_2() { self.sizes.indexed_min } else { usize::MAX };
+        let slice = Slice { clock: known.clock.max(answer.clock.0), runs: Vec::new(), ..known };
+        let mut reading = Reading { what, partition, sizes: Sizes { indexed_min, ..self.sizes }, slice };
+        let described = |run: &StoredRun| Run {
+            buckets: run.buckets.clone(),
+            digest: run.digest,
+            has_index: run.patching.is_some(),
         };
-        let mut slice = Slice { clock: known.clock.max(answer.clock.0), runs: Vec::new(), ..known };
-        let runs: Vec<Run> =
-            known.runs.iter().map(|run| Run { buckets: run.buckets.clone(), digest: run.digest }).collect();
+        let runs: Vec<Run> = known.runs.iter().map(described).collect();
         let mut has_read = false;
         for step in plan(&runs, &answer.digests) {
-            let buckets = match step {
-                Step::Reuse(index) if self.has_all(&known.runs[index..=index]) => {
-                    slice.runs.push(known.runs[index].clone());
+            let is_present = |index: usize| self.has_all(&known.runs[index..=index]);
+            let stored = match step {
+                Step::Reuse(index) if is_present(index) => {
+                    reading.slice.runs.push(known.runs[index].clone());
                     continue;
                 }
+                Step::Patch(index) if is_present(index) => {
+                    self.patch(&mut reading, &known.runs[index], &answer.digests).await?
+                }
                 // The same records give the same objects, which repairs the earlier backups too.
-                Step::Reuse(index) => runs[index].buckets.clone(),
-                Step::Read(buckets) => buckets,
+                Step::Reuse(index) | Step::Patch(index) => {
+                    self.store(&mut reading, runs[index].buckets.clone(), true).await?
+                }
+                Step::Read(buckets) => {
+                    let overlaps = |run: &&Run| run.buckets.start < buckets.end && buckets.start < run.buckets.end;
+                    let is_known_run = runs.iter().filter(overlaps).count() == 1;
+                    self.store(&mut reading, buckets, is_known_run).await?
+                }
             };
-            let overlaps = |run: &&Run| run.buckets.start < buckets.end && buckets.start < run.buckets.end;
-            let is_known_run = runs.iter().filter(overlaps).count() == 1;
-            let cutter = Cutter::new((self.files.codec.clone(), self.sizes), place, buckets.clone(), is_known_run);
-            if self.read(&what, partition, buckets, cutter, &mut slice).await?.is_none() {
+            if stored.is_none() {
                 return Ok(None);
             }
             has_read = true;
         }
-        Ok(Some((slice, has_read)))
+        Ok(Some((reading.slice, has_read)))
     }
 
-    /// Reads `buckets` page by page, uploads their objects, and adds their runs to `slice`.
-    async fn read(
-        &self,
-        what: &str,
-        partition: u16,
-        buckets: Range<u16>,
-        mut cutter: Cutter,
-        slice: &mut Slice,
-    ) -> Result<Option<()>> {
-        let mut next = Some(Pack::records(self.attempt, KeyspaceId(slice.keyspace), PartitionId(partition), buckets));
-        while let Some(pack) = next {
-            let Some(page) = self.pack(what, &pack).await? else { return Ok(None) };
+    /// Stores all records of `buckets` as new runs.
+    async fn store(&self, reading: &mut Reading, buckets: Range<u16>, is_known_run: bool) -> Result<Option<()>> {
+        let codec = self.files.codec.clone();
+        let cutter = Cutter::new(codec, reading.sizes, reading.partition, buckets.clone(), is_known_run);
+        let Some(mut cutter) = self.read(reading, buckets, cutter).await? else { return Ok(None) };
+        let mut cutter = blocking(move || {
+            cutter.finish();
+            cutter
+        })
+        .await;
+        self.upload_all(reading, cutter.take_ready()).await?;
+        reading.slice.runs.append(&mut cutter.runs);
+        Ok(Some(()))
+    }
+
+    /// Stores the changes of `run` as a patch, or else the whole run again.
+    async fn patch(&self, reading: &mut Reading, run: &StoredRun, digests: &[(u16, u128)]) -> Result<Option<()>> {
+        if let Some(mut patcher) = Patcher::begin(self.files, run, digests).await? {
+            for buckets in patcher.reads() {
+                let Some(fed) = self.read(reading, buckets, patcher).await? else { return Ok(None) };
+                patcher = fed;
+            }
+            let (codec, sizes) = (self.files.codec.clone(), reading.sizes);
+            if let Some((patched, objects)) = blocking(move || patcher.finish(&codec, sizes)).await {
+                self.upload_all(reading, objects).await?;
+                reading.slice.runs.push(patched);
+                return Ok(Some(()));
+            }
+        }
+        self.store(reading, run.buckets.clone(), true).await
+    }
+
+    /// Reads `buckets` page by page into `sink`, and uploads the objects that it makes meanwhile.
+    async fn read<K: Sink>(&self, reading: &mut Reading, buckets: Range<u16>, mut sink: K) -> Result<Option<K>> {
+        let (keyspace, partition) = (KeyspaceId(reading.slice.keyspace), PartitionId(reading.partition));
+        let mut checker = Checker::new(keyspace, partition, buckets.clone());
+        let mut next = Some(Pack::records(self.attempt, keyspace, partition, buckets));
+        while let Some(pack) = next.filter(|_| !sink.has_given_up()) {
+            let Some(page) = self.pack(&reading.what, &pack).await? else { return Ok(None) };
             if page.rest.as_ref().is_some_and(|rest| *rest <= pack.span.start) {
-                return Err(wrong_answer(what));
+                return Err(wrong_answer(&reading.what));
             }
             let (records, bytes) = (page.records.len() as u64, page.bytes() as u64);
-            let (is_last, may_go_on) = (page.rest.is_none(), self.charge(bytes));
+            let may_go_on = self.charge(bytes);
             next = page.rest.map(|rest| pack.after(rest));
-            let cut = blocking(move || {
-                let now_ms = now_ms();
-                page.records.into_iter().try_for_each(|(key, record)| cutter.add(key, record, now_ms)).ok()?;
-                if is_last {
-                    cutter.finish();
+            let fed = blocking(move || {
+                let (now_ms, mut clock) = (now_ms(), page.clock);
+                for (key, record) in page.records {
+                    let item = Item::new(&mut checker, key, record, now_ms).ok()?;
+                    clock = clock.max(item.clock);
+                    sink.add(item);
                 }
-                Some(cutter)
+                Some((checker, sink, clock))
             });
-            cutter = cut.await.ok_or_else(|| wrong_answer(what))?;
-            slice.clock = slice.clock.max(page.clock.0).max(cutter.clock.0);
+            let clock;
+            (checker, sink, clock) = fed.await.ok_or_else(|| wrong_answer(&reading.what))?;
+            reading.slice.clock = reading.slice.clock.max(clock.0);
             self.meter.update(|all| {
                 (all.records_read, all.bytes_read) = (all.records_read + records, all.bytes_read + bytes)
             });
-            for (object, file) in std::mem::take(&mut cutter.ready) {
-                slice.bytes_sent = slice.bytes_sent.saturating_add(self.upload(object, file).await?);
-            }
+            self.upload_all(reading, sink.take_ready()).await?;
             if may_go_on > Instant::now() {
                 tokio::time::sleep_until(may_go_on.into()).await;
             }
         }
-        slice.runs.append(&mut cutter.runs);
-        Ok(Some(()))
+        Ok(Some(sink))
+    }
+
+    async fn upload_all(&self, reading: &mut Reading, objects: Vec<(Object, Bytes)>) -> Result<()> {
+        for (object, file) in objects {
+            reading.slice.bytes_sent = reading.slice.bytes_sent.saturating_add(self.upload(object, file).await?);
+        }
+        Ok(())
     }
 
     /// Counts `bytes` against the rate, and returns when the next page may be read.

@@ -1,12 +1,10 @@
 //! The files of an unfinished backup. They are the stored format, in postcard, so their fields must not change.
 
+use crate::codec::{Document, from_postcard, to_postcard};
 use crate::layout::{ObjectId, is_name};
-use crate::manifest::StoredRun;
+use crate::manifest::{StoredRun, patching_of, set_patching};
 use mks_logic::model::time::Hlc;
 use serde::{Deserialize, Serialize};
-
-/// For this long after it began, a backup that resumes skips its finished partitions.
-const RESUME_MS_MAX: u64 = 24 * 3_600_000;
 
 /// When and how a backup began.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -28,11 +26,9 @@ impl Attempt {
     pub(crate) fn is_valid(&self) -> bool {
         self.schedule.as_deref().is_none_or(is_name) && self.began_ms <= Hlc::LAST.ms()
     }
-
-    pub(crate) const fn is_fresh(&self, now_ms: u64) -> bool {
-        self.began_ms.abs_diff(now_ms) < RESUME_MS_MAX
-    }
 }
+
+impl Document for Attempt {}
 
 /// One keyspace in one partition.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -51,6 +47,20 @@ pub(crate) struct Checkpoint {
     pub(crate) slices: Vec<Slice>,
 }
 
+impl Document for Checkpoint {
+    fn appendix(&self) -> Option<Vec<u8>> {
+        let patching = patching_of(self.slices.iter().flat_map(|slice| &slice.runs));
+        (!patching.is_empty()).then(|| to_postcard(&patching))
+    }
+
+    fn with_appendix(mut self, appendix: &[u8]) -> Option<Self> {
+        let runs = self.slices.iter_mut().flat_map(|slice| &mut slice.runs).collect();
+        set_patching(runs, from_postcard(appendix)?).map(|()| self)
+    }
+}
+
 /// The objects that no delete may remove, as a manifest is about to refer to them.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Claim(pub(crate) Vec<ObjectId>);
+
+impl Document for Claim {}

@@ -2,12 +2,13 @@
 
 use crate::codec::Codec;
 use crate::error::{Error, ErrorKind, Result, shown};
-use crate::files::{Files, Patience, each};
+use crate::files::{Files, Patience, each, unless_damaged};
 use crate::header::{HEADER_BYTES_MAX, Header};
-use crate::layout::{BACKUPS, HEADER, LATEST, Part, check_name, manifest_path};
+use crate::layout::{BACKUPS, HEADER, IDENTITY, LATEST, Part, check_name, manifest_path, parse_id};
 use crate::manifest::{Manifest, Summary};
 use crate::parts::Attempt;
 use crate::store::{self, Store};
+use crate::system::random_id;
 use crate::target::Target;
 use futures_util::TryStreamExt as _;
 use std::sync::Arc;
@@ -103,6 +104,27 @@ impl Repository {
     #[must_use]
     pub fn key_id(&self) -> Option<&str> {
         self.files.codec.key_id.as_deref()
+    }
+
+    /// The random id that tells this repository from others of the same cluster. `None` if it has none.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub async fn identity(&self) -> Result<Option<u128>> {
+        let file = unless_damaged(self.files.get(IDENTITY, HEADER_BYTES_MAX).await)?;
+        Ok(file.and_then(|file| parse_id(std::str::from_utf8(&file).ok()?.trim())))
+    }
+
+    /// Returns the [id](Self::identity) of the repository, and gives it one if it has none.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub async fn identify(&self) -> Result<u128> {
+        if let Some(id) = self.identity().await? {
+            return Ok(id);
+        }
+        let id = random_id();
+        self.files.put(IDENTITY, format!("{id:032x}\n").into()).await.map(|()| id)
     }
 
     /// Reads the header, and checks the key.

@@ -53,10 +53,12 @@ pub type OnProgress = Arc<dyn Fn(&Progress) + Send + Sync>;
 /// The options of [`Repository::create`](crate::Repository::create).
 #[derive(Clone)]
 pub struct CreateOptions {
-    /// Without a name, the backup is named after its time, or resumes the unfinished backup that had no name.
+    /// Without a name, the backup is named after its time, and resumes the unfinished backup that had no name.
     pub name: Option<String>,
     /// The names of the keyspaces to back up. Empty: all.
     pub keyspaces: Vec<String>,
+    /// The names of the keyspaces to leave out.
+    pub except: Vec<String>,
     /// How fast to read records from the cluster. Zero: no limit.
     pub bytes_per_second: u64,
     /// How long to repeat a request while the cluster or the store is unavailable. The default is 10 minutes.
@@ -68,8 +70,15 @@ pub struct CreateOptions {
 
 impl Default for CreateOptions {
     fn default() -> Self {
-        let patience = Duration::from_secs(600);
-        Self { name: None, keyspaces: Vec::new(), bytes_per_second: 0, patience, schedule: None, progress: None }
+        Self {
+            name: None,
+            keyspaces: Vec::new(),
+            except: Vec::new(),
+            bytes_per_second: 0,
+            patience: Duration::from_secs(600),
+            schedule: None,
+            progress: None,
+        }
     }
 }
 

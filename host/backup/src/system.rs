@@ -2,10 +2,15 @@
 
 use rand::TryRng as _;
 use std::time::{SystemTime, UNIX_EPOCH};
+use time::UtcDateTime;
 
 /// The wall clock in Unix milliseconds.
 pub(crate) fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+}
+
+pub(crate) fn utc(unix_ms: u64) -> UtcDateTime {
+    UtcDateTime::from_unix_timestamp((unix_ms / 1_000).cast_signed()).unwrap_or(UtcDateTime::MAX)
 }
 
 pub(crate) fn random_bytes<const N: usize>() -> [u8; N] {

@@ -4,7 +4,7 @@ use crate::error::{Error, ErrorKind, Result};
 use crate::files::{Inventory, each};
 use crate::layout::ObjectId;
 use crate::manifest::{Manifest, Object, Piece, StoredPlugin, Summary};
-use crate::object::{describe, parse};
+use crate::object::{describe, digest_of, wrong_digest};
 use crate::repository::{Found, Repository};
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
@@ -23,6 +23,8 @@ pub enum Affected {
         partition: PartitionId,
         records: u32,
     },
+    /// The index of a run. Only later backups read it, so a restore lacks nothing.
+    Index,
     /// A plugin, as `name@version`.
     Plugin(String),
 }
@@ -44,6 +46,7 @@ impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let affected = match &self.affected {
             Affected::Records { keyspace, partition, records } => describe(keyspace, *partition, *records),
+            Affected::Index => "an index, which no restore needs".to_owned(),
             Affected::Plugin(name) => format!("the plugin {name}"),
         };
         write!(f, "{}. Affected: {affected}. ", self.problem)?;
@@ -75,7 +78,8 @@ impl Verified {
 
 /// What is checked as a whole.
 enum Unit {
-    Run { pieces: Vec<Piece>, digest: u128 },
+    Run(Vec<Piece>),
+    Index(Object),
     Plugin(StoredPlugin),
 }
 
@@ -112,33 +116,45 @@ impl Repository {
 
     /// Returns the number of objects of `unit`, and the damaged ones.
     async fn check(&self, unit: Unit, trusted: &Inventory) -> Result<(u64, Vec<Damage>)> {
-        let (pieces, expected) = match unit {
-            Unit::Run { pieces, digest } => (pieces, digest),
-            Unit::Plugin(plugin) if trusted.has(&plugin.object) => return Ok((1, Vec::new())),
+        let (error, object, affected) = match unit {
+            Unit::Run(pieces) => return self.check_run(&pieces, trusted).await,
+            Unit::Index(object) | Unit::Plugin(StoredPlugin { object, .. }) if trusted.has(&object) => {
+                return Ok((1, Vec::new()));
+            }
+            Unit::Index(object) => (self.files.read_object(object, |_| Ok(())).await.err(), object, Affected::Index),
             Unit::Plugin(plugin) => {
-                let error = self.read_component(&plugin).await.err();
-                let affected = Affected::Plugin(plugin.info.full_name());
-                let found = error.map(|error| damage(&plugin.object, affected, error)).transpose()?;
-                return Ok((1, found.into_iter().collect()));
+                (self.read_component(&plugin).await.err(), plugin.object, Affected::Plugin(plugin.info.full_name()))
             }
         };
+        Ok((1, error.map(|error| damage(&object, affected, error)).into_iter().collect::<Result<_>>()?))
+    }
+
+    async fn check_run(&self, pieces: &[Piece], trusted: &Inventory) -> Result<(u64, Vec<Damage>)> {
         let (mut found, mut digests) = (Vec::new(), Vec::new());
-        for piece in &pieces {
-            if !trusted.has(&piece.object) {
-                let owned = piece.clone();
-                match self.read_object(piece.object, move |content| parse(&owned, content, |_, _| ())).await {
-                    Ok(digest) => digests.push(digest),
-                    Err(error) => found.push(damage(&piece.object, records_of(piece), error)?),
-                }
+        for piece in pieces.iter().filter(|piece| !objects_of(piece).all(|object| trusted.has(object))) {
+            match self.read_piece(piece).await {
+                Ok(records) => digests.push(digest_of(&records)),
+                Err(error) => found.extend(self.damage_of(piece, error).await?),
             }
         }
-        if digests.len() == pieces.len() && digests.into_iter().fold(0, u128::wrapping_add) != expected {
-            for piece in &pieces {
-                let error = Error::damaged(&piece.object.id.path(), "its records do not have the digest of their run");
-                found.push(damage(&piece.object, records_of(piece), error)?);
+        if digests.len() == pieces.len() && digests.into_iter().fold(0, u128::wrapping_add) != pieces[0].run_digest {
+            for piece in pieces {
+                found.push(damage(&piece.object, records_of(piece), wrong_digest(&piece.object))?);
             }
         }
-        Ok((pieces.len() as u64, found))
+        Ok((pieces.iter().flat_map(objects_of).count() as u64, found))
+    }
+
+    /// Finds all damaged objects of a piece whose read has failed with `error`.
+    async fn damage_of(&self, piece: &Piece, error: Error) -> Result<Vec<Damage>> {
+        let blamed = damage(piece.patches.last().unwrap_or(&piece.object), records_of(piece), error)?;
+        let mut found = Vec::new();
+        for object in objects_of(piece).filter(|_| !piece.patches.is_empty()) {
+            if let Err(error) = self.files.read_object(*object, |_| Ok(())).await {
+                found.push(damage(object, records_of(piece), error)?);
+            }
+        }
+        Ok(if found.is_empty() { vec![blamed] } else { found })
     }
 
     /// Finds the other backups that need the damaged objects, and notes the objects in the repository.
@@ -172,14 +188,21 @@ impl Repository {
 fn units(manifest: &Manifest) -> Vec<Unit> {
     let mut units = Vec::new();
     for keyspace in &manifest.keyspaces {
-        units.extend(keyspace.runs.iter().map(|run| Unit::Run { pieces: keyspace.pieces_of(run), digest: run.digest }));
+        for run in &keyspace.runs {
+            units.push(Unit::Run(keyspace.pieces_of(run)));
+            units.extend(run.indexes().copied().map(Unit::Index));
+        }
     }
     units.extend(manifest.plugins.iter().cloned().map(Unit::Plugin));
     units
 }
 
+fn objects_of(piece: &Piece) -> impl Iterator<Item = &Object> {
+    std::iter::once(&piece.object).chain(&piece.patches)
+}
+
 fn records_of(piece: &Piece) -> Affected {
-    Affected::Records { keyspace: piece.keyspace.clone(), partition: piece.partition, records: piece.object.records }
+    Affected::Records { keyspace: piece.keyspace.clone(), partition: piece.partition, records: piece.records }
 }
 
 /// Turns the error of a damaged object into a finding. Any other error ends the verification.

@@ -15,10 +15,11 @@ use anyhow::{Context as _, anyhow, ensure};
 use clap::{Args, ValueEnum};
 use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
 use mks::format::items::{Detail, json};
-use mks_backup::{ErrorKind, LATEST};
-use mks_client::{Client, Scan};
+use mks_backup::{LATEST, Manifest, Repository};
+use mks_client::{Channel, Client, Retry, Scan};
 use mks_proto::context_text;
-use mks_proto::v1::{Item, ScanRequest, Show};
+use mks_proto::v1::admin_client::AdminClient;
+use mks_proto::v1::{Item, RingRequest, ScanRequest, Show};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::ffi::OsString;
@@ -180,7 +181,10 @@ pub(super) async fn export(client: &Client, args: &ExportArgs, output: &Output) 
     if let Some(place) = &args.place {
         return export_backup(place, args, output).await;
     }
-    let data_type = states::data_type_of(client, &args.keyspace, args.read.deadline).await;
+    let (data_type, partitions) =
+        tokio::join!(states::data_type_of(client, &args.keyspace, args.read.deadline), partitions(client, args));
+    // A segment has at least one partition.
+    let args = &ExportArgs { segments: partitions.map_or(args.segments, |all| all.min(args.segments)), ..args.clone() };
     let is_typed = matches!(data_type, Ok(Some(_)));
     // Other keyspaces have no states, so `--states` changes nothing there.
     let mut target = Target::open(args, if args.states { data_type? } else { None })?;
@@ -231,11 +235,30 @@ fn remove_files(args: &ExportArgs) {
     drop([&args.file, &checkpoint_path(&args.file)].map(std::fs::remove_file));
 }
 
+/// The number of partitions of the cluster. `None` if no node says it; the scan then reports why.
+async fn partitions(client: &Client, args: &ExportArgs) -> Option<u32> {
+    let ask = |mut admin: AdminClient<Channel>| async move { admin.ring(RingRequest::default()).await };
+    let ring = match args.read.deadline {
+        Some(_) => client.admin_within(Retry::Read, args.read.deadline, ask).await,
+        None => client.admin(Retry::Read, ask).await,
+    };
+    Some(ring.ok()?.partitions).filter(|partitions| *partitions > 0)
+}
+
 async fn export_backup(place: &str, args: &ExportArgs, output: &Output) -> Result<(), Failure> {
     let repository = args.target.open(place).await?;
     let manifest = repository.manifest(&args.backup).await?;
+    repository.while_reading(&manifest, export_manifest(&repository, &manifest, args, output)).await?
+}
+
+async fn export_manifest(
+    repository: &Repository,
+    manifest: &Manifest,
+    args: &ExportArgs,
+    output: &Output,
+) -> Result<(), Failure> {
     let keys = args.key.iter().map(|key| key.clone().into_encoded_bytes().into()).collect();
-    let items = BackupItems::new((&repository, &manifest), &args.keyspace, keys, args.states)?;
+    let items = BackupItems::new((repository, manifest), &args.keyspace, keys, args.states)?;
     let mut target = Target::open(args, items.data_type().filter(|_| args.states))?;
     begin(&mut target, args, items.data_type().is_some(), output)?;
     let copied = copy_backup(&items, &mut target, output).await.and_then(|damaged| {
@@ -265,7 +288,7 @@ async fn copy_backup(items: &BackupItems<'_>, target: &mut Target, output: &Outp
                 target.write(&items)?;
                 target.saved.keys += items.len() as u64;
             }
-            Err(Failure::Repository(error)) if error.kind() == ErrorKind::Damaged => {
+            Err(Failure::Repository(error)) if error.is_of_one_file() => {
                 bar.suspend(|| output.remark(&error.to_string()));
                 damaged += 1;
             }

@@ -50,6 +50,9 @@ pub enum Failure {
     /// A backup repository can't be used.
     #[error(transparent)]
     Repository(#[from] mks_backup::Error),
+    /// A backup or a restore has done all that it could, but lacks something. The text says what state it left.
+    #[error("{0}")]
+    Incomplete(String),
     /// A failure has left work half done. The text says what state that is, and how to go on.
     #[error("{0}. {1}")]
     Interrupted(Box<Self>, String),
@@ -115,6 +118,7 @@ impl Failure {
             Self::Request(error) if error.is_condition_failed() => 6,
             Self::LockHeld(_) => 6,
             Self::LockLost(..) => 10,
+            Self::Incomplete(_) => 11,
             Self::Signalled(signal) => u8::try_from(128 + signal).unwrap_or(1),
             Self::NotStarted(_, error) if error.kind() == io::ErrorKind::NotFound => 127,
             Self::NotStarted(..) => 126,
@@ -133,6 +137,7 @@ impl Failure {
             Self::Usage(_) | Self::Request(Error::Address(_)) => "USAGE",
             Self::NotFound => "NOT_FOUND",
             Self::Unfinished(_) => "UNFINISHED",
+            Self::Incomplete(_) => "INCOMPLETE",
             Self::Expelled(_) => "EXPELLED",
             Self::Unhealthy(_) => "UNHEALTHY",
             Self::LockHeld(_) => "LOCK_HELD",
@@ -159,6 +164,7 @@ const fn repository_reason(kind: ErrorKind) -> &'static str {
         ErrorKind::WrongKey => "WRONG_BACKUP_KEY",
         ErrorKind::NoRepository | ErrorKind::NoBackup => "NO_BACKUP",
         ErrorKind::Exists => "BACKUP_EXISTS",
+        ErrorKind::InUse => "BACKUP_IN_USE",
         ErrorKind::Damaged => "BACKUP_DAMAGED",
         _ => "BACKUP_FAILED",
     }

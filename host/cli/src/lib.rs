@@ -82,6 +82,7 @@ Exit codes:
   8  `mks doctor`: there are warnings
   9  `mks doctor`: there are critical problems
  10  `mks lock`: the lock was lost before its release
+ 11  a backup or a restore has done what it could, and lists what it lacks
 
 Environment: MKS_ADDR is the default of --addr; MKS_TOKEN has an API token or a login token;
 MKS_CONFIG and MKS_SECTION__FIELD configure `mks start`.";

@@ -427,6 +427,7 @@ pub(crate) fn job(key: &Key, version: Version) -> WriteJob {
         durability,
         policy,
         replaces: false,
+        restores: false,
         required_dots: Vec::new(),
         apply: None,
         receipt: None,

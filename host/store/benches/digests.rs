@@ -184,6 +184,7 @@ fn write(n: u64) -> WriteJob {
         durability,
         policy,
         replaces: false,
+        restores: false,
         required_dots: Vec::new(),
         apply: None,
         receipt: None,

@@ -1,10 +1,12 @@
 //! Backups and restores, as operators use them: with commands in a shell.
 
 mod creating;
+mod incomplete;
 mod manual;
 mod restoring;
 mod schedules;
 mod shapes;
+mod undoing;
 
 use mks_tests_cluster::{Cluster, NodeSetup, Output, mks_binary, run_slow};
 use serde_json::Value;
@@ -15,6 +17,19 @@ use tempfile::TempDir;
 /// Starts a cluster with 2^`partition_bits` partitions. Few partitions keep a backup short.
 fn cluster(count: u32, partition_bits: u8, setup: impl Fn(NodeSetup) -> NodeSetup) -> Cluster {
     Cluster::empty().formed(count, |_, usual| NodeSetup { partition_bits: Some(partition_bits), ..setup(usual) })
+}
+
+const KEYS: u32 = 200;
+
+/// Starts a cluster, and backs it up as `monday`. `default` has one key, and `orders` has [`KEYS`].
+async fn backed_up(count: u32) -> (Shell, Cluster) {
+    let (mut shell, cluster) = (Shell::new(), cluster(count, 3, |setup| setup));
+    shell.connect(&cluster);
+    shell.succeeds("mks keyspace create orders; mks put greeting hello");
+    cluster.wait_same_epoch().await;
+    shell.fill("orders", KEYS, "old");
+    shell.succeeds("mks backup create monday $REPO");
+    (shell, cluster)
 }
 
 /// An operator's shell, in a directory that outlives clusters. `$REPO` has the options of the repository `repo`.
@@ -78,6 +93,27 @@ impl Shell {
         let printed = output.text() + &output.stderr;
         let is_as_expected = printed.lines().count() == 1 && parts.iter().all(|part| printed.contains(part));
         assert!(output.status == status && is_as_expected, "$ {command}\nexit code {}: {printed}", output.status);
+    }
+
+    /// Runs `mks --json ARGUMENTS`, which must end as incomplete. Returns its result.
+    #[track_caller]
+    fn incomplete(&self, arguments: &str) -> Value {
+        let output = self.run(&format!("mks --json {arguments}"));
+        assert_eq!(output.status, 11, "$ {arguments}\n{}{}", output.text(), output.stderr);
+        serde_json::Deserializer::from_slice(&output.stdout).into_iter().next().unwrap().unwrap()
+    }
+
+    /// The file and the partition of the last object of a keyspace in the latest backup.
+    fn last_object(&self, keyspace: &str) -> (String, u64) {
+        // A copy of the repository with damage reveals them.
+        let report = self.run(
+            "rm -rf empty; cp -r repo empty; rm -r empty/objects; mks --json backup verify --to empty --key-file backup.key",
+        );
+        let report: Value = serde_json::from_slice(&report.stdout).unwrap();
+        let damage = report["damage"].as_array().unwrap().iter().filter(|one| one["affected"]["keyspace"] == keyspace);
+        let place =
+            |one: &Value| (one["file"].as_str().unwrap().to_owned(), one["affected"]["partition"].as_u64().unwrap());
+        damage.map(place).max_by_key(|(_, partition)| *partition).unwrap()
     }
 
     /// Starts `mks ARGUMENTS`, and returns at once.

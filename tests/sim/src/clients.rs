@@ -18,7 +18,7 @@ use mks_logic::port::Durability;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::event::Ticket;
 use mks_logic::protocol::operation::Operation;
-use mks_logic::protocol::request::Request;
+use mks_logic::protocol::request::{Origin, Request};
 use std::collections::BTreeMap;
 
 /// The deadlines that clients choose from. `None` selects the node's default.
@@ -193,7 +193,8 @@ impl Clients {
             connection: 1 + client as u64,
             session: None,
             condition: None,
-            restores: false,
+            origin: Origin::Client,
+            backdated_after: None,
         };
         let request = self.page_of(request, node, sim);
         let request = endings::with_lifetime(request, sim, &mut self.endings);

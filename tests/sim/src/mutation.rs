@@ -202,6 +202,14 @@ mutations! {
     PackUncompared, "pack-uncompared";
     /// Injected bug: a backup reuses the runs of the previous one, whatever their digests are.
     ReuseAnyRun, "reuse-any-run";
+    /// Injected bug: a patch keeps the stored records of the last buckets that have changed.
+    PatchShort, "patch-short";
+    /// Injected bug: owners apply the limit on siblings to the writes of a restore.
+    RestoreLimited, "restore-limited";
+    /// Injected bug: a restore leaves out the tombstones that decide later writes.
+    RestoreNoDeletes, "restore-no-deletes";
+    /// Injected bug: an undo that has found a key absent writes it like a client, and so replaces a newer value.
+    UndoBlind, "undo-blind";
     /// Injected bug: a restore copies records with their old dots and timestamps, instead of writing the values again.
     RestoreRaw, "restore-raw";
     /// Injected bug: a restore does not raise the cluster's clocks above the timestamps of the backup.
@@ -331,6 +339,7 @@ impl World {
         if self.sim.plan.mutation.is_some_and(|mutation| twice.contains(&mutation)) {
             job.receipt = None;
         }
+        job.restores &= self.sim.plan.mutation != Some(Mutation::RestoreLimited);
         if self.sim.plan.mutation == Some(Mutation::CutoffLost) && job.version.is_tombstone() {
             job.version.lineage = Lineage::NONE;
         }
@@ -360,7 +369,7 @@ impl World {
                 let done = &mut self.machine(id).operations;
                 match &apply.action {
                     ApplyAction::Operate(operation) => done.push(operation.clone()),
-                    ApplyAction::Dedup | ApplyAction::Delete | ApplyAction::Replace(_) => {}
+                    ApplyAction::Dedup | ApplyAction::Delete | ApplyAction::Replace(_) | ApplyAction::Fill(_) => {}
                     ApplyAction::Rewrite(_) => {
                         apply.action = done.last().cloned().map_or(apply.action.clone(), ApplyAction::Operate)
                     }

@@ -158,6 +158,7 @@ impl World {
             durability: *durability,
             policy: keyspace.policy(),
             replaces: false,
+            restores: false,
             required_dots: Vec::new(),
             apply: None,
             receipt: None,

@@ -98,7 +98,17 @@ fn fixed_seeds_with_backups_hold() {
     let count = |what: &str| total.backups.get(what).copied().unwrap_or(0);
     assert_eq!(count("restores"), total.runs);
     assert!(count("binding writes") > count("excused writes"), "too little to check: {:?}", total.backups);
-    for what in ["backups under faults", "runs reused", "further pages", "keys written", "refused clients"] {
+    for what in [
+        "backups under faults",
+        "runs reused",
+        "runs patched",
+        "further pages",
+        "keys written",
+        "refused clients",
+        "keys above the limits",
+        "keys undone",
+        "writes during an undo",
+    ] {
         assert!(count(what) > 0, "no {what}: {:?}", total.backups);
     }
 }

@@ -165,6 +165,7 @@ spec:
                             instanceRole: {type: boolean, description: Use the cloud role of the pod.}
                             caSecret: {type: string, pattern: *name, description: A Secret with the server's CA in ca.crt.}
                             allowHttp: {type: boolean, description: Allow an endpoint without TLS.}
+                            virtualHosted: {type: boolean, description: Put the bucket into the host name.}
                         volume:
                           type: object
                           required: [claimName, folder]
@@ -194,11 +195,19 @@ spec:
                       type: string
                       pattern: '^([01][0-9]|2[0-3]):[0-5][0-9]$'
                     keep:
-                      description: How many scheduled backups stay. 0 keeps all.
+                      description: How many of the newest scheduled backups stay. 0 keeps all, unless keepByAge is set.
                       type: integer
                       format: int32
                       minimum: 0
                       default: 14
+                    keepByAge:
+                      description: For how many hours, days, weeks and months the last backup stays too.
+                      type: object
+                      properties:
+                        hourly: {type: integer, format: int32, minimum: 0}
+                        daily: {type: integer, format: int32, minimum: 0}
+                        weekly: {type: integer, format: int32, minimum: 0}
+                        monthly: {type: integer, format: int32, minimum: 0}
                 restoreFrom:
                   description: The backup that a new store begins with. A store whose volumes were in use ignores it.
                   type: object

@@ -2,7 +2,7 @@
 
 use super::{LISTED_MAX, Listed, Store, too_large, too_many};
 use crate::error::{Error, ErrorKind, Result, shown};
-use crate::layout::{DELETED, DELETING, OBJECTS};
+use crate::layout::{DAMAGED, DELETED, DELETING, HEADER, OBJECTS, READING};
 use crate::system::{blocking, random_id};
 use bytes::Bytes;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -140,6 +140,9 @@ fn list(folder: &Path, prefix: &str, files: &mut Vec<Listed>) -> io::Result<()> 
 
 fn write(root: &Path, path: &Path, content: &[u8], publish: fn(&Path, &Path) -> io::Result<bool>) -> io::Result<bool> {
     let (temporary, end) = (root.join(TEMPORARY).join(format!("{:032x}", random_id())), root.join(path));
+    if path != Path::new(HEADER) {
+        check_root(root)?;
+    }
     for inner in [Path::new(TEMPORARY), path.parent().unwrap_or(path)] {
         make_folder(&root.join(inner))?;
         if inner.ancestors().any(|folder| folder.file_name().is_some() && root.join(folder).is_symlink()) {
@@ -154,6 +157,11 @@ fn write(root: &Path, path: &Path, content: &[u8], publish: fn(&Path, &Path) -> 
     // After a rename the file is gone. A file that stays is removed by a later flush.
     let _ = fs::remove_file(&temporary);
     written.and_then(|is_written| sync_entry(root, path).map(|()| is_written))
+}
+
+/// Fails if the repository's folder has gone, as it does with its mount. A write would create it on the local disk.
+fn check_root(root: &Path) -> io::Result<()> {
+    fs::metadata(root).map(drop)
 }
 
 fn rename(from: &Path, to: &Path) -> io::Result<bool> {
@@ -200,8 +208,9 @@ fn sync_folder(folder: &Path) -> io::Result<()> {
 }
 
 fn flush(root: &Path, objects: &Path) -> io::Result<()> {
-    // On a full disk, a delete can create its empty files, but not their folders.
-    [DELETED, DELETING].into_iter().try_for_each(|folder| make_folder(&root.join(folder)))?;
+    // On a full disk, a process can create empty files, but not their folders.
+    check_root(root)?;
+    [DELETED, DELETING, READING, DAMAGED].into_iter().try_for_each(|folder| make_folder(&root.join(folder)))?;
     for entry in entries(&root.join(objects))? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {

@@ -6,6 +6,7 @@ use crate::{Catalog, CreateOptions, Created, Definition, Manifest, PluginInfo, R
 use crate::{StoredDurability, StoredKind, StoredRole};
 use bytes::Bytes;
 use mks_logic::backup::record_digest;
+use mks_logic::cluster::BACKUP_FORMAT_2_LEVEL;
 use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, Place};
 use mks_logic::model::record::Record;
 use mks_logic::model::time::Hlc;
@@ -21,7 +22,7 @@ pub(super) const ORDERS: u32 = 1;
 pub(super) const CARTS: u32 = 2;
 pub(super) const COMPONENT: &[u8] = b"\0asm the component of a plugin";
 /// Small objects give a few hundred records all the cases of a large cluster.
-pub(super) const SMALL: Sizes = Sizes { target: 4 << 10, max: 16 << 10 };
+pub(super) const SMALL: Sizes = Sizes { target: 4 << 10, max: 16 << 10, indexed_min: 1 << 10 };
 const PAGE_RECORDS: usize = 40;
 
 /// May change the cluster before it answers a pack, or fail the pack.
@@ -108,6 +109,12 @@ impl Cluster {
         self
     }
 
+    /// Raises the feature level, so that backups have patches and may lack keyspaces.
+    pub(super) fn with_format_2(self) -> Self {
+        self.state().catalog.level = BACKUP_FORMAT_2_LEVEL;
+        self
+    }
+
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap()
     }
@@ -126,6 +133,12 @@ impl Cluster {
             Some(first) if pack.span.partition.0 >= first => Err(SourceError::Fatal("n3 is gone".into())),
             _ => Ok(()),
         });
+    }
+
+    /// Lets all packs of one keyspace fail, or none.
+    pub(super) fn fail_keyspace(&self, id: Option<u32>) {
+        let gone = || Err(SourceError::Fatal("its plugin is in quarantine".into()));
+        self.before_pack(move |_, pack| if Some(pack.span.keyspace.0) == id { gone() } else { Ok(()) });
     }
 
     pub(super) async fn back_up_with(&self, repository: &Repository, options: &CreateOptions) -> Result<Created> {
@@ -147,6 +160,10 @@ impl Cluster {
 
 pub(super) fn named(name: &str) -> CreateOptions {
     CreateOptions { name: Some(name.into()), ..CreateOptions::default() }
+}
+
+pub(super) fn scheduled(schedule: &str, name: &str) -> CreateOptions {
+    CreateOptions { schedule: Some(schedule.into()), ..named(name) }
 }
 
 pub(super) async fn records_of(repository: &Repository, manifest: &Manifest) -> Result<BTreeMap<Bytes, Bytes>> {

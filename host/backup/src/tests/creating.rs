@@ -1,5 +1,6 @@
 //! What a backup holds, and what the next one sends.
 
+use super::cluster::scheduled;
 use super::cluster::{CARTS, CLUSTER, COMPONENT, Cluster, KEY, ORDERS, SMALL, definition, named, noise, records_of};
 use super::stores::{assert_is_tidy, failure, files_in, in_folder, in_memory, scratch};
 use crate::layout::name_at;
@@ -102,6 +103,7 @@ async fn random_histories_are_backed_up_exactly_and_each_key_is_found_in_its_pie
     for seed in 0..12 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let (repository, cluster) = (in_memory(), Cluster::new(rng.random_range(1..=3), 0));
+        let cluster = if seed % 2 == 0 { cluster } else { cluster.with_format_2() };
         for round in 0..4 {
             for _ in 0..rng.random_range(0..150) {
                 let key = if rng.random_bool(0.4) { rng.random_range(0..2) } else { rng.random_range(0..200) };
@@ -179,7 +181,9 @@ async fn a_keyspace_that_is_restored_or_dropped_is_left_out_unless_it_was_named(
             let result = cluster.back_up_with(&repository, &options).await;
             if options.keyspaces.is_empty() {
                 let created = result.unwrap();
-                assert!(created.remarks.len() == 1 && created.remarks[0].contains(why), "{:?}", created.remarks);
+                let reasons = [created.remarks, created.lacking.iter().map(ToString::to_string).collect()].concat();
+                assert!(reasons.len() == 1 && reasons[0].contains(why), "{reasons:?}");
+                assert_eq!(created.lacking.is_empty(), case == "drop");
                 assert_eq!(created.manifest.summary().keyspaces, [definition(ORDERS, "orders")]);
                 assert_eq!(records_of(&repository, &created.manifest).await.unwrap().len(), 20);
             } else {
@@ -187,6 +191,34 @@ async fn a_keyspace_that_is_restored_or_dropped_is_left_out_unless_it_was_named(
             }
         }
     }
+}
+
+#[tokio::test]
+async fn a_keyspace_that_cannot_be_read_does_not_stop_the_others_and_the_manifest_names_it() {
+    let (repository, cluster) = (in_memory(), Cluster::new(2, 20).with_carts());
+    cluster.fail_keyspace(Some(CARTS));
+    failure(cluster.back_up(&repository, "a").await, ErrorKind::Source);
+    let cluster = cluster.with_format_2();
+    cluster.back_up(&repository, "a").await.unwrap();
+    let manifest = repository.manifest("a").await.unwrap();
+    assert_eq!(records_of(&repository, &manifest).await.unwrap().len(), 20);
+    assert!(manifest.keyspace("carts").is_none() && manifest.lacking.len() == 1);
+    assert!(manifest.lacking[0].to_string().starts_with("keyspace \"carts\" (can't read partition"));
+    cluster.fail_from(Some(0));
+    failure(cluster.back_up(&repository, "b").await, ErrorKind::Source);
+}
+
+#[tokio::test]
+async fn only_a_schedule_goes_on_without_a_chosen_keyspace_that_does_not_exist() {
+    let (repository, cluster) = (in_memory(), Cluster::new(1, 5).with_carts().with_format_2());
+    let without_carts = CreateOptions { except: vec!["carts".into()], ..named("a") };
+    let manifest = cluster.back_up_with(&repository, &without_carts).await.unwrap().manifest;
+    assert_eq!((manifest.summary().keyspaces, manifest.lacking), (vec![definition(ORDERS, "orders")], Vec::new()));
+    let mistyped = CreateOptions { except: vec!["cart".into()], ..named("b") };
+    failure(cluster.back_up_with(&repository, &mistyped).await, ErrorKind::Invalid);
+    let options = CreateOptions { keyspaces: vec!["orders".into(), "gone".into()], ..scheduled("daily", "b") };
+    let manifest = cluster.back_up_with(&repository, &options).await.unwrap().manifest;
+    assert_eq!((manifest.keyspaces.len(), &manifest.lacking[0].keyspace[..]), (1, "gone"));
 }
 
 #[tokio::test]
@@ -227,7 +259,7 @@ async fn a_finished_backup_is_never_overwritten() {
 #[test]
 fn a_backup_without_a_name_is_named_after_its_time() {
     assert_eq!(name_at(None, 0), "1970-01-01-000000");
-    assert_eq!(name_at(Some("daily"), 1_709_251_199_999), "daily-2024-02-29-235959");
+    assert_eq!(name_at(Some("daily"), 1_709_251_199_999), "daily-20240229-235959");
     assert_eq!(name_at(None, 4_107_542_400_000), "2100-03-01-000000");
     assert!(name_at(Some(&"s".repeat(64)), 0).len() <= 60);
 }

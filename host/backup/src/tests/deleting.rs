@@ -1,11 +1,11 @@
 //! Deletes and retention, alone and beside a create.
 
-use super::cluster::{CLUSTER, Cluster, KEY, named};
+use super::cluster::{CLUSTER, Cluster, KEY, named, scheduled};
 use super::stores::{Failing, Memory, Stepped, assert_is_tidy, failure, in_memory};
 use crate::error::Result;
 use crate::layout::Part;
 use crate::lease::{Lease, wait_for_deletes};
-use crate::{CreateOptions, Created, Deleted, ErrorKind, Repository};
+use crate::{CreateOptions, Created, Deleted, ErrorKind, Repository, Retention};
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use std::sync::Arc;
@@ -81,6 +81,48 @@ async fn a_delete_beside_a_create_harms_neither_in_any_order() {
         sent > 2
     });
     assert!(sent_again.await > 0, "no delete removed an object that the create had just sent");
+}
+
+#[tokio::test]
+async fn a_delete_beside_a_create_never_takes_the_object_from_under_a_patch() {
+    let (memory, cluster) = (Arc::<Memory>::default(), Cluster::new(1, 30).with_format_2());
+    cluster.back_up(&memory.repository(None), "old").await.unwrap();
+    cluster.put("key-0", b"changed");
+    let mut patched = 0;
+    for turns in schedules().step_by(7) {
+        let repository = memory.copy().repository(None);
+        let manifest = interleave(&cluster, &repository, "old", &turns).await.0.unwrap().manifest;
+        cluster.assert_is_in(&repository, "new").await;
+        patched += usize::from(manifest.keyspaces[0].pieces().any(|piece| !piece.patches.is_empty()));
+    }
+    assert!(patched > 0);
+}
+
+#[tokio::test]
+async fn a_backup_that_is_being_read_is_neither_deleted_nor_pruned() {
+    let (repository, cluster) = (Repository { lease: Duration::from_secs(5), ..in_memory() }, Cluster::new(1, 5));
+    let manifest = cluster.back_up_with(&repository, &scheduled("daily", "a")).await.unwrap().manifest;
+    cluster.put("key-0", b"changed");
+    cluster.back_up_with(&repository, &scheduled("daily", "b")).await.unwrap();
+    let keep_one = Retention { latest: 1, ..Retention::default() };
+    let meanwhile = async {
+        assert!(failure(repository.delete("a").await, ErrorKind::InUse).contains("is reading"));
+        assert_eq!(repository.prune(CLUSTER, "daily", keep_one).await.unwrap(), Deleted::default());
+        assert!(repository.verify("a", true, |_, _| ()).await.unwrap().is_intact());
+    };
+    repository.while_reading(&manifest, meanwhile).await.unwrap();
+    assert_eq!(repository.prune(CLUSTER, "daily", keep_one).await.unwrap().backups, ["a"]);
+    failure(repository.while_reading(&manifest, async {}).await, ErrorKind::NoBackup);
+    assert_is_tidy(&repository).await;
+}
+
+#[tokio::test]
+async fn a_reader_that_was_killed_delays_a_delete_only_for_the_lease_time() {
+    let repository = Repository { lease: Duration::from_millis(20), ..in_memory() };
+    Cluster::new(1, 5).back_up(&repository, "a").await.unwrap();
+    repository.files.put(&format!("reading/a.{:032x}", 7), bytes::Bytes::new()).await.unwrap();
+    assert!(!repository.is_being_read("a").await.unwrap());
+    assert_eq!(repository.files.list("reading").await.unwrap(), []);
 }
 
 /// Shows that the schedules reach the races which claims and leases prevent.
@@ -226,11 +268,12 @@ async fn retention_deletes_only_old_backups_of_its_cluster_and_schedule() {
         let options = CreateOptions { schedule: Some(schedule.to_owned()).filter(|it| !it.is_empty()), ..named(name) };
         assert_eq!(cluster.back_up_with(&repository, &options).await.is_err(), name.starts_with("failed"));
     }
-    assert_eq!(repository.prune(CLUSTER + 1, "daily", 1).await.unwrap(), Deleted::default());
+    let keep = |latest| Retention { latest, ..Retention::default() };
+    assert_eq!(repository.prune(CLUSTER + 1, "daily", keep(1)).await.unwrap(), Deleted::default());
     let no_sweep = |_, step: &str| (step == "list objects").then_some(Failing::Before(ErrorKind::Store));
-    failure(Stepped::failing(&repository, no_sweep).prune(CLUSTER, "daily", 2).await, ErrorKind::Store);
-    assert_eq!(repository.prune(CLUSTER, "daily", 2).await.unwrap().backups, ["failed", "z"]);
-    assert_eq!(repository.prune(CLUSTER, "daily", 0).await.unwrap().backups, ["y"]);
+    failure(Stepped::failing(&repository, no_sweep).prune(CLUSTER, "daily", keep(2)).await, ErrorKind::Store);
+    assert_eq!(repository.prune(CLUSTER, "daily", keep(2)).await.unwrap().backups, ["failed", "z"]);
+    assert_eq!(repository.prune(CLUSTER, "daily", keep(1)).await.unwrap().backups, ["y"]);
     let listing = repository.list().await.unwrap();
     assert_eq!(listing.backups.iter().map(|it| &it.name[..]).collect::<Vec<_>>(), ["manual", "w", "x"]);
     assert_eq!(listing.unfinished.iter().map(|it| &it.name[..]).collect::<Vec<_>>(), ["failed-now", "failed-too"]);

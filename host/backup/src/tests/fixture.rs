@@ -1,8 +1,8 @@
 //! The repositories in `fixtures/`, which every later release must read. A committed one never changes.
 
-use super::cluster::{CLUSTER, COMPONENT, Cluster, KEY, definition, named};
+use super::cluster::{CARTS, CLUSTER, COMPONENT, Cluster, KEY, definition, scheduled};
 use super::stores::{Failing, Stepped, copy_folder, in_folder};
-use crate::{CreateOptions, Definition, ErrorKind, FORMAT, StoredDurability, StoredKind, StoredRole};
+use crate::{Definition, ErrorKind, FORMAT, StoredDurability, StoredKind, StoredRole};
 use std::path::{Path, PathBuf};
 
 const KINDS: [(&str, Option<[u8; 32]>); 2] = [("encrypted", Some(KEY)), ("plain", None)];
@@ -43,14 +43,61 @@ async fn the_repositories_of_format_1_are_read_and_continued() {
     }
 }
 
+/// The cluster of the first backup in format 2.
+fn large_cluster() -> Cluster {
+    let cluster = Cluster::new(1, 24).with_carts().with_format_2();
+    cluster.fail_keyspace(Some(CARTS));
+    cluster
+}
+
+/// Adds, replaces and purges a record, and returns the cluster without the keyspace that its backups lack.
+fn change(cluster: Cluster) -> Cluster {
+    cluster.put("key-0", b"changed");
+    cluster.put("added", b"new");
+    cluster.state().records.retain(|key, _| key[4..8] != CARTS.to_be_bytes());
+    cluster.state().records.pop_last();
+    cluster
+}
+
+#[tokio::test]
+async fn the_repositories_of_format_2_are_read_and_continued() {
+    for (kind, key) in KINDS {
+        let (folder, cluster) = (copy_folder(&fixture(2, kind)), change(large_cluster()));
+        let repository = in_folder(folder.path(), key).await;
+        cluster.assert_is_in(&repository, "second").await;
+        let manifest = repository.manifest("second").await.unwrap();
+        assert!(manifest.keyspaces[0].pieces().any(|piece| !piece.patches.is_empty()));
+        assert_eq!((&manifest.lacking[0].keyspace[..], manifest.totals().living), ("carts", 24));
+        assert!(repository.identity().await.unwrap().is_some());
+        cluster.put("key-2", b"changed later");
+        assert!(cluster.back_up(&repository, "third").await.unwrap().progress.records_read <= 2);
+        cluster.assert_is_in(&repository, "third").await;
+        assert!(repository.delete("unfinished").await.unwrap().objects > 0, "its checkpoint had kept its patch");
+    }
+}
+
+#[tokio::test]
+async fn a_repository_of_format_1_goes_on_in_format_2() {
+    let (folder, cluster) = (copy_folder(&fixture(1, "plain")), cluster().with_format_2());
+    let repository = in_folder(folder.path(), None).await;
+    (0..200).for_each(|number| cluster.put(&format!("more-{number}"), &[1; 100]));
+    cluster.back_up(&repository, "second").await.unwrap();
+    cluster.put("more-7", b"changed");
+    assert_eq!(cluster.back_up(&repository, "third").await.unwrap().progress.records_read, 1);
+    cluster.assert_is_in(&repository, "third").await;
+    assert!(repository.verify("first", true, |_, _| ()).await.unwrap().is_intact());
+}
+
 #[tokio::test]
 #[ignore = "run it once for each new format, and commit what it writes"]
 async fn write_the_fixtures_of_a_new_format() {
     for (kind, key) in KINDS.into_iter().filter(|(kind, _)| !fixture(FORMAT, kind).exists()) {
-        let (repository, cluster) = (in_folder(&fixture(FORMAT, kind), key).await, cluster());
-        let options = CreateOptions { schedule: Some("daily".into()), ..named("first") };
-        cluster.back_up_with(&repository, &options).await.unwrap();
-        cluster.put("key-0", b"changed");
+        let (repository, cluster) = (in_folder(&fixture(FORMAT, kind), key).await, large_cluster());
+        cluster.back_up_with(&repository, &scheduled("daily", "first")).await.unwrap();
+        repository.identify().await.unwrap();
+        let cluster = change(cluster);
+        cluster.back_up(&repository, "second").await.unwrap();
+        cluster.put("key-0", b"changed again");
         let no_claim = |_, step: &str| step.contains(".claim-").then_some(Failing::Before(ErrorKind::Full));
         cluster.back_up(&Stepped::failing(&repository, no_claim), "unfinished").await.unwrap_err();
     }

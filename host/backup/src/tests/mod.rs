@@ -5,11 +5,14 @@ mod stores;
 
 pub(crate) mod servers;
 
+mod checks;
 mod conditional_puts;
 mod creating;
 mod damage;
 mod deleting;
 mod fixture;
+mod patches;
 mod resuming;
+mod retention;
 mod s3;
 mod targets;

@@ -3,9 +3,10 @@
 use super::cluster::{Cluster, KEY, named, noise};
 use super::stores::{Failing, Stepped, assert_is_tidy, copy_folder, failure, files_in, in_folder, in_memory};
 use super::stores::{scratch, skipped};
-use crate::layout::Part;
+use crate::layout::{Part, name_at};
 use crate::parts::Attempt;
-use crate::{CreateOptions, ErrorKind, LATEST, Repository};
+use crate::{CreateOptions, Created, ErrorKind, LATEST, Repository};
+use mks_logic::protocol::pack::{Pack, PackWant};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
@@ -16,7 +17,7 @@ use std::time::Duration;
 async fn a_create_that_is_killed_at_any_step_lists_no_half_backup_and_goes_on() {
     for options in [named("a"), CreateOptions::default()] {
         for steps in 0.. {
-            let (folder, cluster) = (scratch(), Cluster::new(2, 60).with_carts());
+            let (folder, cluster) = (scratch(), Cluster::new(2, 60).with_carts().with_format_2());
             let repository = in_folder(folder.path(), None).await;
             let (stopping, stepped) = Stepped::of(&repository);
             if stepped.run(&mut Box::pin(cluster.back_up_with(&stopping, &options)), steps).await.is_some() {
@@ -29,12 +30,14 @@ async fn a_create_that_is_killed_at_any_step_lists_no_half_backup_and_goes_on() 
                 cluster.assert_is_in(&repository, &backup.name).await;
             }
             let stored = repository.files.inventory().await.unwrap().0.len() as u64;
+            if options.name.is_some() && !before.backups.is_empty() {
+                failure(cluster.back_up_with(&repository, &options).await, ErrorKind::Exists);
+                assert_is_tidy(&repository).await;
+                continue;
+            }
             let created = cluster.back_up_with(&repository, &options).await.unwrap();
             assert_eq!(stored + created.progress.objects_sent, created.manifest.totals().objects, "step {steps}");
-            if let Some(unfinished) = before.unfinished.first() {
-                assert!(created.is_resumed && created.manifest.name == unfinished.name);
-                assert_eq!(Some(created.manifest.began_ms), unfinished.began_ms);
-            }
+            assert_eq!(created.is_resumed, !before.unfinished.is_empty());
             cluster.assert_is_in(&repository, &created.manifest.name).await;
             assert_is_tidy(&repository).await;
         }
@@ -50,7 +53,9 @@ async fn a_store_that_fails_at_any_step_leaves_a_backup_that_can_be_finished() {
             let first = cluster.back_up(&broken, "a").await;
             if first.is_err() {
                 assert!(step < 59 && failure(first, ErrorKind::Store).starts_with("backup \"a\" not created"));
-                cluster.back_up(&repository, "a").await.unwrap();
+                // The store may have taken the manifest, and lost its answer.
+                let again = cluster.back_up(&repository, "a").await;
+                assert!(again.err().is_none_or(|error| error.kind() == ErrorKind::Exists));
             }
             cluster.assert_is_in(&repository, "a").await;
         }
@@ -82,15 +87,16 @@ async fn interrupt(cluster: &Cluster, repository: &Repository, options: &CreateO
 }
 
 #[tokio::test]
-async fn a_resumed_backup_skips_its_finished_partitions() {
+async fn a_resumed_backup_reads_no_records_of_its_finished_partitions() {
     let (repository, cluster) = (in_memory(), Cluster::new(3, 100));
     let (name, done) = interrupt(&cluster, &repository, &CreateOptions::default()).await;
     assert!(failure(repository.manifest(&name).await, ErrorKind::NoBackup).contains("not finished"));
     failure(repository.manifest(LATEST).await, ErrorKind::NoBackup);
     assert!(cluster.back_up_with(&repository, &CreateOptions::default()).await.unwrap().is_resumed);
-    assert!(cluster.state().asked.iter().all(|pack| !done.contains(&pack.span.partition.0)));
+    let is_cheap = |pack: &Pack| pack.want == PackWant::Digests || !done.contains(&pack.span.partition.0);
+    assert!(cluster.state().asked.iter().all(is_cheap));
     assert_eq!(cluster.state().attempts.len(), 2);
-    cluster.assert_is_in(&repository, &name).await;
+    cluster.assert_is_in(&repository, LATEST).await;
 }
 
 #[tokio::test]
@@ -99,24 +105,24 @@ async fn a_call_without_a_name_resumes_only_a_call_with_the_same_options() {
     let partial = CreateOptions { keyspaces: vec!["orders".into()], ..CreateOptions::default() };
     for other in [named("a"), scheduled, partial] {
         let (repository, cluster) = (in_memory(), Cluster::new(3, 100));
-        let (name, _) = interrupt(&cluster, &repository, &other).await;
+        interrupt(&cluster, &repository, &other).await;
         assert!(!cluster.back_up_with(&repository, &CreateOptions::default()).await.unwrap().is_resumed);
-        assert_eq!(cluster.back_up_with(&repository, &other).await.unwrap().manifest.name, name);
+        assert!(cluster.back_up_with(&repository, &other).await.unwrap().is_resumed);
     }
 }
 
 #[tokio::test]
-async fn an_attempt_older_than_a_day_begins_again_but_reuses_its_runs() {
+async fn a_resumed_backup_has_all_earlier_writes_and_the_time_of_the_call_that_resumed_it() {
     for options in [named("a"), CreateOptions::default()] {
         let (repository, cluster) = (in_memory(), Cluster::new(3, 100));
-        let (name, done) = interrupt(&cluster, &repository, &options).await;
+        let (name, _) = interrupt(&cluster, &repository, &options).await;
         let attempt = repository.read_attempt(&name).await.unwrap().unwrap();
-        let old = Attempt { began_ms: attempt.began_ms - 25 * 3_600_000, ..attempt.clone() };
+        let old = Attempt { began_ms: attempt.began_ms - 3_600_000, ..attempt.clone() };
         repository.files.write(&Part::Attempt.path(&name), old).await.unwrap();
-        let key = cluster.state().records.keys().find(|key| u16::from(key[1]) == done[0]).unwrap().clone();
-        cluster.state().records.remove(&key);
-        let created = cluster.back_up_with(&repository, &options).await.unwrap();
-        assert!(!created.is_resumed && created.manifest.id != attempt.id && created.progress.records_read < 99);
+        (0..30).for_each(|number| cluster.put(&format!("key-{number}"), b"written between the calls"));
+        let Created { manifest, is_resumed, .. } = cluster.back_up_with(&repository, &options).await.unwrap();
+        assert!(is_resumed && manifest.began_ms >= attempt.began_ms);
+        assert!(manifest.name.starts_with(&options.name.unwrap_or_else(|| name_at(None, manifest.began_ms))));
         cluster.assert_is_in(&repository, LATEST).await;
         assert_eq!(repository.files.parts().await.unwrap().len(), 0);
     }

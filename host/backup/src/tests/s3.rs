@@ -18,7 +18,7 @@ async fn listings_of_several_pages_are_read_to_their_end() {
     let (repository, cluster) = (open(&server.target("team/a=1")).await.unwrap(), Cluster::new(2, 1_300));
     let neighbour = open(&server.target("team/a=1-b")).await.unwrap();
     Cluster::new(1, 3).back_up(&neighbour, "other").await.unwrap();
-    let first = repository.create_with(&cluster, &named("a"), Sizes { target: 64, max: 16 << 10 }).await.unwrap();
+    let first = repository.create_with(&cluster, &named("a"), Sizes { target: 64, ..Sizes::DEFAULT }).await.unwrap();
     assert!(first.manifest.totals().objects > 1_050);
     assert_eq!(cluster.back_up(&repository, "b").await.unwrap().progress.records_read, 0);
     failure(cluster.back_up(&repository, "b").await, ErrorKind::Exists);

@@ -176,11 +176,15 @@ impl Server {
 
     /// Creates a bucket in which no user can remove a version of a file for a day.
     pub(super) fn create_locked_bucket(&self, name: &str) {
-        let created = self.send_signed("s3", &format!("PUT /{name}"), &[("x-amz-bucket-object-lock-enabled", "true")], "");
+        let created =
+            self.send_signed("s3", &format!("PUT /{name}"), &[("x-amz-bucket-object-lock-enabled", "true")], "");
         let rule = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>\
                     <Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
         let configured = self.send_signed("s3", &format!("PUT /{name}?object-lock="), &[], rule);
-        assert!([&created, &configured].iter().all(|answer| answer.starts_with("HTTP/1.1 200")), "{created}{configured}");
+        assert!(
+            [&created, &configured].iter().all(|answer| answer.starts_with("HTTP/1.1 200")),
+            "{created}{configured}"
+        );
     }
 
     /// Sends a request of the root user, such as `POST /`. Returns the whole answer.

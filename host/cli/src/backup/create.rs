@@ -1,6 +1,6 @@
 //! `mks backup create`: reads a cluster over gRPC, and writes a backup of it.
 
-use super::inspect::summary_json;
+use super::inspect::{lacking_json, summary_json};
 use super::nodes::{Backup, Nodes, QUIET_WAIT, is_transient, one_line, patiently};
 use super::place::{HEADING, PLACE_HELP, TargetArgs};
 use crate::author::with_author;
@@ -33,6 +33,9 @@ pub(crate) struct CreateArgs {
     /// Back up only this keyspace; may be repeated [default: all]
     #[arg(long, value_name = "NAME")]
     keyspace: Vec<String>,
+    /// Leave this keyspace out; may be repeated
+    #[arg(long, value_name = "NAME", conflicts_with = "keyspace")]
+    except: Vec<String>,
     /// Bytes to read from the cluster each second: 32MiB [default: no limit]
     #[arg(long, value_parser = units::rate, value_name = "SIZE")]
     rate: Option<u64>,
@@ -49,8 +52,6 @@ pub(crate) struct CreateArgs {
 struct Cluster {
     nodes: Nodes,
     ring: Vec<RingRange>,
-    /// Whether a running restore has kept a keyspace out of the backup.
-    is_partial: AtomicBool,
     /// Whether a node has refused a call for good.
     has_refused: AtomicBool,
 }
@@ -61,7 +62,7 @@ impl Cluster {
         // The ring only saves a hop, because each node forwards a call to an owner.
         let ring = client.admin(Retry::Read, |mut admin| async move { admin.ring(RingRequest::default()).await }).await;
         let ring = ring.map(|ring| ring.ranges).unwrap_or_default();
-        Ok(Self { nodes, ring, is_partial: false.into(), has_refused: false.into() })
+        Ok(Self { nodes, ring, has_refused: false.into() })
     }
 
     /// The client for a partition. It is always the same, so that only one owner must compare the partition.
@@ -91,9 +92,7 @@ impl Source for Cluster {
     async fn catalog(&self) -> Result<Catalog, SourceError> {
         let ask = |mut backup: Backup| async move { backup.describe(with_author(DescribeRequest {})).await };
         let described = self.nodes.any.backup(Retry::Read, ask).await.map_err(|error| self.classify(&error))?;
-        let catalog = Catalog::from_bytes(&described.catalog).map_err(|error| self.fatal(error.to_string()))?;
-        self.is_partial.fetch_or(!catalog.restoring.is_empty(), Relaxed);
-        Ok(catalog)
+        Catalog::from_bytes(&described.catalog).map_err(|error| self.fatal(error.to_string()))
     }
 
     async fn pack(&self, pack: Pack) -> Result<Packed, SourceError> {
@@ -126,10 +125,11 @@ pub(super) async fn create(client: &Client, args: &CreateArgs, output: &Output) 
         ErrorKind::Source if !cluster.has_refused.load(Relaxed) => Failure::Unfinished(error.to_string()),
         _ => error.into(),
     })?;
-    let Created { manifest, is_resumed, progress, mut remarks } = created;
+    let Created { manifest, lacking, is_resumed, progress, mut remarks } = created;
     remarks.extend(omissions(&manifest, repository.key_id().is_some()));
     if args.keyspace.is_empty()
-        && !cluster.is_partial.load(Relaxed)
+        && args.except.is_empty()
+        && lacking.is_empty()
         && let Err(error) = report(&cluster.nodes.any, &manifest, args.wait.min(REPORT_PATIENCE)).await
     {
         remarks.push(format!("the backup is complete, but `mks status` may not show it: {}", one_line(&error)));
@@ -139,7 +139,19 @@ pub(super) async fn create(client: &Client, args: &CreateArgs, output: &Output) 
     (json["resumed"], json["has_users"]) = (is_resumed.into(), manifest.users.is_some().into());
     (json["records_read"], json["objects_sent"]) = (progress.records_read.into(), progress.objects_sent.into());
     json["remarks"] = remarks.into();
-    output.result(&json, |_| created_text(&manifest, is_resumed, &progress))
+    json["lacking"] = lacking_json(&lacking);
+    let state = match (lacking.is_empty(), is_resumed) {
+        (false, _) => "is INCOMPLETE",
+        (true, true) => "is resumed and complete",
+        (true, false) => "is complete",
+    };
+    output.result(&json, |_| created_text(&manifest, state, &progress))?;
+    if lacking.is_empty() {
+        return Ok(());
+    }
+    let lacking = lacking.iter().map(ToString::to_string).collect::<Vec<_>>().join(", and ");
+    let remedy = "Its other keyspaces can be restored. Remove the cause, and create another backup";
+    Err(Failure::Incomplete(format!("backup {} lacks {lacking}. {remedy}", manifest.name)))
 }
 
 /// Creates the backup, shows its progress, and says why it waits.
@@ -160,6 +172,7 @@ async fn run(
     let options = CreateOptions {
         name: args.name.clone(),
         keyspaces: args.keyspace.clone(),
+        except: args.except.clone(),
         bytes_per_second: args.rate.unwrap_or(0),
         patience: args.wait,
         schedule: None,
@@ -198,12 +211,11 @@ async fn report(client: &Client, manifest: &Manifest, patience: Duration) -> Res
     patiently(patience, async |_| client.backup(Retry::Read, ask).await).await.map(drop)
 }
 
-fn created_text(manifest: &Manifest, is_resumed: bool, progress: &Progress) -> String {
+fn created_text(manifest: &Manifest, state: &str, progress: &Progress) -> String {
     let totals = manifest.totals();
     format!(
-        "backup {} {}: {} in {}, {}; sent {} in {}",
+        "backup {} {state}: {} in {}, {}; sent {} in {}",
         manifest.name,
-        if is_resumed { "is resumed and complete" } else { "is complete" },
         units::keys(totals.living),
         counted(manifest.keyspaces.len() as u64, "keyspace"),
         units::bytes(totals.stored_bytes),

@@ -3,7 +3,7 @@
 use crate::failure::Failure;
 use crate::output::{Output, progress, table};
 use crate::units::{bytes, counted, moment, span};
-use mks_backup::{Affected, Damage, Listing, Manifest, Repository, StoredKeyspace, Summary, Totals, Verified};
+use mks_backup::{Affected, Damage, Lacking, Listing, Manifest, Repository, StoredKeyspace, Summary, Totals, Verified};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -34,6 +34,9 @@ fn list_text(Listing { backups, unreadable, unfinished }: &Listing) -> String {
         ]);
     }
     let mut lines = vec![if backups.is_empty() { "the repository has no backup".to_owned() } else { rows.to_string() }];
+    let lacks =
+        |backup: &Summary| Some(format!("INCOMPLETE: {} lacks {}", backup.name, lacking_text(&backup.lacking)?));
+    lines.extend(backups.iter().filter_map(lacks));
     let advice = "is running or was interrupted. Repeat its `mks backup create`, or delete it";
     lines.extend(unfinished.iter().map(|one| format!("not finished: {} {advice}", one.name)));
     lines.extend(unreadable.iter().map(|(name, error)| format!("UNREADABLE: {name}: {error}")));
@@ -45,10 +48,18 @@ pub(super) fn summary_json(backup: &Summary) -> Value {
     let mut json = json!({
         "name": backup.name, "cluster": format!("{:032x}", backup.cluster), "began_ms": backup.began_ms,
         "ended_ms": backup.ended_ms, "schedule": backup.schedule, "hints": backup.hints, "keyspaces": keyspaces,
-        "bytes_sent": backup.bytes_sent, "bytes_reused": backup.bytes_reused,
+        "bytes_sent": backup.bytes_sent, "bytes_reused": backup.bytes_reused, "lacking": lacking_json(&backup.lacking),
     });
     add_totals(&mut json, backup.totals);
     json
+}
+
+pub(super) fn lacking_json(lacking: &[Lacking]) -> Value {
+    lacking.iter().map(|one| json!({ "keyspace": one.keyspace, "reason": one.reason })).collect()
+}
+
+fn lacking_text(lacking: &[Lacking]) -> Option<String> {
+    (!lacking.is_empty()).then(|| lacking.iter().map(ToString::to_string).collect::<Vec<_>>().join(", and "))
 }
 
 fn add_totals(json: &mut Value, Totals { objects, records, living, bytes, stored_bytes }: Totals) {
@@ -95,6 +106,7 @@ fn show_text(manifest: &Manifest, key_id: Option<&str>) -> String {
         ("schedule", manifest.schedule.clone()),
         ("encrypted", Some(key_id.map_or_else(|| "no".to_owned(), |id| format!("with key {id}")))),
         ("size", Some(format!("{size}, of which it sent {}", bytes(manifest.bytes_sent)))),
+        ("LACKS", lacking_text(&manifest.lacking)),
         ("plugins", (!plugins.is_empty()).then(|| plugins.join(", "))),
         ("users", Some(if manifest.users.is_some() { "included" } else { "not included" }.to_owned())),
         (
@@ -121,13 +133,17 @@ fn show_text(manifest: &Manifest, key_id: Option<&str>) -> String {
 
 pub(super) async fn verify(repository: &Repository, name: &str, deep: bool, output: &Output) -> Result<(), Failure> {
     let bar = progress("objects", Some(0));
-    let verified = repository.verify(name, deep, |checked, all| {
+    let manifest = repository.manifest(name).await?;
+    let verified = repository.verify(&manifest.name, deep, |checked, all| {
         bar.set_length(all);
         bar.set_position(checked);
     });
-    let verified = verified.await;
+    let verified = repository.while_reading(&manifest, verified).await;
     bar.finish_and_clear();
-    let verified = verified?;
+    let verified = verified??;
+    if let Some(lacking) = lacking_text(&manifest.lacking) {
+        output.remark(&format!("backup {} lacks {lacking}", manifest.name));
+    }
     let json = json!({
         "name": verified.backup.name, "deep": deep, "intact": verified.is_intact(),
         "objects": verified.backup.totals.objects, "header": verified.header.as_ref().map(ToString::to_string),
@@ -142,6 +158,7 @@ fn damage_json(damage: &Damage) -> Value {
         Affected::Records { keyspace, partition, records } => {
             json!({ "keyspace": keyspace, "partition": partition.0, "records": records })
         }
+        Affected::Index => json!({ "index": true }),
         Affected::Plugin(plugin) => json!({ "plugin": plugin }),
     };
     json!({

@@ -26,6 +26,9 @@ type Value = (Bytes, u64);
 /// Finds a keyspace in a backup. The error lists the keyspaces that the backup has.
 pub(super) fn keyspace_in<'a>(manifest: &'a Manifest, name: &str) -> Result<&'a StoredKeyspace, Failure> {
     manifest.keyspace(name).ok_or_else(|| {
+        if let Some(lacking) = manifest.lacking.iter().find(|lacking| lacking.keyspace == name) {
+            return anyhow!("backup {} lacks {lacking}. Use another backup", manifest.name).into();
+        }
         let names: Vec<&str> = manifest.keyspaces.iter().map(|keyspace| keyspace.definition.name.as_str()).collect();
         Failure::Usage(format!("backup {} has no keyspace {name:?}; it has {}", manifest.name, names.join(", ")))
     })
@@ -36,6 +39,20 @@ struct LocalPlugin {
     sandbox: Arc<Sandbox>,
     hash: ResolverHash,
     _home: TempDir,
+}
+
+/// The plugin of a keyspace, which is loaded when it is first needed. Clones share it.
+#[derive(Clone, Default)]
+pub(super) struct PluginCache(Arc<OnceCell<LocalPlugin>>);
+
+/// The pieces of a keyspace that can hold the partition keys `keys`, or all if there are none.
+pub(super) fn pieces_of(manifest: &Manifest, stored: &StoredKeyspace, keys: &BTreeSet<Bytes>) -> Vec<Piece> {
+    if keys.is_empty() {
+        return stored.pieces().collect();
+    }
+    let mut seen = BTreeSet::new();
+    let pieces = keys.iter().flat_map(|key| manifest.pieces_of_key(stored, key));
+    pieces.filter(|piece| seen.insert(piece.object.id)).collect()
 }
 
 /// One keyspace of a backup.
@@ -49,7 +66,7 @@ pub(crate) struct BackupItems<'a> {
     /// Whether the items of a data type have their states, instead of their readable values.
     shows_states: bool,
     /// Compiling a plugin takes time, and most keyspaces never need theirs.
-    plugin: OnceCell<LocalPlugin>,
+    plugin: PluginCache,
 }
 
 impl<'a> BackupItems<'a> {
@@ -61,7 +78,12 @@ impl<'a> BackupItems<'a> {
     ) -> Result<Self, Failure> {
         let stored = keyspace_in(manifest, keyspace)?;
         let policy = stored.definition.keyspace().policy();
-        Ok(Self { repository, manifest, stored, policy, keys, shows_states, plugin: OnceCell::new() })
+        Ok(Self { repository, manifest, stored, policy, keys, shows_states, plugin: PluginCache::default() })
+    }
+
+    /// Shares the plugin with other backups in which the keyspace has the same one.
+    pub(super) fn with_plugin(self, plugin: PluginCache) -> Self {
+        Self { plugin, ..self }
     }
 
     /// The data type of the keyspace, as `NAME` or `NAME@VERSION`.
@@ -71,12 +93,7 @@ impl<'a> BackupItems<'a> {
 
     /// The objects that can hold the wanted keys.
     pub(crate) fn pieces(&self) -> Vec<Piece> {
-        if self.keys.is_empty() {
-            return self.stored.pieces().collect();
-        }
-        let mut seen = BTreeSet::new();
-        let pieces = self.keys.iter().flat_map(|key| self.manifest.pieces_of_key(self.stored, key));
-        pieces.filter(|piece| seen.insert(piece.object.id)).collect()
+        pieces_of(self.manifest, self.stored, &self.keys)
     }
 
     /// Reads the wanted keys of one object. Leaves out deleted keys and expired values.
@@ -139,7 +156,7 @@ impl<'a> BackupItems<'a> {
     }
 
     async fn plugin(&self) -> Result<&LocalPlugin, Failure> {
-        self.plugin.get_or_try_init(|| self.load_plugin()).await
+        self.plugin.0.get_or_try_init(|| self.load_plugin()).await
     }
 
     async fn load_plugin(&self) -> Result<LocalPlugin, Failure> {

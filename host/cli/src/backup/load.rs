@@ -1,91 +1,83 @@
-//! Sends the records of a backup to a closed keyspace, and notes in the cluster how far it is.
+//! Sends the records of a backup to a cluster, in calls of a limited size and at a limited rate.
 
-use super::nodes::{Backup, Nodes, patiently};
-use super::plan::Step;
+use super::nodes::{Nodes, patiently};
+use super::space::SpaceGuard;
 use crate::failure::Failure;
 use bytes::Bytes;
-use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
-use indicatif::ProgressBar;
-use mks_backup::{Piece, Repository};
-use mks_client::{Client, Error, Retry};
-use mks_proto::v1::{LoadRequest, LoadResponse, StoredRecord};
+use mks_client::{Client, Error};
+use mks_proto::v1::StoredRecord;
 use std::cell::Cell;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 /// The size of the records in one call. A larger record gets a call of its own.
 const CALL_BYTES_MAX: usize = 1 << 20;
 /// A node writes each record separately. A MiB of small ones could exceed the deadline of a call.
 const CALL_RECORDS_MAX: usize = 1_000;
-/// The most objects that are in memory at a time.
-const OBJECTS_MAX: usize = 12;
-/// Each note of progress is an entry of the epoch log.
-const NOTE_EVERY: Duration = Duration::from_secs(3);
+/// The most pieces that are in memory at a time.
+const PIECES_MAX: usize = 12;
 
-/// Loads keyspaces from one repository into one cluster.
-pub(super) struct Loader<'a> {
-    pub(super) repository: &'a Repository,
-    pub(super) nodes: &'a Nodes,
-    pub(super) patience: Duration,
-    pub(super) bytes_per_second: Option<u64>,
+/// One call with records.
+pub(super) struct Call<'a> {
+    pub(super) client: &'a Client,
+    pub(super) records: &'a [StoredRecord],
+    /// When the first attempt of this call was made.
+    began: Instant,
+    attempts: &'a Cell<u32>,
+}
+
+impl Call<'_> {
+    /// Counts an attempt. If it is not the first, returns the milliseconds since that one.
+    pub(super) fn repeats_after_ms(&self) -> Option<u64> {
+        (self.attempts.replace(self.attempts.get() + 1) > 0).then(|| self.began.elapsed().as_millis() as u64)
+    }
+}
+
+/// Sends records to one cluster.
+pub(super) struct Sender<'a> {
+    nodes: &'a Nodes,
+    patience: Duration,
+    bytes_per_second: Option<u64>,
     /// The time at which the rate allows the next call.
-    pub(super) next_call: Cell<Instant>,
-    pub(super) bar: ProgressBar,
+    next_call: Cell<Instant>,
+    /// `None` in a dry run, which takes no space.
+    space: Option<SpaceGuard<'a>>,
+    /// Consecutive calls go to different nodes.
+    turn: Cell<usize>,
 }
 
-pub(super) const fn add(sum: LoadResponse, more: LoadResponse) -> LoadResponse {
-    LoadResponse {
-        written: sum.written + more.written,
-        absent: sum.absent + more.absent,
-        kept: sum.kept + more.kept,
-        overruled: sum.overruled + more.overruled,
-    }
-}
-
-impl Loader<'_> {
-    /// Loads all objects of a keyspace after the first `skipped`.
-    pub(super) async fn keyspace(&self, step: &Step<'_>, skipped: u64) -> Result<LoadResponse, Failure> {
-        let (done, noted) = (Cell::new(skipped), Cell::new(skipped));
-        let pieces = stream::iter(step.stored.pieces().enumerate().skip(skipped as usize));
-        // Results come in the order of the objects, so `done` never passes an object that is not loaded.
-        let loads = pieces.map(|(index, piece)| self.object(step, index, piece));
-        let loading = loads.buffered((2 * self.nodes.count() + 2).min(OBJECTS_MAX)).try_fold(
-            LoadResponse::default(),
-            |sum, counts| {
-                done.set(done.get() + 1);
-                self.bar.inc(1);
-                std::future::ready(Ok(add(sum, counts)))
-            },
-        );
-        let note = async || {
-            let now = done.get();
-            // A lost note only makes a later run repeat some objects.
-            if now > noted.get() && load(&self.nodes.any, step, &[], Some(now)).await.is_ok() {
-                noted.set(now);
-            }
-        };
-        let noting = async {
-            loop {
-                sleep(NOTE_EVERY).await;
-                note().await;
-            }
-        };
-        let loaded = tokio::select! {
-            loaded = loading => loaded,
-            never = noting => never,
-        };
-        note().await;
-        loaded
+impl<'a> Sender<'a> {
+    pub(super) fn new(nodes: &'a Nodes, patience: Duration, bytes_per_second: Option<u64>, is_dry_run: bool) -> Self {
+        let space = (!is_dry_run).then(|| SpaceGuard::new(&nodes.any, patience));
+        Self { nodes, patience, bytes_per_second, next_call: Instant::now().into(), space, turn: Cell::new(0) }
     }
 
-    async fn object(&self, step: &Step<'_>, index: usize, piece: Piece) -> Result<LoadResponse, Failure> {
-        let mut sum = LoadResponse::default();
-        for (records, bytes) in calls(self.repository.records(&piece).await?) {
+    /// How many pieces keep all nodes busy.
+    pub(super) fn pieces_in_flight(&self) -> usize {
+        (2 * self.nodes.count() + 2).min(PIECES_MAX)
+    }
+
+    /// Sends `records` to a keyspace with `n` copies. Repeats each `call` while nodes fail, and returns the answers.
+    pub(super) async fn send<T>(
+        &self,
+        keyspace: &str,
+        n: u32,
+        records: Vec<(Bytes, Bytes)>,
+        call: impl AsyncFn(Call<'_>) -> Result<T, Error>,
+    ) -> Result<Vec<T>, Failure> {
+        let mut answers = Vec::new();
+        for (records, bytes) in calls(records) {
             self.pace(bytes).await;
-            let send = async |attempts| load(self.nodes.by_turn(index + attempts), step, &records, None).await;
-            sum = add(sum, patiently(self.patience, send).await?);
+            if let Some(space) = &self.space {
+                space.admit(keyspace, n, bytes as u64).await?;
+            }
+            let (turn, began, attempts) = (self.turn.replace(self.turn.get() + 1), Instant::now(), &Cell::new(0));
+            let send = async |failures| {
+                call(Call { client: self.nodes.by_turn(turn + failures), records: &records, began, attempts }).await
+            };
+            answers.push(patiently(self.patience, send).await?);
         }
-        Ok(sum)
+        Ok(answers)
     }
 
     /// Waits until the rate allows a call of this size.
@@ -95,20 +87,6 @@ impl Loader<'_> {
         self.next_call.set(turn + Duration::from_secs_f64(bytes as f64 / rate as f64));
         sleep_until(turn).await;
     }
-}
-
-async fn load(
-    client: &Client,
-    step: &Step<'_>,
-    records: &[StoredRecord],
-    done: Option<u64>,
-) -> Result<LoadResponse, Error> {
-    let ask = |mut backup: Backup| {
-        let (keyspace, id) = (step.definition.name.clone(), step.id.clone());
-        let request = LoadRequest { keyspace, id, records: records.to_vec(), done };
-        async move { backup.load(request).await }
-    };
-    client.backup(Retry::Read, ask).await
 }
 
 /// Splits the records of an object into calls, each with its size.

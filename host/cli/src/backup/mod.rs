@@ -7,8 +7,16 @@ mod schedule;
 mod inspect;
 mod create;
 mod items;
+mod history;
+mod moment;
+mod missing;
+mod space;
 mod plan;
+mod preview;
 mod load;
+mod closing;
+mod keyspaces;
+mod undo;
 mod restore;
 
 pub(super) use items::BackupItems;
@@ -37,6 +45,8 @@ pub(super) enum BackupCommand {
         #[command(flatten)]
         from: FromArgs,
     },
+    /// Show a key in each backup
+    History(history::HistoryArgs),
     /// Check that a backup can be restored. The exit code is 1 if it is damaged
     Verify {
         /// Name of the backup
@@ -64,6 +74,7 @@ pub(super) async fn backup(client: &Client, command: &BackupCommand, output: &Ou
         BackupCommand::Create(args) => create::create(client, args, output).await,
         BackupCommand::List(from) => inspect::list(&from.open().await?, output).await,
         BackupCommand::Show { name, from } => inspect::show(&from.open().await?, name, output).await,
+        BackupCommand::History(args) => history::history(args, output).await,
         BackupCommand::Verify { name, deep, from } => inspect::verify(&from.open().await?, name, *deep, output).await,
         BackupCommand::Delete { name, from } => inspect::delete(&from.open().await?, name, output).await,
         BackupCommand::Schedule(args) => schedule::schedule(client, args, output).await,

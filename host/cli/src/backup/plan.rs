@@ -1,21 +1,21 @@
 //! Decides what a restore does, and checks all that can be checked before it changes the cluster.
 
 use super::items::keyspace_in;
+use super::missing::Missing;
 use super::nodes::{Backup, patiently};
-use super::state;
+use super::{space, state};
 use crate::failure::Failure;
-use crate::output::table;
 use crate::states::is_same_type;
 use crate::units;
 use anyhow::anyhow;
 use bytes::Bytes;
 use clap::Args;
 use mks::format::keyspace::definition_message;
-use mks_backup::{Definition, Manifest, StoredKeyspace, StoredPlugin};
+use mks_backup::{Definition, Manifest, StoredKeyspace, StoredPlugin, Totals};
 use mks_client::{Client, Error, Retry};
 use mks_proto::v1::{
-    Durability, KeyspaceDefinition, ListKeyspacesRequest, ListPluginsRequest, Plugin, RestoreStatus,
-    RestoreUsersRequest, RestoreUsersResponse, RingRequest, ScanRequest, Show,
+    BackupStatus, CapacityResponse, Durability, KeyspaceDefinition, ListKeyspacesRequest, ListPluginsRequest, Plugin,
+    RestoreSize, RestoreStatus, RestoreUsersRequest, RestoreUsersResponse, RingRequest, ScanRequest, Show,
 };
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -28,16 +28,16 @@ pub(super) struct Choices {
     pub(super) keyspace: Vec<String>,
     /// Restore the one chosen keyspace under this name
     #[arg(long = "as", id = "new_name", value_name = "NEW", value_parser = keyspace_name)]
-    new_name: Option<String>,
+    pub(super) new_name: Option<String>,
     /// Number of owners of each key (N) in new keyspaces [default: as in the backup, if the cluster allows it]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=255))]
     n: Option<u32>,
     /// In a keyspace that has values, replace them by those of the backup. Keys that the backup lacks stay
     #[arg(long)]
-    over: bool,
+    pub(super) over: bool,
     /// In a keyspace that has values, restore only the keys that have none
     #[arg(long, conflicts_with = "over")]
-    missing: bool,
+    pub(super) missing: bool,
     /// Also add the users, roles and API tokens that the cluster lacks
     #[arg(long)]
     users: bool,
@@ -70,6 +70,10 @@ pub(super) struct Step<'a> {
 
 pub(super) struct Plan<'a> {
     pub(super) steps: Vec<Step<'a>>,
+    /// The keyspaces that an earlier run of this restore has filled and opened. Clients may have written to them since.
+    pub(super) opened_early: Vec<String>,
+    /// The feature level of the cluster.
+    pub(super) level: u32,
     /// The plugins to install, each with whether a new keyspace needs it.
     pub(super) plugins: Vec<(&'a StoredPlugin, bool)>,
     /// The users of the backup, and those of them that the cluster lacks.
@@ -82,7 +86,7 @@ pub(super) struct Plan<'a> {
 struct Cluster {
     keyspaces: Vec<KeyspaceDefinition>,
     plugins: Vec<Plugin>,
-    restores: Vec<RestoreStatus>,
+    backups: BackupStatus,
     /// The highest N that a new keyspace may have.
     owners_max: u32,
 }
@@ -94,11 +98,9 @@ impl Cluster {
         };
         let ranges = patiently(patience, ring).await?.ranges;
         let widths = ranges.iter().flat_map(|range| [range.owners.len(), range.next.len()]);
-        let keyspaces =
-            client.admin(Retry::Read, |mut admin| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await });
         Ok(Self {
-            restores: state::fetch(client).await?.restores,
-            keyspaces: keyspaces.await?.keyspaces.into_iter().filter_map(|listed| listed.keyspace).collect(),
+            backups: state::fetch(client).await?,
+            keyspaces: keyspaces(client).await?,
             plugins: Vec::new(),
             owners_max: widths.filter(|width| *width > 0).min().unwrap_or(1) as u32,
         })
@@ -115,7 +117,17 @@ impl<'a> Plan<'a> {
     ) -> Result<Self, Failure> {
         let chosen = chosen(manifest, choices)?;
         let mut cluster = Cluster::read(client, patience).await?;
-        let mut plan = Self { steps: Vec::new(), plugins: Vec::new(), users: None, remarks: Vec::new() };
+        let (opened, chosen) = split_opened(&cluster.backups, manifest.id, chosen, choices);
+        let remark =
+            |name| format!("keyspace {name} is left alone, as an earlier run of this restore has filled and opened it");
+        let mut plan = Self {
+            steps: Vec::new(),
+            remarks: opened.iter().map(remark).collect(),
+            opened_early: opened,
+            level: cluster.backups.level,
+            plugins: Vec::new(),
+            users: None,
+        };
         for stored in chosen {
             let step = step(&cluster, (manifest.id, stored), choices, &mut plan.remarks)?;
             let name = &step.definition.name;
@@ -151,59 +163,58 @@ impl<'a> Plan<'a> {
 
     /// The plugins that new keyspaces need. A restore of all keyspaces also brings back the other plugins.
     fn wanted_plugins(&self, manifest: &'a Manifest, wants_all: bool) -> Vec<(&'a StoredPlugin, bool)> {
-        let needs = |step: &Step<'_>, plugin: &StoredPlugin| {
-            step.found == Found::Nothing && step.stored.definition.resolver_hash == plugin.info.hash
-        };
-        let all = manifest.plugins.iter().map(|plugin| (plugin, self.steps.iter().any(|step| needs(step, plugin))));
+        let all = manifest.plugins.iter().map(|plugin| (plugin, self.steps.iter().any(|step| step.needs(plugin))));
         all.filter(|(_, is_needed)| *is_needed || wants_all).collect()
     }
 
-    pub(super) fn json(&self) -> Value {
-        let step = |step: &Step<'_>| {
-            let totals = step.stored.totals();
-            json!({
-                "keyspace": step.definition.name, "from": step.stored.definition.name, "action": step.action().0,
-                "n": step.definition.n, "keys": totals.living, "bytes": totals.bytes, "objects": totals.objects,
-            })
-        };
-        json!({
-            "keyspaces": self.steps.iter().map(step).collect::<Vec<_>>(),
-            "plugins": self.plugin_names(),
-            "users": self.users.as_ref().map(|(_, lacking)| users_json(lacking)),
-            "remarks": self.remarks,
-        })
+    /// Gives up the new keyspaces that need a plugin, because that can't be installed.
+    pub(super) fn go_without(&mut self, plugin: &StoredPlugin, failure: &Failure, missing: &mut Missing) {
+        let reason = format!("it needs the plugin {}: {failure}", plugin.info.full_name());
+        self.steps
+            .extract_if(.., |step| step.needs(plugin))
+            .for_each(|step| missing.add_keyspace(step.name(), &reason));
     }
 
-    fn plugin_names(&self) -> Vec<String> {
-        self.plugins.iter().map(|(plugin, _)| plugin.info.full_name()).collect()
-    }
-
-    pub(super) fn text(&self) -> String {
-        let mut rows = table(&["keyspace", "in the backup", "n", "keys", "size", "the restore"]);
-        for step in &self.steps {
-            let totals = step.stored.totals();
-            rows.add_row([
-                step.definition.name.clone(),
-                step.stored.definition.name.clone(),
-                step.definition.n().to_string(),
-                totals.living.to_string(),
-                units::bytes(totals.bytes),
-                step.action().1.to_owned(),
-            ]);
+    /// Fails if the new data can't fit on the disks. Otherwise returns each node's share of all data of the restore.
+    pub(super) async fn check_space(&self, client: &Client, patience: Duration) -> Result<CapacityResponse, Failure> {
+        if self.steps.is_empty() {
+            return Ok(CapacityResponse::default());
         }
-        let mut lines = vec![rows.to_string()];
-        lines.extend(
-            (!self.plugins.is_empty()).then(|| format!("plugins to install: {}", self.plugin_names().join(", "))),
-        );
-        lines.extend(self.users.as_ref().map(|(_, lacking)| format!("to add: {}", users_text(lacking))));
-        lines.push("Nothing was changed. During the restore, clients can't use these keyspaces".to_owned());
-        lines.join("\n")
+        let sizes = |bytes: fn(Found, Totals) -> u64| {
+            let size = |step: &Step<'_>| RestoreSize {
+                keyspace: step.name().to_owned(),
+                n: step.definition.n(),
+                bytes: bytes(step.found, step.stored.totals()),
+            };
+            self.steps.iter().map(size).collect()
+        };
+        // Engines compress as a backup does, and a keyspace with values may already have most of the data.
+        let least = sizes(|found, totals| match found {
+            Found::Nothing | Found::Empty => totals.bytes.min(totals.stored_bytes),
+            Found::InUse | Found::Begun => 0,
+        });
+        space::check_fits(&space::capacity(client, least, patience).await?)?;
+        space::capacity(client, sizes(|_, totals| totals.bytes), patience).await
     }
 }
 
 impl Step<'_> {
+    /// Whether the step creates its keyspace with this plugin.
+    fn needs(&self, plugin: &StoredPlugin) -> bool {
+        self.found == Found::Nothing && self.stored.definition.resolver_hash == plugin.info.hash
+    }
+
+    /// Whether an earlier run may have written some of the keyspace.
+    pub(super) fn is_resumed(&self) -> bool {
+        self.found == Found::Begun
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.definition.name
+    }
+
     /// What the step does, as a word for scripts and as text.
-    const fn action(&self) -> (&'static str, &'static str) {
+    pub(super) const fn action(&self) -> (&'static str, &'static str) {
         match self.found {
             Found::Nothing => ("create", "creates it"),
             Found::Empty => ("fill", "fills it; it is empty"),
@@ -212,6 +223,28 @@ impl Step<'_> {
             Found::Begun => ("resume", "goes on"),
         }
     }
+}
+
+/// The cluster's keyspace into which keys of `stored` go. It must exist, and be of the same kind.
+pub(super) async fn existing_keyspace(
+    client: &Client,
+    stored: &StoredKeyspace,
+    choices: &Choices,
+) -> Result<KeyspaceDefinition, Failure> {
+    let name = choices.new_name.as_ref().unwrap_or(&stored.definition.name);
+    let Some(known) = keyspaces(client).await?.into_iter().find(|known| known.name == *name) else {
+        return Err(refused(&format!(
+            "the cluster has no keyspace {name:?}. Nothing was changed; create it, or restore all of it without --key \
+             and --prefix"
+        )));
+    };
+    check_same_kind(&known, &definition(&stored.definition, name)).map(|()| known)
+}
+
+async fn keyspaces(client: &Client) -> Result<Vec<KeyspaceDefinition>, Error> {
+    let listed =
+        client.admin(Retry::Read, |mut admin| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await });
+    Ok(listed.await?.keyspaces.into_iter().filter_map(|listed| listed.keyspace).collect())
 }
 
 fn refused(text: &str) -> Failure {
@@ -226,6 +259,25 @@ fn chosen<'a>(manifest: &'a Manifest, choices: &Choices) -> Result<Vec<&'a Store
         return Err(Failure::Usage("--as renames one keyspace; choose it with --keyspace".to_owned()));
     }
     Ok(chosen)
+}
+
+/// Takes the keyspaces that an earlier run has opened early out of `chosen`, and returns their names first. A command
+/// that names only such keyspaces is no repeat of that run, and restores them again.
+fn split_opened<'a>(
+    status: &BackupStatus,
+    backup: u128,
+    chosen: Vec<&'a StoredKeyspace>,
+    choices: &Choices,
+) -> (Vec<String>, Vec<&'a StoredKeyspace>) {
+    let name = |stored: &StoredKeyspace| choices.new_name.as_ref().unwrap_or(&stored.definition.name).clone();
+    let is_opened = |stored: &&StoredKeyspace| {
+        status.opened_early.get(&name(stored)) == Some(&restore_id(backup, stored.definition.id))
+    };
+    let (opened, others): (Vec<_>, Vec<_>) = chosen.into_iter().partition(is_opened);
+    if others.is_empty() && !choices.keyspace.is_empty() {
+        return (Vec::new(), opened);
+    }
+    (opened.into_iter().map(name).collect(), others)
 }
 
 /// Identifies the restore of one keyspace of one backup. So the same command finds it again, on any machine.
@@ -246,7 +298,7 @@ fn step<'a>(
     if let Some(n) = choices.n.filter(|n| *n != wanted.n()) {
         set_n(&mut wanted, n);
     }
-    if let Some(running) = cluster.restores.iter().find(|running| running.keyspace == *name) {
+    if let Some(running) = cluster.backups.restores.iter().find(|running| running.keyspace == *name) {
         check_same_restore(running, &id, choices)?;
         let known = cluster.keyspaces.iter().find(|known| known.name == *name);
         return Ok(step(Found::Begun, known.cloned().unwrap_or(wanted), running.only_missing));
@@ -430,7 +482,11 @@ mod tests {
         let of = |backup, choices| {
             let (keyspace, id) = ("orders".into(), restore_id(backup, 4));
             let restores = vec![RestoreStatus { keyspace, id, only_missing: true, ..RestoreStatus::default() }];
-            planned(&Cluster { restores, ..Cluster::default() }, &choices).map(|(_, action, _)| action)
+            planned(
+                &Cluster { backups: BackupStatus { restores, ..BackupStatus::default() }, ..Cluster::default() },
+                &choices,
+            )
+            .map(|(_, action, _)| action)
         };
         assert_eq!(of(1, Choices::default()), Ok("resume"));
         assert!(of(2, Choices::default()).unwrap_err().starts_with("another restore"));

@@ -1,39 +1,43 @@
-//! `mks restore`: closes keyspaces to clients, writes the values of a backup into them, and opens them together.
+//! `mks restore`: its options, and the choice of the backup.
 
-use super::load::{Loader, add};
-use super::nodes::{Backup, Nodes, patiently};
+use super::keyspaces::Restore;
+use super::load::Sender;
+use super::missing::Missing;
+use super::nodes::Nodes;
 use super::place::{HEADING, PLACE_HELP, TargetArgs};
-use super::plan::{Choices, Plan, Step, restore_users, users_json, users_text};
-use super::state;
-use crate::author::with_author;
+use super::plan::{Choices, Plan};
+use super::preview::preview;
+use super::undo::{KeyArgs, Undo};
+use super::{closing, moment, space};
 use crate::failure::Failure;
-use crate::output::{Output, progress, table};
-use crate::{plugin, units};
-use anyhow::anyhow;
-use bytes::Bytes;
+use crate::output::Output;
+use crate::units;
 use clap::Args;
-use mks_backup::{Affected, Damage, LATEST, Manifest, Repository};
-use mks_client::{Client, Error, Retry};
-use mks_proto::v1::{
-    AccessMode, BackupStatus, BeginRestoreRequest, EndRestoreRequest, LoadResponse, RestoreUsersResponse, WhoamiRequest,
-};
-use serde_json::{Value, json};
-use std::collections::HashMap;
+use mks_backup::{LATEST, Manifest, Repository};
+use mks_client::Client;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// The options that only a restore has, and not `--status` or `--abort`.
-const RESTORING: [&str; 9] = ["name", "place", "new_name", "n", "over", "missing", "users", "plan", "rate"];
+const RESTORING: [&str; 11] =
+    ["name", "at", "place", "new_name", "n", "over", "missing", "users", "allow_incomplete", "plan", "rate"];
 
 /// `mks restore`
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RestoreArgs {
     /// Name of the backup, or `latest`
-    #[arg(required_unless_present_any = ["status", "abort"])]
+    #[arg(required_unless_present_any = ["at", "status", "abort"])]
     name: Option<String>,
+    /// Use the last backup that had ended at this time: "2026-03-01 14:30" in UTC, RFC 3339, or "20m ago"
+    #[arg(long, value_parser = moment::parse, value_name = "TIME", conflicts_with = "name")]
+    at: Option<u64>,
     #[command(flatten)]
     choices: Choices,
-    /// Dry run: check the backup and the cluster, show what would happen, and change nothing
+    #[command(flatten)]
+    keys: KeyArgs,
+    /// Open the keyspaces even if they lack keys, because objects are damaged or the cluster refuses keys
+    #[arg(long)]
+    allow_incomplete: bool,
+    /// Dry run: read the backup, check the cluster, show what would happen, and change nothing
     #[arg(long)]
     plan: bool,
     /// Bytes to send to the cluster each second: 32MiB [default: no limit]
@@ -55,49 +59,79 @@ pub(crate) struct RestoreArgs {
     target: TargetArgs,
 }
 
-/// What one run of the command has restored of a keyspace.
-struct Loaded {
-    keyspace: String,
-    counts: LoadResponse,
-    /// The objects that earlier runs had restored.
-    skipped: u64,
+pub(crate) async fn restore(client: &Client, args: &RestoreArgs, output: &Output) -> Result<(), Failure> {
+    let Some(place) = &args.place else {
+        return match args.abort {
+            true => closing::abort(client, &args.choices.keyspace, args.wait, output).await,
+            false => closing::status(client, output).await,
+        };
+    };
+    let keyspaces = match args.keys.chooses_keys() {
+        true => vec![args.keys.keyspace(&args.choices)?],
+        false => args.choices.keyspace.clone(),
+    };
+    let repository = &args.target.open(place).await?;
+    let manifest = &choose_backup(repository, args, &keyspaces, output).await?;
+    let nodes = &Nodes::find(client).await?;
+    let restoring = async {
+        if !args.keys.chooses_keys() {
+            return restore_keyspaces(repository, manifest, nodes, args, output).await;
+        }
+        let sender = Sender::new(nodes, args.wait, args.rate, args.plan);
+        let (client, choices) = (&nodes.any, &args.choices);
+        Undo { repository, manifest, client, sender, choices, is_plan: args.plan, output }.run(&args.keys).await
+    };
+    repository.while_reading(manifest, restoring).await?
 }
 
-pub(crate) async fn restore(client: &Client, args: &RestoreArgs, output: &Output) -> Result<(), Failure> {
-    let (Some(name), Some(place)) = (&args.name, &args.place) else {
-        return if args.abort { abort(client, args, output).await } else { status(client, output).await };
-    };
-    let repository = args.target.open(place).await?;
-    let manifest = repository.manifest(name).await?;
-    let nodes = Nodes::find(client).await?;
-    let mut plan = Plan::new(&nodes.any, &manifest, &args.choices, args.wait).await?;
-    check_objects(&repository, &manifest, &plan).await?;
-    if name == LATEST && args.choices.keyspace.is_empty() {
-        plan.remarks.extend(lacking_keyspaces(&repository, &manifest).await?);
+/// Reads the manifest of the named backup, or of the last one before `--at` that has all of `keyspaces`.
+async fn choose_backup(
+    repository: &Repository,
+    args: &RestoreArgs,
+    keyspaces: &[String],
+    output: &Output,
+) -> Result<Manifest, Failure> {
+    let Some(at_ms) = args.at else { return Ok(repository.manifest(args.name.as_deref().unwrap_or(LATEST)).await?) };
+    let listing = repository.list().await?;
+    listing.unreadable.iter().for_each(|(name, error)| output.remark(&format!("backup {name} is left out: {error}")));
+    let backup = moment::last_before(&listing, at_ms, keyspaces)?;
+    let [at, began, ended] = [at_ms, backup.began_ms, backup.ended_ms].map(units::moment);
+    output.remark(&format!(
+        "the last backup before {at} UTC is {}: it began at {began}, and ended at {ended}",
+        backup.name
+    ));
+    Ok(repository.manifest(&backup.name).await?)
+}
+
+async fn restore_keyspaces(
+    repository: &Repository,
+    manifest: &Manifest,
+    nodes: &Nodes,
+    args: &RestoreArgs,
+    output: &Output,
+) -> Result<(), Failure> {
+    let mut plan = Plan::new(&nodes.any, manifest, &args.choices, args.wait).await?;
+    let capacity = plan.check_space(&nodes.any, args.wait).await?;
+    let tight =
+        space::tightest(&capacity).filter(|node| node.needed_bytes > node.available_bytes.max(space::UNCHECKED_BYTES));
+    plan.remarks
+        .extend(tight.map(|node| format!("the restore may run out of space: it writes {}", space::need_text(node))));
+    let mut missing = Missing::default();
+    if args.choices.keyspace.is_empty() {
+        for lacking in &manifest.lacking {
+            missing.add_keyspace(&lacking.keyspace, &format!("the backup could not read it: {}", lacking.reason));
+        }
+        if missing.is_empty() && args.name.as_deref().is_none_or(|name| name == LATEST) {
+            plan.remarks.extend(lacking_keyspaces(repository, manifest).await?);
+        }
     }
     plan.remarks.iter().for_each(|remark| output.remark(remark));
     if args.plan {
-        let mut json = plan.json();
-        json["backup"] = manifest.name.clone().into();
-        return output.result(&json, |_| plan.text());
+        return preview(repository, &manifest.name, plan, &capacity, missing, output).await;
     }
-    let plugins = install_plugins(&nodes.any, &repository, &plan, args.wait, output).await?;
-    let (loaded, users) = match run(&repository, &nodes, &manifest.name, &plan, args).await {
-        Ok(restored) => restored,
-        Err(failure) => return Err(with_state(failure, &nodes.any, &manifest.name, &plan).await),
-    };
-    let mut json = counts_json(loaded.iter().fold(LoadResponse::default(), |sum, one| add(sum, one.counts)));
-    json["keyspaces"] = loaded.iter().map(loaded_json).collect();
-    (json["backup"], json["plugins"]) = (manifest.name.clone().into(), plugins.into());
-    (json["users"], json["remarks"]) = (users.as_ref().map(users_json).into(), plan.remarks.into());
-    let mut lines = restored_text(&manifest, &loaded);
-    if let Some(users) = &users {
-        let whoami = nodes.any.access(Retry::Read, |mut access| async move { access.whoami(WhoamiRequest {}).await });
-        let is_on = whoami.await.ok().map(|whoami| whoami.mode() == AccessMode::On);
-        json["access_control"] = is_on.into();
-        lines.push(format!("added {}. {}", users_text(users), access_text(is_on)));
-    }
-    output.result(&json, |_| lines.join("\n"))
+    let (patience, allows_incomplete) = (args.wait, args.allow_incomplete);
+    let sender = Sender::new(nodes, patience, args.rate, false);
+    Restore { repository, manifest, nodes, sender, patience, allows_incomplete, output }.run(plan, missing).await
 }
 
 /// Says which keyspaces of the previous backup this one lacks. The latest backup may be one of chosen keyspaces only.
@@ -108,199 +142,4 @@ async fn lacking_keyspaces(repository: &Repository, manifest: &Manifest) -> Resu
     let lacking = names.filter(|name| manifest.keyspace(name).is_none()).collect::<Vec<_>>().join(", ");
     let (latest, previous) = (&manifest.name, &previous.name);
     Ok((!lacking.is_empty()).then(|| format!("the latest backup, {latest}, lacks keyspaces of {previous}: {lacking}")))
-}
-
-/// Checks that the repository has all objects that the plan needs.
-async fn check_objects(repository: &Repository, manifest: &Manifest, plan: &Plan<'_>) -> Result<(), Failure> {
-    let is_needed = |damage: &Damage| match &damage.affected {
-        Affected::Records { keyspace, .. } => plan.steps.iter().any(|step| step.stored.definition.name == *keyspace),
-        Affected::Plugin(name) => {
-            plan.plugins.iter().any(|(plugin, needed)| *needed && plugin.info.full_name() == *name)
-        }
-    };
-    let Some(damage) = repository.verify(&manifest.name, false, |_, _| ()).await?.damage.into_iter().find(is_needed)
-    else {
-        return Ok(());
-    };
-    let affected = match damage.affected {
-        Affected::Records { keyspace, .. } => format!("keyspace {keyspace:?}"),
-        Affected::Plugin(name) => format!("the plugin {name}"),
-    };
-    Err(Failure::Local(anyhow!(
-        "can't restore {affected}: {}. Nothing was changed; use another backup, or save the intact keys with `mks \
-         export --from`",
-        damage.problem
-    )))
-}
-
-/// Installs the plugins of the plan, and waits until they are armed. Returns their names.
-async fn install_plugins(
-    client: &Client,
-    repository: &Repository,
-    plan: &Plan<'_>,
-    wait: Duration,
-    output: &Output,
-) -> Result<Vec<String>, Failure> {
-    let mut installed = Vec::new();
-    for (stored, is_needed) in &plan.plugins {
-        let install = async {
-            let component = repository.plugin(stored).await?;
-            plugin::check_usable(&plugin::upload(client, &component, wait).await?)
-        };
-        let name = stored.info.full_name();
-        match install.await {
-            Ok(()) => installed.push(name),
-            Err(failure) if *is_needed => return Err(failure),
-            Err(failure) => output.remark(&format!("the restore goes on without the plugin {name}: {failure}")),
-        }
-    }
-    Ok(installed)
-}
-
-/// Closes all keyspaces, loads them, adds the users, and opens the keyspaces.
-async fn run(
-    repository: &Repository,
-    nodes: &Nodes,
-    backup: &str,
-    plan: &Plan<'_>,
-    args: &RestoreArgs,
-) -> Result<(Vec<Loaded>, Option<RestoreUsersResponse>), Failure> {
-    let mut loaded = Vec::new();
-    for step in &plan.steps {
-        let skipped = patiently(args.wait, async |_| begin(&nodes.any, backup, step).await).await?;
-        loaded.push(Loaded { keyspace: step.definition.name.clone(), counts: LoadResponse::default(), skipped });
-    }
-    let ids = ids_of(plan);
-    nodes.wait_until(|status| running(status, &ids).len() == ids.len()).await;
-    let bar = progress("objects", Some(plan.steps.iter().map(|step| step.stored.totals().objects).sum()));
-    let bar = bar.with_position(loaded.iter().map(|one| one.skipped).sum());
-    let (patience, next_call) = (args.wait, Instant::now().into());
-    let loader = Loader { repository, nodes, patience, bytes_per_second: args.rate, next_call, bar };
-    for (step, one) in plan.steps.iter().zip(&mut loaded) {
-        one.counts = loader.keyspace(step, one.skipped).await.inspect_err(|_| loader.bar.finish_and_clear())?;
-    }
-    loader.bar.finish_and_clear();
-    let users = match &plan.users {
-        Some((users, _)) => Some(patiently(patience, async |_| restore_users(&nodes.any, users, false).await).await?),
-        None => None,
-    };
-    end(nodes, &ids, false, patience).await?;
-    Ok((loaded, users))
-}
-
-/// Closes a keyspace. Returns how many of its objects earlier runs have restored.
-async fn begin(client: &Client, backup: &str, step: &Step<'_>) -> Result<u64, Error> {
-    let request = BeginRestoreRequest {
-        keyspace: Some(step.definition.clone()),
-        backup: backup.to_owned(),
-        id: step.id.clone(),
-        only_missing: step.only_missing,
-        total: step.stored.totals().objects,
-        clock: step.stored.clock,
-    };
-    let ask = |mut backup: Backup| {
-        let request = with_author(request.clone());
-        async move { backup.begin_restore(request).await }
-    };
-    Ok(client.backup(Retry::Read, ask).await?.done)
-}
-
-/// Opens keyspaces, and waits until the nodes serve them.
-async fn end(nodes: &Nodes, ids: &HashMap<String, Bytes>, aborted: bool, patience: Duration) -> Result<(), Failure> {
-    let ask = |mut backup: Backup| {
-        let request = with_author(EndRestoreRequest { keyspaces: ids.clone(), aborted });
-        async move { backup.end_restore(request).await }
-    };
-    if let Err(error) = patiently(patience, async |_| nodes.any.backup(Retry::Read, ask).await).await {
-        // If the answer to an earlier attempt was lost, the node refuses to end the restore again.
-        let has_ended = error.reason() == "INVALID" && running(&state::fetch(&nodes.any).await?, ids).is_empty();
-        if !has_ended {
-            return Err(error.into());
-        }
-    }
-    nodes.wait_until(|status| running(status, ids).is_empty()).await;
-    Ok(())
-}
-
-fn ids_of(plan: &Plan<'_>) -> HashMap<String, Bytes> {
-    plan.steps.iter().map(|step| (step.definition.name.clone(), step.id.clone())).collect()
-}
-
-/// The names of the keyspaces that the restores with these ids keep closed.
-fn running<'a>(status: &'a BackupStatus, ids: &HashMap<String, Bytes>) -> Vec<&'a str> {
-    let ours = status.restores.iter().filter(|restore| ids.get(&restore.keyspace) == Some(&restore.id));
-    ours.map(|restore| restore.keyspace.as_str()).collect()
-}
-
-/// Adds to a failure which keyspaces it leaves closed, and how to go on.
-async fn with_state(failure: Failure, client: &Client, backup: &str, plan: &Plan<'_>) -> Failure {
-    let closed = match state::fetch(client).await {
-        Ok(status) if running(&status, &ids_of(plan)).is_empty() => return failure,
-        Ok(status) => format!("Still closed to clients: {}", running(&status, &ids_of(plan)).join(", ")),
-        Err(_) => "The keyspaces may still be closed to clients".to_owned(),
-    };
-    let state = format!("{closed}. Repeat the restore of {backup} to go on, or end it with `mks restore --abort`");
-    Failure::Interrupted(Box::new(failure), state)
-}
-
-fn counts_json(LoadResponse { written, absent, kept, overruled }: LoadResponse) -> Value {
-    json!({ "written": written, "absent": absent, "kept": kept, "overruled": overruled })
-}
-
-fn loaded_json(loaded: &Loaded) -> Value {
-    let mut json = counts_json(loaded.counts);
-    (json["keyspace"], json["objects_skipped"]) = (loaded.keyspace.clone().into(), loaded.skipped.into());
-    json
-}
-
-fn restored_text(manifest: &Manifest, loaded: &[Loaded]) -> Vec<String> {
-    let mut rows = table(&["keyspace", "written", "absent", "kept", "overruled"]);
-    for Loaded { keyspace, counts, .. } in loaded {
-        let counts = [counts.written, counts.absent, counts.kept, counts.overruled].map(|count| count.to_string());
-        rows.add_row([keyspace.clone()].into_iter().chain(counts));
-    }
-    let mut lines = vec![rows.to_string()];
-    if loaded.iter().any(|one| one.skipped > 0) {
-        lines.push("the counts leave out the keys that an earlier run has restored".to_owned());
-    }
-    if loaded.iter().any(|one| one.counts.overruled > 0) {
-        lines.push("overruled: the resolver preferred or merged in what these keys had. --as avoids that".to_owned());
-    }
-    lines.push(format!("backup {} of {} UTC is restored", manifest.name, units::moment(manifest.began_ms)));
-    lines
-}
-
-const fn access_text(is_on: Option<bool>) -> &'static str {
-    match is_on {
-        Some(true) => "Access control is on",
-        Some(false) => "Access control is OFF; `mks access on` turns it on",
-        None => "`mks access` shows whether access control is on",
-    }
-}
-
-async fn status(client: &Client, output: &Output) -> Result<(), Failure> {
-    let restores = state::fetch(client).await?.restores;
-    output.result(&restores.iter().map(state::restore_json).collect::<Vec<_>>(), |_| {
-        let lines: Vec<String> = restores.iter().map(state::restore_text).collect();
-        if lines.is_empty() { "no restore is running".to_owned() } else { lines.join("\n") }
-    })
-}
-
-async fn abort(client: &Client, args: &RestoreArgs, output: &Output) -> Result<(), Failure> {
-    let (mut restores, chosen) = (state::fetch(client).await?.restores, &args.choices.keyspace);
-    if let Some(name) = chosen.iter().find(|name| restores.iter().all(|restore| restore.keyspace != **name)) {
-        return Err(Failure::Local(anyhow!(
-            "keyspace {name:?} is not being restored. Nothing was changed; see `mks restore --status`"
-        )));
-    }
-    restores.retain(|restore| chosen.is_empty() || chosen.contains(&restore.keyspace));
-    if !restores.is_empty() {
-        let ids = restores.iter().map(|restore| (restore.keyspace.clone(), restore.id.clone())).collect();
-        end(&Nodes::find(client).await?, &ids, true, args.wait).await?;
-    }
-    let names: Vec<&str> = restores.iter().map(|restore| restore.keyspace.as_str()).collect();
-    output.result(&json!({ "aborted": names }), |_| match names.is_empty() {
-        true => "no restore is running".to_owned(),
-        false => format!("open to clients again, perhaps with only a part of the backup: {}", names.join(", ")),
-    })
 }

@@ -9,7 +9,8 @@ use crate::units::moment;
 use clap::Args;
 use mks::os::clock::wall_ms;
 use mks_client::{Client, Retry};
-use mks_proto::v1::{BackupSchedule, BackupTiming, ScheduleRequest};
+use mks_logic::cluster::BACKUP_DETAILS_LEVEL;
+use mks_proto::v1::{BackupOptions, BackupSchedule, BackupTiming, ScheduleRequest};
 use std::time::Duration;
 
 const MINUTE_MS: u64 = 60_000;
@@ -22,19 +23,70 @@ pub(crate) struct ScheduleArgs {
     /// Name of a section [backup.targets.NAME] in the configuration of all nodes. Omit it to list the schedules
     #[arg(requires = "change")]
     target: Option<String>,
-    /// Time between two backups: 6h, 1d. The first one begins at once
+    /// Time between two backups: 6h, 1d. The first one begins at once. Periods of 7d begin on Thursdays
     #[arg(long, value_parser = mks_client::duration, value_name = "TIME", group = "change")]
     every: Option<Duration>,
     /// Time of day in UTC at which a period begins [default: 00:00]
     #[arg(long, value_parser = time_of_day, value_name = "HH:MM", requires = "every", conflicts_with = "off")]
     at: Option<u64>,
-    /// Number of this schedule's backups to keep; older ones are deleted [default: all]
-    #[arg(long, value_name = "COUNT", requires = "every", conflicts_with = "off")]
-    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
-    keep: Option<u32>,
+    #[command(flatten)]
+    options: OptionArgs,
     /// Remove the schedule; its backups stay
     #[arg(long, group = "change")]
     off: bool,
+}
+
+/// The options of a schedule. Setting a schedule resets those that are not given.
+#[derive(Clone, Debug, Args)]
+#[group(requires = "every", conflicts_with = "off")]
+struct OptionArgs {
+    /// Keep this number of the newest backups. A backup stays if any --keep option keeps it [default: keep all]
+    #[arg(long, value_name = "COUNT", value_parser = count())]
+    keep: Option<u32>,
+    /// Keep the last backup of this number of hours
+    #[arg(long, value_name = "COUNT", value_parser = count())]
+    keep_hourly: Option<u32>,
+    /// Keep the last backup of this number of days
+    #[arg(long, value_name = "COUNT", value_parser = count())]
+    keep_daily: Option<u32>,
+    /// Keep the last backup of this number of weeks
+    #[arg(long, value_name = "COUNT", value_parser = count())]
+    keep_weekly: Option<u32>,
+    /// Keep the last backup of this number of months
+    #[arg(long, value_name = "COUNT", value_parser = count())]
+    keep_monthly: Option<u32>,
+    /// Back up only this keyspace; may be repeated [default: all]
+    #[arg(long, value_name = "NAME")]
+    keyspace: Vec<String>,
+    /// Leave this keyspace out; may be repeated
+    #[arg(long, value_name = "NAME", conflicts_with = "keyspace")]
+    except: Vec<String>,
+    /// Share of the repository to read and check after each backup: 10% [default: all of it once in 30 days]
+    #[arg(long, value_name = "PERCENT", value_parser = percent)]
+    check: Option<u32>,
+}
+
+fn count() -> clap::builder::RangedI64ValueParser<u32> {
+    clap::value_parser!(u32).range(1..)
+}
+
+fn percent(text: &str) -> Result<u32, &'static str> {
+    let number = text.strip_suffix('%').unwrap_or(text).trim().parse().ok();
+    number.filter(|number| *number <= 100).ok_or("use a whole number from 0 to 100, such as 10%")
+}
+
+impl OptionArgs {
+    fn message(&self) -> BackupOptions {
+        BackupOptions {
+            keep_hourly: self.keep_hourly.unwrap_or(0),
+            keep_daily: self.keep_daily.unwrap_or(0),
+            keep_weekly: self.keep_weekly.unwrap_or(0),
+            keep_monthly: self.keep_monthly.unwrap_or(0),
+            keyspaces: self.keyspace.clone(),
+            except: self.except.clone(),
+            check_percent: self.check,
+        }
+    }
 }
 
 /// Parses `HH:MM` into milliseconds after midnight.
@@ -65,9 +117,15 @@ const fn fits_days(every_ms: u64) -> bool {
 pub(super) async fn schedule(client: &Client, args: &ScheduleArgs, output: &Output) -> Result<(), Failure> {
     let mut status = state::fetch(client).await?;
     if let Some(target) = &args.target {
-        let timing = args.every.map(|every| timing(every, args.at, args.keep)).transpose()?;
+        let timing = args.every.map(|every| timing(every, args.at, args.options.keep)).transpose()?;
+        let options = args.options.message();
+        if options != BackupOptions::default() {
+            // A node of an earlier release would ignore them, and might delete backups that they keep.
+            state::check_level(&status, BACKUP_DETAILS_LEVEL, "has no such options")?;
+        }
         let ask = |mut backup: Backup| {
-            let request = with_author(ScheduleRequest { target: target.clone(), timing });
+            let request =
+                with_author(ScheduleRequest { target: target.clone(), timing, options: Some(options.clone()) });
             async move { backup.schedule(request).await }
         };
         status = client.backup(Retry::Write, ask).await?;
@@ -83,19 +141,37 @@ fn list_text(schedules: &[BackupSchedule]) -> String {
     if schedules.is_empty() {
         return "no backups are scheduled; `mks backup schedule TARGET --every 1d` schedules them".to_owned();
     }
-    let mut rows = table(&["target", "every", "keep", "last backup", "next (UTC)"]);
-    for BackupSchedule { target, timing, last, next_ms, .. } in schedules {
-        let timing = timing.unwrap_or_default();
+    let mut rows = table(&["target", "every", "keep", "keyspaces", "last backup", "next (UTC)"]);
+    for BackupSchedule { target, timing, options, last, next_ms, .. } in schedules {
+        let (timing, options) = (timing.unwrap_or_default(), options.clone().unwrap_or_default());
         rows.add_row([
             target.clone(),
             period_text(timing.every_ms),
-            if timing.keep == 0 { "all".to_owned() } else { timing.keep.to_string() },
+            retention_text(timing.keep, &options),
+            match (&options.keyspaces[..], &options.except[..]) {
+                ([], []) => "all".to_owned(),
+                ([], except) => format!("all but {}", except.join(", ")),
+                (chosen, _) => chosen.join(", "),
+            },
             last.as_ref().map_or_else(|| "none yet".to_owned(), state::completed_text),
             if *next_ms <= wall_ms() { "now".to_owned() } else { moment(*next_ms) },
         ]);
     }
-    let lines = [rows.to_string()].into_iter().chain(schedules.iter().filter_map(state::failure_text));
+    let lines = [rows.to_string()].into_iter().chain(schedules.iter().flat_map(state::warning_texts));
     lines.collect::<Vec<_>>().join("\n")
+}
+
+fn retention_text(keep: u32, options: &BackupOptions) -> String {
+    let rules = [
+        (keep, ""),
+        (options.keep_hourly, " hourly"),
+        (options.keep_daily, " daily"),
+        (options.keep_weekly, " weekly"),
+        (options.keep_monthly, " monthly"),
+    ];
+    let set: Vec<String> =
+        rules.iter().filter(|(count, _)| *count > 0).map(|(count, rule)| format!("{count}{rule}")).collect();
+    if set.is_empty() { "all".to_owned() } else { set.join(", ") }
 }
 
 /// Formats a period as `--every` takes it.

@@ -15,7 +15,15 @@ pub(super) async fn fetch(client: &Client) -> Result<BackupStatus, Failure> {
     Ok(client.status().await?.backups.ok_or_else(|| anyhow!(earlier))?)
 }
 
-pub(crate) fn status_json(BackupStatus { last, schedules, restores }: &BackupStatus) -> Value {
+/// Fails unless all members support the feature `level`. `lack` says what an earlier release does instead.
+pub(super) fn check_level(status: &BackupStatus, level: u32, lack: &str) -> Result<(), Failure> {
+    if status.level >= level {
+        return Ok(());
+    }
+    Err(anyhow!("some members run an earlier release, which {lack}. Nothing was done; upgrade all members").into())
+}
+
+pub(crate) fn status_json(BackupStatus { last, schedules, restores, .. }: &BackupStatus) -> Value {
     json!({
         "last": last.as_ref().map(completed_json),
         "schedules": schedules.iter().map(schedule_json).collect::<Vec<_>>(),
@@ -24,12 +32,12 @@ pub(crate) fn status_json(BackupStatus { last, schedules, restores }: &BackupSta
 }
 
 /// The lines of `mks status`. There are none if the cluster has never used backups.
-pub(crate) fn status_text(BackupStatus { last, schedules, restores }: &BackupStatus) -> String {
+pub(crate) fn status_text(BackupStatus { last, schedules, restores, .. }: &BackupStatus) -> String {
     let last = match last {
         Some(last) => Some(format!("last backup: {}", completed_text(last))),
         None => (!schedules.is_empty()).then(|| "last backup: none yet".to_owned()),
     };
-    let lines = last.into_iter().chain(schedules.iter().filter_map(failure_text));
+    let lines = last.into_iter().chain(schedules.iter().flat_map(warning_texts));
     lines.chain(restores.iter().map(restore_text)).map(|line| line + "\n").collect()
 }
 
@@ -46,18 +54,25 @@ pub(super) fn completed_text(backup: &CompletedBackup) -> String {
 }
 
 pub(super) fn schedule_json(schedule: &BackupSchedule) -> Value {
-    let BackupSchedule { target, timing, last, failure, next_ms } = schedule;
-    let timing = timing.unwrap_or_default();
+    let BackupSchedule { target, timing, last, failure, next_ms, options, damage } = schedule;
+    let (timing, options) = (timing.unwrap_or_default(), options.clone().unwrap_or_default());
+    let set = |count: u32| Some(count).filter(|count| *count != 0);
     json!({
         "target": target, "every_ms": timing.every_ms, "offset_ms": timing.offset_ms,
-        "keep": Some(timing.keep).filter(|keep| *keep != 0), "last": last.as_ref().map(completed_json),
+        "keep": set(timing.keep), "last": last.as_ref().map(completed_json),
         "failure": Some(failure).filter(|failure| !failure.is_empty()), "next_ms": next_ms,
+        "keep_hourly": set(options.keep_hourly), "keep_daily": set(options.keep_daily),
+        "keep_weekly": set(options.keep_weekly), "keep_monthly": set(options.keep_monthly),
+        "keyspaces": options.keyspaces, "except": options.except, "check_percent": options.check_percent,
+        "damage": Some(damage).filter(|damage| !damage.is_empty()),
     })
 }
 
-/// Why the latest attempt of a schedule failed, if it did.
-pub(super) fn failure_text(BackupSchedule { target, failure, .. }: &BackupSchedule) -> Option<String> {
-    (!failure.is_empty()).then(|| format!("backups to {target} FAIL: {}", readable(failure.as_bytes())))
+/// Why the latest attempt of a schedule failed, and what is damaged in its repository.
+pub(super) fn warning_texts(BackupSchedule { target, failure, damage, .. }: &BackupSchedule) -> Vec<String> {
+    let warnings = [("to", "FAIL", failure), ("in", "are DAMAGED", damage)].into_iter();
+    let line = |(at, what, why): (_, _, &String)| format!("backups {at} {target} {what}: {}", readable(why.as_bytes()));
+    warnings.filter(|(.., why)| !why.is_empty()).map(line).collect()
 }
 
 pub(super) fn restore_json(restore: &RestoreStatus) -> Value {

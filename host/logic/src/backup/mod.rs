@@ -3,8 +3,11 @@
 //! `docs/design/backup.md` explains the guarantee.
 
 mod runs;
+mod patch;
+mod writes;
 mod restore;
 
 pub use crate::index::digest::record_digest;
-pub use restore::{KeyRestore, Progress, Restored};
+pub use patch::{IndexEntry, RecordId, RunIndex, RunPatch};
+pub use restore::{Attempt, KeyRestore, Progress, Restored, Undo};
 pub use runs::{Run, Step, plan};

@@ -3,30 +3,35 @@
 //! A stored record can't be copied into a cluster. Its dots may belong to other writes there, its epoch is closed, and
 //! a tombstone could hide it. New writes have none of these problems, and reach watchers like any write.
 
-use crate::cluster::{KeyspaceKind, RestoreMode, State};
+use super::writes::{Conflicts, Shown, Write, Writes};
+use crate::cluster::{RestoreMode, State, UNDO_LEVEL};
 use crate::model::context::Context;
 use crate::model::id::{Epoch, Key};
-use crate::model::lineage;
 use crate::model::record::Record;
+use crate::model::time::Hlc;
 use crate::model::version::{Version, value_digest};
 use crate::port::DataTypes;
 use crate::protocol::answer::Answer;
 use crate::protocol::error::OpError;
-use crate::protocol::operation::Operation;
-use crate::protocol::request::Request;
+use crate::protocol::operation::{Condition, Operation};
+use crate::protocol::request::{Origin, Request};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// What a restore did with one key.
+/// What a restore did with one key, or would do in a dry run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Restored {
     /// The key has the values of the backup.
     Written,
-    /// The key is deleted in the backup, or has expired by now. Nothing was written.
+    /// The key had other values, and now has those of the backup. Only an undo tells this from [`Self::Written`].
+    Replaced,
+    /// An undo found that the key already had the values of the backup.
+    Unchanged,
+    /// The key is deleted in the backup, or has expired by now.
     Absent,
     /// The key already had a value, and [`RestoreMode::Missing`] left it alone.
     Kept,
-    /// The values were written, but the keyspace's resolver preferred or merged in what the key had before.
+    /// The values were written, but the keyspace's resolver preferred or merged in another version.
     Overruled,
 }
 
@@ -38,8 +43,24 @@ pub enum Progress {
     Done(Restored),
 }
 
-/// A value to write, or `None` for a delete, with its expiry time in Unix milliseconds (zero: never).
-type Write = (Option<Bytes>, u64);
+/// A restore of some keys of an open keyspace.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Undo {
+    pub mode: RestoreMode,
+    /// Only reads the key, and reports what would happen.
+    pub is_dry_run: bool,
+}
+
+/// The circumstances under which a node restores keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Attempt {
+    /// `None` if the keyspace is closed for a restore.
+    pub undo: Option<Undo>,
+    /// Values that have expired by this Unix time in milliseconds are left out.
+    pub wall_ms: u64,
+    /// Set if earlier attempts since this Unix time may have written a part of a key, or reached too few owners.
+    pub repeats_since_ms: Option<u64>,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
@@ -51,125 +72,215 @@ enum Stage {
     ReadBack,
 }
 
+/// What the first read has found.
+#[derive(Default)]
+struct Present {
+    values: Vec<Shown>,
+    /// Empty for a data type.
+    versions: Vec<Version>,
+}
+
 /// The restore of one key. Repeating it from the start gives the same result, so an interrupted restore can go on.
 #[derive(Debug)]
 pub struct KeyRestore {
     key: Key,
-    writes: Vec<Write>,
-    is_typed: bool,
-    /// Set if existing values stay: the epoch in which the restore began. Versions from then on are its own.
-    keeps_before: Option<Epoch>,
+    writes: Writes,
+    attempt: Attempt,
+    mode: RestoreMode,
+    /// The epoch in which the keyspace was closed. Versions from then on are those of the restore.
+    closed_in: Option<Epoch>,
+    /// A quorum that overlaps every write quorum, if the keyspace's own does not and a miss would cost a value.
+    read_quorum: Option<u8>,
+    condition: Option<Condition>,
+    /// Under last-write-wins, an undo that must replace no newer value writes directly after this timestamp.
+    backdated_after: Option<Hlc>,
     reads_back: bool,
     /// In a causal keyspace: the context with which the first write replaces all that the key has.
     context: Option<Context>,
     stage: Stage,
+    /// The outcome if the writes take effect.
+    outcome: Restored,
 }
 
 impl KeyRestore {
-    /// Begins to restore `record` as `key`, whose keyspace must be closed for a restore in `state`. If a data type has
-    /// concurrent states, this calls its plugin to join them.
+    /// Begins to restore `record` as `key`. If the keyspace has a data type, this may call its plugin.
     ///
     /// # Errors
-    /// If the keyspace is not being restored, or the data type fails.
+    /// If the keyspace is open although `attempt` is no undo, or the data type fails.
     pub fn begin(
         state: &State,
         types: &dyn DataTypes,
         key: Key,
         record: &Record,
-        wall_ms: u64,
+        attempt: Attempt,
     ) -> Result<Progress, OpError> {
-        let closed = state.keyspaces.get(&key.keyspace).zip(state.backups.restores.get(&key.keyspace));
-        let (keyspace, restore) = closed.ok_or(OpError::UnknownKeyspace(key.keyspace))?;
-        let mut versions: Vec<&Version> = record.versions().iter().collect();
-        versions.sort_by_key(|version| version.timestamp());
-        if keyspace.is_last_write_wins() {
-            // An owner whose resolver has failed keeps overwritten versions too. No reader may see them again.
-            versions.drain(..versions.len().saturating_sub(1));
+        let closed = state.backups.restores.get(&key.keyspace).filter(|_| attempt.undo.is_none());
+        let mode = attempt.undo.map(|undo| undo.mode).or(closed.map(|restore| restore.mode));
+        let (keyspace, mode) =
+            state.keyspaces.get(&key.keyspace).zip(mode).ok_or(OpError::UnknownKeyspace(key.keyspace))?;
+        let is_undo = closed.is_none();
+        let mut writes = Writes::of(keyspace, types, record, attempt.wall_ms)?;
+        // A delete in an open keyspace could remove a client's value.
+        if writes.all.is_empty() || is_undo && !writes.has_value() {
+            return Ok(Progress::Done(Restored::Absent));
         }
-        let write =
-            |version: &&Version| (version.value.clone().filter(|_| !version.is_absent(wall_ms)), version.expires_ms);
-        let writes: Vec<Write> = match keyspace.kind {
-            _ if versions.iter().all(|version| version.is_absent(wall_ms)) || record.is_absent(wall_ms) => {
-                return Ok(Progress::Done(Restored::Absent));
-            }
-            _ if keyspace.typed() => {
-                let alive = lineage::alive(record.versions(), wall_ms);
-                let states: Vec<Bytes> = alive.clone().filter_map(|state| state.value.clone()).collect();
-                let joined = match &states[..] {
-                    [state] => state.clone(),
-                    _ => types.join(keyspace.resolver_hash, &states).map_err(|error| OpError::Type { error })?,
-                };
-                alloc::vec![(Some(joined), lineage::expires_ms(alive))]
-            }
-            // Several versions of a plain key are an open conflict. The resolver needs the deletes too, to decide it.
-            KeyspaceKind::Plain | KeyspaceKind::Linearizable => versions.iter().map(write).collect(),
-            KeyspaceKind::Causal => versions.iter().map(write).filter(|(value, _)| value.is_some()).collect(),
+        if is_undo {
+            writes.view_state(keyspace, types)?;
+        }
+        let (is_new, only_missing) = (closed.is_some_and(|restore| restore.is_new), mode == RestoreMode::Missing);
+        let needs_absence = match writes.conflicts {
+            // A replacement that failed could take effect much later, and remove the operations of clients.
+            Conflicts::Joined => (is_new || only_missing) && state.level >= UNDO_LEVEL,
+            Conflicts::Paxos => is_undo && only_missing,
+            Conflicts::LastWriteWins | Conflicts::Resolved | Conflicts::Siblings => false,
         };
-        let keeps_before = (restore.mode == RestoreMode::Missing).then_some(restore.epoch);
-        let needs_context = keyspace.is_causal() && !keyspace.typed();
-        let has_resolver = keyspace.kind == KeyspaceKind::Plain && !keyspace.is_last_write_wins();
+        let is_backdated = is_undo && only_missing && writes.conflicts == Conflicts::LastWriteWins;
+        let reads_first =
+            is_undo || only_missing || writes.conflicts == Conflicts::Siblings || !writes.has_value() && !is_new;
+        let overlapping = keyspace.n + 1 - keyspace.w;
         Ok(Progress::Pending(Self {
             key,
-            writes,
-            is_typed: keyspace.typed(),
-            keeps_before,
-            reads_back: has_resolver && !restore.is_new,
+            attempt,
+            mode,
+            closed_in: closed.map(|restore| restore.epoch),
+            read_quorum: (only_missing && overlapping > keyspace.r).then_some(overlapping),
+            condition: needs_absence.then_some(Condition::Absent),
+            // Writes that the read will not see are in later epochs, and so have higher timestamps.
+            backdated_after: is_backdated.then(|| state.closed().clock),
+            reads_back: is_backdated || writes.conflicts == Conflicts::Resolved && writes.has_value() && !is_new,
             context: None,
-            stage: if keeps_before.is_some() || needs_context { Stage::Read } else { Stage::Write(0) },
+            stage: if reads_first { Stage::Read } else { Stage::Write(0) },
+            outcome: if writes.has_value() { Restored::Written } else { Restored::Absent },
+            writes,
         }))
+    }
+
+    /// The values of the backup, as a read shows them. Only an undo knows that of a data type.
+    #[must_use]
+    pub fn values(&self) -> &[Bytes] {
+        &self.writes.values
+    }
+
+    /// Whether a retry of a write without a request id could add a value twice, or replace that of a client.
+    #[must_use]
+    pub fn needs_request_ids(&self) -> bool {
+        self.writes.conflicts == Conflicts::Siblings || self.attempt.undo.is_some()
     }
 
     /// The next request. After a failure, the caller sends it again with the same request id.
     #[must_use]
     pub fn request(&self) -> Request {
         let key = self.key.clone();
-        let request = |operation| Request { restores: true, ..Request::new(operation) };
+        let origin = if self.attempt.undo.is_some() { Origin::Undo } else { Origin::Restore };
+        let request = |operation| Request { origin, ..Request::new(operation) };
         let Stage::Write(index) = self.stage else {
             let query = Bytes::new();
-            return request(if self.is_typed { Operation::View { key, query } } else { Operation::Get { key } });
+            let read = if self.writes.is_typed { Operation::View { key, query } } else { Operation::Get { key } };
+            return Request { quorum: self.read_quorum, ..request(read) };
         };
-        let (value, expires_ms) = self.writes[index].clone();
+        let Write { value, expires_ms } = self.writes.all[index].clone();
         let expires_ms = value.is_some().then_some(expires_ms);
         let operation = match value {
-            Some(state) if self.is_typed => Operation::PutState { key, state },
+            Some(state) if self.writes.is_typed => Operation::PutState { key, state },
             Some(value) => Operation::Put { key, value },
             None => Operation::Delete { key },
         };
-        Request { expires_ms, context: self.context.clone(), ..request(operation) }
+        let (context, condition, backdated_after) = (self.context.clone(), self.condition, self.backdated_after);
+        Request { expires_ms, context, condition, backdated_after, ..request(operation) }
     }
 
     /// Takes the answer to [`Self::request`].
     #[must_use]
     pub fn answered(mut self, answer: Answer) -> Progress {
         self.stage = match (self.stage, answer) {
-            (Stage::Read, Answer::Found { versions, context, .. }) => {
-                // A key with only this restore's own versions may still lack siblings, so it counts as absent. A
-                // linearizable read can store an old value again in the current epoch, but such a key has no siblings.
-                let is_older = |began, version: &Version| version.epoch < began || version.revision().is_some();
-                if self.keeps_before.is_some_and(|began| versions.iter().any(|version| is_older(began, version))) {
-                    return Progress::Done(Restored::Kept);
+            (Stage::Read, answer) => {
+                let present = self.take_read(answer);
+                let writes = self.decide(&present);
+                if !writes || self.attempt.undo.is_some_and(|undo| undo.is_dry_run) {
+                    return Progress::Done(self.outcome);
                 }
-                self.context = context;
                 Stage::Write(0)
             }
-            (Stage::Read, Answer::Viewed { answer: Some(_) }) => return Progress::Done(Restored::Kept),
-            (Stage::Read, _) => Stage::Write(0),
-            (Stage::Write(index), _) if index + 1 < self.writes.len() => {
+            (Stage::Write(index), _) if index + 1 < self.writes.all.len() => {
                 // The further values have no context, so that they become siblings of the first.
                 self.context = None;
                 Stage::Write(index + 1)
             }
             (Stage::Write(_), _) if self.reads_back => Stage::ReadBack,
             (Stage::ReadBack, Answer::Found { versions, .. }) if !versions.iter().any(|found| self.has(found)) => {
-                return Progress::Done(Restored::Overruled);
+                let is_newer = self.backdated_after.is_some() && !versions.is_empty();
+                return Progress::Done(if is_newer { Restored::Kept } else { Restored::Overruled });
             }
-            (Stage::Write(_) | Stage::ReadBack, _) => return Progress::Done(Restored::Written),
+            (Stage::Write(_) | Stage::ReadBack, _) => return Progress::Done(self.outcome),
         };
         Progress::Pending(self)
     }
 
+    /// Takes the error [`OpError::ConditionFailed`] of [`Self::request`]. `state` is the node's latest one.
+    #[must_use]
+    pub fn condition_failed(self, state: &State) -> Progress {
+        if self.backdated_after.is_none() {
+            return Progress::Done(Restored::Kept);
+        }
+        // Tombstone GC has passed the timestamp. The key must be read again before it gets a later one.
+        Progress::Pending(Self { stage: Stage::Read, backdated_after: Some(state.closed().clock), ..self })
+    }
+
+    fn take_read(&mut self, answer: Answer) -> Present {
+        match answer {
+            Answer::Found { versions, context, latest } => {
+                self.context = context;
+                self.backdated_after = self.backdated_after.map(|after| after.max(latest));
+                Present { values: versions.iter().map(Shown::of).collect(), versions }
+            }
+            Answer::Viewed { answer } => {
+                let shown = |answer: Bytes| Shown { digest: value_digest(Some(&answer)), expires_ms: 0 };
+                Present { values: answer.map(shown).into_iter().collect(), versions: Vec::new() }
+            }
+            _ => Present::default(),
+        }
+    }
+
+    /// Sets the outcome for a key that has the values `present`. Returns whether to write.
+    fn decide(&mut self, present: &Present) -> bool {
+        if present.values.is_empty() {
+            return true;
+        } else if !self.writes.has_value() {
+            return false;
+        }
+        let (is_own, is_undo) = (self.may_be_own(present), self.attempt.undo.is_some());
+        let is_joined = self.writes.conflicts == Conflicts::Joined;
+        self.outcome = match self.mode {
+            _ if is_undo && self.writes.equal(&present.values) => Restored::Unchanged,
+            RestoreMode::Over if is_undo => Restored::Replaced,
+            RestoreMode::Over => Restored::Written,
+            RestoreMode::Missing if is_own && !is_joined => Restored::Written,
+            RestoreMode::Missing => Restored::Kept,
+        };
+        is_own || matches!(self.outcome, Restored::Written | Restored::Replaced)
+    }
+
+    /// Whether an earlier attempt may have written `present`. The key may then lack siblings, or be on too few owners.
+    fn may_be_own(&self, present: &Present) -> bool {
+        let repeats_since_ms = self.attempt.repeats_since_ms;
+        let is_own = |version: &Version| match self.closed_in {
+            Some(closed_in) => version.epoch >= closed_in,
+            None if self.backdated_after.is_some() => version.is_backdated() && self.has(version),
+            None => repeats_since_ms.is_some_and(|since_ms| version.written.ms() >= since_ms) && self.has(version),
+        };
+        match self.writes.conflicts {
+            // A linearizable read has stored its answer on a majority.
+            Conflicts::Paxos => false,
+            // Without its condition, the write would replace the value instead of replicating it.
+            Conflicts::Joined => {
+                repeats_since_ms.is_some() && (self.condition.is_some() || self.mode == RestoreMode::Over)
+            }
+            Conflicts::LastWriteWins | Conflicts::Resolved | Conflicts::Siblings => present.versions.iter().all(is_own),
+        }
+    }
+
     /// Whether the backup has the value of `version`.
     fn has(&self, version: &Version) -> bool {
-        self.writes.iter().any(|(value, _)| value.is_some() && value_digest(value.as_deref()) == version.digest)
+        self.writes.shown.iter().any(|shown| shown.digest == version.digest)
     }
 }

@@ -1,10 +1,11 @@
 //! What the cluster agrees on about backups: schedules, the latest results, and the keyspaces that are being restored.
 
+use super::backup_details::{ScheduleDetails, ScheduleOptions};
 use super::names::check_name;
-use super::{Applied, BACKUP_LEVEL, Keyspace, REASON_BYTES_MAX, Refusal, State};
+use super::{Applied, BACKUP_DETAILS_LEVEL, BACKUP_LEVEL, Keyspace, REASON_BYTES_MAX, Refusal, State};
 use crate::model::id::{Epoch, KeyspaceId};
 use crate::model::time::{AHEAD_MAX_MS, Hlc};
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
 use serde::{Deserialize, Serialize};
@@ -21,7 +22,7 @@ const PERIODS_MS: core::ops::RangeInclusive<u64> = 1_000..=366 * 24 * 3_600_000;
 pub struct Backups {
     /// The schedules, by the name of their target in the nodes' configuration.
     pub schedules: BTreeMap<String, Schedule>,
-    /// The latest backup of all keyspaces, whether it was scheduled or not.
+    /// The latest backup that has all keyspaces, or all that its schedule has chosen.
     pub last: Option<Completed>,
     /// The keyspaces that are closed to clients, because a restore fills them.
     pub restores: BTreeMap<KeyspaceId, Restore>,
@@ -35,7 +36,7 @@ pub struct Timing {
     pub every_ms: u64,
     /// A backup is due this long after each multiple of `every_ms`, in Unix time.
     pub offset_ms: u64,
-    /// The number of backups to keep. Zero: all.
+    /// The number of newest backups to keep. Zero: all, unless the schedule keeps backups by their age.
     pub keep: u32,
 }
 
@@ -120,6 +121,16 @@ pub enum BackupChange {
     Restored { keyspace: KeyspaceId, id: u128, done: u64 },
     /// Opens keyspaces to clients again, all at once. Each comes with its [`Restore::id`].
     EndRestore { keyspaces: BTreeMap<KeyspaceId, u128>, is_aborted: bool },
+    /// [`Self::SetSchedule`] with options. This and all following changes need [`BACKUP_DETAILS_LEVEL`].
+    SetScheduleWith { target: String, timing: Timing, options: ScheduleOptions, at_ms: u64 },
+    /// A schedule has a backup in the repository with this id. `lacking` says which keyspaces the backup lacks.
+    Saved { schedule: String, backup: Completed, repository: u128, lacking: Option<String> },
+    /// The leader has read a share of the objects of a schedule's repository.
+    Checked { schedule: String, cursor: u64, damage: Option<String> },
+    /// Opens the whole keyspaces of a restore that lacks others, and remembers them.
+    OpenEarly { keyspaces: BTreeMap<KeyspaceId, u128> },
+    /// [`Self::EndRestore`] of a restore that has opened the keyspaces `opened_early` before. It forgets them.
+    EndRestoreWith { keyspaces: BTreeMap<KeyspaceId, u128>, is_aborted: bool, opened_early: BTreeSet<KeyspaceId> },
 }
 
 impl Timing {
@@ -151,21 +162,37 @@ impl BackupChange {
     /// The text for the history of configuration changes. `None` for reports of progress.
     pub(super) fn history_text(&self) -> Option<String> {
         match self {
-            Self::SetSchedule { target, .. } => Some(format!("backups to {target:?} were scheduled")),
+            Self::SetSchedule { target, .. } | Self::SetScheduleWith { target, .. } => {
+                Some(format!("backups to {target:?} were scheduled"))
+            }
             Self::RemoveSchedule { target } => Some(format!("the schedule of backups to {target:?} was removed")),
             Self::BeginRestore(BeginRestore { keyspace, backup, .. }) => {
                 Some(format!("the restore of keyspace {:?} from backup {backup:?} began", keyspace.name))
             }
-            Self::EndRestore { is_aborted: true, .. } => Some("a restore was aborted".to_string()),
-            Self::EndRestore { is_aborted: false, .. } => Some("a restore was completed".to_string()),
+            Self::EndRestore { is_aborted, .. } | Self::EndRestoreWith { is_aborted, .. } => {
+                Some(if *is_aborted { "a restore was aborted" } else { "a restore was completed" }.to_string())
+            }
+            Self::OpenEarly { .. } => Some("an incomplete restore opened its whole keyspaces".to_string()),
             Self::Completed { .. } | Self::Failed { .. } | Self::Restored { .. } => None,
+            Self::Saved { .. } | Self::Checked { .. } => None,
+        }
+    }
+
+    /// The feature level from which all members can decode the change.
+    const fn level(&self) -> u32 {
+        match self {
+            Self::SetSchedule { .. } | Self::RemoveSchedule { .. } | Self::Completed { .. } => BACKUP_LEVEL,
+            Self::Failed { .. } | Self::BeginRestore(_) | Self::Restored { .. } | Self::EndRestore { .. } => {
+                BACKUP_LEVEL
+            }
+            Self::SetScheduleWith { .. } | Self::Saved { .. } | Self::Checked { .. } => BACKUP_DETAILS_LEVEL,
+            Self::OpenEarly { .. } | Self::EndRestoreWith { .. } => BACKUP_DETAILS_LEVEL,
         }
     }
 }
 
 impl State {
-    /// Checks that all members support backups. A node must call this before it proposes a [`BackupChange`], because
-    /// earlier releases can't decode that entry.
+    /// Checks that all members support backups.
     ///
     /// # Errors
     /// [`Refusal`] if the cluster is forming, or some members run an earlier release.
@@ -175,12 +202,29 @@ impl State {
         if self.level < BACKUP_LEVEL { Err(Refusal::Invalid(text.to_string())) } else { Ok(()) }
     }
 
-    pub(super) fn change_backups(&mut self, change: &BackupChange) -> Result<Applied, Refusal> {
+    /// Checks that all members can decode `change`. A node must call this before it proposes the change.
+    ///
+    /// # Errors
+    /// [`Refusal`] if the cluster is forming, or some members run an earlier release.
+    pub fn check_backup_change(&self, change: &BackupChange) -> Result<(), Refusal> {
         self.check_backups()?;
+        let text =
+            "some members run an earlier release, which lacks this option. Nothing was done; upgrade all members";
+        if self.level < change.level() { Err(Refusal::Invalid(text.to_string())) } else { Ok(()) }
+    }
+
+    pub(super) fn change_backups(&mut self, change: &BackupChange) -> Result<Applied, Refusal> {
+        self.check_backup_change(change)?;
         match change {
             BackupChange::SetSchedule { target, timing, at_ms } => self.set_schedule(target, *timing, *at_ms)?,
+            BackupChange::SetScheduleWith { target, timing, options, at_ms } => {
+                options.check()?;
+                self.set_schedule(target, *timing, *at_ms)?;
+                self.details_of(target)?.options = options.clone();
+            }
             BackupChange::RemoveSchedule { target } => {
                 self.backups.schedules.remove(target).ok_or_else(|| no_schedule(target))?;
+                self.backup_details.schedules.remove(target);
             }
             BackupChange::Completed { schedule, backup } => {
                 check_name("backup", &backup.name)?;
@@ -191,20 +235,60 @@ impl State {
             }
             BackupChange::Failed { schedule, reason } => {
                 let schedule = self.backups.schedules.get_mut(schedule).ok_or_else(|| no_schedule(schedule))?;
-                schedule.failure = Some(reason[..reason.floor_char_boundary(2 * REASON_BYTES_MAX)].to_string());
+                schedule.failure = Some(shortened(reason));
+            }
+            BackupChange::Saved { schedule, backup, repository, lacking } => {
+                self.save(schedule, backup, *repository, lacking.as_deref())?;
+            }
+            BackupChange::Checked { schedule, cursor, damage } => {
+                let details = self.details_of(schedule)?;
+                (details.check_cursor, details.damage) = (*cursor, damage.as_deref().map(shortened));
             }
             BackupChange::BeginRestore(begin) => return self.begin_restore(begin).map(Applied::Keyspace),
             BackupChange::Restored { keyspace, id, done } => {
                 self.restore_of(*keyspace, *id)?;
                 self.backups.restores.entry(*keyspace).and_modify(|restore| restore.done = restore.done.max(*done));
             }
-            BackupChange::EndRestore { keyspaces, .. } => {
-                keyspaces.iter().try_for_each(|(keyspace, id)| self.restore_of(*keyspace, *id).map(drop))?;
-                self.backups.restores.retain(|keyspace, _| !keyspaces.contains_key(keyspace));
-                self.fence_epoch();
+            BackupChange::EndRestore { keyspaces, .. } => self.open_restored(keyspaces)?,
+            BackupChange::OpenEarly { keyspaces } => {
+                self.open_restored(keyspaces)?;
+                self.backup_details.opened_early.extend(keyspaces);
+            }
+            BackupChange::EndRestoreWith { keyspaces, opened_early, .. } => {
+                self.open_restored(keyspaces)?;
+                self.backup_details.opened_early.retain(|keyspace, _| !opened_early.contains(keyspace));
             }
         }
         Ok(Applied::Done)
+    }
+
+    fn details_of(&mut self, target: &str) -> Result<&mut ScheduleDetails, Refusal> {
+        self.backups.schedules.get(target).ok_or_else(|| no_schedule(target))?;
+        Ok(self.backup_details.schedules.entry(target.to_string()).or_default())
+    }
+
+    fn save(
+        &mut self,
+        target: &str,
+        backup: &Completed,
+        repository: u128,
+        lacking: Option<&str>,
+    ) -> Result<(), Refusal> {
+        check_name("backup", &backup.name)?;
+        let schedule = self.backups.schedules.get_mut(target).ok_or_else(|| no_schedule(target))?;
+        let is_new = schedule.last.replace(backup.clone()).as_ref() != Some(backup);
+        schedule.failure = lacking.map(shortened);
+        if is_new && lacking.is_none() {
+            self.backups.last = Some(backup.clone());
+        }
+        self.details_of(target).map(|details| details.repository = Some(repository))
+    }
+
+    fn open_restored(&mut self, keyspaces: &BTreeMap<KeyspaceId, u128>) -> Result<(), Refusal> {
+        keyspaces.iter().try_for_each(|(keyspace, id)| self.restore_of(*keyspace, *id).map(drop))?;
+        self.backups.restores.retain(|keyspace, _| !keyspaces.contains_key(keyspace));
+        self.fence_epoch();
+        Ok(())
     }
 
     /// The running restore of a keyspace, if it has this id.
@@ -260,6 +344,7 @@ impl State {
         let (backup, is_new) = (backup.clone(), existing.is_none());
         let restore = Restore { backup, id: *id, mode: *mode, is_new, epoch, since_ms: *at_ms, done: 0, total: *total };
         self.backups.restores.insert(keyspace, restore);
+        self.backup_details.opened_early.remove(&keyspace);
         self.backups.clock_min = self.backups.clock_min.max(Hlc::from_ms(clock.ms() + 1));
         self.fence_epoch();
         Ok(keyspace)
@@ -281,6 +366,10 @@ pub fn check_target_name(name: &str) -> Result<(), Refusal> {
         return Err(Refusal::Invalid(format!("the name of a backup target may have up to {TARGET_BYTES_MAX} bytes")));
     }
     check_name("backup target", name)
+}
+
+fn shortened(reason: &str) -> String {
+    reason[..reason.floor_char_boundary(2 * REASON_BYTES_MAX)].to_string()
 }
 
 fn no_schedule(target: &str) -> Refusal {

@@ -135,6 +135,7 @@ impl State {
         self.shadows.remove(&id);
         self.wanted.remove(&id);
         self.backups.restores.remove(&id);
+        self.backup_details.opened_early.remove(&id);
         self.advance();
         self.cancel_copies(id);
         Ok(Applied::Keyspace(id))

@@ -20,11 +20,20 @@ use alloc::format;
 /// - 4: [`PURGE_LEVEL`].
 /// - 5: [`LINEARIZABLE_LEVEL`].
 /// - 6: [`BACKUP_LEVEL`]; [`OWN_ACCOUNT_LEVEL`]; [`LOAD_LEVEL`].
-/// - 7: [`ATTEMPTS_LEVEL`].
+/// - 7: [`ATTEMPTS_LEVEL`]; [`BACKUP_FORMAT_2_LEVEL`]; [`BACKUP_DETAILS_LEVEL`]; [`UNDO_LEVEL`].
 pub const LEVEL: u32 = 7;
 
 /// From this feature level on, a linearizable key records which of its writes were take-overs or retries.
 pub const ATTEMPTS_LEVEL: u32 = 7;
+
+/// From this feature level on, every leader can read and prune backups with patches, so backups may have them.
+pub const BACKUP_FORMAT_2_LEVEL: u32 = 7;
+
+/// From this feature level on, the epoch log has [`super::BackupDetails`].
+pub const BACKUP_DETAILS_LEVEL: u32 = 7;
+
+/// From this feature level on, a restore can write into an open keyspace, and can fill only absent keys of a data type.
+pub const UNDO_LEVEL: u32 = 7;
 
 /// From this feature level on, the cluster can take, schedule and restore backups.
 pub const BACKUP_LEVEL: u32 = 6;

@@ -30,6 +30,7 @@ mod pauses;
 mod plain;
 mod plan;
 mod plugins;
+mod backup_details;
 mod backups;
 mod history;
 mod gc;
@@ -44,6 +45,7 @@ pub mod gossip;
 
 use access::{Access, AccessChange, Credential};
 pub use admission::BootIds;
+pub use backup_details::{BackupDetails, KeptPeriods, ScheduleDetails, ScheduleOptions};
 pub use backups::{
     BackupChange, Backups, BeginRestore, Completed, Restore, RestoreMode, Schedule, Timing, check_target_name,
 };
@@ -54,8 +56,9 @@ use history::Signed;
 pub use history::{Event, HISTORY_MAX};
 pub use horizons::{Horizon, Horizons};
 pub use level::{
-    ACCESS_LEVEL, ADDRESSES_MOVE_LEVEL, ATTEMPTS_LEVEL, BACKUP_LEVEL, DROP_LEVEL, HELD_NAMES_LEVEL, LEVEL,
-    LINEARIZABLE_LEVEL, LOAD_LEVEL, OWN_ACCOUNT_LEVEL, PAUSE_LEVEL, PURGE_LEVEL, QUERIES_LEVEL,
+    ACCESS_LEVEL, ADDRESSES_MOVE_LEVEL, ATTEMPTS_LEVEL, BACKUP_DETAILS_LEVEL, BACKUP_FORMAT_2_LEVEL, BACKUP_LEVEL,
+    DROP_LEVEL, HELD_NAMES_LEVEL, LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL, OWN_ACCOUNT_LEVEL, PAUSE_LEVEL, PURGE_LEVEL,
+    QUERIES_LEVEL, UNDO_LEVEL,
 };
 pub use names::{VERSION_BYTES_MAX, check_name};
 use parts::check_zone;
@@ -148,6 +151,8 @@ pub struct State {
     pub horizons: Horizons,
     /// Schedules of backups, and running restores. Empty below the feature level [`BACKUP_LEVEL`].
     pub backups: Backups,
+    /// Empty below the feature level [`BACKUP_DETAILS_LEVEL`].
+    pub backup_details: BackupDetails,
 }
 
 /// One entry of the Raft log that replicates the cluster's configuration (the epoch log).

@@ -125,6 +125,8 @@ pub struct WriteOp {
     pub receipt: Option<(ReceiptId, Hlc)>,
     /// Whether the client sent a CRDT operation, and so expects the operation's result in the reply.
     pub is_operation: bool,
+    /// Whether the write is from a restore. The limits on siblings don't apply to it.
+    pub restores: bool,
     /// The coordinator's epoch when the request began. For a CRDT operation, that is before its initial read.
     pub began: Epoch,
     /// The owners of the key. Quorum counting identifies each owner by its index in this list.
@@ -199,6 +201,7 @@ impl WriteOp {
             stage: Stage::first(&version),
             began: version.epoch,
             is_operation: false,
+            restores: false,
             skipped: 0,
             version,
             superseded,

@@ -1,6 +1,6 @@
 //! Versions of a key, and the total order of timestamps that last-write-wins uses.
 
-use crate::model::id::{Dot, Epoch, Incarnation, NodeId};
+use crate::model::id::{Dot, Epoch, Incarnation, Key, NodeId};
 use crate::model::time::Hlc;
 use crate::model::trail::Trail;
 use alloc::sync::Arc;
@@ -83,6 +83,8 @@ impl Version {
     /// one. So such a key never has siblings, and needs no resolver.
     pub const REGISTER_DOT: Dot = Dot { node: NodeId(0), incarnation: Incarnation(0), counter: 1 };
 
+    const BACKDATED_DOT: Dot = Dot { node: NodeId(0), incarnation: Incarnation(1), counter: 0 };
+
     /// The revision of the value. `None` outside linearizable keyspaces.
     #[must_use]
     pub fn revision(&self) -> Option<Hlc> {
@@ -116,6 +118,24 @@ impl Version {
             Self { dot, written, epoch, expires_ms, digest, value: Some(value), lineage: Lineage::NONE, trail: None };
         let equals_merged = |version: &&Self| Self { dot, ..(*version).clone() } == merged;
         all.iter().filter(equals_merged).max_by_key(|version| version.dot).cloned().unwrap_or(merged)
+    }
+
+    /// Returns this version of `key` with the lowest rank under last-write-wins that is above the timestamp `after`.
+    ///
+    /// It wins against versions up to `after`, and loses against all later writes, because no coordinator has its node
+    /// id 0. Its dot is a hash, so that a repeat is the same version. The incarnation 1 tells it from a merged one.
+    #[must_use]
+    pub fn backdated(self, key: &Key, after: Hlc) -> Self {
+        let written = after.next();
+        let numbers = [written.0, self.epoch.0, self.expires_ms, self.digest].map(u64::to_le_bytes);
+        let counter = xxh3_64(&[numbers.as_flattened(), &key.engine_key(1)].concat()).max(1);
+        Self { dot: Dot { counter, ..Self::BACKDATED_DOT }, written, ..self }
+    }
+
+    /// Whether this is a result of [`Self::backdated`].
+    #[must_use]
+    pub fn is_backdated(&self) -> bool {
+        Dot { counter: 0, ..self.dot } == Self::BACKDATED_DOT
     }
 
     /// Returns the sort key by which last-write-wins orders this version. It gives a strict total order of all writes

@@ -47,10 +47,9 @@ impl Node {
             }
         }
         match message {
-            Message::Write { tag, key, version, superseded, fresh, ordered, durability, receipt, .. } => {
-                let write =
-                    OwnerWrite { ordered, receipt, ..OwnerWrite::plain(key, version, superseded, fresh, durability) };
-                self.serve_write(step, from, tag, write);
+            Message::Write { tag, key, version, superseded, fresh, ordered, restores, durability, receipt, .. } => {
+                let plain = OwnerWrite::plain(key, version, superseded, fresh, durability);
+                self.serve_write(step, from, tag, OwnerWrite { ordered, restores, receipt, ..plain });
             }
             Message::Read { tag, key, want, .. } => {
                 let admitted = self.admit(&key);
@@ -235,6 +234,7 @@ impl Node {
             superseded,
             fresh,
             ordered,
+            restores,
             durability,
             replaces,
             required_dots,
@@ -262,6 +262,7 @@ impl Node {
             superseded,
             allocate_dot,
             fresh,
+            restores,
             durability,
             policy,
             replaces,
@@ -292,6 +293,8 @@ pub(crate) struct OwnerWrite {
     /// Whether a majority of the owners has already stored the write. If so, an owner skips its usual check that a
     /// client's write is newer than the stored version.
     pub(crate) ordered: bool,
+    /// Whether the write is from a restore ([`WriteJob::restores`]).
+    pub(crate) restores: bool,
     pub(crate) durability: Durability,
     /// Whether this write replaces an already stored version that has the same dot ([`WriteJob::replaces`]). Local
     /// writes only.
@@ -308,7 +311,18 @@ pub(crate) struct OwnerWrite {
 impl OwnerWrite {
     /// Creates an ordinary write of a version, without a CRDT operation or a precondition.
     pub(crate) fn plain(key: Key, version: Version, superseded: Context, fresh: bool, durability: Durability) -> Self {
-        let (ordered, replaces, required_dots, apply, receipt) = (false, false, Vec::new(), None, None);
-        Self { key, version, superseded, fresh, ordered, durability, replaces, required_dots, apply, receipt }
+        Self {
+            key,
+            version,
+            superseded,
+            fresh,
+            ordered: false,
+            restores: false,
+            durability,
+            replaces: false,
+            required_dots: Vec::new(),
+            apply: None,
+            receipt: None,
+        }
     }
 }

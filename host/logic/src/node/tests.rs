@@ -17,6 +17,7 @@ mod order;
 mod owner;
 mod dedup;
 mod repair;
+mod restores;
 mod retries;
 mod sloppy;
 mod solo;

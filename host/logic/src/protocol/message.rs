@@ -40,6 +40,8 @@ pub enum Message {
         /// Whether this client write's timestamp is final, because a majority has stored the write. If so, the owner
         /// must merge the write even if the stored record has a later timestamp.
         ordered: bool,
+        /// Whether the write is from a restore. The limits on siblings don't apply to it.
+        restores: bool,
         /// A hash of the coordinator's ring for the epoch in `version`. The owner compares it with its own ring, to
         /// detect a mismatch.
         ///

@@ -1,11 +1,30 @@
 //! A client request: an operation with its options.
 
-use crate::cluster::{BACKUP_LEVEL, LINEARIZABLE_LEVEL, QUERIES_LEVEL};
+use crate::cluster::{BACKUP_LEVEL, LINEARIZABLE_LEVEL, QUERIES_LEVEL, UNDO_LEVEL};
 use crate::model::context::Context;
+use crate::model::time::Hlc;
 use crate::port::Durability;
 use crate::protocol::operation::{Condition, Operation};
 use crate::protocol::session::Session;
 use alloc::boxed::Box;
+
+/// What has sent a request. The limits on sizes and siblings apply only to clients.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Origin {
+    Client,
+    /// The restore of a closed keyspace. Only its requests reach that keyspace.
+    Restore,
+    /// The restore of some keys of an open keyspace.
+    Undo,
+}
+
+impl Origin {
+    /// Whether the request writes or reads for a backup's value.
+    #[must_use]
+    pub const fn restores(self) -> bool {
+        !matches!(self, Self::Client)
+    }
+}
 
 /// A client's request with its options.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -43,10 +62,11 @@ pub struct Request {
     /// What the client has read and written before, if it wants session guarantees.
     pub session: Option<Box<Session>>,
     /// For a put or a delete in a linearizable keyspace: apply the write only if this holds. Items of a batch have
-    /// their own conditions.
+    /// their own conditions. A restore may also put the state of a data type only if its key is absent.
     pub condition: Option<Condition>,
-    /// The request belongs to a restore. Only such requests reach a keyspace while it is being restored.
-    pub restores: bool,
+    pub origin: Origin,
+    /// For the put of an undo under last-write-wins: it gets the timestamp directly after this one, and loses ties.
+    pub backdated_after: Option<Hlc>,
 }
 
 impl Request {
@@ -69,7 +89,8 @@ impl Request {
             connection: 0,
             session: None,
             condition: None,
-            restores: false,
+            origin: Origin::Client,
+            backdated_after: None,
         }
     }
 
@@ -89,7 +110,9 @@ impl Request {
             operation,
             session,
             condition,
-            restores,
+            origin,
+            // Only an undo has it.
+            backdated_after: _,
             // Every software release supports the following options, so they don't raise the feature level that the
             // request needs.
             quorum: _,
@@ -112,8 +135,12 @@ impl Request {
             // failures to a client, and never changes the reply.
             connection: _,
         } = self;
-        let needs =
-            [(session.is_some(), QUERIES_LEVEL), (condition.is_some(), LINEARIZABLE_LEVEL), (*restores, BACKUP_LEVEL)];
+        let needs = [
+            (session.is_some(), QUERIES_LEVEL),
+            (condition.is_some(), LINEARIZABLE_LEVEL),
+            (*origin == Origin::Restore, BACKUP_LEVEL),
+            (*origin == Origin::Undo, UNDO_LEVEL),
+        ];
         needs.into_iter().filter_map(|(is_used, level)| is_used.then_some(level)).fold(operation.level(), u32::max)
     }
 }

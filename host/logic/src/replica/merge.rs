@@ -44,7 +44,8 @@ pub use commit::{Fsync, needs_fsync, sync_writes};
 /// The maximum number of siblings that client writes may create for one key.
 ///
 /// Siblings accumulate when clients write without a context, or when a resolver fails. The limit does not apply to
-/// versions that other owners replicate. Two owners must converge even if their combined siblings exceed it.
+/// versions that other owners replicate. Two owners must converge even if their combined siblings exceed it. So a
+/// backup may have more, and the limit does not apply to a restore either.
 pub const SIBLINGS_MAX: usize = 64;
 /// The maximum total size of the siblings that client writes may create for one key. The limit keeps a record small
 /// enough for one message between nodes, even after diverged replicas merge.
@@ -328,7 +329,7 @@ impl Slot {
             self.put(version, replaces);
         }
         self.jobs.push(i);
-        self.from_client |= job.fresh;
+        self.from_client |= job.fresh && !job.restores;
         outcome
     }
 

@@ -74,6 +74,7 @@ codes! {
     MoveFails = "MOVE_FAILS", Act, Node;
     TombstoneGcStuck = "TOMBSTONE_GC_STUCK", Act, Cluster;
     BackupFailed = "BACKUP_FAILED", Act, Cluster;
+    BackupDamaged = "BACKUP_DAMAGED", Act, Cluster;
     BackupOverdue = "BACKUP_OVERDUE", Act, Cluster;
     Restoring = "RESTORING", Act, Cluster;
 }

@@ -16,7 +16,7 @@ pub(crate) use budget::Share;
 pub(crate) use files::files_max;
 pub(crate) use outgoing::Outgoing;
 pub(crate) use oversize::Refused;
-pub use serve::{CallLimits, Services, serve_routes};
+pub use serve::{CallLimits, RESTORE_BYTES_MAX, Services, serve_routes};
 pub(crate) use unread::Pool;
 pub use unread::{Reservation, Unread};
 

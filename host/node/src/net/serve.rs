@@ -68,6 +68,10 @@ const CALL_GRACE: Duration = Duration::from_secs(5);
 /// The allowance for the encoding of one batch item, beyond its key and value.
 const ITEM_OVERHEAD_BYTES: usize = 64;
 const MESSAGE_OVERHEAD_BYTES: usize = 64 << 10;
+/// The calls with records of a backup. Merges can make a record far larger than any request of a client.
+const RESTORE_PATHS: [&str; 2] = ["/mks.v1.Backup/Load", "/mks.v1.Backup/RestoreKeys"];
+/// The size limit of these calls: the largest record of a backup fits.
+pub const RESTORE_BYTES_MAX: usize = (64 << 20) + MESSAGE_OVERHEAD_BYTES;
 
 /// The limits of one gRPC call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -255,8 +259,10 @@ impl Server {
         if let Some(refused) = &refused {
             request.extensions_mut().insert(Arc::clone(refused));
         }
+        let has_stored_records = RESTORE_PATHS.contains(&request.uri().path());
+        let bytes_max = if has_stored_records { RESTORE_BYTES_MAX } else { self.limits.message_bytes_max };
         let request = request.map(|body| {
-            let body = Bounded::new(body, self.limits.message_bytes_max, refused);
+            let body = Bounded::new(body, bytes_max, refused);
             Body::new(Metered::new(body, Arc::clone(&self.budget), self.timeouts.message))
         });
         let Ok(Ok(response)) = tokio::time::timeout(self.limits.answer_timeout, self.services.call(request)).await

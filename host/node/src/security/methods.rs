@@ -134,6 +134,8 @@ pub static METHODS: &[Method] = &[
     change("/mks.v1.Backup/Report", Cluster(Backup)),
     change("/mks.v1.Backup/Schedule", Cluster(Operate)),
     change("/mks.v1.Backup/BeginRestore", Keyspace),
+    change("/mks.v1.Backup/RestoreKeys", Keyspace),
+    method("/mks.v1.Backup/Capacity", Keyspace),
     change("/mks.v1.Backup/EndRestore", Keyspace),
     change("/mks.v1.Backup/RestoreUsers", Cluster(Users)),
     method("/grpc.health.v1.Health/Check", Public),

@@ -16,7 +16,7 @@ use tonic_prost::ProstCodec;
 
 /// Which clients may call which methods. `SRWOA` stands for stranger (no credentials), reader, writer, operator and
 /// admin. For example, `-R--A` allows only the reader and the admin.
-const TABLE: [(&str, &str); 28] = [
+const TABLE: [(&str, &str); 29] = [
     ("SRWOA", "Health/Check, Health/Watch, Access/Login, GET /health, GET /ready"),
     ("-RWOA", "Kv/Session, Access/Whoami, ServerReflection/ServerReflectionInfo, GET /openapi.json"),
     ("-RWOA", "Admin/Status, Admin/Members, Admin/Ring, Admin/ListKeyspaces, Admin/Usage, GET /v1/admin/usage"),
@@ -44,6 +44,7 @@ const TABLE: [(&str, &str); 28] = [
     ("---OA", "Backup/Schedule"),
     ("----A", "Backup/Describe, Backup/ReadPlugin, Backup/Pack, Backup/Report"),
     ("----A", "Backup/BeginRestore, Backup/Load, Backup/EndRestore, Backup/RestoreUsers"),
+    ("----A", "Backup/RestoreKeys, Backup/Capacity"),
     ("-----", "Kv/Unlisted, Peer/Control"),
 ];
 

@@ -146,8 +146,9 @@ async fn of_backups(seen: &mut Seen) {
     node.log.edit(|state| {
         state.backups.schedules.insert("offsite".into(), Schedule { timing, since_ms: 0, last: None, failure });
         state.backups.restores.insert(KeyspaceId(1), restore);
+        state.backup_details.schedules.entry("offsite".into()).or_default().damage = Some("a file is lost".into());
     });
-    seen.everywhere(&node, &[Code::BackupFailed, Code::BackupOverdue, Code::Restoring]).await;
+    seen.everywhere(&node, &[Code::BackupFailed, Code::BackupDamaged, Code::BackupOverdue, Code::Restoring]).await;
 }
 
 /// Writes TLS files that trigger warnings: a node certificate that is valid for only one day, and a CA file that

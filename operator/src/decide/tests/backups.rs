@@ -1,10 +1,15 @@
 //! The rules for the schedule of backups, and for the restore of a new store.
 
 use super::*;
-use crate::resource::{Backup, RestoreFrom};
+use crate::resource::{Backup, KeptPeriods, RestoreFrom};
 use crate::seen::{ClosedKeyspace, Job, JobState, Schedule};
 
-const DAILY: Timing = Timing { every_ms: 86_400_000, offset_ms: 12_600_000, keep: 7 };
+const DAILY: Timing = Timing {
+    every_ms: 86_400_000,
+    offset_ms: 12_600_000,
+    keep: 7,
+    keep_by_age: KeptPeriods { hourly: 0, daily: 0, weekly: 0, monthly: 0 },
+};
 
 impl Case {
     /// A store with `spec.backup` whose nodes have the target.
@@ -49,7 +54,7 @@ fn marks(state: Restore) -> [Action; 3] {
 #[test]
 fn the_time_of_day_is_an_offset_within_the_period() {
     let timing = |every: &str| Backup { every: every.into(), at: Some("07:30".into()), ..Backup::default() }.timing();
-    assert_eq!(timing("6h"), Some(Timing { every_ms: 21_600_000, offset_ms: 5_400_000, keep: 0 }));
+    assert_eq!(timing("6h"), Some(Timing { every_ms: 21_600_000, offset_ms: 5_400_000, ..Timing::default() }));
     assert_eq!(["0s", "1w", "h", ""].map(timing), [None; 4]);
 }
 

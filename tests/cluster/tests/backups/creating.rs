@@ -36,6 +36,22 @@ async fn a_backup_goes_on_after_kills_and_has_the_writes_that_an_owner_missed() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backups_of_few_changes_are_small_and_restore_exactly() {
+    let (mut shell, cluster) = (Shell::new(), cluster(1, 1, |setup| setup));
+    shell.connect(&cluster);
+    shell.fill("default", 2_000, "old");
+    let full = shell.json("backup create $REPO")["bytes_sent"].as_u64().unwrap();
+    for round in 1..=3 {
+        shell.fill("default", 5 * round, "new");
+        shell.succeeds(&format!("mks del k{}", 100 * round));
+        let sent = shell.json("backup create $REPO")["bytes_sent"].as_u64().unwrap();
+        assert!(sent < full / 20, "{sent} of {full}");
+    }
+    shell.succeeds("mks backup verify --deep $REPO; mks restore latest $REPO --as copy");
+    assert_eq!(shell.export("--keyspace copy"), shell.export(""));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_changes_are_sent_and_each_fault_of_a_repository_is_named_in_one_line() {
     let (mut shell, cluster) = (Shell::new(), cluster(1, 3, |setup| setup));
     shell.connect(&cluster);
@@ -63,7 +79,8 @@ async fn only_changes_are_sent_and_each_fault_of_a_repository_is_named_in_one_li
     shell.flip_byte(object);
     let damage = [object.trim_start_matches("repo/"), "Affected: ", "keyspace \"default\""];
     shell.fails("mks backup verify --deep $REPO", 1, &damage);
-    shell.fails("mks restore changed $REPO --as copy", 1, &[damage[0], "Nothing was changed"]);
+    let missing = &shell.incomplete("restore changed $REPO --as copy --plan")["missing"];
+    assert!(missing["list"][0]["reason"].as_str().unwrap().contains(damage[0]), "{missing}");
     let saved = shell.run("mks export $REPO");
     let is_partial = (1..200).contains(&saved.text().lines().count());
     assert!(saved.status == 1 && is_partial && saved.stderr.contains("1 damaged object"), "{saved:?}");

@@ -1,39 +1,15 @@
 //! Restores into a cluster that is in use, and interrupts restores.
 
-use super::{Shell, cluster};
+use super::{KEYS, backed_up};
 use mks_client::key;
 use mks_client::v1::{Scope, WatchRequest};
-use mks_tests_cluster::{Cluster, WAIT_MAX};
+use mks_tests_cluster::WAIT_MAX;
 use serde_json::Value;
 use std::collections::BTreeSet;
-
-const KEYS: u32 = 200;
-
-/// Starts a cluster, and backs it up as `monday`. `default` has one key, and `orders` has [`KEYS`].
-async fn backed_up(count: u32) -> (Shell, Cluster) {
-    let (mut shell, cluster) = (Shell::new(), cluster(count, 3, |setup| setup));
-    shell.connect(&cluster);
-    shell.succeeds("mks keyspace create orders; mks put greeting hello");
-    cluster.wait_same_epoch().await;
-    shell.fill("orders", KEYS, "old");
-    shell.succeeds("mks backup create monday $REPO");
-    (shell, cluster)
-}
 
 /// The numbers `written` and `kept` of a restore.
 fn counts(restored: &Value) -> [u64; 2] {
     ["written", "kept"].map(|name| restored[name].as_u64().unwrap())
-}
-
-/// The file and the partition of the last object of `orders`. A copy of the repository with damage reveals them.
-fn last_object(shell: &Shell) -> (String, u64) {
-    let report =
-        shell.run("cp -r repo empty; rm -r empty/objects; mks --json backup verify --to empty --key-file backup.key");
-    let report: Value = serde_json::from_slice(&report.stdout).unwrap();
-    let of_orders = report["damage"].as_array().unwrap().iter().filter(|one| one["affected"]["keyspace"] == "orders");
-    let place =
-        |one: &Value| (one["file"].as_str().unwrap().to_owned(), one["affected"]["partition"].as_u64().unwrap());
-    of_orders.map(place).max_by_key(|(_, partition)| *partition).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -91,13 +67,12 @@ async fn an_interrupted_restore_keeps_clients_out_and_the_same_command_goes_on()
     assert!(shell.succeeds("mks status").contains("keyspace orders is closed for a restore from monday"));
     shell.fails("mks restore monday $REPO --missing", 1, &["began without --missing", "--abort"]);
 
-    let (file, partition) = last_object(&shell);
+    let (file, partition) = shell.last_object("orders");
     shell.flip_byte(&format!("repo/{file}"));
-    shell.fails("mks restore monday $REPO --over", 1, &[&file, "Still closed to clients: default, orders"]);
+    shell.incomplete("restore monday $REPO --over");
     shell.flip_byte(&format!("repo/{file}"));
     let restored = shell.json("restore monday $REPO");
-    let skipped = [0, 1].map(|index| restored["keyspaces"][index]["objects_skipped"].as_u64().unwrap());
-    assert_eq!(skipped, [1, partition], "{restored}");
+    assert_eq!(restored["keyspaces"][0]["objects_skipped"], partition, "{restored}");
     assert_eq!(shell.export("--keyspace orders"), old);
 
     let is_closed = || shell.json("restore --status")[0]["keyspace"] == "copy";

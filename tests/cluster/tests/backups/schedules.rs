@@ -35,7 +35,7 @@ async fn a_schedule_keeps_the_newest_backups_across_leaders_and_reports_failures
     shell.succeeds("mks backup schedule near --every 366d --keep 2");
     let is_quiet = async |_: &Cluster| {
         let (reported, kept) = (shell.json("backup schedule")[0]["last"]["name"].clone(), shell.listed("backups"));
-        let temporary = shell.run("find repo -type f | grep -v -e /objects/ -e /backups/ -e mks-backup.json").stdout;
+        let temporary = shell.run("find repo -type f | grep -v -e /objects/ -e /backups/ -e /mks-backup").stdout;
         kept.len() == 2 && reported == kept[1].as_str() && temporary.is_empty()
     };
     cluster.eventually("no backup is running", is_quiet).await;
@@ -64,4 +64,42 @@ async fn a_schedule_keeps_the_newest_backups_across_leaders_and_reports_failures
         status.lines().any(|line| line.starts_with("backups to broken FAIL") && line.contains("missing.key"))
     };
     cluster.eventually("the status names the cause", fails).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_schedule_saves_the_chosen_keyspaces_and_warns_of_damage_and_of_a_lost_repository() {
+    let mut shell = Shell::new();
+    let (folder, key) = (shell.path("repo"), shell.path("backup.key"));
+    let cluster =
+        cluster(1, 1, |setup| setup.with(&format!("[backup.targets.near]\nurl = {folder:?}\nkey_file = {key:?}\n")));
+    shell.connect(&cluster);
+    shell.succeeds("mks keyspace create cache; mks put k old; mks put k x --keyspace cache");
+    shell.fails("mks backup schedule near --every 1s --except chache", 1, &["chache"]);
+    let schedule = "backup schedule near --every 1s --except cache --check 100%";
+    assert_eq!(shell.json(&format!("{schedule} --keep-daily 7 --keep 1000"))[0]["keep_daily"], 7);
+    let first = found(&cluster, "there is a backup", || shell.listed("backups").into_iter().next()).await;
+    assert_eq!(shell.json(&format!("backup show {first} $REPO"))["keyspaces"].as_array().unwrap().len(), 1);
+
+    // Only the earlier backups need the damaged object, so no later one repairs it.
+    let object = shell.succeeds("find repo/objects -type f");
+    shell.succeeds("mks put k new");
+    cluster.eventually("a backup has the new value", async |_| shell.export("$REPO") == shell.export("")).await;
+    shell.flip_byte(&object);
+    let warns = |code: &str| shell.run("mks doctor").text().contains(code);
+    cluster.eventually("the damage is a warning", async |_| warns("BACKUP_DAMAGED")).await;
+    assert!(shell.succeeds("mks status").contains(&first));
+    shell.succeeds(&format!("mks {schedule} --keep 1"));
+    cluster.eventually("the damaged backups are deleted", async |_| !warns("BACKUP_DAMAGED")).await;
+
+    for (change, found) in [
+        ("mv repo own", "no repository"),
+        ("mks backup create --to new --key-file backup.key; mv -T new repo", "another repository"),
+    ] {
+        shell.succeeds(change);
+        let fails = async |_: &Cluster| shell.succeeds("mks status").contains(&format!("finds {found} in"));
+        cluster.eventually(found, fails).await;
+        assert!(warns("BACKUP_FAILED") && shell.listed("backups").iter().all(|name| !name.starts_with("near")));
+    }
+    shell.succeeds("rm -r repo; mv own repo");
+    cluster.eventually("the schedule goes on", async |_| !warns("BACKUP_FAILED")).await;
 }

@@ -69,7 +69,7 @@ async fn wait_scheduled(cluster: &Cluster, earlier: &Value) {
     let is_done = async |cluster: &Cluster| {
         let last = &answer(cluster, "backup schedule")[0]["last"]["name"];
         // A running backup or deletion has further files beside the header of the repository.
-        let count_others = "find backups/encrypted -type f | grep -c -v -e /objects/ -e /backups/";
+        let count_others = "find backups/encrypted -type f | grep -c -v -e /objects/ -e /backups/ -e .id$";
         let kept = succeeds(cluster, "ls backups/encrypted/backups");
         last != earlier && kept.lines().count() == 2 && succeeds(cluster, count_others) == "1"
     };

@@ -9,7 +9,7 @@ use crate::plan::{MS, Plan, part};
 use crate::rng::Rng;
 use crate::sim_state::Phase;
 use crate::world::{Event, World};
-use mks_logic::backup::{Run, Step, plan, record_digest};
+use mks_logic::backup::{IndexEntry, RecordId, Run, RunPatch, Step, plan, record_digest};
 use mks_logic::cluster::{BACKUP_LEVEL, LEVEL};
 use mks_logic::model::id::{Key, KeyspaceId, NodeId, PartitionId};
 use mks_logic::model::record::Record;
@@ -26,6 +26,8 @@ const FINISH_MS_MAX: u64 = 20_000;
 const DEADLINES_MS: [Option<u64>; 3] = [Some(100), Some(400), None];
 /// The chance that a run ends at the boundary between two buckets.
 const CUT_PERCENT: u64 = 60;
+/// The chance that a run has an index, so that later backups patch it.
+const INDEX_PERCENT: u64 = 60;
 
 type Place = (KeyspaceId, PartitionId);
 
@@ -38,6 +40,8 @@ struct Slice {
     reads: VecDeque<Range<u16>>,
     /// The records of the earlier pages of the first range.
     records: Vec<(Key, Record)>,
+    /// The runs that get patches. Each has the records that it had before, and those that were added so far.
+    patches: Vec<(StoredRun, RunPatch)>,
     /// Why the latest request failed.
     failure: String,
 }
@@ -70,9 +74,21 @@ impl BackupClient {
     }
 }
 
+fn digest_of(key: &Key, record: &Record) -> u128 {
+    record_digest(&key.engine_key(PARTITION_BITS), record)
+}
+
+fn indexed((key, record): &(Key, Record)) -> (RecordId, IndexEntry) {
+    // Records seem large, so that changed buckets get separate reads.
+    let entry = IndexEntry { bytes: 12 << 10, is_living: true };
+    (RecordId::new(key.place(PARTITION_BITS).bucket, digest_of(key, record)), entry)
+}
+
 /// Cuts the records of `buckets` into runs, at random boundaries between buckets.
 fn cut(rng: &mut Rng, buckets: Range<u16>, records: Vec<(Key, Record)>) -> Vec<StoredRun> {
-    let empty = |start| StoredRun { run: Run { buckets: start..buckets.end, digest: 0 }, records: Vec::new() };
+    let has_index = rng.chance(INDEX_PERCENT);
+    let empty =
+        |start| StoredRun { run: Run { buckets: start..buckets.end, digest: 0, has_index }, records: Vec::new() };
     let (mut runs, mut open) = (Vec::new(), empty(buckets.start));
     for (key, record) in records {
         let bucket = key.place(PARTITION_BITS).bucket;
@@ -81,7 +97,7 @@ fn cut(rng: &mut Rng, buckets: Range<u16>, records: Vec<(Key, Record)>) -> Vec<S
             open.run.buckets.end = bucket;
             runs.push(std::mem::replace(&mut open, empty(bucket)));
         }
-        open.run.digest = open.run.digest.wrapping_add(record_digest(&key.engine_key(PARTITION_BITS), &record));
+        open.run.digest = open.run.digest.wrapping_add(digest_of(&key, &record));
         open.records.push((key, record));
     }
     runs.extend((!open.records.is_empty()).then_some(open));
@@ -105,7 +121,13 @@ impl World {
         self.note(|| format!("BACKUP {attempt} begins"));
         for place in places {
             let pack = Pack::digests(attempt, place.0, place.1);
-            let slice = Slice { pack, reads: VecDeque::new(), records: Vec::new(), failure: String::new() };
+            let slice = Slice {
+                pack,
+                reads: VecDeque::new(),
+                records: Vec::new(),
+                patches: Vec::new(),
+                failure: String::new(),
+            };
             self.backups.slices.insert(place, slice);
             self.schedule(0, Event::Pack(place));
         }
@@ -153,7 +175,7 @@ impl World {
         let (attempt, place) = (slice.pack.attempt, slice.pack.span.place());
         self.backups.draft.clock = self.backups.draft.clock.max(packed.clock);
         if slice.pack.want == PackWant::Digests {
-            slice.reads = self.reuse_runs(place, &packed.digests);
+            self.plan_reads(slice, &packed.digests);
         } else {
             for (key, record) in backups::decode_page(&slice.pack, packed)? {
                 self.backups.draft.clock = self.backups.draft.clock.max(record.latest().unwrap_or_default());
@@ -165,37 +187,78 @@ impl World {
                 return Ok(false);
             }
             let buckets = slice.reads.pop_front().unwrap_or_default();
-            let runs = cut(&mut self.backups.rng, buckets, std::mem::take(&mut slice.records));
-            self.report.count_backup("runs read", runs.len());
-            self.backups.draft.runs.entry(place).or_default().extend(runs);
+            self.store_records(slice, buckets);
         }
-        let Some(buckets) = slice.reads.front() else { return Ok(true) };
+        let Some(buckets) = slice.reads.front() else {
+            std::mem::take(&mut slice.patches)
+                .into_iter()
+                .try_for_each(|(run, patch)| self.end_patch(place, run, &patch))?;
+            return Ok(true);
+        };
         slice.pack = Pack::records(attempt, place.0, place.1, buckets.clone());
         Ok(false)
     }
 
-    /// Adds the unchanged runs of the latest backup to the running one. Returns the buckets that must be read.
-    fn reuse_runs(&mut self, place: Place, digests: &[(u16, u128)]) -> VecDeque<Range<u16>> {
+    /// Stores the records that were read from `buckets`: in the patch that has asked for them, or as new runs.
+    fn store_records(&mut self, slice: &mut Slice, buckets: Range<u16>) {
+        let records = std::mem::take(&mut slice.records);
+        let Some((run, patch)) = slice.patches.iter_mut().find(|(_, patch)| patch.reads.contains(&buckets)) else {
+            let runs = cut(&mut self.backups.rng, buckets, records);
+            self.report.count_backup("runs read", runs.len());
+            return self.backups.draft.runs.entry(slice.pack.span.place()).or_default().extend(runs);
+        };
+        for stored in records {
+            let (key, record) = &stored;
+            if patch.add(key.place(PARTITION_BITS).bucket, digest_of(key, record), indexed(&stored).1) {
+                run.records.push(stored);
+            }
+        }
+    }
+
+    fn end_patch(&mut self, place: Place, mut run: StoredRun, patch: &RunPatch) -> Result<(), String> {
+        run.records.retain(|stored| !patch.removed.contains(&indexed(stored).0));
+        run.run.digest =
+            run.records.iter().fold(0, |sum: u128, (key, record)| sum.wrapping_add(digest_of(key, record)));
+        if run.run.digest != patch.digest && self.sim.plan.mutation.is_none() {
+            return Err(format!("records whose patch has a wrong digest: {run:?}"));
+        }
+        self.report.count_backup("runs patched", 1);
+        self.backups.draft.runs.entry(place).or_default().push(run);
+        Ok(())
+    }
+
+    /// Adds the unchanged runs of the latest backup to the running one, and chooses the buckets that must be read.
+    fn plan_reads(&mut self, slice: &mut Slice, digests: &[(u16, u128)]) {
+        let place = slice.pack.span.place();
         let earlier = self.sim.backups.last().and_then(|earlier| earlier.runs.get(&place));
         let stored = earlier.map_or(&[][..], Vec::as_slice);
         let mut known: Vec<Run> = stored.iter().map(|stored| stored.run.clone()).collect();
         if self.sim.plan.mutation == Some(Mutation::ReuseAnyRun) {
-            for Run { buckets, digest } in &mut known {
+            for Run { buckets, digest, .. } in &mut known {
                 let within = digests.iter().filter(|(bucket, _)| buckets.contains(bucket));
                 *digest = within.fold(0, |sum: u128, (_, digest)| sum.wrapping_add(*digest));
             }
         }
-        let mut reads = VecDeque::new();
         for step in plan(&known, digests) {
             match step {
-                Step::Read(buckets) => reads.push_back(buckets),
+                Step::Read(buckets) => slice.reads.push_back(buckets),
+                Step::Patch(index) => {
+                    let run = stored[index].clone();
+                    let mut patch =
+                        RunPatch::begin(run.records.iter().map(indexed).collect(), &run.run.buckets, digests);
+                    if self.sim.plan.mutation == Some(Mutation::PatchShort) {
+                        patch.reads.pop();
+                        patch.removed.pop_last();
+                    }
+                    slice.reads.extend(patch.reads.iter().cloned());
+                    slice.patches.push((run, patch));
+                }
                 Step::Reuse(index) => {
                     self.report.count_backup("runs reused", 1);
                     self.backups.draft.runs.entry(place).or_default().push(stored[index].clone());
                 }
             }
         }
-        reads
     }
 
     fn end_backup(&mut self) {

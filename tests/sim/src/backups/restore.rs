@@ -1,4 +1,6 @@
 //! Restores one backup of a run into a second cluster, under faults, and then reads and writes every key there.
+//!
+//! Some runs restore the keys as an undo: their keyspaces stay open, and a client may write a key meanwhile.
 
 use super::Backup;
 use super::target::{SKEW_MS, Target};
@@ -10,15 +12,18 @@ use crate::plan::{DEADLINE_MS, MS, part};
 use crate::rng::Rng;
 use crate::sim_state::Phase;
 use crate::world::World;
-use mks_logic::backup::{KeyRestore, Progress, Restored};
+use mks_logic::backup::{Attempt, KeyRestore, Progress, Restored, Undo};
 use mks_logic::cluster::{BackupChange, BeginRestore, Entry, Keyspace, RestoreMode};
-use mks_logic::model::id::{Key, KeyspaceId, NodeId};
+use mks_logic::model::id::{Dot, Key, KeyspaceId, NodeId};
 use mks_logic::model::record::Record;
 use mks_logic::model::time::Hlc;
+use mks_logic::model::version::{Version, value_digest};
 use mks_logic::port::Durability;
 use mks_logic::protocol::answer::Answer;
+use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::job::{JobId, WriteJob};
-use mks_logic::protocol::request::Request;
+use mks_logic::protocol::request::{Origin, Request};
+use mks_logic::replica::SIBLINGS_MAX;
 use std::collections::BTreeMap;
 
 const HOUR_MS: u64 = 3_600_000;
@@ -29,6 +34,14 @@ const RESTORE_ID: u128 = 7;
 const EARLIER_PERCENT: u64 = 55;
 /// The chance that the restore of a key is interrupted at a request, and is repeated from its start.
 const INTERRUPT_PERCENT: u64 = 12;
+/// Share of the restores into keyspaces with data that leave them open.
+const UNDO_PERCENT: u64 = 45;
+/// The chance that a client writes a key just before the first write of its undo.
+const RACE_PERCENT: u64 = 40;
+/// Share of the restores of causal keyspaces in which one key has more siblings than clients may write.
+const CROWD_PERCENT: u64 = 50;
+/// The first value of such siblings. No client writes it.
+const CROWD_VALUES: u64 = 1 << 36;
 const DEADLINES_MS: [Option<u64>; 3] = [Some(40), Some(400), None];
 
 /// One key of the first cluster during the restore.
@@ -39,12 +52,26 @@ struct Item {
     earlier: Earlier,
     /// Whether a write of the restore had an unknown outcome.
     is_disturbed: bool,
+    /// The value that a client has written during the undo of the key.
+    raced: Option<u64>,
+}
+
+/// Adds siblings to a record, as merges between owners do. There are too many for a client, and each is too large.
+fn crowd(record: &mut Record) {
+    let Some(latest) = record.last_write().cloned() else { return };
+    for counter in 1..=SIBLINGS_MAX as u64 + 2 {
+        let value: Vec<u8> = (0..3).flat_map(|part| (CROWD_VALUES + 3 * counter + part).to_be_bytes()).collect();
+        let (dot, digest) = (Dot { node: NodeId(u64::MAX), counter, ..latest.dot }, value_digest(Some(&value)));
+        record.insert(Version { dot, digest, value: Some(value.into()), expires_ms: 0, ..latest.clone() });
+    }
 }
 
 struct Restore {
     target: Target,
     items: Vec<Item>,
     mode: RestoreMode,
+    /// Whether the keyspaces stay open.
+    is_undo: bool,
     /// The highest revision that a client of the first cluster has seen before the backup began.
     revision: Option<Hlc>,
     /// The lowest wall clock of the second cluster, when its simulation begins.
@@ -66,17 +93,29 @@ impl World {
         let start_ms = ended_ms.saturating_add_signed(rng.pick(&OFFSETS_MS));
         let has_earlier = rng.chance(EARLIER_PERCENT);
         let lead_ms = if has_earlier { rng.pick(&[0, 0, 2 * HOUR_MS]) } else { 0 };
-        let mode = if has_earlier && rng.chance(40) { RestoreMode::Missing } else { RestoreMode::Over };
+        let is_undo = has_earlier && rng.chance(UNDO_PERCENT);
+        let mode = if has_earlier && rng.chance(if is_undo { 75 } else { 40 }) {
+            RestoreMode::Missing
+        } else {
+            RestoreMode::Over
+        };
         let plan = self.sim.plan.second_cluster(&mut rng, start_ms + lead_ms);
         let item = |key: &Key| Item {
             key: key.clone(),
             record: backup.record(key),
             earlier: Earlier::default(),
             is_disturbed: false,
+            raced: None,
         };
-        let (items, revision) =
-            (self.sim.keys.iter().map(item).collect(), backups::revision_before(&self.sim, &backup));
-        let mut restore = Restore { target: Target::new(plan, rng, self), items, mode, revision, start_ms, lead_ms };
+        let mut items: Vec<Item> = self.sim.keys.iter().map(item).collect();
+        if plan.workload.is_causal() && !plan.is_typed() && plan.paxos.is_none() && rng.chance(CROWD_PERCENT) {
+            let crowded = items.iter_mut().find(|item| !item.record.versions().is_empty());
+            self.report.count_backup("keys above the limits", crowded.map(|item| crowd(&mut item.record)).iter().len());
+        }
+        // Only the cluster that made a backup is sure to have higher revisions without a closed keyspace.
+        let revision = backups::revision_before(&self.sim, &backup).filter(|_| !is_undo);
+        let mut restore =
+            Restore { target: Target::new(plan, rng, self), items, mode, is_undo, revision, start_ms, lead_ms };
         let verdict = restore.run(&backup, has_earlier);
         let mut second = restore.target.world;
         verdict.unwrap_or_else(|text| second.violate(backups::NAME, text));
@@ -93,17 +132,11 @@ impl Restore {
             self.write_earlier_data()?;
         }
         self.target.begin_faults();
-        let keyspaces = self.close(backup, has_earlier)?;
-        for at in 0..self.items.len() {
-            self.probe(at)?;
-            if self.target.world.sim.plan.mutation == Some(Mutation::RestoreRaw) {
-                self.await_log()?;
-                self.copy_raw(at);
-            } else if !self.items[at].record.is_empty() {
-                self.restore_key(at)?;
-            }
+        if self.is_undo {
+            (0..self.items.len()).try_for_each(|at| self.restore_key(at))?;
+        } else {
+            self.restore_keyspaces(backup, has_earlier)?;
         }
-        self.propose(BackupChange::EndRestore { keyspaces, is_aborted: false });
         let world = &mut self.target.world;
         self.target.calm_us = world.sim.now_us;
         if world.sim.phase == Phase::Safety {
@@ -112,6 +145,22 @@ impl Restore {
         // A node that has not heard of the restore yet may still answer from the data that the keyspace had before.
         self.await_log()?;
         (0..self.items.len()).try_for_each(|at| self.check_key(at))
+    }
+
+    fn restore_keyspaces(&mut self, backup: &Backup, exist: bool) -> Result<(), String> {
+        let (keyspaces, mutation) = (self.close(backup, exist)?, self.target.world.sim.plan.mutation);
+        for at in 0..self.items.len() {
+            self.probe(at)?;
+            let is_skipped = mutation == Some(Mutation::RestoreNoDeletes) && self.items[at].record.is_absent(0);
+            if mutation == Some(Mutation::RestoreRaw) {
+                self.await_log()?;
+                self.copy_raw(at);
+            } else if !self.items[at].record.is_empty() && !is_skipped {
+                self.restore_key(at)?;
+            }
+        }
+        self.propose(BackupChange::EndRestore { keyspaces, is_aborted: false });
+        Ok(())
     }
 
     /// Waits until all nodes have applied the entries that the epoch log has now.
@@ -169,7 +218,9 @@ impl Restore {
         let Some(node) = node.filter(knows) else { return Ok(()) };
         let read = Request::new(target.workload.read(key.clone()));
         let mut request = if target.rng.chance(50) { read } else { target.new_write(key).0 };
-        request.restores = target.world.sim.plan.mutation == Some(Mutation::RestoreOpen);
+        if target.world.sim.plan.mutation == Some(Mutation::RestoreOpen) {
+            request.origin = Origin::Restore;
+        }
         let Some(reply) = target.call(node, request) else { return Ok(()) };
         target.world.report.count_backup("refused clients", 1);
         backups::check_closed(node, &reply)
@@ -177,13 +228,15 @@ impl Restore {
 
     /// Restores one key, from its start as often as it is interrupted.
     fn restore_key(&mut self, at: usize) -> Result<(), String> {
+        let (began_ms, mut is_repeat) = (self.start_ms + self.target.world.sim.now_us / MS - SKEW_MS, false);
         loop {
             let attempt = match self.target.node() {
-                Some(node) => self.attempt(node, at),
+                Some(node) => self.attempt(node, at, std::mem::replace(&mut is_repeat, true).then_some(began_ms)),
                 None => Err("no node runs".into()),
             };
             let name = match attempt {
-                Ok(Restored::Written) => "keys written",
+                Ok(Restored::Written | Restored::Replaced | Restored::Unchanged) if self.is_undo => "keys undone",
+                Ok(Restored::Written | Restored::Replaced | Restored::Unchanged) => "keys written",
                 Ok(Restored::Absent) => "keys absent",
                 Ok(Restored::Kept) => "keys kept",
                 Ok(Restored::Overruled) => "keys overruled",
@@ -196,32 +249,67 @@ impl Restore {
     }
 
     /// Lets one node restore a key. The error says why the restore was interrupted.
-    fn attempt(&mut self, node: NodeId, at: usize) -> Result<Restored, String> {
+    fn attempt(&mut self, node: NodeId, at: usize, repeats_since_ms: Option<u64>) -> Result<Restored, String> {
         let (Item { key, record, .. }, machine) = (&self.items[at], self.target.world.sim.machine(node));
-        let begun = KeyRestore::begin(&machine.state, &machine.plugins, key.clone(), record, self.target.wall_ms(node));
+        let undo = self.is_undo.then_some(Undo { mode: self.mode, is_dry_run: false });
+        let attempt = Attempt { undo, wall_ms: self.target.wall_ms(node), repeats_since_ms };
+        let begun = KeyRestore::begin(&machine.state, &machine.plugins, key.clone(), record, attempt);
         let mut progress = begun.map_err(|error| error.to_string())?;
+        // A key with many siblings would never get through all of its requests.
+        let interrupt_percent = if record.versions().len() > SIBLINGS_MAX { 1 } else { INTERRUPT_PERCENT };
         loop {
             let restore = match progress {
                 Progress::Done(restored) => return Ok(restored),
                 Progress::Pending(restore) => restore,
             };
-            let answer = self.send(node, at, restore.request())?;
-            progress = restore.answered(answer);
+            let mut request = restore.request();
+            if !request.operation.reads() && self.is_undo && self.mode == RestoreMode::Missing {
+                self.race(at)?;
+                if self.target.world.sim.plan.mutation == Some(Mutation::UndoBlind) {
+                    (request.condition, request.backdated_after) = (None, None);
+                }
+            }
+            progress = match self.send(node, at, request, interrupt_percent)? {
+                Some(answer) => restore.answered(answer),
+                None => restore.condition_failed(&self.target.world.sim.machine(node).state),
+            };
         }
     }
 
-    /// Sends one request of a key's restore, and repeats it a few times with the same request id.
-    fn send(&mut self, node: NodeId, at: usize, mut request: Request) -> Result<Answer, String> {
+    /// May let a client write a key, once.
+    fn race(&mut self, at: usize) -> Result<(), String> {
+        let Item { key, raced, record, .. } = &mut self.items[at];
+        // The client's write would be refused at a key with too many siblings.
+        if raced.is_none() && record.versions().len() <= SIBLINGS_MAX && self.target.rng.chance(RACE_PERCENT) {
+            *raced = Some(self.target.write(key, None)?.0);
+            self.target.world.report.count_backup("writes during an undo", 1);
+        }
+        Ok(())
+    }
+
+    /// Sends one request of a key's restore, and repeats it a few times with the same request id. Returns `None` if
+    /// its condition does not hold.
+    fn send(
+        &mut self,
+        node: NodeId,
+        at: usize,
+        mut request: Request,
+        interrupt_percent: u64,
+    ) -> Result<Option<Answer>, String> {
         let (target, is_write) = (&mut self.target, !request.operation.reads());
         request.request_id = is_write.then(|| target.request_id(node));
         loop {
+            if target.world.sim.machine(node).node.is_none() {
+                return Err(format!("{node} has stopped"));
+            }
             request.deadline_ms = target.rng.pick(&DEADLINES_MS);
-            let is_interrupted = target.rng.chance(INTERRUPT_PERCENT);
+            let is_interrupted = target.rng.chance(interrupt_percent);
             let wait_us = if is_interrupted { target.rng.below(30 * MS) } else { 2 * DEADLINE_MS * MS };
             let reply = target.call_within(wait_us, node, request.clone());
             self.items[at].is_disturbed |= is_write && !matches!(reply, Some(Ok(_)));
             match reply {
-                Some(Ok(answer)) if !is_interrupted => return Ok(answer),
+                Some(Ok(answer)) if !is_interrupted => return Ok(Some(answer)),
+                Some(Err(OpError::ConditionFailed { .. })) if !is_interrupted => return Ok(None),
                 Some(Err(_)) if !is_interrupted && target.rng.chance(70) => request.retried = is_write,
                 reply => return Err(format!("{reply:?}")),
             }
@@ -247,6 +335,7 @@ impl Restore {
                 durability: Durability::Sync,
                 policy,
                 replaces: false,
+                restores: false,
                 required_dots: Vec::new(),
                 apply: None,
                 receipt: None,
@@ -259,7 +348,7 @@ impl Restore {
 
     /// Reads a key after the restore, writes it, and reads it again.
     fn check_key(&mut self, at: usize) -> Result<(), String> {
-        let (Item { key, record, earlier, is_disturbed }, target) = (&self.items[at], &mut self.target);
+        let (Item { key, record, earlier, is_disturbed, raced }, target) = (&self.items[at], &mut self.target);
         let read_ms = self.start_ms + target.world.sim.now_us / MS - SKEW_MS;
         let read = target.read(key)?;
         let (value, next_revision) = target.write(key, read.context)?;
@@ -269,6 +358,8 @@ impl Restore {
             record,
             earlier,
             mode: self.mode,
+            is_undo: self.is_undo,
+            raced: *raced,
             is_disturbed: *is_disturbed,
             walls_ms: [self.start_ms - SKEW_MS, read_ms, latest_ms],
             shown: read.shown,

@@ -3,6 +3,8 @@
 //! - A backup passes as a quorum read of every key that lasts as long as the backup. So it has each write that was
 //!   acknowledged before it began, or a later one. It has no deleted value, and no value that no client wrote.
 //! - After a restore, each key shows the values of the backup, or its earlier values if the mode says so.
+//! - A delete that wins against later writes still does after a restore.
+//! - An undo of absent keys never replaces the value that a client writes meanwhile.
 //! - Revisions after a restore are above all that clients saw before the backup began.
 //! - A node that knows of a restore refuses the requests of clients.
 //!
@@ -193,6 +195,10 @@ pub(crate) struct RestoredKey<'a> {
     pub(crate) record: &'a Record,
     pub(crate) earlier: &'a Earlier,
     pub(crate) mode: RestoreMode,
+    /// Whether the keyspace stayed open.
+    pub(crate) is_undo: bool,
+    /// The value that a client wrote during the undo.
+    pub(crate) raced: Option<u64>,
     /// Whether a write of the restore had an unknown outcome. A causal key may then have a value twice.
     pub(crate) is_disturbed: bool,
     /// The lowest wall clock during the restore, the lowest one during the reads, and the highest one so far.
@@ -227,8 +233,13 @@ impl RestoredKey<'_> {
         // A delete is permanent if the resolver merges on writes.
         let is_dead = plan.workload.is_joined() && self.shown.is_none();
         let adds = (plan.is_typed() || plan.workload.is_joined()) && plan.ttl_ms == 0;
-        let why = if !self.has_right_values(plan, is_kept) {
+        let has_delete = self.record.versions().iter().any(Version::is_tombstone);
+        let why = if self.raced.is_some_and(|value| !is_dead && !includes(&self.shown, &Some(vec![value]))) {
+            "an undo has replaced a newer value"
+        } else if self.raced.is_none() && !self.has_right_values(plan, is_kept) {
             "the restore has left wrong values"
+        } else if is_dead && has_delete && !self.is_undo && self.after.is_some() {
+            "a delete no longer wins against a later write"
         } else if has_twice && !(self.is_disturbed && plan.workload.is_causal() && !plan.is_typed()) {
             "a value is there twice"
         } else if is_too_low(next_revision) || is_too_low(self.revision) && !is_kept {

@@ -122,6 +122,7 @@ fn repair(key: Key, version: Version) -> Message {
         superseded,
         fresh: false,
         ordered: false,
+        restores: false,
         ring_digest,
         durability,
         receipt: None,

@@ -70,7 +70,13 @@ static DIRECTED: &[Scenario] = &[
     scenario("kept-partitions", kept_partitions, &[Bug::RidEarly]),
     scenario("expiry", expiry, &[Bug::ExpiryByOwnClock, Bug::ExpiredKept]),
     scenario("reused-keys", reused_keys, &[Bug::PurgedDotsForgotten]),
-    scenario("backups", backups, &[Bug::PackUncompared, Bug::ReuseAnyRun, Bug::RestoreOpen]),
+    scenario(
+        "backups",
+        backups,
+        &[Bug::PackUncompared, Bug::ReuseAnyRun, Bug::PatchShort, Bug::RestoreOpen, Bug::RestoreLimited],
+    ),
+    scenario("restored-deletes", restored_deletes, &[Bug::RestoreNoDeletes]),
+    scenario("undo", undo, &[Bug::UndoBlind]),
     scenario("restored-revisions", restored_revisions, &[Bug::RestoreRaw, Bug::RestoreNoClock]),
     scenario("rival-proposers", rival_proposers, &[Bug::PromisesIgnored, Bug::NoTrail, Bug::NoWriteBack]),
     scenario("moving-registers", moving_registers, &[Bug::OneMajority]),
@@ -293,6 +299,16 @@ fn backups(seed: u64) -> Plan {
 }
 
 const REGISTERS: PaxosPlan = PaxosPlan::REGISTERS;
+
+/// A keyspace is restored in which a delete wins against all later writes.
+fn restored_deletes(seed: u64) -> Plan {
+    Plan { keys: 12, ..busy(seed, Workload::Joins, &[]) }.with_backups()
+}
+
+/// Keys under last-write-wins are restored, in some runs while a client writes them.
+fn undo(seed: u64) -> Plan {
+    Plan { keys: 12, operations: 40, ..busy(seed, Workload::Registers, &[]) }.with_backups()
+}
 
 /// A linearizable keyspace is restored. Its revisions show a timestamp that has gone back.
 fn restored_revisions(seed: u64) -> Plan {

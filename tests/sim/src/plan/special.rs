@@ -177,7 +177,8 @@ impl Plan {
             epoch_us: rng.pick(&[200, 2_000]) * MS,
             behind_us: 0,
             away_us: 0,
-            limits: usual_limits(),
+            // The low limit admits the writes of clients, but no merged value and few states of data types.
+            limits: Limits { value_bytes_max: rng.pick(&[16, usual_limits().value_bytes_max]), ..usual_limits() },
             ..self.clone()
         }
     }

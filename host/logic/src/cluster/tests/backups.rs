@@ -1,6 +1,7 @@
 //! Tests of schedules and restores in the cluster state.
 
 use super::{formed, keyspace};
+use crate::cluster::{BACKUP_DETAILS_LEVEL, KeptPeriods, ScheduleOptions};
 use crate::cluster::{
     BACKUP_LEVEL, BackupChange, BeginRestore, Completed, Entry, Keyspace, KeyspaceKind, RestoreMode, State, Timing,
 };
@@ -102,4 +103,62 @@ fn level_6_stays_compatible() {
     let entries: Vec<Entry> = changes.into_iter().map(|change| Entry::Backup { change: Box::new(change) }).collect();
     let stored = (entries, state.backups);
     assert_eq!(postcard::from_bytes(include_bytes!("../../../fixtures/backups_level6.bin")), Ok(stored));
+}
+
+fn schedule_with(options: ScheduleOptions) -> BackupChange {
+    BackupChange::SetScheduleWith { target: "offsite".into(), timing: DAILY, options, at_ms: 0 }
+}
+
+fn saved(name: &str, lacking: Option<&str>) -> BackupChange {
+    let backup = Completed { name: name.into(), began_ms: 5 };
+    BackupChange::Saved { schedule: "offsite".into(), backup, repository: 9, lacking: lacking.map(Into::into) }
+}
+
+#[test]
+fn a_backup_that_lacks_a_keyspace_is_a_failure_of_its_schedule_and_no_good_backup() {
+    let mut state = State { level: BACKUP_DETAILS_LEVEL, ..formed() };
+    for change in [schedule("offsite", DAILY), saved("whole", None), saved("partial", Some("it lacks orders"))] {
+        apply(&mut state, change).unwrap();
+    }
+    assert_eq!(state.backups.schedules["offsite"].failure.as_deref(), Some("it lacks orders"));
+    assert_eq!(state.backups.last.as_ref().unwrap().name, "whole");
+    apply(&mut state, BackupChange::RemoveSchedule { target: "offsite".into() }).unwrap();
+    assert!(state.backup_details.schedules.is_empty(), "a new schedule may begin a new repository");
+}
+
+#[test]
+fn invalid_options_of_a_schedule_are_refused() {
+    let refusal = |level, options| apply(&mut State { level, ..formed() }, schedule_with(options)).unwrap_err();
+    assert!(refusal(BACKUP_LEVEL, ScheduleOptions::default()).contains("upgrade all members"));
+    let both = ScheduleOptions { keyspaces: vec!["a".into()], except: vec!["b".into()], ..ScheduleOptions::default() };
+    assert!(refusal(BACKUP_DETAILS_LEVEL, both).contains("both"));
+    let too_much = ScheduleOptions { check_percent: Some(101), ..ScheduleOptions::default() };
+    assert!(refusal(BACKUP_DETAILS_LEVEL, too_much).contains("100 %"));
+}
+
+/// The stored bytes of the changes of level 7, and of the details that they lead to.
+#[test]
+fn level_7_stays_compatible() {
+    let kept_periods = KeptPeriods { hours: 1, days: 2, weeks: 3, months: 4 };
+    let (orders, carts) = (KeyspaceId(2), KeyspaceId(3));
+    let changes = vec![
+        schedule_with(ScheduleOptions {
+            kept_periods,
+            keyspaces: vec!["a".into()],
+            except: vec![],
+            check_percent: Some(5),
+        }),
+        saved("first", Some("it lacks a")),
+        BackupChange::Checked { schedule: "offsite".into(), cursor: 6, damage: Some("a file".into()) },
+        BackupChange::BeginRestore(begin(keyspace("orders", 3, 2, 2), 7)),
+        BackupChange::BeginRestore(begin(keyspace("carts", 3, 2, 2), 8)),
+        BackupChange::OpenEarly { keyspaces: [(orders, 7), (carts, 8)].into() },
+        BackupChange::EndRestoreWith { keyspaces: [].into(), is_aborted: true, opened_early: [carts].into() },
+    ];
+    let mut state = State { level: BACKUP_DETAILS_LEVEL, ..formed() };
+    changes.iter().for_each(|change| apply(&mut state, change.clone()).unwrap());
+    assert_eq!(state.backup_details.opened_early, [(orders, 7)].into());
+    let entries: Vec<Entry> = changes.into_iter().map(|change| Entry::Backup { change: Box::new(change) }).collect();
+    let stored = (entries, state.backup_details);
+    assert_eq!(postcard::from_bytes(include_bytes!("../../../fixtures/backups_level7.bin")), Ok(stored));
 }

@@ -31,11 +31,12 @@ impl Node {
             return Err(OpError::Invalid("the deadline of the request has already passed; nothing was done".into()));
         }
         self.check_restore(request)?;
+        let fills_state = request.origin.restores() && matches!(request.operation, Operation::PutState { .. });
+        let condition = request.condition.filter(|condition| !fills_state || *condition != Condition::Absent);
         if let Some(key) = request.operation.key() {
-            self.check_ordering(request, key, request.condition)?;
+            self.check_ordering(request, key, condition)?;
         }
-        if request.condition.is_some() && !matches!(request.operation, Operation::Put { .. } | Operation::Delete { .. })
-        {
+        if condition.is_some() && !matches!(request.operation, Operation::Put { .. } | Operation::Delete { .. }) {
             return Err(OpError::Invalid("only a put or a delete takes a condition; nothing was done".into()));
         }
         match &request.operation {
@@ -82,9 +83,14 @@ impl Node {
         if self.incarnation.0 == 0 { Err(OpError::NotAdmitted) } else { self.check_clock(now) }
     }
 
+    /// A value of a backup may be larger than those of clients: a merge has made it, or its cluster had another limit.
+    const fn value_bytes_max(&self, request: &Request) -> usize {
+        if request.origin.restores() { usize::MAX } else { self.limits.value_bytes_max }
+    }
+
     /// Validates a CRDT operation or query. Only keyspaces with a data type accept them.
     fn check_typed(&self, request: &Request, key: &Key, (what, bytes): (&'static str, &Bytes)) -> Result<(), OpError> {
-        too_large(what, bytes.len(), self.limits.value_bytes_max)?;
+        too_large(what, bytes.len(), self.value_bytes_max(request))?;
         self.check_key(request, key)?;
         let keyspace = self.keyspace(key.keyspace)?;
         if !keyspace.typed() {
@@ -160,14 +166,14 @@ impl Node {
         value: Option<&Bytes>,
         context: Option<&Context>,
     ) -> Result<(), OpError> {
-        too_large("the value", value.map_or(0, Bytes::len), self.limits.value_bytes_max)?;
+        too_large("the value", value.map_or(0, Bytes::len), self.value_bytes_max(request))?;
         self.check_key(request, key)?;
         if value.is_none() && self.keyspace(key.keyspace)?.typed() {
             return if context.is_some() { Err(no_context()) } else { self.check_level(PURGE_LEVEL) };
         }
         self.check_plain(key)?;
         // A restored value keeps its expiry time, even if its keyspace has got another resolver since it was written.
-        self.check_lifetime(key, request.ttl_ms.max(request.expires_ms).filter(|_| !request.restores))?;
+        self.check_lifetime(key, request.ttl_ms.max(request.expires_ms).filter(|_| !request.origin.restores()))?;
         match (self.keyspace(key.keyspace)?.is_causal(), context) {
             (false, Some(_)) => Err(OpError::Invalid(
                 "this keyspace is not causal, so it takes no context. Nothing was written; send the write without one, \

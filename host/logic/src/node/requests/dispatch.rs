@@ -65,7 +65,8 @@ impl Node {
                 self.start_apply(step, client, request, key, ApplyAction::Operate(operation.clone()))
             }
             Operation::PutState { key, state } => {
-                self.start_apply(step, client, request, key, ApplyAction::Replace(state.clone()))
+                let action = if request.condition.is_some() { ApplyAction::Fill } else { ApplyAction::Replace };
+                self.start_apply(step, client, request, key, action(state.clone()))
             }
             Operation::View { key, query } => {
                 self.start_view_of(step, client, request.clone(), key.clone(), query.clone())

@@ -111,6 +111,7 @@ impl Node {
                         superseded,
                         fresh,
                         ordered,
+                        restores: false,
                         ring_digest,
                         durability,
                         receipt: None,

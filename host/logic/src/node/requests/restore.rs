@@ -4,19 +4,20 @@ use crate::cluster::State;
 use crate::model::id::{Key, KeyspaceId};
 use crate::node::{Kind, Node, Op, Step, Waiter};
 use crate::protocol::error::OpError;
-use crate::protocol::request::Request;
+use crate::protocol::request::{Origin, Request};
 use alloc::vec::Vec;
 
 impl Node {
-    /// Rejects a client's request for a closed keyspace, and a restore's request for an open one.
+    /// Rejects a restore's request for an open keyspace, and any other request for a closed one.
     pub(crate) fn check_restore(&self, request: &Request) -> Result<(), OpError> {
         let restores = &self.state.backups.restores;
-        if restores.is_empty() && !request.restores {
+        let needs_closed = request.origin == Origin::Restore;
+        if restores.is_empty() && !needs_closed {
             return Ok(());
         }
         let mut unfit = None;
         request.operation.for_each_access(|access| {
-            unfit = unfit.or(Some(access.keyspace).filter(|id| restores.contains_key(id) != request.restores));
+            unfit = unfit.or(Some(access.keyspace).filter(|id| restores.contains_key(id) != needs_closed));
         });
         let Some(id) = unfit else { return Ok(()) };
         // A restore's request is told to retry, because this node may not have heard of the restore yet.

@@ -69,7 +69,7 @@ impl ApplyInput {
 
 /// When the value of a put expires, in Unix milliseconds. Zero means never.
 pub(super) fn expiry_ms(request: &Request, keyspace: &Keyspace, now: CheckedTime) -> u64 {
-    if !keyspace.takes_lifetimes() && !request.restores {
+    if !keyspace.takes_lifetimes() && !request.origin.restores() {
         return 0;
     }
     request.expires_ms.unwrap_or_else(|| match request.ttl_ms.unwrap_or(keyspace.ttl_ms) {
@@ -113,12 +113,18 @@ impl Node {
         };
         let version = self.new_version(step, value, expires_ms, policy, self.session_timestamp(request, key));
         let mut op = Box::new(WriteOp::new(key.clone(), (version, superseded), replicas, durability, policy));
+        op.restores = request.origin.restores();
+        if let Some(after) = request.backdated_after {
+            self.backdate(&mut op, after)?;
+        }
         (op.sloppy, op.quorum, op.apply) = (request.sloppy, request.quorum, apply);
         op.receipt = receipt.map(|id| (id, claim.unwrap_or(Hlc::ZERO)));
         (op.began, op.is_operation) = (began, matches!(request.operation, Operation::Apply { .. }));
         // Mark the request id as in progress only after all checks have passed. Otherwise a rejected request would
         // leave its id marked.
-        if let Some(id) = request.request_id {
+        // A backdated write needs no id: each attempt has the same timestamp.
+        let request_id = request.request_id.filter(|_| request.backdated_after.is_none());
+        if let Some(id) = request_id {
             match if claim.is_some() {
                 self.request_ids.resume(id, write_hash)
             } else {
@@ -138,8 +144,20 @@ impl Node {
             }
         }
         let (tag, bytes) = (self.next_tag(), op.bytes());
-        self.insert_op(tag, Op { waiter, deadline, bytes, kind: Kind::Write { op, request: request.request_id } });
+        self.insert_op(tag, Op { waiter, deadline, bytes, kind: Kind::Write { op, request: request_id } });
         self.begin_write(step, tag);
+        Ok(())
+    }
+
+    /// Gives a write the timestamp directly after `after`, and makes it final.
+    ///
+    /// # Errors
+    /// [`OpError::ConditionFailed`] if tombstone GC may have purged a later delete of the key.
+    fn backdate(&self, op: &mut WriteOp, after: Hlc) -> Result<(), OpError> {
+        if after < self.timestamp_lower_bound(self.place_of(&op.key).1) {
+            return Err(OpError::ConditionFailed { current: None });
+        }
+        op.resume(op.version.clone().backdated(&op.key, after), true);
         Ok(())
     }
 
@@ -253,7 +271,8 @@ impl Node {
         // it. That refusal only serves to order a write after those already acknowledged.
         let fresh = *waiter != Waiter::Replied;
         let plain = OwnerWrite::plain(op.key.clone(), op.version.clone(), op.superseded.clone(), fresh, durability);
-        let write = OwnerWrite { apply: op.apply.clone(), receipt: op.receipt.map(|(id, _)| id), ordered, ..plain };
+        let (receipt, restores) = (op.receipt.map(|(id, _)| id), op.restores);
+        let write = OwnerWrite { apply: op.apply.clone(), receipt, ordered, restores, ..plain };
         let owners: Nodes = op.unanswered().filter(|owner| only.is_none_or(|only| only == *owner)).collect();
         let mut refused = false;
         for (write, owner) in repeat_n(write, owners.len()).zip(owners) {
@@ -263,8 +282,18 @@ impl Node {
                 self.write_local(step, JobFor::Own(tag), write, policy);
             } else {
                 let OwnerWrite { key, version, superseded, fresh, durability, receipt, .. } = write;
-                let message =
-                    Message::Write { tag, key, version, superseded, fresh, ordered, ring_digest, durability, receipt };
+                let message = Message::Write {
+                    tag,
+                    key,
+                    version,
+                    superseded,
+                    fresh,
+                    ordered,
+                    restores,
+                    ring_digest,
+                    durability,
+                    receipt,
+                };
                 self.send(step, owner, message);
             }
         }
@@ -324,6 +353,10 @@ impl Node {
     /// and a new dot would bring the value back as a sibling.
     pub(crate) fn retimestamp(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
         let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
+        if op.version.is_backdated() {
+            // With a later timestamp, it could replace a client's write.
+            return self.finish(step, tag, Err(op.timed_out()));
+        }
         let replicas = self.replica_set(&op.key, op.sloppy, (op.quorum, Some(op.zones_min())));
         // Only an owner can allocate a dot. So a write that still needs its dot requires this node to be an owner.
         let can_proceed = |replicas: &ReplicaSet| !op.lacks_dot() || replicas.owners.contains(&self.me);

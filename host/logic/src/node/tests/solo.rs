@@ -199,6 +199,7 @@ pub(super) fn write_of(key: &Key, version: Version, fresh: bool) -> Message {
         superseded,
         fresh,
         ordered,
+        restores: false,
         ring_digest,
         durability,
         receipt: None,

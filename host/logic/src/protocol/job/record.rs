@@ -27,6 +27,8 @@ pub struct WriteJob {
     /// Whether to reject the write if the stored version is newer. This applies to clients' writes, and never to
     /// repairs.
     pub fresh: bool,
+    /// The write is from a restore, so the limits on siblings don't apply.
+    pub restores: bool,
     /// How durable the write must be before it is acknowledged, such as whether it needs an fsync.
     pub durability: Durability,
     /// The conflict resolution policy of the keyspace.
@@ -86,6 +88,9 @@ pub enum ApplyAction {
     Delete,
     /// Overwrite the key's CRDT value with the given state. The old value is discarded, not merged.
     Replace(Bytes),
+    /// Give an absent key this state. It is joined with concurrent states. If the key has a value, that value is only
+    /// replicated again.
+    Fill(Bytes),
     /// A retry of the CRDT operation with this dot, which was applied but may have missed its quorum. Only replicates
     /// the current state again.
     Rewrite(Dot),
@@ -99,7 +104,7 @@ impl ApplyAction {
     #[must_use]
     pub fn input(&self) -> Bytes {
         match self {
-            Self::Operate(input) | Self::Replace(input) => input.clone(),
+            Self::Operate(input) | Self::Replace(input) | Self::Fill(input) => input.clone(),
             Self::Delete => Bytes::from_static(b"\0delete"),
             Self::Rewrite(_) | Self::Dedup => Bytes::new(),
         }

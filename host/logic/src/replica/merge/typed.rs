@@ -156,6 +156,13 @@ impl Slot {
         collector: &mut TrialCollector<'_>,
     ) -> Result<Content, TypeError> {
         let plugin = self.policy.resolver;
+        // Joining a state with itself forces the plugin to decode it.
+        let validated = |state: &Bytes| {
+            ports.types.join(plugin, &[state.clone(), state.clone()]).map_err(|error| match error {
+                TypeError::Failed(reason) => TypeError::Refused(format!("it can't read this state: {reason}")),
+                error => error,
+            })
+        };
         match action {
             ApplyAction::Operate(operation) => {
                 let actor = lineage.actor(ports.dots.actor(dot.incarnation));
@@ -168,17 +175,16 @@ impl Slot {
             }
             ApplyAction::Delete => Ok(Content::tombstone(cutoff_all)),
             ApplyAction::Replace(state) => {
-                // Validate the client's CRDT state: joining the state with itself forces the plugin to decode it.
-                let state = ports.types.join(plugin, &[state.clone(), state.clone()]).map_err(|error| match error {
-                    TypeError::Failed(reason) => TypeError::Refused(format!("it can't read this state: {reason}")),
-                    error => error,
-                })?;
-                Ok(Content::state(state, Lineage { born: cutoff_all, cutoff: cutoff_all }, job.version.expires_ms))
+                let lineage = Lineage { born: cutoff_all, cutoff: cutoff_all };
+                Ok(Content::state(validated(state)?, lineage, job.version.expires_ms))
+            }
+            ApplyAction::Fill(state) if states.is_empty() => {
+                Ok(Content::state(validated(state)?, lineage, job.version.expires_ms))
             }
             // A retry replicates the key's current state. Here that is a tombstone, because the value has since been
             // deleted or has expired.
             ApplyAction::Rewrite(_) | ApplyAction::Dedup if states.is_empty() => Ok(Content::tombstone(lineage.cutoff)),
-            ApplyAction::Rewrite(_) | ApplyAction::Dedup => {
+            ApplyAction::Rewrite(_) | ApplyAction::Dedup | ApplyAction::Fill(_) => {
                 ports.types.join(plugin, &states).map(|state| Content::state(state, lineage, expires_ms))
             }
         }

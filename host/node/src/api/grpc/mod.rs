@@ -10,7 +10,7 @@ pub(crate) use access::AccessService;
 pub(crate) use admin::AdminService;
 pub use session::SESSION_WINDOW;
 
-use crate::net::{CallLimits, Services, Stopping, serve_routes};
+use crate::net::{CallLimits, RESTORE_BYTES_MAX, Services, Stopping, serve_routes};
 use crate::observe::metrics::Surface;
 use crate::service::handle::Handle;
 use crate::service::status;
@@ -52,7 +52,7 @@ pub async fn serve(listener: TcpListener, handle: Handle, shutdown: impl Future<
     let backup = BackupServer::new(AdminService::new(handle.clone()));
     let routes = Routes::default()
         .add_service(admin.max_decoding_message_size(limits.message_bytes_max))
-        .add_service(backup.max_decoding_message_size(limits.message_bytes_max))
+        .add_service(backup.max_decoding_message_size(RESTORE_BYTES_MAX))
         .add_service(AccessServer::new(AccessService::new(handle.clone())).max_decoding_message_size(ACCESS_BYTES_MAX))
         .add_service(health)
         .add_service(reflection().build_v1().context("descriptors for reflection")?)

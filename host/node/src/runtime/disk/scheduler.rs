@@ -180,6 +180,7 @@ mod tests {
             durability: Durability::Os,
             policy: Policy { resolver, causal: false, role },
             replaces: false,
+            restores: false,
             required_dots: Vec::new(),
             apply: None,
             receipt: None,

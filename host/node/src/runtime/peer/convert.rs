@@ -27,11 +27,22 @@ pub struct Malformed(&'static str);
 #[must_use]
 pub fn to_wire(message: Message) -> PeerMessage {
     let (tag, body) = match message {
-        Message::Write { tag, key, version, superseded, fresh, ordered, ring_digest, durability, receipt } => {
+        Message::Write {
+            tag,
+            key,
+            version,
+            superseded,
+            fresh,
+            ordered,
+            restores,
+            ring_digest,
+            durability,
+            receipt,
+        } => {
             let (record, sync) =
                 (Record::of(version).with_superseded(&superseded).encode(), durability == Durability::Sync);
             let (key, ring_digest, receipt) = (Some(key_to_wire(key)), ring_digest.0, receipt.map(|id| id.0));
-            (tag, Body::Write(wire::Write { key, record, fresh, sync, ring_digest, ordered, receipt }))
+            (tag, Body::Write(wire::Write { key, record, fresh, sync, ring_digest, ordered, receipt, restores }))
         }
         Message::Dedup { tag, key, id, claim } => {
             let (key, receipt, claim) = (Some(key_to_wire(key)), Some(id.0), claim.0);
@@ -110,7 +121,18 @@ pub fn from_wire(message: PeerMessage) -> Result<Message, Malformed> {
             let (key, (version, superseded)) = (key_from_wire(write.key)?, single_version(&write.record)?);
             let (fresh, ordered, ring_digest) = (write.fresh, write.ordered, RingDigest(write.ring_digest));
             let receipt = write.receipt.map(ReceiptId);
-            Ok(Message::Write { tag, key, version, superseded, fresh, ordered, ring_digest, durability, receipt })
+            Ok(Message::Write {
+                tag,
+                key,
+                version,
+                superseded,
+                fresh,
+                ordered,
+                restores: write.restores,
+                ring_digest,
+                durability,
+                receipt,
+            })
         }
         Body::StoreHint(keep) => {
             let durability = if keep.sync { Durability::Sync } else { Durability::Os };
@@ -274,6 +296,7 @@ mod tests {
                 superseded: Context::default(),
                 fresh: true,
                 ordered: true,
+                restores: false,
                 ring_digest: RingDigest(8),
                 durability: Durability::Sync,
                 receipt: Some(ReceiptId(9)),
@@ -285,6 +308,7 @@ mod tests {
                 superseded: superseded.clone(),
                 fresh: false,
                 ordered: false,
+                restores: false,
                 ring_digest: RingDigest::default(),
                 durability: Durability::Os,
                 receipt: None,

@@ -14,7 +14,7 @@ use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::operation::{Condition, Operation};
 use mks_logic::protocol::page::{Listed, Listing, Show, Span};
-use mks_logic::protocol::request::Request;
+use mks_logic::protocol::request::{Origin, Request};
 use mks_logic::protocol::session::Session;
 use mks_logic::protocol::watch::{Cursor, Poll, Polled};
 use mks_proto::v1::forwarded_error::Error as WireError;
@@ -76,7 +76,9 @@ pub fn encode_request(request: &Request) -> Bytes {
         node_confirms: request.node_confirms.map(u32::from),
         retried: request.retried,
         first_arrived_ms: request.first_arrived_ms,
-        restores: request.restores,
+        restores: request.origin == Origin::Restore,
+        undoes: request.origin == Origin::Undo,
+        backdated_after: request.backdated_after.map(|after| after.0),
         connection: request.connection,
         expires_ms: request.expires_ms,
         session: request.session.as_ref().map(|session| session.to_bytes().into()),
@@ -141,7 +143,12 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, Malformed> {
         node_confirms: wire.node_confirms.map(owner_count).transpose()?,
         retried: wire.retried,
         first_arrived_ms: wire.first_arrived_ms,
-        restores: wire.restores,
+        origin: match (wire.restores, wire.undoes) {
+            (true, _) => Origin::Restore,
+            (false, true) => Origin::Undo,
+            (false, false) => Origin::Client,
+        },
+        backdated_after: wire.backdated_after.map(Hlc),
         connection: wire.connection,
         expires_ms: wire.expires_ms,
         session: wire.session.as_deref().map(session).transpose()?,

@@ -301,7 +301,18 @@ mod tests {
         };
         let (superseded, ring_digest, durability) = (Context::default(), RingDigest(u32::MAX), Durability::Sync);
         let (tag, fresh, ordered, receipt) = (Tag(u64::MAX), true, true, Some(ReceiptId(u64::MAX)));
-        Message::Write { tag, key, version, superseded, fresh, ordered, ring_digest, durability, receipt }
+        Message::Write {
+            tag,
+            key,
+            version,
+            superseded,
+            fresh,
+            ordered,
+            restores: true,
+            ring_digest,
+            durability,
+            receipt,
+        }
     }
 
     #[test]

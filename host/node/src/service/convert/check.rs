@@ -18,7 +18,7 @@ use mks_logic::model::limits::Limits;
 use mks_logic::port;
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::operation::{Item, Operation, OperationKind};
-use mks_logic::protocol::request::Request;
+use mks_logic::protocol::request::{Origin, Request};
 use mks_logic::protocol::session::Session;
 use mks_proto::v1::{self, session_operation};
 use std::time::{Duration, UNIX_EPOCH};
@@ -204,7 +204,8 @@ impl<'a> Checker<'a> {
             sloppy: false,
             node_confirms: node_confirms(options.node_confirms, keyspace)?,
             connection: 0,
-            restores: false,
+            origin: Origin::Client,
+            backdated_after: None,
             session: self.session_token(&options.session)?,
         })
     }
@@ -368,7 +369,8 @@ impl<'a> Checker<'a> {
             sloppy: options.sloppy,
             node_confirms: confirms_of_all,
             connection: 0,
-            restores: false,
+            origin: Origin::Client,
+            backdated_after: None,
             session: self.session_token(&options.session)?,
         })
     }

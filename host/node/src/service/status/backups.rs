@@ -4,9 +4,9 @@ use super::gauge;
 use crate::format::warning::{Code, Warning};
 use crate::observe::metrics::Sample;
 use crate::os::clock::wall_ms;
-use mks_logic::cluster::{Completed, Restore, RestoreMode, Schedule, State, Timing};
+use mks_logic::cluster::{Completed, Restore, RestoreMode, Schedule, ScheduleDetails, ScheduleOptions, State, Timing};
 use mks_proto::moment;
-use mks_proto::v1::{BackupSchedule, BackupStatus, BackupTiming, CompletedBackup, RestoreStatus};
+use mks_proto::v1::{BackupOptions, BackupSchedule, BackupStatus, BackupTiming, CompletedBackup, RestoreStatus};
 
 /// A schedule is overdue when its latest backup is older than two periods and this many milliseconds.
 const GRACE_MS: u64 = 600_000;
@@ -18,7 +18,10 @@ pub fn backups(state: &State) -> BackupStatus {
     let now_ms = wall_ms();
     let schedule = |(target, schedule): (&String, &Schedule)| {
         let Timing { every_ms, offset_ms, keep } = schedule.timing;
+        let details = state.backup_details.schedules.get(target).cloned().unwrap_or_default();
         BackupSchedule {
+            options: Some(options_message(details.options)),
+            damage: details.damage.unwrap_or_default(),
             target: target.clone(),
             timing: Some(BackupTiming { every_ms, offset_ms, keep }),
             last: schedule.last.as_ref().map(completed),
@@ -26,11 +29,36 @@ pub fn backups(state: &State) -> BackupStatus {
             next_ms: schedule.timing.due_ms(now_ms) + if schedule.is_due(now_ms) { 0 } else { every_ms },
         }
     };
+    let opened = |(keyspace, id): (_, &u128)| Some((state.keyspaces.get(keyspace)?.name.clone(), id_bytes(*id)));
     BackupStatus {
+        opened_early: state.backup_details.opened_early.iter().filter_map(opened).collect(),
+        level: state.level,
         last: state.backups.last.as_ref().map(completed),
         schedules: state.backups.schedules.iter().map(schedule).collect(),
         restores: restores(state).map(|(keyspace, restore)| restore_status(keyspace, restore)).collect(),
     }
+}
+
+fn options_message(
+    ScheduleOptions { kept_periods, keyspaces, except, check_percent }: ScheduleOptions,
+) -> BackupOptions {
+    BackupOptions {
+        keep_hourly: kept_periods.hours,
+        keep_daily: kept_periods.days,
+        keep_weekly: kept_periods.weeks,
+        keep_monthly: kept_periods.months,
+        keyspaces,
+        except,
+        check_percent,
+    }
+}
+
+fn id_bytes(id: u128) -> bytes::Bytes {
+    id.to_be_bytes().to_vec().into()
+}
+
+fn damage<'a>(state: &'a State, target: &str) -> Option<&'a str> {
+    state.backup_details.schedules.get(target).and_then(|ScheduleDetails { damage, .. }| damage.as_deref())
 }
 
 #[must_use]
@@ -38,7 +66,7 @@ pub fn restore_status(keyspace: &str, restore: &Restore) -> RestoreStatus {
     RestoreStatus {
         keyspace: keyspace.to_owned(),
         backup: restore.backup.clone(),
-        id: restore.id.to_be_bytes().to_vec().into(),
+        id: id_bytes(restore.id),
         only_missing: restore.mode == RestoreMode::Missing,
         since_ms: restore.since_ms,
         done: restore.done,
@@ -58,6 +86,10 @@ pub(super) fn warnings(state: &State) -> Vec<Warning> {
         if let Some(failure) = &schedule.failure {
             let text = format!("the scheduled backup to {target:?} failed, and the leader tries again: {failure}");
             warnings.push(Code::BackupFailed.warn(text, "mks backup schedule"));
+        }
+        if let Some(damage) = damage(state, target) {
+            let text = format!("backups in {target:?} can't be restored whole: {damage}");
+            warnings.push(Code::BackupDamaged.warn(text, "mks backup schedule"));
         }
         if schedule.is_overdue(wall_ms(), GRACE_MS) {
             let since = moment(latest_ms(schedule));
@@ -94,6 +126,7 @@ pub(super) fn gauges(state: &State) -> Vec<Sample> {
             seconds("backup_schedule_period_seconds", "The period of a schedule", schedule.timing.every_ms),
             seconds("backup_schedule_age_seconds", "Time since the latest backup of a schedule began", age_ms),
             gauge("backup_schedule_failing", "1 if the latest attempt failed", schedule.failure.is_some().into()),
+            gauge("backup_schedule_damaged", "1 if a backup is damaged", damage(state, target).is_some().into()),
         ];
         samples.extend(of_schedule.map(|sample| Sample { labels: vec![("target", target.clone())], ..sample }));
     }

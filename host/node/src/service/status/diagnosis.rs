@@ -26,6 +26,7 @@ pub fn report(handle: &Handle) -> NodeReport {
         records_estimate: store.records_estimate,
         disk_bytes: store.disk_bytes,
         disk_free_bytes: store.disk.map(|disk| disk.free_bytes),
+        disk_reserve_bytes: store.disk.map(|disk| disk.reserve_bytes),
         warnings: warnings(handle),
         hints_counted: handle.view.load().peers.iter().map(|peer| peer.pending.counted).sum(),
     }

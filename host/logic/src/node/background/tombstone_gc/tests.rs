@@ -131,6 +131,7 @@ fn late_copies_of_closed_epochs_are_refused_and_new_writes_need_later_timestamps
             superseded,
             fresh,
             ordered: false,
+            restores: false,
             ring_digest,
             durability,
             receipt: None,

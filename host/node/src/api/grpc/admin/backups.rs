@@ -10,12 +10,17 @@ use crate::os::clock::wall_ms;
 use crate::security::Caller;
 use crate::service::{backup, restore, status};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
+use mks_logic::backup::Undo;
 use mks_logic::cluster::access::{AccessChange, Right};
-use mks_logic::cluster::{Applied, BackupChange, BeginRestore, Completed, Entry, Refusal, RestoreMode, State, Timing};
+use mks_logic::cluster::{
+    Applied, BackupChange, BeginRestore, Completed, Entry, KEYSPACES_MAX, KeptPeriods, Refusal, RestoreMode,
+    ScheduleOptions, State, Timing, UNDO_LEVEL,
+};
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::model::time::Hlc;
 use mks_logic::port::ResolverHash;
 use mks_logic::protocol::answer::Answer;
+use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::operation::OperationKind;
 use mks_proto::v1::backup_server::Backup;
 use mks_proto::v1::{self, BackupStatus, BackupTiming, CompletedBackup, RestoreStatus};
@@ -33,7 +38,7 @@ const USERS_BYTES_MAX: usize = 512 << 10;
 impl AdminService {
     /// Builds the log entry of a change, if all members can decode it.
     fn backup_entry(&self, change: BackupChange, sign: impl Sign) -> Result<Entry, Fault> {
-        self.committed_state().check_backups()?;
+        self.committed_state().check_backup_change(&change)?;
         sign(Entry::Backup { change: Box::new(change) })
     }
 
@@ -57,7 +62,7 @@ impl AdminService {
     }
 
     async fn set_schedule(&self, request: Request<v1::ScheduleRequest>) -> Result<BackupStatus, Fault> {
-        let (sign, v1::ScheduleRequest { target, timing }) = signed(request);
+        let (sign, v1::ScheduleRequest { target, timing, options }) = signed(request);
         let known = &self.handle.site.backup_targets;
         let change = match timing {
             None => BackupChange::RemoveSchedule { target },
@@ -69,17 +74,35 @@ impl AdminService {
                 )));
             }
             Some(BackupTiming { every_ms, offset_ms, keep }) => {
-                BackupChange::SetSchedule { target, timing: Timing { every_ms, offset_ms, keep }, at_ms: wall_ms() }
+                self.schedule_change(target, Timing { every_ms, offset_ms, keep }, options.map(schedule_options))?
             }
         };
         self.propose(self.backup_entry(change, sign)?).await?;
         Ok(status::backups(&self.committed_state()))
     }
 
+    /// Builds the change that sets a schedule. All releases with backups can decode it, unless it changes options.
+    fn schedule_change(
+        &self,
+        target: String,
+        timing: Timing,
+        options: Option<ScheduleOptions>,
+    ) -> Result<BackupChange, Fault> {
+        let (state, at_ms) = (self.committed_state(), wall_ms());
+        let present = state.backup_details.schedules.get(&target).map(|details| details.options.clone());
+        let Some(options) = options.filter(|options| *options != present.unwrap_or_default()) else {
+            return Ok(BackupChange::SetSchedule { target, timing, at_ms });
+        };
+        match options.keyspaces.iter().chain(&options.except).find(|name| state.keyspace(name).is_none()) {
+            Some(unknown) => Err(Refusal::KeyspaceUnknown(unknown.clone()).into()),
+            None => Ok(BackupChange::SetScheduleWith { target, timing, options, at_ms }),
+        }
+    }
+
     async fn close_keyspace(&self, request: Request<v1::BeginRestoreRequest>) -> Result<RestoreStatus, Fault> {
         let (sign, v1::BeginRestoreRequest { keyspace, backup, id, only_missing, total, clock }) = signed(request);
         let (keyspace, id) = (new_keyspace(&self.handle, named(keyspace)?)?, restore_id(&id)?);
-        let (name, mode) = (keyspace.name.clone(), if only_missing { RestoreMode::Missing } else { RestoreMode::Over });
+        let (name, mode) = (keyspace.name.clone(), restore_mode(only_missing));
         let begin = BeginRestore { keyspace, backup, id, mode, total, clock: Hlc(clock), at_ms: wall_ms() };
         let entry = self.backup_entry(BackupChange::BeginRestore(begin), sign)?;
         let Applied::Keyspace(closed) = self.propose_with_free_name(&name, entry).await? else {
@@ -106,27 +129,57 @@ impl AdminService {
     }
 
     async fn load_records(&self, request: Request<v1::LoadRequest>) -> Result<v1::LoadResponse, Fault> {
-        let (sign, v1::LoadRequest { keyspace: name, id, records, done }) = signed(request);
+        let (sign, v1::LoadRequest { keyspace: name, id, records, done, lists_refusals, repeats_after_ms }) =
+            signed(request);
         let id = restore_id(&id)?;
-        let closed @ (_, keyspace) = self.closed_keyspace(&name, id).await?;
-        let counts = restore::load(&self.handle, closed, records).await?;
+        let (state, keyspace) = self.closed_keyspace(&name, id).await?;
+        let load = restore::Load { state, keyspace, records, undo: None, repeats_after_ms, lists_refusals };
+        let counts = restore::counted(restore::load(&self.handle, load).await?);
         if let Some(done) = done {
             self.propose(self.backup_entry(BackupChange::Restored { keyspace, id, done }, sign)?).await?;
         }
         Ok(counts)
     }
 
+    async fn undo(&self, request: v1::RestoreKeysRequest) -> Result<v1::RestoreKeysResponse, Fault> {
+        let v1::RestoreKeysRequest { keyspace: name, records, only_missing, plan, repeats_after_ms } = request;
+        let state = self.committed_state();
+        let (keyspace, _) = state.keyspace(&name).ok_or_else(|| Refusal::KeyspaceUnknown(name.clone()))?;
+        if let Some(closed) = OpError::if_restoring(&state, keyspace) {
+            return Err(closed.into());
+        } else if state.level < UNDO_LEVEL {
+            return Err(Fault::invalid(
+                "some members run an earlier release, which restores only whole keyspaces. Nothing was done; upgrade \
+                 all members",
+            ));
+        }
+        let undo = Some(Undo { mode: restore_mode(only_missing), is_dry_run: plan });
+        let load = restore::Load { state, keyspace, records, undo, repeats_after_ms, lists_refusals: true };
+        // The keys are finished even if the caller leaves. In an open keyspace, none may keep only some of its siblings.
+        let handle = self.handle.clone();
+        let loaded = tokio::spawn(async move { restore::load(&handle, load).await }).await;
+        Ok(v1::RestoreKeysResponse { keys: loaded.map_err(|_| OpError::NotAdmitted)?? })
+    }
+
     async fn open_keyspaces(&self, request: Request<v1::EndRestoreRequest>) -> Result<v1::EndRestoreResponse, Fault> {
-        let (sign, v1::EndRestoreRequest { keyspaces: names, aborted }) = signed(request);
+        let (sign, v1::EndRestoreRequest { keyspaces: names, aborted, early, opened_early }) = signed(request);
         let mut keyspaces = std::collections::BTreeMap::new();
         for (name, id) in names {
             let id = restore_id(&id)?;
             keyspaces.insert(self.closed_keyspace(&name, id).await?.1, id);
         }
-        if keyspaces.is_empty() {
+        let change = if !opened_early.is_empty() {
+            let state = self.committed_state();
+            let opened_early = opened_early.iter().filter_map(|name| Some(state.keyspace(name)?.0)).collect();
+            BackupChange::EndRestoreWith { keyspaces, is_aborted: aborted, opened_early }
+        } else if keyspaces.is_empty() {
             return Err(Fault::invalid("the request names no keyspace"));
-        }
-        self.propose(self.backup_entry(BackupChange::EndRestore { keyspaces, is_aborted: aborted }, sign)?).await?;
+        } else if early {
+            BackupChange::OpenEarly { keyspaces }
+        } else {
+            BackupChange::EndRestore { keyspaces, is_aborted: aborted }
+        };
+        self.propose(self.backup_entry(change, sign)?).await?;
         Ok(v1::EndRestoreResponse {})
     }
 
@@ -158,6 +211,24 @@ fn may_restore<T>(request: &Request<T>, keyspace: &str) -> Result<(), Fault> {
     administers(request, keyspace)?;
     let caller = Caller::of(request)?;
     caller.permit(&caller.state()).require(OperationKind::Put.into(), keyspace)
+}
+
+/// Requires the right `admin` on each keyspace. A request without any is checked too, so that it tells a stranger nothing.
+fn administers_all<'a, T>(request: &Request<T>, keyspaces: impl Iterator<Item = &'a String>) -> Result<(), Fault> {
+    let mut names = keyspaces.map(String::as_str);
+    administers(request, names.next().unwrap_or_default())?;
+    names.try_for_each(|name| administers(request, name))
+}
+
+const fn restore_mode(only_missing: bool) -> RestoreMode {
+    if only_missing { RestoreMode::Missing } else { RestoreMode::Over }
+}
+
+fn schedule_options(options: v1::BackupOptions) -> ScheduleOptions {
+    let v1::BackupOptions { keep_hourly, keep_daily, keep_weekly, keep_monthly, keyspaces, except, check_percent } =
+        options;
+    let kept_periods = KeptPeriods { hours: keep_hourly, days: keep_daily, weeks: keep_weekly, months: keep_monthly };
+    ScheduleOptions { kept_periods, keyspaces, except, check_percent }
 }
 
 fn restore_id(id: &[u8]) -> Result<u128, Fault> {
@@ -213,17 +284,31 @@ impl Backup for AdminService {
         self.answer(self.load_records(request).await)
     }
 
+    async fn restore_keys(
+        &self,
+        request: Request<v1::RestoreKeysRequest>,
+    ) -> Result<Response<v1::RestoreKeysResponse>, Status> {
+        let (caller, keyspace) = (Caller::of(&request)?, &request.get_ref().keyspace);
+        may_restore(&request, keyspace)?;
+        caller.permit(&caller.state()).require(OperationKind::Get.into(), keyspace)?;
+        self.answer(self.undo(request.into_inner()).await)
+    }
+
+    async fn capacity(&self, request: Request<v1::CapacityRequest>) -> Result<Response<v1::CapacityResponse>, Status> {
+        let sizes = &request.get_ref().keyspaces;
+        administers_all(&request, sizes.iter().map(|size| &size.keyspace))?;
+        if sizes.len() > KEYSPACES_MAX {
+            return self.answer(Err(Fault::invalid("the request names more keyspaces than a cluster can have")));
+        }
+        self.answer(Ok(restore::capacity(&self.handle, sizes).await))
+    }
+
     async fn end_restore(
         &self,
         request: Request<v1::EndRestoreRequest>,
     ) -> Result<Response<v1::EndRestoreResponse>, Status> {
-        let names = &request.get_ref().keyspaces;
-        // A request without keyspaces is checked too, so that it tells a stranger nothing.
-        names
-            .keys()
-            .map(String::as_str)
-            .chain(names.is_empty().then_some(""))
-            .try_for_each(|name| administers(&request, name))?;
+        let v1::EndRestoreRequest { keyspaces, opened_early, .. } = request.get_ref();
+        administers_all(&request, keyspaces.keys().chain(opened_early))?;
         self.answer(self.open_keyspaces(request).await)
     }
 

@@ -44,9 +44,10 @@ pub(super) fn visible_status(caller: &Caller, status: StatusResponse) -> StatusR
         return status;
     }
     let StatusResponse { node, cluster, epoch, version, ready, not_ready, backups, .. } = status;
-    let mut restores = backups.unwrap_or_default().restores;
+    let BackupStatus { mut restores, mut opened_early, level, .. } = backups.unwrap_or_default();
     restores.retain(|restore| permit.shows_keyspace(&restore.keyspace));
-    let backups = Some(BackupStatus { restores, ..BackupStatus::default() });
+    opened_early.retain(|keyspace, _| permit.shows_keyspace(keyspace));
+    let backups = Some(BackupStatus { restores, opened_early, level, ..BackupStatus::default() });
     let hidden =
         Code::Hidden.warn("warnings and statistics are hidden: your user lacks the right `observe`", "mks whoami");
     let (warnings, warning_details) = (vec![hidden.text.clone()], vec![hidden]);
