@@ -292,6 +292,24 @@ tests:
         eval_time: 40m
         exp_samples: []
 
+  - name: MksBackupDamaged fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_backup_schedule_damaged{instance="1", target="offsite"}', values: 1x60}
+      - {series: 'mks_backup_schedule_damaged{instance="2", target="offsite"}', values: 1x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksBackupDamaged", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+  - name: MksBackupDamaged is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_backup_schedule_damaged{instance="1", target="offsite"}', values: 0x30 1x10}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksBackupDamaged", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
   - name: MksBackupFails fires
     interval: 1m
     input_series:

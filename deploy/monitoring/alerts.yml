@@ -142,6 +142,14 @@ groups:
           summary: "Scheduled backups to {{ $labels.target }} fail."
           command: mks doctor
 
+      - alert: MksBackupDamaged
+        expr: max by (job, target) (mks_backup_schedule_damaged) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A backup in {{ $labels.target }} is damaged."
+          command: mks doctor
+
       - alert: MksRestoreUnfinished
         expr: max by (job) (mks_restores) > 0
         for: 2h
@@ -162,7 +170,7 @@ groups:
           command: mks doctor
 
       - alert: MksWarning
-        expr: mks_warnings{severity="warning", code!~"NODE_DOWN|CLOCK_OFFSET|DISK_LOW|BACKUP_(OVERDUE|FAILED)|RESTORING"} > 0
+        expr: mks_warnings{severity="warning", code!~"NODE_DOWN|CLOCK_OFFSET|DISK_LOW|BACKUP_.*|RESTORING"} > 0
         for: 15m
         labels: {severity: warning}
         annotations:

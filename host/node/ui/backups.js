@@ -17,21 +17,53 @@ function latest(last) {
   return h("p", {}, "The last good backup is ", h("code", {}, last.name), ". It", when);
 }
 
+/** @param {BackupSchedule} schedule */
+function state({ last, failure, damage }) {
+  if (failure) return toned("critical", "fails");
+  if (damage) return toned("warning", "damaged");
+  return last ? toned("ok", "ok") : toned("note", "no backup yet");
+}
+
+/** @param {BackupSchedule} schedule */
+function retention({ timing, options }) {
+  const rules = [
+    timing.keep && `${timing.keep}`,
+    options?.keep_hourly && `${options.keep_hourly} hourly`,
+    options?.keep_daily && `${options.keep_daily} daily`,
+    options?.keep_weekly && `${options.keep_weekly} weekly`,
+    options?.keep_monthly && `${options.keep_monthly} monthly`,
+  ];
+  return rules.filter(Boolean).join(", ") || "all";
+}
+
+/** @param {BackupSchedule} schedule */
+function keyspaces({ options }) {
+  if (options?.keyspaces.length) return options.keyspaces.join(", ");
+  return options?.except.length ? `all but ${options.except.join(", ")}` : "all";
+}
+
+/** @param {BackupSchedule} schedule */
+function problems({ target, failure, damage }) {
+  const cards = [];
+  if (failure) cards.push(h("p", { class: "card critical" }, `The backup to ${target} has failed: ${failure}`));
+  if (damage) cards.push(h("p", { class: "card warning" }, `Backups in ${target} are damaged: ${damage}`));
+  return cards;
+}
+
 /** @param {BackupSchedule[]} all */
 function schedules(all) {
   if (all.length === 0) return [quiet("There is no schedule. ", h("code", {}, "mks backup schedule"), " creates one.")];
-  const rows = all.map(({ target, timing, last, failure, next_ms }) => [
-    target,
-    failure ? toned("critical", "fails") : last ? toned("ok", "ok") : toned("note", "no backup yet"),
-    last ? ago(last.began_ms) : "-",
-    Number(next_ms) <= Date.now() ? "now" : second(next_ms),
-    span(timing.every_ms),
-    timing.keep || "all",
+  const rows = all.map((schedule) => [
+    schedule.target,
+    state(schedule),
+    schedule.last ? ago(schedule.last.began_ms) : "-",
+    Number(schedule.next_ms) <= Date.now() ? "now" : second(schedule.next_ms),
+    span(schedule.timing.every_ms),
+    retention(schedule),
+    keyspaces(schedule),
   ]);
-  const failures = all
-    .filter(({ failure }) => failure)
-    .map(({ target, failure }) => h("p", { class: "card critical" }, `The backup to ${target} has failed: ${failure}`));
-  return [table("Schedules", ["target", "state", "last backup", "next (UTC)", "every", "keeps"], rows), ...failures];
+  const heads = ["target", "state", "last backup", "next (UTC)", "every", "keeps", "keyspaces"];
+  return [table("Schedules", heads, rows), ...all.flatMap(problems)];
 }
 
 /** @param {RestoreStatus[]} all */

@@ -79,11 +79,22 @@ interface CompletedBackup {
   began_ms: string;
 }
 
+interface BackupOptions {
+  keep_hourly: number;
+  keep_daily: number;
+  keep_weekly: number;
+  keep_monthly: number;
+  keyspaces: string[];
+  except: string[];
+}
+
 interface BackupSchedule {
   target: string;
   timing: { every_ms: string; keep: number };
+  options?: BackupOptions;
   last?: CompletedBackup;
   failure: string;
+  damage?: string;
   next_ms: string;
 }
 
