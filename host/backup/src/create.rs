@@ -40,7 +40,7 @@ impl Repository {
     ///
     /// # Errors
     /// If a finished backup has the name, or the repository belongs to another cluster. Also if the store, or all
-    /// keyspaces, fail for longer than [`CreateOptions::patience`]. [`Created::lacking`] lists single keyspaces that do.
+    /// keyspaces, fail for longer than [`CreateOptions::patience`]. [`Created::lacking`] lists single ones that do.
     pub async fn create(&self, source: &impl Source, options: &CreateOptions) -> Result<Created> {
         self.create_with(source, options, Sizes::DEFAULT).await
     }

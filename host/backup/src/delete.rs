@@ -52,19 +52,19 @@ impl Repository {
         Ok(deleted)
     }
 
-    /// Deletes the backups that `schedule` created of `cluster`, unless `retention` keeps them or a process reads them.
-    /// Also deletes the unfinished backups of that schedule that a finished one has replaced.
+    /// Deletes the backups that `schedule` created of `cluster`, unless `retention` keeps them, a process reads them,
+    /// or they are `needed`. Also deletes the unfinished backups of that schedule that a finished one has replaced.
     ///
     /// # Errors
     /// If the store fails. The next call goes on.
-    pub async fn prune(&self, cluster: u128, schedule: &str, retention: Retention) -> Result<Deleted> {
+    pub async fn prune(&self, cluster: u128, schedule: &str, retention: Retention, needed: &[&str]) -> Result<Deleted> {
         let listing = self.list().await?;
         let is_ours = |of: u128, by: Option<&str>| of == cluster && by == Some(schedule);
         let finished: Vec<_> =
             listing.backups.iter().filter(|it| is_ours(it.cluster, it.schedule.as_deref())).collect();
         let kept = retention.kept(&finished);
         let mut names: Vec<String> = finished.iter().map(|backup| backup.name.clone()).collect();
-        names.retain(|name| !kept.contains(name.as_str()));
+        names.retain(|name| !kept.contains(name.as_str()) && !needed.contains(&name.as_str()));
         let newest = finished.last().map(|backup| (backup.sequence, backup.began_ms));
         let is_replaced = |attempt: Attempt| {
             is_ours(attempt.cluster, attempt.schedule.as_deref())

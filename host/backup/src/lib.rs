@@ -96,6 +96,6 @@ fn futures_are_send(
     send(repository.records(piece));
     send(repository.plugin(&manifest.plugins[0]));
     send(repository.delete(LATEST));
-    send(repository.prune(0, LATEST, Retention::default()));
+    send(repository.prune(0, LATEST, Retention::default(), &[]));
     send(repository.check_share(0, 1.0));
 }

@@ -5,7 +5,7 @@
 use crate::manifest::Summary;
 use crate::system::utc;
 use mks_logic::cluster::KeptPeriods;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
@@ -38,11 +38,13 @@ impl Retention {
             return backups.iter().map(|backup| backup.name.as_str()).collect();
         };
         let mut kept = self.kept_of(backups);
-        let keyspaces: BTreeSet<&String> =
-            backups.iter().flat_map(|backup| &backup.keyspaces).map(|keyspace| &keyspace.name).collect();
-        for name in keyspaces {
-            let is_wanted = newest.has_keyspace(name) || newest.lacking.iter().any(|lacking| lacking.keyspace == *name);
-            let having: Vec<&Summary> = backups.iter().copied().filter(|backup| backup.has_keyspace(name)).collect();
+        // A keyspace that is dropped and created again has its old name, but a new id.
+        let keyspaces: BTreeMap<u32, &String> =
+            backups.iter().flat_map(|backup| &backup.keyspaces).map(|keyspace| (keyspace.id, &keyspace.name)).collect();
+        for (id, name) in keyspaces {
+            let has = |backup: &&Summary| backup.keyspaces.iter().any(|keyspace| keyspace.id == id);
+            let is_wanted = has(newest) || newest.lacking.iter().any(|lacking| lacking.keyspace == *name);
+            let having: Vec<&Summary> = backups.iter().copied().filter(has).collect();
             kept.extend(if is_wanted { self } else { Self::default() }.kept_of(&having));
         }
         kept

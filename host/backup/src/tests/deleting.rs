@@ -107,11 +107,12 @@ async fn a_backup_that_is_being_read_is_neither_deleted_nor_pruned() {
     let keep_one = Retention { latest: 1, ..Retention::default() };
     let meanwhile = async {
         assert!(failure(repository.delete("a").await, ErrorKind::InUse).contains("is reading"));
-        assert_eq!(repository.prune(CLUSTER, "daily", keep_one).await.unwrap(), Deleted::default());
+        assert_eq!(repository.prune(CLUSTER, "daily", keep_one, &[]).await.unwrap(), Deleted::default());
         assert!(repository.verify("a", true, |_, _| ()).await.unwrap().is_intact());
     };
     repository.while_reading(&manifest, meanwhile).await.unwrap();
-    assert_eq!(repository.prune(CLUSTER, "daily", keep_one).await.unwrap().backups, ["a"]);
+    assert_eq!(repository.prune(CLUSTER, "daily", keep_one, &["a"]).await.unwrap(), Deleted::default());
+    assert_eq!(repository.prune(CLUSTER, "daily", keep_one, &[]).await.unwrap().backups, ["a"]);
     failure(repository.while_reading(&manifest, async {}).await, ErrorKind::NoBackup);
     assert_is_tidy(&repository).await;
 }
@@ -269,11 +270,11 @@ async fn retention_deletes_only_old_backups_of_its_cluster_and_schedule() {
         assert_eq!(cluster.back_up_with(&repository, &options).await.is_err(), name.starts_with("failed"));
     }
     let keep = |latest| Retention { latest, ..Retention::default() };
-    assert_eq!(repository.prune(CLUSTER + 1, "daily", keep(1)).await.unwrap(), Deleted::default());
+    assert_eq!(repository.prune(CLUSTER + 1, "daily", keep(1), &[]).await.unwrap(), Deleted::default());
     let no_sweep = |_, step: &str| (step == "list objects").then_some(Failing::Before(ErrorKind::Store));
-    failure(Stepped::failing(&repository, no_sweep).prune(CLUSTER, "daily", keep(2)).await, ErrorKind::Store);
-    assert_eq!(repository.prune(CLUSTER, "daily", keep(2)).await.unwrap().backups, ["failed", "z"]);
-    assert_eq!(repository.prune(CLUSTER, "daily", keep(1)).await.unwrap().backups, ["y"]);
+    failure(Stepped::failing(&repository, no_sweep).prune(CLUSTER, "daily", keep(2), &[]).await, ErrorKind::Store);
+    assert_eq!(repository.prune(CLUSTER, "daily", keep(2), &[]).await.unwrap().backups, ["failed", "z"]);
+    assert_eq!(repository.prune(CLUSTER, "daily", keep(1), &[]).await.unwrap().backups, ["y"]);
     let listing = repository.list().await.unwrap();
     assert_eq!(listing.backups.iter().map(|it| &it.name[..]).collect::<Vec<_>>(), ["manual", "w", "x"]);
     assert_eq!(listing.unfinished.iter().map(|it| &it.name[..]).collect::<Vec<_>>(), ["failed-now", "failed-too"]);

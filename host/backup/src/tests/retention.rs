@@ -1,6 +1,6 @@
 //! Which backups of a schedule stay.
 
-use super::cluster::{ORDERS, definition};
+use super::cluster::definition;
 use crate::layout::name_at;
 use crate::{Lacking, Retention, Summary, Totals};
 use mks_logic::cluster::KeptPeriods;
@@ -22,7 +22,7 @@ fn backup(hour: u64, keyspaces: &[&str], lacking: &[&str]) -> Summary {
         hints: 0,
         bytes_sent: 0,
         bytes_reused: 0,
-        keyspaces: keyspaces.iter().map(|name| definition(ORDERS, name)).collect(),
+        keyspaces: (1..).zip(keyspaces).map(|(id, name)| definition(id, name)).collect(),
         lacking: lacking.iter().map(|&name| Lacking { keyspace: name.into(), reason: String::new() }).collect(),
         totals: Totals::default(),
     }
@@ -66,4 +66,11 @@ fn backups_that_lack_a_keyspace_do_not_push_out_its_history() {
     let keep_two = Retention { latest: 2, ..Retention::default() };
     assert_eq!(remaining(keep_two, history(&["b"])), ["01-01-01", "01-01-02", "01-01-07", "01-01-08"]);
     assert_eq!(remaining(keep_two, history(&[])), ["01-01-02", "01-01-07", "01-01-08"], "b was dropped");
+}
+
+#[test]
+fn the_last_backup_of_a_dropped_keyspace_stays_when_another_gets_its_name() {
+    let mut history = Vec::from_iter((0..6).map(|hour| backup(hour, &["orders"], &[])));
+    history[3..].iter_mut().for_each(|backup| backup.keyspaces[0].id = 2);
+    assert_eq!(remaining(Retention { latest: 1, ..Retention::default() }, history), ["01-01-02", "01-01-05"]);
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use mks_client::{Client, Error, Retry};
 use mks_proto::v1::{BackupStatus, BeginRestoreRequest, EndRestoreRequest};
 use serde_json::json;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 /// The id of the restore of each keyspace, by the keyspace's name.
@@ -62,7 +62,10 @@ pub(super) fn closed<'a>(status: &'a BackupStatus, ids: &RestoreIds) -> Vec<&'a 
 }
 
 pub(super) async fn status(client: &Client, output: &Output) -> Result<(), Failure> {
-    let restores = state::fetch(client).await?.restores;
+    let BackupStatus { restores, opened_early, .. } = state::fetch(client).await?;
+    for keyspace in opened_early.keys().collect::<BTreeSet<_>>() {
+        output.remark(&format!("keyspace {keyspace} is whole and open; a repeat of its incomplete restore skips it"));
+    }
     output.result(&restores.iter().map(state::restore_json).collect::<Vec<_>>(), |_| {
         let lines: Vec<String> = restores.iter().map(state::restore_text).collect();
         if lines.is_empty() { "no restore is running".to_owned() } else { lines.join("\n") }

@@ -9,8 +9,9 @@ use crate::units::moment;
 use bytes::Bytes;
 use clap::Args;
 use mks::format::items::{Detail, json};
+use mks::os::clock::wall_ms;
 use mks_backup::{ErrorKind, Piece, Repository, Summary};
-use mks_proto::v1::Item;
+use mks_proto::v1::{Item, Version};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -21,7 +22,7 @@ pub(crate) struct HistoryArgs {
     /// Partition key
     key: OsString,
     /// Show only this sort key [default: all]
-    #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
+    #[arg(long, value_name = "KEY")]
     sort: Option<OsString>,
     /// Keyspace
     #[arg(long, value_name = "NAME", default_value = "default")]
@@ -49,7 +50,7 @@ impl Reader<'_> {
         let backup = BackupItems::new((self.repository, &manifest), &self.args.keyspace, [key].into(), false)?;
         let hash =
             manifest.keyspace(&self.args.keyspace).map(|stored| stored.definition.resolver_hash).unwrap_or_default();
-        let backup = backup.with_plugin(self.plugins.entry(hash).or_default().clone());
+        let backup = backup.with_plugin(self.plugins.entry(hash).or_default().clone()).with_expired();
         let pieces = backup.pieces();
         if let Some((.., items)) = self.previous.as_ref().filter(|(plugin, read, _)| *plugin == hash && *read == pieces)
         {
@@ -60,7 +61,9 @@ impl Reader<'_> {
             items.extend(backup.read(piece).await?);
         }
         items.retain(|item| self.args.sort.as_ref().is_none_or(|sort| sort.as_encoded_bytes() == item.sort_key));
-        self.previous = Some((hash, pieces, items.clone()));
+        // A value may expire between two backups.
+        let is_lasting = items.iter().flat_map(versions).all(|version| version.expires_ms == 0);
+        self.previous = is_lasting.then(|| (hash, pieces, items.clone()));
         Ok(items)
     }
 }
@@ -68,7 +71,6 @@ impl Reader<'_> {
 pub(super) async fn history(args: &HistoryArgs, output: &Output) -> Result<(), Failure> {
     let repository = args.from.open().await?;
     let mut listing = repository.list().await?;
-    listing.unreadable.iter().for_each(|(name, error)| output.remark(&format!("backup {name} is left out: {error}")));
     listing.backups.retain(|backup| backup.has_keyspace(&args.keyspace));
     if listing.backups.is_empty() {
         let keyspace = &args.keyspace;
@@ -91,7 +93,8 @@ pub(super) async fn history(args: &HistoryArgs, output: &Output) -> Result<(), F
     bar.finish_and_clear();
     let json: Vec<Value> = history.iter().map(|(backup, found)| entry_json(backup, found)).collect();
     output.result(&json, |_| history_text(&history))?;
-    match history.iter().find_map(|(backup, found)| Some((&backup.name, found.as_ref().err()?))) {
+    let damaged = history.iter().find_map(|(backup, found)| Some((&backup.name, found.clone().err()?)));
+    match damaged.or(listing.unreadable.first().map(|(name, error)| (name, error.to_string()))) {
         Some((name, why)) => Err(Failure::Incomplete(format!("the history lacks backup {name}: {why}"))),
         None => Ok(()),
     }
@@ -122,6 +125,13 @@ fn history_text(history: &[(&Summary, Found)]) -> String {
 
 /// The value of an item, or its siblings with one on each line.
 fn values_text(item: &Item) -> String {
-    let versions = item.record.iter().flat_map(|record| record.version.iter().chain(&record.siblings));
-    versions.map(|version| shortened(readable(&version.value))).collect::<Vec<_>>().join("\n")
+    let text = |version: &Version| {
+        let has_expired = (1..=wall_ms()).contains(&version.expires_ms);
+        format!("{}{}", shortened(readable(&version.value)), if has_expired { " (expired)" } else { "" })
+    };
+    versions(item).map(text).collect::<Vec<_>>().join("\n")
+}
+
+fn versions(item: &Item) -> impl Iterator<Item = &Version> {
+    item.record.iter().flat_map(|record| record.version.iter().chain(&record.siblings))
 }

@@ -65,6 +65,8 @@ pub(crate) struct BackupItems<'a> {
     keys: BTreeSet<Bytes>,
     /// Whether the items of a data type have their states, instead of their readable values.
     shows_states: bool,
+    /// Values that have expired by this Unix time in milliseconds are left out.
+    now_ms: u64,
     /// Compiling a plugin takes time, and most keyspaces never need theirs.
     plugin: PluginCache,
 }
@@ -78,12 +80,26 @@ impl<'a> BackupItems<'a> {
     ) -> Result<Self, Failure> {
         let stored = keyspace_in(manifest, keyspace)?;
         let policy = stored.definition.keyspace().policy();
-        Ok(Self { repository, manifest, stored, policy, keys, shows_states, plugin: PluginCache::default() })
+        Ok(Self {
+            repository,
+            manifest,
+            stored,
+            policy,
+            keys,
+            shows_states,
+            now_ms: wall_ms(),
+            plugin: PluginCache::default(),
+        })
     }
 
     /// Shares the plugin with other backups in which the keyspace has the same one.
     pub(super) fn with_plugin(self, plugin: PluginCache) -> Self {
         Self { plugin, ..self }
+    }
+
+    /// Includes the values that have expired since the backup began.
+    pub(super) fn with_expired(self) -> Self {
+        Self { now_ms: self.manifest.began_ms, ..self }
     }
 
     /// The data type of the keyspace, as `NAME` or `NAME@VERSION`.
@@ -98,7 +114,7 @@ impl<'a> BackupItems<'a> {
 
     /// Reads the wanted keys of one object. Leaves out deleted keys and expired values.
     pub(crate) async fn read(&self, piece: &Piece) -> Result<Vec<Item>, Failure> {
-        let (mut items, now_ms) = (Vec::new(), wall_ms());
+        let (mut items, now_ms) = (Vec::new(), self.now_ms);
         for (storage_key, encoded) in self.repository.records(piece).await? {
             let key = Key::from_engine_key(&storage_key).context("the backup has a malformed key")?;
             if !self.keys.is_empty() && !self.keys.contains(&key.partition_key) {

@@ -11,6 +11,7 @@ mod history;
 mod moment;
 mod missing;
 mod space;
+mod unfinished;
 mod plan;
 mod preview;
 mod load;

@@ -9,13 +9,48 @@ use time::{Date, Month, PrimitiveDateTime, Time};
 
 const FORMS: &str = "use a time in UTC such as \"2026-03-01 14:30\", one with its offset such as \
                      2026-03-01T15:30:00+01:00, or an age such as \"20m ago\"";
+const FUTURE: &str = "that time is in the future. A time without an offset is in UTC; add yours, such as +01:00";
+/// The clock that an operator has read may be this far ahead of this machine's, in milliseconds.
+const AHEAD_MAX_MS: u64 = 60_000;
+/// The words for units, each with the milliseconds in one.
+const UNITS: [(&[&str], u64); 5] = [
+    (&["s", "sec", "secs", "second", "seconds"], 1_000),
+    (&["m", "min", "mins", "minute", "minutes"], 60_000),
+    (&["h", "hour", "hours"], 3_600_000),
+    (&["d", "day", "days"], 86_400_000),
+    (&["w", "week", "weeks"], 604_800_000),
+];
 
 /// Parses a date with a time of day, or an age, into Unix milliseconds.
 pub(super) fn parse(text: &str) -> Result<u64, &'static str> {
-    let text = text.trim();
-    match mks_client::duration(text.strip_suffix("ago").unwrap_or(text).trim_end()) {
-        Ok(age) => wall_ms().checked_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)).ok_or(FORMS),
-        Err(_) => date_and_time(&text.to_ascii_uppercase()).ok_or(FORMS),
+    parse_at(text.trim(), wall_ms())
+}
+
+fn parse_at(text: &str, now_ms: u64) -> Result<u64, &'static str> {
+    if let Some(age_ms) = age_ms(&text.to_ascii_lowercase()) {
+        return now_ms.checked_sub(age_ms).ok_or(FORMS);
+    }
+    let at_ms = date_and_time(&text.to_ascii_uppercase()).ok_or(FORMS)?;
+    // A local time that is read as UTC could choose a backup from after the mistake.
+    if at_ms > now_ms + AHEAD_MAX_MS { Err(FUTURE) } else { Ok(at_ms) }
+}
+
+/// Parses `now`, or numbers with units, such as `1h30m` or `5 minutes ago`.
+fn age_ms(text: &str) -> Option<u64> {
+    if text == "now" {
+        return Some(0);
+    }
+    let (mut rest, mut sum_ms) = (text.strip_suffix("ago").unwrap_or(text), 0u64);
+    loop {
+        let (number, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
+        let after = after.trim_start();
+        let (unit, after) = after.split_at(after.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(after.len()));
+        let (_, unit_ms) = UNITS.iter().find(|(words, _)| words.contains(&unit))?;
+        sum_ms = sum_ms.checked_add(number.parse::<u64>().ok()?.checked_mul(*unit_ms)?)?;
+        rest = after.trim_start();
+        if rest.is_empty() {
+            return Some(sum_ms);
+        }
     }
 }
 
@@ -78,6 +113,23 @@ pub(super) fn last_before<'a>(listing: &'a Listing, at_ms: u64, keyspaces: &[Str
 mod tests {
     use super::*;
 
+    const NOW_MS: u64 = 1_780_000_000_000;
+
+    fn parse(text: &str) -> Result<u64, &'static str> {
+        parse_at(text.trim(), NOW_MS)
+    }
+
+    #[test]
+    fn an_age_counts_back_from_now_and_the_future_is_refused() {
+        for text in ["90m ago", "90m", "1h30m ago", "1 hour 30 Minutes ago", "5400 s"] {
+            assert_eq!(parse(text), Ok(NOW_MS - 5_400_000), "{text}");
+        }
+        assert_eq!(
+            ["now", "2062-01-01", "ago", "5 ago", "1.5h"].map(parse),
+            [Ok(NOW_MS), Err(FUTURE), Err(FORMS), Err(FORMS), Err(FORMS)]
+        );
+    }
+
     #[test]
     fn a_time_is_read_as_people_and_programs_write_it() {
         for text in [
@@ -92,7 +144,6 @@ mod tests {
         }
         assert_eq!(parse("2026-03-01T14:30:00,123456789+00:00"), Ok(1_772_375_400_123));
         assert_eq!(parse("2026-03-01"), Ok(1_772_323_200_000));
-        assert!(["20m ago", "20m"].iter().all(|text| parse(text).unwrap() + 1_200_000 <= wall_ms()));
         for text in [
             "",
             "14:30",

@@ -3,6 +3,7 @@
 use super::items::keyspace_in;
 use super::missing::Missing;
 use super::nodes::{Backup, patiently};
+use super::unfinished::{ended_with, restore_id};
 use super::{space, state};
 use crate::failure::Failure;
 use crate::states::is_same_type;
@@ -43,6 +44,13 @@ pub(super) struct Choices {
     users: bool,
 }
 
+impl Choices {
+    /// The name that a keyspace of the backup has in the cluster.
+    fn name_of<'a>(&'a self, stored: &'a StoredKeyspace) -> &'a String {
+        self.new_name.as_ref().unwrap_or(&stored.definition.name)
+    }
+}
+
 fn keyspace_name(text: &str) -> Result<String, String> {
     mks_logic::cluster::check_name("keyspace", text).map(|()| text.to_owned()).map_err(|refusal| refusal.to_string())
 }
@@ -70,7 +78,7 @@ pub(super) struct Step<'a> {
 
 pub(super) struct Plan<'a> {
     pub(super) steps: Vec<Step<'a>>,
-    /// The keyspaces that an earlier run of this restore has filled and opened. Clients may have written to them since.
+    /// The keyspaces that earlier runs have filled and opened, and whose restore ends with this one.
     pub(super) opened_early: Vec<String>,
     /// The feature level of the cluster.
     pub(super) level: u32,
@@ -120,10 +128,11 @@ impl<'a> Plan<'a> {
         let (opened, chosen) = split_opened(&cluster.backups, manifest.id, chosen, choices);
         let remark =
             |name| format!("keyspace {name} is left alone, as an earlier run of this restore has filled and opened it");
+        let ending: Vec<&str> = chosen.iter().map(|stored| choices.name_of(stored).as_str()).collect();
         let mut plan = Self {
             steps: Vec::new(),
             remarks: opened.iter().map(remark).collect(),
-            opened_early: opened,
+            opened_early: ended_with(manifest, &cluster.backups, &ending),
             level: cluster.backups.level,
             plugins: Vec::new(),
             users: None,
@@ -231,7 +240,7 @@ pub(super) async fn existing_keyspace(
     stored: &StoredKeyspace,
     choices: &Choices,
 ) -> Result<KeyspaceDefinition, Failure> {
-    let name = choices.new_name.as_ref().unwrap_or(&stored.definition.name);
+    let name = choices.name_of(stored);
     let Some(known) = keyspaces(client).await?.into_iter().find(|known| known.name == *name) else {
         return Err(refused(&format!(
             "the cluster has no keyspace {name:?}. Nothing was changed; create it, or restore all of it without --key \
@@ -269,7 +278,7 @@ fn split_opened<'a>(
     chosen: Vec<&'a StoredKeyspace>,
     choices: &Choices,
 ) -> (Vec<String>, Vec<&'a StoredKeyspace>) {
-    let name = |stored: &StoredKeyspace| choices.new_name.as_ref().unwrap_or(&stored.definition.name).clone();
+    let name = |stored: &StoredKeyspace| choices.name_of(stored).clone();
     let is_opened = |stored: &&StoredKeyspace| {
         status.opened_early.get(&name(stored)) == Some(&restore_id(backup, stored.definition.id))
     };
@@ -280,19 +289,13 @@ fn split_opened<'a>(
     (opened.into_iter().map(name).collect(), others)
 }
 
-/// Identifies the restore of one keyspace of one backup. So the same command finds it again, on any machine.
-fn restore_id(backup: u128, keyspace: u32) -> Bytes {
-    let material = [&backup.to_be_bytes()[..], &keyspace.to_be_bytes()].concat();
-    Bytes::copy_from_slice(&blake3::derive_key("mks restore id", &material)[..16])
-}
-
 fn step<'a>(
     cluster: &Cluster,
     (backup, stored): (u128, &'a StoredKeyspace),
     choices: &Choices,
     remarks: &mut Vec<String>,
 ) -> Result<Step<'a>, Failure> {
-    let name = choices.new_name.as_ref().unwrap_or(&stored.definition.name);
+    let name = choices.name_of(stored);
     let (id, mut wanted) = (restore_id(backup, stored.definition.id), definition(&stored.definition, name));
     let step = |found, definition, only_missing| Step { stored, definition, id: id.clone(), only_missing, found };
     if let Some(n) = choices.n.filter(|n| *n != wanted.n()) {

@@ -8,12 +8,13 @@ use super::place::{HEADING, PLACE_HELP, TargetArgs};
 use super::plan::{Choices, Plan};
 use super::preview::preview;
 use super::undo::{KeyArgs, Undo};
-use super::{closing, moment, space};
+use super::unfinished::{self, Chosen};
+use super::{closing, moment, space, state};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::units;
 use clap::Args;
-use mks_backup::{LATEST, Manifest, Repository};
+use mks_backup::{LATEST, Manifest, Repository, Summary};
 use mks_client::Client;
 use std::time::Duration;
 
@@ -71,7 +72,7 @@ pub(crate) async fn restore(client: &Client, args: &RestoreArgs, output: &Output
         false => args.choices.keyspace.clone(),
     };
     let repository = &args.target.open(place).await?;
-    let manifest = &choose_backup(repository, args, &keyspaces, output).await?;
+    let manifest = &choose_backup(repository, client, args, &keyspaces, output).await?;
     let nodes = &Nodes::find(client).await?;
     let restoring = async {
         if !args.keys.chooses_keys() {
@@ -87,14 +88,29 @@ pub(crate) async fn restore(client: &Client, args: &RestoreArgs, output: &Output
 /// Reads the manifest of the named backup, or of the last one before `--at` that has all of `keyspaces`.
 async fn choose_backup(
     repository: &Repository,
+    client: &Client,
     args: &RestoreArgs,
     keyspaces: &[String],
     output: &Output,
 ) -> Result<Manifest, Failure> {
-    let Some(at_ms) = args.at else { return Ok(repository.manifest(args.name.as_deref().unwrap_or(LATEST)).await?) };
-    let listing = repository.list().await?;
+    if let Some(name) = args.name.as_deref().filter(|name| *name != LATEST) {
+        return Ok(repository.manifest(name).await?);
+    }
+    let (listing, mut repeated) = (repository.list().await?, None);
+    if !args.keys.chooses_keys() {
+        let chosen = Chosen { names: keyspaces, new_name: args.choices.new_name.as_ref() };
+        repeated = unfinished::repeated(&listing.backups, &state::fetch(client).await?, chosen)?;
+    }
+    let Some(at_ms) = args.at else {
+        let Some(Summary { name, .. }) = repeated else { return Ok(repository.manifest(LATEST).await?) };
+        output.remark(&format!("the unfinished restore goes on with its backup, {name}"));
+        return Ok(repository.manifest(name).await?);
+    };
     listing.unreadable.iter().for_each(|(name, error)| output.remark(&format!("backup {name} is left out: {error}")));
     let backup = moment::last_before(&listing, at_ms, keyspaces)?;
+    if let Some(other) = repeated.filter(|repeated| repeated.id != backup.id) {
+        return Err(unfinished::refusal(&other.name));
+    }
     let [at, began, ended] = [at_ms, backup.began_ms, backup.ended_ms].map(units::moment);
     output.remark(&format!(
         "the last backup before {at} UTC is {}: it began at {began}, and ended at {ended}",

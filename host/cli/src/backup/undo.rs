@@ -43,10 +43,10 @@ const OUTCOMES: [(Kind, &str, &str); 6] = [
 #[group(id = "keys", conflicts_with_all = ["n", "users", "allow_incomplete", "status", "abort"])]
 pub(super) struct KeyArgs {
     /// Restore only this partition key with its sort keys, while the keyspace stays open; may be repeated
-    #[arg(long, allow_hyphen_values = true)]
+    #[arg(long)]
     key: Vec<OsString>,
     /// Restore only the partition keys that begin with this text, or with --key the sort keys. The keyspace stays open
-    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    #[arg(long, value_name = "TEXT")]
     prefix: Option<OsString>,
 }
 
@@ -151,7 +151,7 @@ impl Undo<'_> {
                     report.unseen.retain(|key| !self.manifest.pieces_of_key(stored, key).contains(piece));
                     report.missing.add_piece(&keyspace.name, piece, &error);
                 }
-                Err(failure) if self.is_plan => return Err(failure),
+                Err(failure) if self.is_plan || report.counts.is_empty() && is_denied(&failure) => return Err(failure),
                 Err(failure) => {
                     let state = "Some keys may be restored. The keyspace is open; repeat the command to go on";
                     return Err(Failure::Interrupted(Box::new(failure), state.to_owned()));
@@ -192,13 +192,13 @@ impl Undo<'_> {
         let backup = format!("backup {} of {} UTC", self.manifest.name, units::moment(self.manifest.began_ms));
         if report.missing.is_empty() && report.counts.keys().all(|kind| *kind == Kind::Absent) {
             let text = format!(
-                "In {backup}, no such key of {keyspace} has a value. Nothing was changed; `mks backup history` shows a \
-                 key in each backup"
+                "In {backup}, no such key of {keyspace} has a value that has not expired. Nothing was changed; `mks \
+                 backup history` shows a key in each backup"
             );
             return Err(Failure::Interrupted(Box::new(Failure::NotFound), text));
         }
         for partition_key in std::mem::take(&mut report.unseen) {
-            let reason = "it has no value in this backup".to_owned();
+            let reason = "it has no value in this backup, or that has expired".to_owned();
             report.missing.add_key(keyspace, KeyOutcome { partition_key, reason, ..KeyOutcome::default() });
         }
         report.differences.sort_by_key(|key| (key.partition_key.clone(), key.sort_key.clone()));
@@ -235,6 +235,10 @@ impl Undo<'_> {
         lines.push(format!("keys of {backup} would be: {counts}. Nothing was changed"));
         lines.join("\n")
     }
+}
+
+fn is_denied(failure: &Failure) -> bool {
+    matches!(failure, Failure::Request(error) if matches!(error.reason(), "FORBIDDEN" | "UNAUTHENTICATED"))
 }
 
 /// The name of a key's outcome, and what a plan says of it.

@@ -33,10 +33,14 @@ pub enum Restored {
     Kept,
     /// The values were written, but the keyspace's resolver preferred or merged in another version.
     Overruled,
+    /// An undo has left the key alone, because it has only the first of its siblings. Either a client has chosen that
+    /// value, or an earlier undo was interrupted.
+    Partial,
 }
 
 /// The state of a key's restore after a step.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a box would cost an allocation for each request")]
 pub enum Progress {
     /// The caller must send [`KeyRestore::request`], and pass the answer to [`KeyRestore::answered`].
     Pending(KeyRestore),
@@ -250,11 +254,16 @@ impl KeyRestore {
         }
         let (is_own, is_undo) = (self.may_be_own(present), self.attempt.undo.is_some());
         let is_joined = self.writes.conflicts == Conflicts::Joined;
+        // Equal views of a data type may hide other states, and other expiry times.
+        let trusts_reads = !self.writes.is_typed || self.mode == RestoreMode::Missing;
+        let is_begun = is_undo && self.writes.may_be_begun(&present.values);
         self.outcome = match self.mode {
-            _ if is_undo && self.writes.equal(&present.values) => Restored::Unchanged,
+            _ if is_undo && trusts_reads && self.writes.equal(&present.values) => Restored::Unchanged,
             RestoreMode::Over if is_undo => Restored::Replaced,
             RestoreMode::Over => Restored::Written,
             RestoreMode::Missing if is_own && !is_joined => Restored::Written,
+            RestoreMode::Missing if is_begun && present.values.len() > 1 => Restored::Written,
+            RestoreMode::Missing if is_begun => Restored::Partial,
             RestoreMode::Missing => Restored::Kept,
         };
         is_own || matches!(self.outcome, Restored::Written | Restored::Replaced)

@@ -32,6 +32,8 @@ const REREAD_PAUSE: Duration = Duration::from_millis(20);
 const EXCERPT_BYTES_MAX: usize = 256;
 /// A plan shows this number of a key's siblings.
 const EXCERPTS_MAX: usize = 4;
+const PARTIAL: &str = "it has only the first of the backup's siblings. Unless a client has chosen that value, an undo \
+                       was interrupted; then restore the key without --missing";
 
 /// The records of one call, and what to do with them.
 pub(crate) struct Load {
@@ -72,7 +74,10 @@ pub(crate) async fn load(handle: &Handle, load: Load) -> Result<Vec<KeyOutcome>,
         let mut outcome = KeyOutcome { partition_key: key.partition_key, sort_key: key.sort_key, ..Default::default() };
         let finished = async { finish(handle, progress?, is_plan.then_some(&mut outcome)).await }.await;
         match finished {
-            Ok(restored) => outcome.set_kind(kind_of(restored)),
+            Ok(restored) => {
+                outcome.set_kind(kind_of(restored));
+                outcome.reason.extend((restored == Restored::Partial).then_some(PARTIAL));
+            }
             Err(fault) if lists_refusals && concerns_only_its_key(&fault) => {
                 outcome.set_kind(Kind::Refused);
                 outcome.reason = fault.message;
@@ -107,6 +112,7 @@ const fn kind_of(restored: Restored) -> Kind {
         Restored::Absent => Kind::Absent,
         Restored::Kept => Kind::Kept,
         Restored::Overruled => Kind::Overruled,
+        Restored::Partial => Kind::Refused,
     }
 }
 

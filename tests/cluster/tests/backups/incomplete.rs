@@ -22,11 +22,26 @@ async fn a_damaged_object_keeps_only_its_keyspace_closed_until_the_operator_deci
     shell.succeeds("mks put greeting newer");
     let partial = shell.incomplete("backup create partial $REPO");
     assert_eq!(partial["lacking"][0]["keyspace"], "orders", "{partial}");
-    shell.incomplete("restore monday $REPO --allow-incomplete");
+    shell.fails("mks restore --at now $REPO --over", 1, &["a restore of backup monday is unfinished"]);
+    assert_eq!(shell.incomplete("restore latest $REPO --over --allow-incomplete")["backup"], "monday");
     assert_eq!(shell.export("--keyspace orders").len() as u64, u64::from(KEYS) - lost);
     assert_eq!(shell.succeeds("mks get greeting"), "newer", "the repeat leaves an opened keyspace alone");
     assert_eq!(shell.json("restore --status"), json!([]));
     assert_eq!(shell.incomplete("restore partial $REPO --missing --plan")["missing"]["keyspaces"], 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_that_was_finished_by_keyspace_leaves_no_keyspace_out_of_a_later_one() {
+    let (shell, _cluster) = backed_up(1).await;
+    let file = format!("repo/{}", shell.last_object("orders").0);
+    shell.flip_byte(&file);
+    shell.incomplete("restore monday $REPO --over");
+    assert!(shell.run("mks restore --status").stderr.contains("keyspace default is whole and open"));
+    shell.flip_byte(&file);
+    shell.succeeds(
+        "mks restore monday $REPO --keyspace orders; mks put greeting wrong; mks restore monday $REPO --over",
+    );
+    assert_eq!(shell.succeeds("mks get greeting"), "hello");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -88,7 +88,12 @@ async fn a_schedule_saves_the_chosen_keyspaces_and_warns_of_damage_and_of_a_lost
     let warns = |code: &str| shell.run("mks doctor").text().contains(code);
     cluster.eventually("the damage is a warning", async |_| warns("BACKUP_DAMAGED")).await;
     assert!(shell.succeeds("mks status").contains(&first));
+    shell.incomplete(&format!("restore {first} $REPO --as copy"));
     shell.succeeds(&format!("mks {schedule} --keep 1"));
+    let has_pruned = async |_: &Cluster| shell.listed("backups").len() <= 3;
+    cluster.eventually("the schedule has deleted backups", has_pruned).await;
+    assert_eq!(shell.listed("backups")[0], first, "an unfinished restore needs it");
+    shell.succeeds("mks keyspace drop copy --yes");
     cluster.eventually("the damaged backups are deleted", async |_| !warns("BACKUP_DAMAGED")).await;
 
     for (change, found) in [

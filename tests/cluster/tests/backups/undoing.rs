@@ -43,6 +43,7 @@ async fn a_deleted_prefix_comes_back_beside_a_writing_client_and_a_newer_value_s
 
     shell.fails("mks restore tuesday $REPO --keyspace orders --key k190", 3, &["no such key", "mks backup history"]);
     shell.fails("mks restore monday $REPO --prefix ''", 2, &["is empty"]);
+    assert_eq!(shell.run("mks restore monday $REPO --key --plan --key greeting").status, 2);
     shell.fails("mks restore --at 2020-01-01 $REPO --key greeting", 1, &["2020-01-01"]);
     let partly = shell.incomplete("restore monday $REPO --key greeting --key mistyped");
     assert_eq!(partly["missing"]["list"][0]["key"], "mistyped");
@@ -59,9 +60,11 @@ async fn an_undo_restores_siblings_data_types_linearizable_keys_and_sort_keys() 
          mks put k ada --keyspace locks; mks put k a --sort 2025-12; mks put k b --sort 2026-01
          mks backup create monday $REPO",
     );
-    for keyspace in ["carts", "hits", "locks"].map(|name| format!("--keyspace {name}")) {
+    let context = format!("--context {}", shell.json("get k --keyspace carts")["context"]);
+    for (name, delete_options) in [("carts", context.as_str()), ("hits", ""), ("locks", "")] {
+        let keyspace = format!("--keyspace {name}");
         let (old, undo) = (shell.export(&keyspace), format!("restore monday $REPO {keyspace} --key k --missing"));
-        shell.succeeds(&format!("mks del k {keyspace}"));
+        shell.succeeds(&format!("mks del k {keyspace} {delete_options}"));
         assert_eq!(
             [counts(&shell.json(&undo)), counts(&shell.json(&undo))],
             [[1, 0, 0, 0], [0, 0, 1, 0]],

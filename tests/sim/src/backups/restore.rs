@@ -238,7 +238,7 @@ impl Restore {
                 Ok(Restored::Written | Restored::Replaced | Restored::Unchanged) if self.is_undo => "keys undone",
                 Ok(Restored::Written | Restored::Replaced | Restored::Unchanged) => "keys written",
                 Ok(Restored::Absent) => "keys absent",
-                Ok(Restored::Kept) => "keys kept",
+                Ok(Restored::Kept | Restored::Partial) => "keys kept",
                 Ok(Restored::Overruled) => "keys overruled",
                 Err(_) => "keys begun again",
             };

@@ -8,6 +8,7 @@ use crate::coordinator::retry::item_id;
 use crate::model::id::{Key, KeyspaceId, PartitionId};
 use crate::model::time::Hlc;
 use crate::node::{Client, Kind, Node, Op, Step, Waiter};
+use crate::port::Role;
 use crate::protocol::error::OpError;
 use crate::protocol::job::ApplyAction;
 use crate::protocol::operation::{Item, Operation, Target};
@@ -132,7 +133,10 @@ impl Node {
     }
 
     fn start_get(&mut self, step: &mut Step<'_>, client: Client, request: &Request, key: &Key) -> Result<(), OpError> {
-        if self.keyspace(key.keyspace)?.policy().role.sees_values() {
+        let role = self.keyspace(key.keyspace)?.policy().role;
+        // A restore compares the siblings with those of its backup, which a merge would hide.
+        let wants_siblings = role == Role::ReadMerger && request.origin.restores();
+        if role.sees_values() && !wants_siblings {
             return self.start_plugin_op(step, client, request.clone(), key.clone(), PluginCall::Merge);
         }
         let timestamp_min = self.session_timestamp(request, key);

@@ -243,3 +243,26 @@ fn an_undo_never_deletes() {
     let (key, undo) = (Key { keyspace: FIRST, ..key("k") }, Undo { mode: RestoreMode::Over, is_dry_run: false });
     assert_eq!(outcome(&begin(&cluster, &key, &[None], Some(undo))), Some(Restored::Absent));
 }
+
+#[test]
+fn a_later_undo_completes_the_siblings_of_an_interrupted_one_or_says_that_it_cannot_tell() {
+    let (cart, siblings) = (Key { keyspace: CARTS, ..key("k") }, ["a", "b", "c"].map(Some));
+    for (steps, expected, count) in [(2, Restored::Partial, 1), (3, Restored::Written, 3), (4, Restored::Unchanged, 3)]
+    {
+        let mut cluster = cluster(&Limits::default());
+        let outcomes = [steps, 9].map(|steps| {
+            let progress =
+                begin(&cluster, &cart, &siblings, Some(Undo { mode: RestoreMode::Missing, is_dry_run: false }));
+            outcome(&advance(&mut cluster, progress, steps))
+        });
+        assert_eq!((outcomes[1], values(&mut cluster, &cart).len()), (Some(expected), count));
+    }
+}
+
+#[test]
+fn an_undo_replaces_the_state_of_a_data_type_even_if_reads_show_no_difference() {
+    let (mut cluster, key) = (cluster(&Limits::default()), Key { keyspace: TALLIES, ..key("k") });
+    let modes = [RestoreMode::Missing, RestoreMode::Missing, RestoreMode::Over];
+    let outcomes = modes.map(|mode| undo(&mut cluster, &key, mode, false));
+    assert_eq!(outcomes, [Restored::Written, Restored::Unchanged, Restored::Replaced]);
+}

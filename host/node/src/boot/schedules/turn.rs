@@ -162,7 +162,9 @@ impl<'a> Turn<'a> {
         let Some(schedule) = state.backups.schedules.get(self.target) else { return Ok(()) };
         let periods = state.backup_details.schedules.get(self.target).map(|details| details.options.kept_periods);
         let retention = Retention { latest: schedule.timing.keep, periods: periods.unwrap_or_default() };
-        let pruned = repository.prune(state.cluster, self.target, retention).await;
+        // An interrupted restore has no reader, and goes on later.
+        let needed: Vec<&str> = state.backups.restores.values().map(|restore| restore.backup.as_str()).collect();
+        let pruned = repository.prune(state.cluster, self.target, retention, &needed).await;
         pruned.map(drop).context("the backup is complete, but older ones were not deleted")
     }
 

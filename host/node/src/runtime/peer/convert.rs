@@ -55,25 +55,7 @@ pub fn to_wire(message: Message) -> PeerMessage {
             (tag, Body::StoreHint(wire::StoreHint { owner: owner.0, key, record, sync, ring_digest: ring_digest.0 }))
         }
         Message::Written { tag, outcome } => {
-            let outcome = match outcome {
-                WriteOutcome::Stored | WriteOutcome::DotAllocated(_) | WriteOutcome::Applied { .. } => {
-                    written::Outcome::Stored(true)
-                }
-                WriteOutcome::DedupAnswer(known) => written::Outcome::DedupAnswer(known.map_or_else(
-                    wire::DedupAnswer::default,
-                    |(Dot { node, incarnation, counter }, record)| wire::DedupAnswer {
-                        node: node.0,
-                        incarnation: incarnation.0,
-                        counter,
-                        record: record.encode(),
-                    },
-                )),
-                WriteOutcome::StaleTimestamp { latest } => written::Outcome::StaleTimestamp(latest.0),
-                WriteOutcome::StaleEpoch { current } => written::Outcome::StaleEpoch(current.0),
-                WriteOutcome::Refused(refused) => written::Outcome::Refused(refused_to_wire(refused)),
-                WriteOutcome::NotApplied(_) => written::Outcome::Refused(refused_to_wire(Refused::Store)),
-            };
-            (tag, Body::Written(wire::Written { outcome: Some(outcome) }))
+            (tag, Body::Written(wire::Written { outcome: Some(written_to_wire(outcome)) }))
         }
         Message::Read { tag, key, epoch, ring_digest, want } => {
             let record = want == Want::Record;
@@ -141,21 +123,7 @@ pub fn from_wire(message: PeerMessage) -> Result<Message, Malformed> {
             let ring_digest = RingDigest(keep.ring_digest);
             Ok(Message::StoreHint { tag, owner, key, version, superseded, ring_digest, durability })
         }
-        Body::Written(written) => {
-            let outcome = match written.outcome.ok_or(Malformed("an answer without an outcome"))? {
-                written::Outcome::Stored(_) => WriteOutcome::Stored,
-                written::Outcome::StaleTimestamp(latest) => WriteOutcome::StaleTimestamp { latest: Hlc(latest) },
-                written::Outcome::StaleEpoch(current) => WriteOutcome::StaleEpoch { current: Epoch(current) },
-                written::Outcome::Refused(refused) => WriteOutcome::Refused(refused_from_wire(refused)?),
-                written::Outcome::DedupAnswer(wire) if wire.node == 0 => WriteOutcome::DedupAnswer(None),
-                written::Outcome::DedupAnswer(wire) => {
-                    let (node, incarnation) = (NodeId(wire.node), Incarnation(wire.incarnation));
-                    let record = Record::decode(&wire.record).map_err(|_| Malformed("a damaged record"))?;
-                    WriteOutcome::DedupAnswer(Some((Dot { node, incarnation, counter: wire.counter }, record)))
-                }
-            };
-            Ok(Message::Written { tag, outcome })
-        }
+        Body::Written(written) => Ok(Message::Written { tag, outcome: written_from_wire(written)? }),
         Body::Read(read) if read.receipt.is_some() => {
             let (id, claim) = (ReceiptId(read.receipt.unwrap_or_default()), Hlc(read.claim));
             Ok(Message::Dedup { tag, key: key_from_wire(read.key)?, id, claim })
@@ -190,6 +158,42 @@ pub fn from_wire(message: PeerMessage) -> Result<Message, Malformed> {
         Body::Paxos(ask) => paxos::ask_from_wire(tag, ask),
         Body::Vote(vote) => Ok(Message::Voted { tag, vote: paxos::vote_from_wire(vote)? }),
     }
+}
+
+fn written_to_wire(outcome: WriteOutcome) -> written::Outcome {
+    match outcome {
+        WriteOutcome::Stored | WriteOutcome::DotAllocated(_) | WriteOutcome::Applied { .. } => {
+            written::Outcome::Stored(true)
+        }
+        WriteOutcome::DedupAnswer(known) => written::Outcome::DedupAnswer(known.map_or_else(
+            wire::DedupAnswer::default,
+            |(Dot { node, incarnation, counter }, record)| wire::DedupAnswer {
+                node: node.0,
+                incarnation: incarnation.0,
+                counter,
+                record: record.encode(),
+            },
+        )),
+        WriteOutcome::StaleTimestamp { latest } => written::Outcome::StaleTimestamp(latest.0),
+        WriteOutcome::StaleEpoch { current } => written::Outcome::StaleEpoch(current.0),
+        WriteOutcome::Refused(refused) => written::Outcome::Refused(refused_to_wire(refused)),
+        WriteOutcome::NotApplied(_) => written::Outcome::Refused(refused_to_wire(Refused::Store)),
+    }
+}
+
+fn written_from_wire(written: wire::Written) -> Result<WriteOutcome, Malformed> {
+    Ok(match written.outcome.ok_or(Malformed("an answer without an outcome"))? {
+        written::Outcome::Stored(_) => WriteOutcome::Stored,
+        written::Outcome::StaleTimestamp(latest) => WriteOutcome::StaleTimestamp { latest: Hlc(latest) },
+        written::Outcome::StaleEpoch(current) => WriteOutcome::StaleEpoch { current: Epoch(current) },
+        written::Outcome::Refused(refused) => WriteOutcome::Refused(refused_from_wire(refused)?),
+        written::Outcome::DedupAnswer(wire) if wire.node == 0 => WriteOutcome::DedupAnswer(None),
+        written::Outcome::DedupAnswer(wire) => {
+            let (node, incarnation) = (NodeId(wire.node), Incarnation(wire.incarnation));
+            let record = Record::decode(&wire.record).map_err(|_| Malformed("a damaged record"))?;
+            WriteOutcome::DedupAnswer(Some((Dot { node, incarnation, counter: wire.counter }, record)))
+        }
+    })
 }
 
 fn found_from_wire(found: wire::Found) -> Result<ReadOutcome, Malformed> {
@@ -262,6 +266,20 @@ mod tests {
         ]
     }
 
+    fn sample_request(key: &Key) -> Request {
+        Request {
+            quorum: Some(2),
+            deadline_ms: Some(5),
+            request_id: Some(7),
+            retried: true,
+            sloppy: true,
+            node_confirms: Some(2),
+            connection: 8,
+            expires_ms: Some(9),
+            ..Request::new(Operation::Get { key: key.clone() })
+        }
+    }
+
     fn samples() -> Vec<Message> {
         let tag = Tag(u64::MAX);
         let key = Key { keyspace: KeyspaceId(9), partition_key: "p".into(), sort_key: "s".into() };
@@ -275,17 +293,7 @@ mod tests {
             lineage: mks_logic::model::version::Lineage::NONE,
             trail: None,
         };
-        let request = Request {
-            quorum: Some(2),
-            deadline_ms: Some(5),
-            request_id: Some(7),
-            retried: true,
-            sloppy: true,
-            node_confirms: Some(2),
-            connection: 8,
-            expires_ms: Some(9),
-            ..Request::new(Operation::Get { key: key.clone() })
-        };
+        let request = sample_request(&key);
         let superseded: Context = [4, 6, 7].map(|counter| Dot { counter, ..version.dot }).into_iter().collect();
         let mut samples = dedup_messages(tag, &key, &version).to_vec();
         samples.extend([
@@ -296,7 +304,7 @@ mod tests {
                 superseded: Context::default(),
                 fresh: true,
                 ordered: true,
-                restores: false,
+                restores: true,
                 ring_digest: RingDigest(8),
                 durability: Durability::Sync,
                 receipt: Some(ReceiptId(9)),

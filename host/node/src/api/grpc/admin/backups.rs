@@ -155,7 +155,7 @@ impl AdminService {
         }
         let undo = Some(Undo { mode: restore_mode(only_missing), is_dry_run: plan });
         let load = restore::Load { state, keyspace, records, undo, repeats_after_ms, lists_refusals: true };
-        // The keys are finished even if the caller leaves. In an open keyspace, none may keep only some of its siblings.
+        // The keys are finished even if the caller leaves. Otherwise one could keep only some of its siblings.
         let handle = self.handle.clone();
         let loaded = tokio::spawn(async move { restore::load(&handle, load).await }).await;
         Ok(v1::RestoreKeysResponse { keys: loaded.map_err(|_| OpError::NotAdmitted)?? })
@@ -213,7 +213,7 @@ fn may_restore<T>(request: &Request<T>, keyspace: &str) -> Result<(), Fault> {
     caller.permit(&caller.state()).require(OperationKind::Put.into(), keyspace)
 }
 
-/// Requires the right `admin` on each keyspace. A request without any is checked too, so that it tells a stranger nothing.
+/// Requires the right `admin` on each keyspace. A request without any is checked too, to tell strangers nothing.
 fn administers_all<'a, T>(request: &Request<T>, keyspaces: impl Iterator<Item = &'a String>) -> Result<(), Fault> {
     let mut names = keyspaces.map(String::as_str);
     administers(request, names.next().unwrap_or_default())?;
