@@ -1,5 +1,6 @@
 //! Backups and restores, as operators use them: with commands in a shell.
 
+mod costs;
 mod creating;
 mod incomplete;
 mod manual;

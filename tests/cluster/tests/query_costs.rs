@@ -23,14 +23,14 @@ fn resident_mib(pid: u32) -> f64 {
 }
 
 /// CPU time of all threads of the three nodes so far.
-fn cpu_us(cluster: &Cluster) -> f64 {
+pub(crate) fn cpu_us(cluster: &Cluster) -> f64 {
     let threads = (1..=3).flat_map(|id| fs::read_dir(format!("/proc/{}/task", cluster.node(id).pid())).unwrap());
     let stats = threads.flatten().filter_map(|thread| fs::read_to_string(thread.path().join("schedstat")).ok());
     stats.filter_map(|stat| stat.split(' ').next()?.parse::<f64>().ok()).sum::<f64>() / 1e3
 }
 
 /// Waits until compactions have ended: the nodes take less than a fifth of a core.
-async fn wait_idle(cluster: &Cluster) {
+pub(crate) async fn wait_idle(cluster: &Cluster) {
     let is_idle = async |cluster: &Cluster| {
         let before = cpu_us(cluster);
         sleep(Duration::from_secs(2)).await;
