@@ -4,7 +4,7 @@
 use super::Lines;
 use prost::Message as _;
 use prost_types::field_descriptor_proto::{Label, Type};
-use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
+use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
 pub(super) fn lines() -> Lines {
     let set = FileDescriptorSet::decode(mks_proto::FILE_DESCRIPTOR_SET).unwrap();
@@ -14,11 +14,7 @@ pub(super) fn lines() -> Lines {
         for kind in &file.message_type {
             message(package, kind, &mut lines);
         }
-        for kind in &file.enum_type {
-            for value in &kind.value {
-                lines.insert(format!("enum {package}.{}: {} = {}", kind.name(), value.name(), value.number()));
-            }
-        }
+        enums(package, &file.enum_type, &mut lines);
         for service in &file.service {
             for method in &service.method {
                 let stream = |streams| if streams { "stream " } else { "" };
@@ -51,7 +47,15 @@ fn message(scope: &str, kind: &DescriptorProto, lines: &mut Lines) {
     for nested in &kind.nested_type {
         message(&name, nested, lines);
     }
-    assert!(kind.enum_type.is_empty(), "{name} has an enum of its own, which this test does not see");
+    enums(&name, &kind.enum_type, lines);
+}
+
+fn enums(scope: &str, kinds: &[EnumDescriptorProto], lines: &mut Lines) {
+    for kind in kinds {
+        for value in &kind.value {
+            lines.insert(format!("enum {scope}.{}: {} = {}", kind.name(), value.name(), value.number()));
+        }
+    }
 }
 
 /// Describes a field's type and cardinality.
