@@ -227,7 +227,9 @@ fn includes(all: &Shown, some: &Shown) -> bool {
 impl RestoredKey<'_> {
     pub(crate) fn check(&self, plan: &Plan) -> Verdict {
         let is_kept = set(&self.shown) == set(&self.earlier.shown);
-        let has_twice = set(&self.shown).map(|values| values.len()) != self.shown.as_ref().map(Vec::len);
+        // The client's own retry may have stored its value twice.
+        let restored: Vec<&u64> = self.shown.iter().flatten().filter(|value| Some(**value) != self.raced).collect();
+        let has_twice = BTreeSet::from_iter(&restored).len() != restored.len();
         let is_too_low = |revision: Option<Hlc>| revision.is_some() && revision <= self.revision_before;
         let (value, next_revision) = self.next;
         // A delete is permanent if the resolver merges on writes.
