@@ -1,7 +1,7 @@
 //! Tests of data type (CRDT) plugins: the standard ones merge correctly, and a hostile one can cause only an error.
 
 use crate::modules::data_type;
-use crate::{conflicts, default_options, handwritten, patient_options, sandbox, sandbox_for, sandbox_with};
+use crate::{conflicts, handwritten, patient_options, sandbox, sandbox_for};
 use bytes::Bytes;
 use mks_guest_sdk::codec::Writer;
 use mks_logic::model::id::{Dot, Incarnation, NodeId};
@@ -219,8 +219,7 @@ fn or_set(node: u64, items: std::ops::Range<u64>) -> Bytes {
 
 #[test]
 fn a_value_of_maximum_size_can_still_be_merged_read_and_shrunk() {
-    // The default deadlines must grow with the state. They count CPU time, so a busy machine does not shorten them.
-    let (_home, sandbox) = sandbox_with(default_options);
+    let (_home, sandbox) = sandbox();
     // Test that a large value does not trip the circuit breaker for slow or failing plugins. Built-in plugins are
     // exempt from it, so upload a copy of the or-set.
     let set = sandbox.install_data_type("or-set", STANDARD[2].1).expect("a data type").hash();
