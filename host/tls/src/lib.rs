@@ -1,4 +1,4 @@
-//! TLS for nodes and clients (rustls), and a private certificate authority (rcgen).
+//! TLS for nodes and clients (rustls), the TCP sockets below it, and a private certificate authority (rcgen).
 //!
 //! A certificate names its holder in a URI of its subject alternative names (SAN): `mks:node:3` or `mks:user:alice`.
 //!
@@ -13,6 +13,8 @@ mod certificate;
 mod pem;
 
 mod authority;
+
+mod socket;
 
 mod stream;
 
@@ -29,5 +31,6 @@ pub use client::ClientTls;
 pub use error::{Error, is_tls_unsupported};
 pub use node::{NodeTls, Port};
 pub use pem::{Identity, read_certificates};
+pub use socket::listen;
 pub use stream::Stream;
 pub use web::WebTls;

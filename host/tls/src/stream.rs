@@ -2,11 +2,12 @@
 
 use crate::certificate::Certificate;
 use crate::error::explain;
+use crate::socket::connect;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
-use tokio::net::{TcpStream, ToSocketAddrs};
+use tokio::net::{TcpStream, ToSocketAddrs, lookup_host};
 use tokio_rustls::TlsStream;
 
 /// rustls reads 4 KiB at a time. Without a buffer, each of those reads is a system call.
@@ -45,12 +46,14 @@ impl Stream {
         Self { transport: Transport::Tls(Box::new(stream.into())), end: None }
     }
 
-    /// Opens a socket that sends small messages at once (`TCP_NODELAY`).
+    /// Opens a socket that sends small messages at once (`TCP_NODELAY`). If an address of a name is silent for 300 ms,
+    /// the next one is tried too.
     ///
     /// # Errors
     /// When the address can't be resolved or reached.
     pub async fn socket(address: impl ToSocketAddrs) -> io::Result<TcpStream> {
-        let socket = TcpStream::connect(address).await?;
+        let addresses: Vec<_> = lookup_host(address).await?.collect();
+        let socket = connect(&addresses).await?;
         socket.set_nodelay(true)?;
         Ok(socket)
     }

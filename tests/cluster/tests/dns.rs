@@ -1,12 +1,14 @@
-//! Nodes that reach each other by name, while DNS is slow, down or outdated.
+//! Nodes that reach each other by name, while DNS is slow, down or outdated, or has several addresses.
 
-use mks_tests_cluster::{Cluster, NodeSetup, TextClient as _, mks_at, mks_binary, run, skipped};
+use mks_tests_cluster::{Cluster, Node, NodeSetup, TextClient as _, metric, mks_at, mks_binary, run, skipped};
 use std::fs;
-use std::net::UdpSocket;
+use std::net::{SocketAddr, TcpStream, UdpSocket};
+use tokio::net::{TcpListener, TcpSocket};
 
-/// Replaces the files of `/etc` with those in the directory `$0`, and runs the other arguments.
+/// Replaces the files of `/etc` with those in the directory `$0`, and runs the other arguments. A name may have
+/// several lines in `/etc/hosts`.
 const MOUNT_AND_RUN: &str =
-    r#"for file in "$0"/*; do mount --bind "$file" "/etc/${file##*/}" || exit; done; exec "$@""#;
+    r#"for file in "$0"/*; do mount --bind "$file" "/etc/${file##*/}" || exit; done; RESOLV_MULTI=on exec "$@""#;
 
 /// Three nodes with names. Each has its own `/etc/hosts`, and all have a name server that never answers.
 struct Named {
@@ -100,4 +102,39 @@ async fn a_node_is_reached_again_after_its_name_has_led_to_another_node() {
     named.cluster.wait_ready();
     let all_report = async |_: &Cluster| mks_at(&first, &["doctor"]).text().contains("OK: 3 of 3");
     named.cluster.eventually("node 1 gets the report of each node", all_report).await;
+}
+
+/// Drops all requests to connect to `address`, because its backlog is full.
+fn silence(address: SocketAddr) -> (TcpListener, TcpStream) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(address).unwrap();
+    (socket.listen(0).unwrap(), TcpStream::connect(address).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tcp_and_gossip_find_the_second_address_of_a_name_if_the_first_is_silent() {
+    let Some(mut named) = Named::start("several addresses", "files", "attempts:1") else { return };
+    let cluster = &mut named.cluster;
+    let unused = cluster.unlisted_node(9, "unused", &NodeSetup::default());
+    let _silent = [unused.peer_address(), unused.client_address()].map(silence);
+    let first_line = format!("{} node-1.test node-2.test node-3.test\n", unused.peer_address().ip());
+    for id in 1..=3 {
+        cluster.node_mut(id).kill();
+        let file = cluster.path(&format!("etc-{id}/hosts"));
+        fs::write(&file, first_line.clone() + &fs::read_to_string(&file).unwrap()).unwrap();
+    }
+    cluster.nodes().for_each(Node::start);
+    cluster.wait_ready();
+    for id in 1..=3 {
+        let hears =
+            async |cluster: &Cluster| metric(&cluster.node(id).metrics(), "mks_gossip_received_total", &[]) > 0.0;
+        cluster.eventually("gossip arrives", hears).await;
+    }
+
+    let (mks, etc) = (mks_binary(), cluster.path("etc-1"));
+    let address = format!("node-2.test:{}", cluster.node(2).client_address().port());
+    let list = [mks.to_str().unwrap(), "--addr", &address, "node", "list"];
+    let got =
+        run("unshare", &[&["--mount", "sh", "-c", MOUNT_AND_RUN, etc.to_str().unwrap()][..], &list].concat(), b"");
+    assert_eq!(got.status, 0, "{got:?}");
 }

@@ -194,7 +194,12 @@ async fn start(
 }
 
 async fn bind(purpose: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
-    TcpListener::bind(address).await.map_err(|error| bind_error(purpose, address, error))
+    let listener = mks_tls::listen(address).await.map_err(|error| bind_error(purpose, address, error))?;
+    let bound = listener.local_addr()?;
+    if bound.is_ipv6() != address.is_ipv6() {
+        tracing::info!("this machine has no IPv6, so the node listens for {purpose} on {bound}");
+    }
+    Ok(listener)
 }
 
 fn bind_error(purpose: &str, address: SocketAddr, error: std::io::Error) -> anyhow::Error {

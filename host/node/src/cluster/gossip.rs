@@ -1,4 +1,4 @@
-//! The gossip transport: one UDP socket with [encrypted](crypto) datagrams, and an address book of the members.
+//! The gossip transport: a UDP socket with [encrypted](crypto) datagrams, and an address book of the members.
 //!
 //! This module only carries bytes and authenticates their sender. [`mks_logic::cluster::gossip`] interprets the bytes,
 //! and checks that the sender is a member.
@@ -11,8 +11,8 @@ use rand::TryRng;
 use rand::rngs::SysRng;
 use std::fmt;
 use std::io;
-use std::net::{SocketAddr, UdpSocket as StdUdpSocket};
-use std::sync::Arc;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket as StdUdpSocket};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::UdpSocket;
 
@@ -48,6 +48,7 @@ pub fn open(
     let sender = GossipSender {
         is_ipv6: socket.local_addr()?.is_ipv6(),
         socket: socket.try_clone()?,
+        other_version: OnceLock::new(),
         encryptor: Encryptor::new(&key.own, me, cluster, nonce_prefix),
         on_drop: on_drop.clone(),
     };
@@ -66,6 +67,9 @@ pub struct GossipSender {
     /// become writable.
     socket: StdUdpSocket,
     is_ipv6: bool,
+    /// Sends to members that `socket` can't reach because of their IP version. It receives nothing, since members
+    /// answer to the advertised address.
+    other_version: OnceLock<StdUdpSocket>,
     encryptor: Encryptor,
     on_drop: OnDrop,
 }
@@ -84,10 +88,30 @@ impl GossipSender {
         let sent = self
             .encryptor
             .encrypt(incarnation, data, &mut datagram)
-            .and_then(|len| self.socket.send_to(&datagram[..len], self.reachable(to)).map_err(|_| DropReason::NotSent));
+            .and_then(|len| self.send(&datagram[..len], to).map_err(|_| DropReason::NotSent));
         if let Err(reason) = sent {
             (self.on_drop)(reason);
         }
+    }
+
+    fn send(&self, datagram: &[u8], to: SocketAddr) -> io::Result<usize> {
+        match self.socket.send_to(datagram, self.reachable(to)) {
+            Err(error) if to.is_ipv6() != self.is_ipv6 && error.kind() != io::ErrorKind::WouldBlock => {
+                self.other_version()?.send_to(datagram, to)
+            }
+            sent => sent,
+        }
+    }
+
+    /// Opens the socket of the other IP version on first use. Most clusters never need it.
+    fn other_version(&self) -> io::Result<&StdUdpSocket> {
+        if let Some(socket) = self.other_version.get() {
+            return Ok(socket);
+        }
+        let any: IpAddr = if self.is_ipv6 { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        let socket = StdUdpSocket::bind((any, 0))?;
+        socket.set_nonblocking(true)?;
+        Ok(self.other_version.get_or_init(|| socket))
     }
 
     pub(crate) const fn is_ipv6(&self) -> bool {
@@ -241,18 +265,23 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_dual_stack_socket_reaches_the_old_addresses() {
-        let on_drop: OnDrop = Arc::new(|_| {});
-        let Ok(socket) = StdUdpSocket::bind("[::]:0") else {
+    async fn gossip_reaches_a_member_of_the_other_ip_version() {
+        if StdUdpSocket::bind("[::1]:0").is_err() {
             // Write directly to stderr, which the test runner does not capture. `./dev test` can then report that this
             // test was skipped.
-            let line = b"SKIPPED a_dual_stack_socket_reaches_the_old_addresses: this machine has no IPv6\n";
+            let line = b"SKIPPED gossip_reaches_a_member_of_the_other_ip_version: this machine has no IPv6\n";
             std::io::Write::write_all(&mut std::io::stderr(), line).unwrap();
             return;
+        }
+        let open = |node, address: &str| {
+            let on_drop: OnDrop = Arc::new(|reason| panic!("{reason:?}"));
+            super::open(StdUdpSocket::bind(address).unwrap(), &KEY.into(), NodeId(node), 1 << 100, on_drop).unwrap()
         };
-        let (sender, _) = super::open(socket, &KEY.into(), NodeId(1), 1 << 100, on_drop).unwrap();
-        let (_, mut receiver, _) = open(2);
-        sender.try_send(receiver.local_addr().unwrap(), Incarnation(5), b"hello");
-        assert_eq!(timeout(TIMEOUT, receiver.recv()).await.unwrap().0, NodeId(1));
+        for (from, to) in [("[::]:0", "127.0.0.1:0"), ("[::1]:0", "127.0.0.1:0"), ("127.0.0.1:0", "[::1]:0")] {
+            let (sender, _) = open(1, from);
+            let (_, mut receiver) = open(2, to);
+            sender.try_send(receiver.local_addr().unwrap(), Incarnation(5), b"hello");
+            assert_eq!(timeout(TIMEOUT, receiver.recv()).await.unwrap().0, NodeId(1), "from {from} to {to}");
+        }
     }
 }

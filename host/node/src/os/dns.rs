@@ -40,7 +40,19 @@ pub(crate) async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
 /// # Errors
 /// If the name can't be [resolved](resolve), or none of its addresses accepts the connection.
 pub(crate) async fn connect(name: &str) -> io::Result<TcpStream> {
-    Stream::socket(&resolve(name).await?[..]).await
+    let socket = Stream::socket(&resolve(name).await?[..]).await?;
+    if let Some(entry) = NAMES.known().get(name) {
+        entry.send_if_modified(|entry| {
+            entry.reached = socket.peer_addr().ok();
+            false
+        });
+    }
+    Ok(socket)
+}
+
+/// The address of the name `HOST:PORT` that has accepted the latest connection.
+pub(crate) fn reached(name: &str) -> Option<SocketAddr> {
+    NAMES.known().get(name)?.borrow().reached
 }
 
 /// How often the addresses of `HOST:PORT` have changed. A connection from before a change may lead to another node.
@@ -60,6 +72,8 @@ struct Names {
 struct Name {
     /// The answer of the last lookup that succeeded.
     addresses: Option<Vec<SocketAddr>>,
+    /// The address that has accepted the latest connection.
+    reached: Option<SocketAddr>,
     /// How many answers had other addresses than the one before.
     changes: u64,
     /// The error of the last lookup, if it failed.

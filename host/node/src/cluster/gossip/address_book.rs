@@ -49,7 +49,7 @@ impl AddressBook {
         lookup.spawn(async move {
             loop {
                 let all = dns::resolve(&name).await.unwrap_or_default();
-                let Some(address) = choose(&all, is_ipv6) else {
+                let Some(address) = choose(&all, dns::reached(&name), is_ipv6) else {
                     sleep(RETRY).await;
                     continue;
                 };
@@ -78,9 +78,11 @@ impl AddressBook {
     }
 }
 
-/// Picks the first address of the gossip socket's IP version, or else the first address of any version.
-fn choose(all: &[SocketAddr], is_ipv6: bool) -> Option<SocketAddr> {
-    all.iter().find(|address| address.is_ipv6() == is_ipv6).or(all.first()).copied()
+/// Picks the address that TCP has `reached`, because a member listens for UDP on the same one. Until then, prefers the
+/// IP version of the gossip socket.
+fn choose(all: &[SocketAddr], reached: Option<SocketAddr>, is_ipv6: bool) -> Option<SocketAddr> {
+    let guess = all.iter().find(|address| address.is_ipv6() == is_ipv6).or(all.first());
+    reached.filter(|address| all.contains(address)).or(guess.copied())
 }
 
 #[cfg(test)]
@@ -96,12 +98,14 @@ mod tests {
     }
 
     #[test]
-    fn an_address_of_the_sockets_own_family_is_chosen() {
+    fn the_address_that_tcp_has_reached_is_chosen_or_else_one_of_the_own_family() {
         let (old, new) = (at(1).unwrap(), SocketAddr::from((std::net::Ipv6Addr::LOCALHOST, 1)));
         for all in [[old, new], [new, old]] {
-            assert_eq!((choose(&all, false), choose(&all, true)), (Some(old), Some(new)));
+            assert_eq!((choose(&all, None, false), choose(&all, None, true)), (Some(old), Some(new)));
+            assert_eq!((choose(&all, Some(new), false), choose(&all, Some(old), true)), (Some(new), Some(old)));
+            assert_eq!(choose(&all, at(2), false), Some(old), "the name no longer has the address");
         }
-        assert_eq!((choose(&[old], true), choose(&[], true)), (Some(old), None));
+        assert_eq!((choose(&[old], None, true), choose(&[], None, true)), (Some(old), None));
     }
 
     #[tokio::test]
