@@ -7,9 +7,10 @@ use crate::output::remark;
 use crate::signals::{STOP_SIGNALS, send, set_ignored};
 use anyhow::Context as _;
 use libc::{c_int, pid_t};
-use nix::errno::Errno;
-use nix::time::ClockId;
-use nix::unistd::{Pid, getpgrp, tcgetpgrp, tcsetpgrp};
+use rustix::io::Errno;
+use rustix::process::{Pid, WaitOptions, getpid, test_kill_process, wait};
+use rustix::termios::{tcgetpgrp, tcsetpgrp};
+use rustix::time::{ClockId, clock_gettime};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -28,10 +29,17 @@ const DEADLINE_PRECISION: Duration = Duration::from_millis(10);
 /// Reads the clock of the deadlines. It is the same in all processes, and on Linux it counts the time of a suspend.
 fn boot_time() -> Duration {
     #[cfg(target_os = "linux")]
-    let clock = ClockId::CLOCK_BOOTTIME;
+    let clock = ClockId::Boottime;
     #[cfg(not(target_os = "linux"))]
-    let clock = ClockId::CLOCK_MONOTONIC;
-    clock.now().expect("every kernel that Rust supports has this clock").into()
+    let clock = ClockId::Monotonic;
+    clock_gettime(clock).try_into().expect("this clock is never negative")
+}
+
+/// The group of this process. `None` if its leader is outside this PID namespace.
+#[expect(unsafe_code, reason = "rustix assumes that the group has an id")]
+fn own_group() -> Option<Pid> {
+    // SAFETY: the call takes no arguments, and can't fail.
+    Pid::from_raw(unsafe { libc::getpgrp() })
 }
 
 /// Makes `to` the foreground group of the terminal, provided that `from` is that now.
@@ -40,18 +48,15 @@ fn pass_terminal(terminal: &File, from: Pid, to: Pid) -> bool {
 }
 
 /// Returns a child that has exited, stopped or continued, without waiting for one.
-#[expect(unsafe_code, reason = "nix loses the status of a child that a real-time signal has ended")]
 fn changed_child() -> Option<(pid_t, ExitStatus)> {
-    let mut status = 0;
-    // SAFETY: the call only writes to `status`.
-    let id = unsafe { libc::waitpid(-1, &raw mut status, libc::WNOHANG | libc::WUNTRACED | libc::WCONTINUED) };
-    (id > 0).then(|| (id, ExitStatus::from_raw(status)))
+    let (id, status) = wait(WaitOptions::NOHANG | WaitOptions::UNTRACED | WaitOptions::CONTINUED).ok()??;
+    Some((id.as_raw_pid(), ExitStatus::from_raw(status.as_raw())))
 }
 
 /// Whether this process lacks the permission to signal another one. A signal to a group does not show that, because it
 /// succeeds if it reaches any member.
 pub(crate) fn is_protected(process: pid_t) -> bool {
-    send(process, 0) == Err(Errno::EPERM)
+    Pid::from_raw(process).is_some_and(|process| test_kill_process(process) == Err(Errno::PERM))
 }
 
 /// Names processes, as in `processes 7, 8`.
@@ -182,7 +187,7 @@ impl Guarded {
 
     /// The group in which the command starts.
     fn first_group(&self) -> Pid {
-        Pid::from_raw(self.guard.id().cast_signed())
+        Pid::from_child(&self.guard)
     }
 
     /// Starts the command.
@@ -256,7 +261,8 @@ impl Guarded {
     pub(crate) fn share_terminal(&mut self) {
         if matches!(self.status.and_then(|status| status.stopped_signal()), Some(libc::SIGTTIN | libc::SIGTTOU))
             && let Ok(terminal) = File::open("/dev/tty")
-            && pass_terminal(&terminal, getpgrp(), self.first_group())
+            && let Some(own_group) = own_group()
+            && pass_terminal(&terminal, own_group, self.first_group())
         {
             self.terminal = Some(terminal);
             self.groups.signal(libc::SIGCONT);
@@ -267,8 +273,10 @@ impl Guarded {
 impl Drop for Guarded {
     fn drop(&mut self) {
         self.kill();
-        if let Some(terminal) = &self.terminal {
-            pass_terminal(terminal, self.first_group(), getpgrp());
+        if let Some(terminal) = &self.terminal
+            && let Some(own_group) = own_group()
+        {
+            pass_terminal(terminal, self.first_group(), own_group);
         }
         if self.groups.guard.is_some() {
             drop(self.guard.wait());
@@ -278,18 +286,18 @@ impl Drop for Guarded {
 
 /// The main function of the guard.
 pub(crate) fn guard() -> anyhow::Result<()> {
-    anyhow::ensure!(getpgrp() == Pid::this(), "only `mks lock` can start this command");
+    anyhow::ensure!(own_group() == Some(getpid()), "only `mks lock` can start this command");
     // The guard gets every signal that is meant for the command's group.
     (1..32).for_each(|signal| set_ignored(signal, true));
     let (sender, lines) = mpsc::channel();
     std::thread::Builder::new()
         .spawn(move || io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line)))?;
     io::stdout().write_all(b"\n")?;
-    let mut groups = Groups { command: wait_for_deadline(&lines, boot_time), ..Groups::new(Pid::this().as_raw()) };
+    let mut groups = Groups { command: wait_for_deadline(&lines, boot_time), ..Groups::new(getpid().as_raw_pid()) };
     let mut survivors = groups.processes();
     if survivors.iter().copied().any(is_protected) {
         // The signal to the groups ends the guard too, and printing may block. So kill the others one by one first.
-        survivors.retain(|process| send(*process, libc::SIGKILL) == Err(Errno::EPERM));
+        survivors.retain(|process| send(*process, libc::SIGKILL) == Err(Errno::PERM));
         remark(&format!("mks: the lock is no longer renewed. {}", survivors_text(&survivors)));
     }
     groups.signal(libc::SIGKILL);

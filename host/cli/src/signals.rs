@@ -3,7 +3,8 @@
 //! The first process of a container needs handlers for them, because the kernel drops its signals that have none.
 
 use libc::{c_int, pid_t};
-use nix::errno::Errno;
+use rustix::io::Errno;
+use rustix::process::{Pid, kill_process, kill_process_group};
 use std::io;
 use std::task::Poll;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -23,20 +24,32 @@ pub(crate) fn fatal_signals() -> impl Iterator<Item = c_int> {
 }
 
 /// Sends a signal to a process, or to a process group if `target` is negative.
-#[expect(unsafe_code, reason = "nix can't send real-time signals")]
 pub(crate) fn send(target: pid_t, signal: c_int) -> Result<(), Errno> {
+    let id = Pid::from_raw(target.abs()).ok_or(Errno::SRCH)?;
+    match rustix::process::Signal::from_named_raw(signal) {
+        Some(signal) if target < 0 => kill_process_group(id, signal),
+        Some(signal) => kill_process(id, signal),
+        None => send_real_time(target, signal),
+    }
+}
+
+#[expect(unsafe_code, reason = "rustix leaves real-time signals to libc")]
+fn send_real_time(target: pid_t, signal: c_int) -> Result<(), Errno> {
     // SAFETY: the call takes no pointers.
-    Errno::result(unsafe { libc::kill(target, signal) }).map(drop)
+    match unsafe { libc::kill(target, signal) } {
+        0 => Ok(()),
+        _ => Err(Errno::from_io_error(&io::Error::last_os_error()).unwrap_or(Errno::INVAL)),
+    }
 }
 
 /// Makes this process ignore a signal, or restores the signal's default action.
-#[expect(unsafe_code, reason = "this call is unsafe in nix too")]
+#[expect(unsafe_code, reason = "rustix leaves the actions of signals to libc")]
 pub(crate) fn set_ignored(signal: c_int, is_ignored: bool) {
     // SAFETY: no handler is installed.
     unsafe { libc::signal(signal, if is_ignored { libc::SIG_IGN } else { libc::SIG_DFL }) };
 }
 
-#[expect(unsafe_code, reason = "nix can't read a signal's action without changing it")]
+#[expect(unsafe_code, reason = "rustix leaves the actions of signals to libc")]
 fn is_ignored(signal: c_int) -> bool {
     // SAFETY: all zeros are a valid `sigaction`, and the call only writes to it.
     unsafe {

@@ -9,7 +9,7 @@ const CHECK_PERIOD: Duration = Duration::from_millis(500);
 /// The time since the machine has started.
 #[cfg(target_os = "linux")]
 fn system_time() -> Duration {
-    nix::time::ClockId::CLOCK_BOOTTIME.now().expect("every kernel that Rust supports has this clock").into()
+    rustix::time::clock_gettime(rustix::time::ClockId::Boottime).try_into().expect("this clock is never negative")
 }
 
 /// The time since the first call. It may lack the time of a suspend.

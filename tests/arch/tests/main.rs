@@ -20,9 +20,9 @@ const EDGES: [(&str, &[&str]); 14] = [
     ("proto", &[]),
     ("host/tls", &["mks-proto"]),
     ("host/backup", &["mks-logic", "mks-tls"]),
-    ("host/node", &["mks-backup", "mks-logic", "mks-store", "mks-sandbox", "mks-proto", "mks-tls"]),
+    ("host/node", &["mks-backup", "mks-guest-sdk", "mks-logic", "mks-store", "mks-sandbox", "mks-proto", "mks-tls"]),
     ("host/client", &["mks-proto", "mks-tls"]),
-    ("host/bench", &["mks-client", "mks-logic", "mks-proto"]),
+    ("host/bench", &["mks-client", "mks-guest-sdk", "mks-logic", "mks-proto"]),
     (
         "host/cli",
         &[

@@ -10,11 +10,9 @@ const NICE: i32 = 5;
 
 /// Lowers the priority of the calling thread, and of the threads that it spawns afterwards.
 #[cfg(target_os = "linux")]
-#[expect(unsafe_code, reason = "the standard library does not have this call")]
 pub(crate) fn lower() {
-    // SAFETY: `nice` takes no pointers. On Linux it affects only this thread, and a thread may always lower its
-    // priority.
-    let _ = unsafe { libc::nice(NICE) };
+    // On Linux this affects only the calling thread, and a thread may always lower its priority.
+    let _ = rustix::process::nice(NICE);
 }
 
 /// Does nothing. Outside Linux, `nice` would lower the priority of the whole process, not just of the calling thread.
