@@ -90,13 +90,13 @@ impl Config {
         self.options.iter().find(|(option, _)| option == name).map(|(_, value)| value.trim())
     }
 
-    /// Parses an option as a size in bytes, such as `4096`, `64 KiB`, `32MiB` or `1 GiB`.
+    /// Parses an option as a size in bytes, such as `4096`, `64KB`, `32Mi` or `1.5 GiB`.
     ///
     /// # Errors
     /// [`Refusal::BadValue`] if the text is not a size, or the size is outside `range`.
     pub fn size(&self, name: &str, range: RangeInclusive<u64>) -> Result<Option<u64>, Refusal> {
         let Some(text) = self.text(name) else { return Ok(None) };
-        match parse_size(text) {
+        match crate::size::parse(text) {
             Some(size) if range.contains(&size) => Ok(Some(size)),
             _ => Err(bad_value(
                 name,
@@ -169,21 +169,6 @@ impl Config {
 
 fn bad_value(option: &str, value: &str, expected: String) -> Refusal {
     Refusal::BadValue(BadValue { name: option.into(), value: value.into(), expected })
-}
-
-/// Parses a size such as `64 KiB` into bytes. Returns `None` if the text is malformed or the size overflows.
-fn parse_size(text: &str) -> Option<u64> {
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let shift = match unit.trim_start() {
-        "" | "B" => 0,
-        "KiB" => 10,
-        "MiB" => 20,
-        "GiB" => 30,
-        "TiB" => 40,
-        _ => return None,
-    };
-    number.parse::<u64>().ok()?.checked_mul(1 << shift)
 }
 
 /// Formats a size in the largest unit that needs no fraction.
@@ -308,20 +293,9 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_parsed_with_and_without_a_unit() {
-        let sizes = [("4096", 4096), ("64 KiB", 65536), ("32MiB", 32 << 20), ("1 GiB", 1 << 30), ("7 B", 7)];
-        for (text, bytes) in sizes {
-            assert_eq!(parse_size(text), Some(bytes), "{text}");
-        }
-        for text in ["", "MiB", "1.5 MiB", "-1", "1 MB", "99999999999999999999", "18446744073709551615 KiB"] {
-            assert_eq!(parse_size(text), None, "{text}");
-        }
-    }
-
-    #[test]
     fn a_formatted_size_parses_to_the_same_size() {
         for bytes in [0, 1, 1023, 1024, 3 << 20, 1 << 40, u64::MAX] {
-            assert_eq!(parse_size(&show_size(bytes)), Some(bytes));
+            assert_eq!(crate::size::parse(&show_size(bytes)), Some(bytes));
         }
     }
 

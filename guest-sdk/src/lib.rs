@@ -49,6 +49,7 @@ pub mod engine;
 #[cfg(all(target_arch = "wasm32", feature = "panic-text"))]
 mod panic_text;
 pub mod resolver;
+pub mod size;
 #[cfg(not(target_arch = "wasm32"))]
 pub mod testing;
 pub mod value_adapter;

@@ -25,9 +25,8 @@ pub struct BenchArgs {
     /// Operations in flight at the same time, over all nodes
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65_536), value_name = "COUNT")]
     pub(super) concurrency: u32,
-    /// Bytes of each value
-    #[arg(long, default_value_t = 1_024, value_name = "BYTES")]
-    #[arg(value_parser = clap::value_parser!(u32).range(0..=1 << 26))]
+    /// Size of each value: 100, 64KB
+    #[arg(long, default_value_t = 1_024, value_name = "SIZE", value_parser = value_size)]
     pub(super) value_size: u32,
     /// Number of different keys
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..), value_name = "COUNT")]
@@ -85,7 +84,7 @@ pub struct BenchArgs {
     pub(super) engine_dir: Option<PathBuf>,
     /// Keyspace
     #[arg(long, value_name = "NAME", default_value = "default")]
-    pub(super) keyspace: String,
+    pub keyspace: String,
     /// Seed of the random keys: the same seed gives the same keys in the same order
     #[arg(long, default_value_t = 1)]
     pub(super) seed: u64,
@@ -136,6 +135,11 @@ impl BenchArgs {
         let scratch = tempfile::Builder::new().prefix("mks-bench-").tempdir_in(&parent);
         scratch.with_context(|| format!("can't create a directory in {}; name another with --dir", parent.display()))
     }
+}
+
+fn value_size(text: &str) -> Result<u32, &'static str> {
+    let size = mks_guest_sdk::size::parse(text).filter(|size| *size <= 64 << 20);
+    size.map(|size| size as u32).ok_or("use a size of at most 64MB, such as 100 or 1KB")
 }
 
 fn share(text: &str) -> Result<f64, String> {

@@ -20,7 +20,7 @@ pub(super) async fn bench(client: &Client, args: &BenchArgs, output: &Output) ->
     output.result(&report, |report| report.text(output::table))?;
     if report.operations == 0 {
         let errors = report.errors.keys().cloned().collect::<Vec<_>>().join(", ");
-        return Err(anyhow!("no operation succeeded ({errors})").into());
+        return Err(anyhow!("no operation succeeded in the keyspace {} ({errors})", args.keyspace).into());
     }
     Ok(())
 }

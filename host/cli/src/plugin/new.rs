@@ -85,6 +85,7 @@ const SDK: &[(&str, &str)] = sdk![
     "guest-sdk/src/lib.rs",
     "guest-sdk/src/panic_text.rs",
     "guest-sdk/src/resolver.rs",
+    "guest-sdk/src/size.rs",
     "guest-sdk/src/testing.rs",
     "guest-sdk/src/testing/engine.rs",
     "guest-sdk/src/value_adapter.rs",

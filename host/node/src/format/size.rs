@@ -8,26 +8,7 @@ use std::fmt;
 /// # Errors
 /// If `text` is not a size.
 pub fn parse(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is not a size; write it like 2000, 64KB or 1MB");
-    let trimmed = text.trim();
-    let unit_at = trimmed.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(trimmed.len());
-    let (number, unit) = trimmed.split_at(unit_at);
-    let shift = match unit.trim().to_ascii_lowercase().as_str() {
-        "" | "b" => 0,
-        "k" | "kb" | "ki" | "kib" => 10,
-        "m" | "mb" | "mi" | "mib" => 20,
-        "g" | "gb" | "gi" | "gib" => 30,
-        "t" | "tb" | "ti" | "tib" => 40,
-        _ => return Err(wrong()),
-    };
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    // Reject three digits after the decimal point: in a size such as `1.500 GiB`, the point may be a thousands
-    // separator.
-    if fraction.len() > if shift == 0 { 0 } else { 2 } {
-        return Err(wrong());
-    }
-    let digits: u64 = [whole, fraction].concat().parse().map_err(|_| wrong())?;
-    Ok(u64::try_from((u128::from(digits) << shift) / 10_u128.pow(fraction.len() as u32)).unwrap_or(u64::MAX))
+    mks_guest_sdk::size::parse(text).ok_or_else(|| format!("{text:?} is not a size; write it like 2000, 64KB or 1MB"))
 }
 
 /// Deserializes a setting that is a number of bytes, or a string that [`parse`] accepts.
@@ -55,20 +36,5 @@ impl Visitor<'_> for Size {
 
     fn visit_str<E: Error>(self, text: &str) -> Result<u64, E> {
         parse(text).map_err(E::custom)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sizes_with_units_are_parsed_and_ambiguous_ones_are_rejected() {
-        for (text, bytes) in [("2000", 2_000), ("512Mi", 512 << 20), (" 1.5 GiB ", 1_536 << 20), ("64kb", 64 << 10)] {
-            assert_eq!(parse(text), Ok(bytes), "{text}");
-        }
-        for text in ["", "MiB", "1.5", "1.000 MB", "1,5 GiB", "-1", "1..2G", "5 Mbit"] {
-            assert!(parse(text).is_err(), "{text}");
-        }
     }
 }
