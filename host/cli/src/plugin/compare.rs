@@ -2,18 +2,20 @@
 //! plugin.
 
 use super::samples::Samples;
-use super::{progress, read, sandbox};
+use super::{progress, read, sandbox_with};
 use crate::failure::Failure;
 use crate::output::Output;
 use anyhow::anyhow;
 use clap::Args;
 use mks_sandbox::check::{self, Broken, Law, Passed};
-use mks_sandbox::{Plugin, Resolver, Sandbox};
+use mks_sandbox::{Plugin, Resolver, Sandbox, SandboxOptions};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
 /// The number of cases between two updates of the progress bar.
 const STEP: u32 = 250;
+/// The time limit of one call. It is far above a node's, so that the result does not depend on the machine's speed.
+const DEADLINE_MS: u64 = 2_000;
 
 /// `mks plugin compare`
 #[derive(Clone, Debug, Args)]
@@ -34,7 +36,8 @@ pub(crate) struct CompareArgs {
 
 pub(super) fn compare(args: &CompareArgs, output: &Output) -> Result<(), Failure> {
     let CompareArgs { first, second, cases, seed, samples } = args;
-    let (_home, sandbox) = sandbox()?;
+    let (_home, sandbox) =
+        sandbox_with(SandboxOptions { resolver_deadline_ms: DEADLINE_MS, ..SandboxOptions::default() })?;
     let (one, other) = (resolver(&sandbox, first)?, resolver(&sandbox, second)?);
     let values = samples.read()?;
     let bar = progress("comparing", Some(u64::from(*cases)));

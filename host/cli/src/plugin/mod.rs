@@ -69,7 +69,15 @@ pub(super) fn local(command: &LocalCommand, output: &Output) -> Result<(), Failu
     }
 }
 
+/// Extensions that announce a text, native code or an archive instead of a component.
+const OTHER_FORMATS: [&str; 10] = ["wat", "wit", "cwasm", "so", "gz", "tgz", "xz", "zst", "zip", "tar"];
+
 fn build(args: &BuildArgs, output: &Output) -> Result<(), Failure> {
+    let extension = args.output.as_deref().and_then(Path::extension).unwrap_or_default().to_ascii_lowercase();
+    if OTHER_FORMATS.iter().any(|format| extension == *format) {
+        let extension = extension.display();
+        return Err(Failure::Usage(format!("a component is no .{extension} file. Nothing was built; use NAME.wasm")));
+    }
     let begin = Instant::now();
     let bytes = make::component(&args.directory)?;
     let (_home, sandbox) = sandbox()?;
@@ -113,8 +121,12 @@ fn show_prints() {
 /// Creates a sandbox with a node's default limits, in a temporary directory. Keep the directory while the sandbox is in
 /// use.
 pub(crate) fn sandbox() -> Result<(TempDir, Arc<Sandbox>), Failure> {
+    sandbox_with(SandboxOptions::default())
+}
+
+fn sandbox_with(limits: SandboxOptions) -> Result<(TempDir, Arc<Sandbox>), Failure> {
     let home = tempfile::tempdir().context("can't create a temporary directory")?;
-    let options = SandboxOptions { directory: home.path().join("plugins"), ..SandboxOptions::default() };
+    let options = SandboxOptions { directory: home.path().join("plugins"), ..limits };
     let sandbox = Sandbox::new(options).map_err(anyhow::Error::from)?;
     Ok((home, sandbox))
 }
