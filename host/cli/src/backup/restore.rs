@@ -61,11 +61,11 @@ pub(crate) struct RestoreArgs {
 }
 
 pub(crate) async fn restore(client: &Client, args: &RestoreArgs, output: &Output) -> Result<(), Failure> {
-    let Some(place) = &args.place else {
-        return match args.abort {
-            true => closing::abort(client, &args.choices.keyspace, args.wait, output).await,
-            false => closing::status(client, output).await,
-        };
+    if args.status {
+        return closing::status(client, output).await;
+    }
+    let Some(place) = args.place.as_ref().filter(|_| !args.abort) else {
+        return closing::abort(client, &args.choices.keyspace, args.wait, output).await;
     };
     let keyspaces = match args.keys.chooses_keys() {
         true => vec![args.keys.keyspace(&args.choices)?],
@@ -128,8 +128,7 @@ async fn restore_keyspaces(
 ) -> Result<(), Failure> {
     let mut plan = Plan::new(&nodes.any, manifest, &args.choices, args.wait).await?;
     let capacity = plan.check_space(&nodes.any, args.wait).await?;
-    let tight =
-        space::tightest(&capacity).filter(|node| node.needed_bytes > node.available_bytes.max(space::UNCHECKED_BYTES));
+    let tight = space::too_small(&capacity);
     plan.remarks
         .extend(tight.map(|node| format!("the restore may run out of space: it writes {}", space::need_text(node))));
     let mut missing = Missing::default();

@@ -12,7 +12,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 /// A restore of up to this size needs no more than a client's batch, so it goes unchecked.
-pub(super) const UNCHECKED_BYTES: u64 = 1 << 20;
+const UNCHECKED_BYTES: u64 = 1 << 20;
 /// Between two checks, a restore sends at most this part of the available space. Engines write data more than once.
 const BUDGET_DIVISOR: u64 = 4;
 /// Other writers use the disks too, so a check is valid only for this long.
@@ -38,6 +38,11 @@ pub(super) fn tightest(capacity: &CapacityResponse) -> Option<NodeCapacity> {
     owners.min_by_key(|node| i128::from(node.available_bytes) - i128::from(node.needed_bytes)).copied()
 }
 
+/// The node that lacks the most space for its share, if any does.
+pub(super) fn too_small(capacity: &CapacityResponse) -> Option<NodeCapacity> {
+    tightest(capacity).filter(|node| node.needed_bytes > node.available_bytes.max(UNCHECKED_BYTES))
+}
+
 pub(super) fn need_text(NodeCapacity { node, needed_bytes, available_bytes }: NodeCapacity) -> String {
     format!(
         "about {} on the disk of node {node}, of which a restore may use {}",
@@ -48,7 +53,7 @@ pub(super) fn need_text(NodeCapacity { node, needed_bytes, available_bytes }: No
 
 /// Fails if a node lacks the space for its share.
 pub(super) fn check_fits(capacity: &CapacityResponse) -> Result<(), Failure> {
-    match tightest(capacity).filter(|node| node.needed_bytes > node.available_bytes.max(UNCHECKED_BYTES)) {
+    match too_small(capacity) {
         Some(node) => {
             Err(anyhow!("the restore does not fit: it needs {}. Nothing was changed. {REMEDY}", need_text(node)).into())
         }

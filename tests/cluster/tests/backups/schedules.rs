@@ -105,6 +105,9 @@ async fn a_schedule_saves_the_chosen_keyspaces_and_warns_of_damage_and_of_a_lost
         cluster.eventually(found, fails).await;
         assert!(warns("BACKUP_FAILED") && shell.listed("backups").iter().all(|name| !name.starts_with("near")));
     }
-    shell.succeeds("rm -r repo; mv own repo");
+    // Without its backups, the schedule's own repository is like an older copy of it.
+    shell.succeeds("rm -r repo own/backups/*; mv own repo");
+    let has_warned = async |cluster: &Cluster| cluster.node(1).log().contains("lacks the schedule's last backup");
+    cluster.eventually("the log warns of an older copy", has_warned).await;
     cluster.eventually("the schedule goes on", async |_| !warns("BACKUP_FAILED")).await;
 }

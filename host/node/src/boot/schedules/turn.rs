@@ -83,11 +83,16 @@ impl<'a> Turn<'a> {
 
     /// Whether the repository has the id that the epoch log knows, or else the schedule's `last` backup.
     async fn is_own(&self, repository: &Repository, last: &Completed) -> anyhow::Result<bool> {
-        if self.details.repository.is_some() && repository.identity().await? == self.details.repository {
-            return Ok(true);
-        }
+        let has_id = self.details.repository.is_some() && repository.identity().await? == self.details.repository;
         match repository.manifest(&last.name).await {
-            Ok(manifest) => Ok(manifest.cluster == self.state.cluster),
+            Ok(manifest) => Ok(has_id || manifest.cluster == self.state.cluster),
+            Err(error) if error.kind() == ErrorKind::NoBackup && has_id => {
+                tracing::warn!(
+                    name = last.name,
+                    "the repository lacks the schedule's last backup. Unless you deleted that, this is an older copy"
+                );
+                Ok(true)
+            }
             Err(error) if error.kind() == ErrorKind::NoBackup => Ok(false),
             Err(error) if error.is_of_one_file() => Ok(true),
             Err(error) => Err(error.into()),
