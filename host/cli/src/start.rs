@@ -77,7 +77,7 @@ pub(super) struct StartArgs {
     /// Added to the wall clock, for tests of skewed clocks
     #[arg(long, hide = true, allow_hyphen_values = true, value_name = "MILLISECONDS")]
     test_clock_offset_ms: Option<String>,
-    /// Any setting, such as limits.value_bytes_max=1000000
+    /// Any setting, such as limits.value_bytes_max=1000000. It overrides the other flags
     #[arg(long, value_name = "SECTION.FIELD=VALUE", value_parser = setting)]
     set: Vec<(String, String)>,
 }
@@ -143,7 +143,7 @@ pub(super) fn start(args: &StartArgs) -> Result<(), Failure> {
     // Dropped last, because the drop flushes the remaining log lines.
     let log = log::start(&config.log)?;
     config.check_data_dir()?;
-    sources.ignored().iter().for_each(|variable| tracing::warn!("{variable}"));
+    config.warnings(&sources).iter().for_each(|warning| tracing::warn!("{warning}"));
     let reload = Reload { sources, set_level: log.set_level.clone() };
     boot::run(config, reload).map_err(|error| match error.downcast::<Expelled>() {
         Ok(expelled) => Failure::Expelled(expelled),
@@ -161,7 +161,7 @@ pub(super) fn config(command: &ConfigCommand, output: &Output) -> Result<(), Fai
             let (_home, sandbox) = plugin::sandbox()?;
             adapters::choose(&config, &sandbox).map_err(|error| Failure::Usage(format!("{error:#}")))?;
             let node = config.node.id.0;
-            let warnings: Vec<String> = sources.ignored().iter().map(ToString::to_string).collect();
+            let warnings = [config.warnings(&sources), config.port_warnings()].concat();
             if !output.is_json() {
                 warnings.iter().for_each(|warning| output.remark(&format!("WARNING: {warning}")));
             }

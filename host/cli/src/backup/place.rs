@@ -3,7 +3,7 @@
 use crate::failure::Failure;
 use crate::terminal::excerpt;
 use clap::{Args, ValueEnum};
-use mks::boot::config::read_key;
+use mks::boot::config::{read_key, resolve_target_paths};
 use mks_backup::{Credentials, Repository, Target};
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -96,10 +96,12 @@ impl TargetArgs {
     }
 
     fn target(&self, place: &str) -> Result<Target, Failure> {
-        let base = match &self.config {
+        let mut base = match &self.config {
             Some(file) => configured(file, place)?,
             None => Target { url: place.to_owned(), ..Target::default() },
         };
+        resolve_target_paths(&mut base)
+            .map_err(|reason| Failure::Usage(format!("can't use the repository: {reason}")))?;
         let given = self.clone();
         Ok(Target {
             url: base.url,

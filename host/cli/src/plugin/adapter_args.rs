@@ -41,7 +41,8 @@ impl AdapterArgs {
             }
         }
         let read = |(name, file): &(String, String)| -> anyhow::Result<_> {
-            let secret = read_key(Path::new(file)).with_context(|| format!("the secret `{name}`"))?;
+            let file = mks::format::path::resolve(Path::new(file)).map_err(anyhow::Error::msg)?;
+            let secret = read_key(&file).with_context(|| format!("the secret `{name}`"))?;
             Ok((name.clone(), secret.to_vec()))
         };
         let secrets = self.secrets.iter().map(read).collect::<anyhow::Result<_>>()?;

@@ -290,6 +290,7 @@ impl Booted {
         let ended = match self.cluster_known().await {
             Ok(Some(state)) => match self.digests(&state, &handle.lifecycle).await {
                 Ok(Some(digests)) => {
+                    self.config.overruled_by(&state).iter().for_each(|warning| tracing::warn!("{warning}"));
                     self.load_plugins(&state).await?;
                     let source = Arc::new(PeerWire::new(self.basics.trust.clone()));
                     let log = Arc::clone(&self.log) as Arc<dyn EpochLog>;

@@ -1,6 +1,7 @@
-//! The formats that clients and operators see: sizes, errors, warnings, signed tokens and JSON items.
+//! The formats that clients and operators see: sizes, paths, errors, warnings, signed tokens and JSON items.
 
 pub mod size;
+pub mod path;
 pub mod keys;
 pub(crate) mod version;
 pub mod fault;

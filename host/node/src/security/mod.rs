@@ -123,6 +123,11 @@ impl Security {
     }
 }
 
+/// Checks that [`Security::open`] could read the block file.
+pub(crate) fn check_block_file(policy: &settings::Policy) -> anyhow::Result<()> {
+    Blocked::read(policy.blocked_file.as_deref()).map(drop)
+}
+
 /// Returns cryptographically secure random bytes from the OS.
 pub(crate) fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];

@@ -1,5 +1,6 @@
 //! Parses and validates the addresses in the configuration. An error suggests what to write instead.
 
+use mks_logic::cluster::ADDRESS_BYTES_MAX;
 use mks_proto::address::{Address, Host, parse};
 use serde::de::{Deserializer, Error, Visitor};
 use std::fmt;
@@ -10,7 +11,8 @@ pub(super) fn host_port(address: &str) -> Result<(), String> {
     let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
     if let Some((host, 1..)) = parts {
         let bare_ipv6 = host.contains(':') && !(host.starts_with('[') && host.ends_with(']'));
-        if !host.is_empty() && !host.contains([' ', '/']) && !bare_ipv6 {
+        let is_plain = host.bytes().all(|byte| byte.is_ascii_graphic() && !b"/,$\"'".contains(&byte));
+        if !host.is_empty() && is_plain && !bare_ipv6 && address.len() <= ADDRESS_BYTES_MAX {
             return Ok(());
         }
     }

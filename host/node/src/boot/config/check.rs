@@ -8,6 +8,8 @@ use mks_logic::cluster::check_target_name;
 use mks_logic::cluster::ring::PARTITION_BITS_MAX;
 use mks_logic::model::limits::Limits;
 use mks_proto::ITEMS_MAX;
+use std::net::{Ipv6Addr, SocketAddr};
+use tracing_subscriber::filter::{EnvFilter, LevelFilter};
 
 /// The highest key size limit that an operator may set. Escaping can double a key's size, and the result must fit in
 /// fjall's limit of 64 KiB.
@@ -62,6 +64,8 @@ impl Config {
         in_range(out, &["node.drain_ms"], node.drain_ms, 0, 600_000);
         if node.zone.len() > 64 {
             out.push((&["node.zone"], format!("is {} bytes, the longest is 64", node.zone.len())));
+        } else if !node.zone.bytes().all(|byte| byte.is_ascii_graphic()) {
+            out.push((&["node.zone"], format!("is {:?}; use only ASCII characters, and no spaces", node.zone)));
         }
     }
 
@@ -73,7 +77,7 @@ impl Config {
             (&["listen.http", "listen.advertise_http"], listen.http, &listen.advertise_http),
         ];
         for (index, (fields, socket, advertised)) in sockets.iter().enumerate() {
-            let twin = sockets[..index].iter().find(|(_, other, _)| other == socket && socket.port() != 0);
+            let twin = sockets[..index].iter().find(|(_, other, _)| share_a_port(*other, *socket));
             if let Some((other, ..)) = twin {
                 out.push((*fields, format!("is {socket}, and so is {}; each needs a port of its own", other[0])));
             }
@@ -92,7 +96,7 @@ impl Config {
             }
         }
         if let Some(host) = &listen.advertise
-            && (host.is_empty() || host.contains([' ', '/']) || host_port(host).is_ok())
+            && !is_host(host)
         {
             out.push((&["listen.advertise"], format!("is {host:?}, but must be a host name or IP without a port")));
         }
@@ -157,7 +161,9 @@ impl Config {
             ));
         }
         if let Some(endpoint) = &self.traces.endpoint
-            && endpoint.strip_prefix("http://").is_none_or(|rest| host_port(rest.trim_end_matches('/')).is_err())
+            && endpoint.strip_prefix("http://").is_none_or(|rest| {
+                host_port(rest.trim_end_matches('/')).is_err() || endpoint.parse::<hyper::Uri>().is_err()
+            })
         {
             let reason = format!(
                 "is {endpoint:?}, but must be like http://127.0.0.1:4317: OTLP over gRPC, without TLS and without a \
@@ -165,13 +171,42 @@ impl Config {
             );
             out.push((&["traces.endpoint"], reason));
         }
-        if let Err(error) = tracing_subscriber::EnvFilter::builder().parse(&self.log.level) {
+        if let Err(error) = check_log_level(&self.log.level) {
             let level = &self.log.level;
             out.push((
                 &["log.level"],
                 format!("{level:?} is not a log level ({error}); use error, warn, info, debug or trace"),
             ));
         }
+    }
+}
+
+/// Whether two listeners would get the same connections.
+fn share_a_port(one: SocketAddr, other: SocketAddr) -> bool {
+    // A listener on `[::]` takes IPv4 too.
+    let covers = |all: SocketAddr, one: SocketAddr| all.ip().is_unspecified() && (all.is_ipv6() || one.is_ipv4());
+    one.port() != 0
+        && one.port() == other.port()
+        && (one.ip() == other.ip() || covers(one, other) || covers(other, one))
+}
+
+/// Whether `text` is a host name or an IP address, without a port.
+fn is_host(text: &str) -> bool {
+    text.parse::<Ipv6Addr>().is_ok() || host_port(&format!("{text}:1")).is_ok()
+}
+
+/// Checks a level, or a list of directives.
+fn check_log_level(level: &str) -> Result<(), String> {
+    /// Levels of other programs. A filter would take each for the name of a module, and log no warning or error.
+    const FOREIGN_LEVELS: [&str; 9] =
+        ["warning", "err", "fatal", "critical", "notice", "information", "verbose", "all", "none"];
+    if !level.contains([',', '=']) {
+        let is_level = !level.is_empty() && level.parse::<LevelFilter>().is_ok();
+        return if is_level { Ok(()) } else { Err("no level has that name".to_owned()) };
+    }
+    match level.split(',').find(|word| FOREIGN_LEVELS.contains(&word.trim().to_lowercase().as_str())) {
+        Some(word) => Err(format!("no level is named {word}")),
+        None => EnvFilter::builder().parse(level).map(drop).map_err(|error| error.to_string()),
     }
 }
 

@@ -4,6 +4,9 @@ use super::Config;
 use super::adapter::Link;
 use super::complaint::Complaint;
 use super::secret::{KeyError, read_key};
+use crate::cluster::epoch_log::StartError;
+use crate::security::check_block_file;
+use rustix::fs::{Access, access};
 use std::fs;
 use std::path::Path;
 
@@ -23,10 +26,10 @@ impl Config {
         }
     }
 
-    /// Lists the problems that would keep a starting node from reading its key files or using its data directory.
+    /// Lists the problems that would keep a starting node from using its files, data directory or addresses.
     pub(super) fn file_complaints(&self) -> Vec<Complaint> {
         let mut out = Vec::new();
-        if let Some(why) = data_dir_problem(&self.node.data_dir) {
+        if let Some(why) = data_dir_problem(&self.node.data_dir).or_else(|| write_problem(&self.node.data_dir)) {
             out.push((DATA_DIR, format!("can't be used: {why}")));
         }
         match self.existing_key() {
@@ -40,6 +43,13 @@ impl Config {
         if let Err(error) = self.tls.load(self.node.id) {
             out.push((&["tls", "tls.cert"], format!("can't be used: {error}")));
         }
+        if let Err(error) = check_block_file(&self.security) {
+            out.push((&["security.blocked_file"], format!("can't be used: {error:#}")));
+        }
+        if !self.bootstraps() && self.cluster.join.is_empty() && !self.may_have_store() {
+            out.push((&["cluster.join", "cluster.bootstrap"], format!("is missing: {}", StartError::NoCluster)));
+        }
+        out.extend(self.address_complaints());
         let storage = &self.storage;
         let places: [(&'static [&'static str], &[Link]); 3] = [
             (&["storage.adapter"], &storage.adapter.0),
@@ -54,6 +64,12 @@ impl Config {
             }
         }
         out
+    }
+
+    /// Whether the data directory has a store, or one of the copies that a change of the engine makes.
+    fn may_have_store(&self) -> bool {
+        let mut entries = fs::read_dir(&self.node.data_dir).into_iter().flatten().flatten();
+        entries.any(|entry| entry.file_name().to_string_lossy().starts_with("store"))
     }
 }
 
@@ -71,6 +87,13 @@ fn data_dir_problem(path: &Path) -> Option<String> {
         }
     }
     None
+}
+
+/// Why this user can't create files in the directory `path`, or can't create that directory.
+fn write_problem(path: &Path) -> Option<String> {
+    let nearest = path.ancestors().find(|part| part.exists()).unwrap_or(Path::new("."));
+    let error = access(nearest, Access::WRITE_OK | Access::EXEC_OK).err()?;
+    Some(format!("this user can't write to {} ({error}); create the directory for the node's user", nearest.display()))
 }
 
 #[cfg(test)]
@@ -105,6 +128,7 @@ mod tests {
         let mut sources = Sources {
             flags: vec![
                 flag("node.id", "1".into()),
+                flag("cluster.join", "127.0.0.1:7401".into()),
                 flag("node.data_dir", data.display().to_string()),
                 flag("cluster.key_file", key.display().to_string()),
             ],

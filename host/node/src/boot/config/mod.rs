@@ -11,11 +11,15 @@ mod adapter;
 mod secret;
 mod memory;
 mod security;
+mod paths;
+mod ports;
 mod files;
 mod check;
 mod source;
+mod warnings;
 
 pub use adapter::{Adapter, AdapterChain, Link};
+pub use paths::resolve_target_paths;
 pub use secret::{ClusterKey, KeyError, read_key};
 pub use source::{ConfigError, Flag, Problem, RENAMED, Sources};
 

@@ -39,7 +39,18 @@ impl Config {
                 out.push((&["audit.data"], format!("has {pattern:?}; use a keyspace, or a prefix followed by '*'")));
             }
         }
+        if let Some(to) = self.audit.to.as_deref().filter(|to| is_mistaken_keyword(to)) {
+            let reason = format!("is {to:?}; use \"stdout\" or \"off\", or \"./{to}\" for a file of that name");
+            out.push((&["audit.to"], reason));
+        }
         in_range(out, &["audit.file_bytes_max"], self.audit.file_bytes_max, 4 << 10, 1 << 40);
         in_range(out, &["audit.files_max"], self.audit.files_max.into(), 2, 1_000);
     }
+}
+
+/// Whether a value of `audit.to` is meant as a keyword, but would be taken for the name of a file.
+fn is_mistaken_keyword(to: &str) -> bool {
+    const KEYWORDS: [&str; 11] =
+        ["off", "stdout", "stderr", "-", "on", "true", "false", "none", "console", "syslog", "journald"];
+    !matches!(to, "off" | "stdout") && KEYWORDS.contains(&to.to_lowercase().as_str())
 }

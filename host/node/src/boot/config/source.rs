@@ -27,7 +27,7 @@ pub struct Sources {
     pub file: Option<PathBuf>,
     /// The process's environment variables. Variables that are not settings of this node are ignored.
     pub environment: Vec<(String, String)>,
-    /// The command-line flags, in the order in which the operator gave them.
+    /// The command-line flags. A later one overrides an earlier one.
     pub flags: Vec<Flag>,
 }
 
@@ -192,7 +192,8 @@ impl Layers {
     fn add_file(&mut self, name: &str, text: &str) -> Result<(), ConfigError> {
         let blame = |error: &toml::de::Error| {
             let line = error.span().map_or_else(String::new, |span| format!(":{}", line_of(text, span.start)));
-            ConfigError::one(format!("{name}{line}"), one_line(error.message()))
+            let odd = error.span().and_then(|span| odd_character(text, span.start)).unwrap_or_default();
+            ConfigError::one(format!("{name}{line}"), one_line(error.message()) + &odd)
         };
         self.config = toml::from_str(text).map_err(|error| blame(&error))?;
         self.table = toml::from_str(text).map_err(|error| blame(&error))?;
@@ -244,8 +245,11 @@ impl Layers {
 
     /// Validates the merged configuration. If it is valid, also runs the caller's `extra_checks`, such as checks of
     /// files.
-    fn finish(self, extra_checks: fn(&Config) -> Vec<Complaint>) -> Result<Config, ConfigError> {
-        let mut complaints = self.config.complaints();
+    fn finish(mut self, extra_checks: fn(&Config) -> Vec<Complaint>) -> Result<Config, ConfigError> {
+        let mut complaints = self.config.resolve_paths();
+        if complaints.is_empty() {
+            complaints = self.config.complaints();
+        }
         if complaints.is_empty() {
             complaints = extra_checks(&self.config);
         }
@@ -300,6 +304,26 @@ fn line_of(text: &str, offset: usize) -> usize {
     1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count()
 }
 
+/// Names a character of word processors and web pages in the line at `offset`. It looks like one that TOML needs.
+fn odd_character(text: &str, offset: usize) -> Option<String> {
+    let line = text.lines().nth(line_of(text, offset) - 1)?;
+    let name = line.chars().take_while(|character| *character != '#').find_map(|character| match character {
+        '“' | '”' | '„' | '‘' | '’' => Some("a typographic quote"),
+        '\u{200b}' => Some("an invisible character"),
+        _ if character.is_whitespace() && !character.is_ascii() => Some("a no-break space"),
+        _ => None,
+    })?;
+    Some(format!("; the line has {name}, so type it again"))
+}
+
+/// Joins the lines of serde's message, and replaces the names of Rust's types.
 fn one_line(message: &str) -> String {
-    message.trim().replace('\n', "; ")
+    let message = message.trim().replace('\n', "; ");
+    match message.rsplit_once("expected ") {
+        Some((start, "u8")) => format!("{start}expected a whole number from 0 to 255"),
+        Some((start, "u32")) => format!("{start}expected a whole number from 0 to {}", u32::MAX),
+        Some((start, "u64" | "usize")) => format!("{start}expected a whole number, without a sign, a unit or quotes"),
+        Some((start, "a sequence")) => format!("{start}expected a list, as in [\"a\", \"b\"]"),
+        _ => message,
+    }
 }

@@ -135,6 +135,17 @@ const BAD_FILES: &[(&str, &[&str])] = &[
     ("[gossip]\nprobe_timeout_ms = 300\n", &["mks.toml:2: gossip.probe_timeout_ms is 300, but must be less than"]),
     ("[gossip]\nprobe_period_ms = 2000\n", &["mks.toml:2: gossip.probe_period_ms is 2000, more than"]),
     ("[log]\nlevel = \"mks=loud\"\n", &["mks.toml:2: log.level \"mks=loud\" is not a log level"]),
+    ("[log]\nlevel = \"warning,mks=debug\"\n", &["mks.toml:2: log.level", "no level is named warning"]),
+    ("[log]\nlevel = \"\"\n", &["mks.toml:2: log.level \"\" is not a log level"]),
+    ("[node]\nid\u{a0}= 1\n", &["mks.toml:2: ", "the line has a no-break space"]),
+    ("[node]\nzone = “a”\n", &["mks.toml:2: ", "the line has a typographic quote"]),
+    ("[node]\ndrain_ms = \"5s\"\n", &["mks.toml:2: ", "expected a whole number"]),
+    ("[cluster]\njoin = \"a:1\"\n", &["mks.toml:2: ", "expected a list"]),
+    ("[listen]\nadvertise = \"$HOSTNAME\"\n", &["mks.toml:2: listen.advertise", "must be a host name"]),
+    ("[listen]\nhttp = \"0.0.0.0:7400\"\nadvertise = \"a\"\n", &["mks.toml:2: listen.http", "a port of its own"]),
+    ("[audit]\nto = \"stderr\"\n", &["mks.toml:2: audit.to", "\"./stderr\" for a file"]),
+    ("[security]\nblocked_file = \"\"\n", &["mks.toml:2: security.blocked_file", "the path is empty"]),
+    ("[cluster]\nkey_file = \"$KEY\"\n", &["mks.toml:2: cluster.key_file", "has a variable"]),
 ];
 
 #[test]
