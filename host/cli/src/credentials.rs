@@ -20,7 +20,7 @@ pub(crate) const KEY_FILE: &str = "tls.key";
 const HEADING: &str = "Credentials";
 
 /// Options of every command that talks to nodes.
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub(crate) struct CredentialArgs {
     /// Use TLS with ca.crt, tls.crt and tls.key from this directory, as `mks cert` creates it
     #[arg(long, env = "MKS_CERTS", global = true, value_name = "DIR", help_heading = HEADING)]

@@ -66,7 +66,7 @@ pub(super) struct WriteArgs {
     durability: Option<Durability>,
     /// Longest time that the node waits for owners: 250ms, 2s
     #[arg(long, value_parser = duration, value_name = "TIME")]
-    deadline: Option<Duration>,
+    pub(super) deadline: Option<Duration>,
     /// Request id, 32 hex digits or a UUID: a retry with the same id through the same node is applied once. In a
     /// linearizable keyspace, that holds through any node
     #[arg(long, value_parser = units::request_id, value_name = "ID")]

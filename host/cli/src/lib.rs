@@ -13,6 +13,7 @@ mod sent_ids;
 mod busy;
 mod signals;
 mod process_group;
+mod flags;
 
 mod access;
 
@@ -26,11 +27,11 @@ mod plugin;
 mod data;
 mod delete;
 mod lock;
+mod states;
 mod typed;
 mod batch;
 mod list;
 mod watch;
-mod states;
 mod older;
 mod backup;
 mod export_csv;
@@ -55,7 +56,8 @@ mod manuals;
 
 pub use failure::Failure;
 
-use clap::{Args, CommandFactory as _, Parser, Subcommand};
+use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use flags::Invocation;
 use mks_client::Client;
 use mks_proto::NEW_SESSION;
 use mks_proto::address::CLIENT_PORT;
@@ -90,28 +92,41 @@ MKS_CONFIG and MKS_SECTION__FIELD configure `mks start`.";
 /// A leaderless, replicated key-value store. Conflict resolvers and storage adapters are WebAssembly plugins
 #[derive(Debug, Parser)]
 #[command(name = "mks", version, about, after_help = EXIT_CODES, max_term_width = 100, arg_required_else_help = true)]
-pub struct Cli {
+struct Cli {
     #[command(flatten)]
     common: Common,
     #[command(subcommand)]
     command: Command,
 }
 
-/// Options of every command.
+/// Options that may stand before or after the command. The module `flags` knows which commands read them.
 #[derive(Clone, Debug, Args)]
-pub struct Common {
+#[command(next_help_heading = "Common options")]
+struct Common {
     /// Client addresses of nodes, HOST:PORT; if one does not answer, the next one is tried
     #[arg(long, env = "MKS_ADDR", value_delimiter = ',', default_values_t = [default_address()], global = true)]
     #[arg(action = clap::ArgAction::Append, num_args = 1, value_name = "ADDR[,ADDR]")]
-    pub addr: Vec<String>,
+    addr: Vec<String>,
     /// Print JSON for scripts instead of text
     #[arg(long, global = true)]
-    pub json: bool,
+    json: bool,
     /// Keep a session token in this file: reads then see what earlier commands with it wrote or read
     #[arg(long, global = true, value_name = "FILE")]
-    pub session: Option<PathBuf>,
+    session: Option<PathBuf>,
     #[command(flatten)]
     credentials: credentials::CredentialArgs,
+}
+
+impl Common {
+    /// Resets the options that the command does not read, so that a wrong value can't fail it.
+    fn without_unread(mut self, invocation: &Invocation<'_>) -> Self {
+        if !invocation.reads("addr") {
+            self.addr = vec![default_address()];
+            self.credentials = credentials::CredentialArgs::default();
+        }
+        self.session.take_if(|_| !invocation.reads("session"));
+        self
+    }
 }
 
 fn default_address() -> String {
@@ -213,12 +228,20 @@ enum Command {
     LockGuard,
 }
 
+/// The tree of all commands with their arguments.
+#[must_use]
+pub fn command_tree() -> clap::Command {
+    flags::for_parsing(Cli::command())
+}
+
 /// Parses the command line, runs the command, and returns the exit code.
 #[must_use]
 pub fn main() -> ExitCode {
-    let Cli { common, command } = Cli::parse();
-    let output = Output::new(common.json);
-    match run(&common, command, &output) {
+    let mut tree = command_tree();
+    let matches = tree.get_matches_mut();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let output = Output::new(cli.common.json);
+    match check_and_run(cli, &Invocation::new(&tree, &matches), &output) {
         Ok(()) => ExitCode::SUCCESS,
         // The reader of the output has closed it, as in `mks status | head -1`.
         Err(Failure::Local(error)) if is_broken_pipe(&error) => ExitCode::SUCCESS,
@@ -230,6 +253,17 @@ pub fn main() -> ExitCode {
             ExitCode::from(failure.exit_code())
         }
     }
+}
+
+fn check_and_run(cli: Cli, invocation: &Invocation<'_>, output: &Output) -> Result<(), Failure> {
+    let mut remarks = invocation.check()?;
+    // With --json the remarks wait for success, as programs parse the stderr of a failed command.
+    if !output.is_json() {
+        remarks.drain(..).for_each(|remark| output.remark(&remark));
+    }
+    run(&cli.common.without_unread(invocation), cli.command, output)?;
+    remarks.iter().for_each(|remark| output.remark(remark));
+    Ok(())
 }
 
 fn run(common: &Common, command: Command, output: &Output) -> Result<(), Failure> {
@@ -246,8 +280,10 @@ fn run(common: &Common, command: Command, output: &Output) -> Result<(), Failure
         Command::Storage(storage::StorageCommand::Offline(command)) => return storage::offline(&command, output),
         Command::Plugin(plugin::PluginCommand::Local(command)) => return plugin::local(&command, output),
         Command::Cert(cert::CertCommand::Local(command)) => return cert::local(&command, output),
-        Command::Completions { shell } => return manuals::completions(Cli::command(), shell, output),
-        Command::Man { directory } => return manuals::man_pages(Cli::command(), &directory),
+        Command::Completions { shell } => {
+            return manuals::completions(flags::for_completion(Cli::command()), shell, output);
+        }
+        Command::Man { directory } => return manuals::man_pages(command_tree(), &directory),
         Command::BenchFloorNode(args) => return Ok(mks_bench::baseline_node(&args)?),
         Command::LockGuard => return Ok(process_group::guard()?),
         _ => {}
@@ -325,7 +361,8 @@ mod tests {
 
     #[test]
     fn the_command_line_definition_is_valid() {
-        Cli::command().debug_assert();
+        command_tree().debug_assert();
+        flags::for_completion(Cli::command()).debug_assert();
     }
 
     #[test]

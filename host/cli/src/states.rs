@@ -1,4 +1,4 @@
-//! What `mks export` and `mks import` share for the stored states of data types.
+//! The data type of a keyspace, and its stored states in exports and imports.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

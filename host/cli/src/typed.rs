@@ -3,6 +3,7 @@
 use crate::data::{KeyArgs, ReadArgs, WriteArgs, remark_revision, with_revision, with_written};
 use crate::failure::Failure;
 use crate::output::Output;
+use crate::states::data_type_of;
 use crate::units;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -10,9 +11,38 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use mks_client::Client;
 use mks_proto::v1::{ApplyRequest, ApplyResponse, ViewRequest, ViewResponse};
+use mks_sandbox::Sandbox;
 use serde_json::{Value, json};
 use std::io::IsTerminal as _;
 use std::time::Duration;
+
+/// A command for certain data types. Other types have an operation `add` too, with another meaning.
+struct Shorthand {
+    command: &'static str,
+    data_types: &'static [&'static str],
+}
+
+const COUNTER: Shorthand = Shorthand { command: "counter", data_types: &["pn-counter", "g-counter", "stock"] };
+const SET: Shorthand = Shorthand { command: "set", data_types: &["or-set"] };
+
+impl Shorthand {
+    /// Refuses a keyspace with another built-in data type. An uploaded type may be a counter or a set under any name.
+    async fn check(&self, client: &Client, key: &KeyArgs, deadline: Option<Duration>) -> Result<(), Failure> {
+        let keyspace = key.key().keyspace;
+        let found = data_type_of(client, &keyspace, deadline).await?.unwrap_or_default();
+        let is_built_in = Sandbox::builtin_plugins().iter().any(|(name, ..)| *name == found);
+        if !is_built_in || self.data_types.contains(&found.as_str()) {
+            return Ok(());
+        }
+        let fitting = [COUNTER, SET].into_iter().find(|other| other.data_types.contains(&found.as_str()));
+        let remedy =
+            fitting.map_or("`mks apply` and `mks view`".to_owned(), |other| format!("`mks {}`", other.command));
+        Err(Failure::Usage(format!(
+            "the keyspace {keyspace} has the data type {found}, which is not a {}. Nothing was done; use {remedy}",
+            self.command
+        )))
+    }
+}
 
 /// Options of an operation on a data type.
 #[derive(Clone, Debug, Args)]
@@ -117,11 +147,13 @@ pub(super) async fn view(client: &Client, args: &ViewArgs, output: &Output) -> R
 pub(super) async fn counter(client: &Client, command: &CounterCommand, output: &Output) -> Result<(), Failure> {
     match command {
         CounterCommand::Add { key, amount, write } => {
+            COUNTER.check(client, key, write.common.deadline).await?;
             let word = if *amount < 0 { "sub" } else { "add" };
             let operation = format!("{word} {}", amount.unsigned_abs());
             report(&operate(client, key, write, operation).await?, output)
         }
         CounterCommand::Get { key, read } => {
+            COUNTER.check(client, key, read.deadline).await?;
             let answer = query(client, key, read, String::new()).await?;
             let text = answer.as_ref().map_or("0".into(), |answer| String::from_utf8_lossy(answer));
             let number = text.parse::<i64>().map_or_else(|_| Value::from(&*text), Value::from);
@@ -137,6 +169,7 @@ pub(super) async fn set(client: &Client, command: &SetCommand, output: &Output) 
         SetCommand::Add(args) => ("add", args),
         SetCommand::Rm(args) => ("remove", args),
         SetCommand::Members { key, read } => {
+            SET.check(client, key, read.deadline).await?;
             let answer = query(client, key, read, String::new()).await?.unwrap_or_else(|| Bytes::from_static(b"[]"));
             let members: Vec<String> = serde_json::from_slice(&answer).map_err(|_| {
                 let text = String::from_utf8_lossy(&answer);
@@ -150,6 +183,7 @@ pub(super) async fn set(client: &Client, command: &SetCommand, output: &Output) 
     if args.items.len() > 1 && args.write.common.request_id().is_some() {
         return Err(Failure::Usage("--request-id identifies one operation: name one item, or leave the id out".into()));
     }
+    SET.check(client, &args.key, args.write.common.deadline).await?;
     let mut done = Vec::with_capacity(args.items.len());
     for item in &args.items {
         done.push(operate(client, &args.key, &args.write, format!("{word} {item}")).await?);

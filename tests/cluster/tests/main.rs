@@ -24,6 +24,7 @@ mod engines;
 mod failover;
 mod failures;
 mod measure;
+mod flags;
 mod floods;
 mod forming;
 mod full_disk;

@@ -83,7 +83,7 @@ pub(crate) struct IssueArgs {
 #[derive(Debug, Args)]
 pub(crate) struct RevokeArgs {
     /// A certificate file, its directory, or a key id from `mks cert show` or the audit log
-    certificate: String,
+    certificate: PathBuf,
     /// Make the certificates valid again
     #[arg(long)]
     undo: bool,
@@ -131,6 +131,6 @@ fn key_in(path: &Path) -> anyhow::Result<KeyId> {
 }
 
 pub(crate) async fn revoke(client: &Client, args: &RevokeArgs, output: &Output) -> Result<(), Failure> {
-    let key = args.certificate.parse().or_else(|_| key_in(args.certificate.as_ref()))?.to_string();
+    let key = args.certificate.to_string_lossy().parse().or_else(|_| key_in(&args.certificate))?.to_string();
     access::change(client, if args.undo { Change::RestoreKey(key) } else { Change::RevokeKey(key) }, output).await
 }

@@ -1,10 +1,10 @@
 //! Lists the public surface of the command line: commands, arguments and defaults.
 
 use super::Lines;
-use clap::{Arg, Command, CommandFactory as _};
+use clap::{Arg, Command};
 
 pub(super) fn lines() -> Lines {
-    let mut mks = mks_cli::Cli::command();
+    let mut mks = mks_cli::command_tree();
     mks.build();
     let mut lines = Lines::new();
     command("mks", &mks, &mut lines);
@@ -15,7 +15,8 @@ fn command(path: &str, command: &Command, lines: &mut Lines) {
     lines.insert(path.to_owned());
     let is_root = path == "mks";
     // List global options only once, under the root command.
-    let known = |arg: &&Arg| !arg.is_hide_set() && (is_root || !arg.is_global_set());
+    // A flag that is hidden where it has no effect still parses, so it counts.
+    let known = |arg: &&Arg| !arg.get_id().as_str().starts_with("test_") && (is_root || !arg.is_global_set());
     let own: Vec<&Arg> = command.get_arguments().filter(known).collect();
     own.iter().for_each(|arg| argument(path, arg, lines));
     // An argument that becomes required breaks every script that omits it.

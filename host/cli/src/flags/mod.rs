@@ -1,0 +1,67 @@
+//! Rules for the arguments of all commands, which clap's attributes can't state once for the whole tree.
+
+mod given;
+mod empty;
+mod unread;
+
+pub(crate) use given::Invocation;
+
+use crate::failure::Failure;
+use clap::builder::{PathBufValueParser, TypedValueParser as _, ValueParser};
+use clap::{Arg, Command};
+use std::path::PathBuf;
+
+/// The tree of commands that parses the command line. Each command's help shows only the flags that it reads.
+pub(crate) fn for_parsing(root: Command) -> Command {
+    // Earlier releases took the global flags after every command, so they still parse there.
+    distribute(root, |flag| Some(flag.hide(true)))
+}
+
+/// The tree of commands for completion scripts, whose generators would offer hidden flags too.
+pub(crate) fn for_completion(root: Command) -> Command {
+    let with_local_flags = |command: Command| command.mut_args(|flag| flag.global(false));
+    map_commands(distribute(root, |_| None), "", &|command, _| with_local_flags(command))
+}
+
+/// Copies the global flags to each command. `if_unread` decides about those that the command does not read.
+fn distribute(root: Command, if_unread: fn(Arg) -> Option<Arg>) -> Command {
+    let globals: Vec<Arg> = root.get_arguments().cloned().collect();
+    map_commands(root, "", &|mut command, name| {
+        let is_read = |flag: &Arg| unread::is_read(name, flag.get_id().as_str());
+        command = command.mut_args(|flag| if is_read(&flag) { flag } else { flag.hide(true) });
+        if !name.is_empty() {
+            let copies = globals.iter().cloned();
+            command = command.args(copies.filter_map(|flag| if is_read(&flag) { Some(flag) } else { if_unread(flag) }));
+        }
+        command.mut_args(with_path_parser)
+    })
+}
+
+/// Changes a command and all below it. `change` gets each one's full name, such as `backup list`.
+fn map_commands(command: Command, name: &str, change: &dyn Fn(Command, &str) -> Command) -> Command {
+    change(command, name).mut_subcommands(|inner| {
+        let name = format!("{name} {}", inner.get_name());
+        map_commands(inner, name.trim_start(), change)
+    })
+}
+
+fn with_path_parser(argument: Arg) -> Arg {
+    if argument.get_value_parser().type_id() != ValueParser::path_buf().type_id() {
+        return argument;
+    }
+    argument.value_parser(PathBufValueParser::new().try_map(|path: PathBuf| mks::format::path::resolve(&path)))
+}
+
+impl Invocation<'_> {
+    /// Whether the command reads the flag with this id.
+    pub(crate) fn reads(&self, flag: &str) -> bool {
+        unread::is_read(&self.name, flag)
+    }
+
+    /// Refuses arguments that the command would misread. Returns a remark for each flag that is harmless, but has no
+    /// effect.
+    pub(crate) fn check(&self) -> Result<Vec<String>, Failure> {
+        empty::check(self)?;
+        unread::check(self)
+    }
+}

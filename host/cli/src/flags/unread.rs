@@ -1,0 +1,117 @@
+//! Knows the flags that a command parses, but does not read.
+//!
+//! Scripts pass the same flags to every command. So such a flag gets a remark if it is harmless, and is refused only if
+//! the user could rely on its effect.
+
+use super::given::{Invocation, label};
+use crate::failure::Failure;
+
+/// The commands that call no node. In these lists, a name includes its subcommands.
+const OFFLINE: [&str; 26] = [
+    "start",
+    "config",
+    "keygen",
+    "completions",
+    "man",
+    "logout",
+    "backup list",
+    "backup show",
+    "backup history",
+    "backup verify",
+    "backup delete",
+    "cert init",
+    "cert node",
+    "cert user",
+    "cert renew",
+    "cert show",
+    "plugin new",
+    "plugin build",
+    "plugin check",
+    "plugin compare",
+    "plugin bench",
+    "storage migrate",
+    "storage verify",
+    "storage promote",
+    "bench-floor-node",
+    crate::process_group::GUARD_COMMAND,
+];
+/// The commands whose requests carry a session token.
+const WITH_SESSION: [&str; 12] =
+    ["put", "get", "del", "range", "list", "export", "import", "batch", "apply", "view", "counter", "set"];
+/// The commands whose output has a format of its own.
+const WITHOUT_JSON: [&str; 4] = ["start", "config example", "completions", "man"];
+/// The commands that make a request id for each of their writes. They refuse the user's.
+const SEND_MANY_WRITES: [&str; 2] = ["import", "batch"];
+/// The commands that read the configuration of a node.
+const CONFIGURE_NODE: [&str; 2] = ["start", "config check"];
+/// The flags by which a client reaches a node, and what does the same for a node.
+const CONNECTION: [(&str, &str); 6] = [
+    ("addr", "--listen-client IP:PORT"),
+    ("certs", "--set tls.cert=DIR/tls.crt --set tls.key=DIR/tls.key --set tls.ca=DIR/ca.crt"),
+    ("tls_ca", "--set tls.ca=FILE"),
+    ("tls_cert", "--set tls.cert=FILE"),
+    ("tls_key", "--set tls.key=FILE"),
+    ("cluster_key", "--key-file FILE"),
+];
+
+fn is_among(command: &str, names: &[&str]) -> bool {
+    names.iter().filter_map(|name| command.strip_prefix(name)).any(|rest| rest.is_empty() || rest.starts_with(' '))
+}
+
+fn is_for_connection(flag: &str) -> bool {
+    CONNECTION.iter().any(|(id, _)| *id == flag)
+}
+
+/// Whether the command with this full name ever reads the flag with this id.
+pub(super) fn is_read(command: &str, flag: &str) -> bool {
+    match flag {
+        _ if command.is_empty() => true,
+        _ if is_for_connection(flag) => !is_among(command, &OFFLINE),
+        "session" => is_among(command, &WITH_SESSION),
+        "json" => !is_among(command, &WITHOUT_JSON),
+        "force" => !is_among(command, &["node accept", "node weight", "node zone"]),
+        "request_id" | "retried" => !is_among(command, &SEND_MANY_WRITES),
+        _ => true,
+    }
+}
+
+/// The other argument because of which a command does not read one of its flags.
+fn overriding_argument(invocation: &Invocation<'_>, flag: &str) -> Option<&'static str> {
+    let is_global = is_for_connection(flag) || flag == "json";
+    match (invocation.name.as_str(), flag) {
+        ("range" | "list", "limit") if invocation.has("count") => Some("with --count"),
+        ("node leave", "force") if !invocation.has("dead") => Some("without --dead"),
+        ("access", "force") if !invocation.has_value("mode", "on") => Some("unless the mode is `on`"),
+        ("bench", "skew") if !invocation.has_value("distribution", "zipfian") => Some("without --distribution zipfian"),
+        ("export", _) if invocation.has("place") && (is_for_connection(flag) || flag == "session") => {
+            Some("with --from")
+        }
+        ("restore", "status" | "abort" | "keyspace") => None,
+        ("restore", _) if invocation.has("status") && !is_global => Some("with --status"),
+        ("restore", _) if invocation.has("abort") && !is_global && flag != "wait" => Some("with --abort"),
+        _ => None,
+    }
+}
+
+/// Refuses the flags of clients for a node. Returns a remark for each other flag that has no effect.
+pub(super) fn check(invocation: &Invocation<'_>) -> Result<Vec<String>, Failure> {
+    let command = invocation.name.as_str();
+    let mut remarks = Vec::new();
+    for argument in invocation.given() {
+        let flag = argument.get_id().as_str();
+        let label = label(argument);
+        if is_among(command, &CONFIGURE_NODE)
+            && let Some((_, for_node)) = CONNECTION.iter().find(|(id, _)| *id == flag)
+        {
+            return Err(Failure::Usage(format!(
+                "{label} is a flag of clients, and does not configure a node. No node was started; use {for_node}"
+            )));
+        }
+        if !is_read(command, flag) {
+            remarks.push(format!("mks: {label} has no effect on `mks {command}`"));
+        } else if let Some(condition) = overriding_argument(invocation, flag) {
+            remarks.push(format!("mks: {label} has no effect {condition}"));
+        }
+    }
+    Ok(remarks)
+}
