@@ -10,8 +10,8 @@
 //! ```text
 //! live = old                       copy again, if the configuration still asks for a migration
 //! live = old, building = new       delete the copy, which may be incomplete; copy again if still configured
-//! replaced = old, building = new   both are complete: the store that matches the configuration becomes `live`
-//! replaced = old, live = new       both have the same data: the one that matches the configuration becomes `live`
+//! replaced = old, building = new   both are complete: the new one becomes `live` if it is configured, else the old one
+//! replaced = old, live = new       both have the same data: the old one becomes `live` again if it is configured
 //! live = new, building = old       delete the old store, since the new store has opened successfully
 //! live = new                       nothing to do: the migration is complete
 //! ```
@@ -71,8 +71,10 @@ pub struct TableDigest {
     pub digest: u64,
 }
 
-/// Recovers from a crash while a migration was swapping the old and new stores. Restores the old store if it matches
-/// the configuration (`asked`), and otherwise activates the new one.
+/// Recovers from a crash while a migration was swapping the old and new stores.
+///
+/// Activates the store that matches the configuration (`asked`). If neither does, activates the one that
+/// [`crate::stack_of`] reports, because the caller has loaded the plugins that read it.
 pub(crate) fn resume(home: &StoreDirectory<'_>, asked: &Stack) -> Result<(), OpenError> {
     let replaced = home.replaced();
     if !home.exists(&replaced)? {
@@ -86,10 +88,11 @@ pub(crate) fn resume(home: &StoreDirectory<'_>, asked: &Stack) -> Result<(), Ope
         remove_building(home)?;
         home.rename(&home.live(), &home.building())?;
     }
+    let is_copy_configured = || Marker::read(home, &home.building()).is_ok_and(|copy| copy.stack == *asked);
     match (is_reverted, has_live) {
-        (true, _) => home.rename(&replaced, &home.live()),
-        (false, false) => home.rename(&home.building(), &home.live()),
         (false, true) => Ok(()),
+        (false, false) if is_copy_configured() => home.rename(&home.building(), &home.live()),
+        _ => home.rename(&replaced, &home.live()),
     }
 }
 

@@ -126,8 +126,10 @@ fn compare_all(
     if !home.exists(&shadow_home.live())? {
         return Err(OpenError::NoShadow { directory: home.directory.to_owned() });
     }
+    // Look at the mark first. An interrupted migration has removed it, and may have left no live store.
+    let Some(mark) = shadow::mark(home)? else { return Err(OpenError::ShadowNotInSync { directory }) };
     let (store, store_stack, beacon) = start(home, options)?;
-    if shadow::mark(home)? != Some(beacon) {
+    if mark != beacon {
         return Err(OpenError::ShadowNotInSync { directory });
     }
     let (shadow, shadow_stack, _) = start(&shadow_home, options)?;

@@ -6,7 +6,10 @@ use crate::power::unmount;
 use crate::power_disk::PowerDisk;
 use crate::{history, pairs, small};
 use mks_logic::port::{Durability, Store};
-use mks_store::{Adapters, BUILT, Engine, OpenError, Options, Stack, SwapProgress, open, open_with_progress};
+use mks_store::{
+    Adapters, BUILT, Engine, OpenError, Options, Stack, SwapProgress, migrate, open, open_with_progress, stack_of,
+    verify,
+};
 use std::fs;
 use std::path::Path;
 #[cfg(target_os = "linux")]
@@ -134,6 +137,32 @@ fn a_crash_between_any_two_steps_leaves_a_store_that_opens_with_either_engine() 
             Crashed::of(stores).assert_opens(from, step);
         }
     }
+}
+
+#[test]
+fn after_a_crash_a_third_configuration_migrates_the_store_whose_plugins_were_loaded() {
+    for (from, to) in pairs() {
+        let [old, new] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        fill(from, old.path());
+        fill(to, new.path());
+        for name in ["building", "live"] {
+            let crashed = Crashed::of(&[(old.path(), "replaced"), (new.path(), name)]);
+            let announced = stack_of(crashed.0.path()).unwrap();
+            let third = Options { value_separation_bytes: 200, ..small(Engine::Fjall, crashed.0.path()) };
+            let migrated = migrate(&third, &Adapters::default(), &mut |_| true).unwrap();
+            assert_eq!(migrated.map(|migrated| migrated.from), announced, "{from} to {to}, which is in {name}");
+            assert_whole(&*open(&third).unwrap(), Engine::Fjall);
+        }
+    }
+}
+
+#[test]
+fn after_a_crash_a_comparison_with_the_shadow_does_not_report_damage() {
+    let store = tempfile::tempdir().unwrap();
+    drop(open(&small(Engine::Fjall, store.path())).unwrap());
+    let crashed = Crashed::of(&["replaced", "building", "shadow/live"].map(|name| (store.path(), name)));
+    let refused = verify(&small(Engine::Fjall, crashed.0.path()), &mut |_| {}).unwrap_err();
+    assert!(matches!(refused, OpenError::ShadowNotInSync { .. }), "{refused}");
 }
 
 #[test]
