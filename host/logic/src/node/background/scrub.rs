@@ -52,6 +52,10 @@ pub struct ScrubStats {
     pub altered: u64,
     /// Number of hash buckets (subdivisions of a partition) that the storage engine could not read.
     pub unreadable: u64,
+    /// How often scrub has skipped an unreadable bucket. A bucket that is found again counts again.
+    pub skipped: u64,
+    /// Scans and checks that failed for another reason than damage, such as an I/O error or a full disk.
+    pub failed: u64,
     /// Damaged records that were restored from the other owners.
     pub restored: u64,
     /// The number of damaged records that this node can't serve yet. The repair of each record waits for responses from
@@ -270,6 +274,10 @@ impl Scrubber {
                 self.add_fault(node, Place { partition, bucket }, None, FaultKind::Unreadable);
                 None
             }
+            (ScrubWork::Check { .. }, _) => {
+                self.stats.failed += 1;
+                None
+            }
             (ScrubWork::Restore { key, .. }, ScrubOutcome::Restored) => {
                 self.replaced(node, key);
                 None
@@ -280,7 +288,7 @@ impl Scrubber {
             }
             // A `Trust` job removes the on-disk "unverified" marks of repaired records. Do not retry it if it fails.
             // The only cost is that this node checks those records again after a restart.
-            (ScrubWork::Check { .. } | ScrubWork::Trust { .. }, _) => None,
+            (ScrubWork::Trust { .. }, _) => None,
         }
     }
 
@@ -295,6 +303,7 @@ impl Scrubber {
             // If the scrubber's disk scan fails for a reason other than corruption, cancel the operator's scrub
             // requests and delay the periodic scrub.
             _ => {
+                self.stats.failed += 1;
                 self.requested.clear();
                 self.spend(node, SCAN_BYTES_MIN << 8);
             }
@@ -430,6 +439,7 @@ impl Scrubber {
 
     fn add_fault(&mut self, node: &NodeContext<'_>, place: Place, key: Option<u64>, kind: FaultKind) {
         let fault = DiskFault { place, key, kind, found_ms: node.time.unix_ms(), restored_ms: None };
+        self.stats.skipped += u64::from(kind == FaultKind::Unreadable);
         if !self.faults.add(fault) {
             return;
         }

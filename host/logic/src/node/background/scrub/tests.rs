@@ -8,7 +8,7 @@ use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::model::version::Version;
 use crate::node::test_cluster::TestCluster;
-use crate::port::{Change, Durability, Store, Table};
+use crate::port::{Change, Durability, Store, StoreError, Table};
 use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::event::{Input, Ticket};
 use crate::protocol::job::WriteJob;
@@ -303,4 +303,15 @@ fn lost_records_are_restored_when_the_other_owners_are_reachable() {
     cluster.advance(60_000);
     assert!(holds_all(&cluster, 2) && cluster.are_equal());
     assert!(faults(&cluster, 2).iter().all(|fault| fault.restored_ms.is_some()));
+}
+
+#[test]
+fn a_scrub_that_a_full_disk_keeps_from_recording_damage_counts_as_failed() {
+    let mut cluster = equal(&limits());
+    cluster.disk(2).damage(&key("key 7"));
+    cluster.disk(2).restart();
+    cluster.disk(2).fail(Some(StoreError::Full("no space".into())));
+    scrub(&mut cluster, 2);
+    let seen = stats(&cluster, 2);
+    assert_eq!((seen.failed, seen.damaged, seen.demanded), (1, 0, 0));
 }

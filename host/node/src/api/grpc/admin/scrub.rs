@@ -1,6 +1,7 @@
 //! Reports the status and the progress of this node's scrub.
 
 use super::PROGRESS_PERIOD;
+use crate::format::fault::{Fault, Reason};
 use crate::service::handle::Handle;
 use crate::service::view::ScrubView;
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -13,25 +14,37 @@ pub(super) fn progress(handle: Handle, before: ScrubStats) -> BoxStream<'static,
     let next = |state: Option<(Handle, ScrubStats)>| async move {
         let (handle, before) = state?;
         tokio::time::sleep(PROGRESS_PERIOD).await;
-        let view = handle.view.load().scrub.clone();
-        let now = view.stats;
-        let found =
-            (now.damaged - before.damaged) + (now.altered - before.altered) + (now.unreadable - before.unreadable);
-        let known = view.faults.len().saturating_sub(usize::try_from(found).unwrap_or(usize::MAX));
-        let progress = ScrubProgress {
-            left: now.demanded,
-            records: now.records - before.records,
-            bytes: now.bytes - before.bytes,
-            damaged: now.damaged - before.damaged,
-            altered: now.altered - before.altered,
-            unreadable: now.unreadable - before.unreadable,
-            mended: now.restored - before.restored,
-            waiting: now.waiting,
-            faults: view.faults[known..].iter().map(fault).collect(),
-        };
-        Some((Ok(progress), (now.demanded > 0).then_some((handle, before))))
+        let step = step(&handle.view.load().scrub, &before);
+        let is_running = step.as_ref().is_ok_and(|step| step.left > 0);
+        Some((step.map_err(Status::from), is_running.then_some((handle, before))))
     };
     stream::unfold(Some((handle, before)), next).boxed()
+}
+
+/// The progress since `before`. Fails if the scrub has ended, and errors of the store have left records unchecked.
+fn step(view: &ScrubView, before: &ScrubStats) -> Result<ScrubProgress, Fault> {
+    let now = view.stats;
+    let records = now.records - before.records;
+    if now.demanded == 0 && now.failed > before.failed {
+        let message = format!(
+            "the scrub failed, because the store could not read or write. It has read {records} records, and may have \
+             missed damage. Check the disk and its free space, and scrub again"
+        );
+        return Err(Fault::new(Reason::Internal, message));
+    }
+    let found = (now.damaged - before.damaged) + (now.altered - before.altered) + (now.unreadable - before.unreadable);
+    let known = view.faults.len().saturating_sub(usize::try_from(found).unwrap_or(usize::MAX));
+    Ok(ScrubProgress {
+        left: now.demanded,
+        records,
+        bytes: now.bytes - before.bytes,
+        damaged: now.damaged - before.damaged,
+        altered: now.altered - before.altered,
+        unreadable: now.skipped - before.skipped,
+        mended: now.restored - before.restored,
+        waiting: now.waiting,
+        faults: view.faults[known..].iter().map(fault).collect(),
+    })
 }
 
 pub(super) fn status(view: &ScrubView) -> ScrubStatus {
@@ -59,5 +72,20 @@ fn fault(fault: &DiskFault) -> v1::DiskFault {
         key: fault.key.map_or_else(String::new, |key| format!("{key:016x}")),
         found_ms: fault.found_ms,
         mended_ms: fault.restored_ms.unwrap_or(0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scrub_reports_its_own_failures_and_buckets_that_are_still_unreadable() {
+        let before = ScrubStats { unreadable: 2, skipped: 2, failed: 1, ..ScrubStats::default() };
+        let after = |stats| step(&ScrubView { stats, faults: Vec::new() }, &before);
+        assert_eq!(after(before), Ok(ScrubProgress::default()));
+        assert_eq!(after(ScrubStats { skipped: 4, ..before }).unwrap().unreadable, 2);
+        assert_eq!(after(ScrubStats { failed: 2, demanded: 3, ..before }).unwrap().left, 3);
+        assert_eq!(after(ScrubStats { failed: 2, ..before }).unwrap_err().reason, Reason::Internal);
     }
 }
