@@ -16,9 +16,12 @@
 //! - fjall compacts and deletes files only in response to writes: see [`rewrite`].
 //! - fjall does not fsync the directories of new keyspaces, so this module does.
 //! - fjall frees dead values in blob files only within large compactions: see [`blobs`].
-//! - fjall does not check the length of a value in a blob file: see [`blobs::with_true_length`].
+//! - fjall does not check the length of a value in a blob file: see [`values`].
+//! - fjall does not fsync the directory of a new blob file. This module assumes that the file's own fsync covers its
+//!   name, as on ext4, XFS and Btrfs.
 
 mod backlog;
+mod values;
 mod blobs;
 mod compactor;
 mod filter;
@@ -49,7 +52,7 @@ use mks_logic::port::{Batch, Read, StoreError, Table, Visit};
 use race::Race;
 use rewrite::Rewrite;
 use std::io::ErrorKind;
-use std::ops::{Bound, ControlFlow};
+use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -181,7 +184,7 @@ impl Fjall {
     ) -> Result<(), StoreError> {
         let snapshot = self.database.snapshot();
         catch_corruption(|| {
-            for entry in snapshot.range::<&[u8], _>(self.tables.of(table), span(start, end)) {
+            for entry in snapshot.range::<&[u8], _>(self.tables.of(table), start..end) {
                 if visit(&entry.key().map_err(|e| read_error(&e))?).is_break() {
                     break;
                 }
@@ -265,10 +268,6 @@ fn catch_corruption<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T
     })
 }
 
-fn span<'a>(start: &'a [u8], end: &'a [u8]) -> (Bound<&'a [u8]>, Bound<&'a [u8]>) {
-    (Bound::Included(start), Bound::Excluded(end))
-}
-
 fn io_error(e: &std::io::Error) -> StoreError {
     match e.kind() {
         // Corruption can yield an impossibly large file offset, which the operating system reports as `InvalidInput`.
@@ -295,28 +294,20 @@ struct View<'a> {
 }
 
 impl View<'_> {
-    fn checked(&self, table: Table, key: &[u8], value: Slice) -> Result<Option<Slice>, StoreError> {
-        blobs::with_true_length(&self.snapshot, self.tables.of(table), key, value).map_err(|e| read_error(&e))
-    }
-
     /// Visits the entries of a key range, in the order in which `step` takes them.
     fn walk(
         &self,
         table: Table,
         (start, end): (&[u8], Option<&[u8]>),
-        step: impl Fn(&mut fjall::Iter) -> Option<fjall::Guard>,
+        step: impl Fn(&mut values::Entries<'_>) -> Option<lsm_tree::Result<(Slice, Slice)>>,
         visit: Visit<'_>,
     ) -> Result<(), StoreError> {
         let Some((start, end)) = engine::clamp(start, end) else { return Ok(()) };
-        let mut entries =
-            catch_corruption(|| Ok(self.snapshot.range::<&[u8], _>(self.tables.of(table), span(start, end))))?;
-        let mut next = || {
-            let Some(entry) = step(&mut entries) else { return Ok(None) };
-            let (key, value) = entry.into_inner().map_err(|e| read_error(&e))?;
-            self.checked(table, &key, value).map(|value| Some((key, value)))
-        };
+        let keys = start..end;
+        let mut entries = catch_corruption(|| Ok(values::range(self.tables.of(table), &keys, self.snapshot.seqno())))?;
+        let mut next = || step(&mut entries).transpose().map_err(|e| read_error(&e.into()));
         while let Some((key, value)) = catch_corruption(&mut next)? {
-            if value.is_some_and(|value| visit(&key, &value).is_break()) {
+            if visit(&key, &value).is_break() {
                 break;
             }
         }
@@ -327,18 +318,17 @@ impl View<'_> {
 impl Read for View<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         catch_corruption(|| {
-            let value = self.snapshot.get(self.tables.of(table), key).map_err(|e| read_error(&e))?;
-            let Some(value) = value else { return Ok(None) };
-            Ok(self.checked(table, key, value)?.map(Bytes::from_owner))
+            let value = values::get(self.tables.of(table), key, self.snapshot.seqno());
+            Ok(value.map_err(|e| read_error(&e.into()))?.map(Bytes::from_owner))
         })
     }
 
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
-        self.walk(table, (start, end), Iterator::next, visit)
+        self.walk(table, (start, end), |entries| entries.next(), visit)
     }
 
     fn scan_back(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
-        self.walk(table, (start, end), DoubleEndedIterator::next_back, visit)
+        self.walk(table, (start, end), |entries| entries.next_back(), visit)
     }
 }
 

@@ -15,6 +15,7 @@
 //! a copy of every batch, and is compared with the primary engine.
 //!
 //! Limits for callers:
+//! - A damaged value in a blob file is no error: it reads as a value that begins with [`mks_logic::port::UNREADABLE`].
 //! - A key has 1 to [`KEY_BYTES_MAX`] bytes and sorts before [`KEYS_END`]. A value has up to [`VALUE_BYTES_MAX`] bytes.
 //! - On fjall, one `DeleteRange` covers up to [`RANGE_DELETE_KEYS_MAX`] stored keys, because fjall has no range
 //!   tombstones and needs a tombstone per key. A larger range is rejected as a whole; delete it in parts.

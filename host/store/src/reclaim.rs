@@ -78,6 +78,11 @@ struct State {
     started: u64,
     ended: u64,
     is_requested: bool,
+    /// The number of the latest compaction that was started on request.
+    started_on_request: u64,
+    /// The error of the last finished compaction that was started on request. An automatic one leaves it as it is,
+    /// because it may cover fewer tables.
+    failure: Option<StoreError>,
     running: Option<Arc<Compaction>>,
     reclaimed_bytes: u64,
     /// The bytes of deleted data, estimated from the engine's tombstone count at the last check.
@@ -91,7 +96,11 @@ impl Reclaimer {
         let thread = space.and_then(|space| {
             let worker = Worker { engine: Arc::clone(&engine), shared: Arc::clone(&shared), space, bytes_per_second };
             let thread = thread::Builder::new().name("reclaim".into()).spawn(move || worker.run());
-            thread.inspect_err(|e| tracing::error!("deleted data keeps its space until the next start: {e}")).ok()
+            if let Err(e) = &thread {
+                tracing::error!("deleted data keeps its space until the next start: {e}");
+                lock(&shared.state).failure = Some(StoreError::Fatal(format!("its thread could not be started: {e}")));
+            }
+            thread.ok()
         });
         Self { engine, shared, thread }
     }
@@ -129,6 +138,7 @@ impl Reclaimer {
             compactions: state.ended,
             reclaimed_bytes: state.reclaimed_bytes,
             running: state.running.as_ref().map(progress),
+            failure: state.failure.clone(),
         }
     }
 }
@@ -275,7 +285,8 @@ impl Worker {
     /// takes priority over the automatic plan `due`.
     fn begin(&self, due: Option<Plan>, garbage: &Garbage) -> Option<Arc<Compaction>> {
         let mut state = lock(&self.shared.state);
-        let plan = match std::mem::take(&mut state.is_requested) {
+        let is_requested = std::mem::take(&mut state.is_requested);
+        let plan = match is_requested {
             true => Plan { tables: Table::ALL.into(), journal_bytes_min: Some(GARBAGE_BYTES_MIN), dead_percent: 0 },
             false => due?,
         };
@@ -289,6 +300,9 @@ impl Worker {
             done_bytes: AtomicU64::new(0),
         });
         state.started += 1;
+        if is_requested {
+            state.started_on_request = state.started;
+        }
         state.running = Some(Arc::clone(&compaction));
         Some(compaction)
     }
@@ -316,6 +330,9 @@ impl Worker {
         let mut state = lock(&self.shared.state);
         (state.ended, state.running) = (state.started, None);
         state.reclaimed_bytes += freed;
+        if state.ended == state.started_on_request {
+            state.failure = outcome.clone().err();
+        }
         Previous {
             took: began.elapsed(),
             failed_at_bytes: outcome.is_err().then(|| garbage.waiting_bytes()),

@@ -3,6 +3,8 @@
 //! RocksDB throttles writers before it stalls them, syncs its directories, and recovers its write-ahead log (WAL) after
 //! a power cut. So this module mostly sets options that keep memory use low and latency steady.
 
+mod view;
+
 use crate::compaction::{Compaction, Usage};
 use crate::engine::{self, Engine, OpenMode};
 use crate::files;
@@ -11,13 +13,14 @@ use bytes::Bytes;
 use mks_logic::port::{Batch, Change, FreeSpace, Read, StoreError, Table, Visit};
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor,
-    CompactOptions, DB, DBCompressionType, DBRawIterator, DBRecoveryMode, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind,
-    LiveFile, ReadOptions, WriteBatch, WriteOptions,
+    CompactOptions, DB, DBCompressionType, DBRecoveryMode, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, LiveFile,
+    ReadOptions, WriteBatch, WriteOptions,
 };
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use view::View;
 
 /// Limit of the total size of the WAL files, bytes. It bounds the replay at startup.
 const JOURNALS_BYTES_MAX: u64 = 128 << 20;
@@ -45,6 +48,21 @@ const WRITE_BACK_BYTES: u64 = 512 << 10;
 /// Limits of RocksDB's info log: the number of files, and the bytes of each.
 const INFO_LOGS_MAX: usize = 2;
 const INFO_LOG_BYTES_MAX: usize = 1 << 20;
+
+/// The options of RocksDB that size the compactions of one table.
+#[derive(Clone, Copy, PartialEq, Debug)]
+struct Limits {
+    /// The most bytes of SST files that one compaction may read.
+    input_bytes: u64,
+    /// Target size of an SST file.
+    file_bytes: u64,
+    /// The fraction of the blob files, oldest first, whose values a compaction moves.
+    blob_share: f64,
+}
+
+impl Limits {
+    const DEFAULT: Self = Self { input_bytes: COMPACTION_BYTES, file_bytes: FILE_BYTES, blob_share: 0.25 };
+}
 
 pub(crate) struct Rocks {
     database: DB,
@@ -84,11 +102,13 @@ impl Rocks {
         Ok(files.into_iter().filter(|file| file.column_family_name == table.name()).collect())
     }
 
-    /// Sets two RocksDB options for `table`: the most bytes that one compaction may read, and the fraction of blob
-    /// files, oldest first, that blob GC rewrites.
-    fn set_limits(&self, table: Table, compaction_bytes: u64, blob_share: &str) -> Result<(), StoreError> {
-        let bytes = compaction_bytes.to_string();
-        let options = [("max_compaction_bytes", bytes.as_str()), ("blob_garbage_collection_age_cutoff", blob_share)];
+    fn set_limits(&self, table: Table, limits: Limits) -> Result<(), StoreError> {
+        let options = [
+            ("max_compaction_bytes", limits.input_bytes.to_string()),
+            ("target_file_size_base", limits.file_bytes.to_string()),
+            ("blob_garbage_collection_age_cutoff", limits.blob_share.to_string()),
+        ];
+        let options = options.each_ref().map(|(name, value)| (*name, value.as_str()));
         self.database.set_options_cf(self.family(table), &options).map_err(|e| read_error(&e))
     }
 
@@ -129,17 +149,53 @@ impl Rocks {
         // the disk has space for a second copy of the table's live data.
         let blob_bytes = self.property(table, "rocksdb.total-blob-file-size");
         let rewrites_blobs = blob_bytes > 0 && self.output_bytes(table, compaction, bytes).is_ok();
-        let has_limits = bytes > step_bytes || rewrites_blobs;
-        if has_limits {
-            self.set_limits(table, step_bytes, if rewrites_blobs { "1.0" } else { "0.25" })?;
-        }
+        let input_bytes = if bytes > step_bytes { step_bytes } else { COMPACTION_BYTES };
+        let limits = Limits { input_bytes, ..Limits::DEFAULT };
         compaction.space.set_aside(output_bytes);
-        let compacted = self.compact_ranges(table, compaction, blob_bytes);
+        let compacted = match rewrites_blobs {
+            true => self.rewrite_blobs(table, compaction, limits, blob_bytes),
+            false => self.with_limits(table, limits, || self.compact_ranges(table, compaction, blob_bytes)),
+        };
         compaction.space.set_aside(0);
-        if has_limits {
-            self.set_limits(table, COMPACTION_BYTES, "0.25")?;
-        }
         compacted.map(|()| bytes)
+    }
+
+    /// Compacts `table`, and moves the live values out of all its blob files.
+    ///
+    /// A step takes whole SST files, and one file of pointers can stand for gigabytes of values. So a first pass moves
+    /// no value, and splits the pointers into files that stand for about [`FILE_BYTES`] each.
+    fn rewrite_blobs(
+        &self,
+        table: Table,
+        compaction: &Compaction,
+        limits: Limits,
+        blob_bytes: u64,
+    ) -> Result<(), StoreError> {
+        let tree_bytes = self.property(table, "rocksdb.live-sst-files-size");
+        if blob_bytes > tree_bytes.max(FILE_BYTES) {
+            let steps = (tree_bytes + blob_bytes).div_ceil(FILE_BYTES);
+            let split = Limits { file_bytes: tree_bytes.div_ceil(steps), blob_share: 0.0, ..limits };
+            self.with_limits(table, split, || self.compact_ranges(table, compaction, 0))?;
+        }
+        let all_blobs = Limits { blob_share: 1.0, ..limits };
+        self.with_limits(table, all_blobs, || self.compact_ranges(table, compaction, blob_bytes))
+    }
+
+    /// Applies `limits` to all compactions of `table` while `work` runs.
+    fn with_limits(
+        &self,
+        table: Table,
+        limits: Limits,
+        work: impl FnOnce() -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        // Each change of an option writes and syncs a file.
+        if limits == Limits::DEFAULT {
+            return work();
+        }
+        self.set_limits(table, limits)?;
+        let outcome = work();
+        let restored = self.set_limits(table, Limits::DEFAULT);
+        outcome.and(restored)
     }
 
     /// Compacts `table` in key ranges of about one file each, and pauses after each range for the rate limit.
@@ -155,19 +211,14 @@ impl Rocks {
         ends.pop();
         let file_bytes: u64 = files.iter().map(|file| file.size as u64).sum();
         let range_bytes = (file_bytes + blob_bytes) / (ends.len() as u64 + 1);
-        let errors = self.property(table, "rocksdb.background-errors");
+        let errors = self.background_errors();
         let mut start = None;
         for end in ends.into_iter().map(Some).chain([None]) {
             check_space(compaction)?;
             let before = self.property(table, "rocksdb.live-sst-files-size");
             self.database.compact_range_cf_opt(self.family(table), start.as_ref(), end.as_ref(), &how);
             // `compact_range_cf_opt` returns no status, so detect failures through RocksDB's error counter.
-            if self.property(table, "rocksdb.background-errors") > errors {
-                return Err(StoreError::Io(format!(
-                    "RocksDB's file LOG in {} has the cause",
-                    self.directory.display()
-                )));
-            }
+            self.check_background(errors)?;
             compaction.advance(range_bytes);
             let freed = before.saturating_sub(self.property(table, "rocksdb.live-sst-files-size"));
             compaction.throttle(range_bytes.saturating_sub(freed))?;
@@ -177,49 +228,19 @@ impl Rocks {
         Ok(())
     }
 
-    fn read(&self, table: Table, key: &[u8], how: &ReadOptions) -> Result<Option<Bytes>, StoreError> {
-        let value = self.database.get_pinned_cf_opt(self.family(table), key, how).map_err(|e| read_error(&e))?;
-        Ok(value.map(|value| Bytes::copy_from_slice(&value)))
+    /// The number of failed flushes and compactions of all tables. RocksDB counts them on its default column family.
+    fn background_errors(&self) -> u64 {
+        self.database.property_int_value("rocksdb.background-errors").ok().flatten().unwrap_or(0)
     }
 
-    fn walk(
-        &self,
-        table: Table,
-        (start, end): (&[u8], &[u8]),
-        mut how: ReadOptions,
-        visit: Visit<'_>,
-    ) -> Result<(), StoreError> {
-        how.set_iterate_upper_bound(end);
-        let mut entries: DBRawIterator<'_> = self.database.raw_iterator_cf_opt(self.family(table), how);
-        entries.seek(start);
-        while let Some((key, value)) = entries.item() {
-            if visit(key, value).is_break() {
-                return Ok(());
-            }
-            entries.next();
+    /// Fails if a flush or a compaction has failed since [`Self::background_errors`] returned `errors_before`.
+    fn check_background(&self, errors_before: u64) -> Result<(), StoreError> {
+        if self.background_errors() == errors_before {
+            return Ok(());
         }
-        // An iterator that hit corruption just ends, so its status must be checked.
-        entries.status().map_err(|e| read_error(&e))
-    }
-
-    fn walk_back(
-        &self,
-        table: Table,
-        (start, end): (&[u8], &[u8]),
-        mut how: ReadOptions,
-        visit: Visit<'_>,
-    ) -> Result<(), StoreError> {
-        how.set_iterate_lower_bound(start);
-        how.set_iterate_upper_bound(end);
-        let mut entries: DBRawIterator<'_> = self.database.raw_iterator_cf_opt(self.family(table), how);
-        entries.seek_to_last();
-        while let Some((key, value)) = entries.item() {
-            if visit(key, value).is_break() {
-                return Ok(());
-            }
-            entries.prev();
-        }
-        entries.status().map_err(|e| read_error(&e))
+        // The default column family is empty, so its flush only returns the error that has stopped RocksDB.
+        self.database.flush().map_err(|e| read_error(&e))?;
+        Err(StoreError::Io(format!("RocksDB's file LOG in {} has the cause", self.directory.display())))
     }
 }
 
@@ -275,12 +296,13 @@ fn table_options(options: &Options, table: Table, cache: &Cache) -> rocksdb::Opt
     family.set_level_compaction_dynamic_level_bytes(true);
     family.set_target_file_size_base(FILE_BYTES);
     family.set_compression_type(compression);
+    // Blob files outlast the setting that made them. Without it, blob GC moves their values back into the tree.
+    family.set_enable_blob_gc(table == Table::Records);
     if table == Table::Records && options.value_separation_bytes > 0 {
         family.set_enable_blob_files(true);
         family.set_min_blob_size(u64::from(options.value_separation_bytes));
         family.set_blob_file_size(FILE_BYTES);
         family.set_blob_compression_type(compression);
-        family.set_enable_blob_gc(true);
     }
     family
 }
@@ -296,48 +318,17 @@ fn read_error(e: &rocksdb::Error) -> StoreError {
     }
 }
 
-struct View<'a> {
-    snapshot: rocksdb::Snapshot<'a>,
-    rocks: &'a Rocks,
-}
-
-impl View<'_> {
-    fn read_options(&self) -> ReadOptions {
-        let mut how = ReadOptions::default();
-        how.set_snapshot(&self.snapshot);
-        how
-    }
-}
-
-impl Read for View<'_> {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.rocks.read(table, key, &self.read_options())
-    }
-
-    fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
-        let Some(span) = engine::clamp(start, end) else { return Ok(()) };
-        self.rocks.walk(table, span, self.read_options(), visit)
-    }
-
-    fn scan_back(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
-        let Some(span) = engine::clamp(start, end) else { return Ok(()) };
-        self.rocks.walk_back(table, span, self.read_options(), visit)
-    }
-}
-
 impl Read for Rocks {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.read(table, key, &ReadOptions::default())
+        view::get(self, table, key, &ReadOptions::default())
     }
 
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
-        let Some(span) = engine::clamp(start, end) else { return Ok(()) };
-        self.walk(table, span, ReadOptions::default(), visit)
+        View::of(self).scan(table, start, end, visit)
     }
 
     fn scan_back(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
-        let Some(span) = engine::clamp(start, end) else { return Ok(()) };
-        self.walk_back(table, span, ReadOptions::default(), visit)
+        View::of(self).scan_back(table, start, end, visit)
     }
 }
 
@@ -371,7 +362,7 @@ impl Engine for Rocks {
     }
 
     fn view(&self) -> Box<dyn Read + Send + '_> {
-        Box::new(View { snapshot: self.database.snapshot(), rocks: self })
+        Box::new(View::of(self))
     }
 
     fn pressure(&self) -> f64 {

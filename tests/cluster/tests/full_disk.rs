@@ -2,7 +2,7 @@
 
 use crate::rebalancing::{joined, node};
 use mks_client::Client;
-use mks_tests_cluster::{Cluster, NodeSetup, TextClient as _, run, skipped};
+use mks_tests_cluster::{Cluster, NodeSetup, TextClient as _, mks_slow, run, skipped};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -26,12 +26,12 @@ impl SmallDisk {
         if output.status.success() { Ok(Self(at.to_owned())) } else { Err("mounting a tmpfs needs root".into()) }
     }
 
-    /// Fills the disk with another file, until only the reserve and `WRITABLE_BYTES` are free.
-    fn fill(&self) {
+    /// Fills the disk with another file, until only `bytes` are free.
+    fn leave_free(&self, bytes: u64) {
         let path = self.0.to_str().unwrap();
         let listed = run("df", &["--output=avail", "--block-size=1", path], b"").text();
         let free: u64 = listed.lines().last().unwrap().trim().parse().unwrap();
-        let length = (free - RESERVE_BYTES - WRITABLE_BYTES).to_string();
+        let length = (free - bytes).to_string();
         assert_eq!(run("fallocate", &["--length", &length, &format!("{path}/ballast")], b"").status, 0);
     }
 }
@@ -76,7 +76,7 @@ async fn nodes_with_full_disks_can_be_replaced_by_larger_ones() {
         cluster.node_mut(id).start();
     }
     cluster.wait_ready();
-    disks.iter().for_each(SmallDisk::fill);
+    disks.iter().for_each(|disk| disk.leave_free(RESERVE_BYTES + WRITABLE_BYTES));
     let client = cluster.node(1).client();
     let mut written = 0;
     let refused = loop {
@@ -101,4 +101,24 @@ async fn nodes_with_full_disks_can_be_replaced_by_larger_ones() {
         let found = client.get_text(&format!("key-{number}")).await.expect("all owners are up");
         assert!(found == Some(noise(number)), "key-{number}");
     }
+}
+
+#[test]
+fn a_compaction_without_space_fails_and_names_the_cause() {
+    let mut cluster = Cluster::empty();
+    let data = cluster.add(1, &NodeSetup::founder(1).with(STORAGE)).data_dir();
+    let disk = match SmallDisk::mount(&data) {
+        Ok(disk) => disk,
+        Err(why) => return skipped("a_compaction_without_space_fails_and_names_the_cause", &why),
+    };
+    cluster.node_mut(1).start();
+    cluster.wait_ready();
+    let compact = || mks_slow(&["--addr", &cluster.addresses(), "storage", "compact"]);
+    disk.leave_free(RESERVE_BYTES / 16);
+    let failed = compact();
+    assert_eq!(failed.status, 1, "{failed:?}");
+    assert!(failed.stderr.contains("the compaction of node 1 failed: the disk has no space"), "{failed:?}");
+    std::fs::remove_file(data.join("ballast")).unwrap();
+    let repeated = compact();
+    assert_eq!(repeated.status, 0, "{repeated:?}");
 }

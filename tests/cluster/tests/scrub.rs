@@ -1,13 +1,14 @@
 //! The scrub detects and reports silent disk corruption, and repairs the records from other owners.
 
 use bytes::Bytes;
-use mks_client::{Client, get_request, key};
+use mks_client::{Client, get_request, key, put_request};
 use mks_logic::model::record::Record;
 use mks_logic::model::version::value_digest;
 use mks_logic::port::{Change, Durability, Store, Table};
-use mks_proto::v1::{GetRequest, ReadOptions};
+use mks_proto::v1::{GetRequest, PutRequest, ReadOptions, WriteOptions};
 use mks_store::{Options, open};
-use mks_tests_cluster::{Cluster, Node, TextClient as _, metric, mks, text};
+use mks_tests_cluster::{Cluster, Node, TextClient as _, metric, mks, mks_slow, text};
+use std::fs;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -154,4 +155,45 @@ async fn the_periodic_scrub_finds_lost_and_altered_records() {
         .eventually("both records are repaired", async |cluster| held(&cluster.node(3).client()).await == KEYS)
         .await;
     cluster.eventually("two faults are shown", async |cluster| status(cluster.node(3))["scrub"]["altered"] == 2).await;
+}
+
+/// Flips a bit of `text` in the blob files of a stopped node.
+fn damage_blob(node: &Node, text: &str) {
+    let keyspaces = fs::read_dir(node.data_dir().join("store/live/engine/keyspaces")).unwrap();
+    let directories = keyspaces.filter_map(|keyspace| fs::read_dir(keyspace.unwrap().path().join("blobs")).ok());
+    for file in directories.flatten().map(|file| file.unwrap().path()) {
+        let mut bytes = fs::read(&file).unwrap();
+        if let Some(at) = bytes.windows(text.len()).position(|part| part == text.as_bytes()) {
+            bytes[at] ^= 0x10;
+            fs::write(file, bytes).unwrap();
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damage_in_a_blob_file_costs_one_record_until_scrub_repairs_it() {
+    let settings = format!("options = {{ separate_values_from = '64 B', compression = 'none' }}\n{QUIET}");
+    let mut cluster = Cluster::configured(3, &settings);
+    let long = "a value for a blob file ".repeat(10);
+    for (name, value) in [("victim", long.clone()), ("neighbour", "x".repeat(200))] {
+        let options = Some(WriteOptions { w: Some(3), ..WriteOptions::default() });
+        let put = PutRequest { options, ..put_request(key("", name), value) };
+        cluster.node(1).client().put(put).await.expect("all owners are up");
+    }
+    let flushed = mks_slow(&["--addr", &cluster.node(2).client_address().to_string(), "storage", "compact"]);
+    assert_eq!(flushed.status, 0, "{flushed:?}");
+    cluster.node_mut(2).terminate();
+    damage_blob(cluster.node(2), &long);
+    cluster.node_mut(2).start();
+    cluster.node_mut(2).wait_ready();
+    cluster
+        .eventually("a scrub of node 2 repairs the record", async |cluster| {
+            let seen = scrub(cluster.node(2));
+            assert!(seen["records"].as_u64() >= Some(2) && seen["unreadable"] == 0, "{seen}");
+            status(cluster.node(2))["scrub"]["mended"] == 1
+        })
+        .await;
+    assert_eq!(scrub(cluster.node(2))["damaged"], 0);
+    assert_eq!(status(cluster.node(2))["scrub"]["damaged"], 1);
+    assert_eq!(cluster.node(2).client().get_text("victim").await.unwrap(), Some(long));
 }

@@ -104,6 +104,6 @@ pub struct AdaptError {
     pub reason: String,
 }
 
-/// Marks a value that the storage adapters failed to decode: this byte comes first, and the undecoded bytes follow. No
-/// valid record begins with this byte, so readers treat the value as a damaged record.
+/// Marks a value that an engine or an adapter failed to decode: this byte comes first, and any undecoded bytes follow.
+/// No valid record begins with this byte, so readers treat the value as a damaged record.
 pub const UNREADABLE: u8 = 0;

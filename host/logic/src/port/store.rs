@@ -139,7 +139,7 @@ pub trait Store: Read + Send + Sync {
     fn note_garbage(&self, _bytes: u64) {}
 
     /// Starts a compaction of all tables in the background. The space of all earlier deletes is free once
-    /// [`ReclaimStats::compactions`] reaches the returned number.
+    /// [`ReclaimStats::compactions`] reaches the returned number, unless [`ReclaimStats::failure`] is set.
     fn compact(&self) -> u64 {
         0
     }
@@ -180,7 +180,7 @@ pub struct StoreStats {
 }
 
 /// The progress of a store in returning the space of deleted data to the file system.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReclaimStats {
     /// The estimated bytes of deleted data that the engine's files still contain.
     pub garbage_bytes: u64,
@@ -191,6 +191,8 @@ pub struct ReclaimStats {
     pub reclaimed_bytes: u64,
     /// The bytes that the running compaction has processed, and the bytes that it will process in total.
     pub running: Option<(u64, u64)>,
+    /// The error of the last finished compaction that [`Store::compact`] had started, if it failed.
+    pub failure: Option<StoreError>,
 }
 
 /// The free space on the file system of a store.
@@ -232,8 +234,7 @@ pub struct ShadowStats {
     /// Nanoseconds that the primary storage engine spent writing, without fsyncs. Counts only the batches that were
     /// also sent to the shadow engine.
     pub store_write_ns: u64,
-    /// The disk usage in bytes of the shadow engine, a second storage engine that gets a copy of all writes for
-    /// evaluation.
+    /// Nanoseconds that the shadow engine spent writing.
     pub write_ns: u64,
     /// The disk usage in bytes of the second storage engine, which is on trial.
     pub disk_bytes: u64,

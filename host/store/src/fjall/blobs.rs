@@ -6,20 +6,18 @@
 //! values.
 
 use super::rewrite::{LAST_LEVEL, Rewrite, files_in};
+use super::values::{Pointer, blob_path};
 use super::{catch_corruption, io_error, read_error, table_bytes};
 use crate::compaction::BlobUsage;
 use crate::options::Options;
-use fjall::{AbstractTree as _, CompressionType, Keyspace, KvSeparationOptions, Readable as _, Slice, Snapshot};
+use fjall::{AbstractTree as _, CompressionType, Keyspace, KvSeparationOptions};
+use lsm_tree::UserKey;
 use lsm_tree::merge::Merger;
-use lsm_tree::{InternalValue, UserKey, ValueType};
 use mks_logic::port::StoreError;
 use std::collections::BTreeMap;
 use std::iter::Peekable;
-use std::path::PathBuf;
 use std::time::Duration;
 
-/// The bytes that a blob file stores for a value besides the key and the value.
-const HEADER_BYTES: u64 = 38;
 /// A round moves at most 1/`ROUND_SHARE` of the blob files, and lets clients write as much meanwhile. Both take space
 /// until the round ends. Each round also merges the whole tree, so smaller rounds would write more.
 const ROUND_SHARE: u64 = 12;
@@ -52,66 +50,6 @@ fn round_bytes(usage: BlobUsage) -> u64 {
 /// The id after the newest complete blob file of `keyspace`.
 pub(super) fn next_file(keyspace: &Keyspace) -> u64 {
     keyspace.tree.current_version().blob_files.list_ids().max().map_or(0, |newest| newest + 1)
-}
-
-pub(super) fn directory(keyspace: &Keyspace) -> PathBuf {
-    keyspace.path().join("blobs")
-}
-
-pub(super) fn path(keyspace: &Keyspace, file: u64) -> PathBuf {
-    directory(keyspace).join(file.to_string())
-}
-
-/// Returns `value`, which `snapshot` has given for `key`, with the length that its pointer in the tree has.
-///
-/// No checksum covers the length in a blob file. If damage has raised it, fjall returns the right value followed by
-/// uninitialised memory. Returns `None` if a concurrent write has deleted the key.
-pub(super) fn with_true_length(
-    snapshot: &Snapshot,
-    keyspace: &Keyspace,
-    key: &[u8],
-    value: Slice,
-) -> fjall::Result<Option<Slice>> {
-    let separation = keyspace.config.kv_separation_opts.as_ref();
-    if separation.is_none_or(|separation| value.len() < separation.separation_threshold as usize) {
-        return Ok(Some(value));
-    }
-    let Some(length) = snapshot.size_of(keyspace, key)?.map(|length| length as usize) else { return Ok(None) };
-    if value.len() == length {
-        return Ok(Some(value));
-    }
-    // A snapshot from the middle of a batch sees the rest of that batch arrive. The length may be that of a new value.
-    let again = snapshot.get(keyspace, key)?;
-    if again.as_ref().is_none_or(|again| again.len() == length) {
-        return Ok(again);
-    }
-    tracing::warn!("the length of a value in a blob file is damaged; check the disk");
-    let whole = value.get(..length).ok_or(fjall::Error::Storage(lsm_tree::Error::InvalidHeader("Blob")))?;
-    Ok(Some(Slice::new(whole)))
-}
-
-/// Where the value of an entry of the tree is stored.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Pointer {
-    file: u64,
-    /// The space that the value takes in the file.
-    bytes: u64,
-    /// The length of the value before compression.
-    length: u64,
-}
-
-impl Pointer {
-    /// Decodes a pointer: the offset, the file, the stored size and the length, as varints. `None` if the value is not
-    /// in a blob file.
-    fn of(entry: &InternalValue) -> Option<Self> {
-        let mut numbers = entry
-            .value
-            .split_inclusive(|byte| byte & 0x80 == 0)
-            .map(|digits| digits.iter().rev().fold(0, |number: u64, digit| number << 7 | u64::from(digit & 0x7f)));
-        let file = (entry.key.value_type == ValueType::Indirection).then(|| numbers.nth(1))??;
-        let bytes = numbers.next()? + entry.key.user_key.len() as u64 + HEADER_BYTES;
-        Some(Self { file, bytes, length: numbers.next()? })
-    }
 }
 
 /// The newest entry of each key from `first` on in the SSTables `tree`, if its value is in a blob file.
@@ -204,14 +142,14 @@ impl Relocation {
         })
     }
 
-    /// Returns the length of the newest value of `key`, if it is in a file that must be emptied. Keys must come in
+    /// Returns the pointer to the newest value of `key`, if it is in a file that must be emptied. Keys must come in
     /// ascending order. An older version of the same key is not moved.
-    pub(super) fn moves(&mut self, key: &UserKey) -> lsm_tree::Result<Option<u64>> {
+    pub(super) fn moves(&mut self, key: &UserKey) -> lsm_tree::Result<Option<Pointer>> {
         let pointers = self.pointers.get_or_insert_with(|| newest_pointers(self.input.clone(), key).peekable());
         while let Some(next) = pointers.next_if(|next| !next.as_ref().is_ok_and(|(next, _)| next > key)) {
             let (next, pointer) = next?;
             if next == *key {
-                return Ok(self.victims.binary_search(&pointer.file).is_ok().then_some(pointer.length));
+                return Ok(self.victims.binary_search(&pointer.file).is_ok().then_some(pointer));
             }
         }
         Ok(None)
@@ -250,7 +188,7 @@ impl Rewrite<'_> {
         // The rest of the free space is for the merges of the tree.
         let budget = round_bytes(usage(keyspace)).min(self.compaction.space.compaction_budget()? / 3);
         let victims = choose(&files, end, self.compaction.plan.dead_percent, budget);
-        victims.files.iter().for_each(|file| self.fjall.maintenance.hold(path(keyspace, *file)));
+        victims.files.iter().for_each(|file| self.fjall.maintenance.hold(blob_path(keyspace, *file)));
         Ok(victims)
     }
 }
@@ -278,7 +216,7 @@ mod tests {
             let pointers: Vec<_> = table.iter().filter_map(|entry| Pointer::of(&entry.unwrap())).collect();
             assert!(pointers.len() == 300 && pointers.iter().all(|pointer| pointer.file == file), "{pointers:?}");
             let values: u64 = pointers.iter().map(|pointer| pointer.bytes).sum();
-            let trailer = path(&keyspace, file).metadata().unwrap().len() - values;
+            let trailer = blob_path(&keyspace, file).metadata().unwrap().len() - values;
             assert!((300..600).contains(&trailer), "the file has {trailer} bytes that no pointer explains");
         }
     }
@@ -323,6 +261,7 @@ mod tests {
         let victims = Victims { files: vec![0], live_bytes: 1, has_more: false };
         let mut relocation = Relocation::of(&keyspace, &victims).unwrap();
         let moves = ["b", "b", "c", "d", "dd", "e", "e", "f"].map(|key| relocation.moves(&key.into()).unwrap());
-        assert_eq!(moves, [None, None, Some(100), None, None, Some(100), None, None]);
+        let lengths = moves.map(|moved| moved.map(|pointer| pointer.length));
+        assert_eq!(lengths, [None, None, Some(100), None, None, Some(100), None, None]);
     }
 }

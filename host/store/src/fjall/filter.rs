@@ -57,15 +57,15 @@ impl Running {
 
 /// Returns the separated value of `item`, if the merge on this thread must move it.
 fn moved_value(item: &ItemAccessor<'_>) -> lsm_tree::Result<Option<Slice>> {
-    let length = RUNNING.with_borrow_mut(|running| {
-        let relocation = running.as_mut().and_then(|running| running.relocation.as_mut());
-        relocation.map_or(Ok(None), |relocation| relocation.moves(item.key()))
-    })?;
-    let Some(length) = length else { return Ok(None) };
-    // A value that can't be read keeps its file until scrub has replaced the record.
-    let value = catch_corruption(|| Ok(item.value().ok())).ok().flatten();
-    // A value with a damaged length keeps its file too. Its new pointer would confirm the wrong length.
-    Ok(value.filter(|value| value.len() as u64 == length))
+    RUNNING.with_borrow_mut(|running| {
+        let Some(Running { relocation: Some(relocation), keyspace, .. }) = running else { return Ok(None) };
+        // A damaged blob keeps its file until scrub or a client has replaced the record.
+        let pointer = relocation.moves(item.key())?.filter(|pointer| pointer.has_intact_length(keyspace));
+        let Some(pointer) = pointer else { return Ok(None) };
+        // Let fjall read the value. If another merge has just changed the input, `pointer` is that of an older value.
+        let value = catch_corruption(|| Ok(item.value().ok())).ok().flatten();
+        Ok(value.filter(|value| value.len() as u64 == pointer.length))
+    })
 }
 
 /// Keeps every entry.

@@ -144,6 +144,10 @@ impl Rewrite<'_> {
         }
         self.flush_all()?;
         let rewritten = self.compaction.each_table(|table| self.rewrite(table));
+        // Damage may have stopped the store. The next step would then fail too, and hide the kind of the error.
+        if matches!(rewritten, Err(StoreError::Corrupt(_))) {
+            return rewritten;
+        }
         self.release()?;
         self.fjall.race.restart(0);
         if let Some(bytes_min) = self.compaction.plan.journal_bytes_min {
@@ -258,7 +262,7 @@ impl Rewrite<'_> {
                 return Ok(bytes);
             }
             if victims.files.is_empty() || victims.files == emptied {
-                let why = "the disk has no space to move the live values of a blob file; free some disk space";
+                let why = "the disk has no space to move the live values of a blob file";
                 return Err(StoreError::Full(why.into()));
             }
             emptied = victims.files;
@@ -350,8 +354,7 @@ impl Rewrite<'_> {
                 let bytes = refused_bytes.unwrap_or_else(|| bytes_of(&input()));
                 let (name, budget) = (table.name(), self.compaction.space.compaction_budget()?);
                 return Err(StoreError::Full(format!(
-                    "the next step for the table {name} may write {bytes} bytes, and the disk can spare {budget}; \
-                     free some disk space, or delete more data"
+                    "the next step for the table {name} may write {bytes} bytes, and the disk can spare {budget}"
                 )));
             }
             if self.merge(keyspace, |seqno| keyspace.tree.compact(Arc::new(PullDown(upper, upper + 1)), seqno))? {

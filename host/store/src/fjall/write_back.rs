@@ -8,7 +8,7 @@
 //! compaction to the speed of the disk. During a memtable flush, a helper thread calls it. fjall's own fsync still
 //! provides durability and reports errors.
 
-use super::blobs;
+use super::{blobs, values};
 use crate::mutex::lock;
 use fjall::Keyspace;
 use std::fs::File;
@@ -45,9 +45,9 @@ impl WriteBack {
 
     /// Starts to track the blob files of `keyspace` that are not complete yet. fjall does not tell their ids.
     pub(super) fn follow_blob_files(&self, keyspace: &Keyspace) {
-        let (first, listed) = (blobs::next_file(keyspace), std::fs::read_dir(blobs::directory(keyspace)));
+        let (first, listed) = (blobs::next_file(keyspace), std::fs::read_dir(values::blob_directory(keyspace)));
         let ids = listed.into_iter().flatten().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-        ids.filter(|id: &u64| *id >= first).for_each(|id| self.follow(blobs::path(keyspace, id)));
+        ids.filter(|id: &u64| *id >= first).for_each(|id| self.follow(values::blob_path(keyspace, id)));
     }
 
     /// Writes the new data of growing SSTables back to disk in fixed-size chunks, and waits for the disk. Returns false

@@ -2,7 +2,7 @@
 
 use crate::history::{self, placed};
 use crate::layouts;
-use mks_logic::port::{Durability, StoreError};
+use mks_logic::port::{Durability, StoreError, UNREADABLE};
 use mks_store::conformance::{self, Contents};
 use mks_store::{OpenError, Options, open};
 use std::fs;
@@ -38,6 +38,19 @@ pub(crate) fn copy(from: &Path, to: &Path) {
     }
 }
 
+/// Flips a bit of `bytes` in each chosen file below `directory` that contains them.
+pub(crate) fn damage_bytes(directory: &Path, is_chosen: impl Fn(&Path) -> bool, bytes: &[u8]) {
+    let mut damaged = 0;
+    for file in files(directory).into_iter().filter(|file| is_chosen(file)) {
+        let mut content = fs::read(&file).unwrap();
+        let Some(at) = content.windows(bytes.len()).position(|part| part == bytes) else { continue };
+        content[at] ^= 0x10;
+        fs::write(file, content).unwrap();
+        damaged += 1;
+    }
+    assert!(damaged > 0, "no file contains the bytes");
+}
+
 /// Adds 65,536 to the length of each value in a blob file of fjall. No checksum covers that field.
 pub(crate) fn with_raised_lengths(mut file: Vec<u8>) -> Vec<u8> {
     let mut at = 0;
@@ -52,8 +65,19 @@ pub(crate) fn with_raised_lengths(mut file: Vec<u8>) -> Vec<u8> {
     file
 }
 
-pub(crate) fn is_blob_file(path: &Path) -> bool {
+fn is_fjall_blob_file(path: &Path) -> bool {
     path.parent().is_some_and(|parent| parent.ends_with("blobs"))
+}
+
+/// Whether `path` is a blob file of fjall or of RocksDB.
+pub(crate) fn is_blob_file(path: &Path) -> bool {
+    is_fjall_blob_file(path) || path.extension().is_some_and(|extension| extension == "blob")
+}
+
+/// Whether `found` equals `whole`, except for values that are marked as damaged.
+fn has_marked_damage(found: &Contents, whole: &Contents) -> bool {
+    let mut differing = found.values().zip(whole.values()).filter(|(found, whole)| found != whole);
+    found.keys().eq(whole.keys()) && differing.all(|(found, _)| found.starts_with(&[UNREADABLE]))
 }
 
 /// The content of a file. Journals are preallocated with megabytes of zeros, which are slow to copy.
@@ -94,7 +118,7 @@ fn damages(path: &Path, whole: &Content) -> Vec<(String, Option<Content>)> {
         flipped.used[at] ^= 0x10;
         damages.push((format!("flipped at {at} of {used}"), Some(flipped)));
     }
-    if is_blob_file(path) {
+    if is_fjall_blob_file(path) {
         let raised = with_raised_lengths(fs::read(path).unwrap());
         damages.push(("with raised lengths".to_owned(), Some(Content::of(raised))));
     }
@@ -124,7 +148,7 @@ fn open_and_read(options: &Options) -> Result<Contents, String> {
 }
 
 #[test]
-fn a_corrupt_file_causes_a_typed_error_or_is_harmless() {
+fn a_corrupt_file_causes_a_typed_error_or_marked_values_or_is_harmless() {
     for layout in layouts() {
         let (origin, engine) = (tempfile::tempdir().unwrap(), layout.engine);
         let store = open(&placed(&layout, origin.path())).unwrap();
@@ -138,6 +162,8 @@ fn a_corrupt_file_causes_a_typed_error_or_is_harmless() {
             (file.strip_prefix(origin.path()).unwrap().to_owned(), Content::of(fs::read(&file).unwrap()))
         };
         let originals: Vec<_> = files(origin.path()).into_iter().map(read).collect();
+        let has_blob_files = originals.iter().any(|(name, _)| is_blob_file(name));
+        assert_eq!(has_blob_files, layout.value_separation_bytes > 0, "{engine}");
         for (name, original) in &originals {
             for (what, damaged) in damages(&origin.path().join(name), original) {
                 // Each open calls fsync several times, so use a directory in memory if the machine has one.
@@ -150,6 +176,7 @@ fn a_corrupt_file_causes_a_typed_error_or_is_harmless() {
                 }
                 match open_and_read(&placed(&layout, victim.path())) {
                     Ok(found) if found == whole => harmless += 1,
+                    Ok(found) if is_blob_file(name) && has_marked_damage(&found, &whole) => noticed += 1,
                     Ok(_) => panic!("{engine}: {} {what}: wrong data without an error", name.display()),
                     Err(_) => noticed += 1,
                 }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests may end the test")]
 
 mod adapters;
+mod blobs;
 mod conformance;
 mod crash;
 mod damage;

@@ -1,5 +1,6 @@
 //! Tests that the space of deleted data returns to the file system without further writes.
 
+use crate::damage::damage_bytes;
 use crate::full::SmallDisk;
 use crate::{durable, small};
 use bytes::Bytes;
@@ -88,9 +89,15 @@ pub(crate) fn wait_until(store: &dyn Store, mut is_done: impl FnMut() -> bool) {
     }
 }
 
-pub(crate) fn compact(store: &dyn Store) {
+fn try_compact(store: &dyn Store) -> Result<(), StoreError> {
     let number = store.compact();
     wait_until(store, || store.stats().reclaim.compactions >= number);
+    store.stats().reclaim.failure.map_or(Ok(()), Err)
+}
+
+#[track_caller]
+pub(crate) fn compact(store: &dyn Store) {
+    try_compact(store).expect("the compaction succeeds");
 }
 
 /// Runs `test` on all engines at the same time. For tests that mostly wait for the store's own timers.
@@ -129,6 +136,40 @@ fn a_compaction_ends_even_if_there_is_nothing_to_free() {
         let store = open(&small(engine, home.path())).unwrap();
         compact(&*store);
         assert_eq!(store.compact(), 2, "{engine}");
+    }
+}
+
+#[test]
+fn a_compaction_fails_on_a_full_disk_and_succeeds_with_more_space() {
+    for engine in durable() {
+        let Some(disk) = SmallDisk::mount() else { return };
+        let store = open(&Options { reserve_bytes: 32 << 20, ..small(engine, &disk.path.join("store")) }).unwrap();
+        fill(&*store, 0..4);
+        delete(&*store, 0..1);
+        let ballast = disk.path.join("ballast");
+        let excess = store.stats().disk.unwrap().free_bytes - (2 << 20);
+        std::fs::write(&ballast, vec![1; excess as usize]).unwrap();
+        let outcome = try_compact(&*store);
+        assert!(matches!(outcome, Err(StoreError::Full(_))), "{engine}: {outcome:?}");
+        std::fs::remove_file(ballast).unwrap();
+        compact(&*store);
+        assert_holds(&*store, 1..4);
+    }
+}
+
+#[test]
+fn a_compaction_reports_a_damaged_table_file() {
+    for engine in durable().filter(|engine| !matches!(engine, Engine::Component(_))) {
+        let home = tempfile::tempdir().unwrap();
+        let options = Options { value_separation_bytes: 0, compression: false, ..small(engine, home.path()) };
+        let store = open(&options).unwrap();
+        fill(&*store, 0..4);
+        compact(&*store);
+        drop(store);
+        let is_table = |file: &Path| file.extension().is_none_or(|extension| extension == "sst");
+        damage_bytes(home.path(), is_table, &value(2)[..32]);
+        let outcome = try_compact(&*open(&options).unwrap());
+        assert!(matches!(outcome, Err(StoreError::Corrupt(_))), "{engine}: {outcome:?}");
     }
 }
 

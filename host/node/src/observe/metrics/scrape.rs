@@ -83,7 +83,7 @@ pub(super) fn process_samples() -> Vec<Sample> {
 
 pub(super) fn store_samples(stats: &StoreStats) -> Vec<Sample> {
     use SampleKind::{Counter, Gauge};
-    let ReclaimStats { garbage_bytes, compactions, reclaimed_bytes, running } = stats.reclaim;
+    let ReclaimStats { garbage_bytes, compactions, reclaimed_bytes, running, .. } = stats.reclaim;
     let mut samples = vec![
         plain("store_records_estimate", "Records in the store, estimated", Gauge, stats.records_estimate),
         plain("store_disk_bytes", "Size of the store on disk, bytes", Gauge, stats.disk_bytes),

@@ -5,7 +5,8 @@ use crate::format::fault::{Fault, Reason};
 use crate::security::Caller;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use mks_logic::cluster::access::Right;
-use mks_logic::model::id::KeyspaceId;
+use mks_logic::model::id::{KeyspaceId, NodeId};
+use mks_logic::port::StoreError;
 use mks_logic::protocol::error::OpError;
 use mks_proto::v1::{CompactProgress, KeyspaceResponse, KeyspaceUsage, UsageResponse};
 use std::sync::Arc;
@@ -51,7 +52,8 @@ impl AdminService {
         Ok(UsageResponse { node: handle.node.0, keyspaces })
     }
 
-    /// Starts a compaction, and streams its progress until it has ended or the node stops.
+    /// Starts a compaction, and streams its progress until it has ended or the node stops. If the compaction fails, the
+    /// stream ends with an error.
     pub(super) fn start_compaction(&self) -> Result<BoxStream<'static, Result<CompactProgress, Status>>, Fault> {
         let store = &self.handle.lifecycle.opened.get().ok_or(OpError::NotAdmitted)?.store;
         let before = store.stats();
@@ -63,12 +65,16 @@ impl AdminService {
             let now = handle.store_stats();
             let (processed_bytes, total_bytes) = now.reclaim.running.unwrap_or_default();
             let done = now.reclaim.compactions >= compactions;
+            let reclaimed_bytes = now.reclaim.reclaimed_bytes.saturating_sub(reclaimed_before);
+            if done && let Some(error) = &now.reclaim.failure {
+                return Some((Err(compaction_failed(handle.node, reclaimed_bytes, error).into()), None));
+            }
             let progress = CompactProgress {
                 node: handle.node.0,
                 done,
                 processed_bytes,
                 total_bytes,
-                reclaimed_bytes: now.reclaim.reclaimed_bytes.saturating_sub(reclaimed_before),
+                reclaimed_bytes,
                 disk_bytes_before,
                 disk_bytes: now.disk_bytes,
             };
@@ -76,4 +82,15 @@ impl AdminService {
         });
         Ok(progress.boxed())
     }
+}
+
+fn compaction_failed(NodeId(node): NodeId, reclaimed_bytes: u64, error: &StoreError) -> Fault {
+    let (cause, remedy) = match error {
+        StoreError::Full(cause) => (cause, "Free some disk space or delete more data, and compact again"),
+        StoreError::Io(cause) => (cause, "Look at the log of the node, and compact again"),
+        StoreError::Corrupt(cause) => (cause, "A file of the store is damaged: check the disk, and replace the node"),
+        StoreError::Fatal(cause) => (cause, "Restart the node, and compact again"),
+    };
+    let state = format!("It has freed {reclaimed_bytes} bytes, and other deleted data keeps its space");
+    Fault::new(Reason::Internal, format!("the compaction of node {node} failed: {cause}. {state}. {remedy}"))
 }
