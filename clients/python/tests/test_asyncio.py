@@ -2,10 +2,12 @@
 
 import asyncio
 import contextlib
+import gc
 
+import grpc
 import pytest
 
-from cluster import PATIENT
+from cluster import PATIENT, WAIT_MAX
 from mks_client import AsyncClient, Change, Live, errors
 
 
@@ -46,6 +48,24 @@ def test_a_watch_survives_a_cancelled_wait_and_ends_when_it_is_closed(run):
             assert change.record.text == "v"
             asyncio.get_running_loop().call_later(0.05, watch.close)
             assert all([event.record.text == "v" async for event in watch if isinstance(event, Change)])
+
+    run(test)
+
+
+def test_a_watch_that_nothing_refers_to_ends_its_stream(run):
+    async def test(client):
+        for is_reading in (False, True):
+            watch = client.watch("k")
+            while await anext(watch) != Live():
+                pass
+            if is_reading:
+                with pytest.raises(asyncio.TimeoutError):
+                    await asyncio.wait_for(anext(watch), 0.05)
+            call = watch._stream._call
+            del watch
+            await asyncio.sleep(0)
+            gc.collect()
+            assert await asyncio.wait_for(call.code(), WAIT_MAX) == grpc.StatusCode.CANCELLED
 
     run(test)
 

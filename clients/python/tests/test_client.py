@@ -4,6 +4,7 @@ import contextlib
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
+from functools import partial
 
 import pytest
 
@@ -126,6 +127,26 @@ def test_a_scan_selects_partition_keys_by_their_prefix(keyspace):
     assert len(keys) == 3
     keys += [record.key for record in client.scan(prefix="user:", token=first.token)]
     assert sorted(keys) == [b"user:%d" % number for number in range(5)]
+
+
+def test_the_token_names_the_next_page_after_exactly_limit_items(keyspace):
+    client = keyspace()
+    client.put_many({("p", name): name for name in "abc"})
+    for cursor in (client.scan, partial(client.range, "p")):
+        page = cursor(limit=2)
+        assert next(page).text == next(cursor(token=page.token)).text == "a"
+        assert next(page).text == "b"
+        assert [record.text for record in cursor(token=page.token)] == ["c"]
+
+
+def test_only_the_block_of_the_first_client_closes_the_connections(client):
+    with client:
+        for derived in (client.keyspace("default"), client.options(r=1), client.session()):
+            with derived:
+                pass
+            assert not client.get("absent")
+    with pytest.raises(errors.Closed):
+        derived.get("absent")
 
 
 def test_a_watch_reports_existing_keys_and_continues_from_its_token(keyspace):

@@ -32,3 +32,30 @@ def test_a_child_process_uses_an_unused_client_and_a_new_one(cluster, sends_befo
     command = [sys.executable, "-c", PROGRAM, cluster.addresses, f"fork {sends_before}", str(sends_before)]
     printed = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
     assert printed.splitlines() == ["unused and new"] * 2
+
+
+BESIDE_A_WATCH = f"""
+import os, signal, sys, threading
+from mks_client import Change, Client, Live
+
+signal.alarm({WAIT_MAX})
+parent = Client(sys.argv[1], **{PATIENT})
+watch = parent.watch("forks")
+assert Live() in watch
+texts = (event.record.text for event in watch if isinstance(event, Change))
+reader = threading.Thread(target=lambda: print("end" in texts))
+reader.start()
+for number in range(3):
+    if os.fork() == 0:
+        signal.alarm({WAIT_MAX})
+        Client(sys.argv[1], **{PATIENT}).put("forks", str(number))
+        os._exit(0)
+    assert os.wait()[1] == 0
+parent.put("forks", "end")
+reader.join()
+"""
+
+
+def test_a_watch_of_the_parent_survives_forks(cluster):
+    command = [sys.executable, "-c", BESIDE_A_WATCH, cluster.addresses]
+    assert subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout == "True\n"

@@ -50,7 +50,24 @@ def test_counters_and_numbers(keyspace):
     assert client.apply("k", "take 2").reply == client.view("k") == b"1"
     with pytest.raises(errors.OperationRefused):
         client.stock("k").take(2)
-    assert client.stock("k").value() == 1
+    assert client.stock("k").value() == client.counter("k").value() == 1
+
+
+def test_a_method_refuses_another_type_until_the_keyspace_is_created_with_its_own(cluster, client):
+    name = cluster.keyspace("--datatype", "pn-counter")
+    client = client.keyspace(name)
+    client.counter("k").add(1)
+    for method in (client.set, client.map, client.maximum, client.hyperloglog, client.stock):
+        with pytest.raises(errors.Invalid, match="Use counter"):
+            method("k").value()
+    with pytest.raises(errors.Invalid, match="pn-counter"):
+        client.set("k").add("4711")
+    assert client.counter("k").value() == 1
+    cluster.mks("keyspace", "drop", name, "--yes")
+    cluster.keyspace("--datatype", "or-set", name=name)
+    client.set("k").add("red")
+    with pytest.raises(errors.Invalid, match="Use set"):
+        client.counter("k").add(5)
 
 
 def test_sets_and_maps(keyspace):

@@ -51,6 +51,7 @@ def test_the_blocking_class_has_the_shape_of_the_asyncio_class(name):
 
 def test_the_package_has_the_version_of_the_workspace_and_its_types():
     assert f'\nversion = "{version("mks-client")}"\n' in (REPOSITORY / "Cargo.toml").read_text()
+    assert mks_client.__version__ == version("mks-client")
     assert files("mks_client").joinpath("py.typed").is_file()
     assert files("mks_client._proto").joinpath("kv.pyi").is_file()
 
@@ -105,6 +106,15 @@ def test_wrong_arguments_are_refused_before_anything_is_sent():
         (ValueError, lambda: client.lock("k", ttl=1)),
         (ValueError, lambda: client.map("k").set("two words", "v")),
         (ValueError, lambda: client.watch(prefix="a")),
+        (ValueError, lambda: client.watch("k", segment=1, segments=2)),
+        (ValueError, lambda: client.keyspace("")),
+        (TypeError, lambda: client.keyspace(None)),
+        (ValueError, lambda: Client("127.254.0.1", keyspace="")),
+        (TypeError, lambda: client.get_many(("partition", "sort"))),
+        (TypeError, lambda: client.delete_many(("partition", b"sort"))),
+        (TypeError, lambda: client.put_many(("id", "42"))),
+        (TypeError, lambda: client.put("k", "v", request_id="")),
+        (errors.Closed, lambda: client.get_many((("a", "1"), "b"))),
         (errors.Closed, lambda: client.get("k")),
     ]:
         with pytest.raises(kind):
@@ -118,3 +128,16 @@ def test_a_token_is_not_shown_and_not_sent_in_plain_text():
         with pytest.raises(ValueError) as refused:
             Client(address, token=token)
         assert "secret" not in str(refused.value)
+
+
+def test_an_empty_token_is_not_replaced_by_that_of_the_environment(monkeypatch):
+    monkeypatch.setenv("MKS_ADDR", "127.254.0.1")
+    monkeypatch.setenv("MKS_TOKEN", "other")
+    with pytest.raises(ValueError, match="token"):
+        Client(token="")
+
+
+def test_errors_name_what_the_caller_can_type():
+    with pytest.raises(TypeError, match=r"^Client\.put\(\) missing"):
+        Client("127.254.0.1").put("k")
+    assert "tls=Tls(" in str(error_of(kv.ErrorDetail(reason="TLS_REQUIRED"), None, is_write=False))

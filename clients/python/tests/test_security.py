@@ -32,6 +32,16 @@ def test_a_certificate_and_a_token_have_the_rights_of_their_users(secure, token)
             reader.delete("k")
 
 
+def test_the_data_type_is_checked_for_a_user_who_may_only_write(secure):
+    secure.mks("keyspace", "create", "hits", "--datatype", "g-counter")
+    secure.mks("role", "grant", "counting", "write:hits")
+    secure.mks("user", "add", "web", "--role", "counting")
+    settings = {"tls": Tls(secure.directory / "ca.crt"), "token": secure.mks("token", "create", "web")}
+    with Client(secure.addresses, keyspace="hits", **settings, **PATIENT) as client:
+        with pytest.raises(errors.Invalid, match="Use counter"):
+            client.set("k").add("5")
+
+
 def test_the_environment_configures_a_client_without_addresses(secure, token, monkeypatch):
     async def read():
         async with AsyncClient(**PATIENT) as client:

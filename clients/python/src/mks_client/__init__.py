@@ -12,6 +12,8 @@ from ._settings import Tls
 from ._streams import AsyncCursor, Change, Event, Live, Reset
 from .errors import Error
 
+__version__ = "0.3.0"
+
 __all__ = [
     "AsyncClient",
     "AsyncCounter",

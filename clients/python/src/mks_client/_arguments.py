@@ -3,6 +3,7 @@
 import math
 import secrets
 import time
+from collections.abc import Iterable
 from datetime import datetime, timedelta
 from typing import TypeAlias, TypeVar
 from uuid import UUID
@@ -35,6 +36,29 @@ def checked(value: T, kind: type[T], name: str) -> T:
     if not isinstance(value, kind):
         raise TypeError(f"{name} must be {kind.__name__}, not {type(value).__name__}")
     return value
+
+
+def to_keyspace(name: str) -> str:
+    """Nodes read an empty name as `default`. It usually comes from a variable that was not set."""
+    if not checked(name, str, "keyspace"):
+        raise ValueError('the name of the keyspace is empty; pass a name, such as "default"')
+    return name
+
+
+def several_keys(keys: Iterable[Key]) -> Iterable[Key]:
+    """Refuses one key where a list is expected. Each of its characters or parts would count as a key."""
+    if isinstance(keys, str | bytes):
+        raise TypeError("keys must be a list of keys, not one key")
+    if isinstance(keys, tuple) and len(keys) == 2 and not any(isinstance(part, tuple) for part in keys):
+        raise TypeError("a tuple (a, b) is one key with a sort key; pass [(a, b)] for that key, or [a, b] for two keys")
+    return keys
+
+
+def to_pair(item: tuple[Key, Data]) -> tuple[Key, Data]:
+    """Refuses a text as an item. One of two characters would unpack into a key and a value."""
+    if isinstance(item, str | bytes):
+        raise TypeError("items must be a dict or a list of (key, value), not one pair or a list of keys")
+    return item
 
 
 def to_limit(limit: int | None) -> int | None:

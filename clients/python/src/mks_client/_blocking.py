@@ -31,8 +31,16 @@ def _returning(
 
     @functools.wraps(method)
     def wrapped(self: _Wrapper[Inner], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        return convert(method(self._inner, *args, **kwargs))
+        try:
+            result = method(self._inner, *args, **kwargs)
+        except TypeError as error:
+            # Python's message about wrong arguments names the asyncio class.
+            if str(error).startswith(method.__qualname__):
+                error.args = (str(error).removeprefix("Async"),)
+            raise
+        return convert(result)
 
+    wrapped.__qualname__ = method.__qualname__.removeprefix("Async")
     return wrapped
 
 
@@ -212,7 +220,7 @@ class Client(_Wrapper[AsyncClient]):
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.close()
+        finish(self._inner.__aexit__())
 
     @property
     def address(self) -> str:

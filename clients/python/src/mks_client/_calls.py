@@ -6,7 +6,7 @@ if nodes recognize that id through any node: in linearizable keyspaces, and for 
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from uuid import UUID
 
@@ -62,6 +62,8 @@ class Scope:
     durability: "kv.Durability | None" = None
     sloppy: bool = False
     node_confirms: int = 0
+    data_types: dict[str, tuple[str, float]] = field(default_factory=dict)
+    """The data type of each keyspace, and until when it is trusted. Derived scopes share this table."""
 
     def key(self, key: Key) -> kv.Key:
         return to_key(self.keyspace, key)
@@ -82,7 +84,7 @@ class Scope:
             durability=self.durability,
             sloppy=self.sloppy,
             node_confirms=self.node_confirms,
-            request_id=checked(request_id or new_request_id(), UUID, "request_id").bytes,
+            request_id=checked(new_request_id() if request_id is None else request_id, UUID, "request_id").bytes,
             # The client can't know whether the caller has sent this id before.
             retried=request_id is not None,
             ttl_ms=ttl_ms,

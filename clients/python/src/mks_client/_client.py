@@ -16,9 +16,12 @@ from ._arguments import (
     expires_ms,
     optional_bytes,
     positive_seconds,
+    several_keys,
     to_bytes,
     to_condition,
+    to_keyspace,
     to_limit,
+    to_pair,
     ttl_ms,
 )
 from ._batches import Delete, Put
@@ -68,8 +71,9 @@ class AsyncClient:
     ) -> None:
         attempt = min(positive_seconds(attempt_timeout, "attempt_timeout"), _ATTEMPT_TIMEOUT_MAX)
         nodes = Nodes(type(self)._runtime(settings_of(addresses, tls, token, attempt, grpc_options or {})))
-        self._scope = Scope(nodes, keyspace or "default", positive_seconds(timeout, "timeout"), attempt)
+        self._scope = Scope(nodes, to_keyspace(keyspace), positive_seconds(timeout, "timeout"), attempt)
         self._turns = _writes.Turns()
+        self._is_derived = False
 
     def __repr__(self) -> str:
         return f"AsyncClient({self._scope.nodes.addresses}, keyspace={self._scope.keyspace!r})"
@@ -78,10 +82,14 @@ class AsyncClient:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self.close()
+        if not self._is_derived:
+            await self.close()
 
     async def close(self) -> None:
-        """Closes the connections, also for the clients that `keyspace`, `options` and `session` have returned."""
+        """Closes the connections for all clients that share them.
+
+        The end of a `with` block does so too, except for a client from `keyspace`, `options` or `session`.
+        """
         await self._scope.nodes.runtime.close()
 
     @property
@@ -96,12 +104,13 @@ class AsyncClient:
 
     def _with(self, **changes: Any) -> "AsyncClient":
         client = copy.copy(self)
+        client._is_derived = True
         client._scope = replace(self._scope, **{name: value for name, value in changes.items() if value is not None})
         return client
 
     def keyspace(self, name: str) -> "AsyncClient":
         """Returns a client for another keyspace, which shares the connections."""
-        return self._with(keyspace=name or "default")
+        return self._with(keyspace=to_keyspace(name))
 
     def options(
         self,
@@ -198,18 +207,18 @@ class AsyncClient:
 
     async def get_many(self, keys: Iterable[Key]) -> list[Record]:
         """Reads any number of keys, and returns their records in the same order. They are not a snapshot."""
-        return await _batches.get_many(self._scope, [self._scope.key(key) for key in _several(keys)])
+        return await _batches.get_many(self._scope, [self._scope.key(key) for key in several_keys(keys)])
 
     async def put_many(
         self, items: Mapping[Any, Data] | Iterable[tuple[Key, Data]], *, ttl: Duration | None = None
     ) -> list[Written]:
         """Stores any number of values. It is not atomic: `BatchIncomplete` tells which items failed."""
-        pairs = items.items() if isinstance(items, Mapping) else items
+        pairs = items.items() if isinstance(items, Mapping) else map(to_pair, items)
         return _batches.all_written(await self.batch((Put(key, value) for key, value in pairs), ttl=ttl))
 
     async def delete_many(self, keys: Iterable[Key]) -> list[Written]:
         """Deletes any number of keys. It is not atomic: `BatchIncomplete` tells which items failed."""
-        return _batches.all_written(await self.batch(map(Delete, _several(keys))))
+        return _batches.all_written(await self.batch(map(Delete, several_keys(keys))))
 
     async def batch(
         self, writes: Iterable[Put | Delete], *, ttl: Duration | None = None
@@ -311,6 +320,8 @@ class AsyncClient:
         It follows a partition key, its sort keys with `prefix`, the one key of a tuple, or else the keyspace.
         With `existing=True` it first reports the keys that exist.
         """
+        if key is not None and (segment or segments > 1):
+            raise ValueError("segments split a whole keyspace; leave out either them or the key")
         if prefix is not None:
             if key is None or isinstance(key, tuple):
                 raise ValueError("a prefix selects sort keys, so it needs a partition key without a sort key")
@@ -375,10 +386,3 @@ class AsyncClient:
 
 def _show(values: bool) -> "kv.Show":
     return kv.SHOW_VALUES if values else kv.SHOW_KEYS
-
-
-def _several(keys: Iterable[Key]) -> Iterable[Key]:
-    # A string is iterable too, and each of its characters would be a key.
-    if isinstance(keys, str | bytes):
-        raise TypeError("keys must be a list of keys, not one key")
-    return keys

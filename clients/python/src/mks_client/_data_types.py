@@ -2,9 +2,12 @@
 
 import json
 import operator
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import ClassVar
 from uuid import UUID
 
-from . import errors
+from . import _type_check, errors
 from ._arguments import Data, Duration, checked, to_bytes, ttl_ms
 from ._calls import KV, Call, Repeat, Scope
 from ._proto import kv
@@ -35,18 +38,36 @@ async def view(scope: Scope, key: kv.Key, question: Data) -> bytes | None:
 class _Value:
     """The value of one key. Each operation takes a `ttl` for the whole value, and the `request_id` of a retry."""
 
+    _method: ClassVar[str]
+    """The method of the client that returns this class."""
+
     def __init__(self, scope: Scope, key: kv.Key) -> None:
         self._scope, self._key = scope, key
 
+    @asynccontextmanager
+    async def _checked(self, request_id: UUID | None = None) -> AsyncIterator[Scope]:
+        try:
+            yield await _type_check.check(self._scope, self._method)
+        except errors.Error as error:
+            if isinstance(error, errors.UnknownKeyspace | errors.Forbidden | errors.Restoring):
+                _type_check.forget(self._scope)
+            # A caller that retries with the error's id must not lose that id to a failed check.
+            error.request_id = error.request_id or request_id
+            raise
+
     async def _apply(self, operation: str, ttl: Duration | None, request_id: UUID | None) -> None:
-        await apply(self._scope, self._key, operation, ttl, request_id)
+        async with self._checked(request_id) as scope:
+            await apply(scope, self._key, operation, ttl, request_id)
 
     async def _view(self, question: str = "") -> bytes | None:
-        return await view(self._scope, self._key, question)
+        async with self._checked() as scope:
+            return await view(scope, self._key, question)
 
 
 class AsyncCounter(_Value):
     """A counter in a keyspace of the type `pn-counter` or `g-counter`."""
+
+    _method = "counter"
 
     async def add(self, amount: int = 1, *, ttl: Duration | None = None, request_id: UUID | None = None) -> None:
         """Adds to the counter. A `pn-counter` also takes a negative amount."""
@@ -64,6 +85,8 @@ def _item(item: str) -> str:
 
 class AsyncSet(_Value):
     """A set of texts in a keyspace of the type `or-set`."""
+
+    _method = "set"
 
     async def add(self, item: str, *, ttl: Duration | None = None, request_id: UUID | None = None) -> None:
         """Adds an item. It stays if another client removes it at the same time."""
@@ -93,6 +116,8 @@ class AsyncSet(_Value):
 class AsyncMap(_Value):
     """A map of texts in a keyspace of the type `lww-map`. The name of a field has no spaces."""
 
+    _method = "map"
+
     async def set(self, name: str, text: str, *, ttl: Duration | None = None, request_id: UUID | None = None) -> None:
         """Sets a field. Of concurrent writes of one field, the last one stays."""
         await self._apply("set " + _field(name) + " " + checked(text, str, "the text of a field"), ttl, request_id)
@@ -121,6 +146,8 @@ def _field(name: str) -> str:
 class AsyncMaximum(_Value):
     """The largest number that was offered, in a keyspace of the type `max`."""
 
+    _method = "maximum"
+
     async def offer(self, number: int, *, ttl: Duration | None = None, request_id: UUID | None = None) -> None:
         """Raises the maximum to `number`, unless it is higher already."""
         await self._apply(f"offer {number:d}", ttl, request_id)
@@ -134,6 +161,8 @@ class AsyncMaximum(_Value):
 class AsyncHyperLogLog(_Value):
     """An estimate of the number of different items, in a keyspace of the type `hyperloglog`."""
 
+    _method = "hyperloglog"
+
     async def add(self, item: str, *, ttl: Duration | None = None, request_id: UUID | None = None) -> None:
         """Counts an item, unless it was counted before."""
         await self._apply("add " + _item(item), ttl, request_id)
@@ -145,6 +174,8 @@ class AsyncHyperLogLog(_Value):
 
 class AsyncStock(_Value):
     """A number of items in a keyspace of the type `stock`. In a linearizable keyspace it never falls below zero."""
+
+    _method = "stock"
 
     async def add(self, count: int = 1, *, ttl: Duration | None = None, request_id: UUID | None = None) -> None:
         """Adds items."""

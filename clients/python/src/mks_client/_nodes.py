@@ -81,6 +81,8 @@ class Nodes:
             self.answered(address)
             return error_of(failure.detail, key, is_write=is_write)
         message = printable(f"{address}: {failure.message}")
+        if self.runtime.is_inherited:
+            message += " (this client was used before a fork; create a new one in each process)"
         if failure.code == grpc.StatusCode.UNIMPLEMENTED:
             return errors.Unsupported(f"{address} does not serve this call; check the port, or upgrade the node")
         if failure.code == grpc.StatusCode.UNAVAILABLE and failure.message.startswith(_UNSENT):

@@ -117,7 +117,11 @@ def printable(text: str) -> str:
 
 def error_of(detail: kv.ErrorDetail, key: kv.Key | None, *, is_write: bool) -> errors.Error:
     kind = errors.class_of(detail.reason)
-    error = kind(printable(f"{detail.message} [{detail.reason}]" if detail.reason else detail.message))
+    message = detail.message
+    if kind is errors.TlsRequired:
+        # The node's own message advises flags of `mks`.
+        message = "the node requires TLS, and nothing was changed; pass tls=Tls(CA_FILE) to the client"
+    error = kind(printable(f"{message} [{detail.reason}]" if detail.reason else message))
     error.reason, error.acks, error.needed, error.owners = detail.reason, detail.acks, detail.needed, detail.owners
     # An unknown reason promises nothing, and neither does a proxy that may have forwarded the request.
     error.may_have_happened = is_write and (kind.may_have_happened or kind is errors.Error)

@@ -6,6 +6,7 @@ instead of suspending. So with them a coroutine ends in its first step, and `fin
 
 import asyncio
 import contextlib
+import os
 import threading
 import time
 from abc import ABC, abstractmethod
@@ -99,12 +100,19 @@ class Runtime(ABC):
         self._api = api
         self._channels: dict[str, Any] = {}
         self._guard = threading.Lock()
+        self._process: int | None = None
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether another process has opened the first connection, and then forked."""
+        return self._process not in (None, os.getpid())
 
     def _channel(self, address: str) -> Any:
         with self._guard:
             if self.is_closed:
                 raise ValueError("the client is closed")
             if address not in self._channels:
+                self._process = self._process or os.getpid()
                 # Without the scheme, a host such as `unix` would be read as one.
                 target, credentials, options = f"dns:///{address}", self.settings.credentials, self.settings.options
                 self._channels[address] = (
@@ -227,16 +235,24 @@ class _TaskStream:
     def __init__(self, call: Any) -> None:
         self._call = call
         self._reading: asyncio.Task[bytes | Failure] | None = None
+        self._loop = asyncio.get_running_loop()
+
+    def __del__(self) -> None:
+        # gRPC's own tasks keep a call alive. The garbage collector may run in any thread, or after the loop has closed.
+        with contextlib.suppress(RuntimeError):
+            self._loop.call_soon_threadsafe(self._call.cancel)
 
     async def read(self) -> bytes | Failure:
-        self._reading = self._reading or asyncio.create_task(self._next())
+        self._reading = self._reading or asyncio.create_task(self._next(self._call))
         message = await asyncio.shield(self._reading)
         self._reading = None
         return message
 
-    async def _next(self) -> bytes | Failure:
+    @staticmethod
+    async def _next(call: Any) -> bytes | Failure:
+        """Has no reference to the stream, so that a waiting read does not keep an abandoned stream alive."""
         try:
-            message = await self._call.read()
+            message = await call.read()
         except grpc.RpcError as error:
             return _failure(error)
         except asyncio.CancelledError:

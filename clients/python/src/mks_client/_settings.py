@@ -51,7 +51,9 @@ def settings_of(
 ) -> Settings:
     if addresses is None:
         addresses = os.environ.get("MKS_ADDR", "")
-        tls, token = tls or _tls_of_environment(), token or os.environ.get("MKS_TOKEN") or None
+        tls = tls or _tls_of_environment()
+        if token is None:
+            token = os.environ.get("MKS_TOKEN") or None
     parsed = parse_addresses(addresses)
     if token is not None and tls is None and not all(map(_is_loopback, parsed)):
         raise ValueError("a token must not travel to another machine in plain text; pass tls=Tls(CA_FILE)")

@@ -67,12 +67,14 @@ class AsyncCursor(ABC, Generic[T_co]):
         self._queue: deque[T_co | _Position] = deque()
         self._is_complete = False
         self._is_closed = False
+        self._has_limit = False
 
     @property
     def token(self) -> bytes:
         """Pass this as `token` to continue in another iterator or process. Some items may then come again.
 
         The token moves on when the next item is asked for, so it never covers an item that is still being handled.
+        Only with a `limit` does it move on with the last item, so that it then names the next page.
         It is empty before the first page is done, and at the end of a range or a scan.
         """
         return self._token
@@ -95,6 +97,8 @@ class AsyncCursor(ABC, Generic[T_co]):
             elif isinstance(item := self._queue.popleft(), _Position):
                 self._token = item.token
             else:
+                if self._has_limit and self._is_complete and isinstance(end := self._queue[0], _Position):
+                    self._token = end.token
                 return item
         self.close()
         raise StopAsyncIteration
@@ -110,6 +114,7 @@ class Range(AsyncCursor[Record]):
     def __init__(self, scope: Scope, request: kv.RangeRequest, limit: int | None) -> None:
         super().__init__(request.next)
         self._scope, self._request, self._left = scope, request, limit
+        self._has_limit = limit is not None
         self._is_complete = limit == 0
 
     async def _fetch(self) -> None:
@@ -178,10 +183,11 @@ class Scan(_Resuming[Record]):
     def __init__(self, scope: Scope, request: kv.ScanRequest) -> None:
         super().__init__(scope, request.next)
         self._request = request
+        self._has_limit = request.HasField("limit")
         self._is_complete = self._is_at_limit()
 
     def _is_at_limit(self) -> bool:
-        return self._request.HasField("limit") and self._request.limit == 0
+        return self._has_limit and self._request.limit == 0
 
     async def _fetch(self) -> None:
         request = self._request
