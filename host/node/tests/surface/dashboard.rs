@@ -4,6 +4,7 @@ use super::access::Guarded;
 use super::fake::FakeNode;
 use super::http::{ask, ask_with};
 use mks::service::history::Reading;
+use mks::service::view::NodeView;
 use mks_logic::cluster::Shadow;
 use mks_logic::model::id::{Dot, Incarnation, Key, KeyspaceId, NodeId};
 use mks_logic::port::{Columns, Merged, ResolverHash, Siblings};
@@ -118,5 +119,17 @@ async fn the_history_says_why_a_member_is_missing_and_refuses_a_wrong_step() {
     assert_eq!(history["step_ms"], 10_000);
     for query in ["step_ms=1500", "step_ms=601000", "since_ms=-1", "step=1000"] {
         assert_eq!(ask(&node, "GET", &format!("/v1/admin/history?{query}")).await.status, 400, "{query}");
+    }
+}
+
+#[tokio::test]
+async fn two_dead_nodes_get_different_ids_for_their_replacements() {
+    let node = FakeNode::start().await;
+    let mut view = NodeView::clone(&node.handle.view.load());
+    view.peers.iter_mut().for_each(|peer| peer.alive = false);
+    node.handle.view.store(view.into());
+    let page = ask(&node, "GET", "/v1/admin/diagnosis").await;
+    for command in ["mks node replace 2 --by 4", "mks node replace 3 --by 5"] {
+        assert!(page.text().contains(command), "{}", page.text());
     }
 }

@@ -12,12 +12,14 @@ pub(super) const SHOW_CLOCK: &str = "timedatectl status";
 pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
     let view = handle.view.load();
     let mut warnings = Vec::new();
+    let mut last_id = state.members.keys().chain(state.removed.keys()).max().map_or(0, |last| last.0);
     // Skip members that were declared dead. The "node is down" warning advises a restart, but a dead member must not be
     // restarted.
     for peer in view.peers.iter().filter(|peer| state.has_living(peer.node)) {
         warnings.extend(clock_offset(peer, handle.limits.clock_offset_max_ms));
         if !peer.alive {
-            warnings.push(down(handle, state, peer.node));
+            last_id = last_id.saturating_add(1);
+            warnings.push(down(handle, peer.node, last_id));
         } else if !peer.linked {
             let text = format!(
                 "{} answers gossip, but this node has no connection to it. Check its peer port (TCP); the log has \
@@ -31,10 +33,11 @@ pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
     warnings
 }
 
-fn down(handle: &Handle, state: &State, node: NodeId) -> Warning {
+/// The warning about a node that is down. `fresh` is an unused id for its replacement.
+fn down(handle: &Handle, node: NodeId, fresh: u64) -> Warning {
     let text = format!("{node} does not answer gossip; other nodes keep hints for it until it is back");
     let command = handle.site.start_command.replace("{node}", &node.0.to_string());
-    let (lost, fresh) = (node.0, state.members.keys().chain(state.removed.keys()).max().map_or(1, |last| last.0 + 1));
+    let lost = node.0;
     let steps = vec![
         format!(
             "If its disk is lost: start a new node with node.id = {fresh}, an empty data directory and no bootstrap"
