@@ -34,6 +34,23 @@ export async function request(path, init) {
 }
 
 /**
+ * Whether the node itself sent this error. A proxy answers with its own error page for a node that is down.
+ * @param {unknown} error
+ * @returns {error is ApiError}
+ */
+export function isFromNode(error) {
+  return error instanceof ApiError && error.reason !== "HTTP";
+}
+
+/**
+ * Whether the node answers a request that needs no other node.
+ * @param {number} timeoutMs
+ */
+export function answers(timeoutMs) {
+  return request("admin/identity", { signal: AbortSignal.timeout(timeoutMs) }).then(() => true, isFromNode);
+}
+
+/**
  * @template {keyof AdminApi} Name
  * @param {Name} name
  * @returns {Promise<AdminApi[Name]>}

@@ -1,6 +1,6 @@
 // Renders the page that the URL fragment names, and refreshes it periodically.
 
-import { ApiError, admin, token } from "./api.js";
+import { ApiError, admin, answers, isFromNode, token } from "./api.js";
 import { backups } from "./backups.js";
 import { data } from "./data.js";
 import { address, h, toned, update } from "./dom.js";
@@ -40,7 +40,7 @@ const PAGES = new Map(
 
 /** How often a page that does not refresh checks that its node still answers. */
 const CHECK_MS = 5000;
-/** A refresh that takes longer marks the page as out of date. A diagnosis waits up to 2 seconds for other nodes. */
+/** A load that takes longer marks the page as out of date. A diagnosis waits up to 2 seconds for other nodes. */
 const PATIENCE_MS = 5000;
 /** The number of other nodes whose dashboards the page offers when its own node does not answer. */
 const OTHERS_MAX = 5;
@@ -70,9 +70,7 @@ function report(...parts) {
 
 /** @param {unknown} error */
 function reportError(error) {
-  // A proxy answers with its own error page for a node that is down.
-  if (error instanceof ApiError && error.reason !== "HTTP")
-    return report(h("p", {}, `${error.message} [${error.reason}]`));
+  if (isFromNode(error)) return report(h("p", {}, `${error.message} [${error.reason}]`));
   const links = others.map(({ node, http_address }) => {
     return h("a", { href: `//${http_address}/ui/${location.hash}` }, `n${node}`);
   });
@@ -86,6 +84,19 @@ function reportError(error) {
   );
 }
 
+/**
+ * Says why a page is late or has failed, and blames the node only if it fails a check too. A read of data waits for
+ * other nodes, so it can time out on a node that is well.
+ * @param {unknown} error
+ */
+async function diagnose(error) {
+  if (isFromNode(error) || !(await answers(PATIENCE_MS))) return error;
+  const message =
+    `This node answers, but it has not delivered the data of this page (${error}). ` +
+    "It may be waiting for other nodes: see Health or `mks status`, then reload the page.";
+  return new ApiError({ reason: "INCOMPLETE", message });
+}
+
 /** @type {(name: string, identity: AdminApi["identity"]) => void} */
 function markLinks(name, { observes }) {
   for (const link of /** @type {NodeListOf<HTMLAnchorElement>} */ (document.querySelectorAll("nav a"))) {
@@ -94,9 +105,11 @@ function markLinks(name, { observes }) {
   }
 }
 
-/** Asks the node for all that the page shows, and returns the function that shows it. */
-async function load() {
-  const identity = await identify();
+/**
+ * Asks the node for all that the page shows, and returns the function that shows it.
+ * @param {AdminApi["identity"]} identity
+ */
+async function load(identity) {
   const [name = "", query] = (location.hash.slice(1) || "health").split("?");
   const page = PAGES.get(name);
   if (!page || (page.observe && !identity.observes)) {
@@ -122,16 +135,44 @@ async function load() {
 async function rememberOthers(me) {
   // The page itself reports a node that does not answer.
   const answer = await admin("members").catch(() => null);
-  others =
-    answer?.members.filter(({ node, http_address }) => node !== me && http_address).slice(0, OTHERS_MAX) ?? others;
+  if (!answer) return;
+  const candidates = answer.members.filter(({ node, http_address }) => node !== me && http_address);
+  // If all seem to be down, this node may be the one that is cut off.
+  const living = candidates.filter(({ alive }) => alive);
+  others = (living.length > 0 ? living : candidates).slice(0, OTHERS_MAX);
 }
 
 /** @param {unknown} error */
 function fail(error) {
   if (error instanceof ApiError && error.reason === "UNAUTHENTICATED") return askForLogin(error);
   if (!outcome) main.replaceChildren();
-  if (error instanceof ApiError && error.reason !== "HTTP" && !outcome) outcome = { at: Date.now(), error };
+  if (isFromNode(error) && !outcome) outcome = { at: Date.now(), error };
   reportError(error);
+}
+
+/**
+ * Loads the page, and returns the function that shows it or its error.
+ * @param {(cause: unknown) => void} onLate is called if the load takes long
+ */
+async function loadPatiently(onLate) {
+  let hasAnswered = false;
+  let hasEnded = false;
+  const causeOf = async (/** @type {unknown} */ error) => (hasAnswered ? diagnose(error) : error);
+  const patience = setTimeout(async () => {
+    const cause = await causeOf(`no answer for ${PATIENCE_MS / 1000} s`);
+    if (!hasEnded) onLate(cause);
+  }, PATIENCE_MS);
+  try {
+    const identity = await identify();
+    hasAnswered = true;
+    return await load(identity);
+  } catch (error) {
+    const cause = await causeOf(error);
+    return () => fail(cause);
+  } finally {
+    hasEnded = true;
+    clearTimeout(patience);
+  }
 }
 
 /** @param {boolean} isRefresh */
@@ -139,11 +180,9 @@ async function show(isRefresh) {
   clearTimeout(timer);
   const current = ++generation;
   asksForLogin = false;
-  if (isRefresh) timer = setTimeout(() => reportError(`no answer for ${PATIENCE_MS / 1000} s`), PATIENCE_MS);
-  else [outcome, main.ariaBusy] = [null, "true"];
-  const finish = await load().catch((error) => () => fail(error));
+  if (!isRefresh) [outcome, main.ariaBusy] = [null, "true"];
+  const finish = await loadPatiently((cause) => current === generation && reportError(cause));
   if (current !== generation) return;
-  clearTimeout(timer);
   main.ariaBusy = null;
   finish();
   const page = PAGES.get(location.hash.slice(1).split("?")[0] || "health");

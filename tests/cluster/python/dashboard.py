@@ -195,6 +195,12 @@ def an_outage_has_its_verdict():
     screenshot("outage")
 
 
+def a_page_that_waits_for_dead_nodes_does_not_blame_its_own():
+    visit("data?keyspace=carts", "This node answers, but")
+    assert not texts("#problem a"), text()
+    visit("health", "Outage: requests fail")
+
+
 def a_page_whose_node_is_frozen_shows_nothing_as_current():
     os.kill(int(PID), signal.SIGSTOP)
     try:
@@ -232,4 +238,5 @@ with browser:
     the_login_of_the_cluster_applies()
     a_user_who_may_only_read_lands_on_the_data()
     an_outage_has_its_verdict()
+    a_page_that_waits_for_dead_nodes_does_not_blame_its_own()
     a_page_whose_node_is_frozen_shows_nothing_as_current()
