@@ -26,7 +26,15 @@ const next = (source, type, text) =>
   await fetch(`${keyspace}/keys/ada`, { method: "PUT", body: "hello" });
   await change;
   const answer = await fetch(`${keyspace}/keys/ada`);
-  return [await answer.text(), answer.headers.has("mks-written")];
+  const cart = `${keyspace}/../carts/keys/ada`;
+  for (const body of ["milk", "eggs"]) await fetch(cart, { method: "PUT", body });
+  const siblings = await fetch(cart);
+  await siblings.json();
+  // Another URL stands for another client: a write to the same URL would clear the browser's cache.
+  const headers = { "mks-context": siblings.headers.get("mks-context") };
+  await fetch(`${cart}?w=1`, { method: "PUT", body: "both", headers });
+  const resolved = await fetch(cart);
+  return [await answer.text(), answer.headers.has("mks-written"), siblings.status, await resolved.text()];
 })().then(done, (error) => done(String(error)));
 """
 
@@ -44,4 +52,4 @@ with start_browser() as browser:
     browser.set_script_timeout(60)
     browser.get(f"http://{SITE}/")
     seen = browser.execute_async_script(STEPS, KEYSPACE)
-    assert seen == ["hello", True], (seen, browser.get_log("browser"))
+    assert seen == ["hello", True, 300, "both"], (seen, browser.get_log("browser"))

@@ -388,6 +388,7 @@ async fn a_change_of_n_is_planned_and_refused_if_the_plan_is_stale() {
     let mut admin = node.admin().await;
     let two = KeyspaceDefinition { n: Some(2), ..named("default") };
     let ask = |planned_in| AlterKeyspaceRequest { keyspace: Some(two.clone()), planned_in };
+    assert_eq!(reason(&admin.plan_keyspace(ask(Some(1))).await.unwrap_err()).1, "STALE_PLAN");
     let planned = admin.plan_keyspace(ask(None)).await.unwrap().into_inner();
     let (plan, next) = (planned.plan.unwrap(), planned.next.unwrap());
     assert_eq!(planned.keyspace.map(|keyspace| keyspace.n), Some(Some(3)), "a plan does not change N");

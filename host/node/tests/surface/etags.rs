@@ -59,19 +59,17 @@ async fn a_tag_works_as_people_and_proxies_write_it() {
 async fn a_condition_that_a_write_cannot_have_is_refused_with_its_cause() {
     let node = start().await;
     for (header, cause) in [
-        ("if-match: \"1\", \"2\"", "several tags"),
-        ("if-match: \"1\"\r\nif-match: \"2\"", "several tags"),
+        ("if-match: \"1\" \"2\"", "not a revision"),
         ("if-match: ", "is empty"),
         ("if-match: \"\"", "not a revision"),
         ("if-match: \"*\"", "without quotes"),
-        ("if-match: \"+7\"", "not a revision"),
+        ("if-match: +7", "not a revision"),
         ("if-match: \"7", "not a revision"),
-        ("if-match: \"\u{e9}\"", "not a revision"),
+        ("if-match: \u{e9}", "not a revision"),
         ("if-match: 18446744073709551616", "not a revision"),
         ("if-match: 0", "If-None-Match: *"),
-        ("if-none-match: \"7\"", "If-None-Match is not *"),
-        ("if-none-match: ", "If-None-Match is not *"),
-        ("if-match: *\r\nif-none-match: *", "both set"),
+        ("if-none-match: \"*\"", "without quotes"),
+        ("if-none-match: ", "is empty"),
         ("if-unmodified-since: 0", "use If-Match"),
     ] {
         for method in ["PUT", "DELETE"] {
@@ -87,11 +85,43 @@ async fn a_condition_that_a_write_cannot_have_is_refused_with_its_cause() {
         ("PUT", "/v1/keyspaces/default/keys/k", "mks keyspace create NAME --linearizable"),
         ("DELETE", "/v1/keyspaces/names/range/k?all=true", "/v1/keyspaces/KEYSPACE/keys/KEY"),
         ("POST", "/set?key=k&value=v", "/v1/keyspaces/KEYSPACE/keys/KEY"),
+        ("GET", "/set?key=k&value=v", "/v1/keyspaces/KEYSPACE/keys/KEY"),
     ] {
         let page = ask_with(&node, method, path, "if-match: *\r\n", b"").await;
         assert!(page.status == 400 && page.text().contains(remedy), "{path}: {}", page.text());
     }
+    let page = ask_with(&node, "PUT", &format!("{KEY}?request_id={:032}", 1), "if-match: 7, 8\r\n", b"").await;
+    assert!(page.status == 400 && page.text().contains("takes one condition"), "{}", page.text());
     assert!(node.seen().is_empty());
+}
+
+#[tokio::test]
+async fn a_write_takes_every_condition_of_the_standard() {
+    let node = start().await;
+    // NOW stands for the current revision. The statuses are for a key with a value, and for an absent key.
+    for (header, if_present, if_absent) in [
+        ("if-match: \"7\", \"NOW\"", 200, 412),
+        ("if-match: \"7\"\r\nif-match: \"NOW\"", 200, 412),
+        ("if-match: \"7\", \"8\"", 412, 412),
+        ("if-match: \"of-a-proxy\", \"NOW\"", 200, 412),
+        ("if-match: \"of-a-proxy\"", 412, 412),
+        ("if-match: \"a,NOW,b\"", 412, 412),
+        ("if-none-match: \"7\"", 200, 200),
+        ("if-none-match: \"7\", W/\"NOW\"", 412, 200),
+        ("if-match: *\r\nif-none-match: \"7\"", 200, 412),
+        ("if-match: *\r\nif-none-match: *", 412, 412),
+        ("if-match: \"NOW\"\r\nif-unmodified-since: Thu, 01 Jan 1970 00:00:00 GMT", 200, 412),
+    ] {
+        for method in ["PUT", "DELETE"] {
+            for (setup, status) in [("PUT", if_present), ("DELETE", if_absent)] {
+                let written = ask(&node, setup, KEY).await.json();
+                let header = header.replace("NOW", written["revision"].as_str().unwrap());
+                let before = node.seen().len();
+                assert_eq!(send(&node, method, &header, b"").await.status, status, "{method} after {setup}: {header}");
+                assert!(node.seen()[before..].iter().all(|attempt| attempt.condition.is_some()), "{header}");
+            }
+        }
+    }
 }
 
 #[tokio::test]
@@ -112,9 +142,20 @@ async fn a_read_with_a_matching_tag_gets_304() {
         assert_eq!((page.status, &page.headers["etag"]), (status, &tag), "{header}");
         assert_eq!(page.body.is_empty(), status == 304, "{header}");
     }
+}
+
+#[tokio::test]
+async fn only_a_star_matches_a_response_without_a_tag() {
+    let node = start().await;
     let written = ask_with(&node, "PUT", "/v1/keyspaces/default/keys/k", "", b"v").await;
-    let read = ask_with(&node, "GET", "/v1/keyspaces/default/keys/k", "if-none-match: *\r\n", b"").await;
-    assert!(read.status == 200 && !read.headers.contains_key("etag"), "other keyspaces have no revisions");
+    for path in ["default/keys/k", "names/range/k", "default/view/k?question=q", "default/scan"] {
+        for (header, status) in
+            [("if-match: 1", 412), ("if-match: *", 200), ("if-none-match: 0", 200), ("if-none-match: *", 304)]
+        {
+            let read = ask_with(&node, "GET", &format!("/v1/keyspaces/{path}"), &format!("{header}\r\n"), b"").await;
+            assert_eq!((read.status, read.headers.get("etag")), (status, None), "{path} {header}");
+        }
+    }
     assert!(!written.headers.contains_key("etag") && written.json().get("revision").is_none());
 }
 

@@ -434,7 +434,7 @@ async fn a_write_never_ignores_a_header_that_changes_its_meaning() {
     for (method, path) in [("PUT", format!("{KEYS}/k")), ("DELETE", format!("{KEYS}/k")), ("POST", "/set?key=k".into())]
     {
         for header in ["if-match: \"1\"", "if-none-match: *", "if-unmodified-since: 0", "content-range: bytes 1-1/2"] {
-            let page = ask_with(&node, method, &path, &format!("{header}\r\n"), b"v").await;
+            let page = ask_with(&node, method, &path, &format!("{header}\r\n"), b"").await;
             assert_eq!(page.error(), (400, "INVALID".into()), "{method} {header}");
         }
     }
@@ -465,4 +465,27 @@ async fn a_watch_has_a_status_other_than_200_only_for_permanent_errors() {
     assert_eq!((page.status, &*page.headers["x-accel-buffering"]), (200, "no"));
     assert!(["event: error\n", "FORMING", "retry:"].iter().all(|part| page.text().contains(part)), "{}", page.text());
     assert_eq!(ask(&FakeNode::start().await, "GET", "/v1/keyspaces/none/watch?key=a").await.status, 404);
+}
+
+#[tokio::test]
+async fn no_response_may_be_reused_without_asking_the_node() {
+    let node = FakeNode::start().await;
+    let mut paths = vec![format!("{KEYS}/siblings"), format!("{KEYS}/absent"), "/nowhere".to_owned()];
+    paths.extend(super::openapi::operations(&node).await.into_iter().map(|(_, path, _)| path));
+    for key in ["k", "siblings"] {
+        ask_with(&node, "PUT", &format!("{KEYS}/{key}"), "", b"v").await;
+    }
+    for path in paths {
+        let rule = ask(&node, "HEAD", &path).await.headers.remove("cache-control");
+        assert!(matches!(rule.as_deref(), Some("no-store" | "no-cache")), "{path}: {rule:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_scan_is_plain_text_only_on_request() {
+    let node = FakeNode::start().await;
+    for (accept, kind) in [("*/*", "application/x-ndjson"), ("text/plain", "text/plain; charset=utf-8")] {
+        let page = ask_with(&node, "GET", "/v1/keyspaces/default/scan", &format!("accept: {accept}\r\n"), b"").await;
+        assert_eq!(page.headers["content-type"], kind);
+    }
 }

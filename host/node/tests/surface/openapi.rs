@@ -13,6 +13,17 @@ async fn description(node: &FakeNode) -> Value {
     ask(node, "GET", "/openapi.json").await.json()
 }
 
+/// The method, an example path and the description of each operation.
+pub(crate) async fn operations(node: &FakeNode) -> Vec<(String, String, Value)> {
+    let mut all = Vec::new();
+    for (route, methods) in description(node).await["paths"].as_object().unwrap() {
+        for (method, operation) in methods.as_object().unwrap() {
+            all.push((method.to_uppercase(), example(route), operation.clone()));
+        }
+    }
+    all
+}
+
 #[tokio::test]
 async fn the_description_has_every_route_with_its_methods() {
     let node = FakeNode::start().await;

@@ -5,7 +5,7 @@ use super::{beside, lacks, repository};
 use mks_client::Retry;
 use mks_client::v1::backup_client::BackupClient;
 use mks_client::v1::{BeginRestoreRequest, KeyspaceDefinition};
-use mks_tests_cluster::{Cluster, NodeSetup, mks_binary, python_venv, run_slow, skipped};
+use mks_tests_cluster::{Cluster, NodeSetup, mks_at, mks_binary, python_venv, run_slow, skipped};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -20,7 +20,7 @@ fn python_for(test: &str) -> Option<PathBuf> {
 }
 
 #[test]
-fn a_page_of_an_allowed_origin_writes_and_its_watch_waits_for_capacity() {
+fn a_page_of_an_allowed_origin_writes_reads_no_stale_siblings_and_its_watch_waits_for_capacity() {
     let Some(python) = python_for("a_page_of_an_allowed_origin") else { return };
     let mut cluster = Cluster::configured(1, "[limits]\nwatched_partitions_max = 1");
     let site = beside(&cluster, 8080).to_string();
@@ -29,6 +29,8 @@ fn a_page_of_an_allowed_origin_writes_and_its_watch_waits_for_capacity() {
     node.set_arguments(&[&format!("--set=listen.http_origins=http://{site}")]);
     node.start();
     node.wait_ready();
+    let create = ["keyspace", "create", "carts", "--resolver", "keep-siblings"];
+    assert_eq!(mks_at(&node.client_address().to_string(), &create).status, 0);
     let script = repository("tests/cluster/python/other_site.py");
     let output = run_slow(python, &[script.to_str().unwrap(), &site, &node.url("/v1/keyspaces/default")]);
     assert_eq!(output.status, 0, "{}", output.stderr);

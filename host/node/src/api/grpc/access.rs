@@ -98,6 +98,10 @@ impl AccessService {
     }
 
     async fn user_change(&self, settings: UserSettings) -> Result<UserChange, Fault> {
+        if let Some(role) = settings.add_roles.iter().find(|role| settings.remove_roles.contains(role)) {
+            let message = format!("the role {role:?} is both added and removed. Nothing was changed; name it once");
+            return Err(Fault::invalid(message));
+        }
         let password = match settings.password {
             Some(password) if password.is_empty() => Some(None),
             Some(password) => Some(Some(self.handle.security.hash_password(password).await?)),

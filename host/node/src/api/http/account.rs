@@ -1,8 +1,9 @@
 //! The HTTP handlers for a user's own account: the login, the password and API tokens.
 
 use super::answer::Refusal;
-use super::body::read_body;
+use super::body::read_text;
 use super::calls::{request, respond};
+use super::screen::NoParams;
 use super::{Called, origin};
 use crate::api::grpc::AccessService;
 use crate::format::fault::Fault;
@@ -39,8 +40,15 @@ pub(super) fn routes() -> [(&'static str, MethodRouter<Handle>); 5] {
 }
 
 /// `POST /v1/login`: exchanges a password for a token.
-async fn login(State(handle): State<Handle>, Extension(caller): Called, headers: HeaderMap, body: Body) -> Response {
+async fn login(
+    State(handle): State<Handle>,
+    Extension(caller): Called,
+    _: NoParams,
+    headers: HeaderMap,
+    body: Body,
+) -> Response {
     #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
     struct Login {
         user: String,
         password: String,
@@ -54,7 +62,7 @@ async fn login(State(handle): State<Handle>, Extension(caller): Called, headers:
 }
 
 /// `GET /v1/account`
-async fn account(State(handle): State<Handle>, Extension(caller): Called) -> Response {
+async fn account(State(handle): State<Handle>, Extension(caller): Called, _: NoParams) -> Response {
     respond("AccountResponse", AccessService::new(handle).account(request(caller, AccountRequest {})).await)
 }
 
@@ -62,6 +70,7 @@ async fn account(State(handle): State<Handle>, Extension(caller): Called) -> Res
 async fn change_password(
     State(handle): State<Handle>,
     Extension(caller): Called,
+    _: NoParams,
     headers: HeaderMap,
     body: Body,
 ) -> Response {
@@ -85,6 +94,7 @@ async fn change_password(
 async fn create_token(
     State(handle): State<Handle>,
     Extension(caller): Called,
+    _: NoParams,
     headers: HeaderMap,
     body: Body,
 ) -> Response {
@@ -109,6 +119,7 @@ async fn create_token(
 async fn revoke_token(
     State(handle): State<Handle>,
     Extension(caller): Called,
+    _: NoParams,
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
@@ -142,7 +153,7 @@ async fn read_json<T: DeserializeOwned>(
     form: &str,
 ) -> Result<T, Refusal> {
     origin::check(headers, &handle.http_origins)?;
-    let body = read_body(handle, body, "the body", bytes_max).await?;
+    let body = read_text(handle, headers, body, bytes_max).await?;
     // Discard the JSON parser's error message, which could quote a password.
     let object = str::from_utf8(&body).ok().and_then(|text| input::object(text.trim_start_matches('\u{feff}')).ok());
     Ok(object.ok_or_else(|| Fault::invalid(format!("the body must be like {form}")))?)

@@ -5,7 +5,9 @@ use super::answer::Refusal;
 use super::calls::{request, respond};
 use super::keys::query;
 use super::params::Params;
+use super::screen::NoParams;
 use crate::api::grpc::AdminService;
+use crate::format::fault::Fault;
 use crate::service::handle::Handle;
 use axum::Extension;
 use axum::extract::State;
@@ -19,7 +21,7 @@ pub(super) fn routes() -> [(&'static str, MethodRouter<Handle>); 13] {
     /// Builds the HTTP GET handler for an `Admin` gRPC method that is called with an empty request.
     macro_rules! call {
         ($method:ident, $response:literal) => {
-            get(async |State(handle): State<Handle>, Extension(caller): Called| {
+            get(async |State(handle): State<Handle>, Extension(caller): Called, _: NoParams| {
                 let answer = Admin::$method(&AdminService::new(handle), request(caller, Default::default())).await;
                 respond($response, answer)
             })
@@ -56,11 +58,22 @@ async fn history(State(handle): State<Handle>, Extension(caller): Called, uri: U
 /// `GET /v1/admin/ring?keyspace=&key=`: all partitions, or the partition of one key.
 async fn ring(State(handle): State<Handle>, Extension(caller): Called, uri: Uri) -> Response {
     let answer = async {
-        let mut params = Params::parse(query(&uri), &["keyspace", "key"])?;
-        let keyspace = String::from_utf8_lossy(&params.take("keyspace").unwrap_or_default()).into_owned();
-        let key = params.take("key").map(|partition_key| Key { keyspace, partition_key, ..Key::default() });
+        let key = ring_key(&uri)?;
         let answer = Admin::ring(&AdminService::new(handle), request(caller, RingRequest { key })).await;
         answer.map_err(Refusal::from)
     };
     respond("RingResponse", answer.await)
+}
+
+fn ring_key(uri: &Uri) -> Result<Option<Key>, Fault> {
+    let mut params = Params::parse(query(uri), &["keyspace", "key"])?;
+    match (params.take("keyspace"), params.take("key")) {
+        (None, None) => Ok(None),
+        (Some(_), None) => Err(Fault::invalid("keyspace needs key; add it, or leave both out for all partitions")),
+        (Some(name), _) if name.is_empty() => Err(Fault::invalid("keyspace is empty; name one, or leave it out")),
+        (name, Some(partition_key)) => {
+            let keyspace = String::from_utf8_lossy(&name.unwrap_or_default()).into_owned();
+            Ok(Some(Key { keyspace, partition_key, ..Key::default() }))
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! The HTTP handlers that read or write several keys of one keyspace. A request body is a JSON array, or JSON lines.
 
 use super::answer::{Refusal, with_session};
-use super::body::read_body;
+use super::body::read_text;
 use super::keys::{WRITE_PARAMS, answer, call_write, query, session_of, write_options, written_fields};
 use super::params::{Params, keyspace_of};
 use super::{Called, origin};
@@ -43,7 +43,7 @@ pub(super) async fn get(
         let mut params = Params::parse(query(&uri), &["r", "node_confirms", "deadline_ms"])?;
         let options = Some(ReadOptions { session: session_of(&headers)?, ..params.read_options()? });
         check(&handle, &caller, |checker| checker.preview().keyspace(OperationKind::Get, &keyspace).map(drop))?;
-        let keys = read_list(&handle, body, "key", |text| input::key(text, &keyspace)).await?;
+        let keys = read_list(&handle, &headers, body, "key", |text| input::key(text, &keyspace)).await?;
         let got = get_many(&handle, (&caller, unread), GetManyRequest { keys: keys.clone(), options }, None).await?;
         let remaining = keys.len() - got.results.len();
         let items: Vec<Value> = keys.into_iter().zip(got.results).map(got_json).collect();
@@ -67,7 +67,7 @@ pub(super) async fn write(
         let mut params = Params::parse(query(&uri), &[&["ttl_ms", "expires_ms"][..], &WRITE_PARAMS].concat())?;
         let options = Some(write_options(&mut params, &headers)?);
         check(&handle, &caller, |checker| checker.preview().keyspace(OperationKind::Put, &keyspace).map(drop))?;
-        let items = read_list(&handle, body, "item", |text| input::write(text, &keyspace)).await?;
+        let items = read_list(&handle, &headers, body, "item", |text| input::write(text, &keyspace)).await?;
         let request = BatchIfRequest { items, options };
         let (reply, signer) = call_write(&handle, &caller, unread, |checker| checker.batch_if(request)).await?;
         let batch = convert::batch(reply, &signer)?;
@@ -81,11 +81,12 @@ pub(super) async fn write(
 /// Reads a body that lists elements, and parses each one. `what` names an element in errors.
 async fn read_list<T>(
     handle: &Handle,
+    headers: &HeaderMap,
     body: Body,
     what: &str,
     parse: impl Fn(&str) -> Result<T, String>,
 ) -> Result<Vec<T>, Refusal> {
-    let body = read_body(handle, body, "the body", JSON_GROWTH * handle.limits.batch_bytes_max).await?;
+    let body = read_text(handle, headers, body, JSON_GROWTH * handle.limits.batch_bytes_max).await?;
     let max = handle.limits.batch_items_max;
     let (texts, count) = input::elements(&body, max).map_err(|error| {
         Fault::invalid(format!("the body is neither a JSON array nor JSON lines: {error}. Nothing was done"))

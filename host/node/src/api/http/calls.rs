@@ -4,7 +4,6 @@ use super::answer::Refusal;
 use crate::format::fault::Fault;
 use crate::security::Caller;
 use axum::Json;
-use axum::http::header::CACHE_CONTROL;
 use axum::response::{IntoResponse, Response};
 use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
 use serde_json::Value;
@@ -27,7 +26,7 @@ pub(super) fn respond(
 ) -> Response {
     let json = |message: tonic::Response<_>| json(name, message.get_ref()).ok_or_else(|| Fault::wrong_answer().into());
     match answer.map_err(Into::into).and_then(json) {
-        Ok(json) => ([(CACHE_CONTROL, "no-store")], Json(json)).into_response(),
+        Ok(json) => Json(json).into_response(),
         Err(refusal) => refusal.into_response(),
     }
 }

@@ -1,13 +1,17 @@
-//! Conditional requests. In a linearizable keyspace, a value's entity tag (`ETag`) is its revision in decimal.
+//! Conditional requests (RFC 9110, section 13). In a linearizable keyspace, a value's entity tag (`ETag`) is its
+//! revision in decimal.
 //!
 //! A revision identifies one value, so a weak tag (`W/"7"`) counts like a strong one. Proxies that compress responses
 //! make tags weak. The quotes are optional, because shells remove them easily.
 
 use crate::format::fault::Fault;
-use axum::http::header::{CACHE_CONTROL, ETAG, IF_MATCH, IF_NONE_MATCH};
+use axum::http::header::{CACHE_CONTROL, ETAG, IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE};
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
-use mks_proto::v1::Condition;
 use mks_proto::v1::condition::When;
+
+/// A condition that no key meets: revisions are timestamps, and this one is from 1970. A write with it changes nothing,
+/// and its error has the key's current revision.
+pub(super) const NEVER: When = When::Revision(1);
 
 /// One element of the list in `If-Match` or `If-None-Match`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -17,6 +21,8 @@ enum Tag {
     Revision(u64),
     /// A tag that no node has issued.
     Foreign,
+    /// Not a tag, or one that can only be a mistake.
+    Malformed,
 }
 
 impl Tag {
@@ -25,70 +31,110 @@ impl Tag {
             return Self::Any;
         }
         let text = text.strip_prefix(b"W/").unwrap_or(text);
-        let digits = text.strip_prefix(b"\"").and_then(|text| text.strip_suffix(b"\"")).unwrap_or(text);
-        let digits = std::str::from_utf8(digits).ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
-        digits.and_then(|digits| digits.parse().ok()).map_or(Self::Foreign, Self::Revision)
+        let quoted = text.strip_prefix(b"\"").and_then(|text| text.strip_suffix(b"\""));
+        let digits = Some(quoted.unwrap_or(text)).filter(|text| text.iter().all(u8::is_ascii_digit));
+        let number = digits.and_then(|digits| str::from_utf8(digits).ok()?.parse().ok());
+        match (number, quoted) {
+            (Some(revision @ 1..), _) => Self::Revision(revision),
+            (_, None | Some(b"" | b"*")) => Self::Malformed,
+            (_, Some(tag)) if tag.contains(&b'"') => Self::Malformed,
+            _ => Self::Foreign,
+        }
+    }
+
+    const fn revision(self) -> Option<u64> {
+        if let Self::Revision(revision) = self { Some(revision) } else { None }
     }
 }
 
 /// Parses all header lines with this name. `None` if the request has no such line.
 fn tags(headers: &HeaderMap, name: &HeaderName) -> Option<Vec<Tag>> {
-    let elements = headers.get_all(name).into_iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
+    let elements = headers.get_all(name).into_iter().flat_map(|line| {
+        let mut is_quoted = false;
+        line.as_bytes().split(move |byte| {
+            is_quoted ^= *byte == b'"';
+            *byte == b',' && !is_quoted
+        })
+    });
     let elements = elements.map(<[u8]>::trim_ascii).filter(|element| !element.is_empty());
     headers.contains_key(name).then(|| elements.map(Tag::parse).collect())
 }
 
-/// Returns the condition that the headers of a put or a delete ask for, if any.
-///
-/// # Errors
-/// If a header is malformed, or asks for a condition that a write can't have.
-pub(super) fn write_condition(headers: &HeaderMap) -> Result<Option<Condition>, Fault> {
-    let when = match (tags(headers, &IF_MATCH).as_deref(), tags(headers, &IF_NONE_MATCH).as_deref()) {
-        (None, None) => return Ok(None),
-        (Some([Tag::Any]), None) => Ok(When::Present(true)),
-        (Some([Tag::Revision(revision @ 1..)]), None) => Ok(When::Revision(*revision)),
-        (None, Some([Tag::Any])) => Ok(When::Absent(true)),
-        (Some(_), Some(_)) => Err(("If-Match and If-None-Match are both set", "send only one of them")),
-        (None, Some(_)) => Err((
-            "If-None-Match is not *",
-            "send `If-None-Match: *` to require that the key is absent, or If-Match to require a revision",
-        )),
-        (Some([]), None) => Err(("If-Match is empty", "send the ETag of a read, or * to require any value")),
-        (Some([Tag::Revision(_)]), None) => {
-            Err(("no value has revision 0", "send `If-None-Match: *` to require that the key is absent"))
-        }
-        (Some([Tag::Foreign]), None) => {
-            Err(("If-Match is not a revision", "send the ETag of a read, or * without quotes to require any value"))
-        }
-        (Some(_), None) => Err(("If-Match lists several tags", "send only the ETag of the latest read")),
-    };
-    let refuse = |(problem, remedy)| Fault::invalid(format!("{problem}. Nothing was written; {remedy}"));
-    Ok(Some(Condition { when: Some(when.map_err(refuse)?) }))
-}
-
-/// How the conditional headers of a read change its response.
+/// What the conditions of a request say about the current value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum ReadVerdict {
-    /// Send the value.
-    Send,
+pub(super) enum Verdict {
+    Holds,
     /// `If-None-Match` matches, so the client already has the value.
     NotModified,
     /// `If-Match` does not match.
     Failed,
 }
 
-/// Evaluates the conditional headers of a read that found a value with `revision`. They are ignored for revision 0,
-/// which means that the keyspace is not linearizable.
-pub(super) fn read_verdict(headers: &HeaderMap, revision: u64) -> ReadVerdict {
-    if revision == 0 {
-        return ReadVerdict::Send;
+/// The headers `If-Match` and `If-None-Match` of a request that has at least one of them.
+#[derive(Debug)]
+pub(super) struct Conditions {
+    if_match: Option<Vec<Tag>>,
+    if_none_match: Option<Vec<Tag>>,
+}
+
+impl Conditions {
+    /// Returns the conditions of a read. A malformed tag matches no value.
+    pub(super) fn of_read(headers: &HeaderMap) -> Option<Self> {
+        let (if_match, if_none_match) = (tags(headers, &IF_MATCH), tags(headers, &IF_NONE_MATCH));
+        (if_match.is_some() || if_none_match.is_some()).then_some(Self { if_match, if_none_match })
     }
-    let matches =
-        |name| tags(headers, name).map(|tags| tags.contains(&Tag::Any) || tags.contains(&Tag::Revision(revision)));
-    match (matches(&IF_MATCH), matches(&IF_NONE_MATCH)) {
-        (Some(false), _) => ReadVerdict::Failed,
-        (_, Some(true)) => ReadVerdict::NotModified,
-        _ => ReadVerdict::Send,
+
+    /// Returns the conditions of a put or a delete.
+    ///
+    /// # Errors
+    /// If a header is malformed, or the write depends on a time.
+    pub(super) fn of_write(headers: &HeaderMap) -> Result<Option<Self>, Fault> {
+        // The RFC gives If-Match precedence over the time.
+        if headers.contains_key(IF_UNMODIFIED_SINCE) && !headers.contains_key(IF_MATCH) {
+            return Err(Fault::invalid(
+                "the header If-Unmodified-Since is not supported, because values have no Last-Modified. Nothing was \
+                 written; use If-Match in a linearizable keyspace",
+            ));
+        }
+        let Some(conditions) = Self::of_read(headers) else { return Ok(None) };
+        for (name, tags) in [("If-Match", &conditions.if_match), ("If-None-Match", &conditions.if_none_match)] {
+            let problem = match tags.as_deref() {
+                Some([]) => "is empty",
+                Some(tags) if tags.contains(&Tag::Malformed) => "is not a revision",
+                _ => continue,
+            };
+            return Err(Fault::invalid(format!(
+                "{name} {problem}. Nothing was written; send the ETag of a read, or * without quotes. `If-Match: *` \
+                 requires a value, and `If-None-Match: *` an absent key"
+            )));
+        }
+        Ok(Some(conditions))
+    }
+
+    /// Evaluates the conditions. `revision` is `None` for an absent key, and 0 for a value without an entity tag.
+    pub(super) fn verdict(&self, revision: Option<u64>) -> Verdict {
+        let matches = |tags: &[Tag]| {
+            revision.is_some_and(|revision| tags.contains(&Tag::Any) || tags.contains(&Tag::Revision(revision)))
+        };
+        match (self.if_match.as_deref().map(matches), self.if_none_match.as_deref().map(matches)) {
+            (Some(false), _) => Verdict::Failed,
+            (_, Some(true)) => Verdict::NotModified,
+            _ => Verdict::Holds,
+        }
+    }
+
+    /// Returns the one condition of the store that means the same as the headers, if there is one.
+    pub(super) fn as_one(&self) -> Option<When> {
+        match (&self.if_match, &self.if_none_match) {
+            (Some(tags), None) if tags.contains(&Tag::Any) => Some(When::Present(true)),
+            (None, Some(tags)) if tags.contains(&Tag::Any) => Some(When::Absent(true)),
+            (Some(tags), None) => {
+                let mut revisions = tags.iter().filter_map(|tag| tag.revision());
+                let Some(first) = revisions.next() else { return Some(NEVER) };
+                revisions.all(|other| other == first).then_some(When::Revision(first))
+            }
+            _ => None,
+        }
     }
 }
 

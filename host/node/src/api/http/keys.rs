@@ -2,10 +2,10 @@
 //! routes `/get` and `/set` are for quick experiments with a browser or `curl`.
 
 use super::answer::{CONTEXT, Refusal, SESSION, put_token};
-use super::body::read_body;
-use super::conditions::{ReadVerdict, put_etag, read_verdict, write_condition};
+use super::body::{expect_no_body, read_body};
+use super::conditions::{Conditions, NEVER, Verdict, put_etag};
 use super::params::{Params, keyspace_and_key, token_of};
-use super::{Called, origin};
+use super::{Called, content, origin};
 use crate::format::fault::{Fault, Reason};
 use crate::format::token::TokenSigner;
 use crate::net::Unread;
@@ -14,9 +14,7 @@ use crate::service::convert::{self, Checker, check};
 use crate::service::handle::Handle;
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::header::{
-    CONTENT_RANGE, CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE, X_CONTENT_TYPE_OPTIONS,
-};
+use axum::http::header::{ACCEPT_RANGES, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
@@ -26,9 +24,10 @@ use bytes::Bytes;
 use mks_logic::protocol::answer::Reply;
 use mks_logic::protocol::request;
 use mks_proto::context_text;
+use mks_proto::v1::condition::When;
 use mks_proto::v1::{
-    DeleteIfRequest, DeleteRequest, GetRequest, GetResponse, Key, PutIfRequest, PutRequest, ReadOptions, Version,
-    WriteOptions, WriteResponse,
+    Condition, DeleteIfRequest, DeleteRequest, GetRequest, GetResponse, Key, PutIfRequest, PutRequest, ReadOptions,
+    Version, WriteOptions, WriteResponse,
 };
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -42,12 +41,10 @@ const SIBLINGS: HeaderName = HeaderName::from_static("mks-siblings");
 /// Stops browsers from interpreting a stored value as a web page of this node.
 pub(super) const NO_SNIFFING: (HeaderName, HeaderValue) = (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
 
-/// The unsupported headers that ask for a conditional or partial write, each with the reason. Ignoring such a header
-/// could overwrite a value that the client meant to keep.
-const UNSUPPORTED: [(HeaderName, &str); 2] = [
-    (IF_UNMODIFIED_SINCE, "a condition can't name a time; use If-Match in a linearizable keyspace"),
-    (CONTENT_RANGE, "a write replaces the whole value"),
-];
+/// The only route whose writes take conditions.
+pub(super) const KEY_ROUTE: &str = "/v1/keyspaces/{keyspace}/keys/{key}";
+/// How often a write with several conditions is tried while other clients change the key.
+const ATTEMPTS_MAX: usize = 8;
 
 /// The query parameters that every write accepts.
 pub(super) const WRITE_PARAMS: [&str; 7] =
@@ -82,9 +79,9 @@ pub(super) async fn put(
         origin::check(&headers, &handle.http_origins)?;
         let known = [&["sort", "ttl_ms", "expires_ms"][..], &WRITE_PARAMS].concat();
         let mut params = Params::parse(query(&uri), &known)?;
-        let (key, options) = (key_of(&uri, "keys", &mut params)?, key_write_options(&mut params, &headers)?);
-        let condition = write_condition(&headers)?;
-        let put = |checker: Checker<'_>, value| {
+        let (key, options) = (key_of(&uri, "keys", &mut params)?, write_options(&mut params, &headers)?);
+        let conditions = Conditions::of_write(&headers)?;
+        let put = |checker: Checker<'_>, value, condition: Option<Condition>| {
             let put = PutRequest { key: Some(key.clone()), value, options: Some(options.clone()) };
             match condition {
                 Some(_) => checker.put_if(PutIfRequest { put: Some(put), condition }),
@@ -92,9 +89,11 @@ pub(super) async fn put(
             }
         };
         // Validate the key and the write options before reading the value from the request body.
-        check(&handle, &caller, |checker| put(checker.preview(), Bytes::new()))?;
-        let value = read_body(&handle, body, "the value", handle.limits.value_bytes_max).await?;
-        write(&handle, &caller, |checker| put(checker, value)).await
+        let any_condition = conditions.as_ref().map(|_| Condition { when: Some(NEVER) });
+        check(&handle, &caller, |checker| put(checker.preview(), Bytes::new(), any_condition))?;
+        let value = read_body(&handle, &headers, body, "the value", handle.limits.value_bytes_max).await?;
+        let put = |checker: Checker<'_>, condition| put(checker, value.clone(), condition);
+        Ok(write_if(&handle, &caller, conditions, &options, put).await?)
     };
     answer(&handle, written.await.map(written_json))
 }
@@ -109,14 +108,16 @@ pub(super) async fn delete(
     let written = async {
         origin::check(&headers, &handle.http_origins)?;
         let mut params = Params::parse(query(&uri), &[&["sort"][..], &WRITE_PARAMS].concat())?;
-        let (key, options) = (key_of(&uri, "keys", &mut params)?, key_write_options(&mut params, &headers)?);
-        let condition = write_condition(&headers)?;
-        let request = DeleteRequest { key: Some(key), options: Some(options) };
-        let delete = |checker: Checker<'_>| match condition {
-            Some(_) => checker.delete_if(DeleteIfRequest { delete: Some(request), condition }),
-            None => checker.delete(request),
+        let (key, options) = (key_of(&uri, "keys", &mut params)?, write_options(&mut params, &headers)?);
+        let conditions = Conditions::of_write(&headers)?;
+        let delete = |checker: Checker<'_>, condition: Option<Condition>| {
+            let delete = DeleteRequest { key: Some(key.clone()), options: Some(options.clone()) };
+            match condition {
+                Some(_) => checker.delete_if(DeleteIfRequest { delete: Some(delete), condition }),
+                None => checker.delete(delete),
+            }
         };
-        write(&handle, &caller, delete).await
+        Ok(write_if(&handle, &caller, conditions, &options, delete).await?)
     };
     answer(&handle, written.await.map(written_json))
 }
@@ -159,19 +160,39 @@ pub(super) async fn set_text(
             // Allow a body of three times the size limits of a key and a value together. Percent-encoding can triple
             // the size of a form.
             let max = 3 * (handle.limits.value_bytes_max + handle.limits.key_bytes_max);
-            let body = read_body(&handle, body, "the value", max).await?;
-            if is_form(&headers) && key.is_none() {
-                let mut form = Params::parse(&body, &["key", "value"])?;
-                (key, value) = (form.take("key"), form.take("value"));
-            } else {
-                value = Some(body);
-            }
+            let body = read_body(&handle, &headers, body, "the value", max).await?;
+            (key, value) = posted_text(&headers, key, body)?;
+        } else {
+            expect_no_body(&handle, body).await?;
         }
         let key = text_key(key)?;
         let value = value.ok_or_else(|| Fault::invalid("the request has no value; use /set?key=KEY&value=VALUE"))?;
-        write(&handle, &caller, |checker| checker.put(PutRequest { key: Some(key), value, options })).await
+        Ok(write(&handle, &caller, |checker| checker.put(PutRequest { key: Some(key), value, options })).await?)
     };
     answer(&handle, written.await.map(|written| with_tokens(&written, "ok\n")))
+}
+
+/// Returns the key and the value of a `POST /set`, whose URL may have the `key`.
+fn posted_text(
+    headers: &HeaderMap,
+    key: Option<Bytes>,
+    body: Bytes,
+) -> Result<(Option<Bytes>, Option<Bytes>), Refusal> {
+    let is_form = content::has_type(headers, "application/x-www-form-urlencoded");
+    if is_form && key.is_none() {
+        let mut form = Params::parse(&body, &["key", "value"])?;
+        let (key, value) = (form.take("key"), form.take("value"));
+        key.iter().chain(&value).try_for_each(|text| content::check_charset(headers, text))?;
+        return Ok((key, value));
+    }
+    // `curl --data` labels every body as a form, so only the content can tell a form from a raw value.
+    if is_form && Params::parse(&body, &["key", "value"]).is_ok_and(|form| form.has_value("value")) {
+        let message = "the key is in the URL, but the body seems to be a form. Nothing was written; put the key into \
+                       the form, or add `Content-Type: text/plain` to store the whole body";
+        return Err(Fault::invalid(message).into());
+    }
+    content::check_charset(headers, &body)?;
+    Ok((key, Some(body)))
 }
 
 async fn read(handle: &Handle, caller: &Caller, request: GetRequest) -> Result<GetResponse, Refusal> {
@@ -194,9 +215,52 @@ pub(super) async fn write(
     handle: &Handle,
     caller: &Caller,
     make: impl FnOnce(Checker<'_>) -> Result<request::Request, Fault>,
-) -> Result<WriteResponse, Refusal> {
+) -> Result<WriteResponse, Fault> {
     let (reply, signer) = call_write(handle, caller, Unread::new(handle.buffer_budget.clone()), make).await?;
-    Ok(convert::written(reply, &signer)?)
+    convert::written(reply, &signer)
+}
+
+/// Runs a put or a delete if its `conditions` hold.
+///
+/// The store checks only one condition. For several, a failed write reports the key's revision. If the conditions hold
+/// for that revision, the next attempt requires it. So the check and the write are still one atomic step.
+async fn write_if(
+    handle: &Handle,
+    caller: &Caller,
+    conditions: Option<Conditions>,
+    options: &WriteOptions,
+    make: impl Fn(Checker<'_>, Option<Condition>) -> Result<request::Request, Fault>,
+) -> Result<WriteResponse, Fault> {
+    let make = &make;
+    let attempt = |when: Option<When>| {
+        let condition = when.map(|when| Condition { when: Some(when) });
+        write(handle, caller, move |checker| make(checker, condition))
+    };
+    let Some(conditions) = conditions else { return attempt(None).await };
+    if let Some(when) = conditions.as_one() {
+        return attempt(Some(when)).await;
+    }
+    // A key may remember the failure of a request id, and would then refuse the next attempt.
+    if !options.request_id.is_empty() {
+        return Err(Fault::invalid(
+            "a write with request_id takes one condition. Nothing was written; send If-Match with one ETag or *, or \
+             `If-None-Match: *`",
+        ));
+    }
+    let mut when = NEVER;
+    for _ in 0..ATTEMPTS_MAX {
+        let fault = match attempt(Some(when)).await {
+            Err(fault) if fault.reason == Reason::ConditionFailed => fault,
+            outcome => return outcome,
+        };
+        let revision = fault.current.as_ref().map(|current| current.revision);
+        if conditions.verdict(revision) != Verdict::Holds {
+            return Err(fault);
+        }
+        when = revision.map_or(When::Absent(true), When::Revision);
+    }
+    let message = "the key kept changing while the conditions were checked. Nothing was written; try again";
+    Err(Fault::new(Reason::Busy, message))
 }
 
 /// Validates and runs a write or a batch. A failed condition keeps the key's current value only if the caller may read
@@ -217,28 +281,18 @@ pub(super) async fn call_write(
     Ok((reply, signer))
 }
 
-fn is_form(headers: &HeaderMap) -> bool {
-    let kind = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
-    kind.starts_with(b"application/x-www-form-urlencoded")
-}
-
-/// Parses the options of a write whose route takes no conditions.
+/// Parses the options of a write.
 pub(super) fn write_options(params: &mut Params, headers: &HeaderMap) -> Result<WriteOptions, Fault> {
-    if let Some(name) = [IF_MATCH, IF_NONE_MATCH].iter().find(|name| headers.contains_key(*name)) {
+    let options = WriteOptions { session: session_of(headers)?, ..params.write_options(context_of(headers)?)? };
+    let has_idempotency_key = ["idempotency-key", "x-idempotency-key"].iter().any(|name| headers.contains_key(*name));
+    if options.request_id.is_empty() && (options.retried || has_idempotency_key) {
+        let mark = if options.retried { "the parameter retried" } else { "the header Idempotency-Key" };
         return Err(Fault::invalid(format!(
-            "this path does not support the header {name}. Nothing was written; send a conditional PUT or DELETE to \
-             /v1/keyspaces/KEYSPACE/keys/KEY, in a linearizable keyspace"
+            "{mark} has no effect, because only the parameter request_id identifies a write. Nothing was written; \
+             leave it out, or send each attempt with the same request_id, and each retry with retried=true"
         )));
     }
-    key_write_options(params, headers)
-}
-
-/// Parses the options of a write. The caller must honour `If-Match` and `If-None-Match`.
-fn key_write_options(params: &mut Params, headers: &HeaderMap) -> Result<WriteOptions, Fault> {
-    if let Some((name, why)) = UNSUPPORTED.into_iter().find(|(name, _)| headers.contains_key(name)) {
-        return Err(Fault::invalid(format!("the header {name} is not supported: {why}. Nothing was written")));
-    }
-    Ok(WriteOptions { session: session_of(headers)?, ..params.write_options(context_of(headers)?)? })
+    Ok(options)
 }
 
 /// The session token of a request. The word `new` begins a session.
@@ -277,21 +331,26 @@ pub(super) fn answer(handle: &Handle, result: Result<Response, Refusal>) -> Resp
     result.unwrap_or_else(|refusal| refusal.counted(handle))
 }
 
-/// Responds like [`raw`], unless the conditional `headers` of the read call for status 304 or 412.
+/// Responds like [`raw`], unless the conditional `headers` of the read call for status 304 or 412. For a
+/// value without a revision, the route's screen decides that.
 fn raw_if(found: GetResponse, headers: &HeaderMap, kind: &'static str) -> Result<Response, Refusal> {
     let revision = found.version.as_ref().map_or(0, |version| version.revision);
-    match read_verdict(headers, revision) {
-        ReadVerdict::Send => Ok(raw(found, kind)),
-        ReadVerdict::NotModified => {
-            let mut headers = raw(found, kind).into_parts().0.headers;
-            headers.remove(CONTENT_TYPE);
-            Ok((StatusCode::NOT_MODIFIED, headers).into_response())
-        }
-        ReadVerdict::Failed => {
+    let conditions = Conditions::of_read(headers).filter(|_| revision != 0);
+    match conditions.map_or(Verdict::Holds, |conditions| conditions.verdict(Some(revision))) {
+        Verdict::Holds => Ok(raw(found, kind)),
+        Verdict::NotModified => Ok(not_modified(raw(found, kind))),
+        Verdict::Failed => {
             let message = format!("the condition does not hold: the key has revision {revision}");
             Err(Fault { current: found.version.map(Box::new), ..Fault::new(Reason::ConditionFailed, message) }.into())
         }
     }
+}
+
+/// Turns a successful response into one with status 304, and without a body.
+pub(super) fn not_modified(response: Response) -> Response {
+    let mut headers = response.into_parts().0.headers;
+    headers.remove(CONTENT_TYPE);
+    (StatusCode::NOT_MODIFIED, headers).into_response()
 }
 
 /// Responds with the raw value. If the key has siblings, responds with all of them as JSON and status 300 instead.
@@ -302,6 +361,7 @@ fn raw(found: GetResponse, kind: &'static str) -> Response {
     let version = found.version.unwrap_or_default();
     let mut response = ([(CONTENT_TYPE, HeaderValue::from_static(kind)), NO_SNIFFING], version.value).into_response();
     let headers = response.headers_mut();
+    headers.insert(ACCEPT_RANGES, HeaderValue::from_static("none"));
     headers.insert(WRITTEN, version.written.into());
     put_etag(headers, version.revision);
     if version.expires_ms > 0 {

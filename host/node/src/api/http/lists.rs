@@ -1,7 +1,7 @@
 //! The handlers for ranges (a page as JSON), scans (JSON lines) and watches (server-sent events).
 
 use super::answer::{Refusal, UNBUFFERED, error_json, with_session};
-use super::keys::{call_read, query, session_of, write_options};
+use super::keys::{NO_SNIFFING, call_read, query, session_of, write_options};
 use super::params::{Params, keyspace_and_key, keyspace_of, token_of};
 use super::{Called, events, origin};
 use crate::format::fault::Fault;
@@ -15,7 +15,7 @@ use crate::service::scan::ScanChunk;
 use crate::service::stream::Reader;
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderValue, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
@@ -106,7 +106,7 @@ pub(super) async fn scan(
         Err(refusal) => Refusal::counted(refusal, &handle),
         Ok((chunks, detail)) => {
             let lines = chunks.map(move |chunk| Ok::<_, Infallible>(lines(chunk, detail)));
-            let headers = [(CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson")), UNBUFFERED];
+            let headers = [(CONTENT_TYPE, lines_type(&headers)), NO_SNIFFING, UNBUFFERED];
             (Extension(Pool::Streams), headers, Body::from_stream(lines)).into_response()
         }
     }
@@ -126,7 +126,7 @@ pub(super) async fn watch(
 ) -> Response {
     let begin = || {
         let mut request = Params::watch(query(&uri), keyspace_of(uri.path(), "watch")?)?;
-        if let Some(id) = headers.get("last-event-id") {
+        if let Some(id) = headers.get("last-event-id").filter(|id| !id.is_empty()) {
             request.token = token_of("the header Last-Event-ID", id.as_bytes())?;
         }
         let detail = detail(request.show);
@@ -136,6 +136,12 @@ pub(super) async fn watch(
         Ok((Extension(Pool::Streams), events).into_response())
     };
     begin().unwrap_or_else(|refusal: Refusal| refusal.counted(&handle))
+}
+
+/// The media type of a scan. Generators of clients don't know JSON lines, so `openapi.json` also offers plain text.
+fn lines_type(headers: &HeaderMap) -> HeaderValue {
+    let wants_text = headers.get(ACCEPT).is_some_and(|accept| accept == "text/plain");
+    HeaderValue::from_static(if wants_text { "text/plain; charset=utf-8" } else { "application/x-ndjson" })
 }
 
 fn detail(show: i32) -> Detail {

@@ -8,8 +8,11 @@ mod answer;
 pub mod params;
 mod origin;
 mod events;
+mod content;
+mod digests;
 mod body;
 mod keys;
+mod screen;
 mod typed;
 mod batches;
 mod lists;
@@ -29,7 +32,7 @@ use crate::service::status;
 use answer::Refusal;
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::header::{ACCEPT, ALLOW, CONTENT_TYPE, VARY, WWW_AUTHENTICATE};
+use axum::http::header::{ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_TYPE, VARY, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
@@ -107,7 +110,7 @@ async fn connection(socket: TcpStream, admission: Admission, router: Router, han
         request.extensions_mut().insert(Arc::clone(&client));
         request.extensions_mut().insert(Arc::clone(&unread));
         let (answer, unread) = (router.call(request), Arc::clone(&unread));
-        Box::pin(async move { answer.await.map(|response| Outgoing::wrap(response, unread)) })
+        Box::pin(async move { answer.await.map(|response| Outgoing::wrap(uncached(response), unread)) })
     });
     let mut connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -136,6 +139,13 @@ async fn connection(socket: TcpStream, admission: Admission, router: Router, han
     }
 }
 
+/// Forbids caches to keep a response that has no rule of its own. They may otherwise guess a lifetime (RFC 9111,
+/// section 4.2.2), and Chromium keeps a response with status 300 permanently.
+fn uncached(mut response: Response) -> Response {
+    response.headers_mut().entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+    response
+}
+
 /// All HTTP routes. Each route also needs an entry in the access control table [`crate::security::ROUTES`].
 pub fn routes() -> Vec<(&'static str, MethodRouter<Handle>)> {
     let own = [
@@ -144,7 +154,7 @@ pub fn routes() -> Vec<(&'static str, MethodRouter<Handle>)> {
         ("/metrics", get(metrics)),
         ("/get", get(keys::get_text)),
         ("/set", get(keys::set_text).post(keys::set_text)),
-        ("/v1/keyspaces/{keyspace}/keys/{key}", get(keys::get).put(keys::put).delete(keys::delete)),
+        (keys::KEY_ROUTE, get(keys::get).put(keys::put).delete(keys::delete)),
         ("/v1/keyspaces/{keyspace}/range/{key}", get(lists::range).delete(lists::delete_range)),
         ("/v1/keyspaces/{keyspace}/scan", get(lists::scan)),
         ("/v1/keyspaces/{keyspace}/get", post(batches::get)),
@@ -165,8 +175,12 @@ fn guarded(route: &'static str, methods: MethodRouter<Handle>) -> MethodRouter<H
 
 fn router(handle: Handle, stopping: Stopping) -> Router {
     let served = routes().into_iter().filter(|(path, _)| handle.serves_metrics || *path != "/metrics");
+    let shared = Arc::new(handle.clone());
     served
-        .fold(Router::new(), |router, (route, methods)| {
+        .fold(Router::new(), |router, (route, mut methods)| {
+            if screen::covers(route) {
+                methods = methods.route_layer(from_fn_with_state((route, Arc::clone(&shared)), screen::screen));
+            }
             let methods =
                 guarded(route, methods.fallback(move |handle, method, uri| wrong_method(route, handle, method, uri)));
             match &handle.tracer {

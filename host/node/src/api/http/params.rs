@@ -10,9 +10,12 @@ use mks_proto::v1::{
 use percent_encoding::percent_decode;
 use std::str::FromStr;
 
-/// The parameters of a query string or form.
+/// The parameter with which libraries such as jQuery make each URL unique, to bypass caches.
+const CACHE_BUSTER: &str = "_";
+
+/// The parameters of a query string or form. A name without `=` has no value.
 #[derive(Debug, Default)]
-pub struct Params(Vec<(String, Bytes)>);
+pub struct Params(Vec<(String, Option<Bytes>)>);
 
 impl Params {
     /// Parses `name=value&...`.
@@ -20,10 +23,16 @@ impl Params {
     /// # Errors
     /// If a name is repeated or is not in `known`. A mistyped `w` must not silently select the default.
     pub fn parse(text: &[u8], known: &[&str]) -> Result<Self, Fault> {
-        let mut params: Vec<(String, Bytes)> = Vec::new();
+        let mut params: Vec<(String, Option<Bytes>)> = Vec::new();
         for pair in text.split(|byte| *byte == b'&').filter(|pair| !pair.is_empty()) {
             let end = pair.iter().position(|byte| *byte == b'=').unwrap_or(pair.len());
             let name = String::from_utf8_lossy(&decode_form(&pair[..end])).into_owned();
+            if name == CACHE_BUSTER {
+                continue;
+            }
+            if known.is_empty() {
+                return Err(Fault::invalid(format!("this path takes no parameters; leave {name:?} out")));
+            }
             if !known.contains(&name.as_str()) {
                 let known = known.join(", ");
                 return Err(Fault::invalid(format!("unknown parameter {name:?}; use {known}")));
@@ -31,7 +40,7 @@ impl Params {
             if params.iter().any(|(other, _)| *other == name) {
                 return Err(Fault::invalid(format!("the parameter {name:?} is set twice")));
             }
-            params.push((name, decode_form(pair.get(end + 1..).unwrap_or_default())));
+            params.push((name, pair.get(end + 1..).map(decode_form)));
         }
         Ok(Self(params))
     }
@@ -40,7 +49,12 @@ impl Params {
     #[must_use]
     pub fn take(&mut self, name: &str) -> Option<Bytes> {
         let position = self.0.iter().position(|(other, _)| other == name)?;
-        Some(self.0.swap_remove(position).1)
+        Some(self.0.swap_remove(position).1.unwrap_or_default())
+    }
+
+    /// Whether the parameter is there, and has `=`.
+    pub(super) fn has_value(&self, name: &str) -> bool {
+        self.0.iter().any(|(other, value)| other == name && value.is_some())
     }
 
     pub(super) fn number<T: FromStr>(&mut self, name: &str) -> Result<Option<T>, Fault> {
@@ -53,10 +67,13 @@ impl Params {
         Ok(Some(number))
     }
 
+    /// A bare name means true. An empty value, as from `sloppy=$UNSET`, is an error.
     fn flag(&mut self, name: &str) -> Result<bool, Fault> {
+        let is_bare = !self.has_value(name);
         match self.take(name).as_deref() {
             None | Some(b"false") => Ok(false),
-            Some(b"true" | b"") => Ok(true),
+            Some(b"true") => Ok(true),
+            Some(_) if is_bare => Ok(true),
             Some(other) => {
                 let other = String::from_utf8_lossy(other);
                 Err(Fault::invalid(format!("{name} is {other:?}; it must be true or false")))
@@ -130,9 +147,8 @@ impl Params {
 
     /// Builds a range delete from the parameters that select its keys. The caller must add the write options.
     pub(super) fn delete_range(&mut self, keyspace: String, partition_key: Bytes) -> Result<DeleteRangeRequest, Fault> {
-        // Reject the parameter `all` without a value, although other flags allow that. Otherwise an unset shell
-        // variable in `all=$VAR` would delete all keys.
-        if self.0.iter().any(|(name, value)| name == "all" && value.is_empty()) {
+        // Other flags may be bare, but this one deletes all keys.
+        if self.0.iter().any(|(name, value)| name == "all" && value.as_ref().is_none_or(Bytes::is_empty)) {
             return Err(Fault::invalid("all has no value. Nothing was deleted; write all=true"));
         }
         Ok(DeleteRangeRequest {
@@ -251,7 +267,7 @@ pub(super) fn token_of(name: &str, text: &[u8]) -> Result<Bytes, Fault> {
 /// Extracts the keyspace name from a path `/v1/keyspaces/{keyspace}/{what}`, where `what` is a word like `scan`.
 ///
 /// # Errors
-/// If the path has another form, or the keyspace name is not UTF-8.
+/// If the path has another form, or the keyspace name is empty or not UTF-8.
 pub fn keyspace_of(path: &str, what: &str) -> Result<String, Fault> {
     keyspace_and_key(&format!("{path}/"), what).map(|(keyspace, _)| keyspace)
 }
@@ -260,11 +276,14 @@ pub fn keyspace_of(path: &str, what: &str) -> Result<String, Fault> {
 /// percent-encoded.
 ///
 /// # Errors
-/// If the path has another form, or the keyspace name is not UTF-8.
+/// If the path has another form, or the keyspace name is empty or not UTF-8.
 pub fn keyspace_and_key(path: &str, what: &str) -> Result<(String, Bytes), Fault> {
     let parts = path.strip_prefix("/v1/keyspaces/").and_then(|rest| rest.split_once(&format!("/{what}/")));
     let wrong = || Fault::invalid(format!("the path is not /v1/keyspaces/KEYSPACE/{what}/KEY"));
     let (keyspace, key) = parts.ok_or_else(wrong)?;
+    if keyspace.is_empty() {
+        return Err(Fault::invalid("the keyspace in the path is empty. Nothing was done; name one, such as default"));
+    }
     let keyspace = percent_decode(keyspace.as_bytes())
         .decode_utf8()
         .map_err(|_| Fault::invalid("the name of the keyspace is not UTF-8"))?;

@@ -7,7 +7,8 @@ use super::keys::{
     written_fields, written_json,
 };
 use super::params::Params;
-use super::{Called, origin};
+use super::{Called, content, origin};
+use crate::format::fault::Fault;
 use crate::format::items;
 use crate::service::convert::{self, Checker, check};
 use crate::service::handle::Handle;
@@ -37,11 +38,39 @@ pub(super) async fn apply(
             checker.apply(ApplyRequest { key: Some(key.clone()), operation, options: Some(options.clone()) })
         };
         check(&handle, &caller, |checker| apply(checker.preview(), Bytes::new()))?;
-        let operation = read_body(&handle, body, "the operation", handle.limits.value_bytes_max).await?;
+        let mut operation = read_body(&handle, &headers, body, "the operation", handle.limits.value_bytes_max).await?;
+        if has_builtin_type(&handle, &key.keyspace) && !content::has_type(&headers, "application/octet-stream") {
+            content::check_charset(&headers, &operation)?;
+            operation = text_operation(&operation)?;
+        }
         let request = check(&handle, &caller, |checker| apply(checker, operation))?;
         Ok(applied_json(convert::applied(handle.call(request).await)?))
     };
     answer(&handle, applied.await)
+}
+
+/// The operations of built-in data types are text. Those of an uploaded type may be any bytes.
+fn has_builtin_type(handle: &Handle, keyspace: &str) -> bool {
+    let state = handle.state.load();
+    let Some((_, keyspace)) = state.keyspace(keyspace) else { return false };
+    keyspace.typed() && handle.builtin.iter().any(|(name, ..)| *name == keyspace.resolver)
+}
+
+/// Removes the final line break that `echo` and editors add. A set would store it as a part of the item.
+///
+/// # Errors
+/// If the body seems to have one operation on each line.
+fn text_operation(body: &Bytes) -> Result<Bytes, Fault> {
+    const VERBS: [&[u8]; 3] = [b"add ", b"remove ", b"set "];
+    let text = body.strip_suffix(b"\r\n").or_else(|| body.strip_suffix(b"\n")).unwrap_or(body);
+    let mut further_lines = text.split(|byte| *byte == b'\n').skip(1);
+    if further_lines.any(|line| VERBS.iter().any(|verb| line.starts_with(verb))) {
+        return Err(Fault::invalid(
+            "the body seems to have several operations. Nothing was written; send one in each request. If the lines \
+             are one operation, add `Content-Type: application/octet-stream`",
+        ));
+    }
+    Ok(body.slice_ref(text))
 }
 
 /// `GET /v1/keyspaces/{keyspace}/view/{key}?sort=&question=&r=&node_confirms=&deadline_ms=`
@@ -79,8 +108,8 @@ pub(super) async fn put_state(
             checker.put_state(PutStateRequest { key: Some(key.clone()), state, options: Some(options.clone()) })
         };
         check(&handle, &caller, |checker| put(checker.preview(), Bytes::new()))?;
-        let state = read_body(&handle, body, "the state", handle.limits.value_bytes_max).await?;
-        write(&handle, &caller, |checker| put(checker, state)).await
+        let state = read_body(&handle, &headers, body, "the state", handle.limits.value_bytes_max).await?;
+        Ok(write(&handle, &caller, |checker| put(checker, state)).await?)
     };
     answer(&handle, written.await.map(written_json))
 }

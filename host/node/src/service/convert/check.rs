@@ -86,6 +86,7 @@ impl<'a> Checker<'a> {
         let condition = condition(when, keyspace)?;
         self.value_size(&request.value)?;
         let options = request.options.unwrap_or_default();
+        check_retry(&options)?;
         let context = self.context(&options.context, &key, keyspace)?;
         let request = self.write(Operation::Put { key, value: request.value }, options, &[keyspace])?;
         Ok(Request { condition, context, ..request })
@@ -185,6 +186,7 @@ impl<'a> Checker<'a> {
             let message = "an operation of a data type takes no context; leave it out";
             return Err(Fault::new(Reason::BadContext, message));
         }
+        check_retry(&options)?;
         self.write(operation, options, &[keyspace])
     }
 
@@ -449,6 +451,18 @@ pub(crate) fn durability(number: i32) -> Result<Option<port::Durability>, Fault>
             "durability is {number}; use 0 (the default of the keyspace), 1 (os) or 2 (sync)"
         ))),
     }
+}
+
+/// Refuses a retry that no node could recognize. Deletes and batches skip this check, because released clients mark
+/// them without an id when they ask the next node.
+fn check_retry(options: &v1::WriteOptions) -> Result<(), Fault> {
+    if options.retried && options.request_id.is_empty() {
+        return Err(Fault::invalid(
+            "retried is set without request_id, so the write could take effect twice. Nothing was written; send each \
+             attempt with the same request_id",
+        ));
+    }
+    Ok(())
 }
 
 fn request_id(bytes: &[u8]) -> Result<Option<u128>, Fault> {

@@ -65,6 +65,12 @@ impl AdminService {
         let (sign, v1::ScheduleRequest { target, timing, options }) = signed(request);
         let known = &self.handle.site.backup_targets;
         let change = match timing {
+            None if options.as_ref().is_some_and(|options| *options != v1::BackupOptions::default()) => {
+                return Err(Fault::invalid(
+                    "options are set without timing, and a request without timing removes the schedule. Nothing was \
+                     changed; send both to change the options",
+                ));
+            }
             None => BackupChange::RemoveSchedule { target },
             Some(_) if !known.contains(&target) => {
                 return Err(Fault::invalid(format!(
@@ -163,6 +169,11 @@ impl AdminService {
 
     async fn open_keyspaces(&self, request: Request<v1::EndRestoreRequest>) -> Result<v1::EndRestoreResponse, Fault> {
         let (sign, v1::EndRestoreRequest { keyspaces: names, aborted, early, opened_early }) = signed(request);
+        if early && (aborted || !opened_early.is_empty()) {
+            return Err(Fault::invalid(
+                "early continues a restore, but aborted and opened_early end one. Nothing was changed; send two requests",
+            ));
+        }
         let mut keyspaces = std::collections::BTreeMap::new();
         for (name, id) in names {
             let id = restore_id(&id)?;

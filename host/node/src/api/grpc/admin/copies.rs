@@ -73,6 +73,9 @@ impl AdminService {
 
     pub(super) async fn plan_copies(&self, request: AlterKeyspaceRequest) -> Result<KeyspaceResponse, Fault> {
         let state = self.committed_state();
+        if let Some(seen) = request.planned_in.map(Epoch).filter(|seen| *seen != state.epoch) {
+            return Err(Refusal::Stale { seen, now: state.epoch }.into());
+        }
         let (id, in_force, keyspace) = self.altered(&state, request.keyspace)?;
         let (planned, wanted) = (Arc::clone(&state), keyspace.clone());
         let plan = self.compute_plan(move || planned.plan_keyspace(&wanted)).await?;

@@ -1,0 +1,77 @@
+//! Verifies the checksums that a client sends with a body: `Content-Digest` and `Repr-Digest` (RFC 9530), and the older
+//! `Digest` and `Content-MD5`. A body has no content coding, so all of them cover the same bytes.
+
+use super::content::{elements, is_any_of};
+use crate::format::fault::Fault;
+use axum::http::header::TRAILER;
+use axum::http::{HeaderMap, HeaderName};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use md5::{Digest as _, Md5};
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, SHA512, digest};
+
+const CONTENT_MD5: &str = "content-md5";
+const HEADERS: [&str; 4] = ["content-digest", "repr-digest", "digest", CONTENT_MD5];
+
+/// Computes a digest, in base64.
+type Hash = fn(&[u8]) -> String;
+
+const ALGORITHMS: [(&str, Hash); 4] = [
+    ("sha-512", |body| STANDARD.encode(digest(&SHA512, body))),
+    ("sha-256", |body| STANDARD.encode(digest(&SHA256, body))),
+    ("sha", |body| STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, body))),
+    ("md5", |body| STANDARD.encode(Md5::digest(body))),
+];
+
+/// One digest that a request states for its body.
+struct Claim<'a> {
+    header: &'static str,
+    algorithm: &'a str,
+    base64: &'a str,
+}
+
+impl<'a> Claim<'a> {
+    fn parse(header: &'static str, element: &'a str) -> Self {
+        let element = element.split_once(';').map_or(element, |(digest, _parameters)| digest);
+        let (algorithm, value) = match header {
+            CONTENT_MD5 => ("md5", element),
+            _ => element.split_once('=').unwrap_or((element, "")),
+        };
+        Self { header, algorithm, base64: value.trim_matches(':') }
+    }
+}
+
+/// Checks `body` against each stated digest whose algorithm the node knows.
+///
+/// # Errors
+/// If a digest differs, or the request has digests and none can be checked.
+pub(super) fn verify(headers: &HeaderMap, body: &[u8]) -> Result<(), Fault> {
+    if let Some(name) = elements(headers, TRAILER, b',').find(|name| is_any_of(name, &HEADERS)) {
+        return Err(Fault::invalid(format!("the node reads no trailers. Nothing was done; send {name} as a header")));
+    }
+    let Some(first) = HEADERS.into_iter().find(|name| headers.contains_key(*name)) else { return Ok(()) };
+    let claims_of =
+        |name| elements(headers, HeaderName::from_static(name), b',').map(move |element| Claim::parse(name, element));
+    let claims: Vec<Claim<'_>> = HEADERS.into_iter().flat_map(claims_of).collect();
+    let mut is_verified = false;
+    for (algorithm, hash) in ALGORITHMS {
+        let mut computed = None;
+        for Claim { header, base64, .. } in claims.iter().filter(|one| one.algorithm.eq_ignore_ascii_case(algorithm)) {
+            let computed = computed.get_or_insert_with(|| hash(body));
+            if computed.trim_end_matches('=') != base64.trim_end_matches('=') {
+                return Err(Fault::invalid(format!(
+                    "the body does not match the header {header}: its {algorithm} in base64 is {computed}. Nothing was \
+                     done; correct the header, or send the body again"
+                )));
+            }
+            is_verified = true;
+        }
+    }
+    if !is_verified {
+        return Err(Fault::invalid(format!(
+            "the header {first} has no digest that the node can check. Nothing was done; send `Content-Digest: \
+             sha-256=:BASE64:`"
+        )));
+    }
+    Ok(())
+}
