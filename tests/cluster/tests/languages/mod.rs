@@ -2,6 +2,7 @@
 
 mod c;
 mod javascript;
+mod openapi;
 mod python;
 mod retries;
 mod same_answers;
