@@ -6,13 +6,13 @@ use crate::observe::Observed;
 use crate::resource::Number;
 use crate::seen::Secret;
 use crate::store::{Object, Store};
-use crate::{job, nodes, objects};
+use crate::{job, nodes, objects, overlay};
 use anyhow::Context as _;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{self as core, PersistentVolumeClaim, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use kube::api::{DeleteParams, PostParams, Preconditions};
+use kube::api::{DeleteParams, Preconditions};
 use serde_json::{Value, json};
 
 pub(crate) async fn act(store: &Store, observed: &Observed, action: &Action) -> anyhow::Result<()> {
@@ -26,8 +26,13 @@ pub(crate) async fn act(store: &Store, observed: &Observed, action: &Action) -> 
         }
         Action::CreateService(number) => store.create::<Service>(store.owned(objects::service(names, number))).await,
         Action::DeleteService(number) => delete::<Service>(store, Some(number)).await,
-        Action::SetBudget(true) => store.create::<PodDisruptionBudget>(store.owned(objects::budget(names))).await,
-        Action::SetBudget(false) => delete::<PodDisruptionBudget>(store, None).await,
+        Action::SetBudget(Some(pods)) if observed.seen.budget.is_some() => {
+            store.patch::<PodDisruptionBudget>(&names.object(None), objects::budget(names, pods)).await
+        }
+        Action::SetBudget(Some(pods)) => {
+            store.create::<PodDisruptionBudget>(store.owned(objects::budget(names, pods))).await
+        }
+        Action::SetBudget(None) => delete::<PodDisruptionBudget>(store, None).await,
         Action::CreateVolume(number, stage) => {
             store.create::<PersistentVolumeClaim>(objects::volume(names, number, stage, storage)).await
         }
@@ -39,14 +44,13 @@ pub(crate) async fn act(store: &Store, observed: &Observed, action: &Action) -> 
             let fields = json!({ "spec": { "resources": { "requests": { "storage": storage.size } } } });
             store.patch::<PersistentVolumeClaim>(&names.object(Some(number)), fields).await
         }
-        Action::Start(number) => store.create::<StatefulSet>(stateful_set(store, observed, number)).await,
+        Action::Start(number) => store.create::<StatefulSet>(stateful_set(store, observed, number)?).await,
         Action::Restart(number) => {
-            let mut set: StatefulSet = serde_json::from_value(stateful_set(store, observed, number))?;
+            let mut set = stateful_set(store, observed, number)?;
             // The API server rejects the update if the `StatefulSet`, or the readiness of its pod, changed after it was
             // read.
-            set.metadata.resource_version = observed.sets[&Some(number)].metadata.resource_version.clone();
-            store.api().replace(&names.object(Some(number)), &PostParams::default(), &set).await?;
-            Ok(())
+            set["metadata"]["resourceVersion"] = json!(observed.sets[&Some(number)].metadata.resource_version);
+            store.replace::<StatefulSet>(&names.object(Some(number)), set).await
         }
         Action::Stop(number) => delete::<StatefulSet>(store, Some(number)).await,
         Action::Change(ref changes, epoch) => Ok(nodes::change(client()?, changes, epoch).await?),
@@ -76,8 +80,9 @@ pub(crate) fn is_outdated(error: &anyhow::Error) -> bool {
     in_kubernetes || error.downcast_ref::<mks_client::Error>().is_some_and(|error| error.reason() == "STALE_PLAN")
 }
 
-fn stateful_set(store: &Store, Observed { seen, .. }: &Observed, number: Number) -> Value {
-    store.owned(objects::stateful_set(&store.names, number, &seen.revision, &store.template().of(number, seen)))
+fn stateful_set(store: &Store, Observed { seen, .. }: &Observed, number: Number) -> anyhow::Result<Value> {
+    store.resource.spec.pod_template.iter().try_for_each(overlay::check)?;
+    Ok(store.owned(objects::stateful_set(&store.names, number, &seen.revision, &store.template().of(number, seen))))
 }
 
 async fn delete<K: Object>(store: &Store, number: Option<Number>) -> anyhow::Result<()> {

@@ -4,7 +4,7 @@
 pub use crate::store::Defaults;
 
 use crate::act::{act, is_outdated};
-use crate::decide::{Decision, Phase, next};
+use crate::decide::{Action, Decision, Phase, next};
 use crate::metrics::Metrics;
 use crate::names::STORE;
 use crate::observe::{Observed, observe};
@@ -132,7 +132,16 @@ async fn execute(store: &Store, observed: &Observed, decision: Decision, context
             Ok(()) => _ = context.metrics.actions.inc(),
             Err(error) if is_outdated(&error) => break,
             Err(error) => {
-                let message = format!("{} has failed, and is tried again: {error}", decision.message);
+                let step = if matches!(action, Action::SetBudget(_)) {
+                    "setting the disruption budget"
+                } else {
+                    &decision.message
+                };
+                let cause = match error.downcast_ref() {
+                    Some(kube::Error::Api(status)) => status.message.clone(),
+                    _ => error.to_string(),
+                };
+                let message = format!("{step} has failed, and is tried again: {cause}");
                 return Decision { phase: Phase::ActionFailed, message, actions: Vec::new() };
             }
         }

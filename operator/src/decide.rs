@@ -1,9 +1,10 @@
 //! Decides the operator's next step, as a pure function of the spec and the observed state. The first rule that applies
-//! wins.
+//! wins. The disruption budget is adjusted beside it.
 //!
 //! No action deletes a volume or a Secret. The rules can resume from the state after any action.
 
 mod backups;
+mod budget;
 mod members;
 mod objects;
 mod restarts;
@@ -19,8 +20,8 @@ pub enum Action {
     /// Creates the Service of a node, or with `None` the Service for clients.
     CreateService(Option<Number>),
     DeleteService(Number),
-    /// Creates the `PodDisruptionBudget` if true, and deletes it if false.
-    SetBudget(bool),
+    /// Sets `minAvailable` of the `PodDisruptionBudget`, or with `None` deletes the budget.
+    SetBudget(Option<usize>),
     /// Creates an empty volume.
     CreateVolume(Number, Stage),
     /// Moves a volume to a later stage.
@@ -175,6 +176,10 @@ const CLUSTER_RULES: [ClusterRule; 13] = [
 /// Returns the next step that brings the observed state closer to the spec.
 #[must_use]
 pub fn next(spec: &Spec, seen: &Seen) -> Decision {
+    budget::adjust(spec, seen, first_rule(spec, seen))
+}
+
+fn first_rule(spec: &Spec, seen: &Seen) -> Decision {
     if let Some(decision) = RULES.iter().find_map(|rule| rule(spec, seen)) {
         return decision;
     }

@@ -1,7 +1,8 @@
 //! The Job that restores a backup into a new store.
 
 use crate::names::{CLIENT_PORT, CLUSTER, RESTORES, REVISION, TARGET};
-use crate::pod::{Template, container_security, digest, merge};
+use crate::overlay::merge;
+use crate::pod::{Template, container_security, digest};
 use crate::resource::{RestoreFrom, Security};
 use crate::seen::{Secret, Seen};
 use crate::target::{self, SECRET_MODE};
@@ -10,9 +11,20 @@ use serde_json::{Value, json};
 /// The annotation of the Job's pod that is mounted as the configuration file of `mks restore`.
 const CONFIG: &str = "cache.andrewdelph.com/config";
 /// The fields of `podTemplate` that the Job gets too. It gets no other container, because that might never end.
-const POD_FIELDS: [&str; 6] =
-    ["imagePullSecrets", "serviceAccountName", "nodeSelector", "tolerations", "priorityClassName", "securityContext"];
-const CONTAINER_FIELDS: [&str; 3] = ["imagePullPolicy", "env", "securityContext"];
+const POD_FIELDS: [&str; 11] = [
+    "imagePullSecrets",
+    "serviceAccountName",
+    "nodeSelector",
+    "tolerations",
+    "priorityClassName",
+    "schedulerName",
+    "runtimeClassName",
+    "dnsPolicy",
+    "dnsConfig",
+    "hostAliases",
+    "securityContext",
+];
+const CONTAINER_FIELDS: [&str; 4] = ["imagePullPolicy", "env", "envFrom", "securityContext"];
 
 /// A digest of the user's settings for the Job.
 pub(crate) fn revision(template: &Template<'_>) -> String {

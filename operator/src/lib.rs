@@ -13,6 +13,7 @@ pub mod decide;
 mod names;
 mod target;
 mod settings;
+mod overlay;
 mod pod;
 mod job;
 mod objects;

@@ -2,23 +2,25 @@
 
 use anyhow::{Context as _, bail};
 use clap::Parser;
+use clap::builder::NonEmptyStringValueParser;
 use mks_operator::control::{self, Defaults};
 use mks_operator::lease::Candidate;
 use mks_operator::metrics::Metrics;
 use std::net::SocketAddr;
-use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::LevelFilter;
 
 /// Runs a cluster of my-key-store for each resource of the kind MyKeyStore
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Arguments {
     /// Run only the stores of these namespaces; the default is all
-    #[arg(long, value_name = "NAME[,NAME]", value_delimiter = ',')]
+    #[arg(long, value_name = "NAME[,NAME]", value_delimiter = ',', value_parser = NonEmptyStringValueParser::new())]
     namespaces: Vec<String>,
     /// Image of a new store that names none
     #[arg(long, value_name = "IMAGE", default_value = concat!("localhost/mks:", env!("CARGO_PKG_VERSION")))]
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
     default_image: String,
     /// Group that owns the volumes and Secrets of a pod. Leave it out where the platform sets one, as OpenShift does
     #[arg(long, value_name = "ID")]
@@ -27,11 +29,20 @@ struct Arguments {
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8080")]
     listen: SocketAddr,
     /// Name of this replica in the Lease; no other one may have it
-    #[arg(long, env = "POD_NAME", value_name = "NAME")]
+    #[arg(long, env = "POD_NAME", value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     identity: String,
     /// Log level: error, warn, info, debug, or directives such as info,mks_operator=debug
-    #[arg(long, default_value = "info")]
+    #[arg(long, default_value = "info", value_parser = log_level)]
     log_level: String,
+}
+
+/// The logger would take an unknown level for the name of a module, and log nothing else.
+fn log_level(text: &str) -> Result<String, &'static str> {
+    let is_known = |part: &str| part.contains('=') || part.starts_with("mks_") || part.parse::<LevelFilter>().is_ok();
+    if text.is_empty() || !text.split(',').all(is_known) {
+        return Err("use error, warn, info or debug, and MODULE=LEVEL for single modules");
+    }
+    Ok(text.to_owned())
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -44,7 +55,7 @@ async fn main() -> anyhow::Result<()> {
     let client = kube::Client::try_default()
         .await
         .context("can't find a Kubernetes cluster; run in a pod, or set KUBECONFIG")?;
-    let listener = TcpListener::bind(listen).await.with_context(|| format!("can't listen on {listen}"))?;
+    let listener = mks_tls::listen(listen).await.with_context(|| format!("can't listen on {listen}"))?;
     let (metrics, mut candidate) = (Metrics::default(), Candidate::new(client.clone(), identity));
     tokio::spawn(metrics.clone().serve(listener));
     let lead = async {

@@ -32,9 +32,11 @@ pub(crate) fn service(names: &Names, number: Option<Number>) -> Value {
     json!({ "metadata": metadata(names, number), "spec": spec })
 }
 
-pub(crate) fn budget(names: &Names) -> Value {
+/// As a merge patch, the result also removes the `maxUnavailable` that earlier operators have set.
+pub(crate) fn budget(names: &Names, min_available: usize) -> Value {
     json!({ "metadata": metadata(names, None), "spec": {
-        "maxUnavailable": 1,
+        "minAvailable": min_available,
+        "maxUnavailable": null,
         "selector": { "matchLabels": names.selector(None) },
     }})
 }

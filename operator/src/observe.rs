@@ -10,6 +10,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::batch::v1 as batch;
 use k8s_openapi::api::core::v1::{self as core, ContainerStatus, PersistentVolumeClaim, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 use std::collections::BTreeMap;
@@ -38,10 +39,10 @@ async fn list<K: Object>(store: &Store) -> kube::Result<BTreeMap<Option<Number>,
 }
 
 pub(crate) async fn observe(store: &Store) -> anyhow::Result<Observed> {
-    let (claims, services, budgets, sets) = tokio::try_join!(
+    let (claims, services, budget, sets) = tokio::try_join!(
         list::<PersistentVolumeClaim>(store),
         list::<Service>(store),
-        list::<PodDisruptionBudget>(store),
+        budget(store),
         list::<StatefulSet>(store),
     )?;
     // Pods are read after the `StatefulSet`s. Once a set has observed its latest template, its old pod is already being
@@ -52,7 +53,8 @@ pub(crate) async fn observe(store: &Store) -> anyhow::Result<Observed> {
         revision: store.template().revision(),
         cluster_id: store.resource.status.cluster.clone(),
         services: services.into_keys().collect(),
-        has_budget: !budgets.is_empty(),
+        budget,
+        ending_pods: pods.iter().filter(|(number, pod)| number.is_some() && is_ending(pod, sets.get(number))).count(),
         ..Seen::default()
     };
     for (number, claim) in claims.iter().filter_map(|(number, claim)| Some(((*number)?, claim))) {
@@ -80,6 +82,23 @@ pub(crate) async fn observe(store: &Store) -> anyhow::Result<Observed> {
         }
     }
     Ok(Observed { seen: Seen { cluster, ..seen }, secrets, sets, job_version, client, query_error })
+}
+
+/// Reads [`Seen::budget`].
+async fn budget(store: &Store) -> kube::Result<Option<usize>> {
+    let name = format!("metadata.name={}", store.names.object(None));
+    let query = ListParams::default().labels(&store.names.query()).fields(&name);
+    let budget = store.api::<PodDisruptionBudget>().list(&query).await?.items.pop();
+    Ok(budget.map(|budget| match budget.spec.and_then(|spec| spec.min_available) {
+        Some(IntOrString::Int(pods)) => usize::try_from(pods).unwrap_or(0),
+        Some(IntOrString::String(_)) | None => 0,
+    }))
+}
+
+/// Whether `pod` is one of [`Seen::ending_pods`].
+fn is_ending(pod: &core::Pod, set: Option<&StatefulSet>) -> bool {
+    let is_ready = pod.metadata.deletion_timestamp.is_none() && pod.status.as_ref().map(health) == Some(Health::Ready);
+    is_ready && set.is_none_or(|set| set.annotations().get(REVISION) != pod.annotations().get(REVISION))
 }
 
 /// Reads the Secrets of backup targets and the restore Job into `seen`. Returns the resource version of the Job.

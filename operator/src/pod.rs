@@ -1,6 +1,7 @@
 //! The template of a node's pod. It passes the Pod Security level "restricted".
 
 use crate::names::{CLIENT_PORT, HTTP_PORT, Names, PEER_PORT, REVISION};
+use crate::overlay::merge;
 use crate::resource::{Number, Security, Spec};
 use crate::seen::{Secret, Seen};
 use crate::settings;
@@ -50,7 +51,7 @@ impl Template<'_> {
         if spec.security != Security::None {
             secrets.push(json!({ "secret": { "name": names.secret(Secret::Node(number)) } }));
         }
-        let mut pod = json!({ "spec": {
+        let mut pod = json!({ "metadata": { "labels": names.labels(Some(number)) }, "spec": {
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
             "securityContext": self.pod_security(),
@@ -64,7 +65,7 @@ impl Template<'_> {
         }});
         spec.backup.iter().for_each(|backup| merge(&mut pod, &target::overlay(&backup.target, false)));
         spec.pod_template.iter().for_each(|overlay| merge(&mut pod, overlay));
-        let own = json!({ "labels": names.labels(Some(number)), "annotations": { REVISION: seen.revision } });
+        let own = json!({ "labels": names.selector(Some(number)), "annotations": { REVISION: seen.revision } });
         merge(&mut pod, &json!({ "metadata": own }));
         pod
     }
@@ -146,24 +147,6 @@ fn without_defaults(value: Value) -> Value {
     set.map(|(name, value)| (name, without_defaults(value))).collect()
 }
 
-/// Merges `overlay` into `base`: objects by key, and lists of named objects by name. Any other value is replaced.
-pub(crate) fn merge(base: &mut Value, overlay: &Value) {
-    match (base, overlay) {
-        (Value::Object(base), Value::Object(overlay)) => {
-            overlay.iter().for_each(|(key, value)| merge(base.entry(key).or_insert(Value::Null), value));
-        }
-        (Value::Array(base), Value::Array(overlay)) if overlay.iter().all(|item| item["name"].is_string()) => {
-            for item in overlay {
-                match base.iter_mut().find(|known| known["name"] == item["name"]) {
-                    Some(known) => merge(known, item),
-                    None => base.push(item.clone()),
-                }
-            }
-        }
-        (base, overlay) => base.clone_from(overlay),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -198,11 +181,12 @@ mod tests {
     #[test]
     fn a_pod_template_adds_to_the_pod_and_can_not_change_its_identity() {
         let container = json!({ "name": "mks", "env": [{ "name": "TZ", "value": "UTC" }] });
-        let overlay =
-            json!({ "metadata": { "labels": { NODE: "9", "team": "a" } }, "spec": { "containers": [container] } });
+        let labels = json!({ NODE: "9", "team": "a", "app.kubernetes.io/name": "cart" });
+        let overlay = json!({ "metadata": { "labels": labels }, "spec": { "containers": [container] } });
         let pod = with(json!({ "podTemplate": overlay }), |template| template.of(2, &Seen::default()));
         let (labels, container) = (&pod["metadata"]["labels"], &pod["spec"]["containers"][0]);
         assert_eq!([&labels[NODE], &labels["team"], &container["image"]], ["2", "a", "mks:1"]);
+        assert_eq!([&labels["app.kubernetes.io/name"], &labels["app.kubernetes.io/instance"]], ["cart", "store"]);
         let variables = container["env"].to_string();
         assert!(variables.contains("MKS_NODE__ID") && variables.contains("TZ"), "{variables}");
     }

@@ -20,8 +20,10 @@ pub struct Seen {
     pub highest: Number,
     /// The Services that exist, by node number. `None` is the Service for clients.
     pub services: BTreeSet<Option<Number>>,
-    /// Whether the `PodDisruptionBudget` exists.
-    pub has_budget: bool,
+    /// `minAvailable` of the `PodDisruptionBudget`, if that exists. Zero if the budget has no such number.
+    pub budget: Option<usize>,
+    /// The number of ready pods that Kubernetes is about to delete, because their `StatefulSet` has changed or is gone.
+    pub ending_pods: usize,
     /// The volumes that exist and are not being deleted.
     pub volumes: BTreeMap<Number, Volume>,
     /// Numbers of volumes that are being deleted, or whose disk is gone.

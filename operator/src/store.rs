@@ -3,10 +3,11 @@
 use crate::names::Names;
 use crate::pod::Template;
 use crate::resource::MyKeyStore;
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{Method, Request};
 use k8s_openapi::NamespaceResourceScope;
-use kube::api::{Patch, PatchParams, PostParams};
+use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, Resource, ResourceExt as _};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::fmt::Debug;
@@ -59,8 +60,26 @@ impl Store {
     }
 
     /// Creates an object. Fails if the name is taken, so the operator never takes over an object of the user.
-    pub(crate) async fn create<K: Object + Serialize>(&self, object: Value) -> anyhow::Result<()> {
-        self.api::<K>().create(&PostParams::default(), &serde_json::from_value(object)?).await?;
+    pub(crate) async fn create<K: Object>(&self, object: Value) -> anyhow::Result<()> {
+        self.send::<K>(Method::POST, self.api::<K>().resource_url(), object).await
+    }
+
+    pub(crate) async fn replace<K: Object>(&self, name: &str, object: Value) -> anyhow::Result<()> {
+        let path = format!("{}/{name}", self.api::<K>().resource_url());
+        self.send::<K>(Method::PUT, &path, object).await
+    }
+
+    /// Sends `object` as it is, and lets the API server refuse unknown fields. The type `K` would silently drop a typo
+    /// in `podTemplate`, and each field of a later Kubernetes.
+    async fn send<K: Object>(&self, method: Method, path: &str, mut object: Value) -> anyhow::Result<()> {
+        object["apiVersion"] = K::api_version(&()).into();
+        object["kind"] = K::kind(&()).into();
+        let request = Request::builder()
+            .method(method)
+            .uri(format!("{path}?fieldValidation=Strict"))
+            .header(CONTENT_TYPE, "application/json")
+            .body(serde_json::to_vec(&object)?)?;
+        self.client.request_text(request).await?;
         Ok(())
     }
 

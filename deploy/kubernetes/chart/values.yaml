@@ -1,5 +1,6 @@
 # The operator's image. Empty: localhost/mks-operator with the version of this chart.
 image: ""
+# For the operator's image. A store names its own in `podTemplate`.
 imagePullSecrets: []
 # The image of a new store that names none. Empty: localhost/mks with the version of the operator.
 defaultImage: ""
@@ -17,6 +18,8 @@ resources:
   limits: {memory: 256Mi}
 # Add the Namespace itself, for `helm template`.
 createNamespace: false
+# Only one release can own the CRD. Turn this off in further releases, and give each its own `namespaces`.
+crds: {enabled: true}
 
 # The stores that the options below are for: [{namespace: shop, name: store, tls: true}].
 stores: []

@@ -4,9 +4,6 @@ use super::{Action, Decision, Phase, nodes};
 use crate::resource::{Number, Security, Spec};
 use crate::seen::{Freshness, MemberState, Secret, Seen, Stage};
 
-/// With fewer nodes, a disruption budget of one pod would not protect a quorum.
-const BUDGET_NODES_MIN: usize = 3;
-
 pub(super) fn pause(spec: &Spec, seen: &Seen) -> Option<Decision> {
     if spec.paused {
         return Some(Phase::Paused.report("the operator changes nothing while `paused` is set"));
@@ -94,8 +91,8 @@ pub(super) fn report_lost_disks(spec: &Spec, seen: &Seen) -> Option<Decision> {
     (!lost.is_empty()).then(|| Phase::DiskLost.report(message))
 }
 
-/// Creates missing certificates, Services, the disruption budget and pods. Services come before pods, so that no node
-/// looks up a DNS name that does not exist yet. Clients get their Service only when no restore is pending.
+/// Creates missing certificates, Services and pods. Services come before pods, so that no node looks up a DNS name
+/// that does not exist yet. Clients get their Service only when no restore is pending.
 pub(super) fn create_missing(spec: &Spec, seen: &Seen) -> Option<Decision> {
     let phase = if seen.cluster_id.is_some() { Phase::Updating } else { Phase::Forming };
     let users = [Some(Secret::Admin), (spec.security == Security::Managed).then_some(Secret::Monitor)];
@@ -112,13 +109,11 @@ pub(super) fn create_missing(spec: &Spec, seen: &Seen) -> Option<Decision> {
     }
     let services = (!seen.awaits_restore()).then_some(None).into_iter().chain(seen.nodes().map(Some));
     let services = services.filter(|service| !seen.services.contains(service));
-    let wants_budget = seen.nodes().count().max(spec.size) >= BUDGET_NODES_MIN;
-    let budget = (wants_budget != seen.has_budget).then_some(Action::SetBudget(wants_budget));
     let started = seen.nodes().filter(|number| !seen.pods.contains_key(number) && !spec.lost.contains(number));
     let recorded = seen.nodes().next_back().filter(|last| *last > seen.highest).map(Action::Record);
     let actions =
         recorded.into_iter().chain(missing.into_iter().map(Action::Issue)).chain(services.map(Action::CreateService));
-    phase.act("creating pods, Services and certificates", actions.chain(budget).chain(started.map(Action::Start)))
+    phase.act("creating pods, Services and certificates", actions.chain(started.map(Action::Start)))
 }
 
 pub(super) fn expand(_: &Spec, seen: &Seen) -> Option<Decision> {

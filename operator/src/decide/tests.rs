@@ -1,6 +1,7 @@
 //! One test for each rule. `histories` runs all rules together.
 
 mod backups;
+mod budget;
 mod histories;
 mod world;
 
@@ -31,7 +32,6 @@ impl Case {
             cluster_id: Some("ours".into()),
             secrets: [(Secret::Key, Freshness::Fresh)].into(),
             services: [None].into(),
-            has_budget: true,
             cluster: Some(cluster),
             ..Seen::default()
         };
@@ -65,7 +65,7 @@ impl Case {
 
     #[track_caller]
     fn assert_decides(&self, phase: Phase, actions: &[Action]) -> String {
-        let decision = next(&self.spec, &self.seen);
+        let decision = first_rule(&self.spec, &self.seen);
         assert_eq!((decision.phase, &*decision.actions), (phase, actions), "{}", decision.message);
         decision.message
     }
@@ -170,11 +170,6 @@ fn a_node_gets_its_certificate_and_its_service_before_its_pod() {
     );
     case.spec.security = Security::External;
     assert!(case.assert_decides(Phase::SecretMissing, &[]).contains("mks:node:3"));
-}
-
-#[test]
-fn a_store_of_fewer_than_three_nodes_has_no_budget() {
-    Case::of(2).assert_decides(Phase::Updating, &[Action::SetBudget(false)]);
 }
 
 #[test]

@@ -85,6 +85,11 @@ impl Store {
         self.kubectl(&format!("exec service/store -- mks --cluster-key /etc/mks/cluster.key {arguments}"))
     }
 
+    /// `minAvailable` of the disruption budget.
+    pub(crate) fn min_available(&self) -> String {
+        self.kubectl("get pdb store -o jsonpath='{.spec.minAvailable}'")
+    }
+
     async fn pods(&self) -> Vec<Pod> {
         Api::namespaced(self.client.clone(), self.namespace).list(&ListParams::default()).await.unwrap().items
     }

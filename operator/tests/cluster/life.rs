@@ -14,10 +14,12 @@ async fn the_sample_grows_and_shrinks_although_the_operator_is_killed() {
     store.reaches("Scaling").await;
     kill_operator();
     assert_eq!(store.reaches_with("Available", 5).await.ready, 7);
+    assert_eq!(store.min_available(), "6");
     store.kubectl("scale mks store --replicas 3");
     store.reaches("Moving").await;
     kill_operator();
     assert_eq!(store.reaches_with("Available", 3).await.nodes, [1, 2, 3]);
+    store.eventually("the budget is that of three nodes", async || store.min_available() == "2").await;
     store.kubectl("scale mks store --replicas 2");
     store.reaches("ScaleRefused").await;
     assert_eq!(store.kubectl("get pvc -o name -l cache.andrewdelph.com/stage=retired").lines().count(), 4);

@@ -4,6 +4,7 @@
 
 mod backups;
 mod chart;
+mod evictions;
 mod faults;
 mod harness;
 mod life;

@@ -1,3 +1,4 @@
+{{- if dig "enabled" true (.Values.crds | default dict) }}
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -109,7 +110,7 @@ spec:
                         pattern: '^[0-9.]+([KMGTP]i|[mkMGTP])?$'
                     limits: *quantities
                 podTemplate:
-                  description: An overlay for the template of each pod. Lists are merged by name; the container is mks.
+                  description: An overlay for the template of each pod. The container is mks.
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 restartedAt:
@@ -129,6 +130,21 @@ spec:
                   description: Backups on a schedule. A change of the target restarts the nodes, one at a time.
                   type: object
                   required: [target]
+                  # A store that an earlier schema has accepted may keep its values.
+                  x-kubernetes-validations:
+                    - rule: >-
+                        !has(self.at) || self.every.endsWith('d') ||
+                        86400 % duration(self.every).getSeconds() == 0 || duration(self.every).getSeconds() % 86400 == 0 ||
+                        oldSelf.hasValue() && has(oldSelf.value().at) && oldSelf.value().every == self.every
+                      optionalOldSelf: true
+                      message: >-
+                        with this period, backups would begin at other times each day. Leave out `at`, or use whole days
+                        or a part of a day, such as 6h
+                    - rule: >-
+                        !self.every.endsWith('d') || int(self.every.replace('d', '')) <= 366 ||
+                        oldSelf.hasValue() && oldSelf.value().every == self.every
+                      optionalOldSelf: true
+                      message: "`every` is 366d at most"
                   properties:
                     target: &target
                       description: Where the repository is. It belongs to the cluster that has written its first backup.
@@ -145,6 +161,11 @@ spec:
                           x-kubernetes-validations:
                             - rule: has(self.credentialsSecret) != (has(self.instanceRole) && self.instanceRole)
                               message: set either credentialsSecret or instanceRole
+                            - rule: >-
+                                has(self.credentialsSecret) || !has(self.sessionToken) || !self.sessionToken ||
+                                oldSelf.hasValue() && oldSelf.value() == self
+                              optionalOldSelf: true
+                              message: sessionToken needs credentialsSecret; remove it if you use instanceRole
                           properties:
                             url:
                               description: s3://bucket/prefix, without a slash at the end.
@@ -188,6 +209,7 @@ spec:
                     every:
                       description: The period, such as 30m, 6h or 7d.
                       type: string
+                      maxLength: 4
                       pattern: '^[1-9][0-9]{0,2}[smhd]$'
                       default: 1d
                     at:
@@ -253,3 +275,4 @@ spec:
                       message: {type: string}
                       lastTransitionTime: {type: string, format: date-time}
                       observedGeneration: {type: integer, format: int64}
+{{- end }}

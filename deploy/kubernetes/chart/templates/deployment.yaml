@@ -20,13 +20,13 @@ spec:
         - name: operator
           image: {{ .Values.image | default (printf "localhost/mks-operator:%s" .Chart.AppVersion) }}
           args:
-            - --listen=0.0.0.0:8080
+            - --listen=[::]:8080
             - --log-level={{ .Values.logLevel }}
             {{- with .Values.defaultImage }}
             - --default-image={{ . }}
             {{- end }}
-            {{- with .Values.fsGroup }}
-            - --fs-group={{ int64 . }}
+            {{- if regexMatch "^[0-9]" (toString .Values.fsGroup) }}
+            - --fs-group={{ int64 .Values.fsGroup }}
             {{- end }}
             {{- with .Values.namespaces }}
             - --namespaces={{ join "," . }}

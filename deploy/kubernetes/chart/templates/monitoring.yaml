@@ -28,7 +28,7 @@ spec:
       {{- if .tls }}
       scheme: https
       tlsConfig:
-        serverName: {{ .name }}.{{ .namespace }}.svc
+        serverName: {{ .name }}.{{ .namespace | default $.Release.Namespace }}.svc
         ca: {secret: {name: {{ .name }}-monitor, key: ca.crt}}
         cert: {secret: {name: {{ .name }}-monitor, key: tls.crt}}
         keySecret: {name: {{ .name }}-monitor, key: tls.key}

@@ -1,4 +1,7 @@
 {{- if .Values.networkPolicy.enabled }}
+{{- if not .Values.stores }}
+{{- fail "networkPolicy.enabled would protect no store. List the stores in `stores`" }}
+{{- end }}
 {{- range .Values.stores }}
 ---
 apiVersion: networking.k8s.io/v1

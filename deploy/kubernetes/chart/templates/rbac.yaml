@@ -29,7 +29,7 @@ rules:
   - {apiGroups: [cache.andrewdelph.com], resources: [mykeystores/status], verbs: [patch]}
   - {apiGroups: [apps], resources: [statefulsets], verbs: [list, watch, create, update, delete]}
   - {apiGroups: [batch], resources: [jobs], verbs: [list, create, delete]}
-  - {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [list, create, delete]}
+  - {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [list, create, patch, delete]}
   - {apiGroups: [""], resources: [services], verbs: [list, create, delete]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list, create, patch]}
   - {apiGroups: [""], resources: [secrets], verbs: [get, create, patch]}

@@ -54,6 +54,7 @@ impl History {
             }
         }
         self.world.advance_cluster();
+        self.world.check_budget();
         self.world.advance_job(self.rng.random_ratio(share, 8));
     }
 
@@ -132,6 +133,7 @@ fn run(seed: u64, bug: Bug) {
     assert!(members.len() == spec.size && members.values().all(|state| *state == MemberState::Up), "{members:?}");
     assert!(members.keys().eq(objects.pods.keys()) && members.keys().copied().eq(objects.nodes()), "{objects:#?}");
     assert!(objects.pods.values().all(|pod| pod.revision == objects.revision));
+    assert_eq!(objects.budget, Some(spec.size - 1));
     assert_eq!(schedule, spec.backup.and_then(|backup| backup.timing()));
 }
 
@@ -160,7 +162,8 @@ fn the_histories_catch_each_deliberate_bug() {
         unmarked.for_each(|volume| _ = volume.restore.get_or_insert(Restore::Pending));
     };
     let owners: Bug = |seen, _| seen.job.iter_mut().for_each(|job| job.cluster = "ours".into());
-    let of_nodes = [("readiness", readiness), ("stages", stages), ("epochs", epochs)];
+    let budgets: Bug = |seen, _| seen.budget = seen.budget.and(seen.nodes().count().checked_sub(1));
+    let of_nodes = [("readiness", readiness), ("stages", stages), ("epochs", epochs), ("budgets", budgets)];
     for (guard, bug) in of_nodes.into_iter().chain([("marks", unmarked), ("new volumes", late), ("Jobs", owners)]) {
         assert!((0..HISTORIES).any(|seed| std::panic::catch_unwind(|| run(seed, bug)).is_err()), "{guard}");
     }

@@ -114,6 +114,15 @@ impl World {
         }
     }
 
+    /// Panics if Kubernetes could evict two pods, or one while another node with a volume is down.
+    pub(super) fn check_budget(&self) {
+        let is_ready = |number: &Number| self.objects.pods.get(number).is_some_and(|pod| pod.health == Health::Ready);
+        let ready = self.objects.pods.keys().copied().filter(is_ready).count();
+        let evictions = ready.saturating_sub(self.objects.budget.unwrap_or(0));
+        let is_one_down = self.owners().any(|number| self.objects.volumes.contains_key(&number) && !is_ready(&number));
+        assert!(evictions <= usize::from(!is_one_down), "the budget allows {evictions} evictions: {self:#?}");
+    }
+
     /// Kills a pod. Kubernetes starts it again.
     pub(super) fn kill(&mut self, number: Number) {
         self.objects.pods.entry(number).and_modify(|pod| pod.health = Health::Starting);
@@ -140,7 +149,7 @@ impl World {
                 objects.services.insert(service);
             }
             Action::DeleteService(number) => _ = objects.services.remove(&Some(number)),
-            Action::SetBudget(has_budget) => objects.has_budget = has_budget,
+            Action::SetBudget(budget) => objects.budget = budget,
             Action::CreateVolume(number, stage) => {
                 assert!(!self.used.contains(&number), "the number {number} is used again");
                 objects.volumes.insert(number, Volume { stage, is_small: false, restore: None });
@@ -158,6 +167,8 @@ impl World {
                 let down: Vec<_> =
                     others.filter(|other| objects.pods.contains_key(other) && !is_ready(other)).collect();
                 assert!(!is_ready(&number) || down.is_empty(), "node {number} restarts while {down:?} do not serve");
+                let ready = objects.pods.keys().filter(|number| is_ready(number)).count();
+                assert!(!is_ready(&number) || objects.budget >= Some(ready), "an eviction can coincide with a restart");
                 objects.pods.insert(number, pod);
             }
             Action::Stop(number) => {
