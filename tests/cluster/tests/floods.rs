@@ -2,7 +2,7 @@
 
 use mks_client::{Client, Error, key, put_request};
 use mks_proto::v1::PutRequest;
-use mks_tests_cluster::{Cluster, Node, TextClient as _, WAIT_MAX, metric};
+use mks_tests_cluster::{Cluster, Node, NodeSetup, TextClient as _, WAIT_MAX, metric, mks_at};
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
@@ -109,6 +109,44 @@ async fn a_request_id_reused_with_another_value_writes_nothing() {
     let again: Result<_, Error> = client.put(request("second")).await;
     assert!(again.as_ref().map_or_else(|failure| failure.code() == Some(Code::InvalidArgument), |_| true), "{again:?}");
     assert_eq!(client.get_text("once").await.unwrap().as_deref(), Some("first"), "the first value stays");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_grpc_port_answers_busy_and_logs_and_warns() {
+    let mut cluster = Cluster::empty();
+    cluster.add(1, &NodeSetup::founder(1)).set_wrapper(&["prlimit", "--nofile=256"]);
+    cluster.node_mut(1).start();
+    cluster.wait_ready();
+    let address = cluster.node(1).client_address();
+    let mks = |arguments: &[&str]| mks_at(&address.to_string(), arguments);
+    assert!(!mks(&["doctor"]).text().contains("PORT_FULL"));
+    let leak = |_| {
+        let mut stream = TcpStream::connect(address).unwrap();
+        stream.write_all(&[PREFACE, SETTINGS].concat()).unwrap();
+        stream
+    };
+    // These take the 64 regular connections, and all spare ones.
+    let leaked: Vec<_> = (0..120).map(leak).collect();
+
+    // A client that is too slow loses its spare connection, and tries again.
+    let explains = async |_: &Cluster| {
+        let text = mks(&["put", "key", "value"]).stderr;
+        text.contains("too many open connections. Nothing was done") && !text.contains("Start a node")
+    };
+    cluster.eventually("mks names the cause", explains).await;
+    let client = cluster.node(1).client();
+    let is_busy = async |_: &Cluster| {
+        let error = client.put(put_request(key("", "key"), vec![0_u8; 512 << 10])).await.unwrap_err();
+        error.reason() == "BUSY" && !error.may_have_happened()
+    };
+    cluster.eventually("a large put gets BUSY", is_busy).await;
+    let explanation = "the gRPC port has reached its limit of 64 connections";
+    cluster.eventually("the node logs it", async |cluster| cluster.node(1).log().contains(explanation)).await;
+
+    drop(leaked);
+    cluster.eventually("nothing was written", async |_| matches!(client.get_text("key").await, Ok(None))).await;
+    let found = mks(&["doctor"]).text();
+    assert!(found.contains("PORT_FULL") && found.contains("LimitNOFILE"), "{found}");
 }
 
 /// These tests limit the latency of a client.

@@ -48,6 +48,7 @@ codes! {
     NodeDown = "NODE_DOWN", Act, Node;
     NodeNotConnected = "NODE_NOT_CONNECTED", Act, Node;
     NoReport = "NO_REPORT", Act, Node;
+    PortFull = "PORT_FULL", Act, Node;
     ClockOffset = "CLOCK_OFFSET", Act, Node;
     TimestampsAhead = "TIMESTAMPS_AHEAD", Note, Node;
     Insecure = "INSECURE", Act, Node;

@@ -1,7 +1,8 @@
 //! Raises the process's limit on open files, and derives the connection limit from it. Sockets and the store's files
 //! both count as open files.
 
-use std::io;
+use crate::observe::metrics::Surface;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::sync::LazyLock;
 
 /// The most open connections on one port, however high the file limit is.
@@ -9,15 +10,10 @@ const CONNECTIONS_MAX: u64 = 4_096;
 /// The limit on open files is split into this many equal parts. Each of the node's three listening ports gets one part.
 /// The store and the outgoing peer connections share the last part.
 const PARTS: u64 = 4;
-/// The assumed file limit if the operating system reports none. It is the usual limit of a shell.
-const FILES_USUAL: u64 = 1_024;
 
 /// The process's limit on open files. The first access raises the limit as far as the operating system allows.
 static FILES_MAX: LazyLock<u64> = LazyLock::new(|| {
-    let files = raise().unwrap_or_else(|error| {
-        tracing::warn!(%error, "can't raise the limit of open files");
-        FILES_USUAL
-    });
+    let files = raise();
     if files < PARTS * CONNECTIONS_MAX {
         let (connections, enough) = (connections_of(files), PARTS * CONNECTIONS_MAX);
         tracing::warn!(
@@ -41,23 +37,38 @@ pub(super) fn connections_max() -> usize {
     connections_of(files_max())
 }
 
+/// Says that a port has refused connections, and what an operator can do.
+pub(crate) fn explain_full(surface: Surface) -> String {
+    let port = match surface {
+        Surface::Grpc => "gRPC",
+        Surface::Http => "HTTP",
+        Surface::Peer | Surface::Gossip => "peer",
+    };
+    let enough = PARTS * CONNECTIONS_MAX;
+    let remedy = if files_max() < enough {
+        format!("raise the limit of open files to {enough} (`ulimit -Hn`, LimitNOFILE of systemd)")
+    } else {
+        "let clients share connections".to_owned()
+    };
+    format!(
+        "the {port} port has reached its limit of {} connections, and has refused new ones. Find the program that \
+         leaves connections open, or {remedy}",
+        connections_max()
+    )
+}
+
 fn connections_of(files: u64) -> usize {
     (files / PARTS).clamp(1, CONNECTIONS_MAX) as usize
 }
 
 /// Raises the soft limit on open files to the hard limit, and returns the new soft limit. Shells keep the soft limit
 /// low for the sake of old programs.
-#[expect(unsafe_code, reason = "the standard library does not have these two calls")]
-fn raise() -> io::Result<u64> {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: `getrlimit` writes only to `limit`, which outlives the call.
-    if unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) } != 0 {
-        return Err(io::Error::last_os_error());
+fn raise() -> u64 {
+    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
+        tracing::info!(%error, "can't raise the limit of open files");
     }
-    let wanted = libc::rlimit { rlim_cur: limit.rlim_max, rlim_max: limit.rlim_max };
-    // SAFETY: `setrlimit` reads only `wanted`, which outlives the call.
-    let raised = unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const wanted) } == 0;
-    Ok(if raised { wanted.rlim_cur } else { limit.rlim_cur })
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -9,11 +9,12 @@ mod budget;
 mod unread;
 mod outgoing;
 mod oversize;
+mod spare;
 mod serve;
 
 pub use budget::BufferBudget;
 pub(crate) use budget::Share;
-pub(crate) use files::files_max;
+pub(crate) use files::{explain_full, files_max};
 pub(crate) use outgoing::Outgoing;
 pub(crate) use oversize::Refused;
 pub use serve::{CallLimits, RESTORE_BYTES_MAX, Services, serve_routes};
@@ -23,6 +24,7 @@ pub use unread::{Reservation, Unread};
 use crate::observe::metrics::{Metrics, Surface};
 use crate::security::{Connection, Security};
 use mks_tls::{Port, Stream};
+use spare::Spares;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
@@ -40,11 +42,6 @@ pub const STOP_GRACE: Duration = Duration::from_secs(5);
 
 /// The pause after `accept` fails, which is usually for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
-/// Extra HTTP connections that let liveness probes through when clients hold all regular connections. Each extra
-/// connection is closed after at most [`SPARE_TIME`].
-const SPARE_MAX: usize = 32;
-const SPARE_TIME: Duration = Duration::from_secs(1);
 
 /// Whether a connection is within the limit of its port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -80,8 +77,8 @@ impl Stopping {
 
 /// Accepts connections and runs `serve` for each. After `stopping` fires, waits up to [`STOP_GRACE`] for the open ones.
 ///
-/// The connection limit is derived from the limit on open files. Connections above the limit are closed immediately,
-/// except for a few that may only make health checks ([`Admission::Spare`]).
+/// The connection limit is derived from the limit on open files. Clients above the limit may only make health
+/// checks ([`Admission::Spare`]). The peer port closes such connections immediately.
 ///
 /// Every accepted socket gets `TCP_NODELAY`. Without it, a small response waits 44 ms for the ACK of the previous one.
 /// Server libraries do not set the option on a listener that is passed to them.
@@ -96,7 +93,7 @@ pub async fn accept<F, Fut>(
     Fut: Future<Output = ()> + Send + 'static,
 {
     let connections_max = files::connections_max();
-    let (mut connections, mut spare) = (JoinSet::new(), JoinSet::new());
+    let (mut connections, mut spares) = (JoinSet::new(), Spares::default());
     let stop = stopping.wait();
     tokio::pin!(stop);
     loop {
@@ -122,9 +119,10 @@ pub async fn accept<F, Fut>(
         while connections.try_join_next().is_some() {}
         if connections.len() >= connections_max {
             metrics.connection_refused(surface);
-            while spare.try_join_next().is_some() {}
-            if surface == Surface::Http && spare.len() < SPARE_MAX {
-                spare.spawn(timeout(SPARE_TIME, serve(stream, Admission::Spare)));
+            // The logger counts repeats of a line, so this one does not name the client.
+            tracing::warn!("{}", explain_full(surface));
+            if surface != Surface::Peer {
+                spares.add(serve(stream, Admission::Spare)).await;
             }
             continue;
         }

@@ -6,7 +6,8 @@ use super::cork::Corked;
 use super::outgoing::Outgoing;
 use super::oversize::{Bounded, Refused};
 use super::unread::Unread;
-use crate::net::{self, Rewound, Stopping};
+use crate::format::fault::{Fault, Reason};
+use crate::net::{self, Admission, Rewound, Stopping};
 use crate::observe::metrics::{Metrics, Surface};
 use crate::security::{Caller, Connection, Security};
 use futures_util::future::BoxFuture;
@@ -32,6 +33,10 @@ use tower::Service;
 
 /// The path of `Kv.Session`, the only gRPC method whose call survives an oversized message.
 const SESSION_PATH: &str = "/mks.v1.Kv/Session";
+/// The only gRPC method that a connection above the limit of the port may call.
+const HEALTH_PATH: &str = "/grpc.health.v1.Health/Check";
+/// A client above the limit of the port is asked to reconnect after this time. The port may have space by then.
+const SPARE_CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The first bytes of every HTTP/2 connection (RFC 9113, section 3.4).
 const PREFACE: [u8; 24] = *b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// A connection is closed if the HTTP/2 preface has not arrived within this time.
@@ -153,7 +158,8 @@ pub async fn serve_routes(
     let (shared, stop) = (metrics.clone(), stopping.clone());
     let timeouts = Timeouts::of(surface);
     let server = Server { services, limits, timeouts, surface, metrics: shared, budget, security, stopping: stop };
-    net::accept(listener, surface, metrics, stopping, move |stream, _| server.clone().connection(stream)).await;
+    let serve = move |stream, admission| server.clone().connection(stream, admission);
+    net::accept(listener, surface, metrics, stopping, serve).await;
 }
 
 /// The timeouts after which the server stops waiting for data from a connected client or peer.
@@ -189,7 +195,7 @@ struct Server {
 }
 
 impl Server {
-    async fn connection(self, socket: TcpStream) {
+    async fn connection(self, socket: TcpStream, admission: Admission) {
         let port = if self.surface == Surface::Peer { Port::Peer } else { Port::Client };
         let Some((mut stream, connection)) = net::secure(&self.security, port, socket, self.stopping.clone()).await
         else {
@@ -208,7 +214,7 @@ impl Server {
         let (surface, metrics, stopping) = (self.surface, self.metrics.clone(), self.stopping.clone());
         let unread = Unread::new(Arc::clone(&self.budget));
         let served_connection =
-            Arc::new(ServedConnection { server: self, connection, unread, used: AtomicBool::new(false) });
+            Arc::new(ServedConnection { server: self, connection, admission, unread, used: AtomicBool::new(false) });
         let served = Arc::clone(&served_connection);
         let service = service_fn(move |request| {
             let served_connection = Arc::clone(&served);
@@ -281,6 +287,7 @@ impl Server {
 struct ServedConnection {
     server: Server,
     connection: Arc<Connection>,
+    admission: Admission,
     unread: Arc<Unread>,
     /// Whether a call was accepted on this connection.
     used: AtomicBool,
@@ -288,6 +295,11 @@ struct ServedConnection {
 
 impl ServedConnection {
     async fn call(&self, mut request: Request<Incoming>) -> Response<Outgoing<Body>> {
+        if self.admission == Admission::Spare && request.uri().path() != HEALTH_PATH {
+            let message = "this node has too many open connections. Nothing was done; try again, or ask another node";
+            let busy = Status::from(Fault::new(Reason::Busy, message));
+            return Outgoing::wrap(busy.into_http(), Arc::clone(&self.unread));
+        }
         request.extensions_mut().insert(Arc::clone(&self.unread));
         let response = self.authorized(request).await;
         if is_accepted(&response) {
@@ -324,8 +336,12 @@ impl ServedConnection {
         self.used.load(Ordering::Relaxed) || Arc::strong_count(self) > 2
     }
 
-    /// Completes if the connection is still unused when the time allowed for its first call has passed.
+    /// Completes if the connection is still unused when the time allowed for its first call has passed. A spare
+    /// connection always counts as unused.
     async fn idle(self: &Arc<Self>) {
+        if self.admission == Admission::Spare {
+            return tokio::time::sleep(SPARE_CALL_TIMEOUT).await;
+        }
         loop {
             tokio::time::sleep(self.server.timeouts.call).await;
             if !self.is_used() {
@@ -438,7 +454,7 @@ mod tests {
             security: Security::of_test(1),
             stopping: Stopping::new(stopping),
         };
-        server.connection(listener.accept().await.unwrap().0).await;
+        server.connection(listener.accept().await.unwrap().0, Admission::Regular).await;
         client.await.unwrap();
     }
 

@@ -5,6 +5,7 @@ mod disk;
 mod memory;
 mod nodes;
 mod plugins;
+mod ports;
 mod quorums;
 mod ready;
 mod waits;
@@ -36,6 +37,7 @@ pub fn warnings(handle: &Handle) -> Vec<Warning> {
     let mut warnings = Vec::from_iter(why_not_ready);
     warnings.extend(quorums::warnings(handle, &state, is_ready));
     warnings.extend(nodes::warnings(handle, &state));
+    warnings.extend(ports::warnings(handle));
     warnings.extend(handle.security.warnings());
     warnings.extend(plugins::warnings(handle, &state));
     warnings.extend(disk::warnings(handle));

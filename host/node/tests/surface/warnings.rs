@@ -5,6 +5,7 @@ use super::fake::{FakeNode, SINGLE, open_store, own_plugins, security};
 use super::http::{ask, ask_with};
 use super::stubs::RESERVE_BYTES;
 use mks::format::warning::Code;
+use mks::observe::metrics::Surface;
 use mks::security::settings::{Audit, Policy, Settings, Tls, TlsMode};
 use mks::service::handle::Site;
 use mks::service::view::NodeView;
@@ -132,10 +133,11 @@ async fn of_disks_and_plugins(seen: &mut Seen) {
     seen.everywhere(&node, &[Code::DiskFull]).await;
 }
 
-async fn of_memory(seen: &mut Seen) {
+async fn of_resources(seen: &mut Seen) {
     let site = Arc::new(Site { memory_bytes_max: Some(1 << 20), ..Site::default() });
     let node = FakeNode::start_with(|handle| handle.site = site).await;
-    seen.everywhere(&node, &[Code::MemoryOverLimit]).await;
+    node.handle.metrics.connection_refused(Surface::Grpc);
+    seen.everywhere(&node, &[Code::PortFull, Code::MemoryOverLimit]).await;
 }
 
 async fn of_backups(seen: &mut Seen) {
@@ -198,7 +200,7 @@ async fn each_warning_has_its_code_in_the_admin_api_the_command_line_the_metrics
     from_start_to_stop(&mut seen).await;
     of_the_cluster(&mut seen).await;
     of_disks_and_plugins(&mut seen).await;
-    of_memory(&mut seen).await;
+    of_resources(&mut seen).await;
     of_backups(&mut seen).await;
     of_security(&mut seen).await;
     assert_eq!(Code::ALL.iter().find(|code| !seen.0.contains(code)), None);

@@ -75,6 +75,7 @@ pub struct Metrics {
     commits: Histogram,
     connections: [Gauge<u64, AtomicU64>; Surface::ALL.len()],
     connections_refused: [Counter; Surface::ALL.len()],
+    last_connection_refused: Mutex<[Option<Instant>; Surface::ALL.len()]>,
     sessions: Gauge<u64, AtomicU64>,
     registry: Mutex<Registry>,
 }
@@ -155,6 +156,7 @@ impl Metrics {
                 Surface::ALL,
                 |s| s.labels(),
             ),
+            last_connection_refused: Mutex::default(),
             sessions: gauge(r, "sessions", "Open Kv.Session streams"),
             registry: Mutex::new(registry),
         })
@@ -274,8 +276,15 @@ impl Metrics {
     }
 
     /// Counts a connection that was refused because too many were open.
-    pub(crate) fn connection_refused(&self, surface: Surface) {
+    pub fn connection_refused(&self, surface: Surface) {
         self.connections_refused[surface as usize].inc();
+        let mut last = self.last_connection_refused.lock().unwrap_or_else(PoisonError::into_inner);
+        last[surface as usize] = Some(Instant::now());
+    }
+
+    /// When a port has last refused a connection because too many were open.
+    pub(crate) fn last_connection_refused(&self, surface: Surface) -> Option<Instant> {
+        self.last_connection_refused.lock().unwrap_or_else(PoisonError::into_inner)[surface as usize]
     }
 
     /// Counts a `Kv.Session` stream as open until the guard is dropped.
