@@ -1,8 +1,8 @@
-//! `mks batch`: reads puts and deletes from JSON lines, and sends them in batch requests.
+//! `mks batch`: reads puts and deletes from JSON lines or a JSON array, and sends them in batch requests.
 
 use crate::data::WriteArgs;
 use crate::failure::{Failure, detail_json};
-use crate::json_lines::LINE_BYTES_MAX;
+use crate::json_lines::Splitter;
 use crate::output::{Output, progress};
 use crate::units;
 use anyhow::Context as _;
@@ -13,7 +13,8 @@ use mks_client::Client;
 use mks_proto::v1::batch_result::Result as ItemResult;
 use mks_proto::v1::{BatchIfItem, BatchIfRequest, BatchRequest, BatchResult, ErrorDetail};
 use serde_json::json;
-use std::io::{BufRead as _, BufReader, Read};
+use std::fmt;
+use std::io::{BufReader, Read};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -29,6 +30,7 @@ const FORMAT: &str = r#"Each line is one JSON object, a put with a value or a de
 "sort" is the sort key. In causal keyspaces "context" is the token from `mks get --json`. For keys that are not text: "put_base64", "delete_base64", "sort_base64".
 "expires_ms" is the expiry time in Unix milliseconds. In linearizable keyspaces, a line may have one condition:
 "if_absent": true, "if_present": true, or "if_revision": "REVISION".
+The file may also be one JSON array of such objects.
 Empty lines are skipped. Items are independent: there is no atomicity across keys. The exit code is 1 if any item
 failed, and 4 if every failed item lacked answers of owners."#;
 
@@ -36,7 +38,7 @@ failed, and 4 if every failed item lacked answers of owners."#;
 #[derive(Clone, Debug, Args)]
 #[command(after_help = FORMAT)]
 pub(super) struct BatchArgs {
-    /// File with JSON lines; `-` is stdin
+    /// File with JSON lines or a JSON array; `-` is stdin
     #[arg(default_value = "-")]
     file: PathBuf,
     /// Keyspace
@@ -53,69 +55,83 @@ pub(super) struct BatchArgs {
     write: WriteArgs,
 }
 
-/// The items of one request, with the line that each came from.
+/// Where an item is in the input.
+#[derive(Clone, Copy, Debug)]
+struct Position {
+    line: u64,
+    /// The number of the item in an array, starting at 1. An array may have all its items on one line.
+    item: Option<u64>,
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "line {}", self.line)?;
+        self.item.map_or(Ok(()), |item| write!(formatter, ", item {item}"))
+    }
+}
+
+/// The items of one request, with the position of each.
 #[derive(Default)]
 struct Chunk {
     items: Vec<BatchIfItem>,
-    lines: Vec<u64>,
+    positions: Vec<Position>,
     bytes: usize,
 }
 
 /// Splits the input into chunks. A chunk ends when it is full or the next line has not arrived yet. An empty chunk
 /// marks the end of the input.
 struct Reader<R> {
-    input: BufReader<R>,
-    line: u64,
+    input: Splitter<R>,
+    /// The number of items that were read.
+    count: u64,
     keyspace: String,
     items_max: usize,
-    /// The item that did not fit into the previous chunk, with its line number and size.
-    held_back: Option<(u64, BatchIfItem, usize)>,
+    /// The item that did not fit into the previous chunk, with its position and size.
+    held_back: Option<(Position, BatchIfItem, usize)>,
 }
 
 impl<R: Read> Reader<R> {
+    fn new(input: BufReader<R>, keyspace: &str, items_max: usize) -> Self {
+        Self { input: Splitter::new(input, &[]), count: 0, keyspace: keyspace.to_owned(), items_max, held_back: None }
+    }
+
     fn next_chunk(&mut self) -> anyhow::Result<Chunk> {
         let mut chunk = Chunk::default();
         while chunk.items.len() < self.items_max {
-            let Some((line, item, bytes)) =
+            let Some((position, item, bytes)) =
                 self.held_back.take().map_or_else(|| self.next_item(), |held| Ok(Some(held)))?
             else {
                 break;
             };
             if !chunk.items.is_empty() && chunk.bytes + bytes > REQUEST_BYTES_MAX {
-                self.held_back = Some((line, item, bytes));
+                self.held_back = Some((position, item, bytes));
                 break;
             }
             chunk.items.push(item);
-            chunk.lines.push(line);
+            chunk.positions.push(position);
             chunk.bytes += bytes;
-            if !self.input.buffer().trim_ascii_start().contains(&b'\n') {
+            if !self.input.is_in_array() && !self.input.has_buffered_line() {
                 break;
             }
         }
         Ok(chunk)
     }
 
-    fn next_item(&mut self) -> anyhow::Result<Option<(u64, BatchIfItem, usize)>> {
-        let mut text = String::new();
+    fn next_item(&mut self) -> anyhow::Result<Option<(Position, BatchIfItem, usize)>> {
         loop {
-            text.clear();
-            self.line += 1;
-            let line = self.line;
-            let read = Read::take(&mut self.input, LINE_BYTES_MAX)
-                .read_line(&mut text)
-                .with_context(|| format!("line {line}: can't be read"))?;
-            anyhow::ensure!((read as u64) < LINE_BYTES_MAX, "line {line}: is longer than {LINE_BYTES_MAX} bytes");
-            if read == 0 {
-                return Ok(None);
-            }
+            let Some((line, text)) = self.input.next_object()? else { return Ok(None) };
+            self.count += 1;
+            let position = Position { line, item: self.input.is_in_array().then_some(self.count) };
+            let text = String::from_utf8(text).ok();
+            let text = text.with_context(|| format!("{position}: is not valid text. Save the file as UTF-8"))?;
             if text.trim().is_empty() {
                 continue;
             }
             let item = input::write(text.trim(), &self.keyspace);
-            let item = item.map_err(|reason| anyhow::anyhow!("line {line}: {reason}"))?;
+            let item = item.map_err(|reason| anyhow::anyhow!("{position}: {reason}"))?;
             let key = item.item.iter().flat_map(|item| &item.key).flat_map(|key| [&key.partition_key, &key.sort_key]);
             let bytes = key.chain(item.item.iter().flat_map(|item| &item.value)).map(Bytes::len).sum();
-            return Ok(Some((line, item, bytes)));
+            return Ok(Some((position, item, bytes)));
         }
     }
 }
@@ -127,12 +143,12 @@ struct Tally {
     failed: u64,
     /// The failed items that did not reach their quorum.
     quorum_missed: u64,
-    shown: Vec<(u64, ErrorDetail)>,
+    shown: Vec<(Position, ErrorDetail)>,
 }
 
 impl Tally {
-    fn add(&mut self, lines: &[u64], results: Vec<BatchResult>) {
-        for (line, BatchResult { result }) in lines.iter().zip(results) {
+    fn add(&mut self, positions: &[Position], results: Vec<BatchResult>) {
+        for (position, BatchResult { result }) in positions.iter().zip(results) {
             let detail = match result {
                 Some(ItemResult::Written(_)) => {
                     self.written += 1;
@@ -147,7 +163,7 @@ impl Tally {
             self.failed += 1;
             self.quorum_missed += u64::from(Failure::refused(detail.clone()).exit_code() == 4);
             if self.shown.len() < FAILURES_SHOWN_MAX {
-                self.shown.push((*line, detail));
+                self.shown.push((*position, detail));
             }
         }
     }
@@ -161,8 +177,7 @@ pub(super) async fn batch(client: &Client, args: &BatchArgs, output: &Output) ->
         Box::new(std::fs::File::open(path).with_context(|| format!("can't read {}", path.display()))?)
     };
     let input = BufReader::with_capacity(REQUEST_BYTES_MAX, input);
-    let mut reader =
-        Reader { input, line: 0, keyspace: args.keyspace.clone(), items_max: args.items as usize, held_back: None };
+    let mut reader = Reader::new(input, &args.keyspace, args.items as usize);
     let options = args.write.options(args.ttl, None);
     if !options.request_id.is_empty() {
         return Err(Failure::Usage(
@@ -187,12 +202,12 @@ pub(super) async fn batch(client: &Client, args: &BatchArgs, output: &Output) ->
         };
         let response = response.inspect_err(|_| {
             output.remark(&format!(
-                "stopped at line {}; {} items of earlier lines were written",
-                chunk.lines[0], tally.written
+                "stopped at {}; {} items of earlier lines were written",
+                chunk.positions[0], tally.written
             ));
         })?;
-        bar.inc(chunk.lines.len() as u64);
-        tally.add(&chunk.lines, response.results);
+        bar.inc(chunk.positions.len() as u64);
+        tally.add(&chunk.positions, response.results);
     }
     bar.finish_and_clear();
     report(&tally, output)
@@ -202,9 +217,12 @@ fn report(tally: &Tally, output: &Output) -> Result<(), Failure> {
     let failures: Vec<_> = tally
         .shown
         .iter()
-        .map(|(line, detail)| {
+        .map(|(position, detail)| {
             let mut failure = detail_json(detail);
-            failure["line"] = (*line).into();
+            failure["line"] = position.line.into();
+            if let Some(item) = position.item {
+                failure["item"] = item.into();
+            }
             failure
         })
         .collect();
@@ -214,8 +232,8 @@ fn report(tally: &Tally, output: &Output) -> Result<(), Failure> {
         return Ok(());
     }
     if !output.is_json() {
-        for (line, detail) in &tally.shown {
-            output.remark(&format!("line {line}: {}", Failure::refused(detail.clone())));
+        for (position, detail) in &tally.shown {
+            output.remark(&format!("{position}: {}", Failure::refused(detail.clone())));
         }
     }
     let reason = if tally.quorum_missed == tally.failed { "TIMEOUT" } else { "BATCH_FAILED" };
@@ -232,36 +250,44 @@ mod tests {
 
     fn reader(text: &str, items_max: usize) -> Reader<&[u8]> {
         let input = BufReader::with_capacity(4 * REQUEST_BYTES_MAX, text.as_bytes());
-        Reader { input, line: 0, keyspace: "k".to_owned(), items_max, held_back: None }
+        Reader::new(input, "k", items_max)
+    }
+
+    fn next_lines(reader: &mut Reader<impl Read>) -> Vec<u64> {
+        reader.next_chunk().unwrap().positions.iter().map(|position| position.line).collect()
+    }
+
+    #[test]
+    fn an_array_fills_requests_and_an_error_names_its_item() {
+        let mut array = reader("\u{feff}[{\"delete\":\"a\"},{\"delete\":\"b\"},{\"put\":\"c\"}]", 2);
+        assert_eq!(next_lines(&mut array), [1, 1]);
+        let error = array.next_chunk().map(drop).unwrap_err().to_string();
+        assert!(error.starts_with("line 1, item 3: a put needs"), "{error}");
+        assert_eq!(next_lines(&mut reader("[\n {\n \"delete\": \"a\"\n },\n {\"delete\": \"b\"}\n]\n", 9)), [2, 5]);
+        assert!(reader("[{\"delete\":\"a\"},", 9).next_chunk().is_err());
     }
 
     #[test]
     fn requests_are_split_by_count_and_size_without_losing_items() {
         let mut reader = reader("{\"delete\":\"a\"}\n\n{\"delete\":\"b\"}\n{\"delete\":\"c\"}", 2);
-        assert_eq!(reader.next_chunk().unwrap().lines, [1, 3]);
-        assert_eq!(reader.next_chunk().unwrap().lines, [4]);
+        assert_eq!(next_lines(&mut reader), [1, 3]);
+        assert_eq!(next_lines(&mut reader), [4]);
         assert!(reader.next_chunk().unwrap().items.is_empty());
 
         let big = format!("{{\"put\":\"a\",\"value\":\"{}\"}}\n", "x".repeat(REQUEST_BYTES_MAX / 2));
         let text = big.repeat(3);
         let mut reader = self::reader(&text, 100);
-        assert_eq!(reader.next_chunk().unwrap().lines, [1]);
-        assert_eq!(reader.next_chunk().unwrap().lines, [2]);
-        assert_eq!(reader.next_chunk().unwrap().lines, [3]);
+        assert_eq!(next_lines(&mut reader), [1]);
+        assert_eq!(next_lines(&mut reader), [2]);
+        assert_eq!(next_lines(&mut reader), [3]);
     }
 
     #[test]
     fn lines_of_an_open_pipe_do_not_wait_for_more() {
         let (output, mut input) = std::io::pipe().unwrap();
         std::io::Write::write_all(&mut input, b"{\"delete\":\"a\"}\n{\"delete\":\"b\"}\n\n{\"del").unwrap();
-        let mut reader = Reader {
-            input: BufReader::new(output),
-            line: 0,
-            keyspace: "k".to_owned(),
-            items_max: 500,
-            held_back: None,
-        };
-        assert_eq!(reader.next_chunk().unwrap().lines, [1, 2]);
+        let mut reader = Reader::new(BufReader::new(output), "k", 500);
+        assert_eq!(next_lines(&mut reader), [1, 2]);
     }
 
     #[test]
@@ -276,8 +302,11 @@ mod tests {
         let written = BatchResult { result: Some(ItemResult::Written(Default::default())) };
         let late = ErrorDetail { reason: "TIMEOUT".into(), ..ErrorDetail::default() };
         let late = BatchResult { result: Some(ItemResult::Error(late)) };
-        tally.add(&[1, 5, 9], vec![written, late, BatchResult { result: None }]);
+        tally.add(
+            &[1, 5, 9].map(|line| Position { line, item: None }),
+            vec![written, late, BatchResult { result: None }],
+        );
         assert_eq!((tally.written, tally.failed, tally.quorum_missed), (1, 2, 1));
-        assert_eq!(tally.shown.iter().map(|(line, _)| *line).collect::<Vec<_>>(), [5, 9]);
+        assert_eq!(tally.shown.iter().map(|(position, _)| position.line).collect::<Vec<_>>(), [5, 9]);
     }
 }

@@ -1,30 +1,35 @@
-//! `mks export`: writes a keyspace as JSON lines or CSV, in a form that `mks import` reads back.
+//! `mks export`: writes a keyspace as JSON or as a table, in a form that `mks import` reads back.
 //!
 //! Several segments are scanned concurrently. A checkpoint in `FILE.resume` records the scan token of each segment and
 //! the matching length of the file. `--resume` truncates the file to that length and continues the scans.
 //!
 //! With `--from`, the keys come from a backup, and no cluster is needed.
 
+mod format;
+mod sink;
+
+pub(crate) use format::{Format, may_hold_plain_text};
+
 use crate::backup::{BackupItems, HEADING, TargetArgs};
 use crate::busy::retry_while_busy;
 use crate::data::ReadArgs;
 use crate::failure::Failure;
 use crate::output::{Output, Stdout, progress};
-use crate::{export_csv, state_file, states, units};
+use crate::{state_file, units};
 use anyhow::{Context as _, anyhow, ensure};
-use clap::{Args, ValueEnum};
+use clap::Args;
 use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
-use mks::format::items::{Detail, json};
 use mks_backup::{LATEST, Manifest, Repository};
 use mks_client::{Channel, Client, Retry, Scan};
 use mks_proto::context_text;
 use mks_proto::v1::admin_client::AdminClient;
-use mks_proto::v1::{Item, RingRequest, ScanRequest, Show};
+use mks_proto::v1::{Item, KeyspaceDefinition, ListKeyspacesRequest, RingRequest, ScanRequest, Show};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use sink::Sink;
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
-use std::io::{BufWriter, Seek as _, Write};
+use std::io::{BufWriter, Seek as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -33,20 +38,10 @@ const SAVE_EVERY: Duration = Duration::from_secs(2);
 /// How many objects of a backup are read at the same time.
 const OBJECTS_AHEAD: usize = 4;
 
-/// The format of the exported file.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Format {
-    /// One JSON object a line
-    Jsonl,
-    /// Comma-separated values with a title row
-    Csv,
-}
-
 /// `mks export`
 #[derive(Clone, Debug, Args)]
 pub(super) struct ExportArgs {
-    /// File to write; `-` is stdout
+    /// File to write: .jsonl, .json, .csv or .tsv, each also with .gz; `-` is stdout
     #[arg(default_value = "-")]
     file: PathBuf,
     /// Keyspace
@@ -62,7 +57,7 @@ pub(super) struct ExportArgs {
     /// Of a data type, export the stored states, which can be imported, instead of the readable values
     #[arg(long)]
     states: bool,
-    /// Continue an export that was interrupted
+    /// Continue an export that was interrupted, with the segments that it had
     #[arg(long)]
     resume: bool,
     #[command(flatten)]
@@ -86,6 +81,8 @@ pub(super) struct ExportArgs {
 struct Checkpoint {
     keyspace: String,
     format: Format,
+    #[serde(default)]
+    is_gzip: bool,
     /// The data type whose states are exported. `None`: the export has values.
     #[serde(default)]
     data_type: Option<String>,
@@ -104,26 +101,23 @@ fn checkpoint_path(file: &Path) -> PathBuf {
 
 /// The output of an export, and its progress.
 struct Target {
-    out: Box<dyn Write>,
+    out: Sink,
     file: Option<File>,
     saved: Checkpoint,
 }
 
 impl Target {
     fn open(args: &ExportArgs, data_type: Option<String>) -> Result<Self, Failure> {
-        let by_name = if args.file.extension().is_some_and(|name| name.eq_ignore_ascii_case("csv")) {
-            Format::Csv
-        } else {
-            Format::Jsonl
-        };
         let segments = vec![Some(String::new()); args.segments as usize];
-        let format = args.format.unwrap_or(by_name);
-        let new = Checkpoint { keyspace: args.keyspace.clone(), format, data_type, bytes: 0, keys: 0, segments };
+        let format = Format::of(&args.file, args.format).map_err(Failure::Usage)?;
+        let is_gzip = format::is_gzip(&args.file);
+        let new =
+            Checkpoint { keyspace: args.keyspace.clone(), format, is_gzip, data_type, bytes: 0, keys: 0, segments };
         if args.file.as_os_str() == "-" {
             if args.resume {
                 return Err(Failure::Usage("--resume needs the file of the interrupted export".to_owned()));
             }
-            return Ok(Self { out: Box::new(BufWriter::new(Stdout::new())), file: None, saved: new });
+            return Ok(Self { out: Sink::new(BufWriter::new(Stdout::new()), false), file: None, saved: new });
         }
         let (path, shown) = (checkpoint_path(&args.file), args.file.display());
         let saved = if args.resume {
@@ -135,8 +129,12 @@ impl Target {
             })?;
             let saved: Checkpoint =
                 serde_json::from_slice(&text).with_context(|| format!("{} is damaged", path.display()))?;
-            let same = saved.keyspace == args.keyspace && args.format.is_none_or(|format| format == saved.format);
-            let other = "the interrupted export had another keyspace or format; continue it with the same options";
+            let same = saved.keyspace == args.keyspace
+                && Format::of(&args.file, args.format.or(Some(saved.format))) == Ok(saved.format)
+                && saved.is_gzip == is_gzip
+                && (!args.states || saved.data_type.is_some() == new.data_type.is_some());
+            let other = "the interrupted export had another keyspace, format or --states. Continue it with the same \
+                         options, or remove its file and export again";
             (same).then_some(saved).ok_or_else(|| Failure::Usage(other.to_owned()))?
         } else {
             new
@@ -153,40 +151,48 @@ impl Target {
         }
         file.set_len(saved.bytes).and_then(|()| file.seek(std::io::SeekFrom::End(0))).map_err(anyhow::Error::from)?;
         let handle = file.try_clone().map_err(anyhow::Error::from)?;
-        Ok(Self { out: Box::new(BufWriter::with_capacity(1 << 20, file)), file: Some(handle), saved })
+        Ok(Self { out: Sink::new(BufWriter::with_capacity(1 << 20, file), is_gzip), file: Some(handle), saved })
     }
 
-    /// Flushes and fsyncs the output, and then writes a checkpoint.
-    fn save(&mut self, args: &ExportArgs) -> anyhow::Result<()> {
+    /// Flushes and fsyncs the output.
+    fn sync(&mut self) -> anyhow::Result<()> {
         self.out.flush()?;
         let Some(file) = &self.file else { return Ok(()) };
         file.sync_data()?;
         self.saved.bytes = file.metadata()?.len();
+        Ok(())
+    }
+
+    /// Syncs the output, and then writes a checkpoint.
+    fn save(&mut self, args: &ExportArgs) -> anyhow::Result<()> {
+        self.sync()?;
+        if self.file.is_none() {
+            return Ok(());
+        }
         state_file::replace(&checkpoint_path(&args.file), &serde_json::to_vec(&self.saved)?)
     }
 
     fn write(&mut self, items: &[Item]) -> anyhow::Result<()> {
         for item in items {
-            match (self.saved.format, self.saved.data_type.as_deref()) {
-                (Format::Jsonl, None) => writeln!(self.out, "{}", json(item, Detail::Data))?,
-                (Format::Jsonl, Some(data_type)) => writeln!(self.out, "{}", states::json(item, data_type))?,
-                (Format::Csv, data_type) => self.out.write_all(&export_csv::rows(item, data_type)?)?,
-            }
+            let Checkpoint { format, data_type, keys, .. } = &mut self.saved;
+            self.out.write(&format.item(item, data_type.as_deref(), *keys == 0)?)?;
+            *keys += 1;
         }
         Ok(())
     }
 }
 
 pub(super) async fn export(client: &Client, args: &ExportArgs, output: &Output) -> Result<(), Failure> {
+    Format::of(&args.file, args.format).map_err(Failure::Usage)?;
     if let Some(place) = &args.place {
         return export_backup(place, args, output).await;
     }
-    let (data_type, partitions) =
-        tokio::join!(states::data_type_of(client, &args.keyspace, args.read.deadline), partitions(client, args));
+    let (keyspaces, partitions) = tokio::join!(keyspaces(client, args), partitions(client, args));
+    check_file_is_no_keyspace(args, keyspaces.iter().flatten().map(|keyspace| keyspace.name.as_str()))?;
+    let data_type = keyspaces.map(|all| all.into_iter().find(|keyspace| keyspace.name == args.keyspace)?.data_type);
     // A segment has at least one partition.
     let args = &ExportArgs { segments: partitions.map_or(args.segments, |all| all.min(args.segments)), ..args.clone() };
     let is_typed = matches!(data_type, Ok(Some(_)));
-    // Other keyspaces have no states, so `--states` changes nothing there.
     let mut target = Target::open(args, if args.states { data_type? } else { None })?;
     begin(&mut target, args, is_typed, output)?;
     // Write no checkpoint after a failure, because the file may end in the middle of a scan response.
@@ -207,21 +213,38 @@ pub(super) async fn export(client: &Client, args: &ExportArgs, output: &Output) 
     finish(&mut target, args, output)
 }
 
-/// Writes the title row and the first checkpoint.
+/// Refuses `mks export NAME` for the name of a keyspace. It would write the keyspace `default` to a file of that name.
+fn check_file_is_no_keyspace<'a>(args: &ExportArgs, mut names: impl Iterator<Item = &'a str>) -> Result<(), Failure> {
+    if args.keyspace != "default" || args.resume || args.file.as_os_str() == "-" {
+        return Ok(());
+    }
+    let Some(name) = names.find(|name| args.file.as_os_str() == *name && *name != args.keyspace) else { return Ok(()) };
+    Err(Failure::Usage(format!(
+        "{name} is a keyspace, but this argument names the file. Nothing was written. To export that keyspace, use \
+         `mks export {name}.jsonl --keyspace {name}`. For a file of that name, write ./{name}"
+    )))
+}
+
+/// Writes the first checkpoint and the header.
 fn begin(target: &mut Target, args: &ExportArgs, is_typed: bool, output: &Output) -> anyhow::Result<()> {
     if is_typed && target.saved.data_type.is_none() {
         output.remark("these readable values can't be imported into a data type. For that, export with --states");
     }
-    if target.saved.format == Format::Csv && target.saved.bytes == 0 && target.saved.keys == 0 {
-        let title = if target.saved.data_type.is_some() { export_csv::STATES_TITLE } else { export_csv::TITLE };
-        target.out.write_all(title.as_bytes())?;
+    if args.states && !is_typed {
+        output.remark("--states changes nothing, because the keyspace has no data type");
     }
-    target.save(args)
+    target.save(args)?;
+    if target.saved.bytes == 0 {
+        target.out.write(&target.saved.format.header(target.saved.data_type.is_some()))?;
+    }
+    Ok(())
 }
 
-/// Flushes the output, removes its checkpoint, and prints a summary.
+/// Completes the output, removes its checkpoint, and prints a summary.
 fn finish(target: &mut Target, args: &ExportArgs, output: &Output) -> Result<(), Failure> {
-    target.save(args)?;
+    // No checkpoint may include the footer, because a resumed export would write it again.
+    target.out.write(target.saved.format.footer()).map_err(anyhow::Error::from)?;
+    target.sync()?;
     if target.file.is_none() {
         return Ok(());
     }
@@ -233,6 +256,16 @@ fn finish(target: &mut Target, args: &ExportArgs, output: &Output) -> Result<(),
 
 fn remove_files(args: &ExportArgs) {
     drop([&args.file, &checkpoint_path(&args.file)].map(std::fs::remove_file));
+}
+
+/// The keyspaces that the user sees.
+async fn keyspaces(client: &Client, args: &ExportArgs) -> Result<Vec<KeyspaceDefinition>, mks_client::Error> {
+    let ask = |mut admin: AdminClient<Channel>| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await };
+    let listed = match args.read.deadline {
+        Some(_) => client.admin_within(Retry::Read, args.read.deadline, ask).await?,
+        None => client.admin(Retry::Read, ask).await?,
+    };
+    Ok(listed.keyspaces.into_iter().filter_map(|listed| listed.keyspace).collect())
 }
 
 /// The number of partitions of the cluster. `None` if no node says it; the scan then reports why.
@@ -257,6 +290,7 @@ async fn export_manifest(
     args: &ExportArgs,
     output: &Output,
 ) -> Result<(), Failure> {
+    check_file_is_no_keyspace(args, manifest.keyspaces.iter().map(|stored| stored.definition.name.as_str()))?;
     let keys = args.key.iter().map(|key| key.clone().into_encoded_bytes().into()).collect();
     let items = BackupItems::new((repository, manifest), &args.keyspace, keys, args.states)?;
     let mut target = Target::open(args, items.data_type().filter(|_| args.states))?;
@@ -284,10 +318,7 @@ async fn copy_backup(items: &BackupItems<'_>, target: &mut Target, output: &Outp
     let mut reads = stream::iter(&pieces).map(|piece| items.read(piece)).buffered(OBJECTS_AHEAD);
     while let Some(read) = reads.next().await {
         match read {
-            Ok(items) => {
-                target.write(&items)?;
-                target.saved.keys += items.len() as u64;
-            }
+            Ok(items) => target.write(&items)?,
             Err(Failure::Repository(error)) if error.is_of_one_file() => {
                 bar.suspend(|| output.remark(&error.to_string()));
                 damaged += 1;
@@ -328,7 +359,6 @@ async fn copy(client: &Client, args: &ExportArgs, target: &mut Target) -> Result
             continue;
         };
         target.write(&answer.items)?;
-        target.saved.keys += answer.count;
         left[segment] = Some(answer.partitions_left);
         let done = answer.next.is_empty();
         target.saved.segments[segment] = (!done).then(|| context_text::to_text(&answer.next));
@@ -360,4 +390,48 @@ type Part = (usize, Scan, Result<Option<mks_proto::v1::ScanResponse>, mks_client
 async fn part(segment: usize, mut scan: Scan, deadline: Option<Duration>) -> Part {
     let answer = retry_while_busy(deadline, async || scan.next().await).await;
     (segment, scan, answer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser;
+    use flate2::read::MultiGzDecoder;
+
+    fn parsed(file: &Path, flags: &[&str]) -> ExportArgs {
+        #[derive(Parser)]
+        struct Flags {
+            #[command(flatten)]
+            args: ExportArgs,
+        }
+        Flags::parse_from([&["export", file.to_str().unwrap()], flags].concat()).args
+    }
+
+    #[test]
+    fn a_compressed_array_is_resumed_from_any_checkpoint() {
+        let output = Output::new(false);
+        let items = ["a", "b"].map(|key| Item { partition_key: key.into(), ..Item::default() });
+        for saved in 0..=items.len() {
+            let folder = tempfile::tempdir().unwrap();
+            let file = folder.path().join("keys.json.gz");
+            let args = parsed(&file, &[]);
+            let mut target = Target::open(&args, None).unwrap();
+            begin(&mut target, &args, false, &output).unwrap();
+            for item in items[..saved].chunks(1) {
+                target.write(item).unwrap();
+                target.save(&args).unwrap();
+            }
+            target.write(&items[saved..]).unwrap();
+            drop(target);
+
+            assert!(Target::open(&parsed(&file, &["--resume", "--states"]), Some("max".into())).is_err());
+            let args = parsed(&file, &["--resume"]);
+            let mut target = Target::open(&args, None).unwrap();
+            begin(&mut target, &args, false, &output).unwrap();
+            target.write(&items[saved..]).unwrap();
+            finish(&mut target, &args, &output).unwrap();
+            let text = std::io::read_to_string(MultiGzDecoder::new(File::open(&file).unwrap())).unwrap();
+            assert_eq!(text, "[\n{\"key\":\"a\"},\n{\"key\":\"b\"}\n]\n");
+        }
+    }
 }

@@ -8,9 +8,9 @@ use base64::engine::general_purpose::STANDARD;
 use mks_proto::v1::{Item, Version};
 
 /// The title row.
-pub(crate) const TITLE: &str = "key,sort,value,expires_ms,encoding\n";
+const TITLE: &str = "key,sort,value,expires_ms,encoding\n";
 /// The title row of an export of a data type.
-pub(crate) const STATES_TITLE: &str = "key,sort,state,expires_ms,encoding,data_type\n";
+const STATES_TITLE: &str = "key,sort,state,expires_ms,encoding,data_type\n";
 /// Spreadsheets treat a cell that starts with one of these characters as a formula.
 const FORMULA_SIGNS: [char; 4] = ['=', '+', '-', '@'];
 
@@ -39,11 +39,12 @@ impl Encoding {
         }
     }
 
-    fn needed_for(cells: [&[u8]; 3]) -> Self {
+    fn needed_for(cells: [&[u8]; 3], separator: u8) -> Self {
         let [Ok(key), Ok(sort), Ok(value)] = cells.map(std::str::from_utf8) else { return Self::Base64 };
-        // A spreadsheet that splits at semicolons or tabs creates more cells, which a leading apostrophe does not
+        // A spreadsheet that splits at another separator creates more cells, which a leading apostrophe does not
         // protect.
-        let hides_formula = |text: &&str| text.split([';', '\t']).skip(1).any(is_formula);
+        let others: &[char] = if separator == b',' { &[';', '\t'] } else { &[';', '\t', ','] };
+        let hides_formula = |text: &&str| text.split(others).skip(1).any(is_formula);
         match [key, sort, value] {
             texts if texts.iter().any(hides_formula) => Self::Base64,
             texts if texts.into_iter().any(is_formula) => Self::Apostrophe,
@@ -79,15 +80,21 @@ fn is_formula(text: &str) -> bool {
     start.starts_with(FORMULA_SIGNS) && !is_number
 }
 
+/// The title row of an export of values, or of the states of a data type.
+pub(crate) fn title(has_states: bool, separator: u8) -> Vec<u8> {
+    let title = if has_states { STATES_TITLE } else { TITLE };
+    title.bytes().map(|byte| if byte == b',' { separator } else { byte }).collect()
+}
+
 /// Encodes an item as CSV, with one row for each version. With a `data_type`, the rows fit [`STATES_TITLE`].
-pub(crate) fn rows(item: &Item, data_type: Option<&str>) -> anyhow::Result<Vec<u8>> {
+pub(crate) fn rows(item: &Item, data_type: Option<&str>, separator: u8) -> anyhow::Result<Vec<u8>> {
     let record = item.record.clone().unwrap_or_default();
     let mut versions: Vec<Version> = record.version.into_iter().chain(record.siblings).collect();
     versions.sort_by(|one, other| (&one.value, one.expires_ms).cmp(&(&other.value, other.expires_ms)));
-    let mut rows = csv::Writer::from_writer(Vec::new());
+    let mut rows = csv::WriterBuilder::new().delimiter(separator).from_writer(Vec::new());
     for version in versions {
         let cells = [&item.partition_key[..], &item.sort_key, &version.value];
-        let encoding = Encoding::needed_for(cells);
+        let encoding = Encoding::needed_for(cells, separator);
         let expires = if version.expires_ms == 0 { String::new() } else { version.expires_ms.to_string() };
         let cells = cells.map(|cell| encoding.encode(cell));
         rows.write_record(cells.iter().map(String::as_str).chain([&expires, encoding.word()]).chain(data_type))?;
@@ -116,7 +123,7 @@ mod tests {
             let version = Some(Version { value: value.into(), written: 1, expires_ms: 9, revision: 0 });
             let record = Some(GetResponse { version, ..GetResponse::default() });
             let item = Item { partition_key: key.into(), record, ..Item::default() };
-            assert_eq!(String::from_utf8(rows(&item, None).unwrap()).unwrap(), row);
+            assert_eq!(String::from_utf8(rows(&item, None, b',').unwrap()).unwrap(), row);
         }
     }
 }

@@ -1,4 +1,8 @@
-//! Decodes values in JSON lines. A field holds either text, or base64 if its name ends in `_base64`.
+//! Reads JSON lines. A field holds either text, or base64 if its name ends in `_base64`.
+
+mod splitter;
+
+pub(crate) use splitter::Splitter;
 
 use crate::units::VALUE_BYTES_MAX;
 use bytes::Bytes;

@@ -4,7 +4,7 @@ use mks_client::{Client, key, put_request};
 use mks_proto::v1::{
     BatchItem, BatchRequest, GetManyRequest, GetResult, Key, RangeRequest, ScanRequest, WriteOptions, get_result,
 };
-use mks_tests_cluster::{Cluster, DEADLINE, mks_at, mks_json};
+use mks_tests_cluster::{Cluster, DEADLINE, mks_at, mks_binary, mks_json};
 use std::collections::BTreeMap;
 
 /// Enough keys for a scan of several messages, each of at most 1 MiB.
@@ -127,11 +127,32 @@ fn an_import_keeps_the_last_line_of_a_key_and_reports_skipped_lines() {
     let repeated: Vec<String> = (0..600).map(|number| format!("{number};key {}\n", number % 20)).collect();
     std::fs::write(&file, format!("value;key\nlong;{}\nno key;\n{}", "k".repeat(5_000), repeated.concat())).unwrap();
     let imported = mks_at(&cluster.addresses(), &["import", &file, "--skip-bad", &bad]);
-    assert!(imported.status == 1 && imported.text().starts_with("600 written"), "{imported:?}");
+    assert!(imported.status == 1 && imported.text().starts_with("600 written, 580 of them overwrote"), "{imported:?}");
     assert!(imported.stderr.contains("line 2: ") && imported.stderr.contains("line 3: "), "{imported:?}");
     assert_eq!(std::fs::read_to_string(bad).unwrap(), "value;key\nno key;\n");
     for number in 0..20 {
         assert_eq!(mks_at(&cluster.addresses(), &["get", &format!("key {number}")]).text(), (580 + number).to_string());
+    }
+}
+
+#[test]
+fn an_export_is_what_its_name_says_or_is_not_written() {
+    let cluster = Cluster::with(&["memory"]);
+    let folder = cluster.path("exports");
+    std::fs::create_dir(&folder).unwrap();
+    let mks = |line: &str| {
+        let mut command = std::process::Command::new(mks_binary());
+        command.current_dir(&folder).args(line.split(' ')).args(["--addr", &cluster.addresses()]);
+        command.output().unwrap().status.code().unwrap()
+    };
+    assert_eq!(["keyspace create names", "put a 1"].map(mks), [0, 0]);
+    assert_eq!(["export names", "export a.xlsx", "export a.csv --format jsonl"].map(mks), [2, 2, 2]);
+    assert_eq!(std::fs::read_dir(&folder).unwrap().count(), 0);
+    assert_eq!(["export ./names", "export a.tsv.gz", "export empty.gz --keyspace names"].map(mks), [0, 0, 0]);
+    for (name, keys, kind) in [("a.tsv.gz", 1, r"'\t'"), ("empty.gz", 0, "empty")] {
+        let read = mks_json(&cluster.addresses(), &["import", "--dry-run", &folder.join(name).to_string_lossy()]);
+        let format = read["format"].as_str().unwrap();
+        assert!(read["would_write"] == keys && format.contains(kind) && format.contains("gzip"), "{read}");
     }
 }
 

@@ -2,8 +2,9 @@
 
 use super::head::COLUMNS_MAX;
 use super::json::expires_ms;
-use super::options::{Options, TitleRow};
-use super::text::NOT_TEXT;
+use super::options::{NO_SORT_KEY, Options, Part};
+use super::text::{NOT_TEXT, decode_base64};
+use super::titles::is_title_row;
 use crate::export_csv::Encoding;
 use crate::terminal::excerpt;
 use anyhow::{Context as _, bail, ensure};
@@ -13,33 +14,13 @@ use mks_proto::v1::{BatchItem, Key};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// A first row of only these words is more likely a title row than data.
-const USUAL_TITLES: [&str; 16] = [
-    "id",
-    "name",
-    "value",
-    "email",
-    "user",
-    "username",
-    "sku",
-    "code",
-    "title",
-    "description",
-    "text",
-    "data",
-    "date",
-    "price",
-    "amount",
-    "count",
-];
-const ASK_FOR_TITLE: &str = "Use --title-row with its line if it has titles, or --title-row none if it is data";
-
 /// The roles of a table's columns. Indexes start at 0.
 #[derive(Debug, Default)]
 pub(super) struct Columns {
     /// The number of cells in the first row.
     pub(super) count: usize,
-    /// Empty: the first row is data.
+    pub(super) has_title_row: bool,
+    /// From `--columns` or the title row. Empty: the columns have only numbers.
     titles: Vec<String>,
     key: usize,
     /// `None`: the whole row is stored as a JSON object.
@@ -51,21 +32,28 @@ pub(super) struct Columns {
     data_type: Option<usize>,
     /// The title row has a space after each separator, so such a space is stripped from the data cells too.
     pub(super) spaced: bool,
+    base64: Vec<Part>,
 }
 
 impl Columns {
-    /// Detects the columns from the first row. `later_keys` are the first cells of the following rows that were read so
-    /// far.
-    pub(super) fn of(first: &ByteRecord, later_keys: &[Vec<u8>], options: &Options) -> anyhow::Result<Self> {
+    /// Detects the columns from the first row. `later` has some of the following rows.
+    pub(super) fn of(first: &ByteRecord, later: &[ByteRecord], options: &Options) -> anyhow::Result<Self> {
         let count = first.len();
         ensure!(count <= COLUMNS_MAX, "the first row has {count} cells, and the limit is {COLUMNS_MAX}");
         let cells: Vec<String> = first.iter().map(|cell| String::from_utf8_lossy(cell).trim().to_owned()).collect();
         let shown = excerpt(cells.join(", "));
-        let titles = if is_title(&cells, later_keys, options).with_context(|| format!("the first row is: {shown}"))? {
-            cells
-        } else {
-            Vec::new()
+        let has_title_row =
+            is_title_row(&cells, later, options).with_context(|| format!("the first row is: {shown}"))?;
+        let titles = match options.columns.len() {
+            0 if has_title_row => cells,
+            0 if options.whole => {
+                bail!("--whole needs titles, and the table has none. Name its columns with --columns")
+            }
+            0 => Vec::new(),
+            given if given == count => options.columns.iter().map(|name| name.trim().to_owned()).collect(),
+            given => bail!("--columns needs {count} names, and has {given}. The first row is: {shown}"),
         };
+        let shown = if titles.is_empty() { shown } else { excerpt(titles.join(", ")) };
         let named = |name: &str| titles.iter().position(|title| title.to_lowercase() == name.to_lowercase());
         let chosen = |option: &Option<String>, name: &str| -> anyhow::Result<Option<usize>> {
             let number = name.parse::<usize>().ok().filter(|at| (1..=count).contains(at)).map(|at| at - 1);
@@ -75,6 +63,7 @@ impl Columns {
         };
         let (key, value) = (chosen(&options.key, options.key_name())?, chosen(&options.value, options.value_name())?);
         let sort = options.sort_name().map(|name| chosen(&options.sort, name)).transpose()?.flatten();
+        ensure!(sort.is_some() || !options.decodes(Part::Sort), "{NO_SORT_KEY}");
         let [expires, encoding] = ["expires_ms", "encoding"].map(|name| named(name).filter(|_| !options.whole));
         let has_states = options.is_for_export() && value.is_none() && named("state").is_some() && encoding.is_some();
         let data_type = named("data_type").filter(|_| has_states);
@@ -92,12 +81,9 @@ impl Columns {
         };
         let names: BTreeSet<&String> = titles.iter().filter(|title| !title.is_empty()).collect();
         ensure!(value.is_some() || names.len() == count, "--whole needs a different title for each column: {shown}");
-        let spaced = !titles.is_empty() && count > 1 && first.iter().skip(1).all(|cell| cell.starts_with(b" "));
-        Ok(Self { count, titles, key, value, sort, expires, encoding, data_type, spaced })
-    }
-
-    pub(super) const fn has_titles(&self) -> bool {
-        !self.titles.is_empty()
+        let spaced = has_title_row && count > 1 && first.iter().skip(1).all(|cell| cell.starts_with(b" "));
+        let base64 = options.base64.clone();
+        Ok(Self { count, has_title_row, titles, key, value, sort, expires, encoding, data_type, spaced, base64 })
     }
 
     fn name(&self, at: usize) -> String {
@@ -122,12 +108,12 @@ impl Columns {
     }
 
     pub(super) fn item(&self, row: &ByteRecord) -> Result<BatchItem, String> {
-        let partition_key = self.cell(row, self.key)?;
+        let partition_key = self.part(row, self.key, Part::Key)?;
         if partition_key.is_empty() {
             return Err("its key is empty".to_owned());
         }
-        let sort_key = self.sort.map(|at| self.cell(row, at)).transpose()?.unwrap_or_default();
-        let value = self.value.map_or_else(|| self.object(row), |at| self.cell(row, at))?;
+        let sort_key = self.sort.map(|at| self.part(row, at, Part::Sort)).transpose()?.unwrap_or_default();
+        let value = self.value.map_or_else(|| self.object(row), |at| self.part(row, at, Part::Value))?;
         if row.iter().skip(self.count).any(|cell| !cell.trim_ascii().is_empty()) {
             let (cells, count) = (row.len(), self.count);
             return Err(format!(
@@ -143,6 +129,14 @@ impl Columns {
     /// The data type, if the row is a state.
     pub(super) fn data_type(&self, row: &ByteRecord) -> Option<String> {
         self.data_type.map(|at| String::from_utf8_lossy(row.get(at).unwrap_or_default()).into_owned())
+    }
+
+    fn part(&self, row: &ByteRecord, at: usize, part: Part) -> Result<Bytes, String> {
+        let cell = self.cell(row, at)?;
+        if !self.base64.contains(&part) {
+            return Ok(cell);
+        }
+        decode_base64(&cell).map_err(|error| format!("its {} is not base64: {error}", self.name(at)))
     }
 
     fn cell(&self, row: &ByteRecord, at: usize) -> Result<Bytes, String> {
@@ -165,30 +159,4 @@ impl Columns {
         let members = self.titles.iter().enumerate().map(member).collect::<Result<Vec<_>, String>>()?;
         Ok(format!("{{{}}}", members.join(",")).into())
     }
-}
-
-/// Whether the first row is a title row. Fails if that is ambiguous.
-fn is_title(cells: &[String], later_keys: &[Vec<u8>], options: &Options) -> anyhow::Result<bool> {
-    if let Some(chosen) = options.title_row {
-        return Ok(chosen != TitleRow::None);
-    }
-    let cells: Vec<String> = cells.iter().map(|cell| cell.to_lowercase()).collect();
-    let has = |name: &str| cells.contains(&name.to_lowercase());
-    let chosen = [&options.key, &options.sort, &options.value];
-    let is_a_title = |name: &String| !name.is_empty() && name.parse::<usize>().is_err() && has(name);
-    if options.whole || chosen.into_iter().flatten().any(is_a_title) {
-        return Ok(true);
-    }
-    if has("key") {
-        ensure!(cells[0] == "key" || has("value") || cells.len() > 2, "it may be a title row. {ASK_FOR_TITLE}");
-        return Ok(true);
-    }
-    let is_number = |cell: &[u8]| !cell.is_empty() && cell.iter().all(u8::is_ascii_digit);
-    let keys_are_numbers = later_keys.len() > 1 && later_keys.iter().all(|key| is_number(key));
-    let stands_out = keys_are_numbers && !is_number(cells[0].as_bytes());
-    let is_usual = cells.iter().all(|cell| USUAL_TITLES.contains(&cell.as_str()));
-    // Wider tables fail anyway without --key, and that error is more helpful.
-    let is_readable = cells.len() == 2 || options.key.is_some();
-    ensure!(!(is_readable && (stands_out || is_usual)), "it looks like a title row. {ASK_FOR_TITLE}");
-    Ok(false)
 }

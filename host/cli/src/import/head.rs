@@ -52,6 +52,7 @@ impl Head {
             Some(TitleRow::Line(line)) => line - 1,
             _ if declared.is_some() => 1,
             Some(TitleRow::None) => first_filled(&lines),
+            None if !options.columns.is_empty() => first_filled(&lines),
             None => table_start(&lines, &options)?,
         };
         let text = lines[skipped..].concat();
@@ -101,7 +102,12 @@ fn most_frequent(text: &[u8], options: &Options) -> u8 {
 /// Counts each separator outside quotes, for every complete row that is not blank.
 fn counts(text: &[u8], options: &Options) -> Vec<[usize; SEPARATORS.len()]> {
     let (mut rows, mut row, mut quoted) = (Vec::new(), None, false);
-    for byte in text.iter().chain(b"\n") {
+    let has_escapes = options.quotes.is_some_and(Quotes::has_escapes);
+    let mut bytes = text.iter().chain(b"\n");
+    while let Some(byte) = bytes.next() {
+        if has_escapes && *byte == b'\\' {
+            bytes.next();
+        }
         quoted ^= *byte == b'"' && options.quotes != Some(Quotes::None);
         match byte {
             _ if quoted => {}

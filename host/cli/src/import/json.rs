@@ -3,41 +3,34 @@
 //! A value is stored as it is written in the file: numbers keep their digits, and objects keep their field order. Only
 //! whitespace between tokens is removed, so a reindented file gives the same values.
 
-use super::options::Options;
-use super::text::NOT_TEXT;
+use super::Content;
+use super::fields::{self, Members, children, find, parse, plain_name};
+use super::options::{Options, Part};
+use super::text::decode_base64;
 use crate::terminal::excerpt;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use mks_proto::v1::{BatchItem, Key};
-use serde::Deserialize;
-use serde::de::IgnoredAny;
-use serde_json::value::RawValue;
-use std::collections::BTreeMap;
-
-/// The fields of an object, as unparsed JSON text.
-type Members<'a> = BTreeMap<String, &'a RawValue>;
 
 /// Metadata fields that `mks range --json` prints next to a value. The import ignores them without a warning.
 const METADATA: [&str; 4] = ["written", "revision", "context", "value_bytes"];
 
+pub(super) fn read(text: &[u8], options: &Options) -> Result<Content, String> {
+    let object = Object { text, members: fields::members(text)?, options };
+    Ok(Content { items: object.items()?, unused: object.unused(), data_type: object.data_type(), warnings: Vec::new() })
+}
+
 /// One object of a file.
-pub(super) struct Object<'a> {
-    text: &'a str,
+struct Object<'a> {
+    text: &'a [u8],
     members: Members<'a>,
     options: &'a Options,
 }
 
 impl<'a> Object<'a> {
-    pub(super) fn parse(text: &'a [u8], options: &'a Options) -> Result<Self, String> {
-        let text = std::str::from_utf8(text).map_err(|_| NOT_TEXT.to_owned())?;
-        serde_json::from_str::<IgnoredAny>(text).map_err(|error| format!("is no JSON: {error}"))?;
-        let members = parse(text).ok_or("is no JSON object; each one needs a key and a value")?;
-        Ok(Self { text, members, options })
-    }
-
     /// Converts the object to puts: one for its value, or one for each sibling.
-    pub(super) fn items(&self) -> Result<Vec<BatchItem>, String> {
+    fn items(&self) -> Result<Vec<BatchItem>, String> {
         self.check_unambiguous()?;
         let key = self.key()?;
         let item = |value, expires_ms| BatchItem {
@@ -60,28 +53,26 @@ impl<'a> Object<'a> {
             return siblings.ok_or("its siblings are no list of objects with values")?.iter().map(sibling).collect();
         }
         let name = self.value_name();
-        let value = if self.is_whole() { Some(compact(self.text)) } else { field(&self.members, name)? };
+        let value = if self.is_whole() { Some(compact(self.text)) } else { self.field(name, Part::Value)? };
         let value = value.ok_or_else(|| format!("has no field {name:?}. Choose the value with --value or --whole"))?;
         Ok(vec![item(value, if self.options.whole { None } else { expiry(&self.members)? })])
     }
 
     /// The fields that are not stored.
-    pub(super) fn unused(&self) -> Vec<String> {
+    fn unused(&self) -> Vec<String> {
+        if self.is_whole() {
+            return Vec::new();
+        }
         let options = self.options;
         let value = if self.siblings().is_some() { "siblings" } else { self.value_name() };
-        let used = [options.key_name(), options.sort_name().unwrap_or_default(), value, "expires_ms"];
-        let is_used = |name: &str| {
-            self.is_whole()
-                || METADATA.contains(&name)
-                || name == "data_type" && self.data_type().is_some()
-                || used.contains(&name)
-                || used.contains(&plain_name(name))
-        };
-        self.members.keys().filter(|name| !is_used(name)).map(|name| format!("\"{}\"", excerpt(name))).collect()
+        let mut used = vec![options.key_name(), options.sort_name().unwrap_or_default(), value, "expires_ms"];
+        used.extend(METADATA);
+        used.extend(self.data_type().map(|_| "data_type"));
+        fields::unused(&self.members, &used).iter().map(|path| fields::quoted(path)).collect()
     }
 
     /// The data type, if the object is a state that `mks export` wrote.
-    pub(super) fn data_type(&self) -> Option<String> {
+    fn data_type(&self) -> Option<String> {
         let is_state = self.options.is_for_export() && self.members.contains_key("state_base64") && !self.has("value");
         parse(self.members.get("data_type").filter(|_| is_state)?.get())
     }
@@ -110,6 +101,9 @@ impl<'a> Object<'a> {
         if options.key.is_none() || options.value.is_some() || options.whole {
             return Ok(());
         }
+        if self.is_whole() && options.decodes(Part::Value) {
+            return Err("has no field \"value\" to decode from base64. Choose one with --value".to_owned());
+        }
         if self.is_whole() && options.sort.is_none() && self.has("sort") {
             return Err("has a field \"sort\". Use --sort sort if that is the sort key, or else --whole".to_owned());
         }
@@ -123,14 +117,14 @@ impl<'a> Object<'a> {
 
     fn key(&self) -> Result<Key, String> {
         let name = self.options.key_name();
-        let partition_key = field(&self.members, name)?.ok_or_else(|| {
-            let names = excerpt(self.members.keys().map(String::as_str).collect::<Vec<_>>().join(", "));
+        let partition_key = self.field(name, Part::Key)?.ok_or_else(|| {
+            let names = fields::names(&self.members);
             format!("has no field {name:?}, but {names}. Choose the field of the key with --key")
         })?;
         if partition_key.is_empty() {
             return Err("its key is empty".to_owned());
         }
-        let sort_key = match self.options.sort_name().map(|name| (name, field(&self.members, name))) {
+        let sort_key = match self.options.sort_name().map(|name| (name, self.field(name, Part::Sort))) {
             Some((name, Ok(None))) if self.options.sort.is_some() => {
                 return Err(format!("has no field {name:?} for the sort key"));
             }
@@ -139,20 +133,42 @@ impl<'a> Object<'a> {
         };
         Ok(Key { keyspace: String::new(), partition_key, sort_key })
     }
-}
 
-fn plain_name(name: &str) -> &str {
-    name.strip_suffix("_base64").unwrap_or(name)
-}
-
-/// The bytes of a field, as text or as base64.
-fn field(members: &Members<'_>, name: &str) -> Result<Option<Bytes>, String> {
-    match (members.get(name), members.get(&format!("{name}_base64"))) {
-        (Some(_), Some(_)) => Err(format!("has both {name:?} and \"{name}_base64\"; leave one out")),
-        (Some(raw), None) => value(raw.get(), name).map(Some),
-        (None, Some(raw)) => base64(raw.get(), name).map(Some),
-        (None, None) => Ok(None),
+    /// The bytes of a field, from text or from base64.
+    fn field(&self, path: &str, part: Part) -> Result<Option<Bytes>, String> {
+        let raw = match (find(&self.members, path), find(&self.members, &format!("{path}_base64"))) {
+            (Some(_), Some(_)) => return Err(format!("has both {path:?} and \"{path}_base64\"; leave one out")),
+            (Some(raw), None) => raw,
+            (None, Some(raw)) => return base64(raw, path).map(Some),
+            (None, None) => return Ok(None),
+        };
+        match part {
+            Part::Key => check_is_key(raw, path, "--key")?,
+            Part::Sort => check_is_key(raw, path, "--sort")?,
+            Part::Value => {}
+        }
+        if !self.options.decodes(part) {
+            return value(raw, path).map(Some);
+        }
+        let text: String = parse(raw).ok_or_else(|| format!("its {path:?} is no text, so it is not base64"))?;
+        decode_base64(text.as_bytes()).map(Some).map_err(|error| format!("its {path:?} is not base64: {error}"))
     }
+}
+
+/// Refuses an object or a list of objects as a key. A list of plain values is a compound key.
+fn check_is_key(raw: &str, path: &str, option: &str) -> Result<(), String> {
+    if !raw.trim_start_matches(|first: char| first == '[' || first.is_whitespace()).starts_with('{') {
+        return Ok(());
+    }
+    if raw.starts_with('[') {
+        return Err(format!(
+            "its {path:?} is a list of objects, not a key. Import that list: jq .{path} FILE | mks import"
+        ));
+    }
+    let inner = children(raw).and_then(|inner| inner.into_keys().next()).map_or_else(|| "NAME".to_owned(), excerpt);
+    Err(format!(
+        "its {path:?} is an object, not a key. Name a field in it by its path, such as {option} {path}.{inner}"
+    ))
 }
 
 fn expiry(members: &Members<'_>) -> Result<Option<u64>, String> {
@@ -163,7 +179,7 @@ fn value(raw: &str, name: &str) -> Result<Bytes, String> {
     match raw.as_bytes().first() {
         Some(b'"') => serde_json::from_str::<String>(raw).map(Bytes::from).map_err(|error| error.to_string()),
         Some(b'n') => Err(format!("its {name:?} is null; leave the line out, or write \"\" for an empty value")),
-        _ => Ok(compact(raw)),
+        _ => Ok(compact(raw.as_bytes())),
     }
 }
 
@@ -180,12 +196,8 @@ pub(super) fn expires_ms(raw: &str) -> Result<u64, String> {
     text.parse().map_err(wrong)
 }
 
-fn parse<'a, T: Deserialize<'a>>(text: &'a str) -> Option<T> {
-    serde_json::from_str(text).ok()
-}
-
 /// Removes the whitespace between JSON tokens.
-fn compact(text: &str) -> Bytes {
+fn compact(text: &[u8]) -> Bytes {
     let (mut quoted, mut escaped) = (false, false);
     let stays = |byte: &u8| {
         let stays = quoted || !byte.is_ascii_whitespace();
@@ -193,5 +205,5 @@ fn compact(text: &str) -> Bytes {
         escaped = *byte == b'\\' && !escaped;
         stays
     };
-    text.bytes().filter(stays).collect()
+    text.iter().copied().filter(stays).collect()
 }

@@ -1,16 +1,25 @@
-//! `mks import`: writes keys and values from JSON lines, a JSON array or CSV. The format is detected.
+//! `mks import`: writes keys and values from JSON, a table, or the export of another store. The format is detected.
 
-mod columns;
-mod head;
-mod json;
-mod objects;
 mod options;
-mod read_ahead;
-mod send;
-mod sheet;
 mod text;
+mod fields;
+mod json;
+mod consul;
+mod dynamodb;
+mod etcd;
+mod detect;
+mod objects;
+mod escapes;
+mod head;
+mod titles;
+mod columns;
+mod sheet;
+mod read_ahead;
+mod repeats;
+mod send;
 
 use crate::data::WriteArgs;
+use crate::export;
 use crate::failure::Failure;
 use crate::output::{Output, progress};
 use crate::states;
@@ -19,14 +28,14 @@ use crate::units;
 use anyhow::{Context as _, anyhow};
 use clap::Args;
 use mks_client::Client;
-use mks_proto::v1::{BatchItem, ErrorDetail};
-use options::Options;
+use mks_proto::v1::{BatchItem, ErrorDetail, Key};
+use options::{Format, Options};
 use read_ahead::{Next, ReadAhead};
 use send::Sender;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{BufRead as _, Write as _};
+use std::io::Write as _;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -36,11 +45,15 @@ const EXAMPLES_MAX: u64 = 3;
 /// The maximum number of bad lines that are printed individually. The summary counts all bad lines.
 const SHOWN_MAX: usize = 20;
 
-const FORMATS: &str = r#"The format is recognised by the first characters:
+const FORMATS: &str = r#"The format is recognised by the start of the file:
   JSON lines   {"key": "user:1", "sort": "2026-05-01", "value": "text"}
   JSON array   [{"key": "user:1", "value": {"name": "Ada"}}, ...]
   CSV          with , ; | or tab between the cells; a title row with "key" and "value"
                chooses the columns
+  Consul       consul kv export | mks import
+  etcd         etcdctl get "" --prefix -w json | mks import
+  DynamoDB     aws dynamodb scan --table-name users | mks import --key id
+A file of cqlsh's COPY TO needs --format cqlsh.
 The file may be compressed with gzip. The import says how it reads the file, and asks for an
 option where it can't tell.
 
@@ -85,16 +98,37 @@ struct Entry {
     line: u64,
     /// The original text of the entry.
     text: Vec<u8>,
-    /// One put for each version, without the keyspace, or the reason why the entry is invalid.
-    items: Result<Vec<BatchItem>, String>,
+    /// What the entry holds, or the reason why it is invalid.
+    content: Result<Content, String>,
+}
+
+#[derive(Debug, Default)]
+struct Content {
+    /// One put for each version, without the keyspace.
+    items: Vec<BatchItem>,
     /// The names of the entry's fields that are not stored.
     unused: Vec<String>,
     /// Set if the entry is a stored state of this data type, and not a value.
     data_type: Option<String>,
+    /// What the import can't carry over. The summary prints each text once.
+    warnings: Vec<&'static str>,
+}
+
+impl Content {
+    /// The put of a store that has neither sort keys nor siblings.
+    fn of_pair(key: Vec<u8>, value: Vec<u8>, unused: &[String]) -> Result<Self, String> {
+        if key.is_empty() {
+            return Err("its key is empty".to_owned());
+        }
+        let key = Some(Key { partition_key: key.into(), ..Key::default() });
+        let items = vec![BatchItem { key, value: Some(value.into()), ..BatchItem::default() }];
+        Ok(Self { items, unused: unused.iter().map(|name| fields::quoted(name)).collect(), ..Self::default() })
+    }
 }
 
 /// A file whose format is known.
 struct Source {
+    kind: Format,
     /// A one-line description of the detected format.
     format: String,
     /// The title row of a table, with its line end. The file of bad lines needs it too.
@@ -116,17 +150,20 @@ impl Source {
     }
 
     fn recognise(input: text::Raw, is_pipe: bool, options: &Options) -> anyhow::Result<Self> {
-        let (mut input, stored) = text::open(input, options.encoding)?;
-        let start = input.fill_buf().context("can't read the file")?.trim_ascii_start();
+        let (input, stored) = text::open(input, options.encoding)?;
+        let detect::Detected { format: kind, is_array, input } = detect::detect(input, options)?;
+        options.check(kind)?;
+        let options = &options.with_defaults();
         let source = |format: String, entries| Self {
+            kind,
             format: format!("{format} ({stored})"),
             title: Vec::new(),
             unused: Vec::new(),
             entries,
         };
-        if matches!(start.first(), Some(b'[' | b'{')) && !options.is_for_table() {
-            let objects = objects::Objects::new(input, options.clone())?;
-            return Ok(source(objects.describe(), Box::new(objects)));
+        if !kind.is_table() {
+            let objects = objects::Objects::new(input, kind, options)?;
+            return Ok(source(objects.describe(is_array), Box::new(objects)));
         }
         Ok(match sheet::Rows::new(input, is_pipe, options)? {
             Some(rows) => Self {
@@ -152,23 +189,27 @@ struct Import<'a> {
     /// The number of puts that a dry run has read.
     read: u64,
     unused: BTreeSet<String>,
+    warnings: BTreeSet<&'static str>,
 }
 
 pub(super) async fn import(client: &Client, args: &ImportArgs, output: &Output) -> Result<(), Failure> {
     let sender = Sender::new(client, &args.keyspace, args.write.options(args.ttl, None))?;
-    let Source { format, title, unused, entries } = Source::open(&args.file, &args.options)?;
+    let Source { kind, format, title, unused, entries } = Source::open(&args.file, &args.options)?;
     let bad_lines = args.skip_bad.as_deref().map(create_for_bad_lines).transpose()?.map(|file| (file, title));
     if !output.is_json() {
         output.remark(&format!("reading {format}"));
     }
     let unused = unused.into_iter().take(SHOWN_MAX).collect();
-    let mut import = Import { client, args, output, sender, bad_lines, bad: 0, read: 0, unused };
+    let mut import =
+        Import { client, args, output, sender, bad_lines, bad: 0, read: 0, unused, warnings: BTreeSet::new() };
+    let mut is_before_start = args.from_line > 1;
     let (mut entries, bar) = (ReadAhead::start(entries), progress("lines", None));
     while let Some(next) = entries.next().await {
         match next {
             Next::Pause => import.sender.finish().await?,
             Next::Entry(Ok(entry)) if entry.line < args.from_line => {}
             Next::Entry(Ok(entry)) => {
+                is_before_start = false;
                 bar.set_position(entry.line);
                 import.take(entry).await?;
             }
@@ -180,27 +221,27 @@ pub(super) async fn import(client: &Client, args: &ImportArgs, output: &Output) 
     }
     bar.finish_and_clear();
     import.sender.finish().await?;
-    import.report(&format)
+    if is_before_start {
+        import.warnings.insert("the file has nothing at or after the line of --from-line");
+    }
+    import.report(kind, &format)
 }
 
 fn create_for_bad_lines(path: &Path) -> anyhow::Result<File> {
+    anyhow::ensure!(
+        path.as_os_str() != "-" && export::may_hold_plain_text(path),
+        "--skip-bad copies lines to a text file, and {} does not name one. Choose a name such as bad.txt",
+        path.display()
+    );
     File::create_new(path).with_context(|| {
         format!("can't create {} for bad lines. Choose a file that does not exist yet", path.display())
     })
 }
 
 impl Import<'_> {
-    async fn take(&mut self, Entry { line, text, items, unused, data_type }: Entry) -> Result<(), Failure> {
-        if items.is_ok() && data_type != self.sender.data_type {
-            self.switch_to(line, data_type).await?;
-        }
-        self.unused.extend(unused.into_iter().take(SHOWN_MAX.saturating_sub(self.unused.len())));
-        let problem = match items {
-            Ok(items) if self.args.dry_run => {
-                items.iter().for_each(|item| self.show(line, item));
-                return Ok(());
-            }
-            Ok(items) => return self.sender.add(line, items).await,
+    async fn take(&mut self, Entry { line, text, content }: Entry) -> Result<(), Failure> {
+        let problem = match content {
+            Ok(content) => return self.write(line, content).await,
             Err(reason) => format!("line {line}: {reason}\n  {}", excerpt(&text)),
         };
         let Some((file, title)) = &mut self.bad_lines else {
@@ -217,6 +258,20 @@ impl Import<'_> {
         }
         let written = file.write_all(&[&std::mem::take(title)[..], &text, b"\n"].concat());
         Ok(written.context("can't write the file of bad lines")?)
+    }
+
+    async fn write(&mut self, line: u64, content: Content) -> Result<(), Failure> {
+        let Content { items, unused, data_type, warnings } = content;
+        if data_type != self.sender.data_type {
+            self.switch_to(line, data_type).await?;
+        }
+        self.unused.extend(unused.into_iter().take(SHOWN_MAX.saturating_sub(self.unused.len())));
+        self.warnings.extend(warnings);
+        if self.args.dry_run {
+            items.iter().for_each(|item| self.show(line, item));
+            return Ok(());
+        }
+        self.sender.add(line, items).await
     }
 
     /// Prepares for lines with states of `data_type`, or with plain values. Fails if the keyspace has another type.
@@ -240,35 +295,74 @@ impl Import<'_> {
 
     /// Counts a put of a dry run, and prints the first [`EXAMPLES_MAX`] puts.
     fn show(&mut self, line: u64, item: &BatchItem) {
+        if send::expires_within(item, Duration::ZERO) {
+            self.sender.tally.expired += 1;
+            return;
+        }
         self.read += 1;
         let (Some(key), Some(value)) = (&item.key, &item.value) else { return };
+        self.sender.tally.repeats.add(line, key);
         if self.read <= EXAMPLES_MAX && !self.output.is_json() {
             let [key, sort, value] = [&key.partition_key, &key.sort_key, value].map(excerpt);
             self.output.remark(&format!("line {line}: key: {key}\tsort key: {sort}\tvalue: {value}"));
         }
     }
 
-    fn report(&self, format: &str) -> Result<(), Failure> {
+    /// The counts of the import, in one line.
+    fn summary(&self) -> String {
+        let send::Tally { written, repeats, expired, failed, .. } = &self.sender.tally;
+        let done =
+            if self.args.dry_run { format!("{} would be written", self.read) } else { format!("{written} written") };
+        let at_least = if repeats.is_lower_bound { "or more " } else { "" };
+        let verb = if self.args.dry_run { "would overwrite" } else { "overwrote" };
+        let overwrote = format!("{at_least}of them {verb} an earlier row");
+        let more = [
+            (repeats.count, overwrote.as_str()),
+            (*expired, "had expired"),
+            (self.bad, "bad lines were left out"),
+            (*failed, "were refused"),
+        ];
+        let more = more.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!(", {count} {what}"));
+        done + &more.collect::<String>()
+    }
+
+    /// Prints what the file has and the keyspace does not.
+    fn remark_on_losses(&self, kind: Format) {
+        let send::Tally { repeats, failures, .. } = &self.sender.tally;
+        let output = self.output;
+        let advice = |text: &'static str| if matches!(kind, Format::Consul | Format::Etcd) { "" } else { text };
+        if let Some((line, key)) = &repeats.example {
+            output.remark(&format!(
+                "line {line} repeats the key \"{}\". The last row stays, unless the keyspace keeps siblings or \
+                 merges values{}",
+                excerpt(&key.partition_key),
+                advice(". A sort key (--sort) keeps such rows apart")
+            ));
+        }
+        if repeats.is_lower_bound {
+            output.remark(&format!("repeated keys were counted only within each run of {} keys", repeats::KEYS_MAX));
+        }
+        if !self.unused.is_empty() {
+            let names = self.unused.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+            output.remark(&format!("not stored: {names}{}", advice("; --whole stores all fields")));
+        }
+        self.warnings.iter().for_each(|warning| output.remark(warning));
+        failures.iter().for_each(|(line, why)| output.remark(&format!("line {line}: {why}")));
+    }
+
+    fn report(&self, kind: Format, format: &str) -> Result<(), Failure> {
         let Self { args, output, bad, read, unused, .. } = self;
-        let send::Tally { written, expired, failed, failures } = &self.sender.tally;
+        let send::Tally { written, repeats, expired, failed, failures } = &self.sender.tally;
         let shown: Vec<_> = failures.iter().map(|(line, why)| json!({ "line": line, "message": why })).collect();
         let summary = json!({
             "written": written, "expired": expired, "bad": bad, "failed": failed, "failures": shown, "format": format,
             "not_stored": unused.iter().map(|name| name.trim_matches('"')).collect::<Vec<_>>(),
-            "would_write": args.dry_run.then_some(read),
+            "would_write": args.dry_run.then_some(read), "warnings": self.warnings,
+            "overwritten": repeats.count, "overwritten_is_exact": !repeats.is_lower_bound,
         });
-        output.result(&summary, |_| {
-            let more = [(*expired, "had expired"), (*bad, "bad lines were left out"), (*failed, "were refused")];
-            let more = more.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!(", {count} {what}"));
-            let done = if args.dry_run { format!("{read} would be written") } else { format!("{written} written") };
-            done + &more.collect::<String>()
-        })?;
+        output.result(&summary, |_| self.summary())?;
         if !output.is_json() {
-            if !unused.is_empty() {
-                let names = unused.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
-                output.remark(&format!("not stored: {names}; --whole stores all fields"));
-            }
-            failures.iter().for_each(|(line, why)| output.remark(&format!("line {line}: {why}")));
+            self.remark_on_losses(kind);
         }
         if *failed == 0 {
             if let (Some(path), true) = (&args.skip_bad, *bad > 0) {

@@ -1,14 +1,19 @@
 //! The options that override the format detection of `mks import`.
 
+use anyhow::{bail, ensure};
 use clap::{Args, ValueEnum};
 use encoding_rs::Encoding;
 
 const HEADING: &str = "How to read the file";
+pub(super) const NO_SORT_KEY: &str = "--base64 sort needs a sort key. Choose it with --sort";
 
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = HEADING)]
 pub(super) struct Options {
-    /// Field or column with the key
+    /// Format of the file; the default follows from its content
+    #[arg(long, value_enum)]
+    pub(super) format: Option<Format>,
+    /// Field or column with the key. A path such as user.id names a nested field
     #[arg(long, value_name = "NAME")]
     pub(super) key: Option<String>,
     /// Field or column with the sort key; '' for none
@@ -20,6 +25,12 @@ pub(super) struct Options {
     /// Store each object as a whole, and each row of a table as a JSON object
     #[arg(long, conflicts_with = "value")]
     pub(super) whole: bool,
+    /// Decode these parts from base64, such as key,value
+    #[arg(long, value_enum, value_name = "PARTS", value_delimiter = ',')]
+    pub(super) base64: Vec<Part>,
+    /// Names for the columns of a table without a title row, such as id,name,age
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    pub(super) columns: Vec<String>,
     /// Line with the titles of a table, or `none`
     #[arg(long, value_name = "LINE", value_parser = title_row)]
     pub(super) title_row: Option<TitleRow>,
@@ -35,14 +46,64 @@ pub(super) struct Options {
 }
 
 impl Options {
-    /// Whether an option is set that applies only to tables.
-    pub(super) const fn is_for_table(&self) -> bool {
-        self.title_row.is_some() || self.separator.is_some() || self.quotes.is_some()
+    /// The first given option that applies only to tables.
+    pub(super) fn table_option(&self) -> Option<&'static str> {
+        first_given([
+            ("--title-row", self.title_row.is_some()),
+            ("--separator", self.separator.is_some()),
+            ("--quotes", self.quotes.is_some()),
+            ("--columns", !self.columns.is_empty()),
+        ])
+    }
+
+    /// The first given option that chooses or decodes fields.
+    fn field_option(&self) -> Option<&'static str> {
+        first_given([
+            ("--key", !self.key_name().eq_ignore_ascii_case("key")),
+            ("--sort", self.sort.as_ref().is_some_and(|name| !name.is_empty())),
+            ("--value", !self.value_name().eq_ignore_ascii_case("value")),
+            ("--whole", self.whole),
+            ("--base64", !self.base64.is_empty()),
+        ])
+    }
+
+    /// Refuses options that have no effect on a file of this format.
+    pub(super) fn check(&self, format: Format) -> anyhow::Result<()> {
+        let name = format.name();
+        if let (Some(option), false) = (self.table_option(), format.is_table()) {
+            bail!("{option} is for tables, and the file is {name}. Leave it out, or use --format csv");
+        }
+        if let (Some(option), Format::Consul | Format::Etcd) = (self.field_option(), format) {
+            bail!("the file is {name}, whose fields are fixed. Leave out {option}, or use --format json");
+        }
+        let has_own_quotes = format == Format::Cqlsh && self.quotes.is_some();
+        ensure!(!has_own_quotes, "--format cqlsh sets the meaning of quotes. Leave out either it or --quotes");
+        ensure!(!(self.whole && self.decodes(Part::Value)), "--base64 value needs one field. Use --value, not --whole");
+        ensure!(self.sort_name().is_some() || !self.decodes(Part::Sort), "{NO_SORT_KEY}");
+        Ok(())
+    }
+
+    /// These options, with the defaults that `--format` implies.
+    pub(super) fn with_defaults(&self) -> Self {
+        let mut options = self.clone();
+        match self.format {
+            Some(Format::Tsv) => options.separator = self.separator.or(Some(b'\t')),
+            Some(Format::Cqlsh) => {
+                options.separator = self.separator.or(Some(b','));
+                options.quotes = Some(Quotes::Cqlsh);
+            }
+            _ => {}
+        }
+        options
+    }
+
+    pub(super) fn decodes(&self, part: Part) -> bool {
+        self.base64.contains(&part)
     }
 
     /// Whether no option chooses the key or the value, so that the fields of `mks export` have their meaning.
     pub(super) const fn is_for_export(&self) -> bool {
-        self.key.is_none() && self.value.is_none() && !self.whole
+        self.key.is_none() && self.value.is_none() && !self.whole && self.base64.is_empty()
     }
 
     pub(super) fn key_name(&self) -> &str {
@@ -59,6 +120,54 @@ impl Options {
     }
 }
 
+fn first_given<const N: usize>(options: [(&'static str, bool); N]) -> Option<&'static str> {
+    options.into_iter().find_map(|(name, is_given)| is_given.then_some(name))
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(super) enum Format {
+    /// JSON lines or a JSON array
+    #[value(alias = "jsonl")]
+    Json,
+    /// A table with any separator
+    Csv,
+    /// A table with tabs between the cells
+    Tsv,
+    /// The output of `consul kv export`
+    Consul,
+    /// The output of `etcdctl get -w json`
+    Etcd,
+    /// DynamoDB JSON, from an export to S3 or from `aws dynamodb scan`
+    Dynamodb,
+    /// The output of COPY TO in the shell of Cassandra or ScyllaDB
+    Cqlsh,
+}
+
+impl Format {
+    pub(super) const fn is_table(self) -> bool {
+        matches!(self, Self::Csv | Self::Tsv | Self::Cqlsh)
+    }
+
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Json => "JSON",
+            Self::Csv | Self::Tsv => "a table",
+            Self::Consul => "an export of Consul",
+            Self::Etcd => "an export of etcd",
+            Self::Dynamodb => "DynamoDB JSON",
+            Self::Cqlsh => "an export of cqlsh",
+        }
+    }
+}
+
+/// A part of a put.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(super) enum Part {
+    Key,
+    Sort,
+    Value,
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum TitleRow {
     None,
@@ -72,6 +181,17 @@ pub(super) enum Quotes {
     Double,
     /// It is part of the cell, as in plain TSV
     None,
+    /// It encloses the cell, and a backslash escapes: \" \\ \n
+    Backslash,
+    /// Backslashes escape twice, so a line break is `\\n`. `--format cqlsh` selects this.
+    #[value(skip)]
+    Cqlsh,
+}
+
+impl Quotes {
+    pub(super) const fn has_escapes(self) -> bool {
+        matches!(self, Self::Backslash | Self::Cqlsh)
+    }
 }
 
 fn title_row(text: &str) -> Result<TitleRow, String> {

@@ -1,6 +1,7 @@
 //! Sends imported puts in concurrent batches, and retries transient errors.
 
 use super::SHOWN_MAX;
+use super::repeats::Repeats;
 use crate::failure::Failure;
 use crate::output::remark;
 use futures_util::future::LocalBoxFuture;
@@ -29,6 +30,8 @@ const CLOCK_OFFSET: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     pub(super) written: u64,
+    /// The written puts whose key an earlier put had.
+    pub(super) repeats: Repeats,
     pub(super) expired: u64,
     pub(super) failed: u64,
     /// The line number and the error of the first failed puts.
@@ -126,7 +129,10 @@ impl Sender {
         for (Put { line, item }, failure) in done? {
             self.pending.remove(&item.key);
             match failure {
-                None => self.tally.written += 1,
+                None => {
+                    self.tally.written += 1;
+                    self.tally.repeats.add(line, &item.key.unwrap_or_default());
+                }
                 Some(_) if expires_within(&item, CLOCK_OFFSET) => self.tally.expired += 1,
                 Some(reason) => {
                     self.tally.failed += 1;
@@ -149,7 +155,7 @@ impl Sender {
     }
 }
 
-fn expires_within(item: &BatchItem, time: Duration) -> bool {
+pub(super) fn expires_within(item: &BatchItem, time: Duration) -> bool {
     let then = UNIX_EPOCH.elapsed().unwrap_or_default() + time;
     item.expires_ms.is_some_and(|at| at > 0 && Duration::from_millis(at) <= then)
 }

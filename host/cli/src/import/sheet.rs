@@ -1,13 +1,15 @@
 //! Reads the rows of a CSV table, separated by commas, semicolons, tabs or vertical bars.
 
-use super::Entry;
 use super::columns::Columns;
 use super::head::{Head, ROW_BYTES_MAX};
-use super::options::{Options, Quotes};
+use super::options::{Format, Options, Quotes};
 use super::text::{Raw, Text};
+use super::{Content, Entry, escapes};
 use crate::export_csv;
-use anyhow::Context as _;
+use crate::terminal::excerpt;
+use anyhow::{Context as _, anyhow};
 use csv::{ByteRecord, Reader, ReaderBuilder};
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::io::{Cursor, Read};
 
@@ -19,7 +21,7 @@ pub(super) struct Rows {
     start: u64,
     reader: Reader<Recorded>,
     separator: u8,
-    /// `None`: quotes enclose cells, but a row with a possibly stray quote is rejected.
+    /// `None`: quotes enclose cells, but a row with a possibly stray quote or escape is rejected.
     quotes: Option<Quotes>,
     columns: Columns,
     /// The first row, if it is data and has not been returned yet.
@@ -61,24 +63,26 @@ impl Rows {
     /// Detects the layout of the table. Returns `None` if the file has no rows.
     pub(super) fn new(mut input: Text, is_pipe: bool, options: &Options) -> anyhow::Result<Option<Self>> {
         let Head { skipped, text, separator } = Head::read(&mut input, is_pipe, options)?;
-        let first_cell = |line: &[u8]| line.split(|byte| *byte == separator).next().unwrap_or_default().to_vec();
-        let later_keys: Vec<_> = text.trim_ascii().split(|byte| *byte == b'\n').skip(1).map(first_cell).collect();
-        let is_export =
-            [export_csv::TITLE, export_csv::STATES_TITLE].iter().any(|title| text.starts_with(title.as_bytes()));
+        let is_export = [false, true].iter().any(|states| text.starts_with(&export_csv::title(*states, separator)));
         let quotes = options.quotes.or(is_export.then_some(Quotes::Double));
+        let mut dialect = ReaderBuilder::new();
+        dialect.has_headers(false).flexible(true).delimiter(separator).quoting(quotes != Some(Quotes::None));
+        if quotes.is_some_and(Quotes::has_escapes) {
+            dialect.escape(Some(b'\\')).double_quote(false);
+        }
+        let later: Vec<_> = dialect.from_reader(&text[..]).into_byte_records().skip(1).collect::<Result<_, _>>()?;
         // Append a newline, so that only a row with an unclosed quote reaches the end of the input.
         let input = Box::new(Cursor::new(text).chain(input).chain(&b"\n"[..]));
-        let reader = ReaderBuilder::new()
-            .has_headers(false)
-            .flexible(true)
-            .delimiter(separator)
-            .quoting(quotes != Some(Quotes::None))
-            .from_reader(Recorded { input, unused: VecDeque::new(), has_ended: false });
+        let reader = dialect.from_reader(Recorded { input, unused: VecDeque::new(), has_ended: false });
         let (line, columns) = (1 + skipped as u64, Columns::default());
         let mut rows = Self { title: Vec::new(), start: line, reader, separator, quotes, columns, first: None, line };
         let Some(first) = rows.row()? else { return Ok(None) };
-        (rows.start, rows.columns) = (first.line, Columns::of(&first.cells, &later_keys, options)?);
-        if rows.columns.has_titles() {
+        // The columns depend on how the first row is split, so that row can't be left out as a bad line.
+        let cells =
+            rows.cells(&first).map_err(|why| anyhow!("line {}: {why}\n  {}", first.line, excerpt(&first.text)))?;
+        rows.columns = Columns::of(&cells, &later, options)?;
+        rows.start = first.line;
+        if rows.columns.has_title_row {
             rows.title = [&first.text[..], b"\n"].concat();
         } else {
             rows.first = Some(first);
@@ -90,8 +94,9 @@ impl Rows {
     pub(super) fn describe(&self) -> String {
         let title =
             if self.title.is_empty() { "no title row".into() } else { format!("titles in line {}", self.start) };
+        let kind = if self.quotes == Some(Quotes::Cqlsh) { Format::Cqlsh } else { Format::Csv }.name();
         format!(
-            "a table with {:?} between the cells and {title}; {}",
+            "{kind} with {:?} between the cells and {title}; {}",
             char::from(self.separator),
             self.columns.describe()
         )
@@ -126,20 +131,29 @@ impl Rows {
     }
 
     fn entry(&self, row: Row) -> Entry {
-        let items = self.check_quotes(&row).and_then(|()| self.columns.item(&row.cells)).map(|item| vec![item]);
-        Entry {
-            line: row.line,
-            text: row.text,
-            items,
-            unused: Vec::new(),
-            data_type: self.columns.data_type(&row.cells),
+        Entry { content: self.content(&row), line: row.line, text: row.text }
+    }
+
+    fn content(&self, row: &Row) -> Result<Content, String> {
+        let cells = self.cells(row)?;
+        self.check_quotes(row)?;
+        let items = vec![self.columns.item(&cells)?];
+        Ok(Content { items, data_type: self.columns.data_type(&cells), ..Content::default() })
+    }
+
+    /// The cells of a row, with their escapes resolved.
+    fn cells<'a>(&self, row: &'a Row) -> Result<Cow<'a, ByteRecord>, &'static str> {
+        match self.quotes {
+            Some(quotes) if quotes.has_escapes() => escapes::cells(&row.text, self.separator, quotes).map(Cow::Owned),
+            Some(_) => Ok(Cow::Borrowed(&row.cells)),
+            None => escapes::check_absent(&row.text, self.separator).map(|()| Cow::Borrowed(&row.cells)),
         }
     }
 
     /// Rejects a row with suspicious quoting. The CSV reader accepts any quoting, and would silently change the cells.
     fn check_quotes(&self, Row { text, is_open, .. }: &Row) -> Result<(), String> {
         let fault = match self.quotes {
-            Some(Quotes::None) => return Ok(()),
+            Some(Quotes::None | Quotes::Backslash | Quotes::Cqlsh) => return Ok(()),
             _ if *is_open => "has a quote that is never closed",
             _ if has_text_after_quote(text, self.separator) => "has text after a closing quote",
             None if self.swallows_rows(text) => {

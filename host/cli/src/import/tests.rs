@@ -1,5 +1,6 @@
 //! Tests of format detection and parsing, with files as other programs write them.
 
+mod other_stores;
 mod round_trip;
 
 use super::*;
@@ -22,8 +23,10 @@ fn read_with(bytes: &[u8], options: &Options) -> Vec<Result<String, String>> {
     for entry in entries {
         match entry {
             Err(error) => return [all, vec![Err(format!("{error:#}"))]].concat(),
-            Ok(Entry { line, items: Err(reason), .. }) => all.push(Err(format!("line {line}: {reason}"))),
-            Ok(Entry { items: Ok(items), .. }) => all.extend(items.into_iter().map(|item| Ok(shown(item)))),
+            Ok(Entry { line, content: Err(reason), .. }) => all.push(Err(format!("line {line}: {reason}"))),
+            Ok(Entry { content: Ok(Content { items, .. }), .. }) => {
+                all.extend(items.into_iter().map(|item| Ok(shown(item))))
+            }
         }
     }
     all
@@ -55,6 +58,10 @@ fn json_comes_in_lines_in_an_array_or_over_several_lines() {
         format!("{one}\n{other}\n"),
         format!("\u{feff}{one}\r\n\r\n{other}"),
         format!("[{one},{other}]"),
+        format!("// keys, of May\n# by hand\n{one} // first\n{other}\n"),
+        format!("/* keys,\n of May **/ [{one}, // first\n{other} /* last */]"),
+        format!("```json\n[{one},{other}]\n```\n"),
+        format!("```{one}\n{other}```"),
         format!("\n [\r\n  {one} ,\r\n  {other}\r\n]\r\n"),
         format!("{}\n{other}", one.replace(',', ",\n  ")),
     ] {
@@ -133,6 +140,49 @@ fn columns_and_fields_can_be_chosen() {
 }
 
 #[test]
+fn a_path_names_a_nested_field_and_the_fields_beside_it_are_reported() {
+    let text = r#"{"user": {"id": 7, "mails": ["a", "b"], "age": 3}, "a.b": "dotted", "a": {"b": "nested"}}"#;
+    let paths = options("--key user.id --sort a.b --value user.mails.1");
+    assert_eq!(read_with(text.as_bytes(), &paths), good(&["7/dotted=b"]));
+    assert_eq!(json::read(text.as_bytes(), &paths).unwrap().unused, [r#""user.age""#, r#""user.mails.0""#]);
+}
+
+#[test]
+fn chosen_parts_are_decoded_from_base64() {
+    for text in [r#"{"key":"YQ==","sort":"Yg","value":"Pz8_"}"#, "key,sort,value\nYQ,Yg==,Pz8/"] {
+        assert_eq!(read_with(text.as_bytes(), &options("--base64 key,sort,value")), good(&["a/b=???"]));
+    }
+    assert_eq!(read_with(b"YQ==,YQ==", &options("--base64 value")), good(&["YQ==/=a"]));
+}
+
+#[test]
+fn an_option_that_does_not_fit_the_file_is_refused() {
+    let object = r#"{"key":"a","value":1234}"#;
+    for (text, flags, cause) in [
+        (object, "--quotes none", "--quotes is for tables"),
+        (object, "--separator ,", "--separator is for tables"),
+        (object, "--title-row none", "--title-row is for tables"),
+        (object, "--format json --columns a,b", "--columns is for tables"),
+        (object, "--format etcd --sort day", "Leave out --sort"),
+        (object, "--format consul", "no entry of Consul"),
+        (object, "--format etcd", "not base64"),
+        (object, "--format dynamodb", "no item of DynamoDB"),
+        (object, "--base64 value", "not base64"),
+        (object, "--base64 value --whole", "Use --value"),
+        (r#"{"id":1}"#, "--key id --base64 value", "with --value"),
+        (r#"{"rows":[{"id":1}]}"#, "--key rows", "Import that list"),
+        ("a,b c", "--base64 value", "column 2 is not base64"),
+        ("a,b", "--base64 sort", "needs a sort key"),
+        ("a,b", "--columns id", "needs 2 names"),
+        ("a,b", "--format cqlsh --quotes none", "Leave out"),
+    ] {
+        let error = read_with(text.as_bytes(), &options(flags)).remove(0).unwrap_err();
+        assert!(error.contains(cause), "{flags}: {error}");
+    }
+    assert_eq!(read_with(b"{7};a\n", &options("--separator ;")), good(&["{7}/=a"]));
+}
+
+#[test]
 fn a_space_after_each_separator_is_stripped() {
     assert_eq!(read("key, value\na, b c\n   \nd,e\n"), good(&["a/=b c", "d/=e"]));
     let error = read("key, value\na, \"b, c\"\n").remove(0).unwrap_err();
@@ -159,7 +209,7 @@ fn an_invalid_encoding_is_rejected_with_a_hint() {
 fn an_array_on_one_line_is_read_as_it_arrives() {
     let endless = std::io::Read::chain(&br#"[{"key":"a","value":1},"#[..], std::io::repeat(b' '));
     let mut entries = Source::recognise(Box::new(endless), true, &Options::default()).unwrap().entries;
-    assert_eq!(entries.next().unwrap().unwrap().items.unwrap()[0].value.as_deref(), Some(&b"1"[..]));
+    assert_eq!(entries.next().unwrap().unwrap().content.unwrap().items[0].value.as_deref(), Some(&b"1"[..]));
 }
 
 #[test]
@@ -167,6 +217,8 @@ fn no_part_of_a_file_is_dropped_silently() {
     for (text, cause) in [
         ("[{\"key\":\"a\",\"value\":1},\n", "line 2: the file ends before its array"),
         ("[{\"key\":\"a\",\"value\":1}]\n[{\"key\":\"b\",\"value\":2}]", "line 2: text follows"),
+        ("{\"key\":\"a\",\"value\":1}\n/* open\n{\"key\":\"b\",\"value\":2}", "line 2: the comment is never closed"),
+        ("{\"key\":\"a\",\"value\":1}\n/{\"key\":\"b\",\"value\":2}", "line 2: is no JSON"),
         ("key,value\na,1,\nb,1,5\n", "line 3: has 3 cells"),
         ("key,value\r\na,1\r\n\r\nb,1,5\r\n", "line 4: has 3 cells"),
         ("key,value\na,1\nb,\"open\nc,3\n", "line 3: has a quote that is never closed"),
@@ -206,6 +258,16 @@ fn ambiguous_input_is_rejected_with_the_option_that_resolves_it() {
         ("a,\"5 inch\nb,6\nc,7 inch\"\n", "", "--quotes none", &["a/=\"5 inch", "b/=6", "c/=7 inch\""]),
         ("a,\"5\nb,6\"\n", "", "--quotes double", &["a/=5\nb,6"]),
         ("id,Name,zip\n7,Ada,007\n", "--key id", "--whole", &[r#"7/={"id":"7","Name":"Ada","zip":"007"}"#]),
+        ("tag,uses\nred,2\nblue,1.5\n", "", "--title-row 1", &["red/=2", "blue/=1.5"]),
+        ("7,Ada\n", "--key 1 --whole", "--columns id,name", &[r#"7/={"id":"7","name":"Ada"}"#]),
+        ("7,Ada\n", "--key 1 --whole --title-row none", "--columns id,name", &[r#"7/={"id":"7","name":"Ada"}"#]),
+        ("a,b\nc,d\n", "--key 1 --whole", "--title-row 1", &[r#"c/={"a":"c","b":"d"}"#]),
+        ("a,b\nc,d\n", "--columns a,b", "--title-row 1", &["c/=d"]),
+        (r#"a,{\"n\":1}"#, "", "--format cqlsh", &[r#"a/={"n":1}"#]),
+        (r#"a,"\"b\", c\n""#, "", "--quotes backslash", &["a/=\"b\", c\n"]),
+        (r"a,b\\nc", "", "--quotes double", &[r"a/=b\\nc"]),
+        (r#"{"key":"a","flags":0,"value":"YQ=="}"#, "", "--format consul", &["a/=a"]),
+        (r#"{"key":{"id":"a"},"value":1}"#, "", "--key key.id", &["a/=1"]),
         (lamp, "--key sku", "--whole", &[&format!("a/={lamp}")]),
         (lamp, "--key sku", "--value value", &["a/=12"]),
         (desk, "--key sku", "--whole", &[&format!("b/={desk}")]),
@@ -227,6 +289,10 @@ fn unambiguous_input_needs_no_option() {
         ("a,5\" disk\nb,7\n", &["a/=5\" disk", "b/=7"]),
         ("a,\"Dear Bob\nwell, then\"\n", &["a/=Dear Bob\nwell, then"]),
         ("key,sort,value,expires_ms,encoding\n'=1,,'+1,,\n", &["'=1/='+1"]),
+        ("#f00,red\n//cdn,1\n/*,all\n", &["#f00/=red", "//cdn/=1", "/*/=all"]),
+        (r"a,\\host\new", &[r"a/=\\host\new"]),
+        (r#"a,"C:\new\""#, &[r"a/=C:\new\"]),
+        (r#"a,"[""\""""]""#, &[r#"a/=["\""]"#]),
         ("", &[]),
     ] {
         assert_eq!(read(text), good(puts), "{text}");
@@ -245,7 +311,7 @@ fn the_import_reports_the_format_and_the_unused_fields() {
     assert_eq!(table.unused, [r#""note""#]);
     assert!(source("a,b\n").format.contains("no title row; key: column 1, value: column 2"));
     let mut objects = source(r#"{"key":"a","value_base64":"","written":"1","note":0}"#);
-    assert_eq!(objects.entries.next().unwrap().unwrap().unused, [r#""note""#]);
+    assert_eq!(objects.entries.next().unwrap().unwrap().content.unwrap().unused, [r#""note""#]);
 }
 
 #[test]
@@ -266,7 +332,7 @@ async fn rows_of_an_open_pipe_are_passed_on_before_more_arrive() {
         input.write_all(text.as_bytes()).unwrap();
         let source = Source::recognise(Box::new(output), true, &Options::default()).unwrap();
         let mut entries = ReadAhead::start(source.entries);
-        assert!(matches!(entries.next().await, Some(Next::Entry(Ok(Entry { items: Ok(_), .. })))));
+        assert!(matches!(entries.next().await, Some(Next::Entry(Ok(Entry { content: Ok(_), .. })))));
         assert!(matches!(entries.next().await, Some(Next::Pause)));
         drop(input);
         assert!(entries.next().await.is_none());

@@ -1,11 +1,14 @@
 //! Decodes an input file to UTF-8. Handles gzip, byte order marks, UTF-16 and legacy encodings.
 
 use anyhow::{Context as _, bail};
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
+use bytes::Bytes;
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 use flate2::read::MultiGzDecoder;
 use std::io::{self, BufRead as _, BufReader, Cursor, Read};
 
-const BUFFER_BYTES: usize = 64 << 10;
+pub(super) const BUFFER_BYTES: usize = 64 << 10;
 /// Replaces bytes that are invalid in the file's encoding. This byte is invalid UTF-8, so its line is reported as bad.
 const MALFORMED: u8 = 0xff;
 
@@ -14,7 +17,11 @@ pub(super) const NOT_TEXT: &str =
     "is not valid text. Name the encoding of the file, for example: --encoding windows-1252";
 
 /// The magic bytes of unsupported file types, each with advice for the user.
-const NO_TEXT: [(&[u8], &str); 6] = [
+const NO_TEXT: [(&[u8], &str); 10] = [
+    (b"$ion_1_0", "in Amazon Ion. Export the table as DynamoDB JSON"),
+    (b"PAR1\x15", "in Parquet. Convert it to JSON lines or CSV"),
+    (b"SQLite format 3\0", "a database of SQLite. Export a table as JSON or CSV"),
+    (b"BZh91AY", "compressed with bzip2. Use: bzcat FILE | mks import"),
     (b"PK\x03\x04", "a ZIP archive or a workbook. Unpack it, or save the sheet as CSV"),
     (b"\xd0\xcf\x11\xe0", "a workbook. Save the sheet as CSV"),
     (b"\x28\xb5\x2f\xfd", "compressed with zstd. Use: zstdcat FILE | mks import"),
@@ -48,7 +55,15 @@ pub(super) fn open(input: Raw, encoding: Option<&'static Encoding>) -> anyhow::R
     Ok((buffered(text), format!("{}{}", encoding.name(), if is_gzip { ", gzip" } else { "" })))
 }
 
-fn buffered(input: Raw) -> Text {
+/// Decodes base64 of either alphabet, with or without padding and line breaks.
+pub(super) fn decode_base64(text: &[u8]) -> Result<Bytes, base64::DecodeError> {
+    let text: Vec<u8> = text.iter().copied().filter(|byte| !b"\r\n".contains(byte)).collect();
+    let unpadded = text.strip_suffix(b"==").or_else(|| text.strip_suffix(b"=")).unwrap_or(&text);
+    let engine = if text.iter().any(|byte| b"-_".contains(byte)) { URL_SAFE_NO_PAD } else { STANDARD_NO_PAD };
+    engine.decode(unpadded).map(Bytes::from)
+}
+
+pub(super) fn buffered(input: Raw) -> Text {
     BufReader::with_capacity(BUFFER_BYTES, input)
 }
 

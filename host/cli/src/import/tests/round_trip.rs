@@ -1,11 +1,11 @@
 //! Every export can be imported again.
 
+use crate::export::Format;
 use crate::import::objects::Objects;
 use crate::import::{Entry, Options, Source, text};
 use crate::json_lines::LINE_BYTES_MAX;
+use crate::states;
 use crate::units::VALUE_BYTES_MAX;
-use crate::{export_csv, states};
-use mks::format::items::{Detail, json};
 use mks_proto::v1::{GetResponse, Item, Version};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -37,16 +37,13 @@ fn item(key: &[u8], sort: &[u8], versions: impl IntoIterator<Item = (Vec<u8>, u6
     Item { partition_key: key.to_vec().into(), sort_key: sort.to_vec().into(), record, value_bytes: 0 }
 }
 
-fn json_lines(items: &[Item]) -> Vec<u8> {
-    items.iter().flat_map(|item| format!("{}\n", json(item, Detail::Data)).into_bytes()).collect()
-}
-
-fn csv(items: &[Item]) -> Vec<u8> {
-    export_csv::TITLE.bytes().chain(items.iter().flat_map(|item| export_csv::rows(item, None).unwrap())).collect()
+fn export(format: Format, items: &[Item]) -> Vec<u8> {
+    let body = items.iter().enumerate().flat_map(|(at, item)| format.item(item, None, at == 0).unwrap());
+    [format.header(false), body.collect(), format.footer().to_vec()].concat()
 }
 
 fn puts(entries: impl Iterator<Item = anyhow::Result<Entry>>) -> Vec<Put> {
-    let items = entries.flat_map(|entry| entry.unwrap().items.unwrap());
+    let items = entries.flat_map(|entry| entry.unwrap().content.unwrap().items);
     let mut puts: Vec<Put> = items
         .map(|item| {
             let (key, value) = (item.key.unwrap(), item.value.unwrap());
@@ -73,7 +70,8 @@ proptest! {
             expected.extend(versions.into_iter().map(|(value, expires)| (key.clone(), sort.clone(), value, expires)));
         }
         expected.sort();
-        for export in [json_lines(&items), csv(&items)] {
+        for format in [Format::Jsonl, Format::Json, Format::Csv, Format::Tsv] {
+            let export = export(format, &items);
             let source = Source::recognise(Box::new(Cursor::new(export)), is_pipe, &Options::default()).unwrap();
             prop_assert_eq!(&puts(source.entries), &expected);
         }
@@ -87,13 +85,14 @@ fn an_export_of_states_names_its_data_type_and_is_read_back() {
     let line = r#"{"data_type":"max@2","expires_ms":9,"key":"k","sort":"s","state_base64":"/wE="}"#;
     assert_eq!(states::json(&state, "max@2"), serde_json::from_str::<serde_json::Value>(line).unwrap());
     let table = "key,sort,state,expires_ms,encoding,data_type\naw==,cw==,/wE=,9,base64,max@2\n";
-    let rows = export_csv::rows(&state, Some("max@2")).unwrap();
-    assert_eq!([export_csv::STATES_TITLE.as_bytes(), &rows].concat(), table.as_bytes());
+    let rows = Format::Csv.item(&state, Some("max@2"), true).unwrap();
+    assert_eq!([Format::Csv.header(true), rows].concat(), table.as_bytes());
     for export in [line, table] {
         let mut source = Source::recognise(Box::new(Cursor::new(export)), false, &Options::default()).unwrap();
         let entry = source.entries.next().unwrap().unwrap();
-        assert_eq!(entry.data_type.as_deref(), Some("max@2"));
-        assert!(entry.unused.is_empty() && source.unused.is_empty(), "{export}");
+        let content = entry.content.as_ref().unwrap();
+        assert_eq!(content.data_type.as_deref(), Some("max@2"));
+        assert!(content.unused.is_empty() && source.unused.is_empty(), "{export}");
         assert_eq!(puts(std::iter::once(Ok(entry))), [(b"k".to_vec(), b"s".to_vec(), vec![0xff, 1], 9)]);
     }
 }
@@ -101,14 +100,14 @@ fn an_export_of_states_names_its_data_type_and_is_read_back() {
 #[test]
 fn the_size_limits_admit_the_worst_case_value() {
     // The length of a line is linear in the length of its value.
-    let longest = |export: fn(&[Item]) -> Vec<u8>, byte: u8| {
+    let longest = |format: Format, byte: u8| {
         let key = vec![byte; 64 << 10];
-        let length = |bytes: usize| export(&[item(&key, &key, [(vec![byte; bytes], u64::MAX)])]).len() as u64;
+        let length = |bytes: usize| export(format, &[item(&key, &key, [(vec![byte; bytes], u64::MAX)])]).len() as u64;
         length(0) + (length(1_024) - length(0)) * (VALUE_BYTES_MAX / 1_024)
     };
     for byte in [0, b'"', 0xff] {
         assert!(
-            longest(json_lines, byte) < LINE_BYTES_MAX && longest(csv, byte) < super::head::ROW_BYTES_MAX,
+            longest(Format::Jsonl, byte) < LINE_BYTES_MAX && longest(Format::Csv, byte) < super::head::ROW_BYTES_MAX,
             "{byte}"
         );
     }
@@ -118,11 +117,11 @@ fn the_size_limits_admit_the_worst_case_value() {
 fn the_line_limit_applies_per_sibling() {
     let read = |line: Vec<u8>| {
         let (input, _) = text::open(Box::new(Cursor::new(line)), None).unwrap();
-        let mut objects = Objects::new(input, Options::default()).unwrap();
-        objects.bytes_max = 100_000;
-        objects.next().unwrap().map(|entry| entry.items.unwrap().len())
+        let mut objects = Objects::new(input, super::Format::Json, &Options::default()).unwrap();
+        objects.splitter.bytes_max = 100_000;
+        objects.next().unwrap().map(|entry| entry.content.unwrap().items.len())
     };
-    let line = json_lines(&[item(b"k", b"", vec![(vec![0; 15_000], 0); 64])]);
+    let line = export(Format::Jsonl, &[item(b"k", b"", vec![(vec![0; 15_000], 0); 64])]);
     assert_eq!(read(line.clone()).unwrap(), 64);
     let other_list = String::from_utf8(line).unwrap().replace("siblings", "keys");
     assert!(format!("{:#}", read(other_list.into()).unwrap_err()).contains("import that list"));
