@@ -9,7 +9,8 @@ use tonic::Streaming;
 /// work from a message. Returns the last message.
 ///
 /// # Errors
-/// Fails if the stream ends early. The task, named `what` in the error, continues as long as the node runs.
+/// Fails if the node reports that the task has failed, or if the stream ends early. In the second case the task, named
+/// `what` in the error, continues as long as the node runs.
 pub(super) async fn follow<T: Default>(
     mut steps: Streaming<T>,
     doing: &'static str,
@@ -33,6 +34,7 @@ pub(super) async fn follow<T: Default>(
             }
             Ok(None) if left(&last) == 0 => break,
             Ok(None) => return Err(lost("the stream ended")),
+            Err(status) if mks_proto::detail_of(&status).is_some() => return Err(Failure::Request(status.into())),
             Err(status) => return Err(lost(status.message())),
         }
     }

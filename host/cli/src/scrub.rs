@@ -25,7 +25,19 @@ pub(super) async fn scrub(client: &Client, args: &ScrubArgs, output: &Output) ->
     // A scrub is idempotent, so the call may be retried.
     let steps = client.admin(Retry::Read, ask).await?;
     let last = follow(steps, "checking", "scrub", |step: &ScrubProgress| step.left).await?;
-    output.result(&progress_json(&last), |_| progress_text(&last))
+    output.result(&progress_json(&last), |_| progress_text(&last))?;
+    Ok(ensure_readable(&last)?)
+}
+
+/// Fails if the scrub has skipped records, which it can neither check nor repair.
+fn ensure_readable(done: &ScrubProgress) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        done.unreadable == 0,
+        "the storage engine can't read {} buckets. Their records were neither checked nor repaired; check the disk, \
+         and replace the node",
+        done.unreadable
+    );
+    Ok(())
 }
 
 fn faults_json(faults: &[DiskFault]) -> Value {
@@ -49,7 +61,7 @@ fn progress_json(done: &ScrubProgress) -> Value {
 
 fn progress_text(done: &ScrubProgress) -> String {
     let mut text = format!("checked {} records ({}): ", done.records, units::bytes(done.bytes));
-    if done.damaged + done.altered + done.unreadable == 0 {
+    if done.damaged + done.altered + done.unreadable + done.waiting == 0 {
         return text + "no damage found";
     }
     // Writing to a String can't fail.
@@ -62,7 +74,7 @@ fn progress_text(done: &ScrubProgress) -> String {
         let _ = write!(
             text,
             "\n\
-             this node does not serve {} of these records until it has compared them with all owners; `mks status` \
+             this node does not serve {} damaged records until it has compared them with all owners; `mks status` \
              shows when that is done",
             done.waiting
         );
@@ -117,6 +129,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn damage_that_remains_is_not_reported_as_none() {
+        let waiting = ScrubProgress { waiting: 1, ..ScrubProgress::default() };
+        assert!(progress_text(&waiting).contains("does not serve 1 damaged records"));
+        assert!(ensure_readable(&waiting).is_ok());
+        assert!(ensure_readable(&ScrubProgress { unreadable: 1, ..waiting }).is_err());
+    }
+
+    #[test]
     fn the_output_lists_each_disk_fault() {
         let done = ScrubProgress { records: 7, bytes: 900, ..ScrubProgress::default() };
         assert_eq!(progress_text(&done), "checked 7 records (900 B): no damage found");
@@ -132,7 +152,7 @@ mod tests {
         let text = progress_text(&bad);
         assert!(
             text.contains("partition 3, bucket 17, key 00ff, not repaired yet")
-                && text.contains("does not serve 1 of these records"),
+                && text.contains("does not serve 1 damaged records"),
             "{text}"
         );
         assert_eq!(progress_json(&bad)["faults"][0]["mended_ms"], Value::Null);

@@ -94,13 +94,14 @@ fn migrate(args: &MigrateArgs, output: &Output) -> Result<(), Failure> {
     let sandbox = sandbox(&to)?;
     let found = mks_store::stack_of(&adapters::store_directory(&to)).map_err(anyhow::Error::from)?;
     let found = found.with_context(|| format!("{} contains no store", data_dir.display()))?;
-    let Chosen { options, mut adapters, .. } = adapters::choose(&to, &sandbox)?;
+    let Chosen { mut options, mut adapters, .. } = adapters::choose(&to, &sandbox)?;
     if let Some(chain) = &args.from {
         // `storage.options` belongs to the new engine, so clear it for the old chain.
         let from = args.place.load("--from", Some(chain), &[("storage.options", "{}")])?;
         let from = adapters::choose(&from, &sandbox)?;
         check_from(&from.adapters.stack(&from.options), &found)?;
         adapters.earlier.extend(from.adapters.chain);
+        options.components.0.extend(from.options.components.0);
     }
     let asked = adapters.stack(&options);
     let (began, bar) = (Instant::now(), progress("copying", Some(0)));
