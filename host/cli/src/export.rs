@@ -15,6 +15,7 @@ use crate::busy::retry_while_busy;
 use crate::data::ReadArgs;
 use crate::failure::Failure;
 use crate::output::{Output, Stdout, progress};
+use crate::states::keyspaces;
 use crate::{state_file, units};
 use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
@@ -23,7 +24,7 @@ use mks_backup::{LATEST, Manifest, Repository};
 use mks_client::{Channel, Client, Retry, Scan};
 use mks_proto::context_text;
 use mks_proto::v1::admin_client::AdminClient;
-use mks_proto::v1::{Item, KeyspaceDefinition, ListKeyspacesRequest, RingRequest, ScanRequest, Show};
+use mks_proto::v1::{Item, RingRequest, ScanRequest, Show};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sink::Sink;
@@ -47,6 +48,9 @@ pub(super) struct ExportArgs {
     /// Keyspace
     #[arg(long, value_name = "NAME", default_value = "default")]
     keyspace: String,
+    /// Whether the user has named the keyspace.
+    #[arg(skip)]
+    pub(super) has_keyspace: bool,
     /// Format of the file; the default follows from its name
     #[arg(long, value_enum)]
     format: Option<Format>,
@@ -187,7 +191,7 @@ pub(super) async fn export(client: &Client, args: &ExportArgs, output: &Output) 
     if let Some(place) = &args.place {
         return export_backup(place, args, output).await;
     }
-    let (keyspaces, partitions) = tokio::join!(keyspaces(client, args), partitions(client, args));
+    let (keyspaces, partitions) = tokio::join!(keyspaces(client, args.read.deadline), partitions(client, args));
     check_file_is_no_keyspace(args, keyspaces.iter().flatten().map(|keyspace| keyspace.name.as_str()))?;
     let data_type = keyspaces.map(|all| all.into_iter().find(|keyspace| keyspace.name == args.keyspace)?.data_type);
     // A segment has at least one partition.
@@ -215,7 +219,7 @@ pub(super) async fn export(client: &Client, args: &ExportArgs, output: &Output) 
 
 /// Refuses `mks export NAME` for the name of a keyspace. It would write the keyspace `default` to a file of that name.
 fn check_file_is_no_keyspace<'a>(args: &ExportArgs, mut names: impl Iterator<Item = &'a str>) -> Result<(), Failure> {
-    if args.keyspace != "default" || args.resume || args.file.as_os_str() == "-" {
+    if args.has_keyspace || args.resume || args.file.as_os_str() == "-" {
         return Ok(());
     }
     let Some(name) = names.find(|name| args.file.as_os_str() == *name && *name != args.keyspace) else { return Ok(()) };
@@ -256,16 +260,6 @@ fn finish(target: &mut Target, args: &ExportArgs, output: &Output) -> Result<(),
 
 fn remove_files(args: &ExportArgs) {
     drop([&args.file, &checkpoint_path(&args.file)].map(std::fs::remove_file));
-}
-
-/// The keyspaces that the user sees.
-async fn keyspaces(client: &Client, args: &ExportArgs) -> Result<Vec<KeyspaceDefinition>, mks_client::Error> {
-    let ask = |mut admin: AdminClient<Channel>| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await };
-    let listed = match args.read.deadline {
-        Some(_) => client.admin_within(Retry::Read, args.read.deadline, ask).await?,
-        None => client.admin(Retry::Read, ask).await?,
-    };
-    Ok(listed.keyspaces.into_iter().filter_map(|listed| listed.keyspace).collect())
 }
 
 /// The number of partitions of the cluster. `None` if no node says it; the scan then reports why.

@@ -255,7 +255,10 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn check_and_run(cli: Cli, invocation: &Invocation<'_>, output: &Output) -> Result<(), Failure> {
+fn check_and_run(mut cli: Cli, invocation: &Invocation<'_>, output: &Output) -> Result<(), Failure> {
+    if let Command::Export(args) = &mut cli.command {
+        args.has_keyspace = invocation.has("keyspace");
+    }
     let mut remarks = invocation.check()?;
     // With --json the remarks wait for success, as programs parse the stderr of a failed command.
     if !output.is_json() {

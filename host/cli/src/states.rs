@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use mks::format::items::{self, Detail};
 use mks_client::{Channel, Client, Error, Retry};
 use mks_proto::v1::admin_client::AdminClient;
-use mks_proto::v1::{Item, ListKeyspacesRequest};
+use mks_proto::v1::{Item, KeyspaceDefinition, ListKeyspacesRequest};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -15,13 +15,18 @@ pub(crate) async fn data_type_of(
     keyspace: &str,
     deadline: Option<Duration>,
 ) -> Result<Option<String>, Error> {
+    let found = keyspaces(client, deadline).await?.into_iter().find(|definition| definition.name == keyspace);
+    Ok(found.and_then(|definition| definition.data_type))
+}
+
+/// The keyspaces that the user sees.
+pub(crate) async fn keyspaces(client: &Client, deadline: Option<Duration>) -> Result<Vec<KeyspaceDefinition>, Error> {
     let ask = |mut admin: AdminClient<Channel>| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await };
     let listed = match deadline {
         Some(_) => client.admin_within(Retry::Read, deadline, ask).await?,
         None => client.admin(Retry::Read, ask).await?,
     };
-    let mut definitions = listed.keyspaces.into_iter().filter_map(|listed| listed.keyspace);
-    Ok(definitions.find(|definition| definition.name == keyspace).and_then(|definition| definition.data_type))
+    Ok(listed.keyspaces.into_iter().filter_map(|listed| listed.keyspace).collect())
 }
 
 /// Whether two data types differ at most in their versions.

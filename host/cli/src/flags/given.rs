@@ -29,7 +29,7 @@ impl<'a> Invocation<'a> {
         self.command.get_arguments().filter(|argument| self.has(argument.get_id().as_str()))
     }
 
-    pub(super) fn has(&self, id: &str) -> bool {
+    pub(crate) fn has(&self, id: &str) -> bool {
         self.matches.value_source(id) == Some(ValueSource::CommandLine)
     }
 
