@@ -124,7 +124,7 @@ reasons! {
     /// This node reaches no owner of the key.
     NoOwner = "NO_OWNER", Unavailable, SERVICE_UNAVAILABLE, Elsewhere,
         "If all nodes say so, start the owners.", from(OpError::NoOwner);
-    /// The node has too much to do, holds too many answers that clients have not read, or stops.
+    /// The node has too much to do or too many connections, holds too many unread answers, or stops.
     Busy = "BUSY", ResourceExhausted, SERVICE_UNAVAILABLE, Yes,
         "Send fewer requests at once, and read the answers.", from(OpError::Busy { .. });
     /// The cluster waits for its first nodes.
