@@ -1,6 +1,6 @@
 //! The HTTP routes, tested with curl.
 
-use mks_tests_cluster::{Cluster, curl, metric};
+use mks_tests_cluster::{Cluster, curl, metric, mks_json};
 
 #[test]
 fn the_basic_http_routes_work_with_curl() {
@@ -75,4 +75,14 @@ fn invalid_http_requests_are_refused_and_counted() {
     let counted = metric(&node.metrics(), "mks_malformed_inputs_total", &["surface=\"http\""]);
     assert!(counted >= 1.0, "malformed input is counted: {counted}");
     assert!(cluster.node_mut(1).running());
+}
+
+#[test]
+fn an_item_of_a_set_keeps_its_line_breaks() {
+    let cluster = Cluster::of(1);
+    let _ = mks_json(&cluster.addresses(), &["keyspace", "create", "tags", "--datatype", "or-set"]);
+    let url = |route| cluster.node(1).url(&format!("/v1/keyspaces/tags/{route}/post"));
+    assert_eq!(curl(&["--data-binary", "add a\nadd b\n", &url("apply")]).status, 200);
+    let items: Vec<String> = serde_json::from_slice(&curl(&[&url("view")]).stdout).unwrap();
+    assert_eq!(items, ["a\nadd b\n"]);
 }

@@ -40,6 +40,7 @@ async fn a_value_is_stored_only_if_its_digests_match() {
     let node = FakeNode::start().await;
     for header in [
         "content-md5: 7L24gq6GWgfYdhFDf9oHcg==",
+        "content-md5: ecbdb882ae865a07d87611437fda0772",
         "digest: SHA=z12/DsV9/12lbYbEWzvdEYSaBlo=",
         "content-digest: crc32c=:AAAA:, sha-256=:iCXnZTD4f/XHN7MlTGk2vAqQu6OhCpG7unOSaCCNN4o=:",
         "repr-digest: sha-512=:dYaio9oEucJhCQbpNtA2XqpgGtjN8m0wUBr6Kiej1CqwAjkStIj0CNRXvZWOuyQUDCugKc6TqXAtkZem4wwzHQ==:",
@@ -49,7 +50,7 @@ async fn a_value_is_stored_only_if_its_digests_match() {
         assert_eq!(ask_with(&node, "PUT", KEY, &header, b"silk").await.status, 400, "{header}");
         assert_eq!(ask_with(&node, "PUT", KEY, &format!("{header}digest: md5=AAAA\r\n"), b"milk").await.status, 400);
     }
-    assert_eq!(node.seen().len(), 4);
+    assert_eq!(node.seen().len(), 5);
 }
 
 #[tokio::test]
@@ -92,26 +93,21 @@ async fn a_body_that_would_be_ignored_or_misread_is_refused() {
 }
 
 #[tokio::test]
-async fn only_a_text_operation_loses_its_final_line_break() {
+async fn only_an_operation_on_a_number_loses_its_final_line_break() {
     let node = FakeNode::start().await;
-    for (data_type, headers, body, expected) in [
-        ("pn-counter", FORM, "add 3\n", Some("add 3")),
-        ("pn-counter", "", "add 3\r\n", Some("add 3")),
-        ("pn-counter", "", "set a {\n}\n", Some("set a {\n}")),
-        ("pn-counter", "", "add 3\nadd 4\n", None),
-        ("pn-counter", "content-type: application/octet-stream\r\n", "add 3\n", Some("add 3\n")),
-        ("uploaded@1.0.0", FORM, "add 3\n", Some("add 3\n")),
+    for (data_type, body, expected) in [
+        ("pn-counter", "add 3\n", "add 3"),
+        ("pn-counter", "add 3\r\n", "add 3"),
+        ("uploaded@1.0.0", "add 3\n", "add 3\n"),
     ] {
         node.log.edit(|state| {
             let keyspace = state.keyspaces.get_mut(&KeyspaceId(1)).unwrap();
             keyspace.role = Role::DataType;
             keyspace.resolver = data_type.into();
         });
-        let page = ask_with(&node, "POST", "/v1/keyspaces/default/apply/k", headers, body.as_bytes()).await;
-        assert_eq!(page.status, if expected.is_some() { 200 } else { 400 }, "{body:?}");
-        if let Some(expected) = expected {
-            let seen = node.seen().pop().unwrap().operation;
-            assert!(matches!(&seen, Operation::Apply { operation, .. } if operation == expected), "{seen:?}");
-        }
+        let page = ask_with(&node, "POST", "/v1/keyspaces/default/apply/k", FORM, body.as_bytes()).await;
+        assert_eq!(page.status, 200, "{body:?}");
+        let seen = node.seen().pop().unwrap().operation;
+        assert!(matches!(&seen, Operation::Apply { operation, .. } if operation == expected), "{seen:?}");
     }
 }

@@ -24,7 +24,11 @@ async fn every_route_of_the_api_refuses_what_it_would_ignore() {
             assert!(ask(&node, &method, &format!("{path}?probe=1")).await.status < 400, "{path}");
             continue;
         }
-        assert_refused(&node, &method, &format!("{path}?roles=reader"), "", "roles").await;
+        // A report without options can't be misread, and monitors add parameters to bypass caches.
+        let is_report = method == "GET" && (path.starts_with("/v1/admin") || path.starts_with("/v1/account"));
+        if !is_report {
+            assert_refused(&node, &method, &format!("{path}?roles=reader"), "", "roles").await;
+        }
         for (headers, cause) in [
             ("mks-ttl-ms: 5\r\n", "query parameters"),
             ("mks-context: AA\r\nmks-context: AQ\r\n", "several values"),
@@ -56,6 +60,7 @@ async fn an_empty_or_incomplete_option_is_not_a_default() {
     }
     assert_refused(&node, "POST", "/v1/keyspaces/default/apply/k", "idempotency-key: 1\r\n", "request_id").await;
     assert_refused(&node, "GET", "/v1/keyspaces/default/watch?token=AAAA", "last-event-id: \r\n", "BAD_TOKEN").await;
+    assert_eq!(ask(&node, "HEAD", "/set?key=k&value=v").await.status, 400);
     assert!(node.seen().is_empty());
 }
 
@@ -69,7 +74,8 @@ async fn what_libraries_and_proxies_add_still_passes() {
     let headers = "range: bytes=0-1\r\nif-modified-since: Fri, 01 Jan 2100 00:00:00 GMT\r\n";
     let read = ask_with(&node, "GET", KEY, headers, b"").await;
     assert_eq!((read.status, read.text(), &*read.headers["accept-ranges"]), (200, "whole", "none"));
-    assert_eq!(ask(&node, "GET", "/v1/admin/members?_=1767225600").await.status, 200);
+    assert_eq!(ask(&node, "GET", "/v1/admin/members?t=1767225600").await.status, 200);
+    assert_eq!(ask_with(&node, "PUT", KEY, "idempotency-key: 1\r\n", b"v").await.status, 200);
 }
 
 #[tokio::test]

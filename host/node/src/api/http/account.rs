@@ -62,7 +62,7 @@ async fn login(
 }
 
 /// `GET /v1/account`
-async fn account(State(handle): State<Handle>, Extension(caller): Called, _: NoParams) -> Response {
+async fn account(State(handle): State<Handle>, Extension(caller): Called) -> Response {
     respond("AccountResponse", AccessService::new(handle).account(request(caller, AccountRequest {})).await)
 }
 

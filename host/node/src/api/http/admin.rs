@@ -5,7 +5,6 @@ use super::answer::Refusal;
 use super::calls::{request, respond};
 use super::keys::query;
 use super::params::Params;
-use super::screen::NoParams;
 use crate::api::grpc::AdminService;
 use crate::format::fault::Fault;
 use crate::service::handle::Handle;
@@ -21,7 +20,7 @@ pub(super) fn routes() -> [(&'static str, MethodRouter<Handle>); 13] {
     /// Builds the HTTP GET handler for an `Admin` gRPC method that is called with an empty request.
     macro_rules! call {
         ($method:ident, $response:literal) => {
-            get(async |State(handle): State<Handle>, Extension(caller): Called, _: NoParams| {
+            get(async |State(handle): State<Handle>, Extension(caller): Called| {
                 let answer = Admin::$method(&AdminService::new(handle), request(caller, Default::default())).await;
                 respond($response, answer)
             })

@@ -46,7 +46,7 @@ pub(super) async fn expect_no_body(handle: &Handle, body: Body) -> Result<(), Re
     }
     match receive(handle, body, "the body", PLACEHOLDER_BYTES_MAX).await {
         // Some JSON libraries send one of these instead of no body.
-        Ok(bytes) if matches!(bytes.trim_ascii(), b"" | b"{}" | b"null" | b"\"\"") => Ok(()),
+        Ok(bytes) if matches!(bytes.trim_ascii(), b"" | b"{}" | b"{ }" | b"[]" | b"null" | b"\"\"") => Ok(()),
         Err(refusal) if refusal.reason != Reason::TooLarge.word() => Err(refusal),
         _ => {
             Err(Fault::invalid("this request takes no body. Nothing was done; put all parameters into the URL").into())

@@ -7,7 +7,19 @@ use axum::http::header::{CONTENT_ENCODING, CONTENT_TYPE, TRANSFER_ENCODING};
 use axum::http::{HeaderMap, HeaderName, StatusCode};
 
 /// The values of `Content-Encoding` that leave the bytes as they are. Many programs name their charset there.
-const NO_CODING: [&str; 5] = ["identity", "none", "binary", "utf-8", "utf8"];
+const NO_CODING: [&str; 11] = [
+    "identity",
+    "none",
+    "binary",
+    "8bit",
+    "utf-8",
+    "utf8",
+    "ascii",
+    "us-ascii",
+    "iso-8859-1",
+    "latin1",
+    "windows-1252",
+];
 
 /// Splits all header lines with this name at `separator`, and trims the parts.
 pub(super) fn elements(headers: &HeaderMap, name: HeaderName, separator: u8) -> impl Iterator<Item = &str> {

@@ -6,28 +6,27 @@ use crate::format::fault::Fault;
 use axum::http::header::TRAILER;
 use axum::http::{HeaderMap, HeaderName};
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use md5::{Digest as _, Md5};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, SHA512, digest};
 
 const CONTENT_MD5: &str = "content-md5";
 const HEADERS: [&str; 4] = ["content-digest", "repr-digest", "digest", CONTENT_MD5];
 
-/// Computes a digest, in base64.
-type Hash = fn(&[u8]) -> String;
+type Hash = fn(&[u8]) -> Vec<u8>;
 
 const ALGORITHMS: [(&str, Hash); 4] = [
-    ("sha-512", |body| STANDARD.encode(digest(&SHA512, body))),
-    ("sha-256", |body| STANDARD.encode(digest(&SHA256, body))),
-    ("sha", |body| STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, body))),
-    ("md5", |body| STANDARD.encode(Md5::digest(body))),
+    ("sha-512", |body| digest(&SHA512, body).as_ref().to_vec()),
+    ("sha-256", |body| digest(&SHA256, body).as_ref().to_vec()),
+    ("sha", |body| digest(&SHA1_FOR_LEGACY_USE_ONLY, body).as_ref().to_vec()),
+    ("md5", |body| Md5::digest(body).to_vec()),
 ];
 
 /// One digest that a request states for its body.
 struct Claim<'a> {
     header: &'static str,
     algorithm: &'a str,
-    base64: &'a str,
+    value: &'a str,
 }
 
 impl<'a> Claim<'a> {
@@ -37,7 +36,13 @@ impl<'a> Claim<'a> {
             CONTENT_MD5 => ("md5", element),
             _ => element.split_once('=').unwrap_or((element, "")),
         };
-        Self { header, algorithm, base64: value.trim_matches(':') }
+        Self { header, algorithm, value: value.trim_matches(':') }
+    }
+
+    /// The standards ask for base64, but scripts often send the hex digits of `md5sum`.
+    fn matches(&self, digest: &[u8]) -> bool {
+        let hex: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+        self.value.trim_end_matches('=') == STANDARD_NO_PAD.encode(digest) || self.value.eq_ignore_ascii_case(&hex)
     }
 }
 
@@ -56,9 +61,11 @@ pub(super) fn verify(headers: &HeaderMap, body: &[u8]) -> Result<(), Fault> {
     let mut is_verified = false;
     for (algorithm, hash) in ALGORITHMS {
         let mut computed = None;
-        for Claim { header, base64, .. } in claims.iter().filter(|one| one.algorithm.eq_ignore_ascii_case(algorithm)) {
+        for claim in claims.iter().filter(|one| one.algorithm.eq_ignore_ascii_case(algorithm)) {
             let computed = computed.get_or_insert_with(|| hash(body));
-            if computed.trim_end_matches('=') != base64.trim_end_matches('=') {
+            if !claim.matches(computed) {
+                let header = claim.header;
+                let computed = STANDARD.encode(computed);
                 return Err(Fault::invalid(format!(
                     "the body does not match the header {header}: its {algorithm} in base64 is {computed}. Nothing was \
                      done; correct the header, or send the body again"

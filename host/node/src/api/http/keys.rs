@@ -284,13 +284,11 @@ pub(super) async fn call_write(
 /// Parses the options of a write.
 pub(super) fn write_options(params: &mut Params, headers: &HeaderMap) -> Result<WriteOptions, Fault> {
     let options = WriteOptions { session: session_of(headers)?, ..params.write_options(context_of(headers)?)? };
-    let has_idempotency_key = ["idempotency-key", "x-idempotency-key"].iter().any(|name| headers.contains_key(*name));
-    if options.request_id.is_empty() && (options.retried || has_idempotency_key) {
-        let mark = if options.retried { "the parameter retried" } else { "the header Idempotency-Key" };
-        return Err(Fault::invalid(format!(
-            "{mark} has no effect, because only the parameter request_id identifies a write. Nothing was written; \
-             leave it out, or send each attempt with the same request_id, and each retry with retried=true"
-        )));
+    if options.retried && options.request_id.is_empty() {
+        return Err(Fault::invalid(
+            "the parameter retried has no effect without request_id. Nothing was written; send each attempt with the \
+             same request_id",
+        ));
     }
     Ok(options)
 }

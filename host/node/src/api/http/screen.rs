@@ -34,6 +34,9 @@ pub(super) async fn screen(
 ) -> Response {
     let screened = async {
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD) && route != "/set";
+        if route == "/set" && request.method() == Method::HEAD {
+            return Err(Fault::invalid("HEAD never writes. Nothing was done; use GET or POST").into());
+        }
         check_repeats(request.headers())?;
         check_headers(&request, route, is_read)?;
         if !matches!(*request.method(), Method::PUT | Method::POST) {
@@ -99,7 +102,8 @@ fn judge_untagged(conditions: &Conditions, response: Response) -> Result<Respons
     }
 }
 
-/// An argument of handlers that read no query parameters. It refuses a request that has some.
+/// An argument of handlers that change something, and read no query parameters.
+/// It refuses a request that has some.
 pub(super) struct NoParams;
 
 impl FromRequestParts<Handle> for NoParams {

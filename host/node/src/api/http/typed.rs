@@ -23,6 +23,10 @@ use mks_proto::v1::{
     ApplyRequest, ApplyResponse, Key, PutStateRequest, ReadOptions, ViewRequest, WriteOptions, WriteResponse,
 };
 
+/// The data types whose operations end in a number, and so may end in the line break that `echo` adds. In a set or a
+/// map, a line break is data.
+const NUMERIC_TYPES: [&str; 4] = ["g-counter", "pn-counter", "max", "stock"];
+
 /// `POST /v1/keyspaces/{keyspace}/apply/{key}?sort=&ttl_ms=&expires_ms=` and [`WRITE_PARAMS`]. The body is the
 /// operation.
 pub(super) async fn apply(
@@ -34,14 +38,17 @@ pub(super) async fn apply(
 ) -> Response {
     let applied = async {
         let (key, options) = write_target(&handle, (&uri, "apply"), &headers)?;
+        check_idempotency_key(&headers, &options)?;
         let apply = |checker: Checker<'_>, operation| {
             checker.apply(ApplyRequest { key: Some(key.clone()), operation, options: Some(options.clone()) })
         };
         check(&handle, &caller, |checker| apply(checker.preview(), Bytes::new()))?;
         let mut operation = read_body(&handle, &headers, body, "the operation", handle.limits.value_bytes_max).await?;
-        if has_builtin_type(&handle, &key.keyspace) && !content::has_type(&headers, "application/octet-stream") {
+        if let Some(data_type) = builtin_type(&handle, &key.keyspace) {
             content::check_charset(&headers, &operation)?;
-            operation = text_operation(&operation)?;
+            if NUMERIC_TYPES.contains(&data_type) {
+                operation = operation.slice_ref(operation.trim_ascii_end());
+            }
         }
         let request = check(&handle, &caller, |checker| apply(checker, operation))?;
         Ok(applied_json(convert::applied(handle.call(request).await)?))
@@ -49,28 +56,23 @@ pub(super) async fn apply(
     answer(&handle, applied.await)
 }
 
-/// The operations of built-in data types are text. Those of an uploaded type may be any bytes.
-fn has_builtin_type(handle: &Handle, keyspace: &str) -> bool {
+/// The data type of a keyspace, if it is built in. Its operations are then text; others may be any bytes.
+fn builtin_type<'a>(handle: &'a Handle, keyspace: &str) -> Option<&'a str> {
     let state = handle.state.load();
-    let Some((_, keyspace)) = state.keyspace(keyspace) else { return false };
-    keyspace.typed() && handle.builtin.iter().any(|(name, ..)| *name == keyspace.resolver)
+    let (_, keyspace) = state.keyspace(keyspace).filter(|(_, keyspace)| keyspace.typed())?;
+    handle.builtin.iter().map(|(name, ..)| name.as_str()).find(|name| *name == keyspace.resolver)
 }
 
-/// Removes the final line break that `echo` and editors add. A set would store it as a part of the item.
-///
-/// # Errors
-/// If the body seems to have one operation on each line.
-fn text_operation(body: &Bytes) -> Result<Bytes, Fault> {
-    const VERBS: [&[u8]; 3] = [b"add ", b"remove ", b"set "];
-    let text = body.strip_suffix(b"\r\n").or_else(|| body.strip_suffix(b"\n")).unwrap_or(body);
-    let mut further_lines = text.split(|byte| *byte == b'\n').skip(1);
-    if further_lines.any(|line| VERBS.iter().any(|verb| line.starts_with(verb))) {
+/// Refuses an operation that relies on a header to count only once.
+fn check_idempotency_key(headers: &HeaderMap, options: &WriteOptions) -> Result<(), Fault> {
+    let has_key = ["idempotency-key", "x-idempotency-key"].iter().any(|name| headers.contains_key(*name));
+    if has_key && options.request_id.is_empty() {
         return Err(Fault::invalid(
-            "the body seems to have several operations. Nothing was written; send one in each request. If the lines \
-             are one operation, add `Content-Type: application/octet-stream`",
+            "the header Idempotency-Key does not keep an operation from counting twice. Nothing was written; send \
+             each attempt with the same parameter request_id, and each retry with retried=true",
         ));
     }
-    Ok(body.slice_ref(text))
+    Ok(())
 }
 
 /// `GET /v1/keyspaces/{keyspace}/view/{key}?sort=&question=&r=&node_confirms=&deadline_ms=`
