@@ -133,3 +133,14 @@ async fn two_dead_nodes_get_different_ids_for_their_replacements() {
         assert!(page.text().contains(command), "{}", page.text());
     }
 }
+
+#[tokio::test]
+async fn a_waiting_node_is_advised_as_the_replacement() {
+    let node = FakeNode::start().await;
+    node.log.edit(|state| state.members.values_mut().last().unwrap().state = mks_logic::cluster::MemberState::Joining);
+    let mut view = NodeView::clone(&node.handle.view.load());
+    view.peers.iter_mut().for_each(|peer| peer.alive = peer.node.0 == 3);
+    node.handle.view.store(view.into());
+    let page = ask(&node, "GET", "/v1/admin/diagnosis").await;
+    assert!(page.text().contains("mks node replace 2 --by 3"), "{}", page.text());
+}

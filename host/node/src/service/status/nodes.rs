@@ -3,7 +3,7 @@
 use crate::format::warning::{Code, SHOW_LOG, Warning};
 use crate::service::handle::Handle;
 use crate::service::view::PeerView;
-use mks_logic::cluster::State;
+use mks_logic::cluster::{MemberState, State};
 use mks_logic::model::id::NodeId;
 
 /// The command that shows whether NTP synchronizes the clock.
@@ -12,14 +12,18 @@ pub(super) const SHOW_CLOCK: &str = "timedatectl status";
 pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
     let view = handle.view.load();
     let mut warnings = Vec::new();
-    let mut last_id = state.members.keys().chain(state.removed.keys()).max().map_or(0, |last| last.0);
+    let last_id = state.members.keys().chain(state.removed.keys()).max().map_or(0, |last| last.0);
+    // A node that waits for its share may have been started because of this advice.
+    let is_alive = |node: NodeId| node == handle.node || view.peers.iter().any(|peer| peer.node == node && peer.alive);
+    let waiting =
+        state.members.iter().filter(|(node, member)| member.state == MemberState::Joining && is_alive(**node));
+    let mut replacements = waiting.map(|(node, _)| node.0).chain((1..).map(|offset| last_id.saturating_add(offset)));
     // Skip members that were declared dead. The "node is down" warning advises a restart, but a dead member must not be
     // restarted.
     for peer in view.peers.iter().filter(|peer| state.has_living(peer.node)) {
         warnings.extend(clock_offset(peer, handle.limits.clock_offset_max_ms));
         if !peer.alive {
-            last_id = last_id.saturating_add(1);
-            warnings.push(down(handle, peer.node, last_id));
+            warnings.extend(replacements.next().map(|replacement| down(handle, state, peer.node, replacement)));
         } else if !peer.linked {
             let text = format!(
                 "{} answers gossip, but this node has no connection to it. Check its peer port (TCP); the log has \
@@ -33,15 +37,17 @@ pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
     warnings
 }
 
-/// The warning about a node that is down. `fresh` is an unused id for its replacement.
-fn down(handle: &Handle, node: NodeId, fresh: u64) -> Warning {
+/// The warning about a node that is down. `fresh` is the id of its replacement: a waiting node, or an unused id.
+fn down(handle: &Handle, state: &State, node: NodeId, fresh: u64) -> Warning {
     let text = format!("{node} does not answer gossip; other nodes keep hints for it until it is back");
     let command = handle.site.start_command.replace("{node}", &node.0.to_string());
     let lost = node.0;
+    let replacement = match state.members.contains_key(&NodeId(fresh)) {
+        true => format!("use node {fresh}, which has joined and owns nothing"),
+        false => format!("start a new node with node.id = {fresh}, an empty data directory and no bootstrap"),
+    };
     let steps = vec![
-        format!(
-            "If its disk is lost: start a new node with node.id = {fresh}, an empty data directory and no bootstrap"
-        ),
+        format!("If its disk is lost: {replacement}"),
         format!("Then give it the data of {node}: mks node replace {lost} --by {fresh} --wait"),
     ];
     Warning { steps, ..Code::NodeDown.warn_on(node, text, command) }
