@@ -78,6 +78,13 @@ pub(crate) async fn restore(client: &Client, args: &RestoreArgs, output: &Output
         if !args.keys.chooses_keys() {
             return restore_keyspaces(repository, manifest, nodes, args, output).await;
         }
+        // An undo leaves no mark in the cluster, by which a repeat could find its backup again.
+        if !args.plan && args.name.as_ref() != Some(&manifest.name) {
+            let name = &manifest.name;
+            output.remark(&format!(
+                "if this is interrupted, repeat it as `mks restore {name} ...`: a newer backup has the mistake"
+            ));
+        }
         let sender = Sender::new(nodes, args.wait, args.rate, args.plan);
         let (client, choices) = (&nodes.any, &args.choices);
         Undo { repository, manifest, client, sender, choices, is_plan: args.plan, output }.run(&args.keys).await

@@ -153,8 +153,11 @@ impl Undo<'_> {
                 }
                 Err(failure) if self.is_plan || report.counts.is_empty() && is_denied(&failure) => return Err(failure),
                 Err(failure) => {
-                    let state = "Some keys may be restored. The keyspace is open; repeat the command to go on";
-                    return Err(Failure::Interrupted(Box::new(failure), state.to_owned()));
+                    let state = format!(
+                        "Some keys may be restored. The keyspace is open; to go on, repeat the command for the backup {}",
+                        self.manifest.name
+                    );
+                    return Err(Failure::Interrupted(Box::new(failure), state));
                 }
             }
             bar.inc(1);

@@ -37,6 +37,7 @@ async fn a_deleted_prefix_comes_back_beside_a_writing_client_and_a_newer_value_s
     }
     running.assert_succeeds(&cluster).await;
     assert_eq!(counts(&shell.json(&undo)), [0, 0, 10, 1]);
+    assert!(shell.run(&format!("mks {undo}")).stderr.contains("repeat it as `mks restore monday"));
     assert_eq!(shell.succeeds("mks get k195 --keyspace orders; mks del other --keyspace orders >&2"), "newer");
     assert_eq!(counts(&shell.json("restore monday $REPO --keyspace orders --key k195")), [0, 1, 0, 0]);
     assert_eq!(shell.export("--keyspace orders"), old);
