@@ -43,13 +43,13 @@ impl CredentialArgs {
     /// Builds a client with the first available credential of: cluster key, `MKS_TOKEN`, certificate, saved login.
     pub(crate) fn client(&self, addresses: &[String]) -> Result<Client, Failure> {
         let identity =
-            match (self.file(self.tls_cert.as_deref(), CERT_FILE), self.file(self.tls_key.as_deref(), KEY_FILE)) {
+            match (self.file(self.tls_cert.as_deref(), CERT_FILE)?, self.file(self.tls_key.as_deref(), KEY_FILE)?) {
                 (Some(cert), Some(key)) => Some(Identity { cert, key }),
                 (None, None) => None,
                 _ => return Err(Failure::Usage("a client certificate needs both --tls-cert and --tls-key".into())),
             };
         let has_certificate = identity.is_some();
-        let client = match self.file(self.tls_ca.as_deref(), CA_FILE) {
+        let client = match self.file(self.tls_ca.as_deref(), CA_FILE)? {
             Some(ca) => {
                 let tls = ClientTls::new(ca, identity).map_err(anyhow::Error::from)?;
                 let hosts = addresses.iter().map(|address| address.replace("https://", "").replace("grpcs://", ""));
@@ -66,8 +66,9 @@ impl CredentialArgs {
         }
     }
 
-    fn file(&self, given: Option<&Path>, name: &str) -> Option<PathBuf> {
-        given.map(Path::to_owned).or_else(|| Some(self.certs.as_ref()?.join(name)))
+    fn file(&self, given: Option<&Path>, name: &str) -> Result<Option<PathBuf>, Failure> {
+        let file = given.map(Path::to_owned).or_else(|| Some(self.certs.as_ref()?.join(name)));
+        file.as_deref().map(mks::format::path::resolve).transpose().map_err(Failure::Usage)
     }
 
     fn root_token(&self) -> anyhow::Result<Option<String>> {

@@ -46,7 +46,9 @@ fn map_commands(command: Command, name: &str, change: &dyn Fn(Command, &str) -> 
 }
 
 fn with_path_parser(argument: Arg) -> Arg {
-    if argument.get_value_parser().type_id() != ValueParser::path_buf().type_id() {
+    // The variables of credentials are set for all commands, so only a command that reads them resolves them.
+    let is_shared_variable = argument.is_global_set() && argument.get_env().is_some();
+    if is_shared_variable || argument.get_value_parser().type_id() != ValueParser::path_buf().type_id() {
         return argument;
     }
     argument.value_parser(PathBufValueParser::new().try_map(|path: PathBuf| mks::format::path::resolve(&path)))

@@ -34,16 +34,21 @@ pub fn resolve(path: &Path) -> Result<PathBuf, String> {
 /// # Errors
 /// Those of [`resolve`].
 pub fn resolve_unless_url(place: &str) -> Result<String, String> {
-    if place.is_empty() || place.contains("://") {
+    if let Some(folder) = place.strip_prefix("file://").filter(|folder| folder.starts_with('/')) {
+        resolve(folder.as_ref())?;
+    }
+    if place.is_empty() || place.contains("://") || place.starts_with("s3:") {
         return Ok(place.to_owned());
     }
     Ok(resolve(place.as_ref())?.to_string_lossy().into_owned())
 }
 
 fn mistake(path: &str) -> Option<&'static str> {
-    let is_variable =
-        |part: &str| part.starts_with('$') || part.len() > 2 && part.starts_with('%') && part.ends_with('%');
-    if path.contains("${") || path.contains("$(") || path.split(['/', '\\']).any(is_variable) {
+    let begins_variable =
+        |rest: &str| rest.starts_with(|next: char| next.is_ascii_alphabetic() || "_{(".contains(next));
+    let is_windows_variable = |part: &str| part.len() > 2 && part.starts_with('%') && part.ends_with('%');
+    let is_remote = |(host, rest): (&str, &str)| !host.contains('/') && (host.contains('@') || rest.starts_with('/'));
+    if path.split('$').skip(1).any(begins_variable) || path.split(['/', '\\']).any(is_windows_variable) {
         Some("has a variable, which mks does not expand; write its value")
     } else if path.starts_with('~') && path.contains('/') {
         Some("has a ~ that mks does not expand; begin it with ~/, or write the whole path")
@@ -51,6 +56,8 @@ fn mistake(path: &str) -> Option<&'static str> {
         Some("is a URL; write a path of this machine")
     } else if path.contains(":\\") || path.starts_with(".\\") || path.starts_with("\\\\") {
         Some("is a Windows path; write it with /")
+    } else if path.split_once(':').is_some_and(is_remote) {
+        Some("names another machine or drive; mount that, and write a path of this machine")
     } else if path.trim() != path || path.contains(char::is_control) {
         Some("has white space at one end, or a control character; remove that")
     } else if path.starts_with(['"', '\'', '“', '„', '‘']) {
@@ -67,7 +74,7 @@ mod tests {
     #[test]
     fn a_tilde_is_the_home_directory_and_ordinary_paths_stay() {
         assert_eq!(resolve("~/mks/data".as_ref()), Ok(env::home_dir().unwrap().join("mks/data")));
-        for path in ["-", "data", "/srv/my data/1", "./a~", "~draft.csv", "50%", "price$.csv", "it's"] {
+        for path in ["-", "data", "/srv/my data/1", "./a~", "~draft.csv", "50%", "price$.csv", "it's", "at-10:30/a"] {
             assert_eq!(resolve(path.as_ref()), Ok(path.into()));
         }
     }
@@ -77,6 +84,9 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         for (path, reason) in [
             ("$HOME/data", "variable"),
+            ("node-$ID", "variable"),
+            ("ada@host:backups", "another machine"),
+            ("host:/backups", "another machine"),
             ("node-${ID}", "variable"),
             ("%APPDATA%\\mks", "variable"),
             ("~ada/data", "a ~ that"),

@@ -72,7 +72,7 @@ fn a_node_refuses_the_flags_of_clients_and_names_its_own() {
 fn a_harmless_flag_without_an_effect_still_parses_and_gets_a_remark() {
     let shell = Shell::with_node();
     for (line, remark) in [
-        ("--certs absent keygen new.key", "--certs has no effect on `mks keygen`"),
+        ("--certs $ABSENT keygen new.key", "--certs has no effect on `mks keygen`"),
         ("logout --tls-ca absent --json", "--tls-ca has no effect on `mks logout`"),
         ("status --session token", "--session has no effect on `mks status`"),
         ("config example --json", "--json has no effect"),
@@ -121,6 +121,8 @@ fn a_path_may_begin_with_a_tilde_and_has_no_variables() {
     for line in ["man $HOME/man", "backup create --plain --to ${BACKUPS}", "start --id 1 --data-dir $DATA/1"] {
         shell.refuses(line, "has a variable");
     }
+    shell.refuses("backup list --plain --from file:///$HOME", "has a variable");
+    shell.refuses("status --certs $CERTS", "has a variable");
     // An earlier release took the tilde literally, and its data must be found again.
     std::fs::rename(shell.0.path("home"), shell.0.path("~")).unwrap();
     shell.succeeds("backup verify --from=~/repository --key-file=~/backup.key");
@@ -146,6 +148,8 @@ fn a_check_refuses_what_a_start_would_refuse_and_warns_of_settings_without_an_ef
         (&*format!("--listen-http {}", listener.local_addr().unwrap()), "where a node can't listen now"),
         ("--set audit.to=absent/audit.log", "the audit log is lost"),
         ("--adapter memory --set storage.options.cache=1MB", "have no effect"),
+        ("--join=", "--join is empty"),
+        ("--zone $ZONE", "expands no variables"),
         ("--advertise 0.0.0.0", "can't reach"),
         (r#"--set backup.targets.far={url="far",key_file="absent"}"#, "backups to the target far will fail"),
     ] {

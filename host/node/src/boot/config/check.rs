@@ -197,15 +197,16 @@ fn is_host(text: &str) -> bool {
 
 /// Checks a level, or a list of directives.
 fn check_log_level(level: &str) -> Result<(), String> {
-    /// Levels of other programs. A filter would take each for the name of a module, and log no warning or error.
-    const FOREIGN_LEVELS: [&str; 9] =
-        ["warning", "err", "fatal", "critical", "notice", "information", "verbose", "all", "none"];
+    let is_level = |word: &str| !word.is_empty() && word.parse::<LevelFilter>().is_ok();
     if !level.contains([',', '=']) {
-        let is_level = !level.is_empty() && level.parse::<LevelFilter>().is_ok();
-        return if is_level { Ok(()) } else { Err("no level has that name".to_owned()) };
+        return if is_level(level) { Ok(()) } else { Err("no level has that name".to_owned()) };
     }
-    match level.split(',').find(|word| FOREIGN_LEVELS.contains(&word.trim().to_lowercase().as_str())) {
-        Some(word) => Err(format!("no level is named {word}")),
+    // A filter takes an unknown word for a module. If that word was meant as the level, no error is logged.
+    let mut words = level.split(',').map(str::trim);
+    let has_level = words.clone().any(is_level);
+    let is_plain_word = |word: &&str| !["", "mks"].contains(word) && word.chars().all(char::is_alphabetic);
+    match words.find(is_plain_word).filter(|_| !has_level) {
+        Some(word) => Err(format!("no level is named {word}; for a module, write {word}=trace")),
         None => EnvFilter::builder().parse(level).map(drop).map_err(|error| error.to_string()),
     }
 }

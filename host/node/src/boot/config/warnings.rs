@@ -17,6 +17,13 @@ impl Config {
                 out.push(format!("{name} is for clients, and this node has no TLS; set tls.cert, tls.key and tls.ca"));
             }
         }
+        if self.node.zone.contains('$') {
+            out.push(format!("node.zone is {:?}, and mks expands no variables; write its value", self.node.zone));
+        }
+        let has_join_flag = sources.flags.iter().any(|flag| flag.name == "--join");
+        if has_join_flag && self.cluster.join.is_empty() && self.bootstraps() {
+            out.push("--join is empty, so a node without data creates a cluster and asks no other node".to_owned());
+        }
         let advertised = self.listen.advertise.as_ref().and_then(|host| host.parse::<IpAddr>().ok());
         if let Some(ip) = advertised.filter(IpAddr::is_unspecified) {
             out.push(format!("listen.advertise is {ip}, which other machines can't reach; use the name of this host"));
