@@ -3,7 +3,7 @@
 use super::fields::{self, Members};
 use super::options::{Format, Options};
 use super::text::{self, BUFFER_BYTES, Text};
-use super::{consul, dynamodb, etcd};
+use super::{Content, consul, dynamodb, etcd};
 use crate::json_lines::Splitter;
 use anyhow::{Context as _, bail};
 use std::io::{self, BufReader, Cursor, Read};
@@ -96,9 +96,14 @@ impl Sample {
         let decodes = !self.is_in_envelope && !options.base64.is_empty();
         let key = fields::find(first, options.key_name());
         let names_plain_key = !self.is_in_envelope && key.is_some_and(|key| !key.starts_with('{'));
-        if etcd::is_envelope(first) || etcd::is_entry(first) && !decodes {
+        // Any object may have a list `Items`, so one in an envelope must be valid throughout.
+        let is_of_dynamodb =
+            if self.is_in_envelope { dynamodb::is_valid_item(first) } else { dynamodb::is_entry(first) };
+        if etcd::is_envelope(first) || etcd::is_entry(first) && self.is_in_envelope {
             Ok(Format::Etcd)
-        } else if dynamodb::is_envelope(first) || dynamodb::is_entry(first) && !names_plain_key {
+        } else if etcd::is_entry(first) && !decodes && !options.whole {
+            etcd_or_json(first)
+        } else if dynamodb::is_envelope(first) || is_of_dynamodb && !names_plain_key {
             Ok(Format::Dynamodb)
         } else if consul::is_entry(first) && !self.is_in_envelope && !decodes && !options.whole {
             self.consul_or_json(&objects)
@@ -109,13 +114,35 @@ impl Sample {
 
     /// Other programs write `key`, `flags` and `value` too, and a word such as `test` is valid base64.
     fn consul_or_json(&self, objects: &[Members<'_>]) -> anyhow::Result<Format> {
-        match objects.iter().filter(|members| consul::is_entry(members) && consul::read(members).is_ok()).count() {
+        let entries = objects.iter().filter(|members| consul::is_entry(members));
+        let decoded: Vec<Content> = entries.filter_map(|members| consul::read(members).ok()).collect();
+        match decoded.len() {
             0 => Ok(Format::Json),
-            fitting if fitting == objects.len() && self.is_array() => Ok(Format::Consul),
+            fitting if fitting == objects.len() && self.is_array() && decoded.iter().all(is_text) => Ok(Format::Consul),
             _ => bail!(
                 "the file may be an export of Consul. Use --format consul to decode its values from base64, or \
                  --format json to store them as they are"
             ),
         }
     }
+}
+
+/// A program that has taken the entries out of etcd's response may have decoded them too.
+fn etcd_or_json(entry: &Members<'_>) -> anyhow::Result<Format> {
+    match etcd::read(entry) {
+        Err(_) => Ok(Format::Json),
+        Ok(content) if is_text(&content) => Ok(Format::Etcd),
+        Ok(_) => bail!(
+            "the file may have entries of etcd. Use --format etcd to decode keys and values from base64, or --format \
+             json to store them as they are"
+        ),
+    }
+}
+
+/// Whether the keys and values are text. A word that is base64 by chance rarely decodes to that.
+fn is_text(content: &Content) -> bool {
+    let is_binary = |character: char| character.is_control() && !character.is_whitespace();
+    let keys = content.items.iter().flat_map(|item| &item.key).map(|key| &key.partition_key);
+    let values = content.items.iter().flat_map(|item| &item.value);
+    keys.chain(values).all(|bytes| str::from_utf8(bytes).is_ok_and(|text| !text.contains(is_binary)))
 }

@@ -19,6 +19,10 @@ pub(super) fn is_entry(members: &Members<'_>) -> bool {
     attributes(members).is_some() || is_change(members)
 }
 
+pub(super) fn is_valid_item(members: &Members<'_>) -> bool {
+    attributes(members).is_some_and(|item| plain_map(&item, 0).is_ok())
+}
+
 fn is_change(members: &Members<'_>) -> bool {
     members.contains_key("Keys") && find(members, "Metadata.WriteTimestampMicros").is_some()
 }
@@ -65,6 +69,8 @@ pub(super) fn read(members: &Members<'_>, options: &Options) -> Result<Content, 
         decoding.base64.extend(has_type(path, "B").then_some(part));
     }
     let mut content = json::read(plain.as_bytes(), &decoding)?;
+    // An attribute with the name `expires_ms` is ordinary data.
+    content.items.iter_mut().for_each(|item| item.expires_ms = None);
     content.warnings.extend(has_type(&options.sort, "N").then_some(NUMERIC_SORT_KEY));
     Ok(content)
 }

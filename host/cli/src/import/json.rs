@@ -166,9 +166,10 @@ fn check_is_key(raw: &str, path: &str, option: &str) -> Result<(), String> {
         ));
     }
     let inner = children(raw).and_then(|inner| inner.into_keys().next()).map_or_else(|| "NAME".to_owned(), excerpt);
-    Err(format!(
-        "its {path:?} is an object, not a key. Name a field in it by its path, such as {option} {path}.{inner}"
-    ))
+    let example = format!("{path}.{inner}");
+    let is_one_word = example.chars().all(|character| character.is_alphanumeric() || "._-".contains(character));
+    let example = if is_one_word { example } else { format!("'{}'", example.replace('\'', r"'\''")) };
+    Err(format!("its {path:?} is an object, not a key. Name a field in it by its path, such as {option} {example}"))
 }
 
 fn expiry(members: &Members<'_>) -> Result<Option<u64>, String> {

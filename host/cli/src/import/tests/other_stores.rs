@@ -40,7 +40,19 @@ fn files_that_only_resemble_an_export_are_not_converted() {
     assert_eq!(read(r#"[{"key":"a","value":"test"}]"#), good(&["a/=test"]));
     let mixed = read(r#"[{"key":"a","flags":0,"value":"test"},{"key":"b","flags":0,"value":"two words"}]"#);
     assert!(mixed[0].as_ref().unwrap_err().contains("--format json"), "{mixed:?}");
-    for order in [r#"{"Items":[{"sku":1}],"id":7}"#, r#"{"Items":[],"id":7}"#, r#"{"kvs":[1],"id":7}"#] {
+    let entry = |key| format!(r#"{{"key":"{key}","value":"prod","create_revision":2,"mod_revision":2}}"#);
+    assert_eq!(read(entry("/db")), good(&["/db/=prod"]));
+    for by_chance in [&entry("/app/db/host"), r#"[{"key":"dark","flags":0,"value":"true"}]"#] {
+        assert!(error(by_chance, "").contains("--format json"), "{by_chance}");
+        assert!(read_with(by_chance.as_bytes(), &options("--key key --whole"))[0].is_ok());
+    }
+    assert!(error(r#"{"_id":{"$oid":"a"}}"#, "--key _id").ends_with("--key '_id.$oid'"));
+    for order in [
+        r#"{"Items":[{"size":{"M":2}}],"id":7}"#,
+        r#"{"Items":[{"sku":1}],"id":7}"#,
+        r#"{"Items":[],"id":7}"#,
+        r#"{"kvs":[1],"id":7}"#,
+    ] {
         assert_eq!(read_with(order.as_bytes(), &options("--key id")), good(&[&format!("7/={order}")]));
     }
 }
@@ -90,6 +102,9 @@ fn items_of_dynamodb_become_plain_json() {
         assert_eq!(read_with(text.as_bytes(), &options("--key value.b --value id")), good(&["hi/=a"]));
         assert!(error(text, "").contains("id, n, sort, value with --key"));
     }
+    let dated = Cursor::new(r#"{"id":{"S":"a"},"expires_ms":{"N":"1700000000000"}}"#);
+    let mut entries = Source::recognise(Box::new(dated), false, &options("--key id --value id")).unwrap().entries;
+    assert_eq!(entries.next().unwrap().unwrap().content.unwrap().items[0].expires_ms, None);
     assert!(losses(item, "--key id --sort n").contains("10 sorts before 9"));
     assert_eq!(read_with(export.as_bytes(), &options("--key Item.id.S --value Item.id")), good(&[r#"a/={"S":"a"}"#]));
     assert_eq!(read(r#"{"Items": [ ], "Count": 0}"#), good(&[]));
