@@ -108,11 +108,12 @@ def test_wrong_arguments_are_refused_before_anything_is_sent():
         (ValueError, lambda: client.watch(prefix="a")),
         (ValueError, lambda: client.watch("k", segment=1, segments=2)),
         (ValueError, lambda: client.keyspace("")),
-        (TypeError, lambda: client.keyspace(None)),
+        (TypeError, lambda: client.keyspace(7)),
         (ValueError, lambda: Client("127.254.0.1", keyspace="")),
         (TypeError, lambda: client.get_many(("partition", "sort"))),
         (TypeError, lambda: client.delete_many(("partition", b"sort"))),
         (TypeError, lambda: client.put_many(("id", "42"))),
+        (TypeError, lambda: client.put_many([{"key": "k", "value": "v"}])),
         (TypeError, lambda: client.put("k", "v", request_id="")),
         (errors.Closed, lambda: client.get_many((("a", "1"), "b"))),
         (errors.Closed, lambda: client.get("k")),
@@ -135,6 +136,8 @@ def test_an_empty_token_is_not_replaced_by_that_of_the_environment(monkeypatch):
     monkeypatch.setenv("MKS_TOKEN", "other")
     with pytest.raises(ValueError, match="token"):
         Client(token="")
+    monkeypatch.delenv("MKS_TOKEN")
+    Client(token="", keyspace=None).close()
 
 
 def test_errors_name_what_the_caller_can_type():

@@ -3,7 +3,8 @@
 import math
 import secrets
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from collections.abc import Set as AbstractSet
 from datetime import datetime, timedelta
 from typing import TypeAlias, TypeVar
 from uuid import UUID
@@ -38,8 +39,10 @@ def checked(value: T, kind: type[T], name: str) -> T:
     return value
 
 
-def to_keyspace(name: str) -> str:
+def to_keyspace(name: str | None) -> str:
     """Nodes read an empty name as `default`. It usually comes from a variable that was not set."""
+    if name is None:
+        return "default"
     if not checked(name, str, "keyspace"):
         raise ValueError('the name of the keyspace is empty; pass a name, such as "default"')
     return name
@@ -55,9 +58,9 @@ def several_keys(keys: Iterable[Key]) -> Iterable[Key]:
 
 
 def to_pair(item: tuple[Key, Data]) -> tuple[Key, Data]:
-    """Refuses a text as an item. One of two characters would unpack into a key and a value."""
-    if isinstance(item, str | bytes):
-        raise TypeError("items must be a dict or a list of (key, value), not one pair or a list of keys")
+    """Refuses a text, a dict or a set as an item. One with two elements would unpack into a key and a value."""
+    if isinstance(item, str | bytes | Mapping | AbstractSet):
+        raise TypeError("items must be a dict or a list of (key, value), not one pair, or a list of keys or dicts")
     return item
 
 

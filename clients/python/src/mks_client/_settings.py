@@ -52,8 +52,9 @@ def settings_of(
     if addresses is None:
         addresses = os.environ.get("MKS_ADDR", "")
         tls = tls or _tls_of_environment()
-        if token is None:
-            token = os.environ.get("MKS_TOKEN") or None
+        if token == "" and os.environ.get("MKS_TOKEN"):
+            raise ValueError("the token is empty; pass a token, or None for that of MKS_TOKEN")
+        token = token or os.environ.get("MKS_TOKEN") or None
     parsed = parse_addresses(addresses)
     if token is not None and tls is None and not all(map(_is_loopback, parsed)):
         raise ValueError("a token must not travel to another machine in plain text; pass tls=Tls(CA_FILE)")
