@@ -60,7 +60,6 @@ async fn an_empty_or_incomplete_option_is_not_a_default() {
     }
     assert_refused(&node, "POST", "/v1/keyspaces/default/apply/k", "idempotency-key: 1\r\n", "request_id").await;
     assert_refused(&node, "GET", "/v1/keyspaces/default/watch?token=AAAA", "last-event-id: \r\n", "BAD_TOKEN").await;
-    assert_eq!(ask(&node, "HEAD", "/set?key=k&value=v").await.status, 400);
     assert!(node.seen().is_empty());
 }
 

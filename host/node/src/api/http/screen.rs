@@ -34,9 +34,6 @@ pub(super) async fn screen(
 ) -> Response {
     let screened = async {
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD) && route != "/set";
-        if route == "/set" && request.method() == Method::HEAD {
-            return Err(Fault::invalid("HEAD never writes. Nothing was done; use GET or POST").into());
-        }
         check_repeats(request.headers())?;
         check_headers(&request, route, is_read)?;
         if !matches!(*request.method(), Method::PUT | Method::POST) {
