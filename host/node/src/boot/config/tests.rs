@@ -172,7 +172,7 @@ fn a_bad_variable_or_flag_is_named() {
     assert!(error.contains("--weight: node.weight is 0, the least is 1"), "{error}");
     let error = load(MINIMUM, &[], &[("--set", "weight", "1")]).unwrap_err().to_string();
     assert!(error.contains("--set: sets \"weight\", which is not a setting"), "{error}");
-    let error = load(MINIMUM, &[("MKS_NODE__ZONE", "a\nid = 7")], &[]).map(|config| config.node);
+    let error = load(MINIMUM, &[("MKS_CLUSTER__NAME", "a\nid = 7")], &[]).map(|config| config.node);
     assert_eq!(error.unwrap().id, NodeId(1), "a newline is part of the value");
 }
 
