@@ -74,8 +74,8 @@ fn progress_text(done: &ScrubProgress) -> String {
         let _ = write!(
             text,
             "\n\
-             this node does not serve {} damaged records until it has compared them with all owners; `mks status` \
-             shows when that is done",
+             this node does not serve {} damaged records until it has compared them with all owners, which \
+             takes minutes; `mks status` shows when that is done",
             done.waiting
         );
     }

@@ -88,7 +88,9 @@ fn compaction_failed(NodeId(node): NodeId, reclaimed_bytes: u64, error: &StoreEr
     let (cause, remedy) = match error {
         StoreError::Full(cause) => (cause, "Free some disk space or delete more data, and compact again"),
         StoreError::Io(cause) => (cause, "Look at the log of the node, and compact again"),
-        StoreError::Corrupt(cause) => (cause, "A file of the store is damaged: check the disk, and replace the node"),
+        StoreError::Corrupt(cause) => {
+            (cause, "A file of the store is damaged: check the disk, run `mks scrub`, and compact again")
+        }
         StoreError::Fatal(cause) => (cause, "Restart the node, and compact again"),
     };
     let state = format!("It has freed {reclaimed_bytes} bytes, and other deleted data keeps its space");
