@@ -13,19 +13,24 @@ mod words;
 /// The most lines of a source file. A longer file has more than one job.
 const FILE_LINES_MAX: usize = 600;
 /// The crates of this workspace that each crate may depend on.
-const EDGES: [(&str, &[&str]); 14] = [
-    ("host/logic", &[]),
-    ("host/store", &["mks-logic"]),
+const EDGES: [(&str, &[&str]); 15] = [
+    ("host/pacing", &[]),
+    ("host/logic", &["mks-pacing"]),
+    ("host/store", &["mks-pacing", "mks-logic"]),
     ("host/sandbox", &["mks-logic", "mks-laws"]),
     ("proto", &[]),
     ("host/tls", &["mks-proto"]),
-    ("host/backup", &["mks-logic", "mks-tls"]),
-    ("host/node", &["mks-backup", "mks-guest-sdk", "mks-logic", "mks-store", "mks-sandbox", "mks-proto", "mks-tls"]),
-    ("host/client", &["mks-proto", "mks-tls"]),
+    ("host/backup", &["mks-pacing", "mks-logic", "mks-tls"]),
+    (
+        "host/node",
+        &["mks-pacing", "mks-backup", "mks-guest-sdk", "mks-logic", "mks-store", "mks-sandbox", "mks-proto", "mks-tls"],
+    ),
+    ("host/client", &["mks-pacing", "mks-proto", "mks-tls"]),
     ("host/bench", &["mks-client", "mks-guest-sdk", "mks-logic", "mks-proto"]),
     (
         "host/cli",
         &[
+            "mks-pacing",
             "mks-backup",
             "mks-bench",
             "mks-client",
