@@ -6,8 +6,8 @@ use crate::connect::{
 };
 use crate::credentials::{Channel, Credentials};
 use crate::error::{Attempt, Change, Error, NO_LEADER, TIMEOUT_PREFIX, allows_failover, detail_of};
-use crate::routes::{Link, Routes};
-use crate::turns::Turns;
+use crate::fairness::UpdatePauses;
+use crate::routes::{MemberLink, Routes};
 use bytes::Bytes;
 use mks_proto::NEW_SESSION;
 use mks_proto::v1::access_client::AccessClient;
@@ -18,8 +18,9 @@ use mks_proto::v1::{
     CreateKeyspaceRequest, ErrorDetail, KeyspaceDefinition, KeyspaceResponse, MemberStatus, MembersRequest,
     StatusRequest, StatusResponse,
 };
+use parking_lot::RwLock;
 use std::collections::HashSet;
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard, watch};
 use tonic::{Code, Response, Status};
@@ -59,7 +60,7 @@ pub struct Client {
     /// The keyspaces in which a write has returned no revision. A client without routes knows only by this set that a
     /// keyspace is not linearizable.
     pub(crate) plain_keyspaces: Arc<RwLock<HashSet<String>>>,
-    pub(crate) turns: Arc<Turns>,
+    pub(crate) update_pauses: Arc<UpdatePauses>,
     /// Each acquisition of a lock has a receiver of this channel, until its release has ended.
     pub(crate) leases: watch::Sender<()>,
     /// The latest ring and connections. `None` if the client does not discover the cluster.
@@ -82,7 +83,7 @@ impl Client {
             deadline_ms: None,
             cached: Arc::default(),
             plain_keyspaces: Arc::default(),
-            turns: Arc::default(),
+            update_pauses: Arc::default(),
             leases: watch::Sender::new(()),
             routes: None,
             session: None,
@@ -190,7 +191,7 @@ impl Client {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        self.dispatch(retry, (Change::Data, deadline), &[], |_, channel| ask(kv_client(channel))).await
+        self.dispatch(retry, Change::Data, deadline, &[], |_, channel| ask(kv_client(channel))).await
     }
 
     /// Sends any request to the service `Admin` of the first node that can serve it.
@@ -218,7 +219,7 @@ impl Client {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let admin = |channel: Channel| AdminClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
-        self.dispatch(retry, (Change::Configuration, deadline), &[], |_, channel| ask(admin(channel))).await
+        self.dispatch(retry, Change::Configuration, deadline, &[], |_, channel| ask(admin(channel))).await
     }
 
     /// Sends any request to the service `Access` of the first node that can serve it.
@@ -231,7 +232,7 @@ impl Client {
     {
         let deadline = (retry == Retry::Read).then_some(ADMIN_READ_DEADLINE);
         let access = |channel: Channel| AccessClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
-        self.dispatch(retry, (Change::Configuration, deadline), &[], |_, channel| ask(access(channel))).await
+        self.dispatch(retry, Change::Configuration, deadline, &[], |_, channel| ask(access(channel))).await
     }
 
     /// Sends any request to the service `Backup` of the first node that can serve it. Each node has about a minute to
@@ -244,23 +245,25 @@ impl Client {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let backup = |channel: Channel| BackupClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
-        self.dispatch(retry, (Change::Configuration, None), &[], |_, channel| ask(backup(channel))).await
+        self.dispatch(retry, Change::Configuration, None, &[], |_, channel| ask(backup(channel))).await
     }
 
     /// Sends a request with failover: to `owners` first, then to the node that answered last, then to all other
-    /// addresses. Every request goes through this function.
+    /// addresses. It asks each node once and never pauses, so callers decide whether to try again later.
     pub(crate) async fn dispatch<T, F>(
         &self,
         retry: Retry,
-        (change, deadline): (Change, Option<Duration>),
-        owners: &[&Link],
+        change: Change,
+        deadline: Option<Duration>,
+        owners: &[&MemberLink],
         ask: impl Fn(&str, Channel) -> F,
     ) -> Result<T, Error>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let waited = timeout_of(deadline);
-        let (routes, cached) = (self.routes(), self.cached.get());
+        let routes = self.routes();
+        let cached = self.cached.get();
         let owners = owners.iter().map(|owner| (owner.address.as_str(), &owner.channel));
         let open = owners.chain(cached.as_ref().map(|(address, channel)| (address.as_str(), channel)));
         let mut search = NodeSearch::new(routes.as_ref().map_or(&self.addresses, |routes| &routes.addresses), open);
@@ -391,7 +394,7 @@ mod tests {
             let answer = answers.borrow_mut().next().expect("no more nodes are asked than there are answers");
             async move { answer.map(Response::new) }
         };
-        Client::new(&addresses)?.dispatch(retry, (Change::Data, None), &[], ask).await
+        Client::new(&addresses)?.dispatch(retry, Change::Data, None, &[], ask).await
     }
 
     fn no_leader() -> Status {
@@ -497,7 +500,7 @@ mod tests {
                     let answer = answer.clone().map(Response::new);
                     async move { answer }
                 };
-                let answer = client.clone().dispatch(Retry::Write, (Change::Data, None), &[], ask).await;
+                let answer = client.clone().dispatch(Retry::Write, Change::Data, None, &[], ask).await;
                 (answer.is_ok(), accepted.load(Ordering::Relaxed))
             };
             assert_eq!(accepted.load(Ordering::Relaxed), 0);

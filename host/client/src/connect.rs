@@ -9,9 +9,9 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use hyper_util::rt::TokioIo;
 use mks_proto::address::client_address;
 use mks_proto::v1::kv_client::KvClient;
+use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::error::Error;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 use tonic::transport::Endpoint;
@@ -101,23 +101,19 @@ struct Connection {
 }
 
 impl CachedConnection {
-    fn lock(&self) -> MutexGuard<'_, Option<Connection>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The address and the connection, unless it was idle for too long.
     pub(crate) fn get(&self) -> Option<(String, Channel)> {
-        let cached = self.lock();
+        let cached = self.0.lock();
         let fresh = cached.as_ref().filter(|cached| cached.used.elapsed() < IDLE_MAX)?;
         Some((fresh.address.clone(), fresh.channel.clone()))
     }
 
     pub(crate) fn set(&self, address: &str, channel: Channel) {
-        *self.lock() = Some(Connection { address: address.to_owned(), channel, used: Instant::now() });
+        *self.0.lock() = Some(Connection { address: address.to_owned(), channel, used: Instant::now() });
     }
 
     pub(crate) fn clear(&self) {
-        *self.lock() = None;
+        *self.0.lock() = None;
     }
 }
 
@@ -145,7 +141,8 @@ impl<'a> NodeSearch<'a> {
         if let Some(open) = self.open.pop_front() {
             return Some(open);
         }
-        let (mut begun, mut under_way) = (Vec::new(), FuturesUnordered::new());
+        let mut begun = Vec::new();
+        let mut under_way = FuturesUnordered::new();
         loop {
             if let Some(address) = self.untried.pop_front() {
                 begun.push(address);

@@ -4,7 +4,7 @@ use crate::client::{Client, Retry};
 use crate::connect::connect;
 use crate::error::Error;
 use crate::pipeline::Pipeline;
-use crate::routes::{Kind, Link, Placement, Routes};
+use crate::routes::{KeyspaceKind, MemberLink, Placement, Routes};
 use futures_util::future::join_all;
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{KeyspaceResponse, ListKeyspacesRequest, MemberStatus, RingRequest, StatusRequest};
@@ -64,7 +64,8 @@ impl Discovery {
     async fn follow(&self, sender: &watch::Sender<Arc<Routes>>) {
         loop {
             sleep(REFRESH_GAP).await;
-            let (before, mut client) = (Arc::clone(&sender.borrow()), self.seeds.clone());
+            let before = Arc::clone(&sender.borrow());
+            let mut client = self.seeds.clone();
             let _ = timeout(REFRESH_PERIOD.saturating_sub(REFRESH_GAP), before.outdated.notified()).await;
             // Use the discovered nodes too, because all seed nodes may have left the cluster.
             client.routes = Some(watch::channel(Arc::clone(&before)).1);
@@ -88,7 +89,7 @@ impl Discovery {
         let is_majority = 2 * members.iter().filter(|member| member.alive).count() > members.len();
         let usable = members.iter().filter(|member| member.alive || !is_majority);
         let links = join_all(usable.map(|member| self.link(member, before))).await;
-        let links: HashMap<u64, Link> = links.into_iter().flatten().collect();
+        let links: HashMap<u64, MemberLink> = links.into_iter().flatten().collect();
         let seeds = self.seeds.addresses();
         let learned = links.values().map(|link| &link.address).filter(|address| !seeds.contains(address));
         let addresses = seeds.iter().chain(learned).cloned().collect();
@@ -96,9 +97,9 @@ impl Discovery {
         Ok(Routes { addresses, ring, keyspaces, links, outdated: Arc::clone(&before.outdated) })
     }
 
-    async fn link(&self, member: &MemberStatus, before: &Routes) -> Option<(u64, Link)> {
+    async fn link(&self, member: &MemberStatus, before: &Routes) -> Option<(u64, MemberLink)> {
         let address = member.client_address.clone();
-        let is_usable = |link: &&Link| link.address == address && link.pipeline.is_open();
+        let is_usable = |link: &&MemberLink| link.address == address && link.pipeline.is_open();
         if let Some(link) = before.links.get(&member.node).filter(is_usable) {
             return Some((member.node, link.clone()));
         }
@@ -110,7 +111,7 @@ impl Discovery {
                 return None;
             }
             let pipeline = Pipeline::open(channel.clone()).await.ok()?;
-            Some((member.node, Link { address, channel, pipeline }))
+            Some((member.node, MemberLink { address, channel, pipeline }))
         };
         timeout(LINK_TIMEOUT, open).await.ok()?
     }
@@ -118,6 +119,6 @@ impl Discovery {
 
 fn placement(KeyspaceResponse { id, keyspace, .. }: KeyspaceResponse) -> Option<(String, Placement)> {
     let keyspace = keyspace?;
-    let kind = if keyspace.linearizable() { Kind::Linearizable } else { Kind::Plain };
+    let kind = if keyspace.linearizable() { KeyspaceKind::Linearizable } else { KeyspaceKind::Plain };
     Some((keyspace.name, Placement { id, copies: keyspace.n? as usize, kind }))
 }

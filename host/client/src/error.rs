@@ -40,10 +40,10 @@ pub enum Error {
     #[error("{0}")]
     Address(String),
     /// A node refused the request, or too few replicas answered it in time.
-    #[error("{}", Refusal(.0))]
+    #[error("{}", DisplayRefusal(.0))]
     Refused(Box<ErrorDetail>),
     /// No node could be reached or was able to serve the request. Nothing was changed.
-    #[error("no node could serve the request:{}", Attempts(.0))]
+    #[error("no node could serve the request:{}", DisplayAttempts(.0))]
     Unreachable(Vec<Attempt>),
     /// The connection broke after a change was sent.
     #[error("lost the connection to {address} before it answered ({reason}); {}", .change.outcome())]
@@ -166,17 +166,17 @@ impl Change {
     }
 }
 
-struct Attempts<'a>(&'a [Attempt]);
+struct DisplayAttempts<'a>(&'a [Attempt]);
 
-impl fmt::Display for Attempts<'_> {
+impl fmt::Display for DisplayAttempts<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|Attempt { address, reason, .. }| write!(f, "\n  {address}: {reason}"))
     }
 }
 
-struct Refusal<'a>(&'a ErrorDetail);
+struct DisplayRefusal<'a>(&'a ErrorDetail);
 
-impl fmt::Display for Refusal<'_> {
+impl fmt::Display for DisplayRefusal<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ErrorDetail { reason, message, .. } = self.0;
         if reason.is_empty() { f.write_str(message) } else { write!(f, "{message} [{reason}]") }

@@ -7,7 +7,7 @@ use crate::operation::{fill_options, keys_of, mismatch, send, write_options};
 use crate::request::Siblings;
 use crate::request_id::request_id;
 use crate::resend::has_unfinished_item;
-use crate::routes::{Kind, Link};
+use crate::routes::{KeyspaceKind, MemberLink};
 use bytes::Bytes;
 use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::session_operation::Operation;
@@ -121,7 +121,8 @@ impl Client {
         let mut session = self.lock_session().await;
         let options = request.options.get_or_insert_default();
         options.deadline_ms = options.deadline_ms.or(self.deadline_ms);
-        let (deadline, mut results) = (options.deadline_ms.map(Duration::from_millis), Vec::new());
+        let deadline = options.deadline_ms.map(Duration::from_millis);
+        let mut results = Vec::new();
         while !request.keys.is_empty() {
             if let Some(token) = &session {
                 request.options.get_or_insert_default().session = Bytes::clone(token);
@@ -196,7 +197,8 @@ impl Client {
             options.request_id = request_id();
         }
         options.deadline_ms = options.deadline_ms.or(self.deadline_ms);
-        let (deadline, was_sent) = (options.deadline_ms.map(Duration::from_millis), AtomicBool::new(false));
+        let deadline = options.deadline_ms.map(Duration::from_millis);
+        let was_sent = AtomicBool::new(false);
         let ask = |mut kv: KvClient<Channel>| {
             let mut request = request.clone();
             request.options.get_or_insert_default().retried |= was_sent.swap(true, Ordering::Relaxed);
@@ -237,14 +239,16 @@ impl Client {
         let kind = self.kind_of(&operation, routes.as_deref());
         // The id must be on the first attempt, so a write also gets one if its keyspace may be linearizable.
         if let Some(options) = write_options(&mut operation)
-            && kind != Some(Kind::Plain)
+            && kind != Some(KeyspaceKind::Plain)
             && options.request_id.is_empty()
         {
             options.request_id = request_id();
         }
         let answer = match kind {
-            Some(Kind::Plain) => self.call_plain(retry, &operation, deadline, &owners).await?,
-            Some(Kind::Linearizable) => Box::pin(self.call_linearizable(&operation, deadline, &owners, None)).await?,
+            Some(KeyspaceKind::Plain) => self.call_plain(retry, &operation, deadline, &owners).await?,
+            Some(KeyspaceKind::Linearizable) => {
+                Box::pin(self.call_linearizable(&operation, deadline, &owners, None)).await?
+            }
             None => Box::pin(self.call_unknown(retry, &operation, deadline, &owners)).await?,
         };
         if let Some(token) = &mut session
@@ -264,7 +268,7 @@ impl Client {
         retry: Retry,
         operation: &Operation,
         deadline: Option<Duration>,
-        owners: &[&Link],
+        owners: &[&MemberLink],
     ) -> Result<Answer, Error> {
         let was_sent = AtomicBool::new(false);
         let attempt = |address: &str, channel| {
@@ -278,7 +282,7 @@ impl Client {
             let pipeline = owners.iter().find(|owner| owner.address == address).map(|owner| &owner.pipeline);
             send(operation, pipeline, channel)
         };
-        self.dispatch(retry, (Change::Data, deadline), owners, attempt).await
+        self.dispatch(retry, Change::Data, deadline, owners, attempt).await
     }
 
     /// Sends an operation without knowing whether its keyspaces are linearizable. Asks the cluster for that only if
@@ -288,7 +292,7 @@ impl Client {
         retry: Retry,
         operation: &Operation,
         deadline: Option<Duration>,
-        owners: &[&Link],
+        owners: &[&MemberLink],
     ) -> Result<Answer, Error> {
         let first = self.call_plain(retry, operation, deadline, owners).await;
         if let Ok(answer) = &first {

@@ -78,7 +78,9 @@ impl Lease {
 
     /// Describes a lifetime that is too short for the margin.
     pub(crate) fn ttl_problem(&self) -> Option<String> {
-        let (ttl, margin, offset_ms) = (self.ttl, self.margin(), self.clock_offset_max_ms);
+        let ttl = self.ttl;
+        let margin = self.margin();
+        let offset_ms = self.clock_offset_max_ms;
         let ttl_min = margin + USABLE_MIN;
         (ttl < ttl_min).then(|| {
             format!(
@@ -112,12 +114,15 @@ impl Lease {
     /// Writes the value with a new lifetime. Returns false if the key belongs to another client, or has expired.
     pub(crate) async fn write(&mut self) -> Result<bool, Error> {
         loop {
-            let (request_id, sent) = (request_id(), now());
+            let request_id = request_id();
+            let sent = now();
             // If this future is dropped, the id stays.
             let earlier = self.unanswered.replace(request_id.clone());
             let error = match self.put(request_id, false).await {
                 Ok(written) => {
-                    (self.revision, self.sent, self.unanswered) = (written.revision, sent, None);
+                    self.revision = written.revision;
+                    self.sent = sent;
+                    self.unanswered = None;
                     self.clock_offset_max_ms = self.clock_offset_max_ms.max(written.clock_offset_max_ms);
                     return Ok(true);
                 }
@@ -208,8 +213,8 @@ fn invalid_ttl(problem: &str) -> Error {
 
 /// An error of the client, in the form of a node's refusal.
 pub(crate) fn client_error(code: Code, reason: &str, message: String) -> Error {
-    let (code, reason) = (code as u32, reason.to_owned());
-    Error::Refused(Box::new(ErrorDetail { code, reason, message, ..ErrorDetail::default() }))
+    let reason = reason.to_owned();
+    Error::Refused(Box::new(ErrorDetail { code: code as u32, reason, message, ..ErrorDetail::default() }))
 }
 
 /// 64 random bits, which are the last ones of a new request id.

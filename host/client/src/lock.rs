@@ -4,6 +4,7 @@ use crate::boot_clock::{now, sleep_until};
 use crate::client::Client;
 use crate::error::{Error, LOCK_LOST};
 use crate::lease::{Lease, check_ttl, client_error, random};
+use mks_pacing::Backoff;
 use mks_proto::v1::Key;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -13,10 +14,8 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tonic::Code;
 
-/// The pause after a failed renewal, and the first pause of a client that waits for a lock.
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-/// Pauses double up to this length.
-const PAUSE_MAX: Duration = Duration::from_millis(320);
+/// The pauses after failed renewals, and those of a client that waits for a lock.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(320));
 
 /// Why a client no longer holds its lock.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -74,7 +73,8 @@ pub struct Lock {
 impl Lock {
     /// Starts the task that renews the lease, and releases it in the end.
     fn keep(mut lease: Lease, fencing_token: u64) -> Self {
-        let (margin, (sender, validity)) = (lease.margin(), watch::channel(Validity::of(&lease)));
+        let margin = lease.margin();
+        let (sender, validity) = watch::channel(Validity::of(&lease));
         let (held, mut released) = oneshot::channel();
         let task = tokio::spawn(async move {
             tokio::select! {
@@ -158,7 +158,7 @@ impl Lock {
 
 /// Renews the lease until it is lost.
 async fn renew(lease: &mut Lease, validity: &watch::Sender<Validity>) {
-    let mut pause = PAUSE_MIN;
+    let mut backoff = BACKOFF;
     loop {
         sleep_until(lease.renewal_due()).await;
         let until = lease.valid_until();
@@ -180,7 +180,7 @@ async fn renew(lease: &mut Lease, validity: &watch::Sender<Validity>) {
                 if !validity.send_if_modified(extend) {
                     return;
                 }
-                pause = PAUSE_MIN;
+                backoff.reset();
             }
             Ok(false) => {
                 validity.send_replace(Validity { until: Duration::ZERO, reason: LockLost::Replaced });
@@ -188,7 +188,7 @@ async fn renew(lease: &mut Lease, validity: &watch::Sender<Validity>) {
             }
             Err(error) => {
                 validity.send_modify(|validity| validity.reason = LockLost::NotRenewed(Some(error.to_string())));
-                back_off(&mut pause).await;
+                sleep(with_jitter(backoff.next_pause())).await;
             }
         }
     }
@@ -237,7 +237,8 @@ impl Client {
     /// # Errors
     /// As for [`Self::try_lock`]. Once the client waits, it tolerates an unavailable cluster for the time `ttl`.
     pub async fn lock(&self, key: Key, ttl: Duration) -> Result<Lock, Error> {
-        let (mut pause, mut answered) = (PAUSE_MIN, None);
+        let mut backoff = BACKOFF;
+        let mut answered = None;
         loop {
             match self.try_lock(key.clone(), ttl).await {
                 Ok(Some(lock)) => return Ok(lock),
@@ -249,7 +250,7 @@ impl Client {
                     }
                 }
             }
-            back_off(&mut pause).await;
+            sleep(with_jitter(backoff.next_pause())).await;
         }
     }
 
@@ -273,10 +274,9 @@ impl Client {
     }
 }
 
-/// Sleeps for a random time between half of `pause` and all of it, and doubles `pause` for the next call.
-async fn back_off(pause: &mut Duration) {
-    sleep(*pause / 2 + *pause * u32::from(random().to_le_bytes()[0]) / 512).await;
-    *pause = (*pause * 2).min(PAUSE_MAX);
+/// A random time between half of `pause` and all of it.
+fn with_jitter(pause: Duration) -> Duration {
+    pause / 2 + pause * u32::from(random().to_le_bytes()[0]) / 512
 }
 
 #[cfg(test)]

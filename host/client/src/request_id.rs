@@ -20,7 +20,8 @@ fn random() -> u128 {
 
 /// Builds a `UUIDv7`: 48 bits of Unix milliseconds, then random bits except for the version and the variant.
 const fn uuid(unix_ms: u128, random: u128) -> u128 {
-    let (version, variant) = (7 << 76, 2 << 62);
+    let version = 7 << 76;
+    let variant = 2 << 62;
     let random = random & ((1 << 80) - 1) & !(0xF << 76) & !(3 << 62);
     unix_ms << 80 | version | variant | random
 }

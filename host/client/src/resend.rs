@@ -10,7 +10,7 @@ use crate::client::{Client, failover_attempt, no_node, timeout_of, unanswered};
 use crate::connect::{NodeSearch, is_connection_lost};
 use crate::error::{Attempt, CONDITION_FAILED, Change, Error, is_unfinished, may_have_happened};
 use crate::operation::{send, write_options};
-use crate::routes::Link;
+use crate::routes::MemberLink;
 use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
 use mks_proto::v1::batch_result::Result as ItemResult;
 use mks_proto::v1::session_operation::Operation;
@@ -28,7 +28,7 @@ const ATTEMPTS_MAX: usize = 3;
 
 /// What the attempts of one operation have shown so far.
 #[derive(Debug, Default)]
-struct Outcomes {
+struct AttemptOutcomes {
     is_write: bool,
     /// The number of attempts that were sent, except those that a node declined without doing anything.
     sent: usize,
@@ -43,12 +43,13 @@ struct Outcomes {
     tries: Vec<Attempt>,
 }
 
-impl Outcomes {
+impl AttemptOutcomes {
     /// Handles the end of an attempt. `result` is `None` if the node was silent for the time `waited`. Returns the
     /// result of the operation if no further attempt is needed.
     fn attempt_ended(
         &mut self,
-        (address, is_retry): (&str, bool),
+        address: &str,
+        is_retry: bool,
         result: Option<Result<Answer, Status>>,
         waited: Duration,
     ) -> Option<Result<Answer, Error>> {
@@ -107,7 +108,8 @@ impl Outcomes {
             let earlier = earlier.results.into_iter().zip(earlier_finals);
             for ((item, is_final), (earlier, was_final)) in batch.results.iter_mut().zip(&mut finals).zip(earlier) {
                 if was_final {
-                    (*item, *is_final) = (earlier, true);
+                    *item = earlier;
+                    *is_final = true;
                 }
             }
         }
@@ -136,8 +138,8 @@ impl Outcomes {
                     "one attempt to write this item failed with {reason}, but another attempt may have written it. \
                      Read the key, or send the batch again with the same request id"
                 );
-                let (code, reason) = (Code::DeadlineExceeded as u32, "TIMEOUT".to_owned());
-                *detail = ErrorDetail { code, reason, message, ..ErrorDetail::default() };
+                let code = Code::DeadlineExceeded as u32;
+                *detail = ErrorDetail { code, reason: "TIMEOUT".to_owned(), message, ..ErrorDetail::default() };
             }
         }
         Ok(Answer::Batch(batch))
@@ -168,19 +170,24 @@ pub(crate) fn has_unfinished_item(answer: &Answer) -> bool {
 impl Client {
     /// Sends an operation to `owners` in their order, and then to other nodes, until its outcome is known. A write must
     /// have a request id. `earlier` is the result of an attempt that the caller has already made.
+    ///
+    /// This can't use [`Self::dispatch`], which ends one attempt before it begins the next.
     pub(crate) async fn call_linearizable(
         &self,
         operation: &Operation,
         deadline: Option<Duration>,
-        owners: &[&Link],
+        owners: &[&MemberLink],
         earlier: Option<Result<Answer, Error>>,
     ) -> Result<Answer, Error> {
         let is_write = !matches!(operation, Operation::Get(_) | Operation::View(_) | Operation::Range(_));
-        let mut outcomes = Outcomes { is_write, sent: usize::from(earlier.is_some()), ..Outcomes::default() };
+        let mut outcomes =
+            AttemptOutcomes { is_write, sent: usize::from(earlier.is_some()), ..AttemptOutcomes::default() };
         if let Some(result) = earlier.and_then(|earlier| outcomes.answered(earlier, false)) {
             return result;
         }
-        let (waited, routes, cached) = (timeout_of(deadline), self.routes(), self.cached.get());
+        let waited = timeout_of(deadline);
+        let routes = self.routes();
+        let cached = self.cached.get();
         let open = owners.iter().map(|owner| (owner.address.as_str(), &owner.channel));
         let open = open.chain(cached.as_ref().map(|(address, channel)| (address.as_str(), channel)));
         let search = NodeSearch::new(routes.as_ref().map_or(self.addresses(), |routes| &routes.addresses), open);
@@ -189,7 +196,9 @@ impl Client {
             let node = search.next(self.credentials()).await;
             Some(((node, std::mem::take(&mut search.tries)), search))
         }));
-        let (mut running, mut has_nodes, mut overlap_at) = (FuturesUnordered::new(), true, None);
+        let mut running = FuturesUnordered::new();
+        let mut has_nodes = true;
+        let mut overlap_at = None;
         loop {
             let may_send = has_nodes && outcomes.sent < ATTEMPTS_MAX;
             if !may_send && running.is_empty() {
@@ -211,7 +220,7 @@ impl Client {
                         }
                         _ => self.cached.clear(),
                     }
-                    if let Some(result) = outcomes.attempt_ended((address, is_retry), result, waited) {
+                    if let Some(result) = outcomes.attempt_ended(address, is_retry, result, waited) {
                         return result;
                     }
                     overlap_at = None;
@@ -222,7 +231,8 @@ impl Client {
                         has_nodes = false;
                         continue;
                     };
-                    let (mut operation, is_retry) = (operation.clone(), outcomes.sent > 0);
+                    let mut operation = operation.clone();
+                    let is_retry = outcomes.sent > 0;
                     if let Some(options) = write_options(&mut operation) {
                         options.retried |= is_retry;
                     }
@@ -231,7 +241,8 @@ impl Client {
                         let result = timeout(waited, send(operation, pipeline, channel.clone())).await.ok();
                         (address, channel, is_retry, result.map(|result| result.map(tonic::Response::into_inner)))
                     });
-                    (outcomes.sent, outcomes.running) = (outcomes.sent + 1, outcomes.running + 1);
+                    outcomes.sent += 1;
+                    outcomes.running += 1;
                     overlap_at = Some(Instant::now() + OVERLAP_AFTER);
                 }
             }
@@ -271,11 +282,12 @@ mod tests {
     /// were sent before the first one ended.
     fn outcome(results: Vec<Result<Answer, Status>>, overlap: bool) -> String {
         let (count, step) = if overlap { (results.len(), 0) } else { (0, 1) };
-        let mut outcomes = Outcomes { is_write: true, sent: count, running: count, ..Outcomes::default() };
+        let mut outcomes =
+            AttemptOutcomes { is_write: true, sent: count, running: count, ..AttemptOutcomes::default() };
         let ended = results.into_iter().enumerate().find_map(|(attempt, result)| {
             let is_retry = if overlap { attempt > 0 } else { outcomes.sent > 0 };
             (outcomes.sent, outcomes.running) = (outcomes.sent + step, outcomes.running + step);
-            outcomes.attempt_ended(("a:1", is_retry), Some(result), Duration::ZERO)
+            outcomes.attempt_ended("a:1", is_retry, Some(result), Duration::ZERO)
         });
         match ended.unwrap_or_else(|| outcomes.end()) {
             Ok(Answer::Batch(batch)) => {

@@ -17,14 +17,14 @@ pub(crate) struct Routes {
     pub(crate) ring: RingResponse,
     pub(crate) keyspaces: HashMap<String, Placement>,
     /// The open connections, by node id.
-    pub(crate) links: HashMap<u64, Link>,
+    pub(crate) links: HashMap<u64, MemberLink>,
     /// Asks the discovery task for an early refresh.
     pub(crate) outdated: Arc<Notify>,
 }
 
 /// Whether a keyspace deduplicates all writes, so that each may be retried on any node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Kind {
+pub(crate) enum KeyspaceKind {
     /// Any keyspace that is not linearizable.
     Plain,
     Linearizable,
@@ -35,7 +35,7 @@ pub(crate) enum Kind {
 pub(crate) struct Placement {
     pub(crate) id: u32,
     pub(crate) copies: usize,
-    pub(crate) kind: Kind,
+    pub(crate) kind: KeyspaceKind,
 }
 
 /// The name of a key's keyspace.
@@ -45,7 +45,7 @@ pub(crate) fn keyspace_of(key: &Key) -> &str {
 
 /// A connection to a member.
 #[derive(Clone, Debug)]
-pub(crate) struct Link {
+pub(crate) struct MemberLink {
     pub(crate) address: String,
     pub(crate) channel: Channel,
     pub(crate) pipeline: Pipeline,
@@ -53,7 +53,7 @@ pub(crate) struct Link {
 
 impl Routes {
     /// The connected owners of a key. Their order is fixed, so a retry reaches the node that has seen its request id.
-    pub(crate) fn owners(&self, key: &Key) -> Vec<&Link> {
+    pub(crate) fn owners(&self, key: &Key) -> Vec<&MemberLink> {
         let links = self.owner_ids(key).into_iter().flatten().filter_map(|owner| self.links.get(owner));
         links.filter(|link| link.pipeline.is_open()).collect()
     }
@@ -82,7 +82,7 @@ mod tests {
             |first, last, owner| RingRange { first, last, owners: vec![owner, 8, 9], next: vec![5], cut_over: false };
         let ranges = vec![range(0, 188, 1), range(189, 189, 2), range(190, 255, 3)];
         let ring = RingResponse { partitions: 256, ranges, ..RingResponse::default() };
-        let keyspaces = [("default".to_owned(), Placement { id: 7, copies: 2, kind: Kind::Plain })].into();
+        let keyspaces = [("default".to_owned(), Placement { id: 7, copies: 2, kind: KeyspaceKind::Plain })].into();
         let mut routes = Routes { ring, keyspaces, ..Routes::default() };
         assert_eq!(routes.owner_ids(&key("", "user:42")), Some(&[2, 8][..]));
         assert_eq!(routes.owner_ids(&key("unknown", "user:42")), None);

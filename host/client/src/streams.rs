@@ -27,14 +27,14 @@ impl Client {
     #[must_use]
     pub fn scan(&self, request: ScanRequest) -> Scan {
         let deadline_ms = request.options.as_ref().and_then(|options| options.deadline_ms);
-        Scan { stream: Resuming::new(self, deadline_ms.map(Duration::from_millis)), request, ended: false }
+        Scan { stream: ResumingStream::new(self, deadline_ms.map(Duration::from_millis)), request, ended: false }
     }
 
     /// Watches keys for changes. The watch starts with the first call of [`Watch::next`]. It reports every write that
     /// starts after a message with `live` set.
     #[must_use]
     pub fn watch(&self, request: WatchRequest) -> Watch {
-        Watch { stream: Resuming::new(self, None), request }
+        Watch { stream: ResumingStream::new(self, None), request }
     }
 }
 
@@ -56,7 +56,8 @@ impl Pages {
             return Ok(None);
         }
         let page = self.client.range(self.request.clone()).await?;
-        (self.ended, self.request.next) = (page.next.is_empty(), page.next.clone());
+        self.ended = page.next.is_empty();
+        self.request.next = page.next.clone();
         Ok(Some(page))
     }
 }
@@ -64,7 +65,7 @@ impl Pages {
 /// A running scan, which resumes on another node after a failure.
 #[derive(Debug)]
 pub struct Scan {
-    stream: Resuming<ScanResponse>,
+    stream: ResumingStream<ScanResponse>,
     request: ScanRequest,
     ended: bool,
 }
@@ -86,7 +87,8 @@ impl Scan {
         if !self.request.prefix.is_empty() && !part.filtered {
             self.stream.open = None;
             let message = "this node runs a release that can't scan by prefix; upgrade it, or ask another node".into();
-            let (code, reason) = (Code::FailedPrecondition as u32, "NOT_UPGRADED".into());
+            let code = Code::FailedPrecondition as u32;
+            let reason = "NOT_UPGRADED".into();
             return Err(Error::Refused(Box::new(ErrorDetail { code, reason, message, ..ErrorDetail::default() })));
         }
         self.request.next = part.next.clone();
@@ -105,7 +107,7 @@ impl Scan {
 /// A running watch, which resumes on another node after a failure.
 #[derive(Debug)]
 pub struct Watch {
-    stream: Resuming<WatchResponse>,
+    stream: ResumingStream<WatchResponse>,
     request: WatchRequest,
 }
 
@@ -126,7 +128,7 @@ impl Watch {
 /// A server stream that is reopened when it breaks. An end of the stream counts as a break, because only a message can
 /// mark completion.
 #[derive(Debug)]
-struct Resuming<T> {
+struct ResumingStream<T> {
     client: Client,
     /// The stream, and the address of its node.
     open: Option<(Streaming<T>, String)>,
@@ -135,11 +137,12 @@ struct Resuming<T> {
     deadline: Option<Duration>,
 }
 
-impl<T> Resuming<T> {
+impl<T> ResumingStream<T> {
     fn new(client: &Client, deadline: Option<Duration>) -> Self {
         Self { client: client.clone(), open: None, has_begun: false, deadline }
     }
 
+    /// Receives the next message. [`Client::dispatch`] fails over only until a stream is open, so this loop reopens it.
     async fn next<R: Clone, F>(&mut self, request: &R, call: impl Fn(KvClient<Channel>, R) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<Response<Streaming<T>>, Status>>,
@@ -147,7 +150,7 @@ impl<T> Resuming<T> {
         let mut failing_since = None;
         loop {
             let received = match &mut self.open {
-                Some((stream, address)) => receive(stream).await.map_err(|status| broken(address, status)),
+                Some((stream, address)) => receive(stream).await.map_err(|status| stream_error(address, status)),
                 None => self.begin(|kv| call(kv, request.clone())).await,
             };
             let Err(error) = &received else { return received };
@@ -173,9 +176,11 @@ impl<T> Resuming<T> {
         F: Future<Output = Result<Response<Streaming<T>>, Status>>,
     {
         let missed_quorum = OnceLock::new();
-        let (fails_over, missed) = (self.deadline.is_none(), &missed_quorum);
+        let fails_over = self.deadline.is_none();
+        let missed = &missed_quorum;
         let attempt = |address: &str, channel| {
-            let (response, address) = (call(kv_client(channel)), address.to_owned());
+            let response = call(kv_client(channel));
+            let address = address.to_owned();
             async move {
                 let mut stream = response.await?.into_inner();
                 match receive(&mut stream).await {
@@ -190,12 +195,13 @@ impl<T> Resuming<T> {
                 }
             }
         };
-        let asked = self.client.dispatch(Retry::Read, (Change::Data, None), &[], attempt).await;
+        let asked = self.client.dispatch(Retry::Read, Change::Data, None, &[], attempt).await;
         let (first, open) = match (asked, missed_quorum.into_inner()) {
             (Err(Error::Unreachable(_)), Some(status)) => return Err(status.into()),
             (asked, _) => asked?,
         };
-        (self.open, self.has_begun) = (Some(open), true);
+        self.open = Some(open);
+        self.has_begun = true;
         Ok(first)
     }
 }
@@ -208,7 +214,7 @@ async fn receive<T>(stream: &mut Streaming<T>) -> Result<T, Status> {
     stream.message().await?.ok_or_else(|| Status::unavailable("the stream ended before its last message"))
 }
 
-fn broken(address: &str, status: Status) -> Error {
+fn stream_error(address: &str, status: Status) -> Error {
     // Every error from a node has details. An error without them comes from the transport, such as a truncated message.
     if mks_proto::detail_of(&status).is_some() {
         return status.into();

@@ -44,10 +44,11 @@ impl Client {
         key: Key,
         mut change: impl FnMut(Option<Bytes>) -> Result<V, E>,
     ) -> Result<WriteResponse, E> {
-        if let Some(turn) = self.turns.next(&key) {
+        if let Some(turn) = self.update_pauses.paused_until(&key) {
             sleep_until(turn).await;
         }
-        let (mut attempts, mut spent) = (0_u32, Duration::ZERO);
+        let mut attempts = 0_u32;
+        let mut spent = Duration::ZERO;
         let mut current = self.get(get_request(key.clone())).await?.version;
         loop {
             // Values in other keyspaces have no revision. Any valid condition makes the node explain that.
@@ -56,13 +57,14 @@ impl Client {
             let request = put_if_request(key.clone(), value, revision.map_or_else(if_absent, if_revision));
             let sent = Instant::now();
             let result = self.put_if(request).await;
-            (attempts, spent) = (attempts.saturating_add(1), spent + sent.elapsed());
+            attempts = attempts.saturating_add(1);
+            spent += sent.elapsed();
             // Retry at once. A node serves a key's requests in their order of arrival, so a client that paused would
             // always come with an outdated revision.
             current = match result {
                 Ok(written) => {
                     if attempts > 1 {
-                        self.turns.won(key, spent / attempts);
+                        self.update_pauses.record_win(key, spent / attempts);
                     }
                     return Ok(written);
                 }

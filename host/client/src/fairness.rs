@@ -5,8 +5,8 @@
 //! it outdates the loser's value. Instead the *winner* of a contested update pauses before it updates that key again.
 
 use mks_proto::v1::Key;
+use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -18,21 +18,18 @@ const KEYS_MAX: usize = 64;
 
 /// The keys for which this client has recently won a contested update, and when it may start the next update of each.
 #[derive(Debug, Default)]
-pub(crate) struct Turns(Mutex<VecDeque<(Key, Instant)>>);
+pub(crate) struct UpdatePauses(Mutex<VecDeque<(Key, Instant)>>);
 
-impl Turns {
-    fn pauses(&self) -> MutexGuard<'_, VecDeque<(Key, Instant)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
+impl UpdatePauses {
     /// When the next update of `key` may start. `None`: at once.
-    pub(crate) fn next(&self, key: &Key) -> Option<Instant> {
-        self.pauses().iter().find(|(paused, until)| paused == key && *until > Instant::now()).map(|(_, until)| *until)
+    pub(crate) fn paused_until(&self, key: &Key) -> Option<Instant> {
+        self.0.lock().iter().find(|(paused, until)| paused == key && *until > Instant::now()).map(|(_, until)| *until)
     }
 
     /// Records a contested update that has succeeded. `attempt` is the mean duration of its attempts.
-    pub(crate) fn won(&self, key: Key, attempt: Duration) {
-        let (mut pauses, now) = (self.pauses(), Instant::now());
+    pub(crate) fn record_win(&self, key: Key, attempt: Duration) {
+        let mut pauses = self.0.lock();
+        let now = Instant::now();
         pauses.retain(|(paused, until)| *paused != key && *until > now);
         pauses.truncate(KEYS_MAX - 1);
         pauses.push_front((key, now + (attempt * ATTEMPTS_SKIPPED).min(PAUSE_MAX)));

@@ -2,12 +2,11 @@
 
 use crate::client::{Client, Retry};
 use crate::operation::keys_of;
-use crate::routes::{Kind, Routes, keyspace_of};
+use crate::routes::{KeyspaceKind, Routes, keyspace_of};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{BatchResult, ListKeyspacesRequest, batch_result};
-use std::sync::PoisonError;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -17,33 +16,30 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 impl Client {
     /// The kind that decides how to send an operation. A batch counts as linearizable only if all its keys do. `None`:
     /// the client does not know a keyspace of the operation.
-    pub(crate) fn kind_of(&self, operation: &Operation, routes: Option<&Routes>) -> Option<Kind> {
+    pub(crate) fn kind_of(&self, operation: &Operation, routes: Option<&Routes>) -> Option<KeyspaceKind> {
         match operation {
-            Operation::Range(_) => Some(Kind::Plain),
+            Operation::Range(_) => Some(KeyspaceKind::Plain),
             // Other keyspaces reject conditions, so a retry is safe in any keyspace.
             Operation::PutIf(_) | Operation::DeleteIf(_) => {
                 if let Some(routes) = routes.filter(|_| self.known_kind(operation, routes).is_none()) {
                     routes.outdated.notify_one();
                 }
-                Some(Kind::Linearizable)
+                Some(KeyspaceKind::Linearizable)
             }
             _ => self.known_kind(operation, routes),
         }
     }
 
-    fn known_kind(&self, operation: &Operation, routes: Option<&Routes>) -> Option<Kind> {
+    fn known_kind(&self, operation: &Operation, routes: Option<&Routes>) -> Option<KeyspaceKind> {
         let kind_of = |name: &str| match routes {
             Some(routes) => routes.keyspaces.get(name).map(|placement| placement.kind),
-            None => {
-                let plain = self.plain_keyspaces.read().unwrap_or_else(PoisonError::into_inner);
-                plain.contains(name).then_some(Kind::Plain)
-            }
+            None => self.plain_keyspaces.read().contains(name).then_some(KeyspaceKind::Plain),
         };
-        let mut all = Some(Kind::Linearizable);
+        let mut all = Some(KeyspaceKind::Linearizable);
         for key in keys_of(operation) {
             match kind_of(keyspace_of(key)) {
-                Some(Kind::Plain) => return Some(Kind::Plain),
-                Some(Kind::Linearizable) => {}
+                Some(KeyspaceKind::Plain) => return Some(KeyspaceKind::Plain),
+                Some(KeyspaceKind::Linearizable) => {}
                 None => all = None,
             }
         }
@@ -66,7 +62,7 @@ impl Client {
             _ => return,
         };
         let plain = keys_of(operation).zip(revisions).filter(|(_, revision)| *revision == Some(0));
-        let mut known = self.plain_keyspaces.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.plain_keyspaces.write();
         known.extend(plain.map(|(key, _)| keyspace_of(key).to_owned()));
     }
 
