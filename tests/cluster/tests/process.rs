@@ -73,7 +73,7 @@ async fn a_command_exits_quietly_when_its_stdout_is_closed() {
         let (reader, writer) = pipe().unwrap();
         drop(reader);
         let mut mks = Command::new(mks_binary());
-        mks.args(["--addr", &address]).args(command).stdin(Stdio::null()).stdout(writer).stderr(Stdio::piped());
+        mks.env("MKS_ADDR", &address).args(command).stdin(Stdio::null()).stdout(writer).stderr(Stdio::piped());
         let output = mks.output().unwrap();
         assert_eq!((output.status.code(), &*output.stderr), (Some(0), &b""[..]), "{command:?}");
     }

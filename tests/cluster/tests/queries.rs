@@ -149,6 +149,7 @@ fn an_export_is_what_its_name_says_or_is_not_written() {
     assert_eq!(["export names", "export a.xlsx", "export a.csv --format jsonl"].map(mks), [2, 2, 2]);
     assert_eq!(std::fs::read_dir(&folder).unwrap().count(), 0);
     assert_eq!(["export ./names", "export a.tsv.gz", "export empty.gz --keyspace names"].map(mks), [0, 0, 0]);
+    std::fs::remove_file(folder.join("names")).unwrap();
     assert_eq!(mks("export names --keyspace default"), 0);
     for (name, keys, kind) in [("a.tsv.gz", 1, r"'\t'"), ("empty.gz", 0, "empty")] {
         let read = mks_json(&cluster.addresses(), &["import", "--dry-run", &folder.join(name).to_string_lossy()]);
