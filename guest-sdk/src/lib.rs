@@ -40,22 +40,21 @@
 //! The export macros also install a [bump allocator](arena) that suits short calls. Storage engines are long-lived and
 //! keep the default allocator. On native targets, the macros export nothing.
 
-pub mod adapter;
-pub mod arena;
-pub mod codec;
-pub mod data_type;
-pub mod debug;
-pub mod engine;
-#[cfg(all(target_arch = "wasm32", feature = "panic-text"))]
-mod panic_text;
-pub mod resolver;
-pub mod size;
-#[cfg(not(target_arch = "wasm32"))]
-pub mod testing;
-pub mod value_adapter;
-pub mod values;
-
-pub use mks_laws::Random;
-
 #[doc(hidden)]
 pub mod bindings;
+pub mod arena;
+pub mod codec;
+pub mod size;
+pub mod debug;
+#[cfg(all(target_arch = "wasm32", feature = "panic-text"))]
+mod panic_text;
+pub mod adapter;
+pub mod value_adapter;
+pub mod engine;
+pub mod resolver;
+pub mod values;
+pub mod data_type;
+#[cfg(not(target_arch = "wasm32"))]
+pub mod testing;
+
+pub use mks_laws::Random;

@@ -10,10 +10,10 @@ pub mod v1 {
 }
 
 pub mod address;
+mod status;
 mod codec;
 pub mod context_text;
 mod moment;
-mod status;
 
 pub use codec::ITEMS_MAX;
 pub use moment::moment;

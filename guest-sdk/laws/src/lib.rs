@@ -37,16 +37,16 @@
 //! assert!(broken.history.lines().count() <= 2, "{}", broken.history);
 //! ```
 
+mod random;
+mod law;
+mod history;
+mod shrink;
+mod record;
+mod resolver;
 mod compare;
 mod data_type;
 mod disk;
 mod engine;
-mod history;
-mod law;
-mod random;
-mod record;
-mod resolver;
-mod shrink;
 
 pub use compare::compare_resolvers;
 pub use data_type::{DataType, Effect, Update, check_data_type};

@@ -8,18 +8,18 @@
 //! The binary is `$MKS_BIN`, or the `mks` beside the test binary; `./dev test` builds it first. Every cluster has its
 //! own loopback network (127.x.y.0/24), so tests can run in parallel and next to a local cluster.
 
-mod causal;
-mod client;
-mod cluster;
-mod command;
-mod history;
-mod hosts;
-mod load;
+mod text;
 mod native_code;
 mod node;
-mod progress;
+mod command;
 mod python;
-mod text;
+mod hosts;
+mod cluster;
+mod client;
+mod progress;
+mod history;
+mod load;
+mod causal;
 
 pub use causal::{CausalHistory, CausalKeyHistory, CausalRead, CausalWorkload, CausalWrite, Siblings};
 pub use client::{TextClient, definition, text, texts};
