@@ -12,8 +12,9 @@ from collections import deque
 import grpc
 
 from . import errors
+from ._failures import error_of
 from ._proto import kv
-from ._records import error_of, printable
+from ._records import printable
 from ._runtime import Failure, Runtime, now
 
 _HEALTH_CHECK = "/grpc.health.v1.Health/Check"

@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
 from typing import TypeAlias
 
-from . import errors
+from ._base_errors import Conflict
 from ._proto import kv
 
 _UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
@@ -46,7 +46,7 @@ class Record:
     def value(self) -> bytes | None:
         """The value, or None if the key is absent. Raises `Conflict` if the key has siblings."""
         if len(self.versions) > 1:
-            raise errors.Conflict(
+            raise Conflict(
                 f"the key {self.key!r} has {len(self.versions)} siblings, so it has no single value. "
                 "Read them from `values`, or pass `merge` to `update`"
             )
@@ -113,19 +113,3 @@ def written_of(response: kv.WriteResponse) -> Written:
 def printable(text: str) -> str:
     """Escapes control characters. A message can quote what users wrote, and ends up in terminals and logs."""
     return "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)
-
-
-def error_of(detail: kv.ErrorDetail, key: kv.Key | None, *, is_write: bool) -> errors.Error:
-    kind = errors.class_of(detail.reason)
-    message = detail.message
-    if kind is errors.TlsRequired:
-        # The node's own message advises flags of `mks`.
-        message = "the node requires TLS, and nothing was changed; pass tls=Tls(CA_FILE) to the client"
-    error = kind(printable(f"{message} [{detail.reason}]" if detail.reason else message))
-    error.reason, error.acks, error.needed, error.owners = detail.reason, detail.acks, detail.needed, detail.owners
-    # An unknown reason promises nothing, and neither does a proxy that may have forwarded the request.
-    error.may_have_happened = is_write and (kind.may_have_happened or kind is errors.Error)
-    if isinstance(error, errors.ConditionFailed):
-        found = kv.GetResponse(version=detail.current if detail.HasField("current") else None)
-        error.current, error.value_omitted = record_of(key or kv.Key(), found), detail.value_omitted
-    return error

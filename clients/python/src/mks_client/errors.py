@@ -3,49 +3,9 @@
 Wrong arguments raise `TypeError` or `ValueError` instead, before anything is sent.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, ClassVar, Literal
-from uuid import UUID
-
-if TYPE_CHECKING:
-    from ._records import Record, Written
-
-_BY_REASON: dict[str, type[Error]] = {}
-
-
-class Error(Exception):
-    """The base class of all errors. A reason that this release does not know has this class itself."""
-
-    reason: str = ""
-    """The stable name that a node gave, such as `TIMEOUT`. Empty if the error does not come from a node."""
-    retry: ClassVar[Literal["yes", "other node", "same id", "look first", "no"]] = "no"
-    """Whether the request may be sent again, as in docs/errors.md. The client has already done what is safe."""
-    may_have_happened: bool = False
-    """True if the write may have taken effect, or still may. False if nothing was changed."""
-    request_id: UUID | None = None
-    """The id of the failed write. Pass it as `request_id` to send that write again."""
-    acks: int = 0
-    """The number of owners that have certainly stored the write, or have answered the read."""
-    needed: int = 0
-    """The number of owners that had to do so."""
-    owners: int = 0
-    """The number of owners of the key."""
-
-    def __init_subclass__(cls) -> None:
-        if cls.__module__ == __name__ and cls.reason:
-            _BY_REASON[cls.reason] = cls
-
-    @property
-    def is_transient(self) -> bool:
-        """Whether the request may succeed later. Before you repeat a write, check `may_have_happened`."""
-        return self.retry in ("yes", "other node", "same id")
-
-
-def class_of(reason: str) -> type[Error]:
-    """The exception class for a node's reason."""
-    return _BY_REASON.get(reason, Error)
-
+from ._base_errors import Conflict as Conflict
+from ._base_errors import Error as Error
+from ._records import Record, Written
 
 # Errors that the client finds.
 
@@ -68,10 +28,6 @@ class Unsupported(Error):
 
 class Closed(Error):
     """The client was closed."""
-
-
-class Conflict(Error):
-    """One value was asked for, but the key has several siblings. `Record.values` has them all."""
 
 
 class BatchIncomplete(Error):
@@ -294,3 +250,11 @@ class Internal(Error):
     reason = "INTERNAL"
     retry = "look first"
     may_have_happened = True
+
+
+_BY_REASON = {kind.reason: kind for kind in Error.__subclasses__() if kind.reason}
+
+
+def class_of(reason: str) -> type[Error]:
+    """The exception class for a node's reason."""
+    return _BY_REASON.get(reason, Error)
