@@ -5,7 +5,7 @@ use crate::{crates, read, root};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-const ARCHITECTURE: &str = "docs/design/architecture.md";
+const ARCHITECTURE: &str = "ARCHITECTURE.md";
 /// Pages beside `docs/`.
 const FRONT: [&str; 5] = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"];
 /// Folders whose files pages name by their path.
