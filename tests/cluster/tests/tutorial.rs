@@ -162,7 +162,7 @@ async fn the_tutorial_works_as_written() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_examples_for_clients_work_as_written() {
     let mut cluster = Cluster::of(3);
-    for page in ["consistency.md", "conflicts.md", "data-types.md", "conditional-writes.md"] {
+    for page in ["consistency.md", "conflicts.md", "data-types.md", "conditional-writes.md", "keyspaces.md"] {
         run_page(&mut cluster, page).await;
     }
 }
