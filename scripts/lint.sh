@@ -19,16 +19,9 @@ need_lint_tools() {
   fi
 }
 
-# Prints the path of the linter $1. Tries PATH, then an earlier local build, then conda-forge's package in the version
-# $2.
-prebuilt_linter() {
-  local prefix
-  PATH="$PATH:$tools/bin" command -v "$1" || { prefix=$(conda_package "$1" "$2") && echo "$prefix/bin/$1"; }
-}
-
 run_actionlint() {
   local program
-  if ! program=$(prebuilt_linter actionlint "$actionlint_version"); then
+  if ! program=$(prebuilt_tool actionlint "$actionlint_version"); then
     if ! have go; then
       ! in_ci || die "actionlint is missing; install it, or micromamba, or Go"
       note "the workflows are not checked: that needs actionlint, or micromamba or Go to install it"
@@ -42,11 +35,7 @@ run_actionlint() {
 
 run_cargo_deny() {
   local program
-  if ! program=$(prebuilt_linter cargo-deny "$cargo_deny_version"); then
-    note "compiling cargo-deny, which takes some minutes"
-    CARGO_TARGET_DIR="$tools/build" cargo install --locked --debug --root "$tools" "cargo-deny@$cargo_deny_version"
-    program="$tools/bin/cargo-deny"
-  fi
+  program=$(prebuilt_tool cargo-deny "$cargo_deny_version" || compiled_tool cargo-deny "$cargo_deny_version")
   "$program" --locked check licenses sources bans
 }
 
@@ -56,8 +45,9 @@ lint_python() {
   install_python_client "$python_client_venv"
   step "ruff and mypy"
   "$bin/ruff" check --quiet --no-cache .
-  "$bin/ruff" format --quiet --no-cache --diff clients examples
-  "$bin/mypy" --config-file clients/python/pyproject.toml --cache-dir "$python_client_venv/mypy" clients/python/src examples
+  "$bin/ruff" format --quiet --no-cache --diff clients examples scripts
+  "$bin/mypy" --config-file clients/python/pyproject.toml --cache-dir "$python_client_venv/mypy" \
+    clients/python/src examples scripts
 }
 
 cmd_lint() {
@@ -68,10 +58,11 @@ cmd_lint() {
   cargo fmt --all --check
   rustfmt --edition 2024 --check examples/cart/resolver.rs
   step "shellcheck"
-  shellcheck -x dev .ci/run .github/as-root scripts/* tests/fuzz/run tests/lint/run tests/cluster/shell/* deploy/{package,notices,commands.sh} deploy/debian/p* \
+  shellcheck -x dev .ci/run .github/as-root scripts/*.sh tests/fuzz/run tests/lint/run tests/cluster/shell/* deploy/{package,notices,commands.sh} deploy/debian/p* \
     deploy/kubernetes/{kube-local,commands.sh}
   step "actionlint"
   run_actionlint
+  cmd_docs
   step "JavaScript"
   tests/lint/run
   lint_python

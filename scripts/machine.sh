@@ -165,3 +165,15 @@ conda_package() {
   fi
   echo "$prefix"
 }
+
+# Prints the path of the tool $1. Tries PATH, then an earlier local build, then conda-forge's package in the version $2.
+prebuilt_tool() {
+  local prefix
+  PATH="$PATH:$tools/bin" command -v "$1" || { prefix=$(conda_package "$1" "$2") && echo "$prefix/bin/$1"; }
+}
+
+# Compiles the tool $1 in the version $2 from crates.io, and prints its path.
+compiled_tool() {
+  note "compiling $1, which takes some minutes"
+  CARGO_TARGET_DIR="$tools/build" cargo install --locked --debug --root "$tools" "$1@$2" >&2 && echo "$tools/bin/$1"
+}

@@ -1,4 +1,4 @@
-//! The pages: links lead somewhere, and the architecture page names what is here.
+//! The pages: links lead somewhere, the summary is complete, and the architecture page names what is here.
 
 use crate::words::shown;
 use crate::{crates, read, root};
@@ -116,6 +116,22 @@ fn every_link_leads_to_a_file_and_a_heading() {
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn the_summary_lists_every_page_once() {
+    let docs = root().join("docs");
+    let summary = docs.join("SUMMARY.md");
+    let text = read(&summary);
+    let links = text.lines().flat_map(targets);
+    let listed: Vec<PathBuf> = links.filter_map(|link| docs.join(link).canonicalize().ok()).collect();
+    let mut pages = FRONT.map(|page| root().join(page)).to_vec();
+    markdown(&docs, &mut pages);
+    for page in pages.iter().filter(|page| **page != summary) {
+        let path = page.canonicalize().unwrap();
+        let count = listed.iter().filter(|listed| **listed == path).count();
+        assert_eq!(count, 1, "docs/SUMMARY.md must list {} once", shown(page));
+    }
 }
 
 #[test]
