@@ -1,13 +1,13 @@
 //! The client, and its failover: a request goes to the first reachable node, and is retried on the next node if that is
 //! safe.
 
-use crate::connect::{
-    ANSWER_BYTES_MAX, CachedConnection, NodeSearch, addresses, is_connection_lost, is_unsent, kv_client, root_cause,
-};
-use crate::credentials::{Channel, Credentials};
 use crate::error::{Attempt, Change, Error, NO_LEADER, TIMEOUT_PREFIX, allows_failover, detail_of};
 use crate::fairness::UpdatePauses;
-use crate::routes::{MemberLink, Routes};
+use crate::transport::connect::{
+    ANSWER_BYTES_MAX, CachedConnection, NodeSearch, addresses, is_connection_lost, is_unsent, kv_client, root_cause,
+};
+use crate::transport::credentials::{Channel, Credentials};
+use crate::transport::routes::{MemberLink, Routes};
 use bytes::Bytes;
 use mks_proto::NEW_SESSION;
 use mks_proto::v1::access_client::AccessClient;
@@ -359,7 +359,7 @@ fn another_port(status: &Status) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::request::{get_request, key, put_request};
+    use crate::message::request::{get_request, key, put_request};
     use futures_util::StreamExt as _;
     use mks_proto::v1::{ApplyRequest, GetRequest};
     use std::cell::RefCell;

@@ -1,10 +1,10 @@
 //! Cluster discovery: polls the members and the ring, and keeps a connection to each member.
 
 use crate::client::{Client, Retry};
-use crate::connect::connect;
 use crate::error::Error;
-use crate::pipeline::Pipeline;
-use crate::routes::{KeyspaceKind, MemberLink, Placement, Routes};
+use crate::transport::connect::connect;
+use crate::transport::pipeline::Pipeline;
+use crate::transport::routes::{KeyspaceKind, MemberLink, Placement, Routes};
 use futures_util::future::join_all;
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{KeyspaceResponse, ListKeyspacesRequest, MemberStatus, RingRequest, StatusRequest};

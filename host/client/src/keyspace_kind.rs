@@ -1,8 +1,8 @@
 //! Finds out whether the keyspaces of an operation are linearizable. That decides whether a write may be retried.
 
 use crate::client::{Client, Retry};
-use crate::operation::keys_of;
-use crate::routes::{KeyspaceKind, Routes, keyspace_of};
+use crate::transport::operation::keys_of;
+use crate::transport::routes::{KeyspaceKind, Routes, keyspace_of};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;

@@ -1,13 +1,13 @@
 //! Key-value reads and writes. Each is sent through the `Kv.Session` pipeline of an owner, or as a unary call.
 
 use crate::client::{Client, Retry};
-use crate::credentials::Channel;
 use crate::error::{Change, Error};
-use crate::operation::{fill_options, keys_of, mismatch, send, write_options};
-use crate::request::Siblings;
-use crate::request_id::request_id;
+use crate::message::request::Siblings;
+use crate::message::request_id::request_id;
 use crate::resend::has_unfinished_item;
-use crate::routes::{KeyspaceKind, MemberLink};
+use crate::transport::credentials::Channel;
+use crate::transport::operation::{fill_options, keys_of, mismatch, send, write_options};
+use crate::transport::routes::{KeyspaceKind, MemberLink};
 use bytes::Bytes;
 use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::session_operation::Operation;

@@ -60,18 +60,10 @@
 //! ```
 
 // Bottom up: each module imports only modules above it, and a test checks that.
-mod boot_clock;
-mod durability;
-mod duration;
-mod request;
-mod request_id;
+mod message;
 mod error;
-mod credentials;
+mod transport;
 
-mod connect;
-mod pipeline;
-mod operation;
-mod routes;
 mod fairness;
 mod client;
 mod discover;
@@ -79,24 +71,22 @@ mod keyspace_kind;
 mod resend;
 mod kv;
 mod update;
-mod lease;
 mod lock;
 mod streams;
 
 pub use client::{Client, Retry};
-pub use connect::{connect, kv_client};
-pub use credentials::{Bearer, Channel, Credentials, MalformedToken};
-pub use durability::{Durability, durability};
-pub use duration::duration;
 pub use error::{Attempt, Change, Error};
-pub use lease::LOCK_TTL_MIN;
-pub use lock::{Lock, LockLost};
-/// The request and response messages of the gRPC API.
-pub use mks_proto::v1;
-pub use mks_tls::{ClientTls, Identity};
-pub use request::{
+pub use lock::{LOCK_TTL_MIN, Lock, LockLost};
+pub use message::durability::{Durability, durability};
+pub use message::duration::duration;
+pub use message::request::{
     Siblings, delete_if_request, delete_request, get_request, if_absent, if_present, if_revision, key, put_if_request,
     put_request,
 };
-pub use request_id::request_id;
+pub use message::request_id::request_id;
+/// The request and response messages of the gRPC API.
+pub use mks_proto::v1;
+pub use mks_tls::{ClientTls, Identity};
 pub use streams::{Pages, Scan, Watch};
+pub use transport::connect::{connect, kv_client};
+pub use transport::credentials::{Bearer, Channel, Credentials, MalformedToken};

@@ -7,10 +7,10 @@
 //! when they reject an attempt that is marked as `retried`, because they record that rejection with the key.
 
 use crate::client::{Client, failover_attempt, no_node, timeout_of, unanswered};
-use crate::connect::{NodeSearch, is_connection_lost};
 use crate::error::{Attempt, CONDITION_FAILED, Change, Error, is_unfinished, may_have_happened};
-use crate::operation::{send, write_options};
-use crate::routes::MemberLink;
+use crate::transport::connect::{NodeSearch, is_connection_lost};
+use crate::transport::operation::{send, write_options};
+use crate::transport::routes::MemberLink;
 use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
 use mks_proto::v1::batch_result::Result as ItemResult;
 use mks_proto::v1::session_operation::Operation;

@@ -1,9 +1,9 @@
 //! Paged ranges, scans and watches. Each response has a continuation token, so another node can resume after a failure.
 
 use crate::client::{Client, Retry};
-use crate::connect::{kv_client, root_cause};
-use crate::credentials::Channel;
 use crate::error::{Attempt, Change, Error, is_unfinished};
+use crate::transport::connect::{kv_client, root_cause};
+use crate::transport::credentials::Channel;
 use bytes::Bytes;
 use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::{ErrorDetail, RangeRequest, RangeResponse, ScanRequest, ScanResponse, WatchRequest, WatchResponse};

@@ -2,7 +2,7 @@
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::request::{get_request, if_absent, if_revision, put_if_request};
+use crate::message::request::{get_request, if_absent, if_revision, put_if_request};
 use bytes::Bytes;
 use mks_proto::v1::{Key, WriteResponse};
 use std::time::Duration;

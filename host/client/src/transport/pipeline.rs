@@ -1,8 +1,8 @@
 //! Pipelines requests to a node over one shared `Kv.Session` stream. That costs the node several times less than unary
 //! calls.
 
-use crate::connect::{kv_client, root_cause};
-use crate::credentials::Channel;
+use super::connect::{kv_client, root_cause};
+use super::credentials::Channel;
 use futures_util::StreamExt as _;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::{SessionOperation, SessionRequest, SessionResponse, SessionResult};

@@ -1,8 +1,8 @@
 //! Token-aware routing: maps a key to its owners and their connections. Any node serves any key, so a stale route only
 //! costs one hop.
 
-use crate::credentials::Channel;
-use crate::pipeline::Pipeline;
+use super::credentials::Channel;
+use super::pipeline::Pipeline;
 use mks_proto::v1::{Key, RingResponse};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -72,7 +72,7 @@ impl Routes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::request::key;
+    use crate::message::request::key;
     use mks_proto::v1::RingRange;
 
     /// A test in `mks_logic::model::id` asserts that the same key is in partition 189.

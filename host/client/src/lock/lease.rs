@@ -3,11 +3,11 @@
 //! A client acquires the lock with a put-if-absent that has a lifetime. It renews and releases the lock on condition
 //! of the revision that it wrote last. The value names the holder, and is unique for each acquisition.
 
-use crate::boot_clock::now;
+use super::boot_clock::now;
 use crate::client::Client;
 use crate::error::Error;
-use crate::request::{delete_if_request, get_request, if_absent, if_revision};
-use crate::request_id::request_id;
+use crate::message::request::{delete_if_request, get_request, if_absent, if_revision};
+use crate::message::request_id::request_id;
 use bytes::Bytes;
 use mks_proto::v1::{ErrorDetail, Key, PutIfRequest, PutRequest, Version, WriteOptions, WriteResponse};
 use std::time::Duration;
@@ -232,7 +232,7 @@ fn holder() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::request::key;
+    use crate::message::request::key;
 
     #[test]
     fn the_margin_is_twice_the_clock_limit_and_at_least_a_second() {

@@ -1,9 +1,14 @@
 //! A lock with a lifetime and a fencing token: waits for its lease, renews it, and reports its loss.
 
-use crate::boot_clock::{now, sleep_until};
+mod boot_clock;
+mod lease;
+
+pub use lease::LOCK_TTL_MIN;
+
 use crate::client::Client;
 use crate::error::{Error, LOCK_LOST};
-use crate::lease::{Lease, check_ttl, client_error, random};
+use boot_clock::{now, sleep_until};
+use lease::{Lease, check_ttl, client_error, random};
 use mks_pacing::Backoff;
 use mks_proto::v1::Key;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -259,7 +264,7 @@ impl Client {
     ///
     /// # Errors
     /// When `ttl` is above a year, or less than 1 s above the [margin](Lock::margin), and so always below
-    /// [`LOCK_TTL_MIN`](crate::LOCK_TTL_MIN). Also when the keyspace is not linearizable, or the write fails. If
+    /// [`LOCK_TTL_MIN`]. Also when the keyspace is not linearizable, or the write fails. If
     /// [`Error::may_have_happened`] is true, a background task tries to release the lock. If that fails too, the lock
     /// may stay taken for one lifetime.
     pub async fn try_lock(&self, key: Key, ttl: Duration) -> Result<Option<Lock>, Error> {
@@ -282,8 +287,8 @@ fn with_jitter(pause: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::boot_clock::SUSPENDED;
-    use crate::request::key;
+    use crate::lock::boot_clock::SUSPENDED;
+    use crate::message::request::key;
     use tokio::net::TcpSocket;
 
     #[tokio::test]

@@ -20,7 +20,7 @@ fn system_time() -> Duration {
 }
 
 /// Reads the clock.
-pub(crate) fn now() -> Duration {
+pub(super) fn now() -> Duration {
     let now = system_time();
     #[cfg(test)]
     let now = now + SUSPENDED.get();
@@ -28,7 +28,7 @@ pub(crate) fn now() -> Duration {
 }
 
 /// Sleeps until [`now`] has reached `end`.
-pub(crate) async fn sleep_until(end: Duration) {
+pub(super) async fn sleep_until(end: Duration) {
     while let Some(left) = end.checked_sub(now()).filter(|left| !left.is_zero()) {
         tokio::time::sleep(left.min(CHECK_PERIOD)).await;
     }
@@ -37,5 +37,5 @@ pub(crate) async fn sleep_until(end: Duration) {
 #[cfg(test)]
 thread_local! {
     /// The length of a simulated suspend.
-    pub(crate) static SUSPENDED: std::cell::Cell<Duration> = const { std::cell::Cell::new(Duration::ZERO) };
+    pub(super) static SUSPENDED: std::cell::Cell<Duration> = const { std::cell::Cell::new(Duration::ZERO) };
 }

@@ -1,9 +1,9 @@
 //! Reads and sets what all key-value operations have in common, and sends an operation to one node.
 
-use crate::connect::kv_client;
-use crate::credentials::Channel;
+use super::connect::kv_client;
+use super::credentials::Channel;
+use super::pipeline::{OPERATION_BYTES_MAX, Pipeline};
 use crate::error::{detail_of, is_absence};
-use crate::pipeline::{OPERATION_BYTES_MAX, Pipeline};
 use bytes::Bytes;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;

@@ -3,7 +3,7 @@
 //! A paused or overloaded machine still accepts connections, and may execute a request much later. So a node must pass
 //! a health check before it gets a request. Until then, the client can safely try another node.
 
-use crate::credentials::{Channel, Credentials};
+use super::credentials::{Channel, Credentials};
 use crate::error::{Attempt, Error as Failed};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use hyper_util::rt::TokioIo;

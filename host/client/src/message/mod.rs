@@ -1,0 +1,6 @@
+//! Builds requests and their options.
+
+pub(crate) mod durability;
+pub(crate) mod duration;
+pub(crate) mod request;
+pub(crate) mod request_id;
