@@ -27,7 +27,8 @@ pub(super) async fn measure(
         return Ok(comparisons);
     }
     let listen = |kind| signal(kind).map_err(anyhow::Error::from);
-    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut terminate = listen(SignalKind::terminate())?;
     for (store, version) in stores {
         let measured = tokio::select! {
             measured = measure_store(store, version, args, shell) => Some(measured?),

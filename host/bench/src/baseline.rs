@@ -5,7 +5,7 @@
 //! There is no storage, clock or validation, so a real node's additional cost is its own overhead.
 
 use crate::cpu::Process;
-use crate::session::frames;
+use crate::workers::session::frames;
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use clap::Args;
@@ -25,11 +25,12 @@ use mks_proto::v1::{
     ScanResponse, SessionRequest, SessionResponse, SessionResult, Version, ViewRequest, ViewResponse, WatchRequest,
     WatchResponse, Welcome, Write, WriteResponse, Written, found, written,
 };
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::{mpsc, oneshot};
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
@@ -70,7 +71,7 @@ pub fn baseline_node(args: &BaselineArgs) -> anyhow::Result<()> {
         let parent = async {
             for port in stdin.await??.split_whitespace() {
                 let peer = link(&node, &format!("127.0.0.1:{port}")).await?;
-                node.lock_peers().push(peer);
+                node.connecting.lock().push(peer);
             }
             node.freeze_peers();
             writeln!(std::io::stdout(), "ready")?;
@@ -111,7 +112,7 @@ enum Waiter {
 }
 
 #[derive(Debug)]
-struct Pending {
+struct PendingQuorum {
     /// The number of outstanding acknowledgements. The first one answers the client, and the last one frees the entry.
     left: usize,
     waiter: Option<Waiter>,
@@ -121,7 +122,7 @@ struct Pending {
 struct Node {
     connecting: Mutex<Vec<mpsc::Sender<PeerMessage>>>,
     peers: OnceLock<Vec<mpsc::Sender<PeerMessage>>>,
-    pending: Mutex<HashMap<u64, Pending>>,
+    pending: Mutex<HashMap<u64, PendingQuorum>>,
     next: AtomicU64,
     value: Bytes,
 }
@@ -137,24 +138,16 @@ impl Node {
         }
     }
 
-    fn lock_peers(&self) -> MutexGuard<'_, Vec<mpsc::Sender<PeerMessage>>> {
-        self.connecting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn lock_pending(&self) -> MutexGuard<'_, HashMap<u64, Pending>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Freezes the list of peers, so that it can be read without a lock.
     fn freeze_peers(&self) {
-        drop(self.peers.set(std::mem::take(&mut *self.lock_peers())));
+        drop(self.peers.set(std::mem::take(&mut *self.connecting.lock())));
     }
 
     /// Sends one message to both peers.
     fn fan_out(&self, body: &Body, waiter: Waiter) -> Result<(), Status> {
         let peers = self.peers.get().ok_or_else(|| Status::unavailable("the baseline node is not ready"))?;
         let tag = self.next.fetch_add(1, Ordering::Relaxed);
-        self.lock_pending().insert(tag, Pending { left: peers.len(), waiter: Some(waiter) });
+        self.pending.lock().insert(tag, PendingQuorum { left: peers.len(), waiter: Some(waiter) });
         for peer in peers {
             let message = PeerMessage { tag, body: Some(body.clone()) };
             peer.try_send(message).map_err(|_| Status::resource_exhausted("the baseline node's queue is full"))?;
@@ -169,7 +162,7 @@ impl Node {
     }
 
     fn acknowledged(&self, tag: u64) {
-        let mut pending = self.lock_pending();
+        let mut pending = self.pending.lock();
         let Some(entry) = pending.get_mut(&tag) else { return };
         entry.left -= 1;
         let waiter = entry.waiter.take();
@@ -205,8 +198,7 @@ fn peer_key(key: Option<Key>) -> Option<PeerKey> {
 }
 
 fn write_of(put: PutRequest) -> Body {
-    let (key, record) = (peer_key(put.key), put.value);
-    Body::Write(Write { key, record, fresh: true, ..Write::default() })
+    Body::Write(Write { key: peer_key(put.key), record: put.value, fresh: true, ..Write::default() })
 }
 
 fn read_of(get: GetRequest) -> Body {

@@ -19,13 +19,13 @@ pub(super) struct Process {
 
 /// The cumulative CPU times at one moment, in microseconds.
 #[derive(Clone, Debug)]
-pub(super) struct Sample {
+pub(super) struct CpuSample {
     servers: Vec<Option<u64>>,
     own: u64,
     machine: u64,
 }
 
-impl Sample {
+impl CpuSample {
     /// Reads the current CPU times. A server that can't be read, such as a node that has died, gets `None`.
     pub(super) fn take(servers: &[Process]) -> Self {
         Self {
@@ -36,19 +36,19 @@ impl Sample {
     }
 
     /// The CPU time that was spent since the sample `earlier`, which was taken `elapsed` ago.
-    pub(super) fn since(&self, earlier: &Self, elapsed: Duration) -> Spent {
+    pub(super) fn since(&self, earlier: &Self, elapsed: Duration) -> CpuUsage {
         let pairs = self.servers.iter().zip(&earlier.servers);
         let servers: Vec<_> = pairs.map(|(now, then)| Some((*now)?.saturating_sub((*then)?))).collect();
         let client = self.own.saturating_sub(earlier.own);
         let ours = client + servers.iter().flatten().sum::<u64>();
         let foreign = self.machine.saturating_sub(earlier.machine).saturating_sub(ours);
-        Spent { servers, client, foreign_cores: foreign as f64 / elapsed.as_micros().max(1) as f64 }
+        CpuUsage { servers, client, foreign_cores: foreign as f64 / elapsed.as_micros().max(1) as f64 }
     }
 }
 
 /// CPU time of an interval, microseconds.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Spent {
+pub(super) struct CpuUsage {
     /// One entry for each node, in the order of the sample. `None` if either sample lacks the node.
     pub(super) servers: Vec<Option<u64>>,
     /// The CPU time of the load generator.
@@ -57,7 +57,7 @@ pub(super) struct Spent {
     pub(super) foreign_cores: f64,
 }
 
-impl Spent {
+impl CpuUsage {
     /// The total CPU time of all nodes. `None` if there are no nodes, or the time of one is unknown.
     pub(super) fn all_servers(&self) -> Option<u64> {
         if self.servers.is_empty() { None } else { self.servers.iter().copied().sum() }
@@ -119,7 +119,7 @@ pub(super) fn listeners(addresses: &[String]) -> Vec<Process> {
             wanted.insert(format!("socket:[{inode}]"), address.clone());
         }
     }
-    owners(&wanted)
+    socket_owners(&wanted)
 }
 
 /// Whether a listener bound to `bound` is the one that a connection to `target` reaches.
@@ -136,7 +136,9 @@ fn listening(table: &str) -> Vec<(SocketAddr, u64)> {
         .skip(1)
         .filter_map(|line| {
             let fields: Vec<_> = line.split_whitespace().collect();
-            let (local, state, inode) = (fields.get(1)?, fields.get(3)?, fields.get(9)?);
+            let local = fields.get(1)?;
+            let state = fields.get(3)?;
+            let inode = fields.get(9)?;
             if *state == LISTEN { Some((socket_address(local)?, inode.parse().ok()?)) } else { None }
         })
         .collect()
@@ -159,7 +161,7 @@ fn socket_address(text: &str) -> Option<SocketAddr> {
 }
 
 /// Finds the processes that hold these sockets. Processes of other users can't be inspected, and are skipped.
-fn owners(wanted: &BTreeMap<String, String>) -> Vec<Process> {
+fn socket_owners(wanted: &BTreeMap<String, String>) -> Vec<Process> {
     let mut found = BTreeMap::new();
     for process in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
         let Some(pid) = process.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
@@ -213,7 +215,7 @@ mod tests {
 
     #[test]
     fn a_node_that_cannot_be_read_makes_the_sum_unknown() {
-        let spent = |servers| Spent { servers, client: 0, foreign_cores: 0.0 };
+        let spent = |servers| CpuUsage { servers, client: 0, foreign_cores: 0.0 };
         assert_eq!(spent(vec![Some(1), Some(2)]).all_servers(), Some(3));
         assert_eq!(spent(vec![Some(1), None]).all_servers(), None);
         assert_eq!(spent(vec![]).all_servers(), None);

@@ -1,9 +1,9 @@
 //! Measures the CPU time per operation of the raw storage engine, in this process and including its background work.
 
 use crate::args::BenchArgs;
-use crate::cpu::Sample;
+use crate::cpu::CpuSample;
+use crate::load::workload::{KeyPicker, key_of};
 use crate::shell::OpenEngine;
-use crate::workload::{Picker, key_of};
 use anyhow::anyhow;
 use bytes::Bytes;
 use indicatif::ProgressBar;
@@ -38,7 +38,7 @@ pub(super) struct EngineCost {
 pub(super) fn measure(name: &str, args: &BenchArgs, bar: &ProgressBar, open: OpenEngine) -> anyhow::Result<EngineCost> {
     let scratch = args.scratch()?;
     let store = open(name, scratch.path())?;
-    let mut bench = Bench::new(&*store, args);
+    let mut bench = EngineBench::new(&*store, args);
     bar.set_message("loading the engine");
     for number in 0..args.keys {
         bench.put(number)?;
@@ -47,27 +47,27 @@ pub(super) fn measure(name: &str, args: &BenchArgs, bar: &ProgressBar, open: Ope
         }
     }
     bar.set_message("engine puts");
-    let put_us = bench.repeat(bar, Bench::put)?;
+    let put_us = bench.repeat(bar, EngineBench::put)?;
     bar.set_message("engine gets");
-    let get_us = bench.repeat(bar, Bench::get)?;
+    let get_us = bench.repeat(bar, EngineBench::get)?;
     Ok(EngineCost { engine: name.to_owned(), put_us, get_us })
 }
 
-struct Bench<'a> {
+struct EngineBench<'a> {
     store: &'a dyn Store,
     rng: ChaCha8Rng,
-    picker: Picker,
+    picker: KeyPicker,
     pool: Bytes,
     record_size: usize,
 }
 
-impl<'a> Bench<'a> {
+impl<'a> EngineBench<'a> {
     fn new(store: &'a dyn Store, args: &BenchArgs) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(args.seed);
         let record_size = args.value_size as usize + RECORD_OVERHEAD;
         let mut pool = vec![0; record_size + 4_096];
         rng.fill_bytes(&mut pool);
-        let picker = Picker::new(args.keys, args.distribution, args.skew);
+        let picker = KeyPicker::new(args.keys, args.distribution, args.skew);
         Self { store, rng, picker, pool: pool.into(), record_size }
     }
 
@@ -90,16 +90,18 @@ impl<'a> Bench<'a> {
         bar: &ProgressBar,
         operation: impl Fn(&mut Self, u64) -> anyhow::Result<()>,
     ) -> anyhow::Result<f64> {
-        let (started, before, mut count) = (Instant::now(), Sample::take(&[]), 0u64);
-        while count % CHECK_EVERY != 0 || started.elapsed() < PHASE {
+        let started = Instant::now();
+        let before = CpuSample::take(&[]);
+        let mut count = 0u64;
+        while !count.is_multiple_of(CHECK_EVERY) || started.elapsed() < PHASE {
             let number = self.picker.pick(&mut self.rng);
             operation(self, number)?;
             count += 1;
-            if count % (CHECK_EVERY * CHECK_EVERY) == 0 {
+            if count.is_multiple_of(CHECK_EVERY * CHECK_EVERY) {
                 bar.set_position(count);
             }
         }
-        let spent = Sample::take(&[]).since(&before, started.elapsed());
+        let spent = CpuSample::take(&[]).since(&before, started.elapsed());
         Ok(spent.client as f64 / count as f64)
     }
 }

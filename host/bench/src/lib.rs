@@ -8,16 +8,13 @@
 mod shell;
 mod args;
 mod cpu;
-mod workload;
-mod revisions;
 mod load;
 mod probe;
 mod other;
-mod session;
-mod unary;
 mod workers;
 mod engine;
 mod baseline;
+mod engine_counters;
 mod report;
 mod window;
 mod limits;
@@ -73,7 +70,8 @@ async fn is_linearizable(client: &Client, keyspace: &str) -> Option<bool> {
 /// Returns the addresses of the nodes that accept connections. Prints a note for each other node, because its absence
 /// changes the results.
 async fn reachable(client: &Client, shell: Shell) -> Result<Vec<String>, Error> {
-    let (mut reached, mut tries) = (Vec::new(), Vec::new());
+    let mut reached = Vec::new();
+    let mut tries = Vec::new();
     let connected = join_all(
         client.addresses().iter().map(async |address| (address, connect(address, client.credentials()).await)),
     );

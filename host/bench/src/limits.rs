@@ -4,8 +4,8 @@
 use crate::args::BenchArgs;
 use crate::baseline::Baseline;
 use crate::engine::{self, EngineCost};
+use crate::load::revisions::Revisions;
 use crate::report::{Limits, Report};
-use crate::revisions::Revisions;
 use crate::shell::{Error, Shell};
 use crate::window;
 use crate::workers::Target;

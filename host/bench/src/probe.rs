@@ -16,12 +16,12 @@ const APPENDED: [u8; 512] = [1; 512];
 
 /// A thread that appends to a file of its own and syncs it, until this is stopped or dropped.
 #[derive(Debug)]
-pub(super) struct Probe {
+pub(super) struct FsyncProbe {
     running: Sender<()>,
     thread: JoinHandle<io::Result<Histogram<u64>>>,
 }
 
-impl Probe {
+impl FsyncProbe {
     pub(super) fn start(args: &BenchArgs) -> anyhow::Result<Self> {
         let file = tempfile::tempfile_in(args.scratch()?.path()).context("can't create the file of --probe")?;
         let (running, stopped) = channel();

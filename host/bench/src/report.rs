@@ -1,16 +1,14 @@
 //! The results of a run, as human-readable text and as JSON.
 
 use crate::args::{BenchArgs, ClientKind, Distribution};
-use crate::cpu::{Process, ServerCpu, Spent, resident_bytes};
+use crate::cpu::{CpuUsage, Process, ServerCpu, resident_bytes};
 use crate::engine::EngineCost;
-use crate::load::Recorder;
+use crate::engine_counters::{EngineCounters, EngineWork};
+use crate::load::LatencyRecorder;
 use crate::shell::{Error, NewTable};
 use hdrhistogram::Histogram;
-use mks_client::{Client, connect};
-use mks_proto::v1::StatusRequest;
-use mks_proto::v1::admin_client::AdminClient;
 use serde::Serialize;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
@@ -57,20 +55,6 @@ pub(super) struct Settings {
     durability: &'static str,
     rate: Option<f64>,
     seed: u64,
-}
-
-/// The work of the nodes' storage engines during the measurement.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(super) struct EngineWork {
-    /// Batches applied, all nodes together.
-    pub(super) batches: u64,
-    /// Fsyncs, all nodes together.
-    pub(super) fsyncs: u64,
-    /// Replica writes per fsync, which shows how well group commit works. Null without fsyncs, or if the addresses
-    /// of the run do not lead to all nodes.
-    pub(super) writes_per_fsync: Option<f64>,
-    /// The time that the engines stalled writes, in microseconds.
-    pub(super) stall_us: u64,
 }
 
 /// The network baseline and the raw engine cost, measured in the same run as the cluster.
@@ -145,12 +129,12 @@ pub struct Report {
 impl Report {
     pub(super) fn new(
         args: &BenchArgs,
-        recorder: &Recorder,
+        recorder: &LatencyRecorder,
         operations: u64,
         elapsed: Duration,
         servers: &[Process],
-        spent: &Spent,
-        engines: Engines,
+        spent: &CpuUsage,
+        engines: EngineCounters,
     ) -> Result<Self, Error> {
         let mut all = recorder.puts.clone();
         all.add(&recorder.gets).map_err(anyhow::Error::from)?;
@@ -372,62 +356,11 @@ impl Settings {
     }
 }
 
-/// The engine name and counters that the nodes report. Baseline nodes report neither.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Engines {
-    name: Option<String>,
-    work: Option<EngineWork>,
-    /// The ids and incarnations of the nodes that have reported. A proxy can lead to another node each time.
-    nodes: BTreeSet<(u64, u64)>,
-    /// Whether these are all nodes that are up.
-    has_all_nodes: bool,
-}
-
-/// Queries every address, and sums the engine counters of the nodes. The result is unknown if any does not respond.
-pub(super) async fn engines(client: &Client) -> Engines {
-    let mut sum = EngineWork::default();
-    let (mut names, mut nodes) = (Vec::new(), BTreeSet::new());
-    for address in client.addresses() {
-        let Ok(channel) = connect(address, client.credentials()).await else { return Engines::default() };
-        let Ok(status) = AdminClient::new(channel).status(StatusRequest {}).await else { return Engines::default() };
-        let status = status.into_inner();
-        let Some(store) = status.store else { return Engines::default() };
-        if !nodes.insert((status.node, status.incarnation)) {
-            continue;
-        }
-        sum.batches += store.batches;
-        sum.fsyncs += store.fsyncs;
-        sum.stall_us += store.stall_us;
-        names.push(store.engine);
-    }
-    names.dedup();
-    let name = if names.len() == 1 { names.pop() } else { None };
-    let up = client.members().await.map(|members| members.iter().filter(|member| member.alive).count());
-    Engines { name, work: Some(sum), has_all_nodes: up.is_ok_and(|up| up <= nodes.len()), nodes }
-}
-
-impl Engines {
-    /// The engine work since `earlier`. `owner_writes` is the number of replica writes in that interval.
-    pub(super) fn since(self, earlier: &Self, owner_writes: u64) -> Self {
-        let comparable = earlier.work.as_ref().filter(|_| self.nodes == earlier.nodes);
-        let work = self.work.as_ref().zip(comparable).map(|(now, then)| {
-            let fsyncs = now.fsyncs.saturating_sub(then.fsyncs);
-            EngineWork {
-                batches: now.batches.saturating_sub(then.batches),
-                fsyncs,
-                writes_per_fsync: (fsyncs > 0 && self.has_all_nodes).then(|| owner_writes as f64 / fsyncs as f64),
-                stall_us: now.stall_us.saturating_sub(then.stall_us),
-            }
-        });
-        Self { work, ..self }
-    }
-}
-
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
     use crate::load::Outcome;
-    use crate::workload::Kind;
+    use crate::load::workload::OpKind;
     use clap::Parser;
 
     #[derive(Parser)]
@@ -437,21 +370,22 @@ pub(super) mod tests {
     }
 
     pub(crate) fn sample() -> Report {
-        let mut recorder = Recorder::new();
+        let mut recorder = LatencyRecorder::new();
         for ms in 1..=100 {
-            recorder.add(Kind::Put, Duration::from_millis(ms), Outcome::Done);
+            recorder.add(OpKind::Put, Duration::from_millis(ms), Outcome::Done);
         }
-        recorder.add(Kind::Get, Duration::from_millis(500), Outcome::Absent);
-        recorder.add(Kind::Get, Duration::ZERO, Outcome::Failed("BUSY".to_owned()));
+        recorder.add(OpKind::Get, Duration::from_millis(500), Outcome::Absent);
+        recorder.add(OpKind::Get, Duration::ZERO, Outcome::Failed("BUSY".to_owned()));
         report(&recorder, 101, std::process::id(), Some(2_020))
     }
 
     /// A report of a two-second run with one node, which used `cpu_us` of CPU time.
-    fn report(recorder: &Recorder, operations: u64, pid: u32, cpu_us: Option<u64>) -> Report {
-        let spent = Spent { servers: vec![cpu_us], client: 101, foreign_cores: 0.5 };
+    fn report(recorder: &LatencyRecorder, operations: u64, pid: u32, cpu_us: Option<u64>) -> Report {
+        let spent = CpuUsage { servers: vec![cpu_us], client: 101, foreign_cores: 0.5 };
         let servers = [Process { pid, address: "a:1".to_owned() }];
         let args = Line::parse_from(["bench"]).args;
-        Report::new(&args, recorder, operations, Duration::from_secs(2), &servers, &spent, Engines::default()).unwrap()
+        Report::new(&args, recorder, operations, Duration::from_secs(2), &servers, &spent, EngineCounters::default())
+            .unwrap()
     }
 
     fn table(header: &[&str]) -> comfy_table::Table {
@@ -463,7 +397,7 @@ pub(super) mod tests {
     #[test]
     fn a_node_that_has_exited_has_no_stats() {
         // No process has this id, because Linux process ids end at 2^22.
-        let text = report(&Recorder::new(), 7, u32::MAX, None).text(table);
+        let text = report(&LatencyRecorder::new(), 7, u32::MAX, None).text(table);
         assert!(text.contains("process 4294967295 a:1: unknown, ended early"), "{text}");
         assert!(text.contains("unknown on the nodes, as one of them has ended"), "{text}");
         assert!(!text.contains("NaN"), "{text}");
@@ -471,7 +405,7 @@ pub(super) mod tests {
 
     #[test]
     fn a_run_without_operations_reports_no_cost_per_operation() {
-        let report = report(&Recorder::new(), 0, std::process::id(), Some(2_020));
+        let report = report(&LatencyRecorder::new(), 0, std::process::id(), Some(2_020));
         let text = report.text(table);
         assert!(text.contains("no operation succeeded"), "{text}");
         assert!(!text.contains("NaN") && !text.contains("CPU per operation:"), "{text}");
@@ -513,27 +447,5 @@ pub(super) mod tests {
         assert!(text.contains("1 gets found no value"), "{text}");
         assert!(text.contains("NOISY: 0.5 cores"), "{text}");
         assert!(text.contains("20.0 us on all 1 nodes"), "{text}");
-    }
-
-    /// The counters of a cluster that has only the node 1.
-    fn at(fsyncs: u64) -> Engines {
-        let work = Some(EngineWork { fsyncs, ..EngineWork::default() });
-        Engines { name: None, work, nodes: [(1, 1)].into(), has_all_nodes: true }
-    }
-
-    #[test]
-    fn counters_of_another_node_or_of_a_restarted_one_are_not_subtracted() {
-        for node in [(2, 1), (1, 2)] {
-            assert_eq!(Engines { nodes: [node].into(), ..at(17) }.since(&at(7), 100).work, None);
-        }
-    }
-
-    #[test]
-    fn writes_per_fsync_need_the_fsyncs_of_all_nodes() {
-        let some = Engines { has_all_nodes: false, ..at(17) }.since(&at(7), 100).work.unwrap();
-        assert_eq!((some.fsyncs, some.writes_per_fsync), (10, None));
-        assert_eq!(at(7).since(&at(7), 100).work.unwrap().writes_per_fsync, None);
-        assert_eq!(at(17).since(&at(7), 100).work.unwrap().writes_per_fsync, Some(10.0));
-        assert_eq!(at(7).since(&Engines::default(), 100).work, None);
     }
 }

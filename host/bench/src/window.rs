@@ -2,13 +2,14 @@
 
 use crate::args::BenchArgs;
 use crate::cpu::{self, Process};
+use crate::engine_counters::{self, EngineCounters};
+use crate::load::revisions::Revisions;
+use crate::load::workload::WorkloadPlan;
 use crate::load::{Load, Phase};
-use crate::probe::Probe;
-use crate::report::{self, Engines, Latency, Report};
-use crate::revisions::Revisions;
+use crate::probe::FsyncProbe;
+use crate::report::{Latency, Report};
 use crate::shell::{Error, Shell};
 use crate::workers::{Target, spawn};
-use crate::workload::Plan;
 use indicatif::ProgressBar;
 use std::time::{Duration, Instant};
 use tokio::task::LocalSet;
@@ -27,7 +28,7 @@ pub(super) async fn fill(target: Target<'_>, args: &BenchArgs, shell: Shell) -> 
     if !args.fill && !args.conditional {
         return Ok(Revisions::default());
     }
-    let load = Load::new(args, Plan::Fill, Revisions::default());
+    let load = Load::new(args, WorkloadPlan::Fill, Revisions::default());
     load.set_phase(Phase::Measure);
     let bar = (shell.progress)("filling", Some(args.keys));
     let local = LocalSet::new();
@@ -71,19 +72,22 @@ pub(super) async fn measure(
     revisions: Revisions,
     bar: ProgressBar,
 ) -> Result<Report, Error> {
-    let load = Load::new(args, Plan::Mixed, revisions);
+    let load = Load::new(args, WorkloadPlan::Mixed, revisions);
     let local = LocalSet::new();
     local
         .run_until(async {
             let mut workers = spawn(&load, target, args);
-            watch(&load, &bar, args.warmup).await;
+            show_progress(&load, &bar, args.warmup).await;
             let engines_before = engines(target).await;
-            let probe = args.probe.then(|| Probe::start(args)).transpose()?;
+            let probe = args.probe.then(|| FsyncProbe::start(args)).transpose()?;
             load.set_phase(Phase::Measure);
-            let (started, before) = (Instant::now(), cpu::Sample::take(servers));
-            watch(&load, &bar, args.duration).await;
-            let (elapsed, after) = (started.elapsed(), cpu::Sample::take(servers));
-            let (in_window, puts) = (load.completed(), load.recorder().puts.len());
+            let started = Instant::now();
+            let before = cpu::CpuSample::take(servers);
+            show_progress(&load, &bar, args.duration).await;
+            let elapsed = started.elapsed();
+            let after = cpu::CpuSample::take(servers);
+            let in_window = load.completed();
+            let puts = load.recorder().puts.len();
             load.set_phase(Phase::Drain);
             let engines_after = engines(target).await;
             let drained = tokio::time::timeout(DRAIN, async { while workers.join_next().await.is_some() {} }).await;
@@ -93,21 +97,21 @@ pub(super) async fn measure(
             }
             let spent = after.since(&before, elapsed);
             let engines = engines_after.since(&engines_before, puts * OWNERS);
-            let probe = probe.map(Probe::stop).transpose()?.as_ref().map(Latency::from);
+            let probe = probe.map(FsyncProbe::stop).transpose()?.as_ref().map(Latency::from);
             Ok(Report { probe, ..Report::new(args, &load.recorder(), in_window, elapsed, servers, &spent, engines)? })
         })
         .await
         .inspect(|_| bar.finish_and_clear())
 }
 
-async fn engines(target: Target<'_>) -> Engines {
+async fn engines(target: Target<'_>) -> EngineCounters {
     match target {
-        Target::Nodes(client) => report::engines(client).await,
-        Target::Other(..) => Engines::default(),
+        Target::Nodes(client) => engine_counters::fetch(client).await,
+        Target::Other(..) => EngineCounters::default(),
     }
 }
 
-async fn watch(load: &Load, bar: &ProgressBar, duration: Duration) {
+async fn show_progress(load: &Load, bar: &ProgressBar, duration: Duration) {
     let end = tokio::time::Instant::now() + duration;
     while tokio::time::Instant::now() < end {
         let step = tokio::time::Instant::now() + PROGRESS_INTERVAL;

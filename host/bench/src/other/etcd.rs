@@ -2,7 +2,7 @@
 
 use super::servers::{Servers, free_ports};
 use crate::load::Outcome;
-use crate::workload::{Op, Operands};
+use crate::load::workload::{Op, Operands};
 use bytes::Bytes;
 use mks_client::{Channel, Credentials, connect};
 use std::process::Command;
@@ -95,12 +95,12 @@ struct TxnResponse {
 #[derive(Clone, PartialEq, prost::Message)]
 struct ResponseOp {
     #[prost(message, required, tag = "1")]
-    range: Found,
+    range: RangeResponse,
 }
 
 /// A `RangeResponse` with at most one key.
 #[derive(Clone, PartialEq, prost::Message)]
-struct Found {
+struct RangeResponse {
     #[prost(message, required, tag = "2")]
     key: Revision,
 }

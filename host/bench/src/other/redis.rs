@@ -2,7 +2,7 @@
 
 use super::servers::{Servers, free_ports};
 use crate::load::Outcome;
-use crate::workload::{Op, Operands};
+use crate::load::workload::{Op, Operands};
 use bytes::Bytes;
 use std::io::{self, ErrorKind, Write as _};
 use std::process::Command;

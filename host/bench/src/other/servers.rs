@@ -87,7 +87,8 @@ impl Drop for Servers {
 
 /// Different loopback ports that were free a moment ago.
 pub(super) fn free_ports<const N: usize>() -> anyhow::Result<[u16; N]> {
-    let (mut ports, mut held) = ([0; N], Vec::new());
+    let mut ports = [0; N];
+    let mut held = Vec::new();
     for port in &mut ports {
         let listener = TcpListener::bind("127.0.0.1:0").context("can't find a free port")?;
         *port = listener.local_addr()?.port();

@@ -1,6 +1,6 @@
 //! `--conditional`: remembers the revision of each key, and makes it the condition of the key's next put.
 
-use crate::workload::Op;
+use super::workload::Op;
 use bytes::Bytes;
 use mks_proto::v1::condition::When;
 use mks_proto::v1::{Condition, PutIfRequest};
@@ -8,11 +8,11 @@ use std::collections::HashMap;
 
 /// The latest known revision of each key that has a value.
 #[derive(Debug, Default)]
-pub(super) struct Revisions(HashMap<Bytes, u64>);
+pub(crate) struct Revisions(HashMap<Bytes, u64>);
 
 impl Revisions {
     /// Turns a put into one that fails if its key has changed since the last known revision. Leaves a get as it is.
-    pub(super) fn make_conditional(&self, op: Op) -> Op {
+    pub(crate) fn make_conditional(&self, op: Op) -> Op {
         let revision = self.0.get(&op.key()).copied();
         let Op::Put(put) = op else { return op };
         let when = revision.map_or(When::Absent(true), When::Revision);
@@ -20,7 +20,7 @@ impl Revisions {
     }
 
     /// Notes the revision that a response shows. Revision 0 means that the key is absent.
-    pub(super) fn learn(&mut self, key: Bytes, revision: u64) {
+    pub(crate) fn learn(&mut self, key: Bytes, revision: u64) {
         if revision == 0 {
             self.0.remove(&key);
         } else {

@@ -1,9 +1,9 @@
 //! Workers that wait for each answer: to one request, to a call of the client library, or to a pipeline of Redis.
 
-use crate::load::{Load, Next, Outcome, Ticket};
+use super::session::{RECONNECT_PAUSE, conflict, reason_of};
+use crate::load::workload::Op;
+use crate::load::{Load, Outcome, PendingOp, WorkerAction};
 use crate::other::{etcd, redis};
-use crate::session::{RECONNECT_PAUSE, conflict, reason_of};
-use crate::workload::Op;
 use mks_client::{Channel, Client, Credentials, connect, kv_client};
 use mks_proto::v1::kv_client::KvClient;
 use std::time::Instant;
@@ -43,8 +43,9 @@ pub(super) async fn run_etcd(load: Load, address: String, slots: u32) {
 pub(super) async fn run_redis(load: Load, address: String, depth: u32) {
     let Some(mut connection) = connected(&load, async || redis::Connection::open(&address).await).await else { return };
     while let Some(first) = next_due(&load).await {
-        let more = (1..depth)
-            .map_while(|_| if let Next::Send(op, ticket) = load.next(None) { Some((op, ticket)) } else { None });
+        let more = (1..depth).map_while(|_| {
+            if let WorkerAction::Send(op, ticket) = load.next(None) { Some((op, ticket)) } else { None }
+        });
         let (ops, tickets): (Vec<_>, Vec<_>) = [first].into_iter().chain(more).unzip();
         if let Ok(outcomes) = connection.pipeline(ops).await {
             tickets.into_iter().zip(outcomes).for_each(|(ticket, outcome)| load.done(ticket, outcome));
@@ -77,16 +78,16 @@ async fn connected<C>(load: &Load, connect: impl AsyncFn() -> Option<C>) -> Opti
 }
 
 /// Waits until the next operation is due. `None` if the load is over.
-async fn next_due(load: &Load) -> Option<(Op, Ticket)> {
+async fn next_due(load: &Load) -> Option<(Op, PendingOp)> {
     let mut idle_since = None;
     loop {
         match load.next(idle_since) {
-            Next::Send(op, ticket) => return Some((op, ticket)),
-            Next::Wait(until) => {
+            WorkerAction::Send(op, ticket) => return Some((op, ticket)),
+            WorkerAction::Wait(until) => {
                 idle_since.get_or_insert_with(Instant::now);
                 tokio::time::sleep_until(until.into()).await;
             }
-            Next::Stop => return None,
+            WorkerAction::Stop => return None,
         }
     }
 }

@@ -15,7 +15,7 @@ const VALUE_OFFSETS: usize = 4_096;
 
 /// Which operations to generate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Plan {
+pub(crate) enum WorkloadPlan {
     /// Every key once, in order, puts only.
     Fill,
     /// An endless mix of puts and gets, as the arguments specify.
@@ -24,22 +24,22 @@ pub(super) enum Plan {
 
 /// One operation.
 #[derive(Clone, Debug)]
-pub(super) enum Op {
+pub(crate) enum Op {
     Put(PutRequest),
     PutIf(PutIfRequest),
     Get(GetRequest),
 }
 
 impl Op {
-    pub(super) const fn kind(&self) -> Kind {
+    pub(crate) const fn kind(&self) -> OpKind {
         match self {
-            Self::Put(_) | Self::PutIf(_) => Kind::Put,
-            Self::Get(_) => Kind::Get,
+            Self::Put(_) | Self::PutIf(_) => OpKind::Put,
+            Self::Get(_) => OpKind::Get,
         }
     }
 
     /// The partition key.
-    pub(super) fn key(&self) -> Bytes {
+    pub(crate) fn key(&self) -> Bytes {
         let key = match self {
             Self::Put(put) => put.key.as_ref(),
             Self::PutIf(request) => request.put.as_ref().and_then(|put| put.key.as_ref()),
@@ -49,7 +49,7 @@ impl Op {
     }
 
     /// The operation for a store without keyspaces and options.
-    pub(super) fn into_operands(self) -> Operands {
+    pub(crate) fn into_operands(self) -> Operands {
         let (put, revision) = match self {
             Self::Put(put) => (put, None),
             Self::PutIf(PutIfRequest { put, condition }) => match condition.and_then(|condition| condition.when) {
@@ -66,26 +66,26 @@ impl Op {
 
 /// A key, and for a put its value.
 #[derive(Debug)]
-pub(super) struct Operands {
-    pub(super) key: Bytes,
-    pub(super) value: Option<Bytes>,
+pub(crate) struct Operands {
+    pub(crate) key: Bytes,
+    pub(crate) value: Option<Bytes>,
     /// For a conditional put: the revision that the key must have, or 0 if the key must be absent.
-    pub(super) revision: Option<u64>,
+    pub(crate) revision: Option<u64>,
 }
 
 /// Put or get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(crate) enum OpKind {
     Put,
     Get,
 }
 
 /// The generator of operations.
 #[derive(Debug)]
-pub(super) struct Workload {
+pub(crate) struct Workload {
     rng: ChaCha8Rng,
-    plan: Plan,
-    picker: Picker,
+    plan: WorkloadPlan,
+    picker: KeyPicker,
     reads: f64,
     keyspace: String,
     write: WriteOptions,
@@ -95,7 +95,7 @@ pub(super) struct Workload {
 }
 
 impl Workload {
-    pub(super) fn new(args: &BenchArgs, plan: Plan) -> Self {
+    pub(crate) fn new(args: &BenchArgs, plan: WorkloadPlan) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(args.seed);
         let value_size = args.value_size as usize;
         let mut pool = vec![0; value_size + VALUE_OFFSETS];
@@ -107,7 +107,7 @@ impl Workload {
         Self {
             rng,
             plan,
-            picker: Picker::new(args.keys, args.distribution, args.skew),
+            picker: KeyPicker::new(args.keys, args.distribution, args.skew),
             reads: args.reads,
             keyspace,
             write: WriteOptions { durability, deadline_ms, ..WriteOptions::default() },
@@ -118,21 +118,21 @@ impl Workload {
     }
 
     /// Bytes of each value.
-    pub(super) const fn value_size(&self) -> usize {
+    pub(crate) const fn value_size(&self) -> usize {
         self.value_size
     }
 
     /// Whether this workload is the initial `--fill`.
-    pub(super) fn is_fill(&self) -> bool {
-        self.plan == Plan::Fill
+    pub(crate) fn is_fill(&self) -> bool {
+        self.plan == WorkloadPlan::Fill
     }
 
     /// The next operation; `None` when a fill is complete. `index` counts operations from 0.
-    pub(super) fn next(&mut self, index: u64) -> Option<Op> {
+    pub(crate) fn next(&mut self, index: u64) -> Option<Op> {
         let (number, is_read) = match self.plan {
-            Plan::Fill if index >= self.picker.keys => return None,
-            Plan::Fill => (index, false),
-            Plan::Mixed => (self.picker.pick(&mut self.rng), self.rng.random_bool(self.reads)),
+            WorkloadPlan::Fill if index >= self.picker.keys => return None,
+            WorkloadPlan::Fill => (index, false),
+            WorkloadPlan::Mixed => (self.picker.pick(&mut self.rng), self.rng.random_bool(self.reads)),
         };
         let key = Some(Key { keyspace: self.keyspace.clone(), partition_key: key_of(number), sort_key: Bytes::new() });
         if is_read {
@@ -145,19 +145,19 @@ impl Workload {
 }
 
 /// The key with this number. All keys have 16 bytes, so that runs with different key counts are comparable.
-pub(super) fn key_of(number: u64) -> Bytes {
+pub(crate) fn key_of(number: u64) -> Bytes {
     format!("key-{number:012}").into()
 }
 
 /// Draws numbers below `keys`.
 #[derive(Debug)]
-pub(super) struct Picker {
+pub(crate) struct KeyPicker {
     keys: u64,
     zipf: Option<Zipf<f64>>,
 }
 
-impl Picker {
-    pub(super) fn new(keys: u64, distribution: Distribution, skew: f64) -> Self {
+impl KeyPicker {
+    pub(crate) fn new(keys: u64, distribution: Distribution, skew: f64) -> Self {
         let zipf = match distribution {
             Distribution::Uniform => None,
             // `BenchArgs::check` has already rejected invalid skews.
@@ -168,7 +168,7 @@ impl Picker {
 
     /// Draws a key number. With the zipfian distribution, 0 is the most popular. Hashing spreads the popular keys over
     /// the ring.
-    pub(super) fn pick(&self, rng: &mut ChaCha8Rng) -> u64 {
+    pub(crate) fn pick(&self, rng: &mut ChaCha8Rng) -> u64 {
         match &self.zipf {
             None => rng.random_range(0..self.keys),
             Some(zipf) => (zipf.sample(rng) as u64).clamp(1, self.keys) - 1,
@@ -192,7 +192,7 @@ mod tests {
     }
 
     fn counts(distribution: Distribution) -> Vec<u32> {
-        let picker = Picker::new(1_000, distribution, 0.99);
+        let picker = KeyPicker::new(1_000, distribution, 0.99);
         let mut rng = ChaCha8Rng::seed_from_u64(7);
         let mut counts = vec![0; 1_000];
         for _ in 0..100_000 {
@@ -222,7 +222,7 @@ mod tests {
 
     #[test]
     fn a_fill_puts_every_key_once_and_ends() {
-        let mut workload = Workload::new(&args("bench --keys 3 --value-size 10"), Plan::Fill);
+        let mut workload = Workload::new(&args("bench --keys 3 --value-size 10"), WorkloadPlan::Fill);
         for number in 0..3 {
             let Some(Op::Put(put)) = workload.next(number) else { panic!("a put was due") };
             assert_eq!(put.key.unwrap().partition_key, key_of(number));
@@ -234,7 +234,7 @@ mod tests {
     #[test]
     fn the_same_seed_generates_the_same_operations() {
         let run = |seed: u32| {
-            let mut workload = Workload::new(&args(&format!("bench --reads 0.3 --seed {seed}")), Plan::Mixed);
+            let mut workload = Workload::new(&args(&format!("bench --reads 0.3 --seed {seed}")), WorkloadPlan::Mixed);
             (0..50).map(|index| format!("{:?}", workload.next(index))).collect::<Vec<_>>()
         };
         assert_eq!(run(1), run(1));
@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     fn the_share_of_reads_is_kept() {
-        let mut workload = Workload::new(&args("bench --reads 0.25"), Plan::Mixed);
+        let mut workload = Workload::new(&args("bench --reads 0.25"), WorkloadPlan::Mixed);
         let reads = (0..10_000).filter(|index| matches!(workload.next(*index), Some(Op::Get(_)))).count();
         assert!((2_200..2_800).contains(&reads), "{reads}");
     }

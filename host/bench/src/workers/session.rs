@@ -1,7 +1,7 @@
 //! The pipelined client: one `Kv.Session` stream per node, with many operations in flight and out-of-order results.
 
-use crate::load::{Load, Next, Outcome, Ticket};
-use crate::workload::Op;
+use crate::load::workload::Op;
+use crate::load::{Load, Outcome, PendingOp, WorkerAction};
 use futures_util::stream::{self, Stream};
 use mks_client::{Credentials, connect, kv_client};
 use mks_proto::v1::session_operation::Operation;
@@ -19,7 +19,7 @@ pub(super) const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Batches queued messages into frames whenever the stream can send, without waiting for more. `value_size` is the
 /// approximate maximum size of a message.
-pub(super) fn frames<T, F>(
+pub(crate) fn frames<T, F>(
     mut queue: mpsc::Receiver<T>,
     value_size: usize,
     frame: impl Fn(Vec<T>) -> F,
@@ -50,7 +50,7 @@ pub(super) async fn run(load: Load, address: String, credentials: Credentials, s
 
 /// The operations in flight. The id of an operation is its index in `taken`.
 struct Slots {
-    taken: Vec<Option<Ticket>>,
+    taken: Vec<Option<PendingOp>>,
     free: Vec<usize>,
     idle_since: Option<Instant>,
 }
@@ -63,15 +63,15 @@ impl Slots {
 
     /// Queues due operations while slots are free. Returns when to wake up next, or `Ok(None)` if no more operations
     /// will be due.
-    fn fill(&mut self, load: &Load, queue: &mpsc::Sender<SessionOperation>) -> Result<Option<Wake>, ()> {
+    fn fill(&mut self, load: &Load, queue: &mpsc::Sender<SessionOperation>) -> Result<Option<WakeUp>, ()> {
         while let Some(slot) = self.free.last().copied() {
             let (op, ticket) = match load.next(self.idle_since) {
-                Next::Send(op, ticket) => (op, ticket),
-                Next::Wait(until) => {
+                WorkerAction::Send(op, ticket) => (op, ticket),
+                WorkerAction::Wait(until) => {
                     self.idle_since.get_or_insert_with(Instant::now);
-                    return Ok(Some(Wake::At(until)));
+                    return Ok(Some(WakeUp::At(until)));
                 }
-                Next::Stop => return Ok(None),
+                WorkerAction::Stop => return Ok(None),
             };
             self.free.pop();
             self.taken[slot] = Some(ticket);
@@ -84,10 +84,10 @@ impl Slots {
             queue.try_send(SessionOperation { id: slot as u64, operation: Some(operation) }).map_err(drop)?;
         }
         self.idle_since = None;
-        Ok(Some(Wake::Never))
+        Ok(Some(WakeUp::Never))
     }
 
-    fn take(&mut self, id: u64) -> Option<Ticket> {
+    fn take(&mut self, id: u64) -> Option<PendingOp> {
         let slot = usize::try_from(id).ok()?;
         let taken = self.taken.get_mut(slot)?.take()?;
         self.free.push(slot);
@@ -107,7 +107,7 @@ impl Slots {
 }
 
 /// When the worker must wake up to send, even if no response arrives.
-enum Wake {
+enum WakeUp {
     At(Instant),
     Never,
 }
@@ -122,14 +122,14 @@ async fn drive(load: &Load, address: &str, credentials: &Credentials, slots: u32
     loop {
         let wake = match slots.fill(load, &queue) {
             Ok(None) if slots.is_idle() => return Ok(()),
-            Ok(None) => Wake::Never,
+            Ok(None) => WakeUp::Never,
             Ok(Some(wake)) => wake,
-            Err(()) => Wake::Never,
+            Err(()) => WakeUp::Never,
         };
         let timer = async {
             match wake {
-                Wake::At(until) => tokio::time::sleep_until(until.into()).await,
-                Wake::Never => std::future::pending().await,
+                WakeUp::At(until) => tokio::time::sleep_until(until.into()).await,
+                WakeUp::Never => std::future::pending().await,
             }
         };
         tokio::select! {

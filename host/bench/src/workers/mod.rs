@@ -1,8 +1,10 @@
 //! The workers that put a load on the servers.
 
+pub(crate) mod session;
+mod unary;
+
 use crate::args::{BenchArgs, ClientKind, OtherStore};
 use crate::load::Load;
-use crate::{session, unary};
 use mks_client::Client;
 use tokio::task::JoinSet;
 
@@ -27,8 +29,9 @@ pub(super) fn spawn(load: &Load, target: Target<'_>, args: &BenchArgs) -> JoinSe
             workers.spawn_local(unary::run_library(load.clone(), client.clone(), concurrency));
         }
         Target::Nodes(client) => {
-            for (address, slots) in shares(client.addresses(), concurrency) {
-                let (load, credentials) = (load.clone(), client.credentials().clone());
+            for (address, slots) in concurrency_per_address(client.addresses(), concurrency) {
+                let load = load.clone();
+                let credentials = client.credentials().clone();
                 if args.client == ClientKind::Unary {
                     workers.spawn_local(unary::run(load, address, credentials, slots));
                 } else {
@@ -37,7 +40,7 @@ pub(super) fn spawn(load: &Load, target: Target<'_>, args: &BenchArgs) -> JoinSe
             }
         }
         Target::Other(OtherStore::Etcd, addresses) => {
-            for (address, slots) in shares(addresses, concurrency) {
+            for (address, slots) in concurrency_per_address(addresses, concurrency) {
                 workers.spawn_local(unary::run_etcd(load.clone(), address, slots));
             }
         }
@@ -46,7 +49,7 @@ pub(super) fn spawn(load: &Load, target: Target<'_>, args: &BenchArgs) -> JoinSe
             let depths: Vec<u32> = match args.client {
                 ClientKind::Unary => vec![1; concurrency as usize],
                 ClientKind::Session | ClientKind::Ring => {
-                    shares(addresses, concurrency).map(|(_, slots)| slots).collect()
+                    concurrency_per_address(addresses, concurrency).map(|(_, slots)| slots).collect()
                 }
             };
             for depth in depths {
@@ -58,7 +61,7 @@ pub(super) fn spawn(load: &Load, target: Target<'_>, args: &BenchArgs) -> JoinSe
 }
 
 /// Divides `concurrency` evenly among the addresses, and skips those whose share is zero.
-fn shares(addresses: &[String], concurrency: u32) -> impl Iterator<Item = (String, u32)> {
+fn concurrency_per_address(addresses: &[String], concurrency: u32) -> impl Iterator<Item = (String, u32)> {
     let servers = u32::try_from(addresses.len()).unwrap_or(u32::MAX);
     let slots = (0..servers).map(move |index| concurrency / servers + u32::from(index < concurrency % servers));
     addresses.iter().cloned().zip(slots).filter(|(_, slots)| *slots > 0)

@@ -1,14 +1,17 @@
 //! Hands out operations to the workers at the requested rate, and records their latencies and errors.
 
+pub(crate) mod workload;
+pub(crate) mod revisions;
+
 use crate::args::BenchArgs;
-use crate::revisions::Revisions;
-use crate::workload::{Kind, Op, Plan, Workload};
 use bytes::Bytes;
 use hdrhistogram::Histogram;
+use revisions::Revisions;
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
+use workload::{Op, OpKind, Workload, WorkloadPlan};
 
 /// The highest latency that is recorded: 10 minutes, in microseconds. Higher latencies are clamped to it.
 const LATENCY_US_MAX: u64 = 600_000_000;
@@ -27,9 +30,9 @@ pub(super) enum Phase {
 /// What a worker should do now.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "it is matched at once; a box would allocate per operation")]
-pub(super) enum Next {
+pub(super) enum WorkerAction {
     /// Send this operation, and pass the ticket to [`Load::done`].
-    Send(Op, Ticket),
+    Send(Op, PendingOp),
     /// Nothing is due before this moment.
     Wait(Instant),
     /// No more operations will be due.
@@ -38,8 +41,8 @@ pub(super) enum Next {
 
 /// An operation in flight.
 #[derive(Clone, Debug)]
-pub(super) struct Ticket {
-    kind: Kind,
+pub(super) struct PendingOp {
+    kind: OpKind,
     /// The moment from which the latency counts.
     due: Instant,
     /// The key, if the run keeps track of revisions.
@@ -48,15 +51,15 @@ pub(super) struct Ticket {
 
 /// One run, shared by all workers of one thread. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(super) struct Load(Rc<Shared>);
+pub(super) struct Load(Rc<LoadState>);
 
 #[derive(Debug)]
-struct Shared {
+struct LoadState {
     workload: RefCell<Workload>,
     is_conditional: bool,
     revisions: RefCell<Revisions>,
-    recorder: RefCell<Recorder>,
-    pace: RefCell<Pace>,
+    recorder: RefCell<LatencyRecorder>,
+    pace: RefCell<SendSchedule>,
     phase: Cell<Phase>,
     sent: Cell<u64>,
     exhausted: Cell<bool>,
@@ -64,14 +67,14 @@ struct Shared {
 }
 
 impl Load {
-    pub(super) fn new(args: &BenchArgs, plan: Plan, revisions: Revisions) -> Self {
-        let rate = if plan == Plan::Fill { None } else { args.rate };
-        Self(Rc::new(Shared {
+    pub(super) fn new(args: &BenchArgs, plan: WorkloadPlan, revisions: Revisions) -> Self {
+        let rate = if plan == WorkloadPlan::Fill { None } else { args.rate };
+        Self(Rc::new(LoadState {
             workload: RefCell::new(Workload::new(args, plan)),
             is_conditional: args.conditional,
             revisions: RefCell::new(revisions),
-            recorder: RefCell::new(Recorder::new()),
-            pace: RefCell::new(Pace::new(rate, Instant::now())),
+            recorder: RefCell::new(LatencyRecorder::new()),
+            pace: RefCell::new(SendSchedule::new(rate, Instant::now())),
             phase: Cell::new(Phase::Warmup),
             sent: Cell::new(0),
             exhausted: Cell::new(false),
@@ -81,12 +84,12 @@ impl Load {
 
     pub(super) fn set_phase(&self, phase: Phase) {
         if phase == Phase::Measure {
-            *self.recorder() = Recorder::new();
+            *self.recorder() = LatencyRecorder::new();
         }
         self.0.phase.set(phase);
     }
 
-    pub(super) fn recorder(&self) -> RefMut<'_, Recorder> {
+    pub(super) fn recorder(&self) -> RefMut<'_, LatencyRecorder> {
         self.0.recorder.borrow_mut()
     }
 
@@ -122,30 +125,30 @@ impl Load {
 
     /// Returns the next operation for a worker with a free slot. `idle_since` is the time since which that slot has
     /// been free.
-    pub(super) fn next(&self, idle_since: Option<Instant>) -> Next {
+    pub(super) fn next(&self, idle_since: Option<Instant>) -> WorkerAction {
         let shared = &*self.0;
         if self.is_over() {
-            return Next::Stop;
+            return WorkerAction::Stop;
         }
         let due = match shared.pace.borrow_mut().take(Instant::now(), idle_since) {
             Ok(due) => due,
-            Err(later) => return Next::Wait(later),
+            Err(later) => return WorkerAction::Wait(later),
         };
         let Some(op) = shared.workload.borrow_mut().next(shared.sent.get()) else {
             shared.exhausted.set(true);
-            return Next::Stop;
+            return WorkerAction::Stop;
         };
         shared.sent.set(shared.sent.get() + 1);
         shared.in_flight.set(shared.in_flight.get() + 1);
-        let ticket = Ticket { kind: op.kind(), due, key: shared.is_conditional.then(|| op.key()) };
+        let ticket = PendingOp { kind: op.kind(), due, key: shared.is_conditional.then(|| op.key()) };
         if shared.is_conditional && !self.is_fill() {
-            return Next::Send(shared.revisions.borrow().make_conditional(op), ticket);
+            return WorkerAction::Send(shared.revisions.borrow().make_conditional(op), ticket);
         }
-        Next::Send(op, ticket)
+        WorkerAction::Send(op, ticket)
     }
 
     /// Records the outcome of an operation from [`Self::next`].
-    pub(super) fn done(&self, Ticket { kind, due, key }: Ticket, outcome: Outcome) {
+    pub(super) fn done(&self, PendingOp { kind, due, key }: PendingOp, outcome: Outcome) {
         if let (Some(key), Outcome::Written(revision) | Outcome::Conflict(revision)) = (key, &outcome) {
             self.0.revisions.borrow_mut().learn(key, *revision);
         }
@@ -170,12 +173,12 @@ pub(super) enum Outcome {
 
 /// Schedules operations: immediately, or at fixed intervals for `--rate`.
 #[derive(Debug)]
-struct Pace {
+struct SendSchedule {
     interval: Option<Duration>,
     next: Instant,
 }
 
-impl Pace {
+impl SendSchedule {
     fn new(rate: Option<f64>, now: Instant) -> Self {
         Self { interval: rate.map(|rate| Duration::from_secs_f64(1.0 / rate)), next: now }
     }
@@ -208,7 +211,7 @@ pub(super) fn record(histogram: &mut Histogram<u64>, latency: Duration) {
 
 /// Latencies and errors of one phase.
 #[derive(Debug)]
-pub(super) struct Recorder {
+pub(super) struct LatencyRecorder {
     /// The latencies of successful puts, in microseconds.
     pub(super) puts: Histogram<u64>,
     /// The latencies of successful gets, in microseconds.
@@ -221,12 +224,12 @@ pub(super) struct Recorder {
     pub(super) errors: BTreeMap<String, u64>,
 }
 
-impl Recorder {
+impl LatencyRecorder {
     pub(super) fn new() -> Self {
         Self { puts: histogram(), gets: histogram(), absent: 0, conflicts: 0, errors: BTreeMap::new() }
     }
 
-    pub(super) fn add(&mut self, kind: Kind, latency: Duration, outcome: Outcome) {
+    pub(super) fn add(&mut self, kind: OpKind, latency: Duration, outcome: Outcome) {
         match outcome {
             Outcome::Failed(reason) => return self.fail(&reason),
             Outcome::Absent => self.absent += 1,
@@ -237,8 +240,8 @@ impl Recorder {
             Outcome::Done | Outcome::Written(_) => {}
         }
         let histogram = match kind {
-            Kind::Put => &mut self.puts,
-            Kind::Get => &mut self.gets,
+            OpKind::Put => &mut self.puts,
+            OpKind::Get => &mut self.gets,
         };
         record(histogram, latency);
     }
@@ -272,7 +275,7 @@ mod tests {
     #[test]
     fn a_paced_operation_counts_from_when_it_was_due() {
         let start = Instant::now();
-        let mut pace = Pace::new(Some(1_000.0), start);
+        let mut pace = SendSchedule::new(Some(1_000.0), start);
         let ms = Duration::from_millis;
         assert_eq!(pace.take(start, None), Ok(start));
         assert_eq!(pace.take(start, None), Err(start + ms(1)));
@@ -281,23 +284,23 @@ mod tests {
         assert_eq!(pace.take(start + ms(50), Some(start + ms(3))), Ok(start + ms(2)));
         // If the worker was idle and only the timer was late, latency counts from now.
         assert_eq!(pace.take(start + ms(50), Some(start + ms(3))), Ok(start + ms(50)));
-        assert_eq!(Pace::new(None, start).take(start + ms(9), None), Ok(start + ms(9)));
+        assert_eq!(SendSchedule::new(None, start).take(start + ms(9), None), Ok(start + ms(9)));
     }
 
     #[test]
     fn failures_are_counted_by_reason_and_record_no_latency() {
-        let mut recorder = Recorder::new();
+        let mut recorder = LatencyRecorder::new();
         let ms = Duration::from_millis;
-        recorder.add(Kind::Put, ms(2), Outcome::Done);
-        recorder.add(Kind::Get, ms(1), Outcome::Absent);
-        recorder.add(Kind::Get, ms(9), Outcome::Failed("TIMEOUT".to_owned()));
-        recorder.add(Kind::Put, ms(3), Outcome::Conflict(7));
+        recorder.add(OpKind::Put, ms(2), Outcome::Done);
+        recorder.add(OpKind::Get, ms(1), Outcome::Absent);
+        recorder.add(OpKind::Get, ms(9), Outcome::Failed("TIMEOUT".to_owned()));
+        recorder.add(OpKind::Put, ms(3), Outcome::Conflict(7));
         recorder.unanswered(3);
         recorder.unanswered(0);
         assert_eq!((recorder.completed(), recorder.absent, recorder.conflicts), (2, 1, 1));
         assert_eq!(recorder.errors, BTreeMap::from([("TIMEOUT".to_owned(), 1), ("UNANSWERED".to_owned(), 3)]));
         assert_eq!(recorder.gets.max(), 1_000);
-        recorder.add(Kind::Put, Duration::MAX, Outcome::Done);
+        recorder.add(OpKind::Put, Duration::MAX, Outcome::Done);
         assert!(recorder.puts.max() >= LATENCY_US_MAX, "an endless operation is not lost");
     }
 }
