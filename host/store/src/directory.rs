@@ -12,17 +12,17 @@
 //! └── shadow/     a copy of the store on a second engine, with the same layout: see `shadow`
 //! ```
 
-use crate::beacons::Beacons;
-use crate::component::Component;
+use crate::adapters::stack::{FORMAT, FORMAT_ADAPTED, FORMAT_COMPONENT, FORMAT_SEPARATED, OpenRequest, Stack};
+use crate::engine::beacons::Beacons;
 use crate::engine::{Engine as Native, OpenMode};
-use crate::error::OpenError;
-use crate::files::{self, Lock, LockOutcome};
-use crate::fjall::{self, Fjall};
-use crate::memory::Memory;
-use crate::options::{Engine, Options};
+use crate::engines::component::Component;
+use crate::engines::fjall::{self, Fjall};
+use crate::engines::memory::Memory;
 #[cfg(feature = "rocksdb")]
-use crate::rocks::Rocks;
-use crate::stack::{FORMAT, FORMAT_ADAPTED, FORMAT_COMPONENT, FORMAT_SEPARATED, Requested, Stack};
+use crate::engines::rocks::Rocks;
+use crate::error::OpenError;
+use crate::files::{self, DirectoryLock, LockOutcome};
+use crate::options::{Engine, Options};
 use mks_logic::port::StoreError;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -49,7 +49,7 @@ fn start(options: &Options, directory: &Path, mode: OpenMode) -> Result<Box<dyn 
             let plugin = options.components.get(name);
             let plugin =
                 plugin.ok_or_else(|| StoreError::Io(format!("no component was given for the engine {name}")))?;
-            Ok(Box::new(Component::open((name, plugin), (directory, mode), options.reserve_bytes)?))
+            Ok(Box::new(Component::open(name, plugin, directory, mode, options.reserve_bytes)?))
         }
         _ => Ok(Box::new(Memory::default())),
     }
@@ -77,8 +77,8 @@ impl StoreDirectory<'_> {
         self.directory.join("replaced")
     }
 
-    pub(crate) fn lock(&self) -> Result<Lock, OpenError> {
-        match Lock::take(&self.directory.join("lock")).map_err(|e| self.io(&e))? {
+    pub(crate) fn lock(&self) -> Result<DirectoryLock, OpenError> {
+        match DirectoryLock::take(&self.directory.join("lock")).map_err(|e| self.io(&e))? {
             LockOutcome::Acquired(lock) => Ok(lock),
             LockOutcome::Busy(process) => Err(OpenError::Locked { directory: self.directory.to_owned(), process }),
         }
@@ -114,7 +114,7 @@ impl StoreDirectory<'_> {
     pub(crate) fn start(
         &self,
         store_path: &Path,
-        marker: &Marker,
+        marker: &StoreMarker,
         options: &Options,
     ) -> Result<(Box<dyn Native>, Beacons), OpenError> {
         let engine = start(&marker.override_options(options), &store_path.join("engine"), OpenMode::Existing)
@@ -130,7 +130,7 @@ impl StoreDirectory<'_> {
     /// simply deleted, so that case never affects `live/`.
     pub(crate) fn build<T>(
         &self,
-        asked: Requested<'_>,
+        asked: OpenRequest<'_>,
         fill: impl FnOnce(&dyn Native) -> Result<T, OpenError>,
     ) -> Result<T, OpenError> {
         let building = self.building();
@@ -141,7 +141,7 @@ impl StoreDirectory<'_> {
             fs::create_dir(&building)
         };
         fresh().map_err(|e| self.io(&e))?;
-        let marker = Marker { stack: asked.stack(), memtable_bytes: asked.options.memtable() };
+        let marker = StoreMarker { stack: asked.stack(), memtable_bytes: asked.options.memtable() };
         marker.write(&building).map_err(|e| self.io(&e))?;
         let engine =
             start(asked.options, &building.join("engine"), OpenMode::Create).map_err(|e| self.store_error(e))?;
@@ -154,12 +154,12 @@ impl StoreDirectory<'_> {
 
 /// The file of `name = value` lines that records the format, engine, adapters and memtable size of a store.
 #[derive(Debug)]
-pub(crate) struct Marker {
+pub(crate) struct StoreMarker {
     pub(crate) stack: Stack,
     memtable_bytes: u64,
 }
 
-impl Marker {
+impl StoreMarker {
     const FILE: &str = "marker";
 
     /// Returns `options` with the engine, the memtable size and the value separation that the store was created with.
@@ -219,8 +219,8 @@ impl Marker {
                     None => engine.parse::<Engine>().ok().filter(|engine| *engine != Engine::Memory),
                 };
                 let strange = || home.corrupt(format!("its marker file names an unknown engine, {engine:?}"));
-                let (engine, value_separation_bytes) =
-                    (known.ok_or_else(strange)?, value_separation_bytes.unwrap_or(0));
+                let engine = known.ok_or_else(strange)?;
+                let value_separation_bytes = value_separation_bytes.unwrap_or(0);
                 Ok(Self { stack: Stack { engine, value_separation_bytes, forms }, memtable_bytes })
             }
             _ => Err(unreadable()),

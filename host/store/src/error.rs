@@ -1,7 +1,7 @@
 //! Errors from opening a store.
 
+use crate::adapters::stack::{FORMAT_SEPARATED, Stack};
 use crate::options::{BUILT, Engine};
-use crate::stack::{FORMAT_SEPARATED, Stack};
 use std::path::{Path, PathBuf};
 
 /// Why a store can't be opened. The stored data is unchanged. An interrupted creation or migration restarts at the next
@@ -91,12 +91,12 @@ pub enum OpenError {
     #[error("{} is damaged: {why}. Replace this node with a new one: it gets the data from the other owners",
         directory.display())]
     Corrupt { directory: PathBuf, why: String },
-    /// The directory contains no shadow store (a mirror of the data on a second engine).
+    /// The directory contains no shadow store (a copy of the data on a second engine).
     #[error("{} has no shadow engine. Name one in storage.shadow, start the node, and stop it when `mks status` says \
         that the shadow follows",
         directory.display())]
     NoShadow { directory: PathBuf },
-    /// The shadow (mirror) store has missed writes of the primary store, so a comparison would be meaningless.
+    /// The shadow store has missed writes of the primary store, so a comparison would be meaningless.
     #[error("the shadow engine in {} lacks some of the store's data: it was not filled yet, had stopped, or the node \
         was killed. Start the node with storage.shadow, and stop it when `mks status` says that the shadow follows",
         directory.display())]

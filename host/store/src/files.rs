@@ -1,14 +1,13 @@
 //! File system helpers: durable creation of directories, disk usage, and the lock file of a store.
 
-use crate::mutex::lock;
+use parking_lot::Mutex;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// How long [`Lock::take`] retries while the lock file is held.
+/// How long [`DirectoryLock::take`] retries while the lock file is held.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 const LOCK_POLL: Duration = Duration::from_millis(20);
 
@@ -75,11 +74,11 @@ pub(crate) fn allocated_bytes(path: &Path) -> u64 {
 #[derive(Debug)]
 pub(crate) struct DirectorySize {
     directory: PathBuf,
-    last: Mutex<Option<Measured>>,
+    last: Mutex<Option<SizeMeasurement>>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Measured {
+struct SizeMeasurement {
     bytes: u64,
     generation: u64,
     expires: Instant,
@@ -94,30 +93,31 @@ impl DirectorySize {
     /// Returns the directory's disk usage in bytes, from the cache if it is recent. A changed `generation` forces a new
     /// measurement. The store passes its number of compactions, so that freed space shows at once.
     pub(crate) fn bytes(&self, generation: u64) -> u64 {
-        let (mut last, began) = (lock(&self.last), Instant::now());
+        let mut last = self.last.lock();
+        let began = Instant::now();
         if let Some(fresh) = last.filter(|last| last.generation == generation && began < last.expires) {
             return fresh.bytes;
         }
         let bytes = allocated_bytes(&self.directory);
-        *last = Some(Measured { bytes, generation, expires: began + began.elapsed() * REUSE_FACTOR });
+        *last = Some(SizeMeasurement { bytes, generation, expires: began + began.elapsed() * REUSE_FACTOR });
         bytes
     }
 }
 
 /// An exclusive lock on a store's directory. It is released on drop, or by the kernel when the process dies.
 #[derive(Debug)]
-pub(crate) struct Lock {
+pub(crate) struct DirectoryLock {
     _file: File,
 }
 
 #[derive(Debug)]
 pub(crate) enum LockOutcome {
-    Acquired(Lock),
+    Acquired(DirectoryLock),
     /// The lock is already held. Contains the holder's process id, if the lock file names one.
     Busy(Option<u32>),
 }
 
-impl Lock {
+impl DirectoryLock {
     /// Locks the file at `path`, and retries for [`LOCK_TIMEOUT`].
     ///
     /// The lock may linger briefly in a process that was just killed, or in a forked child before its `exec`.

@@ -1,20 +1,20 @@
 //! Wraps a storage engine with group commit, throttling, free-space checks, detection of lost writes, and fail-stop.
 
-use crate::beacons::{BEACON_EVERY, Beacons};
+use crate::engine::beacons::{BEACON_EVERY, Beacons};
+use crate::engine::reclaim::Reclaimer;
+use crate::engine::throttle::Throttle;
+use crate::engine::writer_state::WriterState;
 use crate::engine::{Engine, KEYS_END, batch_bytes};
-use crate::files::{DirectorySize, Lock};
-use crate::mutex::lock;
-use crate::reclaim::Reclaimer;
+use crate::files::{DirectoryLock, DirectorySize};
 use crate::shadow::{Shadow, ShadowSetup};
 use crate::space::{SpaceClass, SpaceMonitor};
-use crate::throttle::Throttle;
-use crate::writer_state::WriterState;
 use bytes::Bytes;
 use mks_logic::port::{
     Batch, Change, Durability, FreeSpace, Read, ReclaimStats, Store, StoreError, StoreStats, Table, Visit,
 };
+use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -29,24 +29,24 @@ const STALL_POLL: Duration = Duration::from_millis(2);
 
 /// The state that only an engine on disk needs: detection of lost writes, free-space checks and the directory lock.
 #[derive(Debug)]
-pub(crate) struct Disk {
+pub(crate) struct DiskState {
     pub(crate) beacons: Beacons,
     pub(crate) space: Arc<SpaceMonitor>,
     pub(crate) size: DirectorySize,
     pub(crate) reclaim_bytes_per_second: u64,
     /// The lock on the store's directory, held until the engine is closed.
-    pub(crate) _lock: Lock,
+    pub(crate) _lock: DirectoryLock,
 }
 
 /// Implements [`Store`] on top of an engine, and adds the behaviour that all engines share.
-pub(crate) struct Guard {
+pub(crate) struct GuardedStore {
     // Fields drop in order: compactions must end, and the engine must close its files, before `disk` releases the
     // directory lock.
     reclaimer: Reclaimer,
     engine: Arc<dyn Engine>,
-    disk: Option<Disk>,
-    /// The shadow (mirror) engine, if any. It must be stopped when this struct is dropped, because its thread keeps
-    /// `engine` and `write_lock` alive.
+    disk: Option<DiskState>,
+    /// The shadow engine, if any. It must be stopped when this struct is dropped, because its thread keeps `engine` and
+    /// `write_lock` alive.
     shadow: Option<Shadow>,
     health: Health,
     write_lock: Arc<Mutex<WriterState>>,
@@ -77,7 +77,7 @@ impl Health {
         self.stopped.get().map_or(Ok(()), |why| Err(StoreError::Fatal(why.clone())))
     }
 
-    fn check_write(&self, disk: Option<&Disk>) -> Result<(), StoreError> {
+    fn check_write(&self, disk: Option<&DiskState>) -> Result<(), StoreError> {
         self.check()?;
         let Some(why) = self.read_only.get() else { return Ok(()) };
         if disk.is_some_and(|disk| disk.space.is_below_reserve()) {
@@ -90,7 +90,7 @@ impl Health {
     /// Handles a failed write: the store becomes read-only if the disk is full, and stops otherwise.
     ///
     /// The failed batch is not visible to readers, but may appear after a restart.
-    fn failed_write(&self, why: &StoreError, disk: Option<&Disk>) -> StoreError {
+    fn failed_write(&self, why: &StoreError, disk: Option<&DiskState>) -> StoreError {
         if self.stopped.get().is_some() || !disk.is_some_and(|disk| disk.space.is_below_reserve()) {
             return self.stop(why);
         }
@@ -117,8 +117,8 @@ fn is_stored_key(key: &[u8]) -> bool {
     !key.is_empty() && key < KEYS_END
 }
 
-impl Guard {
-    pub(crate) fn new(engine: Arc<dyn Engine>, disk: Option<Disk>, shadow_setup: Option<ShadowSetup>) -> Self {
+impl GuardedStore {
+    pub(crate) fn new(engine: Arc<dyn Engine>, disk: Option<DiskState>, shadow_setup: Option<ShadowSetup>) -> Self {
         let write_lock =
             Arc::new(Mutex::new(WriterState { throttle: Throttle::default(), last_beacon: Instant::now() }));
         let space = disk.as_ref().map(|disk| Arc::clone(&disk.space));
@@ -171,7 +171,7 @@ impl Guard {
 
     /// Applies one batch, and returns the number of batches applied so far.
     fn write(&self, mut batch: Batch, bytes: u64) -> Result<u64, StoreError> {
-        let mut writer = lock(&self.write_lock);
+        let mut writer = self.write_lock.lock();
         self.health.check_write(self.disk.as_ref())?;
         self.throttle_writer(&mut writer.throttle, bytes)?;
         let began = Instant::now();
@@ -193,13 +193,14 @@ impl Guard {
         Ok(self.written.fetch_add(1, Ordering::AcqRel) + 1)
     }
 
-    /// Writes a batch to the primary engine, and then queues it for the shadow (mirror) engine. The caller holds the
-    /// write lock, so both engines get batches in the same order.
+    /// Writes a batch to the primary engine, and then queues it for the shadow engine. The caller holds the write lock,
+    /// so both engines get batches in the same order.
     fn write_both(&self, batch: Batch, bytes: u64) -> Result<(), StoreError> {
         let Some(shadow) = self.shadow.as_ref().filter(|shadow| shadow.is_active()) else {
             return self.engine.write(batch);
         };
-        let (copy, began) = (batch.clone(), Instant::now());
+        let copy = batch.clone();
+        let began = Instant::now();
         self.engine.write(batch)?;
         shadow.offer(copy, bytes, began.elapsed());
         Ok(())
@@ -238,7 +239,7 @@ impl Guard {
     /// commit).
     fn sync(&self, batches: u64) -> Result<(), StoreError> {
         let Some(disk) = &self.disk else { return Ok(()) };
-        let mut synced = lock(&self.synced);
+        let mut synced = self.synced.lock();
         self.health.check_write(Some(disk))?;
         if *synced >= batches {
             return Ok(());
@@ -263,7 +264,7 @@ impl Guard {
         self.health.check_write(Some(disk))?;
         let (number, changes) = disk.beacons.next();
         {
-            let _writer = lock(&self.write_lock);
+            let _writer = self.write_lock.lock();
             self.write_both(changes.collect(), 0)?;
         }
         disk.beacons.mark_written(number);
@@ -271,7 +272,7 @@ impl Guard {
     }
 }
 
-impl Drop for Guard {
+impl Drop for GuardedStore {
     fn drop(&mut self) {
         let closed = self.close().inspect_err(|e| tracing::warn!("the store could not be closed cleanly: {e}"));
         if let Some(shadow) = self.shadow.take() {
@@ -281,7 +282,7 @@ impl Drop for Guard {
     }
 }
 
-impl Read for Guard {
+impl Read for GuardedStore {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.check_read()?;
         if is_stored_key(key) { self.engine.get(table, key) } else { Ok(None) }
@@ -298,7 +299,7 @@ impl Read for Guard {
     }
 }
 
-impl Store for Guard {
+impl Store for GuardedStore {
     fn apply(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
         self.apply_as(batch, durability, SpaceClass::Data)
     }
@@ -326,8 +327,8 @@ impl Store for Guard {
     }
 
     fn snapshot(&self) -> Box<dyn Read + Send + '_> {
-        let _no_batch_in_progress = lock(&self.write_lock);
-        Box::new(View { health: &self.health, view: self.engine.view() })
+        let _no_batch_in_progress = self.write_lock.lock();
+        Box::new(GuardedView { health: &self.health, view: self.engine.view() })
     }
 
     fn stats(&self) -> StoreStats {
@@ -359,12 +360,12 @@ const fn space_class(change: &Change) -> SpaceClass {
 }
 
 /// A snapshot whose reads fail after the store has stopped.
-struct View<'a> {
+struct GuardedView<'a> {
     health: &'a Health,
     view: Box<dyn Read + Send + 'a>,
 }
 
-impl Read for View<'_> {
+impl Read for GuardedView<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.health.check()?;
         if is_stored_key(key) { self.view.get(table, key) } else { Ok(None) }
@@ -388,13 +389,13 @@ mod tests {
 
     /// Creates the disk state for a test. `reserve` is the space that must stay free: `u64::MAX` simulates a full disk,
     /// and 0 a disk with free space.
-    fn disk(directory: &std::path::Path, reserve: u64) -> Disk {
-        let Ok(LockOutcome::Acquired(lock)) = Lock::take(&directory.join(format!("lock-{reserve}"))) else {
+    fn disk(directory: &std::path::Path, reserve: u64) -> DiskState {
+        let Ok(LockOutcome::Acquired(lock)) = DirectoryLock::take(&directory.join(format!("lock-{reserve}"))) else {
             panic!("a new lock")
         };
         let beacons = Beacons::open(&directory.join("floor")).unwrap();
         let space = Arc::new(SpaceMonitor::new(directory.to_owned(), reserve));
-        Disk { beacons, space, size: DirectorySize::new(directory), reclaim_bytes_per_second: 1, _lock: lock }
+        DiskState { beacons, space, size: DirectorySize::new(directory), reclaim_bytes_per_second: 1, _lock: lock }
     }
 
     #[test]

@@ -22,43 +22,28 @@
 //!
 //! The modules are listed bottom up: each one imports only modules above it in this list, and a test checks that.
 
-mod mutex;
-mod space;
-mod compaction;
-mod engine;
-mod failure;
-mod throttle;
-mod writer_state;
 mod files;
-mod beacons;
-mod reclaim;
-mod compare;
+mod space;
+mod engine;
 mod options;
-mod chain;
-mod stack;
+mod adapters;
 mod error;
-mod effects;
-mod memory;
-mod fjall;
-#[cfg(feature = "rocksdb")]
-mod rocks;
-mod component;
+mod engines;
 mod directory;
-mod swap;
+mod migration;
 mod shadow;
 mod guard;
 mod open;
-mod verify;
 
 #[cfg(feature = "conformance")]
 pub mod conformance;
 
-pub use compare::{Difference, DifferenceKind};
-pub use effects::RANGE_DELETE_KEYS_MAX;
+pub use adapters::stack::{Adapters, Stack};
 pub use engine::{KEY_BYTES_MAX, KEYS_END, VALUE_BYTES_MAX};
+pub use engines::effects::RANGE_DELETE_KEYS_MAX;
 pub use error::OpenError;
+pub use migration::{Migrated, SwapProgress, TableDigest};
 pub use open::{migrate, open, open_with_progress, stack_of};
 pub use options::{BUILT, Components, Engine, Options, ShadowOptions};
-pub use stack::{Adapters, Stack};
-pub use swap::{Migrated, SwapProgress, TableDigest};
-pub use verify::{TableCompared, Verified, promote, verify};
+pub use shadow::compare::{Difference, DifferenceKind};
+pub use shadow::verify::{TableCompared, Verified, promote, verify};

@@ -1,18 +1,18 @@
 //! Opens a store: creates it, recovers it, or migrates it from another engine. Every step is crash-safe.
 
-use crate::beacons::Beacons;
-use crate::chain::{Adapted, Chain};
-use crate::directory::{Marker, StoreDirectory, reserve};
+use crate::adapters::chain::{AdaptedStore, AdapterChain};
+use crate::adapters::stack::{Adapters, OpenRequest, Stack};
+use crate::directory::{StoreDirectory, StoreMarker, reserve};
 use crate::engine::Engine as Native;
+use crate::engine::beacons::Beacons;
+use crate::engines::memory::Memory;
 use crate::error::{OpenError, missing_engine};
 use crate::files::{self, DirectorySize};
-use crate::guard::{Disk, Guard};
-use crate::memory::Memory;
+use crate::guard::{DiskState, GuardedStore};
+use crate::migration::{self, Migrated, SwapProgress};
 use crate::options::{Engine, Options};
 use crate::shadow;
 use crate::space::SpaceMonitor;
-use crate::stack::{Adapters, Requested, Stack};
-use crate::swap::{self, Migrated, SwapProgress};
 use mks_logic::port::Store;
 use std::path::Path;
 use std::sync::Arc;
@@ -41,35 +41,36 @@ pub fn open_with_progress(
     adapters: &Adapters,
     on_progress: &mut dyn FnMut(SwapProgress) -> bool,
 ) -> Result<Arc<dyn Store>, OpenError> {
-    check(options)?;
+    check_engine_available(options)?;
     if let Some(shadow) = &options.shadow {
-        check(&Options { directory: options.directory.clone(), ..shadow.engine.clone() })?;
+        check_engine_available(&Options { directory: options.directory.clone(), ..shadow.engine.clone() })?;
     }
-    let asked = Requested { options, adapters };
+    let asked = OpenRequest { options, adapters };
     if options.engine == Engine::Memory {
-        return Ok(adapted(Guard::new(Arc::new(Memory::default()), None, None), asked.chain()));
+        return Ok(with_adapters(GuardedStore::new(Arc::new(Memory::default()), None, None), asked.chain()));
     }
     let home = StoreDirectory { directory: &options.directory };
     files::make_directories(home.directory).map_err(|e| home.io(&e))?;
     let lock = home.lock()?;
-    let Ready { engine, beacons, reserve, .. } = ready(&home, asked, on_progress).or_else(|error| match &error {
-        // Only the place of the values would change, so the node can serve as it is.
-        OpenError::NoSpaceToSwap { found, asked: wanted, .. } if found.reads_like(wanted) => {
-            tracing::warn!("separate_values_from has no effect until a start with more disk space: {error}");
-            let options = Options { value_separation_bytes: found.value_separation_bytes, ..options.clone() };
-            ready(&home, Requested { options: &options, adapters }, on_progress)
-        }
-        _ => Err(error),
-    })?;
+    let OpenedEngine { engine, beacons, reserve, .. } =
+        open_engine(&home, asked, on_progress).or_else(|error| match &error {
+            // Only the place of the values would change, so the node can serve as it is.
+            OpenError::NoSpaceToSwap { found, asked: wanted, .. } if found.reads_like(wanted) => {
+                tracing::warn!("separate_values_from has no effect until a start with more disk space: {error}");
+                let options = Options { value_separation_bytes: found.value_separation_bytes, ..options.clone() };
+                open_engine(&home, OpenRequest { options: &options, adapters }, on_progress)
+            }
+            _ => Err(error),
+        })?;
     let shadow_setup = shadow::prepare(&home, asked, &beacons, reserve)?;
-    let disk = Disk {
+    let disk = DiskState {
         beacons,
         space: Arc::new(SpaceMonitor::new(home.live(), reserve)),
         size: DirectorySize::new(home.directory),
         reclaim_bytes_per_second: options.reclaim_bytes_per_second,
         _lock: lock,
     };
-    Ok(adapted(Guard::new(engine.into(), Some(disk), shadow_setup), asked.chain()))
+    Ok(with_adapters(GuardedStore::new(engine.into(), Some(disk), shadow_setup), asked.chain()))
 }
 
 /// Migrates the store to the configured engine and value encodings (such as compression), and closes it. Returns a
@@ -82,19 +83,19 @@ pub fn migrate(
     adapters: &Adapters,
     on_progress: &mut dyn FnMut(SwapProgress) -> bool,
 ) -> Result<Option<Migrated>, OpenError> {
-    check(options)?;
+    check_engine_available(options)?;
     let home = StoreDirectory { directory: &options.directory };
     let _lock = home.lock()?;
-    ready(&home, Requested { options, adapters }, on_progress).map(|ready| ready.migrated)
+    open_engine(&home, OpenRequest { options, adapters }, on_progress).map(|ready| ready.migrated)
 }
 
 /// Fails if the configured engine is not available.
-fn check(options: &Options) -> Result<(), OpenError> {
+fn check_engine_available(options: &Options) -> Result<(), OpenError> {
     if options.has(options.engine) { Ok(()) } else { Err(missing_engine(&options.directory, options.engine)) }
 }
 
 /// An opened storage engine, before it is wrapped with group commit, throttling and error handling.
-struct Ready {
+struct OpenedEngine {
     engine: Box<dyn Native>,
     beacons: Beacons,
     /// Free space that the store must leave on the disk, bytes.
@@ -103,32 +104,32 @@ struct Ready {
 }
 
 /// Recovers from an interrupted migration, creates or migrates the store if necessary, and opens its engine.
-fn ready(
+fn open_engine(
     home: &StoreDirectory<'_>,
-    asked: Requested<'_>,
+    asked: OpenRequest<'_>,
     on_progress: &mut dyn FnMut(SwapProgress) -> bool,
-) -> Result<Ready, OpenError> {
-    swap::resume(home, &asked.stack())?;
+) -> Result<OpenedEngine, OpenError> {
+    migration::resume(home, &asked.stack())?;
     let live = home.live();
     if !home.exists(&live)? {
         home.build(asked, |_| Ok(()))?;
         home.rename(&home.building(), &live)?;
     }
-    let mut marker = Marker::read(home, &live)?;
+    let mut marker = StoreMarker::read(home, &live)?;
     let mut migrated = None;
     if marker.stack != asked.stack() {
-        shadow::take_mark(home)?;
-        migrated = Some(swap::swap(home, &marker, asked, on_progress)?);
-        marker = Marker::read(home, &live)?;
+        shadow::take_in_sync_mark(home)?;
+        migrated = Some(migration::migrate(home, &marker, asked, on_progress)?);
+        marker = StoreMarker::read(home, &live)?;
     }
     let (engine, beacons) =
-        home.start(&live, &marker, asked.options).inspect_err(|_| swap::log_replaced_store(home))?;
-    swap::remove_old_stores(home)?;
-    Ok(Ready { engine, beacons, reserve: reserve(&marker.override_options(asked.options)), migrated })
+        home.start(&live, &marker, asked.options).inspect_err(|_| migration::log_replaced_store(home))?;
+    migration::remove_old_stores(home)?;
+    Ok(OpenedEngine { engine, beacons, reserve: reserve(&marker.override_options(asked.options)), migrated })
 }
 
-fn adapted(store: Guard, chain: Chain) -> Arc<dyn Store> {
-    if chain.is_empty() { Arc::new(store) } else { Arc::new(Adapted::new(store, chain)) }
+fn with_adapters(store: GuardedStore, chain: AdapterChain) -> Arc<dyn Store> {
+    if chain.is_empty() { Arc::new(store) } else { Arc::new(AdaptedStore::new(store, chain)) }
 }
 
 /// Returns the engine and adapters that wrote the store in `directory`, or `None` if there is no store yet.
@@ -141,7 +142,7 @@ pub fn stack_of(directory: &Path) -> Result<Option<Stack>, OpenError> {
     // complete.
     for store in [home.live(), home.replaced()] {
         if home.exists(&store)? {
-            return Marker::read(&home, &store).map(|marker| Some(marker.stack));
+            return StoreMarker::read(&home, &store).map(|marker| Some(marker.stack));
         }
     }
     Ok(None)

@@ -1,11 +1,11 @@
 //! Options for opening a store.
 
-use crate::mutex::lock;
 use mks_logic::port::StartEngine;
+use parking_lot::Mutex;
 use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A storage engine.
@@ -53,7 +53,7 @@ impl Engine {
         if name.parse::<Self>().is_ok() {
             return Err(format!("{name} is a native storage engine; a component can't have the same name"));
         }
-        let mut names = lock(&NAMES);
+        let mut names = NAMES.lock();
         let known = names.iter().find(|known| ***known == name).copied();
         Ok(Self::Component(known.unwrap_or_else(|| {
             let name: &&str = Box::leak(Box::new(&*Box::leak(name.into())));
@@ -141,7 +141,7 @@ pub struct Options {
     ///
     /// As the free space shrinks, more writes fail with `Full`:
     /// - Below the reserve, writes of records and hints fail. Deletes still succeed.
-    /// - Below half of the reserve, only writes to the Raft log and the node's metadata succeed.
+    /// - Below half of the reserve, only writes to the epoch log and the node's metadata succeed.
     /// - Below 1/64 of the reserve, all writes fail.
     ///
     /// With fjall, the reserve is at least what compactions may need: 48 times `memtable_bytes`, capped at 1.5 GiB. The
@@ -150,8 +150,8 @@ pub struct Options {
     /// Rate limit of the compactions that free the space of deleted data. The limit does not apply while the disk has
     /// less than `reserve_bytes` free.
     pub reclaim_bytes_per_second: u64,
-    /// A second (shadow) engine, which mirrors every write and is compared with the primary engine. With `None`, the
-    /// files of an earlier shadow are deleted. Ignored by [`Engine::Memory`].
+    /// A second (shadow) engine, which gets every write and is compared with the primary engine. With `None`, the files
+    /// of an earlier shadow are deleted. Ignored by [`Engine::Memory`].
     pub shadow: Option<Box<ShadowOptions>>,
     /// The storage engines that are available as plugins. These engines have their own options, so the cache and
     /// memtable sizes in [`Options`] do not apply to them.
@@ -161,15 +161,15 @@ pub struct Options {
 /// Options of a shadow engine, which receives every batch and is compared with the primary engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShadowOptions {
-    /// Options of the shadow (mirror) engine. [`Engine::Memory`] is not supported, because it persists nothing.
+    /// Options of the shadow engine. [`Engine::Memory`] is not supported, because it persists nothing.
     ///
     /// `directory`, `reserve_bytes` and `shadow` are ignored. The shadow lives inside the primary's directory, and
     /// leaves twice as much disk space free.
     pub engine: Options,
-    /// Maximum bytes of writes queued for the shadow (mirror) engine. If the queue overflows, the shadow engine stops.
-    /// An empty queue accepts a batch of any size.
+    /// Maximum bytes of writes queued for the shadow engine. If the queue overflows, the shadow engine stops. An empty
+    /// queue accepts a batch of any size.
     pub queue_bytes_max: u64,
-    /// Rate limit for copying the primary store's existing data to the shadow (mirror) engine.
+    /// Rate limit for copying the primary store's existing data to the shadow engine.
     pub fill_bytes_per_second: u64,
     /// The pause after each key range in the comparison of the primary and shadow engines. The comparison cycles
     /// through all tables.

@@ -15,7 +15,7 @@ const CHECK_EVERY_MS: u64 = 250;
 /// The priority of a write on a nearly full disk. It decides how much of the reserved free space the write may use.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum SpaceClass {
-    /// Small writes that a node needs to start: the Raft log and its metadata. They may use all but 1/64 of the disk
+    /// Small writes that a node needs to start: the epoch log and its metadata. They may use all but 1/64 of the disk
     /// reserve. That margin is needed because an engine that runs out of space rejects all further writes.
     Essential,
     /// Writes that are needed to free space, such as deletes, dropping a moved partition or purging tombstones. They
@@ -43,8 +43,10 @@ pub(crate) struct SpaceMonitor {
 impl SpaceMonitor {
     /// Keeps `reserve` bytes free on the file system of `directory`.
     pub(crate) fn new(directory: PathBuf, reserve: u64) -> Self {
-        let (checked_ms, unchecked_bytes) = (AtomicU64::new(0), AtomicU64::new(CHECK_EVERY_BYTES));
-        let (short, set_aside) = (AtomicBool::new(false), AtomicU64::new(0));
+        let checked_ms = AtomicU64::new(0);
+        let unchecked_bytes = AtomicU64::new(CHECK_EVERY_BYTES);
+        let short = AtomicBool::new(false);
+        let set_aside = AtomicU64::new(0);
         Self { directory, reserve, opened: Instant::now(), checked_ms, unchecked_bytes, short, set_aside }
     }
 

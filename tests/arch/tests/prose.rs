@@ -82,7 +82,7 @@ const PUBLIC_IDENTIFIERS: [(&str, &[&str]); 6] = [
     ("Opening StoreOpening", &["host/logic/src/port/store.rs", "host/node/"]),
     ("mks_guest_sdk floor_char_boundary", &[""]),
     // A method of fjall.
-    ("sealed_memtable_count", &["host/store/src/fjall"]),
+    ("sealed_memtable_count", &["host/store/src/engines/fjall"]),
 ];
 
 /// Splits a source file whose comments begin with slashes into its code, and its comments and strings.

@@ -1,0 +1,125 @@
+//! Detects at startup that the disk has lost synced writes, by means of numbered marker records (beacons).
+//!
+//! An LSM engine replays its journal up to the first invalid record, and treats the rest as a torn write. That is
+//! correct after a power cut. But after a bit flip in the middle of the journal, the engine silently drops acknowledged
+//! writes.
+//!
+//! So about once a second, the store adds a *beacon* with the next number to every table. After the next fsync, it
+//! saves that number in a separate file, `floor`. At startup, every table must have a beacon with at least the saved
+//! number. Otherwise the store reports corruption.
+
+use super::KEYS_END;
+use bytes::Bytes;
+use mks_logic::port::{Change, Read, StoreError, Table};
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Interval between beacons, the marker records that detect lost writes. The loss of writes that are newer than the
+/// last synced beacon is not detected.
+pub(crate) const BEACON_EVERY: Duration = Duration::from_secs(1);
+
+/// Size in bytes of the file `floor`, which records how far the store was synced. The file holds a sequence number and
+/// its hash. It is small enough for the disk to write it atomically.
+const FILE_BYTES: usize = 16;
+
+/// Tracks beacons, the numbered marker records that detect lost writes. Keeps the last synced number in a file.
+#[derive(Debug)]
+pub(crate) struct Beacons {
+    file: File,
+    /// Number of the newest beacon (a marker record that detects lost writes) that was written to the storage engine.
+    written: AtomicU64,
+    /// Number of the newest beacon (a marker record that detects lost writes) that an fsync has made durable.
+    synced: AtomicU64,
+}
+
+impl Beacons {
+    /// Name of the file that holds the number of the last synced beacon (a marker record that detects lost writes).
+    pub(crate) const FILE: &str = "floor";
+
+    /// Opens the file that records how far the store was synced, which startup uses to detect lost writes. A missing or
+    /// torn file counts as 0, which disables that check.
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
+        let mut stored = [0; FILE_BYTES];
+        let synced = match file.read_exact_at(&mut stored, 0) {
+            Ok(()) => decode(stored),
+            Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => None,
+            Err(e) => return Err(e),
+        };
+        let synced = synced.unwrap_or(0);
+        Ok(Self { file, written: AtomicU64::new(synced), synced: AtomicU64::new(synced) })
+    }
+
+    /// Detects lost writes: every table must contain the last synced marker record (beacon) or a newer one.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`] if a table has lost synced data, or the error of a failed read.
+    pub(crate) fn check(&self, tables: &dyn Read) -> Result<(), StoreError> {
+        let synced = self.synced.load(Ordering::Acquire);
+        for table in Table::ALL {
+            let stored = tables.get(table, KEYS_END)?;
+            let found = stored.and_then(|value| value.as_ref().try_into().ok()).map_or(0, u64::from_le_bytes);
+            if found < synced {
+                let name = table.name();
+                return Err(StoreError::Corrupt(format!(
+                    "table {name} has lost synced writes: its last beacon is {found}, and {synced} was on the disk"
+                )));
+            }
+            self.written.fetch_max(found, Ordering::AcqRel);
+        }
+        Ok(())
+    }
+
+    /// Returns the number of the next beacon (a marker record that detects lost writes), and the changes that write it
+    /// to every table. Call [`Self::mark_written`] after applying them.
+    pub(crate) fn next(&self) -> (u64, impl Iterator<Item = Change>) {
+        let next = self.written.load(Ordering::Acquire) + 1;
+        let value = Bytes::copy_from_slice(&next.to_le_bytes());
+        let key = Bytes::from_static(KEYS_END);
+        let changes =
+            Table::ALL.into_iter().map(move |table| Change::Put { table, key: key.clone(), value: value.clone() });
+        (next, changes)
+    }
+
+    /// Records that beacon `number` has been written. A beacon is a marker record that detects lost writes.
+    pub(crate) fn mark_written(&self, number: u64) {
+        self.written.fetch_max(number, Ordering::AcqRel);
+    }
+
+    /// Returns the number of the last written beacon (a marker record that detects lost writes). An fsync that starts
+    /// now makes that beacon durable.
+    pub(crate) fn covered_by_sync(&self) -> u64 {
+        self.written.load(Ordering::Acquire)
+    }
+
+    /// Saves `number` to a file as the newest durable beacon (a marker record that detects lost writes). Calls must not
+    /// overlap.
+    pub(crate) fn mark_synced(&self, number: u64) {
+        if self.synced.fetch_max(number, Ordering::AcqRel) >= number {
+            return;
+        }
+        // If the file can't be updated, log the error and continue. The file then understates how much was synced. So
+        // the next startup may overlook lost writes, but it never raises a false alarm.
+        if let Err(e) = self.file.write_all_at(&encode(number), 0) {
+            tracing::warn!("the file `floor` can't be written, so a damaged journal may go unnoticed: {e}");
+        }
+    }
+}
+
+fn encode(number: u64) -> [u8; FILE_BYTES] {
+    let mut bytes = [0; FILE_BYTES];
+    bytes[..8].copy_from_slice(&number.to_le_bytes());
+    bytes[8..].copy_from_slice(&xxh3_64(&number.to_le_bytes()).to_le_bytes());
+    bytes
+}
+
+fn decode(bytes: [u8; FILE_BYTES]) -> Option<u64> {
+    let (number, _) = bytes.split_first_chunk()?;
+    let number = u64::from_le_bytes(*number);
+    (encode(number) == bytes).then_some(number)
+}
