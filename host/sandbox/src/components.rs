@@ -8,8 +8,8 @@
 //! A file that does not match the hash in its name is deleted, and the node fetches the component again from a peer.
 //! The file names make an index unnecessary. Directories with the same plugins have the same Merkle root on all nodes.
 
-use crate::cache::{Tree, write_atomic};
 use crate::error::SandboxError;
+use crate::loader::cache::{DirectoryHashes, write_atomic};
 use mks_logic::port::ResolverHash;
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
@@ -129,7 +129,7 @@ impl Components {
     /// # Errors
     /// When the directory can't be read.
     pub fn fingerprint(&self) -> io::Result<String> {
-        Ok(Tree::of(&self.directory)?.root)
+        Ok(DirectoryHashes::of(&self.directory)?.root)
     }
 }
 
@@ -173,7 +173,8 @@ fn check(folder: &Path) -> io::Result<Vec<String>> {
     let mut removed = Vec::new();
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
-        let (path, kind) = (entry.path(), entry.file_type()?);
+        let path = entry.path();
+        let kind = entry.file_type()?;
         // Delete every entry that is not a valid plugin file. Read only regular files that are named by a hash, because
         // a symlink could point anywhere.
         let is_whole = match hash_from_name(&path) {

@@ -1,29 +1,30 @@
 //! The `Sandbox` type, through which a node installs and calls plugins.
 
-use crate::adapter::{self, OpenedAdapter};
 use crate::builtin;
-use crate::cache::CacheState;
 use crate::counters::SandboxCounters;
 use crate::data_type::{self, DataType};
-use crate::engine::{Deadline, Engine, SharedEngine, shorten};
 use crate::error::SandboxError;
+use crate::loader::cache::CacheState;
 use crate::loader::{Interface, Loader};
 use crate::options::SandboxOptions;
-use crate::plan::{AdapterConfig, AdapterInfo, AdapterSource, StoragePlan};
-use crate::resolver::{self, Bounds, Moment, Outcome, Resolver, Reuse};
-use crate::storage_engine::{self, EngineRuntime, StorageEngine};
-use crate::value_adapter::Adapters;
-use crate::values::Values;
+use crate::resolver::{self, CallLimits, InstanceReuse, Moment, Outcome, Resolver};
+use crate::runtime::engine::{Deadline, Engine, SharedEngine, shorten};
+use crate::runtime::values::Values;
+use crate::storage::adapter::{self, OpenedAdapter};
+use crate::storage::engine_plugin::{self, EngineRuntime, StorageEngine};
+use crate::storage::plan::{AdapterConfig, AdapterInfo, AdapterSource, StoragePlan};
+use crate::storage::value_adapter::AdapterContext;
 use bytes::Bytes;
 use mks_logic::model::id::Dot;
 use mks_logic::model::time::Hlc;
 use mks_logic::port::{
     Columns, DataTypes, Merged, NewState, Resolve, ResolveError, ResolverHash, Role, Siblings, TypeError, Verdict,
 };
+use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// The sibling values passed to a merge plugin may fill at most 1/`MERGE_SHARE` of its memory.
 const MERGE_SHARE: usize = 4;
@@ -33,7 +34,7 @@ const EVERY_KIND: &str = "my-key-store:resolver/resolve, my-key-store:datatype/c
      my-key-store:storage-engine/engine";
 
 /// The imports that at least one kind of plugin may use.
-const ALLOWED: &[Interface] = &[resolver::SIBLINGS, storage_engine::FILES];
+const ALLOWED: &[Interface] = &[resolver::SIBLINGS, engine_plugin::FILES];
 
 /// A plugin that was loaded for inspection, without being installed.
 #[derive(Debug)]
@@ -51,7 +52,7 @@ pub enum Plugin {
 pub struct Sandbox {
     engine: SharedEngine,
     loader: Loader,
-    bounds: Bounds,
+    limits: CallLimits,
     adapter_deadline: Deadline,
     values_deadline: Deadline,
     resolvers_max: usize,
@@ -59,7 +60,7 @@ pub struct Sandbox {
     /// The built-in resolvers. The list is immutable, so calling one of them takes no lock.
     builtin: Vec<Resolver>,
     installed: RwLock<BTreeMap<ResolverHash, Arc<Resolver>>>,
-    data_type_bounds: data_type::Bounds,
+    data_type_limits: data_type::CallLimits,
     data_types_max: usize,
     data_types: RwLock<BTreeMap<ResolverHash, Arc<DataType>>>,
     engines: EngineRuntime,
@@ -82,14 +83,15 @@ impl Sandbox {
     pub fn new(options: SandboxOptions) -> Result<Arc<Self>, SandboxError> {
         let engine = Arc::new(Engine::new(&options)?);
         let (loader, cache_state) = Loader::new(Arc::clone(&engine), &options)?;
-        let bounds = Bounds {
+        let limits = CallLimits {
             deadline: Deadline::new(options.resolver_deadline_ms),
             batch_rows_max: options.batch_rows_max,
             merge_bytes_max: options.instance_bytes_max / MERGE_SHARE,
         };
-        let load = |b: &builtin::Builtin| Resolver::load(&engine, &loader, b.name, b.bytes, bounds, Reuse::Warm);
+        let load =
+            |b: &builtin::Builtin| Resolver::load(&engine, &loader, b.name, b.bytes, limits, InstanceReuse::Warm);
         let builtin = builtin::RESOLVERS.iter().chain(builtin::MERGERS).map(load).collect::<Result<_, _>>()?;
-        let data_type_bounds = data_type::Bounds {
+        let data_type_limits = data_type::CallLimits {
             deadline_ms: options.data_type_deadline_ms,
             state_bytes_max: options.state_bytes_max,
             growth_bytes_max: options.instance_bytes_max,
@@ -98,14 +100,14 @@ impl Sandbox {
         Ok(Arc::new(Self {
             engine,
             loader,
-            bounds,
+            limits,
             adapter_deadline: Deadline::new(options.adapter_deadline_ms),
             values_deadline: Deadline::new(options.values_deadline_ms),
             resolvers_max: options.resolvers_max,
             cache_state,
             builtin,
             installed: RwLock::default(),
-            data_type_bounds,
+            data_type_limits,
             data_types_max: options.data_types_max,
             data_types: RwLock::default(),
             engines: EngineRuntime::new(&options),
@@ -174,10 +176,11 @@ impl Sandbox {
     }
 
     fn load_resolver(&self, source: &str, bytes: &[u8], builtin: bool) -> Result<ResolverHash, SandboxError> {
-        let mut resolver = Resolver::load(&self.engine, &self.loader, source, bytes, self.bounds, Reuse::Never)?;
+        let mut resolver =
+            Resolver::load(&self.engine, &self.loader, source, bytes, self.limits, InstanceReuse::Never)?;
         resolver.builtin = builtin;
         let hash = resolver.hash;
-        let mut installed = self.installed.write().unwrap_or_else(PoisonError::into_inner);
+        let mut installed = self.installed.write();
         if installed.contains_key(&hash) || self.builtin.iter().any(|builtin| builtin.hash == hash) {
             return Ok(hash);
         }
@@ -208,8 +211,8 @@ impl Sandbox {
 
     /// Removes an installed resolver or data type, and its native code. Calls in progress complete normally.
     pub fn uninstall(&self, hash: ResolverHash) {
-        self.installed.write().unwrap_or_else(PoisonError::into_inner).remove(&hash);
-        self.data_types.write().unwrap_or_else(PoisonError::into_inner).remove(&hash);
+        self.installed.write().remove(&hash);
+        self.data_types.write().remove(&hash);
         self.evict(hash);
     }
 
@@ -224,17 +227,17 @@ impl Sandbox {
 
     #[must_use]
     pub fn installed_resolvers(&self) -> Vec<ResolverHash> {
-        self.installed.read().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
+        self.installed.read().keys().copied().collect()
     }
 
     /// The installed resolvers and data types that are suspended after repeated failures, each with the reason.
     #[must_use]
     pub fn suspended(&self) -> Vec<(ResolverHash, String)> {
-        let installed = self.installed.read().unwrap_or_else(PoisonError::into_inner);
-        let data_types = self.data_types.read().unwrap_or_else(PoisonError::into_inner);
-        let resolvers = installed.iter().map(|(hash, resolver)| (*hash, &resolver.faults));
-        let all = resolvers.chain(data_types.iter().map(|(hash, data_type)| (*hash, &data_type.faults)));
-        all.filter_map(|(hash, faults)| Some((hash, faults.reason()?))).collect()
+        let installed = self.installed.read();
+        let data_types = self.data_types.read();
+        let resolvers = installed.iter().map(|(hash, resolver)| (*hash, &resolver.circuit_breaker));
+        let all = resolvers.chain(data_types.iter().map(|(hash, data_type)| (*hash, &data_type.circuit_breaker)));
+        all.filter_map(|(hash, circuit_breaker)| Some((hash, circuit_breaker.reason()?))).collect()
     }
 
     /// The number of plugin calls that failed because the node had no memory, or the pool of plugin instances was full.
@@ -246,16 +249,16 @@ impl Sandbox {
 
     /// Resumes a suspended plugin and clears its failure history.
     pub fn resume(&self, hash: ResolverHash) {
-        self.with_resolver(hash, |resolver| resolver.faults.reset());
+        self.with_resolver(hash, |resolver| resolver.circuit_breaker.reset());
         if let Some(data_type) = self.data_type(hash) {
-            data_type.faults.reset();
+            data_type.circuit_breaker.reset();
         }
     }
 
     /// Whether a resolver or data type with this hash is loaded and not suspended.
     #[must_use]
     pub fn runs(&self, hash: ResolverHash) -> bool {
-        self.has(hash) || self.data_type(hash).is_some_and(|data_type| !data_type.faults.is_suspended())
+        self.has(hash) || self.data_type(hash).is_some_and(|data_type| !data_type.circuit_breaker.is_suspended())
     }
 
     /// Whether an installed or built-in resolver runs at write time or at read time.
@@ -286,9 +289,9 @@ impl Sandbox {
     }
 
     fn load_data_type(&self, source: &str, bytes: &[u8], builtin: bool) -> Result<Arc<DataType>, SandboxError> {
-        let mut data_type = DataType::load(&self.engine, &self.loader, source, bytes, self.data_type_bounds)?;
+        let mut data_type = DataType::load(&self.engine, &self.loader, source, bytes, self.data_type_limits)?;
         data_type.builtin = builtin;
-        let mut installed = self.data_types.write().unwrap_or_else(PoisonError::into_inner);
+        let mut installed = self.data_types.write();
         if let Some(known) = installed.get(&data_type.hash()) {
             return Ok(Arc::clone(known));
         }
@@ -304,7 +307,7 @@ impl Sandbox {
     /// Returns the installed data type with this hash.
     #[must_use]
     pub fn data_type(&self, hash: ResolverHash) -> Option<Arc<DataType>> {
-        self.data_types.read().unwrap_or_else(PoisonError::into_inner).get(&hash).map(Arc::clone)
+        self.data_types.read().get(&hash).map(Arc::clone)
     }
 
     /// The size limit for a component, in bytes.
@@ -330,11 +333,11 @@ impl Sandbox {
         let exports = self.loader.exports(&loaded.component);
         let is = |interface: Interface| exports.iter().any(|export| interface.is_of_same_name(export));
         if is(data_type::INTERFACE) {
-            let data_type = DataType::load(&self.engine, &self.loader, source, bytes, self.data_type_bounds)?;
+            let data_type = DataType::load(&self.engine, &self.loader, source, bytes, self.data_type_limits)?;
             return Ok(Plugin::DataType(Box::new(data_type)));
         }
-        if is(storage_engine::INTERFACE) {
-            let engine = storage_engine::load(&self.engines, source, bytes, &AdapterConfig::default())?;
+        if is(engine_plugin::INTERFACE) {
+            let engine = engine_plugin::load(&self.engines, source, bytes, &AdapterConfig::default())?;
             return Ok(Plugin::Engine(Arc::new(engine)));
         }
         if is(adapter::INTERFACE) {
@@ -346,7 +349,7 @@ impl Sandbox {
             let found = if exports.is_empty() { "nothing".to_owned() } else { shorten(exports.join(", ")) };
             return Err(SandboxError::WrongWorld { component: source.to_owned(), expected: EVERY_KIND, found });
         }
-        let resolver = Resolver::load(&self.engine, &self.loader, source, bytes, self.bounds, Reuse::Never)?;
+        let resolver = Resolver::load(&self.engine, &self.loader, source, bytes, self.limits, InstanceReuse::Never)?;
         Ok(Plugin::Resolver(Box::new(resolver)))
     }
 
@@ -363,7 +366,7 @@ impl Sandbox {
         if let Some(builtin) = self.builtin.iter().find(|builtin| builtin.hash == hash) {
             return Some(with(builtin));
         }
-        let installed = self.installed.read().unwrap_or_else(PoisonError::into_inner);
+        let installed = self.installed.read();
         let resolver = installed.get(&hash).map(Arc::clone);
         drop(installed);
         resolver.map(|resolver| with(&resolver))
@@ -381,7 +384,8 @@ impl Sandbox {
     ) -> Result<Merged, ResolveError> {
         let Siblings { key, versions, values } = siblings;
         let values = Values { key: key.clone(), values: values.clone() };
-        let (bytes, max) = (values.bytes(), self.bounds.merge_bytes_max);
+        let bytes = values.bytes();
+        let max = self.limits.merge_bytes_max;
         if bytes > max {
             return Err(ResolveError::Failed(format!(
                 "the siblings have {bytes} bytes, and the limit for a merge is {max}"
@@ -422,23 +426,23 @@ impl Sandbox {
     /// settings.
     pub fn adapter(&self, source: &AdapterSource, config: &AdapterConfig) -> Result<OpenedAdapter, SandboxError> {
         let opened = adapter::open(self.adapters(), source, config)?;
-        let mut calls = self.adapter_calls.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut calls = self.adapter_calls.lock();
         *calls.entry(opened.info.name.clone()).or_default() += 1;
         Ok(opened)
     }
 
-    fn adapters(&self) -> Adapters<'_> {
+    fn adapters(&self) -> AdapterContext<'_> {
         let Self { engine, loader, adapter_deadline: deadline, values_deadline, engines, .. } = self;
-        Adapters { engine, loader, deadline: *deadline, values_deadline: *values_deadline, engines }
+        AdapterContext { engine, loader, deadline: *deadline, values_deadline: *values_deadline, engines }
     }
 
     /// Returns the counters since the sandbox was opened.
     #[must_use]
     pub fn counters(&self) -> SandboxCounters {
         let (compiled, cache_hits) = self.loader.counts();
-        let installed = self.installed.read().unwrap_or_else(PoisonError::into_inner);
+        let installed = self.installed.read();
         let resolvers = self.builtin.iter().chain(installed.values().map(|resolver| &**resolver));
-        let adapter_calls = self.adapter_calls.lock().unwrap_or_else(PoisonError::into_inner);
+        let adapter_calls = self.adapter_calls.lock();
         SandboxCounters {
             resolvers: resolvers.map(Resolver::counters).collect(),
             adapter_calls: adapter_calls.iter().map(|(name, calls)| (name.clone(), *calls)).collect(),
@@ -455,7 +459,7 @@ impl Resolve for Sandbox {
     }
 
     fn has(&self, hash: ResolverHash) -> bool {
-        self.with_resolver(hash, |resolver| !resolver.faults.is_suspended()).unwrap_or(false)
+        self.with_resolver(hash, |resolver| !resolver.circuit_breaker.is_suspended()).unwrap_or(false)
     }
 
     fn merge(&self, hash: ResolverHash, siblings: &Siblings) -> Result<Merged, ResolveError> {

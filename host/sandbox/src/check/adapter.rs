@@ -2,7 +2,7 @@
 //! The tests use values of all sizes, and simulate disk corruption.
 
 use super::{Broken, CallStat, Law, Options, Passed, PluginStats, median};
-use crate::value_adapter::ValueAdapter;
+use crate::storage::value_adapter::ValueAdapter;
 use mks_laws::Random;
 use mks_logic::port::{Adapt, AdaptError, Rows, Unpacked};
 use std::time::Duration;
@@ -66,7 +66,8 @@ fn try_values(
     if let Some((name, _)) = secrets.iter().find(|(_, secret)| shows(secret)) {
         return Err((Law::Seal, format!("the secret `{name}` is in the bytes that the engine stores")));
     }
-    let (names, values): (Vec<&[u8]>, Vec<&[u8]>) = (given.names().collect(), given.iter().collect());
+    let names: Vec<&[u8]> = given.names().collect();
+    let values: Vec<&[u8]> = given.iter().collect();
     let kept: Vec<&[u8]> = packed.iter().collect();
     // Pick one encoded value to corrupt. An index past the end means none.
     let corrupt_at = random.below(kept.len() as u64 + 1) as usize;

@@ -1,7 +1,7 @@
 //! Property tests and benchmarks for storage engines, on an in-memory disk that simulates power cuts.
 
 use super::{Broken, CallStat, Options, Passed, PluginStats, median};
-use crate::storage_engine::{Running, StorageEngine};
+use crate::storage::engine_plugin::{RunningEngine, StorageEngine};
 use bytes::Bytes;
 use mks_laws::{Disk, DiskError, Failure, check_engine};
 use mks_logic::port::{Change, FileError, Files, FreeSpace, PluginEngine as _, StoreError, Table};
@@ -19,7 +19,7 @@ const VALUE_BYTES: usize = 100;
 /// # Errors
 /// The smallest counterexample that was found.
 pub fn engine(engine: &StorageEngine, options: &Options) -> Result<Passed, Box<Broken>> {
-    check_engine(&|disk| open(engine, disk).map(Tested).map_err(|error| error.to_string()), options)
+    check_engine(&|disk| open(engine, disk).map(TestedEngine).map_err(|error| error.to_string()), options)
 }
 
 /// Benchmarks a storage engine on an in-memory disk. Each kind of call runs for about the duration `each`.
@@ -29,7 +29,9 @@ pub fn engine(engine: &StorageEngine, options: &Options) -> Result<Passed, Box<B
 pub fn measure_engine(engine: &StorageEngine, each: Duration) -> Result<PluginStats, String> {
     let text = |error: StoreError| error.to_string();
     let mut running = open(engine, &Disk::default()).map_err(text)?;
-    let (table, value, mut n) = (Table::Records, Bytes::from(vec![7; VALUE_BYTES]), 0_u64);
+    let table = Table::Records;
+    let value = Bytes::from(vec![7; VALUE_BYTES]);
+    let mut n = 0_u64;
     let mut write = || {
         let mut put = || {
             n = (n + 1) % 10_000;
@@ -47,13 +49,13 @@ pub fn measure_engine(engine: &StorageEngine, each: Duration) -> Result<PluginSt
     Ok(PluginStats { calls, memory_bytes: running.memory_bytes() })
 }
 
-fn open(engine: &StorageEngine, disk: &Disk) -> Result<Running, StoreError> {
-    engine.open(Arc::new(OnDisk(disk.clone())), disk.names().is_ok_and(|names| names.is_empty()))
+fn open(engine: &StorageEngine, disk: &Disk) -> Result<RunningEngine, StoreError> {
+    engine.open(Arc::new(SimulatedFiles(disk.clone())), disk.names().is_ok_and(|names| names.is_empty()))
 }
 
-struct Tested(Running);
+struct TestedEngine(RunningEngine);
 
-impl mks_laws::Engine for Tested {
+impl mks_laws::Engine for TestedEngine {
     fn write(&mut self, batch: &[mks_laws::Change]) -> Result<(), Failure> {
         let table = |table: u8| Table::ALL[usize::from(table)];
         let change = |change: mks_laws::Change| match change {
@@ -82,7 +84,8 @@ impl mks_laws::Engine for Tested {
     }
 
     fn scan(&mut self, view: u32, table: u8) -> Result<Vec<(Vec<u8>, Vec<u8>)>, String> {
-        let (mut found, mut start) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut start = Vec::new();
         loop {
             let page = self.0.page(view, Table::ALL[usize::from(table)], &start, END);
             let page = page.map_err(|error| error.to_string())?;
@@ -104,7 +107,7 @@ impl mks_laws::Engine for Tested {
 }
 
 /// Adapts the simulated disk of the property tests to the file interface of storage engine plugins.
-struct OnDisk(Disk);
+struct SimulatedFiles(Disk);
 
 fn file_error(error: DiskError) -> FileError {
     match error {
@@ -114,7 +117,7 @@ fn file_error(error: DiskError) -> FileError {
     }
 }
 
-impl Files for OnDisk {
+impl Files for SimulatedFiles {
     fn names(&self) -> Result<Vec<String>, FileError> {
         self.0.names().map_err(file_error)
     }

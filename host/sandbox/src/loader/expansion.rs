@@ -72,17 +72,17 @@ fn check_parts(parts: u64) -> Result<()> {
 
 /// The size and nesting depth of one type, function or instance in a WebAssembly component.
 #[derive(Clone)]
-struct Item<'a> {
+struct ItemSize<'a> {
     /// The size of this item: the number of types, functions and instances that it contains, directly or indirectly. A
     /// definition that is used twice counts twice.
     parts: u64,
     /// How many levels of types and instances are nested in this WebAssembly definition.
     depth: usize,
     /// The exports of a WebAssembly instance or instance type, by name. Empty for other kinds of definitions.
-    exports: Rc<BTreeMap<&'a str, Item<'a>>>,
+    exports: Rc<BTreeMap<&'a str, ItemSize<'a>>>,
 }
 
-impl<'a> Item<'a> {
+impl<'a> ItemSize<'a> {
     /// Computes a type's size and nesting depth from its `members`, such as a record's fields. A member without a type
     /// (`None`) counts as size 1.
     fn of(members: &[Option<&Self>]) -> Result<Self> {
@@ -103,14 +103,14 @@ impl<'a> Item<'a> {
 /// The definitions parsed so far in one WebAssembly component or instance type.
 #[derive(Default)]
 struct Scope<'a> {
-    types: Vec<Item<'a>>,
-    functions: Vec<Item<'a>>,
-    instances: Vec<Item<'a>>,
+    types: Vec<ItemSize<'a>>,
+    functions: Vec<ItemSize<'a>>,
+    instances: Vec<ItemSize<'a>>,
     components: Vec<&'a [u8]>,
     /// The number of imports of each core WebAssembly module. The compiler resolves them every time the module is
     /// instantiated.
     modules: Vec<u64>,
-    exports: BTreeMap<&'a str, Item<'a>>,
+    exports: BTreeMap<&'a str, ItemSize<'a>>,
 }
 
 /// Estimates a component's size after inlining, by traversing it as the compiler does.
@@ -128,22 +128,23 @@ impl<'a> Expansion<'a> {
     /// the component's imports. The outermost component gets no arguments.
     ///
     /// Recurses into nested components, at most [`DEPTH_MAX`] levels deep.
-    fn component(&mut self, bytes: &'a [u8], given: &BTreeMap<&'a str, Item<'a>>) -> Result<Item<'a>> {
+    fn component(&mut self, bytes: &'a [u8], given: &BTreeMap<&'a str, ItemSize<'a>>) -> Result<ItemSize<'a>> {
         self.open()?;
-        let (mut parser, mut rest) = (Parser::new(0), bytes);
+        let mut parser = Parser::new(0);
+        let mut rest = bytes;
         loop {
             let Chunk::Parsed { consumed, payload } = parser.parse(rest, true)? else { bail!("it ends too early") };
             rest = &rest[consumed..];
-            self.spend(1)?;
+            self.count_parts(1)?;
             match payload {
                 Payload::End(_) => return self.close(),
                 Payload::ModuleSection { unchecked_range, .. } => {
                     let module = cut(&mut rest, unchecked_range.len())?;
                     // Count one unit per KiB, because the compiler scans the module again for each instance of the
                     // enclosing component.
-                    self.spend((module.len() >> 10) as u64)?;
+                    self.count_parts((module.len() >> 10) as u64)?;
                     let imports = count_imports(module)?;
-                    self.spend(imports)?;
+                    self.count_parts(imports)?;
                     self.scope.modules.push(imports);
                 }
                 Payload::ComponentSection { unchecked_range, .. } => {
@@ -155,7 +156,7 @@ impl<'a> Expansion<'a> {
         }
     }
 
-    fn section(&mut self, section: Payload<'a>, given: &BTreeMap<&'a str, Item<'a>>) -> Result<()> {
+    fn section(&mut self, section: Payload<'a>, given: &BTreeMap<&'a str, ItemSize<'a>>) -> Result<()> {
         match section {
             Payload::InstanceSection(instances) => {
                 for instance in instances {
@@ -207,18 +208,18 @@ impl<'a> Expansion<'a> {
         Ok(())
     }
 
-    /// Leaves the current scope, and returns its exports as an `Item`.
-    fn close(&mut self) -> Result<Item<'a>> {
+    /// Leaves the current scope, and returns its exports as an `ItemSize`.
+    fn close(&mut self) -> Result<ItemSize<'a>> {
         let outer = self.outer.pop().unwrap_or_default();
-        Item::instance(std::mem::replace(&mut self.scope, outer).exports)
+        ItemSize::instance(std::mem::replace(&mut self.scope, outer).exports)
     }
 
-    fn spend(&mut self, parts: u64) -> Result<()> {
+    fn count_parts(&mut self, parts: u64) -> Result<()> {
         self.parts += parts;
         check_parts(self.parts)
     }
 
-    fn space(&mut self, kind: Kind) -> Result<&mut Vec<Item<'a>>> {
+    fn space(&mut self, kind: Kind) -> Result<&mut Vec<ItemSize<'a>>> {
         Ok(match kind {
             Kind::Func => &mut self.scope.functions,
             Kind::Type => &mut self.scope.types,
@@ -227,22 +228,22 @@ impl<'a> Expansion<'a> {
         })
     }
 
-    fn item(&mut self, kind: Kind, index: u32) -> Result<Item<'a>> {
+    fn item(&mut self, kind: Kind, index: u32) -> Result<ItemSize<'a>> {
         self.space(kind)?.get(index as usize).cloned().context(MISSING)
     }
 
-    fn push(&mut self, kind: Kind, item: Item<'a>) -> Result<()> {
-        self.spend(item.parts)?;
+    fn push(&mut self, kind: Kind, item: ItemSize<'a>) -> Result<()> {
+        self.count_parts(item.parts)?;
         self.space(kind)?.push(item);
         Ok(())
     }
 
-    fn export(&mut self, name: &'a str, kind: Kind, item: Item<'a>) -> Result<()> {
+    fn export(&mut self, name: &'a str, kind: Kind, item: ItemSize<'a>) -> Result<()> {
         self.scope.exports.insert(name, item.clone());
         self.push(kind, item)
     }
 
-    fn import(&mut self, import: ComponentImport<'a>, given: &BTreeMap<&'a str, Item<'a>>) -> Result<()> {
+    fn import(&mut self, import: ComponentImport<'a>, given: &BTreeMap<&'a str, ItemSize<'a>>) -> Result<()> {
         let ComponentImport { name, ty } = import;
         if let ComponentTypeRef::Module(_) = ty {
             // An imported module can't be measured, so assume the maximum size. Instantiating it then exceeds the
@@ -280,7 +281,7 @@ impl<'a> Expansion<'a> {
                 Err(passed_on_error(Kind::Component))
             }
             ComponentAlias::Outer { kind: ComponentOuterAliasKind::CoreType, .. }
-            | ComponentAlias::CoreInstanceExport { .. } => self.spend(1),
+            | ComponentAlias::CoreInstanceExport { .. } => self.count_parts(1),
         }
     }
 
@@ -291,18 +292,18 @@ impl<'a> Expansion<'a> {
             }
             Instance::FromExports(_) => 0,
         };
-        self.spend(1 + imports)
+        self.count_parts(1 + imports)
     }
 
-    fn instance(&mut self, instance: &ComponentInstance<'a>) -> Result<Item<'a>> {
+    fn instance(&mut self, instance: &ComponentInstance<'a>) -> Result<ItemSize<'a>> {
         let mut items = BTreeMap::new();
         match instance {
             ComponentInstance::Instantiate { component_index, args } => {
                 let component = self.scope.components.get(*component_index as usize).copied().context(MISSING)?;
-                self.spend(INSTANCE_PARTS)?;
+                self.count_parts(INSTANCE_PARTS)?;
                 for arg in args.iter() {
                     let item = self.item(arg.kind, arg.index)?;
-                    self.spend(item.parts)?;
+                    self.count_parts(item.parts)?;
                     items.insert(arg.name, item);
                 }
                 self.component(component, &items)
@@ -311,7 +312,7 @@ impl<'a> Expansion<'a> {
                 for export in exports.iter() {
                     items.insert(export.name.name, self.item(export.kind, export.index)?);
                 }
-                Item::instance(items)
+                ItemSize::instance(items)
             }
         }
     }
@@ -324,20 +325,20 @@ impl<'a> Expansion<'a> {
             }
             CanonicalFunction::Lower { func_index, .. } => {
                 let function = self.item(Kind::Func, *func_index)?;
-                self.spend(function.parts)
+                self.count_parts(function.parts)
             }
-            _ => self.spend(1),
+            _ => self.count_parts(1),
         }
     }
 
-    fn define(&mut self, ty: &ComponentType<'a>) -> Result<Item<'a>> {
+    fn define(&mut self, ty: &ComponentType<'a>) -> Result<ItemSize<'a>> {
         match ty {
             ComponentType::Defined(ty) => self.made_of(&members(ty)),
             ComponentType::Func(function) => {
                 let params = function.params.iter().map(|(_, ty)| Some(*ty));
                 self.made_of(&params.chain([function.result]).collect::<Vec<_>>())
             }
-            ComponentType::Resource { .. } => Item::of(&[]),
+            ComponentType::Resource { .. } => ItemSize::of(&[]),
             ComponentType::Instance(declarations) => {
                 self.open()?;
                 for declaration in declarations.iter() {
@@ -365,16 +366,16 @@ impl<'a> Expansion<'a> {
     }
 
     /// Returns the size and nesting depth of an import or export, judged only by its declared type.
-    fn declared(&mut self, ty: &ComponentTypeRef) -> Result<Item<'a>> {
+    fn declared(&mut self, ty: &ComponentTypeRef) -> Result<ItemSize<'a>> {
         match ty {
             ComponentTypeRef::Func(index)
             | ComponentTypeRef::Instance(index)
             | ComponentTypeRef::Type(TypeBounds::Eq(index)) => self.item(Kind::Type, *index),
-            _ => Item::of(&[]),
+            _ => ItemSize::of(&[]),
         }
     }
 
-    fn made_of(&self, members: &[Option<ComponentValType>]) -> Result<Item<'a>> {
+    fn made_of(&self, members: &[Option<ComponentValType>]) -> Result<ItemSize<'a>> {
         let mut items = Vec::with_capacity(members.len());
         for member in members {
             items.push(match member {
@@ -382,7 +383,7 @@ impl<'a> Expansion<'a> {
                 Some(ComponentValType::Primitive(_)) | None => None,
             });
         }
-        Item::of(&items)
+        ItemSize::of(&items)
     }
 }
 

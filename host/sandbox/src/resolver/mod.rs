@@ -1,16 +1,22 @@
 //! Runs conflict resolvers: loads the plugin, manages its instances and validates its output.
 
-use crate::bindings::resolver::resolve::{self, Columns as Batch};
-use crate::bindings::resolver::{settle, siblings};
+mod output;
+
+pub(crate) use output::MetadataAnswer;
+pub use output::Outcome;
+
 use crate::counters::ResolverCounters;
-use crate::engine::{CallError, Deadline, HostState, SharedEngine};
 use crate::error::SandboxError;
-use crate::faults::{Blame, Faults};
 use crate::loader::{Interface, Loader, check_info};
-use crate::values::{SLACK_BYTES, Siblings, Values};
+use crate::runtime::bindings::resolver::resolve::{self, Columns as Batch};
+use crate::runtime::bindings::resolver::{settle, siblings};
+use crate::runtime::circuit_breaker::{CircuitBreaker, FailureOrigin};
+use crate::runtime::engine::{CallError, Deadline, HostState, SharedEngine};
+use crate::runtime::values::{SLACK_BYTES, Siblings, Values};
 use crossbeam_queue::ArrayQueue;
 use mks_logic::index::digest::key_hash;
 use mks_logic::port::{Columns, ResolveError, ResolverHash, Verdict};
+use output::{validate_answers, validate_verdict};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 use wasmtime::Store;
@@ -23,10 +29,6 @@ pub(crate) const INTERFACE: Interface = Interface("my-key-store:resolver/resolve
 const SETTLE: Interface = Interface("my-key-store:resolver/settle@0.1.1");
 /// The import through which a resolver reads values.
 pub(crate) const SIBLINGS: Interface = Interface("my-key-store:resolver/siblings@0.1.1");
-/// The code that a resolver's `by-metadata` function returns to keep all versions of a conflict.
-const KEEP_ALL: u32 = 0xFFFF_FFFE;
-/// The code that a resolver's `by-metadata` function returns when it needs the values to decide a conflict.
-const ASK_BY_VALUE: u32 = 0xFFFF_FFFF;
 /// The maximum number of idle instances per built-in resolver. Each thread that resolves concurrently needs one.
 const WARM_MAX: usize = 8;
 
@@ -39,31 +41,9 @@ pub enum Moment {
     AtRead,
 }
 
-/// A resolver's decision on one conflict, made from the values of the siblings.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Outcome {
-    /// Keep only the version at this zero-based index.
-    Keep(u32),
-    /// Keep the versions at these indexes. The list is ascending and not empty.
-    KeepSome(Vec<u32>),
-    /// Keep all versions of the key as siblings.
-    KeepAll,
-    /// Replace all siblings with this merged value. The new version carries the dots of all those siblings.
-    Merged(Vec<u8>),
-}
-
-/// The result of resolving one conflict by the metadata of its versions.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Answer {
-    Verdict(Verdict),
-    /// The resolver can't decide the conflict from metadata alone, and asks for the values. Only valid from a resolver
-    /// that can inspect values.
-    AskByValue,
-}
-
 /// Whether a resolver's instances are reused between calls.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reuse {
+pub(crate) enum InstanceReuse {
     /// Reuse instances. Only for the built-in resolvers, which are known to be stateless.
     Warm,
     /// Create a fresh instance for every batch, so that no result depends on earlier calls.
@@ -93,12 +73,12 @@ pub struct Resolver {
     batch_rows_max: usize,
     /// The limit on the total size of the siblings in one merge, in bytes.
     pub(crate) merge_bytes_max: usize,
-    /// A lock-free pool of idle instances whose last call succeeded. `None` for [`Reuse::Never`].
+    /// A lock-free pool of idle instances whose last call succeeded. `None` for [`InstanceReuse::Never`].
     warm: Option<ArrayQueue<Instance>>,
     /// Whether the plugin is built into some node's binary. Such a plugin is never suspended: it was tested with its
     /// release, and operators can't remove it.
     pub(crate) builtin: bool,
-    pub(crate) faults: Faults,
+    pub(crate) circuit_breaker: CircuitBreaker,
     calls: AtomicU64,
     conflicts: AtomicU64,
     failures: AtomicU64,
@@ -121,7 +101,7 @@ impl Instance {
 
 /// The resource limits of a resolver's calls.
 #[derive(Clone, Copy)]
-pub(crate) struct Bounds {
+pub(crate) struct CallLimits {
     pub(crate) deadline: Deadline,
     pub(crate) batch_rows_max: usize,
     /// The node does not call a resolver for siblings whose total size exceeds this limit.
@@ -141,8 +121,8 @@ impl Resolver {
         loader: &Loader,
         source: &str,
         bytes: &[u8],
-        bounds: Bounds,
-        reuse: Reuse,
+        limits: CallLimits,
+        reuse: InstanceReuse,
     ) -> Result<Self, SandboxError> {
         let loaded = loader.load(source, bytes, &[SIBLINGS])?;
         let whole = &loaded.component;
@@ -163,12 +143,12 @@ impl Resolver {
             resolve,
             settle,
             moment: Moment::AtWrite,
-            deadline: bounds.deadline,
-            batch_rows_max: bounds.batch_rows_max,
-            merge_bytes_max: bounds.merge_bytes_max,
-            warm: (reuse == Reuse::Warm).then(|| ArrayQueue::new(WARM_MAX)),
-            builtin: reuse == Reuse::Warm,
-            faults: Faults::default(),
+            deadline: limits.deadline,
+            batch_rows_max: limits.batch_rows_max,
+            merge_bytes_max: limits.merge_bytes_max,
+            warm: (reuse == InstanceReuse::Warm).then(|| ArrayQueue::new(WARM_MAX)),
+            builtin: reuse == InstanceReuse::Warm,
+            circuit_breaker: CircuitBreaker::default(),
             calls: AtomicU64::new(0),
             conflicts: AtomicU64::new(0),
             failures: AtomicU64::new(0),
@@ -180,7 +160,8 @@ impl Resolver {
         let info =
             info.map_err(|error| engine.call_error(Deadline::LOADING, &instance.store, &error).at_load(source))?;
         check_info(source, &info.name, &info.version)?;
-        (resolver.name, resolver.version) = (info.name, info.version);
+        resolver.name = info.name;
+        resolver.version = info.version;
         if let Some(settle) = &instance.settle {
             let when = settle.call_when(&mut instance.store);
             let when =
@@ -228,17 +209,17 @@ impl Resolver {
     /// can't decide a conflict without the values, the verdict keeps all versions.
     pub(crate) fn resolve_batch(&self, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
         self.begin_call()?;
-        let verdicts = self.dry_run(conflicts);
+        let verdicts = self.resolve_uncounted(conflicts);
         self.count(conflicts.len(), &conflicts.keys, verdicts.as_ref().err());
         verdicts
     }
 
     /// Calls the resolver on a batch of conflicts, passing only the metadata of the versions. The call is not counted
     /// in the statistics, and is not reported to the circuit breaker.
-    pub(crate) fn dry_run(&self, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
+    pub(crate) fn resolve_uncounted(&self, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
         let verdict = |answer| match answer {
-            Answer::Verdict(verdict) => verdict,
-            Answer::AskByValue => Verdict::KeepAll,
+            MetadataAnswer::Verdict(verdict) => verdict,
+            MetadataAnswer::AskByValue => Verdict::KeepAll,
         };
         Ok(self.by_metadata(conflicts)?.into_iter().map(verdict).collect())
     }
@@ -251,21 +232,21 @@ impl Resolver {
     pub fn by_value(&self, versions: &Columns, values: Values) -> Result<Outcome, ResolveError> {
         self.begin_call()?;
         let key = key_hash(&values.key);
-        let outcome = self.dry_run_by_value(versions, values);
+        let outcome = self.by_value_uncounted(versions, values);
         self.count(1, &[key], outcome.as_ref().err());
         outcome
     }
 
     /// Calls the resolver on the sibling values of one conflict. The call is not counted in the statistics, and is not
     /// reported to the circuit breaker.
-    pub(crate) fn dry_run_by_value(&self, versions: &Columns, values: Values) -> Result<Outcome, ResolveError> {
+    pub(crate) fn by_value_uncounted(&self, versions: &Columns, values: Values) -> Result<Outcome, ResolveError> {
         // Never reuse a plugin instance here: user values must not stay in the plugin's memory after the call.
         let mut instance = self.instantiate()?;
         self.by_value_in(&mut instance, versions, values)
     }
 
     fn begin_call(&self) -> Result<(), ResolveError> {
-        if let Some(reason) = self.faults.reason() {
+        if let Some(reason) = self.circuit_breaker.reason() {
             return Err(ResolveError::Failed(format!("it is suspended on this node: {reason}")));
         }
         self.calls.fetch_add(1, Relaxed);
@@ -282,14 +263,14 @@ impl Resolver {
         }
         self.failures.fetch_add(1, Relaxed);
         if !self.builtin {
-            self.faults.record(Instant::now(), Blame { keys, connection: None }, &error.to_string());
+            self.circuit_breaker.record(Instant::now(), FailureOrigin { keys, connection: None }, &error.to_string());
         }
     }
 
     /// Runs a resolver call. For an uploaded resolver that runs at write time, reports the CPU time to the circuit
     /// breaker, because a slow call blocks the writer thread.
     pub(crate) fn timed<T>(&self, conflicts: usize, call: impl FnOnce() -> T) -> T {
-        if self.builtin || self.moment == Moment::AtRead { call() } else { self.faults.timed(conflicts, call) }
+        if self.builtin || self.moment == Moment::AtRead { call() } else { self.circuit_breaker.timed(conflicts, call) }
     }
 
     pub(crate) fn counters(&self) -> ResolverCounters {
@@ -303,7 +284,7 @@ impl Resolver {
         }
     }
 
-    pub(crate) fn by_metadata(&self, conflicts: &Columns) -> Result<Vec<Answer>, ResolveError> {
+    pub(crate) fn by_metadata(&self, conflicts: &Columns) -> Result<Vec<MetadataAnswer>, ResolveError> {
         let mut instance = match self.warm.as_ref().and_then(ArrayQueue::pop) {
             Some(instance) => instance,
             None => self.instantiate()?,
@@ -318,7 +299,7 @@ impl Resolver {
         &self,
         instance: &mut Instance,
         conflicts: &Columns,
-    ) -> Result<Vec<Answer>, ResolveError> {
+    ) -> Result<Vec<MetadataAnswer>, ResolveError> {
         let rows = conflicts.nodes.len();
         if rows > self.batch_rows_max {
             let max = self.batch_rows_max;
@@ -341,7 +322,8 @@ impl Resolver {
         let settle = settle.ok_or_else(|| ResolveError::Failed("it does not resolve by value".into()))?;
         let rows = versions.nodes.len();
         if versions.len() != 1 || values.values.len() != rows {
-            let (conflicts, values) = (versions.len(), values.values.len());
+            let conflicts = versions.len();
+            let values = values.values.len();
             return Err(ResolveError::Failed(format!(
                 "it was given {values} values for {rows} versions of {conflicts} conflicts"
             )));
@@ -361,7 +343,7 @@ impl Resolver {
         let verdict = settle.call_by_value(&mut *store, &siblings);
         store.data_mut().siblings = None;
         let verdict = verdict.map_err(|error| self.engine.call_error(deadline, &*store, &error))?;
-        outcome(verdict, rows, merged_bytes_max)
+        validate_verdict(verdict, rows, merged_bytes_max)
     }
 
     /// Generates a sample value with the plugin's own generator.
@@ -415,32 +397,6 @@ fn sibling(versions: &Columns, row: usize) -> settle::Sibling {
     }
 }
 
-/// Validates an untrusted resolver's verdict: version indexes must exist and ascend, and a merged value must not be too
-/// large.
-fn outcome(verdict: settle::Verdict, rows: usize, merged_bytes_max: usize) -> Result<Outcome, ResolveError> {
-    let there = |row: &u32| (*row as usize) < rows;
-    match verdict {
-        settle::Verdict::Keep(row) if there(&row) => Ok(Outcome::Keep(row)),
-        settle::Verdict::Keep(row) => {
-            Err(ResolveError::InvalidAnswer(format!("it keeps row {row} of a conflict with {rows} versions")))
-        }
-        settle::Verdict::KeepSome(kept) => {
-            let in_order = kept.windows(2).all(|pair| pair[0] < pair[1]);
-            if kept.is_empty() || !in_order || !kept.iter().all(there) {
-                let what = format!("it keeps the rows {kept:?} of a conflict with {rows} versions");
-                return Err(ResolveError::InvalidAnswer(crate::engine::shorten(what)));
-            }
-            Ok(Outcome::KeepSome(kept))
-        }
-        settle::Verdict::KeepAll => Ok(Outcome::KeepAll),
-        settle::Verdict::Merged(value) if value.len() <= merged_bytes_max => Ok(Outcome::Merged(value)),
-        settle::Verdict::Merged(value) => {
-            let what = format!("its merged value has {} bytes, and the limit is {merged_bytes_max}", value.len());
-            Err(ResolveError::InvalidAnswer(what))
-        }
-    }
-}
-
 fn batch(conflicts: &Columns) -> Batch<'_> {
     Batch {
         ends: &conflicts.ends,
@@ -451,88 +407,5 @@ fn batch(conflicts: &Columns) -> Batch<'_> {
         sizes: &conflicts.sizes,
         marks: &conflicts.marks,
         digests: &conflicts.digests,
-    }
-}
-
-/// Validates an untrusted resolver's output for a batch: one result per conflict, which may select only that conflict's
-/// versions.
-fn validate_answers(conflicts: &Columns, answers: &[u32], sees_values: bool) -> Result<Vec<Answer>, ResolveError> {
-    if answers.len() != conflicts.len() {
-        let (answers, conflicts) = (answers.len(), conflicts.len());
-        return Err(ResolveError::InvalidAnswer(format!("it gave {answers} answers to {conflicts} conflicts")));
-    }
-    let verdict = |(i, &answer): (usize, &u32)| {
-        let versions = conflicts.rows(i).len();
-        match answer {
-            KEEP_ALL => Ok(Answer::Verdict(Verdict::KeepAll)),
-            ASK_BY_VALUE if sees_values => Ok(Answer::AskByValue),
-            row if (row as usize) < versions => Ok(Answer::Verdict(Verdict::Keep(row))),
-            row => Err(ResolveError::InvalidAnswer(format!(
-                "it keeps row {row} of conflict {i}, which has {versions} versions"
-            ))),
-        }
-    };
-    answers.iter().enumerate().map(verdict).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use mks_logic::model::id::Dot;
-
-    fn conflicts(sizes: &[usize]) -> Columns {
-        let mut columns = Columns::default();
-        for &size in sizes {
-            (0..size).for_each(|_| columns.row(Dot::default(), 1, 1, false, 1));
-            columns.close();
-        }
-        columns
-    }
-
-    #[test]
-    fn a_row_within_the_conflict_is_a_valid_verdict() {
-        let answer = validate_answers(&conflicts(&[2, 3]), &[1, KEEP_ALL], false);
-        assert_eq!(answer, Ok(vec![Answer::Verdict(Verdict::Keep(1)), Answer::Verdict(Verdict::KeepAll)]));
-    }
-
-    #[test]
-    fn rows_outside_the_conflict_and_reserved_results_are_rejected() {
-        for answer in [2, 3, 0xFFFF_FFFD, 0xFFFF_FFFF] {
-            assert!(
-                matches!(
-                    validate_answers(&conflicts(&[2, 3]), &[answer, 0], false),
-                    Err(ResolveError::InvalidAnswer(_))
-                ),
-                "{answer}"
-            );
-        }
-    }
-
-    #[test]
-    fn a_wrong_number_of_results_is_rejected() {
-        for answers in [&[][..], &[0], &[0, 0, 0]] {
-            assert!(matches!(
-                validate_answers(&conflicts(&[2, 3]), answers, true),
-                Err(ResolveError::InvalidAnswer(_))
-            ));
-        }
-    }
-
-    #[test]
-    fn only_a_value_resolver_may_request_values() {
-        let asked = |sees_values| validate_answers(&conflicts(&[2, 3]), &[ASK_BY_VALUE, 0], sees_values);
-        assert_eq!(asked(true), Ok(vec![Answer::AskByValue, Answer::Verdict(Verdict::Keep(0))]));
-        assert!(matches!(asked(false), Err(ResolveError::InvalidAnswer(_))));
-    }
-
-    #[test]
-    fn a_verdict_needs_existing_ascending_rows_or_a_value_within_the_limit() {
-        use settle::Verdict as V;
-        let good = [V::Keep(1), V::KeepSome(vec![0, 1]), V::KeepAll, V::Merged(vec![0; 8])];
-        assert!(good.into_iter().all(|verdict| outcome(verdict, 2, 8).is_ok()));
-        let rows = [vec![], vec![1, 0], vec![0, 0], vec![0, 2]].map(V::KeepSome);
-        for verdict in rows.into_iter().chain([V::Keep(2), V::Merged(vec![0; 9])]) {
-            assert!(matches!(outcome(verdict, 2, 8), Err(ResolveError::InvalidAnswer(_))));
-        }
     }
 }

@@ -6,13 +6,13 @@
 //! The host checks only that the plugin returns the right number of values, and that they are within the size limit. It
 //! does not check that a decoded value equals the original. The code that reads the value must do that.
 
-use crate::bindings::storage_adapter::values as wit;
+use super::engine_plugin::EngineRuntime;
+use super::plan::{AdapterConfig, AdapterInfo};
 use crate::builtin;
-use crate::engine::{Deadline, HostState, SharedEngine, check_shape, shorten};
 use crate::error::SandboxError;
-use crate::loader::{Interface, Loaded, Loader};
-use crate::plan::{AdapterConfig, AdapterInfo};
-use crate::storage_engine::EngineRuntime;
+use crate::loader::{Interface, LoadedComponent, Loader};
+use crate::runtime::bindings::storage_adapter::values as wit;
+use crate::runtime::engine::{Deadline, HostState, SharedEngine, check_shape, shorten};
 use crossbeam_queue::ArrayQueue;
 use mks_logic::port::{Adapt, AdaptError, Rows, Unpacked};
 use rand::TryRng as _;
@@ -42,7 +42,7 @@ const WARM_MAX: usize = 10;
 
 /// What a storage plugin (an engine or a value encoder) needs to start: the WebAssembly runtime, loader and deadlines.
 #[derive(Clone, Copy)]
-pub(crate) struct Adapters<'a> {
+pub(crate) struct AdapterContext<'a> {
     pub(crate) engine: &'a SharedEngine,
     pub(crate) loader: &'a Loader,
     pub(crate) deadline: Deadline,
@@ -104,14 +104,14 @@ impl fmt::Debug for ValueAdapter {
 
 /// Starts a plugin that encodes stored values (by compression, for example) with the operator's options and secrets.
 pub(crate) fn start(
-    adapters: Adapters<'_>,
+    adapters: AdapterContext<'_>,
     info: &AdapterInfo,
-    loaded: &Loaded,
+    loaded: &LoadedComponent,
     component: InstancePre<HostState>,
     sees_keys: bool,
     config: &AdapterConfig,
 ) -> Result<ValueAdapter, SandboxError> {
-    let Adapters { engine, loader, deadline, values_deadline, .. } = adapters;
+    let AdapterContext { engine, loader, deadline, values_deadline, .. } = adapters;
     let adapter = || info.name.clone();
     if !loader.exports(&loaded.component).iter().any(|export| INTERFACE.matches(export)) {
         let sees = if sees_keys { "the keys and values" } else { "the values" };
@@ -149,14 +149,16 @@ pub(crate) fn start(
     let wit::Started { settings, form, random_bytes } = answer.map_err(refused)?;
     let is_form = (1..=FORM_CHARS_MAX).contains(&form.len()) && form.bytes().all(|b| (b' '..=b'~').contains(&b));
     if !is_form || random_bytes > RANDOM_BYTES_MAX || settings.len() > SETTINGS_BYTES_MAX {
-        let (form, kept) = (shorten(form), settings.len());
+        let form = shorten(form);
+        let kept = settings.len();
         return Err(failed(format!(
             "it asks for the form `{form}`, {random_bytes} random bytes per value and {kept} bytes of settings. The \
              limits are 1 to {FORM_CHARS_MAX} printable characters, {RANDOM_BYTES_MAX} and {SETTINGS_BYTES_MAX} bytes"
         )));
     }
     started.form = format!("{} {form}", info.name);
-    (started.settings, started.random_bytes) = (settings, random_bytes as usize);
+    started.settings = settings;
+    started.random_bytes = random_bytes as usize;
     Ok(started)
 }
 
@@ -279,7 +281,8 @@ impl Adapt for ValueAdapter {
             },
         )?;
         self.packed.fetch_add(rows.len() as u64, Relaxed);
-        (rows.values, rows.ends) = (packed.values, packed.ends);
+        rows.values = packed.values;
+        rows.ends = packed.ends;
         Ok(())
     }
 
@@ -302,7 +305,8 @@ impl Adapt for ValueAdapter {
         self.unpacked.fetch_add(rows.len() as u64, Relaxed);
         self.damaged.fetch_add(count(Unpacked::Damaged), Relaxed);
         self.found_foreign(count(Unpacked::Foreign));
-        (rows.values, rows.ends) = (unpacked.values, unpacked.ends);
+        rows.values = unpacked.values;
+        rows.ends = unpacked.ends;
         Ok(outcomes)
     }
 }

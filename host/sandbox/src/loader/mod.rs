@@ -1,12 +1,14 @@
 //! Loads components: checks size, validity and imports, and takes native code from the cache or compiles it.
 
+pub(crate) mod cache;
+pub(crate) mod debug_output;
 mod expansion;
+pub(crate) mod javascript;
 
-use crate::author;
-use crate::cache::{Cache, CacheState};
-use crate::engine::{SharedEngine, shorten};
 use crate::error::SandboxError;
 use crate::options::SandboxOptions;
+use crate::runtime::engine::{SharedEngine, shorten};
+use cache::{CacheState, NativeCodeCache};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use wasmtime::component::types::{ComponentInstance, ComponentItem};
@@ -19,7 +21,7 @@ const OWN_PACKAGES: &str = "my-key-store:";
 const NAME_BYTES_MAX: usize = 64;
 
 /// A compiled plugin component that was checked for forbidden imports.
-pub(crate) struct Loaded {
+pub(crate) struct LoadedComponent {
     pub(crate) component: Component,
     pub(crate) hash: blake3::Hash,
 }
@@ -54,7 +56,7 @@ impl Interface {
 /// Loads components, and counts compilations and cache hits.
 pub(crate) struct Loader {
     engine: SharedEngine,
-    cache: Cache,
+    cache: NativeCodeCache,
     component_bytes_max: usize,
     compiled: AtomicU64,
     cache_hits: AtomicU64,
@@ -62,7 +64,7 @@ pub(crate) struct Loader {
 
 impl Loader {
     pub(crate) fn new(engine: SharedEngine, options: &SandboxOptions) -> Result<(Self, CacheState), SandboxError> {
-        let (cache, state) = Cache::open(&options.directory, engine.code_tag())?;
+        let (cache, state) = NativeCodeCache::open(&options.directory, engine.code_tag())?;
         let loader = Self {
             engine,
             cache,
@@ -97,7 +99,12 @@ impl Loader {
 
     /// Loads a component and audits its imports. `name` appears in errors. `allowed` lists the permitted host
     /// interfaces.
-    pub(crate) fn load(&self, name: &str, bytes: &[u8], allowed: &[Interface]) -> Result<Loaded, SandboxError> {
+    pub(crate) fn load(
+        &self,
+        name: &str,
+        bytes: &[u8],
+        allowed: &[Interface],
+    ) -> Result<LoadedComponent, SandboxError> {
         self.check_size(name, bytes.len() as u64)?;
         let hash = blake3::hash(bytes);
         let component = match self.cached(&hash) {
@@ -105,7 +112,7 @@ impl Loader {
             None => self.compile(name, bytes, &hash)?,
         };
         self.audit(name, &component, allowed)?;
-        Ok(Loaded { component, hash })
+        Ok(LoadedComponent { component, hash })
     }
 
     /// Evicts the native code of an unused component from the cache.
@@ -152,7 +159,7 @@ impl Loader {
     pub(crate) fn linker<T: 'static>(&self) -> Linker<T> {
         let mut linker = Linker::new(self.engine.inner());
         // Ignore the result: adding an import fails only for a duplicate name, and the linker is still empty.
-        drop(author::link(&mut linker));
+        drop(debug_output::link(&mut linker));
         linker
     }
 
@@ -208,7 +215,7 @@ impl Loader {
         let kind = component.component_type();
         for (import, item) in kind.imports(self.engine.inner()) {
             let offence = match item.ty {
-                ComponentItem::ComponentInstance(_) if import == author::DEBUG => continue,
+                ComponentItem::ComponentInstance(_) if import == debug_output::DEBUG => continue,
                 ComponentItem::ComponentInstance(_) if allowed.iter().any(|allowed| allowed.matches(import)) => {
                     continue;
                 }
@@ -222,7 +229,7 @@ impl Loader {
                 Some(item) if !item.is_empty() => format!("{import} (such as `{item}`)"),
                 _ => import.to_owned(),
             };
-            let fix = fix(import);
+            let fix = import_advice(import);
             return Err(SandboxError::Import { component: name.to_owned(), import: shorten(full), fix });
         }
         Ok(())
@@ -237,7 +244,7 @@ impl Loader {
 }
 
 /// Returns advice for the plugin author on how to remove a forbidden import.
-fn fix(import: &str) -> &'static str {
+fn import_advice(import: &str) -> &'static str {
     if import.starts_with("wasi:") {
         "build Rust for wasm32-unknown-unknown instead of wasm32-wasip1 or -wasip2; stub WASI out in other languages \
          (`mks plugin new --lang` shows how)"

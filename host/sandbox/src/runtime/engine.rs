@@ -1,9 +1,9 @@
 //! Configures the wasmtime engine: compiler settings, resource limits, and deadlines through epoch interruption.
 
+use super::panic_text::panic_text;
+use super::values::Siblings;
 use crate::error::SandboxError;
 use crate::options::SandboxOptions;
-use crate::panic_text::panic_text;
-use crate::values::Siblings;
 use cpu_time::ThreadTime;
 use mks_logic::port::Files;
 use std::hash::{Hash, Hasher};

@@ -7,11 +7,17 @@
 //! memory and time of an operation, or more with many replicas. So an operation that grows a value gets a lower memory
 //! limit than other calls, and fails with [`DataTypeError::Full`] beyond it.
 
-use crate::bindings::datatype::{crdt, crdt_delta};
-use crate::engine::{CallError, Deadline, HostState, SharedEngine, shorten};
+mod error;
+mod limits;
+
+pub use error::DataTypeError;
+pub(crate) use limits::CallLimits;
+
 use crate::error::SandboxError;
-use crate::faults::{Blame, Faults};
 use crate::loader::{Interface, Loader, check_info};
+use crate::runtime::bindings::datatype::{crdt, crdt_delta};
+use crate::runtime::circuit_breaker::{CircuitBreaker, FailureOrigin};
+use crate::runtime::engine::{CallError, Deadline, HostState, SharedEngine, shorten};
 use bytes::Bytes;
 use mks_logic::model::id::{Dot, NodeId};
 use mks_logic::model::time::Hlc;
@@ -30,15 +36,9 @@ pub const STATES_MAX: usize = 64;
 /// The most bytes of CRDT state to merge in one plugin call, because a plugin frees memory only when a call ends. Above
 /// this size, each call merges just two states.
 const MERGE_BATCH_BYTES: usize = 64 << 10;
-/// The deadline of a data type call grows by one millisecond per `BYTES_PER_MS` bytes of input. This allowance is
-/// ample: the built-in OR-set needs only a fraction of it, even for many short strings.
-const BYTES_PER_MS: usize = 1 << 10;
 /// The circuit breaker scales its threshold for slow calls by the number of conflicts in a call. For a CRDT call, this
 /// many bytes of state count as one conflict.
 const BYTES_PER_CONFLICT: usize = 10;
-/// The memory that a plugin call may use for each byte of input, in bytes. For comparison, an or-set of short strings
-/// needs less than 100 bytes per input byte.
-const MEMORY_PER_BYTE: usize = 1 << 10;
 /// The input of a plugin call may fill at most 1/`COPIES_MIN` of the plugin's memory. The plugin holds the data several
 /// times: encoded, decoded, and as output.
 const COPIES_MIN: usize = 4;
@@ -55,63 +55,6 @@ pub struct Effect {
     pub reply: Option<Vec<u8>>,
 }
 
-/// Why a call of a data type failed. No state was changed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DataTypeError {
-    /// The data type rejected the operation, query or state. The message comes from the plugin.
-    #[error("refused by the data type: {0}")]
-    Refused(String),
-    /// An input or output exceeds its size limit, or a merge has too many states.
-    #[error("{what} has a size of {amount}, and the limit is {max}")]
-    TooLarge {
-        /// The item that is too large, such as a state or an operation.
-        what: &'static str,
-        /// The amount that exceeded the limit: a size in bytes, or the number of CRDT states in a merge.
-        amount: usize,
-        max: usize,
-    },
-    /// The operation would make a CRDT value so large that its replicas could not be merged later.
-    #[error(
-        "the value would get too large: {what} takes {bytes} bytes, and the limit is {max}. Remove something from it, \
-         or use several keys"
-    )]
-    Full {
-        /// Names the exceeded limit in the error message: state size or memory use.
-        what: &'static str,
-        bytes: usize,
-        max: usize,
-    },
-    /// The component trapped, or ran out of time or memory.
-    #[error("the data type failed: {0}")]
-    Failed(String),
-    /// The node ran out of memory, or its pool of plugin instances was full.
-    #[error("this node has no capacity to run the data type now: {0}")]
-    NoSpace(String),
-}
-
-impl From<CallError> for DataTypeError {
-    fn from(call_error: CallError) -> Self {
-        match call_error {
-            CallError::Failed(reason) => Self::Failed(reason),
-            CallError::NoSpace(reason) => Self::NoSpace(reason),
-        }
-    }
-}
-
-impl From<DataTypeError> for TypeError {
-    fn from(error: DataTypeError) -> Self {
-        match error {
-            // An oversized input or value is the client's fault, so it counts as a rejection and not as a plugin
-            // failure.
-            DataTypeError::Refused(_) | DataTypeError::TooLarge { .. } | DataTypeError::Full { .. } => {
-                Self::Refused(error.to_string())
-            }
-            DataTypeError::Failed(reason) => Self::Failed(reason),
-            DataTypeError::NoSpace(reason) => Self::NoSpace(reason),
-        }
-    }
-}
-
 /// Counters of the calls into a CRDT plugin since the plugin was loaded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DataTypeCounters {
@@ -119,32 +62,6 @@ pub struct DataTypeCounters {
     pub calls: u64,
     /// Calls that trapped, timed out or exceeded a resource limit.
     pub failures: u64,
-}
-
-/// The resource limits of a data type's calls.
-#[derive(Clone, Copy)]
-pub(crate) struct Bounds {
-    /// The base deadline of a call. Large inputs extend the deadline.
-    pub(crate) deadline_ms: u64,
-    /// The size limit for a client's CRDT operation, and for a CRDT state that an operation has made larger.
-    pub(crate) state_bytes_max: usize,
-    /// The plugin memory limit, in bytes, for an operation that grows a CRDT state. Other calls, such as merges, get
-    /// extra memory for their input, because they must not fail on existing states.
-    pub(crate) growth_bytes_max: usize,
-    /// The upper limit on the memory of any instance.
-    pub(crate) memory_bytes_max: usize,
-}
-
-impl Bounds {
-    /// Returns the deadline for a plugin call. `given` is the size of the input, in bytes.
-    fn deadline(&self, given: usize) -> Deadline {
-        Deadline::new(self.deadline_ms + (given / BYTES_PER_MS) as u64)
-    }
-
-    /// Returns the memory limit for a plugin call. `given` is the size of the input, in bytes.
-    fn memory_bytes(&self, given: usize) -> usize {
-        given.saturating_mul(MEMORY_PER_BYTE).saturating_add(self.growth_bytes_max).min(self.memory_bytes_max)
-    }
 }
 
 /// A loaded data type plugin.
@@ -156,11 +73,11 @@ pub struct DataType {
     component: InstancePre<HostState>,
     crdt: crdt::GuestIndices,
     delta: Option<crdt_delta::GuestIndices>,
-    bounds: Bounds,
+    limits: CallLimits,
     /// Whether the plugin is built into some node's binary. Such a plugin is never suspended: it was tested with its
     /// release, and operators can't remove it.
     pub(crate) builtin: bool,
-    pub(crate) faults: Faults,
+    pub(crate) circuit_breaker: CircuitBreaker,
     calls: AtomicU64,
     failures: AtomicU64,
 }
@@ -196,7 +113,7 @@ impl DataType {
         loader: &Loader,
         source: &str,
         bytes: &[u8],
-        bounds: Bounds,
+        limits: CallLimits,
     ) -> Result<Self, SandboxError> {
         let loaded = loader.load(source, bytes, &[])?;
         let whole = &loaded.component;
@@ -215,9 +132,9 @@ impl DataType {
             component,
             crdt,
             delta,
-            bounds,
+            limits,
             builtin: false,
-            faults: Faults::default(),
+            circuit_breaker: CircuitBreaker::default(),
             calls: AtomicU64::new(0),
             failures: AtomicU64::new(0),
         };
@@ -226,7 +143,8 @@ impl DataType {
         let info = instance.crdt.call_describe(&mut instance.store);
         let info = info.map_err(|error| failed(engine.call_error(Deadline::LOADING, &instance.store, &error)))?;
         check_info(source, &info.name, &info.version)?;
-        (data_type.name, data_type.version) = (info.name, info.version);
+        data_type.name = info.name;
+        data_type.version = info.version;
         Ok(data_type)
     }
 
@@ -361,8 +279,8 @@ impl DataType {
     /// # Errors
     /// Fails if the state or the summary is invalid, or the plugin call fails.
     pub fn diff(&self, state: &[u8], summary: &[u8]) -> Option<Result<Option<Vec<u8>>, DataTypeError>> {
-        let given = state.len() + summary.len();
-        self.delta.as_ref().map(|_| self.call_fresh(given, |instance| self.diff_in(instance, state, summary)))
+        let input_bytes = state.len() + summary.len();
+        self.delta.as_ref().map(|_| self.call_fresh(input_bytes, |instance| self.diff_in(instance, state, summary)))
     }
 
     pub(crate) fn update_in(
@@ -373,24 +291,24 @@ impl DataType {
         state: Option<&[u8]>,
         op: &[u8],
     ) -> Result<Effect, DataTypeError> {
-        fits("an operation", op.len(), self.bounds.state_bytes_max)?;
-        let given = state.map_or(0, <[u8]>::len) + op.len();
+        check_limit("an operation", op.len(), self.limits.state_bytes_max)?;
+        let input_bytes = state.map_or(0, <[u8]>::len) + op.len();
         let Dot { node: NodeId(node), incarnation, counter } = dot;
         let dot = crdt::Dot { node, incarnation: incarnation.0, counter };
         let context = crdt::Context { dot, now: now.0 };
         let update = |Instance { store, crdt, .. }: &mut Instance| crdt.call_update(store, context, state, op);
-        let crdt::Effect { state, delta, reply } = self.call(instance, given, update)?;
-        self.check_output("a new state", state.len(), given)?;
-        self.check_output("a delta", delta.as_ref().map_or(0, Vec::len), given)?;
-        self.check_output("a reply", reply.as_ref().map_or(0, Vec::len), given)?;
+        let crdt::Effect { state, delta, reply } = self.call(instance, input_bytes, update)?;
+        self.check_output("a new state", state.len(), input_bytes)?;
+        self.check_output("a delta", delta.as_ref().map_or(0, Vec::len), input_bytes)?;
+        self.check_output("a reply", reply.as_ref().map_or(0, Vec::len), input_bytes)?;
         Ok(Effect { state, delta, reply })
     }
 
     pub(crate) fn merge_in(&self, instance: &mut Instance, states: &[&[u8]]) -> Result<Vec<u8>, DataTypeError> {
-        fits("the list of states", states.len(), STATES_MAX)?;
-        let given = bytes_of(states);
-        let merged = self.call(instance, given, |Instance { store, crdt, .. }| crdt.call_merge(store, states))?;
-        self.check_output("a merged state", merged.len(), given)?;
+        check_limit("the list of states", states.len(), STATES_MAX)?;
+        let input_bytes = bytes_of(states);
+        let merged = self.call(instance, input_bytes, |Instance { store, crdt, .. }| crdt.call_merge(store, states))?;
+        self.check_output("a merged state", merged.len(), input_bytes)?;
         Ok(merged)
     }
 
@@ -400,11 +318,11 @@ impl DataType {
         state: &[u8],
         question: &[u8],
     ) -> Result<Vec<u8>, DataTypeError> {
-        fits("a question", question.len(), self.bounds.state_bytes_max)?;
-        let given = state.len() + question.len();
+        check_limit("a question", question.len(), self.limits.state_bytes_max)?;
+        let input_bytes = state.len() + question.len();
         let query = |Instance { store, crdt, .. }: &mut Instance| crdt.call_query(store, state, question);
-        let answer = self.call(instance, given, query)?;
-        self.check_output("an answer", answer.len(), given)?;
+        let answer = self.call(instance, input_bytes, query)?;
+        self.check_output("an answer", answer.len(), input_bytes)?;
         Ok(answer)
     }
 
@@ -425,10 +343,10 @@ impl DataType {
         state: &[u8],
         summary: &[u8],
     ) -> Result<Option<Vec<u8>>, DataTypeError> {
-        let given = state.len() + summary.len();
+        let input_bytes = state.len() + summary.len();
         let call = |Instance { store, delta, .. }: &mut Instance| delta_of(delta)?.call_diff(store, state, summary);
-        let diff = self.call(instance, given, call)?;
-        self.check_output("a diff", diff.as_ref().map_or(0, Vec::len), given)?;
+        let diff = self.call(instance, input_bytes, call)?;
+        self.check_output("a diff", diff.as_ref().map_or(0, Vec::len), input_bytes)?;
         Ok(diff)
     }
 
@@ -439,30 +357,31 @@ impl DataType {
 
     /// Creates a plugin instance for the property tests. It gets the time and memory limits of a call with empty input.
     pub(crate) fn instantiate(&self) -> Result<Instance, CallError> {
-        self.instantiate_within(self.bounds.deadline(0), 0)
+        self.instantiate_within(self.limits.deadline(0), 0)
     }
 
-    fn instantiate_within(&self, deadline: Deadline, given: usize) -> Result<Instance, CallError> {
+    fn instantiate_within(&self, deadline: Deadline, input_bytes: usize) -> Result<Instance, CallError> {
         let explain = |error: wasmtime::Error| self.engine.start_error(deadline, &error);
-        let mut store = self.engine.store_with(deadline, self.bounds.memory_bytes(given));
+        let mut store = self.engine.store_with(deadline, self.limits.memory_bytes(input_bytes));
         let exports = self.component.instantiate(&mut store).map_err(explain)?;
         let crdt = self.crdt.load(&mut store, &exports).map_err(explain)?;
         let delta = self.delta.as_ref().map(|delta| delta.load(&mut store, &exports));
         Ok(Instance { crdt, delta: delta.transpose().map_err(explain)?, store })
     }
 
-    /// Runs `call` in a new plugin instance, and updates the call statistics. `given` is the input size in bytes, which
-    /// determines the time and memory limits.
+    /// Runs `call` in a new plugin instance, and updates the call statistics. `input_bytes` determines the time and
+    /// memory limits.
     fn call_fresh<T>(
         &self,
-        given: usize,
+        input_bytes: usize,
         call: impl FnOnce(&mut Instance) -> Result<T, DataTypeError>,
     ) -> Result<T, DataTypeError> {
-        if let Some(reason) = self.faults.reason() {
+        if let Some(reason) = self.circuit_breaker.reason() {
             return Err(DataTypeError::Failed(format!("it is suspended on this node: {reason}")));
         }
         self.calls.fetch_add(1, Relaxed);
-        let instance = self.instantiate_within(self.bounds.deadline(given), given).map_err(DataTypeError::from);
+        let instance =
+            self.instantiate_within(self.limits.deadline(input_bytes), input_bytes).map_err(DataTypeError::from);
         let answer = instance.and_then(|mut instance| call(&mut instance));
         if let Err(DataTypeError::Failed(_)) = &answer {
             self.failures.fetch_add(1, Relaxed);
@@ -486,7 +405,11 @@ impl DataType {
     /// reported.
     pub(crate) fn blame(&self, key: u64, connection: u64, reason: &str) {
         if !self.builtin {
-            self.faults.record(Instant::now(), Blame { keys: &[key], connection: Some(connection) }, reason);
+            self.circuit_breaker.record(
+                Instant::now(),
+                FailureOrigin { keys: &[key], connection: Some(connection) },
+                reason,
+            );
         }
     }
 
@@ -494,34 +417,34 @@ impl DataType {
     /// that suspends slow plugins. Built-in data types are exempt.
     pub(crate) fn timed<T>(&self, states: &[Bytes], call: impl FnOnce() -> T) -> T {
         let bytes: usize = states.iter().map(Bytes::len).sum();
-        if self.builtin { call() } else { self.faults.timed(bytes / BYTES_PER_CONFLICT, call) }
+        if self.builtin { call() } else { self.circuit_breaker.timed(bytes / BYTES_PER_CONFLICT, call) }
     }
 
     fn call<T>(
         &self,
         instance: &mut Instance,
-        given: usize,
+        input_bytes: usize,
         call: impl FnOnce(&mut Instance) -> CallResult<T>,
     ) -> Result<T, DataTypeError> {
-        fits("the input of a call", given, self.bounds.memory_bytes_max / COPIES_MIN)?;
-        let deadline = self.bounds.deadline(given);
+        check_limit("the input of a call", input_bytes, self.limits.memory_bytes_max / COPIES_MIN)?;
+        let deadline = self.limits.deadline(input_bytes);
         deadline.start(&mut instance.store);
         // One plugin call may return three outputs: a CRDT state, a delta and a reply. So allow three times the size
         // limit of one output.
-        instance.store.set_hostcall_fuel(self.bounds.state_bytes_max.saturating_add(given).saturating_mul(3));
+        instance.store.set_hostcall_fuel(self.limits.state_bytes_max.saturating_add(input_bytes).saturating_mul(3));
         let answer = call(instance).map_err(|error| self.engine.call_error(deadline, &instance.store, &error))?;
         answer.map_err(|reason| DataTypeError::Refused(shorten(reason)))
     }
 
     /// Checks the size of a plugin's output, which may exceed the size of the input by at most `state_bytes_max`.
-    fn check_output(&self, what: &'static str, bytes: usize, given: usize) -> Result<(), DataTypeError> {
-        fits(what, bytes, self.bounds.state_bytes_max.saturating_add(given))
+    fn check_output(&self, what: &'static str, bytes: usize, input_bytes: usize) -> Result<(), DataTypeError> {
+        check_limit(what, bytes, self.limits.state_bytes_max.saturating_add(input_bytes))
     }
 
     /// Checks a CRDT value's size after an operation has made the value larger. The value must stay small enough that
     /// diverged replicas can be merged later.
     fn check_growth(&self, state_bytes: usize, memory_bytes: usize) -> Result<(), DataTypeError> {
-        let Bounds { state_bytes_max, growth_bytes_max, .. } = self.bounds;
+        let CallLimits { state_bytes_max, growth_bytes_max, .. } = self.limits;
         let of = |what, bytes, max| if bytes <= max { Ok(()) } else { Err(DataTypeError::Full { what, bytes, max }) };
         of("its state", state_bytes, state_bytes_max)?;
         of("an operation on it", memory_bytes, growth_bytes_max)
@@ -532,7 +455,7 @@ fn bytes_of(states: &[&[u8]]) -> usize {
     states.iter().map(|state| state.len()).sum()
 }
 
-fn fits(what: &'static str, amount: usize, max: usize) -> Result<(), DataTypeError> {
+fn check_limit(what: &'static str, amount: usize, max: usize) -> Result<(), DataTypeError> {
     if amount <= max { Ok(()) } else { Err(DataTypeError::TooLarge { what, amount, max }) }
 }
 

@@ -5,8 +5,8 @@ mod adapter;
 mod engine;
 
 use crate::data_type::{self, DataType, DataTypeError, Effect};
-use crate::resolver::{self, Answer as Metadata, Moment, Outcome, Resolver};
-use crate::values::Values;
+use crate::resolver::{self, MetadataAnswer, Moment, Outcome, Resolver};
+use crate::runtime::values::Values;
 use bytes::Bytes;
 use mks_laws::{Answer, Life, Update, Version};
 use mks_logic::model::id::{Dot, Incarnation, NodeId};
@@ -97,7 +97,8 @@ pub fn measure_resolver(resolver: &Resolver, values: &[Vec<u8>], each: Duration)
     };
     let conflict = [version(1)?, version(2)?];
     let conflicts: Vec<&[Version]> = vec![&conflict[..]; BATCH];
-    let (one, many) = (columns(&conflicts[..1]), columns(&conflicts));
+    let one = columns(&conflicts[..1]);
+    let many = columns(&conflicts);
     resolver.by_metadata_in(&mut instance, &many).map_err(text)?;
     let mut calls = vec![
         CallStat {
@@ -137,7 +138,10 @@ pub fn measure_data_type(data_type: &DataType, operations: &[Vec<u8>], each: Dur
         let op = mks_laws::DataType::sample(&tested, random.bits())?.unwrap_or_else(|| random.value());
         let dot = Dot { node: NodeId(at as u64 + 1), incarnation: Incarnation(1), counter };
         match data_type.update_in(&mut instance, dot, Hlc(counter << 16), states[at].as_deref(), &op) {
-            Ok(Effect { state, .. }) => (states[at], last_op) = (Some(state), op),
+            Ok(Effect { state, .. }) => {
+                states[at] = Some(state);
+                last_op = op;
+            }
             Err(DataTypeError::Refused(_)) => {}
             Err(error) => return Err(error.to_string()),
         }
@@ -242,9 +246,9 @@ impl mks_laws::Resolver for TestedResolver<'_> {
         let columns = columns(batch);
         let answers = self.with_instance(life, |instance| self.resolver.by_metadata_in(instance, &columns))?;
         let answer = |answer| match answer {
-            Metadata::Verdict(Verdict::Keep(kept)) => Answer::Keep(row(kept)),
-            Metadata::Verdict(Verdict::KeepAll) => Answer::KeepAll,
-            Metadata::AskByValue => Answer::AskByValue,
+            MetadataAnswer::Verdict(Verdict::Keep(kept)) => Answer::Keep(row(kept)),
+            MetadataAnswer::Verdict(Verdict::KeepAll) => Answer::KeepAll,
+            MetadataAnswer::AskByValue => Answer::AskByValue,
         };
         Ok(answers.into_iter().map(answer).collect())
     }
@@ -253,8 +257,9 @@ impl mks_laws::Resolver for TestedResolver<'_> {
         if !self.resolver.sees_values() {
             return None;
         }
-        let (columns, values) = (columns(&[conflict]), contents(conflict));
-        // If the siblings are too large to merge, keep all of them without calling the resolver. This check mirrors a
+        let columns = columns(&[conflict]);
+        let values = contents(conflict);
+        // If the siblings are too large to merge, keep all of them without calling the resolver. This check repeats a
         // running node, which returns such siblings to the client unmerged.
         if self.settles_at_read() && values.bytes() > self.resolver.merge_bytes_max {
             return Some(Ok(Answer::KeepAll));

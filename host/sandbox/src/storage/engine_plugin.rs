@@ -3,16 +3,17 @@
 //! Storage engines use a separate wasmtime engine with a higher memory limit. The store provides the files, and decides
 //! how to handle a failed call. This module only discards the failed instance.
 
-use crate::bindings::storage_engine::{engine as wit, files};
-use crate::engine::{Deadline, Engine, HostState, SharedEngine, check_shape, shorten};
+use super::plan::{AdapterConfig, AdapterInfo};
 use crate::error::SandboxError;
 use crate::loader::{Interface, Loader, check_info};
 use crate::options::SandboxOptions;
-use crate::plan::{AdapterConfig, AdapterInfo};
+use crate::runtime::bindings::storage_engine::{engine as wit, files};
+use crate::runtime::engine::{Deadline, Engine, HostState, SharedEngine, check_shape, shorten};
 use bytes::Bytes;
 use mks_logic::port::{Change, FileError, Files, FreeSpace, Page, PluginEngine, Rows, StartEngine, StoreError, Table};
+use parking_lot::Mutex;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use wasmtime::Store;
 use wasmtime::component::{HasSelf, InstancePre};
 
@@ -23,7 +24,7 @@ pub(crate) const FILES: Interface = Interface("my-key-store:storage-engine/files
 /// The memory limit of one storage engine instance, in bytes.
 const MEMORY_BYTES: usize = 256 << 20;
 /// The maximum number of live instances of storage engine plugins. Each open store needs one, including a migration's
-/// target and a shadow (mirror) store.
+/// target and a shadow store.
 const INSTANCES_MAX: u32 = 8;
 /// The deadline for a storage engine plugin's `open`, which may read all stored data.
 const OPEN_DEADLINE: Deadline = Deadline::new(600_000);
@@ -58,7 +59,7 @@ impl EngineRuntime {
     }
 
     fn get(&self) -> Result<Arc<(SharedEngine, Loader)>, SandboxError> {
-        let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut made = self.made.lock();
         if let Some(made) = &*made {
             return Ok(Arc::clone(made));
         }
@@ -69,7 +70,7 @@ impl EngineRuntime {
 
     /// Evicts a storage engine plugin's native code from the cache. Does nothing until the first such plugin is loaded.
     pub(crate) fn evict(&self, hash: &blake3::Hash) {
-        if let Some(made) = &*self.made.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(made) = &*self.made.lock() {
             made.1.evict(hash);
         }
     }
@@ -114,7 +115,8 @@ pub(crate) fn load(
     let component = linker.instantiate_pre(&loaded.component).map_err(wrong(INTERFACE))?;
     let exports = wit::GuestIndices::new(&component).map_err(wrong(INTERFACE))?;
     let info = AdapterInfo { name: String::new(), version: String::new() };
-    let (options, engine) = (config.options.clone(), Arc::clone(engine));
+    let options = config.options.clone();
+    let engine = Arc::clone(engine);
     let deadline = Deadline::new(runtime.options.engine_deadline_ms);
     let mut made = StorageEngine { info, options, engine, component, exports, deadline };
     let failed = |reason| SandboxError::Failed { component: name.to_owned(), reason };
@@ -152,10 +154,10 @@ impl StorageEngine {
     }
 
     /// Instantiates the storage engine and opens it on `files`.
-    pub(crate) fn open(&self, files: Arc<dyn Files>, is_new: bool) -> Result<Running, StoreError> {
+    pub(crate) fn open(&self, files: Arc<dyn Files>, is_new: bool) -> Result<RunningEngine, StoreError> {
         let name = self.info.name.clone();
         let instance = self.instantiate(Some(files)).map_err(|reason| StoreError::Io(format!("{name}: {reason}")))?;
-        let mut running = Running { name, deadline: OPEN_DEADLINE, instance: Ok(instance) };
+        let mut running = RunningEngine { name, deadline: OPEN_DEADLINE, instance: Ok(instance) };
         let options: Vec<_> = self.options.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let config = wit::Config {
             options: &options,
@@ -180,13 +182,13 @@ impl StartEngine for StorageEngine {
 }
 
 /// An open storage engine plugin. After a fatal failure, the plugin instance is dropped, and only the error is kept.
-pub(crate) struct Running {
+pub(crate) struct RunningEngine {
     name: String,
     deadline: Deadline,
     instance: Result<Instance, StoreError>,
 }
 
-impl Running {
+impl RunningEngine {
     /// The size of the instance's linear memory, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.instance.as_ref().map_or(0, |instance| instance.store.data().memory_bytes())
@@ -226,13 +228,15 @@ impl Running {
 
 /// Returns the number that identifies `table` in calls to a storage engine plugin. The numbers follow the order of the
 /// variants of [`Table`].
-fn number(table: Table) -> u8 {
+fn table_number(table: Table) -> u8 {
     table as u8
 }
 
-impl PluginEngine for Running {
+impl PluginEngine for RunningEngine {
     fn write(&mut self, batch: &[Change]) -> Result<(), StoreError> {
-        let (mut kinds, mut tables, mut rows) = (Vec::new(), Vec::new(), Rows::default());
+        let mut kinds = Vec::new();
+        let mut tables = Vec::new();
+        let mut rows = Rows::default();
         for change in batch {
             let (kind, table, key, value) = match change {
                 Change::Put { table, key, value } => (wit::Kind::Put, table, key, &value[..]),
@@ -246,7 +250,7 @@ impl PluginEngine for Running {
                 return Err(StoreError::Io(why));
             }
             kinds.push(kind);
-            tables.push(number(*table));
+            tables.push(table_number(*table));
             rows.push(&[key], value);
         }
         let Rows { names, name_ends, values, ends } = &rows;
@@ -255,13 +259,13 @@ impl PluginEngine for Running {
     }
 
     fn get(&mut self, view: Option<u32>, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let get = |Instance { store, exports }: &mut Instance| exports.call_get(store, view, number(table), key);
+        let get = |Instance { store, exports }: &mut Instance| exports.call_get(store, view, table_number(table), key);
         Ok(self.call(get)?.map(Bytes::from))
     }
 
     fn page(&mut self, view: u32, table: Table, start: &[u8], end: &[u8]) -> Result<Page, StoreError> {
         let found = self.call(|Instance { store, exports }| {
-            exports.call_scan(store, view, number(table), start, Some(end), PAGE_BYTES)
+            exports.call_scan(store, view, table_number(table), start, Some(end), PAGE_BYTES)
         })?;
         let wit::Page { keys, key_ends, values, ends, is_last } = found;
         let page = Page { rows: Rows { names: keys, name_ends: key_ends, values, ends }, is_last };
@@ -283,7 +287,7 @@ impl PluginEngine for Running {
     fn stats(&mut self) -> Result<(u64, f64), StoreError> {
         let wit::Figures { entries, pressure } =
             self.invoke(|Instance { store, exports }| exports.call_stats(store))?;
-        let records = entries.get(usize::from(number(Table::Records))).copied();
+        let records = entries.get(usize::from(table_number(Table::Records))).copied();
         Ok((records.unwrap_or(0), if pressure.is_nan() { 0.0 } else { pressure.into() }))
     }
 

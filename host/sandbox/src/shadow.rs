@@ -23,7 +23,9 @@ impl DryRun {
 
 impl Resolve for DryRun {
     fn resolve(&self, hash: ResolverHash, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
-        self.0.with_resolver(hash, |resolver| resolver.dry_run(conflicts)).ok_or(ResolveError::Unknown(hash))?
+        self.0
+            .with_resolver(hash, |resolver| resolver.resolve_uncounted(conflicts))
+            .ok_or(ResolveError::Unknown(hash))?
     }
 
     fn has(&self, hash: ResolverHash) -> bool {
@@ -31,7 +33,7 @@ impl Resolve for DryRun {
     }
 
     fn merge(&self, hash: ResolverHash, siblings: &Siblings) -> Result<Merged, ResolveError> {
-        self.0.merge_with(hash, siblings, |resolver, versions, values| resolver.dry_run_by_value(versions, values))
+        self.0.merge_with(hash, siblings, |resolver, versions, values| resolver.by_value_uncounted(versions, values))
     }
 }
 

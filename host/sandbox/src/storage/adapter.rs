@@ -3,14 +3,14 @@
 //! From the operator's options, an adapter chooses a storage engine and its settings (the plan). It may also ask to
 //! process keys and values, for example to encrypt them.
 
-use crate::bindings::storage_adapter::adapter as wit;
+use super::engine_plugin::{self, StorageEngine};
+use super::plan::{AdapterConfig, AdapterInfo, AdapterSource, Compression, StoragePlan, Tuning};
+use super::value_adapter::{self, AdapterContext, ValueAdapter};
 use crate::builtin;
-use crate::engine::{Deadline, HostState, shorten};
 use crate::error::SandboxError;
-use crate::loader::{Interface as ContractInterface, Loaded, Loader, check_info};
-use crate::plan::{AdapterConfig, AdapterInfo, AdapterSource, Compression, StoragePlan, Tuning};
-use crate::storage_engine::{self, StorageEngine};
-use crate::value_adapter::{self, Adapters, ValueAdapter};
+use crate::loader::{Interface as ContractInterface, LoadedComponent, Loader, check_info};
+use crate::runtime::bindings::storage_adapter::adapter as wit;
+use crate::runtime::engine::{Deadline, HostState, shorten};
 use mks_logic::port::ResolverHash as ContentHash;
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -40,19 +40,27 @@ pub struct OpenedAdapter {
 }
 
 /// Returns a storage adapter's name and version, without passing it any options.
-pub(crate) fn info(adapters: Adapters<'_>, name: &str, loaded: &Loaded) -> Result<AdapterInfo, SandboxError> {
+pub(crate) fn info(
+    adapters: AdapterContext<'_>,
+    name: &str,
+    loaded: &LoadedComponent,
+) -> Result<AdapterInfo, SandboxError> {
     let (_, _, about) = describe(adapters, name, &linked(adapters, name, loaded)?)?;
     Ok(AdapterInfo { name: about.info.name, version: about.info.version })
 }
 
-fn linked(adapters: Adapters<'_>, name: &str, loaded: &Loaded) -> Result<InstancePre<HostState>, SandboxError> {
+fn linked(
+    adapters: AdapterContext<'_>,
+    name: &str,
+    loaded: &LoadedComponent,
+) -> Result<InstancePre<HostState>, SandboxError> {
     let linked = adapters.loader.linker::<HostState>().instantiate_pre(&loaded.component);
     linked.map_err(|error| adapters.loader.wrong_world(name, &loaded.component, INTERFACE, &error))
 }
 
 /// Instantiates an adapter, calls `describe`, and validates the returned name and version.
 fn describe(
-    Adapters { engine, loader, deadline, .. }: Adapters<'_>,
+    AdapterContext { engine, loader, deadline, .. }: AdapterContext<'_>,
     name: &str,
     linked: &InstancePre<HostState>,
 ) -> Result<(Store<HostState>, wit::Guest, wit::Description), SandboxError> {
@@ -75,15 +83,15 @@ fn call_error(deadline: Deadline, name: &str, store: &Store<HostState>, error: &
 /// Loads a storage engine or a storage adapter. For an adapter, also calls its `open` function and validates the
 /// result.
 pub(crate) fn open(
-    adapters: Adapters<'_>,
+    adapters: AdapterContext<'_>,
     source: &AdapterSource,
     config: &AdapterConfig,
 ) -> Result<OpenedAdapter, SandboxError> {
     let loader = adapters.loader;
     let (name, bytes) = read(loader, source)?;
-    let loaded = loader.load(&name, &bytes, &[storage_engine::FILES])?;
-    if loader.exports(&loaded.component).iter().any(|export| storage_engine::INTERFACE.is_of_same_name(export)) {
-        let engine = storage_engine::load(adapters.engines, &name, &bytes, config)?;
+    let loaded = loader.load(&name, &bytes, &[engine_plugin::FILES])?;
+    if loader.exports(&loaded.component).iter().any(|export| engine_plugin::INTERFACE.is_of_same_name(export)) {
+        let engine = engine_plugin::load(adapters.engines, &name, &bytes, config)?;
         let info = engine.info().clone();
         return Ok(OpenedAdapter { info, plan: None, values: None, engine: Some(Arc::new(engine)) });
     }

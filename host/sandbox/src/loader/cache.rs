@@ -13,12 +13,12 @@
 
 use crate::error::SandboxError;
 use merkle_hash::{Algorithm, Encodable, MerkleNode, MerkleTree};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The maximum number of cached files. When the cache is full, newly compiled code is not stored.
 const FILES_MAX: usize = 256;
@@ -40,24 +40,24 @@ pub enum CacheState {
 }
 
 /// The on-disk cache of the plugins' native code, keyed by a plugin's content hash and a hash of the compiler settings.
-pub(crate) struct Cache {
+pub(crate) struct NativeCodeCache {
     native: PathBuf,
     record: PathBuf,
     lock_path: PathBuf,
     tag: String,
     /// The expected names and hashes of the files in the cache of compiled plugins. This mutex also serializes changes
     /// to the cache directory.
-    known: Mutex<Tree>,
+    known: Mutex<DirectoryHashes>,
 }
 
 /// The Merkle root of a directory, and the hash of each file in it by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Tree {
+pub(crate) struct DirectoryHashes {
     pub(crate) root: String,
     files: BTreeMap<String, String>,
 }
 
-impl Cache {
+impl NativeCodeCache {
     /// Opens the native code cache. Deletes the files that do not match their recorded hashes, and updates the file
     /// that records those hashes.
     pub(crate) fn open(directory: &Path, tag: String) -> Result<(Self, CacheState), SandboxError> {
@@ -81,9 +81,9 @@ impl Cache {
     pub(crate) fn find(&self, component: &blake3::Hash) -> Option<PathBuf> {
         let name = self.name(component);
         let path = self.native.join(&name);
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         let recorded = known.files.get(&name)?.clone();
-        match Tree::hash(&path) {
+        match DirectoryHashes::hash(&path) {
             Ok(found) if found == recorded => Some(path),
             _ => {
                 tracing::warn!(file = %path.display(), "native code of a plugin is damaged; compiling again");
@@ -95,7 +95,8 @@ impl Cache {
 
     /// Removes a component's native code. Does nothing if the component is not cached.
     pub(crate) fn remove(&self, component: &blake3::Hash) {
-        let (name, mut known) = (self.name(component), self.lock());
+        let name = self.name(component);
+        let mut known = self.known.lock();
         if known.files.contains_key(&name) {
             self.evict(&mut known, &name);
         }
@@ -104,7 +105,7 @@ impl Cache {
     /// Stores a component's native code. A failure is only logged, because it costs just a compilation at the next
     /// start.
     pub(crate) fn insert(&self, component: &blake3::Hash, code: &[u8]) {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         if known.files.len() >= FILES_MAX {
             tracing::warn!(
                 files = known.files.len(),
@@ -117,7 +118,7 @@ impl Cache {
         let dir_lock = self.lock_directory();
         let kept = dir_lock.and_then(|_dir_lock| {
             write_atomic(&path, code)?;
-            let mut tree = Tree::of(&self.native)?;
+            let mut tree = DirectoryHashes::of(&self.native)?;
             // Record only the new file's hash. Saving the current hashes of the other files could hide their
             // corruption.
             let hash = tree.files.remove(&name).ok_or_else(|| io::Error::other("the file is gone"))?;
@@ -141,15 +142,11 @@ impl Cache {
         file.lock().map(|()| file)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Tree> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn evict(&self, known: &mut Tree, name: &str) {
+    fn evict(&self, known: &mut DirectoryHashes, name: &str) {
         known.files.remove(name);
         let gone = self.lock_directory().and_then(|_dir_lock| {
             fs::remove_file(self.native.join(name))?;
-            known.root = Tree::of(&self.native)?.root;
+            known.root = DirectoryHashes::of(&self.native)?.root;
             write_atomic(&self.record, known.to_text().as_bytes())
         });
         if let Err(error) = gone {
@@ -164,13 +161,13 @@ impl Cache {
         let _dir_lock = self.lock_directory()?;
         let text = match fs::read_to_string(&self.record) {
             Ok(text) => text,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Tree::of(Path::new(""))?.to_text(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => DirectoryHashes::of(Path::new(""))?.to_text(),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => String::new(),
             Err(error) => return Err(error),
         };
-        let recorded = Tree::from_text(&text).unwrap_or_default();
+        let recorded = DirectoryHashes::from_text(&text).unwrap_or_default();
         let mut removed = remove_unrecorded(&self.native, &recorded)?;
-        let found = Tree::of(&self.native)?;
+        let found = DirectoryHashes::of(&self.native)?;
         for (name, hash) in &found.files {
             if recorded.files.get(name) != Some(hash) {
                 fs::remove_file(self.native.join(name))?;
@@ -183,7 +180,7 @@ impl Cache {
                 fs::remove_file(self.native.join(name))?;
             }
         }
-        let tree = Tree::of(&self.native)?;
+        let tree = DirectoryHashes::of(&self.native)?;
         let record = tree.to_text();
         // Save the file hashes if they have changed. Only log a failure, because a full disk must not keep the node
         // from starting.
@@ -192,7 +189,7 @@ impl Cache {
         {
             tracing::warn!(%error, "the record of the plugin cache can't be written; the next start compiles again");
         }
-        *self.lock() = tree;
+        *self.known.lock() = tree;
         removed.sort();
         Ok(if intact { CacheState::Intact } else { CacheState::Repaired { removed } })
     }
@@ -200,7 +197,7 @@ impl Cache {
 
 /// Deletes the entries of the cache directory that have no recorded hash. It does not read them, because they could be
 /// symlinks to any path.
-fn remove_unrecorded(native: &Path, recorded: &Tree) -> io::Result<Vec<String>> {
+fn remove_unrecorded(native: &Path, recorded: &DirectoryHashes) -> io::Result<Vec<String>> {
     let mut removed = Vec::new();
     for entry in fs::read_dir(native)? {
         let entry = entry?;
@@ -232,7 +229,7 @@ pub(crate) fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
     fs::rename(&temporary, path)
 }
 
-impl Tree {
+impl DirectoryHashes {
     /// Builds the Merkle tree of the files in `directory`, which must have no subdirectories. If `directory` is the
     /// empty string, returns the tree of an empty directory.
     pub(crate) fn of(directory: &Path) -> io::Result<Self> {
@@ -284,8 +281,8 @@ impl Tree {
 mod tests {
     use super::*;
 
-    fn open(directory: &Path, tag: &str) -> (Cache, CacheState) {
-        Cache::open(directory, tag.into()).expect("a usable directory")
+    fn open(directory: &Path, tag: &str) -> (NativeCodeCache, CacheState) {
+        NativeCodeCache::open(directory, tag.into()).expect("a usable directory")
     }
 
     fn component(n: u8) -> blake3::Hash {

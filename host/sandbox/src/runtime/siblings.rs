@@ -1,8 +1,8 @@
 //! Implements the `siblings` import, through which a resolver reads the key and values of one conflict.
 
-use crate::bindings::resolver::siblings::Host;
-use crate::engine::HostState;
-use crate::values::Siblings;
+use super::bindings::resolver::siblings::Host;
+use super::engine::HostState;
+use super::values::Siblings;
 
 impl HostState {
     fn current_siblings(&mut self) -> wasmtime::Result<&mut Siblings> {

@@ -10,9 +10,9 @@
 //! time per second in slow calls also counts as a failure.
 
 use cpu_time::ThreadTime;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// A plugin is suspended when it fails on this number of different keys within [`WINDOW`].
@@ -36,16 +36,16 @@ const CONFLICTS_PER_SLOW: usize = 100;
 
 /// The circuit breaker of one plugin: its recent failures, and whether the plugin is suspended.
 #[derive(Debug, Default)]
-pub(crate) struct Faults {
-    /// Whether the plugin is suspended. `Recent::reason` holds the same information behind a mutex. This flag can be
-    /// read without locking.
+pub(crate) struct CircuitBreaker {
+    /// Whether the plugin is suspended. `RecentFailures::reason` holds the same information behind a mutex. This flag
+    /// can be read without locking.
     suspended: AtomicBool,
-    recent: Mutex<Recent>,
+    recent: Mutex<RecentFailures>,
 }
 
 /// The record keys and the client connection that were involved in a failed plugin call.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Blame<'a> {
+pub(crate) struct FailureOrigin<'a> {
     /// The hashes of the record keys that the failed plugin call handled. Empty if those keys are unknown.
     pub(crate) keys: &'a [u64],
     /// The id of the client connection whose operation caused the failed plugin call. `None` for resolver calls.
@@ -53,7 +53,7 @@ pub(crate) struct Blame<'a> {
 }
 
 #[derive(Debug, Default)]
-struct Recent {
+struct RecentFailures {
     /// The plugin's recent failures. Each entry has the time of the failed call, and the hashes of the record keys in
     /// that call. No key appears in two entries.
     failures: VecDeque<(Instant, Vec<u64>)>,
@@ -65,11 +65,12 @@ struct Recent {
     reason: Option<String>,
 }
 
-impl Faults {
+impl CircuitBreaker {
     /// Records a failure at `now`, and suspends the plugin if the thresholds are reached.
-    pub(crate) fn record(&self, now: Instant, Blame { keys, connection }: Blame<'_>, reason: &str) {
-        let (mut recent, is_expired) = (self.recent(), |then: &Instant| now.saturating_duration_since(*then) >= WINDOW);
-        let Recent { failures, connections, .. } = &mut *recent;
+    pub(crate) fn record(&self, now: Instant, FailureOrigin { keys, connection }: FailureOrigin<'_>, reason: &str) {
+        let mut recent = self.recent.lock();
+        let is_expired = |then: &Instant| now.saturating_duration_since(*then) >= WINDOW;
+        let RecentFailures { failures, connections, .. } = &mut *recent;
         failures.retain(|(then, _)| !is_expired(then));
         if !failures.iter().any(|(_, known)| known.iter().any(|key| keys.contains(key))) {
             failures.push_back((now, keys.to_vec()));
@@ -92,7 +93,8 @@ impl Faults {
     /// Runs the plugin call `call` and records its CPU time, because a slow call blocks the writer thread. `conflicts`
     /// is the number of conflicts that the call resolves.
     pub(crate) fn timed<T>(&self, conflicts: usize, call: impl FnOnce() -> T) -> T {
-        let (begun, work) = (Instant::now(), ThreadTime::now());
+        let begun = Instant::now();
+        let work = ThreadTime::now();
         let answer = call();
         let now = Instant::now();
         // Read the thread's CPU clock only if the call was slow in wall time, because the read costs a system call.
@@ -108,7 +110,7 @@ impl Faults {
         if work < SLOW * (conflicts / CONFLICTS_PER_SLOW).max(1) as u32 {
             return;
         }
-        let mut recent = self.recent();
+        let mut recent = self.recent.lock();
         recent.slow.retain(|(then, _)| now.saturating_duration_since(*then) < SECOND);
         recent.slow.push_back((now, work));
         let all: Duration = recent.slow.iter().map(|(_, work)| *work).sum();
@@ -119,7 +121,7 @@ impl Faults {
         drop(recent);
         self.record(
             now,
-            Blame::default(),
+            FailureOrigin::default(),
             &format!("it is slow, and blocked all keyspaces for {} ms within a second", all.as_millis()),
         );
     }
@@ -130,17 +132,13 @@ impl Faults {
 
     /// Why the plugin is suspended, or `None` if it is not.
     pub(crate) fn reason(&self) -> Option<String> {
-        if self.is_suspended() { self.recent().reason.clone() } else { None }
+        if self.is_suspended() { self.recent.lock().reason.clone() } else { None }
     }
 
     /// Resumes the plugin and clears its failure history.
     pub(crate) fn reset(&self) {
-        *self.recent() = Recent::default();
+        *self.recent.lock() = RecentFailures::default();
         self.suspended.store(false, Ordering::Release);
-    }
-
-    fn recent(&self) -> MutexGuard<'_, Recent> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -150,32 +148,42 @@ mod tests {
 
     #[test]
     fn only_five_failures_within_a_minute_suspend_a_plugin() {
-        let (faults, begin) = (Faults::default(), Instant::now());
+        let (circuit_breaker, begin) = (CircuitBreaker::default(), Instant::now());
         for i in 0..20 {
-            faults.record(begin + WINDOW * i / 4, Blame::default(), "it trapped");
+            circuit_breaker.record(begin + WINDOW * i / 4, FailureOrigin::default(), "it trapped");
         }
-        assert_eq!((faults.is_suspended(), faults.reason()), (false, None), "four within each minute");
+        assert_eq!(
+            (circuit_breaker.is_suspended(), circuit_breaker.reason()),
+            (false, None),
+            "four within each minute"
+        );
         let later = begin + WINDOW * 10;
         for i in 0..FAULTS_MAX as u32 {
-            assert!(!faults.is_suspended());
-            faults.record(later + Duration::from_secs(u64::from(i)), Blame::default(), &format!("trap {i}"));
+            assert!(!circuit_breaker.is_suspended());
+            circuit_breaker.record(
+                later + Duration::from_secs(u64::from(i)),
+                FailureOrigin::default(),
+                &format!("trap {i}"),
+            );
         }
-        assert!(faults.reason().expect("suspended").contains("5 failures within a minute, the last one: trap 4"));
-        faults.record(later, Blame::default(), "another");
-        assert!(faults.reason().expect("suspended").contains("trap 4"), "the first reason stays");
-        faults.reset();
-        faults.record(later, Blame::default(), "another");
-        assert!(!faults.is_suspended());
+        assert!(
+            circuit_breaker.reason().expect("suspended").contains("5 failures within a minute, the last one: trap 4")
+        );
+        circuit_breaker.record(later, FailureOrigin::default(), "another");
+        assert!(circuit_breaker.reason().expect("suspended").contains("trap 4"), "the first reason stays");
+        circuit_breaker.reset();
+        circuit_breaker.record(later, FailureOrigin::default(), "another");
+        assert!(!circuit_breaker.is_suspended());
     }
 
     /// Returns whether these plugin failures trip a new circuit breaker. Each failure is given as (key hashes, client
     /// connection id).
     fn suspends_for(failures: impl IntoIterator<Item = (Vec<u64>, Option<u64>)>) -> bool {
-        let (faults, now) = (Faults::default(), Instant::now());
+        let (circuit_breaker, now) = (CircuitBreaker::default(), Instant::now());
         for (keys, connection) in failures {
-            faults.record(now, Blame { keys: &keys, connection }, "it trapped");
+            circuit_breaker.record(now, FailureOrigin { keys: &keys, connection }, "it trapped");
         }
-        faults.is_suspended()
+        circuit_breaker.is_suspended()
     }
 
     #[test]
@@ -191,11 +199,11 @@ mod tests {
     /// Simulates one minute of plugin calls, at `calls` per second. Each call resolves `conflicts` conflicts and takes
     /// the CPU time `work`. Returns the reason for the suspension if the circuit breaker trips.
     fn suspends(calls: u32, conflicts: usize, work: Duration) -> Option<String> {
-        let (faults, begin) = (Faults::default(), Instant::now());
+        let (circuit_breaker, begin) = (CircuitBreaker::default(), Instant::now());
         for i in 0..calls * 60 {
-            faults.record_work(begin + SECOND * i / calls, conflicts, work);
+            circuit_breaker.record_work(begin + SECOND * i / calls, conflicts, work);
         }
-        faults.reason()
+        circuit_breaker.reason()
     }
 
     #[test]
@@ -208,10 +216,10 @@ mod tests {
             let reason = suspends(calls, conflicts, work).expect("slow calls take more than 250 ms per second");
             assert!(reason.contains("5 failures within a minute") && reason.contains("it is slow"), "{reason}");
         }
-        let (faults, begin) = (Faults::default(), Instant::now());
+        let (circuit_breaker, begin) = (CircuitBreaker::default(), Instant::now());
         for second in 0..FAULTS_MAX as u32 - 1 {
-            (0..13).for_each(|_| faults.record_work(begin + SECOND * second, 1, ms(20)));
+            (0..13).for_each(|_| circuit_breaker.record_work(begin + SECOND * second, 1, ms(20)));
         }
-        assert!(!faults.is_suspended(), "a short burst must not suspend the plugin");
+        assert!(!circuit_breaker.is_suspended(), "a short burst must not suspend the plugin");
     }
 }

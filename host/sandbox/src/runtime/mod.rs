@@ -1,0 +1,8 @@
+//! What plugins run on: wasmtime with its limits, the bindings of the contracts, and the handling of failures.
+
+pub(crate) mod bindings;
+pub(crate) mod values;
+mod panic_text;
+pub(crate) mod engine;
+mod siblings;
+pub(crate) mod circuit_breaker;
