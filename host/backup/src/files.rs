@@ -1,13 +1,14 @@
 //! Reads and writes the files of a repository, and tries again while the store is unreachable.
 
-use crate::codec::{Codec, Document, file_bytes_max};
 use crate::error::{Error, ErrorKind, Result};
-use crate::layout::{DAMAGED, OBJECTS, ObjectId, PARTS, Part, is_name};
-use crate::manifest::Object;
-use crate::store::{FILE_BYTES_MAX, Listed, Store};
+use crate::format::codec::{Codec, Document, file_bytes_max};
+use crate::format::layout::{DAMAGED, OBJECTS, ObjectId, PARTS, Part, is_name};
+use crate::format::manifest::Object;
+use crate::store::{FILE_BYTES_MAX, ListedFile, Store};
 use crate::system::{blocking, random_bytes};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use mks_pacing::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,29 +23,33 @@ pub(crate) type OnWait = Arc<dyn Fn(Option<String>) + Send + Sync>;
 
 /// How long to try again after errors that may go away.
 #[derive(Clone)]
-pub(crate) struct Patience {
+pub(crate) struct RetryPolicy {
     pub(crate) limit: Duration,
     pub(crate) on_wait: OnWait,
 }
 
-impl std::fmt::Debug for Patience {
+impl std::fmt::Debug for RetryPolicy {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.limit.fmt(f)
     }
 }
 
-impl Patience {
+impl RetryPolicy {
     pub(crate) fn of(limit: Duration) -> Self {
         Self { limit, on_wait: Arc::new(drop) }
     }
 
     /// Repeats `call` with growing pauses, while `transient` returns a reason for its error.
+    ///
+    /// The client's retry loop does not fit here: these calls also go to folders and to S3, and report their waits.
     pub(crate) async fn retry<T, E, F: Future<Output = Result<T, E>>>(
         &self,
         transient: fn(&E) -> Option<String>,
         call: impl Fn() -> F,
     ) -> Result<T, E> {
-        let (began, mut pause) = (Instant::now(), PAUSE_FIRST);
+        let began = Instant::now();
+        let mut backoff = Backoff::new(PAUSE_FIRST, PAUSE_MAX);
+        let mut has_waited = false;
         loop {
             let left = match call().await {
                 Err(error) => match (transient(&error), self.limit.checked_sub(began.elapsed())) {
@@ -55,15 +60,15 @@ impl Patience {
                     _ => return Err(error),
                 },
                 Ok(value) => {
-                    if pause != PAUSE_FIRST {
+                    if has_waited {
                         (self.on_wait)(None);
                     }
                     return Ok(value);
                 }
             };
             let jitter = 0.5 + f64::from(random_bytes::<1>()[0]) / 512.0;
-            tokio::time::sleep(pause.mul_f64(jitter).min(left)).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            tokio::time::sleep(backoff.next_pause().mul_f64(jitter).min(left)).await;
+            has_waited = true;
         }
     }
 }
@@ -97,13 +102,13 @@ impl Inventory {
 pub(crate) struct Files {
     pub(crate) store: Arc<dyn Store>,
     pub(crate) codec: Arc<Codec>,
-    pub(crate) patience: Patience,
+    pub(crate) retries: RetryPolicy,
 }
 
 impl Files {
     async fn retry<T, F: Future<Output = Result<T>>>(&self, call: impl Fn() -> F) -> Result<T> {
         let transient = |error: &Error| (error.kind() == ErrorKind::Unreachable).then(|| error.problem.clone());
-        self.patience.retry(transient, call).await
+        self.retries.retry(transient, call).await
     }
 
     pub(crate) async fn get(&self, path: &str, bytes_max: u64) -> Result<Option<Bytes>> {
@@ -125,12 +130,12 @@ impl Files {
         self.retry(|| self.store.remove(path)).await
     }
 
-    pub(crate) async fn list(&self, folder: &str) -> Result<Vec<Listed>> {
+    pub(crate) async fn list(&self, folder: &str) -> Result<Vec<ListedFile>> {
         self.retry(|| self.store.list(folder)).await
     }
 
-    pub(crate) async fn top(&self) -> Result<Vec<String>> {
-        self.retry(|| self.store.top()).await
+    pub(crate) async fn list_root(&self) -> Result<Vec<String>> {
+        self.retry(|| self.store.list_root()).await
     }
 
     pub(crate) async fn flush(&self) -> Result<()> {
@@ -143,7 +148,9 @@ impl Files {
         object: Object,
         then: impl FnOnce(Bytes) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (path, bytes, codec) = (object.id.path(), object.bytes as usize, self.codec.clone());
+        let path = object.id.path();
+        let bytes = object.bytes as usize;
+        let codec = self.codec.clone();
         let file = self.get(&path, file_bytes_max(bytes)).await?;
         let file = file.ok_or_else(|| Error::damaged(&path, "it is missing"))?;
         blocking(move || then(codec.decode_object(object.id, file, bytes)?)).await
@@ -152,13 +159,15 @@ impl Files {
     /// Reads a manifest or a part.
     pub(crate) async fn read<T: Document>(&self, path: &str) -> Result<Option<T>> {
         let Some(file) = self.get(path, FILE_BYTES_MAX).await? else { return Ok(None) };
-        let (codec, path) = (self.codec.clone(), path.to_owned());
+        let codec = self.codec.clone();
+        let path = path.to_owned();
         blocking(move || codec.decode_document(&path, file)).await.map(Some)
     }
 
     /// Encodes a manifest or a part as the file at `path`.
     pub(crate) async fn encode(&self, path: &str, value: impl Document) -> Result<Bytes> {
-        let (codec, path) = (self.codec.clone(), path.to_owned());
+        let codec = self.codec.clone();
+        let path = path.to_owned();
         blocking(move || codec.encode_document(&path, &value)).await
     }
 
@@ -192,12 +201,12 @@ impl Files {
 
     pub(crate) async fn inventory(&self) -> Result<Inventory> {
         let files = self.list(OBJECTS).await?;
-        let parse = |file: Listed| Some((ObjectId::of_listed(&file.name)?, file.bytes));
+        let parse = |file: ListedFile| Some((ObjectId::of_listed(&file.name)?, file.bytes));
         Ok(blocking(move || Inventory(files.into_iter().filter_map(parse).collect())).await)
     }
 
     /// The objects that a verification found damaged.
-    pub(crate) async fn noted(&self) -> Result<BTreeSet<ObjectId>> {
+    pub(crate) async fn known_damaged(&self) -> Result<BTreeSet<ObjectId>> {
         Ok(self.list(DAMAGED).await?.iter().filter_map(|file| ObjectId::parse(&file.name)).collect())
     }
 }

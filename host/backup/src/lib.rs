@@ -8,74 +8,34 @@
 //! The modules are listed bottom up: each one imports only modules above it in this list, and a test checks that.
 
 mod error;
-
 mod system;
-
 mod target;
-
-mod layout;
-
+mod format;
 mod store;
-
-mod codec;
-
-mod header;
-
-mod catalog;
-
-mod manifest;
-
-mod parts;
-
 mod files;
-
 mod repository;
-
 mod object;
-
 mod verify;
-
-mod checks;
-
-mod lease;
-
-mod readers;
-
-mod retention;
-
 mod delete;
-
-mod source;
-
-mod cutter;
-
-mod patcher;
-
-mod packer;
-
-mod begin;
-
-mod draft;
-
 mod create;
 
 #[cfg(test)]
 mod tests;
 
-pub use catalog::{Catalog, Definition, PluginInfo, StoredDurability, StoredKind, StoredRole};
-pub use checks::Checked;
-pub use codec::FORMAT;
 pub use create::Created;
+pub use create::source::{CreateOptions, OnProgress, Progress, Source, SourceError};
 pub use delete::Deleted;
+pub use delete::retention::Retention;
 pub use error::{Error, ErrorKind};
-pub use layout::{LATEST, ObjectId};
-pub use manifest::{
+pub use format::catalog::{Catalog, Definition, PluginInfo, StoredDurability, StoredKind, StoredRole};
+pub use format::codec::FORMAT;
+pub use format::layout::{LATEST, ObjectId};
+pub use format::manifest::{
     Lacking, Manifest, Object, Patched, Patching, Piece, StoredKeyspace, StoredPlugin, StoredRun, Summary, Totals,
 };
 pub use repository::{Listing, Repository, Unfinished};
-pub use retention::Retention;
-pub use source::{CreateOptions, OnProgress, Progress, Source, SourceError};
 pub use target::{Credentials, Target};
+pub use verify::share::Checked;
 pub use verify::{Affected, Damage, Verified};
 
 /// Fails to compile if the node could not spawn one of the futures.

@@ -7,7 +7,7 @@
 
 use crate::error::{Error, Result};
 use crate::files::each;
-use crate::manifest::{Object, Piece, StoredPlugin};
+use crate::format::manifest::{Object, Piece, StoredPlugin};
 use crate::repository::Repository;
 use crate::system::blocking;
 use bytes::{Buf as _, Bytes};
@@ -30,20 +30,21 @@ pub(crate) fn append_record(content: &mut Vec<u8>, key: &[u8], record: &[u8]) {
 }
 
 fn take_record(content: &mut Bytes) -> Option<(Bytes, Bytes)> {
-    let (key, record) = (content.try_get_u32_le().ok()? as usize, content.try_get_u32_le().ok()? as usize);
+    let key = content.try_get_u32_le().ok()? as usize;
+    let record = content.try_get_u32_le().ok()? as usize;
     (key.checked_add(record)? <= content.len()).then(|| (content.split_to(key), content.split_to(record)))
 }
 
 /// Checks that records belong to some buckets of one keyspace in one partition, and that their keys rise.
 #[derive(Debug)]
-pub(crate) struct Checker {
+pub(crate) struct RecordChecker {
     keyspace: KeyspaceId,
     partition: PartitionId,
     buckets: Range<u16>,
     last_key: Bytes,
 }
 
-impl Checker {
+impl RecordChecker {
     pub(crate) const fn new(keyspace: KeyspaceId, partition: PartitionId, buckets: Range<u16>) -> Self {
         Self { keyspace, partition, buckets, last_key: Bytes::new() }
     }
@@ -62,14 +63,14 @@ impl Checker {
 }
 
 /// A checked record of an object.
-pub(crate) struct Parsed {
+pub(crate) struct ParsedRecord {
     key: Bytes,
     encoded: Bytes,
     id: RecordId,
     digest: u128,
 }
 
-pub(crate) fn digest_of<'a>(records: impl IntoIterator<Item = &'a Parsed>) -> u128 {
+pub(crate) fn digest_of<'a>(records: impl IntoIterator<Item = &'a ParsedRecord>) -> u128 {
     records.into_iter().fold(0, |sum, record| sum.wrapping_add(record.digest))
 }
 
@@ -82,8 +83,8 @@ pub(crate) fn wrong_digest(object: &Object) -> Error {
 }
 
 /// Checks the records of `object`, which belongs to `piece`.
-fn parse(piece: &Piece, object: &Object, mut content: Bytes) -> Result<Vec<Parsed>> {
-    let mut checker = Checker::new(piece.keyspace_id, piece.partition, piece.buckets.clone());
+fn parse(piece: &Piece, object: &Object, mut content: Bytes) -> Result<Vec<ParsedRecord>> {
+    let mut checker = RecordChecker::new(piece.keyspace_id, piece.partition, piece.buckets.clone());
     let mut records = Vec::new();
     for _ in 0..object.records {
         let (key, encoded) = take_record(&mut content).ok_or_else(|| malformed(object))?;
@@ -94,14 +95,14 @@ fn parse(piece: &Piece, object: &Object, mut content: Bytes) -> Result<Vec<Parse
             DecodeError::Malformed | DecodeError::Damaged => malformed(object),
         })?;
         let digest = record_digest(&key, &record);
-        records.push(Parsed { key, encoded, id: RecordId::new(bucket, digest), digest });
+        records.push(ParsedRecord { key, encoded, id: RecordId::new(bucket, digest), digest });
     }
     if content.is_empty() { Ok(records) } else { Err(malformed(object)) }
 }
 
 struct Patch {
     removed: BTreeSet<RecordId>,
-    added: Vec<Parsed>,
+    added: Vec<ParsedRecord>,
 }
 
 fn parse_patch(piece: &Piece, object: &Object, content: &Bytes) -> Result<Patch> {
@@ -110,9 +111,10 @@ fn parse_patch(piece: &Piece, object: &Object, content: &Bytes) -> Result<Patch>
 }
 
 /// Applies patches, oldest first. Returns the records in the order of their keys.
-fn apply(records: Vec<Parsed>, patches: Vec<Patch>) -> Vec<Parsed> {
+fn apply(records: Vec<ParsedRecord>, patches: Vec<Patch>) -> Vec<ParsedRecord> {
     // Going backwards checks each record once: it stays unless a later patch has removed it.
-    let (mut removed, mut by_key) = (BTreeSet::new(), BTreeMap::new());
+    let mut removed = BTreeSet::new();
+    let mut by_key = BTreeMap::new();
     let first = Patch { removed: BTreeSet::new(), added: records };
     for patch in patches.into_iter().rev().chain([first]) {
         for record in patch.added.into_iter().filter(|record| !removed.contains(&record.id)) {
@@ -137,7 +139,7 @@ impl Repository {
         Ok(records.into_iter().map(|record| (record.key, record.encoded)).collect())
     }
 
-    pub(crate) async fn read_piece(&self, piece: &Piece) -> Result<Vec<Parsed>> {
+    pub(crate) async fn read_piece(&self, piece: &Piece) -> Result<Vec<ParsedRecord>> {
         let shared = Arc::new(piece.clone());
         let owned = shared.clone();
         let records =
@@ -162,7 +164,8 @@ impl Repository {
     }
 
     pub(crate) async fn read_component(&self, plugin: &StoredPlugin) -> Result<Bytes> {
-        let (hash, path) = (plugin.info.hash, plugin.object.id.path());
+        let hash = plugin.info.hash;
+        let path = plugin.object.id.path();
         let check = move |content: Bytes| {
             let is_it = blake3::hash(&content) == hash;
             is_it

@@ -1,12 +1,12 @@
 //! Opens a repository, and lists its backups.
 
-use crate::codec::Codec;
 use crate::error::{Error, ErrorKind, Result, shown};
-use crate::files::{Files, Patience, each, unless_damaged};
-use crate::header::{HEADER_BYTES_MAX, Header};
-use crate::layout::{BACKUPS, HEADER, IDENTITY, LATEST, Part, check_name, manifest_path, parse_id};
-use crate::manifest::{Manifest, Summary};
-use crate::parts::Attempt;
+use crate::files::{Files, RetryPolicy, each, unless_damaged};
+use crate::format::codec::Codec;
+use crate::format::header::{HEADER_BYTES_MAX, Header};
+use crate::format::layout::{BACKUPS, HEADER, IDENTITY, LATEST, Part, check_name, manifest_path, parse_id};
+use crate::format::manifest::{Manifest, Summary};
+use crate::format::parts::Attempt;
 use crate::store::{self, Store};
 use crate::system::random_id;
 use crate::target::Target;
@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A wrong endpoint shows at the first request, so that one is not repeated for long.
-const OPEN_PATIENCE: Duration = Duration::from_secs(3);
+const OPEN_RETRY_TIME: Duration = Duration::from_secs(3);
 /// How long to try again while the store is unreachable. A create has its own limit.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY_TIME: Duration = Duration::from_secs(60);
 /// How long a lease must be unchanged before other processes take its holder for dead.
 const LEASE: Duration = Duration::from_secs(30);
 
@@ -31,7 +31,7 @@ pub struct Repository {
 }
 
 /// What the top of a repository holds.
-pub(crate) enum Found {
+pub(crate) enum HeaderState {
     Nothing,
     Intact(Header),
     /// The header is missing or damaged, and was rebuilt from a manifest.
@@ -64,7 +64,7 @@ impl Repository {
     /// If the target is invalid or unreachable, if it has no repository, or if the key is not that of the repository.
     pub async fn open(target: &Target, key: Option<[u8; 32]>) -> Result<Self> {
         let (repository, found) = Self::connect(target, key).await?;
-        if matches!(found, Found::Nothing) {
+        if matches!(found, HeaderState::Nothing) {
             let problem = format!("there is no backup repository in {}", repository.url);
             let remedy = "Check the folder or prefix. `mks backup create` creates a repository";
             return Err(Error::new(ErrorKind::NoRepository, problem, remedy));
@@ -82,22 +82,22 @@ impl Repository {
         Ok(Self::connect(target, key).await?.0)
     }
 
-    async fn connect(target: &Target, key: Option<[u8; 32]>) -> Result<(Self, Found)> {
+    async fn connect(target: &Target, key: Option<[u8; 32]>) -> Result<(Self, HeaderState)> {
         if key.is_some() || target.key_file.is_some() {
             target.check_encryption(key.is_some())?;
         }
         let repository = Self::on(store::open(target).await?, &target.url, key.as_ref());
-        let found = repository.with_patience(Patience::of(OPEN_PATIENCE)).find().await?;
+        let found = repository.with_retries(RetryPolicy::of(OPEN_RETRY_TIME)).find().await?;
         Ok((repository, found))
     }
 
     pub(crate) fn on(store: Arc<dyn Store>, url: &str, key: Option<&[u8; 32]>) -> Self {
-        let files = Files { store, codec: Arc::new(Codec::new(key)), patience: Patience::of(PATIENCE) };
+        let files = Files { store, codec: Arc::new(Codec::new(key)), retries: RetryPolicy::of(RETRY_TIME) };
         Self { files, url: shown(url), lease: LEASE }
     }
 
-    pub(crate) fn with_patience(&self, patience: Patience) -> Self {
-        Self { files: Files { patience, ..self.files.clone() }, ..self.clone() }
+    pub(crate) fn with_retries(&self, retries: RetryPolicy) -> Self {
+        Self { files: Files { retries, ..self.files.clone() }, ..self.clone() }
     }
 
     /// Identifies the key of the repository. `None` if it is not encrypted.
@@ -128,20 +128,21 @@ impl Repository {
     }
 
     /// Reads the header, and checks the key.
-    pub(crate) async fn find(&self) -> Result<Found> {
+    pub(crate) async fn find(&self) -> Result<HeaderState> {
         let mut file = self.files.get(HEADER, HEADER_BYTES_MAX).await;
         let mut other = None;
         if matches!(file, Ok(None)) {
             // File systems and file managers create such entries in a new folder.
-            other = self.files.top().await?.into_iter().find(|name| !name.starts_with('.') && name != "lost+found");
+            other =
+                self.files.list_root().await?.into_iter().find(|name| !name.starts_with('.') && name != "lost+found");
             if other.is_none() {
-                return Ok(Found::Nothing);
+                return Ok(HeaderState::Nothing);
             }
             // Another process may just have started the repository.
             file = self.files.get(HEADER, HEADER_BYTES_MAX).await;
         }
         let error = match file.and_then(|file| file.map(|file| Header::decode(&file)).transpose()) {
-            Ok(Some(header)) => return header.check_key(self.key_id()).map(|()| Found::Intact(header)),
+            Ok(Some(header)) => return header.check_key(self.key_id()).map(|()| HeaderState::Intact(header)),
             Err(error) if error.kind() != ErrorKind::Damaged => return Err(error),
             Err(error) => Error::new(
                 ErrorKind::Damaged,
@@ -158,7 +159,7 @@ impl Repository {
                 "Nothing was changed. Choose a repository, or an empty folder or prefix",
             ),
         };
-        self.rebuild_header().await?.map(Found::Rebuilt).ok_or(error)
+        self.rebuild_header().await?.map(HeaderState::Rebuilt).ok_or(error)
     }
 
     /// One damaged header must not cost all backups. A manifest that the key decodes proves the key.
@@ -212,7 +213,8 @@ impl Repository {
     /// # Errors
     /// If the store fails.
     pub async fn list(&self) -> Result<Listing> {
-        let (parts, mut listing) = (self.files.parts().await?, Listing::default());
+        let parts = self.files.parts().await?;
+        let mut listing = Listing::default();
         listing.unreadable = self.visit_manifests(|manifest| listing.backups.push(manifest.summary())).await?;
         listing.backups.sort_by_key(|backup| (backup.sequence, backup.began_ms));
         for name in parts.into_keys() {

@@ -1,8 +1,8 @@
 //! A repository in a folder. A file is written under a temporary name, synced, and then renamed.
 
-use super::{LISTED_MAX, Listed, Store, too_large, too_many};
+use super::{LISTED_MAX, ListedFile, Store, too_large, too_many};
 use crate::error::{Error, ErrorKind, Result, shown};
-use crate::layout::{DAMAGED, DELETED, DELETING, HEADER, OBJECTS, READING};
+use crate::format::layout::{DAMAGED, DELETED, DELETING, HEADER, OBJECTS, READING};
 use crate::system::{blocking, random_id};
 use bytes::Bytes;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -27,14 +27,15 @@ impl Folder {
     }
 
     /// Runs `work` with the root and `path` on a thread that may block, and explains its error.
-    async fn run<T: Send + 'static>(&self, verb: &str, path: &str, work: impl Work<T>) -> Result<T> {
-        let (root, relative) = (self.root.clone(), PathBuf::from(path));
+    async fn run<T: Send + 'static>(&self, verb: &str, path: &str, work: impl FileOperation<T>) -> Result<T> {
+        let root = self.root.clone();
+        let relative = PathBuf::from(path);
         blocking(move || work(&root, &relative)).await.map_err(|error| explain(verb, &self.root.join(path), &error))
     }
 }
 
-trait Work<T>: FnOnce(&Path, &Path) -> io::Result<T> + Send + 'static {}
-impl<T, F: FnOnce(&Path, &Path) -> io::Result<T> + Send + 'static> Work<T> for F {}
+trait FileOperation<T>: FnOnce(&Path, &Path) -> io::Result<T> + Send + 'static {}
+impl<T, F: FnOnce(&Path, &Path) -> io::Result<T> + Send + 'static> FileOperation<T> for F {}
 
 #[async_trait::async_trait]
 impl Store for Folder {
@@ -58,7 +59,7 @@ impl Store for Folder {
         self.run("remove", path, remove).await
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<Listed>> {
+    async fn list(&self, folder: &str) -> Result<Vec<ListedFile>> {
         let list = |root: &Path, folder: &Path| {
             let mut files = Vec::new();
             list(&root.join(folder), "", &mut files).map(|()| files)
@@ -67,7 +68,7 @@ impl Store for Folder {
         if files.len() > LISTED_MAX { Err(too_many(folder)) } else { Ok(files) }
     }
 
-    async fn top(&self) -> Result<Vec<String>> {
+    async fn list_root(&self) -> Result<Vec<String>> {
         let names = |root: &Path, _: &Path| {
             entries(root)?.take(1_000).map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
         };
@@ -104,10 +105,10 @@ fn entries(folder: &Path) -> io::Result<impl Iterator<Item = io::Result<fs::DirE
 }
 
 /// Builds the error for a file that must not be read, from its path in the repository.
-type Unfit = fn(&str) -> Error;
+type UnfitFileError = fn(&str) -> Error;
 
 /// Reads a regular file. A link could lead out of the repository, and a pipe would block.
-fn read(path: &Path, bytes_max: u64) -> io::Result<Result<Bytes, Unfit>> {
+fn read(path: &Path, bytes_max: u64) -> io::Result<Result<Bytes, UnfitFileError>> {
     let metadata = fs::symlink_metadata(path)?;
     if !metadata.is_file() {
         return Ok(Err(|path| Error::damaged(path, "it is not a regular file")));
@@ -121,7 +122,7 @@ fn read(path: &Path, bytes_max: u64) -> io::Result<Result<Bytes, Unfit>> {
 }
 
 /// Lists the files of `folder` and of its direct subfolders. Follows no link.
-fn list(folder: &Path, prefix: &str, files: &mut Vec<Listed>) -> io::Result<()> {
+fn list(folder: &Path, prefix: &str, files: &mut Vec<ListedFile>) -> io::Result<()> {
     for entry in entries(folder)? {
         let entry = entry?;
         let (Some(metadata), Ok(name)) = (if_found(entry.metadata())?, entry.file_name().into_string()) else {
@@ -130,7 +131,7 @@ fn list(folder: &Path, prefix: &str, files: &mut Vec<Listed>) -> io::Result<()> 
         if files.len() > LISTED_MAX {
             break;
         } else if !metadata.is_dir() {
-            files.push(Listed { name: format!("{prefix}{name}"), bytes: metadata.len() });
+            files.push(ListedFile { name: format!("{prefix}{name}"), bytes: metadata.len() });
         } else if prefix.is_empty() {
             list(&entry.path(), &format!("{name}/"), files)?;
         }
@@ -139,7 +140,8 @@ fn list(folder: &Path, prefix: &str, files: &mut Vec<Listed>) -> io::Result<()> 
 }
 
 fn write(root: &Path, path: &Path, content: &[u8], publish: fn(&Path, &Path) -> io::Result<bool>) -> io::Result<bool> {
-    let (temporary, end) = (root.join(TEMPORARY).join(format!("{:032x}", random_id())), root.join(path));
+    let temporary = root.join(TEMPORARY).join(format!("{:032x}", random_id()));
+    let end = root.join(path);
     if path != Path::new(HEADER) {
         check_root(root)?;
     }

@@ -76,8 +76,8 @@ impl Http {
 
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, Failure> {
         let upload = Duration::from_secs(request.body().content_length() as u64 / UPLOAD_BYTES_PER_SECOND_MIN);
-        let response = timeout(SILENCE_TIMEOUT + upload, self.0.request(request)).await.map_err(silent)?;
-        let (head, body) = response.map_err(|error| unsent(&error))?.into_parts();
+        let response = timeout(SILENCE_TIMEOUT + upload, self.0.request(request)).await.map_err(timeout_failure)?;
+        let (head, body) = response.map_err(|error| send_failure(&error))?.into_parts();
         let is_success = head.status.is_success();
         let body = match read_body(body, if is_success { FILE_BYTES_MAX } else { ERROR_BYTES_MAX }).await {
             Ok(body) if is_success => return Ok(HttpResponse::from_parts(head, body.into())),
@@ -86,7 +86,8 @@ impl Http {
         };
         let text = String::from_utf8_lossy(&body);
         let region = head.headers.get("x-amz-bucket-region").and_then(|region| word(region.to_str().ok()?));
-        let (code, region) = (element(&text, "Code").unwrap_or_default(), region.or_else(|| element(&text, "Region")));
+        let code = element(&text, "Code").unwrap_or_default();
+        let region = region.or_else(|| element(&text, "Region"));
         Err(Failure::Refused { status: head.status, code, region })
     }
 }
@@ -116,24 +117,24 @@ fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn
     })
 }
 
-fn unsent(error: &hyper_util::client::legacy::Error) -> Failure {
+fn send_failure(error: &hyper_util::client::legacy::Error) -> Failure {
     let mut io_errors = causes(error).filter_map(|cause| cause.downcast_ref::<io::Error>());
     let handshake = io_errors.find(|cause| error.is_connect() && cause.kind() == io::ErrorKind::InvalidData);
-    handshake.map_or_else(|| broken(error), |cause| Failure::Tls(cause.to_string()))
+    handshake.map_or_else(|| connection_failure(error), |cause| Failure::Tls(cause.to_string()))
 }
 
-fn broken(error: &(dyn Error + 'static)) -> Failure {
+fn connection_failure(error: &(dyn Error + 'static)) -> Failure {
     Failure::Connection(causes(error).last().unwrap_or(error).to_string())
 }
 
-fn silent(_: tokio::time::error::Elapsed) -> Failure {
+fn timeout_failure(_: tokio::time::error::Elapsed) -> Failure {
     Failure::Connection("no answer in time".into())
 }
 
 async fn read_body(mut body: Incoming, bytes_max: u64) -> Result<Bytes, Failure> {
     let mut content = Vec::new();
-    while let Some(frame) = timeout(SILENCE_TIMEOUT, body.frame()).await.map_err(silent)? {
-        let data = frame.map_err(|error| broken(&error))?.into_data().unwrap_or_default();
+    while let Some(frame) = timeout(SILENCE_TIMEOUT, body.frame()).await.map_err(timeout_failure)? {
+        let data = frame.map_err(|error| connection_failure(&error))?.into_data().unwrap_or_default();
         if (content.len() + data.len()) as u64 > bytes_max {
             return Err(Failure::TooLarge);
         }

@@ -17,7 +17,7 @@ const LISTED_MAX: usize = 8_000_000;
 
 /// One file of a listing.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Listed {
+pub(crate) struct ListedFile {
     /// The path below the listed folder. It is not trusted.
     pub(crate) name: String,
     pub(crate) bytes: u64,
@@ -39,10 +39,10 @@ pub(crate) trait Store: std::fmt::Debug + Send + Sync {
     async fn remove(&self, path: &str) -> Result<()>;
 
     /// All files below a folder of the repository, in any order.
-    async fn list(&self, folder: &str) -> Result<Vec<Listed>>;
+    async fn list(&self, folder: &str) -> Result<Vec<ListedFile>>;
 
     /// The names of some of the files and folders at the top of the repository.
-    async fn top(&self) -> Result<Vec<String>>;
+    async fn list_root(&self) -> Result<Vec<String>>;
 
     /// Makes all objects survive a power cut. Also removes what killed writers left.
     async fn flush(&self) -> Result<()> {

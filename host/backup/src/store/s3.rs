@@ -1,7 +1,7 @@
 //! A repository below a prefix of an S3 bucket.
 
 use super::http::{FailedRequest, Failure, Http};
-use super::{LISTED_MAX, Listed, Store, too_large, too_many};
+use super::{LISTED_MAX, ListedFile, Store, too_large, too_many};
 use crate::error::{Error, ErrorKind, Result, shown};
 use crate::target::{Credentials, Target, read_credential};
 use bytes::Bytes;
@@ -26,7 +26,7 @@ const ROLE_VARIABLES: [(&str, Setting); 6] = [
 ];
 
 /// The result of a request. The error `None` stands for an answer that the S3 client could not parse.
-type Answer<T> = Result<T, Option<FailedRequest>>;
+type RequestResult<T> = Result<T, Option<FailedRequest>>;
 
 /// Returns the value of an environment variable.
 type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
@@ -99,21 +99,24 @@ impl S3 {
     }
 
     /// Runs a request on the runtime of this store. Dropping the future aborts the request.
-    async fn run<T, F>(&self, path: &str, request: impl FnOnce(AmazonS3, Path) -> F) -> Answer<T>
+    async fn run<T, F>(&self, path: &str, request: impl FnOnce(AmazonS3, Path) -> F) -> RequestResult<T>
     where
         T: Send + 'static,
         F: Future<Output = object_store::Result<T>> + Send + 'static,
     {
-        let (runtime, path) = (self.runtime.as_ref().ok_or(None)?, Path::parse(format!("{}{path}", self.prefix)));
+        let runtime = self.runtime.as_ref().ok_or(None)?;
+        let path = Path::parse(format!("{}{path}", self.prefix));
         let mut task = JoinSet::new();
         task.spawn_on(request(self.client.clone(), path.map_err(|_| None)?), runtime.handle());
         task.join_next().await.and_then(Result::ok).ok_or(None)?.map_err(|error| failure_in(&error))
     }
 
     /// Uploads a file with its checksum, unless the server takes only uploads without one.
-    async fn upload(&self, path: &str, content: &Bytes, mode: PutMode) -> Answer<()> {
+    async fn upload(&self, path: &str, content: &Bytes, mode: PutMode) -> RequestResult<()> {
         let put = async |client: &AmazonS3| {
-            let (client, payload, options) = (client.clone(), content.clone().into(), mode.clone().into());
+            let client = client.clone();
+            let payload = content.clone().into();
+            let options = mode.clone().into();
             self.run(path, |_, path| async move { client.put_opts(&path, payload, options).await }).await.map(drop)
         };
         if !self.refuses_checksums.load(Relaxed) {
@@ -127,7 +130,8 @@ impl S3 {
 
     fn explain(&self, verb: &str, path: &str, failed: Option<FailedRequest>) -> Error {
         let (server, failure) = failed.map(|failed| (failed.origin, failed.failure)).unzip();
-        let (server, action) = (shown(server.as_deref().unwrap_or("the server")), format!("{verb} {self:?}{path}"));
+        let server = shown(server.as_deref().unwrap_or("the server"));
+        let action = format!("{verb} {self:?}{path}");
         let (kind, problem, remedy) = match failure {
             Some(Failure::Refused { status, code, region }) => {
                 let (kind, problem, remedy) = classify(status.as_u16(), &code, region.as_deref());
@@ -178,7 +182,7 @@ fn failure_in(error: &(dyn std::error::Error + 'static)) -> Option<FailedRequest
 }
 
 /// The status and the error code with which the server has refused a request.
-fn refusal<T>(answer: &Answer<T>) -> Option<(u16, &str)> {
+fn refusal<T>(answer: &RequestResult<T>) -> Option<(u16, &str)> {
     match answer {
         Err(Some(FailedRequest { failure: Failure::Refused { status, code, .. }, .. })) => {
             Some((status.as_u16(), code))
@@ -188,7 +192,7 @@ fn refusal<T>(answer: &Answer<T>) -> Option<(u16, &str)> {
 }
 
 /// Whether the bucket exists, but the file does not.
-fn is_absent<T>(answer: &Answer<T>) -> bool {
+fn is_absent<T>(answer: &RequestResult<T>) -> bool {
     matches!(refusal(answer), Some((_, "NoSuchKey")))
 }
 
@@ -274,12 +278,12 @@ impl Store for S3 {
         if is_absent(&answer) { Ok(()) } else { answer.map_err(|failure| self.explain("remove", path, failure)) }
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<Listed>> {
+    async fn list(&self, folder: &str) -> Result<Vec<ListedFile>> {
         let list = |client: AmazonS3, folder: Path| async move {
             let skipped = folder.as_ref().len() + 1;
             let files = client.list(Some(&folder)).take(LISTED_MAX + 1).map_ok(|file| {
                 let name = file.location.as_ref().get(skipped..).unwrap_or_default().to_owned();
-                Listed { name, bytes: file.size }
+                ListedFile { name, bytes: file.size }
             });
             files.try_collect::<Vec<_>>().await
         };
@@ -287,7 +291,7 @@ impl Store for S3 {
         if files.len() > LISTED_MAX { Err(too_many(folder)) } else { Ok(files) }
     }
 
-    async fn top(&self) -> Result<Vec<String>> {
+    async fn list_root(&self) -> Result<Vec<String>> {
         let prefix = self.prefix.clone();
         let list = |client: AmazonS3, _| async move {
             let options = PaginatedListOptions { delimiter: Some("/".into()), ..PaginatedListOptions::default() };

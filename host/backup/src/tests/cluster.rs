@@ -1,6 +1,6 @@
 //! A cluster in memory, and the checks that compare it with a backup.
 
-use crate::cutter::Sizes;
+use crate::create::chunker::ObjectSizes;
 use crate::error::Result;
 use crate::{Catalog, CreateOptions, Created, Definition, Manifest, PluginInfo, Repository, Source, SourceError};
 use crate::{StoredDurability, StoredKind, StoredRole};
@@ -22,7 +22,7 @@ pub(super) const ORDERS: u32 = 1;
 pub(super) const CARTS: u32 = 2;
 pub(super) const COMPONENT: &[u8] = b"\0asm the component of a plugin";
 /// Small objects give a few hundred records all the cases of a large cluster.
-pub(super) const SMALL: Sizes = Sizes { target: 4 << 10, max: 16 << 10, indexed_min: 1 << 10 };
+pub(super) const SMALL: ObjectSizes = ObjectSizes { target: 4 << 10, max: 16 << 10, indexed_min: 1 << 10 };
 const PAGE_RECORDS: usize = 40;
 
 /// May change the cluster before it answers a pack, or fail the pack.

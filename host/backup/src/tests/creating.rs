@@ -3,7 +3,7 @@
 use super::cluster::scheduled;
 use super::cluster::{CARTS, CLUSTER, COMPONENT, Cluster, KEY, ORDERS, SMALL, definition, named, noise, records_of};
 use super::stores::{assert_is_tidy, failure, files_in, in_folder, in_memory, scratch};
-use crate::layout::name_at;
+use crate::format::layout::name_at;
 use crate::{Catalog, CreateOptions, Definition, ErrorKind, LATEST, Progress, SourceError};
 use bytes::Bytes;
 use mks_logic::cluster::State;

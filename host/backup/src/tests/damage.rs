@@ -3,10 +3,10 @@
 use super::cluster::{Cluster, KEY, records_of};
 use super::stores::{Failing, Memory, Stepped, assert_is_tidy, failure, files_in, folder_target, in_folder};
 use super::stores::{in_memory, scratch};
-use crate::codec::{Codec, DOCUMENT_BYTES_MAX};
-use crate::cutter::encode_object;
-use crate::header::Header;
-use crate::layout::{HEADER, ObjectId, Part};
+use crate::create::chunker::encode_object;
+use crate::format::codec::{Codec, DOCUMENT_BYTES_MAX};
+use crate::format::header::Header;
+use crate::format::layout::{HEADER, ObjectId, Part};
 use crate::{Affected, ErrorKind, LATEST, Manifest, Object, Repository};
 use bytes::Bytes;
 use rand::{RngExt as _, SeedableRng as _};

@@ -2,9 +2,9 @@
 
 use super::cluster::{CLUSTER, Cluster, KEY, named, scheduled};
 use super::stores::{Failing, Memory, Stepped, assert_is_tidy, failure, in_memory};
+use crate::delete::lease::{Lease, wait_for_deletes};
 use crate::error::Result;
-use crate::layout::Part;
-use crate::lease::{Lease, wait_for_deletes};
+use crate::format::layout::Part;
 use crate::{CreateOptions, Created, Deleted, ErrorKind, Repository, Retention};
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;

@@ -2,7 +2,7 @@
 
 use super::cluster::{Cluster, ORDERS, named, noise};
 use super::stores::{assert_is_tidy, failure, in_memory};
-use crate::manifest::PATCHES_MAX;
+use crate::format::manifest::PATCHES_MAX;
 use crate::{Affected, ErrorKind, LATEST, Manifest, Piece, Repository, StoredRun};
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;

@@ -3,8 +3,8 @@
 use super::cluster::{Cluster, KEY, named, noise};
 use super::stores::{Failing, Stepped, assert_is_tidy, copy_folder, failure, files_in, in_folder, in_memory};
 use super::stores::{scratch, skipped};
-use crate::layout::{Part, name_at};
-use crate::parts::Attempt;
+use crate::format::layout::{Part, name_at};
+use crate::format::parts::Attempt;
 use crate::{CreateOptions, Created, ErrorKind, LATEST, Repository};
 use mks_logic::protocol::pack::{Pack, PackWant};
 use std::collections::BTreeSet;

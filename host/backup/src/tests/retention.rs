@@ -1,7 +1,7 @@
 //! Which backups of a schedule stay.
 
 use super::cluster::definition;
-use crate::layout::name_at;
+use crate::format::layout::name_at;
 use crate::{Lacking, Retention, Summary, Totals};
 use mks_logic::cluster::KeptPeriods;
 

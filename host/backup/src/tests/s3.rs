@@ -3,8 +3,8 @@
 use super::cluster::{Cluster, KEY, named, noise};
 use super::servers::{SECRET_KEY, Server, Treatment, open, proxy};
 use super::stores::{assert_is_tidy, failure};
-use crate::cutter::Sizes;
-use crate::files::Patience;
+use crate::create::chunker::ObjectSizes;
+use crate::files::RetryPolicy;
 use crate::{CreateOptions, ErrorKind, Progress, Repository, Target};
 use mks_tls::{Authority, Identity, Name, Validity};
 use std::collections::BTreeSet;
@@ -18,7 +18,10 @@ async fn listings_of_several_pages_are_read_to_their_end() {
     let (repository, cluster) = (open(&server.target("team/a=1")).await.unwrap(), Cluster::new(2, 1_300));
     let neighbour = open(&server.target("team/a=1-b")).await.unwrap();
     Cluster::new(1, 3).back_up(&neighbour, "other").await.unwrap();
-    let first = repository.create_with(&cluster, &named("a"), Sizes { target: 64, ..Sizes::DEFAULT }).await.unwrap();
+    let first = repository
+        .create_with(&cluster, &named("a"), ObjectSizes { target: 64, ..ObjectSizes::DEFAULT })
+        .await
+        .unwrap();
     assert!(first.manifest.totals().objects > 1_050);
     assert_eq!(cluster.back_up(&repository, "b").await.unwrap().progress.records_read, 0);
     failure(cluster.back_up(&repository, "b").await, ErrorKind::Exists);
@@ -154,7 +157,7 @@ async fn the_errors_of_aws_are_explained_without_their_text() {
         let target =
             Target { url, endpoint, access_key_file, secret_key_file, session_token_file, ..Target::default() };
         let repository = Repository::on(crate::store::open(&target).await.unwrap(), "proxy", None);
-        let text = failure(repository.with_patience(Patience::of(Duration::ZERO)).list().await, kind);
+        let text = failure(repository.with_retries(RetryPolicy::of(Duration::ZERO)).list().await, kind);
         assert!(text.contains(piece) && !text.contains("hunter2"), "{text}");
     }
 }

@@ -111,7 +111,7 @@ impl Server {
         let is_ready = async || {
             store.put("ready", Bytes::from_static(b"ready")).await?;
             // MinIO serves its root user before it has loaded the other users.
-            stranger.top().await.err().filter(|error| error.kind() == ErrorKind::Unreachable).map_or(Ok(()), Err)
+            stranger.list_root().await.err().filter(|error| error.kind() == ErrorKind::Unreachable).map_or(Ok(()), Err)
         };
         while let Err(error) = is_ready().await {
             if error.kind() == ErrorKind::NoBucket {

@@ -2,7 +2,7 @@
 
 use super::cluster::KEY;
 use crate::error::{Error, ErrorKind, Result};
-use crate::store::{Listed, Store};
+use crate::store::{ListedFile, Store};
 use crate::{Repository, Target};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -115,14 +115,14 @@ impl Store for Memory {
         Ok(())
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<Listed>> {
+    async fn list(&self, folder: &str) -> Result<Vec<ListedFile>> {
         let listed = |(path, file): (&String, &Bytes)| {
-            Some(Listed { name: path.strip_prefix(folder)?.strip_prefix('/')?.into(), bytes: file.len() as u64 })
+            Some(ListedFile { name: path.strip_prefix(folder)?.strip_prefix('/')?.into(), bytes: file.len() as u64 })
         };
         Ok(self.0.lock().unwrap().iter().filter_map(listed).collect())
     }
 
-    async fn top(&self) -> Result<Vec<String>> {
+    async fn list_root(&self) -> Result<Vec<String>> {
         Ok(self.0.lock().unwrap().keys().map(|path| path.split('/').next().unwrap().into()).collect())
     }
 }
@@ -229,12 +229,12 @@ impl Store for Stepped {
         self.step("remove", path, self.inner.remove(path)).await
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<Listed>> {
+    async fn list(&self, folder: &str) -> Result<Vec<ListedFile>> {
         self.step("list", folder, self.inner.list(folder)).await
     }
 
-    async fn top(&self) -> Result<Vec<String>> {
-        self.step("list", "", self.inner.top()).await
+    async fn list_root(&self) -> Result<Vec<String>> {
+        self.step("list", "", self.inner.list_root()).await
     }
 
     async fn flush(&self) -> Result<()> {

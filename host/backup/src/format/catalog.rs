@@ -2,8 +2,8 @@
 //!
 //! Manifests store [`Definition`] and [`PluginInfo`] in postcard, so their fields and variants must not change.
 
+use super::layout::is_name;
 use crate::error::{Error, ErrorKind, Result, shown};
-use crate::layout::is_name;
 use mks_logic::cluster::{BACKUP_FORMAT_2_LEVEL, KEYSPACES_MAX, Keyspace, KeyspaceKind, PLUGINS_MAX, State};
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{Durability, ResolverHash, Role};
@@ -69,7 +69,9 @@ impl Definition {
     pub fn of(id: KeyspaceId, keyspace: &Keyspace) -> Self {
         let Keyspace { name, n, r, w, durability, ttl_ms, resolver, resolver_hash, kind, quarantined: _, role } =
             keyspace.clone();
-        let (durability, kind, role) = (durability.into(), kind.into(), role.into());
+        let durability = durability.into();
+        let kind = kind.into();
+        let role = role.into();
         Self { id: id.0, name, n, r, w, durability, ttl_ms, resolver, resolver_hash: resolver_hash.0, kind, role }
     }
 
@@ -77,7 +79,9 @@ impl Definition {
     #[must_use]
     pub fn keyspace(&self) -> Keyspace {
         let Self { id: _, name, n, r, w, durability, ttl_ms, resolver, resolver_hash, kind, role } = self.clone();
-        let (durability, kind, role) = (durability.into(), kind.into(), role.into());
+        let durability = durability.into();
+        let kind = kind.into();
+        let role = role.into();
         let resolver_hash = ResolverHash(resolver_hash);
         Keyspace { name, n, r, w, durability, ttl_ms, resolver, resolver_hash, kind, quarantined: false, role }
     }
@@ -118,7 +122,8 @@ fn is_label(text: &str) -> bool {
 
 /// Whether the definitions have valid names, and no name or id twice.
 pub(crate) fn are_valid<'a>(definitions: impl IntoIterator<Item = &'a Definition>) -> bool {
-    let (mut ids, mut names) = (BTreeSet::new(), BTreeSet::new());
+    let mut ids = BTreeSet::new();
+    let mut names = BTreeSet::new();
     definitions.into_iter().all(|definition| {
         let is_new = ids.insert(definition.id) && names.insert(&definition.name);
         is_new && ids.len() <= KEYSPACES_MAX && is_name(&definition.name) && is_label(&definition.resolver)

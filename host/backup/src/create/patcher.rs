@@ -3,11 +3,11 @@
 //! A run's index is written once. Each patch comes with the changes of that index so far. So the next backup reads two
 //! small objects, however many patches the run has.
 
-use crate::codec::{Codec, from_postcard, to_postcard};
-use crate::cutter::{Item, Sink, Sizes, encode_object, encode_records};
+use super::chunker::{CheckedRecord, ObjectSizes, RecordSink, encode_object, encode_records};
 use crate::error::{Error, Result};
 use crate::files::{Files, unless_damaged};
-use crate::manifest::{Object, PATCHES_MAX, Patched, Patching, StoredRun};
+use crate::format::codec::{Codec, from_postcard, to_postcard};
+use crate::format::manifest::{Object, PATCHES_MAX, Patched, Patching, StoredRun};
 use bytes::Bytes;
 use mks_logic::backup::{RunIndex, RunPatch};
 use serde::de::DeserializeOwned;
@@ -37,18 +37,19 @@ impl IndexChanges {
 }
 
 #[derive(Debug)]
-pub(crate) struct Patcher {
+pub(crate) struct RunPatcher {
     run: StoredRun,
     /// The stored index of the run's object, and its content.
-    index: (Object, RunIndex),
+    index_object: Object,
+    first_index: RunIndex,
     patch: RunPatch,
     /// The records that the run lacks, and their size.
-    added: Vec<Item>,
+    added: Vec<CheckedRecord>,
     added_bytes: usize,
 }
 
-impl Sink for Patcher {
-    fn add(&mut self, item: Item) {
+impl RecordSink for RunPatcher {
+    fn add(&mut self, item: CheckedRecord) {
         if item.index_entry().is_some_and(|entry| self.patch.add(item.bucket, item.digest, entry)) {
             self.added_bytes += item.bytes();
             self.added.push(item);
@@ -60,7 +61,7 @@ impl Sink for Patcher {
     }
 }
 
-impl Patcher {
+impl RunPatcher {
     /// Reads the index of `run`, and compares it with an owner's `digests`. Returns `None` if the run can't be patched.
     pub(crate) async fn begin(files: &Files, run: &StoredRun, digests: &[(u16, u128)]) -> Result<Option<Self>> {
         let Some(patching) = run.patching.as_ref().filter(|_| run.patches().len() < PATCHES_MAX) else {
@@ -72,7 +73,14 @@ impl Patcher {
         };
         let Some((first, changes)) = read_index(files, patching.index).await?.zip(changes) else { return Ok(None) };
         let patch = RunPatch::begin(changes.applied_to(&first), &run.buckets, digests);
-        Ok(Some(Self { run: run.clone(), index: (patching.index, first), patch, added: Vec::new(), added_bytes: 0 }))
+        Ok(Some(Self {
+            run: run.clone(),
+            index_object: patching.index,
+            first_index: first,
+            patch,
+            added: Vec::new(),
+            added_bytes: 0,
+        }))
     }
 
     /// The buckets whose records the patcher needs.
@@ -81,16 +89,16 @@ impl Patcher {
     }
 
     /// Returns the patched run, and its new objects with their files. Returns `None` if the run should be stored again.
-    pub(crate) fn finish(self, codec: &Codec, sizes: Sizes) -> Option<(StoredRun, Vec<(Object, Bytes)>)> {
+    pub(crate) fn finish(self, codec: &Codec, sizes: ObjectSizes) -> Option<(StoredRun, Vec<(Object, Bytes)>)> {
         let bytes: usize = self.patch.index.values().map(|entry| entry.bytes as usize).sum();
         let stored: usize = self.run.objects.iter().chain(self.run.patches()).map(|object| object.bytes as usize).sum();
         // A restore reads replaced records too. They may add half to the size of the run.
         if self.has_given_up() || stored + self.added_bytes > bytes + bytes / 2 || bytes > sizes.max {
             return None;
         }
-        let Self { run, index: (index, first), patch, added, .. } = self;
+        let Self { run, index_object: index, first_index, patch, added, .. } = self;
         let (object, file) = encode_records(codec, to_postcard(&patch.removed), &added);
-        let changes = to_postcard(&IndexChanges::between(&first, &patch.index));
+        let changes = to_postcard(&IndexChanges::between(&first_index, &patch.index));
         let (index_changes, changes_file) = encode_object(codec, &changes);
         let patched = Patched {
             patches: [run.patches(), &[object]].concat(),

@@ -6,8 +6,8 @@
 //! plain     = body | BLAKE3 of the path, a zero byte and the body
 //! ```
 
+use super::layout::ObjectId;
 use crate::error::{Error, Result};
-use crate::layout::ObjectId;
 use crate::system::random_bytes;
 use bytes::Bytes;
 use chacha20poly1305::{AeadInOut as _, KeyInit as _, XChaCha20Poly1305};

@@ -2,8 +2,8 @@
 
 use crate::error::{Error, Result};
 use crate::files::{each, unless_damaged};
-use crate::layout::ObjectId;
-use crate::manifest::{Manifest, Object};
+use crate::format::layout::ObjectId;
+use crate::format::manifest::{Manifest, Object};
 use crate::repository::Repository;
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
@@ -36,7 +36,7 @@ impl Repository {
         let count = ((objects.len() as f64 * share).ceil() as usize).min(objects.len());
         let following = objects.keys().filter(|id| id.position() > cursor);
         let chosen: Vec<ObjectId> = following.chain(objects.keys()).take(count).copied().collect();
-        let noted = self.files.noted().await?;
+        let noted = self.files.known_damaged().await?;
         let suspects = noted.iter().chain(&chosen).collect::<BTreeSet<_>>();
         let suspects = suspects.into_iter().filter_map(|id| objects.get(id).copied()).collect();
         let mut checks = each(suspects, |object: Object| self.check_and_note(object, noted.contains(&object.id)));
@@ -70,7 +70,8 @@ impl Repository {
         if damaged.is_empty() {
             return Ok(None);
         }
-        let (mut names, mut needed) = (Vec::new(), BTreeSet::new());
+        let mut names = Vec::new();
+        let mut needed = BTreeSet::new();
         let visit = |manifest: Manifest| {
             let own: Vec<_> =
                 manifest.objects().map(|object| object.id).filter(|id| damaged.contains_key(id)).collect();
@@ -81,7 +82,8 @@ impl Repository {
         let Some(first) = needed.first() else { return Ok(None) };
         let (shown, more) = names.split_at(names.len().min(NAMES_SHOWN_MAX));
         let more = if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
-        let (count, problem) = (needed.len(), &damaged[first].problem);
+        let count = needed.len();
+        let problem = &damaged[first].problem;
         Ok(Some(format!("unreadable files: {count}, in {}{more}. The first: {problem}", shown.join(", "))))
     }
 }

@@ -1,11 +1,13 @@
 //! Checks that a backup can be read, and notes damaged objects so that the next backup replaces them.
 
+pub(crate) mod share;
+
 use crate::error::{Error, ErrorKind, Result};
 use crate::files::{Inventory, each};
-use crate::layout::ObjectId;
-use crate::manifest::{Manifest, Object, Piece, StoredPlugin, Summary};
+use crate::format::layout::ObjectId;
+use crate::format::manifest::{Manifest, Object, Piece, StoredPlugin, Summary};
 use crate::object::{describe, digest_of, wrong_digest};
-use crate::repository::{Found, Repository};
+use crate::repository::{HeaderState, Repository};
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use mks_logic::model::id::PartitionId;
@@ -77,7 +79,7 @@ impl Verified {
 }
 
 /// What is checked as a whole.
-enum Unit {
+enum CheckUnit {
     Run(Vec<Piece>),
     Index(Object),
     Plugin(StoredPlugin),
@@ -93,11 +95,13 @@ impl Repository {
     /// Those of [`Self::manifest`], or if the store fails.
     pub async fn verify(&self, name: &str, deep: bool, mut progress: impl FnMut(u64, u64) + Send) -> Result<Verified> {
         let manifest = self.manifest(name).await?;
-        let (backup, noted) = (manifest.summary(), self.files.noted().await?);
+        let backup = manifest.summary();
+        let noted = self.files.known_damaged().await?;
         // Objects outside this inventory are read.
         let mut trusted = if deep { Inventory::default() } else { self.files.inventory().await? };
         trusted.0.retain(|id, _| !noted.contains(id));
-        let (mut damage, mut checked) = (Vec::new(), 0);
+        let mut damage = Vec::new();
+        let mut checked = 0;
         let mut results = each(units(&manifest), |unit| self.check(unit, &trusted));
         while let Some((objects, found)) = results.try_next().await? {
             checked += objects;
@@ -107,7 +111,7 @@ impl Repository {
         if !damage.is_empty() {
             self.explain_damage(&backup, &mut damage).await?;
         }
-        let header = (!matches!(self.find().await?, Found::Intact(_))).then(|| {
+        let header = (!matches!(self.find().await?, HeaderState::Intact(_))).then(|| {
             let problem = "damaged file mks-backup.json: it is missing, or not what was written. No backup is affected";
             Error::new(ErrorKind::Damaged, problem, "Create a new backup: it writes the file again")
         });
@@ -115,14 +119,16 @@ impl Repository {
     }
 
     /// Returns the number of objects of `unit`, and the damaged ones.
-    async fn check(&self, unit: Unit, trusted: &Inventory) -> Result<(u64, Vec<Damage>)> {
+    async fn check(&self, unit: CheckUnit, trusted: &Inventory) -> Result<(u64, Vec<Damage>)> {
         let (error, object, affected) = match unit {
-            Unit::Run(pieces) => return self.check_run(&pieces, trusted).await,
-            Unit::Index(object) | Unit::Plugin(StoredPlugin { object, .. }) if trusted.has(&object) => {
+            CheckUnit::Run(pieces) => return self.check_run(&pieces, trusted).await,
+            CheckUnit::Index(object) | CheckUnit::Plugin(StoredPlugin { object, .. }) if trusted.has(&object) => {
                 return Ok((1, Vec::new()));
             }
-            Unit::Index(object) => (self.files.read_object(object, |_| Ok(())).await.err(), object, Affected::Index),
-            Unit::Plugin(plugin) => {
+            CheckUnit::Index(object) => {
+                (self.files.read_object(object, |_| Ok(())).await.err(), object, Affected::Index)
+            }
+            CheckUnit::Plugin(plugin) => {
                 (self.read_component(&plugin).await.err(), plugin.object, Affected::Plugin(plugin.info.full_name()))
             }
         };
@@ -130,7 +136,8 @@ impl Repository {
     }
 
     async fn check_run(&self, pieces: &[Piece], trusted: &Inventory) -> Result<(u64, Vec<Damage>)> {
-        let (mut found, mut digests) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut digests = Vec::new();
         for piece in pieces.iter().filter(|piece| !objects_of(piece).all(|object| trusted.has(object))) {
             match self.read_piece(piece).await {
                 Ok(records) => digests.push(digest_of(&records)),
@@ -185,15 +192,15 @@ impl Repository {
     }
 }
 
-fn units(manifest: &Manifest) -> Vec<Unit> {
+fn units(manifest: &Manifest) -> Vec<CheckUnit> {
     let mut units = Vec::new();
     for keyspace in &manifest.keyspaces {
         for run in &keyspace.runs {
-            units.push(Unit::Run(keyspace.pieces_of(run)));
-            units.extend(run.indexes().copied().map(Unit::Index));
+            units.push(CheckUnit::Run(keyspace.pieces_of(run)));
+            units.extend(run.indexes().copied().map(CheckUnit::Index));
         }
     }
-    units.extend(manifest.plugins.iter().cloned().map(Unit::Plugin));
+    units.extend(manifest.plugins.iter().cloned().map(CheckUnit::Plugin));
     units
 }
 

@@ -1,15 +1,19 @@
 //! Deletes backups, and then the objects that no backup needs. docs/design/backup-format.md explains the protocol.
 
+pub(crate) mod lease;
+mod readers;
+pub(crate) mod retention;
+
 use crate::error::{Error, ErrorKind, Result};
 use crate::files::{each, unless_damaged};
-use crate::layout::{BACKUPS, DELETED, LATEST, ObjectId, Part, check_name, deleted_path, manifest_path};
-use crate::lease::{Lease, poll_pause};
-use crate::manifest::{Manifest, StoredRun};
-use crate::parts::{Attempt, Checkpoint, Claim};
+use crate::format::layout::{BACKUPS, DELETED, LATEST, ObjectId, Part, check_name, deleted_path, manifest_path};
+use crate::format::manifest::{Manifest, StoredRun};
+use crate::format::parts::{Attempt, Checkpoint, Claim};
 use crate::repository::Repository;
-use crate::retention::Retention;
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
+use lease::{Lease, poll_pause};
+use retention::Retention;
 use std::collections::BTreeSet;
 use std::time::Instant;
 
@@ -152,7 +156,7 @@ impl Repository {
         unused.retain(|id, _| !needed.contains(id));
         let paths = unused.keys().map(ObjectId::path).collect();
         each(paths, |path: String| async move { lease.remove(&path).await }).try_collect::<()>().await?;
-        for id in self.files.noted().await? {
+        for id in self.files.known_damaged().await? {
             if !needed.contains(&id) {
                 lease.remove(&id.note_path()).await?;
             }

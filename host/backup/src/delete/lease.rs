@@ -5,28 +5,33 @@
 
 use crate::error::{Error, ErrorKind, Result};
 use crate::files::{Files, unless_damaged};
-use crate::layout::{DELETING, parse_id};
+use crate::format::layout::{DELETING, parse_id};
 use crate::system::{now_ms, random_id};
 use bytes::Bytes;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 /// A moment on both clocks. The monotonic clock stands still while the machine is suspended.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Moment(Instant, u64);
+pub(crate) struct DualClockTime {
+    monotonic: Instant,
+    wall_ms: u64,
+}
 
-impl Moment {
+impl DualClockTime {
     pub(crate) fn now() -> Self {
-        Self(Instant::now(), now_ms())
+        Self { monotonic: Instant::now(), wall_ms: now_ms() }
     }
 
     pub(crate) fn elapsed(self) -> Duration {
-        self.0.elapsed().max(Duration::from_millis(now_ms().saturating_sub(self.1)))
+        self.monotonic.elapsed().max(Duration::from_millis(now_ms().saturating_sub(self.wall_ms)))
     }
 }
 
 /// How long to wait between two checks of a file that another process holds, in a wait that `began` then.
+///
+/// This is no `Backoff`: the pause follows the time waited, so polling prolongs a wait by about a quarter at most.
 pub(crate) fn poll_pause(began: Instant) -> Duration {
     (began.elapsed() / 4).clamp(Duration::from_millis(1), Duration::from_millis(500))
 }
@@ -37,36 +42,32 @@ pub(crate) struct Lease<'a> {
     path: String,
     time: Duration,
     /// When the latest successful write of the file began.
-    renewed: Mutex<Moment>,
+    renewed: Mutex<DualClockTime>,
 }
 
 impl<'a> Lease<'a> {
     pub(crate) async fn take(files: &'a Files, time: Duration) -> Result<Self> {
         let path = format!("{DELETING}/{:032x}", random_id());
-        let lease = Self { files, path, time, renewed: Mutex::new(Moment::now()) };
+        let lease = Self { files, path, time, renewed: Mutex::new(DualClockTime::now()) };
         // An empty file needs no space, so a delete can start on a full disk.
         files.put(&lease.path, Bytes::new()).await.map(|()| lease)
     }
 
-    fn renewed(&self) -> MutexGuard<'_, Moment> {
-        self.renewed.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Fails if other processes may soon take the holder for dead.
     fn check(&self) -> Result<()> {
-        if self.renewed().elapsed() < self.time / 2 { Ok(()) } else { Err(lost()) }
+        if self.renewed.lock().elapsed() < self.time / 2 { Ok(()) } else { Err(lost()) }
     }
 
     /// Renews the lease until it is lost, or the sender of `stop` is dropped. A write that has begun is completed, as
     /// it would otherwise bring the file back after [`Self::release`].
     pub(crate) async fn keep(&self, mut stop: oneshot::Receiver<()>) {
         while tokio::time::timeout(self.time / 10, &mut stop).await.is_err() {
-            let began = Moment::now();
+            let began = DualClockTime::now();
             let written = self.files.store.put(&self.path, format!("{:032x}\n", random_id()).into()).await;
             if self.check().is_err() {
                 return;
             } else if written.is_ok() {
-                *self.renewed() = began;
+                *self.renewed.lock() = began;
             }
         }
     }
@@ -80,7 +81,7 @@ impl<'a> Lease<'a> {
             self.check().map_err(|_| None)?;
             self.files.store.remove(path).await.map_err(Some)
         };
-        self.files.patience.retry(transient, remove).await.map_err(|error| error.unwrap_or_else(lost))
+        self.files.retries.retry(transient, remove).await.map_err(|error| error.unwrap_or_else(lost))
     }
 
     pub(crate) async fn release(self) -> Result<()> {
@@ -94,7 +95,8 @@ fn lost() -> Error {
 
 /// Waits until all deletes that run now have ended or are dead. Removes the leases of the dead ones.
 pub(crate) async fn wait_for_deletes(files: &Files, lease: Duration) -> Result<()> {
-    let (began, mut watched) = (Instant::now(), Vec::new());
+    let began = Instant::now();
+    let mut watched = Vec::new();
     for file in files.list(DELETING).await? {
         if parse_id(&file.name).is_some() {
             watched.push((format!("{DELETING}/{}", file.name), None, Instant::now()));
@@ -115,7 +117,7 @@ pub(crate) async fn wait_for_deletes(files: &Files, lease: Duration) -> Result<(
         }
         watched = running;
         let reason = (!watched.is_empty()).then(|| "a delete is running in the repository".to_owned());
-        (files.patience.on_wait)(reason);
+        (files.retries.on_wait)(reason);
         if !watched.is_empty() {
             tokio::time::sleep(poll_pause(began)).await;
         }

@@ -134,7 +134,8 @@ impl Part {
 /// A name from a time in UTC: `2026-03-01-041500`, or for a schedule `offsite-20260301-041500`.
 pub(crate) fn name_at(schedule: Option<&str>, unix_ms: u64) -> String {
     let time = utc(unix_ms);
-    let (date, (hour, minute, second)) = (time.date().to_string(), time.as_hms());
+    let date = time.date().to_string();
+    let (hour, minute, second) = time.as_hms();
     let start = schedule.map_or_else(|| date.clone(), |schedule| format!("{schedule:.40}-{}", date.replace('-', "")));
     format!("{start}-{hour:02}{minute:02}{second:02}")
 }

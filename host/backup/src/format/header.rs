@@ -1,7 +1,7 @@
 //! The file `mks-backup.json`, which says whose repository this is, and which key encrypts it.
 
+use super::layout::{HEADER, parse_id};
 use crate::error::{Error, ErrorKind, Result};
-use crate::layout::{HEADER, parse_id};
 use bytes::Bytes;
 use serde::Deserialize;
 

@@ -3,10 +3,10 @@
 //! The structs that derive `Serialize` are the stored format, in postcard. Their fields must not change. The fields
 //! with `serde(skip)` are those of format 2, which appends them.
 
-use crate::catalog::{Definition, PluginInfo, are_valid};
-use crate::codec::{Document, OBJECT_BYTES_MAX, file_bytes_max, from_postcard, to_postcard};
+use super::catalog::{Definition, PluginInfo, are_valid};
+use super::codec::{Document, OBJECT_BYTES_MAX, file_bytes_max, from_postcard, to_postcard};
+use super::layout::{ObjectId, is_name, manifest_path};
 use crate::error::{Error, Result, shown};
-use crate::layout::{ObjectId, is_name, manifest_path};
 use bytes::Bytes;
 use mks_logic::cluster::{KEYSPACES_MAX, PLUGINS_MAX};
 use mks_logic::model::id::{BUCKETS, Key, KeyspaceId, PartitionId};

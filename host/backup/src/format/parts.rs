@@ -1,8 +1,8 @@
 //! The files of an unfinished backup. They are the stored format, in postcard, so their fields must not change.
 
-use crate::codec::{Document, from_postcard, to_postcard};
-use crate::layout::{ObjectId, is_name};
-use crate::manifest::{StoredRun, patching_of, set_patching};
+use super::codec::{Document, from_postcard, to_postcard};
+use super::layout::{ObjectId, is_name};
+use super::manifest::{StoredRun, patching_of, set_patching};
 use mks_logic::model::time::Hlc;
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +32,7 @@ impl Document for Attempt {}
 
 /// One keyspace in one partition.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Slice {
+pub(crate) struct KeyspaceSlice {
     pub(crate) keyspace: u32,
     pub(crate) clock: u64,
     pub(crate) bytes_sent: u64,
@@ -44,7 +44,7 @@ pub(crate) struct Slice {
 pub(crate) struct Checkpoint {
     /// The [`Attempt::id`] under which the partition was read.
     pub(crate) attempt: u128,
-    pub(crate) slices: Vec<Slice>,
+    pub(crate) slices: Vec<KeyspaceSlice>,
 }
 
 impl Document for Checkpoint {

@@ -2,7 +2,7 @@
 //!
 //! No rule depends on the current time. So a schedule that has failed for a month still has all its backups.
 
-use crate::manifest::Summary;
+use crate::format::manifest::Summary;
 use crate::system::utc;
 use mks_logic::cluster::KeptPeriods;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,12 +1,12 @@
 //! Cuts the records of a range of buckets into runs and objects.
 //!
-//! A run ends at the first bucket boundary after [`Sizes::target`]. A run that an earlier backup had stays whole up to
-//! [`Sizes::max`], so that a changed key costs one object. A bucket above that size gets several objects. Their
-//! boundaries depend on the keys (content-defined chunking), so that an insert does not move all later ones.
+//! A run ends at the first bucket boundary after [`ObjectSizes::target`]. A run that an earlier backup had stays whole
+//! up to [`ObjectSizes::max`], so that a changed key costs one object. A bucket above that size gets several objects.
+//! Their boundaries depend on the keys (content-defined chunking), so that an insert does not move all later ones.
 
-use crate::codec::{Codec, OBJECT_BYTES_MAX, to_postcard};
-use crate::manifest::{Object, Patching, StoredRun};
-use crate::object::{Checker, RECORD_OVERHEAD_BYTES, append_record};
+use crate::format::codec::{Codec, OBJECT_BYTES_MAX, to_postcard};
+use crate::format::manifest::{Object, Patching, StoredRun};
+use crate::object::{RECORD_OVERHEAD_BYTES, RecordChecker, append_record};
 use bytes::Bytes;
 use mks_logic::backup::{IndexEntry, RecordId, RunIndex, record_digest};
 use mks_logic::model::record::DecodeError;
@@ -16,20 +16,20 @@ use std::sync::Arc;
 
 /// The sizes of the content of objects, in bytes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Sizes {
+pub(crate) struct ObjectSizes {
     pub(crate) target: usize,
     pub(crate) max: usize,
     /// A smaller run gets no index, because a patch would save too little.
     pub(crate) indexed_min: usize,
 }
 
-impl Sizes {
+impl ObjectSizes {
     pub(crate) const DEFAULT: Self = Self { target: 4 << 20, max: 16 << 20, indexed_min: 8 << 10 };
 }
 
 /// A checked record from the cluster.
 #[derive(Debug)]
-pub(crate) struct Item {
+pub(crate) struct CheckedRecord {
     key: Bytes,
     record: Bytes,
     pub(crate) digest: u128,
@@ -39,10 +39,16 @@ pub(crate) struct Item {
     pub(crate) clock: Hlc,
 }
 
-impl Item {
-    pub(crate) fn new(checker: &mut Checker, key: Bytes, record: Bytes, now_ms: u64) -> Result<Self, DecodeError> {
+impl CheckedRecord {
+    pub(crate) fn new(
+        checker: &mut RecordChecker,
+        key: Bytes,
+        record: Bytes,
+        now_ms: u64,
+    ) -> Result<Self, DecodeError> {
         let (bucket, decoded) = checker.check(&key, &record)?;
-        let (digest, is_living) = (record_digest(&key, &decoded), !decoded.is_absent(now_ms));
+        let digest = record_digest(&key, &decoded);
+        let is_living = !decoded.is_absent(now_ms);
         let item = Self { key, record, digest, bucket, is_living, clock: decoded.latest().unwrap_or_default() };
         if item.bytes() <= OBJECT_BYTES_MAX { Ok(item) } else { Err(DecodeError::Malformed) }
     }
@@ -58,8 +64,8 @@ impl Item {
 }
 
 /// Takes the records that a backup reads, in the order of their keys.
-pub(crate) trait Sink: Send + 'static {
-    fn add(&mut self, item: Item);
+pub(crate) trait RecordSink: Send + 'static {
+    fn add(&mut self, item: CheckedRecord);
 
     /// Returns the objects that are ready to be uploaded, with their files.
     fn take_ready(&mut self) -> Vec<(Object, Bytes)> {
@@ -73,7 +79,7 @@ pub(crate) trait Sink: Send + 'static {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Mode {
+enum ChunkMode {
     /// The range is a known run, and stays one object if it can.
     Whole,
     /// Runs end at bucket boundaries.
@@ -83,12 +89,12 @@ enum Mode {
 }
 
 #[derive(Debug)]
-pub(crate) struct Cutter {
+pub(crate) struct Chunker {
     codec: Arc<Codec>,
-    sizes: Sizes,
-    mode: Mode,
+    sizes: ObjectSizes,
+    mode: ChunkMode,
     /// The records of the next object, and their size.
-    items: Vec<Item>,
+    items: Vec<CheckedRecord>,
     bytes: usize,
     /// The run that is being filled. Its buckets reach to the end of the range.
     open: StoredRun,
@@ -98,8 +104,8 @@ pub(crate) struct Cutter {
     ready: Vec<(Object, Bytes)>,
 }
 
-impl Sink for Cutter {
-    fn add(&mut self, item: Item) {
+impl RecordSink for Chunker {
+    fn add(&mut self, item: CheckedRecord) {
         self.place(item);
     }
 
@@ -108,10 +114,10 @@ impl Sink for Cutter {
     }
 }
 
-impl Cutter {
+impl Chunker {
     pub(crate) fn new(
         codec: Arc<Codec>,
-        sizes: Sizes,
+        sizes: ObjectSizes,
         partition: u16,
         buckets: Range<u16>,
         is_known_run: bool,
@@ -119,7 +125,7 @@ impl Cutter {
         Self {
             codec,
             sizes,
-            mode: if is_known_run { Mode::Whole } else { Mode::Buckets },
+            mode: if is_known_run { ChunkMode::Whole } else { ChunkMode::Buckets },
             items: Vec::new(),
             bytes: 0,
             open: StoredRun { partition, buckets, digest: 0, objects: Vec::new(), patching: None },
@@ -134,20 +140,20 @@ impl Cutter {
         self.end_run(self.open.buckets.end);
     }
 
-    fn place(&mut self, item: Item) {
+    fn place(&mut self, item: CheckedRecord) {
         let begins_bucket = self.items.last().is_some_and(|last| last.bucket != item.bucket);
         match self.mode {
-            Mode::Within(bucket) if bucket != item.bucket => {
+            ChunkMode::Within(bucket) if bucket != item.bucket => {
                 self.end_run(item.bucket);
-                self.mode = Mode::Buckets;
+                self.mode = ChunkMode::Buckets;
             }
-            Mode::Buckets if begins_bucket && self.bytes >= self.sizes.target => self.end_run(item.bucket),
-            Mode::Within(_) if self.bytes + item.bytes() > OBJECT_BYTES_MAX => self.end_object(),
+            ChunkMode::Buckets if begins_bucket && self.bytes >= self.sizes.target => self.end_run(item.bucket),
+            ChunkMode::Within(_) if self.bytes + item.bytes() > OBJECT_BYTES_MAX => self.end_object(),
             _ => {}
         }
         self.bytes += item.bytes();
         let is_full = self.bytes > self.sizes.max;
-        let ends_object = matches!(self.mode, Mode::Within(_)) && (is_full || self.is_boundary(&item));
+        let ends_object = matches!(self.mode, ChunkMode::Within(_)) && (is_full || self.is_boundary(&item));
         let bucket = item.bucket;
         self.items.push(item);
         if ends_object {
@@ -160,12 +166,12 @@ impl Cutter {
     /// Places the waiting records again in a finer mode, as they are too large for one object.
     fn split(&mut self, last_bucket: u16) {
         let last_begins = self.items.partition_point(|item| item.bucket < last_bucket);
-        let again = self.items.split_off(if self.mode == Mode::Whole { 0 } else { last_begins });
-        self.bytes = self.items.iter().map(Item::bytes).sum();
-        if self.mode == Mode::Whole {
-            self.mode = Mode::Buckets;
+        let again = self.items.split_off(if self.mode == ChunkMode::Whole { 0 } else { last_begins });
+        self.bytes = self.items.iter().map(CheckedRecord::bytes).sum();
+        if self.mode == ChunkMode::Whole {
+            self.mode = ChunkMode::Buckets;
         } else if self.items.is_empty() {
-            self.mode = Mode::Within(last_bucket);
+            self.mode = ChunkMode::Within(last_bucket);
         } else {
             self.end_run(last_bucket);
         }
@@ -174,7 +180,7 @@ impl Cutter {
 
     /// Whether an object ends after `item`. The chance grows with the size of the record. That size is rounded, so
     /// that a changed value rarely moves a boundary.
-    fn is_boundary(&self, item: &Item) -> bool {
+    fn is_boundary(&self, item: &CheckedRecord) -> bool {
         let [a, b, c, d, ..] = self.codec.id_of(&item.key).0;
         let drawn = u32::from_le_bytes([a, b, c, d]) as usize % self.sizes.target;
         self.bytes >= self.sizes.target / 4 && drawn < item.bytes().next_power_of_two()
@@ -184,9 +190,10 @@ impl Cutter {
         if self.items.is_empty() {
             return;
         }
-        let (items, content) = (std::mem::take(&mut self.items), Vec::with_capacity(std::mem::take(&mut self.bytes)));
+        let items = std::mem::take(&mut self.items);
+        let content = Vec::with_capacity(std::mem::take(&mut self.bytes));
         self.open.digest = items.iter().fold(self.open.digest, |sum, item| sum.wrapping_add(item.digest));
-        let indexed = |item: &Item| Some((RecordId::new(item.bucket, item.digest), item.index_entry()?));
+        let indexed = |item: &CheckedRecord| Some((RecordId::new(item.bucket, item.digest), item.index_entry()?));
         self.index = items.iter().filter_map(indexed).collect();
         let (object, file) = encode_records(&self.codec, content, &items);
         self.open.objects.push(object);
@@ -196,7 +203,8 @@ impl Cutter {
     /// Ends the open run before the bucket `end`, and opens the next one there.
     fn end_run(&mut self, end: u16) {
         self.end_object();
-        let (partition, buckets) = (self.open.partition, end..self.open.buckets.end);
+        let partition = self.open.partition;
+        let buckets = end..self.open.buckets.end;
         let next = StoredRun { partition, buckets, digest: 0, objects: Vec::new(), patching: None };
         let mut run = std::mem::replace(&mut self.open, next);
         run.buckets.end = end;
@@ -214,7 +222,7 @@ impl Cutter {
 }
 
 /// Appends `items` to `content`, and encodes the result as an object. Returns it with its file.
-pub(crate) fn encode_records(codec: &Codec, mut content: Vec<u8>, items: &[Item]) -> (Object, Bytes) {
+pub(crate) fn encode_records(codec: &Codec, mut content: Vec<u8>, items: &[CheckedRecord]) -> (Object, Bytes) {
     items.iter().for_each(|item| append_record(&mut content, &item.key, &item.record));
     let (object, file) = encode_object(codec, &content);
     let living = items.iter().filter(|item| item.is_living).count() as u32;

@@ -3,11 +3,11 @@
 //! A reader has an empty file, and often replaces it by one with another name. That needs no space on a full disk. A
 //! delete takes the reader for dead when its file has stayed for the whole lease time.
 
+use super::lease::poll_pause;
 use crate::error::{Error, ErrorKind, Result};
-use crate::files::{Files, Patience};
-use crate::layout::{DELETED, READING, parse_id};
-use crate::lease::poll_pause;
-use crate::manifest::Manifest;
+use crate::files::{Files, RetryPolicy};
+use crate::format::layout::{DELETED, READING, parse_id};
+use crate::format::manifest::Manifest;
 use crate::repository::Repository;
 use crate::system::random_id;
 use bytes::Bytes;
@@ -37,13 +37,15 @@ impl Repository {
     /// # Errors
     /// If the backup was deleted before `work` began, or the store fails.
     pub async fn while_reading<T>(&self, manifest: &Manifest, work: impl Future<Output = T>) -> Result<T> {
-        let (files, path) = (self.with_patience(Patience::of(Duration::ZERO)).files, new_path(&manifest.name));
+        let files = self.with_retries(RetryPolicy::of(Duration::ZERO)).files;
+        let path = new_path(&manifest.name);
         match self.files.put(&path, Bytes::new()).await {
             Err(error) if error.kind() == ErrorKind::Unreachable => return Err(error),
             Err(_) => return Ok(work.await),
             Ok(()) => {}
         }
-        let ((stop, stopped), (removed, is_removed)) = (oneshot::channel(), oneshot::channel::<()>());
+        let (stop, stopped) = oneshot::channel();
+        let (removed, is_removed) = oneshot::channel::<()>();
         let renewing = renew(files, manifest.name.clone(), path, self.lease / 10, stopped);
         // The work may block its thread, as an export does while its output is not read.
         let thread = std::thread::Builder::new().name("mks-backup-read".into()).spawn(move || {
@@ -84,7 +86,8 @@ impl Repository {
 
     /// Whether a living process reads the backup. Removes the files of dead ones.
     pub(crate) async fn is_being_read(&self, backup: &str) -> Result<bool> {
-        let (began, first) = (Instant::now(), self.reader_files(backup).await?);
+        let began = Instant::now();
+        let first = self.reader_files(backup).await?;
         let mut now = first.clone();
         while !now.is_empty() && began.elapsed() < self.lease {
             tokio::time::sleep(poll_pause(began)).await;

@@ -1,47 +1,47 @@
 //! Copies what has changed from a cluster into objects, one keyspace and partition at a time.
 
-use crate::catalog::{Catalog, PluginInfo};
-use crate::codec::OBJECT_BYTES_MAX;
-use crate::cutter::{Cutter, Item, Sink, Sizes, encode_object};
+use super::chunker::{CheckedRecord, Chunker, ObjectSizes, RecordSink, encode_object};
+use super::patcher::RunPatcher;
+use super::source::{CreateOptions, OnProgress, Progress, Source, SourceError};
 use crate::error::{Error, ErrorKind, Result, shown};
-use crate::files::{Files, Inventory, Patience};
-use crate::layout::ObjectId;
-use crate::manifest::{Object, StoredPlugin, StoredRun};
-use crate::object::Checker;
-use crate::parts::Slice;
-use crate::patcher::Patcher;
-use crate::source::{CreateOptions, OnProgress, Progress, Source, SourceError};
+use crate::files::{Files, Inventory, RetryPolicy};
+use crate::format::catalog::{Catalog, PluginInfo};
+use crate::format::codec::OBJECT_BYTES_MAX;
+use crate::format::layout::ObjectId;
+use crate::format::manifest::{Object, StoredPlugin, StoredRun};
+use crate::format::parts::KeyspaceSlice;
+use crate::object::RecordChecker;
 use crate::system::{blocking, now_ms, random_id};
 use bytes::Bytes;
 use mks_logic::backup::{Run, Step, plan};
 use mks_logic::model::id::{KeyspaceId, PartitionId};
 use mks_logic::port::ResolverHash;
 use mks_logic::protocol::pack::{Pack, Packed};
+use mks_pacing::TokenBucket;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+/// The progress of a backup, and the callback that gets it.
+pub(crate) struct ProgressMeter {
+    progress: Mutex<Progress>,
+    callback: Option<OnProgress>,
 }
 
-/// The progress of a backup, and the callback that gets it.
-pub(crate) struct Meter(Mutex<Progress>, Option<OnProgress>);
-
-impl Meter {
+impl ProgressMeter {
     pub(crate) fn new(callback: Option<OnProgress>) -> Self {
-        Self(Mutex::default(), callback)
+        Self { progress: Mutex::default(), callback }
     }
 
     pub(crate) fn get(&self) -> Progress {
-        lock(&self.0).clone()
+        self.progress.lock().clone()
     }
 
     pub(crate) fn update(&self, change: impl FnOnce(&mut Progress)) {
-        let mut progress = lock(&self.0);
+        let mut progress = self.progress.lock();
         change(&mut progress);
-        if let Some(callback) = &self.1 {
+        if let Some(callback) = &self.callback {
             callback(&progress);
         }
     }
@@ -49,71 +49,82 @@ impl Meter {
 
 /// The objects that need no upload.
 #[derive(Default)]
-struct Present {
+struct StoredObjects {
     inventory: Inventory,
     /// The objects that a verification found damaged. They are not in the inventory.
     noted: BTreeSet<ObjectId>,
 }
 
-pub(crate) struct Packer<'a, S> {
+/// Reads partitions and plugins from a cluster, and uploads the objects that the repository lacks.
+pub(crate) struct PartitionCopier<'a, S> {
     pub(crate) files: &'a Files,
-    pub(crate) meter: &'a Meter,
+    pub(crate) meter: &'a ProgressMeter,
     source: &'a S,
-    sizes: Sizes,
+    sizes: ObjectSizes,
     /// Makes each owner compare a partition with the others again before it answers.
     attempt: u64,
+    /// Zero means no limit.
     bytes_per_second: u64,
-    /// Until when the bytes that were read use up the rate.
-    busy_until: Mutex<Instant>,
-    present: Mutex<Present>,
+    read_limit: Mutex<TokenBucket>,
+    began: Instant,
+    present: Mutex<StoredObjects>,
     /// How long to repeat a request while the cluster is unavailable.
-    patience: Mutex<Patience>,
+    retries: Mutex<RetryPolicy>,
 }
 
 /// One keyspace in one partition, while it is read.
-struct Reading {
+struct SliceInProgress {
     /// How errors name it.
     what: String,
     partition: u16,
-    sizes: Sizes,
-    slice: Slice,
+    sizes: ObjectSizes,
+    slice: KeyspaceSlice,
 }
 
-impl<'a, S: Source> Packer<'a, S> {
+impl<'a, S: Source> PartitionCopier<'a, S> {
     pub(crate) fn new(
         files: &'a Files,
-        meter: &'a Meter,
+        meter: &'a ProgressMeter,
         source: &'a S,
         options: &CreateOptions,
-        sizes: Sizes,
+        sizes: ObjectSizes,
     ) -> Self {
-        let (attempt, bytes_per_second) = (random_id() as u64, options.bytes_per_second);
-        let (busy_until, present) = (Mutex::new(Instant::now()), Mutex::default());
-        let patience = Mutex::new(files.patience.clone());
-        Self { files, meter, source, sizes, attempt, bytes_per_second, busy_until, present, patience }
+        Self {
+            files,
+            meter,
+            source,
+            sizes,
+            attempt: random_id() as u64,
+            bytes_per_second: options.bytes_per_second,
+            read_limit: Mutex::new(TokenBucket::new(Duration::ZERO)),
+            began: Instant::now(),
+            present: Mutex::default(),
+            retries: Mutex::new(files.retries.clone()),
+        }
     }
 
     /// Shortens all further waits for the cluster. Other keyspaces may need the owners that one has waited for in vain.
-    pub(crate) fn lose_patience(&self) {
-        lock(&self.patience).limit = self.files.patience.limit / 10;
+    pub(crate) fn shorten_retries(&self) {
+        self.retries.lock().limit = self.files.retries.limit / 10;
     }
 
     /// Lists the objects that the repository has now.
     pub(crate) async fn take_inventory(&self) -> Result<()> {
-        let (mut inventory, noted) = (self.files.inventory().await?, self.files.noted().await?);
+        let mut inventory = self.files.inventory().await?;
+        let noted = self.files.known_damaged().await?;
         for id in &noted {
             inventory.0.remove(id);
         }
-        *lock(&self.present) = Present { inventory, noted };
+        *self.present.lock() = StoredObjects { inventory, noted };
         Ok(())
     }
 
-    pub(crate) fn has(&self, object: &Object) -> bool {
-        lock(&self.present).inventory.has(object)
+    pub(crate) fn has_object(&self, object: &Object) -> bool {
+        self.present.lock().inventory.has(object)
     }
 
-    pub(crate) fn has_all(&self, runs: &[StoredRun]) -> bool {
-        runs.iter().flat_map(StoredRun::all_objects).all(|object| self.has(object))
+    pub(crate) fn has_runs(&self, runs: &[StoredRun]) -> bool {
+        runs.iter().flat_map(StoredRun::all_objects).all(|object| self.has_object(object))
     }
 
     /// Asks the cluster for `what` until it answers. Returns `None` if that no longer exists.
@@ -122,13 +133,13 @@ impl<'a, S: Source> Packer<'a, S> {
         F: Future<Output = Result<T, SourceError>>,
     {
         let transient = |error: &SourceError| matches!(error, SourceError::Transient(_)).then(|| shown(error));
-        let patience = lock(&self.patience).clone();
-        let (why, remedy) = match patience.retry(transient, call).await {
+        let retries = self.retries.lock().clone();
+        let (why, remedy) = match retries.retry(transient, call).await {
             Ok(answer) => return Ok(Some(answer)),
             Err(SourceError::Dropped) => return Ok(None),
             Err(SourceError::Fatal(why)) => (why, "Remove the cause".to_owned()),
             Err(SourceError::Transient(why)) => {
-                (why, format!("Gave up after {} s. Check `mks status`", patience.limit.as_secs()))
+                (why, format!("Gave up after {} s. Check `mks status`", retries.limit.as_secs()))
             }
         };
         Err(Error::new(ErrorKind::Source, format!("can't read {what}: {}", shown(why.trim_end_matches('.'))), remedy))
@@ -146,19 +157,19 @@ impl<'a, S: Source> Packer<'a, S> {
 
     /// Stores one keyspace in one partition. Reuses or patches the runs of `known`. Returns the slice, and whether any
     /// records were read. Returns `None` if the keyspace was dropped.
-    pub(crate) async fn slice(
+    pub(crate) async fn copy_slice(
         &self,
         catalog: &Catalog,
         name: &str,
         partition: u16,
-        known: Slice,
-    ) -> Result<Option<(Slice, bool)>> {
+        known: KeyspaceSlice,
+    ) -> Result<Option<(KeyspaceSlice, bool)>> {
         let what = format!("partition {partition} of keyspace \"{name}\"");
         let asked = Pack::digests(self.attempt, KeyspaceId(known.keyspace), PartitionId(partition));
         let Some(answer) = self.pack(&what, &asked).await? else { return Ok(None) };
         let indexed_min = if catalog.allows_format_2() { self.sizes.indexed_min } else { usize::MAX };
-        let slice = Slice { clock: known.clock.max(answer.clock.0), runs: Vec::new(), ..known };
-        let mut reading = Reading { what, partition, sizes: Sizes { indexed_min, ..self.sizes }, slice };
+        let slice = KeyspaceSlice { clock: known.clock.max(answer.clock.0), runs: Vec::new(), ..known };
+        let mut reading = SliceInProgress { what, partition, sizes: ObjectSizes { indexed_min, ..self.sizes }, slice };
         let described = |run: &StoredRun| Run {
             buckets: run.buckets.clone(),
             digest: run.digest,
@@ -167,7 +178,7 @@ impl<'a, S: Source> Packer<'a, S> {
         let runs: Vec<Run> = known.runs.iter().map(described).collect();
         let mut has_read = false;
         for step in plan(&runs, &answer.digests) {
-            let is_present = |index: usize| self.has_all(&known.runs[index..=index]);
+            let is_present = |index: usize| self.has_runs(&known.runs[index..=index]);
             let stored = match step {
                 Step::Reuse(index) if is_present(index) => {
                     reading.slice.runs.push(known.runs[index].clone());
@@ -195,28 +206,39 @@ impl<'a, S: Source> Packer<'a, S> {
     }
 
     /// Stores all records of `buckets` as new runs.
-    async fn store(&self, reading: &mut Reading, buckets: Range<u16>, is_known_run: bool) -> Result<Option<()>> {
+    async fn store(
+        &self,
+        reading: &mut SliceInProgress,
+        buckets: Range<u16>,
+        is_known_run: bool,
+    ) -> Result<Option<()>> {
         let codec = self.files.codec.clone();
-        let cutter = Cutter::new(codec, reading.sizes, reading.partition, buckets.clone(), is_known_run);
-        let Some(mut cutter) = self.read(reading, buckets, cutter).await? else { return Ok(None) };
-        let mut cutter = blocking(move || {
-            cutter.finish();
-            cutter
+        let chunker = Chunker::new(codec, reading.sizes, reading.partition, buckets.clone(), is_known_run);
+        let Some(mut chunker) = self.read(reading, buckets, chunker).await? else { return Ok(None) };
+        let mut chunker = blocking(move || {
+            chunker.finish();
+            chunker
         })
         .await;
-        self.upload_all(reading, cutter.take_ready()).await?;
-        reading.slice.runs.append(&mut cutter.runs);
+        self.upload_all(reading, chunker.take_ready()).await?;
+        reading.slice.runs.append(&mut chunker.runs);
         Ok(Some(()))
     }
 
     /// Stores the changes of `run` as a patch, or else the whole run again.
-    async fn patch(&self, reading: &mut Reading, run: &StoredRun, digests: &[(u16, u128)]) -> Result<Option<()>> {
-        if let Some(mut patcher) = Patcher::begin(self.files, run, digests).await? {
+    async fn patch(
+        &self,
+        reading: &mut SliceInProgress,
+        run: &StoredRun,
+        digests: &[(u16, u128)],
+    ) -> Result<Option<()>> {
+        if let Some(mut patcher) = RunPatcher::begin(self.files, run, digests).await? {
             for buckets in patcher.reads() {
                 let Some(fed) = self.read(reading, buckets, patcher).await? else { return Ok(None) };
                 patcher = fed;
             }
-            let (codec, sizes) = (self.files.codec.clone(), reading.sizes);
+            let codec = self.files.codec.clone();
+            let sizes = reading.sizes;
             if let Some((patched, objects)) = blocking(move || patcher.finish(&codec, sizes)).await {
                 self.upload_all(reading, objects).await?;
                 reading.slice.runs.push(patched);
@@ -227,22 +249,30 @@ impl<'a, S: Source> Packer<'a, S> {
     }
 
     /// Reads `buckets` page by page into `sink`, and uploads the objects that it makes meanwhile.
-    async fn read<K: Sink>(&self, reading: &mut Reading, buckets: Range<u16>, mut sink: K) -> Result<Option<K>> {
-        let (keyspace, partition) = (KeyspaceId(reading.slice.keyspace), PartitionId(reading.partition));
-        let mut checker = Checker::new(keyspace, partition, buckets.clone());
+    async fn read<K: RecordSink>(
+        &self,
+        reading: &mut SliceInProgress,
+        buckets: Range<u16>,
+        mut sink: K,
+    ) -> Result<Option<K>> {
+        let keyspace = KeyspaceId(reading.slice.keyspace);
+        let partition = PartitionId(reading.partition);
+        let mut checker = RecordChecker::new(keyspace, partition, buckets.clone());
         let mut next = Some(Pack::records(self.attempt, keyspace, partition, buckets));
         while let Some(pack) = next.filter(|_| !sink.has_given_up()) {
             let Some(page) = self.pack(&reading.what, &pack).await? else { return Ok(None) };
             if page.rest.as_ref().is_some_and(|rest| *rest <= pack.span.start) {
                 return Err(wrong_answer(&reading.what));
             }
-            let (records, bytes) = (page.records.len() as u64, page.bytes() as u64);
+            let records = page.records.len() as u64;
+            let bytes = page.bytes() as u64;
             let may_go_on = self.charge(bytes);
             next = page.rest.map(|rest| pack.after(rest));
             let fed = blocking(move || {
-                let (now_ms, mut clock) = (now_ms(), page.clock);
+                let now_ms = now_ms();
+                let mut clock = page.clock;
                 for (key, record) in page.records {
-                    let item = Item::new(&mut checker, key, record, now_ms).ok()?;
+                    let item = CheckedRecord::new(&mut checker, key, record, now_ms).ok()?;
                     clock = clock.max(item.clock);
                     sink.add(item);
                 }
@@ -252,7 +282,8 @@ impl<'a, S: Source> Packer<'a, S> {
             (checker, sink, clock) = fed.await.ok_or_else(|| wrong_answer(&reading.what))?;
             reading.slice.clock = reading.slice.clock.max(clock.0);
             self.meter.update(|all| {
-                (all.records_read, all.bytes_read) = (all.records_read + records, all.bytes_read + bytes)
+                all.records_read += records;
+                all.bytes_read += bytes;
             });
             self.upload_all(reading, sink.take_ready()).await?;
             if may_go_on > Instant::now() {
@@ -262,7 +293,7 @@ impl<'a, S: Source> Packer<'a, S> {
         Ok(Some(sink))
     }
 
-    async fn upload_all(&self, reading: &mut Reading, objects: Vec<(Object, Bytes)>) -> Result<()> {
+    async fn upload_all(&self, reading: &mut SliceInProgress, objects: Vec<(Object, Bytes)>) -> Result<()> {
         for (object, file) in objects {
             reading.slice.bytes_sent = reading.slice.bytes_sent.saturating_add(self.upload(object, file).await?);
         }
@@ -271,21 +302,22 @@ impl<'a, S: Source> Packer<'a, S> {
 
     /// Counts `bytes` against the rate, and returns when the next page may be read.
     fn charge(&self, bytes: u64) -> Instant {
-        let micros = bytes.saturating_mul(1_000_000).checked_div(self.bytes_per_second).unwrap_or(0);
-        let mut busy_until = lock(&self.busy_until);
-        *busy_until = Instant::now().max(*busy_until) + Duration::from_micros(micros);
-        *busy_until
+        if self.bytes_per_second == 0 {
+            return self.began;
+        }
+        let now = self.began.elapsed();
+        self.began + now + self.read_limit.lock().spend(now, bytes, self.bytes_per_second)
     }
 
     /// Uploads an object unless the repository has it. Returns the number of bytes that were sent.
     async fn upload(&self, object: Object, file: Bytes) -> Result<u64> {
-        if self.has(&object) {
+        if self.has_object(&object) {
             return Ok(0);
         }
         let bytes = file.len() as u64;
         self.files.put(&object.id.path(), file).await?;
         let was_noted = {
-            let mut present = lock(&self.present);
+            let mut present = self.present.lock();
             present.inventory.0.insert(object.id, bytes);
             present.noted.remove(&object.id)
         };
@@ -293,13 +325,18 @@ impl<'a, S: Source> Packer<'a, S> {
             self.files.flush().await?;
             self.files.remove(&object.id.note_path()).await?;
         }
-        self.meter.update(|all| (all.objects_sent, all.bytes_sent) = (all.objects_sent + 1, all.bytes_sent + bytes));
+        self.meter.update(|all| {
+            all.objects_sent += 1;
+            all.bytes_sent += bytes;
+        });
         Ok(bytes)
     }
 
     /// Stores the component of a plugin. Returns the plugin and the bytes sent, or `None` if it was removed.
-    pub(crate) async fn plugin(&self, info: &PluginInfo) -> Result<Option<(StoredPlugin, u64)>> {
-        let (what, hash, codec) = (format!("the plugin {}", info.full_name()), info.hash, self.files.codec.clone());
+    pub(crate) async fn copy_plugin(&self, info: &PluginInfo) -> Result<Option<(StoredPlugin, u64)>> {
+        let what = format!("the plugin {}", info.full_name());
+        let hash = info.hash;
+        let codec = self.files.codec.clone();
         let Some(component) = self.ask(&what, || self.source.plugin(ResolverHash(hash))).await? else {
             return Ok(None);
         };

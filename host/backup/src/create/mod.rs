@@ -1,18 +1,25 @@
 //! Creates a backup. docs/design/backup-format.md explains how that is safe beside a delete.
 
-use crate::begin::{Begun, exists, new_attempt};
-use crate::cutter::Sizes;
-use crate::draft::Draft;
+pub(crate) mod source;
+pub(crate) mod chunker;
+mod patcher;
+mod copier;
+mod begin;
+mod draft;
+
+use crate::delete::lease::{DualClockTime, wait_for_deletes};
 use crate::error::{Error, ErrorKind, Result};
-use crate::files::{Patience, unless_damaged};
-use crate::layout::{DELETED, LATEST, Part, check_name, manifest_path};
-use crate::lease::{Moment, wait_for_deletes};
-use crate::manifest::{Lacking, Manifest};
-use crate::packer::{Meter, Packer};
-use crate::parts::Claim;
+use crate::files::{RetryPolicy, unless_damaged};
+use crate::format::layout::{DELETED, LATEST, Part, check_name, manifest_path};
+use crate::format::manifest::{Lacking, Manifest};
+use crate::format::parts::Claim;
 use crate::repository::{Listing, Repository};
-use crate::source::{CreateOptions, Progress, Source};
 use crate::system::{now_ms, random_id};
+use begin::{StartedBackup, exists_error, new_attempt};
+use chunker::ObjectSizes;
+use copier::{PartitionCopier, ProgressMeter};
+use draft::ManifestDraft;
+use source::{CreateOptions, Progress, Source};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,68 +49,79 @@ impl Repository {
     /// If a finished backup has the name, or the repository belongs to another cluster. Also if the store, or all
     /// keyspaces, fail for longer than [`CreateOptions::patience`]. [`Created::lacking`] lists single ones that do.
     pub async fn create(&self, source: &impl Source, options: &CreateOptions) -> Result<Created> {
-        self.create_with(source, options, Sizes::DEFAULT).await
+        self.create_with(source, options, ObjectSizes::DEFAULT).await
     }
 
     pub(crate) async fn create_with(
         &self,
         source: &impl Source,
         options: &CreateOptions,
-        sizes: Sizes,
+        sizes: ObjectSizes,
     ) -> Result<Created> {
         check_options(options)?;
-        let meter = Arc::new(Meter::new(options.progress.clone()));
+        let meter = Arc::new(ProgressMeter::new(options.progress.clone()));
         let waits = meter.clone();
         let on_wait = Arc::new(move |reason| waits.update(|progress| progress.waiting = reason));
-        let this = self.with_patience(Patience { limit: options.patience, on_wait });
-        let created = this.run(&Packer::new(&this.files, &meter, source, options, sizes), options).await;
+        let this = self.with_retries(RetryPolicy { limit: options.patience, on_wait });
+        let created = this.run(&PartitionCopier::new(&this.files, &meter, source, options, sizes), options).await;
         created.map_err(|error| not_created(&error, options.name.as_deref(), &meter.get().name))
     }
 
-    async fn run<S: Source>(&self, packer: &Packer<'_, S>, options: &CreateOptions) -> Result<Created> {
+    async fn run<S: Source>(&self, copier: &PartitionCopier<'_, S>, options: &CreateOptions) -> Result<Created> {
         let began_ms = now_ms();
-        let catalog = packer.catalog().await?;
-        let mut draft = Draft::new(catalog.clone(), options)?;
-        self.adopt(catalog.cluster).await?;
+        let catalog = copier.catalog().await?;
+        let mut draft = ManifestDraft::new(catalog.clone(), options)?;
+        self.claim_repository(catalog.cluster).await?;
         let listing = self.list().await?;
-        let begun = self.begin(options, new_attempt(options, &catalog, &listing, began_ms), &listing).await?;
-        packer.meter.update(|progress| (progress.name, progress.partitions) = (begun.name.clone(), draft.partitions()));
-        self.learn(&mut draft, &begun, &listing).await?;
-        packer.take_inventory().await?;
-        draft.store_plugins(packer).await?;
-        draft.store_partitions(packer, &begun).await?;
-        draft.follow(&packer.catalog().await?)?;
-        let claim = Part::Claim(random_id()).path(&begun.name);
+        let started = self.begin(options, new_attempt(options, &catalog, &listing, began_ms), &listing).await?;
+        copier.meter.update(|progress| {
+            progress.name = started.name.clone();
+            progress.partitions = draft.partitions();
+        });
+        self.load_previous_runs(&mut draft, &started, &listing).await?;
+        copier.take_inventory().await?;
+        draft.store_plugins(copier).await?;
+        draft.store_partitions(copier, &started).await?;
+        draft.refresh_catalog(&copier.catalog().await?)?;
+        let claim = Part::Claim(random_id()).path(&started.name);
         // The backup is safe without these steps, so they get no time for retries.
-        let hasty = self.with_patience(Patience::of(Duration::ZERO));
-        let manifest = match self.commit(packer, &mut draft, &begun, &claim).await {
+        let without_retries = self.with_retries(RetryPolicy::of(Duration::ZERO));
+        let manifest = match self.commit(copier, &mut draft, &started, &claim).await {
             Ok(manifest) => manifest,
             Err(error) => {
-                let _ = hasty.abandon(&begun, &claim, &error).await;
+                let _ = without_retries.abandon(&started, &claim, &error).await;
                 return Err(error);
             }
         };
-        let (lacking, mut remarks) = (draft.lacking().to_vec(), draft.remarks);
-        if let Err(error) = self.with_patience(Patience::of(options.patience / 20)).tidy(&begun, &listing).await {
+        let lacking = draft.lacking().to_vec();
+        let mut remarks = draft.remarks;
+        if let Err(error) =
+            self.with_retries(RetryPolicy::of(options.patience / 20)).remove_temporary_files(&started, &listing).await
+        {
             remarks.push(format!("the backup is complete, but some of its temporary files remain: {}", error.problem));
         }
-        Ok(Created { manifest, lacking, is_resumed: begun.is_resumed, progress: packer.meter.get(), remarks })
+        Ok(Created { manifest, lacking, is_resumed: started.is_resumed, progress: copier.meter.get(), remarks })
     }
 
     /// Gives `draft` the runs of the latest backup of each keyspace, and those of the checkpoints.
-    async fn learn(&self, draft: &mut Draft, begun: &Begun, listing: &Listing) -> Result<()> {
+    async fn load_previous_runs(
+        &self,
+        draft: &mut ManifestDraft,
+        started: &StartedBackup,
+        listing: &Listing,
+    ) -> Result<()> {
         let mut unknown = draft.keyspace_ids();
-        for backup in listing.backups.iter().rev().filter(|backup| backup.cluster == begun.attempt.cluster) {
+        for backup in listing.backups.iter().rev().filter(|backup| backup.cluster == started.attempt.cluster) {
             let has = |id: &u32| backup.keyspaces.iter().any(|keyspace| keyspace.id == *id);
             if unknown.iter().any(has)
                 && let Some(manifest) = unless_damaged(self.read_manifest(&backup.name).await)?
             {
-                draft.learn_manifest(manifest, &unknown);
+                draft.reuse_manifest(manifest, &unknown);
                 unknown.retain(|id| !has(id));
             }
         }
-        for name in begun.replaces.iter().chain([&begun.name]) {
-            draft.learn_parts(&self.files, name).await?;
+        for name in started.replaces.iter().chain([&started.name]) {
+            draft.reuse_checkpoints(&self.files, name).await?;
         }
         Ok(())
     }
@@ -111,90 +129,90 @@ impl Repository {
     /// Claims all objects, makes sure that they exist, and writes the manifest.
     async fn commit<S: Source>(
         &self,
-        packer: &Packer<'_, S>,
-        draft: &mut Draft,
-        begun: &Begun,
+        copier: &PartitionCopier<'_, S>,
+        draft: &mut ManifestDraft,
+        started: &StartedBackup,
         claim: &str,
     ) -> Result<Manifest> {
         for _ in 0..ROUNDS_MAX {
-            draft.store_plugins(packer).await?;
-            draft.store_partitions(packer, begun).await?;
-            let mut manifest = draft.manifest(begun, self.key_id().is_some());
-            manifest.check(&begun.name)?;
+            draft.store_plugins(copier).await?;
+            draft.store_partitions(copier, started).await?;
+            let mut manifest = draft.manifest(started, self.key_id().is_some());
+            manifest.check(&started.name)?;
             self.files.write(claim, Claim(manifest.objects().map(|object| object.id).collect())).await?;
-            if self.has_all_objects(packer, draft).await? {
+            if self.has_all_objects(copier, draft).await? {
                 self.files.flush().await?;
                 manifest.ended_ms = manifest.ended_ms.max(now_ms());
-                return self.write_manifest(packer, draft, begun, manifest.clone()).await.map(|()| manifest);
+                return self.write_manifest(copier, draft, started, manifest.clone()).await.map(|()| manifest);
             }
-            self.check_not_deleted(begun).await?;
+            self.check_not_deleted(started).await?;
         }
         let remedy = "Check that no other program or lifecycle rule removes files there";
         Err(Error::new(ErrorKind::Store, format!("objects keep disappearing from {}", self.url), remedy))
     }
 
     /// Checks the objects that a claim or a manifest has just named. Only deletes that began earlier can remove them.
-    async fn has_all_objects<S: Source>(&self, packer: &Packer<'_, S>, draft: &Draft) -> Result<bool> {
+    async fn has_all_objects<S: Source>(&self, copier: &PartitionCopier<'_, S>, draft: &ManifestDraft) -> Result<bool> {
         wait_for_deletes(&self.files, self.lease).await?;
-        packer.take_inventory().await?;
-        Ok(draft.is_complete(packer))
+        copier.take_inventory().await?;
+        Ok(draft.is_complete(copier))
     }
 
     async fn write_manifest<S: Source>(
         &self,
-        packer: &Packer<'_, S>,
-        draft: &Draft,
-        begun: &Begun,
+        copier: &PartitionCopier<'_, S>,
+        draft: &ManifestDraft,
+        started: &StartedBackup,
         manifest: Manifest,
     ) -> Result<()> {
-        let path = manifest_path(&begun.name);
+        let path = manifest_path(&started.name);
         let file = self.files.encode(&path, manifest).await?;
-        let checked = Moment::now();
-        self.check_not_deleted(begun).await?;
+        let checked = DualClockTime::now();
+        self.check_not_deleted(started).await?;
         if !self.files.put_new(&path, file).await? {
-            return Err(exists());
+            return Err(exists_error());
         }
         // A delete of this backup waits only for the lease time. After that, it may have removed the objects.
         if checked.elapsed() > self.lease / 2
-            && self.is_deleted(begun).await?
-            && !self.has_all_objects(packer, draft).await?
+            && self.is_deleted(started).await?
+            && !self.has_all_objects(copier, draft).await?
         {
             self.files.remove(&path).await?;
-            return Err(deleted());
+            return Err(deleted_error());
         }
         Ok(())
     }
 
     /// Whether a delete of this backup has begun. A delete removes the attempt before its mark, hence this order.
-    async fn is_deleted(&self, begun: &Begun) -> Result<bool> {
-        Ok(self.files.names(DELETED).await?.contains(&begun.name)
-            || self.read_attempt(&begun.name).await?.is_none_or(|found| found.id != begun.attempt.id))
+    async fn is_deleted(&self, started: &StartedBackup) -> Result<bool> {
+        Ok(self.files.names(DELETED).await?.contains(&started.name)
+            || self.read_attempt(&started.name).await?.is_none_or(|found| found.id != started.attempt.id))
     }
 
-    async fn check_not_deleted(&self, begun: &Begun) -> Result<()> {
-        if !self.is_deleted(begun).await? {
+    async fn check_not_deleted(&self, started: &StartedBackup) -> Result<()> {
+        if !self.is_deleted(started).await? {
             return Ok(());
         }
         // Another call for the same backup removes the attempt when it has finished.
-        Err(if self.read_manifest(&begun.name).await?.is_some() { exists() } else { deleted() })
+        Err(if self.read_manifest(&started.name).await?.is_some() { exists_error() } else { deleted_error() })
     }
 
     /// Removes the claim of a call that failed. Also removes the checkpoints if no call can resume from them.
-    async fn abandon(&self, begun: &Begun, claim: &str, error: &Error) -> Result<()> {
+    async fn abandon(&self, started: &StartedBackup, claim: &str, error: &Error) -> Result<()> {
         // After a lost answer, the manifest may still be on its way.
         if error.kind() == ErrorKind::Unreachable {
             return Ok(());
         }
         self.files.remove(claim).await?;
-        if error.kind() == ErrorKind::Exists || self.read_attempt(&begun.name).await?.is_none() {
-            self.files.remove_parts(&begun.name).await?;
+        if error.kind() == ErrorKind::Exists || self.read_attempt(&started.name).await?.is_none() {
+            self.files.remove_parts(&started.name).await?;
         }
         Ok(())
     }
 
-    async fn tidy(&self, begun: &Begun, listing: &Listing) -> Result<()> {
+    async fn remove_temporary_files(&self, started: &StartedBackup, listing: &Listing) -> Result<()> {
         self.remove_leftovers(listing).await?;
-        for name in begun.replaces.iter().chain([&begun.name]) {
+        for name in started.replaces.iter().chain([&started.name]) {
             self.files.remove_parts(name).await?;
         }
         Ok(())
@@ -210,16 +228,16 @@ fn check_options(options: &CreateOptions) -> Result<()> {
     options.schedule.iter().try_for_each(|name| check_name("schedule", name))
 }
 
-fn deleted() -> Error {
+fn deleted_error() -> Error {
     let problem = "it was deleted, or a later command has replaced it, while it was being created";
     Error::new(ErrorKind::Deleted, problem, "Create it again if you need it")
 }
 
-/// Adds to `error` which backup failed, and how to go on. `begun` is its name if the repository has its attempt.
-fn not_created(error: &Error, chosen: Option<&str>, begun: &str) -> Error {
-    let name = Some(begun).filter(|name| !name.is_empty()).or(chosen).map(|name| format!(" \"{name}\""));
+/// Adds to `error` which backup failed, and how to go on. `started` is its name if the repository has its attempt.
+fn not_created(error: &Error, chosen: Option<&str>, started: &str) -> Error {
+    let name = Some(started).filter(|name| !name.is_empty()).or(chosen).map(|name| format!(" \"{name}\""));
     let can_resume =
-        !begun.is_empty() && !matches!(error.kind(), ErrorKind::Exists | ErrorKind::Deleted | ErrorKind::Invalid);
+        !started.is_empty() && !matches!(error.kind(), ErrorKind::Exists | ErrorKind::Deleted | ErrorKind::Invalid);
     let then = if can_resume { ". The next try resumes the backup" } else { "" };
     let problem = format!("backup{} not created: {}", name.unwrap_or_default(), error.problem);
     Error::new(error.kind(), problem, format!("{}{then}", error.remedy))

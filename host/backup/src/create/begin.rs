@@ -1,18 +1,18 @@
 //! The start of a backup: it gets its name, and finds the interrupted attempts whose objects it can use.
 
-use crate::catalog::Catalog;
+use super::source::CreateOptions;
 use crate::error::{Error, ErrorKind, Result};
-use crate::header::Header;
-use crate::layout::{DELETED, HEADER, Part, name_at};
-use crate::parts::Attempt;
-use crate::repository::{Found, Listing, Repository};
-use crate::source::CreateOptions;
+use crate::format::catalog::Catalog;
+use crate::format::header::Header;
+use crate::format::layout::{DELETED, HEADER, Part, name_at};
+use crate::format::parts::Attempt;
+use crate::repository::{HeaderState, Listing, Repository};
 use crate::system::random_id;
 use std::collections::BTreeSet;
 
 /// A backup that may now read the cluster.
 #[derive(Debug)]
-pub(crate) struct Begun {
+pub(crate) struct StartedBackup {
     pub(crate) name: String,
     pub(crate) attempt: Attempt,
     pub(crate) is_resumed: bool,
@@ -22,10 +22,10 @@ pub(crate) struct Begun {
 
 impl Repository {
     /// Makes sure that the repository exists, has an intact header, and belongs to `cluster`.
-    pub(crate) async fn adopt(&self, cluster: u128) -> Result<()> {
+    pub(crate) async fn claim_repository(&self, cluster: u128) -> Result<()> {
         let header = Header { cluster, key_id: self.files.codec.key_id.clone() };
         let mut found = self.find().await?;
-        if matches!(found, Found::Nothing) {
+        if matches!(found, HeaderState::Nothing) {
             if self.files.put_new(HEADER, header.encode()).await? {
                 return Ok(());
             }
@@ -33,16 +33,21 @@ impl Repository {
             found = self.find().await?;
         }
         match found {
-            Found::Intact(found) => found.check_cluster(cluster),
-            Found::Rebuilt(found) => {
+            HeaderState::Intact(found) => found.check_cluster(cluster),
+            HeaderState::Rebuilt(found) => {
                 found.check_cluster(cluster)?;
                 self.files.put(HEADER, header.encode()).await
             }
-            Found::Nothing => Err(Error::damaged(HEADER, "it exists, but can't be read")),
+            HeaderState::Nothing => Err(Error::damaged(HEADER, "it exists, but can't be read")),
         }
     }
 
-    pub(crate) async fn begin(&self, options: &CreateOptions, new: Attempt, listing: &Listing) -> Result<Begun> {
+    pub(crate) async fn begin(
+        &self,
+        options: &CreateOptions,
+        new: Attempt,
+        listing: &Listing,
+    ) -> Result<StartedBackup> {
         let deleted = self.files.names(DELETED).await?;
         let Some(name) = &options.name else {
             return self.begin_unnamed(new, listing, |name| deleted.contains(name)).await;
@@ -53,9 +58,10 @@ impl Repository {
         }
         if listing.has_manifest(name) {
             self.remove_leftovers(listing).await?;
-            return Err(exists());
+            return Err(exists_error());
         }
-        let (path, mut found) = (Part::Attempt.path(name), None);
+        let path = Part::Attempt.path(name);
+        let mut found = None;
         let file = self.files.encode(&path, new.clone()).await?;
         if !self.files.put_new(&path, file.clone()).await? {
             found = self.read_attempt(name).await?.filter(|found| found.cluster == new.cluster);
@@ -65,7 +71,7 @@ impl Repository {
         }
         // The earlier call may still run. With another id, it would take its backup for deleted.
         let attempt = Attempt { id: found.as_ref().map_or(new.id, |found| found.id), ..new };
-        Ok(Begun { name: name.clone(), attempt, is_resumed: found.is_some(), replaces: Vec::new() })
+        Ok(StartedBackup { name: name.clone(), attempt, is_resumed: found.is_some(), replaces: Vec::new() })
     }
 
     /// Finds the unfinished backups of the same call as `new`, oldest first. Removes those whose checkpoints later
@@ -82,7 +88,9 @@ impl Repository {
             return Ok(attempts.into_iter().map(|(_, name)| name).collect());
         }
         attempts.sort();
-        let (mut parts, mut seen, mut useful) = (self.files.parts().await?, BTreeSet::new(), Vec::new());
+        let mut parts = self.files.parts().await?;
+        let mut seen = BTreeSet::new();
+        let mut useful = Vec::new();
         for (_, name) in attempts.into_iter().rev() {
             let known = seen.len();
             seen.extend(parts.remove(&name).unwrap_or_default());
@@ -92,16 +100,22 @@ impl Repository {
     }
 
     /// Begins a backup that is named after its time. An interrupted backup gives it its objects, but not its name.
-    async fn begin_unnamed(&self, new: Attempt, listing: &Listing, is_deleted: impl Fn(&str) -> bool) -> Result<Begun> {
+    async fn begin_unnamed(
+        &self,
+        new: Attempt,
+        listing: &Listing,
+        is_deleted: impl Fn(&str) -> bool,
+    ) -> Result<StartedBackup> {
         let unfinished = listing.unfinished.iter().map(|unfinished| &unfinished.name);
         let replaces = self.interrupted(&new, unfinished.filter(|name| !is_deleted(name)).collect()).await?;
-        let (time, mut number) = (name_at(new.schedule.as_deref(), new.began_ms), 1);
+        let time = name_at(new.schedule.as_deref(), new.began_ms);
+        let mut number = 1;
         loop {
             let name = if number == 1 { time.clone() } else { format!("{time}-{number}") };
             let path = Part::Attempt.path(&name);
             let is_free = !listing.has_manifest(&name) && !is_deleted(&name);
             if is_free && self.files.put_new(&path, self.files.encode(&path, new.clone()).await?).await? {
-                return Ok(Begun { name, attempt: new, is_resumed: !replaces.is_empty(), replaces });
+                return Ok(StartedBackup { name, attempt: new, is_resumed: !replaces.is_empty(), replaces });
             }
             number += 1;
         }
@@ -136,7 +150,7 @@ pub(crate) fn new_attempt(options: &CreateOptions, catalog: &Catalog, listing: &
     }
 }
 
-pub(crate) fn exists() -> Error {
+pub(crate) fn exists_error() -> Error {
     let remedy = "It was not changed. Choose another name, or delete it first";
     Error::new(ErrorKind::Exists, "a finished backup has this name", remedy)
 }

@@ -1,6 +1,6 @@
 //! The cluster that a backup reads, and the options and the progress of a backup.
 
-use crate::catalog::Catalog;
+use crate::format::catalog::Catalog;
 use bytes::Bytes;
 use mks_logic::port::ResolverHash;
 use mks_logic::protocol::pack::{Pack, Packed};

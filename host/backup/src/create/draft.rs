@@ -1,14 +1,14 @@
 //! The content of a backup while it is collected.
 
-use crate::begin::Begun;
-use crate::catalog::{Catalog, Definition, PluginInfo};
+use super::begin::StartedBackup;
+use super::copier::PartitionCopier;
+use super::source::{CreateOptions, Source};
 use crate::error::{Error, ErrorKind, Result, shown};
 use crate::files::{Files, each, unless_damaged};
-use crate::layout::Part;
-use crate::manifest::{Lacking, Manifest, StoredKeyspace, StoredPlugin, are_valid_runs};
-use crate::packer::Packer;
-use crate::parts::{Checkpoint, Slice};
-use crate::source::{CreateOptions, Source};
+use crate::format::catalog::{Catalog, Definition, PluginInfo};
+use crate::format::layout::Part;
+use crate::format::manifest::{Lacking, Manifest, StoredKeyspace, StoredPlugin, are_valid_runs};
+use crate::format::parts::{Checkpoint, KeyspaceSlice};
 use crate::system::now_ms;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,13 +19,13 @@ const PARTITIONS_IN_FLIGHT: usize = 4;
 
 /// One keyspace in one partition, and whether this call has read it.
 #[derive(Clone, Debug)]
-struct Entry {
-    slice: Slice,
+struct DraftSlice {
+    slice: KeyspaceSlice,
     is_current: bool,
 }
 
 #[derive(Debug)]
-pub(crate) struct Draft {
+pub(crate) struct ManifestDraft {
     /// The catalog at the start, with only the keyspaces and plugins of this backup.
     catalog: Catalog,
     /// Whether the caller named the keyspaces.
@@ -34,7 +34,7 @@ pub(crate) struct Draft {
     is_scheduled: bool,
     lacking: Vec<Lacking>,
     /// By partition and keyspace id. An entry that is not current has the runs of an earlier backup or attempt.
-    entries: BTreeMap<(u16, u32), Entry>,
+    entries: BTreeMap<(u16, u32), DraftSlice>,
     /// The plugins that have an object, by hash.
     stored_plugins: BTreeMap<[u8; 32], StoredPlugin>,
     plugin_bytes_sent: u64,
@@ -42,12 +42,13 @@ pub(crate) struct Draft {
 }
 
 /// The first error with which the cluster failed to deliver each keyspace, by the keyspace's id.
-type Failures = BTreeMap<u32, OnceLock<Error>>;
+type KeyspaceFailures = BTreeMap<u32, OnceLock<Error>>;
 
-impl Draft {
+impl ManifestDraft {
     /// Selects the keyspaces that `options` choose.
     pub(crate) fn new(mut catalog: Catalog, options: &CreateOptions) -> Result<Self> {
-        let (chosen, is_scheduled) = (&options.keyspaces, options.schedule.is_some());
+        let chosen = &options.keyspaces;
+        let is_scheduled = options.schedule.is_some();
         let is_unknown = |name: &&String| catalog.keyspaces.iter().all(|other| other.name != **name);
         let absent = |name: &String| Lacking { keyspace: name.clone(), reason: "it does not exist".into() };
         let lacking: Vec<Lacking> = chosen.iter().filter(is_unknown).map(absent).collect();
@@ -67,11 +68,11 @@ impl Draft {
             plugin_bytes_sent: 0,
             remarks: Vec::new(),
         };
-        draft.follow(&catalog).map(|()| draft)
+        draft.refresh_catalog(&catalog).map(|()| draft)
     }
 
     /// Takes over the changes of the cluster's configuration. Records may depend on a plugin that came meanwhile.
-    pub(crate) fn follow(&mut self, now: &Catalog) -> Result<()> {
+    pub(crate) fn refresh_catalog(&mut self, now: &Catalog) -> Result<()> {
         for id in &now.restoring {
             let Some(keyspace) = self.remove(*id) else { continue };
             let remedy = "Wait until `mks restore --status` reports the end";
@@ -122,8 +123,8 @@ impl Draft {
         1 << self.catalog.partition_bits
     }
 
-    /// Learns the plugins of an earlier backup, and the runs of its keyspaces `ids`.
-    pub(crate) fn learn_manifest(&mut self, earlier: Manifest, ids: &BTreeSet<u32>) {
+    /// Takes over the plugins of an earlier backup, and the runs of its keyspaces `ids`.
+    pub(crate) fn reuse_manifest(&mut self, earlier: Manifest, ids: &BTreeSet<u32>) {
         if earlier.partition_bits != self.catalog.partition_bits {
             return;
         }
@@ -131,8 +132,10 @@ impl Draft {
             self.stored_plugins.entry(plugin.info.hash).or_insert(plugin);
         }
         for StoredKeyspace { definition, clock, runs } in earlier.keyspaces {
-            let empty =
-                Entry { slice: Slice { keyspace: definition.id, clock, ..Slice::default() }, is_current: false };
+            let empty = DraftSlice {
+                slice: KeyspaceSlice { keyspace: definition.id, clock, ..KeyspaceSlice::default() },
+                is_current: false,
+            };
             for run in runs.into_iter().filter(|_| ids.contains(&definition.id)) {
                 let entry = self.entries.entry((run.partition, definition.id)).or_insert_with(|| empty.clone());
                 entry.slice.runs.push(run);
@@ -140,21 +143,21 @@ impl Draft {
         }
     }
 
-    /// Learns the runs of a checkpoint. They are compared with the cluster again, which may have later writes.
-    fn learn_checkpoint(&mut self, partition: u16, checkpoint: Checkpoint) {
+    /// Takes over the runs of a checkpoint. They are compared with the cluster again, which may have later writes.
+    fn reuse_checkpoint(&mut self, partition: u16, checkpoint: Checkpoint) {
         let ids = self.keyspace_ids();
         for slice in checkpoint.slices {
             let is_valid = u32::from(partition) < self.partitions()
                 && are_valid_runs(&slice.runs, self.catalog.partition_bits)
                 && slice.runs.iter().all(|run| run.partition == partition);
             if is_valid && ids.contains(&slice.keyspace) {
-                self.entries.insert((partition, slice.keyspace), Entry { slice, is_current: false });
+                self.entries.insert((partition, slice.keyspace), DraftSlice { slice, is_current: false });
             }
         }
     }
 
-    /// Learns the checkpoints of the unfinished backup `name`.
-    pub(crate) async fn learn_parts(&mut self, files: &Files, name: &str) -> Result<()> {
+    /// Takes over the checkpoints of the unfinished backup `name`.
+    pub(crate) async fn reuse_checkpoints(&mut self, files: &Files, name: &str) -> Result<()> {
         let parts = files.parts().await?.remove(name).unwrap_or_default();
         let partition = |part| if let Part::Checkpoint(partition) = part { Some(partition) } else { None };
         let mut reads = each(parts.into_iter().filter_map(partition).collect(), |partition| async move {
@@ -162,34 +165,35 @@ impl Draft {
         });
         while let Some((partition, checkpoint)) = reads.try_next().await? {
             if let Some(checkpoint) = checkpoint {
-                self.learn_checkpoint(partition, checkpoint);
+                self.reuse_checkpoint(partition, checkpoint);
             }
         }
         Ok(())
     }
 
     /// The partitions with a keyspace that this call has not read, or whose objects are missing.
-    fn open_partitions<S: Source>(&self, packer: &Packer<'_, S>) -> Vec<u16> {
+    fn pending_partitions<S: Source>(&self, copier: &PartitionCopier<'_, S>) -> Vec<u16> {
         let is_done = |partition, id| {
-            self.entries.get(&(partition, id)).is_some_and(|it| it.is_current && packer.has_all(&it.slice.runs))
+            self.entries.get(&(partition, id)).is_some_and(|it| it.is_current && copier.has_runs(&it.slice.runs))
         };
-        let is_open = |partition: &u16| self.catalog.keyspaces.iter().any(|keyspace| !is_done(*partition, keyspace.id));
-        (0..self.partitions()).map(|partition| partition as u16).filter(is_open).collect()
+        let is_pending =
+            |partition: &u16| self.catalog.keyspaces.iter().any(|keyspace| !is_done(*partition, keyspace.id));
+        (0..self.partitions()).map(|partition| partition as u16).filter(is_pending).collect()
     }
 
-    fn open_plugins<S: Source>(&self, packer: &Packer<'_, S>) -> Vec<PluginInfo> {
-        let is_done = |hash| self.stored_plugins.get(hash).is_some_and(|stored| packer.has(&stored.object));
+    fn pending_plugins<S: Source>(&self, copier: &PartitionCopier<'_, S>) -> Vec<PluginInfo> {
+        let is_done = |hash| self.stored_plugins.get(hash).is_some_and(|stored| copier.has_object(&stored.object));
         self.catalog.plugins.iter().filter(|plugin| !is_done(&plugin.hash)).cloned().collect()
     }
 
-    /// Whether all keyspaces were read, and the inventory of `packer` has all objects.
-    pub(crate) fn is_complete<S: Source>(&self, packer: &Packer<'_, S>) -> bool {
-        self.open_partitions(packer).is_empty() && self.open_plugins(packer).is_empty()
+    /// Whether all keyspaces were read, and the inventory of `copier` has all objects.
+    pub(crate) fn is_complete<S: Source>(&self, copier: &PartitionCopier<'_, S>) -> bool {
+        self.pending_partitions(copier).is_empty() && self.pending_plugins(copier).is_empty()
     }
 
-    pub(crate) async fn store_plugins<S: Source>(&mut self, packer: &Packer<'_, S>) -> Result<()> {
-        for info in self.open_plugins(packer) {
-            if let Some((stored, bytes_sent)) = packer.plugin(&info).await? {
+    pub(crate) async fn store_plugins<S: Source>(&mut self, copier: &PartitionCopier<'_, S>) -> Result<()> {
+        for info in self.pending_plugins(copier) {
+            if let Some((stored, bytes_sent)) = copier.copy_plugin(&info).await? {
                 self.plugin_bytes_sent += bytes_sent;
                 self.stored_plugins.insert(info.hash, stored);
             } else if self.uses(&info) {
@@ -202,19 +206,27 @@ impl Draft {
         Ok(())
     }
 
-    /// Reads all open partitions.
-    pub(crate) async fn store_partitions<S: Source>(&mut self, packer: &Packer<'_, S>, begun: &Begun) -> Result<()> {
-        let open = self.open_partitions(packer);
-        let (all, done) = (self.partitions(), self.partitions() - open.len() as u32);
-        packer.meter.update(|progress| (progress.partitions, progress.partitions_done) = (all, done));
-        let failures: Failures = self.keyspace_ids().into_iter().map(|id| (id, OnceLock::new())).collect();
+    /// Reads all pending partitions.
+    pub(crate) async fn store_partitions<S: Source>(
+        &mut self,
+        copier: &PartitionCopier<'_, S>,
+        started: &StartedBackup,
+    ) -> Result<()> {
+        let pending = self.pending_partitions(copier);
+        let all = self.partitions();
+        let done = self.partitions() - pending.len() as u32;
+        copier.meter.update(|progress| {
+            progress.partitions = all;
+            progress.partitions_done = done;
+        });
+        let failures: KeyspaceFailures = self.keyspace_ids().into_iter().map(|id| (id, OnceLock::new())).collect();
         let mut read = Vec::new();
         {
             let this = &*self;
-            let store = |partition| this.store_partition(packer, begun, partition, &failures);
-            let mut results = stream::iter(open).map(store).buffer_unordered(PARTITIONS_IN_FLIGHT);
+            let store = |partition| this.store_partition(copier, started, partition, &failures);
+            let mut results = stream::iter(pending).map(store).buffer_unordered(PARTITIONS_IN_FLIGHT);
             while let Some(partition) = results.try_next().await? {
-                packer.meter.update(|progress| progress.partitions_done += 1);
+                copier.meter.update(|progress| progress.partitions_done += 1);
                 read.push(partition);
             }
         }
@@ -225,11 +237,12 @@ impl Draft {
         let mut dropped = self.keyspace_ids();
         dropped.retain(|id| read.iter().any(|(_, slices)| slices.iter().all(|slice| slice.keyspace != *id)));
         for (partition, slices) in read {
-            let entry = |slice: Slice| ((partition, slice.keyspace), Entry { slice, is_current: true });
+            let entry = |slice: KeyspaceSlice| ((partition, slice.keyspace), DraftSlice { slice, is_current: true });
             self.entries.extend(slices.into_iter().map(entry));
         }
         for id in dropped {
-            let (Some(keyspace), why) = (self.remove(id), "was dropped during the backup") else { continue };
+            let Some(keyspace) = self.remove(id) else { continue };
+            let why = "was dropped during the backup";
             self.check_not_named(&keyspace, why, "Leave it out, or restore it from an earlier backup")?;
             self.remarks.push(format!("the keyspace \"{keyspace}\" {why}, so the backup does not have it"));
         }
@@ -239,21 +252,25 @@ impl Draft {
     /// Returns the slices of all keyspaces that can be read. Writes a checkpoint if that took any records.
     async fn store_partition<S: Source>(
         &self,
-        packer: &Packer<'_, S>,
-        begun: &Begun,
+        copier: &PartitionCopier<'_, S>,
+        started: &StartedBackup,
         partition: u16,
-        failures: &Failures,
-    ) -> Result<(u16, Vec<Slice>)> {
-        let (mut slices, mut has_read) = (Vec::new(), false);
+        failures: &KeyspaceFailures,
+    ) -> Result<(u16, Vec<KeyspaceSlice>)> {
+        let mut slices = Vec::new();
+        let mut has_read = false;
         let has_failed = |keyspace: &Definition| failures[&keyspace.id].get().is_some();
         for Definition { id, name, .. } in self.catalog.keyspaces.iter().filter(|keyspace| !has_failed(keyspace)) {
             let entry = self.entries.get(&(partition, *id));
-            let known = entry.map_or_else(|| Slice { keyspace: *id, ..Slice::default() }, |entry| entry.slice.clone());
-            if entry.is_some_and(|entry| entry.is_current) && packer.has_all(&known.runs) {
+            let known = entry.map_or_else(
+                || KeyspaceSlice { keyspace: *id, ..KeyspaceSlice::default() },
+                |entry| entry.slice.clone(),
+            );
+            if entry.is_some_and(|entry| entry.is_current) && copier.has_runs(&known.runs) {
                 slices.push(known);
                 continue;
             }
-            match packer.slice(&self.catalog, name, partition, known).await {
+            match copier.copy_slice(&self.catalog, name, partition, known).await {
                 Ok(None) => {}
                 Ok(Some((slice, read))) => {
                     has_read |= read;
@@ -264,14 +281,14 @@ impl Draft {
                     if self.catalog.keyspaces.iter().all(has_failed) {
                         return Err(first.clone());
                     }
-                    packer.lose_patience();
+                    copier.shorten_retries();
                 }
                 Err(error) => return Err(error),
             }
         }
         if has_read {
-            let checkpoint = Checkpoint { attempt: begun.attempt.id, slices: slices.clone() };
-            packer.files.write(&Part::Checkpoint(partition).path(&begun.name), checkpoint).await?;
+            let checkpoint = Checkpoint { attempt: started.attempt.id, slices: slices.clone() };
+            copier.files.write(&Part::Checkpoint(partition).path(&started.name), checkpoint).await?;
         }
         Ok((partition, slices))
     }
@@ -281,7 +298,7 @@ impl Draft {
     }
 
     /// The manifest of the backup, if it ended now.
-    pub(crate) fn manifest(&self, Begun { name, attempt, .. }: &Begun, is_encrypted: bool) -> Manifest {
+    pub(crate) fn manifest(&self, StartedBackup { name, attempt, .. }: &StartedBackup, is_encrypted: bool) -> Manifest {
         let mut bytes_sent = self.plugin_bytes_sent;
         let keyspace = |definition: &Definition| {
             let mut stored = StoredKeyspace { definition: definition.clone(), clock: 0, runs: Vec::new() };
