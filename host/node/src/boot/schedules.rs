@@ -6,6 +6,7 @@ use crate::boot::config::Backup;
 use crate::os::clock::wall_ms;
 use crate::service::backup::LocalSource;
 use mks_logic::cluster::{BackupChange, Schedule, ScheduleOptions, State, Timing};
+use mks_pacing::Backoff;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +22,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(300);
 /// The time for which a schedule with a warning gets no turn.
 struct Pause {
     until: Instant,
-    length: Duration,
+    backoff: Backoff,
     /// Whether the turn has failed. Otherwise a backup that becomes due does not wait.
     is_after_failure: bool,
     /// The schedule's settings in that turn. Other settings may remove the cause, so they end the pause.
@@ -103,8 +104,9 @@ impl Scheduler {
         let pauses = outcome.is_err() || has_warning(&self.state(), target);
         if let Some(settings) = settings_of(state, target).filter(|_| pauses) {
             let earlier = earlier.filter(|pause| pause.is_after_failure == outcome.is_err());
-            let length = earlier.map_or(PAUSE_MIN, |pause| (pause.length * 2).min(PAUSE_MAX));
-            let pause = Pause { until: Instant::now() + length, length, is_after_failure: outcome.is_err(), settings };
+            let mut backoff = earlier.map_or(Backoff::new(PAUSE_MIN, PAUSE_MAX), |pause| pause.backoff);
+            let until = Instant::now() + backoff.next_pause();
+            let pause = Pause { until, backoff, is_after_failure: outcome.is_err(), settings };
             self.pauses.insert(target.to_owned(), pause);
         }
     }

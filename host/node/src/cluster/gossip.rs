@@ -178,8 +178,8 @@ impl GossipReceiver {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use parking_lot::Mutex;
     use std::collections::BTreeMap;
-    use std::sync::Mutex;
     use tokio::time::timeout;
 
     const KEY: [u8; 32] = [7; 32];
@@ -191,7 +191,7 @@ mod tests {
     fn open(node: u64) -> (GossipSender, GossipReceiver, Drops) {
         let drops = Drops::default();
         let counted = drops.clone();
-        let on_drop = Arc::new(move |reason| *counted.lock().unwrap().entry(reason).or_insert(0) += 1);
+        let on_drop = Arc::new(move |reason| *counted.lock().entry(reason).or_insert(0) += 1);
         let (sender, receiver) =
             super::open(StdUdpSocket::bind("127.0.0.1:0").unwrap(), &KEY.into(), NodeId(node), 1 << 100, on_drop)
                 .unwrap();
@@ -205,7 +205,7 @@ mod tests {
         sender.try_send(receiver.local_addr().unwrap(), Incarnation(5), b"hello");
         let received = timeout(TIMEOUT, receiver.recv()).await.unwrap();
         assert_eq!(received, (NodeId(1), Incarnation(5), Bytes::from_static(b"hello")));
-        assert!(drops.lock().unwrap().is_empty());
+        assert!(drops.lock().is_empty());
     }
 
     #[tokio::test]
@@ -225,7 +225,7 @@ mod tests {
         assert_eq!(from, NodeId(1));
         let expected =
             [(DropReason::TooShort, 2), (DropReason::TooLong, 1), (DropReason::Version, 1), (DropReason::Forged, 1)];
-        assert_eq!(*drops.lock().unwrap(), BTreeMap::from(expected));
+        assert_eq!(*drops.lock(), BTreeMap::from(expected));
     }
 
     #[tokio::test]
@@ -250,7 +250,7 @@ mod tests {
             };
             assert_eq!(timeout(TIMEOUT, delivered).await.unwrap().0, NodeId(1));
         }
-        assert!(drops.lock().unwrap().values().sum::<u64>() > 0);
+        assert!(drops.lock().values().sum::<u64>() > 0);
     }
 
     #[tokio::test]
@@ -261,7 +261,7 @@ mod tests {
         sender.try_send(address, Incarnation(5), &[0; ENCRYPTED_BYTES_MAX]);
         sender.try_send(([127, 0, 0, 1], 0).into(), Incarnation(5), b"port 0 is nowhere");
         let expected = [(DropReason::TooLong, 1), (DropReason::NoIncarnation, 1), (DropReason::NotSent, 1)];
-        assert_eq!(*drops.lock().unwrap(), BTreeMap::from(expected));
+        assert_eq!(*drops.lock(), BTreeMap::from(expected));
     }
 
     #[tokio::test]

@@ -11,10 +11,11 @@ use bytes::Bytes;
 use mks_logic::cluster::{DiskHistory, DiskMark, State, Witness};
 use mks_logic::model::id::NodeId;
 use mks_logic::port::{Change, Durability, Store, StoreError, Table};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
@@ -61,16 +62,12 @@ impl Marks {
         boot_id: u128,
         accept_old_copy: bool,
     ) -> Result<DiskHistory, StoreError> {
-        *self.witness() = read(store, WITNESS_KEY)?;
+        *self.witness.lock() = read(store, WITNESS_KEY)?;
         // An accepted copy lists no earlier run, so that no witness refuses its later starts either.
         let earlier = if accept_old_copy { DiskHistory::default() } else { read(store, HISTORY_KEY)? };
         let history = earlier.next(directory, boot_id, store::batches(store)?);
         self.shown.get_or_init(|| if accept_old_copy { encode(&history.accepted()) } else { encode(&history) });
         Ok(history)
-    }
-
-    fn witness(&self) -> MutexGuard<'_, Witness> {
-        self.witness.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The encoded history that this process shows with each call.
@@ -88,12 +85,12 @@ impl Marks {
     /// Whether the process that calls as `node` runs on an old copy of a data directory.
     #[must_use]
     pub fn is_old_copy(&self, node: NodeId, history: &DiskHistory) -> bool {
-        self.witness().is_old_copy(node, history)
+        self.witness.lock().is_old_copy(node, history)
     }
 
     /// Remembers the mark in a peer's frame.
     pub fn observe(&self, state: &State, node: NodeId, mark: DiskMark) {
-        if self.witness().observe(state, node, mark) {
+        if self.witness.lock().observe(state, node, mark) {
             self.witness_changed.notify_one();
         }
     }
@@ -113,7 +110,7 @@ impl Marks {
     ///
     /// The write has no fsync. That would raise this node's own mark, and two idle nodes would keep each other busy.
     pub async fn save(&self, store: &Arc<dyn Store>) {
-        let (store, change) = (Arc::clone(store), put(WITNESS_KEY, &*self.witness()));
+        let (store, change) = (Arc::clone(store), put(WITNESS_KEY, &*self.witness.lock()));
         let saved = tokio::task::spawn_blocking(move || store.apply(vec![change], Durability::Os)).await;
         if let Ok(Err(error)) = saved {
             tracing::debug!(%error, "the disk marks of the other nodes were not stored");

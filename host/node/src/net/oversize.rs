@@ -7,9 +7,10 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame};
 use mks_proto::ITEMS_MAX;
 use mks_proto::v1::ErrorDetail;
+use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tonic::{Code, Status};
 
@@ -23,13 +24,13 @@ pub(crate) struct Refused(Mutex<Vec<(Vec<u64>, Fault)>>);
 
 impl Refused {
     fn add(&self, ids: Vec<u64>, fault: Fault) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push((ids, fault));
+        self.0.lock().push((ids, fault));
     }
 
     /// Takes the operation ids and the error of each oversized message, for the `Kv.Session` handler to report. The
     /// handler is woken by an empty message, which replaces the oversized one.
     pub(crate) fn take(&self) -> Vec<(Vec<u64>, Fault)> {
-        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.0.lock())
     }
 }
 

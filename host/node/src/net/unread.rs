@@ -10,9 +10,10 @@ use crate::format::fault::{Fault, Reason};
 use crate::format::version::{current_bytes, current_values};
 use mks_logic::model::id::NodeId;
 use mks_logic::protocol::answer::{Answer, Reply};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
@@ -115,14 +116,10 @@ impl Unread {
         self.try_reserve(self.budget.bytes_max / 2)
     }
 
-    fn unwritten(&self) -> MutexGuard<'_, BTreeMap<u64, Instant>> {
-        self.unwritten.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records that the HTTP library has taken a chunk of a response. The chunk counts as unwritten until the returned
     /// guard is dropped.
     pub(super) fn send(self: &Arc<Self>) -> Unwritten {
-        let mut unwritten = self.unwritten();
+        let mut unwritten = self.unwritten.lock();
         let number = unwritten.last_key_value().map_or(0, |(last, _)| last + 1);
         unwritten.insert(number, Instant::now());
         self.sending.notify_one();
@@ -132,7 +129,7 @@ impl Unread {
     /// Waits until this connection has stalled while holding memory that other clients need. The caller must then close
     /// the connection.
     pub(crate) async fn stalled(&self) {
-        let oldest = || self.unwritten().first_key_value().map(|(_, since)| *since);
+        let oldest = || self.unwritten.lock().first_key_value().map(|(_, since)| *since);
         let is_needed = |pool| matches!(self.used(pool), (1.., all) if all > self.budget.bytes_max / 2);
         loop {
             self.sending.notified().await;
@@ -156,7 +153,7 @@ pub(super) struct Unwritten {
 
 impl Drop for Unwritten {
     fn drop(&mut self) {
-        self.unread.unwritten().remove(&self.number);
+        self.unread.unwritten.lock().remove(&self.number);
     }
 }
 
@@ -277,11 +274,11 @@ mod tests {
             chunks.now_or_never().unwrap()
         };
         let mut large = chunks(300_000);
-        assert_eq!((large.concat().len(), unread.unwritten().len()), (300_000, 3));
+        assert_eq!((large.concat().len(), unread.unwritten.lock().len()), (300_000, 3));
         large.drain(..2);
-        assert_eq!((unread.used(Pool::Answers), unread.unwritten().len()), ((300_000, 300_000), 1));
+        assert_eq!((unread.used(Pool::Answers), unread.unwritten.lock().len()), ((300_000, 300_000), 1));
         drop(large);
         let _small = chunks(1_000);
-        assert_eq!((unread.used(Pool::Answers), unread.unwritten().len()), ((0, 0), 0));
+        assert_eq!((unread.used(Pool::Answers), unread.unwritten.lock().len()), ((0, 0), 0));
     }
 }

@@ -9,9 +9,9 @@ pub use keys::{KeySample, busiest, estimate_rates};
 use mks_logic::cluster::access::Right;
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::protocol::operation::Operation;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::mem::take;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// The number of accesses that the first keyspace of a period may keep in its sample. Each further keyspace may keep
@@ -61,7 +61,7 @@ pub struct Traffic {
 impl Traffic {
     /// Counts an operation that a client has sent to this node.
     pub fn request(&self, operation: &Operation) {
-        let (keyspaces, rng) = &mut *lock(&self.requests);
+        let (keyspaces, rng) = &mut *self.requests.lock();
         operation.for_each_access(|access| {
             let earlier = keyspaces.len() as u32;
             let requests = keyspaces.entry(access.keyspace).or_insert_with(|| {
@@ -78,13 +78,13 @@ impl Traffic {
 
     /// Counts calls of a keyspace's resolver or data type.
     pub fn plugin(&self, keyspace: KeyspaceId, work: PluginWork) {
-        *lock(&self.plugins).entry(keyspace).or_default() += work;
+        *self.plugins.lock().entry(keyspace).or_default() += work;
     }
 
     /// Ends the current period, and returns its traffic.
     pub fn take(&self) -> Period {
-        let requests = take(&mut lock(&self.requests).0);
-        Period { requests, plugins: take(&mut *lock(&self.plugins)) }
+        let requests = take(&mut self.requests.lock().0);
+        Period { requests, plugins: take(&mut *self.plugins.lock()) }
     }
 }
 
@@ -92,10 +92,6 @@ impl Traffic {
 const fn next_random(state: &mut u64) -> u32 {
     *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
     (*state >> u32::BITS) as u32
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -4,10 +4,10 @@
 //! the node that they are for, and every other node rejects them.
 
 use mks_tls::Stream;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, ToSocketAddrs as _};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -41,7 +41,7 @@ pub(crate) async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
 /// If the name can't be [resolved](resolve), or none of its addresses accepts the connection.
 pub(crate) async fn connect(name: &str) -> io::Result<TcpStream> {
     let socket = Stream::socket(&resolve(name).await?[..]).await?;
-    if let Some(entry) = NAMES.known().get(name) {
+    if let Some(entry) = NAMES.known.lock().get(name) {
         entry.send_if_modified(|entry| {
             entry.reached = socket.peer_addr().ok();
             false
@@ -52,12 +52,12 @@ pub(crate) async fn connect(name: &str) -> io::Result<TcpStream> {
 
 /// The address of the name `HOST:PORT` that has accepted the latest connection.
 pub(crate) fn reached(name: &str) -> Option<SocketAddr> {
-    NAMES.known().get(name)?.borrow().reached
+    NAMES.known.lock().get(name)?.borrow().reached
 }
 
 /// How often the addresses of `HOST:PORT` have changed. A connection from before a change may lead to another node.
 pub(crate) fn changes(name: &str) -> u64 {
-    NAMES.known().get(name).map_or(0, |entry| entry.borrow().changes)
+    NAMES.known.lock().get(name).map_or(0, |entry| entry.borrow().changes)
 }
 
 type Lookup = fn(&str) -> io::Result<Vec<SocketAddr>>;
@@ -93,10 +93,6 @@ impl Names {
         Self { lookup, known: Mutex::new(BTreeMap::new()) }
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<String, watch::Sender<Name>>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     async fn resolve(&self, name: &str) -> io::Result<Vec<SocketAddr>> {
         let (mut entry, deadline) = self.ask(name, Instant::now())?;
         let has_ended = timeout_at(deadline, entry.changed()).await.is_ok();
@@ -109,7 +105,7 @@ impl Names {
 
     /// Starts a lookup unless a recent one is pending. Returns the name's entry, and until when to wait for a change.
     fn ask(&self, name: &str, now: Instant) -> io::Result<(watch::Receiver<Name>, Instant)> {
-        let entry = self.known().entry(name.into()).or_default().clone();
+        let entry = self.known.lock().entry(name.into()).or_default().clone();
         let (receiver, mut starts, mut deadline) = (entry.subscribe(), false, now);
         entry.send_if_modified(|Name { addresses, pending, .. }| {
             starts = pending.is_none_or(|pending| now >= pending.latest + REPEAT_AFTER);
@@ -198,7 +194,7 @@ mod tests {
             }
         });
         assert_eq!(names.resolve("node:1").await.unwrap_err().kind(), ErrorKind::TimedOut);
-        let entry = names.known()["node:1"].clone();
+        let entry = names.known.lock()["node:1"].clone();
         entry.send_modify(|entry| entry.record("node:1", Ok(at(1))));
 
         // Each running lookup has a sender.

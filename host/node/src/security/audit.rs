@@ -4,18 +4,19 @@
 
 mod file;
 
+use super::Security;
 use super::recent::Recent;
 use super::settings::Settings;
-use super::{Security, lock};
 use crate::os::clock::wall_ms;
 use file::Rotating;
 use mks_logic::model::id::NodeId;
+use parking_lot::Mutex;
 use serde::Serialize;
 use std::io::{self, Write as _};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -154,7 +155,7 @@ impl Audit {
         if matches!(line.event, Event::Change | Event::Data) {
             return Some(0);
         }
-        let mut all = lock(&self.repeats);
+        let mut all = self.repeats.lock();
         let repeats = all.touch((Source { keyspace: None, ..line.source.clone() }, line.outcome.clone()), now_ms);
         let minute = now_ms / MINUTE_MS;
         if repeats.minute != minute {

@@ -8,8 +8,9 @@ use super::denial::Denial;
 use super::methods::Method;
 use crate::format::fault::{Fault, Reason};
 use mks_logic::cluster::State;
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 /// The identity of the client that made a call. It is kept until the call and its response stream have ended.
 #[derive(Debug)]

@@ -2,7 +2,6 @@
 
 use super::audit::{Event, Line};
 use super::caller::Caller;
-use super::lock;
 use crate::format::fault::{Fault, Reason};
 use crate::os::clock::wall_ms;
 use mks_logic::cluster::Entry;
@@ -18,7 +17,7 @@ impl Caller {
     pub(crate) fn sign(&self, entry: Entry, unproven: &str) -> Result<Entry, Fault> {
         let state = self.state();
         let author = self.permit(&state).author(unproven)?;
-        let mut proposed = lock(&self.proposed);
+        let mut proposed = self.proposed.lock();
         proposed.extend(state.describe(&entry).map(|text| text.chars().take(DESCRIPTION_CHARACTERS_MAX).collect()));
         proposed.dedup();
         Ok(entry.signed(author, wall_ms()))
@@ -41,7 +40,7 @@ pub(crate) struct ChangeRecord {
 
 impl Drop for ChangeRecord {
     fn drop(&mut self) {
-        let detail = Some(lock(&self.caller.proposed).join("; ")).filter(|text| !text.is_empty());
+        let detail = Some(self.caller.proposed.lock().join("; ")).filter(|text| !text.is_empty());
         self.caller.security().record(Line { detail, ..Line::new(Event::Change, self.caller.source(), &self.outcome) });
     }
 }

@@ -3,7 +3,7 @@
 use super::audit::{Event, Line, Source};
 use super::recent::Recent;
 use super::settings::setting_of;
-use super::{Security, lock, random};
+use super::{Security, random};
 use crate::format::fault::{Fault, Reason};
 use crate::os::clock::wall_ms;
 use crate::os::dns;
@@ -77,7 +77,7 @@ impl Connection {
         }
         self.plain.get_or_init(|| {
             security.counters.plain.fetch_add(1, Ordering::Relaxed);
-            Arc::clone(lock(&security.plain).touch((self.port, self.address), wall_ms()))
+            Arc::clone(security.plain.lock().touch((self.port, self.address), wall_ms()))
         });
         Ok(())
     }

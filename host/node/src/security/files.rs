@@ -1,7 +1,7 @@
 //! Reloads the TLS certificates and the blocklist of users, tokens and certificate keys while the node runs.
 
+use super::Security;
 use super::bearer::{Proof, token_id};
-use super::{Security, lock};
 use anyhow::{Context as _, ensure};
 use mks_logic::cluster::access::Credential;
 use mks_proto::moment;
@@ -97,7 +97,7 @@ impl Security {
             }
             Err(error) => problems.push(format!("the previous TLS certificate stays in use: {error}")),
         }
-        let mut known = lock(&self.file_problems);
+        let mut known = self.file_problems.lock();
         // Log the reload errors only when the number of errors changes. Comparing the messages would not work, because
         // a message may contain the current time.
         if known.len() != problems.len() {

@@ -37,13 +37,14 @@ use files::Blocked;
 use mks_logic::cluster::State;
 use mks_logic::model::id::NodeId;
 use mks_tls::{KeyId, NodeTls};
+use parking_lot::Mutex;
 use passwords::Passwords;
 use rand::TryRng as _;
 use rates::Rates;
 use recent::Recent;
 use report::Counters;
 use settings::Settings;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::{Notify, watch};
 
 /// The security state that all ports of a node share.
@@ -133,8 +134,4 @@ pub(crate) fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     rand::rngs::SysRng.try_fill_bytes(&mut bytes).expect("getrandom(2) does not fail on a system that has booted");
     bytes
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,12 +2,13 @@
 
 use super::denial::Denial;
 use super::recent::Recent;
-use super::{Security, lock, random};
+use super::{Security, random};
 use crate::format::fault::Fault;
 use argon2::Argon2;
 use argon2::password_hash::{PasswordHasher as _, PasswordVerifier as _};
+use parking_lot::Mutex;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit as Turn, Semaphore};
 
 const CHARACTERS_MIN: usize = 8;
@@ -90,16 +91,16 @@ impl Passwords {
         let (password, stored) = (password.to_owned(), stored.map(str::to_owned));
         let (is_right, _permit) = compute(permit, move || matches(&password, stored.as_deref())).await?;
         if !is_right {
-            lock(&self.wrong).touch((source, pair), now_ms);
+            self.wrong.lock().touch((source, pair), now_ms);
             return Err(Denial::Password);
         }
-        *lock(&self.failures).touch(source, now_ms) = 0;
-        lock(&self.remembered).touch(pair, now_ms);
+        *self.failures.lock().touch(source, now_ms) = 0;
+        self.remembered.lock().touch(pair, now_ms);
         Ok(())
     }
 
     fn check_throttle(&self, source: &Guesser, now_ms: u64) -> Result<(), Denial> {
-        match lock(&self.failures).get(source) {
+        match self.failures.lock().get(source) {
             Some(failed) if failed.value >= FAILURES_FREE && failed.is_within(THROTTLE_MS, now_ms) => {
                 Err(Denial::Throttled)
             }
@@ -108,7 +109,7 @@ impl Passwords {
     }
 
     fn count_failure(&self, source: Guesser, now_ms: u64) {
-        let mut failures = lock(&self.failures);
+        let mut failures = self.failures.lock();
         let before = failures.get(&source).filter(|failed| failed.is_within(FAILURES_KEPT_MS, now_ms));
         *failures.touch(source, now_ms) = before.map_or(1, |failed| failed.value.saturating_add(1));
     }
@@ -126,7 +127,7 @@ impl Passwords {
 /// Whether a password cache has a recently used entry for `key`. A hit extends the entry's lifetime, so that an active
 /// client's password need not be hashed again.
 fn is_recent<K: Ord>(passwords: &Mutex<Recent<K, ()>>, key: K, now_ms: u64) -> bool {
-    let mut passwords = lock(passwords);
+    let mut passwords = passwords.lock();
     let is_known = passwords.get(&key).is_some_and(|used| used.is_within(REMEMBERED_MS, now_ms));
     if is_known {
         passwords.touch(key, now_ms);

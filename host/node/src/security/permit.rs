@@ -6,7 +6,6 @@ use super::audit::{Event, Line, Source};
 use super::bearer::Proof;
 use super::caller::Caller;
 use super::denial::Denial;
-use super::lock;
 use super::methods::Rule;
 use crate::format::fault::{Fault, Reason};
 use crate::os::clock::wall_ms;
@@ -170,7 +169,7 @@ impl<'a> Permit<'a> {
         }
         let security = self.caller.security();
         security.counters.would_refuse.fetch_add(1, Ordering::Relaxed);
-        *lock(&security.would_refuse).touch(source(), wall_ms()) += 1;
+        *security.would_refuse.lock().touch(source(), wall_ms()) += 1;
         security.record(Line::new(Event::WouldRefuse, source(), fault.reason.word()));
         Ok(())
     }

@@ -2,11 +2,13 @@
 //!
 //! A bucket may go into debt. A response's size is not known in advance, and a single value may be larger than the
 //! bucket.
+//!
+//! Unlike [`mks_pacing::TokenBucket`], these buckets count tokens and not microseconds. So a raised limit shortens a
+//! user's debt at once, and a small request is not free at a high rate.
 
-use super::lock;
 use mks_logic::cluster::access::RateLimits;
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// The operations and bytes that a request or a response counts against a user's rate limits.
@@ -67,7 +69,7 @@ pub(super) struct Rates(Mutex<HashMap<String, Spent>>);
 impl Rates {
     /// Deducts `cost` from the user's token buckets. Fails if one of the buckets is empty.
     pub(super) fn admit(&self, user: &str, limits: RateLimits, cost: Cost, now: Instant) -> Result<(), Exceeded> {
-        let mut users = lock(&self.0);
+        let mut users = self.0.lock();
         let spent = users.entry(user.to_owned()).or_insert(Spent { operations: 0.0, bytes: 0.0, at: now });
         spent.refill(limits, now);
         spent.check(limits).map(|()| spent.add(cost))
@@ -75,7 +77,7 @@ impl Rates {
 
     /// Charges the bytes of a response to the user's rate limit, even if that overdraws the user's token bucket.
     pub(super) fn charge(&self, user: &str, bytes: usize) {
-        if let Some(spent) = lock(&self.0).get_mut(user) {
+        if let Some(spent) = self.0.lock().get_mut(user) {
             spent.add(Cost { operations: 0, bytes });
         }
     }

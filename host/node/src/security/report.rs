@@ -1,8 +1,8 @@
 //! Reports a node's security status to operators: warnings, metrics, and the requests that access control would have
 //! refused if it were enforced.
 
+use super::Security;
 use super::settings::setting_of;
-use super::{Security, lock};
 use crate::format::warning::{Code, SHOW_LOG, Warning};
 use crate::observe::metrics::SampleKind::{Counter, Gauge};
 use crate::observe::metrics::{Sample, plain};
@@ -32,7 +32,7 @@ impl Security {
     pub(crate) fn warnings(&self) -> Vec<Warning> {
         let mut warnings = self.lasting_warnings();
         let not_loaded = |text: &String| Code::FileNotLoaded.warn_on(self.node, text, CHECK_CONFIG);
-        warnings.extend(lock(&self.file_problems).iter().map(not_loaded));
+        warnings.extend(self.file_problems.lock().iter().map(not_loaded));
         warnings.extend(self.plain_clients().map(|text| Code::PlainConnections.warn_on(self.node, text, "ss -tnp")));
         let dropped = self.audit.dropped.load(Ordering::Relaxed);
         if dropped > 0 {
@@ -102,7 +102,7 @@ impl Security {
     }
 
     fn plain_clients(&self) -> Option<String> {
-        let (clients, now_ms) = (lock(&self.plain), wall_ms());
+        let (clients, now_ms) = (self.plain.lock(), wall_ms());
         let active = clients
             .iter()
             .filter(|(_, used)| Arc::strong_count(&used.value) > 1 || used.is_within(PLAIN_SHOWN_MS, now_ms));
@@ -119,7 +119,7 @@ impl Security {
 
     /// Recent requests that lacked a right, but were served because access control is in trial mode (report only).
     pub(crate) fn trial_refusals(&self) -> Vec<TrialRefusal> {
-        let (all, now_ms) = (lock(&self.would_refuse), wall_ms());
+        let (all, now_ms) = (self.would_refuse.lock(), wall_ms());
         let recent = all.iter().filter(|(_, used)| used.is_within(TRIAL_SHOWN_MS, now_ms));
         let shown = recent.map(|(source, used)| TrialRefusal {
             user: source.user.clone().unwrap_or_default(),

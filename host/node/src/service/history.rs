@@ -15,9 +15,9 @@ use crate::observe::traffic::busiest;
 use crate::os::clock::{cpu_time, wall_ms};
 use mks_logic::model::id::NodeId;
 use mks_proto::v1::{HistoryResponse, KeyspaceTraffic, LoadReport, LoadReportRequest, TrafficResponse};
+use parking_lot::Mutex;
 use recorder::Recorder;
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use timeline::Timeline;
 use tokio::time::Instant;
@@ -62,7 +62,7 @@ impl History {
 
     /// Discards the recording so far, so that the startup does not count as load.
     pub fn begin_recording(&self) {
-        *lock(&self.recorder) = Recorder::new(self.run, self.now_ms(), cpu_time());
+        *self.recorder.lock() = Recorder::new(self.run, self.now_ms(), cpu_time());
     }
 
     /// Waits until the current second has ended.
@@ -73,33 +73,33 @@ impl History {
     /// Records the state of this node, whose id is `me`, at the end of a second.
     pub fn record(&self, me: NodeId, reading: Reading, members: &[Member]) {
         let now_ms = self.now_ms();
-        lock(&self.recorder).record(now_ms, reading);
+        self.recorder.lock().record(now_ms, reading);
         self.add_own_report(me);
-        lock(&self.timeline).expire(now_ms, members);
+        self.timeline.lock().expire(now_ms, members);
     }
 
     /// Makes the next reports of all members include the traffic of the keyspaces. `me` is the id of this node.
     pub fn want_keyspaces(&self, me: NodeId) {
-        lock(&self.timeline).keyspaces_until_ms = self.now_ms() + KEYSPACES_WANTED_MS;
+        self.timeline.lock().keyspaces_until_ms = self.now_ms() + KEYSPACES_WANTED_MS;
         self.add_own_report(me);
     }
 
     fn add_own_report(&self, me: NodeId) {
-        let (mut timeline, now_ms) = (lock(&self.timeline), self.now_ms());
-        let report = lock(&self.recorder).report(now_ms, timeline.request(me, now_ms));
+        let (mut timeline, now_ms) = (self.timeline.lock(), self.now_ms());
+        let report = self.recorder.lock().report(now_ms, timeline.request(me, now_ms));
         timeline.add(me, report, now_ms, now_ms);
     }
 
     /// Answers another node's request for this node's load.
     #[must_use]
     pub fn report(&self, request: LoadReportRequest) -> LoadReport {
-        lock(&self.recorder).report(self.now_ms(), request)
+        self.recorder.lock().report(self.now_ms(), request)
     }
 
     /// Allows a request to `node`, unless one is in progress or the last one is younger than `age` and asked for
     /// enough. [`Self::end_fetch`] must follow.
     pub fn begin_fetch(&self, node: NodeId, age: Duration) -> Option<Fetch> {
-        let (mut timeline, now_ms) = (lock(&self.timeline), self.now_ms());
+        let (mut timeline, now_ms) = (self.timeline.lock(), self.now_ms());
         let (request, source) = (timeline.request(node, now_ms), timeline.source(node));
         let lacks_keyspaces = request.with_keyspaces && !source.latest.has_keyspaces && source.failure.is_none();
         if source.is_being_asked || (now_ms < source.asked_ms + age.as_millis() as u64 && !lacks_keyspaces) {
@@ -111,7 +111,7 @@ impl History {
 
     /// Adds the report of `node`, or notes why there is none.
     pub fn end_fetch(&self, node: NodeId, answer: Result<LoadReport, String>) {
-        let mut timeline = lock(&self.timeline);
+        let mut timeline = self.timeline.lock();
         let source = timeline.source(node);
         (source.is_being_asked, source.failure) = (false, answer.as_ref().err().cloned());
         let asked_ms = source.asked_ms;
@@ -123,7 +123,7 @@ impl History {
     /// The points of `step_seconds` that are new or have changed since `since_ms`, and the load of each member.
     #[must_use]
     pub fn points(&self, members: &[Member], since_ms: u64, step_seconds: u32) -> HistoryResponse {
-        let timeline = lock(&self.timeline);
+        let timeline = self.timeline.lock();
         let history = timeline.history(self.now_ms(), members, since_ms, step_seconds.into());
         HistoryResponse { run: self.run, step_ms: step_seconds * 1_000, ..history }
     }
@@ -131,7 +131,7 @@ impl History {
     /// Adds the traffic of all members to `keyspaces`, which are sorted by id. One with `keys_hidden` gets no keys.
     #[must_use]
     pub fn traffic(&self, members: &[Member], mut keyspaces: Vec<KeyspaceTraffic>) -> TrafficResponse {
-        let (timeline, now_ms, mut missing) = (lock(&self.timeline), self.now_ms(), Vec::new());
+        let (timeline, now_ms, mut missing) = (self.timeline.lock(), self.now_ms(), Vec::new());
         for member in members {
             let Some(reported) = timeline.traffic(now_ms, *member) else {
                 missing.push(member.node.0);
@@ -160,10 +160,6 @@ fn add_traffic(sum: &mut KeyspaceTraffic, more: &KeyspaceTraffic) {
     if !sum.keys_hidden {
         sum.busiest.extend_from_slice(&more.busiest);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -1,7 +1,9 @@
 //! Limits the number of concurrent scans and watches on a node, and throttles their reads.
 
 use mks_logic::model::limits::Limits;
-use std::sync::{Arc, Mutex, PoisonError};
+use mks_pacing::TokenBucket;
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
@@ -82,29 +84,31 @@ impl StreamLimits {
 #[derive(Debug)]
 pub struct Throttle {
     rate: Option<u64>,
-    /// Readers pause until this time, which keeps their average read rate within the limit.
-    due: Mutex<Instant>,
+    /// The moment from which the bucket's times count.
+    created: Instant,
+    bucket: Mutex<TokenBucket>,
 }
 
 impl Throttle {
     /// Creates a rate limiter. A `rate` of `None` means unlimited.
     #[must_use]
     pub fn new(rate: Option<u64>) -> Self {
-        Self { rate, due: Mutex::new(Instant::now()) }
+        Self { rate, created: Instant::now(), bucket: Mutex::new(TokenBucket::new(BURST)) }
     }
 
     /// Counts `bytes` as read, and sleeps long enough to stay within the read rate limit.
     pub async fn read(&self, bytes: u64) {
         if let Some(due) = self.due(Instant::now(), bytes) {
-            sleep_until(due - BURST).await;
+            sleep_until(due).await;
         }
     }
 
+    /// Counts `bytes` as read, and returns when the next read may begin. `None` if the rate is unlimited.
     fn due(&self, now: Instant, bytes: u64) -> Option<Instant> {
-        let time = Duration::from_secs_f64(bytes as f64 / self.rate? as f64);
-        let mut due = self.due.lock().unwrap_or_else(PoisonError::into_inner);
-        *due = (*due).max(now) + time;
-        Some(*due)
+        let rate = self.rate?;
+        let mut bucket = self.bucket.lock();
+        bucket.spend(now - self.created, bytes, rate);
+        Some(self.created + bucket.ready_at())
     }
 }
 
@@ -116,7 +120,7 @@ mod tests {
     fn scans_share_the_rate_of_their_node() {
         let (throttle, begun) = (Throttle::new(Some(1_000)), Instant::now() + Duration::from_secs(1));
         let due = (0..20).map(|_| throttle.due(begun, 500)).last().flatten();
-        assert_eq!(due, Some(begun + Duration::from_secs(10)));
+        assert_eq!(due, Some(begun + Duration::from_secs(10) - BURST));
         assert_eq!(Throttle::new(None).due(begun, u64::MAX), None);
     }
 

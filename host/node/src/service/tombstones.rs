@@ -5,8 +5,9 @@ use mks_logic::cluster::{PURGE_LEVEL, PurgeRule, State};
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::ResolverHash;
 use mks_logic::replica::purge::yields_to_later_writes;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 const MERGES_AT_WRITE: &str = "its resolver merges at write, so a tombstone may decide about any later write";
 const TOMBSTONE_WINS: &str = "its resolver can let a tombstone win over a later write, so a purge would change results";
@@ -38,7 +39,7 @@ impl Probes {
             PurgeRule::Latest => None,
             PurgeRule::Never => Some(MERGES_AT_WRITE),
             PurgeRule::IfResolverYields(ResolverHash::NONE) => Some(QUARANTINED),
-            PurgeRule::IfResolverYields(resolver) if self.results().get(&resolver) == Some(&false) => {
+            PurgeRule::IfResolverYields(resolver) if self.0.lock().get(&resolver) == Some(&false) => {
                 Some(TOMBSTONE_WINS)
             }
             PurgeRule::IfResolverYields(_) | PurgeRule::Causal => (state.level < PURGE_LEVEL).then_some(NOT_UPGRADED),
@@ -46,17 +47,13 @@ impl Probes {
     }
 
     async fn probe(&self, plugins: &Arc<Plugins>, resolver: ResolverHash) {
-        if self.results().contains_key(&resolver) {
+        if self.0.lock().contains_key(&resolver) {
             return;
         }
         let plugins = Arc::clone(plugins);
         let probe = move || yields_to_later_writes(plugins.shadows().dry_runner(), resolver);
         if let Ok(Some(yields)) = tokio::task::spawn_blocking(probe).await {
-            self.results().insert(resolver, yields);
+            self.0.lock().insert(resolver, yields);
         }
-    }
-
-    fn results(&self) -> MutexGuard<'_, BTreeMap<ResolverHash, bool>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

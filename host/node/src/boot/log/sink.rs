@@ -5,11 +5,12 @@
 
 use super::form::Form;
 use super::repeats::{Repeated, Repeats};
+use parking_lot::{Condvar, Mutex};
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Write};
 use std::mem;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use tracing::{Level, Metadata};
@@ -79,13 +80,13 @@ impl Sink {
 
     /// Queues a message directly, without `tracing` and without deduplication. Panics are logged this way.
     pub(super) fn log(&self, level: Level, message: &str) {
-        self.queue().add(self.form.line(level, message));
+        self.queue.lock().add(self.form.line(level, message));
         self.changed.notify_all();
     }
 
     /// Queues a line. With `dedup`, a repetition of a recent line is only counted.
     fn add(&self, line: &[u8], dedup: bool) {
-        let mut queue = self.queue();
+        let mut queue = self.queue.lock();
         if !dedup || queue.repeats.is_new((self.clock)(), self.form.without_time(line), line) {
             queue.add(line.to_vec());
             drop(queue);
@@ -108,13 +109,13 @@ impl Sink {
                     dropped = 0;
                 }
             }
-            self.queue().dropped += dropped;
+            self.queue.lock().dropped += dropped;
         }
     }
 
     /// Waits for the next lines. Returns `None` when the sink is closed and all lines are written.
     fn next(&self) -> Option<Batch> {
-        let mut queue = self.queue();
+        let mut queue = self.queue.lock();
         queue.writing = false;
         self.changed.notify_all();
         loop {
@@ -130,23 +131,19 @@ impl Sink {
                 return None;
             }
             let wait = queue.repeats.next_due().map_or(IDLE, |due| due.saturating_duration_since(now));
-            queue = self.changed.wait_timeout(queue, wait).unwrap_or_else(PoisonError::into_inner).0;
+            self.changed.wait_for(&mut queue, wait);
         }
     }
 
     /// Closes the sink, and waits up to `timeout` for the remaining lines to be written.
     pub(super) fn close(&self, timeout: Duration) {
-        let mut queue = self.queue();
+        let mut queue = self.queue.lock();
         let repeated = queue.repeats.take_all((self.clock)());
         queue.add_repeated(self.form, repeated);
         queue.closed = true;
         self.changed.notify_all();
         let is_left = |queue: &mut Queue| queue.writing || !queue.lines.is_empty();
-        drop(self.changed.wait_timeout_while(queue, timeout, is_left));
-    }
-
-    fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.changed.wait_while_for(&mut queue, is_left, timeout);
     }
 }
 
@@ -325,7 +322,7 @@ mod tests {
         logged(&sink, || (0..10).for_each(|number| tracing::info!(number, "no reader gets this")));
         sink.close(TIMEOUT);
         thread.join().unwrap();
-        assert_eq!(sink.queue().dropped, 10);
+        assert_eq!(sink.queue.lock().dropped, 10);
     }
 
     #[test]

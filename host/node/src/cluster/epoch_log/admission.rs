@@ -11,6 +11,7 @@ use super::storage::blocking;
 use super::wire::{Join, Joined, Kind, Refused, Release, WireError};
 use crate::os::clock::wall_ms;
 use mks_logic::cluster::{ADDRESSES_MOVE_LEVEL, Applied, Entry, Refusal, State};
+use mks_pacing::Backoff;
 use openraft::BasicNode;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,7 +37,7 @@ const LEARNER_WAIT: Duration = Duration::from_secs(3);
 pub(super) async fn join(core: Arc<Core>) {
     let started = Instant::now();
     let mut reported = started - REPORT_EVERY;
-    let mut pause = PAUSE_FIRST;
+    let mut backoff = Backoff::new(PAUSE_FIRST, PAUSE_MAX);
     let mut state = core.state.clone();
     let mut reported_addresses = BTreeSet::new();
     while !is_granted(&core, &state.borrow_and_update()) {
@@ -58,8 +59,7 @@ pub(super) async fn join(core: Arc<Core>) {
                 }
             }
         }
-        changed(&mut state, Instant::now() + pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        changed(&mut state, Instant::now() + backoff.next_pause()).await;
     }
     let boot_id = core.boot_id;
     let kept = blocking(&core.options.store, move |store| confirm_boot_id(store, boot_id)).await;

@@ -3,8 +3,8 @@
 use super::wire::Join;
 use mks_logic::cluster::State;
 use mks_logic::model::id::NodeId;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 /// The most addresses that a node probes when it searches for the other members. Reaching a few members is enough,
 /// because they report the addresses of the rest.
@@ -27,7 +27,7 @@ impl Discovered {
     /// Records that `node` listens at `address`, and forgets any other member that was discovered at that address.
     pub(super) fn record(&self, state: &State, node: NodeId, address: &str) {
         let Some(member) = state.members.get(&node) else { return };
-        let mut found = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut found = self.0.lock();
         found.retain(|_, location| location.address != address);
         found.insert(node, Location { boot_id: member.boot_id, address: address.to_owned() });
     }
@@ -43,7 +43,7 @@ impl Discovered {
     /// The address at which a member was discovered, or else the address that the epoch log lists for that member.
     pub(super) fn address(&self, state: &State, node: NodeId) -> Option<String> {
         let member = state.members.get(&node)?;
-        let found = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let found = self.0.lock();
         let now = found.get(&node).filter(|location| location.boot_id == member.boot_id);
         let address = now.map_or(&member.addresses.peer, |location| &location.address);
         (!address.is_empty()).then(|| address.clone())
@@ -52,7 +52,7 @@ impl Discovered {
     /// Returns the addresses at which members have actually responded, but only those that differ from the addresses in
     /// the Raft log.
     pub(super) fn all(&self, state: &State) -> Vec<String> {
-        let found = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let found = self.0.lock();
         let differs = |(node, location): &(&NodeId, &Location)| {
             let member = state.members.get(node);
             member.is_some_and(|m| m.boot_id == location.boot_id && m.addresses.peer != location.address)

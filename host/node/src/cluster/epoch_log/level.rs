@@ -7,6 +7,7 @@ use crate::os::clock::wall_ms;
 use futures_util::future::join_all;
 use mks_logic::cluster::{Entry, MemberState, State};
 use mks_logic::model::id::NodeId;
+use mks_pacing::Backoff;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +32,8 @@ type MemberBootIds = BTreeMap<NodeId, u128>;
 pub(super) async fn run(core: Arc<Core>) {
     let mut state = core.state.clone();
     let mut asked = MemberBootIds::new();
-    let (mut next, mut pause) = (Instant::now(), PAUSE_FIRST);
+    let mut next = Instant::now();
+    let mut backoff = Backoff::new(PAUSE_FIRST, PAUSE_MAX);
     let mut reported = String::new();
     loop {
         let now = Arc::clone(&state.borrow_and_update());
@@ -40,7 +42,9 @@ pub(super) async fn run(core: Arc<Core>) {
         }
         let members = boot_ids(&now);
         if members != asked {
-            (asked, next, pause) = (members, Instant::now(), PAUSE_FIRST);
+            asked = members;
+            next = Instant::now();
+            backoff.reset();
         }
         if core.is_leader() && Instant::now() >= next {
             let releases = query_releases(&core, &now).await;
@@ -48,8 +52,7 @@ pub(super) async fn run(core: Arc<Core>) {
                 Some(entry) => raise(&core, entry).await,
                 None => report(&core, &now, &releases, &mut reported),
             }
-            next = Instant::now() + pause;
-            pause = (pause * 2).min(PAUSE_MAX);
+            next = Instant::now() + backoff.next_pause();
         }
         let until =
             if core.is_leader() { next.min(Instant::now() + POLL_INTERVAL) } else { Instant::now() + POLL_INTERVAL };

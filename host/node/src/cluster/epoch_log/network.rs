@@ -14,10 +14,11 @@ use openraft::raft::{
     VoteResponse,
 };
 use openraft::{BasicNode, RaftMetrics, RaftNetwork, RaftNetworkFactory, SnapshotSegmentId};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -49,12 +50,12 @@ pub(super) struct LastContact(Mutex<BTreeMap<NodeId, Instant>>);
 
 impl LastContact {
     fn record(&self, node: NodeId) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(node, Instant::now());
+        self.0.lock().insert(node, Instant::now());
     }
 
     /// Whether `node` has answered within the last two learner heartbeat intervals.
     pub(super) fn is_recent(&self, node: NodeId) -> bool {
-        let last_contact = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let last_contact = self.0.lock();
         last_contact.get(&node).is_some_and(|at| at.elapsed() < 2 * LEARNER_HEARTBEAT)
     }
 }

@@ -18,7 +18,8 @@ use futures_util::future::BoxFuture;
 use mks_logic::cluster::{Applied, Entry, State, VOTERS_MAX};
 use mks_logic::model::id::NodeId;
 use openraft::{BasicNode, Config, Raft, SnapshotPolicy};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use parking_lot::Mutex;
+use std::sync::{Arc, OnceLock};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
@@ -146,7 +147,7 @@ impl RaftLog {
 
     /// Stops Raft and the background tasks. Every acknowledged entry is already on disk.
     pub async fn shutdown(&self) {
-        let mut tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut tasks = std::mem::take(&mut *self.tasks.lock());
         tasks.shutdown().await;
         if let Err(error) = self.core.raft.shutdown().await {
             warn!(%error, "the epoch log did not stop cleanly");

@@ -10,6 +10,7 @@ use crate::os::clock::wall_ms;
 use mks_logic::cluster::access::{AccessChange, Credential};
 use mks_logic::cluster::{ACCESS_LEVEL, ChangeRequest, Entry, Member, MemberState, State};
 use mks_logic::model::id::{Epoch, NodeId};
+use mks_pacing::Backoff;
 use openraft::{BasicNode, ChangeMembers, Membership, RaftMetrics};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -222,7 +223,7 @@ fn next_change(
 /// The exponential backoff of each Raft membership change that has failed, keyed by the change's description. Only the
 /// first failure of each change is logged.
 #[derive(Default)]
-struct Backoffs(BTreeMap<String, (Instant, Duration)>);
+struct Backoffs(BTreeMap<String, (Instant, Backoff)>);
 
 impl Backoffs {
     fn is_due(&self, what: &str, now: Instant) -> bool {
@@ -234,10 +235,11 @@ impl Backoffs {
             info!("{what}");
             return self.0.clear();
         };
-        let pause = self.0.get(&what).map_or(RETRY_PAUSE, |(_, pause)| (*pause * 2).min(RETRY_PAUSE_MAX));
-        if self.0.insert(what.clone(), (now + pause, pause)).is_none() {
+        if !self.0.contains_key(&what) {
             warn!(%error, "not done yet, trying again: {what}");
         }
+        let (retry_at, backoff) = self.0.entry(what).or_insert((now, Backoff::new(RETRY_PAUSE, RETRY_PAUSE_MAX)));
+        *retry_at = now + backoff.next_pause();
     }
 }
 

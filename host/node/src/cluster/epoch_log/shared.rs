@@ -13,9 +13,10 @@ use mks_logic::cluster::{BootIds, State};
 use mks_logic::model::id::NodeId;
 use mks_logic::port::StoreError;
 use openraft::{BasicNode, Raft, RaftMetrics, ServerState};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -48,7 +49,7 @@ impl Core {
     }
 
     pub(super) fn identity(&self) -> Identity {
-        self.identity.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.identity.lock().clone()
     }
 
     pub(super) fn release(&self) -> Release {
@@ -61,7 +62,7 @@ impl Core {
         let identity = Identity { cluster, ..self.identity() };
         let saved = identity.clone();
         blocking(&self.options.store, move |store| saved.save(store)).await?;
-        *self.identity.lock().unwrap_or_else(PoisonError::into_inner) = identity;
+        *self.identity.lock() = identity;
         self.cluster.send_replace(cluster);
         Ok(())
     }

@@ -3,8 +3,9 @@
 use super::Marks;
 use bytes::Bytes;
 use mks_logic::port::{Batch, Change, Durability, Read, Store, StoreError, StoreStats, Table, Visit};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 /// The number of batches, as eight big-endian bytes in [`Table::Meta`].
 const KEY: &[u8] = b"disk-mark";
@@ -46,7 +47,7 @@ impl MarkedStore {
         write: impl FnOnce(Batch) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         if !batch.is_empty() {
-            let _order = self.order.lock().unwrap_or_else(PoisonError::into_inner);
+            let _order = self.order.lock();
             let number = self.written.load(Ordering::Acquire) + 1;
             let value = Bytes::copy_from_slice(&number.to_be_bytes());
             batch.push(Change::Put { table: Table::Meta, key: Bytes::from_static(KEY), value });

@@ -8,9 +8,10 @@ use mks_logic::cluster::{Shadow, Shadows as Settings};
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::ResolverHash;
 use mks_logic::replica::shadow::{Sample, Trial};
+use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The dashboard shows examples of write conflicts. This is the minimum time between saving two examples from one
@@ -32,7 +33,7 @@ impl Conflicts {
     /// The sampled conflicts of all keyspaces, newest first, each with the resolver that decided it.
     #[must_use]
     pub fn latest(&self) -> Vec<(ResolverHash, Sample)> {
-        let mut all: Vec<_> = self.lock().values().flat_map(|latest| latest.samples.iter().cloned()).collect();
+        let mut all: Vec<_> = self.0.lock().values().flat_map(|latest| latest.samples.iter().cloned()).collect();
         all.sort_by_key(|(_, sample)| Reverse(sample.at_ms));
         all
     }
@@ -45,7 +46,7 @@ impl Conflicts {
         settings: &mut Arc<Settings>,
         resolvers: impl Iterator<Item = (KeyspaceId, ResolverHash)>,
     ) {
-        let (all, now) = (self.lock(), Instant::now());
+        let (all, now) = (self.0.lock(), Instant::now());
         let mut previous = None;
         for (keyspace, active) in resolvers.filter(|resolver| previous.replace(resolver.0) != Some(resolver.0)) {
             let is_due = all.get(&keyspace).is_none_or(|latest| now >= latest.taken + PERIOD);
@@ -57,7 +58,7 @@ impl Conflicts {
 
     /// Saves the last conflict in `trial` as an example for the dashboard, unless its keyspace has a recent example.
     pub(super) fn record(&self, trial: &Trial) {
-        let (mut all, now) = (self.lock(), Instant::now());
+        let (mut all, now) = (self.0.lock(), Instant::now());
         if all.get(&trial.keyspace).is_some_and(|latest| now < latest.taken + PERIOD) {
             return;
         }
@@ -70,10 +71,6 @@ impl Conflicts {
 
     /// Removes the conflict samples of dropped keyspaces.
     pub(super) fn retain(&self, exists: impl Fn(&KeyspaceId) -> bool) {
-        self.lock().retain(|keyspace, _| exists(keyspace));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<KeyspaceId, Latest>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().retain(|keyspace, _| exists(keyspace));
     }
 }

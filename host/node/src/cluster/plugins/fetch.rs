@@ -99,7 +99,7 @@ async fn resume(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::Mutex;
+    use parking_lot::Mutex;
 
     const WHOLE: &[u8] = b"the bytes of a component";
 
@@ -116,7 +116,7 @@ mod tests {
             _: ResolverHash,
             offset: u64,
         ) -> BoxFuture<'a, Result<(u64, Bytes), String>> {
-            self.asked.lock().unwrap().push((address.to_owned(), offset));
+            self.asked.lock().push((address.to_owned(), offset));
             let whole = WHOLE.len() as u64;
             let at = offset.min(whole) as usize;
             let piece = Bytes::copy_from_slice(&WHOLE[at..(at + 4).min(WHOLE.len())]);
@@ -146,7 +146,7 @@ mod tests {
     async fn an_interrupted_download_resumes_from_another_member() {
         let members = Members::default();
         assert_eq!(fetch_from(&members, &["breaks", "honest"]).await.as_deref(), Ok(WHOLE));
-        let asked = members.asked.lock().unwrap();
+        let asked = members.asked.lock();
         let of_honest: Vec<u64> = asked.iter().filter(|(who, _)| who == "honest").map(|(_, at)| *at).collect();
         assert_eq!(of_honest, [8, 12, 16, 20], "nothing is sent twice");
     }
@@ -159,7 +159,7 @@ mod tests {
             let members = Members::default();
             let reason = fetch_from(&members, &[faulty]).await.unwrap_err();
             assert!(reason.starts_with(faulty), "{reason}");
-            assert!(members.asked.lock().unwrap().len() <= 2 * WHOLE.len().div_ceil(4), "retries are bounded");
+            assert!(members.asked.lock().len() <= 2 * WHOLE.len().div_ceil(4), "retries are bounded");
         }
         assert_eq!(fetch_from(&Members::default(), &[]).await, Err("no other member has it".to_owned()));
     }

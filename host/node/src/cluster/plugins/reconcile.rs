@@ -13,6 +13,7 @@ use crate::os::clock::wall_ms;
 use mks_logic::cluster::{Entry, Keyspace, MemberState, PAUSE_LEVEL, Plugin, REASON_BYTES_MAX, State};
 use mks_logic::model::id::{Epoch, NodeId};
 use mks_logic::port::ResolverHash;
+use mks_pacing::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -84,7 +85,7 @@ struct Reconciler {
     /// For each temporarily quarantined plugin: the epoch in which the quarantine began, and when to propose its end.
     paused: BTreeMap<ResolverHash, (Epoch, Instant)>,
     /// For each plugin whose download or proposal failed: the time of the next retry, and the current backoff.
-    retries: BTreeMap<ResolverHash, (Instant, Duration)>,
+    retries: BTreeMap<ResolverHash, (Instant, Backoff)>,
     files_checked: Instant,
     orphans_at: Option<Instant>,
 }
@@ -321,8 +322,9 @@ impl Reconciler {
     }
 
     fn back_off(&mut self, hash: ResolverHash) {
-        let pause = self.retries.get(&hash).map_or(RETRY_FIRST, |(_, pause)| (*pause * 2).min(RETRY_MAX));
-        self.retries.insert(hash, (Instant::now() + pause, pause));
+        let now = Instant::now();
+        let (retry_at, backoff) = self.retries.entry(hash).or_insert((now, Backoff::new(RETRY_FIRST, RETRY_MAX)));
+        *retry_at = now + backoff.next_pause();
     }
 }
 

@@ -6,10 +6,11 @@ use mks_logic::cluster::{Keyspace, Plugin as Announced, State};
 use mks_logic::port::{DataTypes, ResolverHash, Role};
 use mks_sandbox::check::{Broken, Options, Passed};
 use mks_sandbox::{Components, DataTypeCounters, DryRun, Moment, Plugin, Sandbox, SandboxError, check, rounds_numbers};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
@@ -193,7 +194,8 @@ impl Plugins {
     /// Returns this node's local status of a plugin that is installed in the cluster, such as ready or missing.
     #[must_use]
     pub fn local(&self, hash: ResolverHash) -> LocalStatus {
-        self.locals()
+        self.local
+            .lock()
             .get(&hash)
             .cloned()
             .unwrap_or_else(|| LocalStatus::Missing("it was just installed on the cluster".into()))
@@ -203,7 +205,7 @@ impl Plugins {
     /// rebuilt.
     #[must_use]
     pub fn rounds_numbers(&self, hash: ResolverHash) -> bool {
-        self.rounding.lock().unwrap_or_else(PoisonError::into_inner).contains(&hash)
+        self.rounding.lock().contains(&hash)
     }
 
     /// Whether this node can call a plugin. A loaded plugin stays callable after its file is deleted.
@@ -251,11 +253,11 @@ impl Plugins {
 
     /// Whether the plugin is loaded. Also true for a loaded plugin that is suspended after repeated failures.
     pub(super) fn is_ready(&self, hash: ResolverHash) -> bool {
-        self.locals().get(&hash) == Some(&LocalStatus::Ready)
+        self.local.lock().get(&hash) == Some(&LocalStatus::Ready)
     }
 
     pub(super) fn set_status(&self, hash: ResolverHash, local: LocalStatus) {
-        self.locals().insert(hash, local);
+        self.local.lock().insert(hash, local);
     }
 
     /// Loads every plugin that the cluster state refers to and that is on disk. Blocks the calling thread. The node
@@ -277,7 +279,7 @@ impl Plugins {
 
     /// The plugins that this node has loaded, or has tried to load.
     pub(super) fn loaded(&self) -> BTreeSet<ResolverHash> {
-        self.locals().keys().copied().collect()
+        self.local.lock().keys().copied().collect()
     }
 
     /// Loads a plugin from disk into the sandbox. Returns false if the plugin's file is missing.
@@ -292,7 +294,7 @@ impl Plugins {
     /// A plugin from the binary is also saved to disk, so that other members can download the plugin. The saved copy
     /// also survives an upgrade of the binary.
     pub(super) fn load_built_in(&self, hash: ResolverHash, keyspace: &Keyspace) -> Result<bool, PluginError> {
-        let _one_by_one = self.loading.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_by_one = self.loading.lock();
         let kept = self.components.read(hash)?;
         let Some(bytes) = kept.as_deref().or_else(|| Sandbox::builtin_component(hash)) else { return Ok(false) };
         self.sandbox.install_builtin(&keyspace.resolver, keyspace.role, bytes)?;
@@ -319,7 +321,7 @@ impl Plugins {
 
     fn install(&self, name: &str, role: Role, bytes: &[u8]) -> Result<(), SandboxError> {
         if rounds_numbers(bytes) {
-            self.rounding.lock().unwrap_or_else(PoisonError::into_inner).insert(hash_of(bytes));
+            self.rounding.lock().insert(hash_of(bytes));
         }
         match role {
             Role::Resolver | Role::ReadMerger | Role::WriteMerger => {
@@ -362,10 +364,10 @@ impl Plugins {
             let info =
                 plugins.examine("the upload", &bytes, options).inspect_err(|_| plugins.evict_rejected(&bytes))?;
             let hash = info.hash;
-            let known = plugins.locals().contains_key(&hash);
+            let known = plugins.local.lock().contains_key(&hash);
             // The epoch log does not list this plugin yet. Mark the upload as in progress, so that the reconciliation
             // task does not delete the plugin.
-            plugins.uploads_under_way().insert(hash);
+            plugins.uploading.lock().insert(hash);
             let upload = Upload { plugins: Arc::clone(&plugins), info, keeps: known, _permit: permit };
             plugins.components.write(&bytes)?;
             plugins.install(&upload.info.name, upload.info.role, &bytes)?;
@@ -378,7 +380,7 @@ impl Plugins {
     /// Frees the compiled code of a rejected plugin upload. The code is kept if this node already has the same plugin.
     fn evict_rejected(&self, bytes: &[u8]) {
         let hash = hash_of(bytes);
-        if !self.locals().contains_key(&hash) {
+        if !self.local.lock().contains_key(&hash) {
             self.sandbox.evict(hash);
         }
     }
@@ -433,11 +435,11 @@ impl Plugins {
     /// Deletes a plugin that was removed from the cluster state: its file, its instances in the sandbox, and its
     /// compiled code.
     pub(super) fn discard(&self, hash: ResolverHash) {
-        if self.uploads_under_way().contains(&hash) {
+        if self.uploading.lock().contains(&hash) {
             return;
         }
         self.sandbox.uninstall(hash);
-        self.locals().remove(&hash);
+        self.local.lock().remove(&hash);
         match self.components.remove(hash) {
             Ok(()) => tracing::info!(plugin = hex(hash), "deleted a plugin that was removed"),
             Err(error) => tracing::warn!(plugin = hex(hash), %error, "can't delete a plugin that was removed"),
@@ -447,7 +449,7 @@ impl Plugins {
     /// The loaded plugins whose files are missing, because something outside the node deleted them.
     pub(super) fn without_file(&self) -> Vec<ResolverHash> {
         let files = self.components.list().unwrap_or_default();
-        let locals = self.locals();
+        let locals = self.local.lock();
         let ready = locals.iter().filter(|(_, local)| **local == LocalStatus::Ready).map(|(hash, _)| *hash);
         ready.filter(|hash| !files.contains(hash)).collect()
     }
@@ -456,14 +458,6 @@ impl Plugins {
     pub(super) fn orphans(&self, state: &State) -> Vec<ResolverHash> {
         let (files, referenced) = (self.components.list().unwrap_or_default(), referenced(state));
         files.into_iter().filter(|hash| !referenced.contains(hash)).collect()
-    }
-
-    fn locals(&self) -> MutexGuard<'_, BTreeMap<ResolverHash, LocalStatus>> {
-        self.local.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn uploads_under_way(&self) -> MutexGuard<'_, BTreeSet<ResolverHash>> {
-        self.uploading.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -505,7 +499,7 @@ impl Upload {
 
 impl Drop for Upload {
     fn drop(&mut self) {
-        self.plugins.uploads_under_way().remove(&self.info.hash);
+        self.plugins.uploading.lock().remove(&self.info.hash);
         if !self.keeps {
             self.plugins.discard(self.info.hash);
         }

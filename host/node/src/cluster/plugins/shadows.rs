@@ -11,10 +11,11 @@ use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{DataTypes, Resolve, ResolverHash};
 use mks_logic::protocol::job::{PluginInput, PluginJob, PluginOutput};
 use mks_logic::replica::shadow::{Called, Trial, TrialLog, TrialReport};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -51,12 +52,6 @@ struct Shared {
     waiting_bytes: AtomicUsize,
 }
 
-impl Shared {
-    fn results(&self) -> MutexGuard<'_, TrialLog> {
-        self.results.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Shadows {
     /// `runner` calls the candidate plugins. Its calls must be dry runs: a failure must not quarantine the plugin.
     #[must_use]
@@ -84,8 +79,8 @@ impl Shadows {
         if settings == **self.settings.load() {
             return;
         }
-        self.shared.results().set_shadows(&settings);
-        let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
+        self.shared.results.lock().set_shadows(&settings);
+        let mut queue = self.queue.lock();
         *queue = match (queue.take(), settings.is_empty()) {
             (_, true) => None,
             (Some(queue), false) => Some(queue),
@@ -115,7 +110,7 @@ impl Shadows {
                 continue;
             }
             if let Some(trial) = self.try_enqueue(trial) {
-                self.shared.results().record_dropped(&trial);
+                self.shared.results.lock().record_dropped(&trial);
             }
         }
     }
@@ -139,13 +134,13 @@ impl Shadows {
     /// Reports how the results of a keyspace's plugin on trial compare with the results of the active plugin.
     #[must_use]
     pub fn report(&self, keyspace: KeyspaceId) -> Option<TrialReport> {
-        self.shared.results().of(keyspace).cloned()
+        self.shared.results.lock().of(keyspace).cloned()
     }
 
     /// Queues recorded plugin calls for a background thread, which replays them on a candidate plugin. Gives them back
     /// if the queue is full or the thread is not running.
     fn try_enqueue(&self, trial: Trial) -> Option<Trial> {
-        let queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
+        let queue = self.queue.lock();
         let (Some(queue), bytes) = (&*queue, trial.bytes()) else { return Some(trial) };
         if self.shared.waiting_bytes.load(Relaxed) + bytes > WAITING_BYTES_MAX {
             return Some(trial);
@@ -175,7 +170,7 @@ fn run(runner: &dyn DryRunner, shared: &Shared, queue: &Receiver<Trial>) {
         let (candidate, begin) = (trial.shadow.candidate, Instant::now());
         cooldowns.retain(|_, until| *until > begin);
         if cooldowns.contains_key(&candidate) || !runner.has(candidate) {
-            shared.results().record_dropped(&trial);
+            shared.results.lock().record_dropped(&trial);
             continue;
         }
         let findings = trial.run(runner, runner);
@@ -184,7 +179,7 @@ fn run(runner: &dyn DryRunner, shared: &Shared, queue: &Receiver<Trial>) {
             tracing::debug!(?candidate, %error, "a shadow plugin failed; nothing depends on it");
             cooldowns.insert(candidate, Instant::now() + COOLDOWN);
         }
-        shared.results().record(&trial, findings, wall_ms());
+        shared.results.lock().record(&trial, findings, wall_ms());
         thread::sleep(took);
     }
 }
@@ -249,8 +244,8 @@ mod tests {
     fn shadows(candidate: &Arc<Candidate>) -> Shadows {
         let shadows = Shadows::new(Arc::clone(candidate) as _);
         let settings = Settings::from([(KEYSPACE, Shadow { active: ACTIVE, candidate: CANDIDATE, runs: true })]);
-        shadows.shared.results().set_shadows(&settings);
-        *shadows.queue.lock().unwrap() = shadows.start();
+        shadows.shared.results.lock().set_shadows(&settings);
+        *shadows.queue.lock() = shadows.start();
         shadows.settings.store(Arc::new(settings));
         shadows
     }

@@ -34,6 +34,7 @@ use mks_logic::node::{GcProgress, ScrubStats, Stats, SyncStats};
 use mks_logic::port::Store;
 use mks_logic::protocol::answer::Reply;
 use mks_logic::protocol::operation::OperationKind;
+use parking_lot::Mutex;
 use prometheus_client::encoding::text;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -41,8 +42,8 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 use scrape::{Scrape, Scraper, process_samples, store_samples};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The metrics of this process. Every method may be called from any thread.
@@ -278,13 +279,13 @@ impl Metrics {
     /// Counts a connection that was refused because too many were open.
     pub fn connection_refused(&self, surface: Surface) {
         self.connections_refused[surface as usize].inc();
-        let mut last = self.last_connection_refused.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_connection_refused.lock();
         last[surface as usize] = Some(Instant::now());
     }
 
     /// When a port has last refused a connection because too many were open.
     pub(crate) fn last_connection_refused(&self, surface: Surface) -> Option<Instant> {
-        self.last_connection_refused.lock().unwrap_or_else(PoisonError::into_inner)[surface as usize]
+        self.last_connection_refused.lock()[surface as usize]
     }
 
     /// Counts a `Kv.Session` stream as open until the guard is dropped.
@@ -300,7 +301,7 @@ impl Metrics {
 
     /// Registers a callback that returns more samples at each scrape, such as the sandbox's call counters.
     pub fn register(&self, scrape: Scrape) {
-        self.registry().register_collector(Box::new(Scraper::new(scrape)));
+        self.registry.lock().register_collector(Box::new(Scraper::new(scrape)));
     }
 
     /// Exports the statistics of the store.
@@ -323,14 +324,11 @@ impl Metrics {
         let mut out = String::with_capacity(16 << 10);
         // Writing to a `String` can't fail, so an error means that a metric could not be encoded. Still return the
         // metrics that were encoded before the error.
-        if text::encode_registry(&mut out, &self.registry()).and_then(|()| text::encode(&mut out, &more)).is_err() {
+        if text::encode_registry(&mut out, &self.registry.lock()).and_then(|()| text::encode(&mut out, &more)).is_err()
+        {
             tracing::error!("a metric could not be encoded; the rest of the page is missing");
         }
         out
-    }
-
-    fn registry(&self) -> std::sync::MutexGuard<'_, Registry> {
-        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

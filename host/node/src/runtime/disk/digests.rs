@@ -2,7 +2,7 @@
 
 use mks_logic::index::digest::{DigestTable, HoldsDigests};
 use mks_logic::model::id::KeyspaceId;
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 
 /// The anti-entropy digests ([`DigestTable`]) behind a mutex, so that threads can share them. The mutex is never held
 /// across a disk access.
@@ -23,6 +23,6 @@ impl SharedDigests {
 
 impl HoldsDigests for SharedDigests {
     fn with_digests<T>(&self, work: impl FnOnce(&mut DigestTable) -> T) -> T {
-        work(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        work(&mut self.0.lock())
     }
 }

@@ -5,10 +5,10 @@ use mks_logic::index::metadata::{Fingerprint, MetaTable, RecordMeta};
 use mks_logic::model::record::Record;
 use mks_logic::protocol::message::{Refused, Want};
 use mks_logic::replica::{MetaCache, ReadRecord};
+use parking_lot::{Mutex, MutexGuard};
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The number of cache shards, one per value of [`Fingerprint::shard`]. Resizing a shard briefly blocks only the keys
 /// in that shard.
@@ -58,12 +58,12 @@ impl SharedMetaCache {
 
     /// Changes the memory limit, and evicts the entries that no longer fit.
     pub fn resize(&self, bytes_max: u64) {
-        self.shards.iter().for_each(|shard| lock(shard).table.resize(shard_bytes_max(bytes_max)));
+        self.shards.iter().for_each(|shard| shard.lock().table.resize(shard_bytes_max(bytes_max)));
     }
 
     #[must_use]
     pub fn usage(&self) -> MetaCacheUsage {
-        self.shards.iter().map(lock).fold(MetaCacheUsage::default(), |sum, shard| MetaCacheUsage {
+        self.shards.iter().map(Mutex::lock).fold(MetaCacheUsage::default(), |sum, shard| MetaCacheUsage {
             keys: sum.keys + shard.table.keys() as u64,
             bytes: sum.bytes + shard.table.bytes() as u64,
             record_bytes: sum.record_bytes + shard.table.record_bytes() as u64,
@@ -72,7 +72,7 @@ impl SharedMetaCache {
     }
 
     fn shard(&self, key: Fingerprint) -> MutexGuard<'_, Shard> {
-        lock(&self.shards[usize::from(key.shard())])
+        self.shards[usize::from(key.shard())].lock()
     }
 }
 
@@ -100,7 +100,7 @@ impl MetaCache for SharedMetaCache {
     }
 
     fn clear(&self) {
-        self.shards.iter().for_each(|shard| lock(shard).table_for_update().clear());
+        self.shards.iter().for_each(|shard| shard.lock().table_for_update().clear());
     }
 
     fn digest(&self, key: &[u8]) -> Option<u64> {
@@ -129,10 +129,6 @@ impl MetaCache for SharedMetaCache {
 
 fn shard_bytes_max(bytes_max: u64) -> usize {
     usize::try_from(bytes_max).unwrap_or(usize::MAX) / SHARDS
-}
-
-fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
-    shard.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

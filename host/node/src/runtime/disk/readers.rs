@@ -4,9 +4,9 @@ use super::parts::{DiskParts, total_if_doubled};
 use crate::observe::traffic::PluginWork;
 use crate::os::priority;
 use mks_logic::protocol::job::{Done, Job, Outcome, PluginOutput};
+use parking_lot::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::Receiver;
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 /// The most point reads that are sent to one reader thread together. A larger burst is spread over several readers.
@@ -43,7 +43,7 @@ pub(super) fn run_read_jobs(parts: &DiskParts, queue: &Mutex<Receiver<Vec<Job>>>
 
 /// Waits for disk jobs, and collects a batch of single-key reads. Any other kind of job ends the batch.
 fn next_group(queue: &Mutex<Receiver<Vec<Job>>>) -> Option<Vec<Job>> {
-    let queue = queue.lock().unwrap_or_else(PoisonError::into_inner);
+    let queue = queue.lock();
     let mut group = queue.recv().ok()?;
     while group.last().is_none_or(is_point_read)
         && group.len() + DISPATCH_READS_MAX <= GROUP_READS_MAX

@@ -14,11 +14,11 @@ use mks_logic::port::{
 };
 use mks_logic::protocol::job::{HintJob, HintWork, Job, Outcome, WriteJob};
 use mks_logic::replica::{self, Fsync, Ports, hint};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -198,18 +198,18 @@ impl<'a> PluginTimer<'a> {
 
     /// Returns the time that each plugin has run and its conflicts, and resets the measurements.
     fn take(&self) -> (Costs, Conflicts) {
-        let took = take(&mut *self.took.lock().unwrap_or_else(PoisonError::into_inner));
-        (took, take(&mut *self.conflicts.lock().unwrap_or_else(PoisonError::into_inner)))
+        let took = take(&mut *self.took.lock());
+        (took, take(&mut *self.conflicts.lock()))
     }
 
     fn note_conflicts(&self, resolver: ResolverHash, keys: &[u64]) {
-        self.conflicts.lock().unwrap_or_else(PoisonError::into_inner).entry(resolver).or_default().extend(keys);
+        self.conflicts.lock().entry(resolver).or_default().extend(keys);
     }
 
     fn timed<T>(&self, plugin: ResolverHash, call: impl FnOnce() -> T) -> T {
         let begun = Instant::now();
         let answer = call();
-        *self.took.lock().unwrap_or_else(PoisonError::into_inner).entry(plugin).or_default() += begun.elapsed();
+        *self.took.lock().entry(plugin).or_default() += begun.elapsed();
         answer
     }
 }

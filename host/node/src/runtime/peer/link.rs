@@ -11,6 +11,7 @@ use futures_util::stream::{self, Stream};
 use mks_logic::model::id::NodeId;
 use mks_logic::protocol::message::Message;
 use mks_logic::protocol::page::Listed;
+use mks_pacing::Backoff;
 use mks_proto::v1::{ControlRequest, Frame, PeerMessage, TracedMessage};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -181,7 +182,10 @@ async fn stay_connected(
     load: Arc<Load>,
 ) {
     let queue = Arc::new(tokio::sync::Mutex::new(queue));
-    let (mut pause, mut failure_logged) = (RETRY_FIRST, None::<Instant>);
+    let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
+    // The shortest pause is only for a connection that has lasted.
+    backoff.next_pause();
+    let mut failure_logged = None::<Instant>;
     loop {
         let began = Instant::now();
         let channel = match PeerChannel::new(&address, parts.trust.clone()) {
@@ -206,8 +210,10 @@ async fn stay_connected(
             }
             Err(status) => tracing::debug!(%peer, address, %status, "can't connect to another node"),
         }
-        pause = if began.elapsed() > RETRY_MAX { RETRY_FIRST } else { (pause * 2).min(RETRY_MAX) };
-        sleep(pause).await;
+        if began.elapsed() > RETRY_MAX {
+            backoff.reset();
+        }
+        sleep(backoff.next_pause()).await;
     }
 }
 

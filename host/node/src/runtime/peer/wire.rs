@@ -12,9 +12,10 @@ use mks_logic::port::ResolverHash;
 use mks_proto::v1::{
     ComponentPiece, ComponentRequest, ControlRequest, DiagnoseRequest, LoadReport, LoadReportRequest, NodeReport,
 };
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::error::Error as _;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tonic::Code;
@@ -49,7 +50,7 @@ impl PeerWire {
     }
 
     fn channel(&self, address: &str) -> Result<PeerChannel, WireError> {
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.channels.lock();
         let changes = dns::changes(address);
         if let Some((channel, _)) = channels.get(address).filter(|(_, then)| *then == changes) {
             return Ok(channel.clone());

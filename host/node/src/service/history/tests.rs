@@ -185,6 +185,6 @@ fn a_member_is_asked_again_at_once_when_a_client_first_wants_the_keyspaces() {
         Some(request.with_keyspaces)
     };
     assert_eq!([fetch(), fetch()], [Some(false), None]);
-    lock(&history.timeline).keyspaces_until_ms = u64::MAX;
+    history.timeline.lock().keyspaces_until_ms = u64::MAX;
     assert_eq!([fetch(), fetch()], [Some(true), None]);
 }

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use mks_logic::port::{Change, Durability, Store, StoreError, Table};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{ErrorSubject, ErrorVerb, LogState, OptionalSend, RaftLogReader};
+use parking_lot::Mutex;
 use std::fmt::Debug;
 use std::ops::{Bound, ControlFlow, RangeBounds};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 const VOTE: &[u8] = b"v";
 const COMMITTED: &[u8] = b"c";
@@ -63,11 +64,11 @@ impl LogStore {
     }
 
     fn ends(&self) -> Ends {
-        *self.ends.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.ends.lock()
     }
 
     fn set_ends(&self, change: impl FnOnce(&mut Ends)) {
-        change(&mut self.ends.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.ends.lock());
     }
 
     async fn apply(&self, batch: Vec<Change>, durability: Durability) -> Result<(), StoreError> {

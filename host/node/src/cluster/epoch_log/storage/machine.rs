@@ -7,9 +7,10 @@ use mks_logic::cluster::{Applied, Refusal, State};
 use mks_logic::port::{Change, Durability, Store, StoreError, Table};
 use openraft::storage::RaftStateMachine;
 use openraft::{BasicNode, EntryPayload, ErrorSubject, ErrorVerb, OptionalSend, RaftSnapshotBuilder, Snapshot};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::io::Cursor;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::sync::watch;
 
 const IMAGE: &[u8] = b"m";
@@ -84,7 +85,7 @@ impl Machine {
     }
 
     fn image(&self) -> Image {
-        self.image.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.image.lock().clone()
     }
 
     /// Applies Raft log entries to the cluster state in order, and stores the new state. With thousands of partitions,
@@ -119,7 +120,7 @@ impl Machine {
         batch.extend(snapshot);
         self.store.apply(batch, durability)?;
         let state = Arc::clone(&image.state);
-        *self.image.lock().unwrap_or_else(PoisonError::into_inner) = image;
+        *self.image.lock() = image;
         self.published.send_if_modified(|shown| {
             let changed = *shown != state;
             *shown = state;
@@ -139,7 +140,7 @@ impl Machine {
     /// Stores a Raft snapshot that this node has built, unless a newer snapshot was installed meanwhile. Blocks the
     /// calling thread.
     fn save(&self, built: &Stored) -> Result<(), StoreError> {
-        let mut snapshot = self.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut snapshot = self.snapshot.lock();
         if *snapshot > built.meta.last_log_id {
             return Ok(());
         }
@@ -154,7 +155,7 @@ impl Machine {
         let state: State = decode_state(&stored.data)?;
         let change = snapshot_change(&stored)?;
         let (applied, membership) = (stored.meta.last_log_id, stored.meta.last_membership);
-        let mut snapshot = self.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut snapshot = self.snapshot.lock();
         self.put(Image { applied, membership, state: Arc::new(state) }, Some(change), Durability::Sync)?;
         *snapshot = applied;
         Ok(())

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
     use mks_logic::port::Change;
     use mks_store::{Engine, Options, open};
-    use std::sync::Mutex;
+    use parking_lot::Mutex;
     use std::thread;
 
     /// A test store whose writes first return a given list of errors, and then succeed in memory.
@@ -125,7 +125,7 @@ mod tests {
 
     impl Store for Disk {
         fn apply(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
-            self.errors.lock().unwrap().pop().map_or_else(|| self.memory.apply(batch, durability), Err)
+            self.errors.lock().pop().map_or_else(|| self.memory.apply(batch, durability), Err)
         }
 
         fn snapshot(&self) -> Box<dyn Read + Send + '_> {
