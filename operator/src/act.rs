@@ -1,12 +1,13 @@
 //! Executes the actions of a decision, through the API server or a node's admin API.
 
 use crate::decide::Action;
+use crate::manifests::{job, objects, overlay};
 use crate::names::{HIGHEST, RESTORE, RESTORE_STATES, STAGE, stage_label};
+use crate::nodes;
 use crate::observe::Observed;
 use crate::resource::Number;
 use crate::seen::Secret;
 use crate::store::{Object, Store};
-use crate::{job, nodes, objects, overlay};
 use anyhow::Context as _;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::batch::v1::Job;

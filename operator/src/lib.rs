@@ -11,12 +11,7 @@ pub mod seen;
 pub mod decide;
 
 mod names;
-mod target;
-mod settings;
-mod overlay;
-mod pod;
-mod job;
-mod objects;
+mod manifests;
 
 mod store;
 mod secrets;

@@ -1,11 +1,12 @@
 //! Reads a store from Kubernetes and from its nodes.
 
+use crate::manifests::{job, objects, settings};
 use crate::names::{CLUSTER, NODE, RESTORE, RESTORE_STATES, RESTORES, REVISION, STAGE, STAGES};
+use crate::nodes;
 use crate::resource::Number;
 use crate::secrets::{self, Secrets};
 use crate::seen::{Health, Job, JobState, Pod, Seen, Stage, Volume};
 use crate::store::{Object, Store};
-use crate::{job, nodes, objects, settings};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::batch::v1 as batch;
 use k8s_openapi::api::core::v1::{self as core, ContainerStatus, PersistentVolumeClaim, Service};

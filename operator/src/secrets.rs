@@ -1,10 +1,10 @@
 //! The cluster key and the certificates of a store. Secrets with certificates have the layout of cert-manager.
 
+use crate::manifests::target;
 use crate::names::{HIGHEST, MONITOR, STORE};
 use crate::resource::{Number, Security, Target};
 use crate::seen::{Freshness, Secret};
 use crate::store::Store;
-use crate::target;
 use anyhow::Context as _;
 use futures_util::future::try_join_all;
 use k8s_openapi::api::core::v1 as core;

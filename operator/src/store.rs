@@ -1,7 +1,7 @@
 //! One store during a reconcile pass, with its client for the API server.
 
+use crate::manifests::pod::Template;
 use crate::names::Names;
-use crate::pod::Template;
 use crate::resource::MyKeyStore;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{Method, Request};

@@ -10,14 +10,18 @@ mod unread;
 mod outgoing;
 mod oversize;
 mod spare;
+mod call_limits;
+mod services;
 mod serve;
 
 pub use budget::BufferBudget;
 pub(crate) use budget::Share;
+pub use call_limits::{CallLimits, RESTORE_BYTES_MAX};
 pub(crate) use files::{explain_full, files_max};
 pub(crate) use outgoing::Outgoing;
 pub(crate) use oversize::Refused;
-pub use serve::{CallLimits, RESTORE_BYTES_MAX, Services, serve_routes};
+pub use serve::serve_routes;
+pub use services::Services;
 pub(crate) use unread::Pool;
 pub use unread::{Reservation, Unread};
 

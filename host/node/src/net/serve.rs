@@ -2,22 +2,22 @@
 
 use super::authority::Authorities;
 use super::budget::{BufferBudget, Metered};
+use super::call_limits::{CallLimits, RESTORE_BYTES_MAX, RESTORE_PATHS};
 use super::cork::Corked;
 use super::outgoing::Outgoing;
 use super::oversize::{Bounded, Refused};
+use super::services::Services;
 use super::unread::Unread;
 use crate::format::fault::{Fault, Reason};
 use crate::net::{self, Admission, Rewound, Stopping};
 use crate::observe::metrics::{Metrics, Surface};
 use crate::security::{Caller, Connection, Security};
-use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::header::CONTENT_TYPE;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use mks_logic::model::limits::Limits;
 use mks_tls::{Port, Stream};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -26,10 +26,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tonic::body::Body;
-use tonic::server::NamedService;
-use tonic::service::Routes;
 use tonic::{Code, Status};
-use tower::Service;
 
 /// The path of `Kv.Session`, the only gRPC method whose call survives an oversized message.
 const SESSION_PATH: &str = "/mks.v1.Kv/Session";
@@ -65,80 +62,6 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// A connection is closed if it does not answer a ping within this time.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The minimum server-side timeout of a call. Admin requests need this long, even if client deadlines are capped lower.
-const OPERATOR_WAIT: Duration = Duration::from_secs(60);
-/// The server's timeout for a call is the longest allowed client deadline plus this margin. The margin covers slow
-/// uploads and sending the response.
-const CALL_GRACE: Duration = Duration::from_secs(5);
-/// The allowance for the encoding of one batch item, beyond its key and value.
-const ITEM_OVERHEAD_BYTES: usize = 64;
-const MESSAGE_OVERHEAD_BYTES: usize = 64 << 10;
-/// The calls with records of a backup. Merges can make a record far larger than any request of a client.
-const RESTORE_PATHS: [&str; 2] = ["/mks.v1.Backup/Load", "/mks.v1.Backup/RestoreKeys"];
-/// The size limit of these calls: the largest record of a backup fits.
-pub const RESTORE_BYTES_MAX: usize = (64 << 20) + MESSAGE_OVERHEAD_BYTES;
-
-/// The limits of one gRPC call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CallLimits {
-    /// The size of the largest message. Larger messages are rejected without being buffered.
-    pub message_bytes_max: usize,
-    /// The timeout from the request headers to the response headers. A stream may continue indefinitely after that.
-    pub answer_timeout: Duration,
-}
-
-impl CallLimits {
-    /// Derives the size limit and the timeout of gRPC calls from the node's configured `limits`, so that every valid
-    /// request fits.
-    #[must_use]
-    pub fn new(limits: &Limits) -> Self {
-        let one = limits.value_bytes_max + 2 * limits.key_bytes_max;
-        let batch = limits.batch_bytes_max + limits.batch_items_max * ITEM_OVERHEAD_BYTES;
-        Self {
-            message_bytes_max: one.max(batch) + MESSAGE_OVERHEAD_BYTES,
-            answer_timeout: Duration::from_millis(limits.deadline_max_ms).max(OPERATOR_WAIT) + CALL_GRACE,
-        }
-    }
-}
-
-type Answer = BoxFuture<'static, Result<Response<Body>, Infallible>>;
-type Handler = Arc<dyn Fn(Request<Body>) -> Answer + Send + Sync>;
-
-/// The gRPC services of a port.
-#[derive(Clone)]
-#[expect(missing_debug_implementations, reason = "it has a closure")]
-pub struct Services {
-    routes: Routes,
-    /// The service that gets most calls, with the prefix of its paths. It bypasses the router, which allocates several
-    /// times for each call.
-    busiest: Option<(Arc<str>, Handler)>,
-}
-
-impl From<Routes> for Services {
-    fn from(routes: Routes) -> Self {
-        Self { routes: routes.prepare(), busiest: None }
-    }
-}
-
-impl Services {
-    /// Adds the service that gets most calls. Like all of tonic's services, it must always be ready.
-    #[must_use]
-    pub fn with_busiest<S>(self, service: S) -> Self
-    where
-        S: Service<Request<Body>, Future = Answer> + NamedService + Clone + Send + Sync + 'static,
-    {
-        let handler = Arc::new(move |request| service.clone().call(request));
-        Self { busiest: Some((format!("/{}/", S::NAME).into(), handler)), ..self }
-    }
-
-    fn call(&self, request: Request<Body>) -> Answer {
-        match &self.busiest {
-            Some((prefix, handler)) if request.uri().path().starts_with(&**prefix) => handler(request),
-            // The router's future is large. Boxed, it is not copied with the task of every call.
-            _ => Box::pin(self.routes.clone().call(request)),
-        }
-    }
-}
 
 /// Serves the gRPC `services` until `stopping` fires. Open calls then get a limited time to finish.
 ///
@@ -417,8 +340,10 @@ async fn refuse(mut stream: Stream, head: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use mks_logic::model::limits::Limits;
     use tokio::sync::watch;
     use tokio::time::timeout;
+    use tonic::service::Routes;
     use tonic::service::interceptor::InterceptedService;
 
     /// Connects a test client to a gRPC server, and runs until the server closes the connection. If `calls` is true,
@@ -523,20 +448,6 @@ mod tests {
         for authority in ["10.0.0.1:7400", "10.0.0.1:7400,10.0.0.2:7400", "10.0.0.1:7400%2C10.0.0.2:7400"] {
             assert_eq!(serve_at_once(&[call(1, authority)], 1).await, Ok(()), "{authority}");
         }
-    }
-
-    #[test]
-    fn the_largest_legal_requests_fit_into_a_message() {
-        let limits = Limits::default();
-        let max = CallLimits::new(&limits).message_bytes_max;
-        assert!(max > limits.batch_bytes_max + limits.batch_items_max * ITEM_OVERHEAD_BYTES);
-        assert!(max < limits.batch_bytes_max * 2, "{max} bytes per message are too many");
-    }
-
-    #[test]
-    fn short_client_deadlines_do_not_limit_operator_requests() {
-        let limits = Limits { deadline_max_ms: 1_000, ..Limits::default() };
-        assert!(CallLimits::new(&limits).answer_timeout > OPERATOR_WAIT);
     }
 
     /// The client has 500 ms for its first call.

@@ -4,7 +4,7 @@ use crate::format::fault::{Fault, Reason};
 use crate::os::clock::wall_ms;
 use crate::service::handle::Handle;
 use crate::service::status::diagnose;
-use crate::service::stream::{RetryLimit, call_with_retries};
+use crate::service::stream::delivery::{RetryLimit, call_with_retries};
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use mks_logic::backup::{Attempt, KeyRestore, Progress, Restored, Undo};

@@ -5,7 +5,7 @@ use super::answer::{UNBUFFERED, error_json};
 use crate::format::fault::Fault;
 use crate::format::items::{Detail, token_text, watch_json};
 use crate::service::convert;
-use crate::service::watch::Notice;
+use crate::service::stream::watch::Notice;
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode};
 use axum::middleware::Next;

@@ -84,19 +84,20 @@ const FJALL_DIRECTIVES: &str = "lsm_tree::compaction::worker=off";
 /// and errors.
 fn directives(level: &str) -> String {
     if level.contains([',', '=']) {
-        return level.split(',').map(with_present_module).collect::<Vec<_>>().join(",");
+        return level.split(',').map(with_present_module).map(with_present_task_module).collect::<Vec<_>>().join(",");
     }
     format!("warn,{OPENRAFT_DIRECTIVES},{FJALL_DIRECTIVES},mks={level},mks_store={level},mks_sandbox={level}")
 }
 
 /// Modules that old log filters name without their parent, grouped by parent. For example, `gossip` is now
 /// `cluster::gossip`.
-const MOVED_MODULES: [(&str, &[&str]); 8] = [
+const MOVED_MODULES: [(&str, &[&str]); 9] = [
     ("os", &["clock", "priority", "memory", "lifecycle"]),
     ("format", &["size", "keys", "fault", "warning", "cursor", "token", "items"]),
     ("cluster", &["epoch_log", "plugins", "gossip"]),
     ("observe", &["trace", "metrics"]),
-    ("service", &["pace", "handle", "stream", "scan", "watch", "status"]),
+    ("service", &["pace", "handle", "stream", "status"]),
+    ("service::stream", &["scan", "watch"]),
     ("runtime", &["event", "peer", "disk", "pump"]),
     ("api", &["grpc", "http"]),
     ("boot", &["config", "adapters", "log"]),
@@ -110,6 +111,18 @@ fn with_present_module(directive: &str) -> String {
     match MOVED_MODULES.iter().find(|(_, modules)| modules.contains(&module)) {
         Some((folder, _)) => format!("mks::{folder}::{}{rest}", module.replace("pump", "event_loop")),
         None => directive.to_owned(),
+    }
+}
+
+/// The modules of `epoch_log::tasks` that log. Old log filters name them without `tasks`.
+const MOVED_TASKS: [&str; 4] = ["admission", "contact", "reconcile", "level"];
+
+/// Inserts `tasks` into a directive that names one of [`MOVED_TASKS`].
+fn with_present_task_module(directive: String) -> String {
+    const PARENT: &str = "mks::cluster::epoch_log::";
+    match directive.trim().strip_prefix(PARENT) {
+        Some(path) if MOVED_TASKS.iter().any(|task| path.starts_with(task)) => format!("{PARENT}tasks::{path}"),
+        _ => directive,
     }
 }
 
@@ -131,5 +144,13 @@ mod tests {
         let present =
             "info,mks::cluster::epoch_log::storage=debug,mks::runtime::event_loop=warn,mks::boot=trace,h2=off";
         assert_eq!([directives(earlier), directives(present)], [present, present]);
+    }
+
+    #[test]
+    fn a_filter_selects_a_task_of_the_epoch_log_by_each_path_that_it_has_had() {
+        for parent in ["epoch_log", "cluster::epoch_log", "cluster::epoch_log::tasks"] {
+            let filter = directives(&format!("mks::{parent}::level=debug"));
+            assert_eq!(filter, "mks::cluster::epoch_log::tasks::level=debug");
+        }
     }
 }

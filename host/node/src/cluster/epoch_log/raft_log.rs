@@ -1,17 +1,18 @@
 //! Starts and stops Raft and the background tasks of the epoch log, and implements [`EpochLog`] with them.
 
 use super::discovered::Discovered;
-use super::fence::watch_fences;
 use super::identity::{Identity, add_boot_id, random_id};
 use super::interface::{EpochLog, Fence, LogStatus, ProposeError};
 use super::network::{LastContact, Network};
 use super::options::{Options, StartError};
 use super::propose::CONFIRM_WAIT;
+use super::seeds;
 use super::serve::SERVED_MAX;
 use super::shared::Core;
 use super::storage::{LogStore, Machine, stored_level};
+use super::tasks::fence::watch_fences;
+use super::tasks::{admission, level, reconcile};
 use super::wire::{Kind, ServeError};
-use super::{admission, level, reconcile, seeds};
 use crate::cluster::marks::save_history;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;

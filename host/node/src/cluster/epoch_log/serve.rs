@@ -1,10 +1,10 @@
 //! Serves other nodes' Raft RPCs, forwarded proposals, join requests and status requests.
 
-use super::admission;
 use super::codec::{decode, decode_extended, encode, encode_extended};
 use super::propose::WriteError;
 use super::shared::Core;
 use super::storage::TypeConfig;
+use super::tasks::admission;
 use super::wire::{Envelope, Join, Kind, Process, Proposed, Release, ServeError, Status};
 use bytes::Bytes;
 use openraft::raft::InstallSnapshotRequest;

@@ -3,7 +3,7 @@
 use super::get_response;
 use crate::format::fault::Fault;
 use crate::format::token::TokenSigner;
-use crate::service::watch::Notice;
+use crate::service::stream::watch::Notice;
 use bytes::Bytes;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::page::Listed;

@@ -3,7 +3,7 @@
 use super::{Checker, size};
 use crate::format::cursor;
 use crate::format::fault::{Fault, Reason};
-use crate::service::scan::{Filter, ScanPlan};
+use crate::service::stream::scan::{Filter, ScanPlan};
 use bytes::Bytes;
 use mks_logic::model::id::PartitionId;
 use mks_logic::protocol::operation::{Operation, OperationKind};

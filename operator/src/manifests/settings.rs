@@ -1,9 +1,9 @@
 //! `spec.config` as environment variables. They are part of the pod's template, so a pod that Kubernetes restarts keeps
 //! the settings that it had.
 
+use super::target;
 use crate::names::TARGET;
 use crate::resource::Spec;
-use crate::target;
 use serde_json::{Value, json};
 
 /// Name prefixes of the settings that the operator controls. `spec.config` must not set them.

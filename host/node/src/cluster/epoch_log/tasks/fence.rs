@@ -1,7 +1,7 @@
 //! Fencing: stops this process when the cluster has removed or replaced it, or when Raft has failed.
 
-use super::interface::Fence;
-use super::shared::Core;
+use crate::cluster::epoch_log::interface::Fence;
+use crate::cluster::epoch_log::shared::Core;
 use mks_logic::cluster::{MemberState, Refusal, State};
 use mks_logic::model::id::NodeId;
 use openraft::error::Fatal;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 /// Stops this node if it has left the cluster, if another process uses its identity, if a witness refuses its data
 /// directory, or if Raft has failed.
-pub(super) async fn watch_fences(core: Arc<Core>) {
+pub(in crate::cluster::epoch_log) async fn watch_fences(core: Arc<Core>) {
     let mut state = core.state.clone();
     let mut metrics = core.raft.metrics();
     let mut refusal = core.options.marks.refusal();

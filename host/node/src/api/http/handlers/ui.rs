@@ -1,6 +1,6 @@
 //! The dashboard: the files of `host/node/ui`, embedded in the binary.
 
-use super::answer::Refusal;
+use crate::api::http::answer::Refusal;
 use crate::service::handle::Handle;
 use axum::http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
@@ -15,7 +15,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; c
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
 macro_rules! files {
-    ($($name:literal),*) => { &[$(($name, include_str!(concat!("../../../ui/", $name)))),*] };
+    ($($name:literal),*) => { &[$(($name, include_str!(concat!("../../../../ui/", $name)))),*] };
 }
 
 static FILES: &[(&str, &str)] = files![
@@ -43,7 +43,7 @@ static FILES: &[(&str, &str)] = files![
     "history.js"
 ];
 
-pub(super) fn routes() -> [(&'static str, MethodRouter<Handle>); 3] {
+pub(in crate::api::http) fn routes() -> [(&'static str, MethodRouter<Handle>); 3] {
     // All links of the dashboard are relative, so a reverse proxy may serve the dashboard under a path prefix.
     [("/ui", get(async || Redirect::temporary("ui/"))), ("/ui/", get(file)), ("/ui/{file}", get(file))]
 }

@@ -7,9 +7,9 @@
 //! **An address belongs to the member that responds there.** The cluster key authenticates the member, and the response
 //! names its node and its cluster.
 
-use super::discovered::PROBES_MAX;
-use super::shared::Core;
-use super::wire::{Join, Process, Status, WireError, request_status};
+use crate::cluster::epoch_log::discovered::PROBES_MAX;
+use crate::cluster::epoch_log::shared::Core;
+use crate::cluster::epoch_log::wire::{Join, Process, Status, WireError, request_status};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use mks_logic::cluster::{Refusal, State};

@@ -1,7 +1,7 @@
 //! Logs when the Raft leader or a member becomes unreachable, and when it is reachable again. openraft's own messages
 //! about this are turned off, because they repeat several times a second.
 
-use super::shared::Core;
+use crate::cluster::epoch_log::shared::Core;
 use mks_logic::cluster::State;
 use mks_logic::model::id::NodeId;
 use std::time::Duration;

@@ -1,9 +1,9 @@
 //! The handlers for ranges (a page as JSON), scans (JSON lines) and watches (server-sent events).
 
-use super::answer::{Refusal, UNBUFFERED, error_json, with_session};
 use super::keys::{NO_SNIFFING, call_read, query, session_of, write_options};
-use super::params::{Params, keyspace_and_key, keyspace_of, token_of};
-use super::{Called, events, origin};
+use crate::api::http::answer::{Refusal, UNBUFFERED, error_json, with_session};
+use crate::api::http::params::{Params, keyspace_and_key, keyspace_of, token_of};
+use crate::api::http::{Called, events, origin};
 use crate::format::fault::Fault;
 use crate::format::items::{Detail, json as item_json, token_text};
 use crate::format::token::TokenSigner;
@@ -11,8 +11,8 @@ use crate::net::{Pool, Stopping, Unread};
 use crate::service::convert::{self, check};
 use crate::service::delete_range::delete_page;
 use crate::service::handle::Handle;
-use crate::service::scan::ScanChunk;
-use crate::service::stream::Reader;
+use crate::service::stream::delivery::Reader;
+use crate::service::stream::scan::ScanChunk;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
@@ -26,7 +26,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 /// `GET /v1/keyspaces/{keyspace}/range/{key}?prefix=&start=&end=&reverse=&limit=&show=&next=`
-pub(super) async fn range(
+pub(in crate::api::http) async fn range(
     State(handle): State<Handle>,
     Extension(caller): Called,
     uri: Uri,
@@ -47,7 +47,7 @@ pub(super) async fn range(
 }
 
 /// `DELETE /v1/keyspaces/{keyspace}/range/{key}?all=&prefix=&start=&end=&limit=&next=`
-pub(super) async fn delete_range(
+pub(in crate::api::http) async fn delete_range(
     State(handle): State<Handle>,
     Extension(caller): Called,
     uri: Uri,
@@ -87,7 +87,7 @@ pub(super) async fn delete_range(
 ///
 /// Sends one line per key, and after each chunk a line with the token that resumes the scan. The last line has the
 /// token `null`, or the error that ended the scan.
-pub(super) async fn scan(
+pub(in crate::api::http) async fn scan(
     State(handle): State<Handle>,
     Extension(caller): Called,
     Extension(unread): Extension<Arc<Unread>>,
@@ -100,7 +100,7 @@ pub(super) async fn scan(
         request.options.get_or_insert_default().session = session_of(&headers)?;
         let detail = detail(request.show);
         let plan = check(&handle, &caller, |checker| checker.scan(request))?;
-        Ok((crate::service::scan::start(&handle, Reader { caller, unread, stopping }, plan)?, detail))
+        Ok((crate::service::stream::scan::start(&handle, Reader { caller, unread, stopping }, plan)?, detail))
     };
     match begin() {
         Err(refusal) => Refusal::counted(refusal, &handle),
@@ -116,7 +116,7 @@ pub(super) async fn scan(
 ///
 /// Sends one event per message of the watch. The event id is the token, so a browser's `EventSource` resumes
 /// automatically.
-pub(super) async fn watch(
+pub(in crate::api::http) async fn watch(
     State(handle): State<Handle>,
     Extension(caller): Called,
     Extension(unread): Extension<Arc<Unread>>,
@@ -131,7 +131,7 @@ pub(super) async fn watch(
         }
         let detail = detail(request.show);
         let polls = check(&handle, &caller, |checker| checker.watch(request))?;
-        let notices = crate::service::watch::start(&handle, Reader { caller, unread, stopping }, polls)?;
+        let notices = crate::service::stream::watch::start(&handle, Reader { caller, unread, stopping }, polls)?;
         let events = events::respond(notices.map(move |notice| events::event(notice, detail)));
         Ok((Extension(Pool::Streams), events).into_response())
     };

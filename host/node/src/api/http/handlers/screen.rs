@@ -2,11 +2,11 @@
 //!
 //! Other unknown headers pass, because proxies and libraries add their own.
 
-use super::answer::{CONTEXT, Refusal, SESSION};
-use super::body::expect_no_body;
-use super::conditions::{Conditions, Verdict};
 use super::keys::{KEY_ROUTE, not_modified, query};
-use super::params::Params;
+use crate::api::http::answer::{CONTEXT, Refusal, SESSION};
+use crate::api::http::body::expect_no_body;
+use crate::api::http::conditions::{Conditions, Verdict};
+use crate::api::http::params::Params;
 use crate::format::fault::Fault;
 use crate::service::handle::Handle;
 use axum::body::Body;
@@ -22,12 +22,12 @@ use std::sync::Arc;
 const SINGLE: [HeaderName; 4] = [CONTEXT, SESSION, AUTHORIZATION, HeaderName::from_static("last-event-id")];
 
 /// Whether requests to `route` are screened. Probes, metrics and static files answer the same to every request.
-pub(super) fn covers(route: &str) -> bool {
+pub(in crate::api::http) fn covers(route: &str) -> bool {
     route.starts_with("/v1/") || ["/get", "/set"].contains(&route)
 }
 
 /// Runs the handler of `route`, unless the request has a header or a body that can't be honoured.
-pub(super) async fn screen(
+pub(in crate::api::http) async fn screen(
     State((route, handle)): State<(&'static str, Arc<Handle>)>,
     mut request: Request<Body>,
     next: Next,

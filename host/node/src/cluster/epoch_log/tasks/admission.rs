@@ -3,12 +3,12 @@
 
 use super::addresses::{AddressConflict, check_addresses, discover, original_runs};
 use super::fence::old_release;
-use super::identity::confirm_boot_id;
-use super::interface::Fence;
-use super::propose::WriteError;
-use super::shared::{Core, changed};
-use super::storage::blocking;
-use super::wire::{Join, Joined, Kind, Refused, Release, WireError};
+use crate::cluster::epoch_log::identity::confirm_boot_id;
+use crate::cluster::epoch_log::interface::Fence;
+use crate::cluster::epoch_log::propose::WriteError;
+use crate::cluster::epoch_log::shared::{Core, changed};
+use crate::cluster::epoch_log::storage::blocking;
+use crate::cluster::epoch_log::wire::{Join, Joined, Kind, Refused, Release, WireError};
 use crate::os::clock::wall_ms;
 use mks_logic::cluster::{ADDRESSES_MOVE_LEVEL, Applied, Entry, Refusal, State};
 use mks_pacing::Backoff;
@@ -34,7 +34,7 @@ const LEARNER_WAIT: Duration = Duration::from_secs(3);
 
 /// Sends join requests until the cluster has admitted this node's current process, or has rejected the node
 /// permanently.
-pub(super) async fn join(core: Arc<Core>) {
+pub(in crate::cluster::epoch_log) async fn join(core: Arc<Core>) {
     let started = Instant::now();
     let mut reported = started - REPORT_EVERY;
     let mut backoff = Backoff::new(PAUSE_FIRST, PAUSE_MAX);
@@ -158,7 +158,7 @@ async fn accept(core: &Arc<Core>, joined: Joined) -> Result<(), JoinError> {
 }
 
 /// Serves a join request: the leader admits the sender, and any other node forwards the request to the leader.
-pub(super) async fn receive(core: &Arc<Core>, join: Join, release: Release) -> Joined {
+pub(in crate::cluster::epoch_log) async fn receive(core: &Arc<Core>, join: Join, release: Release) -> Joined {
     let me = core.options.node;
     if original_runs(core, &join).await {
         return Joined::Refused(Refusal::RolledBack { node: join.node }.into());

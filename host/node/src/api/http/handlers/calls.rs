@@ -1,6 +1,6 @@
 //! Serves gRPC methods over HTTP. The responses use protobuf's JSON mapping.
 
-use super::answer::Refusal;
+use crate::api::http::answer::Refusal;
 use crate::format::fault::Fault;
 use crate::security::Caller;
 use axum::Json;

@@ -1,11 +1,11 @@
 //! The HTTP handlers for a user's own account: the login, the password and API tokens.
 
-use super::answer::Refusal;
-use super::body::read_text;
 use super::calls::{request, respond};
 use super::screen::NoParams;
-use super::{Called, origin};
 use crate::api::grpc::AccessService;
+use crate::api::http::answer::Refusal;
+use crate::api::http::body::read_text;
+use crate::api::http::{Called, origin};
 use crate::format::fault::Fault;
 use crate::format::input::{self, Whole};
 use crate::security::Caller;
@@ -29,7 +29,7 @@ const LOGIN_BYTES_MAX: usize = 8 << 10;
 /// The size limit of a change of an account, which may have two passwords.
 const CHANGE_BYTES_MAX: usize = 2 * LOGIN_BYTES_MAX;
 
-pub(super) fn routes() -> [(&'static str, MethodRouter<Handle>); 5] {
+pub(in crate::api::http) fn routes() -> [(&'static str, MethodRouter<Handle>); 5] {
     [
         ("/v1/login", post(login)),
         ("/v1/account", get(account)),

@@ -1,11 +1,11 @@
 //! The Job that restores a backup into a new store.
 
+use super::overlay::merge;
+use super::pod::{Template, container_security, digest};
+use super::target::{self, SECRET_MODE};
 use crate::names::{CLIENT_PORT, CLUSTER, RESTORES, REVISION, TARGET};
-use crate::overlay::merge;
-use crate::pod::{Template, container_security, digest};
 use crate::resource::{RestoreFrom, Security};
 use crate::seen::{Secret, Seen};
-use crate::target::{self, SECRET_MODE};
 use serde_json::{Value, json};
 
 /// The annotation of the Job's pod that is mounted as the configuration file of `mks restore`.

@@ -1,10 +1,10 @@
 //! The HTTP handlers that read or write several keys of one keyspace. A request body is a JSON array, or JSON lines.
 
-use super::answer::{Refusal, with_session};
-use super::body::read_text;
 use super::keys::{WRITE_PARAMS, answer, call_write, query, session_of, write_options, written_fields};
-use super::params::{Params, keyspace_of};
-use super::{Called, origin};
+use crate::api::http::answer::{Refusal, with_session};
+use crate::api::http::body::read_text;
+use crate::api::http::params::{Params, keyspace_of};
+use crate::api::http::{Called, origin};
 use crate::format::fault::{Fault, Reason};
 use crate::format::input;
 use crate::format::items::{self, Detail, token_text};
@@ -30,7 +30,7 @@ use std::sync::Arc;
 const JSON_GROWTH: usize = 2;
 
 /// `POST /v1/keyspaces/{keyspace}/get?r=&node_confirms=&deadline_ms=`. The body lists the keys.
-pub(super) async fn get(
+pub(in crate::api::http) async fn get(
     State(handle): State<Handle>,
     Extension(caller): Called,
     Extension(unread): Extension<Arc<Unread>>,
@@ -53,7 +53,7 @@ pub(super) async fn get(
 }
 
 /// `POST /v1/keyspaces/{keyspace}/batch?ttl_ms=&expires_ms=` and [`WRITE_PARAMS`]. The body lists puts and deletes.
-pub(super) async fn write(
+pub(in crate::api::http) async fn write(
     State(handle): State<Handle>,
     Extension(caller): Called,
     Extension(unread): Extension<Arc<Unread>>,

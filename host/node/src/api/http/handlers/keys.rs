@@ -1,11 +1,11 @@
 //! The HTTP handlers that read and write single keys. The routes under `/v1` carry the raw value as the body. The
 //! routes `/get` and `/set` are for quick experiments with a browser or `curl`.
 
-use super::answer::{CONTEXT, Refusal, SESSION, put_token};
-use super::body::{expect_no_body, read_body};
-use super::conditions::{Conditions, NEVER, Verdict, put_etag};
-use super::params::{Params, keyspace_and_key, token_of};
-use super::{Called, content, origin};
+use crate::api::http::answer::{CONTEXT, Refusal, SESSION, put_token};
+use crate::api::http::body::{expect_no_body, read_body};
+use crate::api::http::conditions::{Conditions, NEVER, Verdict, put_etag};
+use crate::api::http::params::{Params, keyspace_and_key, token_of};
+use crate::api::http::{Called, content, origin};
 use crate::format::fault::{Fault, Reason};
 use crate::format::token::TokenSigner;
 use crate::net::Unread;
@@ -42,7 +42,7 @@ const SIBLINGS: HeaderName = HeaderName::from_static("mks-siblings");
 pub(super) const NO_SNIFFING: (HeaderName, HeaderValue) = (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
 
 /// The only route whose writes take conditions.
-pub(super) const KEY_ROUTE: &str = "/v1/keyspaces/{keyspace}/keys/{key}";
+pub(in crate::api::http) const KEY_ROUTE: &str = "/v1/keyspaces/{keyspace}/keys/{key}";
 /// How often a write with several conditions is tried while other clients change the key.
 const ATTEMPTS_MAX: usize = 8;
 
@@ -51,7 +51,7 @@ pub(super) const WRITE_PARAMS: [&str; 7] =
     ["w", "durability", "sloppy", "node_confirms", "deadline_ms", "request_id", "retried"];
 
 /// `GET /v1/keyspaces/{keyspace}/keys/{key}?sort=&r=&node_confirms=&deadline_ms=`
-pub(super) async fn get(
+pub(in crate::api::http) async fn get(
     State(handle): State<Handle>,
     Extension(caller): Called,
     uri: Uri,
@@ -68,7 +68,7 @@ pub(super) async fn get(
 
 /// Handles `PUT /v1/keyspaces/{keyspace}/keys/{key}?sort=&ttl_ms=&expires_ms=`. The body is the value to write. The
 /// query may also have the parameters in [`WRITE_PARAMS`]. `If-Match` or `If-None-Match` sets a condition.
-pub(super) async fn put(
+pub(in crate::api::http) async fn put(
     State(handle): State<Handle>,
     Extension(caller): Called,
     uri: Uri,
@@ -99,7 +99,7 @@ pub(super) async fn put(
 }
 
 /// `DELETE /v1/keyspaces/{keyspace}/keys/{key}?sort=` and [`WRITE_PARAMS`], with the same conditions as a put.
-pub(super) async fn delete(
+pub(in crate::api::http) async fn delete(
     State(handle): State<Handle>,
     Extension(caller): Called,
     uri: Uri,
@@ -123,7 +123,7 @@ pub(super) async fn delete(
 }
 
 /// `GET /get?key=`: the value as text.
-pub(super) async fn get_text(
+pub(in crate::api::http) async fn get_text(
     State(handle): State<Handle>,
     Extension(caller): Called,
     uri: Uri,
@@ -138,7 +138,7 @@ pub(super) async fn get_text(
 }
 
 /// Handles `GET|POST /set?key=&value=`. The body of a POST may carry the value, or a form with the key and the value.
-pub(super) async fn set_text(
+pub(in crate::api::http) async fn set_text(
     State(handle): State<Handle>,
     Extension(caller): Called,
     method: Method,

@@ -1,11 +1,11 @@
 //! The template of a node's pod. It passes the Pod Security level "restricted".
 
+use super::overlay::merge;
+use super::settings;
+use super::target::{self, SECRET_MODE};
 use crate::names::{CLIENT_PORT, HTTP_PORT, Names, PEER_PORT, REVISION};
-use crate::overlay::merge;
 use crate::resource::{Number, Security, Spec};
 use crate::seen::{Secret, Seen};
-use crate::settings;
-use crate::target::{self, SECRET_MODE};
 use serde_json::{Value, json};
 
 /// How long a stopping node keeps serving. It is longer than kube-proxy takes to remove a pod from a Service.

@@ -4,8 +4,8 @@
 //! made twice, because the state machine rejects outdated entries.
 
 use super::contact::Contact;
-use super::propose::has_majority;
-use super::shared::{Core, changed};
+use crate::cluster::epoch_log::propose::has_majority;
+use crate::cluster::epoch_log::shared::{Core, changed};
 use crate::os::clock::wall_ms;
 use mks_logic::cluster::access::{AccessChange, Credential};
 use mks_logic::cluster::{ACCESS_LEVEL, ChangeRequest, Entry, Member, MemberState, State};
@@ -46,7 +46,7 @@ const REMOVAL_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Repeatedly moves the cluster's configuration towards the desired one, until the task is aborted. Makes changes only
 /// while this node is the Raft leader.
-pub(super) async fn run(core: Arc<Core>) {
+pub(in crate::cluster::epoch_log) async fn run(core: Arc<Core>) {
     let mut state = core.state.clone();
     let begin = Instant::now();
     let (epoch, asked) = ((Epoch(0), begin), (0, begin));

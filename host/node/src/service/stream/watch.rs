@@ -1,11 +1,11 @@
 //! Serves one client's watch: long-polls the owners for changed keys, and reserves memory for the results.
 
+use super::delivery::{Parts, Reader, RetryLimit, call_with_retries, deliver, read_into};
 use crate::format::cursor;
 use crate::format::fault::{Fault, Reason};
 use crate::format::token::TokenSigner;
 use crate::net::{Reservation, Unread};
 use crate::service::handle::Handle;
-use crate::service::stream::{Parts, Reader, RetryLimit, call_with_retries, deliver, read_into};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _, try_unfold};

@@ -1,11 +1,11 @@
 //! The read-only calls of `mks.v1.Admin`, in protobuf's JSON mapping.
 
-use super::Called;
-use super::answer::Refusal;
 use super::calls::{request, respond};
 use super::keys::query;
-use super::params::Params;
 use crate::api::grpc::AdminService;
+use crate::api::http::Called;
+use crate::api::http::answer::Refusal;
+use crate::api::http::params::Params;
 use crate::format::fault::Fault;
 use crate::service::handle::Handle;
 use axum::Extension;
@@ -16,7 +16,7 @@ use axum::routing::{MethodRouter, get};
 use mks_proto::v1::admin_server::Admin;
 use mks_proto::v1::{HistoryRequest, Key, RingRequest};
 
-pub(super) fn routes() -> [(&'static str, MethodRouter<Handle>); 13] {
+pub(in crate::api::http) fn routes() -> [(&'static str, MethodRouter<Handle>); 13] {
     /// Builds the HTTP GET handler for an `Admin` gRPC method that is called with an empty request.
     macro_rules! call {
         ($method:ident, $response:literal) => {

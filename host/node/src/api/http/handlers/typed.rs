@@ -1,13 +1,13 @@
 //! The HTTP handlers for values of data types (CRDTs): operations, queries and raw states.
 
-use super::answer::Refusal;
-use super::body::read_body;
 use super::keys::{
     NO_SNIFFING, WRITE_PARAMS, answer, call_read, key_of, query, session_of, with_tokens, write, write_options,
     written_fields, written_json,
 };
-use super::params::Params;
-use super::{Called, content, origin};
+use crate::api::http::answer::Refusal;
+use crate::api::http::body::read_body;
+use crate::api::http::params::Params;
+use crate::api::http::{Called, content, origin};
 use crate::format::fault::Fault;
 use crate::format::items;
 use crate::service::convert::{self, Checker, check};
@@ -29,7 +29,7 @@ const NUMERIC_TYPES: [&str; 4] = ["g-counter", "pn-counter", "max", "stock"];
 
 /// `POST /v1/keyspaces/{keyspace}/apply/{key}?sort=&ttl_ms=&expires_ms=` and [`WRITE_PARAMS`]. The body is the
 /// operation.
-pub(super) async fn apply(
+pub(in crate::api::http) async fn apply(
     State(handle): State<Handle>,
     Extension(caller): Called,
     uri: Uri,
@@ -76,7 +76,7 @@ fn check_idempotency_key(headers: &HeaderMap, options: &WriteOptions) -> Result<
 }
 
 /// `GET /v1/keyspaces/{keyspace}/view/{key}?sort=&question=&r=&node_confirms=&deadline_ms=`
-pub(super) async fn view(
+pub(in crate::api::http) async fn view(
     State(handle): State<Handle>,
     Extension(caller): Called,
     uri: Uri,
@@ -97,7 +97,7 @@ pub(super) async fn view(
 
 /// `PUT /v1/keyspaces/{keyspace}/state/{key}`, with the parameters of an operation. The body is a state that a range or
 /// a scan returned with `show=states`.
-pub(super) async fn put_state(
+pub(in crate::api::http) async fn put_state(
     State(handle): State<Handle>,
     Extension(caller): Called,
     uri: Uri,

@@ -4,12 +4,12 @@
 //! owners are unreachable or partitions are moving. If a page fails for too long, the scan ends. The client can then
 //! continue from the last token.
 
+use super::delivery::{Parts, Reader, RetryLimit, call_with_retries, deliver, read_into};
 use crate::format::fault::{Fault, Reason};
 use crate::format::token::TokenSigner;
 use crate::net::{Reservation, Unread};
 use crate::service::handle::Handle;
 use crate::service::pace::Throttle;
-use crate::service::stream::{Parts, Reader, RetryLimit, call_with_retries, deliver, read_into};
 use bytes::Bytes;
 use futures_util::stream::try_unfold;
 use mks_logic::model::id::{KeyspaceId, PartitionId};

@@ -1,8 +1,8 @@
 //! Raises the cluster's feature level ([`mks_logic::cluster::LEVEL`]). The leader queries the level of every member's
 //! release, and proposes the highest level that all of them support.
 
-use super::shared::{Core, changed};
-use super::wire::{Release, request_status};
+use crate::cluster::epoch_log::shared::{Core, changed};
+use crate::cluster::epoch_log::wire::{Release, request_status};
 use crate::os::clock::wall_ms;
 use futures_util::future::join_all;
 use mks_logic::cluster::{Entry, MemberState, State};
@@ -29,7 +29,7 @@ type MemberBootIds = BTreeMap<NodeId, u128>;
 
 /// While this node is the leader, tries to raise the cluster's feature level. Ends when the cluster has the highest
 /// level that this release supports.
-pub(super) async fn run(core: Arc<Core>) {
+pub(in crate::cluster::epoch_log) async fn run(core: Arc<Core>) {
     let mut state = core.state.clone();
     let mut asked = MemberBootIds::new();
     let mut next = Instant::now();

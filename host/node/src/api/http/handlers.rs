@@ -1,0 +1,11 @@
+//! The handlers of the HTTP routes for data, administration, accounts and the dashboard.
+
+pub(super) mod keys;
+pub(super) mod screen;
+pub(super) mod typed;
+pub(super) mod batches;
+pub(super) mod lists;
+mod calls;
+pub(super) mod admin;
+pub(super) mod account;
+pub(super) mod ui;

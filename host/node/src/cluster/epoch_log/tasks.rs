@@ -1,0 +1,8 @@
+//! The background tasks of the epoch log: joining the cluster, fencing this process, and the leader's duties.
+
+pub(super) mod fence;
+mod addresses;
+pub(super) mod admission;
+pub(super) mod contact;
+pub(super) mod reconcile;
+pub(super) mod level;
