@@ -17,7 +17,8 @@ use kube::api::{DeleteParams, Preconditions};
 use serde_json::{Value, json};
 
 pub(crate) async fn act(store: &Store, observed: &Observed, action: &Action) -> anyhow::Result<()> {
-    let (names, storage) = (&store.names, &store.resource.spec.storage);
+    let names = &store.names;
+    let storage = &store.resource.spec.storage;
     let client = || observed.client.as_ref().context("no node answers");
     match *action {
         Action::Issue(secret) => observed.secrets.issue(store, secret).await,
@@ -64,7 +65,7 @@ pub(crate) async fn act(store: &Store, observed: &Observed, action: &Action) -> 
         Action::StartRestore => {
             let from = store.resource.spec.restore_from.as_ref().context("the spec has no restoreFrom")?;
             let cluster = observed.seen.cluster.as_ref().context("no node answers")?;
-            store.create::<Job>(store.owned(job::of(&store.template(), from, &observed.seen, &cluster.id)?)).await
+            store.create::<Job>(store.owned(job::build(&store.template(), from, &observed.seen, &cluster.id)?)).await
         }
         Action::StopRestore => {
             // A Job that has succeeded meanwhile must stay. In the foreground, the pod ends before the Job is gone.

@@ -5,9 +5,9 @@
 
 mod backups;
 mod budget;
+mod restarts;
 mod members;
 mod objects;
-mod restarts;
 
 use crate::resource::{Number, Spec, Timing};
 use crate::seen::{Cluster, Restore, Secret, Seen, Stage};
@@ -145,7 +145,7 @@ const RULES: [Rule; 12] = [
     objects::suspend,
     objects::require_keys,
     objects::report_lost_data,
-    backups::mark,
+    backups::mark_volumes,
     objects::bootstrap,
     objects::retire,
     objects::renew,
@@ -158,7 +158,7 @@ const RULES: [Rule; 12] = [
 /// Rules that apply only while the epoch log has a leader. A dead member can block a move indefinitely, so its
 /// replacement comes before other changes. The schedule comes after the restore, so an empty store is not backed up.
 const CLUSTER_RULES: [ClusterRule; 13] = [
-    backups::conclude,
+    backups::conclude_restore,
     members::replace,
     members::await_moves,
     members::cancel,

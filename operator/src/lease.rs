@@ -18,14 +18,14 @@ const EXPIRY: Duration = Duration::from_secs(15);
 
 /// One replica's part in the election.
 #[expect(missing_debug_implementations, reason = "the client of kube has none")]
-pub struct Candidate {
+pub struct LeaderElection {
     api: Api<Lease>,
     identity: String,
     /// The Lease's last observed resource version, and when this replica first saw that version.
     unchanged: (Option<String>, Instant),
 }
 
-impl Candidate {
+impl LeaderElection {
     /// The Lease is in the client's default namespace.
     #[must_use]
     pub fn new(client: Client, identity: String) -> Self {

@@ -4,7 +4,7 @@ use anyhow::{Context as _, bail};
 use clap::Parser;
 use clap::builder::NonEmptyStringValueParser;
 use mks_operator::control::{self, Defaults};
-use mks_operator::lease::Candidate;
+use mks_operator::lease::LeaderElection;
 use mks_operator::metrics::Metrics;
 use std::net::SocketAddr;
 use tokio::signal::unix::{SignalKind, signal};
@@ -56,15 +56,16 @@ async fn main() -> anyhow::Result<()> {
         .await
         .context("can't find a Kubernetes cluster; run in a pod, or set KUBECONFIG")?;
     let listener = mks_tls::listen(listen).await.with_context(|| format!("can't listen on {listen}"))?;
-    let (metrics, mut candidate) = (Metrics::default(), Candidate::new(client.clone(), identity));
+    let metrics = Metrics::default();
+    let mut election = LeaderElection::new(client.clone(), identity);
     tokio::spawn(metrics.clone().serve(listener));
     let lead = async {
-        candidate.win().await;
+        election.win().await;
         tracing::info!(?namespaces, "this replica has the Lease, and runs the stores");
         metrics.leads.set(1);
         let defaults = Defaults { image: default_image, fs_group };
         tokio::select! {
-            () = candidate.hold() => {}
+            () = election.hold() => {}
             () = control::run(client, &namespaces, defaults, metrics) => {}
         }
     };
@@ -72,6 +73,6 @@ async fn main() -> anyhow::Result<()> {
         () = lead => bail!("this replica could not renew its Lease, so it stops. The stores serve on"),
         _ = terminate.recv() => {}
     }
-    candidate.release().await;
+    election.release().await;
     Ok(())
 }

@@ -44,7 +44,8 @@ pub(crate) async fn query_all(
             response.map_err(|_| "no answer in time".to_owned())?.map_err(|error| error.to_string())
         }
     };
-    let (mut answers, mut reasons) = (Vec::new(), Vec::new());
+    let mut answers = Vec::new();
+    let mut reasons = Vec::new();
     for result in join_all(nodes.iter().map(query_node)).await {
         match result {
             Ok(answer) => answers.extend(answer),

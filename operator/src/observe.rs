@@ -66,7 +66,8 @@ pub(crate) async fn observe(store: &Store) -> anyhow::Result<Observed> {
     }
     seen.pods = sets.iter().filter_map(|(number, set)| Some(((*number)?, pod(set, pods.get(number))))).collect();
     let secrets = Secrets::read(store, seen.nodes()).await?;
-    (seen.secrets, seen.highest) = (secrets.freshness(), secrets.highest());
+    seen.secrets = secrets.freshness();
+    seen.highest = secrets.highest();
     let job_version = observe_backups(store, &mut seen).await?;
 
     let running = seen.pods.iter().filter(|(_, pod)| matches!(pod.health, Health::Running | Health::Ready));
@@ -144,9 +145,11 @@ fn volume(claim: &PersistentVolumeClaim, wanted: &str) -> Option<Volume> {
     let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
     let label = claim.labels().get(STAGE).map(String::as_str);
     let stage = STAGES.into_iter().find(|(_, known)| Some(*known) == label).map_or(Stage::Member, |(stage, _)| stage);
-    let size = || objects::bytes(&claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")?.0);
+    let size =
+        || objects::parse_quantity(&claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")?.0);
     // Only a bound claim can grow.
-    let is_small = phase == Some("Bound") && size().zip(objects::bytes(wanted)).is_some_and(|(has, wants)| has < wants);
+    let is_small =
+        phase == Some("Bound") && size().zip(objects::parse_quantity(wanted)).is_some_and(|(has, wants)| has < wants);
     let mark = claim.annotations().get(RESTORE).map(String::as_str);
     let restore = RESTORE_STATES.into_iter().find(|(_, known)| Some(*known) == mark).map(|(state, _)| state);
     let exists = claim.metadata.deletion_timestamp.is_none() && phase != Some("Lost");

@@ -34,7 +34,8 @@ pub(crate) struct Secrets {
 impl Secrets {
     /// Reads the Secrets by name, so that the operator needs no permission to list Secrets.
     pub(crate) async fn read(store: &Store, nodes: impl Iterator<Item = Number>) -> anyhow::Result<Self> {
-        let (security, mut wanted) = (store.resource.spec.security, vec![Secret::Key]);
+        let security = store.resource.spec.security;
+        let mut wanted = vec![Secret::Key];
         if security != Security::None {
             wanted.extend([Secret::Ca, Secret::Admin, Secret::Monitor].into_iter().chain(nodes.map(Secret::Node)));
         }
@@ -102,7 +103,8 @@ impl Secrets {
 
     /// Creates a Secret, or renews its certificate. Only creation writes the cluster key or the key of the CA.
     pub(crate) async fn issue(&self, store: &Store, secret: Secret) -> anyhow::Result<()> {
-        let (name, data) = (store.names.secret(secret), self.contents(store, secret)?);
+        let name = store.names.secret(secret);
+        let data = self.contents(store, secret)?;
         if self.found.contains_key(&secret) {
             return store.patch::<core::Secret>(&name, json!({ "stringData": data })).await;
         }
@@ -114,7 +116,8 @@ impl Secrets {
     }
 
     fn contents(&self, store: &Store, secret: Secret) -> anyhow::Result<Value> {
-        let (ca_validity, ca) = (Validity::lasting(YEAR * CA_YEARS), || Authority::open(&self.identity(Secret::Ca)));
+        let ca_validity = Validity::lasting(YEAR * CA_YEARS);
+        let ca = || Authority::open(&self.identity(Secret::Ca));
         let (holder, hosts) = match secret {
             Secret::Key => return Ok(json!({ "cluster.key": random_key()? })),
             Secret::Ca if self.found.contains_key(&secret) => {
@@ -142,7 +145,7 @@ impl Secrets {
 
 /// Checks the user's Secrets that a backup target names. Returns the first problem, with its remedy.
 pub(crate) async fn problem_of(store: &Store, target: Option<&Target>) -> kube::Result<Option<String>> {
-    for target::File { secret: name, entry, .. } in target.map(target::files).unwrap_or_default() {
+    for target::SecretFile { secret: name, entry, .. } in target.map(target::files).unwrap_or_default() {
         let Some(secret) = store.api::<core::Secret>().get_opt(name).await? else {
             return Ok(Some(format!("create the Secret {name} with the entry {entry}")));
         };

@@ -11,12 +11,13 @@ use k8s_openapi::jiff::Timestamp;
 const STARTS_PODS: [Phase; 3] = [Phase::Forming, Phase::Restarting, Phase::Updating];
 
 pub(crate) fn of(store: &Store, seen: &Seen, decision: &Decision) -> Status {
-    let (before, generation) = (&store.resource.status, store.resource.metadata.generation);
+    let before = &store.resource.status;
+    let generation = store.resource.metadata.generation;
     let continued =
         STARTS_PODS.into_iter().find(|phase| decision.phase == Phase::Degraded && format!("{phase:?}") == before.phase);
     let phase = continued.unwrap_or(decision.phase);
-    let (reason, message) =
-        (format!("{phase:?}"), decision.message.replace("NAME-", &format!("{}-", store.names.store)));
+    let reason = format!("{phase:?}");
+    let message = decision.message.replace("NAME-", &format!("{}-", store.names.store));
     let condition = |(name, holds): (&str, bool)| {
         let status = if holds { "True" } else { "False" };
         let unchanged = before.conditions.iter().find(|known| known.type_ == name && known.status == status);

@@ -101,7 +101,8 @@ impl Authority {
 
     /// The public key of a certificate, if this CA has signed it.
     fn signed_key(&self, der: &[u8]) -> Option<SubjectPublicKeyInfo> {
-        let ((_, ours), (_, theirs)) = (parse_x509_certificate(&self.der).ok()?, parse_x509_certificate(der).ok()?);
+        let (_, ours) = parse_x509_certificate(&self.der).ok()?;
+        let (_, theirs) = parse_x509_certificate(der).ok()?;
         theirs.verify_signature(Some(ours.public_key())).ok()?;
         SubjectPublicKeyInfo::from_der(theirs.public_key().raw).ok()
     }
@@ -136,7 +137,8 @@ fn params(common_name: &str, hosts: &[String], validity: Validity) -> Result<Cer
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
-    (params.not_before, params.not_after) = (validity.from.into(), validity.until.into());
+    params.not_before = validity.from.into();
+    params.not_after = validity.until.into();
     // By default rcgen derives the serial number from the key, so a renewal would repeat it.
     let mut serial = [0; 16];
     provider().secure_random.fill(&mut serial).map_err(|_| Error::Issue("the system has no random bytes".into()))?;

@@ -88,7 +88,8 @@ impl Certificate {
     /// Parses a certificate in DER form, without verifying it.
     pub(crate) fn parse(der: &[u8]) -> Option<Self> {
         let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
-        let (mut names, mut hosts) = (Vec::new(), Vec::new());
+        let mut names = Vec::new();
+        let mut hosts = Vec::new();
         for name in parsed.subject_alternative_name().ok()?.iter().flat_map(|san| &san.value.general_names) {
             match name {
                 GeneralName::URI(uri) => names.extend(Name::from_uri(uri)),

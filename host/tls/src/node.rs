@@ -56,7 +56,8 @@ impl NodeTls {
         let (key, certificate) = identity.read()?;
         let name = Name::Node(node);
         if certificate.name.as_ref() != Some(&name) {
-            let (holder, uri) = (certificate.holder(), name.uri());
+            let holder = certificate.holder();
+            let uri = name.uri();
             let problem = format!(
                 "is the certificate of {holder}, but this is {name}. Install the files of {name} (with the URI name \
                  {uri}), or issue them with `mks cert node`"
@@ -69,7 +70,9 @@ impl NodeTls {
         let required = clients().build().map_err(unusable)?;
         let optional = clients().allow_unauthenticated().build().map_err(unusable)?;
         let chains = ChainVerifier { roots: roots.store, algorithms: provider().signature_verification_algorithms };
-        let (own, intermediates, now) = (&key.cert[0], &key.cert[1..], UnixTime::now());
+        let own = &key.cert[0];
+        let intermediates = &key.cert[1..];
+        let now = UnixTime::now();
         chains
             .verify_server_cert(own, intermediates, &any_host(), &[], now)
             .and_then(|_| required.verify_client_cert(own, intermediates, now))

@@ -81,7 +81,9 @@ impl Roots {
     /// Reads the CAs in `path`, and skips those that are not valid now. Other TLS libraries check a CA's dates, but
     /// rustls does not.
     pub(crate) fn read(path: &Path) -> Result<Self, Error> {
-        let (mut store, mut not_after_s, mut problem) = (RootCertStore::empty(), u64::MAX, String::new());
+        let mut store = RootCertStore::empty();
+        let mut not_after_s = u64::MAX;
+        let mut problem = String::new();
         let mut certificates = Vec::new();
         for (der, certificate) in read_chain(path)? {
             certificates.push(der.clone());

@@ -7,7 +7,7 @@ use crate::resource::Spec;
 use crate::seen::{Cluster, JobState, Restore, Seen, target_of};
 
 /// Copies the state of the restore to all volumes. Only volumes that no pod has used yet can begin to await a restore.
-pub(super) fn mark(spec: &Spec, seen: &Seen) -> Option<Decision> {
+pub(super) fn mark_volumes(spec: &Spec, seen: &Seen) -> Option<Decision> {
     let is_new = spec.restore_from.is_some() && !seen.was_bootstrapped();
     let state = seen.restore().or(is_new.then_some(Restore::Pending))?;
     let phase = if seen.cluster_id.is_some() { Phase::Updating } else { Phase::Forming };
@@ -15,7 +15,7 @@ pub(super) fn mark(spec: &Spec, seen: &Seen) -> Option<Decision> {
 }
 
 /// Records that the restore has succeeded, or that the user has cancelled it. Deletes a Job that is outdated.
-pub(super) fn conclude(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Decision> {
+pub(super) fn conclude_restore(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Decision> {
     if !seen.awaits_restore() {
         return None;
     }

@@ -29,8 +29,8 @@ pub(super) fn replace(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Dec
     if member.state != MemberState::Up {
         return Phase::Replacing.act(message, change(cluster, [ChangeRequest::Forget(gone)]));
     }
-    if let Some(&by) = spares(spec, seen, cluster).first() {
-        let changes = place(seen, cluster, by).into_iter().chain([ChangeRequest::Replace { gone, by }]);
+    if let Some(&by) = spare_nodes(spec, seen, cluster).first() {
+        let changes = assign_zone(seen, cluster, by).into_iter().chain([ChangeRequest::Replace { gone, by }]);
         return Phase::Replacing
             .act(message, [Action::Mark(by, Stage::Member)].into_iter().chain(change(cluster, changes)));
     }
@@ -67,7 +67,8 @@ pub(super) fn cancel(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Deci
 
 /// Accepts all new nodes in one change, together with their zones, so that data moves only once.
 pub(super) fn accept(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Decision> {
-    let (spares, coming) = (spares(spec, seen, cluster), new_nodes(spec, seen, cluster));
+    let spares = spare_nodes(spec, seen, cluster);
+    let coming = new_nodes(spec, seen, cluster);
     if cluster.with(MemberState::Up).len() + coming.len() < spec.size {
         return None;
     }
@@ -75,7 +76,7 @@ pub(super) fn accept(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Option<Deci
     if !late.is_empty() {
         return Some(await_join(Phase::Scaling, seen, &late));
     }
-    let placed = cluster.members.keys().filter_map(|number| place(seen, cluster, *number));
+    let placed = cluster.members.keys().filter_map(|number| assign_zone(seen, cluster, *number));
     let changes = placed.chain(spares.iter().copied().map(ChangeRequest::Accept));
     let marked = spares.iter().map(|number| Action::Mark(*number, Stage::Member));
     let message =
@@ -126,7 +127,7 @@ fn change(cluster: &Cluster, requests: impl IntoIterator<Item = ChangeRequest>) 
 }
 
 /// Requests a zone for a member that has none. A zone is set only once, so rescheduling a pod moves no data.
-fn place(seen: &Seen, cluster: &Cluster, number: Number) -> Option<ChangeRequest> {
+fn assign_zone(seen: &Seen, cluster: &Cluster, number: Number) -> Option<ChangeRequest> {
     let zone = seen.pods.get(&number)?.zone.clone().filter(|_| !cluster.members[&number].has_zone)?;
     Some(ChangeRequest::Place(number, zone))
 }
@@ -139,7 +140,7 @@ fn new_nodes(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Vec<Number> {
 }
 
 /// New nodes that have joined and are ready, but own no partitions yet.
-fn spares(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Vec<Number> {
+fn spare_nodes(spec: &Spec, seen: &Seen, cluster: &Cluster) -> Vec<Number> {
     let is_up = |number: &Number| {
         cluster.members.get(number).is_some_and(|member| member.is_alive)
             && seen.pods.get(number).is_some_and(|pod| pod.health == Health::Ready)

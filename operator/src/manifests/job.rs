@@ -33,7 +33,7 @@ pub(crate) fn revision(template: &Template<'_>) -> String {
 }
 
 /// Builds the Job for the cluster with the id `cluster`. Kubernetes repeats its command until that succeeds.
-pub(crate) fn of(template: &Template<'_>, from: &RestoreFrom, seen: &Seen, cluster: &str) -> anyhow::Result<Value> {
+pub(crate) fn build(template: &Template<'_>, from: &RestoreFrom, seen: &Seen, cluster: &str) -> anyhow::Result<Value> {
     let names = template.names;
     let annotations = json!({ REVISION: seen.restore_revision, CLUSTER: cluster });
     Ok(json!({
@@ -52,7 +52,8 @@ fn pod(template: &Template<'_>, from: &RestoreFrom, seen: &Seen) -> anyhow::Resu
     ];
     // The Service for clients does not exist yet.
     let hosts: Vec<_> = seen.nodes().map(|number| format!("{}:{CLIENT_PORT}", names.host(Some(number)))).collect();
-    let (backup, hosts) = (from.backup.as_deref().unwrap_or("latest"), hosts.join(","));
+    let backup = from.backup.as_deref().unwrap_or("latest");
+    let hosts = hosts.join(",");
     // Without `--over`, the command refuses a keyspace that has data.
     let mut arguments = vec!["restore", "--from", TARGET, "--config", "/etc/mks/restore.toml", "--addr", &hosts];
     // Adding users needs a credential, even in a store without access control.
@@ -113,7 +114,7 @@ mod tests {
         .unwrap();
         let names = Names { namespace: "shop".into(), store: "store".into() };
         let template = Template { names: &names, spec: &spec, image: "mks:1", fs_group: None };
-        let job = of(&template, spec.restore_from.as_ref().unwrap(), &Seen::default(), "ours").unwrap();
+        let job = build(&template, spec.restore_from.as_ref().unwrap(), &Seen::default(), "ours").unwrap();
         let pod = serde_json::from_value::<Job>(job).unwrap().spec.unwrap().template;
         let (metadata, pod) = (pod.metadata.unwrap(), pod.spec.unwrap());
         assert!(!metadata.labels.unwrap().contains_key(STORE));

@@ -67,7 +67,7 @@ pub(crate) fn stateful_set(names: &Names, number: Number, revision: &str, pod: &
 }
 
 /// Parses a storage quantity, such as `10Gi` or `500M`, into bytes.
-pub(crate) fn bytes(quantity: &str) -> Option<f64> {
+pub(crate) fn parse_quantity(quantity: &str) -> Option<f64> {
     const PREFIXES: [&str; 6] = ["k", "m", "g", "t", "p", "e"];
     let (number, unit) = quantity.split_at(quantity.trim_end_matches(char::is_alphabetic).len());
     let (prefix, base) = unit.strip_suffix('i').map_or((unit, 1_000_f64), |prefix| (prefix, 1_024.0));
@@ -85,8 +85,8 @@ mod tests {
 
     #[test]
     fn quantities_compare_in_any_unit() {
-        assert_eq!(bytes("1.5Gi"), bytes("1536Mi"));
-        assert_eq!(bytes("12G"), bytes("12e9"));
-        assert!(bytes("10G") < bytes("10Gi") && bytes("10 GB").is_none());
+        assert_eq!(parse_quantity("1.5Gi"), parse_quantity("1536Mi"));
+        assert_eq!(parse_quantity("12G"), parse_quantity("12e9"));
+        assert!(parse_quantity("10G") < parse_quantity("10Gi") && parse_quantity("10 GB").is_none());
     }
 }

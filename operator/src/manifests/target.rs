@@ -9,14 +9,14 @@ const CLAIM_PATH: &str = "/var/backups/mks";
 pub(crate) const SECRET_MODE: u32 = 0o440;
 
 /// One entry of a user's Secret that a target needs.
-pub(crate) struct File<'a> {
+pub(crate) struct SecretFile<'a> {
     pub(crate) secret: &'a str,
     pub(crate) entry: &'static str,
     /// The setting that names the mounted file.
     setting: &'static str,
 }
 
-pub(crate) fn files(target: &Target) -> Vec<File<'_>> {
+pub(crate) fn files(target: &Target) -> Vec<SecretFile<'_>> {
     let s3 = target.s3.as_ref();
     let credentials = s3.and_then(|s3| s3.credentials_secret.as_deref());
     let all = [
@@ -26,7 +26,9 @@ pub(crate) fn files(target: &Target) -> Vec<File<'_>> {
         (credentials.filter(|_| s3.is_some_and(|s3| s3.session_token)), "AWS_SESSION_TOKEN", "session_token_file"),
         (s3.and_then(|s3| s3.ca_secret.as_deref()), "ca.crt", "ca_file"),
     ];
-    all.into_iter().filter_map(|(secret, entry, setting)| Some(File { secret: secret?, entry, setting })).collect()
+    all.into_iter()
+        .filter_map(|(secret, entry, setting)| Some(SecretFile { secret: secret?, entry, setting }))
+        .collect()
 }
 
 /// The content of `[backup.targets.NAME]`.
@@ -46,7 +48,7 @@ pub(crate) fn section(target: &Target) -> Value {
             value.iter().for_each(|value| section[setting] = value.as_str().into());
         }
     }
-    for File { entry, setting, .. } in files(target) {
+    for SecretFile { entry, setting, .. } in files(target) {
         section[setting] = format!("{FILES_PATH}/{entry}").into();
     }
     section
@@ -56,11 +58,13 @@ pub(crate) fn section(target: &Target) -> Value {
 ///
 /// The Secrets are optional, because a node must start without them. Only its backups fail then.
 pub(crate) fn overlay(target: &Target, is_read_only: bool) -> Value {
-    let source = |File { secret, entry, .. }: &File<'_>| {
+    let source = |SecretFile { secret, entry, .. }: &SecretFile<'_>| {
         let items = json!([{ "key": entry, "path": entry }]);
         json!({ "secret": { "name": secret, "optional": true, "items": items } })
     };
-    let (sources, mut volumes, mut mounts) = (Vec::from_iter(files(target).iter().map(source)), vec![], vec![]);
+    let sources = Vec::from_iter(files(target).iter().map(source));
+    let mut volumes = vec![];
+    let mut mounts = vec![];
     if !sources.is_empty() {
         let projected = json!({ "defaultMode": SECRET_MODE, "sources": sources });
         volumes.push(json!({ "name": "backup-secrets", "projected": projected }));

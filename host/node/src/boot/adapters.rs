@@ -39,7 +39,8 @@ pub fn choose(config: &Config, sandbox: &Sandbox) -> anyhow::Result<Chosen> {
     let directory = store_directory(config);
     let defaults = Options { directory: directory.clone(), reserve_bytes: storage.reserve_bytes, ..Options::default() };
     let (last, others) = storage.adapter.0.split_last().context("storage.adapter names no adapter")?;
-    let (mut values, mut names) = (Vec::new(), Vec::new());
+    let mut values = Vec::new();
+    let mut names = Vec::new();
     for link in others {
         let opened = load(sandbox, link, storage)?;
         let plan = opened.plan.as_ref().map(|StoragePlan { engine, .. }| engine.as_str());

@@ -1,4 +1,4 @@
-//! Runs the gRPC and HTTP servers for clients. They start before the store and the cluster's Raft log are open. So a
+//! Runs the gRPC and HTTP servers for clients. They start before the store and the epoch log are open. So a
 //! node that is still starting answers health checks and `mks status`, and immediately rejects requests for data.
 
 use super::{CALLS_MAX, OPERATORS_MAX};
@@ -30,7 +30,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-/// A proxy for the cluster's Raft log, which starts later than the API servers that call it. Until the log has started,
+/// A proxy for the epoch log, which starts later than the API servers that call it. Until the log has started,
 /// the proxy reports that there is no cluster, no leader and no voters.
 #[derive(Default)]
 struct LateLog(OnceLock<Arc<dyn EpochLog>>);
@@ -59,7 +59,7 @@ pub(super) struct CallQueues {
 }
 
 /// The parts of a node that startup creates before it opens the store, such as the cluster keys and the metrics.
-pub(super) struct Basics {
+pub(super) struct StartupParts {
     pub(super) key: ClusterKeys,
     pub(super) security: Arc<Security>,
     pub(super) trust: Trust,
@@ -73,17 +73,22 @@ pub(super) struct Basics {
 }
 
 /// The gRPC and HTTP servers, and their handle to the node.
-pub(super) struct Front {
+pub(super) struct ClientServers {
     pub(super) handle: Handle,
     log: Arc<LateLog>,
     surfaces: JoinSet<anyhow::Result<()>>,
     stop: watch::Sender<bool>,
 }
 
-impl Front {
+impl ClientServers {
     /// Starts the gRPC server and the HTTP server.
-    pub(super) fn open(config: &Config, basics: &Basics, grpc: TcpListener, http: TcpListener) -> (Self, CallQueues) {
-        let Basics { key, security, trust, metrics, plugins, lifecycle, tracer, budget, .. } = basics;
+    pub(super) fn open(
+        config: &Config,
+        basics: &StartupParts,
+        grpc: TcpListener,
+        http: TcpListener,
+    ) -> (Self, CallQueues) {
+        let StartupParts { key, security, trust, metrics, plugins, lifecycle, tracer, budget, .. } = basics;
         let (calls, call_queue) = mpsc::channel(CALLS_MAX);
         let (operators, operator_queue) = mpsc::channel(OPERATORS_MAX);
         let builtin = Sandbox::builtin_plugins().into_iter().map(|(name, hash, role)| (name.to_owned(), hash, role));
@@ -91,7 +96,8 @@ impl Front {
         let seen = Arc::clone(&view);
         metrics.register(Box::new(move || disk_faults(&seen.load().scrub.faults)));
         let state = Arc::new(ArcSwap::from_pointee(State::default()));
-        let (seen, shadows) = (Arc::clone(&state), Arc::clone(plugins.shadows()));
+        let seen = Arc::clone(&state);
+        let shadows = Arc::clone(plugins.shadows());
         metrics.register(Box::new(move || shadow_samples(&shadows, &seen.load())));
         let seen = Arc::clone(security);
         metrics.register(Box::new(move || seen.samples()));
@@ -129,13 +135,14 @@ impl Front {
             lifecycle: Arc::clone(lifecycle),
         };
         let (stop, stopped) = watch::channel(false);
-        let (stopping, mut surfaces) = (Stopping::new(stopped), JoinSet::new());
+        let stopping = Stopping::new(stopped);
+        let mut surfaces = JoinSet::new();
         surfaces.spawn(grpc::serve(grpc, handle.clone(), stopping.clone().wait()));
         surfaces.spawn(http::serve(http, handle.clone(), stopping.wait()));
         (Self { handle, log, surfaces, stop }, CallQueues { calls: call_queue, operators: operator_queue })
     }
 
-    /// Connects the gRPC and HTTP servers to the cluster's Raft log, once that log has started.
+    /// Connects the gRPC and HTTP servers to the epoch log, once that log has started.
     pub(super) fn attach_log(&self, log: Arc<dyn EpochLog>) {
         self.handle.security.follow(log.watch());
         self.handle.state.store(log.watch().borrow().clone());

@@ -32,7 +32,8 @@ pub(super) fn meta_cache(
 ) -> anyhow::Result<Arc<SharedMetaCache>> {
     let meta_cache = SharedMetaCache::new(budget.meta_cache_now(0, resident_bytes()), budget.engine);
     let meta_cache = Arc::new(meta_cache.context("can't get random numbers from the system")?);
-    let (seen, bytes_max) = (Arc::clone(&meta_cache), budget.meta_cache);
+    let seen = Arc::clone(&meta_cache);
+    let bytes_max = budget.meta_cache;
     metrics.register(Box::new(move || samples(&seen, bytes_max)));
     if budget.limit.is_some() {
         tasks.spawn(keep_within(Arc::new(budget.clone()), Arc::clone(&meta_cache)));
@@ -43,7 +44,8 @@ pub(super) fn meta_cache(
 async fn keep_within(budget: Arc<Budget>, meta_cache: Arc<SharedMetaCache>) {
     loop {
         tokio::time::sleep(PERIOD).await;
-        let (budget, meta_cache) = (Arc::clone(&budget), Arc::clone(&meta_cache));
+        let budget = Arc::clone(&budget);
+        let meta_cache = Arc::clone(&meta_cache);
         let resize = move || {
             let usage = meta_cache.usage();
             meta_cache.resize(budget.meta_cache_now(usage.bytes + usage.record_bytes, resident_bytes()));

@@ -41,7 +41,7 @@ use crate::service::handle::Handle;
 use crate::service::status;
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
-use front::{Basics, CallQueues, Front};
+use front::{CallQueues, ClientServers, StartupParts};
 use futures_util::future::BoxFuture;
 use mks_logic::cluster::{Addresses, LEVEL, Refusal, State};
 use mks_logic::index::digest::DigestTable;
@@ -100,15 +100,25 @@ async fn run_in_runtime(config: Config, reload: Reload) -> anyhow::Result<()> {
     // Raise the limit of open files before the store opens its files.
     let files = net::files_max();
     tracing::debug!(files, "limit of open files");
-    let (stop, mut tasks) = (watch::Sender::new(false), JoinSet::new());
-    let (stop_signals, other_signals) = (StopSignals::listen()?, OtherSignals::listen()?);
+    let stop = watch::Sender::new(false);
+    let mut tasks = JoinSet::new();
+    let stop_signals = StopSignals::listen()?;
+    let other_signals = OtherSignals::listen()?;
     let _lock = lock(&config.node.data_dir)?;
-    let (supervisor, basics) = (Supervisor::connect()?, basics(&config, &mut tasks)?);
-    let Basics { security, lifecycle, tracer, .. } = &basics;
-    let (security, tracer, drain) = (Arc::clone(security), tracer.clone(), Duration::from_millis(config.node.drain_ms));
+    let supervisor = Supervisor::connect()?;
+    let basics = basics(&config, &mut tasks)?;
+    let StartupParts { security, lifecycle, tracer, .. } = &basics;
+    let security = Arc::clone(security);
+    let tracer = tracer.clone();
+    let drain = Duration::from_millis(config.node.drain_ms);
     tasks.spawn(stop_signals.serve(stop.clone(), drain, Arc::clone(lifecycle), supervisor.clone()));
-    let reloads = (config.clone(), reload);
-    tasks.spawn(other_signals.serve(reloads, Arc::clone(&security), Arc::clone(lifecycle), supervisor.clone()));
+    tasks.spawn(other_signals.serve(
+        config.clone(),
+        reload,
+        Arc::clone(&security),
+        Arc::clone(lifecycle),
+        supervisor.clone(),
+    ));
     tasks.spawn(Arc::clone(&security).watch_files());
     memory::log(&basics.budget);
     let ended = start(config.fitted_to(&basics.budget), basics, supervisor, stop, &mut tasks).await;
@@ -120,17 +130,18 @@ async fn run_in_runtime(config: Config, reload: Reload) -> anyhow::Result<()> {
     ended
 }
 
-fn basics(config: &Config, tasks: &mut JoinSet<()>) -> anyhow::Result<Basics> {
+fn basics(config: &Config, tasks: &mut JoinSet<()>) -> anyhow::Result<StartupParts> {
     let me = config.node.id;
     let key = ClusterKeys { own: *config.cluster_key()?.bytes(), second: config.second_key()? };
     let security = Security::open(me, config.security_settings(), &key)?;
-    let (metrics, trust) = (Metrics::new(), Trust::new(me, &key, Arc::clone(&security)));
+    let metrics = Metrics::new();
+    let trust = Trust::new(me, &key, Arc::clone(&security));
     let (sandbox, plugins) = storage::sandbox(config, &metrics)?;
     let tracer = config.traces.endpoint.as_deref().map(|endpoint| Tracer::new(endpoint, me)).transpose();
     let tracer = tracer.context("can't use traces.endpoint")?;
     let budget = config.memory_budget();
     let meta_cache = memory::meta_cache(&budget, &metrics, tasks)?;
-    Ok(Basics {
+    Ok(StartupParts {
         key,
         security,
         trust,
@@ -147,17 +158,20 @@ fn basics(config: &Config, tasks: &mut JoinSet<()>) -> anyhow::Result<Basics> {
 /// Binds the node's network ports, opens the store, starts Raft, and then serves requests.
 async fn start(
     config: Config,
-    basics: Basics,
+    basics: StartupParts,
     supervisor: Supervisor,
     stop: watch::Sender<bool>,
     tasks: &mut JoinSet<()>,
 ) -> anyhow::Result<()> {
-    let (listen, mut stopped) = (&config.listen, stop.subscribe());
-    let (client, http) = (bind("clients", listen.client).await?, bind("HTTP", listen.http).await?);
-    let (client_address, http_address) = (client.local_addr()?, http.local_addr()?);
-    let (mut front, queues) = Front::open(&config, &basics, client, http);
+    let listen = &config.listen;
+    let mut stopped = stop.subscribe();
+    let client = bind("clients", listen.client).await?;
+    let http = bind("HTTP", listen.http).await?;
+    let client_address = client.local_addr()?;
+    let http_address = http.local_addr()?;
+    let (mut front, queues) = ClientServers::open(&config, &basics, client, http);
     tasks.spawn(supervisor.clone().follow(front.handle.clone()));
-    let Basics { sandbox, metrics, lifecycle, trust, .. } = &basics;
+    let StartupParts { sandbox, metrics, lifecycle, trust, .. } = &basics;
     let Some(opened) = storage::open(&config, sandbox, metrics, Arc::clone(lifecycle), stopped.clone()).await? else {
         return Ok(());
     };
@@ -190,7 +204,7 @@ async fn start(
         node = %config.node.id, client = %addresses.client, peer = %addresses.peer, http = %addresses.http,
         engine = opened.store.stats().engine, adapter = opened.adapter, "the node has started"
     );
-    Booted { config, basics, opened, log, log_store, stop, stopped }.serve((peer, gossip), (front, queues), tasks).await
+    BootedNode { config, basics, opened, log, log_store, stop, stopped }.serve(peer, gossip, front, queues, tasks).await
 }
 
 async fn bind(purpose: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
@@ -253,10 +267,18 @@ fn builtin(name: &str) -> ResolverHash {
     all.iter().find(|(known, _)| *known == name).expect("the default resolver is built into every binary").1
 }
 
+/// The socket and the queues from which the event loop gets its work.
+struct EventLoopInputs {
+    gossip: UdpSocket,
+    events: mpsc::Sender<Event>,
+    event_queue: mpsc::Receiver<Event>,
+    queues: CallQueues,
+}
+
 /// A node that has opened its store and started Raft.
-struct Booted {
+struct BootedNode {
     config: Config,
-    basics: Basics,
+    basics: StartupParts,
     opened: Opened,
     log: Arc<RaftLog>,
     log_store: Arc<RetryingStore>,
@@ -264,23 +286,26 @@ struct Booted {
     stopped: watch::Receiver<bool>,
 }
 
-impl Booted {
+impl BootedNode {
     async fn serve(
         mut self,
-        (peer, gossip): (TcpListener, UdpSocket),
-        (front, queues): (Front, CallQueues),
+        peer: TcpListener,
+        gossip: UdpSocket,
+        front: ClientServers,
+        queues: CallQueues,
         tasks: &mut JoinSet<()>,
     ) -> anyhow::Result<()> {
         let handle = front.handle.clone();
         let (events, event_queue) = mpsc::channel(EVENTS_MAX);
-        let control: Arc<dyn ControlPlane> = Arc::new(Control(Arc::clone(&self.log)));
+        let control: Arc<dyn ControlPlane> = Arc::new(EpochLogControl(Arc::clone(&self.log)));
         let (peers_stop, peers_stopped) = watch::channel(false);
         let (event_loop_started, started) = watch::channel(false);
         tasks.spawn(peer::serve(
             peer,
             self.basics.trust.clone(),
             handle.clone(),
-            (events.clone(), started),
+            events.clone(),
+            started,
             control,
             Stopping::new(peers_stopped),
         ));
@@ -289,7 +314,7 @@ impl Booted {
         let (event_loop_stop, event_loop_stopped) = watch::channel(false);
         let ended = match self.cluster_known().await {
             Ok(Some(state)) => match self.digests(&state, &handle.lifecycle).await {
-                Ok(Some(digests)) => {
+                Ok(Some((digests, unverified))) => {
                     self.config.overruled_by(&state).iter().for_each(|warning| tracing::warn!("{warning}"));
                     self.load_plugins(&state).await?;
                     let source = Arc::new(PeerWire::new(self.basics.trust.clone()));
@@ -302,8 +327,8 @@ impl Booted {
                         source,
                         pause,
                     ));
-                    let parts =
-                        self.event_loop_parts(&handle, state, digests, gossip, (events, event_queue), queues)?;
+                    let inputs = EventLoopInputs { gossip, events, event_queue, queues };
+                    let parts = self.event_loop_parts(&handle, state, digests, unverified, inputs)?;
                     let loop_task = tokio::spawn(event_loop::run(parts, event_loop_stopped));
                     handle.lifecycle.set_running();
                     tasks.spawn(schedules::run(LocalSource(handle.clone()), self.config.backup.clone()));
@@ -326,7 +351,8 @@ impl Booted {
 
     /// Loads the plugins on disk, so that they can be called before the first request arrives.
     async fn load_plugins(&self, state: &Arc<State>) -> anyhow::Result<()> {
-        let (plugins, state) = (Arc::clone(&self.basics.plugins), Arc::clone(state));
+        let plugins = Arc::clone(&self.basics.plugins);
+        let state = Arc::clone(state);
         let loaded = tokio::task::spawn_blocking(move || plugins.load(&state));
         loaded.await.context("the thread that loads plugins panicked")
     }
@@ -348,11 +374,11 @@ impl Booted {
         &self,
         handle: &Handle,
         state: Arc<State>,
-        (digests, unverified): (SharedDigests, Vec<Key>),
-        gossip: UdpSocket,
-        (events, event_queue): (mpsc::Sender<Event>, mpsc::Receiver<Event>),
-        queues: CallQueues,
+        digests: SharedDigests,
+        unverified: Vec<Key>,
+        inputs: EventLoopInputs,
     ) -> anyhow::Result<EventLoopParts> {
+        let EventLoopInputs { gossip, events, event_queue, queues } = inputs;
         let me = self.config.node.id;
         let counted = Arc::clone(&self.basics.metrics);
         let on_drop = Arc::new(move |reason| counted.gossip_dropped(reason));
@@ -419,9 +445,12 @@ impl Booted {
         lifecycle: &Arc<Lifecycle>,
     ) -> anyhow::Result<Option<(SharedDigests, Vec<Key>)>> {
         let keyspaces: Vec<_> = state.all_copies_max().collect();
-        let (store, lifecycle, stopped) = (Arc::clone(&self.opened.store), Arc::clone(lifecycle), self.stopped.clone());
+        let store = Arc::clone(&self.opened.store);
+        let lifecycle = Arc::clone(lifecycle);
+        let stopped = self.stopped.clone();
         let open = move || {
-            let (about, mut logged) = (store.stats().records_estimate, Instant::now());
+            let about = store.stats().records_estimate;
+            let mut logged = Instant::now();
             let mut watch = |records| {
                 lifecycle.digested.store(records, Ordering::Relaxed);
                 if logged.elapsed() > PROGRESS_INTERVAL {
@@ -442,7 +471,7 @@ impl Booted {
     async fn until_stopped(
         &mut self,
         mut loop_task: tokio::task::JoinHandle<ExitReason>,
-        mut front: Front,
+        mut front: ClientServers,
         event_loop_stop: watch::Sender<bool>,
     ) -> anyhow::Result<()> {
         let mut fenced = self.log.fenced();
@@ -485,9 +514,9 @@ fn seed(boot_id: u128) -> u64 {
 }
 
 /// Passes control calls from other nodes to the epoch log.
-struct Control(Arc<RaftLog>);
+struct EpochLogControl(Arc<RaftLog>);
 
-impl ControlPlane for Control {
+impl ControlPlane for EpochLogControl {
     fn control(&self, from: NodeId, kind: u32, body: Bytes) -> BoxFuture<'_, Result<Bytes, String>> {
         Box::pin(async move { self.0.serve(&from.to_string(), kind, body).await.map_err(|error| error.to_string()) })
     }

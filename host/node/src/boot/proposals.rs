@@ -1,4 +1,4 @@
-//! Submits this node's proposals to the cluster's Raft log, one at a time. A failed proposal is not retried here,
+//! Submits this node's proposals to the epoch log, one at a time. A failed proposal is not retried here,
 //! because the node's state machine (`mks_logic`) makes the proposal again.
 
 use crate::boot::config::Config;
@@ -12,11 +12,12 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// The maximum number of entries that can wait to be proposed to the Raft log.
+/// The maximum number of entries that can wait to be proposed to the epoch log.
 const WAITING_MAX: usize = 16;
 
 pub(super) fn start(log: Arc<RaftLog>, config: &Config, lifecycle: Arc<Lifecycle>) -> mpsc::Sender<Entry> {
-    let (me, drain) = (config.node.id, Duration::from_millis(config.node.drain_ms));
+    let me = config.node.id;
+    let drain = Duration::from_millis(config.node.drain_ms);
     let (proposals, mut queue) = mpsc::channel::<Entry>(WAITING_MAX);
     tokio::spawn(async move {
         let mut drains_since = None;

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use turn::Turn;
+use turn::ScheduleTurn;
 
 /// How often the node checks whether it leads, and whether a backup is due.
 const POLL: Duration = Duration::from_millis(250);
@@ -89,7 +89,7 @@ impl Scheduler {
                 sleep(POLL).await;
             }
         };
-        let turn = Turn::new(&self.source, &self.settings, state, target);
+        let turn = ScheduleTurn::new(&self.source, &self.settings, state, target);
         let outcome = tokio::select! {
             outcome = turn.run() => outcome,
             () = is_called_off => return,

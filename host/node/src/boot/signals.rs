@@ -69,7 +69,8 @@ impl OtherSignals {
 
     pub(super) async fn serve(
         mut self,
-        (running, reload): (Config, Reload),
+        running: Config,
+        reload: Reload,
         security: Arc<Security>,
         lifecycle: Arc<Lifecycle>,
         supervisor: Supervisor,
@@ -88,7 +89,8 @@ impl OtherSignals {
             };
             notify(Notification::Reloading);
             security.reload_now();
-            let (running, reload) = (running.clone(), reload.clone());
+            let running = running.clone();
+            let reload = reload.clone();
             drop(tokio::task::spawn_blocking(move || reload.apply(&running)).await);
             notify(Notification::Reloaded);
         }

@@ -44,7 +44,8 @@ pub(super) fn sandbox(config: &Config, metrics: &Metrics) -> anyhow::Result<(Arc
     let sandbox = Sandbox::new(options).context("can't start the plugin sandbox")?;
     let plugins = Plugins::open(&directory, Arc::clone(&sandbox)).context("can't open the plugin directory")?;
     let plugins = Arc::new(plugins);
-    let (counted, fetched) = (Arc::clone(&sandbox), Arc::clone(&plugins));
+    let counted = Arc::clone(&sandbox);
+    let fetched = Arc::clone(&plugins);
     metrics.register(Box::new(move || samples(&counted, &fetched)));
     Ok((sandbox, plugins))
 }
@@ -59,16 +60,18 @@ pub(super) async fn open(
     stopped: watch::Receiver<bool>,
 ) -> anyhow::Result<Option<Opened>> {
     // Compile the adapters on a blocking thread, because the client ports must keep responding.
-    let (settings, sandbox) = (config.clone(), Arc::clone(sandbox));
+    let settings = config.clone();
+    let sandbox = Arc::clone(sandbox);
     let chosen = spawn_blocking(move || adapters::choose(&settings, &sandbox));
     let chosen = chosen.await.context("the thread that loads the storage adapters panicked")??;
     let Chosen { mut options, adapters, values, name } = chosen;
     options.reclaim_bytes_per_second = config.storage.reclaim_bytes_per_second;
-    options.memtable_bytes = staggered(options.memtable_bytes, config.node.id);
+    options.memtable_bytes = staggered_memtable_bytes(options.memtable_bytes, config.node.id);
     if let Some(shadow) = &mut options.shadow {
-        shadow.engine.memtable_bytes = staggered(shadow.engine.memtable_bytes, config.node.id);
+        shadow.engine.memtable_bytes = staggered_memtable_bytes(shadow.engine.memtable_bytes, config.node.id);
     }
-    let (engine, directory) = (options.engine, options.directory.clone());
+    let engine = options.engine;
+    let directory = options.directory.clone();
     // Open the engine at low priority, so that its compaction threads inherit it. There are two exceptions:
     // - A plugin engine, because client requests wait for its thread.
     // - A comparison with a shadow engine, because low priority would distort the timings.
@@ -114,7 +117,7 @@ fn progress(lifecycle: Arc<Lifecycle>, stopped: watch::Receiver<bool>) -> impl F
 ///
 /// The owners of a partition get the same writes, and an engine stalls writes while it flushes a full memtable. With
 /// equal memtable sizes, all owners would flush at the same time, and stall the quorum.
-fn staggered(bytes: u64, node: NodeId) -> u64 {
+fn staggered_memtable_bytes(bytes: u64, node: NodeId) -> u64 {
     // Derive a fraction between 0 and 1 from the node id. Multiplying by the golden ratio spreads the fractions evenly,
     // for any number of nodes.
     let share = (node.0 as f64 * 0.618_033_988_749_895).fract();
@@ -198,7 +201,7 @@ mod tests {
 
     #[test]
     fn neighbouring_nodes_get_different_memtable_sizes_within_the_configured_one() {
-        let sizes: Vec<u64> = (1..=64).map(|node| staggered(16 << 20, NodeId(node))).collect();
+        let sizes: Vec<u64> = (1..=64).map(|node| staggered_memtable_bytes(16 << 20, NodeId(node))).collect();
         assert!(sizes.iter().all(|size| (10 << 20..=16 << 20).contains(size)), "{sizes:?}");
         for three in sizes.windows(3) {
             let (low, high) = (three.iter().min().expect("three"), three.iter().max().expect("three"));

@@ -110,7 +110,8 @@ impl Marks {
     ///
     /// The write has no fsync. That would raise this node's own mark, and two idle nodes would keep each other busy.
     pub async fn save(&self, store: &Arc<dyn Store>) {
-        let (store, change) = (Arc::clone(store), put(WITNESS_KEY, &*self.witness.lock()));
+        let store = Arc::clone(store);
+        let change = put(WITNESS_KEY, &*self.witness.lock());
         let saved = tokio::task::spawn_blocking(move || store.apply(vec![change], Durability::Os)).await;
         if let Ok(Err(error)) = saved {
             tracing::debug!(%error, "the disk marks of the other nodes were not stored");

@@ -25,9 +25,9 @@ pub struct BadToken;
 
 /// Computes the checksum of a continuation token. The checksum includes the parameters of the range read, scan or
 /// watch, so the token is valid only for that query.
-struct Query(Hasher);
+struct QueryChecksum(Hasher);
 
-impl Query {
+impl QueryChecksum {
     fn new(cluster: u128, parts: &[&[u8]]) -> Self {
         let mut hasher = Hasher::new();
         hasher.update(&cluster.to_be_bytes());
@@ -43,7 +43,8 @@ impl Query {
     }
 
     fn of_watch(cluster: u128, polls: &[Poll]) -> Self {
-        let (first, last) = (&polls[0].span, &polls[polls.len() - 1].span);
+        let first = &polls[0].span;
+        let last = &polls[polls.len() - 1].span;
         Self::new(cluster, &[b"watch", &first.keyspace.0.to_be_bytes(), &first.start, &last.end])
     }
 
@@ -65,16 +66,16 @@ fn scope(span: &Span, scans: bool) -> &[u8] {
 /// Encodes the token for the page that starts at `boundary`. It is valid only for the same keyspace and direction and,
 /// in a range read, the same partition key.
 #[must_use]
-pub fn encode(cluster: u128, (span, scans): (&Span, bool), boundary: &[u8]) -> Bytes {
-    Query::of_list(cluster, span, scans).encode(&boundary[scope(span, scans).len().min(boundary.len())..])
+pub fn encode(cluster: u128, span: &Span, scans: bool, boundary: &[u8]) -> Bytes {
+    QueryChecksum::of_list(cluster, span, scans).encode(&boundary[scope(span, scans).len().min(boundary.len())..])
 }
 
 /// Decodes a page token into the key at which a range or scan continues.
 ///
 /// # Errors
 /// If the token is damaged or belongs to another query.
-pub fn decode(cluster: u128, (span, scans): (&Span, bool), token: &[u8]) -> Result<Bytes, BadToken> {
-    let position = Query::of_list(cluster, span, scans).decode(token)?;
+pub fn decode(cluster: u128, span: &Span, scans: bool, token: &[u8]) -> Result<Bytes, BadToken> {
+    let position = QueryChecksum::of_list(cluster, span, scans).decode(token)?;
     Ok([scope(span, scans), position].concat().into())
 }
 
@@ -83,7 +84,7 @@ pub fn decode(cluster: u128, (span, scans): (&Span, bool), token: &[u8]) -> Resu
 #[must_use]
 pub fn encode_watch(cluster: u128, polls: &[Poll]) -> Bytes {
     let cursors: Vec<&Cursor> = polls.iter().map(|poll| &poll.cursor).collect();
-    Query::of_watch(cluster, polls)
+    QueryChecksum::of_watch(cluster, polls)
         .encode(&postcard::to_allocvec(&cursors).expect("cursors have only numbers and bytes"))
 }
 
@@ -92,7 +93,7 @@ pub fn encode_watch(cluster: u128, polls: &[Poll]) -> Bytes {
 /// # Errors
 /// If the token is damaged or belongs to another watch.
 pub fn resume_watch(cluster: u128, polls: &mut [Poll], token: &[u8]) -> Result<(), BadToken> {
-    let position = Query::of_watch(cluster, polls).decode(token)?;
+    let position = QueryChecksum::of_watch(cluster, polls).decode(token)?;
     // A watch token holds one cursor per watched partition. Check the number of cursors first, so that a forged token
     // can't make the node decode millions of them.
     if !postcard::from_bytes::<usize>(position).is_ok_and(|count| count == polls.len()) {
@@ -136,18 +137,18 @@ mod tests {
     fn a_token_yields_its_boundary_with_any_span_of_its_query() {
         let (first, later) = (span("notes", ""), span("notes", "2026"));
         let boundary = first.after(&[&first.start[..], b"2026-05"].concat());
-        let token = encode(7, (&later, false), &boundary);
-        assert_eq!(decode(7, (&first, false), &token), Ok(boundary.clone()));
+        let token = encode(7, &later, false, &boundary);
+        assert_eq!(decode(7, &first, false, &token), Ok(boundary.clone()));
         assert!(token.len() < 24, "{}", token.len());
         let all = Span::of_partition(KeyspaceId(3), PartitionId(9));
-        let token = encode(7, (&all, true), &boundary);
-        assert_eq!(decode(7, (&Span::of_partition(KeyspaceId(3), PartitionId(1)), true), &token), Ok(boundary));
+        let token = encode(7, &all, true, &boundary);
+        assert_eq!(decode(7, &Span::of_partition(KeyspaceId(3), PartitionId(1)), true, &token), Ok(boundary));
     }
 
     #[test]
     fn a_damaged_token_or_one_of_another_query_is_rejected() {
         let notes = span("notes", "");
-        let token = encode(7, (&notes, false), &notes.after(&notes.start));
+        let token = encode(7, &notes, false, &notes.after(&notes.start));
         let reverse = Span { reverse: true, ..notes.clone() };
         let other_keyspace = Span { keyspace: KeyspaceId(4), ..notes.clone() };
         for (cluster, span, scans) in [
@@ -157,13 +158,13 @@ mod tests {
             (7, &other_keyspace, false),
             (7, &notes, true),
         ] {
-            assert_eq!(decode(cluster, (span, scans), &token), Err(BadToken));
+            assert_eq!(decode(cluster, span, scans, &token), Err(BadToken));
         }
         for at in 0..token.len() {
             let mut changed = token.to_vec();
             changed[at] ^= 1;
-            assert_eq!(decode(7, (&notes, false), &changed), Err(BadToken));
-            assert_eq!(decode(7, (&notes, false), &token[..at]), Err(BadToken));
+            assert_eq!(decode(7, &notes, false, &changed), Err(BadToken));
+            assert_eq!(decode(7, &notes, false, &token[..at]), Err(BadToken));
         }
     }
 }

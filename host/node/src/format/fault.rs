@@ -74,7 +74,9 @@ impl From<&OpError> for Fault {
         | OpError::QuorumLost { acks, needed, owners, .. }
         | OpError::TooManySiblings { acks, needed, owners, .. } = error
         {
-            (fault.acks, fault.needed, fault.owners) = (*acks, *needed, *owners);
+            fault.acks = *acks;
+            fault.needed = *needed;
+            fault.owners = *owners;
         }
         if let OpError::ConditionFailed { current: Some(current) } = error {
             fault.value_omitted = current.value.is_none();

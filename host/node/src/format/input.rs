@@ -135,7 +135,8 @@ pub fn either(text: Option<String>, base64: Option<String>, name: &str) -> Resul
 /// elements can't fill the memory. Also returns the number of all elements.
 pub(crate) fn elements(body: &[u8], max: usize) -> Result<(Vec<&str>, usize), serde_json::Error> {
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
-    let (mut json, mut elements) = (Deserializer::from_slice(body), Elements { kept: Vec::new(), count: 0, max });
+    let mut json = Deserializer::from_slice(body);
+    let mut elements = Elements { kept: Vec::new(), count: 0, max };
     if body.trim_ascii_start().starts_with(b"[") {
         json.deserialize_seq(&mut elements).and_then(|()| json.end())?;
     } else {

@@ -8,7 +8,8 @@ use mks_proto::v1::{BucketDigest, PackRequest, PackResponse, StoredRecord};
 
 #[must_use]
 pub fn request_message(Pack { attempt, span, want }: Pack) -> PackRequest {
-    let (keyspace_id, partition) = (span.keyspace.0, span.partition.0.into());
+    let keyspace_id = span.keyspace.0;
+    let partition = span.partition.0.into();
     let digests = want == PackWant::Digests;
     PackRequest { attempt, keyspace_id, partition, digests, start: span.start, end: span.end }
 }

@@ -158,7 +158,8 @@ impl TokenSigner {
             keyspace.is_some_and(|keyspace| keyspace.is_causal() || request.session.is_some())
         };
         let signer = |keys, list| {
-            let (tokens, session) = (Arc::clone(tokens), request.session.clone());
+            let tokens = Arc::clone(tokens);
+            let session = request.session.clone();
             Self(Some(Box::new(SignerState { tokens, cluster: state.cluster, keys, list, session })))
         };
         match request.operation.target() {
@@ -204,7 +205,7 @@ impl TokenSigner {
     pub fn next_page_token(&self, rest: Option<&Bytes>) -> Bytes {
         let list = self.0.as_deref().and_then(|signer| Some((signer.cluster, signer.list.as_ref()?)));
         let encode = |((cluster, (span, scans)), rest): ((u128, &(Span, bool)), &Bytes)| {
-            cursor::encode(cluster, (span, *scans), rest)
+            cursor::encode(cluster, span, *scans, rest)
         };
         list.zip(rest).map(encode).unwrap_or_default()
     }

@@ -102,7 +102,8 @@ impl Code {
     /// Creates a warning with a suggested shell command that an operator can run on any host that reaches the cluster.
     #[must_use]
     pub fn warn(self, text: impl Into<String>, command: impl Into<String>) -> Warning {
-        let (code, severity) = (self.word().to_owned(), self.severity().into());
+        let code = self.word().to_owned();
+        let severity = self.severity().into();
         Warning { code, severity, text: text.into(), command: command.into(), machine: 0, steps: Vec::new() }
     }
 

@@ -2,7 +2,7 @@
 //! setting to allow them.
 //!
 //! Clients built on gRPC core (Python, C++, Ruby, PHP) send such a list when they are given several nodes.
-//! [`Authorities`] edits the bytes before h2 reads them: `10.0.0.1:7400,10.0.0.2:7400` becomes
+//! [`AuthorityFilter`] edits the bytes before h2 reads them: `10.0.0.1:7400,10.0.0.2:7400` becomes
 //! `10.0.0.1:7400-10-0-0-2-7400`. Older clients send `%2C` for the comma. The node itself does not use the header.
 //!
 //! The length stays the same, so the framing and the HPACK tables stay valid. Huffman-coded values are left alone,
@@ -29,7 +29,7 @@ const SHIFT_MAX: u32 = 21;
 /// HTTP/2 library rejects. The filter makes the value valid by replacing punctuation after the first address with
 /// dashes.
 #[derive(Debug)]
-pub(super) struct Authorities {
+pub(super) struct AuthorityFilter {
     head: [u8; HEAD_BYTES],
     /// How many bytes of the current HTTP/2 frame's header have arrived.
     seen: usize,
@@ -42,10 +42,10 @@ pub(super) struct Authorities {
     /// The number of bytes that the parser has yet to skip: frame padding, the HTTP/2 connection preface, or a frame
     /// payload without headers.
     rest: usize,
-    block: Block,
+    block: HeaderBlockParser,
 }
 
-impl Authorities {
+impl AuthorityFilter {
     /// Creates the parser for an HTTP/2 connection. `preface` is the length of the connection preface, which the parser
     /// skips.
     pub(super) fn new(preface: usize) -> Self {
@@ -56,7 +56,7 @@ impl Authorities {
             before: 0,
             headers: 0,
             rest: preface,
-            block: Block::default(),
+            block: HeaderBlockParser::default(),
         }
     }
 
@@ -93,7 +93,7 @@ impl Authorities {
         let flags = self.head[FLAGS];
         match self.head[KIND] {
             HEADERS => {
-                self.block = Block::default();
+                self.block = HeaderBlockParser::default();
                 self.padded = flags & PADDED != 0;
                 self.before = if flags & PRIORITY == 0 { 0 } else { PRIORITY_BYTES };
                 self.headers = length.saturating_sub(self.before + usize::from(self.padded));
@@ -114,7 +114,7 @@ fn take<'a>(data: &mut &'a mut [u8], bytes: usize) -> &'a mut [u8] {
 
 /// The element of the HPACK encoding that the parser expects next (RFC 7541, section 6).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum Part {
+enum HpackElement {
     /// The first byte of an HPACK header field.
     #[default]
     Field,
@@ -133,8 +133,8 @@ enum Part {
 
 /// The state of the HPACK parser for the header block of one call.
 #[derive(Debug, Default)]
-struct Block {
-    part: Part,
+struct HeaderBlockParser {
+    part: HpackElement,
     /// The value of the HPACK integer that is being decoded. If the integer is a string's length, it then counts down
     /// as the string's bytes are read.
     number: usize,
@@ -152,14 +152,14 @@ struct Block {
     list: bool,
 }
 
-impl Block {
+impl HeaderBlockParser {
     fn pass(&mut self, mut data: &mut [u8]) {
         while !data.is_empty() {
             match self.part {
-                Part::Unreadable => return,
-                Part::Name | Part::Value => {
+                HpackElement::Unreadable => return,
+                HpackElement::Name | HpackElement::Value => {
                     let text = take(&mut data, self.number);
-                    if self.part == Part::Name {
+                    if self.part == HpackElement::Name {
                         let at = NAME.len().checked_sub(self.number);
                         let expected = at.and_then(|at| NAME.get(at..at + text.len()));
                         self.authority &= expected == Some(&*text);
@@ -168,7 +168,11 @@ impl Block {
                     }
                     self.number -= text.len();
                     if self.number == 0 {
-                        self.part = if self.part == Part::Name { Part::ValueLength } else { Part::Field };
+                        self.part = if self.part == HpackElement::Name {
+                            HpackElement::ValueLength
+                        } else {
+                            HpackElement::Field
+                        };
                     }
                 }
                 _ => self.byte(take(&mut data, 1)[0]),
@@ -180,12 +184,12 @@ impl Block {
     fn byte(&mut self, byte: u8) {
         if self.shift == 0 {
             let bits = match self.part {
-                Part::Field => {
+                HpackElement::Field => {
                     let (part, bits) = match byte {
-                        0x80.. => (Part::Known, 7),
-                        0x40.. => (Part::NameIndex, 6),
-                        0x20.. => (Part::Known, 5),
-                        _ => (Part::NameIndex, 4),
+                        0x80.. => (HpackElement::Known, 7),
+                        0x40.. => (HpackElement::NameIndex, 6),
+                        0x20.. => (HpackElement::Known, 5),
+                        _ => (HpackElement::NameIndex, 4),
                     };
                     self.part = part;
                     bits
@@ -209,7 +213,7 @@ impl Block {
                 self.shift = 0;
                 self.integer();
             } else if self.shift > SHIFT_MAX {
-                self.part = Part::Unreadable;
+                self.part = HpackElement::Unreadable;
             }
         }
     }
@@ -217,20 +221,21 @@ impl Block {
     /// Moves the HPACK parser to its next state, once an integer (a table index or a length) is fully decoded.
     fn integer(&mut self) {
         self.part = match self.part {
-            Part::NameIndex if self.number == 0 => Part::NameLength,
-            Part::NameIndex => {
+            HpackElement::NameIndex if self.number == 0 => HpackElement::NameLength,
+            HpackElement::NameIndex => {
                 self.authority = self.number == NAME_INDEX;
-                Part::ValueLength
+                HpackElement::ValueLength
             }
-            Part::NameLength => {
+            HpackElement::NameLength => {
                 self.authority = !self.huffman && self.number == NAME.len();
-                if self.number == 0 { Part::ValueLength } else { Part::Name }
+                if self.number == 0 { HpackElement::ValueLength } else { HpackElement::Name }
             }
-            Part::ValueLength if self.number > 0 => {
-                (self.bracket, self.list) = (false, false);
-                Part::Value
+            HpackElement::ValueLength if self.number > 0 => {
+                self.bracket = false;
+                self.list = false;
+                HpackElement::Value
             }
-            _ => Part::Field,
+            _ => HpackElement::Field,
         };
     }
 
@@ -299,7 +304,7 @@ mod tests {
 
     fn passed(bytes: &[u8], piece_bytes: usize) -> Vec<u8> {
         let mut bytes = bytes.to_vec();
-        let mut authorities = Authorities::new("preface".len());
+        let mut authorities = AuthorityFilter::new("preface".len());
         bytes.chunks_mut(piece_bytes).for_each(|piece| authorities.pass(piece));
         bytes
     }

@@ -53,12 +53,12 @@ impl BufferBudget {
 
 /// The memory that one request has reserved from the budget. Dropping this value releases the memory.
 #[derive(Debug)]
-pub(crate) struct Share {
+pub(crate) struct BudgetShare {
     budget: Arc<BufferBudget>,
     bytes: usize,
 }
 
-impl Share {
+impl BudgetShare {
     pub(crate) const fn new(budget: Arc<BufferBudget>) -> Self {
         Self { budget, bytes: 0 }
     }
@@ -92,7 +92,7 @@ impl Share {
     }
 }
 
-impl Drop for Share {
+impl Drop for BudgetShare {
     fn drop(&mut self) {
         self.shrink(0);
     }
@@ -102,22 +102,22 @@ impl Drop for Share {
 ///
 /// A message stays charged until it is complete and the service asks for more data.
 #[derive(Debug)]
-pub(crate) struct Metered<B> {
+pub(crate) struct MeteredBody<B> {
     body: B,
-    share: Share,
+    share: BudgetShare,
     framing: Framing,
     timer: MessageTimer,
 }
 
-impl<B> Metered<B> {
+impl<B> MeteredBody<B> {
     /// `timeout` limits the wait for the rest of a partly received message. `None` means no limit.
     pub(crate) fn new(body: B, budget: Arc<BufferBudget>, timeout: Option<Duration>) -> Self {
         let timer = MessageTimer { timeout, sleep: None };
-        Self { body, share: Share::new(budget), framing: Framing::default(), timer }
+        Self { body, share: BudgetShare::new(budget), framing: Framing::default(), timer }
     }
 }
 
-impl<B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Unpin> Body for Metered<B> {
+impl<B: Body<Data = Bytes, Error: Into<Box<dyn Error + Send + Sync>>> + Unpin> Body for MeteredBody<B> {
     type Data = Bytes;
     type Error = Box<dyn Error + Send + Sync>;
 
@@ -233,12 +233,12 @@ mod tests {
         [&[0_u8][..], &u32::try_from(bytes).unwrap().to_be_bytes(), &vec![7; bytes]].concat()
     }
 
-    fn metered(budget: &Arc<BufferBudget>, bytes: &[u8], piece_bytes: usize) -> Metered<Pieces> {
-        Metered::new(Pieces::of(bytes, piece_bytes), Arc::clone(budget), None)
+    fn metered(budget: &Arc<BufferBudget>, bytes: &[u8], piece_bytes: usize) -> MeteredBody<Pieces> {
+        MeteredBody::new(Pieces::of(bytes, piece_bytes), Arc::clone(budget), None)
     }
 
     /// Reads the next chunk of a request body, and returns the bytes charged to the budget. `None` at the body's end.
-    fn read(body: &mut Metered<Pieces>) -> Option<Result<usize, tonic::Status>> {
+    fn read(body: &mut MeteredBody<Pieces>) -> Option<Result<usize, tonic::Status>> {
         let mut context = Context::from_waker(std::task::Waker::noop());
         let Poll::Ready(frame) = Pin::new(&mut *body).poll_frame(&mut context) else {
             panic!("there is always a piece")
@@ -294,7 +294,7 @@ mod tests {
     }
 
     /// Polls a request body for its next chunk. `None` if there is no result within three minutes.
-    async fn next(body: &mut Metered<Stalled>) -> Option<Result<(), tonic::Status>> {
+    async fn next(body: &mut MeteredBody<Stalled>) -> Option<Result<(), tonic::Status>> {
         let frame = std::future::poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx));
         let frame = tokio::time::timeout(Duration::from_secs(180), frame).await.ok()?;
         frame.map(|frame| frame.map(drop).map_err(tonic::Status::from_error))
@@ -305,7 +305,7 @@ mod tests {
         let (budget, timeout) = (BufferBudget::new(usize::MAX), Some(Duration::from_millis(10)));
         let message = message(1_000);
         let begun =
-            |bytes: &[u8]| Metered::new(Stalled(Some(Bytes::copy_from_slice(bytes))), Arc::clone(&budget), timeout);
+            |bytes: &[u8]| MeteredBody::new(Stalled(Some(Bytes::copy_from_slice(bytes))), Arc::clone(&budget), timeout);
         for cut in [1, 5, 1_004] {
             let mut body = begun(&message[..cut]);
             next(&mut body).await.unwrap().unwrap();
@@ -325,7 +325,7 @@ mod tests {
     async fn the_timeout_restarts_if_the_node_was_not_reading() {
         let piece = Bytes::from(message(1_000)).slice(..500);
         let mut body =
-            Metered::new(Stalled(Some(piece)), BufferBudget::new(usize::MAX), Some(Duration::from_millis(50)));
+            MeteredBody::new(Stalled(Some(piece)), BufferBudget::new(usize::MAX), Some(Duration::from_millis(50)));
         next(&mut body).await.unwrap().unwrap();
         let mut wait = || {
             let mut context = Context::from_waker(std::task::Waker::noop());

@@ -15,7 +15,7 @@ const BUFFER_BYTES: usize = 32 << 10;
 ///
 /// The user must try to read whenever its task runs, as an HTTP/2 connection does, and must end with a shutdown.
 #[derive(Debug)]
-pub(super) struct Corked<S> {
+pub(super) struct CorkedStream<S> {
     stream: S,
     /// The bytes to write. An idle connection has no allocation here.
     buffer: Vec<u8>,
@@ -23,7 +23,7 @@ pub(super) struct Corked<S> {
     needs_flush: bool,
 }
 
-impl<S: AsyncWrite + Unpin> Corked<S> {
+impl<S: AsyncWrite + Unpin> CorkedStream<S> {
     pub(super) const fn new(stream: S) -> Self {
         Self { stream, buffer: Vec::new(), written: 0, needs_flush: false }
     }
@@ -35,7 +35,8 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
                 bytes => self.written += bytes,
             }
         }
-        (self.buffer, self.written) = (Vec::new(), 0);
+        self.buffer = Vec::new();
+        self.written = 0;
         Poll::Ready(Ok(()))
     }
 
@@ -49,7 +50,7 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Corked<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for CorkedStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         // A full socket must not block the read. It wakes the task when it has space again.
         let _ = self.poll_uncork(cx)?;
@@ -57,7 +58,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Corked<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Corked<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for CorkedStream<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(buf)])
     }
@@ -109,7 +110,7 @@ mod tests {
     #[tokio::test]
     async fn flushed_writes_leave_together_at_the_next_read() {
         let (near, mut far) = duplex(1 << 10);
-        let (mut corked, mut received) = (Corked::new(near), [0; 16]);
+        let (mut corked, mut received) = (CorkedStream::new(near), [0; 16]);
         for part in [&b"one"[..], b"two"] {
             corked.write_all(part).await.unwrap();
             corked.flush().await.unwrap();
@@ -127,7 +128,7 @@ mod tests {
         let parts: Vec<Vec<u8>> = (0..).zip(sizes).map(|(byte, size)| vec![byte; size]).collect();
         let (expected, (near, mut far)) = (parts.concat(), duplex(700));
         let task = tokio::spawn(async move {
-            let mut corked = Corked::new(near);
+            let mut corked = CorkedStream::new(near);
             for part in parts {
                 corked.write_all(&part).await.unwrap();
             }

@@ -15,7 +15,8 @@ const PARTS: u64 = 4;
 static FILES_MAX: LazyLock<u64> = LazyLock::new(|| {
     let files = raise();
     if files < PARTS * CONNECTIONS_MAX {
-        let (connections, enough) = (connections_of(files), PARTS * CONNECTIONS_MAX);
+        let connections = connections_of(files);
+        let enough = PARTS * CONNECTIONS_MAX;
         tracing::warn!(
             files,
             connections,

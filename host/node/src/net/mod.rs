@@ -14,13 +14,13 @@ mod call_limits;
 mod services;
 mod serve;
 
+pub(crate) use budget::BudgetShare;
 pub use budget::BufferBudget;
-pub(crate) use budget::Share;
 pub use call_limits::{CallLimits, RESTORE_BYTES_MAX};
 pub(crate) use files::{explain_full, files_max};
 pub(crate) use outgoing::Outgoing;
-pub(crate) use oversize::Refused;
-pub use serve::serve_routes;
+pub(crate) use oversize::OversizedMessages;
+pub(crate) use serve::{PortOptions, serve_routes};
 pub use services::Services;
 pub(crate) use unread::Pool;
 pub use unread::{Reservation, Unread};
@@ -28,7 +28,7 @@ pub use unread::{Reservation, Unread};
 use crate::observe::metrics::{Metrics, Surface};
 use crate::security::{Connection, Security};
 use mks_tls::{Port, Stream};
-use spare::Spares;
+use spare::SpareConnections;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
@@ -97,7 +97,8 @@ pub async fn accept<F, Fut>(
     Fut: Future<Output = ()> + Send + 'static,
 {
     let connections_max = files::connections_max();
-    let (mut connections, mut spares) = (JoinSet::new(), Spares::default());
+    let mut connections = JoinSet::new();
+    let mut spares = SpareConnections::default();
     let stop = stopping.wait();
     tokio::pin!(stop);
     loop {
@@ -130,7 +131,8 @@ pub async fn accept<F, Fut>(
             }
             continue;
         }
-        let (open, connection) = (metrics.connection(surface), serve(stream, Admission::Regular));
+        let open = metrics.connection(surface);
+        let connection = serve(stream, Admission::Regular);
         connections.spawn(async move {
             let _open = open;
             connection.await;
@@ -172,7 +174,8 @@ pub(crate) async fn secure(
 
 /// Logs that a connection is closed because its client has stopped reading responses while memory is scarce.
 pub(crate) fn closed_stalled(surface: Surface, connection: &Connection) {
-    let (surface, client) = (surface.word(), connection.address);
+    let surface = surface.word();
+    let client = connection.address;
     tracing::info!(surface, %client, "closed a connection that had stopped reading; other clients need its memory");
 }
 

@@ -3,7 +3,7 @@
 //!
 //! The body is handed over in small chunks, so that the node can tell a slow client from a stalled one.
 
-use super::unread::{Pool, Reservation, Unread, Unwritten};
+use super::unread::{Pool, Reservation, Unread, UnwrittenChunk};
 use bytes::Bytes;
 use hyper::Response;
 use hyper::body::{Body, Frame, SizeHint};
@@ -53,10 +53,10 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Outgoing<B> {
                 return Poll::Ready(Some(Ok(Frame::data(data))));
             }
             let held = Reservation::new(Arc::clone(unread), *pool, data.len());
-            *rest = Bytes::from_owner(Tracked { data, _until_dropped: held });
+            *rest = Bytes::from_owner(UnsentBytes { data, _until_dropped: held });
         }
         let data = if rest.len() > CHUNK_BYTES { rest.split_to(CHUNK_BYTES) } else { std::mem::take(rest) };
-        let chunk: Tracked<Unwritten> = Tracked { data, _until_dropped: unread.send() };
+        let chunk: UnsentBytes<UnwrittenChunk> = UnsentBytes { data, _until_dropped: unread.send() };
         Poll::Ready(Some(Ok(Frame::data(Bytes::from_owner(chunk)))))
     }
 
@@ -65,7 +65,9 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Outgoing<B> {
     }
 
     fn size_hint(&self) -> SizeHint {
-        let (inner, rest, mut hint) = (self.body.size_hint(), self.rest.len() as u64, SizeHint::new());
+        let inner = self.body.size_hint();
+        let rest = self.rest.len() as u64;
+        let mut hint = SizeHint::new();
         hint.set_lower(inner.lower() + rest);
         if let Some(upper) = inner.upper() {
             hint.set_upper(upper + rest);
@@ -76,12 +78,12 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Outgoing<B> {
 
 /// Bytes of a response, with a guard that counts them as unsent. The guard is dropped when the HTTP library releases
 /// the bytes.
-struct Tracked<G> {
+struct UnsentBytes<G> {
     data: Bytes,
     _until_dropped: G,
 }
 
-impl<G> AsRef<[u8]> for Tracked<G> {
+impl<G> AsRef<[u8]> for UnsentBytes<G> {
     fn as_ref(&self) -> &[u8] {
         &self.data
     }

@@ -20,9 +20,9 @@ const HEAD_BYTES: usize = 5;
 /// The oversized messages that a `Kv.Session` stream has rejected. Each entry holds the ids of the operations in one
 /// message, and the error to return for them.
 #[derive(Debug, Default)]
-pub(crate) struct Refused(Mutex<Vec<(Vec<u64>, Fault)>>);
+pub(crate) struct OversizedMessages(Mutex<Vec<(Vec<u64>, Fault)>>);
 
-impl Refused {
+impl OversizedMessages {
     fn add(&self, ids: Vec<u64>, fault: Fault) {
         self.0.lock().push((ids, fault));
     }
@@ -36,31 +36,31 @@ impl Refused {
 
 /// A gRPC request body that filters out the messages above the size limit.
 #[derive(Debug)]
-pub(super) struct Bounded<B> {
+pub(super) struct SizeLimitedBody<B> {
     body: B,
     bytes_max: usize,
     /// The ids of oversized operations on a `Kv.Session` stream, which fails only those operations. `None` for other
     /// methods, which fail the whole call.
-    refused: Option<Arc<Refused>>,
+    refused: Option<Arc<OversizedMessages>>,
     /// The five-byte prefix of the current gRPC message. `seen` counts how many of its bytes have arrived.
     head: [u8; HEAD_BYTES],
     seen: usize,
     /// The bytes of the current gRPC message that have not arrived yet.
     left: usize,
     /// Set while an oversized message is being discarded.
-    dropped: Option<Dropped>,
+    dropped: Option<DroppedMessage>,
     /// Parts of the request body that passed the size check, and that the gRPC service has not read yet.
     passed: VecDeque<Bytes>,
 }
 
 #[derive(Debug)]
-struct Dropped {
+struct DroppedMessage {
     fault: Fault,
-    operations: Operations,
+    operations: OperationIdParser,
 }
 
-impl<B> Bounded<B> {
-    pub(super) fn new(body: B, bytes_max: usize, refused: Option<Arc<Refused>>) -> Self {
+impl<B> SizeLimitedBody<B> {
+    pub(super) fn new(body: B, bytes_max: usize, refused: Option<Arc<OversizedMessages>>) -> Self {
         Self {
             body,
             bytes_max,
@@ -81,8 +81,8 @@ impl<B> Bounded<B> {
         while at < data.len() {
             if self.left > 0 {
                 let step = self.left.min(data.len() - at);
-                if let Some(Dropped { fault, operations }) = &mut self.dropped {
-                    operations.read(&data[at..at + step]).map_err(|Unreadable| status(fault.clone()))?;
+                if let Some(DroppedMessage { fault, operations }) = &mut self.dropped {
+                    operations.read(&data[at..at + step]).map_err(|MalformedRequest| status(fault.clone()))?;
                     passed = at + step;
                 }
                 at += step;
@@ -109,14 +109,15 @@ impl<B> Bounded<B> {
                     }
                     self.pass(data, passed, began);
                     passed = at;
-                    self.dropped = Some(Dropped { fault, operations: Operations::default() });
+                    self.dropped = Some(DroppedMessage { fault, operations: OperationIdParser::default() });
                 } else if began.is_none() {
                     self.passed.push_back(Bytes::copy_from_slice(&self.head));
                     passed = at;
                 }
             }
             if self.left == 0
-                && let Some((Dropped { fault, operations }, refused)) = self.dropped.take().zip(self.refused.as_ref())
+                && let Some((DroppedMessage { fault, operations }, refused)) =
+                    self.dropped.take().zip(self.refused.as_ref())
             {
                 refused.add(operations.ids, fault);
                 self.passed.push_back(Bytes::from_static(&[0; HEAD_BYTES]));
@@ -139,7 +140,7 @@ fn status(fault: Fault) -> Status {
     mks_proto::status_of(&ErrorDetail { code: Code::OutOfRange as u32, ..fault.into() })
 }
 
-impl<B> Body for Bounded<B>
+impl<B> Body for SizeLimitedBody<B>
 where
     B: Body<Data = Bytes> + Unpin,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -178,13 +179,13 @@ where
 
 /// The bytes are not a valid `SessionRequest`, or it has more than [`ITEMS_MAX`] operations.
 #[derive(Debug, PartialEq, Eq)]
-struct Unreadable;
+struct MalformedRequest;
 
 /// A streaming parser that extracts only the operation ids from a `SessionRequest`.
 #[derive(Debug, Default)]
-struct Operations {
+struct OperationIdParser {
     ids: Vec<u64>,
-    next: Next,
+    next: ExpectedVarint,
     /// The partial value of the protobuf varint that is being decoded. The field `bits` counts the bits decoded so far.
     number: u64,
     bits: u32,
@@ -196,7 +197,7 @@ struct Operations {
 
 /// The meaning of the next varint in the protobuf encoding.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum Next {
+enum ExpectedVarint {
     /// The next varint is a protobuf tag: a field number and a wire type.
     #[default]
     Field,
@@ -210,8 +211,8 @@ enum Next {
     Number,
 }
 
-impl Operations {
-    fn read(&mut self, mut data: &[u8]) -> Result<(), Unreadable> {
+impl OperationIdParser {
+    fn read(&mut self, mut data: &[u8]) -> Result<(), MalformedRequest> {
         while let Some(first) = data.first() {
             let step = if self.skip > 0 {
                 let step = usize::try_from(self.skip).unwrap_or(usize::MAX).min(data.len());
@@ -219,7 +220,7 @@ impl Operations {
                 step
             } else {
                 if self.bits >= u64::BITS {
-                    return Err(Unreadable);
+                    return Err(MalformedRequest);
                 }
                 self.number |= u64::from(first & 0x7f) << self.bits;
                 self.bits += 7;
@@ -227,42 +228,42 @@ impl Operations {
             };
             data = &data[step..];
             if let Some((_, left)) = &mut self.open {
-                *left = left.checked_sub(step as u64).ok_or(Unreadable)?;
+                *left = left.checked_sub(step as u64).ok_or(MalformedRequest)?;
             }
             if self.bits > 0 && first & 0x80 == 0 {
                 self.bits = 0;
                 let number = std::mem::take(&mut self.number);
                 self.take(number)?;
             }
-            if let (Some((id, 0)), Next::Field, 0, 0) = (self.open, self.next, self.bits, self.skip) {
+            if let (Some((id, 0)), ExpectedVarint::Field, 0, 0) = (self.open, self.next, self.bits, self.skip) {
                 self.open = None;
                 self.ids.push(id);
                 if self.ids.len() > ITEMS_MAX {
-                    return Err(Unreadable);
+                    return Err(MalformedRequest);
                 }
             }
         }
         Ok(())
     }
 
-    fn take(&mut self, number: u64) -> Result<(), Unreadable> {
+    fn take(&mut self, number: u64) -> Result<(), MalformedRequest> {
         /// The field number of both `SessionRequest.operations` and `SessionOperation.id`.
         const FIELD: u64 = 1;
         let next = std::mem::take(&mut self.next);
         match (next, &mut self.open) {
-            (Next::Field, open) => match (number & 7, number >> 3) {
-                (0, FIELD) if open.is_some() => self.next = Next::Id,
-                (0, _) => self.next = Next::Number,
+            (ExpectedVarint::Field, open) => match (number & 7, number >> 3) {
+                (0, FIELD) if open.is_some() => self.next = ExpectedVarint::Id,
+                (0, _) => self.next = ExpectedVarint::Number,
                 (1, _) => self.skip = 8,
-                (2, FIELD) if open.is_none() => self.next = Next::Operation,
-                (2, _) => self.next = Next::Length,
+                (2, FIELD) if open.is_none() => self.next = ExpectedVarint::Operation,
+                (2, _) => self.next = ExpectedVarint::Length,
                 (5, _) => self.skip = 4,
-                _ => return Err(Unreadable),
+                _ => return Err(MalformedRequest),
             },
-            (Next::Operation, open) => *open = Some((0, number)),
-            (Next::Length, _) => self.skip = number,
-            (Next::Id, Some((id, _))) => *id = number,
-            (Next::Id | Next::Number, _) => {}
+            (ExpectedVarint::Operation, open) => *open = Some((0, number)),
+            (ExpectedVarint::Length, _) => self.skip = number,
+            (ExpectedVarint::Id, Some((id, _))) => *id = number,
+            (ExpectedVarint::Id | ExpectedVarint::Number, _) => {}
         }
         Ok(())
     }
@@ -280,8 +281,8 @@ mod tests {
         [&[0][..], &u32::try_from(message.len()).unwrap().to_be_bytes(), message].concat()
     }
 
-    fn read(bytes: &[u8], piece_bytes: usize, refused: Option<&Arc<Refused>>) -> Result<Vec<u8>, Status> {
-        let mut body = Bounded::new(Pieces::of(bytes, piece_bytes), 100, refused.cloned());
+    fn read(bytes: &[u8], piece_bytes: usize, refused: Option<&Arc<OversizedMessages>>) -> Result<Vec<u8>, Status> {
+        let mut body = SizeLimitedBody::new(Pieces::of(bytes, piece_bytes), 100, refused.cloned());
         let mut context = Context::from_waker(std::task::Waker::noop());
         let mut all = Vec::new();
         while let Poll::Ready(Some(frame)) = Pin::new(&mut body).poll_frame(&mut context) {
@@ -304,7 +305,7 @@ mod tests {
         let bytes = [&before[..], &framed(&large), &after, &framed(&large)].concat();
         let expected = [&before[..], &framed(&[]), &after, &framed(&[])].concat();
         for piece_bytes in [1, 2, 3, 4, 5, 6, 99, 106, 10_000] {
-            let refused = Arc::new(Refused::default());
+            let refused = Arc::new(OversizedMessages::default());
             assert_eq!(read(&bytes, piece_bytes, Some(&refused)).unwrap(), expected, "pieces of {piece_bytes}");
             let refused = refused.take();
             assert_eq!(refused.len(), 2);
@@ -331,7 +332,7 @@ mod tests {
         // truncated operation.
         for start in [&[0x0b][..], &[0xff; 11], &[0x0a, 1, 0x12, 9]] {
             let message = [start, &[0; 200]].concat();
-            let refused = Arc::new(Refused::default());
+            let refused = Arc::new(OversizedMessages::default());
             let status = read(&framed(&message), 1_000, Some(&refused)).unwrap_err();
             assert_eq!(mks_proto::detail_of(&status).unwrap().reason, "TOO_LARGE");
             assert!(refused.take().is_empty());

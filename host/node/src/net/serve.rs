@@ -1,11 +1,11 @@
 //! The HTTP/2 server for gRPC, with the limits and timeouts that a port open to untrusted clients needs.
 
-use super::authority::Authorities;
-use super::budget::{BufferBudget, Metered};
+use super::authority::AuthorityFilter;
+use super::budget::{BufferBudget, MeteredBody};
 use super::call_limits::{CallLimits, RESTORE_BYTES_MAX, RESTORE_PATHS};
-use super::cork::Corked;
+use super::cork::CorkedStream;
 use super::outgoing::Outgoing;
-use super::oversize::{Bounded, Refused};
+use super::oversize::{OversizedMessages, SizeLimitedBody};
 use super::services::Services;
 use super::unread::Unread;
 use crate::format::fault::{Fault, Reason};
@@ -63,22 +63,27 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// A connection is closed if it does not answer a ping within this time.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// How a gRPC port limits, counts and authenticates its calls.
+pub(crate) struct PortOptions {
+    pub(crate) limits: CallLimits,
+    /// The label of the port in the metrics.
+    pub(crate) surface: Surface,
+    pub(crate) metrics: Arc<Metrics>,
+    /// The memory for partly received requests.
+    pub(crate) budget: Arc<BufferBudget>,
+    pub(crate) security: Arc<Security>,
+}
+
 /// Serves the gRPC `services` until `stopping` fires. Open calls then get a limited time to finish.
 ///
-/// Traffic that is not gRPC is rejected, and counted in the metrics of the port `surface`. Partly received requests are
-/// charged to the memory budget `budget`.
+/// Traffic that is not gRPC is rejected, and counted in the metrics of the port.
 ///
 /// The services have their own message size limits. The caller must set each to
 /// [`CallLimits::message_bytes_max`].
-pub async fn serve_routes(
-    listener: TcpListener,
-    services: Services,
-    limits: CallLimits,
-    surface: Surface,
-    (metrics, budget, security): (Arc<Metrics>, Arc<BufferBudget>, Arc<Security>),
-    stopping: Stopping,
-) {
-    let (shared, stop) = (metrics.clone(), stopping.clone());
+pub(crate) async fn serve_routes(listener: TcpListener, services: Services, options: PortOptions, stopping: Stopping) {
+    let PortOptions { limits, surface, metrics, budget, security } = options;
+    let shared = metrics.clone();
+    let stop = stopping.clone();
     let timeouts = Timeouts::of(surface);
     let server = Server { services, limits, timeouts, surface, metrics: shared, budget, security, stopping: stop };
     let serve = move |stream, admission| server.clone().connection(stream, admission);
@@ -134,7 +139,9 @@ impl Server {
                 return refuse(stream, &head).await;
             }
         }
-        let (surface, metrics, stopping) = (self.surface, self.metrics.clone(), self.stopping.clone());
+        let surface = self.surface;
+        let metrics = self.metrics.clone();
+        let stopping = self.stopping.clone();
         let unread = Unread::new(Arc::clone(&self.budget));
         let served_connection =
             Arc::new(ServedConnection { server: self, connection, admission, unread, used: AtomicBool::new(false) });
@@ -143,8 +150,10 @@ impl Server {
             let served_connection = Arc::clone(&served);
             async move { Ok::<_, Infallible>(served_connection.call(request).await) }
         });
-        let mut authorities = Authorities::new(PREFACE.len());
-        let io = TokioIo::new(Rewound::new(head, Corked::new(stream), move |bytes: &mut [u8]| authorities.pass(bytes)));
+        let mut authorities = AuthorityFilter::new(PREFACE.len());
+        let io = TokioIo::new(Rewound::new(head, CorkedStream::new(stream), move |bytes: &mut [u8]| {
+            authorities.pass(bytes)
+        }));
         let connection = protocol().serve_connection(io, service);
         tokio::pin!(connection);
         let ended = tokio::select! {
@@ -184,15 +193,15 @@ impl Server {
             *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
             return response;
         }
-        let refused = (request.uri().path() == SESSION_PATH).then(Arc::<Refused>::default);
+        let refused = (request.uri().path() == SESSION_PATH).then(Arc::<OversizedMessages>::default);
         if let Some(refused) = &refused {
             request.extensions_mut().insert(Arc::clone(refused));
         }
         let has_stored_records = RESTORE_PATHS.contains(&request.uri().path());
         let bytes_max = if has_stored_records { RESTORE_BYTES_MAX } else { self.limits.message_bytes_max };
         let request = request.map(|body| {
-            let body = Bounded::new(body, bytes_max, refused);
-            Body::new(Metered::new(body, Arc::clone(&self.budget), self.timeouts.message))
+            let body = SizeLimitedBody::new(body, bytes_max, refused);
+            Body::new(MeteredBody::new(body, Arc::clone(&self.budget), self.timeouts.message))
         });
         let Ok(Ok(response)) = tokio::time::timeout(self.limits.answer_timeout, self.services.call(request)).await
         else {
@@ -408,7 +417,7 @@ mod tests {
     async fn serve_at_once(frames: &[Vec<u8>], calls: usize) -> Result<(), String> {
         let settings = frame(4, 0, 0, &[]);
         let bytes = [&settings[..], &frames.concat()].concat();
-        let mut authorities = Authorities::new(PREFACE.len());
+        let mut authorities = AuthorityFilter::new(PREFACE.len());
         // After the prepared frames, the simulated client stays connected but sends nothing.
         let (silence, _client) = tokio::io::duplex(1);
         let io = tokio::io::join((&bytes[..]).chain(silence), tokio::io::sink());

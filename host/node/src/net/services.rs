@@ -9,8 +9,8 @@ use tonic::server::NamedService;
 use tonic::service::Routes;
 use tower::Service;
 
-type Answer = BoxFuture<'static, Result<Response<Body>, Infallible>>;
-type Handler = Arc<dyn Fn(Request<Body>) -> Answer + Send + Sync>;
+type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+type Handler = Arc<dyn Fn(Request<Body>) -> ResponseFuture + Send + Sync>;
 
 /// The gRPC services of a port.
 #[derive(Clone)]
@@ -33,13 +33,13 @@ impl Services {
     #[must_use]
     pub fn with_busiest<S>(self, service: S) -> Self
     where
-        S: Service<Request<Body>, Future = Answer> + NamedService + Clone + Send + Sync + 'static,
+        S: Service<Request<Body>, Future = ResponseFuture> + NamedService + Clone + Send + Sync + 'static,
     {
         let handler = Arc::new(move |request| service.clone().call(request));
         Self { busiest: Some((format!("/{}/", S::NAME).into(), handler)), ..self }
     }
 
-    pub(super) fn call(&self, request: Request<Body>) -> Answer {
+    pub(super) fn call(&self, request: Request<Body>) -> ResponseFuture {
         match &self.busiest {
             Some((prefix, handler)) if request.uri().path().starts_with(&**prefix) => handler(request),
             // The router's future is large. Boxed, it is not copied with the task of every call.

@@ -13,15 +13,15 @@ const SPARE_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The spare connections of one port, the oldest first.
 #[derive(Default)]
-pub(super) struct Spares(VecDeque<Spare>);
+pub(super) struct SpareConnections(VecDeque<SpareConnection>);
 
-struct Spare {
+struct SpareConnection {
     accepted: Instant,
     /// Dropping the task closes the connection.
     task: JoinSet<()>,
 }
 
-impl Spares {
+impl SpareConnections {
     /// Starts to serve `connection`. Closes the oldest one if there are too many, so leaked connections can't keep
     /// other clients from their answer.
     pub(super) async fn add(&mut self, connection: impl Future<Output = ()> + Send + 'static) {
@@ -34,7 +34,7 @@ impl Spares {
         }
         let mut task = JoinSet::new();
         task.spawn(async { drop(timeout(SPARE_TIME_MAX, connection).await) });
-        self.0.push_back(Spare { accepted: Instant::now(), task });
+        self.0.push_back(SpareConnection { accepted: Instant::now(), task });
     }
 }
 
@@ -46,7 +46,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_new_connection_replaces_the_oldest_after_that_has_had_its_time() {
-        let (mut spares, begun) = (Spares::default(), Instant::now());
+        let (mut spares, begun) = (SpareConnections::default(), Instant::now());
         let (oldest, open) = oneshot::channel::<()>();
         spares.add(async { open.await.unwrap() }).await;
         for _ in 1..SPARE_MAX {

@@ -72,7 +72,8 @@ impl Unread {
 
     /// The memory that is still available for responses on this connection. It shrinks as unread responses accumulate.
     pub(crate) fn available(&self) -> usize {
-        let (bytes_max, (own, all)) = (self.budget.bytes_max, self.used(Pool::Answers));
+        let bytes_max = self.budget.bytes_max;
+        let (own, all) = self.used(Pool::Answers);
         (bytes_max / PARTS).saturating_sub(own).min(bytes_max.saturating_sub(all) / PARTS)
     }
 
@@ -118,12 +119,12 @@ impl Unread {
 
     /// Records that the HTTP library has taken a chunk of a response. The chunk counts as unwritten until the returned
     /// guard is dropped.
-    pub(super) fn send(self: &Arc<Self>) -> Unwritten {
+    pub(super) fn send(self: &Arc<Self>) -> UnwrittenChunk {
         let mut unwritten = self.unwritten.lock();
         let number = unwritten.last_key_value().map_or(0, |(last, _)| last + 1);
         unwritten.insert(number, Instant::now());
         self.sending.notify_one();
-        Unwritten { unread: Arc::clone(self), number }
+        UnwrittenChunk { unread: Arc::clone(self), number }
     }
 
     /// Waits until this connection has stalled while holding memory that other clients need. The caller must then close
@@ -146,12 +147,12 @@ impl Unread {
 
 /// A guard that marks one chunk of a response as not yet written to the socket, until the guard is dropped.
 #[derive(Debug)]
-pub(super) struct Unwritten {
+pub(super) struct UnwrittenChunk {
     unread: Arc<Unread>,
     number: u64,
 }
 
-impl Drop for Unwritten {
+impl Drop for UnwrittenChunk {
     fn drop(&mut self) {
         self.unread.unwritten.lock().remove(&self.number);
     }
@@ -192,7 +193,8 @@ impl Reservation {
     /// Checks the memory limits for unread responses, counting this reservation. Fails if this connection or the whole
     /// memory pool is over its limit.
     fn check(&self) -> Result<(), Fault> {
-        let (budget, (own, all)) = (&self.unread.budget, self.unread.used(self.pool));
+        let budget = &self.unread.budget;
+        let (own, all) = self.unread.used(self.pool);
         let small = self.bytes <= SMALL_BYTES;
         let pool_max = if small { budget.bytes_max.saturating_mul(2) } else { budget.bytes_max };
         let part = budget.bytes_max / PARTS;

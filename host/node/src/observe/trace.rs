@@ -101,8 +101,10 @@ impl Tracer {
             KeyValue::new("service.instance.id", node.to_string()),
             KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
         ]);
-        let provider =
-            SdkTracerProvider::builder().with_resource(resource.build()).with_batch_exporter(Logged(exporter)).build();
+        let provider = SdkTracerProvider::builder()
+            .with_resource(resource.build())
+            .with_batch_exporter(LoggingExporter(exporter))
+            .build();
         Ok(Self(Arc::new((provider.tracer("mks"), provider))))
     }
 
@@ -127,9 +129,9 @@ impl Tracer {
 
 /// An exporter that logs its failures.
 #[derive(Debug)]
-struct Logged(opentelemetry_otlp::SpanExporter);
+struct LoggingExporter(opentelemetry_otlp::SpanExporter);
 
-impl SpanExporter for Logged {
+impl SpanExporter for LoggingExporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let exported = self.0.export(batch).await;
         exported.inspect_err(|error| tracing::warn!(%error, "dropped spans of traces; check traces.endpoint"))

@@ -22,7 +22,7 @@ const WAIT_UNKNOWN: Duration = Duration::from_millis(1_500);
 /// A lookup is repeated after this time without an answer. The C library takes 5 s to notice a lost query.
 const REPEAT_AFTER: Duration = Duration::from_secs(2);
 
-static NAMES: Names = Names::new(|name| name.to_socket_addrs().map(Iterator::collect));
+static NAMES: DnsCache = DnsCache::new(|name| name.to_socket_addrs().map(Iterator::collect));
 
 /// The addresses of `HOST:PORT`.
 ///
@@ -62,14 +62,14 @@ pub(crate) fn changes(name: &str) -> u64 {
 
 type Lookup = fn(&str) -> io::Result<Vec<SocketAddr>>;
 
-struct Names {
+struct DnsCache {
     lookup: Lookup,
-    known: Mutex<BTreeMap<String, watch::Sender<Name>>>,
+    known: Mutex<BTreeMap<String, watch::Sender<CachedName>>>,
 }
 
 /// What is known of one name. Receivers are notified when a lookup ends.
 #[derive(Default)]
-struct Name {
+struct CachedName {
     /// The answer of the last lookup that succeeded.
     addresses: Option<Vec<SocketAddr>>,
     /// The address that has accepted the latest connection.
@@ -79,16 +79,16 @@ struct Name {
     /// The error of the last lookup, if it failed.
     error: Option<String>,
     /// When the lookups started that callers wait for.
-    pending: Option<Pending>,
+    pending: Option<PendingLookup>,
 }
 
 #[derive(Clone, Copy)]
-struct Pending {
+struct PendingLookup {
     first: Instant,
     latest: Instant,
 }
 
-impl Names {
+impl DnsCache {
     const fn new(lookup: Lookup) -> Self {
         Self { lookup, known: Mutex::new(BTreeMap::new()) }
     }
@@ -96,7 +96,7 @@ impl Names {
     async fn resolve(&self, name: &str) -> io::Result<Vec<SocketAddr>> {
         let (mut entry, deadline) = self.ask(name, Instant::now())?;
         let has_ended = timeout_at(deadline, entry.changed()).await.is_ok();
-        let Name { addresses, error, .. } = &*entry.borrow();
+        let CachedName { addresses, error, .. } = &*entry.borrow();
         addresses.clone().ok_or_else(|| match error {
             Some(error) if has_ended => io::Error::other(error.clone()),
             _ => io::Error::new(ErrorKind::TimedOut, "the name server has not answered yet"),
@@ -104,12 +104,14 @@ impl Names {
     }
 
     /// Starts a lookup unless a recent one is pending. Returns the name's entry, and until when to wait for a change.
-    fn ask(&self, name: &str, now: Instant) -> io::Result<(watch::Receiver<Name>, Instant)> {
+    fn ask(&self, name: &str, now: Instant) -> io::Result<(watch::Receiver<CachedName>, Instant)> {
         let entry = self.known.lock().entry(name.into()).or_default().clone();
-        let (receiver, mut starts, mut deadline) = (entry.subscribe(), false, now);
-        entry.send_if_modified(|Name { addresses, pending, .. }| {
+        let receiver = entry.subscribe();
+        let mut starts = false;
+        let mut deadline = now;
+        entry.send_if_modified(|CachedName { addresses, pending, .. }| {
             starts = pending.is_none_or(|pending| now >= pending.latest + REPEAT_AFTER);
-            let pending = pending.get_or_insert(Pending { first: now, latest: now });
+            let pending = pending.get_or_insert(PendingLookup { first: now, latest: now });
             if starts {
                 pending.latest = now;
             }
@@ -118,7 +120,8 @@ impl Names {
         });
         if starts {
             // A lookup can't be cancelled, and tokio's runtime would wait for its own threads when the node stops.
-            let (lookup, name) = (self.lookup, name.to_owned());
+            let lookup = self.lookup;
+            let name = name.to_owned();
             thread::Builder::new().name("mks-dns".into()).spawn(move || {
                 let answer = lookup(&name);
                 entry.send_modify(|entry| entry.record(&name, answer));
@@ -128,7 +131,7 @@ impl Names {
     }
 }
 
-impl Name {
+impl CachedName {
     fn record(&mut self, name: &str, answer: io::Result<Vec<SocketAddr>>) {
         self.pending = None;
         match answer {
@@ -136,7 +139,8 @@ impl Name {
                 // Name servers rotate the order of the addresses.
                 let differs = |last: &Vec<_>| BTreeSet::from_iter(last) != BTreeSet::from_iter(&addresses);
                 self.changes += u64::from(self.addresses.as_ref().is_some_and(differs));
-                (self.addresses, self.error) = (Some(addresses), None);
+                self.addresses = Some(addresses);
+                self.error = None;
             }
             Err(error) => {
                 if self.addresses.is_some() && self.error.is_none() {
@@ -158,7 +162,7 @@ mod tests {
     }
 
     /// Waits for a new lookup without a deadline, and returns what callers then get.
-    async fn after_lookup(names: &Names) -> Option<Vec<SocketAddr>> {
+    async fn after_lookup(names: &DnsCache) -> Option<Vec<SocketAddr>> {
         let (mut entry, _) = names.ask("node:1", Instant::now()).unwrap();
         entry.changed().await.unwrap();
         entry.borrow().addresses.clone()
@@ -167,7 +171,7 @@ mod tests {
     #[tokio::test]
     async fn a_new_answer_replaces_the_last_one_and_an_error_does_not() {
         static CALLS: AtomicU16 = AtomicU16::new(0);
-        let names = Names::new(|_| match CALLS.fetch_add(1, Ordering::Relaxed) {
+        let names = DnsCache::new(|_| match CALLS.fetch_add(1, Ordering::Relaxed) {
             call @ (1 | 3) => Ok(at(call)),
             _ => Err(io::Error::other("unknown name")),
         });
@@ -179,7 +183,7 @@ mod tests {
 
     #[test]
     fn only_other_addresses_count_as_a_change() {
-        let mut name = Name::default();
+        let mut name = CachedName::default();
         for (ports, changes) in [([1, 2], 0), ([2, 1], 0), ([2, 3], 1), ([2, 3], 1)] {
             name.record("node:1", Ok(ports.map(at).concat()));
             assert_eq!(name.changes, changes);
@@ -188,7 +192,7 @@ mod tests {
 
     #[tokio::test]
     async fn callers_share_a_hanging_lookup_and_wait_for_it_only_once() {
-        let names = Names::new(|_| {
+        let names = DnsCache::new(|_| {
             loop {
                 thread::park();
             }

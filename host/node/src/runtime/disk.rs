@@ -62,7 +62,8 @@ pub struct Disk {
 
 /// Spawns a disk thread. If the thread panics, the node stops, because the jobs in its queue would never complete.
 fn spawn(name: &str, parts: &DiskParts, work: impl FnOnce(&DiskParts) + Send + 'static) -> io::Result<JoinHandle<()>> {
-    let (parts, why) = (parts.clone(), format!("the thread {name} panicked; this is a bug of my-key-store"));
+    let parts = parts.clone();
+    let why = format!("the thread {name} panicked; this is a bug of my-key-store");
     thread::Builder::new().name(name.to_owned()).spawn(move || {
         if catch_unwind(AssertUnwindSafe(|| work(&parts))).is_err() {
             drop(parts.events.blocking_send(Event::StoreBroken(why)));
@@ -89,11 +90,14 @@ impl Disk {
             let queue = Arc::clone(&read_queue);
             threads.push(spawn(&format!("mks-reader-{i}"), parts, move |parts| run_read_jobs(parts, &queue))?);
         }
-        let ((background, background_queue), (plugin_calls, plugin_queue)) = (channel(), channel());
-        threads.push(spawn("mks-comparer", parts, move |parts| run_background_jobs(parts, &background_queue))?);
-        threads.push(spawn("mks-asker", parts, move |parts| run_plugin_jobs(parts, &plugin_queue))?);
-        let (meta_cache, partition_bits) = (Arc::clone(&parts.meta_cache), parts.partition_bits);
-        let (pending_writes, pending_reads) = (Vec::new(), Vec::new());
+        let (background, background_queue) = channel();
+        let (plugin_calls, plugin_queue) = channel();
+        threads.push(spawn("mks-background", parts, move |parts| run_background_jobs(parts, &background_queue))?);
+        threads.push(spawn("mks-plugin", parts, move |parts| run_plugin_jobs(parts, &plugin_queue))?);
+        let meta_cache = Arc::clone(&parts.meta_cache);
+        let partition_bits = parts.partition_bits;
+        let pending_writes = Vec::new();
+        let pending_reads = Vec::new();
         Ok(Self {
             store: Arc::clone(&parts.store),
             meta_cache,

@@ -82,8 +82,8 @@ pub struct EventLoopParts {
     pub disk: Disk,
     /// The anti-entropy digests of the stored records. The event loop updates which keyspaces the digests cover.
     pub digests: Arc<SharedDigests>,
-    /// Dry-runs candidate plugins on real conflicts, so that operators can compare them with the active plugins. The
-    /// event loop updates the list of candidates from each new cluster state.
+    /// Runs shadow plugins on real conflicts, so that operators can compare them with the active plugins. The
+    /// event loop updates the list of shadows from each new cluster state.
     pub shadows: Arc<Shadows>,
     /// The dependencies that all outgoing peer streams share. The event loop reads the node's clock from here too.
     pub links: LinkParts,
@@ -234,7 +234,8 @@ impl EventLoop {
                 return;
             }
             tokio::task::yield_now().await;
-            let (events, calls) = (self.parts.events.len(), self.parts.calls.len());
+            let events = self.parts.events.len();
+            let calls = self.parts.calls.len();
             misses += usize::from(events + calls == 0);
             for _ in 0..events.min(EVENT_BATCH_MAX) {
                 let Ok(event) = self.parts.events.try_recv() else { break };
@@ -448,7 +449,8 @@ impl EventLoop {
                 tracing::warn!("{warning}");
             }
         }
-        let (node, now) = (&self.parts.node, self.parts.links.clock.now());
+        let node = &self.parts.node;
+        let now = self.parts.links.clock.now();
         let pending: BTreeMap<NodeId, HintCount> = node.hints().collect();
         let needs_sync = node.needs_comparison();
         let peer = |(node, alive, linked, clock_offset_ms)| {

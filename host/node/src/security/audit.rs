@@ -5,7 +5,7 @@
 mod file;
 
 use super::Security;
-use super::recent::Recent;
+use super::recent::LruMap;
 use super::settings::Settings;
 use crate::os::clock::wall_ms;
 use file::Rotating;
@@ -39,7 +39,7 @@ pub(super) enum Event {
 
 /// The caller and the operation that one line of the audit log describes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub(super) struct Source {
+pub(super) struct AuditedCall {
     pub(super) user: Option<String>,
     pub(super) credential: Option<String>,
     pub(super) address: IpAddr,
@@ -54,7 +54,7 @@ pub(super) struct Source {
 pub(super) struct Line {
     pub(super) event: Event,
     #[serde(flatten)]
-    pub(super) source: Source,
+    pub(super) source: AuditedCall,
     /// The result of the audited call: `OK`, or the error's reason code.
     pub(super) outcome: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -64,7 +64,7 @@ pub(super) struct Line {
 }
 
 impl Line {
-    pub(super) fn new(event: Event, source: Source, outcome: &str) -> Self {
+    pub(super) fn new(event: Event, source: AuditedCall, outcome: &str) -> Self {
         Self { event, source, outcome: outcome.to_owned(), key_hash: None, detail: None }
     }
 }
@@ -114,7 +114,7 @@ pub(super) struct Audit {
     target: Option<Target>,
     /// The queue to the thread that writes the audit log. The thread is started when the first line is logged.
     queue: OnceLock<SyncSender<Job>>,
-    repeats: Mutex<Recent<(Source, String), Repeats>>,
+    repeats: Mutex<LruMap<(AuditedCall, String), Repeats>>,
     pub(super) dropped: Arc<AtomicU64>,
 }
 
@@ -156,7 +156,7 @@ impl Audit {
             return Some(0);
         }
         let mut all = self.repeats.lock();
-        let repeats = all.touch((Source { keyspace: None, ..line.source.clone() }, line.outcome.clone()), now_ms);
+        let repeats = all.touch((AuditedCall { keyspace: None, ..line.source.clone() }, line.outcome.clone()), now_ms);
         let minute = now_ms / MINUTE_MS;
         if repeats.minute != minute {
             return Some(std::mem::replace(repeats, Repeats { minute, count: 1 }).count.saturating_sub(REPEATS_MAX));
@@ -166,7 +166,8 @@ impl Audit {
     }
 
     fn start(&self, target: Target) -> SyncSender<Job> {
-        let ((queue, jobs), dropped) = (sync_channel(QUEUE_LINES), Arc::clone(&self.dropped));
+        let (queue, jobs) = sync_channel(QUEUE_LINES);
+        let dropped = Arc::clone(&self.dropped);
         let run = move || match target {
             Target::Stdout => write_all(jobs, &dropped, |line| io::stdout().write_all(line)),
             Target::File(settings) => {
@@ -211,7 +212,11 @@ mod tests {
 
     fn line(event: Event) -> Line {
         let (address, keyspace) = ([10, 0, 0, 1].into(), Some("a\n\"b".to_owned()));
-        Line::new(event, Source { user: None, credential: None, address, method: "m", operation: None, keyspace }, "OK")
+        Line::new(
+            event,
+            AuditedCall { user: None, credential: None, address, method: "m", operation: None, keyspace },
+            "OK",
+        )
     }
 
     #[test]

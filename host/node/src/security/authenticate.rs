@@ -6,7 +6,7 @@ use super::caller::Caller;
 use super::connection::Connection;
 use super::denial::Denial;
 use super::methods::{Method, Rule};
-use super::passwords::Attempt;
+use super::passwords::LoginAttempt;
 use crate::format::fault::Fault;
 use crate::os::clock::wall_ms;
 use hyper::HeaderMap;
@@ -26,7 +26,8 @@ impl Caller {
         path: &str,
         headers: &HeaderMap,
     ) -> Result<Arc<Self>, Fault> {
-        let (state, mut caller) = (connection.security.state(), Self::anonymous(connection, Method::of(path)));
+        let state = connection.security.state();
+        let mut caller = Self::anonymous(connection, Method::of(path));
         let rule = caller.method.rule;
         if rule != Rule::Public {
             connection.check_transport().map_err(|fault| caller.refuse(caller.source(), fault))?;
@@ -71,7 +72,7 @@ impl Caller {
         let known = state.access.users.get(&user);
         // An unknown user name is not audited, because it may be a password typed into the wrong field.
         self.claimed = known.map(|_| user.clone());
-        let attempt = Attempt { user: &user, password, from: self.connection.address, now_ms: wall_ms() };
+        let attempt = LoginAttempt { user: &user, password, from: self.connection.address, now_ms: wall_ms() };
         self.security().passwords.verify(attempt, known.and_then(|known| known.password.as_deref())).await?;
         let credential = Credential::Login { user: user.clone(), version: known.ok_or(Denial::Password)?.version };
         Ok(Proof { user, credential, expires_ms: None })

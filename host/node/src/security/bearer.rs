@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! mks1.USER.VERSION.EXPIRES_MS.TAG    login token: signed with the cluster key, and stored nowhere
-//! mks2.ID.SECRET                      API token: the Raft log has the hash of the secret
+//! mks2.ID.SECRET                      API token: the epoch log has the hash of the secret
 //! ```
 //!
 //! Tags and hashes are compared as `blake3::Hash`, which takes constant time.
@@ -73,7 +73,8 @@ pub(crate) struct NewToken {
 
 impl NewToken {
     pub(crate) fn random() -> Self {
-        let (id, secret) = (u64::from_be_bytes(random()), URL_SAFE_NO_PAD.encode(random::<32>()));
+        let id = u64::from_be_bytes(random());
+        let secret = URL_SAFE_NO_PAD.encode(random::<32>());
         Self { id, hash: blake3::hash(secret.as_bytes()).into(), text: format!("mks2.{id:016x}.{secret}") }
     }
 }

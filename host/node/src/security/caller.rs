@@ -1,7 +1,7 @@
 //! The client of one call: its connection, its method and its credential.
 
 use super::Security;
-use super::audit::{Event, Line, Source};
+use super::audit::{AuditedCall, Event, Line};
 use super::bearer::Proof;
 use super::connection::Connection;
 use super::denial::Denial;
@@ -57,9 +57,9 @@ impl Caller {
         &self.connection.security
     }
 
-    pub(super) fn source(&self) -> Source {
+    pub(super) fn source(&self) -> AuditedCall {
         let proof = self.proof.as_ref().ok();
-        Source {
+        AuditedCall {
             user: proof.map(|proof| &proof.user).or(self.claimed.as_ref()).cloned(),
             credential: proof.map(Proof::kind),
             address: self.connection.address,
@@ -70,7 +70,7 @@ impl Caller {
     }
 
     /// Counts a refused request in the metrics, and records the refusal in the audit log.
-    pub(super) fn refuse(&self, source: Source, fault: Fault) -> Fault {
+    pub(super) fn refuse(&self, source: AuditedCall, fault: Fault) -> Fault {
         let counters = &self.security().counters;
         let counter = if fault.reason == Reason::RateLimited { &counters.rate_limited } else { &counters.refused };
         counter.fetch_add(1, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Records which user made each cluster change, both in the change's Raft log entry and in the audit log.
+//! Records which user made each cluster change, both in the change's epoch log entry and in the audit log.
 
 use super::audit::{Event, Line};
 use super::caller::Caller;

@@ -1,7 +1,7 @@
 //! Accepts TLS and plain text on the same port, and closes a connection when its certificate is revoked.
 
-use super::audit::{Event, Line, Source};
-use super::recent::Recent;
+use super::audit::{AuditedCall, Event, Line};
+use super::recent::LruMap;
 use super::settings::setting_of;
 use super::{Security, random};
 use crate::format::fault::{Fault, Reason};
@@ -25,7 +25,7 @@ const REVOCATION_PERIOD: Duration = Duration::from_secs(1);
 
 /// The addresses of clients and nodes that recently connected without TLS. Each open connection holds a clone of its
 /// address's `Arc`, so the reference count shows whether the address is still connected.
-pub(super) type PlainClients = Recent<(Port, IpAddr), Arc<()>>;
+pub(super) type PlainClients = LruMap<(Port, IpAddr), Arc<()>>;
 
 /// What a node knows about the other side of an accepted connection.
 #[derive(Debug)]
@@ -89,8 +89,9 @@ impl Connection {
     /// Records in the audit log that this node refused a TLS handshake, or a call from another node.
     pub(crate) fn record_refusal(&self, why: &str) {
         let credential = self.certificate.as_ref().map(|certificate| format!("certificate {}", certificate.key));
-        let (address, method) = (self.address, setting_of(self.port));
-        let source = Source { user: None, credential, address, method, operation: None, keyspace: None };
+        let address = self.address;
+        let method = setting_of(self.port);
+        let source = AuditedCall { user: None, credential, address, method, operation: None, keyspace: None };
         let line = Line::new(Event::Refused, source, Reason::Unauthenticated.word());
         self.security.counters.refused.fetch_add(1, Ordering::Relaxed);
         self.security.record(Line { detail: Some(why.to_owned()), ..line });
@@ -115,7 +116,8 @@ impl Security {
         let mut stream =
             timeout(HANDSHAKE_TIMEOUT, handshake).await.map_err(|_| None)?.map_err(|(error, socket)| {
                 if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::InvalidData) {
-                    let (from, port) = (connection.address, setting_of(port));
+                    let from = connection.address;
+                    let port = setting_of(port);
                     tracing::debug!(%from, port, %error, "a TLS handshake failed");
                     connection.record_refusal(&format!("the TLS handshake failed: {error}"));
                 }
@@ -146,7 +148,8 @@ impl Security {
     /// Returns the remote side's certificate, and arranges for the connection to close if that certificate is revoked.
     fn end_at_revocation(self: &Arc<Self>, stream: &mut Stream) -> Option<Certificate> {
         let certificate = stream.certificate()?;
-        let (security, key) = (Arc::clone(self), certificate.key);
+        let security = Arc::clone(self);
+        let key = certificate.key;
         stream.end_when(async move {
             // Don't close the connection at once for a revoked certificate. The client's first requests should fail
             // with a clear error, not a bare disconnect.

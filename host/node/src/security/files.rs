@@ -16,13 +16,13 @@ const READ_PERIOD: Duration = Duration::from_secs(1);
 
 /// The users, tokens and certificate keys that this node rejects, as listed in the file `security.blocked_file`.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Blocked {
+pub(super) struct Blocklist {
     users: BTreeSet<String>,
     tokens: BTreeSet<u64>,
     pub(super) keys: BTreeSet<u128>,
 }
 
-impl Blocked {
+impl Blocklist {
     /// Reads the blocklist of users, tokens and certificate keys. A missing file counts as an empty list.
     pub(super) fn read(path: Option<&Path>) -> anyhow::Result<Self> {
         let Some(path) = path else { return Ok(Self::default()) };
@@ -53,7 +53,7 @@ impl Blocked {
 }
 
 /// The content of the TLS files that are in use.
-type Loaded = [Option<Vec<u8>>; 3];
+type LoadedTlsFiles = [Option<Vec<u8>>; 3];
 
 impl Security {
     /// Reloads the TLS certificates and the blocklist without waiting for the next periodic check.
@@ -63,7 +63,8 @@ impl Security {
 
     /// Reloads the TLS certificates and the blocklist when they change, and logs each new security warning once.
     pub async fn watch_files(self: Arc<Self>) {
-        let (mut loaded, mut logged) = (Loaded::default(), Vec::new());
+        let mut loaded = LoadedTlsFiles::default();
+        let mut logged = Vec::new();
         loop {
             let security = Arc::clone(&self);
             loaded = tokio::task::spawn_blocking(move || security.reload(loaded)).await.unwrap_or_default();
@@ -74,9 +75,9 @@ impl Security {
         }
     }
 
-    fn reload(&self, mut loaded: Loaded) -> Loaded {
+    fn reload(&self, mut loaded: LoadedTlsFiles) -> LoadedTlsFiles {
         let mut problems = Vec::new();
-        match Blocked::read(self.settings.policy.blocked_file.as_deref()) {
+        match Blocklist::read(self.settings.policy.blocked_file.as_deref()) {
             Ok(blocked) if blocked == **self.blocked.load() => {}
             Ok(blocked) => {
                 let entries = blocked.users.len();
@@ -90,7 +91,8 @@ impl Security {
         match if present == loaded { Ok(None) } else { tls.load(self.node) } {
             Ok(None) => {}
             Ok(Some(tls)) => {
-                let (key, expires) = (tls.certificate.key, moment(tls.certificate.not_after_s * 1_000));
+                let key = tls.certificate.key;
+                let expires = moment(tls.certificate.not_after_s * 1_000);
                 self.tls.store(Some(Arc::new(tls)));
                 tracing::info!(%key, expires, "loaded the TLS certificate");
                 loaded = present;
@@ -115,7 +117,7 @@ mod tests {
     #[test]
     fn a_block_file_may_have_comments_quotes_and_any_line_endings() {
         let text = format!("\u{feff}Ada, \"bob\" # not eve\r\n\r\n mks2.00000000000000aB.secret\r{:032x}", 7);
-        let blocked = Blocked::parse(&text);
+        let blocked = Blocklist::parse(&text);
         assert!(blocked.users.contains("ada") && blocked.users.contains("bob") && !blocked.users.contains("eve"));
         assert_eq!((blocked.tokens, blocked.keys), ([0xab].into(), [7].into()));
     }

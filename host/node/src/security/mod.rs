@@ -30,18 +30,18 @@ pub use permit::Permit;
 
 use crate::format::keys::ClusterKeys;
 use arc_swap::{ArcSwap, ArcSwapOption};
-use audit::{Audit, Source};
+use audit::{Audit, AuditedCall};
 use bearer::Signer;
 use connection::PlainClients;
-use files::Blocked;
+use files::Blocklist;
 use mks_logic::cluster::State;
 use mks_logic::model::id::NodeId;
 use mks_tls::{KeyId, NodeTls};
 use parking_lot::Mutex;
 use passwords::Passwords;
 use rand::TryRng as _;
-use rates::Rates;
-use recent::Recent;
+use rates::UserRateLimiter;
+use recent::LruMap;
 use report::Counters;
 use settings::Settings;
 use std::sync::{Arc, OnceLock};
@@ -52,17 +52,17 @@ pub struct Security {
     node: NodeId,
     settings: Settings,
     signer: Signer,
-    /// The latest cluster state. It comes directly from the Raft log, because the event loop's copy can lag behind.
+    /// The latest cluster state. It comes directly from the epoch log, because the event loop's copy can lag behind.
     states: OnceLock<watch::Receiver<Arc<State>>>,
     tls: ArcSwapOption<NodeTls>,
-    blocked: ArcSwap<Blocked>,
+    blocked: ArcSwap<Blocklist>,
     /// The errors from the latest reload of the certificates and of the file that lists blocked credentials.
     file_problems: Mutex<Vec<String>>,
     reload: Notify,
     passwords: Passwords,
-    rates: Rates,
+    rates: UserRateLimiter,
     audit: Audit,
-    would_refuse: Mutex<Recent<Source, u64>>,
+    would_refuse: Mutex<LruMap<AuditedCall, u64>>,
     plain: Mutex<PlainClients>,
     counters: Counters,
 }
@@ -84,11 +84,11 @@ impl Security {
             signer: Signer::new(keys),
             states: OnceLock::new(),
             tls: ArcSwapOption::from_pointee(settings.tls.load(node)?),
-            blocked: ArcSwap::from_pointee(Blocked::read(settings.policy.blocked_file.as_deref())?),
+            blocked: ArcSwap::from_pointee(Blocklist::read(settings.policy.blocked_file.as_deref())?),
             file_problems: Mutex::default(),
             reload: Notify::new(),
             passwords: Passwords::new(),
-            rates: Rates::default(),
+            rates: UserRateLimiter::default(),
             audit: Audit::new(node, &settings),
             would_refuse: Mutex::default(),
             plain: Mutex::default(),
@@ -108,7 +108,7 @@ impl Security {
         self.states.get_or_init(|| states);
     }
 
-    /// Returns the latest cluster state that this node has applied from the Raft log.
+    /// Returns the latest cluster state that this node has applied from the epoch log.
     pub(crate) fn state(&self) -> Arc<State> {
         self.states.get().map_or_else(Arc::default, |states| Arc::clone(&states.borrow()))
     }
@@ -126,7 +126,7 @@ impl Security {
 
 /// Checks that [`Security::open`] could read the block file.
 pub(crate) fn check_block_file(policy: &settings::Policy) -> anyhow::Result<()> {
-    Blocked::read(policy.blocked_file.as_deref()).map(drop)
+    Blocklist::read(policy.blocked_file.as_deref()).map(drop)
 }
 
 /// Returns cryptographically secure random bytes from the OS.

@@ -1,7 +1,7 @@
 //! Password hashing (argon2id, 19 MiB, 2 passes), with limits on the cost and the rate of guesses.
 
 use super::denial::Denial;
-use super::recent::Recent;
+use super::recent::LruMap;
 use super::{Security, random};
 use crate::format::fault::Fault;
 use argon2::Argon2;
@@ -27,10 +27,10 @@ const FAILURES_KEPT_MS: u64 = 60_000;
 const REMEMBERED_MS: u64 = 300_000;
 
 /// The key by which password guesses are throttled: a hash of the user name, and the client's IP address.
-type Guesser = ([u8; 32], IpAddr);
+type ThrottleKey = ([u8; 32], IpAddr);
 
 /// One login attempt.
-pub(super) struct Attempt<'a> {
+pub(super) struct LoginAttempt<'a> {
     pub(super) user: &'a str,
     pub(super) password: &'a str,
     pub(super) from: IpAddr,
@@ -40,11 +40,11 @@ pub(super) struct Attempt<'a> {
 pub(super) struct Passwords {
     hashing: Arc<Semaphore>,
     waiting: Semaphore,
-    failures: Mutex<Recent<Guesser, u32>>,
+    failures: Mutex<LruMap<ThrottleKey, u32>>,
     /// The cache of correct passwords. Each key is a digest of the stored hash and the password.
-    remembered: Mutex<Recent<[u8; 32], ()>>,
+    remembered: Mutex<LruMap<[u8; 32], ()>>,
     /// Recently tried wrong passwords. The throttle counts a repeated wrong password as only one guess.
-    wrong: Mutex<Recent<(Guesser, [u8; 32]), ()>>,
+    wrong: Mutex<LruMap<(ThrottleKey, [u8; 32]), ()>>,
     digest_key: [u8; 32],
 }
 
@@ -61,12 +61,13 @@ impl Passwords {
     }
 
     /// Compares a password with the stored hash. If no hash is stored, the check fails but takes just as long.
-    pub(super) async fn verify(&self, attempt: Attempt<'_>, stored: Option<&str>) -> Result<(), Denial> {
-        let Attempt { user, password, from, now_ms } = attempt;
+    pub(super) async fn verify(&self, attempt: LoginAttempt<'_>, stored: Option<&str>) -> Result<(), Denial> {
+        let LoginAttempt { user, password, from, now_ms } = attempt;
         if user.len().max(password.len()) > BYTES_MAX {
             return Err(Denial::Password);
         }
-        let (source, pair) = ((self.digest(user, ""), from), self.digest(stored.unwrap_or_default(), password));
+        let source = (self.digest(user, ""), from);
+        let pair = self.digest(stored.unwrap_or_default(), password);
         // Apply the rate limit on password guesses before looking in the cache of correct passwords. Otherwise an
         // attacker could test guesses against that cache at an unlimited rate.
         let is_remembered = || {
@@ -88,7 +89,8 @@ impl Passwords {
         // Count the login as failed before hashing the password, and reset the count on success. A client then can't
         // evade the rate limit on guesses by cancelling its logins.
         self.count_failure(source, now_ms);
-        let (password, stored) = (password.to_owned(), stored.map(str::to_owned));
+        let password = password.to_owned();
+        let stored = stored.map(str::to_owned);
         let (is_right, _permit) = compute(permit, move || matches(&password, stored.as_deref())).await?;
         if !is_right {
             self.wrong.lock().touch((source, pair), now_ms);
@@ -99,7 +101,7 @@ impl Passwords {
         Ok(())
     }
 
-    fn check_throttle(&self, source: &Guesser, now_ms: u64) -> Result<(), Denial> {
+    fn check_throttle(&self, source: &ThrottleKey, now_ms: u64) -> Result<(), Denial> {
         match self.failures.lock().get(source) {
             Some(failed) if failed.value >= FAILURES_FREE && failed.is_within(THROTTLE_MS, now_ms) => {
                 Err(Denial::Throttled)
@@ -108,7 +110,7 @@ impl Passwords {
         }
     }
 
-    fn count_failure(&self, source: Guesser, now_ms: u64) {
+    fn count_failure(&self, source: ThrottleKey, now_ms: u64) {
         let mut failures = self.failures.lock();
         let before = failures.get(&source).filter(|failed| failed.is_within(FAILURES_KEPT_MS, now_ms));
         *failures.touch(source, now_ms) = before.map_or(1, |failed| failed.value.saturating_add(1));
@@ -126,7 +128,7 @@ impl Passwords {
 
 /// Whether a password cache has a recently used entry for `key`. A hit extends the entry's lifetime, so that an active
 /// client's password need not be hashed again.
-fn is_recent<K: Ord>(passwords: &Mutex<Recent<K, ()>>, key: K, now_ms: u64) -> bool {
+fn is_recent<K: Ord>(passwords: &Mutex<LruMap<K, ()>>, key: K, now_ms: u64) -> bool {
     let mut passwords = passwords.lock();
     let is_known = passwords.get(&key).is_some_and(|used| used.is_within(REMEMBERED_MS, now_ms));
     if is_known {
@@ -179,7 +181,8 @@ mod tests {
         let (passwords, stored) = (Passwords::new(), hash("the right one").unwrap());
         assert!(stored.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{stored}");
         let guesses: Vec<_> = (0..FAILURES_FREE).map(|number| format!("guess {number}")).collect();
-        let attempt = |password, host, now_ms| Attempt { user: "ada", password, from: [10, 0, 0, host].into(), now_ms };
+        let attempt =
+            |password, host, now_ms| LoginAttempt { user: "ada", password, from: [10, 0, 0, host].into(), now_ms };
         let verify = async |attempt| passwords.verify(attempt, Some(&stored)).await;
         for guess in &guesses {
             assert_eq!(verify(attempt(guess, 1, 0)).await, Err(Denial::Password));
@@ -195,7 +198,7 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_repeats_an_old_password_does_not_throttle_its_neighbours() {
         let (passwords, stored) = (Passwords::new(), hash("the new one").unwrap());
-        let attempt = |password, now_ms| Attempt { user: "ada", password, from: [10, 0, 0, 1].into(), now_ms };
+        let attempt = |password, now_ms| LoginAttempt { user: "ada", password, from: [10, 0, 0, 1].into(), now_ms };
         for now_ms in (0..20_000).step_by(200) {
             assert_eq!(passwords.verify(attempt("the old one", now_ms), Some(&stored)).await, Err(Denial::Password));
             assert_eq!(passwords.verify(attempt("the new one", now_ms), Some(&stored)).await, Ok(()));

@@ -2,7 +2,7 @@
 
 mod data;
 
-use super::audit::{Event, Line, Source};
+use super::audit::{AuditedCall, Event, Line};
 use super::bearer::Proof;
 use super::caller::Caller;
 use super::denial::Denial;
@@ -39,7 +39,7 @@ pub struct Permit<'a> {
     /// require it or the RPC manages users.
     mode: Mode,
     /// Whether this node knows enough to look up the caller's rights. A joining node may not know the users until it
-    /// has replayed the Raft log up to its own join.
+    /// has replayed the epoch log up to its own join.
     knows_rights: bool,
     pub(super) rights: Result<Rights<'a>, Denial>,
 }
@@ -47,7 +47,8 @@ pub struct Permit<'a> {
 impl Caller {
     /// Looks up the caller's rights in the given cluster state.
     pub(crate) fn permit<'a>(&'a self, state: &'a State) -> Permit<'a> {
-        let (node, policy) = (self.security().node, &self.security().settings.policy);
+        let node = self.security().node;
+        let policy = &self.security().settings.policy;
         let has_joined = state.members.contains_key(&node) || state.removed.contains_key(&node);
         let awaits_users = policy.users && (!has_joined || state.ring.is_none() && state.access.revision == 0);
         let is_strict = policy.insecure == Some(false) && !self.connection.address.is_loopback();
@@ -149,7 +150,7 @@ impl<'a> Permit<'a> {
 
     /// Checks that the caller has `right`. The access control mode decides whether a missing right fails the request.
     /// If `right` is `None`, a valid credential is enough.
-    fn decide(&self, right: Option<Right>, keyspace: &str, source: impl Fn() -> Source) -> Result<(), Fault> {
+    fn decide(&self, right: Option<Right>, keyspace: &str, source: impl Fn() -> AuditedCall) -> Result<(), Fault> {
         // Allow status requests before the node has joined the cluster, so that an operator can see why joining fails.
         if self.enforces() || !matches!(right, None | Some(Right::Observe)) {
             self.check_known()?;
@@ -178,7 +179,8 @@ impl<'a> Permit<'a> {
         let user = self.user().unwrap_or_default();
         let is_token = matches!(self.caller.proof, Ok(Proof { credential: Credential::Token(_), .. }));
         let holder = if is_token { "this token of " } else { "" };
-        let place = if right.is_on_keyspaces() { format!(" on keyspace {:?}", cut(keyspace)) } else { String::new() };
+        let place =
+            if right.is_on_keyspaces() { format!(" on keyspace {:?}", truncate_name(keyspace)) } else { String::new() };
         let message = format!(
             "permission denied: {holder}{user} lacks the right `{}`{place}. Nothing was done. Ask an administrator \
              for a role that grants it",
@@ -187,12 +189,16 @@ impl<'a> Permit<'a> {
         Fault::new(Reason::Forbidden, message)
     }
 
-    fn source(&self, action: Action, keyspace: &str) -> Source {
-        Source { operation: Some(action.0), keyspace: Some(cut(keyspace).to_owned()), ..self.caller.source() }
+    fn source(&self, action: Action, keyspace: &str) -> AuditedCall {
+        AuditedCall {
+            operation: Some(action.0),
+            keyspace: Some(truncate_name(keyspace).to_owned()),
+            ..self.caller.source()
+        }
     }
 }
 
 /// Truncates a keyspace name for messages and the audit log. A client can send a name of any length.
-fn cut(keyspace: &str) -> &str {
+fn truncate_name(keyspace: &str) -> &str {
     &keyspace[..keyspace.floor_char_boundary(NAME_BYTES_MAX)]
 }

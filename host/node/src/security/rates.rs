@@ -20,7 +20,7 @@ pub(super) struct Cost {
 
 /// A limit that a user has reached.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Exceeded {
+pub(super) struct RateExceeded {
     pub(super) rate: u64,
     pub(super) unit: &'static str,
     /// The time until the next request is admitted.
@@ -30,13 +30,13 @@ pub(super) struct Exceeded {
 /// The operations and bytes that a user has recently used, counted against the user's rate limits. Both amounts drain
 /// over time, as in a leaky bucket.
 #[derive(Debug)]
-struct Spent {
+struct UserBucket {
     operations: f64,
     bytes: f64,
     at: Instant,
 }
 
-impl Spent {
+impl UserBucket {
     fn refill(&mut self, limits: RateLimits, now: Instant) {
         let seconds = now.saturating_duration_since(self.at).as_secs_f64();
         let left = |spent: f64, rate: u64| if rate == 0 { 0.0 } else { (spent - seconds * rate as f64).max(0.0) };
@@ -45,10 +45,10 @@ impl Spent {
         self.at = self.at.max(now);
     }
 
-    fn check(&self, limits: RateLimits) -> Result<(), Exceeded> {
+    fn check(&self, limits: RateLimits) -> Result<(), RateExceeded> {
         let check = |spent: f64, rate: u64, unit| match spent + 1.0 - rate as f64 {
             deficit if rate > 0 && deficit > 0.0 => {
-                Err(Exceeded { rate, unit, wait: Duration::from_secs_f64(deficit / rate as f64) })
+                Err(RateExceeded { rate, unit, wait: Duration::from_secs_f64(deficit / rate as f64) })
             }
             _ => Ok(()),
         };
@@ -64,13 +64,13 @@ impl Spent {
 
 /// The token buckets of all users who have a rate limit.
 #[derive(Debug, Default)]
-pub(super) struct Rates(Mutex<HashMap<String, Spent>>);
+pub(super) struct UserRateLimiter(Mutex<HashMap<String, UserBucket>>);
 
-impl Rates {
+impl UserRateLimiter {
     /// Deducts `cost` from the user's token buckets. Fails if one of the buckets is empty.
-    pub(super) fn admit(&self, user: &str, limits: RateLimits, cost: Cost, now: Instant) -> Result<(), Exceeded> {
+    pub(super) fn admit(&self, user: &str, limits: RateLimits, cost: Cost, now: Instant) -> Result<(), RateExceeded> {
         let mut users = self.0.lock();
-        let spent = users.entry(user.to_owned()).or_insert(Spent { operations: 0.0, bytes: 0.0, at: now });
+        let spent = users.entry(user.to_owned()).or_insert(UserBucket { operations: 0.0, bytes: 0.0, at: now });
         spent.refill(limits, now);
         spent.check(limits).map(|()| spent.add(cost))
     }
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn a_user_gets_a_burst_of_one_second_and_then_the_rate() {
-        let (rates, begun) = (Rates::default(), Instant::now());
+        let (rates, begun) = (UserRateLimiter::default(), Instant::now());
         let (limits, one) =
             (RateLimits { operations_per_second: 100, bytes_per_second: 0 }, Cost { operations: 1, bytes: 9 });
         let admits = |user, ms| rates.admit(user, limits, one, begun + Duration::from_millis(ms)).is_ok();
@@ -100,12 +100,12 @@ mod tests {
 
     #[test]
     fn a_large_response_delays_the_following_requests() {
-        let (rates, begun) = (Rates::default(), Instant::now());
+        let (rates, begun) = (UserRateLimiter::default(), Instant::now());
         let limits = RateLimits { operations_per_second: 0, bytes_per_second: 1_000 };
         let admit = |s| rates.admit("ada", limits, Cost::default(), begun + Duration::from_secs(s));
         assert_eq!(admit(0), Ok(()));
         rates.charge("ada", 4_999);
-        assert_eq!(admit(1), Err(Exceeded { rate: 1_000, unit: "bytes", wait: Duration::from_secs(3) }));
+        assert_eq!(admit(1), Err(RateExceeded { rate: 1_000, unit: "bytes", wait: Duration::from_secs(3) }));
         assert_eq!(admit(4), Ok(()));
     }
 }

@@ -82,7 +82,8 @@ impl Security {
     }
 
     fn open_ports(&self) -> Option<String> {
-        let (settings, state) = (&self.settings, self.state());
+        let settings = &self.settings;
+        let state = self.state();
         if settings.policy.insecure.is_some() {
             return None;
         }
@@ -102,7 +103,8 @@ impl Security {
     }
 
     fn plain_clients(&self) -> Option<String> {
-        let (clients, now_ms) = (self.plain.lock(), wall_ms());
+        let clients = self.plain.lock();
+        let now_ms = wall_ms();
         let active = clients
             .iter()
             .filter(|(_, used)| Arc::strong_count(&used.value) > 1 || used.is_within(PLAIN_SHOWN_MS, now_ms));
@@ -119,7 +121,8 @@ impl Security {
 
     /// Recent requests that lacked a right, but were served because access control is in trial mode (report only).
     pub(crate) fn trial_refusals(&self) -> Vec<TrialRefusal> {
-        let (all, now_ms) = (self.would_refuse.lock(), wall_ms());
+        let all = self.would_refuse.lock();
+        let now_ms = wall_ms();
         let recent = all.iter().filter(|(_, used)| used.is_within(TRIAL_SHOWN_MS, now_ms));
         let shown = recent.map(|(source, used)| TrialRefusal {
             user: source.user.clone().unwrap_or_default(),

@@ -48,7 +48,7 @@ pub(crate) async fn delete_page(
     let signer = handle.signer(&batch);
     let reply = handle.call(batch).await;
     let session = signer.sign_session(&reply);
-    tally(reply, (this_page, page.next), session)
+    tally(reply, this_page, page.next, session)
 }
 
 /// Validates and authorizes the batch that deletes one page of a range's keys.
@@ -72,7 +72,7 @@ async fn admit(
 
 /// Counts the acknowledged deletes in one page of a range delete. If a delete failed, the response carries this page's
 /// token, so that the client can retry the page.
-fn tally(reply: Reply, (this_page, next_page): (Bytes, Bytes), session: Bytes) -> Result<DeleteRangeResponse, Fault> {
+fn tally(reply: Reply, this_page: Bytes, next_page: Bytes, session: Bytes) -> Result<DeleteRangeResponse, Fault> {
     let Answer::Batch { replies } = reply? else { return Err(Fault::wrong_answer()) };
     let count = replies.iter().filter(|reply| reply.is_ok()).count() as u64;
     match replies.into_iter().find_map(Result::err).map(Fault::from) {
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn a_page_that_fails_in_part_keeps_its_count_and_is_repeated() {
-        let of = |replies| tally(Ok(Answer::Batch { replies }), ("this".into(), Bytes::new()), Bytes::new());
+        let of = |replies| tally(Ok(Answer::Batch { replies }), "this".into(), Bytes::new(), Bytes::new());
         let deleted = || Ok(Answer::Written { written: Hlc::ZERO, revision: None, acks: 2, context: None, hints: 0 });
         let whole = of(vec![deleted(), deleted()]).unwrap();
         assert_eq!((whole.count, whole.next, whole.error), (2, Bytes::new(), None));

@@ -28,7 +28,8 @@ const WAVE_MAX: usize = 128;
 /// If the request is invalid or not permitted, or the node has no memory for the first result.
 pub(crate) async fn get_many(
     handle: &Handle,
-    (caller, unread): (&Caller, Arc<Unread>),
+    caller: &Caller,
+    unread: Arc<Unread>,
     request: GetManyRequest,
     timeout: Option<Duration>,
 ) -> Result<GetManyResponse, Fault> {
@@ -40,8 +41,11 @@ pub(crate) async fn get_many(
         get.deadline_ms = Some(allowed_ms.saturating_sub(begun.elapsed().as_millis() as u64).max(1));
         (get.operation.key().cloned(), handle.signer(&get), handle.call(get).await)
     };
-    let (mut gets, mut wave) = (gets.into_iter(), FIRST_WAVE);
-    let (mut results, mut reservations, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut gets = gets.into_iter();
+    let mut wave = FIRST_WAVE;
+    let mut results = Vec::new();
+    let mut reservations = Vec::new();
+    let mut bytes = 0;
     'waves: while gets.len() > 0 {
         for (key, signer, mut reply) in join_all(gets.by_ref().take(wave).map(&read)).await {
             caller.charge(&reply);

@@ -11,8 +11,8 @@ use crate::security::Security;
 use crate::service::call::{Call, OperatorCall, RepairCall, ScrubCall, Waiter};
 use crate::service::history::History;
 use crate::service::pace::StreamLimits;
-use crate::service::tombstones::Probes;
-use crate::service::usage::{Sampler, Source};
+use crate::service::tombstones::ResolverProbes;
+use crate::service::usage::{Sampler, SamplingInput};
 use crate::service::view::NodeView;
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
@@ -77,7 +77,7 @@ pub struct Handle {
     pub buffer_budget: Arc<BufferBudget>,
     /// Accepts proposals to change the cluster's configuration, and reports the current leader.
     pub epoch_log: Arc<dyn EpochLog>,
-    /// The latest cluster state from the Raft log.
+    /// The latest cluster state from the epoch log.
     pub state: Arc<ArcSwap<State>>,
     /// The status snapshot that the event loop publishes a few times per second.
     pub view: Arc<ArcSwap<NodeView>>,
@@ -91,7 +91,7 @@ pub struct Handle {
     pub plugins: Arc<Plugins>,
     /// Tests each conflict resolver plugin, and caches the result. The test checks that a write always wins over an
     /// older tombstone, which makes it safe to purge tombstones.
-    pub probes: Arc<Probes>,
+    pub probes: Arc<ResolverProbes>,
     /// Estimates the size of each keyspace.
     pub usage: Arc<Sampler>,
     /// The load of the cluster in the last hour.
@@ -198,9 +198,9 @@ impl Handle {
     }
 
     /// The store and cluster state from which keyspace sizes are estimated. `None` until the node serves requests.
-    pub(crate) fn usage_source(&self) -> Option<Source> {
+    pub(crate) fn usage_source(&self) -> Option<SamplingInput> {
         let opened = self.lifecycle.opened.get().filter(|_| self.lifecycle.is_running())?;
-        Some(Source { node: self.node, store: Arc::clone(&opened.store), state: self.state.load_full() })
+        Some(SamplingInput { node: self.node, store: Arc::clone(&opened.store), state: self.state.load_full() })
     }
 
     /// The storage engine's statistics. All are zero until the store is open.

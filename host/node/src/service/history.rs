@@ -85,7 +85,8 @@ impl History {
     }
 
     fn add_own_report(&self, me: NodeId) {
-        let (mut timeline, now_ms) = (self.timeline.lock(), self.now_ms());
+        let mut timeline = self.timeline.lock();
+        let now_ms = self.now_ms();
         let report = self.recorder.lock().report(now_ms, timeline.request(me, now_ms));
         timeline.add(me, report, now_ms, now_ms);
     }
@@ -99,13 +100,16 @@ impl History {
     /// Allows a request to `node`, unless one is in progress or the last one is younger than `age` and asked for
     /// enough. [`Self::end_fetch`] must follow.
     pub fn begin_fetch(&self, node: NodeId, age: Duration) -> Option<Fetch> {
-        let (mut timeline, now_ms) = (self.timeline.lock(), self.now_ms());
-        let (request, source) = (timeline.request(node, now_ms), timeline.source(node));
+        let mut timeline = self.timeline.lock();
+        let now_ms = self.now_ms();
+        let request = timeline.request(node, now_ms);
+        let source = timeline.source(node);
         let lacks_keyspaces = request.with_keyspaces && !source.latest.has_keyspaces && source.failure.is_none();
         if source.is_being_asked || (now_ms < source.asked_ms + age.as_millis() as u64 && !lacks_keyspaces) {
             return None;
         }
-        (source.is_being_asked, source.asked_ms) = (true, now_ms);
+        source.is_being_asked = true;
+        source.asked_ms = now_ms;
         Some(Fetch { request, has_failed: source.failure.is_some() })
     }
 
@@ -113,7 +117,8 @@ impl History {
     pub fn end_fetch(&self, node: NodeId, answer: Result<LoadReport, String>) {
         let mut timeline = self.timeline.lock();
         let source = timeline.source(node);
-        (source.is_being_asked, source.failure) = (false, answer.as_ref().err().cloned());
+        source.is_being_asked = false;
+        source.failure = answer.as_ref().err().cloned();
         let asked_ms = source.asked_ms;
         if let Ok(report) = answer {
             timeline.add(node, report, asked_ms, self.now_ms());
@@ -131,7 +136,9 @@ impl History {
     /// Adds the traffic of all members to `keyspaces`, which are sorted by id. One with `keys_hidden` gets no keys.
     #[must_use]
     pub fn traffic(&self, members: &[Member], mut keyspaces: Vec<KeyspaceTraffic>) -> TrafficResponse {
-        let (timeline, now_ms, mut missing) = (self.timeline.lock(), self.now_ms(), Vec::new());
+        let timeline = self.timeline.lock();
+        let now_ms = self.now_ms();
+        let mut missing = Vec::new();
         for member in members {
             let Some(reported) = timeline.traffic(now_ms, *member) else {
                 missing.push(member.node.0);

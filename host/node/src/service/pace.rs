@@ -55,7 +55,8 @@ impl StreamLimits {
     #[must_use]
     pub fn new(limits: &Limits) -> Arc<Self> {
         let rate = Some(limits.scan_bytes_per_second).filter(|rate| *rate > 0);
-        let (slots, watched) = (Slots::new(limits.scans_max), Slots::new(limits.watched_partitions_max));
+        let slots = Slots::new(limits.scans_max);
+        let watched = Slots::new(limits.watched_partitions_max);
         Arc::new(Self { slots, slots_max: limits.scans_max, watched, throttle: Throttle::new(rate) })
     }
 

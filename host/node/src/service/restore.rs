@@ -36,7 +36,7 @@ const PARTIAL: &str = "it has only the first of the backup's siblings. Unless a 
                        was interrupted; then restore the key without --missing";
 
 /// The records of one call, and what to do with them.
-pub(crate) struct Load {
+pub(crate) struct RestoreBatch {
     /// The keyspace is closed in this state, unless `undo` is set.
     pub(crate) state: Arc<State>,
     pub(crate) keyspace: KeyspaceId,
@@ -49,8 +49,8 @@ pub(crate) struct Load {
 }
 
 /// Restores the records of `load`, and returns the outcome of each.
-pub(crate) async fn load(handle: &Handle, load: Load) -> Result<Vec<KeyOutcome>, Fault> {
-    let Load { state, keyspace, records, undo, repeats_after_ms, lists_refusals } = load;
+pub(crate) async fn load(handle: &Handle, load: RestoreBatch) -> Result<Vec<KeyOutcome>, Fault> {
+    let RestoreBatch { state, keyspace, records, undo, repeats_after_ms, lists_refusals } = load;
     let skew_ms = handle.limits.clock_offset_max_ms;
     let attempt = Attempt {
         undo,
@@ -82,7 +82,7 @@ pub(crate) async fn load(handle: &Handle, load: Load) -> Result<Vec<KeyOutcome>,
                 outcome.set_kind(Kind::Refused);
                 outcome.reason = fault.message;
             }
-            Err(fault) => return Err(naming(&outcome.partition_key, fault)),
+            Err(fault) => return Err(with_key_in_message(&outcome.partition_key, fault)),
         }
         Ok(outcome)
     };
@@ -90,7 +90,7 @@ pub(crate) async fn load(handle: &Handle, load: Load) -> Result<Vec<KeyOutcome>,
 }
 
 /// Counts the outcomes of a restore into a closed keyspace.
-pub(crate) fn counted(outcomes: Vec<KeyOutcome>) -> LoadResponse {
+pub(crate) fn count_outcomes(outcomes: Vec<KeyOutcome>) -> LoadResponse {
     let mut counts = LoadResponse::default();
     for outcome in outcomes {
         match outcome.kind() {
@@ -149,7 +149,8 @@ async fn finish(
         progress = match call_with_retries(handle, &request, RETRY_LIMIT).await {
             Ok(answer) => {
                 if let Some(shown) = shown.take() {
-                    (shown.present, shown.stored) = (excerpts(&values_of(&answer)), excerpts(restore.values()));
+                    shown.present = excerpts(&values_of(&answer));
+                    shown.stored = excerpts(restore.values());
                 }
                 restore.answered(answer)
             }
@@ -183,14 +184,15 @@ fn request_id() -> Result<u128, Fault> {
 }
 
 /// Adds the start of the partition key to an error, because the caller has sent many keys.
-fn naming(partition_key: &[u8], fault: Fault) -> Fault {
+fn with_key_in_message(partition_key: &[u8], fault: Fault) -> Fault {
     let start: String = String::from_utf8_lossy(partition_key).chars().take(64).collect();
     Fault { message: format!("can't restore the key {start:?}: {}", fault.message), ..fault }
 }
 
 /// Compares each node's share of `sizes` with the space that a restore may use on its disk.
 pub(crate) async fn capacity(handle: &Handle, sizes: &[RestoreSize]) -> CapacityResponse {
-    let (reports, state) = (diagnose(handle).await.nodes, handle.state.load_full());
+    let reports = diagnose(handle).await.nodes;
+    let state = handle.state.load_full();
     let own_reserve = handle.store_stats().disk.map_or(0, |disk| disk.reserve_bytes);
     let share = |node: NodeId, size: &RestoreSize| {
         let n = size.n.min(state.ring_width().into()) as u8;

@@ -43,7 +43,7 @@ pub fn warnings(handle: &Handle) -> Vec<Warning> {
     warnings.extend(disk::warnings(handle));
     warnings.extend(memory::warning(handle));
     warnings.extend(waits(handle, &state));
-    warnings.extend(gc::stuck(handle, &state));
+    warnings.extend(gc::stalled_gc_warning(handle, &state));
     warnings.extend(backups::warnings(&state));
     warnings.sort_by_key(|warning| Reverse(warning.severity));
     warnings.into_iter().map(|warning| for_site(handle, warning)).collect()

@@ -17,9 +17,9 @@ const NOT_UPGRADED: &str = "some members run an older release, which purges only
 /// Caches one test result per resolver: whether a write always wins over an older tombstone. See
 /// [`yields_to_later_writes`].
 #[derive(Debug, Default)]
-pub struct Probes(Mutex<BTreeMap<ResolverHash, bool>>);
+pub struct ResolverProbes(Mutex<BTreeMap<ResolverHash, bool>>);
 
-impl Probes {
+impl ResolverProbes {
     /// Returns why a keyspace's tombstones are not purged. `None` if they are purged, or if this node can't run the
     /// keyspace's resolver.
     pub async fn why_kept(&self, plugins: &Arc<Plugins>, state: &State, id: KeyspaceId) -> Option<&'static str> {
@@ -51,7 +51,7 @@ impl Probes {
             return;
         }
         let plugins = Arc::clone(plugins);
-        let probe = move || yields_to_later_writes(plugins.shadows().dry_runner(), resolver);
+        let probe = move || yields_to_later_writes(plugins.shadows().runner(), resolver);
         if let Ok(Some(yields)) = tokio::task::spawn_blocking(probe).await {
             self.0.lock().insert(resolver, yields);
         }

@@ -25,7 +25,7 @@ const SCRAPE_PERIOD: Duration = Duration::from_secs(60);
 /// The inputs for estimating keyspace sizes.
 #[derive(Clone)]
 #[expect(missing_debug_implementations, reason = "a store has none")]
-pub struct Source {
+pub struct SamplingInput {
     pub node: NodeId,
     pub store: Arc<dyn Store>,
     pub state: Arc<State>,
@@ -33,7 +33,7 @@ pub struct Source {
 
 /// A cached estimate of keyspace sizes, with the data that shows whether the estimate is stale.
 #[derive(Debug)]
-struct Cached {
+struct CachedSample {
     sample: Arc<Sample>,
     taken: Instant,
     /// The store's write batch count and the cluster's epoch just before sampling. The estimate is stale once either
@@ -41,15 +41,15 @@ struct Cached {
     changes: (u64, u64),
 }
 
-impl Source {
+impl SamplingInput {
     fn changes(&self) -> (u64, u64) {
         (self.store.stats().batches, self.state.epoch.0)
     }
 }
 
-impl Cached {
+impl CachedSample {
     /// Whether sampling the store again would give the same size estimates.
-    fn is_current(&self, source: &Source) -> bool {
+    fn is_current(&self, source: &SamplingInput) -> bool {
         self.changes == source.changes() && clock::wall_ms() < self.sample.next_expiry_ms
     }
 }
@@ -57,7 +57,7 @@ impl Cached {
 /// Estimates keyspace sizes by sampling the store, and caches the latest result.
 #[derive(Debug, Default)]
 pub struct Sampler {
-    latest: ArcSwapOption<Cached>,
+    latest: ArcSwapOption<CachedSample>,
     /// When the latest sampling of the store started, even if it failed. The mutex is held while sampling runs.
     attempt: Arc<Mutex<Option<Instant>>>,
 }
@@ -67,7 +67,7 @@ impl Sampler {
     ///
     /// # Errors
     /// If the store can't be read, or no thread can be started.
-    pub async fn fresh(self: &Arc<Self>, source: Source) -> Result<Arc<Sample>, StoreError> {
+    pub async fn fresh(self: &Arc<Self>, source: SamplingInput) -> Result<Arc<Sample>, StoreError> {
         let attempt = Arc::clone(&self.attempt).lock_owned().await;
         if let Some(cached) = self.latest.load_full()
             && (cached.is_current(&source) || cached.sample.was_costly && cached.taken.elapsed() < REQUEST_AGE_MAX)
@@ -80,7 +80,7 @@ impl Sampler {
 
     /// Returns the cached estimate of keyspace sizes without waiting. Refreshes a stale estimate in the background, at
     /// most once per `SCRAPE_PERIOD`.
-    pub fn latest(self: &Arc<Self>, source: Source) -> Option<Arc<Sample>> {
+    pub fn latest(self: &Arc<Self>, source: SamplingInput) -> Option<Arc<Sample>> {
         let cached = self.latest.load_full();
         if !cached.as_ref().is_some_and(|cached| cached.is_current(&source))
             && let Ok(attempt) = Arc::clone(&self.attempt).try_lock_owned()
@@ -94,17 +94,19 @@ impl Sampler {
     /// Samples the store on a low-priority thread, to estimate keyspace sizes.
     fn start(
         self: &Arc<Self>,
-        source: Source,
+        source: SamplingInput,
         mut attempt: OwnedMutexGuard<Option<Instant>>,
     ) -> oneshot::Receiver<Result<Arc<Sample>, StoreError>> {
-        let (sampler, (sender, receiver)) = (Arc::clone(self), oneshot::channel());
+        let sampler = Arc::clone(self);
+        let (sender, receiver) = oneshot::channel();
         let work = move || {
             priority::lower();
-            let (taken, changes) = (Instant::now(), source.changes());
+            let taken = Instant::now();
+            let changes = source.changes();
             *attempt = Some(taken);
             let result = sample::take(&*source.store, &source.state, source.node, clock::wall_ms(), BUDGET);
             let result = result.map(Arc::new);
-            let cached = result.as_ref().ok().map(|sample| Cached { sample: Arc::clone(sample), taken, changes });
+            let cached = result.as_ref().ok().map(|sample| CachedSample { sample: Arc::clone(sample), taken, changes });
             sampler.latest.store(cached.map(Arc::new));
             drop(sender.send(result));
         };

@@ -34,7 +34,7 @@ impl AccessService {
     }
 
     /// Rejects a change until all members support the `feature` of this `level`. A member on an older release could not
-    /// decode the Raft log entry of the change, or would reject it.
+    /// decode the epoch log entry of the change, or would reject it.
     fn check_level(&self, state: &State, level: u32, feature: &str) -> Result<(), Fault> {
         if let Some((joined, expected)) = state.forming() {
             return Err(OpError::Forming { joined, expected }.into());
@@ -55,11 +55,13 @@ impl AccessService {
         Err(Fault::new(Reason::NotUpgraded, message))
     }
 
-    /// Proposes a change to the Raft log, whose rules decide whether `author` may make it.
+    /// Proposes a change to the epoch log, whose rules decide whether `author` may make it.
     async fn propose(
         &self,
-        (caller, author): (&Caller, Credential),
-        (change, token): (AccessChange, Option<String>),
+        caller: &Caller,
+        author: Credential,
+        change: AccessChange,
+        token: Option<String>,
     ) -> Result<Response<ChangeAccessResponse>, Status> {
         let summary = change.to_string();
         let token_id = if let AccessChange::AddToken(id, _) = &change { format!("{id:016x}") } else { String::new() };
@@ -77,7 +79,7 @@ impl AccessService {
         Ok(account)
     }
 
-    /// Converts a requested access control change into the form that the Raft log stores. If the change creates an API
+    /// Converts a requested access control change into the form that the epoch log stores. If the change creates an API
     /// token, also returns the token's text.
     async fn prepare(&self, change: Change) -> Result<(AccessChange, Option<String>), Fault> {
         let key = |text: String| text.trim().parse().map(|KeyId(key)| key).map_err(Fault::invalid);
@@ -122,7 +124,8 @@ impl AccessService {
 #[tonic::async_trait]
 impl Access for AccessService {
     async fn login(&self, request: Request<LoginRequest>) -> Result<Response<LoginResponse>, Status> {
-        let (caller, LoginRequest { user, password }) = (Caller::of(&request)?, request.into_inner());
+        let caller = Caller::of(&request)?;
+        let LoginRequest { user, password } = request.into_inner();
         Ok(Response::new(caller.log_in(user, &password).await?))
     }
 
@@ -144,7 +147,8 @@ impl Access for AccessService {
         let author = caller.permit(&state).authenticated()?.0.credential.clone();
         self.check_level(&state, ACCESS_LEVEL, "with users")?;
         let change = request.into_inner().change.ok_or_else(|| Fault::invalid("the request names no change"))?;
-        self.propose((&caller, author), self.prepare(change).await?).await
+        let (change, token) = self.prepare(change).await?;
+        self.propose(&caller, author, change, token).await
     }
 
     async fn account(&self, request: Request<AccountRequest>) -> Result<Response<AccountResponse>, Status> {
@@ -170,29 +174,31 @@ impl Access for AccessService {
         })?;
         let password = Some(Some(self.handle.security.hash_password(new_password).await?));
         let change = AccessChange::AlterUser(UserChange { name, password, ..UserChange::default() });
-        self.propose((&caller, author), (change, None)).await
+        self.propose(&caller, author, change, None).await
     }
 
     async fn create_token(
         &self,
         request: Request<CreateTokenRequest>,
     ) -> Result<Response<ChangeAccessResponse>, Status> {
-        let (caller, CreateTokenRequest { roles, lifetime_ms }) = (Caller::of(&request)?, request.into_inner());
+        let caller = Caller::of(&request)?;
+        let CreateTokenRequest { roles, lifetime_ms } = request.into_inner();
         let (user, author) = self.start_own_change(&caller)?;
         if matches!(author, Credential::Token(_)) {
             let message = "permission denied: a token can't create tokens. Nothing was changed; use your password or \
                            your certificate";
             return Err(Fault::new(Reason::Forbidden, message).into());
         }
-        let change = self.prepare(Change::CreateToken(TokenSettings { user, roles, lifetime_ms })).await?;
-        self.propose((&caller, author), change).await
+        let (change, token) = self.prepare(Change::CreateToken(TokenSettings { user, roles, lifetime_ms })).await?;
+        self.propose(&caller, author, change, token).await
     }
 
     async fn revoke_token(
         &self,
         request: Request<RevokeTokenRequest>,
     ) -> Result<Response<ChangeAccessResponse>, Status> {
-        let (caller, id) = (Caller::of(&request)?, parse_token_id(&request.get_ref().id)?);
+        let caller = Caller::of(&request)?;
+        let id = parse_token_id(&request.get_ref().id)?;
         let (user, author) = self.start_own_change(&caller)?;
         if caller.state().access.tokens.get(&id).is_none_or(|token| token.user != user) {
             return Err(Fault::invalid(format!("{user} has no token {id:016x}; `mks token list` shows yours")).into());
@@ -202,7 +208,7 @@ impl Access for AccessService {
                            or your certificate";
             return Err(Fault::new(Reason::Forbidden, message).into());
         }
-        self.propose((&caller, author), (AccessChange::RemoveToken(id), None)).await
+        self.propose(&caller, author, AccessChange::RemoveToken(id), None).await
     }
 
     async fn list(&self, _: Request<ListAccessRequest>) -> Result<Response<ListAccessResponse>, Status> {

@@ -40,10 +40,10 @@ use mks_proto::v1::{
     RemovePluginRequest, RemovePluginResponse, RepairProgress, RepairRequest, RingRange, RingRequest, RingResponse,
     ScrubProgress, ScrubRequest, StatusRequest, StatusResponse,
 };
-use rights::administers;
 use rights::hide_samples;
 use rights::name_of;
-use rights::signed;
+use rights::require_keyspace_admin;
+use rights::signer_and_message;
 use rights::visible_status;
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,7 +82,7 @@ impl AdminService {
     }
 
     async fn create(&self, request: Request<CreateKeyspaceRequest>) -> Result<KeyspaceResponse, Fault> {
-        let (sign, request) = signed(request);
+        let (sign, request) = signer_and_message(request);
         let keyspace = new_keyspace(&self.handle, named(request.keyspace)?)?;
         let entry = sign(Entry::CreateKeyspace { keyspace: keyspace.clone() })?;
         match self.propose_with_free_name(&keyspace.name, entry).await? {
@@ -96,11 +96,13 @@ impl AdminService {
 
     fn keyspace_response(&self, id: KeyspaceId, keyspace: &Keyspace, wanted: Copies) -> KeyspaceResponse {
         let epoch = self.handle.epoch_log.watch().borrow().epoch.0;
-        keyspace_response(id, (keyspace, wanted), epoch)
+        keyspace_response(id, keyspace, wanted, epoch)
     }
 
     fn members(&self) -> Vec<MemberStatus> {
-        let (state, view, log) = (self.state(), self.handle.view.load(), self.handle.epoch_log.status());
+        let state = self.state();
+        let view = self.handle.view.load();
+        let log = self.handle.epoch_log.status();
         let member = |(node, member): (&NodeId, &mks_logic::cluster::Member)| {
             let is_me = *node == self.handle.node;
             let peer = view.peers.iter().find(|peer| peer.node == *node);
@@ -165,7 +167,9 @@ impl AdminService {
             }
         };
         let change = state.change.as_ref().map(|change| change.id);
-        let (epoch, partitions, due) = (state.epoch.0, ring.partitions() as u32, state.has_pending_requests());
+        let epoch = state.epoch.0;
+        let partitions = ring.partitions() as u32;
+        let due = state.has_pending_requests();
         Ok(RingResponse { epoch, partitions, ranges, partition, change, due })
     }
 }
@@ -277,7 +281,7 @@ impl Admin for AdminService {
         &self,
         request: Request<CreateKeyspaceRequest>,
     ) -> Result<Response<KeyspaceResponse>, Status> {
-        administers(&request, name_of(request.get_ref().keyspace.as_ref()))?;
+        require_keyspace_admin(&request, name_of(request.get_ref().keyspace.as_ref()))?;
         self.answer(self.create(request).await)
     }
 
@@ -288,9 +292,10 @@ impl Admin for AdminService {
         let state = self.state();
         let response = |(id, keyspace): (&KeyspaceId, &Keyspace)| {
             let wanted = state.copies_wanted(*id).unwrap_or(keyspace.copies());
-            keyspace_response(*id, (keyspace, wanted), state.epoch.0)
+            keyspace_response(*id, keyspace, wanted, state.epoch.0)
         };
-        let (caller, latest) = (Caller::of(&request)?, self.committed_state());
+        let caller = Caller::of(&request)?;
+        let latest = self.committed_state();
         let permit = caller.permit(&latest);
         let visible = state.keyspaces.iter().filter(|(_, keyspace)| permit.shows_keyspace(&keyspace.name));
         let keyspaces = join_all(visible.map(|keyspace| self.with_tombstones(response(keyspace)))).await;
@@ -301,12 +306,12 @@ impl Admin for AdminService {
         &self,
         request: Request<AlterKeyspaceRequest>,
     ) -> Result<Response<KeyspaceResponse>, Status> {
-        administers(&request, name_of(request.get_ref().keyspace.as_ref()))?;
+        require_keyspace_admin(&request, name_of(request.get_ref().keyspace.as_ref()))?;
         self.answer(self.alter(request).await)
     }
 
     async fn drop_keyspace(&self, request: Request<DropKeyspaceRequest>) -> Result<Response<KeyspaceResponse>, Status> {
-        administers(&request, &request.get_ref().keyspace)?;
+        require_keyspace_admin(&request, &request.get_ref().keyspace)?;
         self.answer(self.drop_one(request).await)
     }
 
@@ -314,7 +319,7 @@ impl Admin for AdminService {
         &self,
         request: Request<AlterKeyspaceRequest>,
     ) -> Result<Response<KeyspaceResponse>, Status> {
-        administers(&request, name_of(request.get_ref().keyspace.as_ref()))?;
+        require_keyspace_admin(&request, name_of(request.get_ref().keyspace.as_ref()))?;
         self.answer(self.plan_copies(request.into_inner()).await)
     }
 
@@ -322,7 +327,8 @@ impl Admin for AdminService {
         &self,
         request: Request<Streaming<InstallPluginRequest>>,
     ) -> Result<Response<Self::InstallPluginStream>, Status> {
-        let (caller, (sign, pieces)) = (Caller::of(&request)?, signed(request));
+        let caller = Caller::of(&request)?;
+        let (sign, pieces) = signer_and_message(request);
         let hash = self.answer(self.install(pieces, sign).await)?.into_inner();
         let progress = plugins::progress(self.handle.clone(), hash).map(move |mut progress| {
             hide_samples(&caller, progress.iter_mut().flat_map(|progress| &mut progress.plugin));
@@ -351,7 +357,7 @@ impl Admin for AdminService {
         &self,
         request: Request<RemovePluginRequest>,
     ) -> Result<Response<RemovePluginResponse>, Status> {
-        let (sign, request) = signed(request);
+        let (sign, request) = signer_and_message(request);
         self.answer(self.remove(request, sign).await)
     }
 
@@ -360,9 +366,10 @@ impl Admin for AdminService {
         request: Request<AlterPluginRequest>,
     ) -> Result<Response<AlterPluginResponse>, Status> {
         if let Some(Change::Shadow(keyspace) | Change::ShadowOff(keyspace)) = &request.get_ref().change {
-            administers(&request, keyspace)?;
+            require_keyspace_admin(&request, keyspace)?;
         }
-        let (caller, (sign, request)) = (Caller::of(&request)?, signed(request));
+        let caller = Caller::of(&request)?;
+        let (sign, request) = signer_and_message(request);
         let mut altered = self.answer(self.alter_plugin_entry(request, sign).await)?;
         hide_samples(&caller, &mut altered.get_mut().plugin);
         Ok(altered)
@@ -371,7 +378,8 @@ impl Admin for AdminService {
 
 fn ring(state: &State) -> Result<&Ring, Fault> {
     state.ring.as_ref().ok_or_else(|| {
-        let (joined, expected) = (state.members.len() as u32, state.expect);
+        let joined = state.members.len() as u32;
+        let expected = state.expect;
         mks_logic::protocol::error::OpError::Forming { joined, expected }.into()
     })
 }

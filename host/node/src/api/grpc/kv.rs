@@ -4,7 +4,7 @@
 use super::session::Session;
 use crate::format::fault::{Fault, Reason};
 use crate::format::token::TokenSigner;
-use crate::net::{Pool, Refused, Stopping, Unread};
+use crate::net::{OversizedMessages, Pool, Stopping, Unread};
 use crate::observe::metrics::Surface;
 use crate::observe::trace::Span;
 use crate::security::Caller;
@@ -12,7 +12,7 @@ use crate::service::convert::{self, Checker, timeout_of};
 use crate::service::delete_range::delete_page;
 use crate::service::get_many::get_many;
 use crate::service::handle::Handle;
-use crate::service::stream::delivery::Reader;
+use crate::service::stream::delivery::StreamClient;
 use crate::service::stream::scan::{self, ScanChunk};
 use crate::service::stream::watch;
 use futures_util::StreamExt as _;
@@ -47,8 +47,8 @@ impl KvService {
         known.unwrap_or_else(|| Unread::new(Arc::clone(&self.handle.buffer_budget)))
     }
 
-    fn reader<M>(&self, request: &Request<M>) -> Result<Reader, Fault> {
-        Ok(Reader { caller: Caller::of(request)?, unread: self.unread(request), stopping: self.stopping.clone() })
+    fn reader<M>(&self, request: &Request<M>) -> Result<StreamClient, Fault> {
+        Ok(StreamClient { caller: Caller::of(request)?, unread: self.unread(request), stopping: self.stopping.clone() })
     }
 
     /// Validates a client's request, sends the request to the event loop, and waits for the reply.
@@ -57,7 +57,9 @@ impl KvService {
         request: Request<M>,
         check: impl FnOnce(Checker<'_>, M) -> Result<request::Request, Fault>,
     ) -> Result<(Reply, TokenSigner), Fault> {
-        let (handle, unread, caller) = (&self.handle, self.unread(&request), Caller::of(&request)?);
+        let handle = &self.handle;
+        let unread = self.unread(&request);
+        let caller = Caller::of(&request)?;
         // Detect a retry: gRPC clients with a retry policy send `grpc-previous-rpc-attempts` from the second attempt
         // on.
         let retried = request.metadata().contains_key("grpc-previous-rpc-attempts");
@@ -124,8 +126,10 @@ impl Kv for KvService {
     }
 
     async fn get_many(&self, request: Request<GetManyRequest>) -> Result<Response<GetManyResponse>, Status> {
-        let (caller, unread, timeout) = (Caller::of(&request)?, self.unread(&request), timeout_of(request.metadata())?);
-        let results = get_many(&self.handle, (&caller, unread), request.into_inner(), timeout).await;
+        let caller = Caller::of(&request)?;
+        let unread = self.unread(&request);
+        let timeout = timeout_of(request.metadata())?;
+        let results = get_many(&self.handle, &caller, unread, request.into_inner(), timeout).await;
         Ok(Response::new(results.inspect_err(|fault| self.count_malformed(fault))?))
     }
 
@@ -138,7 +142,8 @@ impl Kv for KvService {
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
-        let (caller, timeout) = (Caller::of(&request)?, timeout_of(request.metadata())?);
+        let caller = Caller::of(&request)?;
+        let timeout = timeout_of(request.metadata())?;
         let page = delete_page(&self.handle, &caller, request.into_inner(), timeout).await;
         Ok(Response::new(page.inspect_err(|fault| self.count_malformed(fault))?))
     }
@@ -187,7 +192,8 @@ impl Kv for KvService {
     async fn scan(&self, request: Request<ScanRequest>) -> Result<Response<Self::ScanStream>, Status> {
         let reader = self.reader(&request)?;
         let plan = self.check(&reader.caller, |checker| checker.scan(request.into_inner()))?;
-        let (partitions, filtered) = (plan.partitions.len() as u32, plan.filter.is_some());
+        let partitions = plan.partitions.len() as u32;
+        let filtered = plan.filter.is_some();
         let chunks = scan::start(&self.handle, reader, plan)?;
         let response = move |(ScanChunk { found, count, next, partitions_left, .. }, signer)| {
             let items = convert::items(found, &signer);
@@ -205,8 +211,9 @@ impl Kv for KvService {
 
     async fn session(&self, request: Request<Streaming<SessionRequest>>) -> Result<Response<Session>, Status> {
         let unread = self.unread(&request);
-        let refused = request.extensions().get::<Arc<Refused>>().cloned().unwrap_or_default();
-        let (handle, stopping) = (self.handle.clone(), self.stopping.clone());
+        let refused = request.extensions().get::<Arc<OversizedMessages>>().cloned().unwrap_or_default();
+        let handle = self.handle.clone();
+        let stopping = self.stopping.clone();
         Ok(Response::new(Session::new(handle, Caller::of(&request)?, request.into_inner(), refused, stopping, unread)))
     }
 }

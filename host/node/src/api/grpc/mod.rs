@@ -10,7 +10,7 @@ pub(crate) use access::AccessService;
 pub(crate) use admin::AdminService;
 pub use session::SESSION_WINDOW;
 
-use crate::net::{CallLimits, RESTORE_BYTES_MAX, Services, Stopping, serve_routes};
+use crate::net::{CallLimits, PortOptions, RESTORE_BYTES_MAX, Services, Stopping, serve_routes};
 use crate::observe::metrics::Surface;
 use crate::service::handle::Handle;
 use crate::service::status;
@@ -59,8 +59,14 @@ pub async fn serve(listener: TcpListener, handle: Handle, shutdown: impl Future<
         .add_service(reflection().build_v1alpha().context("descriptors for reflection")?);
     let services = Services::from(routes).with_busiest(kv.max_decoding_message_size(limits.message_bytes_max));
 
-    let shared = (handle.metrics.clone(), handle.buffer_budget.clone(), handle.security.clone());
-    let serving = serve_routes(listener, services, limits, Surface::Grpc, shared, stopping);
+    let options = PortOptions {
+        limits,
+        surface: Surface::Grpc,
+        metrics: handle.metrics.clone(),
+        budget: handle.buffer_budget.clone(),
+        security: handle.security.clone(),
+    };
+    let serving = serve_routes(listener, services, options, stopping);
     let life = async {
         tokio::select! {
             () = watch_health(&handle, &reporter) => {}

@@ -10,7 +10,7 @@
 
 use crate::format::fault::{Fault, Reason};
 use crate::format::token::TokenSigner;
-use crate::net::{Refused, Reservation, Stopping, Unread};
+use crate::net::{OversizedMessages, Reservation, Stopping, Unread};
 use crate::observe::metrics::{GaugeGuard, Surface};
 use crate::security::Caller;
 use crate::service::call::{Call, SessionReply, Waiter};
@@ -45,17 +45,17 @@ const RESULT_BYTES_FIRST: usize = 32 << 10;
 /// The maximum number of request messages that a session reads before it yields to other tasks.
 const FRAMES_PER_POLL: usize = 64;
 
-type Inbound = Streaming<SessionRequest>;
+type InboundRequests = Streaming<SessionRequest>;
 
 /// One open `Kv.Session` call, as the stream of its responses. Dropping the stream discards the results of operations
 /// in flight.
-pub(super) struct Session<I = Inbound> {
+pub(super) struct Session<I = InboundRequests> {
     handle: Handle,
     caller: Arc<Caller>,
     /// The stream of the client's requests. `None` once the client has closed that stream, or the node is stopping.
     inbound: Option<I>,
     /// The ids of the operations whose request message exceeded the size limit. The session fails these operations.
-    refused: Arc<Refused>,
+    refused: Arc<OversizedMessages>,
     /// The error that ended the request stream. The client receives this error last, after the results of all started
     /// operations.
     broken: Option<Status>,
@@ -85,7 +85,7 @@ impl<I> Session<I> {
         handle: Handle,
         caller: Arc<Caller>,
         inbound: I,
-        refused: Arc<Refused>,
+        refused: Arc<OversizedMessages>,
         stopping: Stopping,
         unread: Arc<Unread>,
     ) -> Self {
@@ -144,7 +144,8 @@ impl<I> Session<I> {
         if self.waiting.len() == 0 {
             return;
         }
-        let (state, latest) = (self.handle.state.load_full(), self.caller.state());
+        let state = self.handle.state.load_full();
+        let latest = self.caller.state();
         let permit = self.caller.permit(&latest);
         while self.has_capacity() {
             let checker = Checker::new(&self.handle.limits, &state, &self.handle.tokens, Some(&permit));
@@ -154,7 +155,8 @@ impl<I> Session<I> {
                     self.in_flight += 1;
                     request.connection = self.unread.connection(self.handle.node);
                     let signer = TokenSigner::of(&self.handle.tokens, &state, &request);
-                    let (unread, replies) = (Arc::clone(&self.unread), self.sender.clone());
+                    let unread = Arc::clone(&self.unread);
+                    let replies = self.sender.clone();
                     let disclosure = checker.disclosure(&request, usize::MAX);
                     let waiter = Waiter::Session { id, signer, disclosure, unread, replies };
                     self.handle.submit(Call { request, waiter, trace: None });

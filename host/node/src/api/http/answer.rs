@@ -137,7 +137,8 @@ impl From<ErrorDetail> for Refusal {
         let reason = Reason::ALL.iter().find(|reason| reason.word() == detail.reason).copied();
         let [acks, needed, owners, hints] =
             [detail.acks, detail.needed, detail.owners, detail.hints].map(|count| count.try_into().unwrap_or(u8::MAX));
-        let (current, value_omitted) = (detail.current.map(Box::new), detail.value_omitted);
+        let current = detail.current.map(Box::new);
+        let value_omitted = detail.value_omitted;
         let fault = Fault::new(reason.unwrap_or(Reason::Internal), detail.message);
         Fault { acks, needed, owners, hints, current, value_omitted, ..fault }.into()
     }

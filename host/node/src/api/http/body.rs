@@ -3,7 +3,7 @@
 use super::answer::Refusal;
 use super::{content, digests};
 use crate::format::fault::{Fault, Reason};
-use crate::net::Share;
+use crate::net::BudgetShare;
 use crate::service::handle::Handle;
 use axum::body::{Body, HttpBody};
 use axum::http::{HeaderMap, StatusCode};
@@ -63,7 +63,7 @@ async fn receive(handle: &Handle, body: Body, what: &'static str, max: usize) ->
         return Err(too_large(announced).into());
     }
     let collect = async {
-        let mut share = Share::new(handle.buffer_budget.clone());
+        let mut share = BudgetShare::new(handle.buffer_budget.clone());
         let mut chunks = body.into_data_stream();
         let mut all = BytesMut::new();
         let mut first = Bytes::new();

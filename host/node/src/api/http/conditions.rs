@@ -15,7 +15,7 @@ pub(super) const NEVER: When = When::Revision(1);
 
 /// One element of the list in `If-Match` or `If-None-Match`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Tag {
+enum EntityTag {
     /// `*`, which matches every value.
     Any,
     Revision(u64),
@@ -25,7 +25,7 @@ enum Tag {
     Malformed,
 }
 
-impl Tag {
+impl EntityTag {
     fn parse(text: &[u8]) -> Self {
         if text == b"*" {
             return Self::Any;
@@ -48,7 +48,7 @@ impl Tag {
 }
 
 /// Parses all header lines with this name. `None` if the request has no such line.
-fn tags(headers: &HeaderMap, name: &HeaderName) -> Option<Vec<Tag>> {
+fn tags(headers: &HeaderMap, name: &HeaderName) -> Option<Vec<EntityTag>> {
     let elements = headers.get_all(name).into_iter().flat_map(|line| {
         let mut is_quoted = false;
         line.as_bytes().split(move |byte| {
@@ -57,12 +57,12 @@ fn tags(headers: &HeaderMap, name: &HeaderName) -> Option<Vec<Tag>> {
         })
     });
     let elements = elements.map(<[u8]>::trim_ascii).filter(|element| !element.is_empty());
-    headers.contains_key(name).then(|| elements.map(Tag::parse).collect())
+    headers.contains_key(name).then(|| elements.map(EntityTag::parse).collect())
 }
 
 /// What the conditions of a request say about the current value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Verdict {
+pub(super) enum ConditionVerdict {
     Holds,
     /// `If-None-Match` matches, so the client already has the value.
     NotModified,
@@ -73,14 +73,15 @@ pub(super) enum Verdict {
 /// The headers `If-Match` and `If-None-Match` of a request that has at least one of them.
 #[derive(Debug)]
 pub(super) struct Conditions {
-    if_match: Option<Vec<Tag>>,
-    if_none_match: Option<Vec<Tag>>,
+    if_match: Option<Vec<EntityTag>>,
+    if_none_match: Option<Vec<EntityTag>>,
 }
 
 impl Conditions {
     /// Returns the conditions of a read. A malformed tag matches no value.
     pub(super) fn of_read(headers: &HeaderMap) -> Option<Self> {
-        let (if_match, if_none_match) = (tags(headers, &IF_MATCH), tags(headers, &IF_NONE_MATCH));
+        let if_match = tags(headers, &IF_MATCH);
+        let if_none_match = tags(headers, &IF_NONE_MATCH);
         (if_match.is_some() || if_none_match.is_some()).then_some(Self { if_match, if_none_match })
     }
 
@@ -100,7 +101,7 @@ impl Conditions {
         for (name, tags) in [("If-Match", &conditions.if_match), ("If-None-Match", &conditions.if_none_match)] {
             let problem = match tags.as_deref() {
                 Some([]) => "is empty",
-                Some(tags) if tags.contains(&Tag::Malformed) => "is not a revision",
+                Some(tags) if tags.contains(&EntityTag::Malformed) => "is not a revision",
                 _ => continue,
             };
             return Err(Fault::invalid(format!(
@@ -112,22 +113,23 @@ impl Conditions {
     }
 
     /// Evaluates the conditions. `revision` is `None` for an absent key, and 0 for a value without an entity tag.
-    pub(super) fn verdict(&self, revision: Option<u64>) -> Verdict {
-        let matches = |tags: &[Tag]| {
-            revision.is_some_and(|revision| tags.contains(&Tag::Any) || tags.contains(&Tag::Revision(revision)))
+    pub(super) fn verdict(&self, revision: Option<u64>) -> ConditionVerdict {
+        let matches = |tags: &[EntityTag]| {
+            revision
+                .is_some_and(|revision| tags.contains(&EntityTag::Any) || tags.contains(&EntityTag::Revision(revision)))
         };
         match (self.if_match.as_deref().map(matches), self.if_none_match.as_deref().map(matches)) {
-            (Some(false), _) => Verdict::Failed,
-            (_, Some(true)) => Verdict::NotModified,
-            _ => Verdict::Holds,
+            (Some(false), _) => ConditionVerdict::Failed,
+            (_, Some(true)) => ConditionVerdict::NotModified,
+            _ => ConditionVerdict::Holds,
         }
     }
 
     /// Returns the one condition of the store that means the same as the headers, if there is one.
     pub(super) fn as_one(&self) -> Option<When> {
         match (&self.if_match, &self.if_none_match) {
-            (Some(tags), None) if tags.contains(&Tag::Any) => Some(When::Present(true)),
-            (None, Some(tags)) if tags.contains(&Tag::Any) => Some(When::Absent(true)),
+            (Some(tags), None) if tags.contains(&EntityTag::Any) => Some(When::Present(true)),
+            (None, Some(tags)) if tags.contains(&EntityTag::Any) => Some(When::Absent(true)),
             (Some(tags), None) => {
                 let mut revisions = tags.iter().filter_map(|tag| tag.revision());
                 let Some(first) = revisions.next() else { return Some(NEVER) };

@@ -13,9 +13,9 @@ use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, SHA512, digest};
 const CONTENT_MD5: &str = "content-md5";
 const HEADERS: [&str; 4] = ["content-digest", "repr-digest", "digest", CONTENT_MD5];
 
-type Hash = fn(&[u8]) -> Vec<u8>;
+type HashFunction = fn(&[u8]) -> Vec<u8>;
 
-const ALGORITHMS: [(&str, Hash); 4] = [
+const ALGORITHMS: [(&str, HashFunction); 4] = [
     ("sha-512", |body| digest(&SHA512, body).as_ref().to_vec()),
     ("sha-256", |body| digest(&SHA256, body).as_ref().to_vec()),
     ("sha", |body| digest(&SHA1_FOR_LEGACY_USE_ONLY, body).as_ref().to_vec()),
@@ -23,13 +23,13 @@ const ALGORITHMS: [(&str, Hash); 4] = [
 ];
 
 /// One digest that a request states for its body.
-struct Claim<'a> {
+struct StatedDigest<'a> {
     header: &'static str,
     algorithm: &'a str,
     value: &'a str,
 }
 
-impl<'a> Claim<'a> {
+impl<'a> StatedDigest<'a> {
     fn parse(header: &'static str, element: &'a str) -> Self {
         let element = element.split_once(';').map_or(element, |(digest, _parameters)| digest);
         let (algorithm, value) = match header {
@@ -55,9 +55,10 @@ pub(super) fn verify(headers: &HeaderMap, body: &[u8]) -> Result<(), Fault> {
         return Err(Fault::invalid(format!("the node reads no trailers. Nothing was done; send {name} as a header")));
     }
     let Some(first) = HEADERS.into_iter().find(|name| headers.contains_key(*name)) else { return Ok(()) };
-    let claims_of =
-        |name| elements(headers, HeaderName::from_static(name), b',').map(move |element| Claim::parse(name, element));
-    let claims: Vec<Claim<'_>> = HEADERS.into_iter().flat_map(claims_of).collect();
+    let claims_of = |name| {
+        elements(headers, HeaderName::from_static(name), b',').map(move |element| StatedDigest::parse(name, element))
+    };
+    let claims: Vec<StatedDigest<'_>> = HEADERS.into_iter().flat_map(claims_of).collect();
     let mut is_verified = false;
     for (algorithm, hash) in ALGORITHMS {
         let mut computed = None;

@@ -64,8 +64,10 @@ pub async fn serve(listener: TcpListener, handle: Handle, shutdown: impl Future<
     let (stop, receiver) = watch::channel(false);
     let stopping = Stopping::new(receiver);
     let shared = |router| origin::with_cors(router, &handle.http_origins);
-    let (metrics, router) = (handle.metrics.clone(), shared(router(handle.clone(), stopping.clone())));
-    let (stop_signal, probes) = (stopping.clone(), shared(probes(handle.clone())));
+    let metrics = handle.metrics.clone();
+    let router = shared(router(handle.clone(), stopping.clone()));
+    let stop_signal = stopping.clone();
+    let probes = shared(probes(handle.clone()));
     let serving = net::accept(listener, Surface::Http, metrics, stopping, move |stream, admission| {
         let router = if admission == Admission::Regular { &router } else { &probes };
         connection(stream, admission, router.clone(), handle.clone(), stop_signal.clone())
@@ -97,12 +99,14 @@ async fn connection(socket: TcpStream, admission: Admission, router: Router, han
         // The client sent no bytes before the timeout, so close the connection.
         Err(_) => return,
     }
-    let (router, unread) = (TowerToHyperService::new(router), Unread::new(handle.buffer_budget));
+    let router = TowerToHyperService::new(router);
+    let unread = Unread::new(handle.buffer_budget);
     let metrics = handle.metrics;
     let service = service_fn(|mut request: Request<Incoming>| {
         request.extensions_mut().insert(Arc::clone(&client));
         request.extensions_mut().insert(Arc::clone(&unread));
-        let (answer, unread) = (router.call(request), Arc::clone(&unread));
+        let answer = router.call(request);
+        let unread = Arc::clone(&unread);
         Box::pin(async move { answer.await.map(|response| Outgoing::wrap(uncached(response), unread)) })
     });
     let mut connection = http1::Builder::new()
@@ -206,7 +210,7 @@ async fn trace(State((route, tracer)): State<(&'static str, Tracer)>, request: R
 }
 
 /// The authenticated user of a request, as passed to the request's handler.
-type Called = Extension<Arc<Caller>>;
+type CallerExtension = Extension<Arc<Caller>>;
 
 /// Authenticates and authorizes every request before its body is read.
 async fn authorize(
@@ -237,7 +241,7 @@ async fn health() -> &'static str {
 }
 
 /// The readiness probe. If the node is not ready, the response has the reason.
-async fn ready(State(handle): State<Handle>, Extension(caller): Called) -> Response {
+async fn ready(State(handle): State<Handle>, Extension(caller): CallerExtension) -> Response {
     let why = match status::not_ready(&handle) {
         None => return "ready\n".into_response(),
         Some(why) if caller.permit(&caller.state()).shows(Right::Observe, "") => why.text,

@@ -243,7 +243,8 @@ fn check_link(fields: &'static [&'static str], link: &Link, out: &mut Vec<Compla
     }
     for (name, path) in &link.secrets {
         if !path.is_file() {
-            let (adapter, path) = (&link.adapter, path.display());
+            let adapter = &link.adapter;
+            let path = path.display();
             out.push((fields, format!("names {path} as the secret `{name}` of {adapter}, but there is no such file")));
         }
     }

@@ -19,8 +19,8 @@ const KEY_BYTES_MAX: usize = 16 << 10;
 const BATCH_BYTES_MAX: usize = 1 << 30;
 /// The minimum memory for the storage engine. With less, the engine spends its time flushing and rereading.
 const STORAGE_BYTES_MIN: u64 = 1 << 20;
-/// The minimum disk space to keep free. On a full disk, the storage engine can't compact and the Raft log can't append.
-/// The engine fjall reserves its own space, so this minimum matters only for the other engines.
+/// The minimum disk space to keep free. On a full disk, the storage engine can't compact and the epoch log can't
+/// append. The engine fjall reserves its own space, so this minimum matters only for the other engines.
 const RESERVE_BYTES_MIN: u64 = 256 << 20;
 
 impl Config {
@@ -151,7 +151,8 @@ impl Config {
         in_range(out, &["gossip.fanout"], gossip.fanout.into(), 1, 16);
         at_most(out, &["gossip.probe_period_ms", "gossip.suspicion_ms"], gossip.probe_period_ms, gossip.suspicion_ms);
         if gossip.probe_timeout_ms >= gossip.probe_period_ms {
-            let (timeout, period) = (gossip.probe_timeout_ms, gossip.probe_period_ms);
+            let timeout = gossip.probe_timeout_ms;
+            let period = gossip.probe_period_ms;
             out.push((
                 &["gossip.probe_timeout_ms", "gossip.probe_period_ms"],
                 format!(

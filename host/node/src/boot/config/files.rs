@@ -80,7 +80,8 @@ fn data_dir_problem(path: &Path) -> Option<String> {
             return (!found.is_dir()).then(|| format!("{} is not a directory", part.display()));
         }
         if let Ok(target) = fs::read_link(part) {
-            let (part, target) = (part.display(), target.display());
+            let part = part.display();
+            let target = target.display();
             return Some(format!(
                 "{part} is a link to {target}, which does not exist; mount its disk, or create that directory"
             ));

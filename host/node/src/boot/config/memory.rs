@@ -31,12 +31,14 @@ impl Config {
     /// Lowers the memory limits of the storage engine and of the queues to fit `budget`, the result of
     /// [`Self::memory_budget`].
     pub(crate) fn fitted_to(mut self, budget: &Budget) -> Self {
-        (self.storage.memory_bytes, self.limits) = (budget.engine, budget.limits.clone());
+        self.storage.memory_bytes = budget.engine;
+        self.limits = budget.limits.clone();
         self
     }
 
     pub(super) fn check_memory(&self, out: &mut Vec<Complaint>) {
-        let (limit, batch) = (self.node.memory_bytes_max, self.limits.batch_bytes_max as u64);
+        let limit = self.node.memory_bytes_max;
+        let batch = self.limits.batch_bytes_max as u64;
         let reason = match limit {
             0 => return,
             1..LIMIT_BYTES_MIN => {

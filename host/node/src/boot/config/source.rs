@@ -229,7 +229,8 @@ impl Layers {
             }
             match table.clone().try_into() {
                 Ok(config) => {
-                    (self.table, self.config) = (table, config);
+                    self.table = table;
+                    self.config = config;
                     self.origins.insert(field.to_owned(), origin.to_owned());
                     return Ok(());
                 }

@@ -67,13 +67,15 @@ impl Config {
         let mut out = Vec::new();
         if let Some(member) = state.members.get(id).filter(|_| state.ring.is_some()) {
             if !zone.is_empty() && *zone != member.zone {
-                let (kept, id) = (&member.zone, id.0);
+                let kept = &member.zone;
+                let id = id.0;
                 out.push(format!(
                     "node.zone has no effect: the cluster keeps {kept:?}. Use `mks node zone {id} {zone}`"
                 ));
             }
             if *weight != Node::default().weight && *weight != member.weight {
-                let (kept, id) = (member.weight, id.0);
+                let kept = member.weight;
+                let id = id.0;
                 out.push(format!(
                     "node.weight has no effect: the cluster keeps {kept}. Use `mks node weight {id} {weight}`"
                 ));

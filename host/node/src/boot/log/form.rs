@@ -11,7 +11,7 @@ const TARGET: &str = "mks::boot::log";
 
 /// The format of log lines, as set by [`crate::boot::config::LogFormat`]. Each line begins with its timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Form {
+pub(super) enum LineFormat {
     /// Plain text, such as `2026-12-24T18:00:00.000000Z  INFO mks::boot: the node is up node=1`.
     Text,
     /// One JSON object per line, such as:
@@ -19,7 +19,7 @@ pub(super) enum Form {
     Json,
 }
 
-impl Form {
+impl LineFormat {
     /// Strips the timestamp from a log line. The logger compares the remaining text to detect repeated messages.
     pub(super) fn without_time(self, line: &[u8]) -> &[u8] {
         let end = match self {

@@ -9,7 +9,7 @@ mod sink;
 
 use crate::boot::config::{self, LogFormat};
 use crate::cluster::epoch_log::OPENRAFT_DIRECTIVES;
-use form::Form;
+use form::LineFormat;
 use sink::Sink;
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, IsTerminal as _};
@@ -43,15 +43,16 @@ pub type SetLevel = Arc<dyn Fn(&str) -> anyhow::Result<()> + Send + Sync>;
 /// If the level is invalid, the process already has a logger, or the thread can't be spawned.
 pub fn start(config: &config::Log) -> anyhow::Result<Log> {
     let form = match config.format {
-        LogFormat::Text => Form::Text,
-        LogFormat::Json => Form::Json,
+        LogFormat::Text => LineFormat::Text,
+        LogFormat::Json => LineFormat::Json,
     };
     let sink = Arc::new(Sink::new(form, Box::new(Instant::now)));
     let (filter, handle) = reload::Layer::new(filter_of(&config.level)?);
-    let (log, lines) = (Registry::default().with(filter), fmt::layer().with_writer(sink::Lines(Arc::clone(&sink))));
+    let log = Registry::default().with(filter);
+    let lines = fmt::layer().with_writer(sink::MakeLineWriter(Arc::clone(&sink)));
     let started = match form {
-        Form::Text => log.with(lines.with_ansi(io::stderr().is_terminal())).try_init(),
-        Form::Json => log.with(lines.json().flatten_event(true)).try_init(),
+        LineFormat::Text => log.with(lines.with_ansi(io::stderr().is_terminal())).try_init(),
+        LineFormat::Json => log.with(lines.json().flatten_event(true)).try_init(),
     };
     started.map_err(|error| anyhow::anyhow!("can't start the log: {error}"))?;
     // Use a separate descriptor, so that a blocked write does not hold the lock of `std::io::stderr`.

@@ -18,10 +18,10 @@ const LINE_BYTES_MAX: usize = 2_048;
 
 /// The recently logged messages, keyed by their text without the timestamp.
 #[derive(Debug, Default)]
-pub(super) struct Repeats(HashMap<Vec<u8>, Tracked>);
+pub(super) struct Repeats(HashMap<Vec<u8>, RecentMessage>);
 
 #[derive(Debug)]
-struct Tracked {
+struct RecentMessage {
     /// When the logger last wrote this log message to the output.
     written: Instant,
     /// When this log message last occurred, even if the logger suppressed it as a repetition.
@@ -32,7 +32,7 @@ struct Tracked {
     line: Vec<u8>,
 }
 
-impl Tracked {
+impl RecentMessage {
     /// When the logger must next handle this log message. The logger then writes the number of suppressed repetitions,
     /// or stops tracking the message if there were none.
     fn due(&self) -> Instant {
@@ -42,7 +42,7 @@ impl Tracked {
 
 /// A summary of the duplicates of one log message that the logger has suppressed since it last printed that message.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Repeated {
+pub(super) struct RepeatSummary {
     /// The full log line, including the timestamp, from the latest time that this message was repeated.
     pub(super) line: Vec<u8>,
     pub(super) count: u64,
@@ -61,38 +61,39 @@ impl Repeats {
             return false;
         }
         if self.0.len() < TEXTS_MAX && line.len() <= LINE_BYTES_MAX {
-            self.0.insert(text.to_vec(), Tracked { written: now, last_seen: now, count: 0, line: line.to_vec() });
+            self.0.insert(text.to_vec(), RecentMessage { written: now, last_seen: now, count: 0, line: line.to_vec() });
         }
         true
     }
 
     /// Returns the summaries of repeated log messages that are due, ordered by each message's latest occurrence.
-    pub(super) fn take_due(&mut self, now: Instant) -> Vec<Repeated> {
+    pub(super) fn take_due(&mut self, now: Instant) -> Vec<RepeatSummary> {
         self.take(now, |tracked| tracked.due() <= now)
     }
 
     /// Returns a summary of each log message that has suppressed duplicates, even if it is not yet time to print the
     /// summary.
-    pub(super) fn take_all(&mut self, now: Instant) -> Vec<Repeated> {
+    pub(super) fn take_all(&mut self, now: Instant) -> Vec<RepeatSummary> {
         self.take(now, |_| true)
     }
 
     /// The next time at which [`Repeats::take_due`] should be called.
     pub(super) fn next_due(&self) -> Option<Instant> {
-        self.0.values().map(Tracked::due).min()
+        self.0.values().map(RecentMessage::due).min()
     }
 
-    fn take(&mut self, now: Instant, is_due: impl Fn(&Tracked) -> bool) -> Vec<Repeated> {
+    fn take(&mut self, now: Instant, is_due: impl Fn(&RecentMessage) -> bool) -> Vec<RepeatSummary> {
         let mut repeated = Vec::new();
         self.0.retain(|_, tracked| {
             if !is_due(tracked) {
                 return true;
             }
             if tracked.count > 0 {
-                let Tracked { written, last_seen, count, ref line } = *tracked;
-                repeated.push((last_seen, Repeated { line: line.clone(), count, time: last_seen - written }));
+                let RecentMessage { written, last_seen, count, ref line } = *tracked;
+                repeated.push((last_seen, RepeatSummary { line: line.clone(), count, time: last_seen - written }));
             }
-            (tracked.written, tracked.count) = (now, 0);
+            tracked.written = now;
+            tracked.count = 0;
             now < tracked.last_seen + QUIET
         });
         repeated.sort_by_key(|(last_seen, _)| *last_seen);

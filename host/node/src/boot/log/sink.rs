@@ -3,8 +3,8 @@
 //! The reader of stderr may have exited, be paused, or have a full disk. So a thread that logs only appends to the
 //! queue. When the queue is full, lines are dropped, and their number is logged after the next successful write.
 
-use super::form::Form;
-use super::repeats::{Repeated, Repeats};
+use super::form::LineFormat;
+use super::repeats::{RepeatSummary, Repeats};
 use parking_lot::{Condvar, Mutex};
 use std::collections::VecDeque;
 use std::fs::File;
@@ -25,7 +25,7 @@ const BUSY: Duration = Duration::from_millis(10);
 
 /// The queue between the threads that log and the thread that writes to stderr.
 pub(super) struct Sink {
-    form: Form,
+    form: LineFormat,
     clock: Box<dyn Fn() -> Instant + Send + Sync>,
     queue: Mutex<Queue>,
     changed: Condvar,
@@ -65,8 +65,8 @@ impl Queue {
         }
     }
 
-    fn add_repeated(&mut self, form: Form, repeated: Vec<Repeated>) {
-        for Repeated { line, count, time } in repeated {
+    fn add_repeated(&mut self, form: LineFormat, repeated: Vec<RepeatSummary>) {
+        for RepeatSummary { line, count, time } in repeated {
             self.add(form.repeated(line, count, time));
         }
     }
@@ -74,7 +74,7 @@ impl Queue {
 
 impl Sink {
     /// Creates an empty queue. `clock` is used only to deduplicate repeated lines.
-    pub(super) fn new(form: Form, clock: Box<dyn Fn() -> Instant + Send + Sync>) -> Self {
+    pub(super) fn new(form: LineFormat, clock: Box<dyn Fn() -> Instant + Send + Sync>) -> Self {
         Self { form, clock, queue: Mutex::default(), changed: Condvar::new() }
     }
 
@@ -96,7 +96,7 @@ impl Sink {
 
     /// Writes the queued lines to `file` until the sink is closed.
     pub(super) fn write_to(&self, file: File) {
-        let mut out = Out { file, torn: false };
+        let mut out = LogOutput { file, torn: false };
         while let Some(Batch { lines, mut dropped }) = self.next() {
             let mut written = true;
             for line in lines {
@@ -148,13 +148,13 @@ impl Sink {
 }
 
 /// The file to which log lines are written, normally stderr.
-struct Out {
+struct LogOutput {
     file: File,
     /// Whether only a part of the last log line was written.
     torn: bool,
 }
 
-impl Out {
+impl LogOutput {
     fn write(&mut self, line: &[u8]) -> io::Result<()> {
         if self.torn {
             self.write_all(b"\n")?;
@@ -184,29 +184,29 @@ impl Out {
 
 /// Creates a writer for each line of the `tracing` subscriber.
 #[derive(Debug)]
-pub(super) struct Lines(pub(super) Arc<Sink>);
+pub(super) struct MakeLineWriter(pub(super) Arc<Sink>);
 
 /// An `io::Write` that adds one log line to the log thread's queue.
 #[derive(Debug)]
-pub(super) struct Line<'a> {
+pub(super) struct LineWriter<'a> {
     sink: &'a Sink,
     dedup: bool,
 }
 
-impl<'a> MakeWriter<'a> for Lines {
-    type Writer = Line<'a>;
+impl<'a> MakeWriter<'a> for MakeLineWriter {
+    type Writer = LineWriter<'a>;
 
-    fn make_writer(&'a self) -> Line<'a> {
-        Line { sink: &self.0, dedup: false }
+    fn make_writer(&'a self) -> LineWriter<'a> {
+        LineWriter { sink: &self.0, dedup: false }
     }
 
     /// Lines at the levels `debug` and `trace` are not deduplicated, because operators who enable them want every line.
-    fn make_writer_for(&'a self, about: &Metadata<'_>) -> Line<'a> {
-        Line { sink: &self.0, dedup: *about.level() <= Level::INFO }
+    fn make_writer_for(&'a self, about: &Metadata<'_>) -> LineWriter<'a> {
+        LineWriter { sink: &self.0, dedup: *about.level() <= Level::INFO }
     }
 }
 
-impl Write for Line<'_> {
+impl Write for LineWriter<'_> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         self.sink.add(line, self.dedup);
         Ok(line.len())
@@ -227,7 +227,7 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(180);
 
-    fn running(form: Form) -> (Arc<Sink>, BufReader<io::PipeReader>, thread::JoinHandle<()>) {
+    fn running(form: LineFormat) -> (Arc<Sink>, BufReader<io::PipeReader>, thread::JoinHandle<()>) {
         let (reader, writer) = pipe().unwrap();
         let sink = Arc::new(Sink::new(form, Box::new(Instant::now)));
         let thread = thread::spawn({
@@ -239,16 +239,16 @@ mod tests {
 
     /// Runs `work` with a `tracing` subscriber that writes to `sink`, like the subscriber of a real node.
     fn logged(sink: &Arc<Sink>, work: impl FnOnce()) {
-        let log = tracing_subscriber::fmt().with_writer(Lines(Arc::clone(sink)));
+        let log = tracing_subscriber::fmt().with_writer(MakeLineWriter(Arc::clone(sink)));
         let log = log.with_ansi(false).with_max_level(Level::DEBUG);
         match sink.form {
-            Form::Text => tracing::subscriber::with_default(log.finish(), work),
-            Form::Json => tracing::subscriber::with_default(log.json().flatten_event(true).finish(), work),
+            LineFormat::Text => tracing::subscriber::with_default(log.finish(), work),
+            LineFormat::Json => tracing::subscriber::with_default(log.json().flatten_event(true).finish(), work),
         }
     }
 
     /// Returns the log lines that a Raft leader writes during a simulated day in which another node is down.
-    fn day_with_a_dead_node(form: Form) -> Vec<String> {
+    fn day_with_a_dead_node(form: LineFormat) -> Vec<String> {
         let (start, milliseconds) = (Instant::now(), Arc::new(AtomicU64::new(0)));
         let clock = Arc::clone(&milliseconds);
         let sink = Sink::new(form, Box::new(move || start + Duration::from_millis(clock.load(Relaxed))));
@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn a_dead_node_costs_its_leader_a_few_lines_an_hour() {
-        let lines = day_with_a_dead_node(Form::Text);
+        let lines = day_with_a_dead_node(LineFormat::Text);
         let (details, rest): (Vec<_>, Vec<_>) = lines.iter().partition(|line| line.contains("a detail"));
         assert_eq!(details.len(), 3 * 86_400 / 1_000 + 1);
         let bytes: usize = rest.into_iter().map(String::len).sum();
@@ -284,7 +284,7 @@ mod tests {
 
     #[test]
     fn repeat_counts_are_json_fields_in_the_json_format() {
-        let lines = day_with_a_dead_node(Form::Json);
+        let lines = day_with_a_dead_node(LineFormat::Json);
         let parsed = lines.iter().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
         let repeated: Vec<_> = parsed.filter(|line| line["repeated"].is_u64()).collect();
         assert!(repeated.len() > 100, "{repeated:?}");
@@ -293,7 +293,7 @@ mod tests {
 
     #[test]
     fn a_paused_reader_blocks_no_thread_and_gets_the_number_of_dropped_lines() {
-        let (sink, mut reader, thread) = running(Form::Text);
+        let (sink, mut reader, thread) = running(LineFormat::Text);
         let line = |number: usize| format!("{number} {}\n", "x".repeat(1_000)).into_bytes();
         let all = 4 * QUEUE_BYTES_MAX / 1_000;
         // Nothing reads from the log pipe yet, so it fills up. Logging must still not block.
@@ -317,7 +317,7 @@ mod tests {
 
     #[test]
     fn a_closed_reader_only_causes_dropped_lines() {
-        let (sink, reader, thread) = running(Form::Json);
+        let (sink, reader, thread) = running(LineFormat::Json);
         drop(reader);
         logged(&sink, || (0..10).for_each(|number| tracing::info!(number, "no reader gets this")));
         sink.close(TIMEOUT);
@@ -327,7 +327,7 @@ mod tests {
 
     #[test]
     fn closing_waits_only_briefly_for_a_paused_reader() {
-        let (sink, reader, _thread) = running(Form::Text);
+        let (sink, reader, _thread) = running(LineFormat::Text);
         (0..QUEUE_BYTES_MAX / 100).for_each(|number| sink.add(format!("{number:0>99}\n").as_bytes(), false));
         let begun = Instant::now();
         sink.close(Duration::from_millis(50));

@@ -14,12 +14,12 @@ const PATIENCE_MIN: Duration = Duration::from_secs(2);
 const PATIENCE_MAX: Duration = Duration::from_secs(60);
 
 /// A finished backup of the schedule.
-struct Saved {
+struct FinishedBackup {
     backup: Completed,
     lacking: Vec<Lacking>,
 }
 
-pub(super) struct Turn<'a> {
+pub(super) struct ScheduleTurn<'a> {
     source: &'a LocalSource,
     settings: &'a Backup,
     /// The state in which the turn began.
@@ -29,7 +29,7 @@ pub(super) struct Turn<'a> {
     details: ScheduleDetails,
 }
 
-impl<'a> Turn<'a> {
+impl<'a> ScheduleTurn<'a> {
     /// Prepares a turn of the schedule of `target`, which `state` must have.
     pub(super) fn new(source: &'a LocalSource, settings: &'a Backup, state: &'a State, target: &'a str) -> Self {
         let details = state.backup_details.schedules.get(target).cloned().unwrap_or_default();
@@ -59,7 +59,8 @@ impl<'a> Turn<'a> {
 
     /// Opens the repository. Once the schedule has a backup, that must be the repository of this backup.
     async fn open(&self) -> anyhow::Result<Repository> {
-        let (name, node) = (self.target, self.source.0.node);
+        let name = self.target;
+        let node = self.source.0.node;
         let target = self.settings.targets.get(name).with_context(|| {
             format!("{node} has no section [backup.targets.{name}]. Add it to the configuration of every node")
         })?;
@@ -100,7 +101,7 @@ impl<'a> Turn<'a> {
     }
 
     /// The schedule's last backup, unless a new one is due, or would have a keyspace that the last one lacks.
-    async fn sufficient_backup(&self, repository: &Repository) -> anyhow::Result<Option<Saved>> {
+    async fn sufficient_backup(&self, repository: &Repository) -> anyhow::Result<Option<FinishedBackup>> {
         let Some(last) = self.schedule.last.as_ref().filter(|_| !self.schedule.is_due(wall_ms())) else {
             return Ok(None);
         };
@@ -115,7 +116,7 @@ impl<'a> Turn<'a> {
                 return Ok(None);
             }
         }
-        Ok(Some(Saved { backup: last.clone(), lacking }))
+        Ok(Some(FinishedBackup { backup: last.clone(), lacking }))
     }
 
     fn wants(&self, keyspace: &String) -> bool {
@@ -135,7 +136,7 @@ impl<'a> Turn<'a> {
         true
     }
 
-    async fn back_up(&self, repository: &Repository) -> Result<Saved, mks_backup::Error> {
+    async fn back_up(&self, repository: &Repository) -> Result<FinishedBackup, mks_backup::Error> {
         let options = CreateOptions {
             keyspaces: self.details.options.keyspaces.clone(),
             except: self.details.options.except.clone(),
@@ -145,13 +146,18 @@ impl<'a> Turn<'a> {
             ..CreateOptions::default()
         };
         let created = repository.create(self.source, &options).await?;
-        let (name, bytes_sent, remarks) =
-            (created.manifest.name, created.progress.bytes_sent, created.remarks.join("; "));
+        let name = created.manifest.name;
+        let bytes_sent = created.progress.bytes_sent;
+        let remarks = created.remarks.join("; ");
         tracing::info!(name, bytes_sent, lacking = created.lacking.len(), remarks, "a scheduled backup has ended");
-        Ok(Saved { backup: Completed { name, began_ms: created.manifest.began_ms }, lacking: created.lacking })
+        Ok(FinishedBackup { backup: Completed { name, began_ms: created.manifest.began_ms }, lacking: created.lacking })
     }
 
-    async fn report(&self, repository: &Repository, Saved { backup, lacking }: Saved) -> anyhow::Result<()> {
+    async fn report(
+        &self,
+        repository: &Repository,
+        FinishedBackup { backup, lacking }: FinishedBackup,
+    ) -> anyhow::Result<()> {
         let schedule = self.target.to_owned();
         if self.state.level < BACKUP_DETAILS_LEVEL {
             return self.propose(BackupChange::Completed { schedule: Some(schedule), backup }).await;

@@ -10,20 +10,20 @@ use std::collections::BTreeMap;
 /// because they report the addresses of the rest.
 pub(super) const PROBES_MAX: usize = 64;
 
-/// The addresses at which members have actually responded. A member's address is valid until the Raft log records that
+/// The addresses at which members have actually responded. A member's address is valid until the epoch log records that
 /// the member has restarted.
 #[derive(Debug, Default)]
-pub(super) struct Discovered(Mutex<BTreeMap<NodeId, Location>>);
+pub(super) struct DiscoveredAddresses(Mutex<BTreeMap<NodeId, Location>>);
 
 #[derive(Debug)]
 struct Location {
-    /// Identifies the member's process at the time of discovery. Once the Raft log shows another boot id, the member
+    /// Identifies the member's process at the time of discovery. Once the epoch log shows another boot id, the member
     /// has restarted and the address is obsolete.
     boot_id: u128,
     address: String,
 }
 
-impl Discovered {
+impl DiscoveredAddresses {
     /// Records that `node` listens at `address`, and forgets any other member that was discovered at that address.
     pub(super) fn record(&self, state: &State, node: NodeId, address: &str) {
         let Some(member) = state.members.get(&node) else { return };
@@ -50,7 +50,7 @@ impl Discovered {
     }
 
     /// Returns the addresses at which members have actually responded, but only those that differ from the addresses in
-    /// the Raft log.
+    /// the epoch log.
     pub(super) fn all(&self, state: &State) -> Vec<String> {
         let found = self.0.lock();
         let differs = |(node, location): &(&NodeId, &Location)| {

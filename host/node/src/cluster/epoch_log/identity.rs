@@ -51,7 +51,7 @@ impl Identity {
 }
 
 /// Durably records this process's random boot id, which lets the cluster detect a data directory restored from an old
-/// copy. `epoch` is the latest epoch in the local Raft log.
+/// copy. `epoch` is the latest epoch in the local epoch log.
 ///
 /// Call this before sending the id to the cluster, and before storing any newer data.
 pub(super) fn add_boot_id(store: &dyn Store, boot_id: u128, epoch: Epoch) -> Result<BootIds, StoreError> {

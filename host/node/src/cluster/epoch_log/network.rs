@@ -1,7 +1,7 @@
 //! Implements the network traits of openraft: sends entries, heartbeats, votes and snapshots over a [`Wire`].
 
 use super::codec::{decode, encode};
-use super::discovered::Discovered;
+use super::discovered::DiscoveredAddresses;
 use super::storage::{LogId, TypeConfig, Vote};
 use super::wire::{Envelope, Kind, Wire, WireError};
 use bytes::Bytes;
@@ -72,7 +72,7 @@ pub(super) struct Network {
     state: watch::Receiver<Arc<State>>,
     /// Raft's metrics, which list the current voters.
     metrics: Metrics,
-    discovered: Arc<Discovered>,
+    discovered: Arc<DiscoveredAddresses>,
     last_contact: Arc<LastContact>,
     large: Arc<Semaphore>,
 }
@@ -83,7 +83,8 @@ impl Network {
         cluster: watch::Receiver<u128>,
         state: watch::Receiver<Arc<State>>,
         metrics: Metrics,
-        (discovered, last_contact): (Arc<Discovered>, Arc<LastContact>),
+        discovered: Arc<DiscoveredAddresses>,
+        last_contact: Arc<LastContact>,
     ) -> Self {
         Self { wire, cluster, state, metrics, discovered, last_contact, large: Arc::new(Semaphore::new(LARGE_AT_ONCE)) }
     }
@@ -119,17 +120,17 @@ pub(super) struct Connection {
     /// address for the peer.
     first_address: String,
     metrics: Metrics,
-    discovered: Arc<Discovered>,
+    discovered: Arc<DiscoveredAddresses>,
     last_contact: Arc<LastContact>,
     large: Arc<Semaphore>,
     /// The last heartbeat that the peer acknowledged, and when. Used to skip redundant heartbeats to learners. Any
     /// other AppendEntries call clears it.
     last_heartbeat: Option<(Heartbeat, Instant)>,
-    sending: Option<Sending>,
+    sending: Option<AppendInFlight>,
 }
 
 /// An AppendEntries call in flight.
-struct Sending {
+struct AppendInFlight {
     vote: Vote,
     /// The id of the log entry that precedes the entries of this AppendEntries call.
     after: Option<LogId>,
@@ -151,8 +152,9 @@ impl Connection {
         A: DeserializeOwned,
         E: std::error::Error,
     {
-        let (address, body) = (self.address(), self.wrap(message)?);
-        Ok(read(self.wire.call(&address, kind, body, option.hard_ttl()).await)?)
+        let address = self.address();
+        let body = self.wrap(message)?;
+        Ok(decode_response(self.wire.call(&address, kind, body, option.hard_ttl()).await)?)
     }
 
     fn address(&self) -> String {
@@ -173,16 +175,17 @@ impl Connection {
         rpc: AppendEntriesRequest<TypeConfig>,
         last: LogId,
     ) -> Result<AppendEntriesResponse<u64>, CallError> {
-        let (vote, after) = (rpc.vote, rpc.prev_log_id);
-        let is_same = |sending: &Sending| (sending.vote, sending.after) == (vote, after) && sending.last <= last;
+        let vote = rpc.vote;
+        let after = rpc.prev_log_id;
+        let is_same = |sending: &AppendInFlight| (sending.vote, sending.after) == (vote, after) && sending.last <= last;
         let sending = match self.sending.take().filter(is_same) {
             Some(sending) => sending,
-            None => Sending { vote, after, last, answer: self.begin(rpc)? },
+            None => AppendInFlight { vote, after, last, answer: self.begin(rpc)? },
         };
         let sent = sending.last;
         let answer = self.sending.insert(sending).answer.join_next().await;
         self.sending = None;
-        let answer = read(answer.and_then(Result::ok).unwrap_or(Err(WireError::Timeout)))?;
+        let answer = decode_response(answer.and_then(Result::ok).unwrap_or(Err(WireError::Timeout)))?;
         self.last_contact.record(self.target);
         match answer {
             AppendEntriesResponse::Success if sent < last => Ok(AppendEntriesResponse::PartialSuccess(Some(sent))),
@@ -191,7 +194,9 @@ impl Connection {
     }
 
     fn begin(&self, rpc: AppendEntriesRequest<TypeConfig>) -> Result<JoinSet<Result<Bytes, WireError>>, Unreachable> {
-        let (wire, address, body) = (Arc::clone(&self.wire), self.address(), self.wrap(rpc)?);
+        let wire = Arc::clone(&self.wire);
+        let address = self.address();
+        let body = self.wrap(rpc)?;
         let waits = (body.len() > LARGE_BYTES && !self.votes()).then(|| Arc::clone(&self.large));
         let mut answer = JoinSet::new();
         answer.spawn(async move {
@@ -220,7 +225,7 @@ impl Connection {
 
 /// Decodes a response. Every error becomes `Unreachable`, so that Raft backs off and retries: all its messages are
 /// idempotent.
-fn read<A: DeserializeOwned>(answer: Result<Bytes, WireError>) -> Result<A, Unreachable> {
+fn decode_response<A: DeserializeOwned>(answer: Result<Bytes, WireError>) -> Result<A, Unreachable> {
     let answer = answer.map_err(|e| Unreachable::new(&e))?;
     decode("control answer", &answer).map_err(|e| Unreachable::new(&e))
 }
@@ -258,7 +263,8 @@ impl RaftNetwork<TypeConfig> for Connection {
     ) -> Result<InstallSnapshotResponse<u64>, CallError<InstallSnapshotError>> {
         let piece = |offset| SnapshotSegmentId { id: rpc.meta.snapshot_id.clone(), offset };
         let (expect, got) = (piece(0), piece(rpc.offset));
-        let (address, body) = (self.address(), self.wrap(rpc)?);
+        let address = self.address();
+        let body = self.wrap(rpc)?;
         match self.wire.call(&address, Kind::Snapshot, body, option.hard_ttl()).await {
             // A follower that restarts during a snapshot transfer loses the earlier chunks, and refuses the next chunk.
             // Report the refusal as `SnapshotMismatch`, because only that error makes openraft resend the whole
@@ -268,7 +274,7 @@ impl RaftNetwork<TypeConfig> for Connection {
                 let mismatch = InstallSnapshotError::SnapshotMismatch(SnapshotMismatch { expect, got });
                 Err(RPCError::RemoteError(RemoteError::new(self.target.0, RaftError::APIError(mismatch))))
             }
-            answer => Ok(read(answer)?),
+            answer => Ok(decode_response(answer)?),
         }
     }
 
@@ -299,7 +305,8 @@ mod tests {
     async fn a_snapshot_whose_receiver_was_restarted_is_sent_from_the_beginning() {
         let (cluster, state) = (watch::Sender::new(1), watch::Sender::new(Arc::default()));
         let (cluster, state) = (cluster.subscribe(), state.subscribe());
-        let mut network = Network::new(Arc::new(RestartedPeer), cluster, state, Metrics::default(), Default::default());
+        let mut network =
+            Network::new(Arc::new(RestartedPeer), cluster, state, Metrics::default(), Arc::default(), Arc::default());
         let mut connection = network.new_client(3, &BasicNode::new("node3:1")).await;
         let meta = openraft::SnapshotMeta { snapshot_id: "1-1-9".to_owned(), ..Default::default() };
         let mut send = async |offset| {

@@ -1,4 +1,4 @@
-//! The options and errors for starting the Raft log that replicates the cluster state.
+//! The options and errors for starting the epoch log that replicates the cluster state.
 
 use super::wire::Wire;
 use crate::cluster::marks::{Marks, OldCopy};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 pub struct Options {
     pub node: NodeId,
-    /// The node's local store, which holds the Raft log and the identity of the data directory.
+    /// The node's local store, which holds the epoch log and the identity of the data directory.
     pub store: Arc<dyn Store>,
     /// The transport for calls to other nodes.
     pub wire: Arc<dyn Wire>,

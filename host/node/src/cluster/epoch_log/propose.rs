@@ -1,8 +1,8 @@
-//! Functions that propose an entry to the Raft log. The leader appends the entry itself. Any other node forwards the
+//! Functions that propose an entry to the epoch log. The leader appends the entry itself. Any other node forwards the
 //! entry to the leader.
 
 use super::interface::ProposeError;
-use super::shared::Core;
+use super::shared::SharedLog;
 use super::wire::{Kind, Propose, Proposed, WireError};
 use mks_logic::cluster::{Applied, Entry, Refusal};
 use mks_logic::model::id::NodeId;
@@ -21,14 +21,14 @@ const RETRY: Duration = Duration::from_millis(100);
 
 /// Why the leader did not commit an entry.
 pub(super) enum WriteError {
-    /// The entry was not appended to the Raft log. Either this node is not the leader, or it has no quorum, or the
+    /// The entry was not appended to the epoch log. Either this node is not the leader, or it has no quorum, or the
     /// entry would remove a node that is still a voter.
     NotNow,
     /// The outcome is unknown: the entry may still be committed.
     Unconfirmed,
 }
 
-impl Core {
+impl SharedLog {
     /// Commits an entry as the leader. Returns the result of applying it, and its log index.
     pub(super) async fn write(&self, entry: Entry) -> Result<(Result<Applied, Refusal>, u64), WriteError> {
         let metrics = self.metrics();

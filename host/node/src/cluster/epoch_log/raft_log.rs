@@ -1,6 +1,6 @@
 //! Starts and stops Raft and the background tasks of the epoch log, and implements [`EpochLog`] with them.
 
-use super::discovered::Discovered;
+use super::discovered::DiscoveredAddresses;
 use super::identity::{Identity, add_boot_id, random_id};
 use super::interface::{EpochLog, Fence, LogStatus, ProposeError};
 use super::network::{LastContact, Network};
@@ -8,7 +8,7 @@ use super::options::{Options, StartError};
 use super::propose::CONFIRM_WAIT;
 use super::seeds;
 use super::serve::SERVED_MAX;
-use super::shared::Core;
+use super::shared::SharedLog;
 use super::storage::{LogStore, Machine, stored_level};
 use super::tasks::fence::watch_fences;
 use super::tasks::{admission, level, reconcile};
@@ -34,7 +34,7 @@ const ENTRIES_KEPT: u64 = 200;
 
 /// Implements [`EpochLog`] with Raft. It runs until [`RaftLog::shutdown`] is called or it is dropped.
 pub struct RaftLog {
-    core: Arc<Core>,
+    core: Arc<SharedLog>,
     tasks: Mutex<JoinSet<()>>,
 }
 
@@ -54,7 +54,8 @@ impl RaftLog {
     /// # Errors
     /// After a [`StartError`], no task is left running.
     pub async fn start(options: Options) -> Result<Arc<Self>, StartError> {
-        let (level, supported) = (stored_level(options.store.as_ref())?, options.level);
+        let level = stored_level(options.store.as_ref())?;
+        let supported = options.level;
         if level > supported {
             return Err(StartError::OldRelease { level, supported });
         }
@@ -78,10 +79,17 @@ impl RaftLog {
         let boot_ids = add_boot_id(options.store.as_ref(), boot_id, state.borrow().epoch)?;
         let cluster = watch::Sender::new(identity.cluster);
         let metrics = Arc::new(OnceLock::new());
-        let (wire, discovered, last_contact) =
-            (Arc::clone(&options.wire), Arc::<Discovered>::default(), Arc::<LastContact>::default());
-        let shared = (Arc::clone(&discovered), Arc::clone(&last_contact));
-        let network = Network::new(wire, cluster.subscribe(), state.clone(), Arc::clone(&metrics), shared);
+        let wire = Arc::clone(&options.wire);
+        let discovered = Arc::<DiscoveredAddresses>::default();
+        let last_contact = Arc::<LastContact>::default();
+        let network = Network::new(
+            wire,
+            cluster.subscribe(),
+            state.clone(),
+            Arc::clone(&metrics),
+            Arc::clone(&discovered),
+            Arc::clone(&last_contact),
+        );
         let config = config(&options, &state.borrow())?;
         let raft = Raft::new(options.node.0, Arc::new(config), network, log, machine)
             .await
@@ -93,7 +101,7 @@ impl RaftLog {
             raft.initialize(members).await.map_err(|error| StartError::Raft(error.to_string()))?;
             info!(cluster = format!("{:032x}", identity.cluster), "creating a cluster");
         }
-        let core = Arc::new(Core {
+        let core = Arc::new(SharedLog {
             options,
             raft,
             state,

@@ -74,7 +74,8 @@ pub(super) async fn check_no_cluster(options: &Options) -> Result<(), StartError
 /// - [`StartError::OtherCluster`] for a seed. A node with another cluster's data directory would ignore `--join`.
 /// - [`StartError::StillRuns`] or [`StartError::OldCopy`] if the data directory is a copy.
 pub(super) async fn check_return(options: &Options, ours: u128, state: &State) -> Result<(), StartError> {
-    let (seeds, limit) = (others(options), Duration::from_millis(options.timing.election_ms));
+    let seeds = others(options);
+    let limit = Duration::from_millis(options.timing.election_ms);
     let members = state.members.values().map(|member| member.addresses.peer.clone());
     let members = members.filter(|address| !address.is_empty() && *address != options.addresses.peer);
     let addresses: BTreeSet<String> = members.chain(seeds.clone()).collect();

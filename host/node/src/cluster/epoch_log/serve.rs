@@ -2,7 +2,7 @@
 
 use super::codec::{decode, decode_extended, encode, encode_extended};
 use super::propose::WriteError;
-use super::shared::Core;
+use super::shared::SharedLog;
 use super::storage::TypeConfig;
 use super::tasks::admission;
 use super::wire::{Envelope, Join, Kind, Process, Proposed, Release, ServeError, Status};
@@ -20,7 +20,7 @@ const BODY_BYTES_MAX: usize = 4 << 20;
 /// The size limit of a received snapshot. The largest state (rings, members and keyspaces at their limits) is 2 MiB.
 const SNAPSHOT_BYTES_MAX: u64 = 16 << 20;
 
-impl Core {
+impl SharedLog {
     pub(super) async fn serve(self: &Arc<Self>, kind: Kind, body: Bytes) -> Result<Vec<u8>, ServeError> {
         if body.len() > BODY_BYTES_MAX {
             return Err(ServeError::TooLarge { bytes: body.len() as u64, max: BODY_BYTES_MAX as u64 });

@@ -1,8 +1,8 @@
-//! The state that the tasks of the epoch log (the cluster's Raft log) share. Also has the functions with which those
+//! The state that the tasks of the epoch log share. Also has the functions with which those
 //! tasks call other nodes.
 
 use super::codec::{CodecError, decode, encode};
-use super::discovered::Discovered;
+use super::discovered::DiscoveredAddresses;
 use super::identity::Identity;
 use super::interface::Fence;
 use super::network::LastContact;
@@ -22,8 +22,8 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{error, info};
 
-/// The state that the Raft log's handle (`RaftLog`) shares with its background tasks.
-pub(super) struct Core {
+/// The state that the epoch log's handle (`RaftLog`) shares with its background tasks.
+pub(super) struct SharedLog {
     pub(super) options: Options,
     pub(super) raft: Raft<TypeConfig>,
     pub(super) state: watch::Receiver<Arc<State>>,
@@ -37,13 +37,13 @@ pub(super) struct Core {
     pub(super) boot_ids: BootIds,
     /// This lock makes the leader handle one join request at a time.
     pub(super) admissions: tokio::sync::Mutex<()>,
-    pub(super) discovered: Arc<Discovered>,
+    pub(super) discovered: Arc<DiscoveredAddresses>,
     pub(super) last_contact: Arc<LastContact>,
     pub(super) fenced: watch::Sender<Option<Fence>>,
     pub(super) served: Semaphore,
 }
 
-impl Core {
+impl SharedLog {
     pub(super) fn metrics(&self) -> RaftMetrics<u64, BasicNode> {
         self.raft.metrics().borrow().clone()
     }
@@ -111,7 +111,7 @@ impl Core {
 }
 
 /// Waits until the cluster state changes or `deadline` passes.
-pub(super) async fn changed(state: &mut watch::Receiver<Arc<State>>, deadline: Instant) {
+pub(super) async fn wait_for_change(state: &mut watch::Receiver<Arc<State>>, deadline: Instant) {
     if let Ok(Err(_)) = timeout_at(deadline, state.changed()).await {
         // Raft has stopped, and the calling task will soon be aborted. Sleep for the rest of the caller's timeout, so
         // that the caller does not busy-loop.

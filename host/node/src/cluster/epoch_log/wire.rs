@@ -163,7 +163,7 @@ pub(super) enum Proposed {
     /// The entry was committed at `index`, and applying it returned `result`.
     Applied { result: Result<Applied, Refusal>, index: u64 },
     /// The node that received the proposal is not the Raft leader, or has no majority. The proposed entry is not in the
-    /// Raft log.
+    /// epoch log.
     NotNow,
     /// Raft did not commit and apply the proposed entry before the timeout. The entry may still be committed later.
     Unconfirmed,
@@ -234,7 +234,7 @@ pub(super) async fn request_status(
 pub(super) struct Process {
     pub(super) release: Release,
     /// The addresses at which the responding node has reached other members, where these differ from the addresses in
-    /// its Raft log.
+    /// its epoch log.
     pub(super) others: Vec<String>,
 }
 

@@ -44,7 +44,9 @@ impl AddressBook {
     /// Starts to resolve `name` (`host:port`) periodically for `node`. The previous address stays until a lookup
     /// succeeds.
     pub(crate) fn lookup(&mut self, node: NodeId, name: String) {
-        let (is_ipv6, period, answer) = (self.is_ipv6, self.period, self.answer.clone());
+        let is_ipv6 = self.is_ipv6;
+        let period = self.period;
+        let answer = self.answer.clone();
         let mut lookup = JoinSet::new();
         lookup.spawn(async move {
             loop {

@@ -255,7 +255,7 @@ impl Decryptor {
 
     /// Parses the header of a received gossip datagram. Runs all checks that are possible before the datagram is
     /// decrypted.
-    fn precheck(&self, header: &[u8]) -> Result<Claim, DropReason> {
+    fn precheck(&self, header: &[u8]) -> Result<UnverifiedHeader, DropReason> {
         if header[0] != VERSION {
             return Err(DropReason::Version);
         }
@@ -266,7 +266,7 @@ impl Decryptor {
         nonce_prefix.copy_from_slice(&header[NONCE_PREFIX]);
         let from = NodeId(number(&header[SENDER]));
         let incarnation = Incarnation(number(&header[INCARNATION]));
-        let claim = Claim { from, incarnation, nonce_prefix, sequence: number(&header[SEQUENCE]) };
+        let claim = UnverifiedHeader { from, incarnation, nonce_prefix, sequence: number(&header[SEQUENCE]) };
         if claim.from == self.me {
             return Err(DropReason::OwnId);
         }
@@ -282,7 +282,7 @@ impl Decryptor {
 }
 
 /// The fields of a header that is not authenticated yet.
-struct Claim {
+struct UnverifiedHeader {
     from: NodeId,
     incarnation: Incarnation,
     nonce_prefix: [u8; 16],
@@ -298,7 +298,7 @@ struct ReplayWindow {
 }
 
 impl ReplayWindow {
-    const fn new(claim: &Claim) -> Self {
+    const fn new(claim: &UnverifiedHeader) -> Self {
         let accepted = [0; REPLAY_WINDOW as usize / 64];
         Self { incarnation: claim.incarnation, nonce_prefix: claim.nonce_prefix, highest: 0, accepted }
     }
@@ -307,7 +307,7 @@ impl ReplayWindow {
     ///
     /// An older incarnation number means that the sender has restarted since. The current number with a different nonce
     /// prefix means a second process, which the cluster never admitted.
-    fn check(&self, claim: &Claim) -> Result<(), DropReason> {
+    fn check(&self, claim: &UnverifiedHeader) -> Result<(), DropReason> {
         if claim.incarnation > self.incarnation {
             return Ok(());
         }

@@ -1,7 +1,7 @@
 //! Samples each keyspace's write conflicts for the dashboard.
 //!
-//! Conflicts are recorded only for keyspaces that are testing a candidate resolver. So to take a sample, this module
-//! names the active resolver as the candidate for one commit or read.
+//! Conflicts are recorded only for keyspaces that are testing a shadow resolver. So to take a sample, this module
+//! names the active resolver as the shadow for one commit or read.
 
 use crate::os::clock::wall_ms;
 use mks_logic::cluster::{Shadow, Shadows as Settings};
@@ -21,10 +21,10 @@ const SAMPLES_PER_KEYSPACE: usize = 8;
 
 /// Recent examples of each keyspace's write conflicts, which the dashboard displays.
 #[derive(Debug, Default)]
-pub struct Conflicts(Mutex<BTreeMap<KeyspaceId, Latest>>);
+pub struct Conflicts(Mutex<BTreeMap<KeyspaceId, RecentConflicts>>);
 
 #[derive(Debug)]
-struct Latest {
+struct RecentConflicts {
     taken: Instant,
     samples: VecDeque<(ResolverHash, Sample)>,
 }
@@ -40,13 +40,14 @@ impl Conflicts {
 
     /// Turns on conflict recording in `settings` for each keyspace whose next dashboard example is due.
     ///
-    /// Recording needs a candidate resolver. If the keyspace has none, its active resolver stands in.
+    /// Recording needs a shadow resolver. If the keyspace has none, its active resolver stands in.
     pub(super) fn request_samples(
         &self,
         settings: &mut Arc<Settings>,
         resolvers: impl Iterator<Item = (KeyspaceId, ResolverHash)>,
     ) {
-        let (all, now) = (self.0.lock(), Instant::now());
+        let all = self.0.lock();
+        let now = Instant::now();
         let mut previous = None;
         for (keyspace, active) in resolvers.filter(|resolver| previous.replace(resolver.0) != Some(resolver.0)) {
             let is_due = all.get(&keyspace).is_none_or(|latest| now >= latest.taken + PERIOD);
@@ -58,12 +59,14 @@ impl Conflicts {
 
     /// Saves the last conflict in `trial` as an example for the dashboard, unless its keyspace has a recent example.
     pub(super) fn record(&self, trial: &Trial) {
-        let (mut all, now) = (self.0.lock(), Instant::now());
+        let mut all = self.0.lock();
+        let now = Instant::now();
         if all.get(&trial.keyspace).is_some_and(|latest| now < latest.taken + PERIOD) {
             return;
         }
         let Some(sample) = trial.last_conflict() else { return };
-        let latest = all.entry(trial.keyspace).or_insert_with(|| Latest { taken: now, samples: VecDeque::new() });
+        let latest =
+            all.entry(trial.keyspace).or_insert_with(|| RecentConflicts { taken: now, samples: VecDeque::new() });
         latest.taken = now;
         latest.samples.push_front((trial.shadow.active, Sample { at_ms: wall_ms(), ..sample }));
         latest.samples.truncate(SAMPLES_PER_KEYSPACE);

@@ -8,7 +8,7 @@ use mks_logic::port::ResolverHash;
 const ROUNDS: usize = 2;
 
 /// Reads chunks of plugin components from other nodes.
-pub trait Source: Send + Sync + 'static {
+pub trait ComponentSource: Send + Sync + 'static {
     /// Returns the total size of a plugin file, and a chunk that starts at `offset`. The node at `address` chooses the
     /// chunk size.
     ///
@@ -27,7 +27,7 @@ pub trait Source: Send + Sync + 'static {
 /// # Errors
 /// The last member's error, human-readable.
 pub(super) async fn fetch(
-    source: &dyn Source,
+    source: &dyn ComponentSource,
     addresses: &[String],
     hash: ResolverHash,
     total: u64,
@@ -52,7 +52,7 @@ pub(super) async fn fetch(
 /// Downloads a plugin of unknown size. Requests the size from a member, and then downloads the whole plugin from that
 /// member. Skips a member that reports more than `bytes_max` bytes.
 pub(super) async fn fetch_unsized(
-    source: &dyn Source,
+    source: &dyn ComponentSource,
     addresses: &[String],
     hash: ResolverHash,
     bytes_max: u64,
@@ -76,7 +76,7 @@ pub(super) async fn fetch_unsized(
 }
 
 async fn resume(
-    source: &dyn Source,
+    source: &dyn ComponentSource,
     address: &str,
     hash: ResolverHash,
     total: u64,
@@ -109,7 +109,7 @@ mod tests {
         asked: Mutex<Vec<(String, u64)>>,
     }
 
-    impl Source for Members {
+    impl ComponentSource for Members {
         fn piece<'a>(
             &'a self,
             address: &'a str,

@@ -5,7 +5,7 @@
 //! - `registry` stores plugins on disk, checks them before a keyspace relies on them, and loads them.
 //! - `fetch` downloads plugins from other members in chunks.
 //! - `reconcile` is the task that keeps this node's plugins in line with the cluster state.
-//! - `shadows` dry-runs candidate plugins, and compares their results with those of the active plugins.
+//! - `shadows` runs shadow plugins, and compares their results with those of the active plugins.
 //!
 //! This module does not decide which keyspace uses which plugin. Compiled native code is never sent over the network.
 
@@ -16,7 +16,7 @@ mod states;
 mod fetch;
 mod reconcile;
 
-pub use fetch::Source;
+pub use fetch::ComponentSource;
 pub use reconcile::reconcile_plugins;
 pub use registry::{LocalStatus, PluginError, PluginInfo, Plugins, Progress, Upload};
 pub use shadows::Shadows;

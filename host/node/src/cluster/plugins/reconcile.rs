@@ -1,11 +1,11 @@
-//! The background task that keeps this node's plugins in line with the list in the Raft log.
+//! The background task that keeps this node's plugins in line with the list in the epoch log.
 //!
 //! - It downloads, checks and compiles listed plugins, and reports them as present.
 //! - It deletes unlisted plugins.
 //! - It proposes to quarantine plugins that fail too often.
 //! - It loads the built-in plugins that keyspaces use, and downloads any version that this binary lacks.
 
-use super::fetch::{Source, fetch, fetch_unsized};
+use super::fetch::{ComponentSource, fetch, fetch_unsized};
 use super::hex;
 use super::registry::{LocalStatus, PluginError, Plugins, Progress, built_in, referenced};
 use crate::cluster::epoch_log::EpochLog;
@@ -30,7 +30,7 @@ const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The most members that one plugin download tries, so that it does not delay other plugins for long.
 const SOURCES_MAX: usize = 8;
 /// This long after startup, the node deletes the plugin files that the cluster state does not list. The delay lets the
-/// node first catch up with the Raft log, which may contain recent plugin uploads.
+/// node first catch up with the epoch log, which may contain recent plugin uploads.
 const ORPHAN_DELAY: Duration = Duration::from_secs(600);
 
 /// Downloads and deletes this node's plugins to match the cluster state. Runs until Raft stops.
@@ -40,7 +40,7 @@ pub async fn reconcile_plugins(
     plugins: Arc<Plugins>,
     me: NodeId,
     log: Arc<dyn EpochLog>,
-    source: Arc<dyn Source>,
+    source: Arc<dyn ComponentSource>,
     pause: Duration,
 ) {
     let mut states = log.watch();
@@ -74,7 +74,7 @@ struct Reconciler {
     plugins: Arc<Plugins>,
     me: NodeId,
     log: Arc<dyn EpochLog>,
-    source: Arc<dyn Source>,
+    source: Arc<dyn ComponentSource>,
     /// The plugins that the cluster state listed at the previous check. A plugin that has since left the list is
     /// deleted.
     known: BTreeSet<ResolverHash>,
@@ -174,7 +174,8 @@ impl Reconciler {
         if self.load_built_in(hash, keyspace, None).await? {
             return Ok(());
         }
-        let (addresses, bytes_max) = (addresses(state, self.me, &BTreeSet::new()), self.plugins.bytes_max() as u64);
+        let addresses = addresses(state, self.me, &BTreeSet::new());
+        let bytes_max = self.plugins.bytes_max() as u64;
         let fetched = fetch_unsized(&*self.source, &addresses, hash, bytes_max).await;
         let bytes = fetched.inspect_err(|_| {
             self.plugins.fetches_failed.fetch_add(1, Relaxed);
@@ -198,7 +199,8 @@ impl Reconciler {
         keyspace: &Keyspace,
         fetched: Option<Vec<u8>>,
     ) -> Result<bool, String> {
-        let (plugins, keyspace) = (Arc::clone(&self.plugins), keyspace.clone());
+        let plugins = Arc::clone(&self.plugins);
+        let keyspace = keyspace.clone();
         let load = move || {
             if let Some(bytes) = fetched {
                 plugins.components().write_builtin(&bytes)?;
@@ -233,7 +235,8 @@ impl Reconciler {
     /// `may_end` is true and the plugin was never quarantined before.
     async fn propose_quarantine(&self, plugin: ResolverHash, known: &Plugin, reason: &str, may_end: bool) -> bool {
         tracing::warn!(plugin = known.full_name(), reason, "putting a plugin into quarantine");
-        let (node, reason) = (self.me, sanitize(reason));
+        let node = self.me;
+        let reason = sanitize(reason);
         self.propose(match may_end {
             true => Entry::PausePlugin { plugin, node, reason },
             false => Entry::QuarantinePlugin { plugin, node, reason },
@@ -299,7 +302,8 @@ impl Reconciler {
     }
 
     async fn on_disk(&self, hash: ResolverHash, plugin: &Plugin) -> bool {
-        let (plugins, plugin) = (Arc::clone(&self.plugins), plugin.clone());
+        let plugins = Arc::clone(&self.plugins);
+        let plugin = plugin.clone();
         let read = tokio::task::spawn_blocking(move || plugins.load_from_disk(hash, &plugin));
         matches!(read.await, Ok(Ok(true)))
     }
@@ -307,7 +311,9 @@ impl Reconciler {
     async fn install_fetched(&self, plugin: &Plugin, bytes: Vec<u8>) -> Result<(), PluginError> {
         // Each member uses a different random seed, so that the members test the plugin with different sequences of
         // writes.
-        let (plugins, plugin, seed) = (Arc::clone(&self.plugins), plugin.clone(), self.me.0 << 32);
+        let plugins = Arc::clone(&self.plugins);
+        let plugin = plugin.clone();
+        let seed = self.me.0 << 32;
         let taken = tokio::task::spawn_blocking(move || plugins.install_fetched(&plugin, &bytes, seed));
         taken.await.map_err(|_| PluginError::Panicked)?
     }
@@ -341,7 +347,7 @@ fn addresses(state: &State, me: NodeId, holders: &BTreeSet<NodeId>) -> Vec<Strin
     addresses.filter(|address| !address.is_empty()).take(SOURCES_MAX).collect()
 }
 
-/// Sanitizes the text that explains why a plugin is quarantined, before the text goes into the Raft log. Replaces
+/// Sanitizes the text that explains why a plugin is quarantined, before the text goes into the epoch log. Replaces
 /// control characters other than newlines, and truncates the text to [`REASON_BYTES_MAX`].
 fn sanitize(reason: &str) -> String {
     let mut clean: String = reason.chars().map(|c| if c.is_control() && c != '\n' { ' ' } else { c }).collect();

@@ -310,7 +310,8 @@ impl Plugins {
         if keyspace.role != Role::DataType {
             return;
         }
-        let (plugins, keyspace) = (Arc::clone(self), keyspace.clone());
+        let plugins = Arc::clone(self);
+        let keyspace = keyspace.clone();
         let load = move || {
             let hash = keyspace.resolver_hash;
             Sandbox::builtin_component(hash).map(|_| plugins.load_built_in(hash, &keyspace))
@@ -407,7 +408,8 @@ impl Plugins {
                 )
             }
             Plugin::DataType(data_type) => {
-                let (name, version) = (data_type.name().to_owned(), data_type.version().to_owned());
+                let name = data_type.name().to_owned();
+                let version = data_type.version().to_owned();
                 (name, version, Role::DataType, check_laws(options, |some| check::data_type(&data_type, &[], some)))
             }
             Plugin::Adapter(other) => return Err(PluginError::Kind { name: other.name, kind: "storage adapter" }),
@@ -456,7 +458,8 @@ impl Plugins {
 
     /// The plugin files that the cluster state does not refer to.
     pub(super) fn orphans(&self, state: &State) -> Vec<ResolverHash> {
-        let (files, referenced) = (self.components.list().unwrap_or_default(), referenced(state));
+        let files = self.components.list().unwrap_or_default();
+        let referenced = referenced(state);
         files.into_iter().filter(|hash| !referenced.contains(hash)).collect()
     }
 }
@@ -470,7 +473,8 @@ fn hash_of(component: &[u8]) -> ResolverHash {
 fn check_laws(all: Options, check: impl Fn(&Options) -> Result<Passed, Box<Broken>>) -> Result<u32, Box<Broken>> {
     // The deadline also limits the shrinking of a failing test case. A long counterexample is better than many minutes
     // of shrinking.
-    let (until, mut tried) = (Instant::now() + CHECK_TIME, 0);
+    let until = Instant::now() + CHECK_TIME;
+    let mut tried = 0;
     while tried < all.cases && Instant::now() < until {
         let cases = CASES_AT_ONCE.min(all.cases - tried);
         let seed = all.seed.wrapping_add(tried.into());
@@ -490,7 +494,7 @@ pub struct Upload {
 }
 
 impl Upload {
-    /// Stops this guard from deleting the uploaded plugin on drop. Call this if the Raft log lists the plugin, or may
+    /// Stops this guard from deleting the uploaded plugin on drop. Call this if the epoch log lists the plugin, or may
     /// still come to list it.
     pub fn keep(mut self) {
         self.keeps = true;

@@ -1,7 +1,7 @@
-//! Runs shadow plugins: candidates that get the same input as a keyspace's active plugin, but affect no data.
+//! Runs shadow plugins: plugins that get the same input as a keyspace's active plugin, but affect no data.
 //!
-//! A bad candidate must not slow down clients. So candidates run on their own thread, which uses at most half a core
-//! and calls a failing candidate only once a second.
+//! A bad shadow must not slow down clients. So shadows run on their own thread, which uses at most half a core
+//! and calls a failing shadow only once a second.
 
 use super::conflicts::Conflicts;
 use crate::os::clock::wall_ms;
@@ -19,43 +19,43 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The maximum length of the queue for dry runs of candidate plugins, which operators test before activating them. Each
+/// The maximum length of the queue for shadow plugins. Each
 /// item holds the plugin calls of one disk commit or one read.
-const TRIALS_MAX: usize = 16;
-/// The size limit of all input that is queued for dry runs of candidate plugins. A count limit is not enough, because a
+const QUEUED_MAX: usize = 16;
+/// The size limit of all input that is queued for shadow plugins. A count limit is not enough, because a
 /// single read can have megabytes of siblings.
 const WAITING_BYTES_MAX: usize = 16 << 20;
-/// After a candidate plugin has failed in a dry run, its dry runs are skipped for this long.
+/// After a shadow plugin has failed, it is not called for this long.
 const COOLDOWN: Duration = Duration::from_secs(1);
 
-/// Calls plugins in a dry run, whose results affect no data.
-pub trait DryRunner: Resolve + DataTypes {}
+/// Calls plugins as shadows, whose results affect no data.
+pub trait ShadowRunner: Resolve + DataTypes {}
 
-impl<T: Resolve + DataTypes> DryRunner for T {}
+impl<T: Resolve + DataTypes> ShadowRunner for T {}
 
-/// Runs plugins on trial with the same input as the active plugins, and records where the results differ.
+/// Runs shadow plugins with the same input as the active plugins, and records where the results differ.
 #[expect(missing_debug_implementations, reason = "the plugin runner has none")]
 pub struct Shadows {
-    runner: Arc<dyn DryRunner>,
+    runner: Arc<dyn ShadowRunner>,
     settings: ArcSwap<Settings>,
-    /// The queue to the thread that dry-runs candidate plugins. `None` while no keyspace is testing a candidate.
+    /// The queue to the thread that runs shadow plugins. `None` while no keyspace is testing a shadow.
     queue: Mutex<Option<SyncSender<Trial>>>,
-    shared: Arc<Shared>,
+    shared: Arc<ReplayState>,
     /// A small collection of recent write conflicts from each keyspace, which the dashboard shows as examples.
     pub conflicts: Conflicts,
 }
 
-/// The state that is shared with the thread that dry-runs candidate plugins on real conflicts.
+/// The state that is shared with the thread that runs shadow plugins on real conflicts.
 #[derive(Default)]
-struct Shared {
+struct ReplayState {
     results: Mutex<TrialLog>,
     waiting_bytes: AtomicUsize,
 }
 
 impl Shadows {
-    /// `runner` calls the candidate plugins. Its calls must be dry runs: a failure must not quarantine the plugin.
+    /// `runner` calls the shadow plugins. A failure of such a call must not quarantine the plugin.
     #[must_use]
-    pub fn new(runner: Arc<dyn DryRunner>) -> Self {
+    pub fn new(runner: Arc<dyn ShadowRunner>) -> Self {
         Self {
             runner,
             settings: ArcSwap::default(),
@@ -65,14 +65,14 @@ impl Shadows {
         }
     }
 
-    /// Returns a way to call resolvers as a dry run. Such calls don't appear in a resolver's statistics, and their
+    /// Returns a way to call resolvers as shadows. Such calls don't appear in a resolver's statistics, and their
     /// failures can't get it quarantined.
-    pub(crate) fn dry_runner(&self) -> &dyn Resolve {
+    pub(crate) fn runner(&self) -> &dyn Resolve {
         &*self.runner
     }
 
-    /// Reads from the cluster state which candidate plugins operators are testing. Starts or stops the thread that
-    /// dry-runs those plugins.
+    /// Reads from the cluster state which shadow plugins operators are testing. Starts or stops the thread that
+    /// runs those plugins.
     pub fn update(&self, state: &State) {
         self.conflicts.retain(|keyspace| state.keyspaces.contains_key(keyspace));
         let settings = state.shadowed();
@@ -90,10 +90,10 @@ impl Shadows {
         self.settings.store(Arc::new(settings));
     }
 
-    /// Returns the keyspaces whose plugin calls the next commit or read must record, each with the candidate plugin to
+    /// Returns the keyspaces whose plugin calls the next commit or read must record, each with the shadow plugin to
     /// replay them on.
     ///
-    /// If only the dashboard wants the calls, as example conflicts, the candidate is the active plugin itself.
+    /// If only the dashboard wants the calls, as example conflicts, the shadow is the active plugin itself.
     #[must_use]
     pub fn settings(&self, resolvers: impl Iterator<Item = (KeyspaceId, ResolverHash)>) -> Arc<Settings> {
         let mut settings = self.settings.load_full();
@@ -101,7 +101,7 @@ impl Shadows {
         settings
     }
 
-    /// Queues plugin calls for replay on candidate plugins (plugins on trial). Calls that don't fit into the queue are
+    /// Queues plugin calls for replay on shadow plugins. Calls that don't fit into the queue are
     /// counted as dropped.
     pub fn offer(&self, trials: Vec<Trial>) {
         for trial in trials {
@@ -115,14 +115,16 @@ impl Shadows {
         }
     }
 
-    /// Queues a read's plugin call for replay on the keyspace's candidate plugin, if there is one.
+    /// Queues a read's plugin call for replay on the keyspace's shadow plugin, if there is one.
     pub fn offer_read(&self, settings: &Settings, job: &PluginJob, output: &PluginOutput) {
         let trial = match (&job.input, output) {
             (PluginInput::Merge(siblings), PluginOutput::Merge(Ok(merged))) => {
                 Trial::by_value(settings, job.plugin, &job.key, siblings, merged)
             }
             (PluginInput::View { states, text }, PluginOutput::View(Ok(answer))) => {
-                let (states, question, answer) = (states.clone(), text.clone(), answer.clone());
+                let states = states.clone();
+                let question = text.clone();
+                let answer = answer.clone();
                 let called = || Called::Question { states, question, answer };
                 Trial::by_type(settings, job.plugin, &job.key, called)
             }
@@ -131,13 +133,13 @@ impl Shadows {
         self.offer(trial.into_iter().collect());
     }
 
-    /// Reports how the results of a keyspace's plugin on trial compare with the results of the active plugin.
+    /// Reports how the results of a keyspace's shadow plugin compare with the results of the active plugin.
     #[must_use]
     pub fn report(&self, keyspace: KeyspaceId) -> Option<TrialReport> {
         self.shared.results.lock().of(keyspace).cloned()
     }
 
-    /// Queues recorded plugin calls for a background thread, which replays them on a candidate plugin. Gives them back
+    /// Queues recorded plugin calls for a background thread, which replays them on a shadow plugin. Gives them back
     /// if the queue is full or the thread is not running.
     fn try_enqueue(&self, trial: Trial) -> Option<Trial> {
         let queue = self.queue.lock();
@@ -154,20 +156,22 @@ impl Shadows {
     }
 
     fn start(&self) -> Option<SyncSender<Trial>> {
-        let (sender, queue) = sync_channel(TRIALS_MAX);
-        let (runner, shared) = (Arc::clone(&self.runner), Arc::clone(&self.shared));
+        let (sender, queue) = sync_channel(QUEUED_MAX);
+        let runner = Arc::clone(&self.runner);
+        let shared = Arc::clone(&self.shared);
         let thread = thread::Builder::new().name("mks-shadow".into()).spawn(move || run(&*runner, &shared, &queue));
         let thread = thread.inspect_err(|error| tracing::warn!(%error, "can't start the thread of shadow plugins"));
         thread.ok().map(|_| sender)
     }
 }
 
-/// Replays the queued calls on candidate plugins (plugins on trial), until the queue is closed.
-fn run(runner: &dyn DryRunner, shared: &Shared, queue: &Receiver<Trial>) {
+/// Replays the queued calls on shadow plugins, until the queue is closed.
+fn run(runner: &dyn ShadowRunner, shared: &ReplayState, queue: &Receiver<Trial>) {
     let mut cooldowns: BTreeMap<ResolverHash, Instant> = BTreeMap::new();
     while let Ok(trial) = queue.recv() {
         shared.waiting_bytes.fetch_sub(trial.bytes(), Relaxed);
-        let (candidate, begin) = (trial.shadow.candidate, Instant::now());
+        let candidate = trial.shadow.candidate;
+        let begin = Instant::now();
         cooldowns.retain(|_, until| *until > begin);
         if cooldowns.contains_key(&candidate) || !runner.has(candidate) {
             shared.results.lock().record_dropped(&trial);
@@ -197,17 +201,17 @@ mod tests {
 
     const KEYSPACE: KeyspaceId = KeyspaceId(1);
     const ACTIVE: ResolverHash = ResolverHash([1; 32]);
-    const CANDIDATE: ResolverHash = ResolverHash([2; 32]);
+    const SHADOW: ResolverHash = ResolverHash([2; 32]);
 
     /// A fake resolver on trial. It blocks until `may_answer` is set, and then keeps the first version or fails.
     #[derive(Default)]
-    struct Candidate {
+    struct FakeShadow {
         may_answer: AtomicBool,
         fails: AtomicBool,
         asked: AtomicU64,
     }
 
-    impl Resolve for Candidate {
+    impl Resolve for FakeShadow {
         fn resolve(&self, _: ResolverHash, _: &Columns) -> Result<Vec<Verdict>, ResolveError> {
             Err(ResolveError::Failed("not used by these tests".into()))
         }
@@ -217,7 +221,7 @@ mod tests {
         }
 
         fn merge(&self, hash: ResolverHash, _: &Siblings) -> Result<Merged, ResolveError> {
-            assert_eq!(hash, CANDIDATE);
+            assert_eq!(hash, SHADOW);
             self.asked.fetch_add(1, Relaxed);
             while !self.may_answer.load(Relaxed) {
                 thread::yield_now();
@@ -227,7 +231,7 @@ mod tests {
         }
     }
 
-    impl DataTypes for Candidate {
+    impl DataTypes for FakeShadow {
         fn apply(&self, _: ResolverHash, _: (Dot, Hlc), _: &[Bytes], _: &Bytes) -> Result<NewState, TypeError> {
             Err(TypeError::Failed("not used by these tests".into()))
         }
@@ -241,9 +245,9 @@ mod tests {
         }
     }
 
-    fn shadows(candidate: &Arc<Candidate>) -> Shadows {
-        let shadows = Shadows::new(Arc::clone(candidate) as _);
-        let settings = Settings::from([(KEYSPACE, Shadow { active: ACTIVE, candidate: CANDIDATE, runs: true })]);
+    fn shadows(plugin: &Arc<FakeShadow>) -> Shadows {
+        let shadows = Shadows::new(Arc::clone(plugin) as _);
+        let settings = Settings::from([(KEYSPACE, Shadow { active: ACTIVE, candidate: SHADOW, runs: true })]);
         shadows.shared.results.lock().set_shadows(&settings);
         *shadows.queue.lock() = shadows.start();
         shadows.settings.store(Arc::new(settings));
@@ -275,17 +279,17 @@ mod tests {
     }
 
     #[test]
-    fn reads_never_wait_for_a_candidate_and_dropped_trials_are_counted() {
-        let candidate = Arc::new(Candidate::default());
-        let shadows = shadows(&candidate);
-        read(&shadows, CANDIDATE, Merged::Kept(vec![1]));
+    fn reads_never_wait_for_a_shadow_and_dropped_calls_are_counted() {
+        let plugin = Arc::new(FakeShadow::default());
+        let shadows = shadows(&plugin);
+        read(&shadows, SHADOW, Merged::Kept(vec![1]));
         assert_eq!(stats(&shadows), mks_logic::replica::shadow::TrialStats::default(), "the resolver has changed");
         read(&shadows, ACTIVE, Merged::Kept(vec![1]));
-        until(|| candidate.asked.load(Relaxed) == 1);
-        (0..TRIALS_MAX + 3).for_each(|_| read(&shadows, ACTIVE, Merged::Kept(vec![0])));
+        until(|| plugin.asked.load(Relaxed) == 1);
+        (0..QUEUED_MAX + 3).for_each(|_| read(&shadows, ACTIVE, Merged::Kept(vec![0])));
         assert_eq!(stats(&shadows).dropped, 3);
-        candidate.may_answer.store(true, Relaxed);
-        until(|| stats(&shadows).conflicts == 1 + TRIALS_MAX as u64);
+        plugin.may_answer.store(true, Relaxed);
+        until(|| stats(&shadows).conflicts == 1 + QUEUED_MAX as u64);
         assert_eq!((stats(&shadows).differs, stats(&shadows).failures), (1, 0));
         assert_eq!(shadows.shared.waiting_bytes.load(Relaxed), 0);
         read(&shadows, ACTIVE, Merged::Value(vec![0; WAITING_BYTES_MAX].into()));
@@ -293,11 +297,11 @@ mod tests {
     }
 
     #[test]
-    fn a_failing_candidate_is_skipped_during_its_cooldown() {
-        let candidate = Arc::new(Candidate::default());
-        candidate.fails.store(true, Relaxed);
-        candidate.may_answer.store(true, Relaxed);
-        let (shadows, begin) = (shadows(&candidate), Instant::now());
+    fn a_failing_shadow_is_skipped_during_its_cooldown() {
+        let plugin = Arc::new(FakeShadow::default());
+        plugin.fails.store(true, Relaxed);
+        plugin.may_answer.store(true, Relaxed);
+        let (shadows, begin) = (shadows(&plugin), Instant::now());
         for _ in 0..10 {
             read(&shadows, ACTIVE, Merged::Kept(vec![1]));
         }
@@ -309,11 +313,11 @@ mod tests {
 
     #[test]
     fn the_thread_exits_when_the_last_shadow_is_removed() {
-        let candidate = Arc::new(Candidate::default());
-        let shadows = shadows(&candidate);
-        assert_eq!(Arc::strong_count(&candidate), 3, "the thread holds a reference");
+        let plugin = Arc::new(FakeShadow::default());
+        let shadows = shadows(&plugin);
+        assert_eq!(Arc::strong_count(&plugin), 3, "the thread holds a reference");
         shadows.update(&State::default());
-        until(|| Arc::strong_count(&candidate) == 2);
+        until(|| Arc::strong_count(&plugin) == 2);
         read(&shadows, ACTIVE, Merged::Kept(vec![1]));
         assert!(shadows.report(KEYSPACE).is_none() && shadows.settings.load().is_empty());
     }

@@ -47,14 +47,14 @@ impl Format {
     pub fn convert(self, open_metrics: String) -> String {
         match self {
             Self::OpenMetrics => open_metrics,
-            Self::Text => text(&open_metrics),
+            Self::Text => to_prometheus_text(&open_metrics),
         }
     }
 }
 
 /// Converts OpenMetrics to the Prometheus text format. The Prometheus format includes a counter's `_total` suffix in
 /// the `HELP` and `TYPE` lines, and has no `UNIT` and `EOF` lines.
-fn text(open_metrics: &str) -> String {
+fn to_prometheus_text(open_metrics: &str) -> String {
     let mut page = String::with_capacity(open_metrics.len() + (1 << 10));
     let mut help = "";
     for line in open_metrics.lines() {

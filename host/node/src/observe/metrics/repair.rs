@@ -17,10 +17,8 @@ pub(super) struct Counters {
 
 impl Counters {
     pub(super) fn new(r: &mut Registry) -> Self {
-        let (repairs, repairs_dropped) = (
-            "Records sent to owners that lacked them, by cause",
-            "Read repairs skipped because too many were in progress",
-        );
+        let repairs = "Records sent to owners that lacked them, by cause";
+        let repairs_dropped = "Read repairs skipped because too many were in progress";
         Self {
             repairs: family(r, "repairs", repairs, Cause::ALL, |c| [("cause", c.name())]),
             repairs_dropped: counter(r, "repairs_dropped", repairs_dropped),

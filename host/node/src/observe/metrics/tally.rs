@@ -73,7 +73,8 @@ impl Latencies {
     /// It interpolates within a bucket as Prometheus' `histogram_quantile` does, so that both give equal results.
     #[must_use]
     pub fn quantile_ms(&self, quantile: f64) -> Option<f64> {
-        let (bounds, mut rank) = (latency_bounds(), quantile * self.count() as f64);
+        let bounds = latency_bounds();
+        let mut rank = quantile * self.count() as f64;
         for (bucket, count) in self.0.iter().map(|count| *count as f64).enumerate() {
             if count > 0.0 && rank <= count {
                 let lower = bucket.checked_sub(1).map_or(0, |below| bounds[below]);

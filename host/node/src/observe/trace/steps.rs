@@ -20,7 +20,7 @@ const OPEN_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Identifies the work that a tracing span measures: a client request, a peer message or a disk job.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Work {
+enum TracedWork {
     Request(Ticket),
     Sent(Tag, NodeId),
     Received(Tag, NodeId),
@@ -28,7 +28,7 @@ enum Work {
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenSpan {
     span: Span,
     parent: Parent,
     since: Instant,
@@ -38,7 +38,7 @@ struct Open {
 #[derive(Debug)]
 pub(crate) struct Steps {
     tracer: Tracer,
-    open: BTreeMap<Work, Open>,
+    open: BTreeMap<TracedWork, OpenSpan>,
     /// The span of the input that the event loop is currently handling.
     cause: Option<Parent>,
 }
@@ -53,17 +53,17 @@ impl Steps {
     pub(crate) fn input(&mut self, input: &Input, parent: Option<Parent>) {
         self.cause = match input {
             Input::Client { ticket, .. } => {
-                self.start(Work::Request(*ticket), parent, SpanKind::Internal, || "coordinate".to_owned())
+                self.start(TracedWork::Request(*ticket), parent, SpanKind::Internal, || "coordinate".to_owned())
             }
             Input::Peer { from, message, .. } if message.is_answer() => {
-                self.end(Work::Sent(message.tag(), *from), failure(message))
+                self.end(TracedWork::Sent(message.tag(), *from), failure(message))
             }
             Input::Peer { from, message, .. } => {
                 let name = || format!("serve {}", verb(message).unwrap_or_default());
-                self.start(Work::Received(message.tag(), *from), parent, SpanKind::Server, name)
+                self.start(TracedWork::Received(message.tag(), *from), parent, SpanKind::Server, name)
             }
             Input::Done(done) => {
-                self.end(Work::Job(done.job), done.outcome.refusal().map(|refused| refused.to_string()))
+                self.end(TracedWork::Job(done.job), done.outcome.refusal().map(|refused| refused.to_string()))
             }
             _ => None,
         };
@@ -74,26 +74,28 @@ impl Steps {
     pub(crate) fn effect(&mut self, effect: &Effect) -> Option<Parent> {
         let (job, name) = match effect {
             Effect::Send { to, message } if message.is_answer() => {
-                self.end(Work::Received(message.tag(), *to), failure(message));
+                self.end(TracedWork::Received(message.tag(), *to), failure(message));
                 return None;
             }
             Effect::Send { to, message } => {
-                let (verb, tag) = (verb(message)?, message.tag());
+                let verb = verb(message)?;
+                let tag = message.tag();
                 // A hedged read is triggered by a timer, so there is no current span to use as its parent. Reuse the
                 // parent span of an earlier message of the same operation.
-                let sibling = self.open.range(Work::Sent(tag, NodeId(0))..=Work::Sent(tag, NodeId(u64::MAX))).next();
+                let sibling =
+                    self.open.range(TracedWork::Sent(tag, NodeId(0))..=TracedWork::Sent(tag, NodeId(u64::MAX))).next();
                 let parent = sibling.map(|(_, open)| &open.parent).or(self.cause.as_ref()).cloned();
-                return self.start(Work::Sent(tag, *to), parent, SpanKind::Client, || format!("{verb} at {to}"));
+                return self.start(TracedWork::Sent(tag, *to), parent, SpanKind::Client, || format!("{verb} at {to}"));
             }
             Effect::Reply { ticket, reply } => {
-                self.end(Work::Request(*ticket), reply_failure(reply));
+                self.end(TracedWork::Request(*ticket), reply_failure(reply));
                 return None;
             }
             Effect::Disk(job @ Job::Write(_)) => (job.id(), "commit"),
             Effect::Disk(job @ (Job::Read(_) | Job::List(_))) => (job.id(), "read store"),
             _ => return None,
         };
-        self.start(Work::Job(job), self.cause.clone(), SpanKind::Internal, || name.to_owned());
+        self.start(TracedWork::Job(job), self.cause.clone(), SpanKind::Internal, || name.to_owned());
         None
     }
 
@@ -106,7 +108,7 @@ impl Steps {
 
     fn start(
         &mut self,
-        work: Work,
+        work: TracedWork,
         parent: Option<Parent>,
         kind: SpanKind,
         name: impl FnOnce() -> String,
@@ -114,14 +116,14 @@ impl Steps {
         let parent = parent.filter(|_| self.open.len() < OPEN_MAX)?;
         let span = self.tracer.start(name(), kind, &parent);
         let child = span.as_parent();
-        self.open.insert(work, Open { span, parent, since: Instant::now() });
+        self.open.insert(work, OpenSpan { span, parent, since: Instant::now() });
         Some(child)
     }
 
     /// Ends the span of a request, message or disk job. Returns the span's parent, so that follow-up work is traced
     /// under the same parent.
-    fn end(&mut self, work: Work, failure: Option<String>) -> Option<Parent> {
-        let Open { mut span, parent, .. } = self.open.remove(&work)?;
+    fn end(&mut self, work: TracedWork, failure: Option<String>) -> Option<Parent> {
+        let OpenSpan { mut span, parent, .. } = self.open.remove(&work)?;
         failure.into_iter().for_each(|reason| span.fail(reason));
         Some(parent)
     }

@@ -12,13 +12,13 @@ const HITS_MIN: u32 = 4;
 
 /// The first bytes of a key.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Name {
+struct KeyPrefix {
     partition_key: Box<[u8]>,
     sort_key: Box<[u8]>,
     is_truncated: bool,
 }
 
-impl Name {
+impl KeyPrefix {
     /// Copies the bytes, because a `Key` shares the buffer of its whole request.
     fn of(key: &Key) -> Self {
         let head = |part: &[u8]| part[..part.len().min(PART_BYTES_MAX)].into();
@@ -33,7 +33,7 @@ pub struct KeySample {
     capacity: usize,
     offered: u64,
     /// The key of each sampled access, and whether the access was a read.
-    kept: Vec<(Name, bool)>,
+    kept: Vec<(KeyPrefix, bool)>,
 }
 
 impl KeySample {
@@ -45,17 +45,17 @@ impl KeySample {
     pub(super) fn offer(&mut self, key: &Key, is_read: bool, random: u32) {
         self.offered += 1;
         if self.kept.len() < self.capacity {
-            return self.kept.push((Name::of(key), is_read));
+            return self.kept.push((KeyPrefix::of(key), is_read));
         }
         let place = (u64::from(random).saturating_mul(self.offered) >> u32::BITS) as usize;
         if place < self.capacity {
-            self.kept[place] = (Name::of(key), is_read);
+            self.kept[place] = (KeyPrefix::of(key), is_read);
         }
     }
 }
 
 #[derive(Default)]
-struct Hits {
+struct KeyHits {
     sampled: u32,
     /// Whether the key occurs in a sample that has left out accesses.
     is_estimate: bool,
@@ -65,7 +65,7 @@ struct Hits {
 
 /// Estimates the rates of the keys that stand out in `samples`, which together cover `seconds`.
 pub fn estimate_rates<'a>(samples: impl IntoIterator<Item = &'a KeySample>, seconds: f64) -> Vec<BusyKey> {
-    let mut by_key: BTreeMap<&Name, Hits> = BTreeMap::new();
+    let mut by_key: BTreeMap<&KeyPrefix, KeyHits> = BTreeMap::new();
     for sample in samples {
         let weight = sample.offered as f64 / sample.kept.len() as f64;
         for (name, is_read) in &sample.kept {
@@ -76,7 +76,7 @@ pub fn estimate_rates<'a>(samples: impl IntoIterator<Item = &'a KeySample>, seco
         }
     }
     let certain = by_key.into_iter().filter(|(_, hits)| !hits.is_estimate || hits.sampled >= HITS_MIN);
-    let busy = |(name, hits): (&Name, Hits)| BusyKey {
+    let busy = |(name, hits): (&KeyPrefix, KeyHits)| BusyKey {
         partition_key: Bytes::copy_from_slice(&name.partition_key),
         sort_key: Bytes::copy_from_slice(&name.sort_key),
         truncated: name.is_truncated,

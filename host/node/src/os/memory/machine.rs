@@ -19,7 +19,8 @@ impl Machine {
     /// Reads the host's RAM and this process's cgroup limit from the operating system.
     #[must_use]
     pub fn detect() -> Self {
-        let (physical_bytes, groups) = (physical_bytes(), fs::read_to_string("/proc/self/cgroup").unwrap_or_default());
+        let physical_bytes = physical_bytes();
+        let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let limit = group_limit(Path::new("/sys/fs/cgroup"), &groups);
         Self { physical_bytes, container_bytes: limit.filter(|limit| *limit < physical_bytes) }
     }

@@ -32,7 +32,7 @@ pub struct DiskParts {
     pub digests: Arc<dyn Digests>,
     /// Allocates a dot (a unique version id) for each new write in a keyspace that tracks causality.
     pub dots: Arc<DotAllocator>,
-    /// Candidate conflict resolvers on trial. Each replays the conflicts that its keyspace's active resolver has
+    /// The shadow resolvers. Each replays the conflicts that its keyspace's active resolver has
     /// resolved.
     pub shadows: Arc<Shadows>,
     /// The node's clock, for the deadlines of plugin calls.

@@ -88,7 +88,8 @@ impl WriteScheduler {
         let mut order: Vec<(Instant, KeyspaceId)> =
             self.queues.iter().filter(|(_, queue)| waits(queue)).map(|(id, queue)| (queue.paused_until, *id)).collect();
         order.sort_unstable();
-        let (mut due, mut spent) = (Vec::new(), Duration::ZERO);
+        let mut due = Vec::new();
+        let mut spent = Duration::ZERO;
         for (paused_until, keyspace) in order {
             let has_others = !self.is_draining && self.has_others(now, keyspace);
             let slice = if has_others { SLICE } else { SLICE_ALONE };
@@ -116,7 +117,7 @@ impl WriteScheduler {
 
     /// After a group commit, updates each keyspace's estimated plugin time per write, and pauses the slow keyspaces.
     /// `took` holds each plugin's run time in that commit.
-    pub(super) fn committed(&mut self, now: Instant, writes: &[(KeyspaceId, ResolverHash)], took: &Costs) {
+    pub(super) fn committed(&mut self, now: Instant, writes: &[(KeyspaceId, ResolverHash)], took: &PluginTimes) {
         if self.queues.is_empty() && took.values().all(|took| *took < SLOW_THRESHOLD) {
             return;
         }
@@ -144,7 +145,7 @@ impl WriteScheduler {
 }
 
 /// The total run time of each plugin.
-pub(super) type Costs = BTreeMap<ResolverHash, Duration>;
+pub(super) type PluginTimes = BTreeMap<ResolverHash, Duration>;
 
 #[cfg(test)]
 mod tests {
@@ -205,7 +206,7 @@ mod tests {
             let due = scheduler.due(now).len();
             let took = cost * due as u32;
             (now, served, longest) = (now + took + Duration::from_micros(500), served + due, longest.max(took));
-            scheduler.committed(now, &vec![SLOW; due], &Costs::from([(SLOW.1, took)]));
+            scheduler.committed(now, &vec![SLOW; due], &PluginTimes::from([(SLOW.1, took)]));
         }
         (served, longest)
     }
@@ -229,7 +230,7 @@ mod tests {
         let (mut scheduler, now) = (WriteScheduler::default(), Instant::now());
         assert!(scheduler.submit(now, 0, write(PLAIN, Role::Resolver)).is_some());
         scheduler.submit(now, 7, write(SLOW, Role::DataType));
-        scheduler.committed(now, &[SLOW], &Costs::from([(SLOW.1, Duration::from_secs(5))]));
+        scheduler.committed(now, &[SLOW], &PluginTimes::from([(SLOW.1, Duration::from_secs(5))]));
         assert_eq!(
             (scheduler.oldest(), scheduler.next_wake(), scheduler.due(now).len()),
             (Some(7), Some(now + PAUSE_MAX), 0)

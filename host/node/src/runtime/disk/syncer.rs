@@ -10,12 +10,12 @@ use mks_logic::replica;
 use std::sync::mpsc::Receiver;
 
 /// A group of writes that the store has applied.
-pub(super) struct Committed {
+pub(super) struct CommittedGroup {
     pub(super) jobs: Vec<WriteJob>,
     pub(super) outcomes: Vec<WriteOutcome>,
 }
 
-impl Committed {
+impl CommittedGroup {
     /// Sends the outcomes to the event loop. Returns false if the calling thread must stop.
     pub(super) fn report(self, parts: &DiskParts) -> bool {
         let done = |(job, outcome)| Job::Write(job).done(Outcome::Written(outcome));
@@ -30,9 +30,9 @@ impl Committed {
 }
 
 /// The main loop of the sync thread. One fsync covers all groups that are waiting. Runs until the writer has stopped.
-pub(super) fn sync_commits(parts: &DiskParts, queue: &Receiver<Committed>) {
+pub(super) fn sync_commits(parts: &DiskParts, queue: &Receiver<CommittedGroup>) {
     while let Ok(mut waiting) = queue.recv() {
-        for Committed { jobs, outcomes } in queue.try_iter() {
+        for CommittedGroup { jobs, outcomes } in queue.try_iter() {
             waiting.jobs.extend(jobs);
             waiting.outcomes.extend(outcomes);
         }

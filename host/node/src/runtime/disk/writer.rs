@@ -1,9 +1,9 @@
 //! The writer thread, which does group commit: it collects the queued jobs and commits them as one batch.
 
 use super::parts::{DiskParts, total_if_doubled};
-use super::scheduler::{Costs, WriteScheduler};
+use super::scheduler::{PluginTimes, WriteScheduler};
 use super::shares;
-use super::syncer::Committed;
+use super::syncer::CommittedGroup;
 use bytes::Bytes;
 use mks_logic::index::digest::key_hash;
 use mks_logic::model::id::Dot;
@@ -36,10 +36,13 @@ const MAINTENANCE_PAUSE_FACTOR: u32 = 3;
 static UNRESOLVED: AtomicU64 = AtomicU64::new(0);
 
 /// The main loop of the writer thread. Runs until the node stops. Without a `syncer`, it waits for each fsync itself.
-pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>, syncer: Option<&Sender<Committed>>) {
+pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>, syncer: Option<&Sender<CommittedGroup>>) {
     let timer = PluginTimer::new(parts);
-    let (mut waiting, mut scheduler, mut arrived) = (VecDeque::new(), WriteScheduler::default(), 0);
-    let (mut maintenance, mut paused_until) = (VecDeque::new(), Instant::now());
+    let mut waiting = VecDeque::new();
+    let mut scheduler = WriteScheduler::default();
+    let mut arrived = 0;
+    let mut maintenance = VecDeque::new();
+    let mut paused_until = Instant::now();
     loop {
         if waiting.is_empty() {
             let may_do = |(arrived, _): &(u64, Job)| scheduler.oldest().is_none_or(|oldest| *arrived < oldest);
@@ -60,10 +63,12 @@ pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>, syncer: 
         }
         waiting.extend(queue.try_iter().flatten());
         let (mut jobs, mut bytes) = (0, 0);
-        let (mut writes, mut hints) = (Vec::with_capacity(waiting.len().min(GROUP_JOBS_MAX)), Vec::new());
+        let mut writes = Vec::with_capacity(waiting.len().min(GROUP_JOBS_MAX));
+        let mut hints = Vec::new();
         while jobs < GROUP_JOBS_MAX && bytes < GROUP_BYTES_MAX {
             let Some(work) = waiting.pop_front() else { break };
-            (jobs, arrived) = (jobs + 1, arrived + 1);
+            jobs += 1;
+            arrived += 1;
             bytes += value_bytes(&work) + rewritten_bytes(parts, &work);
             match work {
                 Job::Write(job) => writes.extend(scheduler.submit(Instant::now(), arrived, job)),
@@ -74,7 +79,7 @@ pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>, syncer: 
         writes.extend(scheduler.due(Instant::now()));
         // Commit writes before hints. Clients wait for every write, but they wait for a hint only in a sloppy quorum.
         let clients_write = writes.iter().any(|job| job.fresh);
-        if !(commit((parts, syncer), &timer, &mut scheduler, writes) && commit_hints(parts, hints)) {
+        if !(commit(parts, syncer, &timer, &mut scheduler, writes) && commit_hints(parts, hints)) {
             return;
         }
         let begun = Instant::now();
@@ -132,7 +137,8 @@ fn rewritten_bytes(parts: &DiskParts, work: &Job) -> usize {
 /// Commits a group of writes and passes on their results. Returns false if the node is stopping or the store has failed
 /// permanently.
 fn commit(
-    (parts, syncer): (&DiskParts, Option<&Sender<Committed>>),
+    parts: &DiskParts,
+    syncer: Option<&Sender<CommittedGroup>>,
     timer: &PluginTimer<'_>,
     scheduler: &mut WriteScheduler,
     group: Vec<WriteJob>,
@@ -160,7 +166,7 @@ fn commit(
     if let Some(siblings_kept) = total_if_doubled(&UNRESOLVED, stats.unresolved) {
         tracing::warn!(siblings_kept, "a resolver failed: all versions were kept, and reads return them as siblings");
     }
-    let committed = Committed { jobs: group, outcomes };
+    let committed = CommittedGroup { jobs: group, outcomes };
     let keep_running = match syncer {
         _ if !replica::needs_fsync(&committed.jobs, &committed.outcomes) => committed.report(parts),
         Some(syncer) => syncer.send(committed).is_ok(),
@@ -187,7 +193,7 @@ type Conflicts = BTreeMap<ResolverHash, Vec<u64>>;
 struct PluginTimer<'a> {
     resolve: &'a dyn Resolve,
     types: &'a dyn DataTypes,
-    took: Mutex<Costs>,
+    took: Mutex<PluginTimes>,
     conflicts: Mutex<Conflicts>,
 }
 
@@ -197,7 +203,7 @@ impl<'a> PluginTimer<'a> {
     }
 
     /// Returns the time that each plugin has run and its conflicts, and resets the measurements.
-    fn take(&self) -> (Costs, Conflicts) {
+    fn take(&self) -> (PluginTimes, Conflicts) {
         let took = take(&mut *self.took.lock());
         (took, take(&mut *self.conflicts.lock()))
     }

@@ -39,18 +39,22 @@ pub fn to_wire(message: Message) -> PeerMessage {
             durability,
             receipt,
         } => {
-            let (record, sync) =
-                (Record::of(version).with_superseded(&superseded).encode(), durability == Durability::Sync);
-            let (key, ring_digest, receipt) = (Some(key_to_wire(key)), ring_digest.0, receipt.map(|id| id.0));
+            let record = Record::of(version).with_superseded(&superseded).encode();
+            let sync = durability == Durability::Sync;
+            let key = Some(key_to_wire(key));
+            let ring_digest = ring_digest.0;
+            let receipt = receipt.map(|id| id.0);
             (tag, Body::Write(wire::Write { key, record, fresh, sync, ring_digest, ordered, receipt, restores }))
         }
         Message::Dedup { tag, key, id, claim } => {
-            let (key, receipt, claim) = (Some(key_to_wire(key)), Some(id.0), claim.0);
+            let key = Some(key_to_wire(key));
+            let receipt = Some(id.0);
+            let claim = claim.0;
             (tag, Body::Read(wire::Read { key, epoch: 0, record: false, ring_digest: 0, receipt, claim }))
         }
         Message::StoreHint { tag, owner, key, version, superseded, ring_digest, durability } => {
-            let (record, sync) =
-                (Record::of(version).with_superseded(&superseded).encode(), durability == Durability::Sync);
+            let record = Record::of(version).with_superseded(&superseded).encode();
+            let sync = durability == Durability::Sync;
             let key = Some(key_to_wire(key));
             (tag, Body::StoreHint(wire::StoreHint { owner: owner.0, key, record, sync, ring_digest: ring_digest.0 }))
         }
@@ -59,7 +63,9 @@ pub fn to_wire(message: Message) -> PeerMessage {
         }
         Message::Read { tag, key, epoch, ring_digest, want } => {
             let record = want == Want::Record;
-            let (key, epoch, ring_digest) = (Some(key_to_wire(key)), epoch.0, ring_digest.0);
+            let key = Some(key_to_wire(key));
+            let epoch = epoch.0;
+            let ring_digest = ring_digest.0;
             (tag, Body::Read(wire::Read { key, epoch, record, ring_digest, receipt: None, claim: 0 }))
         }
         Message::Found { tag, outcome } => {
@@ -100,8 +106,11 @@ pub fn from_wire(message: PeerMessage) -> Result<Message, Malformed> {
     match message.body.ok_or(Malformed("a message of an unknown kind"))? {
         Body::Write(write) => {
             let durability = if write.sync { Durability::Sync } else { Durability::Os };
-            let (key, (version, superseded)) = (key_from_wire(write.key)?, single_version(&write.record)?);
-            let (fresh, ordered, ring_digest) = (write.fresh, write.ordered, RingDigest(write.ring_digest));
+            let key = key_from_wire(write.key)?;
+            let (version, superseded) = single_version(&write.record)?;
+            let fresh = write.fresh;
+            let ordered = write.ordered;
+            let ring_digest = RingDigest(write.ring_digest);
             let receipt = write.receipt.map(ReceiptId);
             Ok(Message::Write {
                 tag,
@@ -118,25 +127,29 @@ pub fn from_wire(message: PeerMessage) -> Result<Message, Malformed> {
         }
         Body::StoreHint(keep) => {
             let durability = if keep.sync { Durability::Sync } else { Durability::Os };
-            let (owner, key) = (NodeId(keep.owner), key_from_wire(keep.key)?);
+            let owner = NodeId(keep.owner);
+            let key = key_from_wire(keep.key)?;
             let (version, superseded) = single_version(&keep.record)?;
             let ring_digest = RingDigest(keep.ring_digest);
             Ok(Message::StoreHint { tag, owner, key, version, superseded, ring_digest, durability })
         }
         Body::Written(written) => Ok(Message::Written { tag, outcome: written_from_wire(written)? }),
         Body::Read(read) if read.receipt.is_some() => {
-            let (id, claim) = (ReceiptId(read.receipt.unwrap_or_default()), Hlc(read.claim));
+            let id = ReceiptId(read.receipt.unwrap_or_default());
+            let claim = Hlc(read.claim);
             Ok(Message::Dedup { tag, key: key_from_wire(read.key)?, id, claim })
         }
         Body::Read(read) => {
             let want = if read.record { Want::Record } else { Want::Digest };
-            let (epoch, ring_digest) = (Epoch(read.epoch), RingDigest(read.ring_digest));
+            let epoch = Epoch(read.epoch);
+            let ring_digest = RingDigest(read.ring_digest);
             Ok(Message::Read { tag, key: key_from_wire(read.key)?, epoch, ring_digest, want })
         }
         Body::Found(found) => Ok(Message::Found { tag, outcome: found_from_wire(found)? }),
         Body::Forward(forwarded) => {
             let request = forward::decode_request(forwarded.request).map_err(|_| Malformed("a damaged request"))?;
-            let (remaining_ms, incarnation) = (forwarded.remaining_ms, Incarnation(forwarded.incarnation));
+            let remaining_ms = forwarded.remaining_ms;
+            let incarnation = Incarnation(forwarded.incarnation);
             Ok(Message::Forward { tag, request, remaining_ms, incarnation })
         }
         Body::Forwarded(forwarded) => {
@@ -148,7 +161,8 @@ pub fn from_wire(message: PeerMessage) -> Result<Message, Malformed> {
             Ok(Message::Sync { tag, ring_digest, ask: sync::ask_from_wire(ask)? })
         }
         Body::List(ask) => {
-            let (epoch, ring_digest) = (Epoch(ask.epoch), RingDigest(ask.ring_digest));
+            let epoch = Epoch(ask.epoch);
+            let ring_digest = RingDigest(ask.ring_digest);
             Ok(Message::List { tag, epoch, ring_digest, ask: list::ask_from_wire(ask)? })
         }
         Body::Listed(listed) => Ok(Message::Listed { tag, outcome: list::outcome_from_wire(listed)? }),
@@ -189,7 +203,8 @@ fn written_from_wire(written: wire::Written) -> Result<WriteOutcome, Malformed> 
         written::Outcome::Refused(refused) => WriteOutcome::Refused(refused_from_wire(refused)?),
         written::Outcome::DedupAnswer(wire) if wire.node == 0 => WriteOutcome::DedupAnswer(None),
         written::Outcome::DedupAnswer(wire) => {
-            let (node, incarnation) = (NodeId(wire.node), Incarnation(wire.incarnation));
+            let node = NodeId(wire.node);
+            let incarnation = Incarnation(wire.incarnation);
             let record = Record::decode(&wire.record).map_err(|_| Malformed("a damaged record"))?;
             WriteOutcome::DedupAnswer(Some((Dot { node, incarnation, counter: wire.counter }, record)))
         }

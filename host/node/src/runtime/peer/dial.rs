@@ -28,9 +28,12 @@ impl PeerChannel {
             .http2_keep_alive_interval(Duration::from_secs(2))
             .keep_alive_timeout(Duration::from_secs(3))
             .keep_alive_while_idle(true);
-        let (address, security, to) = (address.to_owned(), Arc::clone(&trust.security), trust.to);
+        let address = address.to_owned();
+        let security = Arc::clone(&trust.security);
+        let to = trust.to;
         let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
-            let (address, security) = (address.clone(), Arc::clone(&security));
+            let address = address.clone();
+            let security = Arc::clone(&security);
             async move { security.connect(&address, to).await.map(TokioIo::new) }
         }));
         let client = PeerClient::new(channel)

@@ -178,7 +178,9 @@ fn wire_reply(reply: &Reply) -> ForwardedReply {
     let reply = match reply {
         Ok(Answer::Written { written, revision, acks, hints, context }) => {
             let context = context.as_ref().map(Context::to_bytes);
-            let (acks, hints, revision) = ((*acks).into(), (*hints).into(), revision.map(|revision| revision.0));
+            let acks = (*acks).into();
+            let hints = (*hints).into();
+            let revision = revision.map(|revision| revision.0);
             WireReply::Written(ForwardedWritten { written: written.0, revision, acks, hints, context })
         }
         Ok(Answer::Found { versions, context, latest }) => {
@@ -187,7 +189,9 @@ fn wire_reply(reply: &Reply) -> ForwardedReply {
             WireReply::Found(ForwardedFound { versions, context, latest: latest.0 })
         }
         Ok(Answer::Applied { written, revision, acks, hints, reply }) => {
-            let (acks, hints, revision) = ((*acks).into(), (*hints).into(), revision.map(|revision| revision.0));
+            let acks = (*acks).into();
+            let hints = (*hints).into();
+            let revision = revision.map(|revision| revision.0);
             WireReply::Applied(ForwardedApplied { written: written.0, revision, acks, hints, reply: reply.clone() })
         }
         Ok(Answer::Viewed { answer }) => WireReply::Viewed(ForwardedViewed { answer: answer.clone() }),
@@ -215,7 +219,9 @@ fn wire_reply(reply: &Reply) -> ForwardedReply {
 fn reply(wire: ForwardedReply) -> Result<Reply, Malformed> {
     match wire.reply.ok_or_else(|| malformed("no reply, or one that is newer than this node"))? {
         WireReply::Written(wire) => {
-            let (written, acks, hints) = (Hlc(wire.written), owner_count(wire.acks)?, owner_count(wire.hints)?);
+            let written = Hlc(wire.written);
+            let acks = owner_count(wire.acks)?;
+            let hints = owner_count(wire.hints)?;
             Ok(Ok(Answer::Written {
                 written,
                 revision: wire.revision.map(Hlc),

@@ -54,19 +54,19 @@ pub struct LinkParts {
 pub struct Link {
     address: String,
     /// The messages that wait for [`Link::flush`]. `load` includes them.
-    buffered: Vec<Queued>,
-    outbox: mpsc::UnboundedSender<Queued>,
-    load: Arc<Load>,
+    buffered: Vec<QueuedMessage>,
+    outbox: mpsc::UnboundedSender<QueuedMessage>,
+    load: Arc<OutboxSize>,
     bytes_max: usize,
     task: JoinHandle<()>,
 }
 
 /// A message in a peer's outbox, with its tracing span if the message is traced.
-type Queued = (Message, Option<Parent>);
+type QueuedMessage = (Message, Option<Parent>);
 
 /// The size of the queue of messages to one peer. The size is tracked here because the queue's channel is unbounded.
 #[derive(Debug, Default)]
-struct Load {
+struct OutboxSize {
     messages: AtomicUsize,
     bytes: AtomicUsize,
 }
@@ -82,7 +82,8 @@ impl Link {
     #[must_use]
     pub fn start(peer: NodeId, address: String, parts: LinkParts) -> Self {
         let (outbox, queue) = mpsc::unbounded_channel();
-        let (load, bytes_max) = (Arc::new(Load::default()), parts.outbox_bytes_max);
+        let load = Arc::new(OutboxSize::default());
+        let bytes_max = parts.outbox_bytes_max;
         let task = tokio::spawn(stay_connected(peer, address.clone(), parts, queue, Arc::clone(&load)));
         Self { address, buffered: Vec::new(), outbox, load, bytes_max, task }
     }
@@ -132,7 +133,7 @@ impl Link {
     }
 }
 
-impl Load {
+impl OutboxSize {
     fn subtract(&self, message: &Message) {
         self.messages.fetch_sub(1, Ordering::Relaxed);
         self.bytes.fetch_sub(message_bytes(message), Ordering::Relaxed);
@@ -178,8 +179,8 @@ async fn stay_connected(
     peer: NodeId,
     address: String,
     parts: LinkParts,
-    queue: mpsc::UnboundedReceiver<Queued>,
-    load: Arc<Load>,
+    queue: mpsc::UnboundedReceiver<QueuedMessage>,
+    load: Arc<OutboxSize>,
 ) {
     let queue = Arc::new(tokio::sync::Mutex::new(queue));
     let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
@@ -222,8 +223,8 @@ async fn serve(
     peer: NodeId,
     mut channel: PeerChannel,
     parts: &LinkParts,
-    queue: &Arc<tokio::sync::Mutex<mpsc::UnboundedReceiver<Queued>>>,
-    load: &Arc<Load>,
+    queue: &Arc<tokio::sync::Mutex<mpsc::UnboundedReceiver<QueuedMessage>>>,
+    load: &Arc<OutboxSize>,
 ) -> Result<(), tonic::Status> {
     let mut queue = Arc::clone(queue).lock_owned().await;
     // Discard the messages that were queued for the previous connection. After the reconnect, this node resends all
@@ -246,15 +247,16 @@ async fn serve(
 
 /// Batches the queued messages into frames. Yields an empty frame as a heartbeat while the queue is empty.
 fn frames(
-    mut queue: tokio::sync::OwnedMutexGuard<mpsc::UnboundedReceiver<Queued>>,
-    load: Arc<Load>,
+    mut queue: tokio::sync::OwnedMutexGuard<mpsc::UnboundedReceiver<QueuedMessage>>,
+    load: Arc<OutboxSize>,
     LinkParts { metrics, clock, trust, .. }: LinkParts,
 ) -> impl Stream<Item = Frame> + Send + 'static {
     let mut idle: Interval = interval(IDLE_PERIOD);
     idle.set_missed_tick_behavior(MissedTickBehavior::Delay);
     stream::poll_fn(move |cx| {
         let mut messages: Vec<PeerMessage> = Vec::with_capacity(queue.len().min(FRAME_MESSAGES_MAX));
-        let (mut bytes, mut traces) = (0, Vec::new());
+        let mut bytes = 0;
+        let mut traces = Vec::new();
         while messages.len() < FRAME_MESSAGES_MAX && bytes < FRAME_BYTES {
             match queue.poll_recv(cx) {
                 Poll::Ready(Some((message, trace))) => {

@@ -4,7 +4,7 @@
 use super::trust::challenge_of;
 use super::{FRAME_BYTES_LIMIT, Trust, clocks, convert};
 use crate::cluster::marks::Marks;
-use crate::net::{BufferBudget, CallLimits, Stopping, serve_routes};
+use crate::net::{BufferBudget, CallLimits, PortOptions, Stopping, serve_routes};
 use crate::observe::metrics::{Metrics, Surface};
 use crate::observe::trace::Parent;
 use crate::runtime::event::Event;
@@ -62,7 +62,8 @@ pub async fn serve(
     listener: TcpListener,
     trust: Trust,
     handle: Handle,
-    (events, runs): (mpsc::Sender<Event>, watch::Receiver<bool>),
+    events: mpsc::Sender<Event>,
+    runs: watch::Receiver<bool>,
     control: Arc<dyn ControlPlane>,
     stopping: Stopping,
 ) {
@@ -73,7 +74,8 @@ pub async fn serve(
         .max_decoding_message_size(FRAME_BYTES_LIMIT)
         .max_encoding_message_size(FRAME_BYTES_LIMIT);
     // Authenticate the caller before reading its message, which may be large.
-    let (guarded, security) = (Arc::clone(&metrics), Arc::clone(&trust.security));
+    let guarded = Arc::clone(&metrics);
+    let security = Arc::clone(&trust.security);
     let service = InterceptedService::new(service, move |mut request: Request<()>| {
         let connection: &Arc<Connection> = request.extensions().get().ok_or_else(unauthenticated)?;
         let from = trust.check(connection, request.metadata()).inspect_err(|status| {
@@ -90,9 +92,9 @@ pub async fn serve(
     let limits = CallLimits { message_bytes_max: FRAME_BYTES_LIMIT, answer_timeout: ANSWER_TIMEOUT };
     // Do not limit the memory for frames from peers. Peers are few and authenticated, and rejecting a frame would break
     // the sender's stream.
-    let intake = BufferBudget::new(usize::MAX);
-    serve_routes(listener, Routes::new(service).into(), limits, Surface::Peer, (metrics, intake, security), stopping)
-        .await;
+    let budget = BufferBudget::new(usize::MAX);
+    let options = PortOptions { limits, surface: Surface::Peer, metrics, budget, security };
+    serve_routes(listener, Routes::new(service).into(), options, stopping).await;
 }
 
 /// The authenticated node that sent the request.
@@ -110,16 +112,19 @@ impl Peer for PeerService {
 
     async fn stream(&self, request: Request<Streaming<Frame>>) -> Result<Response<Self::StreamStream>, Status> {
         let from = sender(&request)?;
-        let (metrics, events, stopping) =
-            (Arc::clone(&self.handle.metrics), self.events.clone(), self.stopping.clone());
-        let (boot_id, marks, state) =
-            (request.extensions().get().copied(), Arc::clone(&self.marks), Arc::clone(&self.handle.state));
+        let metrics = Arc::clone(&self.handle.metrics);
+        let events = self.events.clone();
+        let stopping = self.stopping.clone();
+        let boot_id = request.extensions().get().copied();
+        let marks = Arc::clone(&self.marks);
+        let state = Arc::clone(&self.handle.state);
         let observe = move |batches| {
             if let Some(BootId(boot_id)) = boot_id {
                 marks.observe(&state.load(), from, DiskMark { boot_id, batches });
             }
         };
-        let (mut frames, mut runs) = (request.into_inner(), self.runs.clone());
+        let mut frames = request.into_inner();
+        let mut runs = self.runs.clone();
         // The response stream carries no data. This node ends it to tell the peer that it has stopped reading the
         // peer's messages.
         let ended = stream::once(async move {
@@ -180,7 +185,9 @@ async fn receive_frames(
     }
     while let Some(frame) = frames.message().await? {
         observe_mark(frame.disk_mark);
-        let (clock, level, messages) = (clocks::from_wire(&frame), frame.level, frame.messages);
+        let clock = clocks::from_wire(&frame);
+        let level = frame.level;
+        let messages = frame.messages;
         metrics.peer_received(messages.len() as u64);
         let mut good = Vec::with_capacity(messages.len());
         for message in messages {

@@ -3,7 +3,7 @@
 use super::dial::{PeerChannel, reason};
 use super::{Trust, own_port};
 use crate::cluster::epoch_log::{Kind, Wire, WireError};
-use crate::cluster::plugins::Source;
+use crate::cluster::plugins::ComponentSource;
 use crate::os::dns;
 use crate::service::handle::Reports;
 use bytes::Bytes;
@@ -84,7 +84,8 @@ impl Wire for PeerWire {
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Bytes, WireError>> {
         Box::pin(async move {
-            let (channel, request) = (self.channel(address)?, ControlRequest { kind: kind as u32, body: body.into() });
+            let channel = self.channel(address)?;
+            let request = ControlRequest { kind: kind as u32, body: body.into() };
             let answer = channel.call(request, |mut client, request| async move { client.control(request).await });
             let answer = tokio::time::timeout(timeout, answer).await.map_err(|_| WireError::Timeout)?;
             answer.map(|answer| answer.body).map_err(|status| match status.code() {
@@ -100,7 +101,7 @@ impl Wire for PeerWire {
     }
 }
 
-impl Source for PeerWire {
+impl ComponentSource for PeerWire {
     fn piece<'a>(
         &'a self,
         address: &'a str,

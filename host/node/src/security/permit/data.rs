@@ -6,7 +6,7 @@ use crate::format::fault::{Fault, Reason};
 use crate::format::version::current_bytes;
 use crate::security::audit::{Event, Line};
 use crate::security::caller::Caller;
-use crate::security::rates::{Cost, Exceeded};
+use crate::security::rates::{Cost, RateExceeded};
 use futures_util::stream::{BoxStream, Stream, StreamExt as _, try_unfold};
 use mks_logic::cluster::access::{RateLimits, matches_pattern};
 use mks_logic::model::id::KeyspaceId;
@@ -57,7 +57,7 @@ impl Permit<'_> {
         })
     }
 
-    fn spend(&self, cost: impl FnOnce() -> Cost) -> Result<(), Exceeded> {
+    fn spend(&self, cost: impl FnOnce() -> Cost) -> Result<(), RateExceeded> {
         let limits = self.rights.map(|rights| rights.limits()).unwrap_or_default();
         let is_limited = self.enforces() && limits != RateLimits::default();
         self.caller.is_limited.store(is_limited, Ordering::Relaxed);
@@ -65,8 +65,9 @@ impl Permit<'_> {
         self.caller.security().rates.admit(user, limits, cost(), Instant::now())
     }
 
-    fn rate_limited(&self, Exceeded { rate, unit, wait }: Exceeded) -> Fault {
-        let (user, wait_ms) = (self.user().unwrap_or_default(), wait.as_millis() + 1);
+    fn rate_limited(&self, RateExceeded { rate, unit, wait }: RateExceeded) -> Fault {
+        let user = self.user().unwrap_or_default();
+        let wait_ms = wait.as_millis() + 1;
         let message = format!(
             "rate limit exceeded: {user} may use {rate} {unit} per second on this node. Nothing was done. Retry in \
              {wait_ms} ms, or ask an administrator for a higher limit"
@@ -75,7 +76,8 @@ impl Permit<'_> {
     }
 
     fn audit(&self, access: Access<'_>) {
-        let (security, name) = (self.caller.security(), self.name_of(access.keyspace));
+        let security = self.caller.security();
+        let name = self.name_of(access.keyspace);
         if security.settings.audit.data.iter().any(|pattern| matches_pattern(pattern, name)) {
             let key_hash = access.key.map(|key| blake3::hash(&key.partition_key).to_hex()[..16].to_owned());
             security.record(Line { key_hash, ..Line::new(Event::Data, self.source(access.kind.into(), name), "OK") });
@@ -102,7 +104,8 @@ impl Caller {
     /// limit.
     pub(crate) fn guard<T: Send + 'static>(
         self: Arc<Self>,
-        (action, keyspace): (Action, KeyspaceId),
+        action: Action,
+        keyspace: KeyspaceId,
         parts: impl Stream<Item = Result<T, Fault>> + Unpin + Send + 'static,
         items: fn(&T) -> &[Listed],
     ) -> BoxStream<'static, Result<T, Fault>> {

@@ -126,7 +126,8 @@ impl<'a> Checker<'a> {
     /// # Errors
     /// Rejects all keys if one of them is invalid or not permitted.
     pub fn get_many(self, request: v1::GetManyRequest) -> Result<Vec<Request>, Fault> {
-        let (count, max) = (request.keys.len(), self.limits.batch_items_max);
+        let count = request.keys.len();
+        let max = self.limits.batch_items_max;
         if count == 0 {
             return Err(Fault::invalid("the request has no keys; send at least one"));
         }
@@ -225,7 +226,8 @@ impl<'a> Checker<'a> {
         asked: impl ExactSizeIterator<Item = (v1::BatchItem, Option<v1::Condition>)>,
         options: Option<v1::WriteOptions>,
     ) -> Result<Request, Fault> {
-        let (count, max) = (asked.len(), self.limits.batch_items_max);
+        let count = asked.len();
+        let max = self.limits.batch_items_max;
         if count == 0 {
             return Err(Fault::invalid("the batch is empty; send at least one item"));
         }

@@ -34,7 +34,7 @@ pub fn written(reply: Reply, signer: &TokenSigner) -> Result<WriteResponse, Faul
 fn written_part(reply: Reply, signer: &TokenSigner, part: usize) -> Result<WriteResponse, Fault> {
     match reply? {
         Answer::Written { written, revision, acks, hints, context } => {
-            Ok(write_response((written, revision), (acks, hints), signer.sign(part, context.as_ref())))
+            Ok(write_response(written, revision, acks, hints, signer.sign(part, context.as_ref())))
         }
         _ => Err(Fault::wrong_answer()),
     }
@@ -88,7 +88,7 @@ pub fn batch(reply: Reply, signer: &TokenSigner) -> Result<BatchResponse, Fault>
 pub fn applied(reply: Reply) -> Result<ApplyResponse, Fault> {
     match reply? {
         Answer::Applied { written, revision, acks, hints, reply } => {
-            Ok(apply_response((written, revision), (acks, hints), reply))
+            Ok(apply_response(written, revision, acks, hints, reply))
         }
         _ => Err(Fault::wrong_answer()),
     }
@@ -106,11 +106,7 @@ pub fn viewed(reply: Reply) -> Result<ViewResponse, Fault> {
     }
 }
 
-fn apply_response(
-    (written, revision): (Hlc, Option<Hlc>),
-    (acks, hints): (u8, u8),
-    reply: Option<Bytes>,
-) -> ApplyResponse {
+fn apply_response(written: Hlc, revision: Option<Hlc>, acks: u8, hints: u8, reply: Option<Bytes>) -> ApplyResponse {
     let revision = revision_number(revision);
     ApplyResponse { written: written.0, revision, acks: acks.into(), hints: hints.into(), reply }
 }
@@ -122,7 +118,7 @@ pub fn session_result(id: u64, signer: &TokenSigner, reply: Reply, limits: &Limi
     let session = signer.sign_session(&reply);
     let result = match reply {
         Ok(Answer::Written { written, revision, acks, hints, context }) => {
-            let written = write_response((written, revision), (acks, hints), signer.sign(0, context.as_ref()));
+            let written = write_response(written, revision, acks, hints, signer.sign(0, context.as_ref()));
             let clock_offset_max_ms = revision.map_or(0, |_| limits.clock_offset_max_ms);
             Result::Written(WriteResponse { session, clock_offset_max_ms, ..written })
         }
@@ -131,7 +127,7 @@ pub fn session_result(id: u64, signer: &TokenSigner, reply: Reply, limits: &Limi
             Err(context) => return SessionResult { id, context, session, result: Some(Result::NotFound(true)) },
         },
         Ok(Answer::Applied { written, revision, acks, hints, reply }) => {
-            Result::Applied(apply_response((written, revision), (acks, hints), reply))
+            Result::Applied(apply_response(written, revision, acks, hints, reply))
         }
         Ok(Answer::Viewed { answer: Some(answer) }) => Result::Viewed(ViewResponse { answer }),
         Ok(Answer::Viewed { answer: None }) => Result::NotFound(true),
@@ -151,8 +147,9 @@ pub fn session_fault(id: u64, fault: Fault) -> SessionResult {
     SessionResult { id, result: Some(session_result::Result::Error(fault.into())), ..SessionResult::default() }
 }
 
-fn write_response((written, revision): (Hlc, Option<Hlc>), (acks, hints): (u8, u8), context: Bytes) -> WriteResponse {
-    let (written, revision) = (written.0, revision_number(revision));
+fn write_response(written: Hlc, revision: Option<Hlc>, acks: u8, hints: u8, context: Bytes) -> WriteResponse {
+    let written = written.0;
+    let revision = revision_number(revision);
     WriteResponse { written, revision, acks: acks.into(), hints: hints.into(), context, ..WriteResponse::default() }
 }
 

@@ -93,7 +93,8 @@ impl Recorder {
         self.plugins.retain(|keyspace, _| keyspaces.contains(keyspace));
         while self.recent.pop_front_if(|oldest| oldest.second + RECENT_SECONDS < end).is_some() {}
         self.recent.push_back(Interval { second: self.next_second, cpu: cpu.saturating_sub(self.cpu), traffic });
-        (self.next_second, self.cpu) = (end, cpu);
+        self.next_second = end;
+        self.cpu = cpu;
 
         for peer in absent.iter_mut().filter(|peer| peer.down_since_ms.is_some()) {
             let earlier = self.absent.iter().find(|earlier| earlier.node == peer.node);
@@ -101,8 +102,10 @@ impl Recorder {
         }
         let cpu_cores = self.recent.iter().map(|interval| interval.cpu).sum::<Duration>().as_secs_f64() / self.window();
         let recent = Some(LoadPoint { disk_bytes: load.disk_bytes, ..self.recent_point() });
-        (self.load, self.absent) = (NodeLoad { recent, cpu_cores, ..load }, absent);
-        (self.keyspaces, self.traffic) = (keyspaces, OnceCell::new());
+        self.load = NodeLoad { recent, cpu_cores, ..load };
+        self.absent = absent;
+        self.keyspaces = keyspaces;
+        self.traffic = OnceCell::new();
     }
 
     /// The seconds that the caller lacks, and the statistics of the latest reading.
@@ -130,7 +133,8 @@ impl Recorder {
     }
 
     fn recent_point(&self) -> LoadPoint {
-        let (from, mut tally) = (self.next_second.saturating_sub(RECENT_SECONDS), Tally::default());
+        let from = self.next_second.saturating_sub(RECENT_SECONDS);
+        let mut tally = Tally::default();
         self.since(from).for_each(|second| tally.add(&from_wire(second)));
         point(from, self.since(from).len() as u32, 1, &tally)
     }

@@ -9,7 +9,7 @@ const DISK_STEP_SECONDS: u64 = 10;
 
 /// A member whose reports are added to the history.
 #[derive(Debug, Default)]
-pub(super) struct Source {
+pub(super) struct ReportingMember {
     /// The request for the seconds that are not added yet.
     pub(super) request: LoadReportRequest,
     /// This node's clock minus the member's, in seconds.
@@ -27,13 +27,14 @@ pub(super) struct Source {
     pub(super) failure: Option<String>,
 }
 
-impl Source {
+impl ReportingMember {
     /// Compares the clocks with a report that was made between `asked_ms` and `now_ms`.
     ///
     /// The offset changes only if it is wrong by a second. Otherwise delays would move seconds back and forth.
     pub(super) fn compare_clocks(&mut self, report: &LoadReport, asked_ms: u64, now_ms: u64) {
         if report.run != self.request.run {
-            (self.request, self.offset) = (LoadReportRequest { run: report.run, ..LoadReportRequest::default() }, 0);
+            self.request = LoadReportRequest { run: report.run, ..LoadReportRequest::default() };
+            self.offset = 0;
         }
         let offset_ms = asked_ms.midpoint(now_ms).wrapping_sub(report.now_ms).cast_signed();
         if offset_ms.abs_diff(self.offset.saturating_mul(1_000)) > 1_000 + now_ms.saturating_sub(asked_ms) / 2 {

@@ -1,7 +1,7 @@
 //! The load of the whole cluster in the last hour: the sum of all members' reports, second by second.
 
 use super::point::{KEPT_SECONDS, RECENT_SECONDS, from_wire, point};
-use super::source::Source;
+use super::source::ReportingMember;
 use crate::observe::metrics::Tally;
 use mks_logic::model::id::NodeId;
 use mks_proto::v1::{HistoryResponse, KeyspaceTraffic, LoadPoint, LoadReport, LoadReportRequest, NodeLoad};
@@ -26,7 +26,7 @@ pub struct Member {
 
 /// One second of the cluster.
 #[derive(Debug, Default)]
-struct Slot {
+struct ClusterSecond {
     tally: Tally,
     nodes: u32,
     /// When a member's operations were last added.
@@ -36,14 +36,14 @@ struct Slot {
 /// The seconds of the last hour by this node's clock, and the members that they come from.
 #[derive(Debug, Default)]
 pub(super) struct Timeline {
-    slots: BTreeMap<u64, Slot>,
-    sources: BTreeMap<NodeId, Source>,
+    slots: BTreeMap<u64, ClusterSecond>,
+    sources: BTreeMap<NodeId, ReportingMember>,
     /// Until when requests ask for the traffic of the keyspaces.
     pub(super) keyspaces_until_ms: u64,
 }
 
 impl Timeline {
-    pub(super) fn source(&mut self, node: NodeId) -> &mut Source {
+    pub(super) fn source(&mut self, node: NodeId) -> &mut ReportingMember {
         self.sources.entry(node).or_default()
     }
 
@@ -54,7 +54,8 @@ impl Timeline {
 
     /// Adds a report that `node` made between `asked_ms` and `now_ms`. A second that was added before is skipped.
     pub(super) fn add(&mut self, node: NodeId, mut report: LoadReport, asked_ms: u64, now_ms: u64) {
-        let (source, now) = (self.sources.entry(node).or_default(), now_ms / 1_000);
+        let source = self.sources.entry(node).or_default();
+        let now = now_ms / 1_000;
         source.compare_clocks(&report, asked_ms, now_ms);
         for reported in take(&mut report.seconds) {
             if reported.second < source.request.from_second {
@@ -67,7 +68,8 @@ impl Timeline {
             if second + KEPT_SECONDS >= now {
                 let slot = self.slots.entry(second).or_default();
                 slot.tally.add(&from_wire(&reported));
-                (slot.nodes, slot.changed_ms) = (slot.nodes + 1, now_ms);
+                slot.nodes += 1;
+                slot.changed_ms = now_ms;
             }
         }
         source.latest = report;
@@ -109,19 +111,20 @@ impl Timeline {
     }
 
     /// A member's reports if they are up to date, or else why they are not.
-    fn current(&self, now_ms: u64, member: Member) -> Result<&Source, &str> {
+    fn current(&self, now_ms: u64, member: Member) -> Result<&ReportingMember, &str> {
         match self.sources.get(&member.node) {
             _ if member.is_down => Err("it is down"),
             _ if member.is_older => Err("it runs an older release, which keeps no history"),
             Some(source) if source.until * 1_000 + LATE_MS >= now_ms => Ok(source),
-            Some(Source { failure: Some(failure), .. }) => Err(failure),
+            Some(ReportingMember { failure: Some(failure), .. }) => Err(failure),
             Some(source) if source.until > 0 => Err("its statistics are late"),
             _ => Err("it has not reported yet"),
         }
     }
 
     fn point(&self, seconds: Range<u64>, members: &[Member]) -> Option<LoadPoint> {
-        let (slots, mut tally) = (self.slots.range(seconds.clone()).map(|(_, slot)| slot), Tally::default());
+        let slots = self.slots.range(seconds.clone()).map(|(_, slot)| slot);
+        let mut tally = Tally::default();
         let nodes = slots.clone().map(|slot| slot.nodes).min()?;
         slots.clone().for_each(|slot| tally.add(&slot.tally));
         // The disk of a member that is down still holds its data. That of a node that has left does not count.
@@ -132,8 +135,9 @@ impl Timeline {
     }
 
     /// The load of one member, with what the `others` report about it.
-    fn load_of<'a>(&self, now_ms: u64, member: Member, others: impl Iterator<Item = &'a Source>) -> NodeLoad {
-        let (mut hints_pending, mut down_since_ms) = (0, now_ms);
+    fn load_of<'a>(&self, now_ms: u64, member: Member, others: impl Iterator<Item = &'a ReportingMember>) -> NodeLoad {
+        let mut hints_pending = 0;
+        let mut down_since_ms = now_ms;
         for other in others {
             let Some(absent) = other.latest.absent.iter().find(|absent| absent.node == member.node.0) else { continue };
             hints_pending = absent.hints.saturating_add(hints_pending);
@@ -148,7 +152,8 @@ impl Timeline {
                 load = NodeLoad { missing, recent: None, cpu_cores: 0.0, resident_bytes: 0, hints_held: 0, ..load };
             }
         }
-        let (node, until_ms) = (member.node.0, source.map_or(0, |source| source.until * 1_000));
+        let node = member.node.0;
+        let until_ms = source.map_or(0, |source| source.until * 1_000);
         NodeLoad { node, until_ms, down_since_ms: member.is_down.then_some(down_since_ms), hints_pending, ..load }
     }
 }

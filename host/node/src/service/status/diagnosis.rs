@@ -34,8 +34,11 @@ pub fn report(handle: &Handle) -> NodeReport {
 
 /// Fetches the reports of all members that are up, and merges their warnings with this node's.
 pub async fn diagnose(handle: &Handle) -> DiagnoseResponse {
-    let (state, view, me) = (handle.state.load_full(), handle.view.load_full(), handle.node.0);
-    let (mut nodes, mut findings) = (vec![report(handle)], Vec::new());
+    let state = handle.state.load_full();
+    let view = handle.view.load_full();
+    let me = handle.node.0;
+    let mut nodes = vec![report(handle)];
+    let mut findings = Vec::new();
     let mut answers = FuturesOrdered::new();
     for peer in view.peers.iter().filter(|peer| peer.alive && state.has_living(peer.node)) {
         let Some(member) = state.members.get(&peer.node) else { continue };

@@ -6,7 +6,8 @@ use crate::service::view::ScrubView;
 use mks_logic::port::{DiskSpace, ShadowState, ShadowStats};
 
 pub(super) fn warnings(handle: &Handle) -> Vec<Warning> {
-    let (store, me) = (handle.store_stats(), handle.node);
+    let store = handle.store_stats();
+    let me = handle.node;
     let corrupt = corruption(&handle.view.load().scrub).map(|text| Code::DiskCorrupt.warn_on(me, text, "dmesg -l err"));
     let shadow = store.shadow.as_ref().and_then(shadow).map(|text| Code::ShadowEngine.warn_on(me, text, SHOW_LOG));
     [corrupt, store.disk.and_then(|disk| space(handle, disk)), shadow].into_iter().flatten().collect()

@@ -20,7 +20,8 @@ const MEMBER_STATES: [(MemberState, &str); 4] = [
 /// Returns the current state of the node and its cluster as Prometheus gauges.
 #[must_use]
 pub fn gauges(handle: &Handle) -> Vec<Sample> {
-    let (state, store) = (handle.state.load(), handle.store_stats());
+    let state = handle.state.load();
+    let store = handle.store_stats();
     let owned = state.ring.as_ref().map_or(0, |ring| ring.owned_by(handle.node, RING_WIDTH_MAX) as u64);
     let waits = || state.change.iter().flat_map(|change| change.waits.values());
     let copies_left: u64 = waits().map(|gainers| gainers.len() as u64).sum();

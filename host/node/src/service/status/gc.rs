@@ -1,6 +1,6 @@
 //! Reports what tombstone GC is waiting for.
 
-use super::waits::named;
+use super::waits::describe_member;
 use crate::format::warning::{Code, Warning};
 use crate::service::handle::Handle;
 use mks_logic::cluster::{Awaited, State};
@@ -19,7 +19,7 @@ const LAG_USUAL: u64 = 8;
 
 /// Returns a warning if tombstone GC has been stalled unusually long. Partitions that are moving between nodes are
 /// ignored, because GC pauses for them by design.
-pub(super) fn stuck(handle: &Handle, state: &State) -> Option<Warning> {
+pub(super) fn stalled_gc_warning(handle: &Handle, state: &State) -> Option<Warning> {
     let stays = |partition: &_| !matches!(state.awaits(*partition), Awaited::Change | Awaited::Leftovers(_));
     let watermark = state.partitions().filter(stays).map(|partition| state.watermark(partition).epoch).min();
     let watermark = watermark.unwrap_or(state.closed().epoch);
@@ -40,7 +40,8 @@ pub(super) fn stuck(handle: &Handle, state: &State) -> Option<Warning> {
 pub fn gc_waits(handle: &Handle, state: &State) -> Vec<String> {
     let view = handle.view.load();
     let is_down = |node: NodeId| view.peers.iter().any(|peer| peer.node == node && !peer.alive);
-    let (closed, mut waits) = (state.closed().epoch, Vec::new());
+    let closed = state.closed().epoch;
+    let mut waits = Vec::new();
     let undrained = view.gc.and_then(|progress| progress.undrained);
     if undrained.is_some_and(|(_, why)| why == Undrained::Off) {
         return vec!["limits.tombstone_gc is off on this node, so no node can remove tombstones".to_owned()];
@@ -49,7 +50,7 @@ pub fn gc_waits(handle: &Handle, state: &State) -> Vec<String> {
     if state.ring.is_some() && closed.0 + 2 < state.epoch.0 {
         let name = |node: NodeId| match undrained {
             Some((epoch, why)) if node == handle.node => format!("{} ({})", node, reason(epoch, why)),
-            _ => named(node, &is_down),
+            _ => describe_member(node, &is_down),
         };
         let nodes: Vec<String> = state.undrained().map(name).collect();
         waits.push(format!(
@@ -59,7 +60,9 @@ pub fn gc_waits(handle: &Handle, state: &State) -> Vec<String> {
             if state.undrained().any(&is_down) { "" } else { ". A restarted node reports two epochs later" }
         ));
     }
-    let (mut moving, mut left, mut open) = (0u32, BTreeMap::new(), BTreeMap::new());
+    let mut moving = 0u32;
+    let mut left = BTreeMap::new();
+    let mut open = BTreeMap::new();
     for partition in state.partitions().filter(|partition| state.watermark(*partition).epoch < closed) {
         let (counts, nodes): (&mut BTreeMap<NodeId, u32>, _) = match state.awaits(partition) {
             Awaited::Change => {
@@ -76,14 +79,14 @@ pub fn gc_waits(handle: &Handle, state: &State) -> Vec<String> {
         waits.push(format!("{moving} partitions wait until the change that moves them has completed"));
     }
     for (node, count) in left {
-        let node = named(node, &is_down);
+        let node = describe_member(node, &is_down);
         waits.push(format!(
             "{count} partitions wait until {node} has deleted its old copies of partitions that it handed over \
              (limits.move_keep_ms)"
         ));
     }
     for (node, count) in open {
-        let node = named(node, &is_down);
+        let node = describe_member(node, &is_down);
         waits.push(format!(
             "{count} partitions wait for {node} to compare them with their other owners, up to epoch {}",
             closed.0

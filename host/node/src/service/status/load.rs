@@ -32,11 +32,13 @@ pub async fn keep_history(handle: Handle) {
     };
     let cores = std::thread::available_parallelism().map_or(0, |cores| cores.get() as u32);
     handle.history.begin_recording();
-    let (mut store, mut next_store) = (read_store().await.unwrap_or_default(), read_store());
+    let mut store = read_store().await.unwrap_or_default();
+    let mut next_store = read_store();
     loop {
         handle.history.next_second().await;
         if let Some(stats) = (&mut next_store).now_or_never() {
-            (store, next_store) = (stats.unwrap_or(store), read_store());
+            store = stats.unwrap_or(store);
+            next_store = read_store();
         }
         handle.history.record(handle.node, reading(&handle, &store, cores), &members(&handle));
         fetch_reports(&handle, COPY_PERIOD);
@@ -58,7 +60,8 @@ pub async fn traffic(handle: &Handle, select: impl FnOnce() -> Vec<KeyspaceTraff
 }
 
 fn reading(handle: &Handle, store: &StoreStats, cores: u32) -> Reading {
-    let (view, now_ms) = (handle.view.load(), handle.history.now_ms());
+    let view = handle.view.load();
+    let now_ms = handle.history.now_ms();
     let absent = view.peers.iter().filter(|peer| !peer.alive || peer.pending.count > 0).map(|peer| AbsentPeer {
         node: peer.node.0,
         hints: peer.pending.count,
@@ -100,13 +103,17 @@ async fn refresh(handle: &Handle) {
 ///
 /// Each request is a task, so that it ends properly even if the client that caused it disconnects.
 fn fetch_reports(handle: &Handle, age: Duration) -> Vec<JoinHandle<()>> {
-    let (state, view, mut awaited) = (handle.state.load(), handle.view.load(), Vec::new());
+    let state = handle.state.load();
+    let view = handle.view.load();
+    let mut awaited = Vec::new();
     let answers = |peer: &&PeerView| peer.alive && peer.linked && peer.level >= Some(LOAD_LEVEL);
     for peer in view.peers.iter().filter(answers).filter(|peer| state.has_living(peer.node)) {
         let Some(member) = state.members.get(&peer.node) else { continue };
         let Some(Fetch { request, has_failed }) = handle.history.begin_fetch(peer.node, age) else { continue };
-        let (history, reports) = (Arc::clone(&handle.history), Arc::clone(&handle.reports));
-        let (node, address) = (peer.node, member.addresses.peer.clone());
+        let history = Arc::clone(&handle.history);
+        let reports = Arc::clone(&handle.reports);
+        let node = peer.node;
+        let address = member.addresses.peer.clone();
         let task = tokio::spawn(async move { history.end_fetch(node, reports.load(&address, request).await) });
         awaited.extend((!has_failed).then_some(task));
     }

@@ -5,7 +5,8 @@ use crate::observe::metrics::resident_bytes;
 use crate::service::handle::Handle;
 
 pub(super) fn warning(handle: &Handle) -> Option<Warning> {
-    let (limit, resident) = (handle.site.memory_bytes_max?, resident_bytes());
+    let limit = handle.site.memory_bytes_max?;
+    let resident = resident_bytes();
     (resident > limit).then(|| {
         let text = format!(
             "this node uses {} MiB of memory, more than its limit of {} MiB. Plugins, many keyspaces or many \

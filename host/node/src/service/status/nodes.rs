@@ -23,7 +23,9 @@ pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
     for peer in view.peers.iter().filter(|peer| state.has_living(peer.node)) {
         warnings.extend(clock_offset(peer, handle.limits.clock_offset_max_ms));
         if !peer.alive {
-            warnings.extend(replacements.next().map(|replacement| down(handle, state, peer.node, replacement)));
+            warnings.extend(
+                replacements.next().map(|replacement| node_down_warning(handle, state, peer.node, replacement)),
+            );
         } else if !peer.linked {
             let text = format!(
                 "{} answers gossip, but this node has no connection to it. Check its peer port (TCP); the log has \
@@ -38,7 +40,7 @@ pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
 }
 
 /// The warning about a node that is down. `fresh` is the id of its replacement: a waiting node, or an unused id.
-fn down(handle: &Handle, state: &State, node: NodeId, fresh: u64) -> Warning {
+fn node_down_warning(handle: &Handle, state: &State, node: NodeId, fresh: u64) -> Warning {
     let text = format!("{node} does not answer gossip; other nodes keep hints for it until it is back");
     let command = handle.site.start_command.replace("{node}", &node.0.to_string());
     let lost = node.0;

@@ -15,11 +15,12 @@ pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
     let view = handle.view.load();
     let mut warnings = Vec::new();
     for (hash, plugin) in &state.plugins {
-        let (name, keyspaces) = (plugin.full_name(), state.plugin_keyspaces(*hash).join(", "));
+        let name = plugin.full_name();
+        let keyspaces = state.plugin_keyspaces(*hash).join(", ");
         if let Some(quarantine) = &plugin.quarantine {
-            warnings.push(quarantined((&name, plugin.role), &keyspaces, quarantine, state.ends_by_itself(*hash)));
+            warnings.push(quarantine_warning(&name, plugin.role, &keyspaces, quarantine, state.ends_by_itself(*hash)));
         } else if let LocalStatus::Missing(why) = handle.plugins.local(*hash) {
-            let text = lacking((&name, plugin.role), &keyspaces, &why, handle.plugins.runs(*hash));
+            let text = missing_plugin_text(&name, plugin.role, &keyspaces, &why, handle.plugins.runs(*hash));
             warnings.push(Code::PluginMissing.warn(text, LIST));
         }
         if handle.plugins.rounds_numbers(*hash) {
@@ -58,14 +59,15 @@ pub fn disputed(state: &State, key: &Key) -> Option<String> {
     ))
 }
 
-fn quarantined((name, role): (&str, Role), keyspaces: &str, quarantine: &Quarantine, ends: bool) -> Warning {
+fn quarantine_warning(name: &str, role: Role, keyspaces: &str, quarantine: &Quarantine, ends: bool) -> Warning {
     let meanwhile = match role {
         _ if keyspaces.is_empty() => "no keyspace uses it".to_owned(),
         Role::Resolver | Role::WriteMerger => format!("until then, these keyspaces keep all versions: {keyspaces}"),
         Role::ReadMerger => format!("until then, reads return all siblings in these keyspaces: {keyspaces}"),
         Role::DataType => format!("until then, operations and queries fail in these keyspaces: {keyspaces}"),
     };
-    let (Quarantine { node, reason, .. }, ends) = (quarantine, if ends { ", which ends by itself" } else { "" });
+    let Quarantine { node, reason, .. } = quarantine;
+    let ends = if ends { ", which ends by itself" } else { "" };
     let text = format!(
         "plugin {name} is in quarantine{ends}; {node} reported: {reason}. Release it, or alter its keyspaces to \
          another plugin; {meanwhile}"
@@ -74,7 +76,7 @@ fn quarantined((name, role): (&str, Role), keyspaces: &str, quarantine: &Quarant
 }
 
 /// The warning about a plugin that this node does not have.
-fn lacking((name, role): (&str, Role), keyspaces: &str, why: &str, runs: bool) -> String {
+fn missing_plugin_text(name: &str, role: Role, keyspaces: &str, why: &str, runs: bool) -> String {
     let meanwhile = match (keyspaces, runs) {
         (_, true) => "the loaded copy still runs until the node stops".to_owned(),
         ("", false) => "no keyspace uses it".to_owned(),

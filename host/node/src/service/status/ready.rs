@@ -9,7 +9,9 @@ use std::sync::atomic::Ordering;
 /// Why load balancers should send this node no requests. `None`: it is ready.
 #[must_use]
 pub fn not_ready(handle: &Handle) -> Option<Warning> {
-    let (state, view, lifecycle) = (handle.state.load(), handle.view.load(), &handle.lifecycle);
+    let state = handle.state.load();
+    let view = handle.view.load();
+    let lifecycle = &handle.lifecycle;
     let see_log = |code: Code, text: &str| Some(code.warn_on(handle.node, text, SHOW_LOG));
     if lifecycle.is_draining() {
         return see_log(Code::Stopping, "this node is stopping; it serves requests until node.drain_ms has passed");
@@ -31,7 +33,8 @@ pub fn not_ready(handle: &Handle) -> Option<Warning> {
         return Some(Code::Forming.warn(text, "mks node list"));
     }
     if !lifecycle.is_running() {
-        let (records, about) = (lifecycle.digested.load(Ordering::Relaxed), handle.store_stats().records_estimate);
+        let records = lifecycle.digested.load(Ordering::Relaxed);
+        let about = handle.store_stats().records_estimate;
         let text = format!(
             "this node loads its digests, or computes them by reading every record once: {records} of about {about} \
              records so far"

@@ -43,7 +43,7 @@ pub fn waits(handle: &Handle, state: &State) -> Vec<Warning> {
             Way::Out => "is not handed over by this node",
         };
         let dead = match error {
-            MoveError::Unreachable(node) if is_down(node) => format!(": {}", named(node, &is_down)),
+            MoveError::Unreachable(node) if is_down(node) => format!(": {}", describe_member(node, &is_down)),
             _ => String::new(),
         };
         Code::MoveFails.warn(format!("partition {} {way} yet: {error}{dead}", one.partition.0), "mks moves")
@@ -73,7 +73,7 @@ fn of_change(state: &State, change: &Change, is_down: &dyn Fn(NodeId) -> bool) -
             .members
             .iter()
             .filter(|(node, member)| owns(node) && member.state != MemberState::Dead && !change.seen.contains(node));
-        let silent: Vec<String> = silent.map(|(node, _)| named(*node, is_down)).collect();
+        let silent: Vec<String> = silent.map(|(node, _)| describe_member(*node, is_down)).collect();
         return format!(
             "change {} is completing: it waits until enough of the previous owners have confirmed it; no confirmation \
              yet from {}",
@@ -86,7 +86,7 @@ fn of_change(state: &State, change: &Change, is_down: &dyn Fn(NodeId) -> bool) -
         *gainers.entry(*node).or_default() += 1;
     }
     let gainers: Vec<String> =
-        gainers.iter().map(|(node, count)| format!("{} {count}", named(*node, is_down))).collect();
+        gainers.iter().map(|(node, count)| format!("{} {count}", describe_member(*node, is_down))).collect();
     let copies = change.copies.iter().filter_map(|(id, copies)| {
         let keyspace = state.keyspaces.get(id)?;
         Some(format!(" (keyspace {:?} gets {} copies instead of {})", keyspace.name, copies.n, keyspace.n))
@@ -102,7 +102,7 @@ fn of_change(state: &State, change: &Change, is_down: &dyn Fn(NodeId) -> bool) -
 }
 
 /// A member's name. If the member is down, adds a note on how to remove it.
-pub(super) fn named(node: NodeId, is_down: &dyn Fn(NodeId) -> bool) -> String {
+pub(super) fn describe_member(node: NodeId, is_down: &dyn Fn(NodeId) -> bool) -> String {
     if is_down(node) {
         format!("{node} (does not answer gossip; if it is lost for good: mks node leave {} --dead)", node.0)
     } else {
@@ -134,7 +134,7 @@ fn of_member(state: &State, node: NodeId, member: &Member, is_down: &dyn Fn(Node
             format!("mks node weight {} 100", node.0),
         ),
         (MemberState::Leaving, _) => {
-            let who = named(node, is_down);
+            let who = describe_member(node, is_down);
             moving(format!("{who} owns nothing now, and leaves when it has handed over the data that only it holds"))
         }
         (MemberState::Dead, _) => {

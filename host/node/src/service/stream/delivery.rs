@@ -28,7 +28,7 @@ const RESERVED_FOR: Duration = Duration::from_secs(1);
 
 /// The identity and the connection state of a client that receives a stream of scan or watch results.
 #[derive(Debug)]
-pub(crate) struct Reader {
+pub(crate) struct StreamClient {
     pub(crate) caller: Arc<Caller>,
     /// Accounts for the memory of responses that the client has not yet read from its connection.
     pub(crate) unread: Arc<Unread>,
@@ -36,7 +36,7 @@ pub(crate) struct Reader {
 }
 
 /// The response messages of a scan or watch. An error ends the stream.
-pub(crate) type Parts<T> = BoxStream<'static, Result<T, Fault>>;
+pub(crate) type ResponseStream<T> = BoxStream<'static, Result<T, Fault>>;
 
 /// Awaits `read`. If it is slow, releases the memory reserved for its result, so that other requests can use it.
 /// Afterwards, the caller must always resize `reservation` to fit the result.
@@ -97,16 +97,17 @@ pub(crate) fn deliver<T: Send + 'static>(
     parts: impl Stream<Item = Result<T, Fault>> + Send + 'static,
     slot: Slot,
     stopping: Stopping,
-) -> Parts<T> {
-    deliver_within(parts, slot, stopping.wait(), (YIELD_AFTER, READ_TIMEOUT))
+) -> ResponseStream<T> {
+    deliver_within(parts, slot, stopping.wait(), YIELD_AFTER, READ_TIMEOUT)
 }
 
 fn deliver_within<T: Send + 'static>(
     parts: impl Stream<Item = Result<T, Fault>> + Send + 'static,
     slot: Slot,
     stops: impl Future<Output = ()> + Send + 'static,
-    (yield_after, read_timeout): (Duration, Duration),
-) -> Parts<T> {
+    yield_after: Duration,
+    read_timeout: Duration,
+) -> ResponseStream<T> {
     let (sender, receiver) = mpsc::channel(1);
     let cut = |why: &str| Fault::new(Reason::Busy, format!("{why}. Continue through any node, with the last token"));
     tokio::spawn(async move {
@@ -152,10 +153,11 @@ mod tests {
         let (soon, never) = (Duration::from_millis(1), Duration::from_secs(3_600));
         // The node closes a scan whose client has stopped reading. Test both triggers: a timeout expires, or another
         // client is refused because too many scans are running.
-        for times in [(never, soon), (soon, never)] {
+        for (yield_after, read_timeout) in [(never, soon), (soon, never)] {
             let scans = StreamLimits::new(&Limits { scans_max: 1, ..Limits::default() });
             let parts = futures_util::stream::iter(0..).map(Ok);
-            let stream = deliver_within(parts, scans.enter().unwrap(), std::future::pending(), times);
+            let stream =
+                deliver_within(parts, scans.enter().unwrap(), std::future::pending(), yield_after, read_timeout);
             while scans.enter().is_err() {
                 sleep(soon).await;
             }

@@ -4,7 +4,7 @@
 //! owners are unreachable or partitions are moving. If a page fails for too long, the scan ends. The client can then
 //! continue from the last token.
 
-use super::delivery::{Parts, Reader, RetryLimit, call_with_retries, deliver, read_into};
+use super::delivery::{ResponseStream, RetryLimit, StreamClient, call_with_retries, deliver, read_into};
 use crate::format::fault::{Fault, Reason};
 use crate::format::token::TokenSigner;
 use crate::net::{Reservation, Unread};
@@ -91,7 +91,11 @@ pub struct ScanChunk {
 ///
 /// # Errors
 /// [`Reason::Busy`] if the node already serves its maximum number of scans.
-pub(crate) fn start(handle: &Handle, reader: Reader, plan: ScanPlan) -> Result<Parts<(ScanChunk, TokenSigner)>, Fault> {
+pub(crate) fn start(
+    handle: &Handle,
+    reader: StreamClient,
+    plan: ScanPlan,
+) -> Result<ResponseStream<(ScanChunk, TokenSigner)>, Fault> {
     let slot = handle.scans.enter().map_err(|slots| {
         let message = format!(
             "this node serves {slots} scans already, its limit (limits.scans_max); nothing was read. Try again \
@@ -99,15 +103,17 @@ pub(crate) fn start(handle: &Handle, reader: Reader, plan: ScanPlan) -> Result<P
         );
         Fault::new(Reason::Busy, message)
     })?;
-    let (Reader { caller, unread, stopping }, reads) = (reader, (OperationKind::Scan.into(), plan.keyspace));
+    let StreamClient { caller, unread, stopping } = reader;
+    let keyspace = plan.keyspace;
     let scan = Scan { handle: handle.clone(), throttle: Throttle::new(plan.bytes_per_second), plan, unread };
     let chunks = try_unfold(Some(scan), |scan| async {
         let Some(mut scan) = scan else { return Ok(None) };
-        let (chunk, signer) = (scan.next().await?, scan.handle.signer(&scan.plan.request));
+        let chunk = scan.next().await?;
+        let signer = scan.handle.signer(&scan.plan.request);
         let has_more = scan.plan.limit > 0 && !chunk.next.is_empty();
         Ok(Some(((chunk, signer), has_more.then_some(scan))))
     });
-    Ok(caller.guard(reads, deliver(chunks, slot, stopping), |(chunk, _)| &chunk.found))
+    Ok(caller.guard(OperationKind::Scan.into(), keyspace, deliver(chunks, slot, stopping), |(chunk, _)| &chunk.found))
 }
 
 struct Scan {
@@ -134,7 +140,8 @@ impl Scan {
         let begun = Instant::now();
         let mut chunk =
             ScanChunk { found: Vec::new(), count: 0, next: Bytes::new(), partitions_left: 0, _reservation: None };
-        let (mut bytes, signer) = (0, self.handle.signer(&self.plan.request));
+        let mut bytes = 0;
+        let signer = self.handle.signer(&self.plan.request);
         loop {
             let answer = self.page(CHUNK_KEYS - chunk.found.len()).await?;
             let Answer::Listed { mut found, mut count, mut rest, read_bytes } = answer else {

@@ -1,6 +1,6 @@
 //! Serves one client's watch: long-polls the owners for changed keys, and reserves memory for the results.
 
-use super::delivery::{Parts, Reader, RetryLimit, call_with_retries, deliver, read_into};
+use super::delivery::{ResponseStream, RetryLimit, StreamClient, call_with_retries, deliver, read_into};
 use crate::format::cursor;
 use crate::format::fault::{Fault, Reason};
 use crate::format::token::TokenSigner;
@@ -55,10 +55,10 @@ pub struct Notice {
 /// # Errors
 /// [`Reason::Busy`] if the node's clients would watch too many partitions. [`Reason::Restoring`] if the keyspace is
 /// closed.
-pub(crate) fn start(handle: &Handle, reader: Reader, polls: Vec<Poll>) -> Result<Parts<Notice>, Fault> {
-    let Reader { caller, unread, stopping } = reader;
-    let reads = (OperationKind::Watch.into(), polls.first().ok_or_else(Fault::wrong_answer)?.span.keyspace);
-    OpError::if_restoring(&handle.state.load(), reads.1).map_or(Ok(()), Err)?;
+pub(crate) fn start(handle: &Handle, reader: StreamClient, polls: Vec<Poll>) -> Result<ResponseStream<Notice>, Fault> {
+    let StreamClient { caller, unread, stopping } = reader;
+    let keyspace = polls.first().ok_or_else(Fault::wrong_answer)?.span.keyspace;
+    OpError::if_restoring(&handle.state.load(), keyspace).map_or(Ok(()), Err)?;
     let slot = handle.scans.watch(polls.len() as u32).ok_or_else(|| {
         let max = handle.limits.watched_partitions_max;
         let message = format!(
@@ -75,7 +75,7 @@ pub(crate) fn start(handle: &Handle, reader: Reader, polls: Vec<Poll>) -> Result
         unread,
     };
     let notices = try_unfold(watch, |mut watch| async { Ok(Some((watch.next().await?, watch))) });
-    Ok(caller.guard(reads, deliver(notices, slot, stopping), |notice| &notice.changes))
+    Ok(caller.guard(OperationKind::Watch.into(), keyspace, deliver(notices, slot, stopping), |notice| &notice.changes))
 }
 
 /// Sends a poll, and waits for as long as its keyspace is being restored. The watcher then gets the restored values.
@@ -90,14 +90,14 @@ async fn poll_through_restores(handle: &Handle, request: &Request) -> Result<Ans
 
 /// The result of one long poll of a watch: the poll's index in [`Subscription::polls`], the owner's reply, and the
 /// memory reserved for that reply.
-type Answered = Result<(usize, Polled, Option<Reservation>), Fault>;
+type PollResult = Result<(usize, Polled, Option<Reservation>), Fault>;
 
 struct Watch {
     handle: Arc<Handle>,
     subscription: Subscription,
     /// When the watch started. `subscription` measures all times from this instant.
     began: Instant,
-    running: FuturesUnordered<BoxFuture<'static, Answered>>,
+    running: FuturesUnordered<BoxFuture<'static, PollResult>>,
     unread: Arc<Unread>,
 }
 
@@ -158,7 +158,8 @@ impl Watch {
     /// Long-polls a replica of one partition for changed keys. `at` is an index into [`Subscription::polls`]. A poll
     /// that fetches data needs `reservation` as memory for the reply.
     fn send(&self, at: usize, mut reservation: Option<Reservation>) {
-        let (handle, request) = (Arc::clone(&self.handle), self.request(at));
+        let handle = Arc::clone(&self.handle);
+        let request = self.request(at);
         self.running.push(Box::pin(async move {
             let call = poll_through_restores(&handle, &request);
             let answer = match &mut reservation {

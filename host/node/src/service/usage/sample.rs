@@ -116,7 +116,7 @@ struct Tally {
 
 /// The partition key that the scan is reading.
 #[derive(Default)]
-struct Run {
+struct CurrentPartitionKey {
     /// The prefix that all records of this partition key share in the storage engine.
     prefix: Vec<u8>,
     keyspace: KeyspaceId,
@@ -125,7 +125,7 @@ struct Run {
 }
 
 /// Why the scan of a partition has stopped before its end.
-enum Stop {
+enum StopReason {
     /// The partition key that is being sampled has too many records, or too much data, to read completely.
     LargeKey,
     /// The read budget is spent. Holds the number of hash buckets read in the current partition.
@@ -138,7 +138,7 @@ struct Scan {
     cost: Cost,
     next_expiry_ms: u64,
     tallies: BTreeMap<KeyspaceId, Tally>,
-    run: Run,
+    run: CurrentPartitionKey,
     /// The hash bucket (a subrange of the partition) of the last record that was read.
     bucket: u16,
     /// Whether sampling stopped in the middle of a hash bucket. That happens only when it has spent twice its read
@@ -147,7 +147,7 @@ struct Scan {
 }
 
 /// The keyspaces that a node stores in one partition.
-type Held = BTreeMap<KeyspaceId, PurgeRule>;
+type StoredKeyspaces = BTreeMap<KeyspaceId, PurgeRule>;
 
 impl Scan {
     fn new(budget: Cost, wall_ms: u64) -> Self {
@@ -156,7 +156,12 @@ impl Scan {
     }
 
     /// Reads a partition until the scan's read budget is spent. Returns the number of hash buckets read.
-    fn partition(&mut self, store: &dyn Read, partition: PartitionId, held: &Held) -> Result<u64, StoreError> {
+    fn partition(
+        &mut self,
+        store: &dyn Read,
+        partition: PartitionId,
+        held: &StoredKeyspaces,
+    ) -> Result<u64, StoreError> {
         let mut start = partition.0.to_be_bytes().to_vec();
         let end = [partition.0.to_be_bytes(), (BUCKETS as u16).to_be_bytes()].concat();
         let buckets = loop {
@@ -167,8 +172,8 @@ impl Scan {
             })?;
             match stop {
                 None => break BUCKETS.into(),
-                Some(Stop::Spent(buckets)) => break buckets,
-                Some(Stop::LargeKey) => start = self.skip_run(),
+                Some(StopReason::Spent(buckets)) => break buckets,
+                Some(StopReason::LargeKey) => start = self.skip_run(),
             }
         };
         self.end_run();
@@ -178,21 +183,26 @@ impl Scan {
         Ok(buckets)
     }
 
-    fn visit(&mut self, engine_key: &[u8], value: &[u8], held: &Held) -> Option<Stop> {
-        let (key, place) = (Key::from_engine_key(engine_key)?, Place::of_engine_key(engine_key)?);
+    fn visit(&mut self, engine_key: &[u8], value: &[u8], held: &StoredKeyspaces) -> Option<StopReason> {
+        let key = Key::from_engine_key(engine_key)?;
+        let place = Place::of_engine_key(engine_key)?;
         if self.cost.reaches(self.budget, 1) {
             let twice = Cost { records: 2 * self.budget.records, bytes: 2 * self.budget.bytes };
             self.is_cut = place.bucket == self.bucket && self.cost.reaches(twice, 1);
             if place.bucket != self.bucket || self.is_cut {
-                return Some(Stop::Spent(u64::from(place.bucket) + u64::from(self.is_cut)));
+                return Some(StopReason::Spent(u64::from(place.bucket) + u64::from(self.is_cut)));
             }
         }
         let prefix = &engine_key[..engine_key.len() - key.sort_key.len()];
         if prefix != self.run.prefix {
             self.end_run();
-            self.run = Run { prefix: prefix.to_vec(), keyspace: key.keyspace, ..Run::default() };
+            self.run = CurrentPartitionKey {
+                prefix: prefix.to_vec(),
+                keyspace: key.keyspace,
+                ..CurrentPartitionKey::default()
+            };
         } else if self.run.cost.reaches(self.budget, KEY_SHARE) {
-            return Some(Stop::LargeKey);
+            return Some(StopReason::LargeKey);
         }
         let bytes = (engine_key.len() + value.len()) as u64;
         self.bucket = place.bucket;
@@ -200,7 +210,8 @@ impl Scan {
         self.run.cost.add(bytes);
         // Skip the records of dropped keyspaces and of partitions that have moved away. Also skip damaged records,
         // which the scrub reports.
-        let (rule, record) = (held.get(&key.keyspace)?, Record::decode(&Bytes::copy_from_slice(value)).ok()?);
+        let rule = held.get(&key.keyspace)?;
+        let record = Record::decode(&Bytes::copy_from_slice(value)).ok()?;
         let is_dead = match rule {
             PurgeRule::Latest => record.last_write().is_none_or(|version| version.is_absent(self.wall_ms)),
             _ => record.is_absent(self.wall_ms),
@@ -218,14 +229,15 @@ impl Scan {
     }
 
     fn end_run(&mut self) {
-        let Run { keyspace, totals, .. } = std::mem::take(&mut self.run);
+        let CurrentPartitionKey { keyspace, totals, .. } = std::mem::take(&mut self.run);
         let tally = self.tallies.entry(keyspace).or_default();
         tally.totals = tally.totals.plus(totals);
     }
 
     /// Skips the rest of the current partition key. Returns the storage key at which the scan continues.
     fn skip_run(&mut self) -> Vec<u8> {
-        let (mut next, tally) = (self.run.prefix.clone(), self.tallies.entry(self.run.keyspace).or_default());
+        let mut next = self.run.prefix.clone();
+        let tally = self.tallies.entry(self.run.keyspace).or_default();
         if tally.outlier.is_none() && self.run.totals != Totals::default() {
             tally.outlier = Some(std::mem::take(&mut self.run.totals));
         }
@@ -239,7 +251,7 @@ impl Scan {
     }
 
     /// Reads the given partitions until the scan's read budget is spent. Returns the number of hash buckets read.
-    fn partitions(&mut self, store: &dyn Read, owned: &[(PartitionId, Held)]) -> Result<u64, StoreError> {
+    fn partitions(&mut self, store: &dyn Read, owned: &[(PartitionId, StoredKeyspaces)]) -> Result<u64, StoreError> {
         let mut buckets = 0;
         for (partition, held) in owned {
             if self.cost.reaches(self.budget, 1) {
@@ -251,7 +263,7 @@ impl Scan {
     }
 
     /// Extrapolates the sampled size of each keyspace to this node's `owned` partitions, and to the whole cluster.
-    fn estimates(&self, owned: &[(PartitionId, Held)], partitions: u64) -> BTreeMap<KeyspaceId, Estimate> {
+    fn estimates(&self, owned: &[(PartitionId, StoredKeyspaces)], partitions: u64) -> BTreeMap<KeyspaceId, Estimate> {
         let all = partitions * u64::from(BUCKETS);
         let estimate = |(keyspace, tally): (&KeyspaceId, &Tally)| {
             let here = owned.iter().filter(|(_, held)| held.contains_key(keyspace)).count() as u64;
@@ -283,7 +295,7 @@ pub(super) fn take(
     wall_ms: u64,
     budget: Cost,
 ) -> Result<Sample, StoreError> {
-    let held = |partition| -> Held {
+    let held = |partition| -> StoredKeyspaces {
         let here = state.keyspaces.iter().filter(|(id, _)| state.owners_of(partition, **id).read.contains(&node));
         here.map(|(id, keyspace)| (*id, keyspace.purge_rule())).collect()
     };

@@ -2,7 +2,7 @@
 
 use super::AdminService;
 use super::keyspaces::{named, new_keyspace};
-use super::rights::{Sign, administers, name_of, signed};
+use super::rights::{SignEntry, name_of, require_keyspace_admin, signer_and_message};
 use crate::format::fault::Fault;
 use crate::format::pack;
 use crate::net::Unread;
@@ -37,7 +37,7 @@ const USERS_BYTES_MAX: usize = 512 << 10;
 
 impl AdminService {
     /// Builds the log entry of a change, if all members can decode it.
-    fn backup_entry(&self, change: BackupChange, sign: impl Sign) -> Result<Entry, Fault> {
+    fn backup_entry(&self, change: BackupChange, sign: impl SignEntry) -> Result<Entry, Fault> {
         self.committed_state().check_backup_change(&change)?;
         sign(Entry::Backup { change: Box::new(change) })
     }
@@ -53,7 +53,7 @@ impl AdminService {
     }
 
     async fn report_one(&self, request: Request<v1::ReportRequest>) -> Result<v1::ReportResponse, Fault> {
-        let (sign, request) = signed(request);
+        let (sign, request) = signer_and_message(request);
         let CompletedBackup { name, began_ms } = request.backup.ok_or_else(|| Fault::invalid("no backup is named"))?;
         // The caller's clock may be ahead, which would make the backup seem younger than it is.
         let backup = Completed { name, began_ms: began_ms.min(wall_ms()) };
@@ -62,7 +62,7 @@ impl AdminService {
     }
 
     async fn set_schedule(&self, request: Request<v1::ScheduleRequest>) -> Result<BackupStatus, Fault> {
-        let (sign, v1::ScheduleRequest { target, timing, options }) = signed(request);
+        let (sign, v1::ScheduleRequest { target, timing, options }) = signer_and_message(request);
         let known = &self.handle.site.backup_targets;
         let change = match timing {
             None if options.as_ref().is_some_and(|options| *options != v1::BackupOptions::default()) => {
@@ -94,7 +94,8 @@ impl AdminService {
         timing: Timing,
         options: Option<ScheduleOptions>,
     ) -> Result<BackupChange, Fault> {
-        let (state, at_ms) = (self.committed_state(), wall_ms());
+        let state = self.committed_state();
+        let at_ms = wall_ms();
         let present = state.backup_details.schedules.get(&target).map(|details| details.options.clone());
         let Some(options) = options.filter(|options| *options != present.unwrap_or_default()) else {
             return Ok(BackupChange::SetSchedule { target, timing, at_ms });
@@ -106,9 +107,12 @@ impl AdminService {
     }
 
     async fn close_keyspace(&self, request: Request<v1::BeginRestoreRequest>) -> Result<RestoreStatus, Fault> {
-        let (sign, v1::BeginRestoreRequest { keyspace, backup, id, only_missing, total, clock }) = signed(request);
-        let (keyspace, id) = (new_keyspace(&self.handle, named(keyspace)?)?, restore_id(&id)?);
-        let (name, mode) = (keyspace.name.clone(), restore_mode(only_missing));
+        let (sign, v1::BeginRestoreRequest { keyspace, backup, id, only_missing, total, clock }) =
+            signer_and_message(request);
+        let keyspace = new_keyspace(&self.handle, named(keyspace)?)?;
+        let id = restore_id(&id)?;
+        let name = keyspace.name.clone();
+        let mode = restore_mode(only_missing);
         let begin = BeginRestore { keyspace, backup, id, mode, total, clock: Hlc(clock), at_ms: wall_ms() };
         let entry = self.backup_entry(BackupChange::BeginRestore(begin), sign)?;
         let Applied::Keyspace(closed) = self.propose_with_free_name(&name, entry).await? else {
@@ -136,11 +140,11 @@ impl AdminService {
 
     async fn load_records(&self, request: Request<v1::LoadRequest>) -> Result<v1::LoadResponse, Fault> {
         let (sign, v1::LoadRequest { keyspace: name, id, records, done, lists_refusals, repeats_after_ms }) =
-            signed(request);
+            signer_and_message(request);
         let id = restore_id(&id)?;
         let (state, keyspace) = self.closed_keyspace(&name, id).await?;
-        let load = restore::Load { state, keyspace, records, undo: None, repeats_after_ms, lists_refusals };
-        let counts = restore::counted(restore::load(&self.handle, load).await?);
+        let load = restore::RestoreBatch { state, keyspace, records, undo: None, repeats_after_ms, lists_refusals };
+        let counts = restore::count_outcomes(restore::load(&self.handle, load).await?);
         if let Some(done) = done {
             self.propose(self.backup_entry(BackupChange::Restored { keyspace, id, done }, sign)?).await?;
         }
@@ -160,7 +164,7 @@ impl AdminService {
             ));
         }
         let undo = Some(Undo { mode: restore_mode(only_missing), is_dry_run: plan });
-        let load = restore::Load { state, keyspace, records, undo, repeats_after_ms, lists_refusals: true };
+        let load = restore::RestoreBatch { state, keyspace, records, undo, repeats_after_ms, lists_refusals: true };
         // The keys are finished even if the caller leaves. Otherwise one could keep only some of its siblings.
         let handle = self.handle.clone();
         let loaded = tokio::spawn(async move { restore::load(&handle, load).await }).await;
@@ -168,7 +172,8 @@ impl AdminService {
     }
 
     async fn open_keyspaces(&self, request: Request<v1::EndRestoreRequest>) -> Result<v1::EndRestoreResponse, Fault> {
-        let (sign, v1::EndRestoreRequest { keyspaces: names, aborted, early, opened_early }) = signed(request);
+        let (sign, v1::EndRestoreRequest { keyspaces: names, aborted, early, opened_early }) =
+            signer_and_message(request);
         if early && (aborted || !opened_early.is_empty()) {
             return Err(Fault::invalid(
                 "early continues a restore, but aborted and opened_early end one. Nothing was changed; send two requests",
@@ -195,7 +200,8 @@ impl AdminService {
     }
 
     async fn add_users(&self, request: Request<v1::RestoreUsersRequest>) -> Result<v1::RestoreUsersResponse, Fault> {
-        let (caller, state) = (Caller::of(&request)?, self.committed_state());
+        let caller = Caller::of(&request)?;
+        let state = self.committed_state();
         let v1::RestoreUsersRequest { users, plan } = request.into_inner();
         state.check_backups()?;
         if users.len() > USERS_BYTES_MAX {
@@ -219,7 +225,7 @@ impl AdminService {
 
 /// Requires the rights `admin` and `write` on a keyspace.
 fn may_restore<T>(request: &Request<T>, keyspace: &str) -> Result<(), Fault> {
-    administers(request, keyspace)?;
+    require_keyspace_admin(request, keyspace)?;
     let caller = Caller::of(request)?;
     caller.permit(&caller.state()).require(OperationKind::Put.into(), keyspace)
 }
@@ -227,8 +233,8 @@ fn may_restore<T>(request: &Request<T>, keyspace: &str) -> Result<(), Fault> {
 /// Requires the right `admin` on each keyspace. A request without any is checked too, to tell strangers nothing.
 fn administers_all<'a, T>(request: &Request<T>, keyspaces: impl Iterator<Item = &'a String>) -> Result<(), Fault> {
     let mut names = keyspaces.map(String::as_str);
-    administers(request, names.next().unwrap_or_default())?;
-    names.try_for_each(|name| administers(request, name))
+    require_keyspace_admin(request, names.next().unwrap_or_default())?;
+    names.try_for_each(|name| require_keyspace_admin(request, name))
 }
 
 const fn restore_mode(only_missing: bool) -> RestoreMode {
@@ -299,7 +305,8 @@ impl Backup for AdminService {
         &self,
         request: Request<v1::RestoreKeysRequest>,
     ) -> Result<Response<v1::RestoreKeysResponse>, Status> {
-        let (caller, keyspace) = (Caller::of(&request)?, &request.get_ref().keyspace);
+        let caller = Caller::of(&request)?;
+        let keyspace = &request.get_ref().keyspace;
         may_restore(&request, keyspace)?;
         caller.permit(&caller.state()).require(OperationKind::Get.into(), keyspace)?;
         self.answer(self.undo(request.into_inner()).await)

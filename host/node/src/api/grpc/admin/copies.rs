@@ -3,7 +3,7 @@
 
 use super::AdminService;
 use super::keyspaces::{changed_keyspace, keyspace_response, named};
-use super::rights::signed;
+use super::rights::signer_and_message;
 use crate::cluster::epoch_log::ProposeError;
 use crate::cluster::plugins::Unreadable;
 use crate::format::fault::{Fault, Reason};
@@ -20,7 +20,7 @@ const ALTER_WAIT: Duration = Duration::from_secs(5);
 
 impl AdminService {
     pub(super) async fn alter(&self, request: Request<AlterKeyspaceRequest>) -> Result<KeyspaceResponse, Fault> {
-        let (sign, request) = signed(request);
+        let (sign, request) = signer_and_message(request);
         let deadline = Instant::now() + ALTER_WAIT;
         loop {
             let state = self.committed_state();
@@ -55,7 +55,8 @@ impl AdminService {
             return Ok(());
         }
         let opened = self.handle.lifecycle.opened.get().ok_or(mks_logic::protocol::error::OpError::NotAdmitted)?;
-        let (plugins, store) = (Arc::clone(&self.handle.plugins), Arc::clone(&opened.store));
+        let plugins = Arc::clone(&self.handle.plugins);
+        let store = Arc::clone(&opened.store);
         let tried = tokio::task::spawn_blocking(move || plugins.try_on_states(&*store, id, plugin));
         let tried = tried.await.map_err(|_| Fault::wrong_answer())?;
         tried.map(drop).map_err(|Unreadable { key, reason }| {
@@ -77,7 +78,8 @@ impl AdminService {
             return Err(Refusal::Stale { seen, now: state.epoch }.into());
         }
         let (id, in_force, keyspace) = self.altered(&state, request.keyspace)?;
-        let (planned, wanted) = (Arc::clone(&state), keyspace.clone());
+        let planned = Arc::clone(&state);
+        let wanted = keyspace.clone();
         let plan = self.compute_plan(move || planned.plan_keyspace(&wanted)).await?;
         let widens = keyspace.n > state.ring_width();
         let note = || "the ring has fewer owners per partition, and must become wider first".to_owned();
@@ -96,13 +98,14 @@ impl AdminService {
         let known = state.keyspace(&changes.name);
         let (id, current) = known.ok_or_else(|| Fault::from(Refusal::KeyspaceUnknown(changes.name.clone())))?;
         let wanted = state.copies_wanted(id).unwrap_or(current.copies());
-        let keyspace = changed_keyspace(&self.handle, (current, wanted), changes)?;
+        let keyspace = changed_keyspace(&self.handle, current, wanted, changes)?;
         let at_once = state.applies_at_once(id, keyspace.copies());
         Ok((id, if at_once { keyspace.copies() } else { current.copies() }, keyspace))
     }
 }
 
 fn altered_response(state: &State, id: KeyspaceId, in_force: Copies, keyspace: Keyspace) -> KeyspaceResponse {
-    let (Copies { n, r, w }, wanted) = (in_force, keyspace.copies());
-    keyspace_response(id, (&Keyspace { n, r, w, ..keyspace }, wanted), state.epoch.0)
+    let Copies { n, r, w } = in_force;
+    let wanted = keyspace.copies();
+    keyspace_response(id, &Keyspace { n, r, w, ..keyspace }, wanted, state.epoch.0)
 }

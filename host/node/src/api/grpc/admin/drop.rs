@@ -2,7 +2,7 @@
 
 use super::AdminService;
 use super::keyspaces::keyspace_response;
-use super::rights::signed;
+use super::rights::signer_and_message;
 use crate::format::fault::{Fault, Reason};
 use mks_logic::cluster::{Applied, Entry, Refusal};
 use mks_logic::model::id::Epoch;
@@ -15,12 +15,12 @@ const DROP_WAIT: Duration = Duration::from_secs(5);
 
 impl AdminService {
     pub(super) async fn drop_one(&self, request: Request<DropKeyspaceRequest>) -> Result<KeyspaceResponse, Fault> {
-        let (sign, DropKeyspaceRequest { keyspace: name, planned_in }) = signed(request);
+        let (sign, DropKeyspaceRequest { keyspace: name, planned_in }) = signer_and_message(request);
         let state = self.committed_state();
         let known = state.keyspace(&name);
         let (id, keyspace) = known.ok_or_else(|| Fault::from(Refusal::KeyspaceUnknown(name.clone())))?;
         self.propose(sign(Entry::DropKeyspace { keyspace: name.clone(), seen: planned_in.map(Epoch) })?).await?;
-        let dropped = keyspace_response(id, (keyspace, keyspace.copies()), self.committed_state().epoch.0);
+        let dropped = keyspace_response(id, keyspace, keyspace.copies(), self.committed_state().epoch.0);
         Ok(KeyspaceResponse { waits: self.wait_for_name(&name).await, ..dropped })
     }
 

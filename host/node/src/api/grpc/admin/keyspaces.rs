@@ -65,7 +65,8 @@ pub(super) fn new_keyspace(handle: &Handle, wanted: KeyspaceDefinition) -> Resul
 /// if N changes.
 pub(super) fn changed_keyspace(
     handle: &Handle,
-    (current, has): (&Keyspace, Copies),
+    current: &Keyspace,
+    has: Copies,
     changes: KeyspaceDefinition,
 ) -> Result<Keyspace, Fault> {
     let n = owner_count("n", changes.n)?.unwrap_or(has.n);
@@ -190,11 +191,7 @@ fn owner_count(what: &str, number: Option<u32>) -> Result<Option<u8>, Fault> {
     small.map(Some)
 }
 
-pub(super) fn keyspace_response(
-    id: KeyspaceId,
-    (keyspace, wanted): (&Keyspace, Copies),
-    epoch: u64,
-) -> KeyspaceResponse {
+pub(super) fn keyspace_response(id: KeyspaceId, keyspace: &Keyspace, wanted: Copies, epoch: u64) -> KeyspaceResponse {
     KeyspaceResponse {
         id: id.0,
         keyspace: Some(definition_message(keyspace)),

@@ -1,6 +1,6 @@
 //! Plans and requests membership changes, and lists the recent epochs.
 
-use super::rights::signed;
+use super::rights::signer_and_message;
 use super::{AdminService, ring};
 use crate::cluster::epoch_log::ProposeError;
 use crate::format::fault::{Fault, Reason};
@@ -34,7 +34,8 @@ impl AdminService {
     }
 
     async fn planned(&self, state: &Arc<State>, changes: &[ChangeRequest]) -> Result<ChangePlan, Fault> {
-        let (planned, asked) = (Arc::clone(state), changes.to_vec());
+        let planned = Arc::clone(state);
+        let asked = changes.to_vec();
         let plan = self.compute_plan(move || planned.plan(&asked)).await?;
         Ok(self.plan_response(state, &plan, self.notes(state, changes)))
     }
@@ -53,7 +54,7 @@ impl AdminService {
     /// Proposes the requested membership changes. They are first planned together, so that none is proposed if any is
     /// impossible.
     pub(super) async fn change(&self, request: Request<ChangeMembersRequest>) -> Result<ChangePlan, Fault> {
-        let (sign, request) = signed(request);
+        let (sign, request) = signer_and_message(request);
         let state = self.committed_state();
         let changes = self.change_requests(&state, request.wishes, request.force)?;
         let mut plan = self.planned(&state, &changes).await?;
@@ -67,7 +68,7 @@ impl AdminService {
                     ProposeError::Refused(refusal) => refused(refusal),
                     other => other.into(),
                 };
-                return Err(partly(granted, changes.len(), fault));
+                return Err(partial_change_fault(granted, changes.len(), fault));
             }
         }
         plan.asked = Some(self.committed_state().requested_changes);
@@ -75,7 +76,9 @@ impl AdminService {
     }
 
     pub(super) fn plan_response(&self, state: &State, plan: &Plan, mut notes: Vec<String>) -> ChangePlan {
-        notes.extend(plan.loads.iter().filter(|load| !self.seems_alive(state, load.node)).filter_map(stalled));
+        notes.extend(
+            plan.loads.iter().filter(|load| !self.seems_alive(state, load.node)).filter_map(stalled_change_warning),
+        );
         let owned = state.ring.as_ref().map_or(0, |ring| ring.owned_by(self.handle.node, RING_WIDTH_MAX));
         let bytes = |owned| self.handle.store_stats().disk_bytes / owned * u64::from(plan.moved);
         let load = |load: &Load| PlannedLoad {
@@ -98,7 +101,7 @@ impl AdminService {
         }
     }
 
-    /// Validates the membership changes of a request, and converts them into the form that the Raft log stores.
+    /// Validates the membership changes of a request, and converts them into the form that the epoch log stores.
     fn change_requests(
         &self,
         state: &State,
@@ -178,7 +181,7 @@ impl AdminService {
 }
 
 /// The warning for the operator if a membership change would move partitions to a node that is down.
-fn stalled(load: &Load) -> Option<String> {
+fn stalled_change_warning(load: &Load) -> Option<String> {
     let Load { node, gains, .. } = load;
     (*gains > 0).then(|| {
         format!(
@@ -191,7 +194,7 @@ fn stalled(load: &Load) -> Option<String> {
 
 /// Builds the error for a request whose membership changes were only partly accepted. It must not say that nothing was
 /// done, or clients would retry the whole request.
-fn partly(granted: usize, changes: usize, fault: Fault) -> Fault {
+fn partial_change_fault(granted: usize, changes: usize, fault: Fault) -> Fault {
     if granted == 0 {
         return fault;
     }
@@ -234,16 +237,16 @@ mod tests {
     #[test]
     fn a_plan_notes_when_partitions_would_move_to_a_node_that_is_down() {
         let load = Load { node: NodeId(3), before: 64, after: 96, gains: 32, loses: 0 };
-        let note = stalled(&load).unwrap();
+        let note = stalled_change_warning(&load).unwrap();
         assert!(note.contains("32 partitions would move to it") && note.contains("mks node leave 3 --dead"), "{note}");
-        assert_eq!(stalled(&Load { gains: 0, ..load }), None);
+        assert_eq!(stalled_change_warning(&Load { gains: 0, ..load }), None);
     }
 
     #[test]
     fn a_partly_accepted_request_fails_with_a_code_that_is_not_retried() {
         let fault = || Fault::new(Reason::NoLeader, "no leader");
-        assert_eq!(partly(0, 2, fault()), fault());
-        let partly = partly(1, 2, fault());
+        assert_eq!(partial_change_fault(0, 2, fault()), fault());
+        let partly = partial_change_fault(1, 2, fault());
         assert_eq!(partly.reason.code(), tonic::Code::DeadlineExceeded);
         assert!(partly.message.contains("1 of 2 changes were already accepted"), "{partly}");
     }

@@ -9,7 +9,8 @@ use mks_proto::v1::{MoveWay, MovesResponse, PartitionMove, TableChange};
 
 impl AdminService {
     pub(super) fn moves(&self) -> MovesResponse {
-        let (state, view) = (self.state(), self.handle.view.load());
+        let state = self.state();
+        let view = self.handle.view.load();
         let leaving = state.members.iter().filter(|(_, member)| member.state == MemberState::Leaving);
         MovesResponse {
             node: self.handle.node.0,

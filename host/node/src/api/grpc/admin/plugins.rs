@@ -1,6 +1,6 @@
 //! Installs, lists, alters and removes the cluster's plugins.
 
-use super::rights::Sign;
+use super::rights::SignEntry;
 use super::{AdminService, PROGRESS_PERIOD, shadows};
 use crate::cluster::plugins::{LocalStatus, PluginError, Plugins, hex};
 use crate::format::fault::{Fault, Reason};
@@ -32,7 +32,7 @@ impl AdminService {
     pub(super) async fn install(
         &self,
         mut pieces: Streaming<InstallPluginRequest>,
-        sign: impl Sign,
+        sign: impl SignEntry,
     ) -> Result<ResolverHash, Fault> {
         super::ring(&self.state())?;
         let plugins = &self.handle.plugins;
@@ -40,7 +40,7 @@ impl AdminService {
         let turn = turn.ok_or_else(|| {
             Fault::new(Reason::Busy, "this node is busy with other uploads; nothing was kept, try again")
         })?;
-        let bytes = collect(&mut pieces, plugins.bytes_max()).await?;
+        let bytes = receive_upload(&mut pieces, plugins.bytes_max()).await?;
         let upload = plugins.receive(turn, bytes, u64::from(std::process::id())).await?;
         let about = upload.info.clone();
         let entry = Entry::InstallPlugin {
@@ -53,7 +53,8 @@ impl AdminService {
         };
         // Propose in a separate task, which a client's disconnect can't cancel. Cancelling would discard the only copy
         // of the plugin's file, although the Raft entry might still commit.
-        let (admin, entry) = (self.clone(), sign(entry)?);
+        let admin = self.clone();
+        let entry = sign(entry)?;
         let proposed = tokio::spawn(async move {
             let proposed = admin.propose(entry).await;
             let may_be_named = match &proposed {
@@ -72,7 +73,8 @@ impl AdminService {
     }
 
     pub(super) async fn list_of_plugins(&self) -> ListPluginsResponse {
-        let (state, plugins) = (self.latest(), &self.handle.plugins);
+        let state = self.latest();
+        let plugins = &self.handle.plugins;
         let reader = Arc::clone(plugins);
         // Computing the Merkle root of the plugin directory reads all plugins, so it runs on a blocking thread.
         let fingerprint = tokio::task::spawn_blocking(move || reader.fingerprint()).await.unwrap_or_default();
@@ -83,9 +85,9 @@ impl AdminService {
     pub(super) async fn remove(
         &self,
         request: RemovePluginRequest,
-        sign: impl Sign,
+        sign: impl SignEntry,
     ) -> Result<RemovePluginResponse, Fault> {
-        let (hash, plugin) = named(&self.latest(), &request.plugin)?;
+        let (hash, plugin) = find_plugin(&self.latest(), &request.plugin)?;
         self.propose(sign(Entry::RemovePlugin { plugin: hash })?).await?;
         Ok(RemovePluginResponse { plugin: plugin.full_name(), epoch: self.latest().epoch.0 })
     }
@@ -93,9 +95,9 @@ impl AdminService {
     pub(super) async fn alter_plugin_entry(
         &self,
         request: AlterPluginRequest,
-        sign: impl Sign,
+        sign: impl SignEntry,
     ) -> Result<AlterPluginResponse, Fault> {
-        let (hash, _) = named(&self.latest(), &request.plugin)?;
+        let (hash, _) = find_plugin(&self.latest(), &request.plugin)?;
         let entry = match request.change {
             Some(Change::Quarantine(reason)) if reason.trim().is_empty() => {
                 return Err(Fault::invalid("a quarantine needs a reason"));
@@ -125,7 +127,7 @@ impl AdminService {
 }
 
 /// Receives a whole upload. Rejects it as soon as its announced or received size exceeds `bytes_max`.
-async fn collect(pieces: &mut Streaming<InstallPluginRequest>, bytes_max: usize) -> Result<Vec<u8>, Fault> {
+async fn receive_upload(pieces: &mut Streaming<InstallPluginRequest>, bytes_max: usize) -> Result<Vec<u8>, Fault> {
     let mut bytes = Vec::new();
     let mut total = None;
     loop {
@@ -149,7 +151,8 @@ async fn collect(pieces: &mut Streaming<InstallPluginRequest>, bytes_max: usize)
         return Err(Fault::invalid("the upload is empty; name the file that `mks plugin build` wrote"));
     }
     if total.is_some_and(|total| total != bytes.len() as u64) {
-        let (got, said) = (bytes.len(), total.unwrap_or_default());
+        let got = bytes.len();
+        let said = total.unwrap_or_default();
         return Err(Fault::invalid(format!("the upload ended after {got} of {said} bytes; nothing was kept")));
     }
     Ok(bytes)
@@ -181,7 +184,7 @@ pub(super) fn progress(
 }
 
 /// Finds a plugin by its name or by a prefix of its hash.
-pub(super) fn named(state: &State, name: &str) -> Result<(ResolverHash, Plugin), Fault> {
+pub(super) fn find_plugin(state: &State, name: &str) -> Result<(ResolverHash, Plugin), Fault> {
     if let Some((hash, plugin)) = state.plugin(name) {
         return Ok((hash, plugin.clone()));
     }
@@ -227,7 +230,7 @@ fn plugin_to_wire(plugins: &Plugins, state: &State, hash: ResolverHash, plugin: 
             ends: state.ends_by_itself(hash),
         }),
         keyspaces: state.plugin_keyspaces(hash),
-        shadows: shadows::shown(plugins.shadows(), state, hash),
+        shadows: shadows::shadow_reports(plugins.shadows(), state, hash),
         here: Some(here),
         role: plugin.role.name().to_owned(),
     }

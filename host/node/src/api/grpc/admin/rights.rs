@@ -12,21 +12,21 @@ use tonic::Request;
 /// The gRPC metadata key with which a client names the author of a configuration change. The name is not authenticated.
 const WHO: &str = "mks-who";
 
-/// A function that checks whether the caller may propose a Raft log entry, and records the caller as the entry's
+/// A function that checks whether the caller may propose an epoch log entry, and records the caller as the entry's
 /// author.
-pub(super) trait Sign: Fn(Entry) -> Result<Entry, Fault> {}
+pub(super) trait SignEntry: Fn(Entry) -> Result<Entry, Fault> {}
 
-impl<F: Fn(Entry) -> Result<Entry, Fault>> Sign for F {}
+impl<F: Fn(Entry) -> Result<Entry, Fault>> SignEntry for F {}
 
-/// Returns a closure that marks Raft log entries with the caller as their author, and the request's message.
-pub(super) fn signed<T>(request: Request<T>) -> (impl Sign, T) {
+/// Returns a closure that marks epoch log entries with the caller as their author, and the request's message.
+pub(super) fn signer_and_message<T>(request: Request<T>) -> (impl SignEntry, T) {
     let who = request.metadata().get(WHO).and_then(|who| who.to_str().ok()).unwrap_or_default().to_owned();
     let caller = Caller::of(&request);
     (move |entry| caller.clone()?.sign(entry, &who), request.into_inner())
 }
 
 /// Requires the right `admin` on a keyspace.
-pub(super) fn administers<T>(request: &Request<T>, keyspace: &str) -> Result<(), Fault> {
+pub(super) fn require_keyspace_admin<T>(request: &Request<T>, keyspace: &str) -> Result<(), Fault> {
     let caller = Caller::of(request)?;
     caller.permit(&caller.state()).require(Action::CONFIGURE, keyspace)
 }
@@ -50,7 +50,8 @@ pub(super) fn visible_status(caller: &Caller, status: StatusResponse) -> StatusR
     let backups = Some(BackupStatus { restores, opened_early, level, ..BackupStatus::default() });
     let hidden =
         Code::Hidden.warn("warnings and statistics are hidden: your user lacks the right `observe`", "mks whoami");
-    let (warnings, warning_details) = (vec![hidden.text.clone()], vec![hidden]);
+    let warnings = vec![hidden.text.clone()];
+    let warning_details = vec![hidden];
     StatusResponse {
         node,
         cluster,

@@ -1,4 +1,4 @@
-//! Reports example conflicts: those that this node resolved most recently, and those on which a candidate resolver
+//! Reports example conflicts: those that this node resolved most recently, and those on which a shadow resolver
 //! under test disagrees with the active resolver.
 
 use crate::cluster::plugins::Shadows;
@@ -9,13 +9,13 @@ use mks_logic::port::ResolverHash;
 use mks_logic::replica::shadow::{Sample, SampleValue, SampleVersion, TrialReport};
 use mks_proto::v1::{Conflict, ListConflictsResponse, PluginShadow, ShadowSample, ShadowValue, ShadowVersion};
 
-/// The keyspaces that are testing `plugin` as a candidate, with the conflicts on which it and the active resolver
+/// The keyspaces that are testing `plugin` as a shadow, with the conflicts on which it and the active resolver
 /// disagree.
-pub(super) fn shown(shadows: &Shadows, state: &State, plugin: ResolverHash) -> Vec<PluginShadow> {
+pub(super) fn shadow_reports(shadows: &Shadows, state: &State, plugin: ResolverHash) -> Vec<PluginShadow> {
     let settings = state.shadowed().into_iter().filter(|(_, shadow)| shadow.candidate == plugin);
     let of = |(id, shadow): (_, mks_logic::cluster::Shadow)| {
         let keyspace = state.keyspaces.get(&id)?;
-        // Use an empty report if this node has no test results yet for the candidate resolver.
+        // Use an empty report if this node has no test results yet for the shadow resolver.
         let page = shadows.report(id).filter(|page| page.shadow.is_like(&shadow));
         let TrialReport { stats, failure, samples, .. } = page.unwrap_or_else(|| TrialReport::new(shadow));
         Some(PluginShadow {
@@ -42,7 +42,8 @@ pub(super) fn conflicts(shadows: &Shadows, caller: &Caller) -> ListConflictsResp
         let keyspace = state.keyspaces.get(&found.key.keyspace)?;
         let ShadowSample { at_ms, partition_key, sort_key, versions, versions_all, value, .. } = sample(found);
         (keyspace.resolver_hash == resolver && permit.shows(Right::Read, &keyspace.name)).then(|| {
-            let (keyspace, resolver) = (keyspace.name.clone(), keyspace.resolver.clone());
+            let resolver = keyspace.resolver.clone();
+            let keyspace = keyspace.name.clone();
             Conflict { keyspace, resolver, at_ms, partition_key, sort_key, versions, versions_all, value }
         })
     };

@@ -15,7 +15,8 @@ use tonic::Status;
 impl AdminService {
     /// If the keyspace's tombstones can't be purged, adds the reason to the response.
     pub(super) async fn with_tombstones(&self, response: KeyspaceResponse) -> KeyspaceResponse {
-        let (handle, state) = (&self.handle, self.committed_state());
+        let handle = &self.handle;
+        let state = self.committed_state();
         let reason = handle.probes.why_kept(&handle.plugins, &state, KeyspaceId(response.id)).await;
         KeyspaceResponse { tombstones_stay: reason.unwrap_or_default().to_owned(), ..response }
     }
@@ -57,7 +58,8 @@ impl AdminService {
     pub(super) fn start_compaction(&self) -> Result<BoxStream<'static, Result<CompactProgress, Status>>, Fault> {
         let store = &self.handle.lifecycle.opened.get().ok_or(OpError::NotAdmitted)?.store;
         let before = store.stats();
-        let (disk_bytes_before, reclaimed_before) = (before.disk_bytes, before.reclaim.reclaimed_bytes);
+        let disk_bytes_before = before.disk_bytes;
+        let reclaimed_before = before.reclaim.reclaimed_bytes;
         let compactions = store.compact();
         let progress = stream::unfold(Some(self.handle.clone()), move |handle| async move {
             let handle = handle.filter(|handle| !handle.lifecycle.is_draining())?;

@@ -9,7 +9,9 @@ use mks_proto::v1::{LogStatus, NodeReport, SealStatus, StatusResponse};
 impl AdminService {
     pub(super) fn status(&self) -> StatusResponse {
         let handle = &self.handle;
-        let (state, view, not_ready) = (self.state(), handle.view.load_full(), status::not_ready(handle));
+        let state = self.state();
+        let view = handle.view.load_full();
+        let not_ready = status::not_ready(handle);
         let NodeReport { node, version, uptime_ms, resident_bytes, operations, warnings, .. } = status::report(handle);
         StatusResponse {
             node,

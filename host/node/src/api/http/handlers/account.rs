@@ -5,7 +5,7 @@ use super::screen::NoParams;
 use crate::api::grpc::AccessService;
 use crate::api::http::answer::Refusal;
 use crate::api::http::body::read_text;
-use crate::api::http::{Called, origin};
+use crate::api::http::{CallerExtension, origin};
 use crate::format::fault::Fault;
 use crate::format::input::{self, Whole};
 use crate::security::Caller;
@@ -42,7 +42,7 @@ pub(in crate::api::http) fn routes() -> [(&'static str, MethodRouter<Handle>); 5
 /// `POST /v1/login`: exchanges a password for a token.
 async fn login(
     State(handle): State<Handle>,
-    Extension(caller): Called,
+    Extension(caller): CallerExtension,
     _: NoParams,
     headers: HeaderMap,
     body: Body,
@@ -62,14 +62,14 @@ async fn login(
 }
 
 /// `GET /v1/account`
-async fn account(State(handle): State<Handle>, Extension(caller): Called) -> Response {
+async fn account(State(handle): State<Handle>, Extension(caller): CallerExtension) -> Response {
     respond("AccountResponse", AccessService::new(handle).account(request(caller, AccountRequest {})).await)
 }
 
 /// `POST /v1/account/password`
 async fn change_password(
     State(handle): State<Handle>,
-    Extension(caller): Called,
+    Extension(caller): CallerExtension,
     _: NoParams,
     headers: HeaderMap,
     body: Body,
@@ -93,7 +93,7 @@ async fn change_password(
 /// `POST /v1/account/tokens`
 async fn create_token(
     State(handle): State<Handle>,
-    Extension(caller): Called,
+    Extension(caller): CallerExtension,
     _: NoParams,
     headers: HeaderMap,
     body: Body,
@@ -118,7 +118,7 @@ async fn create_token(
 /// `DELETE /v1/account/tokens/{id}`
 async fn revoke_token(
     State(handle): State<Handle>,
-    Extension(caller): Called,
+    Extension(caller): CallerExtension,
     _: NoParams,
     uri: Uri,
     headers: HeaderMap,

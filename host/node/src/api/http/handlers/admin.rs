@@ -3,7 +3,7 @@
 use super::calls::{request, respond};
 use super::keys::query;
 use crate::api::grpc::AdminService;
-use crate::api::http::Called;
+use crate::api::http::CallerExtension;
 use crate::api::http::answer::Refusal;
 use crate::api::http::params::Params;
 use crate::format::fault::Fault;
@@ -20,7 +20,7 @@ pub(in crate::api::http) fn routes() -> [(&'static str, MethodRouter<Handle>); 1
     /// Builds the HTTP GET handler for an `Admin` gRPC method that is called with an empty request.
     macro_rules! call {
         ($method:ident, $response:literal) => {
-            get(async |State(handle): State<Handle>, Extension(caller): Called| {
+            get(async |State(handle): State<Handle>, Extension(caller): CallerExtension| {
                 let answer = Admin::$method(&AdminService::new(handle), request(caller, Default::default())).await;
                 respond($response, answer)
             })
@@ -44,10 +44,11 @@ pub(in crate::api::http) fn routes() -> [(&'static str, MethodRouter<Handle>); 1
 }
 
 /// `GET /v1/admin/history?since_ms=&step_ms=`: the load of the cluster in the last hour.
-async fn history(State(handle): State<Handle>, Extension(caller): Called, uri: Uri) -> Response {
+async fn history(State(handle): State<Handle>, Extension(caller): CallerExtension, uri: Uri) -> Response {
     let answer = async {
         let mut params = Params::parse(query(&uri), &["since_ms", "step_ms"])?;
-        let (since_ms, step_ms) = (params.number("since_ms")?.unwrap_or(0), params.number("step_ms")?.unwrap_or(0));
+        let since_ms = params.number("since_ms")?.unwrap_or(0);
+        let step_ms = params.number("step_ms")?.unwrap_or(0);
         let request = request(caller, HistoryRequest { since_ms, step_ms });
         Admin::history(&AdminService::new(handle), request).await.map_err(Refusal::from)
     };
@@ -55,7 +56,7 @@ async fn history(State(handle): State<Handle>, Extension(caller): Called, uri: U
 }
 
 /// `GET /v1/admin/ring?keyspace=&key=`: all partitions, or the partition of one key.
-async fn ring(State(handle): State<Handle>, Extension(caller): Called, uri: Uri) -> Response {
+async fn ring(State(handle): State<Handle>, Extension(caller): CallerExtension, uri: Uri) -> Response {
     let answer = async {
         let key = ring_key(&uri)?;
         let answer = Admin::ring(&AdminService::new(handle), request(caller, RingRequest { key })).await;

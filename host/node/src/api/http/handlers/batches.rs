@@ -4,7 +4,7 @@ use super::keys::{WRITE_PARAMS, answer, call_write, query, session_of, write_opt
 use crate::api::http::answer::{Refusal, with_session};
 use crate::api::http::body::read_text;
 use crate::api::http::params::{Params, keyspace_of};
-use crate::api::http::{Called, origin};
+use crate::api::http::{CallerExtension, origin};
 use crate::format::fault::{Fault, Reason};
 use crate::format::input;
 use crate::format::items::{self, Detail, token_text};
@@ -32,7 +32,7 @@ const JSON_GROWTH: usize = 2;
 /// `POST /v1/keyspaces/{keyspace}/get?r=&node_confirms=&deadline_ms=`. The body lists the keys.
 pub(in crate::api::http) async fn get(
     State(handle): State<Handle>,
-    Extension(caller): Called,
+    Extension(caller): CallerExtension,
     Extension(unread): Extension<Arc<Unread>>,
     uri: Uri,
     headers: HeaderMap,
@@ -44,7 +44,7 @@ pub(in crate::api::http) async fn get(
         let options = Some(ReadOptions { session: session_of(&headers)?, ..params.read_options()? });
         check(&handle, &caller, |checker| checker.preview().keyspace(OperationKind::Get, &keyspace).map(drop))?;
         let keys = read_list(&handle, &headers, body, "key", |text| input::key(text, &keyspace)).await?;
-        let got = get_many(&handle, (&caller, unread), GetManyRequest { keys: keys.clone(), options }, None).await?;
+        let got = get_many(&handle, &caller, unread, GetManyRequest { keys: keys.clone(), options }, None).await?;
         let remaining = keys.len() - got.results.len();
         let items: Vec<Value> = keys.into_iter().zip(got.results).map(got_json).collect();
         Ok(with_session(json!({ "items": items, "remaining": remaining }), &got.session))
@@ -55,7 +55,7 @@ pub(in crate::api::http) async fn get(
 /// `POST /v1/keyspaces/{keyspace}/batch?ttl_ms=&expires_ms=` and [`WRITE_PARAMS`]. The body lists puts and deletes.
 pub(in crate::api::http) async fn write(
     State(handle): State<Handle>,
-    Extension(caller): Called,
+    Extension(caller): CallerExtension,
     Extension(unread): Extension<Arc<Unread>>,
     uri: Uri,
     headers: HeaderMap,

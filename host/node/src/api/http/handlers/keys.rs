@@ -3,9 +3,9 @@
 
 use crate::api::http::answer::{CONTEXT, Refusal, SESSION, put_token};
 use crate::api::http::body::{expect_no_body, read_body};
-use crate::api::http::conditions::{Conditions, NEVER, Verdict, put_etag};
+use crate::api::http::conditions::{ConditionVerdict, Conditions, NEVER, put_etag};
 use crate::api::http::params::{Params, keyspace_and_key, token_of};
-use crate::api::http::{Called, content, origin};
+use crate::api::http::{CallerExtension, content, origin};
 use crate::format::fault::{Fault, Reason};
 use crate::format::token::TokenSigner;
 use crate::net::Unread;
@@ -53,7 +53,7 @@ pub(super) const WRITE_PARAMS: [&str; 7] =
 /// `GET /v1/keyspaces/{keyspace}/keys/{key}?sort=&r=&node_confirms=&deadline_ms=`
 pub(in crate::api::http) async fn get(
     State(handle): State<Handle>,
-    Extension(caller): Called,
+    Extension(caller): CallerExtension,
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
@@ -70,7 +70,7 @@ pub(in crate::api::http) async fn get(
 /// query may also have the parameters in [`WRITE_PARAMS`]. `If-Match` or `If-None-Match` sets a condition.
 pub(in crate::api::http) async fn put(
     State(handle): State<Handle>,
-    Extension(caller): Called,
+    Extension(caller): CallerExtension,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
@@ -79,7 +79,8 @@ pub(in crate::api::http) async fn put(
         origin::check(&headers, &handle.http_origins)?;
         let known = [&["sort", "ttl_ms", "expires_ms"][..], &WRITE_PARAMS].concat();
         let mut params = Params::parse(query(&uri), &known)?;
-        let (key, options) = (key_of(&uri, "keys", &mut params)?, write_options(&mut params, &headers)?);
+        let key = key_of(&uri, "keys", &mut params)?;
+        let options = write_options(&mut params, &headers)?;
         let conditions = Conditions::of_write(&headers)?;
         let put = |checker: Checker<'_>, value, condition: Option<Condition>| {
             let put = PutRequest { key: Some(key.clone()), value, options: Some(options.clone()) };
@@ -101,14 +102,15 @@ pub(in crate::api::http) async fn put(
 /// `DELETE /v1/keyspaces/{keyspace}/keys/{key}?sort=` and [`WRITE_PARAMS`], with the same conditions as a put.
 pub(in crate::api::http) async fn delete(
     State(handle): State<Handle>,
-    Extension(caller): Called,
+    Extension(caller): CallerExtension,
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
     let written = async {
         origin::check(&headers, &handle.http_origins)?;
         let mut params = Params::parse(query(&uri), &[&["sort"][..], &WRITE_PARAMS].concat())?;
-        let (key, options) = (key_of(&uri, "keys", &mut params)?, write_options(&mut params, &headers)?);
+        let key = key_of(&uri, "keys", &mut params)?;
+        let options = write_options(&mut params, &headers)?;
         let conditions = Conditions::of_write(&headers)?;
         let delete = |checker: Checker<'_>, condition: Option<Condition>| {
             let delete = DeleteRequest { key: Some(key.clone()), options: Some(options.clone()) };
@@ -125,7 +127,7 @@ pub(in crate::api::http) async fn delete(
 /// `GET /get?key=`: the value as text.
 pub(in crate::api::http) async fn get_text(
     State(handle): State<Handle>,
-    Extension(caller): Called,
+    Extension(caller): CallerExtension,
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
@@ -140,7 +142,7 @@ pub(in crate::api::http) async fn get_text(
 /// Handles `GET|POST /set?key=&value=`. The body of a POST may carry the value, or a form with the key and the value.
 pub(in crate::api::http) async fn set_text(
     State(handle): State<Handle>,
-    Extension(caller): Called,
+    Extension(caller): CallerExtension,
     method: Method,
     uri: Uri,
     headers: HeaderMap,
@@ -254,7 +256,7 @@ async fn write_if(
             outcome => return outcome,
         };
         let revision = fault.current.as_ref().map(|current| current.revision);
-        if conditions.verdict(revision) != Verdict::Holds {
+        if conditions.verdict(revision) != ConditionVerdict::Holds {
             return Err(fault);
         }
         when = revision.map_or(When::Absent(true), When::Revision);
@@ -329,15 +331,15 @@ pub(super) fn answer(handle: &Handle, result: Result<Response, Refusal>) -> Resp
     result.unwrap_or_else(|refusal| refusal.counted(handle))
 }
 
-/// Responds like [`raw`], unless the conditional `headers` of the read call for status 304 or 412. For a
+/// Responds like [`raw_value_response`], unless the conditional `headers` of the read call for status 304 or 412. For a
 /// value without a revision, the route's screen decides that.
 fn raw_if(found: GetResponse, headers: &HeaderMap, kind: &'static str) -> Result<Response, Refusal> {
     let revision = found.version.as_ref().map_or(0, |version| version.revision);
     let conditions = Conditions::of_read(headers).filter(|_| revision != 0);
-    match conditions.map_or(Verdict::Holds, |conditions| conditions.verdict(Some(revision))) {
-        Verdict::Holds => Ok(raw(found, kind)),
-        Verdict::NotModified => Ok(not_modified(raw(found, kind))),
-        Verdict::Failed => {
+    match conditions.map_or(ConditionVerdict::Holds, |conditions| conditions.verdict(Some(revision))) {
+        ConditionVerdict::Holds => Ok(raw_value_response(found, kind)),
+        ConditionVerdict::NotModified => Ok(not_modified(raw_value_response(found, kind))),
+        ConditionVerdict::Failed => {
             let message = format!("the condition does not hold: the key has revision {revision}");
             Err(Fault { current: found.version.map(Box::new), ..Fault::new(Reason::ConditionFailed, message) }.into())
         }
@@ -352,7 +354,7 @@ pub(super) fn not_modified(response: Response) -> Response {
 }
 
 /// Responds with the raw value. If the key has siblings, responds with all of them as JSON and status 300 instead.
-fn raw(found: GetResponse, kind: &'static str) -> Response {
+fn raw_value_response(found: GetResponse, kind: &'static str) -> Response {
     if !found.siblings.is_empty() {
         return siblings(found);
     }

@@ -3,7 +3,7 @@
 use super::keys::{NO_SNIFFING, call_read, query, session_of, write_options};
 use crate::api::http::answer::{Refusal, UNBUFFERED, error_json, with_session};
 use crate::api::http::params::{Params, keyspace_and_key, keyspace_of, token_of};
-use crate::api::http::{Called, events, origin};
+use crate::api::http::{CallerExtension, events, origin};
 use crate::format::fault::Fault;
 use crate::format::items::{Detail, json as item_json, token_text};
 use crate::format::token::TokenSigner;
@@ -11,7 +11,7 @@ use crate::net::{Pool, Stopping, Unread};
 use crate::service::convert::{self, check};
 use crate::service::delete_range::delete_page;
 use crate::service::handle::Handle;
-use crate::service::stream::delivery::Reader;
+use crate::service::stream::delivery::StreamClient;
 use crate::service::stream::scan::ScanChunk;
 use axum::body::Body;
 use axum::extract::State;
@@ -28,7 +28,7 @@ use std::sync::Arc;
 /// `GET /v1/keyspaces/{keyspace}/range/{key}?prefix=&start=&end=&reverse=&limit=&show=&next=`
 pub(in crate::api::http) async fn range(
     State(handle): State<Handle>,
-    Extension(caller): Called,
+    Extension(caller): CallerExtension,
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
@@ -49,7 +49,7 @@ pub(in crate::api::http) async fn range(
 /// `DELETE /v1/keyspaces/{keyspace}/range/{key}?all=&prefix=&start=&end=&limit=&next=`
 pub(in crate::api::http) async fn delete_range(
     State(handle): State<Handle>,
-    Extension(caller): Called,
+    Extension(caller): CallerExtension,
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
@@ -89,7 +89,7 @@ pub(in crate::api::http) async fn delete_range(
 /// token `null`, or the error that ended the scan.
 pub(in crate::api::http) async fn scan(
     State(handle): State<Handle>,
-    Extension(caller): Called,
+    Extension(caller): CallerExtension,
     Extension(unread): Extension<Arc<Unread>>,
     Extension(stopping): Extension<Stopping>,
     uri: Uri,
@@ -100,7 +100,7 @@ pub(in crate::api::http) async fn scan(
         request.options.get_or_insert_default().session = session_of(&headers)?;
         let detail = detail(request.show);
         let plan = check(&handle, &caller, |checker| checker.scan(request))?;
-        Ok((crate::service::stream::scan::start(&handle, Reader { caller, unread, stopping }, plan)?, detail))
+        Ok((crate::service::stream::scan::start(&handle, StreamClient { caller, unread, stopping }, plan)?, detail))
     };
     match begin() {
         Err(refusal) => Refusal::counted(refusal, &handle),
@@ -118,7 +118,7 @@ pub(in crate::api::http) async fn scan(
 /// automatically.
 pub(in crate::api::http) async fn watch(
     State(handle): State<Handle>,
-    Extension(caller): Called,
+    Extension(caller): CallerExtension,
     Extension(unread): Extension<Arc<Unread>>,
     Extension(stopping): Extension<Stopping>,
     uri: Uri,
@@ -131,7 +131,7 @@ pub(in crate::api::http) async fn watch(
         }
         let detail = detail(request.show);
         let polls = check(&handle, &caller, |checker| checker.watch(request))?;
-        let notices = crate::service::stream::watch::start(&handle, Reader { caller, unread, stopping }, polls)?;
+        let notices = crate::service::stream::watch::start(&handle, StreamClient { caller, unread, stopping }, polls)?;
         let events = events::respond(notices.map(move |notice| events::event(notice, detail)));
         Ok((Extension(Pool::Streams), events).into_response())
     };

@@ -5,7 +5,7 @@
 use super::keys::{KEY_ROUTE, not_modified, query};
 use crate::api::http::answer::{CONTEXT, Refusal, SESSION};
 use crate::api::http::body::expect_no_body;
-use crate::api::http::conditions::{Conditions, Verdict};
+use crate::api::http::conditions::{ConditionVerdict, Conditions};
 use crate::api::http::params::Params;
 use crate::format::fault::Fault;
 use crate::service::handle::Handle;
@@ -89,9 +89,9 @@ fn judge_untagged(conditions: &Conditions, response: Response) -> Result<Respons
         return Ok(response);
     }
     match conditions.verdict(Some(0)) {
-        Verdict::Holds => Ok(response),
-        Verdict::NotModified => Ok(not_modified(response)),
-        Verdict::Failed => {
+        ConditionVerdict::Holds => Ok(response),
+        ConditionVerdict::NotModified => Ok(not_modified(response)),
+        ConditionVerdict::Failed => {
             let message = "If-Match does not hold, because only single values of linearizable keyspaces have an ETag; \
                            leave the header out";
             Err(Refusal::new(StatusCode::PRECONDITION_FAILED, "NO_ETAG", message))

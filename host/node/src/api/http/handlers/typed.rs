@@ -7,7 +7,7 @@ use super::keys::{
 use crate::api::http::answer::Refusal;
 use crate::api::http::body::read_body;
 use crate::api::http::params::Params;
-use crate::api::http::{Called, content, origin};
+use crate::api::http::{CallerExtension, content, origin};
 use crate::format::fault::Fault;
 use crate::format::items;
 use crate::service::convert::{self, Checker, check};
@@ -31,13 +31,13 @@ const NUMERIC_TYPES: [&str; 4] = ["g-counter", "pn-counter", "max", "stock"];
 /// operation.
 pub(in crate::api::http) async fn apply(
     State(handle): State<Handle>,
-    Extension(caller): Called,
+    Extension(caller): CallerExtension,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
 ) -> Response {
     let applied = async {
-        let (key, options) = write_target(&handle, (&uri, "apply"), &headers)?;
+        let (key, options) = write_target(&handle, &uri, "apply", &headers)?;
         check_idempotency_key(&headers, &options)?;
         let apply = |checker: Checker<'_>, operation| {
             checker.apply(ApplyRequest { key: Some(key.clone()), operation, options: Some(options.clone()) })
@@ -78,13 +78,14 @@ fn check_idempotency_key(headers: &HeaderMap, options: &WriteOptions) -> Result<
 /// `GET /v1/keyspaces/{keyspace}/view/{key}?sort=&question=&r=&node_confirms=&deadline_ms=`
 pub(in crate::api::http) async fn view(
     State(handle): State<Handle>,
-    Extension(caller): Called,
+    Extension(caller): CallerExtension,
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
     let viewed = async {
         let mut params = Params::parse(query(&uri), &["sort", "question", "r", "node_confirms", "deadline_ms"])?;
-        let (key, question) = (key_of(&uri, "view", &mut params)?, params.take("question").unwrap_or_default());
+        let key = key_of(&uri, "view", &mut params)?;
+        let question = params.take("question").unwrap_or_default();
         let options = Some(ReadOptions { session: session_of(&headers)?, ..params.read_options()? });
         let request =
             check(&handle, &caller, |checker| checker.view(ViewRequest { key: Some(key), question, options }))?;
@@ -99,13 +100,13 @@ pub(in crate::api::http) async fn view(
 /// a scan returned with `show=states`.
 pub(in crate::api::http) async fn put_state(
     State(handle): State<Handle>,
-    Extension(caller): Called,
+    Extension(caller): CallerExtension,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
 ) -> Response {
     let written = async {
-        let (key, options) = write_target(&handle, (&uri, "state"), &headers)?;
+        let (key, options) = write_target(&handle, &uri, "state", &headers)?;
         let put = |checker: Checker<'_>, state| {
             checker.put_state(PutStateRequest { key: Some(key.clone()), state, options: Some(options.clone()) })
         };
@@ -117,11 +118,7 @@ pub(in crate::api::http) async fn put_state(
 }
 
 /// Parses the key and the options of a write to the route `what`.
-fn write_target(
-    handle: &Handle,
-    (uri, what): (&Uri, &str),
-    headers: &HeaderMap,
-) -> Result<(Key, WriteOptions), Refusal> {
+fn write_target(handle: &Handle, uri: &Uri, what: &str, headers: &HeaderMap) -> Result<(Key, WriteOptions), Refusal> {
     origin::check(headers, &handle.http_origins)?;
     let mut params = Params::parse(query(uri), &[&["sort", "ttl_ms", "expires_ms"][..], &WRITE_PARAMS].concat())?;
     Ok((key_of(uri, what, &mut params)?, write_options(&mut params, headers)?))

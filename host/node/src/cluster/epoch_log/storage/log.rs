@@ -27,13 +27,13 @@ const BYTES_PER_READ_MAX: usize = 1 << 20;
 #[derive(Clone)]
 pub struct LogStore {
     store: Arc<dyn Store>,
-    ends: Arc<Mutex<Ends>>,
+    ends: Arc<Mutex<LogBounds>>,
 }
 
 /// The ids of two Raft log entries: the last purged entry and the newest entry. The ids are cached, because finding the
 /// newest entry takes a scan of the log.
 #[derive(Clone, Copy, Debug, Default)]
-struct Ends {
+struct LogBounds {
     purged: Option<LogId>,
     last: Option<LogId>,
 }
@@ -57,17 +57,17 @@ impl LogStore {
                 last = Some(entry.log_id);
                 ControlFlow::Continue(())
             })?;
-            Ok(Ends { purged, last })
+            Ok(LogBounds { purged, last })
         })
         .await?;
         Ok(Self { store, ends: Arc::new(Mutex::new(ends)) })
     }
 
-    fn ends(&self) -> Ends {
+    fn ends(&self) -> LogBounds {
         *self.ends.lock()
     }
 
-    fn set_ends(&self, change: impl FnOnce(&mut Ends)) {
+    fn set_ends(&self, change: impl FnOnce(&mut LogBounds)) {
         change(&mut self.ends.lock());
     }
 
@@ -86,7 +86,8 @@ impl LogStore {
     /// Reads the Raft log entries in `from..to`. Stops early once their total size has reached `bytes_max`.
     async fn entries(&self, from: u64, to: u64, bytes_max: usize) -> Result<Vec<RaftEntry>, StoreError> {
         blocking(&self.store, move |store| {
-            let (mut entries, mut remaining) = (Vec::new(), bytes_max);
+            let mut entries = Vec::new();
+            let mut remaining = bytes_max;
             scan(store, from, to, |entry, bytes| {
                 entries.push(entry);
                 remaining = remaining.saturating_sub(bytes);
@@ -173,7 +174,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, Failure> {
-        let Ends { purged, last } = self.ends();
+        let LogBounds { purged, last } = self.ends();
         Ok(LogState { last_purged_log_id: purged, last_log_id: last })
     }
 

@@ -20,7 +20,7 @@ const SNAPSHOT: &[u8] = b"s";
 #[derive(Clone)]
 pub struct Machine {
     store: Arc<dyn Store>,
-    image: Arc<Mutex<Image>>,
+    image: Arc<Mutex<AppliedState>>,
     /// The id of the last log entry that the stored Raft snapshot includes. The mutex is held while a new snapshot is
     /// written.
     snapshot: Arc<Mutex<Option<LogId>>>,
@@ -30,7 +30,7 @@ pub struct Machine {
 /// The cluster state, with the last applied entry and Raft's membership. They are written atomically, so they always
 /// match.
 #[derive(Clone, Debug, Default)]
-struct Image {
+struct AppliedState {
     applied: Option<LogId>,
     membership: Membership,
     state: Arc<State>,
@@ -38,7 +38,7 @@ struct Image {
 
 /// A stored Raft snapshot: its metadata, such as the last included entry, and the encoded cluster [`State`].
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct StoredSnapshot {
     meta: SnapshotMeta,
     data: Vec<u8>,
 }
@@ -72,7 +72,7 @@ impl Machine {
         })
         .await?;
         let (applied, membership, state) = stored.unwrap_or_default();
-        let image = Image { applied, membership, state: Arc::new(state) };
+        let image = AppliedState { applied, membership, state: Arc::new(state) };
         let published = watch::Sender::new(Arc::clone(&image.state));
         let snapshot = Arc::new(Mutex::new(snapshot.and_then(|snapshot| snapshot.meta.last_log_id)));
         Ok(Self { store, image: Arc::new(Mutex::new(image)), snapshot, published: Arc::new(published) })
@@ -84,7 +84,7 @@ impl Machine {
         self.published.subscribe()
     }
 
-    fn image(&self) -> Image {
+    fn image(&self) -> AppliedState {
         self.image.lock().clone()
     }
 
@@ -113,7 +113,7 @@ impl Machine {
 
     /// Writes Raft's state machine to the store, and then publishes the new cluster state to subscribers. Blocks the
     /// calling thread.
-    fn put(&self, image: Image, snapshot: Option<Change>, durability: Durability) -> Result<(), StoreError> {
+    fn put(&self, image: AppliedState, snapshot: Option<Change>, durability: Durability) -> Result<(), StoreError> {
         let parts = (&image.applied, &image.membership, image.state.as_ref());
         let value = encode_state(image.state.level, &parts)?.into();
         let mut batch = vec![Change::Put { table: Table::Log, key: Bytes::from_static(IMAGE), value }];
@@ -130,16 +130,16 @@ impl Machine {
     }
 
     /// Builds a Raft snapshot of the current cluster state.
-    fn build(&self) -> Result<Stored, StoreError> {
-        let Image { applied, membership, state } = self.image();
+    fn build(&self) -> Result<StoredSnapshot, StoreError> {
+        let AppliedState { applied, membership, state } = self.image();
         let snapshot_id = applied.map_or_else(|| "empty".to_owned(), |id| format!("{}-{}", id.leader_id, id.index));
         let meta = SnapshotMeta { last_log_id: applied, last_membership: membership, snapshot_id };
-        Ok(Stored { meta, data: encode_state(state.level, state.as_ref())? })
+        Ok(StoredSnapshot { meta, data: encode_state(state.level, state.as_ref())? })
     }
 
     /// Stores a Raft snapshot that this node has built, unless a newer snapshot was installed meanwhile. Blocks the
     /// calling thread.
-    fn save(&self, built: &Stored) -> Result<(), StoreError> {
+    fn save(&self, built: &StoredSnapshot) -> Result<(), StoreError> {
         let mut snapshot = self.snapshot.lock();
         if *snapshot > built.meta.last_log_id {
             return Ok(());
@@ -151,29 +151,30 @@ impl Machine {
 
     /// Replaces the cluster state with the content of a Raft snapshot, and stores both the state and the snapshot.
     /// Blocks the calling thread.
-    fn install(&self, stored: Stored) -> Result<(), StoreError> {
+    fn install(&self, stored: StoredSnapshot) -> Result<(), StoreError> {
         let state: State = decode_state(&stored.data)?;
         let change = snapshot_change(&stored)?;
-        let (applied, membership) = (stored.meta.last_log_id, stored.meta.last_membership);
+        let applied = stored.meta.last_log_id;
+        let membership = stored.meta.last_membership;
         let mut snapshot = self.snapshot.lock();
-        self.put(Image { applied, membership, state: Arc::new(state) }, Some(change), Durability::Sync)?;
+        self.put(AppliedState { applied, membership, state: Arc::new(state) }, Some(change), Durability::Sync)?;
         *snapshot = applied;
         Ok(())
     }
 }
 
-fn current(store: &dyn Store) -> Result<Option<Stored>, StoreError> {
+fn current(store: &dyn Store) -> Result<Option<StoredSnapshot>, StoreError> {
     let bytes = store.get(Table::Log, SNAPSHOT)?;
     Ok(bytes.map(|bytes| decode("snapshot", &bytes)).transpose()?)
 }
 
-fn snapshot_change(stored: &Stored) -> Result<Change, StoreError> {
+fn snapshot_change(stored: &StoredSnapshot) -> Result<Change, StoreError> {
     let value = encode("snapshot", stored)?.into();
     Ok(Change::Put { table: Table::Log, key: Bytes::from_static(SNAPSHOT), value })
 }
 
-impl From<Stored> for Snapshot<TypeConfig> {
-    fn from(stored: Stored) -> Self {
+impl From<StoredSnapshot> for Snapshot<TypeConfig> {
+    fn from(stored: StoredSnapshot) -> Self {
         Self { meta: stored.meta, snapshot: Box::new(Cursor::new(stored.data)) }
     }
 }
@@ -191,7 +192,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
         I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let (machine, entries) = (self.clone(), entries.into_iter().collect());
+        let machine = self.clone();
+        let entries = entries.into_iter().collect();
         let applied = blocking(&self.store, move |_| machine.step(entries)).await;
         applied.map_err(failure(ErrorSubject::StateMachine, ErrorVerb::Write))
     }
@@ -209,7 +211,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
         meta: &openraft::SnapshotMeta<u64, BasicNode>,
         snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), Failure> {
-        let (machine, stored) = (self.clone(), Stored { meta: meta.clone(), data: snapshot.into_inner() });
+        let machine = self.clone();
+        let stored = StoredSnapshot { meta: meta.clone(), data: snapshot.into_inner() };
         let installed = blocking(&self.store, move |_| machine.install(stored)).await;
         installed.map_err(failure(ErrorSubject::Snapshot(Some(meta.signature())), ErrorVerb::Write))
     }
@@ -238,10 +241,10 @@ mod tests {
     use super::*;
     use openraft::CommittedLeaderId;
 
-    fn at(index: u64) -> Stored {
+    fn at(index: u64) -> StoredSnapshot {
         let last_log_id = Some(LogId::new(CommittedLeaderId::new(1, 1), index));
         let meta = SnapshotMeta { last_log_id, snapshot_id: index.to_string(), ..SnapshotMeta::default() };
-        Stored { meta, data: encode_state(0, &State::default()).unwrap() }
+        StoredSnapshot { meta, data: encode_state(0, &State::default()).unwrap() }
     }
 
     #[tokio::test]

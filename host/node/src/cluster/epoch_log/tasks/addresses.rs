@@ -1,4 +1,4 @@
-//! Address discovery: finds members whose addresses in the epoch log (the cluster's Raft log) are outdated.
+//! Address discovery: finds members whose addresses in the epoch log are outdated.
 //!
 //! After a restart, every node may have a new address, or one that another member had, as with pods or DHCP leases.
 //! With the old addresses, no leader could be elected to write the new ones to the log. So a node that waits to join or
@@ -8,7 +8,7 @@
 //! names its node and its cluster.
 
 use crate::cluster::epoch_log::discovered::PROBES_MAX;
-use crate::cluster::epoch_log::shared::Core;
+use crate::cluster::epoch_log::shared::SharedLog;
 use crate::cluster::epoch_log::wire::{Join, Process, Status, WireError, request_status};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -31,7 +31,7 @@ type ProbeResult = Result<(Status, Process), WireError>;
 
 /// Probes addresses in this order of preference: the leader, the seed nodes, addresses reported by other nodes, and the
 /// members. Returns the responding addresses in that order, and the last error.
-pub(super) async fn discover(core: &Core, reported: &mut BTreeSet<String>) -> (Vec<String>, Option<String>) {
+pub(super) async fn discover(core: &SharedLog, reported: &mut BTreeSet<String>) -> (Vec<String>, Option<String>) {
     let state = core.state.borrow().clone();
     let leader = core.leader_address().map(|(_, leader)| leader);
     let found = state.members.keys().filter_map(|node| core.discovered.address(&state, *node));
@@ -49,7 +49,8 @@ pub(super) async fn discover(core: &Core, reported: &mut BTreeSet<String>) -> (V
         .collect();
     let start_probe = |(position, address)| probe(core, position, address);
     let mut answers: FuturesUnordered<_> = addresses.into_iter().enumerate().map(start_probe).collect();
-    let (mut reachable, mut last_error) = (BTreeMap::new(), None);
+    let mut reachable = BTreeMap::new();
+    let mut last_error = None;
     let mut deadline = Instant::now() + ANSWER_WAIT;
     while let Ok(Some((position, address, answer))) = timeout_at(deadline, answers.next()).await {
         match answer {
@@ -70,24 +71,25 @@ pub(super) async fn discover(core: &Core, reported: &mut BTreeSet<String>) -> (V
     (reachable.into_values().collect(), last_error)
 }
 
-async fn probe(core: &Core, position: usize, address: String) -> (usize, String, ProbeResult) {
+async fn probe(core: &SharedLog, position: usize, address: String) -> (usize, String, ProbeResult) {
     let answer = request_status(core.options.wire.as_ref(), &address, ANSWER_WAIT).await;
     (position, address, answer)
 }
 
 /// Checks whether a joining node may use an address that is registered to another member. The Raft leader checks this
-/// before it writes the joining node's addresses to the Raft log.
+/// before it writes the joining node's addresses to the epoch log.
 ///
 /// # Errors
 /// If the other member still runs with that address, or the joining node does not respond at its own address.
-pub(super) async fn check_addresses(core: &Core, state: &State, join: &Join) -> Result<(), AddressConflict> {
+pub(super) async fn check_addresses(core: &SharedLog, state: &State, join: &Join) -> Result<(), AddressConflict> {
     let others = state.sharing(join.node, &join.addresses);
     if others.is_empty() {
         return Ok(());
     }
     let wire = core.options.wire.as_ref();
-    let (node, address) = (join.node, &join.addresses.peer);
-    let holders = others.into_iter().map(|(other, address)| held_by(core, state, join, (other, address)));
+    let node = join.node;
+    let address = &join.addresses.peer;
+    let holders = others.into_iter().map(|(other, address)| held_by(core, state, join, other, address));
     let (held, own) = tokio::join!(join_all(holders), request_status(wire, address, ANSWER_WAIT));
     if let Some(refusal) = held.into_iter().flatten().next() {
         return Err(AddressConflict::InUse(refusal));
@@ -100,7 +102,7 @@ pub(super) async fn check_addresses(core: &Core, state: &State, join: &Join) -> 
 }
 
 /// Whether the member that `join` is for still runs as another process. The joining process is then a clone.
-pub(super) async fn original_runs(core: &Core, join: &Join) -> bool {
+pub(super) async fn original_runs(core: &SharedLog, join: &Join) -> bool {
     let member = core.state.borrow().members.get(&join.node).cloned();
     let Some(member) = member.filter(|member| member.directory == join.directory && member.boot_id != join.boot_id)
     else {
@@ -111,7 +113,7 @@ pub(super) async fn original_runs(core: &Core, join: &Join) -> bool {
 }
 
 /// Refuses the join if the joining node wants an `address` that the member `other` is still using.
-async fn held_by(core: &Core, state: &State, join: &Join, (other, address): (NodeId, &str)) -> Option<Refusal> {
+async fn held_by(core: &SharedLog, state: &State, join: &Join, other: NodeId, address: &str) -> Option<Refusal> {
     let member = state.members.get(&other)?;
     let boot_id = if other == core.options.node {
         core.boot_id

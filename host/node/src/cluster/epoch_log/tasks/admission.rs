@@ -6,7 +6,7 @@ use super::fence::old_release;
 use crate::cluster::epoch_log::identity::confirm_boot_id;
 use crate::cluster::epoch_log::interface::Fence;
 use crate::cluster::epoch_log::propose::WriteError;
-use crate::cluster::epoch_log::shared::{Core, changed};
+use crate::cluster::epoch_log::shared::{SharedLog, wait_for_change};
 use crate::cluster::epoch_log::storage::blocking;
 use crate::cluster::epoch_log::wire::{Join, Joined, Kind, Refused, Release, WireError};
 use crate::os::clock::wall_ms;
@@ -27,14 +27,14 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The time between two log lines that report why this node is still waiting to join the cluster.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 /// After the leader accepts this node's join request, the node waits this long for the join entry to reach its local
-/// Raft log. On a timeout, the node sends another join request.
+/// epoch log. On a timeout, the node sends another join request.
 const ARRIVAL_WAIT: Duration = Duration::from_secs(10);
 /// The timeout for adding a Raft learner. After a timeout, the leader's reconciliation loop retries.
 const LEARNER_WAIT: Duration = Duration::from_secs(3);
 
 /// Sends join requests until the cluster has admitted this node's current process, or has rejected the node
 /// permanently.
-pub(in crate::cluster::epoch_log) async fn join(core: Arc<Core>) {
+pub(in crate::cluster::epoch_log) async fn join(core: Arc<SharedLog>) {
     let started = Instant::now();
     let mut reported = started - REPORT_EVERY;
     let mut backoff = Backoff::new(PAUSE_FIRST, PAUSE_MAX);
@@ -45,7 +45,7 @@ pub(in crate::cluster::epoch_log) async fn join(core: Arc<Core>) {
             Ok(()) => {
                 let deadline = Instant::now() + ARRIVAL_WAIT;
                 while Instant::now() < deadline && !is_granted(&core, &state.borrow_and_update()) {
-                    changed(&mut state, deadline).await;
+                    wait_for_change(&mut state, deadline).await;
                 }
                 continue;
             }
@@ -59,7 +59,7 @@ pub(in crate::cluster::epoch_log) async fn join(core: Arc<Core>) {
                 }
             }
         }
-        changed(&mut state, Instant::now() + backoff.next_pause()).await;
+        wait_for_change(&mut state, Instant::now() + backoff.next_pause()).await;
     }
     let boot_id = core.boot_id;
     let kept = blocking(&core.options.store, move |store| confirm_boot_id(store, boot_id)).await;
@@ -69,11 +69,12 @@ pub(in crate::cluster::epoch_log) async fn join(core: Arc<Core>) {
     keep_addresses(&core).await;
 }
 
-/// Sends a new join request whenever the Raft log lists the wrong addresses for this node. That happens if another
+/// Sends a new join request whenever the epoch log lists the wrong addresses for this node. That happens if another
 /// member took over one of the addresses while this node was unreachable.
-async fn keep_addresses(core: &Arc<Core>) {
+async fn keep_addresses(core: &Arc<SharedLog>) {
     let mut state = core.state.clone();
-    let (mut reported_addresses, mut reported) = (BTreeSet::new(), false);
+    let mut reported_addresses = BTreeSet::new();
+    let mut reported = false;
     loop {
         let member = state.borrow_and_update().members.get(&core.options.node).cloned();
         let lost = member.is_some_and(|m| m.boot_id == core.boot_id && m.addresses != core.options.addresses);
@@ -89,11 +90,11 @@ async fn keep_addresses(core: &Arc<Core>) {
         {
             warn!("the epoch log has other addresses for this node, and refuses its current ones: {refused}");
         }
-        changed(&mut state, Instant::now() + PAUSE_MAX).await;
+        wait_for_change(&mut state, Instant::now() + PAUSE_MAX).await;
     }
 }
 
-fn is_granted(core: &Core, state: &State) -> bool {
+fn is_granted(core: &SharedLog, state: &State) -> bool {
     state.members.get(&core.options.node).is_some_and(|member| member.boot_id == core.boot_id)
 }
 
@@ -107,7 +108,7 @@ enum JoinError {
 
 /// Asks each reachable node in turn to admit this node, until one accepts or refuses. A Raft leader asks itself first.
 /// Collects the member addresses that it learns in `reported_addresses`.
-async fn try_join(core: &Arc<Core>, reported_addresses: &mut BTreeSet<String>) -> Result<(), JoinError> {
+async fn try_join(core: &Arc<SharedLog>, reported_addresses: &mut BTreeSet<String>) -> Result<(), JoinError> {
     let options = &core.options;
     let join = Join {
         cluster: *core.cluster.borrow(),
@@ -146,7 +147,7 @@ async fn try_join(core: &Arc<Core>, reported_addresses: &mut BTreeSet<String>) -
 }
 
 /// Handles the response to a join request. Stores the cluster id if this node has joined for the first time.
-async fn accept(core: &Arc<Core>, joined: Joined) -> Result<(), JoinError> {
+async fn accept(core: &Arc<SharedLog>, joined: Joined) -> Result<(), JoinError> {
     match joined {
         Joined::Admitted { cluster, .. } if *core.cluster.borrow() == 0 => {
             core.adopt(cluster).await.map_err(|error| JoinError::Broken(error.to_string()))
@@ -158,7 +159,7 @@ async fn accept(core: &Arc<Core>, joined: Joined) -> Result<(), JoinError> {
 }
 
 /// Serves a join request: the leader admits the sender, and any other node forwards the request to the leader.
-pub(in crate::cluster::epoch_log) async fn receive(core: &Arc<Core>, join: Join, release: Release) -> Joined {
+pub(in crate::cluster::epoch_log) async fn receive(core: &Arc<SharedLog>, join: Join, release: Release) -> Joined {
     let me = core.options.node;
     if original_runs(core, &join).await {
         return Joined::Refused(Refusal::RolledBack { node: join.node }.into());
@@ -182,9 +183,9 @@ pub(in crate::cluster::epoch_log) async fn receive(core: &Arc<Core>, join: Join,
     }
 }
 
-/// Admits a joining node: commits the join to the Raft log, and adds the node as a Raft learner. Runs on the leader,
+/// Admits a joining node: commits the join to the epoch log, and adds the node as a Raft learner. Runs on the leader,
 /// for one join at a time.
-async fn admit(core: &Arc<Core>, join: &Join, release: Release) -> Joined {
+async fn admit(core: &Arc<SharedLog>, join: &Join, release: Release) -> Joined {
     let Ok(_one_at_a_time) = timeout(ANSWER_WAIT, core.admissions.lock()).await else {
         return Joined::Later("many nodes are joining".to_owned());
     };
@@ -197,8 +198,8 @@ async fn admit(core: &Arc<Core>, join: &Join, release: Release) -> Joined {
     }
     // Reject a node whose release is too old for the cluster's protocol version.
     //
-    // If the version rises just after this check, the node can't apply the Raft log. It then asks to join again, and is
-    // rejected.
+    // If the version rises just after this check, the node can't apply the epoch log. It then asks to join again, and
+    // is rejected.
     let level = core.state.borrow().level;
     if release.level < level {
         return Joined::Refused(Refusal::Invalid(old_release(join.node, level, release.level)).into());
@@ -233,7 +234,7 @@ async fn admit(core: &Arc<Core>, join: &Join, release: Release) -> Joined {
 }
 
 /// Adds a member as a Raft learner. If that fails, the reconciliation loop retries.
-pub(super) async fn add_learner(core: &Core, node: u64, address: &str) {
+pub(super) async fn add_learner(core: &SharedLog, node: u64, address: &str) {
     if core.metrics().membership_config.membership().get_node(&node).is_some() {
         return;
     }

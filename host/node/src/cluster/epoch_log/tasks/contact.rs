@@ -1,7 +1,7 @@
 //! Logs when the Raft leader or a member becomes unreachable, and when it is reachable again. openraft's own messages
 //! about this are turned off, because they repeat several times a second.
 
-use crate::cluster::epoch_log::shared::Core;
+use crate::cluster::epoch_log::shared::SharedLog;
 use mks_logic::cluster::State;
 use mks_logic::model::id::NodeId;
 use std::time::Duration;
@@ -18,16 +18,16 @@ const SILENCE_WAIT: Duration = Duration::from_secs(10);
 
 /// Remembers whether Raft has a leader and which members are unreachable, so that only changes are logged.
 #[derive(Default)]
-pub(super) struct Contact {
+pub(super) struct ReachabilityLog {
     leaderless_since: Option<Instant>,
     is_leaderless: bool,
     silent: Vec<NodeId>,
 }
 
-impl Contact {
+impl ReachabilityLog {
     /// Logs changes in the reachability of the leader and the members. `leads` is the time when this node became the
     /// leader, or `None` on a follower.
-    pub(super) fn check(&mut self, core: &Core, state: &State, leads: Option<Instant>) {
+    pub(super) fn check(&mut self, core: &SharedLog, state: &State, leads: Option<Instant>) {
         let metrics = core.metrics();
         let voters: Vec<u64> = metrics.membership_config.membership().voter_ids().collect();
         // A node that has not joined a cluster yet has no voters.
@@ -54,7 +54,7 @@ impl Contact {
         }
     }
 
-    fn compare(&mut self, core: &Core, state: &State) {
+    fn compare(&mut self, core: &SharedLog, state: &State) {
         let others = state.members.keys().copied().filter(|node| *node != core.options.node && state.has_living(*node));
         let silent: Vec<NodeId> = others.filter(|node| !core.last_contact.is_recent(*node)).collect();
         if silent == self.silent {

@@ -1,7 +1,7 @@
 //! Fencing: stops this process when the cluster has removed or replaced it, or when Raft has failed.
 
 use crate::cluster::epoch_log::interface::Fence;
-use crate::cluster::epoch_log::shared::Core;
+use crate::cluster::epoch_log::shared::SharedLog;
 use mks_logic::cluster::{MemberState, Refusal, State};
 use mks_logic::model::id::NodeId;
 use openraft::error::Fatal;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 /// Stops this node if it has left the cluster, if another process uses its identity, if a witness refuses its data
 /// directory, or if Raft has failed.
-pub(in crate::cluster::epoch_log) async fn watch_fences(core: Arc<Core>) {
+pub(in crate::cluster::epoch_log) async fn watch_fences(core: Arc<SharedLog>) {
     let mut state = core.state.clone();
     let mut metrics = core.raft.metrics();
     let mut refusal = core.options.marks.refusal();
@@ -41,8 +41,9 @@ pub(in crate::cluster::epoch_log) async fn watch_fences(core: Arc<Core>) {
 ///
 /// This function updates two flags, which the caller must keep between calls. `granted` records that the cluster has
 /// admitted this process. `leaving` records that this node was asked to leave the cluster.
-fn fence_by(core: &Core, state: &State, granted: &mut bool, leaving: &mut bool) -> Option<Fence> {
-    let (node, supported) = (core.options.node, core.options.level);
+fn fence_by(core: &SharedLog, state: &State, granted: &mut bool, leaving: &mut bool) -> Option<Fence> {
+    let node = core.options.node;
+    let supported = core.options.level;
     if state.level > supported {
         return Some(Fence::MustStop(old_release(node, state.level, supported)));
     }

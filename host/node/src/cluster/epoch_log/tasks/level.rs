@@ -1,7 +1,7 @@
 //! Raises the cluster's feature level ([`mks_logic::cluster::LEVEL`]). The leader queries the level of every member's
 //! release, and proposes the highest level that all of them support.
 
-use crate::cluster::epoch_log::shared::{Core, changed};
+use crate::cluster::epoch_log::shared::{SharedLog, wait_for_change};
 use crate::cluster::epoch_log::wire::{Release, request_status};
 use crate::os::clock::wall_ms;
 use futures_util::future::join_all;
@@ -29,7 +29,7 @@ type MemberBootIds = BTreeMap<NodeId, u128>;
 
 /// While this node is the leader, tries to raise the cluster's feature level. Ends when the cluster has the highest
 /// level that this release supports.
-pub(in crate::cluster::epoch_log) async fn run(core: Arc<Core>) {
+pub(in crate::cluster::epoch_log) async fn run(core: Arc<SharedLog>) {
     let mut state = core.state.clone();
     let mut asked = MemberBootIds::new();
     let mut next = Instant::now();
@@ -56,7 +56,7 @@ pub(in crate::cluster::epoch_log) async fn run(core: Arc<Core>) {
         }
         let until =
             if core.is_leader() { next.min(Instant::now() + POLL_INTERVAL) } else { Instant::now() + POLL_INTERVAL };
-        changed(&mut state, until).await;
+        wait_for_change(&mut state, until).await;
     }
 }
 
@@ -67,7 +67,7 @@ fn boot_ids(state: &State) -> MemberBootIds {
 
 /// Asks each member that is not dead which feature level its software release supports. The result omits members that
 /// don't respond.
-async fn query_releases(core: &Core, state: &State) -> BTreeMap<NodeId, Release> {
+async fn query_releases(core: &SharedLog, state: &State) -> BTreeMap<NodeId, Release> {
     let query = async |node: NodeId| {
         if node == core.options.node {
             return Some((node, core.release()));
@@ -85,7 +85,7 @@ fn supports(releases: &BTreeMap<NodeId, Release>, node: NodeId, boot_id: u128) -
     releases.get(&node).filter(|release| release.boot_id == boot_id).map(|release| release.level)
 }
 
-async fn raise(core: &Core, entry: Entry) {
+async fn raise(core: &SharedLog, entry: Entry) {
     match core.write(entry.signed(core.options.node.to_string(), wall_ms())).await {
         Ok((Ok(_), _)) => {
             info!(level = core.state.borrow().level, "the feature level has risen, because all members support it")
@@ -97,7 +97,7 @@ async fn raise(core: &Core, entry: Entry) {
 
 /// Logs the members that keep the cluster from enabling new features, because they run an older release or don't
 /// respond. Logs only when that list changes.
-fn report(core: &Core, state: &State, releases: &BTreeMap<NodeId, Release>, reported: &mut String) {
+fn report(core: &SharedLog, state: &State, releases: &BTreeMap<NodeId, Release>, reported: &mut String) {
     // Members on an older release don't block a new cluster from forming, so don't log them yet. They do block it if it
     // needs access control, which they lack.
     if state.ring.is_none() && !core.options.users {
@@ -109,7 +109,8 @@ fn report(core: &Core, state: &State, releases: &BTreeMap<NodeId, Release>, repo
     };
     let behind = boot_ids(state).into_keys().filter_map(behind).collect::<Vec<_>>().join(", ");
     if !behind.is_empty() && behind != *reported {
-        let (level, supported) = (state.level, core.options.level);
+        let level = state.level;
+        let supported = core.options.level;
         info!(level, supported, "features of newer releases stay off until all members support them: {behind}");
         *reported = behind;
     }

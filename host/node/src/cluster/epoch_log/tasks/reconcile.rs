@@ -3,9 +3,9 @@
 //! Each iteration makes one change toward the desired state, so a new leader simply continues the work. No change is
 //! made twice, because the state machine rejects outdated entries.
 
-use super::contact::Contact;
+use super::contact::ReachabilityLog;
 use crate::cluster::epoch_log::propose::has_majority;
-use crate::cluster::epoch_log::shared::{Core, changed};
+use crate::cluster::epoch_log::shared::{SharedLog, wait_for_change};
 use crate::os::clock::wall_ms;
 use mks_logic::cluster::access::{AccessChange, Credential};
 use mks_logic::cluster::{ACCESS_LEVEL, ChangeRequest, Entry, Member, MemberState, State};
@@ -46,11 +46,11 @@ const REMOVAL_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Repeatedly moves the cluster's configuration towards the desired one, until the task is aborted. Makes changes only
 /// while this node is the Raft leader.
-pub(in crate::cluster::epoch_log) async fn run(core: Arc<Core>) {
+pub(in crate::cluster::epoch_log) async fn run(core: Arc<SharedLog>) {
     let mut state = core.state.clone();
     let begin = Instant::now();
     let (epoch, asked) = ((Epoch(0), begin), (0, begin));
-    let mut seen = Observed {
+    let mut seen = LeaderObservations {
         epoch,
         asked,
         complete: None,
@@ -58,7 +58,7 @@ pub(in crate::cluster::epoch_log) async fn run(core: Arc<Core>) {
         leads: None,
         backoffs: Backoffs::default(),
     };
-    let mut contact = Contact::default();
+    let mut contact = ReachabilityLog::default();
     loop {
         let now = Arc::clone(&state.borrow_and_update());
         seen.update(&now);
@@ -69,16 +69,17 @@ pub(in crate::cluster::epoch_log) async fn run(core: Arc<Core>) {
             seen.leads.get_or_insert_with(Instant::now);
             reconcile_members(&core, &now, &mut seen).await;
         } else {
-            (seen.leads, seen.backoffs) = (None, Backoffs::default());
+            seen.leads = None;
+            seen.backoffs = Backoffs::default();
         }
         contact.check(&core, &now, seen.leads);
-        changed(&mut state, Instant::now() + POLL_INTERVAL).await;
+        wait_for_change(&mut state, Instant::now() + POLL_INTERVAL).await;
     }
 }
 
 /// The times at which this node first saw certain cluster events, such as a new epoch. The leader's timeouts count from
 /// these times.
-struct Observed {
+struct LeaderObservations {
     epoch: (Epoch, Instant),
     /// How many ring changes were requested so far, and when that count last changed. The leader waits for a pause in
     /// the requests before it computes a new ring.
@@ -92,7 +93,7 @@ struct Observed {
     backoffs: Backoffs,
 }
 
-impl Observed {
+impl LeaderObservations {
     /// Whether this node has been the Raft leader long enough that every live voter has had time to respond.
     fn knows_who_answers(&self, voters: usize) -> bool {
         voters == 1 || self.leads.is_some_and(|since| since.elapsed() >= ANSWERS_WAIT)
@@ -110,12 +111,13 @@ impl Observed {
     }
 }
 
-/// Returns the next entry that the leader should propose to the Raft log, if any.
-async fn next_entry(core: &Core, state: &Arc<State>, seen: &Observed) -> Option<Entry> {
+/// Returns the next entry that the leader should propose to the epoch log, if any.
+async fn next_entry(core: &SharedLog, state: &Arc<State>, seen: &LeaderObservations) -> Option<Entry> {
     let options = &core.options;
     if state.cluster == 0 {
         let (resolver, resolver_hash) = options.resolver.clone();
-        let (partition_bits, expect) = (options.partition_bits, options.expect);
+        let partition_bits = options.partition_bits;
+        let expect = options.expect;
         return Some(Entry::Found { cluster: *core.cluster.borrow(), partition_bits, expect, resolver, resolver_hash });
     }
     if state.ring.is_none() {
@@ -146,7 +148,7 @@ async fn next_entry(core: &Core, state: &Arc<State>, seen: &Observed) -> Option<
     (seen.epoch.1.elapsed() >= options.epoch_period).then_some(Entry::Advance)
 }
 
-async fn propose(core: &Core, entry: Entry) {
+async fn propose(core: &SharedLog, entry: Entry) {
     let what = match &entry {
         Entry::Found { .. } => "creating the cluster",
         Entry::Access { .. } => "turning on access control",
@@ -165,7 +167,7 @@ async fn propose(core: &Core, entry: Entry) {
 
 /// Makes the next change of Raft's membership: adds a member as a learner, changes the voters, or removes nodes that
 /// left.
-async fn reconcile_members(core: &Core, state: &State, seen: &mut Observed) {
+async fn reconcile_members(core: &SharedLog, state: &State, seen: &mut LeaderObservations) {
     let metrics = core.metrics();
     let change = next_change(core, &metrics, state, seen);
     let Some((change, what)) = change.filter(|(_, what)| seen.backoffs.is_due(what, Instant::now())) else { return };
@@ -180,10 +182,10 @@ async fn reconcile_members(core: &Core, state: &State, seen: &mut Observed) {
 /// Returns the next Raft membership change, with a human-readable description. Returns `None` if no change is needed,
 /// or if too few voters are available to commit a change.
 fn next_change(
-    core: &Core,
+    core: &SharedLog,
     metrics: &RaftMetrics<u64, BasicNode>,
     state: &State,
-    seen: &mut Observed,
+    seen: &mut LeaderObservations,
 ) -> Option<(ChangeMembers<u64, BasicNode>, String)> {
     if !has_majority(metrics) {
         return None;
@@ -200,7 +202,7 @@ fn next_change(
     let voters = match &membership.get_joint_config()[..] {
         [voting] if seen.knows_who_answers(voting.len()) => {
             let last = metrics.last_log_index.unwrap_or(0);
-            let follows = |node: NodeId| matched(metrics, node.0).is_some_and(|log| log + VOTER_LAG_MAX >= last);
+            let follows = |node: NodeId| matched_index(metrics, node.0).is_some_and(|log| log + VOTER_LAG_MAX >= last);
             let answers = |node: NodeId| node == core.options.node || core.last_contact.is_recent(node);
             let voting = voting.iter().copied().map(NodeId).collect();
             let voters = state.next_voters(&voting, follows, answers);
@@ -215,7 +217,7 @@ fn next_change(
         let what = format!("the voters of the epoch log are {voters:?}");
         return Some((ChangeMembers::ReplaceAllVoters(voters), what));
     }
-    let gone = departed(metrics, state, seen);
+    let gone = departed_members(metrics, state, seen);
     let what = format!("nodes that left no longer follow the epoch log: {gone:?}");
     (!gone.is_empty()).then_some((ChangeMembers::RemoveNodes(gone), what))
 }
@@ -244,18 +246,22 @@ impl Backoffs {
 }
 
 /// The index of the last entry that `node` is known to have replicated.
-fn matched(metrics: &RaftMetrics<u64, BasicNode>, node: u64) -> Option<u64> {
+fn matched_index(metrics: &RaftMetrics<u64, BasicNode>, node: u64) -> Option<u64> {
     metrics.replication.as_ref()?.get(&node).copied().flatten().map(|matched| matched.index)
 }
 
 /// Returns the former members that Raft can drop as learners: those that have learned of their removal, or have timed
 /// out.
-fn departed(metrics: &RaftMetrics<u64, BasicNode>, state: &State, seen: &mut Observed) -> BTreeSet<u64> {
+fn departed_members(
+    metrics: &RaftMetrics<u64, BasicNode>,
+    state: &State,
+    seen: &mut LeaderObservations,
+) -> BTreeSet<u64> {
     let membership = metrics.membership_config.membership();
     let left = |node: &u64| state.removed.contains_key(&NodeId(*node));
     let left: BTreeSet<u64> = membership.learner_ids().filter(left).collect();
     seen.departed.retain(|node, _| left.contains(node));
-    let caught_up = |node: u64| matched(metrics, node) >= metrics.last_log_index;
+    let caught_up = |node: u64| matched_index(metrics, node) >= metrics.last_log_index;
     let is_due = |node: &u64| {
         let since = seen.departed.entry(*node).or_insert_with(Instant::now).elapsed();
         since >= REMOVAL_WAIT_MAX || (since >= REMOVAL_WAIT_MIN && caught_up(*node))

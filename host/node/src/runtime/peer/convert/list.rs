@@ -11,7 +11,9 @@ use mks_proto::v1::{self as wire, listed};
 
 pub(super) fn ask_to_wire(epoch: Epoch, ring_digest: RingDigest, ask: PageAsk) -> wire::List {
     let PageAsk { span, records_max, bytes_max, known, scans, .. } = ask;
-    let (span, epoch, ring_digest) = (Some(span_to_wire(span)), epoch.0, ring_digest.0);
+    let span = Some(span_to_wire(span));
+    let epoch = epoch.0;
+    let ring_digest = ring_digest.0;
     wire::List { span, epoch, ring_digest, records_max, bytes_max, known, scans }
 }
 
@@ -53,7 +55,8 @@ pub(super) fn samples(tag: mks_logic::protocol::message::Tag) -> Vec<mks_logic::
     use mks_logic::model::version::{Lineage, Version, value_digest};
     use mks_logic::protocol::message::{Message, Refused};
     use mks_logic::protocol::page::Span;
-    let (dot, digest) = (Dot { node: NodeId(1), incarnation: Incarnation(2), counter: 3 }, value_digest(Some(b"v")));
+    let dot = Dot { node: NodeId(1), incarnation: Incarnation(2), counter: 3 };
+    let digest = value_digest(Some(b"v"));
     let version = Version {
         dot,
         written: Hlc(4),
@@ -64,7 +67,8 @@ pub(super) fn samples(tag: mks_logic::protocol::message::Tag) -> Vec<mks_logic::
         lineage: Lineage::NONE,
         trail: None,
     };
-    let (engine_key, record) = (bytes::Bytes::from_static(b"key"), Record::of(version));
+    let engine_key = bytes::Bytes::from_static(b"key");
+    let record = Record::of(version);
     let row = Row { print: fingerprint(&engine_key, &record), engine_key, record };
     let span = Span {
         keyspace: KeyspaceId(1),

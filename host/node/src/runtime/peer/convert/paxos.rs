@@ -32,7 +32,8 @@ pub(super) fn ask_from_wire(tag: Tag, wire: wire::Paxos) -> Result<Message, Malf
         WireAsk::Prepare(ballot) => PaxosAsk::Prepare { ballot: Hlc(ballot) },
         WireAsk::Accept(record) => PaxosAsk::Accept { version: single_version(&record)?.0, next: Hlc(wire.next) },
     };
-    let (epoch, ring_digest) = (Epoch(wire.epoch), RingDigest(wire.ring_digest));
+    let epoch = Epoch(wire.epoch);
+    let ring_digest = RingDigest(wire.ring_digest);
     Ok(Message::Paxos { tag, key: key_from_wire(wire.key)?, epoch, ring_digest, ask })
 }
 
@@ -79,7 +80,8 @@ pub(super) fn samples(tag: Tag) -> Vec<Message> {
     use mks_logic::protocol::message::Refused;
 
     let key = Key { keyspace: KeyspaceId(9), partition_key: "p".into(), sort_key: "s".into() };
-    let (dot, trail) = (Version::REGISTER_DOT, Some(Trail::of_revision(Hlc(1)).into()));
+    let dot = Version::REGISTER_DOT;
+    let trail = Some(Trail::of_revision(Hlc(1)).into());
     let version = Version {
         dot,
         written: Hlc(64),

@@ -35,7 +35,8 @@ pub(super) fn ask_to_wire(ring_digest: RingDigest, ask: SyncAsk) -> wire::SyncAs
         }
         SyncAsk::Repair { nonce, records, wants, after, .. } => {
             let want = |Prints { bucket, prints }| wire::SyncPrints { bucket: bucket.into(), prints };
-            let (records, wants) = (records_to_wire(records), wants.into_iter().map(want).collect());
+            let records = records_to_wire(records);
+            let wants = wants.into_iter().map(want).collect();
             Ask::Repair(wire::SyncRepair { nonce, records, wants, after })
         }
         SyncAsk::Pull { buckets, after, .. } => {
@@ -57,7 +58,8 @@ pub(super) fn ask_from_wire(asked: wire::SyncAsk) -> Result<SyncAsk, Malformed> 
         }
         Ask::Repair(wire::SyncRepair { nonce, records, wants, after }) => {
             let wants = wants.into_iter().map(prints_from_wire).collect::<Result<_, _>>()?;
-            let (records, after) = (records_from_wire(records)?, engine_key(after)?);
+            let records = records_from_wire(records)?;
+            let after = engine_key(after)?;
             Ok(SyncAsk::Repair { range, nonce, records, wants, after })
         }
         Ask::Pull(wire::SyncPull { buckets, after }) => {
@@ -116,7 +118,8 @@ const AGES: [(Age, u32); 4] = [(Age::Closed, 1), (Age::Previous, 2), (Age::Open,
 fn range_to_wire(range: Range) -> wire::SyncRange {
     let Range { partition, copies_min, epoch, age, purged, closed } = range;
     let age = AGES.iter().find(|(known, _)| *known == age).map_or(0, |(_, number)| *number);
-    let (partition, copies_min) = (partition.0.into(), copies_min.into());
+    let partition = partition.0.into();
+    let copies_min = copies_min.into();
     wire::SyncRange { partition, copies_min, epoch: epoch.0, age, purged: purged.0, closed: closed.0 }
 }
 
@@ -142,7 +145,8 @@ fn bits_from_wire(bits: u32) -> Result<u8, Malformed> {
 
 fn sketch_from_wire(sketch: wire::SyncSketch) -> Result<Sketch, Malformed> {
     let wire::SyncSketch { bucket, bits, digests } = sketch;
-    let (bucket, bits) = (bucket_from_wire(bucket)?, bits_from_wire(bits)?);
+    let bucket = bucket_from_wire(bucket)?;
+    let bits = bits_from_wire(bits)?;
     if digests.len() != 1 << bits {
         return Err(Malformed("not one digest for each slice"));
     }
@@ -151,7 +155,8 @@ fn sketch_from_wire(sketch: wire::SyncSketch) -> Result<Sketch, Malformed> {
 
 fn list_from_wire(list: wire::SyncList) -> Result<List, Malformed> {
     let wire::SyncList { bucket, bits, slices, prints, more } = list;
-    let (bucket, bits) = (bucket_from_wire(bucket)?, bits_from_wire(bits)?);
+    let bucket = bucket_from_wire(bucket)?;
+    let bits = bits_from_wire(bits)?;
     if !slices.is_sorted_by(|a, b| a < b) || slices.last().is_some_and(|slice| *slice >> bits != 0) {
         return Err(Malformed("slices out of order or of range"));
     }

@@ -26,7 +26,8 @@ impl Checker<'_> {
                  deleted; leave them out",
             ));
         }
-        let (deadline_ms, node_confirms) = (options.deadline_ms, options.node_confirms);
+        let deadline_ms = options.deadline_ms;
+        let node_confirms = options.node_confirms;
         let read = v1::ReadOptions { r, deadline_ms, node_confirms, session: options.session.clone() };
         // Reject wrong write options even if the range has no keys.
         self.preview().delete(v1::DeleteRequest { key: key.clone(), options: Some(options) })?;

@@ -37,7 +37,7 @@ impl Checker<'_> {
         }
         let (from, to) = bounds(&prefix, start.as_ref(), end.as_ref());
         let span = Span::of_sort_keys(&key, self.state.partition_bits, &from, to.as_deref());
-        let span = self.resume((Span { reverse, ..span }, false), &next)?;
+        let span = self.resume(Span { reverse, ..span }, false, &next)?;
         let listing = Listing { span, show, limit: limit_of(limit)?, scans: false };
         self.read(Operation::List(listing), options.unwrap_or_default(), keyspace)
     }
@@ -58,7 +58,7 @@ impl Checker<'_> {
         }
         let mut span = Span::of_partition(id, PartitionId(partitions.start as u16));
         if !next.is_empty() {
-            let boundary = cursor::decode(self.state.cluster, (&span, true), &next).map_err(bad_token)?;
+            let boundary = cursor::decode(self.state.cluster, &span, true, &next).map_err(bad_token)?;
             let partition = boundary.get(..2).map(|bytes| u16::from_be_bytes([bytes[0], bytes[1]]));
             let partition = partition.filter(|partition| partitions.contains(&u32::from(*partition)));
             let partition = partition.ok_or_else(|| {
@@ -80,7 +80,8 @@ impl Checker<'_> {
     /// Returns the partitions that one reader of a parallel scan must read. Divides all partitions into `segments`
     /// ranges, and returns the range with the index `segment`. If `segments` is 0, returns all partitions.
     pub(super) fn segment(self, segment: u32, segments: u32) -> Result<Range<u32>, Fault> {
-        let (count, segments) = (1u32 << self.state.partition_bits, segments.max(1));
+        let count = 1u32 << self.state.partition_bits;
+        let segments = segments.max(1);
         if segments > count || segment >= segments {
             return Err(Fault::invalid(format!(
                 "segment {segment} of {segments} does not exist; this cluster can be read in up to {count} segments, \
@@ -92,11 +93,11 @@ impl Checker<'_> {
     }
 
     /// Returns the key range that remains to be read when a client resumes with the pagination token `next`.
-    fn resume(self, (span, scans): (Span, bool), next: &Bytes) -> Result<Span, Fault> {
+    fn resume(self, span: Span, scans: bool, next: &Bytes) -> Result<Span, Fault> {
         if next.is_empty() {
             return Ok(span);
         }
-        let boundary = cursor::decode(self.state.cluster, (&span, scans), next).map_err(bad_token)?;
+        let boundary = cursor::decode(self.state.cluster, &span, scans, next).map_err(bad_token)?;
         if boundary < span.start || boundary > span.end {
             let message = "the page token lies outside of these bounds. Send it with the bounds of the page before";
             return Err(Fault::new(Reason::BadToken, message));

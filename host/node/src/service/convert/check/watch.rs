@@ -46,7 +46,8 @@ impl Checker<'_> {
         if !key.partition_key.is_empty() || !key.sort_key.is_empty() {
             return Err(Fault::invalid("a watch of a whole keyspace has a key; leave it out, or choose another scope"));
         }
-        let (partitions, max) = (self.segment(segment, segments)?, self.limits.watched_partitions_max);
+        let partitions = self.segment(segment, segments)?;
+        let max = self.limits.watched_partitions_max;
         if partitions.len() > max {
             let message = format!(
                 "this watch has {} partitions, the limit is {max} (limits.watched_partitions_max). Watch segments \

@@ -44,7 +44,8 @@ fn small_keys(count: u32) -> impl Iterator<Item = Change> {
 fn sampled(records: impl IntoIterator<Item = Change>, owned: u16) -> (Estimate, Scan) {
     let store = mks_store::open(&Options { engine: Engine::Memory, ..Options::default() }).expect("it needs no disk");
     store.apply(records.into_iter().collect(), Durability::Os).expect("the batch is valid");
-    let owned: Vec<_> = (0..owned).map(|id| (PartitionId(id), Held::from([(KEYSPACE, PurgeRule::Latest)]))).collect();
+    let owned: Vec<_> =
+        (0..owned).map(|id| (PartitionId(id), StoredKeyspaces::from([(KEYSPACE, PurgeRule::Latest)]))).collect();
     let mut scan = Scan::new(SMALL_BUDGET, NOW_MS);
     scan.partitions(&*store, &owned).expect("memory is readable");
     (scan.estimates(&owned, 1 << PARTITION_BITS)[&KEYSPACE], scan)
