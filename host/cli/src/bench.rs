@@ -1,7 +1,7 @@
 //! `mks bench`: runs the load generator, and supplies it with terminal output and storage engines.
 
-use crate::failure::Failure;
-use crate::output::{self, Output};
+use crate::ui::failure::Failure;
+use crate::ui::output::{self, Output};
 use anyhow::{Context as _, anyhow};
 use mks::boot::adapters;
 use mks_bench::{BenchArgs, Shell};

@@ -2,69 +2,39 @@
 //!
 //! The modules are listed in dependency order: each imports only modules above it, and a test checks that.
 
-mod terminal;
-mod failure;
-mod output;
-mod units;
-mod json_lines;
-mod state_file;
-mod credentials;
-mod sent_ids;
-mod busy;
-mod signals;
-mod process_group;
+mod ui;
+mod os;
+mod rpc;
+mod format;
 mod flags;
 
 mod access;
-
 mod cert;
-
-mod author;
-mod follow;
-mod key;
-mod make;
 mod plugin;
 mod data;
-mod delete;
-mod lock;
-mod states;
-mod typed;
-mod batch;
-mod list;
-mod watch;
-mod older;
 mod backup;
-mod export_csv;
 mod export;
 mod import;
-mod moves;
-mod node;
-mod ring;
-mod epoch;
-mod scrub;
-mod repair;
-mod compact;
-mod storage;
-mod keyspace_drop;
-mod keyspace;
-mod warning;
-mod status;
-mod doctor;
+mod cluster;
 mod bench;
 mod start;
-mod manuals;
 
-pub use failure::Failure;
+pub use ui::failure::Failure;
 
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use cluster::{compact, doctor, epoch, keygen, keyspace, moves, node, repair, ring, scrub, status, storage};
+use data::{batch, delete, list, lock, put_get, typed, watch};
 use flags::Invocation;
 use mks_client::Client;
 use mks_proto::NEW_SESSION;
 use mks_proto::address::CLIENT_PORT;
-use output::Output;
+use os::{process_group, signals, state_file};
+use rpc::credentials;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
+use ui::manuals;
+use ui::output::Output;
 
 /// How long a finished command waits for its threads.
 const EXIT_WAIT: Duration = Duration::from_secs(1);
@@ -138,9 +108,9 @@ enum Command {
     /// Run a node until SIGTERM or SIGINT
     Start(Box<start::StartArgs>),
     /// Store a value
-    Put(data::PutArgs),
+    Put(put_get::PutArgs),
     /// Read a value; its bytes go to a pipe or a file unchanged
-    Get(data::GetArgs),
+    Get(put_get::GetArgs),
     /// Delete a key, or many sort keys of a partition key; an absent key is no error
     Del(delete::DeleteArgs),
     /// Run a command while holding a lock
@@ -206,7 +176,7 @@ enum Command {
     #[command(subcommand)]
     Storage(storage::StorageCommand),
     /// Create a key file for a new cluster
-    Keygen(key::KeygenArgs),
+    Keygen(keygen::KeygenArgs),
     /// Print an example configuration file, or check yours
     #[command(subcommand)]
     Config(start::ConfigCommand),
@@ -279,10 +249,10 @@ fn run(common: &Common, command: Command, output: &Output) -> Result<(), Failure
     match command {
         Command::Start(args) => return start::start(&args),
         Command::Config(command) => return start::config(&command, output),
-        Command::Keygen(args) => return key::keygen(&args, output),
-        Command::Storage(storage::StorageCommand::Offline(command)) => return storage::offline(&command, output),
-        Command::Plugin(plugin::PluginCommand::Local(command)) => return plugin::local(&command, output),
-        Command::Cert(cert::CertCommand::Local(command)) => return cert::local(&command, output),
+        Command::Keygen(args) => return keygen::keygen(&args, output),
+        Command::Storage(storage::StorageCommand::Offline(command)) => return storage::run_offline(&command, output),
+        Command::Plugin(plugin::PluginCommand::Local(command)) => return plugin::run_local(&command, output),
+        Command::Cert(cert::CertCommand::Local(command)) => return cert::run_local(&command, output),
         Command::Completions { shell } => {
             return manuals::completions(flags::for_completion(Cli::command()), shell, output);
         }
@@ -311,8 +281,8 @@ fn run(common: &Common, command: Command, output: &Output) -> Result<(), Failure
 /// Runs a command that talks to nodes.
 async fn run_remote(client: &Client, command: Command, output: &Output) -> Result<(), Failure> {
     match command {
-        Command::Put(args) => data::put(client, &args, output).await,
-        Command::Get(args) => data::get(client, &args, output).await,
+        Command::Put(args) => put_get::put(client, &args, output).await,
+        Command::Get(args) => put_get::get(client, &args, output).await,
         Command::Del(args) => delete::delete(client, &args, output).await,
         Command::Lock(args) => lock::lock(client, &args, output).await,
         Command::Range(args) => list::range(client, &args, output).await,
@@ -338,7 +308,7 @@ async fn run_remote(client: &Client, command: Command, output: &Output) -> Resul
         Command::Storage(storage::StorageCommand::Compact) => compact::compact(client, output).await,
         Command::Keyspace(command) => keyspace::keyspace(client, &command, output).await,
         Command::Bench(args) => bench::bench(client, &args, output).await,
-        Command::Plugin(plugin::PluginCommand::Live(command)) => plugin::live(client, &command, output).await,
+        Command::Plugin(plugin::PluginCommand::Live(command)) => plugin::run_live(client, &command, output).await,
         Command::Access(command) => access::run(client, command, output).await,
         Command::Cert(cert::CertCommand::Revoke(args)) => cert::revoke(client, &args, output).await,
         Command::Start(_)

@@ -1,8 +1,8 @@
 //! `mks start` and `mks config`: load a node's configuration from flags, environment and file, and run or check it.
 
-use crate::failure::Failure;
-use crate::output::Output;
 use crate::plugin;
+use crate::ui::failure::Failure;
+use crate::ui::output::Output;
 use clap::{Args, Subcommand, ValueEnum};
 use mks::boot::config::{Config, EXAMPLE, Flag, Sources};
 use mks::boot::{self, Expelled, Reload, adapters, log};

@@ -1,8 +1,8 @@
 //! Asks for confirmation before a change that would leave no user who can manage users.
 
 use super::{Access, Change, list};
-use crate::failure::Failure;
-use crate::output::Output;
+use crate::ui::failure::Failure;
+use crate::ui::output::Output;
 use clap::Args;
 use mks_client::{Client, Retry};
 use mks_logic::cluster::access::{ROOT, Right};

@@ -2,10 +2,10 @@
 
 use super::Access;
 use super::mode::word;
-use crate::credentials::{SavedLogin, with_token};
-use crate::failure::Failure;
-use crate::output::Output;
-use crate::units::moment;
+use crate::rpc::credentials::{SavedLogin, with_token};
+use crate::ui::failure::Failure;
+use crate::ui::output::Output;
+use crate::ui::units::moment;
 use anyhow::{Context as _, ensure};
 use clap::Args;
 use console::Term;

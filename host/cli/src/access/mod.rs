@@ -1,14 +1,14 @@
 //! Commands for access control.
 
 mod last_admin;
-mod login;
 mod mode;
+mod login;
 mod roles;
 mod tokens;
 mod users;
 
-use crate::failure::Failure;
-use crate::output::Output;
+use crate::ui::failure::Failure;
+use crate::ui::output::Output;
 use clap::Subcommand;
 use mks_client::{Channel, Client, Retry};
 use mks_proto::v1::access_client::AccessClient;

@@ -1,9 +1,9 @@
 //! `mks access`: shows or sets the access mode, and lists the requests that trial mode has recorded on all nodes.
 
 use super::{Change, change, list};
-use crate::failure::Failure;
-use crate::output::{Output, table};
-use crate::units::moment;
+use crate::ui::failure::Failure;
+use crate::ui::output::{Output, table};
+use crate::ui::units::moment;
 use anyhow::anyhow;
 use clap::{Args, ValueEnum};
 use futures_util::future::join_all;
@@ -42,14 +42,14 @@ pub(super) const fn word(mode: AccessMode) -> &'static str {
 
 /// The requests that trial mode has recorded on all nodes.
 #[derive(Default)]
-struct Findings {
+struct TrialFindings {
     /// The requests that the mode `on` would refuse, each with the id of the node that served it.
     requests: Vec<(u64, TrialRefusal)>,
     /// The nodes that did not respond.
     silent: Vec<u64>,
 }
 
-impl Findings {
+impl TrialFindings {
     async fn gather(client: &Client) -> Result<Self, Failure> {
         let mut members = client.members().await?;
         members.retain(|member| member.standing() != Standing::Dead);
@@ -84,7 +84,9 @@ impl Findings {
             let user = if one.user.is_empty() { "(no valid credential)" } else { &one.user };
             // Any client can choose the keyspace name, so escape it to keep control sequences from the terminal.
             let keyspace = one.keyspace.escape_debug().to_string();
-            let (node, count, last) = (node.to_string(), one.count.to_string(), moment(one.last_ms));
+            let node = node.to_string();
+            let count = one.count.to_string();
+            let last = moment(one.last_ms);
             rows.add_row([&*node, user, &one.address, &one.method, &keyspace, &count, &last]);
         }
         format!("these requests of the last hour would be refused:\n{rows}{silent}")
@@ -99,7 +101,7 @@ pub(super) async fn run(client: &Client, args: &ModeArgs, output: &Output) -> Re
         Some(Mode::On) => AccessMode::On,
     };
     if mode == AccessMode::On && !args.force && list(client).await?.mode() != AccessMode::On {
-        let findings = Findings::gather(client).await?;
+        let findings = TrialFindings::gather(client).await?;
         if !findings.requests.is_empty() || !findings.silent.is_empty() {
             let remedy = "Give all clients their rights and wait an hour, or use --force";
             return Err(anyhow!("access control was not turned on; {}\n{remedy}", findings.text()).into());
@@ -111,7 +113,7 @@ pub(super) async fn run(client: &Client, args: &ModeArgs, output: &Output) -> Re
 async fn show(client: &Client, output: &Output) -> Result<(), Failure> {
     let access = list(client).await?;
     let is_trial = access.mode() == AccessMode::Trial;
-    let findings = if is_trial { Findings::gather(client).await? } else { Findings::default() };
+    let findings = if is_trial { TrialFindings::gather(client).await? } else { TrialFindings::default() };
     let mode = word(access.mode());
     let json = json!({
         "mode": mode, "revoked_keys": access.revoked_keys, "would_refuse": findings.json(), "silent": findings.silent,

@@ -2,8 +2,8 @@
 
 use super::last_admin::{self, Consent};
 use super::{Change, change, list};
-use crate::failure::Failure;
-use crate::output::{Output, table};
+use crate::ui::failure::Failure;
+use crate::ui::output::{Output, table};
 use clap::{Args, Subcommand};
 use mks_client::Client;
 use mks_logic::cluster::access::Grant;

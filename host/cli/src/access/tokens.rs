@@ -1,9 +1,9 @@
 //! `mks token`
 
 use super::{Access, Change, change, list, print_summary, send, whoami};
-use crate::failure::Failure;
-use crate::output::{Output, table};
-use crate::units;
+use crate::ui::failure::Failure;
+use crate::ui::output::{Output, table};
+use crate::ui::units;
 use clap::Subcommand;
 use mks::os::clock::wall_ms;
 use mks::security::bearer::token_id;

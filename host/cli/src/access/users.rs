@@ -3,9 +3,9 @@
 use super::last_admin::{self, Consent};
 use super::login::read_new_password;
 use super::{Change, change, list};
-use crate::failure::Failure;
-use crate::output::{Output, table};
-use crate::units;
+use crate::ui::failure::Failure;
+use crate::ui::output::{Output, table};
+use crate::ui::units;
 use clap::{Args, Subcommand};
 use mks_client::Client;
 use mks_proto::v1::{UserInfo, UserSettings};

@@ -1,12 +1,12 @@
 //! `mks backup create`: reads a cluster over gRPC, and writes a backup of it.
 
 use super::inspect::{lacking_json, summary_json};
-use super::nodes::{Backup, Nodes, QUIET_WAIT, is_transient, one_line, patiently};
+use super::nodes::{Backup, QUIET_WAIT, ReachableNodes, is_transient, one_line, retry_transient};
 use super::place::{HEADING, PLACE_HELP, TargetArgs};
-use crate::author::with_author;
-use crate::failure::Failure;
-use crate::output::{Output, progress};
-use crate::units::{self, counted};
+use crate::rpc::author::with_author;
+use crate::ui::failure::Failure;
+use crate::ui::output::{Output, progress};
+use crate::ui::units::{self, counted};
 use bytes::Bytes;
 use clap::Args;
 use mks::format::pack;
@@ -49,16 +49,16 @@ pub(crate) struct CreateArgs {
 }
 
 /// A cluster as the source of a backup.
-struct Cluster {
-    nodes: Nodes,
+struct ClusterSource {
+    nodes: ReachableNodes,
     ring: Vec<RingRange>,
     /// Whether a node has refused a call for good.
     has_refused: AtomicBool,
 }
 
-impl Cluster {
+impl ClusterSource {
     async fn connect(client: &Client) -> Result<Self, Failure> {
-        let nodes = Nodes::find(client).await?;
+        let nodes = ReachableNodes::find(client).await?;
         // The ring only saves a hop, because each node forwards a call to an owner.
         let ring = client.admin(Retry::Read, |mut admin| async move { admin.ring(RingRequest::default()).await }).await;
         let ring = ring.map(|ring| ring.ranges).unwrap_or_default();
@@ -88,7 +88,7 @@ impl Cluster {
     }
 }
 
-impl Source for Cluster {
+impl Source for ClusterSource {
     async fn catalog(&self) -> Result<Catalog, SourceError> {
         let ask = |mut backup: Backup| async move { backup.describe(with_author(DescribeRequest {})).await };
         let described = self.nodes.any.backup(Retry::Read, ask).await.map_err(|error| self.classify(&error))?;
@@ -96,7 +96,8 @@ impl Source for Cluster {
     }
 
     async fn pack(&self, pack: Pack) -> Result<Packed, SourceError> {
-        let (client, request) = (self.client_for(pack.span.partition), pack::request_message(pack));
+        let client = self.client_for(pack.span.partition);
+        let request = pack::request_message(pack);
         let ask = |mut backup: Backup| {
             let request = request.clone();
             async move { backup.pack(request).await }
@@ -108,7 +109,8 @@ impl Source for Cluster {
     async fn plugin(&self, hash: ResolverHash) -> Result<Bytes, SourceError> {
         let ask = |mut backup: Backup| async move {
             let request = ReadPluginRequest { hash: Bytes::copy_from_slice(&hash.0) };
-            let (mut pieces, mut component) = (backup.read_plugin(request).await?.into_inner(), Vec::new());
+            let mut pieces = backup.read_plugin(request).await?.into_inner();
+            let mut component = Vec::new();
             while let Some(piece) = pieces.message().await? {
                 component.extend_from_slice(&piece.data);
             }
@@ -120,7 +122,7 @@ impl Source for Cluster {
 
 pub(super) async fn create(client: &Client, args: &CreateArgs, output: &Output) -> Result<(), Failure> {
     let repository = args.target.open_for_create(&args.place).await?;
-    let cluster = Cluster::connect(client).await?;
+    let cluster = ClusterSource::connect(client).await?;
     let created = run(&repository, &cluster, args, output).await.map_err(|error| match error.kind() {
         ErrorKind::Source if !cluster.has_refused.load(Relaxed) => Failure::Unfinished(error.to_string()),
         _ => error.into(),
@@ -136,8 +138,10 @@ pub(super) async fn create(client: &Client, args: &CreateArgs, output: &Output) 
     }
     remarks.iter().for_each(|remark| output.remark(remark));
     let mut json = summary_json(&manifest.summary());
-    (json["resumed"], json["has_users"]) = (is_resumed.into(), manifest.users.is_some().into());
-    (json["records_read"], json["objects_sent"]) = (progress.records_read.into(), progress.objects_sent.into());
+    json["resumed"] = is_resumed.into();
+    json["has_users"] = manifest.users.is_some().into();
+    json["records_read"] = progress.records_read.into();
+    json["objects_sent"] = progress.objects_sent.into();
     json["remarks"] = remarks.into();
     json["lacking"] = lacking_json(&lacking);
     let state = match (lacking.is_empty(), is_resumed) {
@@ -157,11 +161,12 @@ pub(super) async fn create(client: &Client, args: &CreateArgs, output: &Output) 
 /// Creates the backup, shows its progress, and says why it waits.
 async fn run(
     repository: &Repository,
-    cluster: &Cluster,
+    cluster: &ClusterSource,
     args: &CreateArgs,
     output: &Output,
 ) -> Result<Created, mks_backup::Error> {
-    let (bar, (reasons, reason)) = (progress("partitions", Some(0)), watch::channel(None));
+    let bar = progress("partitions", Some(0));
+    let (reasons, reason) = watch::channel(None);
     let shown = bar.clone();
     let on_progress = move |progress: &Progress| {
         shown.set_length(progress.partitions.into());
@@ -178,7 +183,8 @@ async fn run(
         schedule: None,
         progress: Some(Arc::new(on_progress)),
     };
-    let (mut creating, mut said) = (std::pin::pin!(repository.create(cluster, &options)), None);
+    let mut creating = std::pin::pin!(repository.create(cluster, &options));
+    let mut said = None;
     let created = loop {
         if let Ok(created) = tokio::time::timeout(QUIET_WAIT, &mut creating).await {
             break created;
@@ -208,7 +214,7 @@ async fn report(client: &Client, manifest: &Manifest, patience: Duration) -> Res
         let completed = CompletedBackup { name: manifest.name.clone(), began_ms: manifest.began_ms };
         async move { backup.report(with_author(ReportRequest { backup: Some(completed) })).await }
     };
-    patiently(patience, async |_| client.backup(Retry::Read, ask).await).await.map(drop)
+    retry_transient(patience, async |_| client.backup(Retry::Read, ask).await).await.map(drop)
 }
 
 fn created_text(manifest: &Manifest, state: &str, progress: &Progress) -> String {

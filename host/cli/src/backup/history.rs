@@ -2,10 +2,10 @@
 
 use super::items::{BackupItems, PluginCache};
 use super::place::FromArgs;
-use crate::failure::Failure;
-use crate::output::{Output, progress, table};
-use crate::terminal::{readable, shortened};
-use crate::units::moment;
+use crate::ui::failure::Failure;
+use crate::ui::output::{Output, progress, table};
+use crate::ui::terminal::{readable, shortened};
+use crate::ui::units::moment;
 use bytes::Bytes;
 use clap::Args;
 use mks::format::items::{Detail, json};
@@ -32,10 +32,10 @@ pub(crate) struct HistoryArgs {
 }
 
 /// The items of the key in one backup, or why they can't be read.
-type Found = Result<Vec<Item>, String>;
+type KeyInBackup = Result<Vec<Item>, String>;
 
 /// Reads the key in one backup after the other. Backups share most pieces, so each is read once.
-struct Reader<'a> {
+struct HistoryReader<'a> {
     repository: &'a Repository,
     args: &'a HistoryArgs,
     plugins: BTreeMap<[u8; 32], PluginCache>,
@@ -43,11 +43,11 @@ struct Reader<'a> {
     previous: Option<([u8; 32], Vec<Piece>, Vec<Item>)>,
 }
 
-impl Reader<'_> {
+impl HistoryReader<'_> {
     async fn read(&mut self, name: &str) -> Result<Vec<Item>, Failure> {
         let manifest = self.repository.manifest(name).await?;
         let key = Bytes::from(self.args.key.clone().into_encoded_bytes());
-        let backup = BackupItems::new((self.repository, &manifest), &self.args.keyspace, [key].into(), false)?;
+        let backup = BackupItems::new(self.repository, &manifest, &self.args.keyspace, [key].into(), false)?;
         let hash =
             manifest.keyspace(&self.args.keyspace).map(|stored| stored.definition.resolver_hash).unwrap_or_default();
         let backup = backup.with_plugin(self.plugins.entry(hash).or_default().clone()).with_expired();
@@ -78,8 +78,9 @@ pub(super) async fn history(args: &HistoryArgs, output: &Output) -> Result<(), F
             "no backup has a keyspace {keyspace:?}. `mks backup show` lists the keyspaces"
         )));
     }
-    let mut reader = Reader { repository: &repository, args, plugins: BTreeMap::new(), previous: None };
-    let (bar, mut history) = (progress("backups", Some(listing.backups.len() as u64)), Vec::new());
+    let mut reader = HistoryReader { repository: &repository, args, plugins: BTreeMap::new(), previous: None };
+    let bar = progress("backups", Some(listing.backups.len() as u64));
+    let mut history = Vec::new();
     for backup in &listing.backups {
         match reader.read(&backup.name).await {
             Ok(items) => history.push((backup, Ok(items))),
@@ -100,7 +101,7 @@ pub(super) async fn history(args: &HistoryArgs, output: &Output) -> Result<(), F
     }
 }
 
-fn entry_json(backup: &Summary, found: &Found) -> Value {
+fn entry_json(backup: &Summary, found: &KeyInBackup) -> Value {
     let items = found.as_ref().ok().map(|items| items.iter().map(|item| json(item, Detail::Data)).collect::<Vec<_>>());
     json!({
         "backup": backup.name, "began_ms": backup.began_ms, "ended_ms": backup.ended_ms, "items": items,
@@ -108,7 +109,7 @@ fn entry_json(backup: &Summary, found: &Found) -> Value {
     })
 }
 
-fn history_text(history: &[(&Summary, Found)]) -> String {
+fn history_text(history: &[(&Summary, KeyInBackup)]) -> String {
     let mut rows = table(&["backup", "began (UTC)", "sort key", "value"]);
     for (backup, found) in history {
         let mut add = |sort: String, value: String| {

@@ -1,8 +1,8 @@
 //! `mks backup list`, `show`, `verify` and `delete`, which need only the repository.
 
-use crate::failure::Failure;
-use crate::output::{Output, progress, table};
-use crate::units::{bytes, counted, moment, span};
+use crate::ui::failure::Failure;
+use crate::ui::output::{Output, progress, table};
+use crate::ui::units::{bytes, counted, moment, span};
 use mks_backup::{Affected, Damage, Lacking, Listing, Manifest, Repository, StoredKeyspace, Summary, Totals, Verified};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -96,7 +96,8 @@ fn keyspace_json(stored: &StoredKeyspace) -> Value {
 }
 
 fn show_text(manifest: &Manifest, key_id: Option<&str>) -> String {
-    let (totals, took) = (manifest.totals(), span(manifest.ended_ms.saturating_sub(manifest.began_ms)));
+    let totals = manifest.totals();
+    let took = span(manifest.ended_ms.saturating_sub(manifest.began_ms));
     let plugins: Vec<String> = manifest.plugins.iter().map(|plugin| plugin.info.full_name()).collect();
     let size = format!("{} in {}", bytes(totals.stored_bytes), counted(totals.objects, "object"));
     let facts = [
@@ -116,7 +117,8 @@ fn show_text(manifest: &Manifest, key_id: Option<&str>) -> String {
     ];
     let mut rows = table(&["keyspace", "kind", "resolver or type", "n", "ttl", "keys", "size"]);
     for stored in &manifest.keyspaces {
-        let (keyspace, totals) = (stored.definition.keyspace(), stored.totals());
+        let keyspace = stored.definition.keyspace();
+        let totals = stored.totals();
         rows.add_row([
             keyspace.name,
             keyspace.kind.name().to_owned(),
@@ -168,7 +170,8 @@ fn damage_json(damage: &Damage) -> Value {
 }
 
 fn verified_text(verified: &Verified, deep: bool) -> String {
-    let (name, objects) = (&verified.backup.name, counted(verified.backup.totals.objects, "object"));
+    let name = &verified.backup.name;
+    let objects = counted(verified.backup.totals.objects, "object");
     match (verified.is_intact(), deep) {
         (true, true) => format!("backup {name} is intact: read and checked {objects}"),
         (true, false) => format!("backup {name} is complete: found {objects}. --deep also checks their content"),

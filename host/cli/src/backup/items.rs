@@ -1,8 +1,8 @@
 //! Reads the keys of a backup as a scan of the cluster would have returned them, for `mks export --from`.
 
-use crate::failure::Failure;
 use crate::plugin;
-use crate::terminal::excerpt;
+use crate::ui::failure::Failure;
+use crate::ui::terminal::excerpt;
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use mks::os::clock::wall_ms;
@@ -21,7 +21,7 @@ use tempfile::TempDir;
 use tokio::sync::OnceCell;
 
 /// A value with its expiry time in Unix milliseconds (zero: never).
-type Value = (Bytes, u64);
+type ExpiringValue = (Bytes, u64);
 
 /// Finds a keyspace in a backup. The error lists the keyspaces that the backup has.
 pub(super) fn keyspace_in<'a>(manifest: &'a Manifest, name: &str) -> Result<&'a StoredKeyspace, Failure> {
@@ -73,7 +73,8 @@ pub(crate) struct BackupItems<'a> {
 
 impl<'a> BackupItems<'a> {
     pub(crate) fn new(
-        (repository, manifest): (&'a Repository, &'a Manifest),
+        repository: &'a Repository,
+        manifest: &'a Manifest,
         keyspace: &str,
         keys: BTreeSet<Bytes>,
         shows_states: bool,
@@ -114,7 +115,8 @@ impl<'a> BackupItems<'a> {
 
     /// Reads the wanted keys of one object. Leaves out deleted keys and expired values.
     pub(crate) async fn read(&self, piece: &Piece) -> Result<Vec<Item>, Failure> {
-        let (mut items, now_ms) = (Vec::new(), self.now_ms);
+        let mut items = Vec::new();
+        let now_ms = self.now_ms;
         for (storage_key, encoded) in self.repository.records(piece).await? {
             let key = Key::from_engine_key(&storage_key).context("the backup has a malformed key")?;
             if !self.keys.is_empty() && !self.keys.contains(&key.partition_key) {
@@ -139,7 +141,7 @@ impl<'a> BackupItems<'a> {
     }
 
     /// Joins the states of a data type.
-    async fn typed_value(&self, key: &Key, record: &Record, now_ms: u64) -> Result<Option<Value>, Failure> {
+    async fn typed_value(&self, key: &Key, record: &Record, now_ms: u64) -> Result<Option<ExpiringValue>, Failure> {
         let alive = lineage::alive(record.versions(), now_ms);
         let states: Vec<Bytes> = alive.clone().filter_map(|state| state.value.clone()).collect();
         let value = match &states[..] {
@@ -155,7 +157,7 @@ impl<'a> BackupItems<'a> {
     }
 
     /// Lets the resolver decide between the versions of a record. If the resolver fails, all of them stay.
-    async fn resolved_values(&self, key: &Key, mut record: Record, now_ms: u64) -> Result<Vec<Value>, Failure> {
+    async fn resolved_values(&self, key: &Key, mut record: Record, now_ms: u64) -> Result<Vec<ExpiringValue>, Failure> {
         if record.versions().len() > 1 && self.policy.role == Role::Resolver && !self.policy.causal {
             let LocalPlugin { sandbox, hash, .. } = self.plugin().await?;
             record = replica::merge(&**sandbox, Policy { resolver: *hash, ..self.policy }, [record]);
@@ -176,7 +178,8 @@ impl<'a> BackupItems<'a> {
     }
 
     async fn load_plugin(&self) -> Result<LocalPlugin, Failure> {
-        let (definition, (home, sandbox)) = (&self.stored.definition, plugin::sandbox()?);
+        let definition = &self.stored.definition;
+        let (home, sandbox) = plugin::sandbox()?;
         let name = &definition.resolver;
         let Some(stored) = self.manifest.plugin_of(definition) else {
             // The hash of a built-in plugin differs between releases.

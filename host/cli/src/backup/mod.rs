@@ -8,16 +8,6 @@ mod inspect;
 mod create;
 mod items;
 mod history;
-mod moment;
-mod missing;
-mod space;
-mod unfinished;
-mod plan;
-mod preview;
-mod load;
-mod closing;
-mod keyspaces;
-mod undo;
 mod restore;
 
 pub(super) use items::BackupItems;
@@ -25,8 +15,8 @@ pub(super) use place::{HEADING, TargetArgs};
 pub(super) use restore::{RestoreArgs, restore};
 pub(super) use state::{status_json, status_text};
 
-use crate::failure::Failure;
-use crate::output::Output;
+use crate::ui::failure::Failure;
+use crate::ui::output::Output;
 use clap::Subcommand;
 use mks_backup::LATEST;
 use mks_client::Client;

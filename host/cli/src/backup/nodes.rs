@@ -1,9 +1,11 @@
 //! Spreads the calls of a backup or a restore over the nodes, and repeats them while nodes fail.
 
-use crate::failure::Failure;
-use crate::output::remark;
+use crate::rpc::retry::retry;
+use crate::ui::failure::Failure;
+use crate::ui::output::remark;
 use futures_util::future::join_all;
 use mks_client::{Channel, Client, Error};
+use mks_pacing::Backoff;
 use mks_proto::v1::backup_client::BackupClient;
 use mks_proto::v1::{BackupStatus, MemberStatus, StatusResponse};
 use std::sync::Once;
@@ -22,14 +24,14 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 pub(super) const QUIET_WAIT: Duration = Duration::from_secs(10);
 
 /// The nodes of one cluster that this machine reaches.
-pub(super) struct Nodes {
+pub(super) struct ReachableNodes {
     /// Tries the given addresses first, and then the other members.
     pub(super) any: Client,
     /// Each member with a client that tries it first, and then the others.
     members: Vec<(u64, Client)>,
 }
 
-impl Nodes {
+impl ReachableNodes {
     /// Finds the members that answer at their advertised addresses.
     pub(super) async fn find(client: &Client) -> Result<Self, Failure> {
         let cluster = client.status().await?.cluster;
@@ -91,22 +93,22 @@ pub(super) fn one_line(error: &Error) -> String {
 }
 
 /// Repeats `call` after transient errors, for up to `patience`. The call gets the number of earlier attempts.
-pub(super) async fn patiently<T>(
+pub(super) async fn retry_transient<T>(
     patience: Duration,
     call: impl AsyncFn(usize) -> Result<T, Error>,
 ) -> Result<T, Error> {
     static REMARK: Once = Once::new();
-    let (begun, mut pause, mut attempts) = (Instant::now(), PAUSE_MIN, 0);
-    loop {
-        match call(attempts).await {
-            Err(error) if is_transient(&error) && begun.elapsed() < patience => {
-                if begun.elapsed() >= QUIET_WAIT {
-                    REMARK.call_once(|| remark(&format!("waiting: {}", one_line(&error))));
-                }
-            }
-            answer => return answer,
+    let begun = Instant::now();
+    let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+    let pause_after = |error: &Error| {
+        if !is_transient(error) || begun.elapsed() >= patience {
+            return None;
         }
-        sleep(pause).await;
-        (pause, attempts) = (PAUSE_MAX.min(2 * pause), attempts + 1);
-    }
+        if begun.elapsed() >= QUIET_WAIT {
+            REMARK.call_once(|| remark(&format!("waiting: {}", one_line(error))));
+        }
+        Some(backoff.next_pause())
+    };
+    let mut failures = 0;
+    retry(async || call(failures).await.inspect_err(|_| failures += 1), pause_after).await
 }

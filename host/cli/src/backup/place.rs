@@ -1,7 +1,7 @@
 //! The options that say where a repository is, and how to get access to it.
 
-use crate::failure::Failure;
-use crate::terminal::excerpt;
+use crate::ui::failure::Failure;
+use crate::ui::terminal::excerpt;
 use clap::{Args, ValueEnum};
 use mks::boot::config::{read_key, resolve_target_paths};
 use mks_backup::{Credentials, Repository, Target};

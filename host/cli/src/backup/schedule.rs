@@ -2,10 +2,10 @@
 
 use super::nodes::Backup;
 use super::state;
-use crate::author::with_author;
-use crate::failure::Failure;
-use crate::output::{Output, table};
-use crate::units::moment;
+use crate::rpc::author::with_author;
+use crate::ui::failure::Failure;
+use crate::ui::output::{Output, table};
+use crate::ui::units::moment;
 use clap::Args;
 use mks::os::clock::wall_ms;
 use mks_client::{Client, Retry};
@@ -143,7 +143,8 @@ fn list_text(schedules: &[BackupSchedule]) -> String {
     }
     let mut rows = table(&["target", "every", "keep", "keyspaces", "last backup", "next (UTC)"]);
     for BackupSchedule { target, timing, options, last, next_ms, .. } in schedules {
-        let (timing, options) = (timing.unwrap_or_default(), options.clone().unwrap_or_default());
+        let timing = timing.unwrap_or_default();
+        let options = options.clone().unwrap_or_default();
         rows.add_row([
             target.clone(),
             period_text(timing.every_ms),

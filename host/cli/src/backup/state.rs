@@ -1,8 +1,8 @@
 //! Shows what a cluster knows of backups: the latest one, the schedules, and the running restores.
 
-use crate::failure::Failure;
-use crate::terminal::readable;
-use crate::units::{moment, span};
+use crate::ui::failure::Failure;
+use crate::ui::terminal::readable;
+use crate::ui::units::{moment, span};
 use anyhow::anyhow;
 use mks::os::clock::wall_ms;
 use mks_client::Client;
@@ -55,7 +55,8 @@ pub(super) fn completed_text(backup: &CompletedBackup) -> String {
 
 pub(super) fn schedule_json(schedule: &BackupSchedule) -> Value {
     let BackupSchedule { target, timing, last, failure, next_ms, options, damage } = schedule;
-    let (timing, options) = (timing.unwrap_or_default(), options.clone().unwrap_or_default());
+    let timing = timing.unwrap_or_default();
+    let options = options.clone().unwrap_or_default();
     let set = |count: u32| Some(count).filter(|count| *count != 0);
     json!({
         "target": target, "every_ms": timing.every_ms, "offset_ms": timing.offset_ms,

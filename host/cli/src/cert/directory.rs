@@ -1,7 +1,7 @@
 //! The directory of a private CA: `ca.crt`, `ca.key`, and a subdirectory for each node and user.
 
-use crate::credentials::{CA_FILE, CERT_FILE, KEY_FILE};
-use crate::state_file;
+use crate::os::state_file;
+use crate::rpc::credentials::{CA_FILE, CERT_FILE, KEY_FILE};
 use anyhow::{Context as _, Result};
 use mks_tls::{Authority, Identity, Name, Validity, read_certificates};
 use std::fs::{self, DirBuilder, Permissions};
@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 const CA_KEY_FILE: &str = "ca.key";
 const CA_LIFETIME: Duration = Duration::from_secs(3_653 * 86_400);
 
-pub(super) struct Directory {
+pub(super) struct CaDirectory {
     path: PathBuf,
     authority: Authority,
 }
@@ -45,7 +45,7 @@ pub(super) fn holders_in(path: &Path) -> Result<Vec<PathBuf>> {
     Ok(holders)
 }
 
-impl Directory {
+impl CaDirectory {
     pub(super) fn create(path: &Path, signed: Validity) -> Result<Self> {
         let ca = Authority::create(ca_validity(signed))?;
         create_private(path)?;
@@ -69,7 +69,8 @@ impl Directory {
 
     /// Writes a new key, its certificate and the CA certificate into the subdirectory of a node or user.
     pub(super) fn issue(&self, name: &Name, hosts: &[String], validity: Validity) -> Result<()> {
-        let (issued, place) = (self.authority.issue(name, hosts, validity)?, self.path_of(name));
+        let issued = self.authority.issue(name, hosts, validity)?;
+        let place = self.path_of(name);
         create_private(&place)?;
         state_file::replace(&place.join(KEY_FILE), issued.key.as_bytes())?;
         write_public(&place.join(CERT_FILE), &issued.cert)?;

@@ -1,10 +1,10 @@
 //! `mks cert init`: creates the CA, the keys, the certificates and the configuration files of a new cluster.
 
-use super::directory::{Directory, write_public};
+use super::directory::{CaDirectory, write_public};
 use super::{CaArgs, show};
-use crate::credentials::{CA_FILE, CERT_FILE, KEY_FILE};
-use crate::failure::Failure;
-use crate::output::Output;
+use crate::rpc::credentials::{CA_FILE, CERT_FILE, KEY_FILE};
+use crate::ui::failure::Failure;
+use crate::ui::output::Output;
 use anyhow::Context as _;
 use clap::Args;
 use mks::boot::config::ClusterKey;
@@ -58,14 +58,14 @@ impl FromStr for NodeHosts {
 }
 
 /// Formats a host without the brackets around an IPv6 address.
-fn bare(host: &Host) -> String {
+fn without_brackets(host: &Host) -> String {
     host.to_string().trim_matches(['[', ']']).to_owned()
 }
 
 impl NodeHosts {
     /// The hosts that the node's certificate lists. They include loopback, for local commands and tunnels.
-    pub(super) fn certified(&self) -> Vec<String> {
-        let given: Vec<_> = self.hosts.iter().map(bare).collect();
+    pub(super) fn certified_hosts(&self) -> Vec<String> {
+        let given: Vec<_> = self.hosts.iter().map(without_brackets).collect();
         let loopback = ["localhost", "127.0.0.1"].map(str::to_owned).into_iter().filter(|host| !given.contains(host));
         given.iter().cloned().chain(loopback).collect()
     }
@@ -76,10 +76,12 @@ impl NodeHosts {
 }
 
 pub(super) fn init(args: &InitArgs, output: &Output) -> Result<(), Failure> {
-    let (path, shown) = (&args.ca.directory, args.ca.directory.display());
+    let path = &args.ca.directory;
+    let shown = args.ca.directory.display();
     for (at, node) in args.node.iter().enumerate() {
         if let Some(other) = args.node[..at].iter().find(|other| other.clashes_with(node)) {
-            let (first, second) = (other.id, node.id);
+            let first = other.id;
+            let second = node.id;
             return Err(Failure::Usage(format!(
                 "nodes {first} and {second} have the same id or the same ports. Give each its own id, and its own \
                  host or three ports"
@@ -106,12 +108,13 @@ pub(super) fn init(args: &InitArgs, output: &Output) -> Result<(), Failure> {
 }
 
 fn write_all(args: &InitArgs) -> anyhow::Result<()> {
-    let (validity, key) = (Validity::lasting(args.ca.lifetime), ClusterKey::random()?);
-    let directory = Directory::create(&args.ca.directory, validity)?;
+    let validity = Validity::lasting(args.ca.lifetime);
+    let key = ClusterKey::random()?;
+    let directory = CaDirectory::create(&args.ca.directory, validity)?;
     directory.issue(&Name::User(ADMIN.to_owned()), &[], validity)?;
     for node in &args.node {
         let name = Name::Node(node.id);
-        directory.issue(&name, &node.certified(), validity)?;
+        directory.issue(&name, &node.certified_hosts(), validity)?;
         let place = absolute(directory.path_of(&name))?;
         key.write_new(&place.join(CLUSTER_KEY_FILE))?;
         let (files, data): (PathBuf, _) = if args.in_place {
@@ -142,7 +145,7 @@ fn config(node: &NodeHosts, all: &[NodeHosts], files: &Path, data: &Path) -> Str
         client = node.port,
         peer = node.port + 1,
         http = node.port + 2,
-        advertise = bare(&node.hosts[0]),
+        advertise = without_brackets(&node.hosts[0]),
         cluster_key = quoted(&files.join(CLUSTER_KEY_FILE)),
         bootstrap = node.id == all[0].id,
         join = others.map(|other| format!("\"{}:{}\"", other.hosts[0], other.port + 1)).collect::<Vec<_>>().join(", "),

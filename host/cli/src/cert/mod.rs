@@ -1,16 +1,17 @@
 //! `mks cert`: a private CA in a directory, and the certificates of nodes and users.
 
 mod directory;
-mod init;
 mod show;
+mod init;
 
-use crate::credentials::CERT_FILE;
-use crate::failure::Failure;
-use crate::output::Output;
-use crate::{access, units};
+use crate::access;
+use crate::rpc::credentials::CERT_FILE;
+use crate::ui::failure::Failure;
+use crate::ui::output::Output;
+use crate::ui::units;
 use anyhow::ensure;
 use clap::{Args, Subcommand};
-use directory::Directory;
+use directory::CaDirectory;
 use init::NodeHosts;
 use mks_client::Client;
 use mks_logic::cluster::access::Access;
@@ -89,16 +90,16 @@ pub(crate) struct RevokeArgs {
     undo: bool,
 }
 
-pub(crate) fn local(command: &LocalCommand, output: &Output) -> Result<(), Failure> {
+pub(crate) fn run_local(command: &LocalCommand, output: &Output) -> Result<(), Failure> {
     match command {
         LocalCommand::Init(args) => init::init(args, output),
-        LocalCommand::Node { issue, node } => issue.run(&Name::Node(node.id), &node.certified(), output),
+        LocalCommand::Node { issue, node } => issue.run(&Name::Node(node.id), &node.certified_hosts(), output),
         LocalCommand::User { issue, name } => {
             Access::check_user_name(name).map_err(|refusal| Failure::Usage(refusal.to_string()))?;
             issue.run(&Name::User(name.clone()), &[], output)
         }
         LocalCommand::Renew { ca, holders } => {
-            let renewed = Directory::open(&ca.directory)?.renew(holders, Validity::lasting(ca.lifetime))?;
+            let renewed = CaDirectory::open(&ca.directory)?.renew(holders, Validity::lasting(ca.lifetime))?;
             show::show(&renewed, "Copy tls.crt and ca.crt to their holders. Nodes load them without a restart.", output)
         }
         LocalCommand::Show { paths } => show::show(paths, "", output),
@@ -107,7 +108,7 @@ pub(crate) fn local(command: &LocalCommand, output: &Output) -> Result<(), Failu
 
 impl IssueArgs {
     fn run(&self, name: &Name, hosts: &[String], output: &Output) -> Result<(), Failure> {
-        let directory = Directory::open(&self.ca.directory)?;
+        let directory = CaDirectory::open(&self.ca.directory)?;
         let place = directory.path_of(name);
         if place.exists() && !self.replace {
             return Err(Failure::Usage(format!(

@@ -1,10 +1,10 @@
 //! Prints certificates as a table or as JSON.
 
 use super::directory::holders_in;
-use crate::credentials::{CA_FILE, CERT_FILE};
-use crate::failure::Failure;
-use crate::output::{Output, table};
-use crate::units::moment;
+use crate::rpc::credentials::{CA_FILE, CERT_FILE};
+use crate::ui::failure::Failure;
+use crate::ui::output::{Output, table};
+use crate::ui::units::moment;
 use anyhow::ensure;
 use mks::os::clock::wall_ms;
 use mks_tls::{Certificate, read_certificates};
@@ -13,10 +13,13 @@ use std::path::{Path, PathBuf};
 
 /// Prints the certificates in the given files and directories, followed by the instructions in `next`.
 pub(super) fn show(paths: &[PathBuf], next: &str, output: &Output) -> Result<(), Failure> {
-    let (mut rows, mut all) = (table(&["file", "holder", "hosts", "expires (UTC)", "key id"]), Vec::new());
+    let mut rows = table(&["file", "holder", "hosts", "expires (UTC)", "key id"]);
+    let mut all = Vec::new();
     for file in paths.iter().map(|path| files_in(path)).collect::<Result<Vec<_>, _>>()?.concat() {
         for certificate in read_certificates(&file).map_err(anyhow::Error::from)? {
-            let (file, holder, key) = (file.display().to_string(), certificate.holder(), certificate.key.to_string());
+            let file = file.display().to_string();
+            let holder = certificate.holder();
+            let key = certificate.key.to_string();
             all.push(json!({
                 "file": file, "holder": holder, "hosts": certificate.hosts, "key_id": key,
                 "valid_from_ms": certificate.not_before_s * 1_000, "expires_ms": certificate.not_after_s * 1_000,

@@ -1,6 +1,6 @@
 //! The formats of an export, and the file names that announce them.
 
-use crate::{export_csv, states};
+use crate::format::{export_csv, states};
 use clap::ValueEnum;
 use mks::format::items::{Detail, json};
 use mks_proto::v1::Item;

@@ -2,7 +2,7 @@
 //! default.
 
 use super::given::{Invocation, label};
-use crate::failure::Failure;
+use crate::ui::failure::Failure;
 
 /// The arguments for which the empty text is a value like any other.
 const MAY_BE_EMPTY: [&str; 16] = [

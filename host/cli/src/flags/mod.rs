@@ -6,7 +6,7 @@ mod unread;
 
 pub(crate) use given::Invocation;
 
-use crate::failure::Failure;
+use crate::ui::failure::Failure;
 use clap::builder::{PathBufValueParser, TypedValueParser as _, ValueParser};
 use clap::{Arg, Command};
 use std::path::PathBuf;
@@ -14,17 +14,17 @@ use std::path::PathBuf;
 /// The tree of commands that parses the command line. Each command's help shows only the flags that it reads.
 pub(crate) fn for_parsing(root: Command) -> Command {
     // Earlier releases took the global flags after every command, so they still parse there.
-    distribute(root, |flag| Some(flag.hide(true)))
+    copy_global_flags(root, |flag| Some(flag.hide(true)))
 }
 
 /// The tree of commands for completion scripts, whose generators would offer hidden flags too.
 pub(crate) fn for_completion(root: Command) -> Command {
     let with_local_flags = |command: Command| command.mut_args(|flag| flag.global(false));
-    map_commands(distribute(root, |_| None), "", &|command, _| with_local_flags(command))
+    map_commands(copy_global_flags(root, |_| None), "", &|command, _| with_local_flags(command))
 }
 
 /// Copies the global flags to each command. `if_unread` decides about those that the command does not read.
-fn distribute(root: Command, if_unread: fn(Arg) -> Option<Arg>) -> Command {
+fn copy_global_flags(root: Command, if_unread: fn(Arg) -> Option<Arg>) -> Command {
     let globals: Vec<Arg> = root.get_arguments().cloned().collect();
     map_commands(root, "", &|mut command, name| {
         let is_read = |flag: &Arg| unread::is_read(name, flag.get_id().as_str());

@@ -4,7 +4,7 @@
 //! the user could rely on its effect.
 
 use super::given::{Invocation, label};
-use crate::failure::Failure;
+use crate::ui::failure::Failure;
 
 /// The commands that call no node. In these lists, a name includes its subcommands.
 const OFFLINE: [&str; 26] = [
@@ -33,7 +33,7 @@ const OFFLINE: [&str; 26] = [
     "storage verify",
     "storage promote",
     "bench-floor-node",
-    crate::process_group::GUARD_COMMAND,
+    crate::os::process_group::GUARD_COMMAND,
 ];
 /// The commands whose requests carry a session token.
 const WITH_SESSION: [&str; 12] =

@@ -1,7 +1,7 @@
 //! Reads the entries of `consul kv export`. Consul's HTTP API lists them with capitalised names.
 
-use super::Content;
-use super::fields::{self, Members, find, parse};
+use super::EntryContent;
+use super::fields::{self, RawFields, find, parse};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
@@ -10,24 +10,24 @@ const METADATA: [&str; 3] = ["createindex", "modifyindex", "lockindex"];
 const OPTIONAL: [&str; 3] = ["namespace", "partition", "session"];
 const REQUIRED: [&str; 3] = ["key", "flags", "value"];
 
-fn in_lower_case<'a>(members: &Members<'a>) -> Members<'a> {
+fn in_lower_case<'a>(members: &RawFields<'a>) -> RawFields<'a> {
     members.iter().map(|(name, raw)| (name.to_lowercase(), *raw)).collect()
 }
 
 /// Programs that rewrite an export may turn the number into a text or a float.
-fn flags(members: &Members<'_>) -> Option<f64> {
+fn flags(members: &RawFields<'_>) -> Option<f64> {
     parse(find(members, "flags")?.trim_matches('"'))
 }
 
 /// Whether an object has the fields of an entry, and no others.
-pub(super) fn is_entry(members: &Members<'_>) -> bool {
+pub(super) fn is_entry(members: &RawFields<'_>) -> bool {
     let members = in_lower_case(members);
     REQUIRED.iter().all(|name| members.contains_key(*name))
         && flags(&members).is_some()
         && fields::unused(&members, &[REQUIRED, OPTIONAL, METADATA].concat()).is_empty()
 }
 
-pub(super) fn read(members: &Members<'_>) -> Result<Content, String> {
+pub(super) fn read(members: &RawFields<'_>) -> Result<EntryContent, String> {
     let members = in_lower_case(members);
     let key = find(&members, "key").and_then(parse::<String>);
     // The HTTP API has null for an empty value.
@@ -42,5 +42,5 @@ pub(super) fn read(members: &Members<'_>) -> Result<Content, String> {
     if flags(&members) == Some(0.0) {
         used.push("flags");
     }
-    Content::of_pair(key.into(), value, &fields::unused(&members, &used))
+    EntryContent::of_pair(key.into(), value, &fields::unused(&members, &used))
 }

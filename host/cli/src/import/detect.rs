@@ -1,10 +1,10 @@
 //! Detects the format of a file from its start.
 
-use super::fields::{self, Members};
+use super::fields::{self, RawFields};
 use super::options::{Format, Options};
 use super::text::{self, BUFFER_BYTES, Text};
-use super::{Content, consul, dynamodb, etcd};
-use crate::json_lines::Splitter;
+use super::{EntryContent, consul, dynamodb, etcd};
+use crate::format::json_lines::Splitter;
 use anyhow::{Context as _, bail};
 use std::io::{self, BufReader, Cursor, Read};
 
@@ -12,7 +12,7 @@ use std::io::{self, BufReader, Cursor, Read};
 const SAMPLE_BYTES_MAX: u64 = 16 << 20;
 const SAMPLE_OBJECTS_MAX: usize = 100;
 
-pub(super) struct Detected {
+pub(super) struct DetectedFormat {
     pub(super) format: Format,
     /// Whether the file starts with a JSON array.
     pub(super) is_array: bool,
@@ -20,12 +20,12 @@ pub(super) struct Detected {
     pub(super) input: Text,
 }
 
-pub(super) fn detect(mut input: Text, options: &Options) -> anyhow::Result<Detected> {
+pub(super) fn detect(mut input: Text, options: &Options) -> anyhow::Result<DetectedFormat> {
     if let Some(format) = options.format.filter(|format| format.is_table()) {
-        return Ok(Detected { format, is_array: false, input });
+        return Ok(DetectedFormat { format, is_array: false, input });
     }
-    let mut recorder = Recorder { input: input.by_ref().take(SAMPLE_BYTES_MAX), bytes: Vec::new() };
-    let mut sample = Sample::default();
+    let mut recorder = ReplayReader { input: input.by_ref().take(SAMPLE_BYTES_MAX), bytes: Vec::new() };
+    let mut sample = FileStart::default();
     // Only a failed read ends the import here. The format's reader reports wrong syntax when it reaches that line.
     if let Err(error) = sample.read(&mut recorder, options)
         && error.is::<io::Error>()
@@ -34,16 +34,16 @@ pub(super) fn detect(mut input: Text, options: &Options) -> anyhow::Result<Detec
     }
     let format = options.format.map_or_else(|| sample.format(options), Ok)?;
     let start = Cursor::new(recorder.bytes);
-    Ok(Detected { format, is_array: sample.is_array(), input: text::buffered(Box::new(start.chain(input))) })
+    Ok(DetectedFormat { format, is_array: sample.is_array(), input: text::buffered(Box::new(start.chain(input))) })
 }
 
 /// Keeps what is read, because a pipe can't be read twice.
-struct Recorder<R> {
+struct ReplayReader<R> {
     input: R,
     bytes: Vec<u8>,
 }
 
-impl<R: Read> Read for Recorder<R> {
+impl<R: Read> Read for ReplayReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.input.read(buffer)?;
         self.bytes.extend_from_slice(&buffer[..count]);
@@ -53,14 +53,14 @@ impl<R: Read> Read for Recorder<R> {
 
 /// The start of a file.
 #[derive(Default)]
-struct Sample {
+struct FileStart {
     /// The first byte that is neither white space nor in a comment.
     first: Option<u8>,
     objects: Vec<Vec<u8>>,
     is_in_envelope: bool,
 }
 
-impl Sample {
+impl FileStart {
     /// Reads no more objects than the detection needs, because the next one of a pipe may come much later.
     fn read(&mut self, input: impl Read, options: &Options) -> anyhow::Result<()> {
         let mut splitter = Splitter::new(BufReader::with_capacity(BUFFER_BYTES, input), &[etcd::LIST, dynamodb::LIST]);
@@ -113,9 +113,9 @@ impl Sample {
     }
 
     /// Other programs write `key`, `flags` and `value` too, and a word such as `test` is valid base64.
-    fn consul_or_json(&self, objects: &[Members<'_>]) -> anyhow::Result<Format> {
+    fn consul_or_json(&self, objects: &[RawFields<'_>]) -> anyhow::Result<Format> {
         let entries = objects.iter().filter(|members| consul::is_entry(members));
-        let decoded: Vec<Content> = entries.filter_map(|members| consul::read(members).ok()).collect();
+        let decoded: Vec<EntryContent> = entries.filter_map(|members| consul::read(members).ok()).collect();
         match decoded.len() {
             0 => Ok(Format::Json),
             fitting if fitting == objects.len() && self.is_array() && decoded.iter().all(is_text) => Ok(Format::Consul),
@@ -128,7 +128,7 @@ impl Sample {
 }
 
 /// A program that has taken the entries out of etcd's response may have decoded them too.
-fn etcd_or_json(entry: &Members<'_>) -> anyhow::Result<Format> {
+fn etcd_or_json(entry: &RawFields<'_>) -> anyhow::Result<Format> {
     match etcd::read(entry) {
         Err(_) => Ok(Format::Json),
         Ok(content) if is_text(&content) => Ok(Format::Etcd),
@@ -140,7 +140,7 @@ fn etcd_or_json(entry: &Members<'_>) -> anyhow::Result<Format> {
 }
 
 /// Whether the keys and values are text. A word that is base64 by chance rarely decodes to that.
-fn is_text(content: &Content) -> bool {
+fn is_text(content: &EntryContent) -> bool {
     let is_binary = |character: char| character.is_control() && !character.is_whitespace();
     let keys = content.items.iter().flat_map(|item| &item.key).map(|key| &key.partition_key);
     let values = content.items.iter().flat_map(|item| &item.value);

@@ -1,8 +1,8 @@
 //! Reads DynamoDB JSON, in which each attribute names its type: `{"age": {"N": "36"}}` becomes `{"age":36}`.
 
-use super::fields::{self, Members, find, parse};
-use super::options::{NO_SORT_KEY, Options, Part};
-use super::{Content, json};
+use super::fields::{self, RawFields, find, parse};
+use super::options::{NO_SORT_KEY, Options, PutField};
+use super::{EntryContent, json};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
@@ -15,41 +15,41 @@ const DEPTH_MAX: usize = 64;
 const NUMERIC_SORT_KEY: &str = "the sort keys were numbers in DynamoDB. Here they are texts, so 10 sorts before 9";
 const INCREMENTAL: &str = "is a change from an incremental export, which can't be imported. Use a full export";
 
-pub(super) fn is_entry(members: &Members<'_>) -> bool {
+pub(super) fn is_entry(members: &RawFields<'_>) -> bool {
     attributes(members).is_some() || is_change(members)
 }
 
-pub(super) fn is_valid_item(members: &Members<'_>) -> bool {
+pub(super) fn is_valid_item(members: &RawFields<'_>) -> bool {
     attributes(members).is_some_and(|item| plain_map(&item, 0).is_ok())
 }
 
-fn is_change(members: &Members<'_>) -> bool {
+fn is_change(members: &RawFields<'_>) -> bool {
     members.contains_key("Keys") && find(members, "Metadata.WriteTimestampMicros").is_some()
 }
 
 /// Whether an object is the response around the items.
-pub(super) fn is_envelope(members: &Members<'_>) -> bool {
+pub(super) fn is_envelope(members: &RawFields<'_>) -> bool {
     let known = [&[LIST, "Count", "ScannedCount", "ConsumedCapacity", "ResponseMetadata", "$metadata"][..], &NEXT_PAGE];
     find(members, LIST) == Some("[]") && fields::unused(members, &known.concat()).is_empty()
 }
 
-pub(super) fn has_next_page(envelope: &Members<'_>) -> bool {
+pub(super) fn has_next_page(envelope: &RawFields<'_>) -> bool {
     NEXT_PAGE.iter().any(|name| find(envelope, name).is_some_and(|token| token != "null"))
 }
 
 /// The options for the plain form of an item. Attributes with the names `sort` and `value` are ordinary data.
 pub(super) fn plain_options(options: &Options) -> anyhow::Result<Options> {
-    anyhow::ensure!(options.sort.is_some() || !options.decodes(Part::Sort), "{NO_SORT_KEY}");
+    anyhow::ensure!(options.sort.is_some() || !options.decodes(PutField::Sort), "{NO_SORT_KEY}");
     let whole = options.value.is_none();
     anyhow::ensure!(
-        !(whole && options.decodes(Part::Value)),
+        !(whole && options.decodes(PutField::Value)),
         "--base64 value needs an attribute. Choose it with --value"
     );
     Ok(Options { whole, sort: Some(options.sort.clone().unwrap_or_default()), ..options.clone() })
 }
 
 /// Converts an item to a put. `options` must come from [`plain_options`].
-pub(super) fn read(members: &Members<'_>, options: &Options) -> Result<Content, String> {
+pub(super) fn read(members: &RawFields<'_>, options: &Options) -> Result<EntryContent, String> {
     if is_change(members) {
         return Err(INCREMENTAL.to_owned());
     }
@@ -65,7 +65,9 @@ pub(super) fn read(members: &Members<'_>, options: &Options) -> Result<Content, 
         path.as_ref().and_then(|path| type_at(&item, path)).is_some_and(|found| found == wanted)
     };
     let mut decoding = options.clone();
-    for (part, path) in [(Part::Key, &options.key), (Part::Sort, &options.sort), (Part::Value, &options.value)] {
+    for (part, path) in
+        [(PutField::Key, &options.key), (PutField::Sort, &options.sort), (PutField::Value, &options.value)]
+    {
         decoding.base64.extend(has_type(path, "B").then_some(part));
     }
     let mut content = json::read(plain.as_bytes(), &decoding)?;
@@ -76,21 +78,21 @@ pub(super) fn read(members: &Members<'_>, options: &Options) -> Result<Content, 
 }
 
 /// The attributes of an item, which an export to S3 wraps in a field `Item`.
-fn attributes<'a>(members: &Members<'a>) -> Option<Members<'a>> {
-    let is_item = |item: &Members<'_>| !item.is_empty() && item.values().all(|raw| typed(raw.get()).is_some());
-    let wrapped = find(members, "Item").filter(|_| members.len() == 1).and_then(parse::<Members<'a>>);
+fn attributes<'a>(members: &RawFields<'a>) -> Option<RawFields<'a>> {
+    let is_item = |item: &RawFields<'_>| !item.is_empty() && item.values().all(|raw| typed(raw.get()).is_some());
+    let wrapped = find(members, "Item").filter(|_| members.len() == 1).and_then(parse::<RawFields<'a>>);
     wrapped.filter(is_item).or_else(|| is_item(members).then(|| members.clone()))
 }
 
 /// Splits an attribute into its type and its content.
 fn typed(attribute: &str) -> Option<(String, &str)> {
-    let mut members: Members<'_> = parse(attribute)?;
+    let mut members: RawFields<'_> = parse(attribute)?;
     let (kind, content) = members.pop_first()?;
     (members.is_empty() && TYPES.contains(&kind.as_str())).then(|| (kind, content.get()))
 }
 
 /// The type of the attribute at a path of the plain item.
-fn type_at(item: &Members<'_>, path: &str) -> Option<String> {
+fn type_at(item: &RawFields<'_>, path: &str) -> Option<String> {
     if let Some(attribute) = item.get(path) {
         return typed(attribute.get()).map(|(kind, _)| kind);
     }
@@ -100,7 +102,7 @@ fn type_at(item: &Members<'_>, path: &str) -> Option<String> {
 }
 
 /// Converts attributes to a plain JSON object. Fails with the name of a malformed attribute.
-fn plain_map(attributes: &Members<'_>, depth: usize) -> Result<String, String> {
+fn plain_map(attributes: &RawFields<'_>, depth: usize) -> Result<String, String> {
     let mut members = Vec::new();
     for (name, attribute) in attributes {
         let value = plain(attribute.get(), depth).ok_or_else(|| fields::quoted(name))?;

@@ -1,21 +1,21 @@
 //! Finds the fields of a JSON object by their names or paths.
 
 use super::text::NOT_TEXT;
-use crate::terminal::excerpt;
+use crate::ui::terminal::excerpt;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 
 /// The fields of an object, as unparsed JSON text.
-pub(super) type Members<'a> = BTreeMap<String, &'a RawValue>;
+pub(super) type RawFields<'a> = BTreeMap<String, &'a RawValue>;
 
 pub(super) fn parse<'a, T: Deserialize<'a>>(text: &'a str) -> Option<T> {
     serde_json::from_str(text).ok()
 }
 
 /// The fields of an object, or the reason why `text` is no object.
-pub(super) fn members(text: &[u8]) -> Result<Members<'_>, String> {
+pub(super) fn members(text: &[u8]) -> Result<RawFields<'_>, String> {
     let text = std::str::from_utf8(text).map_err(|_| NOT_TEXT.to_owned())?;
     parse(text).ok_or_else(|| match serde_json::from_str::<IgnoredAny>(text) {
         Ok(_) => "is no JSON object; each one needs a key and a value".to_owned(),
@@ -24,13 +24,13 @@ pub(super) fn members(text: &[u8]) -> Result<Members<'_>, String> {
 }
 
 /// The JSON text at a path such as `user.emails.0`. A name with dots comes before a nested field of that path.
-pub(super) fn find<'a>(members: &Members<'a>, path: &str) -> Option<&'a str> {
+pub(super) fn find<'a>(members: &RawFields<'a>, path: &str) -> Option<&'a str> {
     let nested = |(at, _): (usize, &str)| find(&children(members.get(&path[..at]).copied()?.get())?, &path[at + 1..]);
     members.get(path).copied().map(RawValue::get).or_else(|| path.rmatch_indices('.').find_map(nested))
 }
 
 /// The fields of an object, or the elements of a list by their indexes.
-pub(super) fn children(text: &str) -> Option<Members<'_>> {
+pub(super) fn children(text: &str) -> Option<RawFields<'_>> {
     parse(text).or_else(|| {
         let elements: Vec<&RawValue> = parse(text)?;
         Some(elements.into_iter().enumerate().map(|(at, element)| (at.to_string(), element)).collect())
@@ -38,7 +38,7 @@ pub(super) fn children(text: &str) -> Option<Members<'_>> {
 }
 
 /// The paths of the fields that none of the paths `used` covers.
-pub(super) fn unused(members: &Members<'_>, used: &[&str]) -> Vec<String> {
+pub(super) fn unused(members: &RawFields<'_>, used: &[&str]) -> Vec<String> {
     let mut paths = Vec::new();
     for (name, raw) in members {
         if used.contains(&name.as_str()) || used.contains(&plain_name(name)) {
@@ -61,7 +61,7 @@ pub(super) fn plain_name(name: &str) -> &str {
 }
 
 /// The names of the fields, for a message.
-pub(super) fn names(members: &Members<'_>) -> String {
+pub(super) fn names(members: &RawFields<'_>) -> String {
     excerpt(members.keys().map(String::as_str).collect::<Vec<_>>().join(", "))
 }
 

@@ -3,11 +3,11 @@
 //! A value is stored as it is written in the file: numbers keep their digits, and objects keep their field order. Only
 //! whitespace between tokens is removed, so a reindented file gives the same values.
 
-use super::Content;
-use super::fields::{self, Members, children, find, parse, plain_name};
-use super::options::{Options, Part};
+use super::EntryContent;
+use super::fields::{self, RawFields, children, find, parse, plain_name};
+use super::options::{Options, PutField};
 use super::text::decode_base64;
-use crate::terminal::excerpt;
+use crate::ui::terminal::excerpt;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -16,15 +16,20 @@ use mks_proto::v1::{BatchItem, Key};
 /// Metadata fields that `mks range --json` prints next to a value. The import ignores them without a warning.
 const METADATA: [&str; 4] = ["written", "revision", "context", "value_bytes"];
 
-pub(super) fn read(text: &[u8], options: &Options) -> Result<Content, String> {
+pub(super) fn read(text: &[u8], options: &Options) -> Result<EntryContent, String> {
     let object = Object { text, members: fields::members(text)?, options };
-    Ok(Content { items: object.items()?, unused: object.unused(), data_type: object.data_type(), warnings: Vec::new() })
+    Ok(EntryContent {
+        items: object.items()?,
+        unused: object.unused(),
+        data_type: object.data_type(),
+        warnings: Vec::new(),
+    })
 }
 
 /// One object of a file.
 struct Object<'a> {
     text: &'a [u8],
-    members: Members<'a>,
+    members: RawFields<'a>,
     options: &'a Options,
 }
 
@@ -40,8 +45,8 @@ impl<'a> Object<'a> {
             ..Default::default()
         };
         if let Some(siblings) = self.siblings() {
-            let siblings = parse::<Vec<Members<'_>>>(siblings).filter(|siblings| !siblings.is_empty());
-            let sibling = |members: &Members<'_>| {
+            let siblings = parse::<Vec<RawFields<'_>>>(siblings).filter(|siblings| !siblings.is_empty());
+            let sibling = |members: &RawFields<'_>| {
                 // The siblings in an HTTP response have both `value` and `value_base64`.
                 let value = match (members.get("value"), members.get("value_base64")) {
                     (_, Some(raw)) => base64(raw.get(), "value")?,
@@ -53,7 +58,7 @@ impl<'a> Object<'a> {
             return siblings.ok_or("its siblings are no list of objects with values")?.iter().map(sibling).collect();
         }
         let name = self.value_name();
-        let value = if self.is_whole() { Some(compact(self.text)) } else { self.field(name, Part::Value)? };
+        let value = if self.is_whole() { Some(compact(self.text)) } else { self.field(name, PutField::Value)? };
         let value = value.ok_or_else(|| format!("has no field {name:?}. Choose the value with --value or --whole"))?;
         Ok(vec![item(value, if self.options.whole { None } else { expiry(&self.members)? })])
     }
@@ -101,7 +106,7 @@ impl<'a> Object<'a> {
         if options.key.is_none() || options.value.is_some() || options.whole {
             return Ok(());
         }
-        if self.is_whole() && options.decodes(Part::Value) {
+        if self.is_whole() && options.decodes(PutField::Value) {
             return Err("has no field \"value\" to decode from base64. Choose one with --value".to_owned());
         }
         if self.is_whole() && options.sort.is_none() && self.has("sort") {
@@ -117,14 +122,14 @@ impl<'a> Object<'a> {
 
     fn key(&self) -> Result<Key, String> {
         let name = self.options.key_name();
-        let partition_key = self.field(name, Part::Key)?.ok_or_else(|| {
+        let partition_key = self.field(name, PutField::Key)?.ok_or_else(|| {
             let names = fields::names(&self.members);
             format!("has no field {name:?}, but {names}. Choose the field of the key with --key")
         })?;
         if partition_key.is_empty() {
             return Err("its key is empty".to_owned());
         }
-        let sort_key = match self.options.sort_name().map(|name| (name, self.field(name, Part::Sort))) {
+        let sort_key = match self.options.sort_name().map(|name| (name, self.field(name, PutField::Sort))) {
             Some((name, Ok(None))) if self.options.sort.is_some() => {
                 return Err(format!("has no field {name:?} for the sort key"));
             }
@@ -135,7 +140,7 @@ impl<'a> Object<'a> {
     }
 
     /// The bytes of a field, from text or from base64.
-    fn field(&self, path: &str, part: Part) -> Result<Option<Bytes>, String> {
+    fn field(&self, path: &str, part: PutField) -> Result<Option<Bytes>, String> {
         let raw = match (find(&self.members, path), find(&self.members, &format!("{path}_base64"))) {
             (Some(_), Some(_)) => return Err(format!("has both {path:?} and \"{path}_base64\"; leave one out")),
             (Some(raw), None) => raw,
@@ -143,9 +148,9 @@ impl<'a> Object<'a> {
             (None, None) => return Ok(None),
         };
         match part {
-            Part::Key => check_is_key(raw, path, "--key")?,
-            Part::Sort => check_is_key(raw, path, "--sort")?,
-            Part::Value => {}
+            PutField::Key => check_is_key(raw, path, "--key")?,
+            PutField::Sort => check_is_key(raw, path, "--sort")?,
+            PutField::Value => {}
         }
         if !self.options.decodes(part) {
             return value(raw, path).map(Some);
@@ -172,7 +177,7 @@ fn check_is_key(raw: &str, path: &str, option: &str) -> Result<(), String> {
     Err(format!("its {path:?} is an object, not a key. Name a field in it by its path, such as {option} {example}"))
 }
 
-fn expiry(members: &Members<'_>) -> Result<Option<u64>, String> {
+fn expiry(members: &RawFields<'_>) -> Result<Option<u64>, String> {
     members.get("expires_ms").map(|raw| raw.get()).filter(|raw| *raw != "null").map(expires_ms).transpose()
 }
 
@@ -199,7 +204,8 @@ pub(super) fn expires_ms(raw: &str) -> Result<u64, String> {
 
 /// Removes the whitespace between JSON tokens.
 fn compact(text: &[u8]) -> Bytes {
-    let (mut quoted, mut escaped) = (false, false);
+    let mut quoted = false;
+    let mut escaped = false;
     let stays = |byte: &u8| {
         let stays = quoted || !byte.is_ascii_whitespace();
         quoted ^= *byte == b'"' && !escaped;

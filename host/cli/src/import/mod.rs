@@ -9,29 +9,25 @@ mod dynamodb;
 mod etcd;
 mod detect;
 mod objects;
-mod escapes;
-mod head;
-mod titles;
-mod columns;
-mod sheet;
+mod table;
 mod read_ahead;
 mod repeats;
 mod send;
 
-use crate::data::WriteArgs;
+use crate::data::args::WriteArgs;
 use crate::export;
-use crate::failure::Failure;
-use crate::output::{Output, progress};
-use crate::states;
-use crate::terminal::excerpt;
-use crate::units;
+use crate::format::states;
+use crate::ui::failure::Failure;
+use crate::ui::output::{Output, progress};
+use crate::ui::terminal::excerpt;
+use crate::ui::units;
 use anyhow::{Context as _, anyhow};
 use clap::Args;
 use mks_client::Client;
 use mks_proto::v1::{BatchItem, ErrorDetail, Key};
 use options::{Format, Options};
-use read_ahead::{Next, ReadAhead};
-use send::Sender;
+use read_ahead::{InputEvent, ReadAhead};
+use send::BatchSender;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -93,17 +89,17 @@ pub(super) struct ImportArgs {
 
 /// One object or row of a file.
 #[derive(Debug)]
-struct Entry {
+struct InputEntry {
     /// The line on which the entry starts.
     line: u64,
     /// The original text of the entry.
     text: Vec<u8>,
     /// What the entry holds, or the reason why it is invalid.
-    content: Result<Content, String>,
+    content: Result<EntryContent, String>,
 }
 
 #[derive(Debug, Default)]
-struct Content {
+struct EntryContent {
     /// One put for each version, without the keyspace.
     items: Vec<BatchItem>,
     /// The names of the entry's fields that are not stored.
@@ -114,7 +110,7 @@ struct Content {
     warnings: Vec<&'static str>,
 }
 
-impl Content {
+impl EntryContent {
     /// The put of a store that has neither sort keys nor siblings.
     fn of_pair(key: Vec<u8>, value: Vec<u8>, unused: &[String]) -> Result<Self, String> {
         if key.is_empty() {
@@ -127,7 +123,7 @@ impl Content {
 }
 
 /// A file whose format is known.
-struct Source {
+struct InputFile {
     kind: Format,
     /// A one-line description of the detected format.
     format: String,
@@ -136,10 +132,10 @@ struct Source {
     /// The columns of a table that are not stored.
     unused: Vec<String>,
     /// The entries of the file. The import stops at the first error.
-    entries: Box<dyn Iterator<Item = anyhow::Result<Entry>> + Send>,
+    entries: Box<dyn Iterator<Item = anyhow::Result<InputEntry>> + Send>,
 }
 
-impl Source {
+impl InputFile {
     fn open(path: &Path, options: &Options) -> anyhow::Result<Self> {
         let is_stdin = path.as_os_str() == "-";
         let file =
@@ -151,7 +147,7 @@ impl Source {
 
     fn recognise(input: text::Raw, is_pipe: bool, options: &Options) -> anyhow::Result<Self> {
         let (input, stored) = text::open(input, options.encoding)?;
-        let detect::Detected { format: kind, is_array, input } = detect::detect(input, options)?;
+        let detect::DetectedFormat { format: kind, is_array, input } = detect::detect(input, options)?;
         options.check(kind)?;
         let options = &options.with_defaults();
         let source = |format: String, entries| Self {
@@ -165,7 +161,7 @@ impl Source {
             let objects = objects::Objects::new(input, kind, options)?;
             return Ok(source(objects.describe(is_array), Box::new(objects)));
         }
-        Ok(match sheet::Rows::new(input, is_pipe, options)? {
+        Ok(match table::rows::Rows::new(input, is_pipe, options)? {
             Some(rows) => Self {
                 title: rows.title.clone(),
                 unused: rows.unused_columns(),
@@ -182,7 +178,7 @@ struct Import<'a> {
     client: &'a Client,
     args: &'a ImportArgs,
     output: &'a Output,
-    sender: Sender,
+    sender: BatchSender,
     /// The file for bad lines, and the title row if that has not been written to the file yet.
     bad_lines: Option<(File, Vec<u8>)>,
     bad: u64,
@@ -193,8 +189,8 @@ struct Import<'a> {
 }
 
 pub(super) async fn import(client: &Client, args: &ImportArgs, output: &Output) -> Result<(), Failure> {
-    let sender = Sender::new(client, &args.keyspace, args.write.options(args.ttl, None))?;
-    let Source { kind, format, title, unused, entries } = Source::open(&args.file, &args.options)?;
+    let sender = BatchSender::new(client, &args.keyspace, args.write.options(args.ttl, None))?;
+    let InputFile { kind, format, title, unused, entries } = InputFile::open(&args.file, &args.options)?;
     let bad_lines = args.skip_bad.as_deref().map(create_for_bad_lines).transpose()?.map(|file| (file, title));
     if !output.is_json() {
         output.remark(&format!("reading {format}"));
@@ -203,17 +199,18 @@ pub(super) async fn import(client: &Client, args: &ImportArgs, output: &Output) 
     let mut import =
         Import { client, args, output, sender, bad_lines, bad: 0, read: 0, unused, warnings: BTreeSet::new() };
     let mut is_before_start = args.from_line > 1;
-    let (mut entries, bar) = (ReadAhead::start(entries), progress("lines", None));
+    let mut entries = ReadAhead::start(entries);
+    let bar = progress("lines", None);
     while let Some(next) = entries.next().await {
         match next {
-            Next::Pause => import.sender.finish().await?,
-            Next::Entry(Ok(entry)) if entry.line < args.from_line => {}
-            Next::Entry(Ok(entry)) => {
+            InputEvent::Pause => import.sender.finish().await?,
+            InputEvent::Entry(Ok(entry)) if entry.line < args.from_line => {}
+            InputEvent::Entry(Ok(entry)) => {
                 is_before_start = false;
                 bar.set_position(entry.line);
                 import.take(entry).await?;
             }
-            Next::Entry(Err(error)) => {
+            InputEvent::Entry(Err(error)) => {
                 import.sender.finish().await?;
                 return Err(error.context(format!("{} keys were written", import.sender.tally.written)).into());
             }
@@ -239,7 +236,7 @@ fn create_for_bad_lines(path: &Path) -> anyhow::Result<File> {
 }
 
 impl Import<'_> {
-    async fn take(&mut self, Entry { line, text, content }: Entry) -> Result<(), Failure> {
+    async fn take(&mut self, InputEntry { line, text, content }: InputEntry) -> Result<(), Failure> {
         let problem = match content {
             Ok(content) => return self.write(line, content).await,
             Err(reason) => format!("line {line}: {reason}\n  {}", excerpt(&text)),
@@ -260,8 +257,8 @@ impl Import<'_> {
         Ok(written.context("can't write the file of bad lines")?)
     }
 
-    async fn write(&mut self, line: u64, content: Content) -> Result<(), Failure> {
-        let Content { items, unused, data_type, warnings } = content;
+    async fn write(&mut self, line: u64, content: EntryContent) -> Result<(), Failure> {
+        let EntryContent { items, unused, data_type, warnings } = content;
         if data_type != self.sender.data_type {
             self.switch_to(line, data_type).await?;
         }
@@ -282,7 +279,8 @@ impl Import<'_> {
             let found = states::data_type_of(self.client, keyspace, None).await?;
             if !found.as_ref().is_some_and(|found| states::is_same_type(found, wanted)) {
                 let has = found.map_or("has none, or does not exist".to_owned(), |found| format!("has {found}"));
-                let (wanted, written) = (excerpt(wanted), self.sender.tally.written);
+                let wanted = excerpt(wanted);
+                let written = self.sender.tally.written;
                 return Err(Failure::Local(anyhow!(
                     "line {line} is a state of the data type {wanted}, but keyspace {keyspace:?} {has}. {written} keys \
                      were written. Import into a keyspace of that type: `mks keyspace create NAME --datatype {wanted}`"
@@ -310,7 +308,7 @@ impl Import<'_> {
 
     /// The counts of the import, in one line.
     fn summary(&self) -> String {
-        let send::Tally { written, repeats, expired, failed, .. } = &self.sender.tally;
+        let send::PutCounts { written, repeats, expired, failed, .. } = &self.sender.tally;
         let done =
             if self.args.dry_run { format!("{} would be written", self.read) } else { format!("{written} written") };
         let at_least = if repeats.is_lower_bound { "or more " } else { "" };
@@ -328,7 +326,7 @@ impl Import<'_> {
 
     /// Prints what the file has and the keyspace does not.
     fn remark_on_losses(&self, kind: Format) {
-        let send::Tally { repeats, failures, .. } = &self.sender.tally;
+        let send::PutCounts { repeats, failures, .. } = &self.sender.tally;
         let output = self.output;
         let advice = |text: &'static str| if matches!(kind, Format::Consul | Format::Etcd) { "" } else { text };
         if let Some((line, key)) = &repeats.example {
@@ -352,7 +350,7 @@ impl Import<'_> {
 
     fn report(&self, kind: Format, format: &str) -> Result<(), Failure> {
         let Self { args, output, bad, read, unused, .. } = self;
-        let send::Tally { written, repeats, expired, failed, failures } = &self.sender.tally;
+        let send::PutCounts { written, repeats, expired, failed, failures } = &self.sender.tally;
         let shown: Vec<_> = failures.iter().map(|(line, why)| json!({ "line": line, "message": why })).collect();
         let summary = json!({
             "written": written, "expired": expired, "bad": bad, "failed": failed, "failures": shown, "format": format,

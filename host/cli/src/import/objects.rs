@@ -2,8 +2,8 @@
 
 use super::options::{Format, Options};
 use super::text::{Raw, Text};
-use super::{Content, Entry, consul, dynamodb, etcd, fields, json};
-use crate::json_lines::Splitter;
+use super::{EntryContent, InputEntry, consul, dynamodb, etcd, fields, json};
+use crate::format::json_lines::Splitter;
 
 const INCOMPLETE: &str = "the file says that its source has more keys. Export and import the further pages too";
 
@@ -47,15 +47,15 @@ impl Objects {
         format!("{kind}; key: {:?}{sort}, value: {value}", options.key_name())
     }
 
-    fn entry(&mut self) -> anyhow::Result<Option<Entry>> {
+    fn entry(&mut self) -> anyhow::Result<Option<InputEntry>> {
         if let Some((line, text)) = self.splitter.next_object()? {
-            return Ok(Some(Entry { line, content: self.content(line, &text), text }));
+            return Ok(Some(InputEntry { line, content: self.content(line, &text), text }));
         }
-        let content = Ok(Content { warnings: vec![INCOMPLETE], ..Content::default() });
-        Ok(self.open_page.take().map(|line| Entry { line, text: Vec::new(), content }))
+        let content = Ok(EntryContent { warnings: vec![INCOMPLETE], ..EntryContent::default() });
+        Ok(self.open_page.take().map(|line| InputEntry { line, text: Vec::new(), content }))
     }
 
-    fn content(&mut self, line: u64, text: &[u8]) -> Result<Content, String> {
+    fn content(&mut self, line: u64, text: &[u8]) -> Result<EntryContent, String> {
         if self.format == Format::Json {
             return json::read(text, &self.options);
         }
@@ -68,12 +68,12 @@ impl Objects {
             _ => return consul::read(&members),
         };
         self.open_page = has_next_page.then_some(line);
-        Ok(Content::default())
+        Ok(EntryContent::default())
     }
 }
 
 impl Iterator for Objects {
-    type Item = anyhow::Result<Entry>;
+    type Item = anyhow::Result<InputEntry>;
 
     fn next(&mut self) -> Option<Self::Item> {
         self.entry().transpose()

@@ -27,7 +27,7 @@ pub(super) struct Options {
     pub(super) whole: bool,
     /// Decode these parts from base64, such as key,value
     #[arg(long, value_enum, value_name = "PARTS", value_delimiter = ',')]
-    pub(super) base64: Vec<Part>,
+    pub(super) base64: Vec<PutField>,
     /// Names for the columns of a table without a title row, such as id,name,age
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub(super) columns: Vec<String>,
@@ -78,8 +78,11 @@ impl Options {
         }
         let has_own_quotes = format == Format::Cqlsh && self.quotes.is_some();
         ensure!(!has_own_quotes, "--format cqlsh sets the meaning of quotes. Leave out either it or --quotes");
-        ensure!(!(self.whole && self.decodes(Part::Value)), "--base64 value needs one field. Use --value, not --whole");
-        ensure!(self.sort_name().is_some() || !self.decodes(Part::Sort), "{NO_SORT_KEY}");
+        ensure!(
+            !(self.whole && self.decodes(PutField::Value)),
+            "--base64 value needs one field. Use --value, not --whole"
+        );
+        ensure!(self.sort_name().is_some() || !self.decodes(PutField::Sort), "{NO_SORT_KEY}");
         Ok(())
     }
 
@@ -97,7 +100,7 @@ impl Options {
         options
     }
 
-    pub(super) fn decodes(&self, part: Part) -> bool {
+    pub(super) fn decodes(&self, part: PutField) -> bool {
         self.base64.contains(&part)
     }
 
@@ -162,7 +165,7 @@ impl Format {
 
 /// A part of a put.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub(super) enum Part {
+pub(super) enum PutField {
     Key,
     Sort,
     Value,

@@ -8,7 +8,7 @@ use std::hash::BuildHasher as _;
 pub(super) const KEYS_MAX: usize = 3_500_000;
 
 #[derive(Debug, Default)]
-pub(super) struct Repeats {
+pub(super) struct RepeatedKeys {
     hashes: HashSet<u64>,
     pub(super) count: u64,
     /// The line of a row that repeats a key, and that key.
@@ -17,7 +17,7 @@ pub(super) struct Repeats {
     pub(super) is_lower_bound: bool,
 }
 
-impl Repeats {
+impl RepeatedKeys {
     pub(super) fn add(&mut self, line: u64, key: &Key) {
         self.add_within(KEYS_MAX, line, key);
     }
@@ -45,7 +45,7 @@ mod tests {
     #[test]
     fn the_count_is_exact_until_the_table_is_full_and_then_a_lower_bound() {
         for (keys, count, is_lower_bound) in [("abab", 2, false), ("abacca", 2, true), ("abc", 0, true)] {
-            let mut repeats = Repeats::default();
+            let mut repeats = RepeatedKeys::default();
             for key in keys.chars() {
                 repeats.add_within(2, 1, &mks_client::key("", key.to_string()));
                 assert!(repeats.hashes.len() <= 2);

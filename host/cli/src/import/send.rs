@@ -1,9 +1,10 @@
 //! Sends imported puts in concurrent batches, and retries transient errors.
 
 use super::SHOWN_MAX;
-use super::repeats::Repeats;
-use crate::failure::Failure;
-use crate::output::remark;
+use super::repeats::RepeatedKeys;
+use crate::rpc::retry::retry;
+use crate::ui::failure::Failure;
+use crate::ui::output::remark;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _, TryStreamExt as _, iter};
 use mks_client::{Client, Error, request_id};
@@ -11,7 +12,6 @@ use mks_proto::v1::batch_result::Result as ItemResult;
 use mks_proto::v1::{BatchItem, BatchRequest, BatchResult, Key, PutStateRequest, WriteOptions};
 use std::collections::HashMap;
 use std::time::{Duration, UNIX_EPOCH};
-use tokio::time::sleep;
 
 /// A batch is sent once it has `ITEMS` items or `BYTES` bytes. Up to `REQUESTS` batches are in flight.
 const ITEMS: usize = 500;
@@ -28,10 +28,10 @@ const CLOCK_OFFSET: Duration = Duration::from_secs(1);
 
 /// The counts of written, expired and failed puts.
 #[derive(Debug, Default)]
-pub(super) struct Tally {
+pub(super) struct PutCounts {
     pub(super) written: u64,
     /// The written puts whose key an earlier put had.
-    pub(super) repeats: Repeats,
+    pub(super) repeats: RepeatedKeys,
     pub(super) expired: u64,
     pub(super) failed: u64,
     /// The line number and the error of the first failed puts.
@@ -45,24 +45,24 @@ struct Put {
 }
 
 /// The puts of a request, each with the reason if it failed.
-type Results = Vec<(Put, Option<String>)>;
+type PutResults = Vec<(Put, Option<String>)>;
 
 /// Collects puts into batches.
-pub(super) struct Sender {
+pub(super) struct BatchSender {
     client: Client,
     keyspace: String,
     options: WriteOptions,
     puts: Vec<Put>,
     bytes: usize,
-    in_flight: FuturesUnordered<LocalBoxFuture<'static, Result<Results, Error>>>,
+    in_flight: FuturesUnordered<LocalBoxFuture<'static, Result<PutResults, Error>>>,
     /// The keys that are buffered or in flight, with their line numbers.
     pending: HashMap<Option<Key>, u64>,
-    pub(super) tally: Tally,
+    pub(super) tally: PutCounts,
     /// Set if the puts are states of this data type. Call [`Self::finish`] before changing it.
     pub(super) data_type: Option<String>,
 }
 
-impl Sender {
+impl BatchSender {
     pub(super) fn new(client: &Client, keyspace: &str, options: WriteOptions) -> Result<Self, Failure> {
         if !options.request_id.is_empty() {
             let message = "--request-id identifies one request, and an import sends several; leave it out";
@@ -76,7 +76,7 @@ impl Sender {
             bytes: 0,
             in_flight: FuturesUnordered::new(),
             pending: HashMap::new(),
-            tally: Tally::default(),
+            tally: PutCounts::default(),
             data_type: None,
         })
     }
@@ -110,7 +110,9 @@ impl Sender {
             self.complete_one().await?;
         }
         self.bytes = 0;
-        let (client, puts, options) = (self.client.clone(), std::mem::take(&mut self.puts), self.options.clone());
+        let client = self.client.clone();
+        let puts = std::mem::take(&mut self.puts);
+        let options = self.options.clone();
         if self.data_type.is_some() {
             self.in_flight.push(Box::pin(write_states(client, puts, options)));
         } else {
@@ -162,7 +164,7 @@ pub(super) fn expires_within(item: &BatchItem, time: Duration) -> bool {
 
 /// Writes a batch. A node rejects the whole batch if one item is too large or has just expired. The items are then
 /// retried individually.
-async fn write(client: Client, puts: Vec<Put>, options: WriteOptions) -> Result<Results, Error> {
+async fn write(client: Client, puts: Vec<Put>, options: WriteOptions) -> Result<PutResults, Error> {
     let blames_item = |error: &Error, puts: &[Put]| match error.reason() {
         "INVALID" => puts.iter().any(|put| expires_within(&put.item, CLOCK_OFFSET)),
         reason => reason == "TOO_LARGE",
@@ -183,7 +185,7 @@ async fn write(client: Client, puts: Vec<Put>, options: WriteOptions) -> Result<
     Ok(puts.into_iter().zip(failures).collect())
 }
 
-async fn write_states(client: Client, puts: Vec<Put>, options: WriteOptions) -> Result<Results, Error> {
+async fn write_states(client: Client, puts: Vec<Put>, options: WriteOptions) -> Result<PutResults, Error> {
     iter(puts).map(|put| write_state(&client, put, &options)).buffer_unordered(STATE_REQUESTS).try_collect().await
 }
 
@@ -193,21 +195,18 @@ async fn write_state(client: &Client, put: Put, options: &WriteOptions) -> Resul
     let ttl_ms = options.ttl_ms.filter(|_| expires_ms.is_none());
     let options = Some(WriteOptions { request_id: request_id(), ttl_ms, expires_ms, ..options.clone() });
     let mut request = PutStateRequest { key, state: value.unwrap_or_default(), options };
-    let mut tried = 1;
-    loop {
-        let Err(error) = client.put_state(request.clone()).await else { return Ok((put, None)) };
+    let is_refusal = |error: &Error| match error.reason() {
+        "OPERATION_REFUSED" | "TOO_LARGE" => true,
+        "INVALID" => expires_within(&put.item, CLOCK_OFFSET),
+        _ => false,
+    };
+    let attempt = async || {
+        let Err(error) = client.put_state(request.clone()).await else { return Ok(None) };
         request.options.get_or_insert_default().retried |= error.may_have_happened();
-        match error.reason() {
-            "OPERATION_REFUSED" | "TOO_LARGE" => return Ok((put, Some(error.to_string()))),
-            "INVALID" if expires_within(&put.item, CLOCK_OFFSET) => return Ok((put, Some(error.to_string()))),
-            _ if error.is_rate_limited() => sleep(RETRY_DELAY).await,
-            _ if error.is_transient() && tried < TRIES => {
-                sleep(RETRY_DELAY * tried).await;
-                tried += 1;
-            }
-            _ => return Err(error),
-        }
-    }
+        if is_refusal(&error) { Ok(Some(error.to_string())) } else { Err(error) }
+    };
+    let refusal = retry(attempt, write_pauses()).await?;
+    Ok((put, refusal))
 }
 
 /// Sends a batch, and retries it with the same request id. Returns for each put its error, if it failed.
@@ -222,16 +221,20 @@ async fn write_batch(client: &Client, puts: &[Put], options: &WriteOptions) -> R
         },
         None => Ok(Some("the node returned no result for this item".to_owned())),
     };
-    let mut tried = 1;
-    loop {
-        match client.batch(request.clone()).await.and_then(|answer| answer.results.into_iter().map(failure).collect()) {
-            Err(error) if error.is_rate_limited() => {
-                sleep(RETRY_DELAY).await;
-                continue;
-            }
-            Err(error) if error.is_transient() && tried < TRIES => sleep(RETRY_DELAY * tried).await,
-            done => return done,
+    let attempt = async || client.batch(request.clone()).await?.results.into_iter().map(failure).collect();
+    retry(attempt, write_pauses()).await
+}
+
+/// The pauses between the attempts of one write. An attempt that meets a rate limit does not count.
+///
+/// Unlike those of a `Backoff`, they grow linearly, so that all [`TRIES`] attempts fit into about 13 s.
+fn write_pauses() -> impl FnMut(&Error) -> Option<Duration> {
+    let mut failures = 0;
+    move |error| {
+        if error.is_rate_limited() {
+            return Some(RETRY_DELAY);
         }
-        tried += 1;
+        failures += 1;
+        (error.is_transient() && failures < TRIES).then(|| RETRY_DELAY * failures)
     }
 }

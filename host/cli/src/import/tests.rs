@@ -9,7 +9,7 @@ use std::io::Cursor;
 
 /// Parses a file. Returns the key, sort key, value and expiry of each put, or the line number and the error.
 fn read_with(bytes: &[u8], options: &Options) -> Vec<Result<String, String>> {
-    let entries = match Source::recognise(Box::new(Cursor::new(bytes.to_vec())), false, options) {
+    let entries = match InputFile::recognise(Box::new(Cursor::new(bytes.to_vec())), false, options) {
         Ok(source) => source.entries,
         Err(error) => return vec![Err(format!("{error:#}"))],
     };
@@ -23,8 +23,8 @@ fn read_with(bytes: &[u8], options: &Options) -> Vec<Result<String, String>> {
     for entry in entries {
         match entry {
             Err(error) => return [all, vec![Err(format!("{error:#}"))]].concat(),
-            Ok(Entry { line, content: Err(reason), .. }) => all.push(Err(format!("line {line}: {reason}"))),
-            Ok(Entry { content: Ok(Content { items, .. }), .. }) => {
+            Ok(InputEntry { line, content: Err(reason), .. }) => all.push(Err(format!("line {line}: {reason}"))),
+            Ok(InputEntry { content: Ok(EntryContent { items, .. }), .. }) => {
                 all.extend(items.into_iter().map(|item| Ok(shown(item))))
             }
         }
@@ -208,7 +208,7 @@ fn an_invalid_encoding_is_rejected_with_a_hint() {
 #[test]
 fn an_array_on_one_line_is_read_as_it_arrives() {
     let endless = std::io::Read::chain(&br#"[{"key":"a","value":1},"#[..], std::io::repeat(b' '));
-    let mut entries = Source::recognise(Box::new(endless), true, &Options::default()).unwrap().entries;
+    let mut entries = InputFile::recognise(Box::new(endless), true, &Options::default()).unwrap().entries;
     assert_eq!(entries.next().unwrap().unwrap().content.unwrap().items[0].value.as_deref(), Some(&b"1"[..]));
 }
 
@@ -302,7 +302,8 @@ fn unambiguous_input_needs_no_option() {
 
 #[test]
 fn the_import_reports_the_format_and_the_unused_fields() {
-    let source = |text: &'static str| Source::recognise(Box::new(text.as_bytes()), false, &Options::default()).unwrap();
+    let source =
+        |text: &'static str| InputFile::recognise(Box::new(text.as_bytes()), false, &Options::default()).unwrap();
     let table = source("Notes\nkey;value;note\n");
     assert_eq!(
         table.format,
@@ -318,7 +319,7 @@ fn the_import_reports_the_format_and_the_unused_fields() {
 fn endless_input_is_refused_with_a_short_message() {
     for (start, filling) in [(&b""[..], b','), (b"\xff\xfe", b'x')] {
         let endless = std::io::Read::chain(start, std::io::repeat(filling));
-        let error = Source::recognise(Box::new(endless), true, &Options::default()).err().unwrap().to_string();
+        let error = InputFile::recognise(Box::new(endless), true, &Options::default()).err().unwrap().to_string();
         assert!(error.contains("is longer than") && error.len() < 300, "{error}");
     }
     let wide = read("\u{1b},".repeat(20_000)).remove(0).unwrap_err();
@@ -330,10 +331,10 @@ async fn rows_of_an_open_pipe_are_passed_on_before_more_arrive() {
     for text in ["key,value\na,1\n", "{\"key\":\"a\",\"value\":1}\n"] {
         let (output, mut input) = std::io::pipe().unwrap();
         input.write_all(text.as_bytes()).unwrap();
-        let source = Source::recognise(Box::new(output), true, &Options::default()).unwrap();
+        let source = InputFile::recognise(Box::new(output), true, &Options::default()).unwrap();
         let mut entries = ReadAhead::start(source.entries);
-        assert!(matches!(entries.next().await, Some(Next::Entry(Ok(Entry { content: Ok(_), .. })))));
-        assert!(matches!(entries.next().await, Some(Next::Pause)));
+        assert!(matches!(entries.next().await, Some(InputEvent::Entry(Ok(InputEntry { content: Ok(_), .. })))));
+        assert!(matches!(entries.next().await, Some(InputEvent::Pause)));
         drop(input);
         assert!(entries.next().await.is_none());
     }

@@ -49,8 +49,8 @@ pub(super) fn open(input: Raw, encoding: Option<&'static Encoding>) -> anyhow::R
     let (encoding, mark_bytes) = Encoding::for_bom(&start).unwrap_or_else(unmarked);
     let mut text: Raw = Box::new(Cursor::new(start.split_off(mark_bytes)).chain(rest));
     if encoding != UTF_8 {
-        let (input, decoder) = (buffered(text), encoding.new_decoder_without_bom_handling());
-        text = Box::new(Decoded { input, decoder, text: Cursor::default(), has_ended: false });
+        let decoder = encoding.new_decoder_without_bom_handling();
+        text = Box::new(Utf8Reader { input: buffered(text), decoder, text: Cursor::default(), has_ended: false });
     }
     Ok((buffered(text), format!("{}{}", encoding.name(), if is_gzip { ", gzip" } else { "" })))
 }
@@ -69,7 +69,8 @@ pub(super) fn buffered(input: Raw) -> Text {
 
 /// Reads at least four bytes, unless the file is shorter. Returns the bytes read and the remaining input.
 fn split_start(mut input: Raw) -> io::Result<(Vec<u8>, Raw)> {
-    let (mut start, mut length) = (vec![0; BUFFER_BYTES], 0);
+    let mut start = vec![0; BUFFER_BYTES];
+    let mut length = 0;
     while length < 4 {
         match input.read(&mut start[length..])? {
             0 => break,
@@ -93,14 +94,14 @@ fn utf_16(start: &[u8]) -> Option<&'static Encoding> {
 }
 
 /// A reader that converts its input to UTF-8.
-struct Decoded {
+struct Utf8Reader {
     input: Text,
     decoder: Decoder,
     text: Cursor<Vec<u8>>,
     has_ended: bool,
 }
 
-impl Read for Decoded {
+impl Read for Utf8Reader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.text.fill_buf()?.is_empty() && !self.has_ended {
             let bytes = self.input.fill_buf()?;

@@ -1,7 +1,7 @@
 //! The options and secrets with which `mks plugin check` and `bench` start a storage adapter or engine, as a node
 //! would.
 
-use crate::failure::Failure;
+use crate::ui::failure::Failure;
 use anyhow::Context as _;
 use clap::Args;
 use mks::boot::config::read_key;
@@ -36,7 +36,7 @@ impl AdapterArgs {
     pub(super) fn config(&self) -> Result<AdapterConfig, Failure> {
         for (flag, pairs) in self.flags() {
             // The WIT contract promises adapters unique names. A TOML table guarantees that, but flags do not.
-            if let Some(name) = repeated(pairs) {
+            if let Some(name) = repeated_name(pairs) {
                 return Err(Failure::Usage(format!("--{flag} names `{name}` more than once")));
             }
         }
@@ -60,7 +60,7 @@ impl AdapterArgs {
     }
 }
 
-fn repeated(pairs: &[(String, String)]) -> Option<&str> {
+fn repeated_name(pairs: &[(String, String)]) -> Option<&str> {
     let mut names: Vec<&str> = pairs.iter().map(|(name, _)| name.as_str()).collect();
     names.sort_unstable();
     names.windows(2).find(|two| two[0] == two[1]).map(|two| two[0])

@@ -2,10 +2,9 @@
 
 use super::adapter_args::AdapterArgs;
 use super::samples::Samples;
-use super::{progress, read, sandbox};
-use crate::failure::Failure;
-use crate::make;
-use crate::output::Output;
+use super::{make, read, sandbox};
+use crate::ui::failure::Failure;
+use crate::ui::output::{Output, progress};
 use anyhow::{Context as _, anyhow};
 use clap::Args;
 use mks_logic::port::Adapt as _;
@@ -54,14 +53,14 @@ pub(crate) struct BenchArgs {
 
 /// The kind, name, version and hash of a component.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct About {
+pub(super) struct PluginIdentity {
     pub(super) kind: &'static str,
     pub(super) name: String,
     pub(super) version: String,
     pub(super) hash: String,
 }
 
-impl About {
+impl PluginIdentity {
     pub(super) fn of(plugin: &Plugin, bytes: &[u8]) -> Self {
         let (kind, name, version) = match plugin {
             Plugin::Resolver(resolver) => ("resolver", resolver.name(), resolver.version()),
@@ -75,7 +74,7 @@ impl About {
 }
 
 /// The plugin under test.
-struct Subject {
+struct PluginUnderTest {
     plugin: Plugin,
     /// The configuration that an adapter or engine is started with.
     config: AdapterConfig,
@@ -85,7 +84,7 @@ struct Subject {
     samples: Vec<Vec<u8>>,
 }
 
-impl Subject {
+impl PluginUnderTest {
     fn new(
         sandbox: &Sandbox,
         plugin: Plugin,
@@ -127,22 +126,24 @@ pub(super) fn check(args: &CheckArgs, output: &Output) -> Result<(), Failure> {
     let plugin = sandbox.inspect(&source, &bytes).map_err(anyhow::Error::from)?;
     let compiled = begin.elapsed();
     let imports = sandbox.imports(&source, &bytes).map_err(anyhow::Error::from)?;
-    let about = About::of(&plugin, &bytes);
-    let subject = Subject::new(&sandbox, plugin, &args.file, &args.given, &args.samples)?;
+    let about = PluginIdentity::of(&plugin, &bytes);
+    let subject = PluginUnderTest::new(&sandbox, plugin, &args.file, &args.given, &args.samples)?;
     let begin = Instant::now();
-    let laws = laws(&subject, args, output)?;
+    let laws = check_laws(&subject, args, output)?;
     let took = begin.elapsed();
     let stats = match &laws {
         Some(Ok(_)) => Some(measure(&subject, QUICK)?),
         Some(Err(_)) | None => None,
     };
-    let facts = facts(&subject);
-    let report = Report { about, bytes: bytes.len(), compiled, imports, facts, laws, took, stats };
+    let facts = property_lines(&subject);
+    let report = CheckReport { about, bytes: bytes.len(), compiled, imports, facts, laws, took, stats };
     output.result(&report.json(), |_| report.text())?;
     make::check_exact_numbers(&bytes)?;
     match report.laws {
         Some(Err(broken)) => {
-            let (file, seed, cases) = (args.file.display(), broken.seed, broken.cases);
+            let file = args.file.display();
+            let seed = broken.seed;
+            let cases = broken.cases;
             let again = format!(
                 "mks plugin check {file} --seed {seed} --cases {cases}{}{}",
                 args.samples.line(),
@@ -158,8 +159,8 @@ pub(super) fn bench(args: &BenchArgs, output: &Output) -> Result<(), Failure> {
     let (_home, sandbox) = sandbox()?;
     let (source, bytes) = read(&sandbox, &args.file)?;
     let plugin = sandbox.inspect(&source, &bytes).map_err(anyhow::Error::from)?;
-    let about = About::of(&plugin, &bytes);
-    let subject = Subject::new(&sandbox, plugin, &args.file, &args.given, &args.samples)?;
+    let about = PluginIdentity::of(&plugin, &bytes);
+    let subject = PluginUnderTest::new(&sandbox, plugin, &args.file, &args.given, &args.samples)?;
     if matches!(subject.plugin, Plugin::Adapter(_)) && subject.values().is_none() {
         let what = "this storage adapter runs only when a node starts, so there is nothing to measure";
         return Err(Failure::Usage(what.to_owned()));
@@ -172,7 +173,11 @@ pub(super) fn bench(args: &BenchArgs, output: &Output) -> Result<(), Failure> {
 }
 
 /// Checks the plugin's laws on random histories. Returns `None` if the plugin has no laws.
-fn laws(subject: &Subject, args: &CheckArgs, output: &Output) -> Result<Option<Result<Passed, Box<Broken>>>, Failure> {
+fn check_laws(
+    subject: &PluginUnderTest,
+    args: &CheckArgs,
+    output: &Output,
+) -> Result<Option<Result<Passed, Box<Broken>>>, Failure> {
     let bar = progress("checking the laws", Some(args.cases.into()));
     let mut all = Passed::default();
     while all.cases < args.cases {
@@ -194,7 +199,9 @@ fn laws(subject: &Subject, args: &CheckArgs, output: &Output) -> Result<Option<R
                 return Ok(Some(Err(broken)));
             }
         };
-        (all.cases, all.refused, all.writes) = (all.cases + cases, all.refused + refused, all.writes + writes);
+        all.cases += cases;
+        all.refused += refused;
+        all.writes += writes;
         bar.inc(cases.into());
     }
     bar.finish_and_clear();
@@ -210,7 +217,7 @@ fn laws(subject: &Subject, args: &CheckArgs, output: &Output) -> Result<Option<R
     Ok(Some(Ok(all)))
 }
 
-fn measure(subject: &Subject, each: Duration) -> Result<PluginStats, Failure> {
+fn measure(subject: &PluginUnderTest, each: Duration) -> Result<PluginStats, Failure> {
     let stats = match &subject.plugin {
         Plugin::Resolver(resolver) => check::measure_resolver(resolver, &subject.samples, each),
         Plugin::DataType(data_type) => check::measure_data_type(data_type, &subject.samples, each),
@@ -224,7 +231,7 @@ fn measure(subject: &Subject, each: Duration) -> Result<PluginStats, Failure> {
 }
 
 /// Describes the properties that are specific to the plugin's kind, one line each.
-fn facts(subject: &Subject) -> Vec<String> {
+fn property_lines(subject: &PluginUnderTest) -> Vec<String> {
     match &subject.plugin {
         Plugin::Resolver(resolver) => {
             let sees = if resolver.sees_values() { "values, where it asks for them" } else { "metadata only" };
@@ -245,8 +252,8 @@ fn facts(subject: &Subject) -> Vec<String> {
     }
 }
 
-struct Report {
-    about: About,
+struct CheckReport {
+    about: PluginIdentity,
     bytes: usize,
     compiled: Duration,
     imports: Vec<String>,
@@ -260,7 +267,7 @@ fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-impl Report {
+impl CheckReport {
     fn json(&self) -> Value {
         let Self { about, bytes, compiled, imports, facts, laws, took, stats } = self;
         let laws = match laws {

@@ -2,9 +2,9 @@
 //! plugin.
 
 use super::samples::Samples;
-use super::{progress, read, sandbox_with};
-use crate::failure::Failure;
-use crate::output::Output;
+use super::{read, sandbox_with};
+use crate::ui::failure::Failure;
+use crate::ui::output::{Output, progress};
 use anyhow::anyhow;
 use clap::Args;
 use mks_sandbox::check::{self, Broken, Law, Passed};
@@ -38,10 +38,12 @@ pub(super) fn compare(args: &CompareArgs, output: &Output) -> Result<(), Failure
     let CompareArgs { first, second, cases, seed, samples } = args;
     let (_home, sandbox) =
         sandbox_with(SandboxOptions { resolver_deadline_ms: DEADLINE_MS, ..SandboxOptions::default() })?;
-    let (one, other) = (resolver(&sandbox, first)?, resolver(&sandbox, second)?);
+    let one = resolver(&sandbox, first)?;
+    let other = resolver(&sandbox, second)?;
     let values = samples.read()?;
     let bar = progress("comparing", Some(u64::from(*cases)));
-    let (mut done, mut writes) = (0, 0);
+    let mut done = 0;
+    let mut writes = 0;
     while done < *cases {
         let options =
             check::Options { seed: seed.wrapping_add(done.into()), cases: STEP.min(cases - done), until: None };
@@ -49,7 +51,7 @@ pub(super) fn compare(args: &CompareArgs, output: &Output) -> Result<(), Failure
             Ok(Passed { cases, writes: more, .. }) => (done, writes) = (done + cases, writes + more),
             Err(broken) => {
                 bar.finish_and_clear();
-                return differ(args, &broken, output);
+                return report_difference(args, &broken, output);
             }
         }
         bar.set_position(done.into());
@@ -70,7 +72,7 @@ fn resolver(sandbox: &Sandbox, file: &Path) -> Result<Box<Resolver>, Failure> {
     }
 }
 
-fn differ(args: &CompareArgs, broken: &Broken, output: &Output) -> Result<(), Failure> {
+fn report_difference(args: &CompareArgs, broken: &Broken, output: &Output) -> Result<(), Failure> {
     let Broken { law, seed, cases, reason, history, .. } = broken;
     let result = json!({
         "same": false, "law": law.name(), "seed": seed, "cases": cases, "history": history.lines().collect::<Vec<_>>(),
@@ -80,7 +82,8 @@ fn differ(args: &CompareArgs, broken: &Broken, output: &Output) -> Result<(), Fa
         let lines: String = history.lines().map(|line| format!("  {line}\n")).collect();
         format!("{lines}  => {reason}\nhint: {}", law.advice())
     })?;
-    let (first, second) = (args.first.display(), args.second.display());
+    let first = args.first.display();
+    let second = args.second.display();
     let again = format!("mks plugin compare {first} {second} --seed {seed} --cases {cases}{}", args.samples.line());
     let what =
         if *law == Law::Equivalence { "the plugins give different answers" } else { "a plugin gives no valid answer" };

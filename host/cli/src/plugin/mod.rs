@@ -1,18 +1,20 @@
 //! `mks plugin`: creates, builds, checks and measures plugins locally, and installs them on a running cluster.
 
+mod make;
+mod adapter_args;
+mod samples;
 mod check;
 mod compare;
-mod adapter_args;
-mod live;
 mod new;
-mod samples;
+mod shadow_report;
+mod report;
 mod shadow;
+mod live;
 
-pub(super) use live::{check_usable, live, upload};
+pub(super) use live::{check_usable, run_live, upload};
 
-use crate::failure::Failure;
-use crate::make;
-use crate::output::{Output, progress, remark};
+use crate::ui::failure::Failure;
+use crate::ui::output::{Output, remark};
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use mks_sandbox::{Sandbox, SandboxOptions};
@@ -58,7 +60,7 @@ pub(super) struct BuildArgs {
     output: Option<PathBuf>,
 }
 
-pub(super) fn local(command: &LocalCommand, output: &Output) -> Result<(), Failure> {
+pub(super) fn run_local(command: &LocalCommand, output: &Output) -> Result<(), Failure> {
     show_prints();
     match command {
         LocalCommand::New(args) => new::new(args, output),
@@ -83,7 +85,7 @@ fn build(args: &BuildArgs, output: &Output) -> Result<(), Failure> {
     let (_home, sandbox) = sandbox()?;
     // Validate the component as a node would, so that the author sees problems before the upload.
     let plugin = sandbox.inspect("this plugin", &bytes).map_err(anyhow::Error::from)?;
-    let about = check::About::of(&plugin, &bytes);
+    let about = check::PluginIdentity::of(&plugin, &bytes);
     let file = args.output.clone().unwrap_or_else(|| args.directory.join(format!("{}.wasm", about.name)));
     std::fs::write(&file, &bytes).with_context(|| format!("can't write {}", file.display()))?;
     let took = begin.elapsed();

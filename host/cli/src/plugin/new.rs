@@ -3,9 +3,9 @@
 //! The SDK and the WIT files are embedded in this binary, and copied into the new directory. Authors therefore need no
 //! checkout of my-key-store, and the plugin is built against exactly the interfaces of this release.
 
-use crate::failure::Failure;
-use crate::make;
-use crate::output::Output;
+use super::make;
+use crate::ui::failure::Failure;
+use crate::ui::output::Output;
 use anyhow::{Context as _, bail};
 use clap::{Args, ValueEnum};
 use serde_json::json;

@@ -1,8 +1,8 @@
 //! Loads or generates the sample values with which `mks plugin check` and `mks plugin bench` test a plugin.
 
-use crate::failure::Failure;
-use crate::json_lines;
-use crate::units;
+use crate::format::json_lines;
+use crate::ui::failure::Failure;
+use crate::ui::units;
 use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
 use mks_sandbox::check::Random;
@@ -68,7 +68,7 @@ fn of_folder(folder: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
         let mut value = Vec::new();
         let read = std::fs::File::open(&file).and_then(|open| open.take(remaining as u64 + 1).read_to_end(&mut value));
         read.with_context(|| file.display().to_string())?;
-        remaining = left(remaining, value.len())?;
+        remaining = remaining_after(remaining, value.len())?;
         values.push(value);
     }
     Ok(values)
@@ -76,7 +76,9 @@ fn of_folder(folder: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
 
 fn of_lines(file: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
     let mut input = BufReader::new(std::fs::File::open(file)?);
-    let (mut values, mut remaining, mut text) = (Vec::new(), BYTES_MAX, String::new());
+    let mut values = Vec::new();
+    let mut remaining = BYTES_MAX;
+    let mut text = String::new();
     for line in 1_u64.. {
         text.clear();
         let at = || format!("line {line}");
@@ -91,14 +93,14 @@ fn of_lines(file: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
             json_lines::value(text).map_err(|error| anyhow!(error)).with_context(at)?
         };
         if let Some(value) = value {
-            remaining = left(remaining, value.len())?;
+            remaining = remaining_after(remaining, value.len())?;
             values.push(value.into());
         }
     }
     Ok(values)
 }
 
-fn left(remaining: usize, bytes: usize) -> anyhow::Result<usize> {
+fn remaining_after(remaining: usize, bytes: usize) -> anyhow::Result<usize> {
     ensure!(
         bytes <= remaining,
         "all values together have more than {} MiB; give fewer or smaller ones",

@@ -1,7 +1,7 @@
 //! Files in the forms that Consul, etcd, DynamoDB and cqlsh write.
 
 use super::{good, options, read, read_with};
-use crate::import::{Options, Source};
+use crate::import::{InputFile, Options};
 use std::io::{Cursor, Read as _};
 
 const ETCD_HEADER: &str = r#""header":{"cluster_id":1,"member_id":2,"revision":9,"raft_term":2}"#;
@@ -9,7 +9,7 @@ const ETCD_ENTRY: &str = r#"{"key":"YQ==","create_revision":2,"mod_revision":3,"
 
 /// The fields that are not stored, and the warnings.
 fn losses(text: &str, flags: &str) -> String {
-    let source = Source::recognise(Box::new(Cursor::new(text.to_owned())), false, &options(flags)).unwrap();
+    let source = InputFile::recognise(Box::new(Cursor::new(text.to_owned())), false, &options(flags)).unwrap();
     let contents = source.entries.map(|entry| entry.unwrap().content.unwrap());
     contents.map(|content| content.unused.concat() + &content.warnings.concat()).collect()
 }
@@ -85,7 +85,7 @@ fn a_missing_last_page_is_reported() {
 #[test]
 fn the_keys_of_a_response_are_read_as_they_arrive() {
     let endless = Cursor::new(format!(r#"{{{ETCD_HEADER},"kvs":[{ETCD_ENTRY},"#)).chain(std::io::repeat(b' '));
-    let mut entries = Source::recognise(Box::new(endless), true, &Options::default()).unwrap().entries;
+    let mut entries = InputFile::recognise(Box::new(endless), true, &Options::default()).unwrap().entries;
     assert_eq!(entries.next().unwrap().unwrap().content.unwrap().items.len(), 1);
 }
 
@@ -103,7 +103,7 @@ fn items_of_dynamodb_become_plain_json() {
         assert!(error(text, "").contains("id, n, sort, value with --key"));
     }
     let dated = Cursor::new(r#"{"id":{"S":"a"},"expires_ms":{"N":"1700000000000"}}"#);
-    let mut entries = Source::recognise(Box::new(dated), false, &options("--key id --value id")).unwrap().entries;
+    let mut entries = InputFile::recognise(Box::new(dated), false, &options("--key id --value id")).unwrap().entries;
     assert_eq!(entries.next().unwrap().unwrap().content.unwrap().items[0].expires_ms, None);
     assert!(losses(item, "--key id --sort n").contains("10 sorts before 9"));
     assert_eq!(read_with(export.as_bytes(), &options("--key Item.id.S --value Item.id")), good(&[r#"a/={"S":"a"}"#]));

@@ -1,11 +1,11 @@
 //! Every export can be imported again.
 
 use crate::export::Format;
+use crate::format::json_lines::LINE_BYTES_MAX;
+use crate::format::states;
 use crate::import::objects::Objects;
-use crate::import::{Entry, Options, Source, text};
-use crate::json_lines::LINE_BYTES_MAX;
-use crate::states;
-use crate::units::VALUE_BYTES_MAX;
+use crate::import::{InputEntry, InputFile, Options, text};
+use crate::ui::units::VALUE_BYTES_MAX;
 use mks_proto::v1::{GetResponse, Item, Version};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -42,7 +42,7 @@ fn export(format: Format, items: &[Item]) -> Vec<u8> {
     [format.header(false), body.collect(), format.footer().to_vec()].concat()
 }
 
-fn puts(entries: impl Iterator<Item = anyhow::Result<Entry>>) -> Vec<Put> {
+fn puts(entries: impl Iterator<Item = anyhow::Result<InputEntry>>) -> Vec<Put> {
     let items = entries.flat_map(|entry| entry.unwrap().content.unwrap().items);
     let mut puts: Vec<Put> = items
         .map(|item| {
@@ -72,7 +72,7 @@ proptest! {
         expected.sort();
         for format in [Format::Jsonl, Format::Json, Format::Csv, Format::Tsv] {
             let export = export(format, &items);
-            let source = Source::recognise(Box::new(Cursor::new(export)), is_pipe, &Options::default()).unwrap();
+            let source = InputFile::recognise(Box::new(Cursor::new(export)), is_pipe, &Options::default()).unwrap();
             prop_assert_eq!(&puts(source.entries), &expected);
         }
     }
@@ -88,7 +88,7 @@ fn an_export_of_states_names_its_data_type_and_is_read_back() {
     let rows = Format::Csv.item(&state, Some("max@2"), true).unwrap();
     assert_eq!([Format::Csv.header(true), rows].concat(), table.as_bytes());
     for export in [line, table] {
-        let mut source = Source::recognise(Box::new(Cursor::new(export)), false, &Options::default()).unwrap();
+        let mut source = InputFile::recognise(Box::new(Cursor::new(export)), false, &Options::default()).unwrap();
         let entry = source.entries.next().unwrap().unwrap();
         let content = entry.content.as_ref().unwrap();
         assert_eq!(content.data_type.as_deref(), Some("max@2"));
@@ -107,7 +107,8 @@ fn the_size_limits_admit_the_worst_case_value() {
     };
     for byte in [0, b'"', 0xff] {
         assert!(
-            longest(Format::Jsonl, byte) < LINE_BYTES_MAX && longest(Format::Csv, byte) < super::head::ROW_BYTES_MAX,
+            longest(Format::Jsonl, byte) < LINE_BYTES_MAX
+                && longest(Format::Csv, byte) < super::table::head::ROW_BYTES_MAX,
             "{byte}"
         );
     }

@@ -1,0 +1,184 @@
+//! `mks restore`: its options, and the choice of the backup.
+
+mod moment;
+mod missing;
+mod space;
+mod unfinished;
+mod plan;
+mod preview;
+mod load;
+mod closing;
+mod keyspaces;
+mod undo;
+
+use super::nodes::ReachableNodes;
+use super::place::{HEADING, PLACE_HELP, TargetArgs};
+use super::state;
+use crate::ui::failure::Failure;
+use crate::ui::output::Output;
+use crate::ui::units;
+use clap::Args;
+use keyspaces::KeyspaceRestore;
+use load::RecordSender;
+use missing::MissingData;
+use mks_backup::{LATEST, Manifest, Repository, Summary};
+use mks_client::Client;
+use plan::{Choices, RestorePlan};
+use preview::preview;
+use std::time::Duration;
+use undo::{KeyArgs, KeyRestore};
+use unfinished::ChosenKeyspaces;
+
+/// The options that only a restore has, and not `--status` or `--abort`.
+const RESTORING: [&str; 11] =
+    ["name", "at", "place", "new_name", "n", "over", "missing", "users", "allow_incomplete", "plan", "rate"];
+
+/// `mks restore`
+#[derive(Clone, Debug, Args)]
+pub(crate) struct RestoreArgs {
+    /// Name of the backup, or `latest`
+    #[arg(required_unless_present_any = ["at", "status", "abort"])]
+    name: Option<String>,
+    /// Use the last backup that had ended at this time: "2026-03-01 14:30" in UTC, RFC 3339, or "20m ago"
+    #[arg(long, value_parser = moment::parse, value_name = "TIME", conflicts_with = "name")]
+    at: Option<u64>,
+    #[command(flatten)]
+    choices: Choices,
+    #[command(flatten)]
+    keys: KeyArgs,
+    /// Open the keyspaces even if they lack keys, because objects are damaged or the cluster refuses keys
+    #[arg(long)]
+    allow_incomplete: bool,
+    /// Dry run: read the backup, check the cluster, show what would happen, and change nothing
+    #[arg(long)]
+    plan: bool,
+    /// Bytes to send to the cluster each second: 32MiB [default: no limit]
+    #[arg(long, value_parser = units::rate, value_name = "SIZE")]
+    rate: Option<u64>,
+    /// Longest time to wait while nodes are unavailable
+    #[arg(long, value_parser = mks_client::duration, value_name = "TIME", default_value = "10m")]
+    wait: Duration,
+    /// Show the keyspaces that are closed for a restore
+    #[arg(long, conflicts_with_all = RESTORING, conflicts_with_all = ["abort", "keyspace"])]
+    status: bool,
+    /// End the running restores, or those of --keyspace, and open their keyspaces as they are
+    #[arg(long, conflicts_with_all = RESTORING)]
+    abort: bool,
+    #[arg(long = "from", alias = "to", value_name = "PLACE", help = PLACE_HELP, help_heading = HEADING)]
+    #[arg(required_unless_present_any = ["status", "abort"])]
+    place: Option<String>,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+pub(crate) async fn restore(client: &Client, args: &RestoreArgs, output: &Output) -> Result<(), Failure> {
+    if args.status {
+        return closing::status(client, output).await;
+    }
+    let Some(place) = args.place.as_ref().filter(|_| !args.abort) else {
+        return closing::abort(client, &args.choices.keyspace, args.wait, output).await;
+    };
+    let keyspaces = match args.keys.chooses_keys() {
+        true => vec![args.keys.keyspace(&args.choices)?],
+        false => args.choices.keyspace.clone(),
+    };
+    let repository = &args.target.open(place).await?;
+    let manifest = &choose_backup(repository, client, args, &keyspaces, output).await?;
+    let nodes = &ReachableNodes::find(client).await?;
+    let restoring = async {
+        if !args.keys.chooses_keys() {
+            return restore_keyspaces(repository, manifest, nodes, args, output).await;
+        }
+        // An undo leaves no mark in the cluster, by which a repeat could find its backup again.
+        if !args.plan && args.name.as_ref() != Some(&manifest.name) {
+            let name = &manifest.name;
+            output.remark(&format!(
+                "if this is interrupted, repeat it as `mks restore {name} ...`: a newer backup has the mistake"
+            ));
+        }
+        let sender = RecordSender::new(nodes, args.wait, args.rate, args.plan);
+        let client = &nodes.any;
+        let choices = &args.choices;
+        KeyRestore { repository, manifest, client, sender, choices, is_plan: args.plan, output }.run(&args.keys).await
+    };
+    repository.while_reading(manifest, restoring).await?
+}
+
+/// Reads the manifest of the named backup, or of the last one before `--at` that has all of `keyspaces`.
+async fn choose_backup(
+    repository: &Repository,
+    client: &Client,
+    args: &RestoreArgs,
+    keyspaces: &[String],
+    output: &Output,
+) -> Result<Manifest, Failure> {
+    if let Some(name) = args.name.as_deref().filter(|name| *name != LATEST) {
+        return Ok(repository.manifest(name).await?);
+    }
+    let listing = repository.list().await?;
+    let mut repeated = None;
+    if !args.keys.chooses_keys() {
+        let chosen = ChosenKeyspaces { names: keyspaces, new_name: args.choices.new_name.as_ref() };
+        repeated = unfinished::repeated(&listing.backups, &state::fetch(client).await?, chosen)?;
+    }
+    let Some(at_ms) = args.at else {
+        let Some(Summary { name, .. }) = repeated else { return Ok(repository.manifest(LATEST).await?) };
+        output.remark(&format!("the unfinished restore goes on with its backup, {name}"));
+        return Ok(repository.manifest(name).await?);
+    };
+    listing.unreadable.iter().for_each(|(name, error)| output.remark(&format!("backup {name} is left out: {error}")));
+    let backup = moment::last_before(&listing, at_ms, keyspaces)?;
+    if let Some(other) = repeated.filter(|repeated| repeated.id != backup.id) {
+        return Err(unfinished::refusal(&other.name));
+    }
+    let [at, began, ended] = [at_ms, backup.began_ms, backup.ended_ms].map(units::moment);
+    output.remark(&format!(
+        "the last backup before {at} UTC is {}: it began at {began}, and ended at {ended}",
+        backup.name
+    ));
+    Ok(repository.manifest(&backup.name).await?)
+}
+
+async fn restore_keyspaces(
+    repository: &Repository,
+    manifest: &Manifest,
+    nodes: &ReachableNodes,
+    args: &RestoreArgs,
+    output: &Output,
+) -> Result<(), Failure> {
+    let mut plan = RestorePlan::new(&nodes.any, manifest, &args.choices, args.wait).await?;
+    let capacity = plan.check_space(&nodes.any, args.wait).await?;
+    let tight = space::too_small(&capacity);
+    plan.remarks
+        .extend(tight.map(|node| format!("the restore may run out of space: it writes {}", space::need_text(node))));
+    let mut missing = MissingData::default();
+    if args.choices.keyspace.is_empty() {
+        for lacking in &manifest.lacking {
+            missing.add_keyspace(&lacking.keyspace, &format!("the backup could not read it: {}", lacking.reason));
+        }
+        if missing.is_empty() && args.name.as_deref().is_none_or(|name| name == LATEST) {
+            plan.remarks.extend(lacking_keyspaces(repository, manifest).await?);
+        }
+    }
+    plan.remarks.iter().for_each(|remark| output.remark(remark));
+    if args.plan {
+        return preview(repository, &manifest.name, plan, &capacity, missing, output).await;
+    }
+    let patience = args.wait;
+    let allows_incomplete = args.allow_incomplete;
+    let sender = RecordSender::new(nodes, patience, args.rate, false);
+    KeyspaceRestore { repository, manifest, nodes, sender, patience, allows_incomplete, output }
+        .run(plan, missing)
+        .await
+}
+
+/// Says which keyspaces of the previous backup this one lacks. The latest backup may be one of chosen keyspaces only.
+async fn lacking_keyspaces(repository: &Repository, manifest: &Manifest) -> Result<Option<String>, Failure> {
+    let earlier = repository.list().await?.backups.into_iter().take_while(|backup| backup.id != manifest.id);
+    let Some(previous) = earlier.last() else { return Ok(None) };
+    let names = previous.keyspaces.iter().map(|keyspace| keyspace.name.as_str());
+    let lacking = names.filter(|name| manifest.keyspace(name).is_none()).collect::<Vec<_>>().join(", ");
+    let latest = &manifest.name;
+    let previous = &previous.name;
+    Ok((!lacking.is_empty()).then(|| format!("the latest backup, {latest}, lacks keyspaces of {previous}: {lacking}")))
+}

@@ -1,0 +1,518 @@
+//! Decides what a restore does, and checks all that can be checked before it changes the cluster.
+
+use super::missing::MissingData;
+use super::space;
+use super::unfinished::{ended_with, restore_id};
+use crate::backup::items::keyspace_in;
+use crate::backup::nodes::{Backup, retry_transient};
+use crate::backup::state;
+use crate::format::states::is_same_type;
+use crate::ui::failure::Failure;
+use crate::ui::units;
+use anyhow::anyhow;
+use bytes::Bytes;
+use clap::Args;
+use mks::format::keyspace::definition_message;
+use mks_backup::{Definition, Manifest, StoredKeyspace, StoredPlugin, Totals};
+use mks_client::{Client, Error, Retry};
+use mks_proto::v1::{
+    BackupStatus, CapacityResponse, Durability, KeyspaceDefinition, ListKeyspacesRequest, ListPluginsRequest, Plugin,
+    RestoreSize, RestoreStatus, RestoreUsersRequest, RestoreUsersResponse, RingRequest, ScanRequest, Show,
+};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+/// The options that say what to restore, and how.
+#[derive(Clone, Debug, Default, Args)]
+pub(super) struct Choices {
+    /// Restore only this keyspace; may be repeated [default: all]
+    #[arg(long, value_name = "NAME")]
+    pub(super) keyspace: Vec<String>,
+    /// Restore the one chosen keyspace under this name
+    #[arg(long = "as", id = "new_name", value_name = "NEW", value_parser = keyspace_name)]
+    pub(super) new_name: Option<String>,
+    /// Number of owners of each key (N) in new keyspaces [default: as in the backup, if the cluster allows it]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=255))]
+    n: Option<u32>,
+    /// In a keyspace that has values, replace them by those of the backup. Keys that the backup lacks stay
+    #[arg(long)]
+    pub(super) over: bool,
+    /// In a keyspace that has values, restore only the keys that have none
+    #[arg(long, conflicts_with = "over")]
+    pub(super) missing: bool,
+    /// Also add the users, roles and API tokens that the cluster lacks
+    #[arg(long)]
+    users: bool,
+}
+
+impl Choices {
+    /// The name that a keyspace of the backup has in the cluster.
+    fn name_of<'a>(&'a self, stored: &'a StoredKeyspace) -> &'a String {
+        self.new_name.as_ref().unwrap_or(&stored.definition.name)
+    }
+}
+
+fn keyspace_name(text: &str) -> Result<String, String> {
+    mks_logic::cluster::check_name("keyspace", text).map(|()| text.to_owned()).map_err(|refusal| refusal.to_string())
+}
+
+/// What the cluster has under the name of a keyspace.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum ExistingKeyspace {
+    Nothing,
+    Empty,
+    /// The keyspace exists, and --over or --missing allows values in it.
+    InUse,
+    /// An earlier run of this restore has closed the keyspace.
+    Begun,
+}
+
+/// The restore of one keyspace.
+pub(super) struct KeyspaceStep<'a> {
+    pub(super) stored: &'a StoredKeyspace,
+    /// The keyspace as the cluster has it, or will have it.
+    pub(super) definition: KeyspaceDefinition,
+    pub(super) id: Bytes,
+    pub(super) only_missing: bool,
+    found: ExistingKeyspace,
+}
+
+pub(super) struct RestorePlan<'a> {
+    pub(super) steps: Vec<KeyspaceStep<'a>>,
+    /// The keyspaces that earlier runs have filled and opened, and whose restore ends with this one.
+    pub(super) opened_early: Vec<String>,
+    /// The feature level of the cluster.
+    pub(super) level: u32,
+    /// The plugins to install, each with whether a new keyspace needs it.
+    pub(super) plugins: Vec<(&'a StoredPlugin, bool)>,
+    /// The users of the backup, and those of them that the cluster lacks.
+    pub(super) users: Option<(Bytes, RestoreUsersResponse)>,
+    pub(super) remarks: Vec<String>,
+}
+
+/// What a plan must know of the cluster.
+#[derive(Default)]
+struct ClusterSnapshot {
+    keyspaces: Vec<KeyspaceDefinition>,
+    plugins: Vec<Plugin>,
+    backups: BackupStatus,
+    /// The highest N that a new keyspace may have.
+    owners_max: u32,
+}
+
+impl ClusterSnapshot {
+    async fn read(client: &Client, patience: Duration) -> Result<Self, Failure> {
+        let ring = async |_| {
+            client.admin(Retry::Read, |mut admin| async move { admin.ring(RingRequest::default()).await }).await
+        };
+        let ranges = retry_transient(patience, ring).await?.ranges;
+        let widths = ranges.iter().flat_map(|range| [range.owners.len(), range.next.len()]);
+        Ok(Self {
+            backups: state::fetch(client).await?,
+            keyspaces: keyspaces(client).await?,
+            plugins: Vec::new(),
+            owners_max: widths.filter(|width| *width > 0).min().unwrap_or(1) as u32,
+        })
+    }
+}
+
+impl<'a> RestorePlan<'a> {
+    /// Plans the restore of a backup. Changes nothing.
+    pub(super) async fn new(
+        client: &Client,
+        manifest: &'a Manifest,
+        choices: &Choices,
+        patience: Duration,
+    ) -> Result<Self, Failure> {
+        let chosen = chosen(manifest, choices)?;
+        let mut cluster = ClusterSnapshot::read(client, patience).await?;
+        let (opened, chosen) = split_opened(&cluster.backups, manifest.id, chosen, choices);
+        let remark =
+            |name| format!("keyspace {name} is left alone, as an earlier run of this restore has filled and opened it");
+        let ending: Vec<&str> = chosen.iter().map(|stored| choices.name_of(stored).as_str()).collect();
+        let mut plan = Self {
+            steps: Vec::new(),
+            remarks: opened.iter().map(remark).collect(),
+            opened_early: ended_with(manifest, &cluster.backups, &ending),
+            level: cluster.backups.level,
+            plugins: Vec::new(),
+            users: None,
+        };
+        for stored in chosen {
+            let step = step(&cluster, manifest.id, stored, choices, &mut plan.remarks)?;
+            let name = &step.definition.name;
+            if step.found == ExistingKeyspace::Empty
+                && retry_transient(patience, async |_| has_values(client, name).await).await?
+            {
+                return Err(refused(&format!(
+                    "keyspace {name:?} has values. Nothing was changed; add --missing to restore only absent keys, or \
+                     --over to replace values, or restore beside it with --keyspace {} --as NEW",
+                    stored.definition.name
+                )));
+            }
+            plan.steps.push(step);
+        }
+        let wanted = plan.wanted_plugins(manifest, choices.keyspace.is_empty());
+        if !wanted.is_empty() {
+            let listed =
+                client.admin(Retry::Read, |mut admin| async move { admin.list_plugins(ListPluginsRequest {}).await });
+            cluster.plugins = listed.await?.plugins;
+        }
+        for (plugin, is_needed) in wanted {
+            if must_install(&cluster, plugin, is_needed)? {
+                plan.plugins.push((plugin, is_needed));
+            }
+        }
+        if choices.users {
+            let text = "the backup has no users: it is not encrypted, or its creator lacked the right `users`. \
+                        Nothing was changed; leave out --users";
+            let users = Bytes::from(manifest.users.clone().ok_or_else(|| refused(text))?);
+            let lacking = retry_transient(patience, async |_| restore_users(client, &users, true).await).await?;
+            plan.users = Some((users, lacking));
+        }
+        Ok(plan)
+    }
+
+    /// The plugins that new keyspaces need. A restore of all keyspaces also brings back the other plugins.
+    fn wanted_plugins(&self, manifest: &'a Manifest, wants_all: bool) -> Vec<(&'a StoredPlugin, bool)> {
+        let all =
+            manifest.plugins.iter().map(|plugin| (plugin, self.steps.iter().any(|step| step.needs_plugin(plugin))));
+        all.filter(|(_, is_needed)| *is_needed || wants_all).collect()
+    }
+
+    /// Gives up the new keyspaces that need a plugin, because that can't be installed.
+    pub(super) fn skip_keyspaces_with(&mut self, plugin: &StoredPlugin, failure: &Failure, missing: &mut MissingData) {
+        let reason = format!("it needs the plugin {}: {failure}", plugin.info.full_name());
+        self.steps
+            .extract_if(.., |step| step.needs_plugin(plugin))
+            .for_each(|step| missing.add_keyspace(step.name(), &reason));
+    }
+
+    /// Fails if the new data can't fit on the disks. Otherwise returns each node's share of all data of the restore.
+    pub(super) async fn check_space(&self, client: &Client, patience: Duration) -> Result<CapacityResponse, Failure> {
+        if self.steps.is_empty() {
+            return Ok(CapacityResponse::default());
+        }
+        let sizes = |bytes: fn(ExistingKeyspace, Totals) -> u64| {
+            let size = |step: &KeyspaceStep<'_>| RestoreSize {
+                keyspace: step.name().to_owned(),
+                n: step.definition.n(),
+                bytes: bytes(step.found, step.stored.totals()),
+            };
+            self.steps.iter().map(size).collect()
+        };
+        // Engines compress as a backup does, and a keyspace with values may already have most of the data.
+        let least = sizes(|found, totals| match found {
+            ExistingKeyspace::Nothing | ExistingKeyspace::Empty => totals.bytes.min(totals.stored_bytes),
+            ExistingKeyspace::InUse | ExistingKeyspace::Begun => 0,
+        });
+        space::check_fits(&space::capacity(client, least, patience).await?)?;
+        space::capacity(client, sizes(|_, totals| totals.bytes), patience).await
+    }
+}
+
+impl KeyspaceStep<'_> {
+    /// Whether the step creates its keyspace with this plugin.
+    fn needs_plugin(&self, plugin: &StoredPlugin) -> bool {
+        self.found == ExistingKeyspace::Nothing && self.stored.definition.resolver_hash == plugin.info.hash
+    }
+
+    /// Whether an earlier run may have written some of the keyspace.
+    pub(super) fn is_resumed(&self) -> bool {
+        self.found == ExistingKeyspace::Begun
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.definition.name
+    }
+
+    /// What the step does, as a word for scripts and as text.
+    pub(super) const fn action(&self) -> (&'static str, &'static str) {
+        match self.found {
+            ExistingKeyspace::Nothing => ("create", "creates it"),
+            ExistingKeyspace::Empty => ("fill", "fills it; it is empty"),
+            ExistingKeyspace::InUse if self.only_missing => ("missing", "adds absent keys"),
+            ExistingKeyspace::InUse => ("over", "replaces values"),
+            ExistingKeyspace::Begun => ("resume", "goes on"),
+        }
+    }
+}
+
+/// The cluster's keyspace into which keys of `stored` go. It must exist, and be of the same kind.
+pub(super) async fn existing_keyspace(
+    client: &Client,
+    stored: &StoredKeyspace,
+    choices: &Choices,
+) -> Result<KeyspaceDefinition, Failure> {
+    let name = choices.name_of(stored);
+    let Some(known) = keyspaces(client).await?.into_iter().find(|known| known.name == *name) else {
+        return Err(refused(&format!(
+            "the cluster has no keyspace {name:?}. Nothing was changed; create it, or restore all of it without --key \
+             and --prefix"
+        )));
+    };
+    check_same_kind(&known, &definition(&stored.definition, name)).map(|()| known)
+}
+
+async fn keyspaces(client: &Client) -> Result<Vec<KeyspaceDefinition>, Error> {
+    let listed =
+        client.admin(Retry::Read, |mut admin| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await });
+    Ok(listed.await?.keyspaces.into_iter().filter_map(|listed| listed.keyspace).collect())
+}
+
+fn refused(text: &str) -> Failure {
+    Failure::Local(anyhow!("{text}"))
+}
+
+fn chosen<'a>(manifest: &'a Manifest, choices: &Choices) -> Result<Vec<&'a StoredKeyspace>, Failure> {
+    choices.keyspace.iter().try_for_each(|name| keyspace_in(manifest, name).map(drop))?;
+    let is_chosen = |name: &String| choices.keyspace.is_empty() || choices.keyspace.contains(name);
+    let chosen: Vec<_> = manifest.keyspaces.iter().filter(|stored| is_chosen(&stored.definition.name)).collect();
+    if choices.new_name.is_some() && chosen.len() != 1 {
+        return Err(Failure::Usage("--as renames one keyspace; choose it with --keyspace".to_owned()));
+    }
+    Ok(chosen)
+}
+
+/// Takes the keyspaces that an earlier run has opened early out of `chosen`, and returns their names first. A command
+/// that names only such keyspaces is no repeat of that run, and restores them again.
+fn split_opened<'a>(
+    status: &BackupStatus,
+    backup: u128,
+    chosen: Vec<&'a StoredKeyspace>,
+    choices: &Choices,
+) -> (Vec<String>, Vec<&'a StoredKeyspace>) {
+    let name = |stored: &StoredKeyspace| choices.name_of(stored).clone();
+    let is_opened = |stored: &&StoredKeyspace| {
+        status.opened_early.get(&name(stored)) == Some(&restore_id(backup, stored.definition.id))
+    };
+    let (opened, others): (Vec<_>, Vec<_>) = chosen.into_iter().partition(is_opened);
+    if others.is_empty() && !choices.keyspace.is_empty() {
+        return (Vec::new(), opened);
+    }
+    (opened.into_iter().map(name).collect(), others)
+}
+
+fn step<'a>(
+    cluster: &ClusterSnapshot,
+    backup: u128,
+    stored: &'a StoredKeyspace,
+    choices: &Choices,
+    remarks: &mut Vec<String>,
+) -> Result<KeyspaceStep<'a>, Failure> {
+    let name = choices.name_of(stored);
+    let id = restore_id(backup, stored.definition.id);
+    let mut wanted = definition(&stored.definition, name);
+    let step =
+        |found, definition, only_missing| KeyspaceStep { stored, definition, id: id.clone(), only_missing, found };
+    if let Some(n) = choices.n.filter(|n| *n != wanted.n()) {
+        set_n(&mut wanted, n);
+    }
+    if let Some(running) = cluster.backups.restores.iter().find(|running| running.keyspace == *name) {
+        check_same_restore(running, &id, choices)?;
+        let known = cluster.keyspaces.iter().find(|known| known.name == *name);
+        return Ok(step(ExistingKeyspace::Begun, known.cloned().unwrap_or(wanted), running.only_missing));
+    }
+    let Some(known) = cluster.keyspaces.iter().find(|known| known.name == *name) else {
+        let n = wanted.n();
+        let most = cluster.owners_max;
+        if n > most && choices.n.is_some() {
+            return Err(Failure::Usage(format!(
+                "--n {n} is too high: the ring of this cluster allows {most}. Nothing was changed; restore with \
+                 fewer copies, then raise n with `mks keyspace alter`"
+            )));
+        } else if n > most {
+            remarks.push(format!(
+                "keyspace {name} gets n = {most} instead of {n}, as the ring of this cluster allows no more. With \
+                 enough nodes, `mks keyspace alter {name} --n {n}` raises it"
+            ));
+            set_n(&mut wanted, most);
+        }
+        return Ok(step(ExistingKeyspace::Nothing, wanted, choices.missing));
+    };
+    check_same_kind(known, &wanted)?;
+    if settings(known) != settings(&wanted) {
+        let has = settings(known);
+        let had = settings(&wanted);
+        remarks
+            .push(format!("keyspace {name} keeps its settings ({has}); `mks keyspace alter` can change them to {had}"));
+    }
+    let found = if choices.over || choices.missing { ExistingKeyspace::InUse } else { ExistingKeyspace::Empty };
+    Ok(step(found, known.clone(), choices.missing))
+}
+
+fn definition(stored: &Definition, name: &str) -> KeyspaceDefinition {
+    KeyspaceDefinition { name: name.to_owned(), ..definition_message(&stored.keyspace()) }
+}
+
+/// Changes N, and makes both quorums majorities of it.
+const fn set_n(definition: &mut KeyspaceDefinition, n: u32) {
+    definition.n = Some(n);
+    definition.r = Some(n / 2 + 1);
+    definition.w = Some(n / 2 + 1);
+}
+
+fn plugin_name(definition: &KeyspaceDefinition) -> &str {
+    definition.data_type.as_deref().unwrap_or(definition.resolver())
+}
+
+fn settings(definition: &KeyspaceDefinition) -> String {
+    let ttl = if definition.ttl_ms() == 0 { "never".to_owned() } else { units::span(definition.ttl_ms()) };
+    let durability = if definition.durability() == Durability::Os { "os" } else { "sync" };
+    let n = definition.n();
+    let r = definition.r();
+    let w = definition.w();
+    format!("n {n}, r {r}, w {w}, durability {durability}, ttl {ttl}, {}", plugin_name(definition))
+}
+
+fn check_same_restore(running: &RestoreStatus, id: &Bytes, choices: &Choices) -> Result<(), Failure> {
+    let RestoreStatus { keyspace, backup, .. } = running;
+    let other = match (running.id == *id, running.only_missing) {
+        (false, _) => format!("another restore, from backup {backup:?}, is filling keyspace {keyspace:?}"),
+        (true, true) if choices.over => format!("the restore of keyspace {keyspace:?} began with --missing"),
+        (true, false) if choices.missing => format!("the restore of keyspace {keyspace:?} began without --missing"),
+        (true, _) => return Ok(()),
+    };
+    Err(refused(&format!(
+        "{other}. Nothing was changed; repeat its command to finish it, or end it with `mks restore --abort`"
+    )))
+}
+
+fn check_same_kind(known: &KeyspaceDefinition, wanted: &KeyspaceDefinition) -> Result<(), Failure> {
+    let kind = |definition: &KeyspaceDefinition| match (definition.linearizable(), definition.causal()) {
+        (true, _) => "linearizable",
+        (false, true) => "causal",
+        (false, false) => "plain",
+    };
+    if kind(known) == kind(wanted) && is_same_type(known.data_type(), wanted.data_type()) {
+        return Ok(());
+    }
+    let [is, was] = [known, wanted].map(|definition| format!("{} with {}", kind(definition), plugin_name(definition)));
+    Err(refused(&format!(
+        "keyspace {:?} is {is}, but in the backup it is {was}. Nothing was changed; restore it under another name \
+         with --as",
+        known.name
+    )))
+}
+
+async fn has_values(client: &Client, keyspace: &str) -> Result<bool, Error> {
+    let keyspace = keyspace.to_owned();
+    let show = Show::Keys.into();
+    let mut scan = client.scan(ScanRequest { keyspace, show, limit: Some(1), ..ScanRequest::default() });
+    while let Some(answer) = scan.next().await? {
+        if !answer.items.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Whether the restore must install a plugin of the backup. Installing a known one waits until it is armed.
+fn must_install(cluster: &ClusterSnapshot, plugin: &StoredPlugin, is_needed: bool) -> Result<bool, Failure> {
+    let info = &plugin.info;
+    let name = plugin.info.full_name();
+    let known = cluster.plugins.iter().find(|known| (&known.name, &known.version) == (&info.name, &info.version));
+    match known {
+        None => Ok(true),
+        Some(_) if !is_needed => Ok(false),
+        Some(known) if known.hash != blake3::Hash::from(info.hash).to_hex().as_str() => Err(refused(&format!(
+            "the cluster has a plugin {name} with other code than that of the backup. Nothing was changed; remove it \
+             with `mks plugin remove {name}`, or create the keyspace with it before the restore"
+        ))),
+        Some(known) if known.quarantine.is_some() => Err(refused(&format!(
+            "the plugin {name} is in quarantine. Nothing was changed; see `mks plugin show {name}`"
+        ))),
+        Some(known) => Ok(known.armed.is_none()),
+    }
+}
+
+/// Adds the users that the cluster lacks, or with `plan` only returns them.
+pub(super) async fn restore_users(client: &Client, users: &Bytes, plan: bool) -> Result<RestoreUsersResponse, Error> {
+    let ask = |mut backup: Backup| {
+        let request = RestoreUsersRequest { users: users.clone(), plan };
+        async move { backup.restore_users(request).await }
+    };
+    client.backup(Retry::Read, ask).await
+}
+
+pub(super) fn users_json(RestoreUsersResponse { users, roles, tokens }: &RestoreUsersResponse) -> Value {
+    json!({ "users": users, "roles": roles, "tokens": tokens })
+}
+
+pub(super) fn users_text(RestoreUsersResponse { users, roles, tokens }: &RestoreUsersResponse) -> String {
+    let counts = [(users.len() as u64, "user"), (roles.len() as u64, "role"), (u64::from(*tokens), "API token")];
+    counts.map(|(count, what)| units::counted(count, what)).join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mks_backup::{StoredDurability, StoredKind, StoredRole};
+
+    fn orders() -> StoredKeyspace {
+        let definition = Definition {
+            id: 4,
+            name: "orders".into(),
+            n: 5,
+            r: 1,
+            w: 5,
+            durability: StoredDurability::Sync,
+            ttl_ms: 0,
+            resolver: "lww".into(),
+            resolver_hash: [0; 32],
+            kind: StoredKind::Plain,
+            role: StoredRole::Resolver,
+        };
+        StoredKeyspace { definition, clock: 0, runs: Vec::new() }
+    }
+
+    /// Plans the restore of [`orders`] from the backup with the id 1. Returns N, R and W, the action, and the remarks.
+    fn planned(cluster: &ClusterSnapshot, choices: &Choices) -> Result<([u32; 3], &'static str, String), String> {
+        let (stored, mut remarks) = (orders(), Vec::new());
+        let step = step(cluster, 1, &stored, choices, &mut remarks).map_err(|failure| failure.to_string())?;
+        Ok(([step.definition.n(), step.definition.r(), step.definition.w()], step.action().0, remarks.concat()))
+    }
+
+    #[test]
+    fn n_is_fitted_to_the_cluster_unless_the_operator_chose_it() {
+        let of = |owners_max, n| {
+            planned(&ClusterSnapshot { owners_max, ..ClusterSnapshot::default() }, &Choices { n, ..Choices::default() })
+        };
+        assert_eq!(of(5, None), Ok(([5, 1, 5], "create", String::new())));
+        assert_eq!(of(5, Some(1)), Ok(([1, 1, 1], "create", String::new())));
+        let (copies, _, remark) = of(3, None).unwrap();
+        assert!(copies == [3, 2, 2] && remark.contains("gets n = 3 instead of 5"), "{copies:?} {remark}");
+        assert!(of(3, Some(4)).unwrap_err().starts_with("--n 4 is too high"));
+    }
+
+    #[test]
+    fn an_existing_keyspace_keeps_its_settings_and_must_be_of_the_same_kind() {
+        let known = KeyspaceDefinition { n: Some(6), ..definition(&orders().definition, "orders") };
+        let of = |known| {
+            planned(&ClusterSnapshot { keyspaces: vec![known], ..ClusterSnapshot::default() }, &Choices::default())
+        };
+        let (copies, action, remark) = of(known.clone()).unwrap();
+        assert!((copies, action) == ([6, 1, 5], "fill") && remark.contains("keeps its settings (n 6, "), "{remark}");
+        let error = of(KeyspaceDefinition { linearizable: Some(true), ..known }).unwrap_err();
+        assert!(error.contains("is linearizable with lww, but in the backup it is plain with lww"), "{error}");
+    }
+
+    #[test]
+    fn only_the_same_restore_goes_on() {
+        let of = |backup, choices| {
+            let (keyspace, id) = ("orders".into(), restore_id(backup, 4));
+            let restores = vec![RestoreStatus { keyspace, id, only_missing: true, ..RestoreStatus::default() }];
+            planned(
+                &ClusterSnapshot {
+                    backups: BackupStatus { restores, ..BackupStatus::default() },
+                    ..ClusterSnapshot::default()
+                },
+                &choices,
+            )
+            .map(|(_, action, _)| action)
+        };
+        assert_eq!(of(1, Choices::default()), Ok("resume"));
+        assert!(of(2, Choices::default()).unwrap_err().starts_with("another restore"));
+        assert!(of(1, Choices { over: true, ..Choices::default() }).unwrap_err().contains("began with --missing"));
+    }
+}

@@ -1,0 +1,279 @@
+//! `keyspace`: create, list and alter keyspaces.
+
+use super::keyspace_drop::{DropArgs, drop_keyspace};
+use super::moves::{self, AwaitedChanges};
+use super::node::{PlanArgs, plan_json, plan_text};
+use crate::rpc::author::with_author;
+use crate::rpc::older_nodes::if_supported;
+use crate::ui::failure::Failure;
+use crate::ui::output::{Output, table};
+use crate::ui::units;
+use clap::{Args, Subcommand};
+use mks_client::{Channel, Client, Durability, Retry, durability};
+use mks_proto::v1::admin_client::AdminClient;
+use mks_proto::v1::{
+    self, AlterKeyspaceRequest, CreateKeyspaceRequest, KeyspaceDefinition, KeyspaceResponse, KeyspaceUsage,
+    ListKeyspacesRequest, UsageRequest,
+};
+use serde_json::{Value, json};
+use std::fmt::Write as _;
+use std::time::Duration;
+
+type Admin = AdminClient<Channel>;
+
+/// `mks keyspace`
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum KeyspaceCommand {
+    /// Create a keyspace
+    Create {
+        /// Name of the keyspace
+        name: String,
+        /// Number of owners of each key (N) [default: 3, or less if the cluster's ring has fewer owners]
+        #[arg(long, value_parser = clap::value_parser!(u32).range(1..=255))]
+        n: Option<u32>,
+        /// Let a majority of a key's owners agree on each write. That allows conditional writes and locks, and a get
+        /// always returns the latest value. It can't be changed later
+        #[arg(long)]
+        linearizable: bool,
+        #[command(flatten)]
+        definition: DefinitionArgs,
+    },
+    /// Show all keyspaces, with estimates of their keys and bytes
+    List,
+    /// Change a keyspace; options that you leave out keep their value
+    Alter {
+        /// Name of the keyspace
+        name: String,
+        /// New number of owners of each key (N). Data moves while the cluster serves; `mks moves` shows how far it is.
+        /// R and W become majorities of N, unless you set them too
+        #[arg(long, value_parser = clap::value_parser!(u32).range(1..=255))]
+        n: Option<u32>,
+        #[command(flatten)]
+        definition: DefinitionArgs,
+        #[command(flatten)]
+        how: PlanArgs,
+    },
+    /// Delete a keyspace with all its data
+    Drop(DropArgs),
+}
+
+/// The settings that `create` and `alter` share.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct DefinitionArgs {
+    /// Owners that must answer a read (R) [default of a new keyspace: a majority]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=255))]
+    r: Option<u32>,
+    /// Owners that must store a write (W) [default of a new keyspace: a majority]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=255))]
+    w: Option<u32>,
+    /// What an acknowledged write survives [default of a new keyspace: sync]
+    #[arg(long, value_enum)]
+    durability: Option<Durability>,
+    /// Lifetime of values whose write sets none: 30s, 7d, or `never`
+    #[arg(long, value_parser = units::time_to_live, value_name = "TIME")]
+    ttl: Option<Duration>,
+    /// Resolver of conflicts [default of a new keyspace: lww, last write wins]
+    #[arg(long, value_name = "NAME")]
+    resolver: Option<String>,
+    /// Data type, instead of a resolver: clients change values by operations that merge without conflicts. One of
+    /// g-counter, pn-counter, or-set, lww-map, max, hyperloglog, stock, or NAME@VERSION of a plugin. Later, only its
+    /// version can change
+    #[arg(long, value_name = "NAME", conflicts_with = "resolver")]
+    datatype: Option<String>,
+}
+
+impl DefinitionArgs {
+    fn definition(&self, name: &str, n: Option<u32>) -> KeyspaceDefinition {
+        KeyspaceDefinition {
+            name: name.to_owned(),
+            n,
+            causal: None,
+            linearizable: None,
+            r: self.r,
+            w: self.w,
+            durability: durability(self.durability).into(),
+            ttl_ms: self.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
+            resolver: self.resolver.clone(),
+            data_type: self.datatype.clone(),
+        }
+    }
+}
+
+pub(crate) async fn keyspace(client: &Client, command: &KeyspaceCommand, output: &Output) -> Result<(), Failure> {
+    match command {
+        KeyspaceCommand::Create { name, n, linearizable, definition } => {
+            let wanted =
+                KeyspaceDefinition { linearizable: linearizable.then_some(true), ..definition.definition(name, *n) };
+            let ask = |mut admin: Admin| {
+                let request = with_author(CreateKeyspaceRequest { keyspace: Some(wanted.clone()) });
+                async move { admin.create_keyspace(request).await }
+            };
+            let made = client.admin(Retry::Write, ask).await?;
+            if *linearizable && !made.keyspace.as_ref().is_some_and(KeyspaceDefinition::linearizable) {
+                return Err(Failure::Local(anyhow::anyhow!(
+                    "the keyspace {name} was created, but it is not linearizable, because the node runs an earlier \
+                     release. Drop it with `mks keyspace drop {name}`, upgrade all nodes, and create it again"
+                )));
+            }
+            output.result(&keyspace_json(&made), |_| keyspaces_text(std::slice::from_ref(&made)))
+        }
+        KeyspaceCommand::Alter { name, n, definition, how } => {
+            alter(client, definition.definition(name, *n), *how, output).await
+        }
+        KeyspaceCommand::Drop(args) => drop_keyspace(client, args, output).await,
+        KeyspaceCommand::List => list(client, output).await,
+    }
+}
+
+async fn list(client: &Client, output: &Output) -> Result<(), Failure> {
+    let ask = |mut admin: Admin| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await };
+    let all = client.admin(Retry::Read, ask).await?.keyspaces;
+    let ask = |mut admin: Admin| async move { if_supported(admin.usage(UsageRequest {}).await) };
+    // The definitions are useful without the sizes.
+    let usage = client.admin(Retry::Read, ask).await.unwrap_or_else(|error| {
+        output.remark(&format!("the sizes of the keyspaces are unknown: {error}"));
+        None
+    });
+    let usage = usage.unwrap_or_default().keyspaces;
+    let with_usage = |response: &KeyspaceResponse| {
+        let mut json = keyspace_json(response);
+        json["usage"] = usage.iter().find(|usage| usage.id == response.id).map_or(Value::Null, usage_json);
+        json
+    };
+    let json: Vec<_> = all.iter().map(with_usage).collect();
+    output.result(&json, |_| list_text(&all, &usage))
+}
+
+fn usage_json(usage: &KeyspaceUsage) -> Value {
+    json!({
+        "keys": usage.keys, "bytes": usage.bytes, "reclaimable_bytes": usage.reclaimable_bytes,
+        "exact": usage.exact, "lower_bound": usage.lower_bound,
+    })
+}
+
+/// The cells for keys, bytes and reclaimable bytes.
+fn usage_cells(usage: Option<&KeyspaceUsage>) -> [String; 3] {
+    let Some(usage) = usage else { return ["-"; 3].map(str::to_owned) };
+    let mark = match (usage.lower_bound, usage.exact) {
+        (true, _) => ">",
+        (false, true) => "",
+        (false, false) => "~",
+    };
+    [usage.keys.to_string(), units::bytes(usage.bytes), units::bytes(usage.reclaimable_bytes)]
+        .map(|number| format!("{mark}{number}"))
+}
+
+async fn alter(client: &Client, definition: KeyspaceDefinition, how: PlanArgs, output: &Output) -> Result<(), Failure> {
+    let name = definition.name.clone();
+    let request = AlterKeyspaceRequest { keyspace: Some(definition), planned_in: how.planned_in };
+    if how.plan {
+        let ask = |mut admin: Admin| {
+            let request = request.clone();
+            async move { admin.plan_keyspace(request).await }
+        };
+        let response = client.admin(Retry::Read, ask).await?;
+        let plan = response.plan.clone().unwrap_or_default();
+        let text = |_: &Value| {
+            let keyspace = keyspaces_text(std::slice::from_ref(&response));
+            format!("{keyspace}\n{}", plan_text(&plan, &how.closing_line(plan.epoch)))
+        };
+        return output.result(&keyspace_json(&response), text);
+    }
+    let ask = |mut admin: Admin| {
+        let request = with_author(request.clone());
+        async move { admin.alter_keyspace(request).await }
+    };
+    let mut altered = client.admin(Retry::Write, ask).await?;
+    if how.wait {
+        let until = AwaitedChanges { epoch: altered.epoch, keyspaces: vec![name.clone()], ..AwaitedChanges::default() };
+        moves::wait(client, &until, output).await?;
+        let ask = |mut admin: Admin| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await };
+        let all = client.admin(Retry::Read, ask).await?.keyspaces;
+        let is_it = |one: &KeyspaceResponse| one.keyspace.as_ref().is_some_and(|keyspace| keyspace.name == name);
+        altered = all.into_iter().find(is_it).unwrap_or(altered);
+    }
+    output.result(&keyspace_json(&altered), |_| keyspaces_text(std::slice::from_ref(&altered)))
+}
+
+fn durability_name(definition: &KeyspaceDefinition) -> &'static str {
+    match definition.durability() {
+        v1::Durability::Unspecified => "",
+        v1::Durability::Os => "os",
+        v1::Durability::Sync => "sync",
+    }
+}
+
+fn keyspace_json(response: &KeyspaceResponse) -> Value {
+    let KeyspaceResponse { id, keyspace, resolver_hash, epoch, next, plan, tombstones_stay, .. } = response;
+    let definition = keyspace.clone().unwrap_or_default();
+    json!({
+        "id": id, "name": definition.name, "n": definition.n, "r": definition.r, "w": definition.w,
+        "durability": durability_name(&definition), "ttl_ms": definition.ttl_ms.filter(|ttl| *ttl != 0),
+        "resolver": definition.resolver, "data_type": definition.data_type, "causal": definition.causal,
+        "linearizable": definition.linearizable(), "resolver_hash": resolver_hash, "epoch": epoch,
+        "next": next.as_ref().map(|next| json!({ "n": next.n, "r": next.r, "w": next.w })),
+        "plan": plan.as_ref().map(plan_json),
+        "tombstones_stay": Some(tombstones_stay).filter(|reason| !reason.is_empty()),
+    })
+}
+
+fn keyspaces_text(keyspaces: &[KeyspaceResponse]) -> String {
+    list_text(keyspaces, &[])
+}
+
+/// A table of keyspaces, and remarks on it. The columns for sizes are omitted if `usage` is empty, and the column
+/// "linearizable" if no keyspace is.
+fn list_text(keyspaces: &[KeyspaceResponse], usage: &[KeyspaceUsage]) -> String {
+    let settings =
+        ["keyspace", "id", "n", "r", "w", "durability", "ttl", "resolver or type", "causal", "resolver hash"];
+    let sizes: &[&str] = if usage.is_empty() { &[] } else { &["keys", "bytes", "reclaimable"] };
+    let has_linearizable = keyspaces.iter().flat_map(|one| &one.keyspace).any(KeyspaceDefinition::linearizable);
+    let kind: &[&str] = if has_linearizable { &["linearizable"] } else { &[] };
+    let mut rows = table(&[&settings, kind, sizes].concat());
+    let mut remarks = String::new();
+    if usage.iter().any(|usage| usage.lower_bound) {
+        remarks +=
+            "\n> may be far too low: a partition key has too many sort keys to sample. `mks list --count` counts";
+    } else if usage.iter().any(|usage| !usage.exact) {
+        remarks += "\n~ is estimated from a sample. `mks list --count` counts";
+    }
+    for KeyspaceResponse { id, keyspace, resolver_hash, next, tombstones_stay, .. } in keyspaces {
+        let definition = keyspace.clone().unwrap_or_default();
+        let number = |now: Option<u32>, next: Option<u32>| match (now, next.filter(|next| now != Some(*next))) {
+            (Some(now), Some(next)) => format!("{now}, will be {next}"),
+            (now, _) => now.map_or_else(String::new, |now| now.to_string()),
+        };
+        let cells = [
+            definition.name.clone(),
+            id.to_string(),
+            number(definition.n, next.map(|next| next.n)),
+            number(definition.r, next.map(|next| next.r)),
+            number(definition.w, next.map(|next| next.w)),
+            durability_name(&definition).to_owned(),
+            definition.ttl_ms.filter(|ttl| *ttl != 0).map_or_else(|| "never".to_owned(), units::span),
+            definition.data_type.clone().or(definition.resolver.clone()).unwrap_or_default(),
+            if definition.causal() { "yes" } else { "no" }.to_owned(),
+            resolver_hash.chars().take(12).collect(),
+        ];
+        let usage = usage_cells(usage.iter().find(|usage| usage.id == *id));
+        let kind = has_linearizable.then(|| if definition.linearizable() { "yes" } else { "no" }.to_owned());
+        rows.add_row(cells.into_iter().chain(kind).chain(usage.into_iter().take(sizes.len())));
+        if !tombstones_stay.is_empty() {
+            // Writing to a String can't fail.
+            let _ = write!(remarks, "\nthe tombstones of {} stay on disk: {tombstones_stay}", definition.name);
+        }
+    }
+    format!("{rows}{remarks}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_definition_omits_the_options_that_were_not_given() {
+        let args = DefinitionArgs { r: None, w: Some(3), durability: None, ttl: None, resolver: None, datatype: None };
+        let expected = KeyspaceDefinition { name: "a".into(), w: Some(3), ..KeyspaceDefinition::default() };
+        assert_eq!(args.definition("a", None), expected);
+    }
+}

@@ -1,0 +1,16 @@
+//! The commands that show and manage a cluster: its members, keyspaces and stores.
+
+pub(crate) mod keygen;
+pub(crate) mod moves;
+pub(crate) mod node;
+pub(crate) mod ring;
+pub(crate) mod epoch;
+mod keyspace_drop;
+pub(crate) mod keyspace;
+pub(crate) mod scrub;
+pub(crate) mod repair;
+pub(crate) mod compact;
+pub(crate) mod storage;
+mod shadow_engine;
+pub(crate) mod status;
+pub(crate) mod doctor;

@@ -1,0 +1,302 @@
+//! `mks node`: lists the members, and changes the membership.
+
+use super::moves::{self, AwaitedChanges};
+use crate::rpc::author::with_author;
+use crate::ui::failure::Failure;
+use crate::ui::output::{Output, table};
+use crate::ui::units;
+use clap::{Args, Subcommand};
+use mks_client::{Channel, Client, Retry};
+use mks_proto::v1::admin_client::AdminClient;
+use mks_proto::v1::wish::Wish as Asked;
+use mks_proto::v1::{
+    AcceptNode, ChangeMembersRequest, ChangePlan, LeaveNode, MemberStatus, PlaceNode, PlanChangeRequest, PlannedLoad,
+    ReplaceNode, Standing, WeighNode, Wish,
+};
+use serde_json::{Value, json};
+use std::fmt::Write as _;
+
+type Admin = AdminClient<Channel>;
+
+/// `mks node`
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum NodeCommand {
+    /// Show all members
+    List,
+    /// Give nodes that have joined their share of the data; also cancels a leave that has not completed
+    Accept {
+        /// Numbers of the nodes
+        #[arg(required = true, value_name = "NODE")]
+        nodes: Vec<u64>,
+        #[command(flatten)]
+        how: ChangeArgs,
+    },
+    /// Move all data off nodes, then remove them from the cluster
+    Leave {
+        /// Numbers of the nodes
+        #[arg(required = true, value_name = "NODE")]
+        nodes: Vec<u64>,
+        /// The nodes are permanently lost: the cluster does not wait for data that only they hold, and never admits
+        /// them again
+        #[arg(long)]
+        dead: bool,
+        #[command(flatten)]
+        how: ChangeArgs,
+    },
+    /// Replace a dead node by a node that has joined and was not accepted yet
+    Replace {
+        /// Number of the dead node
+        #[arg(value_name = "NODE")]
+        gone: u64,
+        /// Number of the node that replaces it
+        #[arg(long, value_name = "NODE")]
+        by: u64,
+        #[command(flatten)]
+        how: ChangeArgs,
+    },
+    /// Change a node's share of the data
+    Weight {
+        /// Number of the node
+        node: u64,
+        /// Share of the data relative to other nodes, 1 to 10,000; 100 is usual
+        #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
+        weight: u32,
+        #[command(flatten)]
+        how: ChangeArgs,
+    },
+    /// Change the failure domain of a node
+    Zone {
+        /// Number of the node
+        node: u64,
+        /// Name of the zone; "" makes the node a zone of its own
+        zone: String,
+        #[command(flatten)]
+        how: ChangeArgs,
+    },
+}
+
+/// The options that all membership changes share.
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct ChangeArgs {
+    #[command(flatten)]
+    asked: PlanArgs,
+    /// Declare a node dead although it answers gossip; first make sure that its process has ended
+    #[arg(long)]
+    force: bool,
+}
+
+/// The options for a dry run, for applying an earlier plan, and for waiting until a change has completed.
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct PlanArgs {
+    /// Dry run: show what would move, and change nothing
+    #[arg(long)]
+    pub(super) plan: bool,
+    /// Wait until all partitions have moved; without it, they move in the background
+    #[arg(long, conflicts_with = "plan")]
+    pub(super) wait: bool,
+    /// Epoch that --plan printed: the change is refused if the configuration has changed since
+    #[arg(long, value_name = "EPOCH", conflicts_with = "plan")]
+    pub(super) planned_in: Option<u64>,
+}
+
+impl PlanArgs {
+    /// The closing line to print after a plan.
+    pub(super) fn closing_line(self, epoch: u64) -> String {
+        match self {
+            Self { plan: true, .. } => {
+                format!(
+                    "Dry run: nothing was changed. To apply exactly this plan, add --planned-in {epoch} instead of --plan"
+                )
+            }
+            Self { wait: true, .. } => "Done: all data has moved".to_owned(),
+            _ => "Change submitted. Follow it with `mks moves --watch`".to_owned(),
+        }
+    }
+}
+
+impl NodeCommand {
+    /// The membership changes that the command requests, or `None` for [`NodeCommand::List`].
+    fn requested_changes(&self) -> Option<(Vec<Asked>, ChangeArgs)> {
+        Some(match self {
+            Self::List => return None,
+            Self::Accept { nodes, how } => {
+                (nodes.iter().map(|&node| Asked::Accept(AcceptNode { node })).collect(), *how)
+            }
+            Self::Leave { nodes, dead, how } => {
+                let leave = |&node| Asked::Leave(LeaveNode { node, dead: *dead });
+                (nodes.iter().map(leave).collect(), *how)
+            }
+            Self::Replace { gone, by, how } => (vec![Asked::Replace(ReplaceNode { gone: *gone, by: *by })], *how),
+            Self::Weight { node, weight, how } => {
+                (vec![Asked::Weight(WeighNode { node: *node, weight: *weight })], *how)
+            }
+            Self::Zone { node, zone, how } => (vec![Asked::Zone(PlaceNode { node: *node, zone: zone.clone() })], *how),
+        })
+    }
+
+    /// The nodes that the command asks to leave.
+    fn leaving(&self) -> &[u64] {
+        if let Self::Leave { nodes, .. } = self { nodes } else { &[] }
+    }
+}
+
+pub(crate) async fn node(client: &Client, command: &NodeCommand, output: &Output) -> Result<(), Failure> {
+    let Some((wishes, ChangeArgs { asked, force })) = command.requested_changes() else {
+        return list(client, output).await;
+    };
+    let wishes = wishes.into_iter().map(|change| Wish { wish: Some(change) }).collect();
+    if asked.plan {
+        let request = PlanChangeRequest { wishes, force };
+        let ask = |mut admin: Admin| {
+            let request = request.clone();
+            async move { admin.plan_change(request).await }
+        };
+        let plan = client.admin(Retry::Read, ask).await?;
+        return output.result(&plan_json(&plan), |_| plan_text(&plan, &asked.closing_line(plan.epoch)));
+    }
+    let request = ChangeMembersRequest { wishes, force, planned_in: asked.planned_in };
+    let ask = |mut admin: Admin| {
+        let request = with_author(request.clone());
+        async move { admin.change_members(request).await }
+    };
+    let plan = client.admin(Retry::Write, ask).await?;
+    if asked.wait {
+        let until = AwaitedChanges {
+            asked: plan.asked.unwrap_or(0),
+            leaving: command.leaving().to_vec(),
+            ..AwaitedChanges::default()
+        };
+        moves::wait(client, &until, output).await?;
+    }
+    output.result(&plan_json(&plan), |_| plan_text(&plan, &asked.closing_line(plan.epoch)))
+}
+
+pub(super) fn plan_json(plan: &ChangePlan) -> Value {
+    json!({
+        "epoch": plan.epoch, "copies": plan.copies, "partitions": plan.partitions, "moved": plan.moved,
+        "slots": plan.slots, "bytes": plan.bytes, "notes": plan.notes, "asked": plan.asked,
+        "loads": plan.loads.iter().map(|load| json!({
+            "node": load.node, "before": load.before, "after": load.after, "gains": load.gains, "loses": load.loses,
+        })).collect::<Vec<_>>(),
+    })
+}
+
+pub(super) fn plan_text(plan: &ChangePlan, end: &str) -> String {
+    let ChangePlan { epoch, copies, partitions, moved, slots, bytes, loads, notes, asked: _ } = plan;
+    if loads.is_empty() {
+        return format!("Nothing moves. {end}");
+    }
+    let share = f64::from(*moved) * 100.0 / f64::from((*slots).max(1));
+    let about = bytes.map_or_else(String::new, |bytes| format!(", about {}", units::bytes(bytes)));
+    let mut text = format!(
+        "{moved} of {slots} copies of partitions ({share:.1} %{about}) move. {partitions} partitions are affected; each has \
+         {copies} owners\n"
+    );
+    let mut rows = table(&["node", "owns now", "will own", "receives", "hands over"]);
+    for PlannedLoad { node, before, after, gains, loses } in loads {
+        rows.add_row([node.to_string(), before.to_string(), after.to_string(), gains.to_string(), loses.to_string()]);
+    }
+    // Writing to a String can't fail.
+    let _ = writeln!(text, "{rows}");
+    for note in notes {
+        let _ = writeln!(text, "NOTE: {note}");
+    }
+    text + &format!("Planned in epoch {epoch}. {end}")
+}
+
+async fn list(client: &Client, output: &Output) -> Result<(), Failure> {
+    let members = client.members().await?;
+    let json: Vec<_> = members.iter().map(member_json).collect();
+    output.result(&json, |_| list_text(&members))
+}
+
+pub(super) fn member_state(member: &MemberStatus) -> &'static str {
+    match member.standing() {
+        Standing::Unspecified => "unknown",
+        Standing::Joining => "joining",
+        Standing::Up => "up",
+        Standing::Leaving => "leaving",
+        Standing::Dead => "dead",
+    }
+}
+
+/// A member's Raft role in the epoch log.
+pub(super) fn role(member: &MemberStatus) -> &'static str {
+    match (member.leader, member.voter) {
+        (true, _) => "leader",
+        (false, true) => "voter",
+        (false, false) => "learner",
+    }
+}
+
+fn member_json(member: &MemberStatus) -> Value {
+    json!({
+        "node": member.node, "standing": member_state(member), "alive": member.alive, "zone": member.zone,
+        "weight": member.weight, "partitions": member.partitions, "partitions_next": member.partitions_next,
+        "voter": member.voter, "leader": member.leader, "incarnation": member.incarnation,
+        "client_address": member.client_address, "peer_address": member.peer_address,
+        "http_address": member.http_address,
+    })
+}
+
+fn list_text(members: &[MemberStatus]) -> String {
+    let mut rows = table(&["node", "standing", "gossip", "zone", "weight", "partitions", "epoch log", "clients"]);
+    for member in members {
+        let partitions = match member.partitions_next.filter(|next| *next != member.partitions) {
+            Some(next) => format!("{} -> {next}", member.partitions),
+            None => member.partitions.to_string(),
+        };
+        rows.add_row([
+            member.node.to_string(),
+            member_state(member).to_owned(),
+            if member.alive { "alive".to_owned() } else { "DOWN".to_owned() },
+            member.zone.clone(),
+            member.weight.to_string(),
+            partitions,
+            role(member).to_owned(),
+            member.client_address.clone(),
+        ]);
+    }
+    rows.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plan_shows_what_moves_and_how_to_apply_it() {
+        let load = PlannedLoad { node: 4, before: 0, after: 192, gains: 192, loses: 0 };
+        let plan = ChangePlan {
+            epoch: 17,
+            copies: 3,
+            partitions: 192,
+            moved: 192,
+            slots: 768,
+            bytes: Some(3 << 20),
+            loads: vec![load],
+            notes: vec!["n4 does not answer gossip".into()],
+            asked: None,
+        };
+        let text = plan_text(&plan, "This was a plan");
+        for part in ["192 of 768", "25.0 %", "3.0 MiB", "epoch 17. This was a plan", "NOTE: n4"] {
+            assert!(text.contains(part), "{part}: {text}");
+        }
+        assert_eq!(plan_json(&plan)["loads"][0]["after"], 192);
+        assert_eq!(plan_text(&ChangePlan::default(), "Done"), "Nothing moves. Done");
+    }
+
+    #[test]
+    fn members_show_their_state_and_future_partition_count() {
+        let member = MemberStatus {
+            node: 4,
+            partitions: 0,
+            partitions_next: Some(192),
+            standing: Standing::Up.into(),
+            ..MemberStatus::default()
+        };
+        let text = list_text(std::slice::from_ref(&member));
+        assert!(text.contains("0 -> 192") && text.contains("up") && text.contains("DOWN"), "{text}");
+        assert_eq!(member_json(&member)["standing"], "up");
+    }
+}

@@ -1,0 +1,174 @@
+//! The options that the data commands share.
+
+use crate::os::sent_ids;
+use crate::ui::units;
+use bytes::Bytes;
+use clap::Args;
+use mks_client::{Durability, durability, duration, if_absent, if_present, if_revision};
+use mks_proto::v1::{Condition, Key, ReadOptions, WriteOptions};
+use std::time::Duration;
+
+/// The key that a command reads or changes.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct KeyArgs {
+    /// Key; with --sort, its partition key
+    key: String,
+    /// Sort key: keys with the same partition key are stored in its order
+    #[arg(long, value_name = "KEY", default_value = "")]
+    pub(super) sort: String,
+    /// Keyspace
+    #[arg(long, value_name = "NAME", default_value = "default")]
+    keyspace: String,
+}
+
+impl KeyArgs {
+    /// The partition key and the keyspace, as a user types them in a shell.
+    pub(super) fn arguments(&self) -> String {
+        let is_plain = self.key.chars().all(|one| one.is_alphanumeric() || "_-.:/@".contains(one));
+        let key = if is_plain { self.key.clone() } else { format!("'{}'", self.key.replace('\'', r"'\''")) };
+        if self.keyspace == "default" { key } else { format!("{key} --keyspace {}", self.keyspace) }
+    }
+
+    pub(super) fn key(&self) -> Key {
+        Key {
+            keyspace: self.keyspace.clone(),
+            partition_key: Bytes::copy_from_slice(self.key.as_bytes()),
+            sort_key: Bytes::copy_from_slice(self.sort.as_bytes()),
+        }
+    }
+}
+
+/// Options of a write. The keyspace and the node have defaults for them.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct WriteArgs {
+    /// Owners that must store the write before it is acknowledged (W)
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=255))]
+    w: Option<u32>,
+    /// What the write survives once it is acknowledged
+    #[arg(long, value_enum)]
+    durability: Option<Durability>,
+    /// Longest time that the node waits for owners: 250ms, 2s
+    #[arg(long, value_parser = duration, value_name = "TIME")]
+    pub(crate) deadline: Option<Duration>,
+    /// Request id, 32 hex digits or a UUID: a retry with the same id through the same node is applied once. In a
+    /// linearizable keyspace, that holds through any node
+    #[arg(long, value_parser = units::request_id, value_name = "ID")]
+    request_id: Option<[u8; 16]>,
+    /// The request id was sent before, from another machine or by another user. Matters for data types and in
+    /// linearizable keyspaces
+    #[arg(long, requires = "request_id")]
+    retried: bool,
+    /// Use a sloppy quorum: fallback nodes store the write for owners that are down, and count towards W. A quorum read
+    /// may miss the write until they have delivered it
+    #[arg(long)]
+    sloppy: bool,
+    /// Number of zones that must store the write; a node without a zone counts as one
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=255), value_name = "ZONES")]
+    node_confirms: Option<u32>,
+}
+
+/// The causal context option of a single-key write.
+#[derive(Clone, Debug, Args)]
+pub(super) struct ContextArgs {
+    /// In a causal keyspace: the context that `mks get` printed. The write replaces exactly the versions that this get
+    /// returned
+    #[arg(long, value_parser = units::context, value_name = "TOKEN")]
+    pub(super) context: Option<Bytes>,
+}
+
+/// The condition of a single-key write.
+#[derive(Clone, Debug, Args)]
+#[group(multiple = false)]
+pub(super) struct ConditionArgs {
+    /// Only if the key has no value. Conditions need a linearizable keyspace; the exit code is 6 if one does not hold
+    #[arg(long = "if-absent", id = "if_absent")]
+    absent: bool,
+    /// Only if the key has a value
+    #[arg(long = "if-present", id = "if_present")]
+    present: bool,
+    /// Only if the key's value has this revision, which `mks get` prints
+    #[arg(long = "if-revision", id = "if_revision", value_parser = units::revision, value_name = "REVISION")]
+    revision: Option<u64>,
+}
+
+impl ConditionArgs {
+    pub(super) fn condition(&self) -> Option<Condition> {
+        self.revision.map(if_revision).or(self.absent.then(if_absent)).or(self.present.then(if_present))
+    }
+}
+
+impl WriteArgs {
+    pub(crate) fn options(&self, ttl: Option<Duration>, context: Option<&Bytes>) -> WriteOptions {
+        WriteOptions {
+            context: context.cloned().unwrap_or_default(),
+            w: self.w,
+            durability: durability(self.durability).into(),
+            deadline_ms: self.deadline.map(millis),
+            ttl_ms: ttl.map(millis),
+            request_id: self.request_id.map(|id| Bytes::copy_from_slice(&id)).unwrap_or_default(),
+            sloppy: self.sloppy,
+            retried: self.retried,
+            node_confirms: self.node_confirms.unwrap_or_default(),
+            expires_ms: None,
+            session: Bytes::new(),
+        }
+    }
+
+    /// The options of a write that nodes may deduplicate. A request id that was sent before marks a retry.
+    pub(super) fn deduplicated(&self, ttl: Option<Duration>, context: Option<&Bytes>) -> WriteOptions {
+        let was_sent = self.request_id.is_some_and(sent_ids::may_be_retry);
+        WriteOptions { retried: self.retried || was_sent, ..self.options(ttl, context) }
+    }
+
+    pub(super) const fn request_id(&self) -> Option<[u8; 16]> {
+        self.request_id
+    }
+}
+
+pub(super) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Options of a read. The keyspace and the node have defaults for them.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ReadArgs {
+    /// Owners that must answer (R)
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=255))]
+    r: Option<u32>,
+    /// Number of zones that must answer; a node without a zone counts as one
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=255), value_name = "ZONES")]
+    node_confirms: Option<u32>,
+    /// Longest time that the node waits for owners: 250ms, 2s
+    #[arg(long, value_parser = duration, value_name = "TIME")]
+    pub(crate) deadline: Option<Duration>,
+}
+
+impl ReadArgs {
+    pub(crate) fn options(&self) -> ReadOptions {
+        let node_confirms = self.node_confirms.unwrap_or_default();
+        ReadOptions { r: self.r, deadline_ms: self.deadline.map(millis), node_confirms, session: Bytes::new() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn omitted_options_are_left_to_the_node() {
+        let args = WriteArgs {
+            w: None,
+            durability: None,
+            deadline: None,
+            request_id: None,
+            retried: false,
+            sloppy: false,
+            node_confirms: None,
+        };
+        assert_eq!(args.options(None, None), WriteOptions::default());
+        let args = WriteArgs { w: Some(2), deadline: Some(Duration::from_millis(7)), ..args };
+        let options = args.options(Some(Duration::ZERO), Some(&Bytes::from_static(b"token")));
+        assert_eq!((options.w, options.deadline_ms, options.ttl_ms), (Some(2), Some(7), Some(0)));
+        assert_eq!(options.context, "token");
+    }
+}

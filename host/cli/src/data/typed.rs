@@ -1,0 +1,233 @@
+//! The commands for keyspaces with a data type: `apply` and `view`, and the shorthands `counter` and `set`.
+
+use super::args::{KeyArgs, ReadArgs, WriteArgs};
+use super::put_get::{remark_revision, with_revision, with_written};
+use crate::format::states::data_type_of;
+use crate::ui::failure::Failure;
+use crate::ui::output::Output;
+use crate::ui::units;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use clap::{Args, Subcommand};
+use mks_client::Client;
+use mks_proto::v1::{ApplyRequest, ApplyResponse, ViewRequest, ViewResponse};
+use mks_sandbox::Sandbox;
+use serde_json::{Value, json};
+use std::io::IsTerminal as _;
+use std::time::Duration;
+
+/// A command for certain data types. Other types have an operation `add` too, with another meaning.
+struct Shorthand {
+    command: &'static str,
+    data_types: &'static [&'static str],
+}
+
+const COUNTER: Shorthand = Shorthand { command: "counter", data_types: &["pn-counter", "g-counter", "stock"] };
+const SET: Shorthand = Shorthand { command: "set", data_types: &["or-set"] };
+
+impl Shorthand {
+    /// Refuses a keyspace with another built-in data type. An uploaded type may be a counter or a set under any name.
+    async fn check(&self, client: &Client, key: &KeyArgs, deadline: Option<Duration>) -> Result<(), Failure> {
+        let keyspace = key.key().keyspace;
+        let found = data_type_of(client, &keyspace, deadline).await?.unwrap_or_default();
+        let is_built_in = Sandbox::builtin_plugins().iter().any(|(name, ..)| *name == found);
+        if !is_built_in || self.data_types.contains(&found.as_str()) {
+            return Ok(());
+        }
+        let fitting = [COUNTER, SET].into_iter().find(|other| other.data_types.contains(&found.as_str()));
+        let remedy =
+            fitting.map_or("`mks apply` and `mks view`".to_owned(), |other| format!("`mks {}`", other.command));
+        Err(Failure::Usage(format!(
+            "the keyspace {keyspace} has the data type {found}, which is not a {}. Nothing was done; use {remedy}",
+            self.command
+        )))
+    }
+}
+
+/// Options of an operation on a data type.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct OperationArgs {
+    /// Lifetime of the whole value from now on: 30s, 7d, or `never`. Without it, the keyspace's lifetime applies; if
+    /// there is none, the value keeps its expiry
+    #[arg(long, value_parser = units::time_to_live, value_name = "TIME")]
+    ttl: Option<Duration>,
+    #[command(flatten)]
+    common: WriteArgs,
+}
+
+/// `mks apply`
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ApplyArgs {
+    #[command(flatten)]
+    key: KeyArgs,
+    /// Operation of the data type, such as `add 3`
+    #[arg(required = true, allow_negative_numbers = true)]
+    operation: Vec<String>,
+    #[command(flatten)]
+    write: OperationArgs,
+}
+
+/// `mks view`
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ViewArgs {
+    #[command(flatten)]
+    key: KeyArgs,
+    /// Query of the data type, such as `contains milk` [default: the whole value]
+    question: Vec<String>,
+    #[command(flatten)]
+    read: ReadArgs,
+}
+
+/// `mks counter`
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum CounterCommand {
+    /// Add to a counter; a negative amount subtracts
+    Add {
+        #[command(flatten)]
+        key: KeyArgs,
+        /// Amount to add
+        #[arg(default_value = "1", allow_negative_numbers = true)]
+        amount: i128,
+        #[command(flatten)]
+        write: OperationArgs,
+    },
+    /// Show the value of a counter; an absent counter is 0
+    Get {
+        #[command(flatten)]
+        key: KeyArgs,
+        #[command(flatten)]
+        read: ReadArgs,
+    },
+}
+
+/// `mks set`
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum SetCommand {
+    /// Add items, one operation each
+    Add(ItemsArgs),
+    /// Remove items, through whichever node they were added, one operation each
+    Rm(ItemsArgs),
+    /// Show all items, one per line
+    Members {
+        #[command(flatten)]
+        key: KeyArgs,
+        #[command(flatten)]
+        read: ReadArgs,
+    },
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ItemsArgs {
+    #[command(flatten)]
+    key: KeyArgs,
+    /// Items of the set
+    #[arg(required = true, allow_negative_numbers = true)]
+    items: Vec<String>,
+    #[command(flatten)]
+    write: OperationArgs,
+}
+
+pub(crate) async fn apply(client: &Client, args: &ApplyArgs, output: &Output) -> Result<(), Failure> {
+    let operation = args.operation.join(" ");
+    report(&apply_operation(client, &args.key, &args.write, operation).await?, output)
+}
+
+pub(crate) async fn view(client: &Client, args: &ViewArgs, output: &Output) -> Result<(), Failure> {
+    let answer = query(client, &args.key, &args.read, args.question.join(" ")).await?.ok_or(Failure::NotFound)?;
+    if output.is_json() {
+        let text = std::str::from_utf8(&answer).ok();
+        let shown = json!({ "answer": text, "answer_base64": STANDARD.encode(&answer) });
+        return output.result(&shown, |_| String::new());
+    }
+    output.raw(&answer)?;
+    let unfinished = !answer.ends_with(b"\n") && std::io::stdout().is_terminal();
+    if unfinished { output.raw(b"\n") } else { Ok(()) }
+}
+
+pub(crate) async fn counter(client: &Client, command: &CounterCommand, output: &Output) -> Result<(), Failure> {
+    match command {
+        CounterCommand::Add { key, amount, write } => {
+            COUNTER.check(client, key, write.common.deadline).await?;
+            let word = if *amount < 0 { "sub" } else { "add" };
+            let operation = format!("{word} {}", amount.unsigned_abs());
+            report(&apply_operation(client, key, write, operation).await?, output)
+        }
+        CounterCommand::Get { key, read } => {
+            COUNTER.check(client, key, read.deadline).await?;
+            let answer = query(client, key, read, String::new()).await?;
+            let text = answer.as_ref().map_or("0".into(), |answer| String::from_utf8_lossy(answer));
+            let number = text.parse::<i64>().map_or_else(|_| Value::from(&*text), Value::from);
+            // JavaScript rounds large numbers.
+            let json = json!({ "value": number, "value_text": text, "found": answer.is_some() });
+            output.result(&json, |_| text.clone().into_owned())
+        }
+    }
+}
+
+pub(crate) async fn set(client: &Client, command: &SetCommand, output: &Output) -> Result<(), Failure> {
+    let (word, args) = match command {
+        SetCommand::Add(args) => ("add", args),
+        SetCommand::Rm(args) => ("remove", args),
+        SetCommand::Members { key, read } => {
+            SET.check(client, key, read.deadline).await?;
+            let answer = query(client, key, read, String::new()).await?.unwrap_or_else(|| Bytes::from_static(b"[]"));
+            let members: Vec<String> = serde_json::from_slice(&answer).map_err(|_| {
+                let text = String::from_utf8_lossy(&answer);
+                anyhow::anyhow!(
+                    "the value is not a set: its data type answers {text:?}. `mks view` shows values of any data type"
+                )
+            })?;
+            return output.result(&json!({ "members": members }), |_| members.join("\n"));
+        }
+    };
+    if args.items.len() > 1 && args.write.common.request_id().is_some() {
+        return Err(Failure::Usage("--request-id identifies one operation: name one item, or leave the id out".into()));
+    }
+    SET.check(client, &args.key, args.write.common.deadline).await?;
+    let mut done = Vec::with_capacity(args.items.len());
+    for item in &args.items {
+        done.push(apply_operation(client, &args.key, &args.write, format!("{word} {item}")).await?);
+    }
+    if let [only] = &done[..] {
+        return report(only, output);
+    }
+    let acks = done.iter().map(|applied| applied.acks).min().unwrap_or_default();
+    let all: Vec<Value> = done.iter().map(applied_json).collect();
+    output.result(&all, |_| format!("OK, {} items, each on {acks} owners at least", done.len()))
+}
+
+async fn apply_operation(
+    client: &Client,
+    key: &KeyArgs,
+    write: &OperationArgs,
+    operation: String,
+) -> Result<ApplyResponse, Failure> {
+    let options = write.common.deduplicated(write.ttl, None);
+    let request = ApplyRequest { key: Some(key.key()), operation: operation.into(), options: Some(options) };
+    Ok(client.apply(request).await?)
+}
+
+/// Sends a query to the data type. Returns `None` if the key is absent.
+async fn query(client: &Client, key: &KeyArgs, read: &ReadArgs, question: String) -> Result<Option<Bytes>, Failure> {
+    let request = ViewRequest { key: Some(key.key()), question: question.into(), options: Some(read.options()) };
+    Ok(client.view(request).await?.map(|ViewResponse { answer }| answer))
+}
+
+fn report(applied: &ApplyResponse, output: &Output) -> Result<(), Failure> {
+    remark_revision(applied.revision, output);
+    output.result(&applied_json(applied), |_| {
+        let ApplyResponse { acks, reply, .. } = applied;
+        let owners = format!("OK, on {acks} owner{} at least", if *acks == 1 { "" } else { "s" });
+        match reply {
+            Some(reply) => format!("{owners}: {}", String::from_utf8_lossy(reply)),
+            None => owners,
+        }
+    })
+}
+
+fn applied_json(applied: &ApplyResponse) -> Value {
+    let ApplyResponse { written, acks, hints, reply, .. } = applied;
+    let reply = reply.as_ref().map(|reply| String::from_utf8_lossy(reply));
+    with_revision(with_written(json!({ "acks": acks, "hints": hints, "reply": reply }), *written), applied.revision)
+}

@@ -1,0 +1,5 @@
+//! The file formats that several commands read or write.
+
+pub(crate) mod json_lines;
+pub(crate) mod states;
+pub(crate) mod export_csv;

@@ -1,0 +1,26 @@
+//! Chooses the cargo target directory of a plugin. Plugins share one directory if the standard library must be
+//! compiled.
+
+use mks_sandbox::toolchain::TARGET;
+use std::path::{Path, PathBuf};
+use std::{env, fs};
+
+/// The target directory: `CARGO_TARGET_DIR` if set, else a shared cache if `builds_std`, else the plugin's own
+/// directory.
+pub(super) fn target_directory(plugin: &Path, builds_std: bool) -> PathBuf {
+    if let Some(chosen) = env::var_os("CARGO_TARGET_DIR").filter(|chosen| !chosen.is_empty()) {
+        let chosen = plugin.join(chosen);
+        let name = blake3::hash(plugin.as_os_str().as_encoded_bytes());
+        // Without a compiled standard library there is little to share, and crates with the same name would collide.
+        return if builds_std { chosen } else { chosen.join(format!("plugin-{}", &name.to_hex()[..16])) };
+    }
+    let home = || Some(PathBuf::from(env::var_os("HOME")?).join(".cache"));
+    let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from).or_else(home).filter(|_| builds_std);
+    cache.map_or_else(|| plugin.join("target/plugin"), |cache| cache.join("mks/plugins"))
+}
+
+/// Whether the target directory already has a compiled standard library.
+pub(super) fn has_std(target: &Path) -> bool {
+    let files = fs::read_dir(target.join(TARGET).join("release/deps")).into_iter().flatten().flatten();
+    files.map(|file| file.file_name()).any(|name| name.to_string_lossy().starts_with("libstd-"))
+}

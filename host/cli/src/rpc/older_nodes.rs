@@ -1,0 +1,11 @@
+//! Handles nodes of older releases, which lack some calls.
+
+use tonic::{Code, Response, Status};
+
+/// Turns the error of a node that does not implement a call into the answer `None`, so that no other node is tried.
+pub(crate) fn if_supported<T>(answer: Result<Response<T>, Status>) -> Result<Response<Option<T>>, Status> {
+    match answer {
+        Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
+        answer => answer.map(|response| response.map(Some)),
+    }
+}
