@@ -1,14 +1,11 @@
 //! Modules form a list, not a web: each imports only the sibling modules that its parent declares before it.
 //!
-//! The rule holds for the top modules of all host crates, and at every depth of the logic and the server. A module may
+//! The rule holds in all crates and at every depth, so no modules import each other in a circle. A module may
 //! use what its parents define, and tests may use everything.
 
-use crate::{crates, product_code, read, root};
+use crate::{crates, is_generated, product_code, read, root};
 use std::collections::BTreeMap;
 use std::path::Path;
-
-/// The crates in which the rule holds at every depth.
-const CHECKED_IN_DEPTH: [&str; 2] = ["host/logic", "host/node"];
 
 /// A path from the root of a crate, such as `["node", "jobs", "JobFor"]`.
 type ItemPath = Vec<String>;
@@ -36,7 +33,7 @@ fn load(sources: &Path, module: &ItemPath, into: &mut Modules) {
     let path = sources.join(module.join("/"));
     let candidates = [path.join("lib.rs"), path.join("mod.rs"), path.with_extension("rs")];
     let file = candidates.iter().find(|file| file.is_file()).unwrap_or_else(|| panic!("{path:?} has no file"));
-    let code = product_code(&read(file));
+    let code = if is_generated(file) { String::new() } else { product_code(&read(file)) };
     for child in declared(&code) {
         load(sources, &[module.as_slice(), &[child.to_owned()]].concat(), into);
     }
@@ -84,8 +81,8 @@ fn paths(module: &[String], code: &str, first_names: &[&str]) -> Vec<ItemPath> {
     paths
 }
 
-/// The imports that the order of their modules forbids, as text. Parents below `depth_max` are not checked.
-fn misplaced(modules: &Modules, depth_max: usize) -> Vec<String> {
+/// The imports that the order of their modules forbids, as text.
+fn misplaced(modules: &Modules) -> Vec<String> {
     let mut wrong = Vec::new();
     for (module, code) in modules {
         for import in paths(module, code, &["crate", "super"]) {
@@ -98,7 +95,7 @@ fn misplaced(modules: &Modules, depth_max: usize) -> Vec<String> {
             let source = from_children.iter().find(|path| path.last() == Some(name) && !order.contains(&name.as_str()));
             let other = source.map_or(name, |path| &path[depth]);
             let place = |name: &String| order.iter().position(|listed| listed == name);
-            if depth <= depth_max && place(other) > place(own) {
+            if place(other) > place(own) {
                 wrong.push(format!("{} imports {}", module.join("::"), import.join("::")));
             }
         }
@@ -109,12 +106,11 @@ fn misplaced(modules: &Modules, depth_max: usize) -> Vec<String> {
 #[test]
 fn each_module_imports_only_the_siblings_that_are_declared_before_it() {
     let (mut count, mut wrong) = (0, Vec::new());
-    for name in crates().iter().filter(|name| name.starts_with("host/")) {
+    for name in crates().iter().filter(|name| root().join(name).join("src/lib.rs").is_file()) {
         let mut modules = Modules::new();
         load(&root().join(name).join("src"), &Vec::new(), &mut modules);
         count += modules.len();
-        let depth_max = if CHECKED_IN_DEPTH.contains(&name.as_str()) { usize::MAX } else { 0 };
-        wrong.extend(misplaced(&modules, depth_max).into_iter().map(|import| format!("{name}: {import}")));
+        wrong.extend(misplaced(&modules).into_iter().map(|import| format!("{name}: {import}")));
     }
     assert!(count > 300, "only {count} modules were found");
     assert!(wrong.is_empty(), "declare the imported module earlier, or move the item: {wrong:#?}");
@@ -122,24 +118,45 @@ fn each_module_imports_only_the_siblings_that_are_declared_before_it() {
 
 #[test]
 fn an_import_from_a_later_sibling_is_found_in_every_form() {
-    let check = |code: &str, depth_max| {
+    let check = |code: &str| {
         let files = [
             ("", "mod low;\nmod group;\nmod high;\n"),
             ("group", "mod first;\nmod second;\npub use second::Late;\npub struct Shared;\n"),
             ("group first", code),
         ];
         let module = |(path, code): (&str, &str)| (path.split_whitespace().map(String::from).collect(), code.into());
-        misplaced(&files.into_iter().map(module).collect(), depth_max).len()
+        misplaced(&files.into_iter().map(module).collect()).len()
     };
-    assert_eq!(check("use crate::low::{A, high};\nuse super::Shared;\npub(super) fn f() {}", 9), 0);
-    assert_eq!(check("use crate::{low::{A, B}, high::{self as h, C},\n};", 9), 2);
-    assert_eq!(check("fn f() { super::super::high::g() }", 9), 1);
-    assert_eq!(check("use super::second::A;\nuse crate::group::Late;", 9), 2);
-    assert_eq!(check("use super::second::A;", 0), 0);
+    assert_eq!(check("use crate::low::{A, high};\nuse super::Shared;\npub(super) fn f() {}"), 0);
+    assert_eq!(check("use crate::{low::{A, B}, high::{self as h, C},\n};"), 2);
+    assert_eq!(check("fn f() { super::super::high::g() }"), 1);
+    assert_eq!(check("use super::second::A;\nuse crate::group::Late;"), 2);
 }
 
 #[test]
 fn modules_of_tests_have_no_place_in_the_order() {
     let lib = "//! mod no;\npub mod a;\npub(crate) mod b;\n#[cfg(test)]\nmod no;\n#[cfg(feature = \"x\")]\nmod c;\nmod tests {\n";
     assert_eq!(declared(lib), ["a", "b", "c"]);
+}
+
+/// The modules of its own package that a Python module imports, also within functions and for type checkers.
+fn python_imports(code: &str) -> Vec<String> {
+    let imports = code.lines().filter_map(|line| line.trim().strip_prefix("from .")?.split_once(" import "));
+    let modules = imports.flat_map(|(module, names)| if module.is_empty() { names } else { module }.split(", "));
+    modules.filter_map(|module| module.split([' ', '.']).next()).map(String::from).collect()
+}
+
+#[test]
+fn the_modules_of_the_python_client_import_each_other_in_no_circle() {
+    let files = std::fs::read_dir(root().join("clients/python/src/mks_client")).expect("the folder exists");
+    let module = |file: std::fs::DirEntry| {
+        let name = file.file_name().to_str()?.strip_suffix(".py")?.to_owned();
+        Some((name, python_imports(&read(&file.path()))))
+    };
+    let mut left: BTreeMap<_, _> = files.flatten().filter_map(module).collect();
+    assert!(left["_client"].len() > 3, "the imports were not found");
+    while let Some((leaf, _)) = left.iter().find(|(_, imports)| imports.iter().all(|name| !left.contains_key(name))) {
+        left.remove(&leaf.clone());
+    }
+    assert!(left.is_empty(), "these modules are in a circle, or import one: {:?}", left.keys());
 }
