@@ -1,6 +1,7 @@
 //! What the cluster agrees on about backups: schedules, the latest results, and the keyspaces that are being restored.
 
-use super::backup_details::{ScheduleDetails, ScheduleOptions};
+pub(super) mod details;
+
 use super::names::check_name;
 use super::{Applied, BACKUP_DETAILS_LEVEL, BACKUP_LEVEL, Keyspace, REASON_BYTES_MAX, Refusal, State};
 use crate::model::id::{Epoch, KeyspaceId};
@@ -8,6 +9,7 @@ use crate::model::time::{AHEAD_MAX_MS, Hlc};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
+use details::{ScheduleDetails, ScheduleOptions};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of backup schedules.

@@ -8,8 +8,10 @@
 //! - The old and new owners of a moved partition are its *leftovers*, until they report that they have deleted all data
 //!   that they don't own.
 
+pub(super) mod horizons;
+
+use super::ring::RING_WIDTH_MAX;
 use super::{Change, MemberState, Refusal, State};
-use crate::cluster::ring::RING_WIDTH_MAX;
 use crate::model::id::{Epoch, Incarnation, NodeId, PartitionId};
 use crate::model::time::Hlc;
 use alloc::collections::{BTreeMap, BTreeSet};

@@ -1,6 +1,8 @@
 //! The history of recent configuration changes, each with its time and author. The command `mks epoch` prints it.
 
-use super::change::ChangeRequest;
+pub(super) mod unsigned;
+
+use super::membership::change::ChangeRequest;
 use super::{Copies, Entry, NAME_BYTES_MAX, Refusal, State};
 use crate::model::id::{Epoch, KeyspaceId, NodeId};
 use alloc::boxed::Box;
@@ -180,9 +182,7 @@ impl State {
             record(format!("change {} ended: nothing had to move", self.changes));
         }
     }
-}
 
-impl State {
     /// Adds a plugin event to the history. Also marks each plugin that all living members now have as usable.
     pub(super) fn record_plugin_history(&mut self, signed: &Signed<'_>, what: Option<String>) {
         if let Some(what) = what {

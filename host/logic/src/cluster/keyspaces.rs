@@ -3,10 +3,12 @@
 //! The id of a dropped keyspace is never reused, so delayed data never reaches another keyspace. Its name can be reused
 //! once every member has applied the drop.
 
+pub(super) mod held_names;
+
+use super::ring::RING_WIDTH_MAX;
 use super::{
     Applied, DEFAULT_KEYSPACE, DROP_LEVEL, KEYSPACES_MAX, Keyspace, LINEARIZABLE_LEVEL, PURGE_LEVEL, Refusal, State,
 };
-use crate::cluster::ring::RING_WIDTH_MAX;
 use crate::model::id::KeyspaceId;
 use alloc::format;
 use alloc::string::ToString;

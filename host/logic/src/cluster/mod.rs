@@ -5,14 +5,15 @@
 //! contradicts the state gets a [`Refusal`] and changes nothing. No result depends on a clock, a random number or a
 //! hash order.
 
-use crate::cluster::ring::{CANDIDATES_MAX, Candidate, RING_WIDTH_MAX, Ring};
 use crate::model::id::{Epoch, Incarnation, KeyspaceId, NodeId, PartitionId};
-use crate::port::{Durability, ResolverHash, Role};
+use crate::port::{ResolverHash, Role};
+use access::{Access, AccessChange, Credential};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
+use ring::{CANDIDATES_MAX, Candidate, RING_WIDTH_MAX, Ring};
 use serde::{Deserialize, Serialize};
 
 pub mod ring;
@@ -21,55 +22,41 @@ mod names;
 mod parts;
 mod level;
 pub mod access;
-mod admission;
-mod change;
-mod copies;
-mod held_names;
+mod membership;
 mod keyspaces;
-mod pauses;
-mod plain;
-mod plan;
 mod plugins;
-mod backup_details;
 mod backups;
 mod history;
 mod gc;
-mod horizons;
-mod shadows;
-mod ring_digest;
+mod apply;
+pub mod gossip;
 #[cfg(test)]
 mod tests;
-mod voters;
-mod witness;
-pub mod gossip;
 
-use access::{Access, AccessChange, Credential};
-pub use admission::BootIds;
-pub use backup_details::{BackupDetails, KeptPeriods, ScheduleDetails, ScheduleOptions};
+pub use backups::details::{BackupDetails, KeptPeriods, ScheduleDetails, ScheduleOptions};
 pub use backups::{
     BackupChange, Backups, BeginRestore, Completed, Restore, RestoreMode, Schedule, Timing, check_target_name,
 };
-pub use change::{Change, ChangeRequest, Nodes, Owners, REMOVED_MAX, Removed};
+pub use gc::horizons::{Horizon, Horizons};
 pub use gc::{Awaited, CONFIRM_MAX, GcState, Watermark};
-pub use held_names::HeldName;
-use history::Signed;
 pub use history::{Event, HISTORY_MAX};
-pub use horizons::{Horizon, Horizons};
+pub use keyspaces::held_names::HeldName;
 pub use level::{
     ACCESS_LEVEL, ADDRESSES_MOVE_LEVEL, ATTEMPTS_LEVEL, BACKUP_DETAILS_LEVEL, BACKUP_FORMAT_2_LEVEL, BACKUP_LEVEL,
     DROP_LEVEL, HELD_NAMES_LEVEL, LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL, OWN_ACCOUNT_LEVEL, PAUSE_LEVEL, PURGE_LEVEL,
     QUERIES_LEVEL, UNDO_LEVEL,
 };
+pub use membership::admission::BootIds;
+pub use membership::change::{Change, ChangeRequest, Nodes, Owners, REMOVED_MAX, Removed};
+pub use membership::plan::{Load, Plan};
+pub use membership::ring_digest::RingDigest;
+pub use membership::voters::VOTERS_MAX;
+pub use membership::witness::{DiskHistory, DiskMark, Witness};
 pub use names::{VERSION_BYTES_MAX, check_name};
-use parts::check_zone;
 pub use parts::{Addresses, Copies, Keyspace, KeyspaceKind, Member, MemberState, PurgeRule};
-pub use plan::{Load, Plan};
+pub use plugins::shadows::{Shadow, Shadows};
 pub use plugins::{PLUGINS_MAX, Plugin, Quarantine, REASON_BYTES_MAX};
 pub use refusal::Refusal;
-pub use ring_digest::RingDigest;
-pub use shadows::{Shadow, Shadows};
-pub use voters::VOTERS_MAX;
-pub use witness::{DiskHistory, DiskMark, Witness};
 
 /// Maximum number of members of a cluster.
 pub const MEMBERS_MAX: usize = CANDIDATES_MAX;
@@ -234,14 +221,14 @@ pub enum Entry {
     /// Removes a leaving member that owns no partition and has transferred all its data.
     Left { node: NodeId },
     /// Wraps a log entry with its author and time, which the command `mks epoch` shows in its list of configuration
-    /// changes. Do not rename this variant: the deserializer in `plain.rs` finds it by name.
+    /// changes. Do not rename this variant: the deserializer in `history::unsigned` finds it by name.
     Signed {
         /// The author's name, up to [`NAME_BYTES_MAX`] bytes.
         who: String,
         /// Time of the request by the proposer's clock, in Unix milliseconds.
         at_ms: u64,
         /// The wrapped log entry, which must not be another [`Entry::Signed`].
-        #[serde(deserialize_with = "plain::entry")]
+        #[serde(deserialize_with = "history::unsigned::entry")]
         entry: Box<Entry>,
     },
     /// A member has received and validated a plugin upload. All other members must fetch the plugin.
@@ -433,151 +420,6 @@ impl State {
         let should_own = |m: &Member| self.ring.is_none() || m.state == MemberState::Up;
         let members = self.members.iter().filter(|(_, m)| should_own(m));
         members.map(|(&node, m)| Candidate { node, zone: &m.zone, weight: m.weight }).collect()
-    }
-
-    /// The log entry that installs the first ring, once all expected members have joined. The leader proposes the
-    /// entry.
-    #[must_use]
-    pub fn form_entry(&self) -> Option<Entry> {
-        let (joined, expected) = self.forming()?;
-        if self.cluster == 0 || joined < expected {
-            return None;
-        }
-        let ring = Ring::solve(self.partition_bits, self.ring_width(), &self.candidates(), None).ok()?;
-        Some(Entry::Form { ring })
-    }
-
-    /// Applies one entry. Pure: equal states and entries give equal results on every node.
-    ///
-    /// # Errors
-    /// [`Refusal`], and the state is unchanged.
-    pub fn apply(&mut self, entry: &Entry) -> Result<Applied, Refusal> {
-        let signed = Signed::of(entry)?;
-        let before = self.epoch;
-        let change = self.change.as_ref().map(|change| (change.id, change.moving));
-        let of_plugin = self.plugin_history_text(signed.entry);
-        let applied = self.dispatch(signed.entry)?;
-        self.close();
-        self.release_names();
-        self.record_history(&signed, before, change);
-        let of_plugin = of_plugin.filter(|_| before < self.epoch);
-        self.record_plugin_history(&signed, of_plugin);
-        Ok(applied)
-    }
-
-    fn dispatch(&mut self, entry: &Entry) -> Result<Applied, Refusal> {
-        if self.cluster == 0 && !matches!(entry, Entry::Found { .. }) {
-            return Err(Refusal::Order("the cluster does not exist yet; start one node with --bootstrap".to_string()));
-        }
-        match entry {
-            Entry::Found { cluster, partition_bits, expect, resolver, resolver_hash } => {
-                self.found(*cluster, *partition_bits, *expect, resolver, *resolver_hash)
-            }
-            Entry::Open { node, directory, boot_id, addresses, zone, weight, boot_ids } => {
-                let member = Member {
-                    directory: *directory,
-                    boot_id: *boot_id,
-                    incarnation: Incarnation(0),
-                    addresses: addresses.clone(),
-                    zone: zone.clone(),
-                    weight: *weight,
-                    state: MemberState::Joining,
-                };
-                self.open(*node, member, boot_ids)
-            }
-            Entry::Form { ring } => self.form(ring),
-            Entry::CreateKeyspace { keyspace } => self.create_keyspace(keyspace).map(Applied::Keyspace),
-            Entry::AlterKeyspace { keyspace } => self.alter_keyspace(keyspace),
-            Entry::Advance => {
-                self.formed()?;
-                self.advance();
-                Ok(Applied::Done)
-            }
-            Entry::Change { request, seen } => self.request_change(request, *seen).map(|()| Applied::Done),
-            Entry::Begin { requested_changes, ring } => self.begin(*requested_changes, ring).map(|()| Applied::Done),
-            Entry::Hold { change, node, partitions } => self.hold(*change, *node, partitions).map(|()| Applied::Done),
-            Entry::Seen { change, node } => self.seen(*change, *node).map(|()| Applied::Done),
-            Entry::Left { node } => self.left(*node).map(|()| Applied::Done),
-            Entry::InstallPlugin { plugin, node, name, version, bytes, role } => {
-                self.install_plugin(*plugin, *node, (name, version, *bytes, *role))
-            }
-            Entry::HoldPlugin { plugin, node } => self.hold_plugin(*plugin, *node),
-            Entry::RemovePlugin { plugin } => self.remove_plugin(*plugin),
-            Entry::QuarantinePlugin { plugin, node, reason } => self.stop_plugin(*plugin, *node, reason),
-            Entry::ReleasePlugin { plugin } => self.release_plugin(*plugin),
-            Entry::Drained { node, incarnation, watermark } => {
-                self.drain(*node, *incarnation, *watermark).map(|()| Applied::Done)
-            }
-            Entry::Confirm { node, closed, changes, partitions } => {
-                self.confirm(*node, *closed, *changes, partitions).map(|()| Applied::Done)
-            }
-            Entry::ShadowPlugin { plugin, keyspace, on } => self.shadow_plugin(*plugin, keyspace, *on),
-            Entry::BeginCopies { changes } => self.begin_copies(*changes).map(|()| Applied::Done),
-            Entry::AlterPlanned { keyspace, seen } => {
-                self.check_seen(Some(*seen))?;
-                self.alter_keyspace(keyspace)
-            }
-            Entry::Rid { node, changes } => self.rid(*node, *changes).map(|()| Applied::Done),
-            Entry::Level { level, members } => self.raise_level(*level, members),
-            Entry::DropKeyspace { keyspace, seen } => {
-                self.check_seen(*seen)?;
-                self.drop_keyspace(keyspace)
-            }
-            Entry::PausePlugin { plugin, node, reason } => self.pause_plugin(*plugin, *node, reason),
-            Entry::ResumePlugin { plugin, since } => self.resume_plugin(*plugin, *since),
-            Entry::Access { author, change } => self.change_access(author, change),
-            Entry::DropsApplied { node, epoch } => self.drops_applied(*node, *epoch),
-            Entry::DrainedAt { node, incarnation, watermark, wall_ms } => {
-                self.drain_at(*node, *incarnation, *watermark, *wall_ms).map(|()| Applied::Done)
-            }
-            Entry::Backup { change } => self.change_backups(change),
-            // `State::apply` has already removed one `Entry::Signed` wrapper, and a second one is invalid.
-            Entry::Signed { .. } => Err(Refusal::Invalid("an entry can't be signed twice".to_string())),
-        }
-    }
-
-    fn form(&mut self, ring: &Ring) -> Result<Applied, Refusal> {
-        let Some((joined, expected)) = self.forming() else {
-            return Err(Refusal::Order("the cluster is already formed".to_string()));
-        };
-        if joined < expected {
-            return Err(Refusal::Order(format!(
-                "{joined} of {expected} nodes have joined; the ring is made when all have"
-            )));
-        }
-        if ring.width() != self.ring_width() {
-            return Err(Refusal::Invalid(format!(
-                "the ring has {} owners per partition; for {joined} members it must have {}",
-                ring.width(),
-                self.ring_width()
-            )));
-        }
-        ring.verify(self.partition_bits, &self.candidates()).map_err(|error| Refusal::Invalid(error.to_string()))?;
-        let Some(resolver_hash) = self.default_resolver_hash else {
-            return Err(Refusal::Order("the cluster was created without a default resolver".to_string()));
-        };
-        let Copies { n, r, w } = Copies::majority(ring.width().min(3));
-        let keyspace = Keyspace {
-            name: DEFAULT_KEYSPACE.to_string(),
-            n,
-            r,
-            w,
-            durability: Durability::Sync,
-            ttl_ms: 0,
-            resolver: self.default_resolver.clone(),
-            resolver_hash,
-            kind: KeyspaceKind::Plain,
-            quarantined: false,
-            role: Role::Resolver,
-        };
-        self.ring = Some(ring.clone());
-        for member in self.members.values_mut() {
-            member.state = MemberState::Up;
-        }
-        self.keyspaces.insert(KeyspaceId(self.keyspace_next), keyspace);
-        self.keyspace_next += 1;
-        self.advance();
-        Ok(Applied::Done)
     }
 
     fn formed(&self) -> Result<&Ring, Refusal> {

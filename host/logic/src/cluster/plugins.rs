@@ -8,6 +8,9 @@
 //! - *Quarantined* if it fails too often. All nodes then keep all versions in its keyspaces, until the quarantine ends
 //!   or the keyspaces get another resolver.
 
+mod pauses;
+pub(super) mod shadows;
+
 use super::names::{AT, check_name, check_version, full_name};
 use super::{Applied, Entry, Keyspace, MemberState, Refusal, State};
 use crate::model::id::{Epoch, NodeId};

@@ -1,4 +1,5 @@
 use super::*;
+use crate::port::Durability;
 use alloc::vec;
 use proptest::prelude::*;
 

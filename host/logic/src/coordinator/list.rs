@@ -7,26 +7,25 @@
 //!
 //! A page is not a snapshot. Each key has a state that a get could have returned while the page was read.
 
-use crate::coordinator::get::quorum_lost;
-use crate::coordinator::quorum::{Spread, Tally, Verdict};
-use crate::model::id::{Epoch, Key, NodeId};
-use crate::model::lineage;
-use crate::model::record::Record;
+mod interval;
+mod results;
+
+pub use interval::Interval;
+
+use super::get::quorum_lost;
+use super::quorum::{Spread, Tally, Verdict};
+use crate::model::id::{Epoch, NodeId};
 use crate::model::time::MonoUs;
 use crate::model::version::Version;
-use crate::port::{Policy, Resolve, Role};
-use crate::protocol::answer::Answer;
+use crate::port::Policy;
 use crate::protocol::error::OpError;
 use crate::protocol::message::{PageOutcome, Refused};
-use crate::protocol::page::{Listed, Listing, Page, PageAsk, Show, Span, after_partition_key};
-use crate::replica;
-use alloc::collections::{BTreeMap, BTreeSet};
+use crate::protocol::page::{Listed, Listing, Page, PageAsk, Show};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use interval::diff_against;
 
-/// Maximum number of quorum reads that fill one page of results. A page may be short if many keys are deleted or
-/// expired.
-const ROUNDS_MAX: u32 = 16;
 /// Maximum number of records that one quorum read of a key range fetches, if a plugin must process each record.
 const PLUGIN_RECORDS_MAX: u32 = 100;
 
@@ -94,17 +93,6 @@ pub struct Found {
     /// The key and its values, as an item of the client's result. The keyspace's plugin may still have to process the
     /// values.
     pub listed: Listed,
-}
-
-/// The merged result of reading one key interval from R owners.
-#[derive(Clone, Debug, Default)]
-pub struct Interval {
-    /// The keys that may go into the client's page of results, in reading order.
-    pub found: Vec<Found>,
-    /// The key at which the quorum read stopped. `None`: it reached the end of the requested range.
-    pub stop: Option<Bytes>,
-    /// The keys on which the owners differ, with each owner's record, for read repair.
-    pub differing: Vec<(Key, Vec<(NodeId, Record)>)>,
 }
 
 /// What the coordinator must do after an owner has answered a page request.
@@ -356,149 +344,6 @@ impl ListOp {
         if asks.is_empty() { Next::Wait } else { Next::Ask(asks) }
     }
 
-    /// Merges the records that the owners returned. Each answer may stop at a different key. The result includes only
-    /// the key range that every answer covers.
-    #[must_use]
-    pub fn interval(&self, resolve: &dyn Resolve, wall_ms: u64) -> Interval {
-        let Some(lead) = self.lead_page() else { return Interval::default() };
-        let pages = self.owners.iter().filter_map(|owner| match &owner.response {
-            Response::Page(page) => Some((owner.node, page)),
-            Response::Nothing | Response::Refused => None,
-        });
-        let pages: Vec<(NodeId, &Page)> = pages.collect();
-        let span = &self.listing.span;
-        let stop = pages.iter().fold(None, |nearest, (_, page)| span.nearest(nearest, page.stop.clone()));
-        let read = stop.as_ref().map_or_else(|| span.clone(), |stop| span.split(stop).0);
-        let (mut interval, mut merged) = (Interval { stop, ..Interval::default() }, BTreeMap::new());
-        for (engine_key, held) in differing(lead, &pages, &read) {
-            let records = held.iter().map(|(_, record)| record.clone());
-            merged.insert(engine_key, replica::merge(resolve, self.policy, records));
-            interval.differing.extend(Key::from_engine_key(engine_key).map(|key| (key, held)));
-        }
-        let mut add = |engine_key: &Bytes, record: &Record| {
-            interval.found.extend(self.show(resolve, engine_key, record, wall_ms));
-        };
-        let lead = lead.rows.iter().filter(|row| read.contains(&row.engine_key));
-        if merged.is_empty() {
-            lead.for_each(|row| add(&row.engine_key, &row.record));
-            return interval;
-        }
-        let mut all: BTreeMap<&Bytes, &Record> = lead.map(|row| (&row.engine_key, &row.record)).collect();
-        all.extend(merged.iter().map(|(engine_key, record)| (*engine_key, record)));
-        if span.reverse {
-            all.into_iter().rev().for_each(|(engine_key, record)| add(engine_key, record));
-        } else {
-            all.into_iter().for_each(|(engine_key, record)| add(engine_key, record));
-        }
-        interval
-    }
-
-    /// Converts a record into the item that the client sees. Returns `None` if the key must be left out of the results.
-    fn show(&self, resolve: &dyn Resolve, engine_key: &Bytes, record: &Record, wall_ms: u64) -> Option<Found> {
-        if let Some(Watched::After(epoch)) = self.watched
-            && record.versions().iter().all(|version| version.epoch <= epoch)
-        {
-            return None;
-        }
-        let resolved;
-        let record = if record.versions().len() > 1 && self.policy.role == Role::Resolver {
-            resolved = replica::merge(resolve, self.policy, [record.clone()]);
-            &resolved
-        } else {
-            record
-        };
-        // If a resolver plugin merges the siblings, pass it the tombstones too. The plugin decides whether a delete
-        // wins.
-        let includes_deletes = self.policy.role.sees_values() && record.versions().len() > 1;
-        let visible = |v: &&Version| if includes_deletes { !v.is_expired(wall_ms) } else { !v.is_absent(wall_ms) };
-        let mut versions: Vec<Version> = if self.policy.typed() {
-            lineage::alive(record.versions(), wall_ms).cloned().collect()
-        } else {
-            record.versions().iter().filter(visible).cloned().collect()
-        };
-        if versions.iter().all(Version::is_tombstone) {
-            if !self.shows_deletes() {
-                return None;
-            }
-            let latest = record.versions().iter().max_by_key(|version| version.timestamp());
-            versions = latest.map(|latest| Version { value: None, ..latest.clone() }).into_iter().collect();
-        }
-        let key = Key::from_engine_key(engine_key)?;
-        let context = (self.policy.causal && !self.policy.typed()).then(|| record.context());
-        let listed = Listed { key, versions, context, value_bytes: 0 };
-        Some(Found { engine_key: engine_key.clone(), listed })
-    }
-
-    /// Pauses the range read while the keyspace's plugin runs. Keeps the keys found so far in memory.
-    pub fn suspend(&mut self, found: Vec<Found>, stop: Option<Bytes>) {
-        self.suspended = Some((found, stop));
-    }
-
-    /// Resumes a range read that waited for a plugin. Returns the keys found and the key at which reading stopped.
-    pub fn resume(&mut self) -> Option<(Vec<Found>, Option<Bytes>)> {
-        self.suspended.take()
-    }
-
-    /// Whether the range read is paused while the keyspace's plugin processes the values that were read.
-    #[must_use]
-    pub const fn awaits_plugin(&self) -> bool {
-        self.suspended.is_some()
-    }
-
-    /// Adds keys to the client's page of results, up to its limits. Returns the reply if the page is complete.
-    pub fn take(&mut self, found: Vec<Found>, stop: Option<Bytes>) -> Option<Answer> {
-        self.rounds += 1;
-        self.read_bytes += self.lead_page().map_or(0, Page::bytes) as u64;
-        let (mut stop, mut full) = (stop, false);
-        let mut last: Option<Bytes> = None;
-        for Found { engine_key, mut listed } in found {
-            if self.listing.show == Show::PartitionKeys {
-                if last.as_ref().is_some_and(|last| engine_key < *last) {
-                    continue;
-                }
-                last = after_partition_key(&engine_key);
-            }
-            listed.value_bytes = listed.versions.iter().map(|version| version.value_bytes() as u64).sum();
-            if !self.listing.show.has_values() {
-                let bare = |version: &mut Version| version.value = version.value.take().map(|_| Bytes::new());
-                listed.versions.iter_mut().for_each(bare);
-            }
-            let bytes = listed.bytes();
-            let counts = self.listing.show == Show::Count;
-            if !counts && !self.found.is_empty() && self.bytes + bytes > self.bytes_max {
-                // The next page starts with this key.
-                let key = &engine_key;
-                stop = Some(if self.listing.span.reverse { [&key[..], &[0]].concat().into() } else { key.clone() });
-                (full, last) = (true, None);
-                break;
-            }
-            self.count += 1;
-            if counts {
-                continue;
-            }
-            self.bytes += bytes;
-            let boundary = self.listing.span.after(&engine_key);
-            self.found.push(listed);
-            if self.found.len() >= self.listing.limit as usize {
-                (full, stop) = (true, Some(boundary));
-                break;
-            }
-        }
-        // A listing of partition keys must return each key only once. So the next read skips the remaining records of
-        // the last partition key that was returned.
-        if let (Some(last), Some(at)) = (last, &mut stop) {
-            *at = last.max(at.clone());
-        }
-        let rest = stop.filter(|stop| !self.listing.span.split(stop).1.is_empty());
-        let Some(boundary) = rest.clone().filter(|_| !full && self.rounds < ROUNDS_MAX && self.bytes < self.bytes_max)
-        else {
-            let found = core::mem::take(&mut self.found);
-            return Some(Answer::Listed { found, count: self.count, rest, read_bytes: self.read_bytes });
-        };
-        self.listing.span = self.listing.span.split(&boundary).1;
-        None
-    }
-
     /// The size of the values that the read holds in memory.
     #[must_use]
     pub fn held_bytes(&self) -> usize {
@@ -514,40 +359,4 @@ impl ListOp {
         let (acks, owners) = (self.tally().acks(), self.owners.len() as u8);
         OpError::Timeout { write: false, acks, needed: self.needed, owners, hints: 0 }
     }
-}
-
-/// Returns how one owner's `page` of records differs from `lead`, the page that the coordinator received first.
-fn diff_against(lead: &Page, page: Page) -> Page {
-    let theirs: BTreeSet<u64> = page.rows.iter().map(|row| row.print).collect();
-    let ours: BTreeSet<u64> = lead.rows.iter().map(|row| row.print).collect();
-    let missing = (0..).zip(&lead.rows).filter(|(_, row)| !theirs.contains(&row.print)).map(|(i, _)| i).collect();
-    let rows = page.rows.into_iter().filter(|row| !ours.contains(&row.print)).collect();
-    Page { rows, missing, stop: page.stop }
-}
-
-/// Finds the keys on which the owners differ, and returns each owner's record for those keys.
-fn differing<'a>(
-    lead: &'a Page,
-    pages: &[(NodeId, &'a Page)],
-    read: &Span,
-) -> BTreeMap<&'a Bytes, Vec<(NodeId, Record)>> {
-    let others = || pages.iter().filter(|(_, page)| !core::ptr::eq(*page, lead));
-    let missing = others().flat_map(|(_, page)| &page.missing).filter_map(|at| lead.rows.get(*at as usize));
-    let keys = others().flat_map(|(_, page)| &page.rows).chain(missing).map(|row| &row.engine_key);
-    let keys: BTreeSet<&Bytes> = keys.filter(|engine_key| read.contains(engine_key)).collect();
-    if keys.is_empty() {
-        return BTreeMap::new();
-    }
-    let order = |one: &Bytes, other: &Bytes| if read.reverse { other.cmp(one) } else { one.cmp(other) };
-    let find = |page: &Page, key: &Bytes| page.rows.binary_search_by(|row| order(&row.engine_key, key)).ok();
-    let held = |page: &Page, key: &Bytes| {
-        let own = find(page, key).map(|at| &page.rows[at]);
-        let same = || {
-            let at = find(lead, key).filter(|at| page.missing.binary_search(&(*at as u32)).is_err());
-            at.map(|at| &lead.rows[at])
-        };
-        own.or_else(same).map(|row| row.record.clone()).unwrap_or_default()
-    };
-    let by_owner = |key: &'a Bytes| (key, pages.iter().map(|(node, page)| (*node, held(page, key))).collect());
-    keys.into_iter().map(by_owner).collect()
 }

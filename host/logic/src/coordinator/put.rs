@@ -13,9 +13,16 @@
 //! - **The partition moves.** The write needs a quorum of the old owners and a quorum of the new owners.
 //! - **The quorum is sloppy.** Fallback nodes store hints for unavailable owners, and count towards W.
 
-use crate::cluster::{Nodes, Owners, RingDigest};
-use crate::coordinator::quorum::{OWNERS_MAX, Spread, Tally, Verdict};
-use crate::coordinator::retry::WriteIdentity;
+mod replica_set;
+mod fallbacks;
+mod reply;
+
+pub use replica_set::ReplicaSet;
+pub use reply::reasons;
+
+use super::quorum::{OWNERS_MAX, Spread, Tally, Verdict};
+use super::retry::WriteIdentity;
+use crate::cluster::{Nodes, RingDigest};
 use crate::index::dots::Allocated;
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
@@ -23,70 +30,18 @@ use crate::model::id::{Epoch, Key, NodeId};
 use crate::model::time::Hlc;
 use crate::model::version::Version;
 use crate::port::{Durability, Policy, TypeError};
-use crate::protocol::answer::{Answer, Reply};
+use crate::protocol::answer::Reply;
 use crate::protocol::error::OpError;
 use crate::protocol::job::{Apply, ApplyAction};
 use crate::protocol::message::{Refused, WriteOutcome};
-use crate::replica::SIBLINGS_MAX;
 use alloc::collections::BTreeSet;
-use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::Bytes;
+use fallbacks::Fallback;
 
 /// Maximum number of times that the coordinator resends a write unchanged after owners reject its timestamp as stale.
 /// After that, the coordinator chooses a new timestamp.
 const MERGES_MAX: u8 = 8;
-
-/// A fallback node of a sloppy quorum: a non-owner that can store a hint for an owner (Dynamo paper, section 4.6).
-#[derive(Clone, Debug)]
-struct Fallback {
-    node: NodeId,
-    zone: u8,
-    /// The index of the owner for which this fallback node substitutes. `None`: the fallback node is unused.
-    slot: Option<usize>,
-    /// Whether the node stored the hint. `None`: it has not answered.
-    answer: Option<bool>,
-}
-
-/// The replicas that a write goes to. While its partition moves, these are the old and the new owners.
-///
-/// Each two-element array has one entry for the old owners and one for the new owners. Without a move, only the first
-/// entry applies.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ReplicaSet {
-    /// The owners of the key's partition. While the partition moves, its old owners come first, then its new ones.
-    pub owners: Nodes,
-    /// Bit sets that mark a moving partition's old and new owners in the field `owners`. Both are zero without a move.
-    pub owner_sets: [u16; 2],
-    /// The write quorum W, as `[old owners, new owners]`. Only the first applies unless the partition is moving.
-    pub needed: [u8; 2],
-    /// How many acknowledgements make the write's timestamp final, as `[old owners, new owners]`. Only the first
-    /// applies unless the partition is moving.
-    pub ordering: [u8; 2],
-    /// The number of zones that the acknowledgements must come from, and the zone of each owner.
-    pub spread: Spread,
-    /// The available fallback nodes with their zones, in order of preference. Empty unless the quorum is sloppy.
-    pub fallbacks: Vec<(NodeId, u8)>,
-}
-
-impl ReplicaSet {
-    /// Builds the replica set for a partition's owners. `quorum` overrides the keyspace's W, and is capped at the size
-    /// of each owner set.
-    #[must_use]
-    pub fn of(placement: Owners<'_>, quorum: Option<u8>) -> Self {
-        let owners = placement.all();
-        let sizes = [placement.old, placement.next.unwrap_or(placement.old)].map(|table| table.len().max(1) as u8);
-        let needed = [0, 1].map(|i| quorum.unwrap_or(placement.w[i]).min(sizes[i]));
-        // The timestamp is final after a majority of the owners, and at least N - W + 1, have acknowledged. They
-        // overlap every write quorum, so one would have reported an acknowledged write with a later timestamp.
-        let ordering = [0, 1].map(|i| (sizes[i] / 2 + 1).max((sizes[i] + 1).saturating_sub(placement.w[i])));
-        let bits = |table: &[NodeId]| {
-            owners.iter().enumerate().fold(0, |bits, (i, owner)| bits | u16::from(table.contains(owner)) << i)
-        };
-        let owner_sets = placement.next.map_or([0; 2], |next| [bits(placement.old), bits(next)]);
-        Self { owners, owner_sets, needed, ordering, ..Self::default() }
-    }
-}
 
 /// The progress of a write. Writes to causal keyspaces begin at `NeedsDot`, all others at `Replicating`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -231,7 +186,7 @@ impl WriteOp {
     /// Sets the write's owners and fallback nodes, and resets the count of acknowledgements.
     fn set_replicas(&mut self, ReplicaSet { owners, owner_sets, needed, ordering, spread, fallbacks }: ReplicaSet) {
         self.tally = Tally::new(owners.len(), 0).joint(owner_sets, needed).spread(spread);
-        let fallback = |(node, zone)| Fallback { node, zone, slot: None, answer: None };
+        let fallback = |(node, zone)| Fallback::unused(node, zone);
         self.fallbacks = fallbacks.into_iter().filter(|(node, _)| !owners.contains(node)).map(fallback).collect();
         self.fallbacks.truncate(OWNERS_MAX);
         self.tally.set_spare(self.fallbacks.len());
@@ -320,68 +275,6 @@ impl WriteOp {
         matches!(self.apply, Some(Apply { action: ApplyAction::Rewrite(_), .. }))
     }
 
-    /// Whether the write has fallback nodes that can substitute for owners.
-    #[must_use]
-    pub fn is_sloppy(&self) -> bool {
-        !self.fallbacks.is_empty()
-    }
-
-    /// Stops waiting for slow owners: [`Self::choose_fallbacks`] then treats owners that have not answered as
-    /// unavailable.
-    pub fn mark_owners_overdue(&mut self) {
-        self.owners_overdue = true;
-    }
-
-    /// Chooses fallback nodes for owners that are unreachable, are overdue or have refused. Chooses only as many as the
-    /// quorum needs.
-    ///
-    /// Returns `(fallback node, owner)` pairs. The caller must send each fallback node a hint for its owner.
-    pub fn choose_fallbacks(&mut self, is_reachable: impl Fn(NodeId) -> bool) -> Vec<(NodeId, NodeId)> {
-        let mut chosen = Vec::new();
-        let not_applicable = self.fallbacks.is_empty() || self.lacks_dot();
-        if not_applicable || self.tally.verdict() != Verdict::Pending {
-            return chosen;
-        }
-        // Find the owners that have acknowledged or may still acknowledge, directly or through a fallback node.
-        let (mut slots, mut spread) = (0u16, self.spread);
-        for (i, owner) in self.owners.iter().enumerate() {
-            let expected = !self.tally.answered(i) && !self.owners_overdue && is_reachable(*owner);
-            slots |= u16::from(expected || self.tally.acked(i)) << i;
-        }
-        for Fallback { node, zone, slot, answer } in &self.fallbacks {
-            let Some(slot) = slot.filter(|slot| slots & 1 << slot == 0) else { continue };
-            if *answer == Some(true) || answer.is_none() && is_reachable(*node) {
-                slots |= 1 << slot;
-                spread.zones[slot] = *zone;
-            }
-        }
-        // Assign fallback nodes to unavailable owners until the quorum is within reach.
-        while !self.tally.suffices(slots, &spread) {
-            // Choose the unavailable owner that a fallback node replaces next. While a partition moves, prefer a node
-            // that is both an old and a new owner, because its hint counts towards both quorums.
-            let free = (0..self.owners.len()).filter(|i| slots & 1 << i == 0);
-            let worth = |i: &usize| core::cmp::Reverse(self.tally.unmet_quorums(*i, slots, &spread));
-            let slot = free.min_by_key(worth);
-            let known = |zone: u8| (0..self.owners.len()).any(|i| slots & 1 << i != 0 && spread.zones[i] == zone);
-            let free = |s: &&mut Fallback| s.slot.is_none() && is_reachable(s.node);
-            // If zones are required, prefer a node in a zone that is not covered yet. `min_by_key` keeps the order of
-            // ties.
-            let next = self.fallbacks.iter_mut().filter(free).min_by_key(|s| spread.zones_min > 1 && known(s.zone));
-            let (Some(slot), Some(next)) = (slot, next) else { break };
-            next.slot = Some(slot);
-            slots |= 1 << slot;
-            spread.zones[slot] = next.zone;
-            chosen.push((next.node, self.owners[slot]));
-        }
-        chosen
-    }
-
-    /// The `(fallback node, owner)` pairs of the hints that were sent and have not been answered.
-    pub fn unanswered_fallbacks(&self) -> impl Iterator<Item = (NodeId, NodeId)> + '_ {
-        let open = |s: &Fallback| s.slot.filter(|_| s.answer.is_none()).map(|slot| (s.node, self.owners[slot]));
-        self.fallbacks.iter().filter_map(open)
-    }
-
     /// The owners that have not answered the current attempt.
     pub fn unanswered(&self) -> impl Iterator<Item = NodeId> + '_ {
         let open = |(i, node): (usize, &NodeId)| (!self.tally.answered(i)).then_some(*node);
@@ -465,59 +358,12 @@ impl WriteOp {
         self.is_ordered() && self.stale_answers <= MERGES_MAX
     }
 
-    /// Handles a non-owner's answer to the write. The answer counts towards W only if the node was sent a hint.
-    fn fallback_answered(&mut self, node: NodeId, outcome: &WriteOutcome) -> Next {
-        let asked = self.fallbacks.iter_mut().find(|s| s.node == node);
-        let Some((fallback, slot)) = asked.and_then(|s| s.slot.map(|slot| (s, slot))) else { return Next::Wait };
-        match outcome {
-            WriteOutcome::Stored => {
-                fallback.answer = Some(true);
-                self.tally.ack_hint(slot, fallback.zone);
-            }
-            WriteOutcome::StaleEpoch { current } => return Next::AwaitEpoch { epoch: *current },
-            // The fallback node rejected the hint, because such an old timestamp would make tombstone GC unsafe. Retry
-            // with a timestamp above `latest`.
-            WriteOutcome::StaleTimestamp { latest } if self.stage != Stage::Ordered => {
-                return Next::Retimestamp { above: *latest };
-            }
-            WriteOutcome::StaleTimestamp { .. } | WriteOutcome::Refused(_) => {
-                fallback.answer.get_or_insert(false);
-                if let WriteOutcome::Refused(refused) = outcome {
-                    self.refusals.insert(*refused);
-                }
-                self.tally.set_spare(self.fallbacks.iter().filter(|s| s.answer.is_none()).count());
-            }
-            WriteOutcome::DotAllocated(_) | WriteOutcome::Applied { .. } => {}
-            WriteOutcome::DedupAnswer(_) | WriteOutcome::NotApplied(_) => {}
-        }
-        self.next()
-    }
-
     fn next(&self) -> Next {
         match self.tally.verdict() {
             Verdict::Pending => Next::Wait,
             Verdict::Won => Next::Done(Ok(self.answer())),
             Verdict::Lost => Next::Done(Err(self.quorum_lost())),
         }
-    }
-
-    fn answer(&self) -> Answer {
-        let context = (self.policy.causal && !self.policy.typed()).then(|| {
-            let mut context = self.superseded.clone();
-            context.add(self.version.dot);
-            context
-        });
-        let (acks, hints) = (self.tally.acks(), self.tally.hints());
-        if self.is_operation {
-            return Answer::Applied {
-                written: self.version.written,
-                revision: None,
-                acks,
-                hints,
-                reply: self.plugin_reply.clone(),
-            };
-        }
-        Answer::Written { written: self.version.written, revision: None, acks, hints, context }
     }
 
     /// Starts a new attempt of the write, which sends `version` to the key's current owners. Answers to the previous
@@ -528,63 +374,6 @@ impl WriteOp {
         self.refusals.clear();
         self.refused_permanently = 0;
     }
-
-    /// The error for a write that reaches its deadline without a quorum.
-    #[must_use]
-    pub fn timed_out(&self) -> OpError {
-        OpError::Timeout {
-            write: true,
-            acks: self.tally.acks(),
-            needed: self.tally.needed(),
-            owners: self.tally.owners(),
-            hints: self.tally.hints(),
-        }
-    }
-
-    /// The error for a write whose dot the coordinator could not allocate. [`OpError::NoDot`] guarantees that nothing
-    /// was written.
-    fn no_dot_error(&self, refused: Refused) -> OpError {
-        match refused {
-            // Report an unknown outcome, because the write may be on disk despite a storage failure. A client that is
-            // told "nothing was written" may retry through another owner, which would create a duplicate version.
-            Refused::Store | Refused::TooManySiblings => self.quorum_lost(),
-            _ if self.is_already_applied() => self.quorum_lost(),
-            refused => OpError::NoDot { refused: refused.to_string() },
-        }
-    }
-
-    fn too_many_siblings(&self) -> OpError {
-        let (acks, needed, owners) = (self.tally.acks(), self.tally.needed(), self.tally.owners());
-        OpError::TooManySiblings { max: SIBLINGS_MAX as u32, acks, needed, owners, causal: self.policy.causal }
-    }
-
-    /// The error for a write that can no longer reach its quorum.
-    fn quorum_lost(&self) -> OpError {
-        if self.refusals.contains(&Refused::TooManySiblings) {
-            return self.too_many_siblings();
-        }
-        OpError::QuorumLost {
-            write: true,
-            acks: self.tally.acks(),
-            needed: self.tally.needed(),
-            owners: self.tally.owners(),
-            hints: self.tally.hints(),
-            refused: reasons(&self.refusals),
-        }
-    }
-}
-
-/// Formats the reasons for which nodes refused a request, as a comma-separated list for an error message.
-#[must_use]
-pub fn reasons(refusals: &BTreeSet<Refused>) -> String {
-    let mut out = String::new();
-    for refused in refusals {
-        if !out.is_empty() {
-            out.push_str(", ");
-        }
-        out.push_str(&refused.to_string());
-    }
-    out
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Tests of dropping keyspaces.
 
 use super::*;
+use crate::cluster::keyspaces::held_names::HELD_NAMES_MAX;
 
 fn drop_of(name: &str) -> Entry {
     Entry::DropKeyspace { keyspace: name.into(), seen: None }
@@ -73,7 +74,7 @@ fn the_number_of_held_names_is_bounded() {
     let mut state = formed();
     state.level = HELD_NAMES_LEVEL;
     let held = HeldName { dropped_in: state.epoch, waits: [NodeId(3)].into() };
-    state.held_names = (0..held_names::HELD_NAMES_MAX).map(|i| (format!("k{i}"), held.clone())).collect();
+    state.held_names = (0..HELD_NAMES_MAX).map(|i| (format!("k{i}"), held.clone())).collect();
     state.apply(&create("a", 1, 1, 1)).unwrap();
     check_refusal("n3 is down", &state, &drop_of("a"), Why::Invalid("4096"));
 }

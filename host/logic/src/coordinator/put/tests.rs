@@ -1,9 +1,11 @@
 //! Tests of the write state machine, which feed it one answer at a time.
 
 use super::*;
+use crate::cluster::Owners;
 use crate::model::id::{Dot, KeyspaceId};
 use crate::model::version::Lineage;
 use crate::port::{ResolverHash, Role};
+use crate::protocol::answer::Answer;
 
 fn op(needed: u8) -> WriteOp {
     op_for(ReplicaSet { needed: [needed; 2], ..three() })

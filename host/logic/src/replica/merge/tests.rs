@@ -3,12 +3,14 @@ mod shadows;
 mod typed;
 mod valued;
 
+use super::working_copy::SIBLING_BYTES_MAX;
 use super::*;
 use crate::index::digest::{Age, Range};
 use crate::model::id::Epoch;
+use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::model::version::Version;
-use crate::port::{Durability, Store as _, StoreError};
+use crate::port::{Durability, Policy, Role, Store as _, StoreError};
 use crate::testing::{ALONE, Disk, FIRST, FIRST_PLUGIN, FakeResolver, formed, job, key, version};
 use proptest::prelude::*;
 

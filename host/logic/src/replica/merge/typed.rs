@@ -1,6 +1,7 @@
 //! Applies operations, deletes and replacements to the local record of a data type (CRDT).
 
-use super::{Ports, Slot};
+use super::Ports;
+use super::working_copy::Slot;
 use crate::index::digest;
 use crate::index::dots::Allocated;
 use crate::index::receipt::{self, Receipt};

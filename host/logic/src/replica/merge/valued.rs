@@ -3,7 +3,9 @@
 //! A sibling may be merged twice, for example if a hint delivers it again. That is harmless, because a resolver must be
 //! idempotent, commutative and associative.
 
-use super::{Candidate, Ports, Slot, siblings};
+use super::Ports;
+use super::resolve::siblings;
+use super::working_copy::{Candidate, Slot};
 use crate::index::metadata::Row;
 use crate::model::id::Key;
 use crate::model::version::Version;

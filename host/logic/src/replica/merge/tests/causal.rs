@@ -3,10 +3,13 @@
 use super::super::*;
 use crate::index::digest::{Age, Range};
 use crate::index::dots::Allocated;
-use crate::model::id::{Epoch, NodeId};
+use crate::model::context::Context;
+use crate::model::id::{Dot, Epoch, Key, NodeId};
+use crate::model::time::Hlc;
+use crate::model::version::Version;
+use crate::port::Policy;
 use crate::protocol::job::{ScrubOutcome, ScrubWork};
-use crate::testing::allocated;
-use crate::testing::{CARTS, Disk, FakeResolver, PARTITION_BITS, formed, job, key, version};
+use crate::testing::{CARTS, Disk, FakeResolver, PARTITION_BITS, allocated, formed, job, key, version};
 use proptest::prelude::*;
 
 fn cart() -> Key {

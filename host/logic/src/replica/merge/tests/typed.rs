@@ -3,10 +3,15 @@
 
 use super::super::*;
 use crate::index::receipt::ReceiptId;
-use crate::model::id::{Dot, Incarnation, NodeId};
+use crate::model::context::Context;
+use crate::model::id::{Dot, Incarnation, Key, NodeId};
+use crate::model::record::Record;
+use crate::model::time::Hlc;
+use crate::model::version::Version;
 use crate::port::{StoreError, TypeError};
 use crate::protocol::job::{Apply, ApplyAction};
 use crate::testing::{Disk, FakeResolver, TALLIES, formed, job, key, version};
+use bytes::Bytes;
 
 fn tally() -> Key {
     Key { keyspace: TALLIES, ..key("tally") }

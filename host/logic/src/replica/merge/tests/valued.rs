@@ -2,9 +2,11 @@
 
 use super::*;
 use crate::cluster::Shadow;
+use crate::port::ResolverHash;
 use crate::replica::MetaCache;
 use crate::replica::shadow::Findings;
 use crate::testing::{Tallies, UNION_PLUGIN, WORDS, WORDS_PLUGIN};
+use alloc::collections::BTreeMap;
 
 fn words(node: u64, written: u64, words: Option<&str>) -> WriteJob {
     let policy = Policy { resolver: WORDS_PLUGIN, causal: false, role: Role::WriteMerger };

@@ -1,6 +1,6 @@
 //! A digest of everything that decides how requests are routed. Nodes in the same epoch must have equal digests.
 
-use super::{Copies, State};
+use crate::cluster::{Copies, State};
 use crate::model::id::KeyspaceId;
 use alloc::vec::Vec;
 use xxhash_rust::xxh3::xxh3_64;

@@ -1,10 +1,10 @@
 //! Bootstraps the cluster, and admits nodes that join or restart.
 
-use super::names::check_name;
-use super::{
+use crate::cluster::names::check_name;
+use crate::cluster::ring::PARTITION_BITS_MAX;
+use crate::cluster::{
     ADDRESSES_MOVE_LEVEL, Addresses, Applied, BOOT_IDS_MAX, MEMBERS_MAX, Member, Refusal, SUPERSEDED_MAX, State,
 };
-use crate::cluster::ring::PARTITION_BITS_MAX;
 use crate::model::id::{Epoch, Incarnation, NodeId};
 use crate::port::ResolverHash;
 use alloc::format;
@@ -46,7 +46,7 @@ impl BootIds {
 }
 
 impl State {
-    pub(super) fn found(
+    pub(in crate::cluster) fn found(
         &mut self,
         cluster: u128,
         partition_bits: u8,
@@ -82,7 +82,12 @@ impl State {
         Ok(Applied::Done)
     }
 
-    pub(super) fn open(&mut self, node: NodeId, mut member: Member, boot_ids: &BootIds) -> Result<Applied, Refusal> {
+    pub(in crate::cluster) fn open(
+        &mut self,
+        node: NodeId,
+        mut member: Member,
+        boot_ids: &BootIds,
+    ) -> Result<Applied, Refusal> {
         member.check(node)?;
         let named = boot_ids.since.len();
         if named > BOOT_IDS_MAX {

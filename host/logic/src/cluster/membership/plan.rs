@@ -1,8 +1,8 @@
 //! Dry runs: computes which partitions a membership or keyspace change would move, before an operator requests it.
 
 use super::change::ChangeRequest;
-use super::{Copies, Keyspace, Refusal, State};
 use crate::cluster::ring::{Move, RING_WIDTH_MAX, Ring};
+use crate::cluster::{Copies, Keyspace, Refusal, State};
 use crate::model::id::{Epoch, NodeId};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

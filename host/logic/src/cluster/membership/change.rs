@@ -12,8 +12,9 @@
 //!    are now read from the new owners.
 //! 3. *Ended*: only one ring is in force.
 
-use super::{Copies, MEMBERS_MAX, Member, MemberState, Refusal, State, check_zone};
+use crate::cluster::parts::check_zone;
 use crate::cluster::ring::{RING_WIDTH_MAX, Ring, WEIGHT_MAX};
+use crate::cluster::{Copies, Entry, MEMBERS_MAX, Member, MemberState, Refusal, State};
 use crate::model::id::{Epoch, KeyspaceId, NodeId, PartitionId};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -131,7 +132,7 @@ impl Change {
 }
 
 /// Whether `a` and `b` contain the same nodes, in any order.
-pub(super) fn same(a: &[NodeId], b: &[NodeId]) -> bool {
+pub(in crate::cluster) fn same(a: &[NodeId], b: &[NodeId]) -> bool {
     a.len() == b.len() && a.iter().all(|node| b.contains(node))
 }
 
@@ -164,7 +165,7 @@ impl State {
     }
 
     /// Number of members in the state *up*.
-    pub(super) fn up(&self) -> usize {
+    pub(in crate::cluster) fn up(&self) -> usize {
         self.members.values().filter(|member| member.state == MemberState::Up).count()
     }
 
@@ -180,7 +181,7 @@ impl State {
 
     /// The largest N that a new keyspace can have. N must not exceed the number of owners per partition in the current
     /// ring or in any pending ring.
-    pub(super) fn owners_max(&self, ring: &Ring) -> u8 {
+    pub(in crate::cluster) fn owners_max(&self, ring: &Ring) -> u8 {
         let next = self.change.as_ref().map_or(u8::MAX, |change| change.next.width());
         ring.width().min(next).min(self.next_width())
     }
@@ -192,7 +193,7 @@ impl State {
     }
 
     /// Computes the ring for the current member list. Slow for large clusters.
-    pub(super) fn solve(&self) -> Result<Ring, Refusal> {
+    pub(in crate::cluster) fn solve(&self) -> Result<Ring, Refusal> {
         let base = self.change.as_ref().map_or(self.ring.as_ref(), |change| Some(&change.next));
         Ring::solve_near(self.partition_bits, self.next_width(), &self.candidates(), base, self.all_leftovers())
             .map_err(|error| Refusal::Invalid(error.to_string()))
@@ -201,21 +202,21 @@ impl State {
     /// The Raft log entry that starts the move to a new ring, if a new ring is due. The leader proposes the entry. Slow
     /// for large clusters.
     #[must_use]
-    pub fn begin_entry(&self) -> Option<super::Entry> {
+    pub fn begin_entry(&self) -> Option<Entry> {
         if self.ring.is_none() || self.change.is_some() || !self.has_pending_requests() {
             return None;
         }
-        Some(super::Entry::Begin { requested_changes: self.requested_changes, ring: self.solve().ok()? })
+        Some(Entry::Begin { requested_changes: self.requested_changes, ring: self.solve().ok()? })
     }
 
     /// The log entry that the leader must propose next, to form the cluster or to change the ring or replication
     /// settings. Computing the entry is slow for large clusters.
     #[must_use]
-    pub fn due(&self) -> Option<super::Entry> {
+    pub fn due(&self) -> Option<Entry> {
         self.form_entry().or_else(|| self.begin_entry()).or_else(|| self.begin_copies_entry())
     }
 
-    pub(super) fn request_change(
+    pub(in crate::cluster) fn request_change(
         &mut self,
         request_change: &ChangeRequest,
         seen: Option<Epoch>,
@@ -247,7 +248,7 @@ impl State {
     }
 
     /// Refuses an operator's request if the epoch has changed since the dry run that the operator saw.
-    pub(super) fn check_seen(&self, seen: Option<Epoch>) -> Result<(), Refusal> {
+    pub(in crate::cluster) fn check_seen(&self, seen: Option<Epoch>) -> Result<(), Refusal> {
         match seen.filter(|seen| *seen != self.epoch) {
             Some(seen) => Err(Refusal::Stale { seen, now: self.epoch }),
             None => Ok(()),
@@ -334,7 +335,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn begin(&mut self, requested_changes: u64, ring: &Ring) -> Result<(), Refusal> {
+    pub(in crate::cluster) fn begin(&mut self, requested_changes: u64, ring: &Ring) -> Result<(), Refusal> {
         self.formed()?;
         if let Some(change) = &self.change {
             return Err(Refusal::Order(format!(
@@ -371,7 +372,12 @@ impl State {
         })
     }
 
-    pub(super) fn hold(&mut self, id: u64, node: NodeId, partitions: &[PartitionId]) -> Result<(), Refusal> {
+    pub(in crate::cluster) fn hold(
+        &mut self,
+        id: u64,
+        node: NodeId,
+        partitions: &[PartitionId],
+    ) -> Result<(), Refusal> {
         let change = self.running_change(id)?;
         if change.closing.is_some() {
             return Err(Refusal::Order(format!("change {id} is closing: no more partitions are cut over in it")));
@@ -392,7 +398,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn seen(&mut self, id: u64, node: NodeId) -> Result<(), Refusal> {
+    pub(in crate::cluster) fn seen(&mut self, id: u64, node: NodeId) -> Result<(), Refusal> {
         self.member_mut(node)?;
         let change = self.running_change(id)?;
         if change.closing.is_none() {
@@ -406,7 +412,7 @@ impl State {
     }
 
     /// Removes a leaving member that has transferred all its data.
-    pub(super) fn left(&mut self, node: NodeId) -> Result<(), Refusal> {
+    pub(in crate::cluster) fn left(&mut self, node: NodeId) -> Result<(), Refusal> {
         let member = self.member_mut(node)?;
         if member.state != MemberState::Leaving {
             return Err(Refusal::Order(format!("{node} is {} and was not asked to leave", member.state.name())));
@@ -426,7 +432,7 @@ impl State {
     }
 
     /// Members that were declared dead.
-    pub(super) fn dead(&self) -> impl Iterator<Item = NodeId> + '_ {
+    pub(in crate::cluster) fn dead(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.members.iter().filter(|(_, member)| member.state == MemberState::Dead).map(|(node, _)| *node)
     }
 

@@ -3,7 +3,7 @@
 //! The selection is a pure function of the state and of which members respond, so every leader aims for the same
 //! voters.
 
-use super::{Member, MemberState, State};
+use crate::cluster::{Member, MemberState, State};
 use crate::model::id::NodeId;
 use alloc::collections::{BTreeMap, BTreeSet};
 

@@ -3,7 +3,7 @@
 //! The first quarantine ends automatically, so that a transient fault needs no operator. The next one lasts until an
 //! operator releases the plugin.
 
-use super::{Applied, Refusal, State};
+use crate::cluster::{Applied, Refusal, State};
 use crate::model::id::{Epoch, NodeId};
 use crate::port::ResolverHash;
 use alloc::format;
@@ -25,7 +25,12 @@ impl State {
         self.pauses.get(&hash) == Some(&since) && quarantine.is_some_and(|quarantine| quarantine.since == since)
     }
 
-    pub(super) fn pause_plugin(&mut self, hash: ResolverHash, node: NodeId, reason: &str) -> Result<Applied, Refusal> {
+    pub(in crate::cluster) fn pause_plugin(
+        &mut self,
+        hash: ResolverHash,
+        node: NodeId,
+        reason: &str,
+    ) -> Result<Applied, Refusal> {
         let before = self.quarantined_since(hash);
         let applied = self.quarantine_plugin(hash, node, reason)?;
         if let (None, Some(since)) = (before, self.quarantined_since(hash)) {
@@ -34,7 +39,7 @@ impl State {
         Ok(applied)
     }
 
-    pub(super) fn resume_plugin(&mut self, hash: ResolverHash, since: Epoch) -> Result<Applied, Refusal> {
+    pub(in crate::cluster) fn resume_plugin(&mut self, hash: ResolverHash, since: Epoch) -> Result<Applied, Refusal> {
         if !self.is_paused(hash, since) {
             return Err(Refusal::Order(format!("the quarantine of {hash:?} since epoch {} has ended", since.0)));
         }
@@ -42,7 +47,12 @@ impl State {
     }
 
     /// Quarantines a plugin until an operator releases it. This replaces a temporary quarantine.
-    pub(super) fn stop_plugin(&mut self, hash: ResolverHash, node: NodeId, reason: &str) -> Result<Applied, Refusal> {
+    pub(in crate::cluster) fn stop_plugin(
+        &mut self,
+        hash: ResolverHash,
+        node: NodeId,
+        reason: &str,
+    ) -> Result<Applied, Refusal> {
         let paused = self.ends_by_itself(hash);
         let pause = self.plugins.get_mut(&hash).filter(|_| paused).and_then(|plugin| plugin.quarantine.take());
         let applied = self.quarantine_plugin(hash, node, reason);
@@ -54,7 +64,7 @@ impl State {
 
     /// Ends a plugin's quarantine on an operator's request. Also forgets its past quarantines, so that the next one for
     /// repeated failures is temporary again.
-    pub(super) fn release_plugin(&mut self, hash: ResolverHash) -> Result<Applied, Refusal> {
+    pub(in crate::cluster) fn release_plugin(&mut self, hash: ResolverHash) -> Result<Applied, Refusal> {
         let applied = self.unquarantine(hash)?;
         self.pauses.remove(&hash);
         Ok(applied)

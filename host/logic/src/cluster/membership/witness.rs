@@ -6,7 +6,7 @@
 //!
 //! The marks are compared for each run. So a copy can't catch up by writing other batches.
 
-use super::State;
+use crate::cluster::State;
 use crate::model::id::NodeId;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

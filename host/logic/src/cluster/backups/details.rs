@@ -1,9 +1,9 @@
 //! The options and findings of schedules, and the keyspaces that an incomplete restore has opened.
 //!
-//! They stand beside [`super::Backups`], because the stored form of that type can't get further fields.
+//! They stand beside [`crate::cluster::Backups`], because the stored form of that type can't get further fields.
 
-use super::names::check_name;
-use super::{KEYSPACES_MAX, Refusal};
+use crate::cluster::names::check_name;
+use crate::cluster::{KEYSPACES_MAX, Refusal};
 use crate::model::id::KeyspaceId;
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -14,12 +14,12 @@ use serde::{Deserialize, Serialize};
 /// Without [`ScheduleOptions::check_percent`], a schedule reads each object once in this time.
 const CHECK_ALL_MS: u64 = 30 * 24 * 3_600_000;
 
-/// The part of the replicated state of backups that needs [`super::BACKUP_DETAILS_LEVEL`].
+/// The part of the replicated state of backups that needs [`crate::cluster::BACKUP_DETAILS_LEVEL`].
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct BackupDetails {
     /// By the name of the target. A schedule without an entry has the defaults.
     pub schedules: BTreeMap<String, ScheduleDetails>,
-    /// The whole keyspaces that a restore has opened although it lacked others, each with its [`super::Restore::id`].
+    /// The whole keyspaces that a restore has opened although it lacked others, each with its [`crate::cluster::Restore::id`].
     /// Clients may have written to them since, so the same command leaves them alone when it is repeated.
     pub opened_early: BTreeMap<KeyspaceId, u128>,
 }
@@ -33,7 +33,7 @@ pub struct KeptPeriods {
     pub months: u32,
 }
 
-/// What an operator has chosen for a schedule, beside its [`super::Timing`].
+/// What an operator has chosen for a schedule, beside its [`crate::cluster::Timing`].
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ScheduleOptions {
     pub kept_periods: KeptPeriods,
@@ -65,7 +65,7 @@ impl ScheduleOptions {
         self.check_percent.map_or(usual, |percent| f64::from(percent) / 100.0)
     }
 
-    pub(super) fn check(&self) -> Result<(), Refusal> {
+    pub(in crate::cluster) fn check(&self) -> Result<(), Refusal> {
         self.keyspaces.iter().chain(&self.except).try_for_each(|name| check_name("keyspace", name))?;
         let problem = if self.keyspaces.len() + self.except.len() > KEYSPACES_MAX {
             "names more keyspaces than a cluster can have"

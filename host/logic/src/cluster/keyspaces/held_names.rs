@@ -3,7 +3,7 @@
 //! A member that has not applied the drop still resolves the name to the old id. If the name were reused, that member
 //! would acknowledge writes for the new keyspace and store them in the old one.
 
-use super::{Applied, HELD_NAMES_LEVEL, Refusal, State};
+use crate::cluster::{Applied, HELD_NAMES_LEVEL, Refusal, State};
 use crate::model::id::{Epoch, NodeId};
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -12,7 +12,7 @@ use core::mem::take;
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of dropped keyspaces whose names are still reserved. All these names are part of every snapshot.
-pub(super) const HELD_NAMES_MAX: usize = 4_096;
+pub(in crate::cluster) const HELD_NAMES_MAX: usize = 4_096;
 
 /// Why the name of a dropped keyspace can't be used again yet.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -51,7 +51,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn drops_applied(&mut self, node: NodeId, epoch: Epoch) -> Result<Applied, Refusal> {
+    pub(in crate::cluster) fn drops_applied(&mut self, node: NodeId, epoch: Epoch) -> Result<Applied, Refusal> {
         let covered = self.held_names.values_mut().filter(|held| held.dropped_in <= epoch);
         match covered.map(|held| held.waits.remove(&node)).filter(|removed| *removed).count() {
             0 => Err(Refusal::Order(format!("no drop up to epoch {epoch} waits for {node}"))),
@@ -60,7 +60,7 @@ impl State {
     }
 
     /// Frees the names of dropped keyspaces for reuse, once every living member has applied the drop.
-    pub(super) fn release_names(&mut self) {
+    pub(in crate::cluster) fn release_names(&mut self) {
         let mut names = take(&mut self.held_names);
         names.retain(|_, held| {
             held.waits.retain(|node| self.has_living(*node));

@@ -4,7 +4,7 @@
 //! A trial ends when the candidate becomes the keyspace's resolver, when the keyspace gets an incompatible resolver, or
 //! when the candidate is removed.
 
-use super::{Applied, Keyspace, Quarantine, Refusal, State};
+use crate::cluster::{Applied, Keyspace, Quarantine, Refusal, State};
 use crate::model::id::KeyspaceId;
 use crate::port::{ResolverHash, Role};
 use alloc::collections::BTreeMap;
@@ -55,7 +55,12 @@ impl State {
         shadows.filter_map(|(id, _)| self.keyspaces.get(id)).map(|keyspace| keyspace.name.clone()).collect()
     }
 
-    pub(super) fn shadow_plugin(&mut self, hash: ResolverHash, name: &str, on: bool) -> Result<Applied, Refusal> {
+    pub(in crate::cluster) fn shadow_plugin(
+        &mut self,
+        hash: ResolverHash,
+        name: &str,
+        on: bool,
+    ) -> Result<Applied, Refusal> {
         let plugin = self.plugins.get(&hash).ok_or_else(|| Refusal::PluginUnknown(format!("{hash:?}")))?;
         let full_name = plugin.full_name();
         let unknown = || Refusal::KeyspaceUnknown(name.into());
@@ -84,7 +89,7 @@ impl State {
     }
 
     /// Stops testing a keyspace's candidate resolver if the candidate is incompatible with the keyspace's new resolver.
-    pub(super) fn fit_shadow(&mut self, id: KeyspaceId) {
+    pub(in crate::cluster) fn fit_shadow(&mut self, id: KeyspaceId) {
         let (Some(hash), Some(keyspace)) = (self.shadows.get(&id), self.keyspaces.get(&id)) else { return };
         let fits = self.plugins.get(hash).is_some_and(|p| check_shadow((*hash, "", p.role), keyspace).is_ok());
         if !fits {

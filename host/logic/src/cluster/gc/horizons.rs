@@ -12,7 +12,7 @@
 //!
 //! Each epoch gets a horizon once all members have finished its writes and hints. See `docs/design/tombstones.md`.
 
-use super::{PURGE_LEVEL, Refusal, State};
+use crate::cluster::{PURGE_LEVEL, Refusal, State};
 use crate::model::id::{Epoch, NodeId};
 use alloc::collections::BTreeMap;
 use alloc::string::ToString;

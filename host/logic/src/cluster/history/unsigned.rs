@@ -3,7 +3,7 @@
 //! Without this check, malicious input could nest wrappers until the stack overflows. Each wrapper takes only three
 //! bytes.
 
-use super::Entry;
+use crate::cluster::Entry;
 use alloc::boxed::Box;
 use core::fmt;
 use core::marker::PhantomData;
@@ -11,7 +11,7 @@ use serde::de::{DeserializeSeed, Deserializer, EnumAccess, Error, IntoDeserializ
 use serde::{Deserialize, forward_to_deserialize_any};
 
 /// Deserializes any entry except [`Entry::Signed`]. Used with serde's `deserialize_with`.
-pub(super) fn entry<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<Entry>, D::Error> {
+pub(in crate::cluster) fn entry<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<Entry>, D::Error> {
     Entry::deserialize(Plain(deserializer)).map(Box::new)
 }
 

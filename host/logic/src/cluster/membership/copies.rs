@@ -7,8 +7,8 @@
 //! no new ring. If N exceeds the length of the lists, a ring change first makes them longer.
 
 use super::change::{Change, Owners, same};
-use super::{Copies, Keyspace, Refusal, State};
 use crate::cluster::ring::{RING_WIDTH_MAX, Ring};
+use crate::cluster::{Copies, Entry, Keyspace, Refusal, State};
 use crate::model::id::{KeyspaceId, NodeId, PartitionId};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -21,7 +21,7 @@ impl Keyspace {
         Copies { n: self.n, r: self.r, w: self.w }
     }
 
-    pub(super) fn set_copies(&mut self, Copies { n, r, w }: Copies) {
+    pub(in crate::cluster) fn set_copies(&mut self, Copies { n, r, w }: Copies) {
         (self.n, self.r, self.w) = (n, r, w);
     }
 }
@@ -100,7 +100,7 @@ impl State {
     /// - A new read quorum might not overlap an old write quorum, so a read could miss an acknowledged write.
     /// - An acknowledged write might be on fewer owners than the new W. Future changes of the ring or the quorums
     ///   assume that W owners have it.
-    pub(super) fn gainers<'a>(
+    pub(in crate::cluster) fn gainers<'a>(
         (now, then): (Copies, Copies),
         (old, next): (&'a [NodeId], &'a [NodeId]),
     ) -> impl Iterator<Item = NodeId> + use<'a> {
@@ -126,7 +126,7 @@ impl State {
 
     /// Records the requested N, R and W of a keyspace. Applies them at once if that is safe, or else queues a
     /// coordinated transition.
-    pub(super) fn request_copies(&mut self, id: KeyspaceId, wanted: Copies) {
+    pub(in crate::cluster) fn request_copies(&mut self, id: KeyspaceId, wanted: Copies) {
         self.wanted.remove(&id);
         self.cancel_larger_quorums(id, wanted);
         let at_once = self.applies_at_once(id, wanted);
@@ -149,7 +149,7 @@ impl State {
     }
 
     /// Cancels a keyspace's running change of N, R or W, and the partition transfers that only this keyspace needed.
-    pub(super) fn cancel_copies(&mut self, id: KeyspaceId) {
+    pub(in crate::cluster) fn cancel_copies(&mut self, id: KeyspaceId) {
         if let Some(change) = &mut self.change {
             change.copies.remove(&id);
         }
@@ -164,7 +164,7 @@ impl State {
     }
 
     /// Refuses an N above [`RING_WIDTH_MAX`], or above the number of members that are up.
-    pub(super) fn check_copies(&self, keyspace: &Keyspace) -> Result<(), Refusal> {
+    pub(in crate::cluster) fn check_copies(&self, keyspace: &Keyspace) -> Result<(), Refusal> {
         let (up, n) = (self.up(), keyspace.n);
         if n > RING_WIDTH_MAX || usize::from(n) > up {
             return Err(Refusal::Invalid(format!(
@@ -184,11 +184,11 @@ impl State {
     }
 
     /// The log entry that begins a change of replication settings, if one is due. The leader proposes the entry.
-    pub(super) fn begin_copies_entry(&self) -> Option<super::Entry> {
-        (!self.due_copies().is_empty()).then_some(super::Entry::BeginCopies { changes: self.changes })
+    pub(super) fn begin_copies_entry(&self) -> Option<Entry> {
+        (!self.due_copies().is_empty()).then_some(Entry::BeginCopies { changes: self.changes })
     }
 
-    pub(super) fn begin_copies(&mut self, changes: u64) -> Result<(), Refusal> {
+    pub(in crate::cluster) fn begin_copies(&mut self, changes: u64) -> Result<(), Refusal> {
         let ring = self.formed()?.clone();
         if let Some(change) = &self.change {
             return Err(Refusal::Order(format!(

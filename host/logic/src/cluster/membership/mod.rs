@@ -1,0 +1,10 @@
+//! Which nodes are members, which partitions they own, and how both change.
+
+pub(super) mod admission;
+mod formation;
+pub(super) mod change;
+mod copies;
+pub(super) mod plan;
+pub(super) mod ring_digest;
+pub(super) mod voters;
+pub(super) mod witness;

@@ -1,0 +1,135 @@
+//! Merges the owners' records of one key interval, and finds the keys on which the owners differ.
+
+use super::{Found, ListOp, Response, Watched};
+use crate::model::id::{Key, NodeId};
+use crate::model::lineage;
+use crate::model::record::Record;
+use crate::model::version::Version;
+use crate::port::{Resolve, Role};
+use crate::protocol::page::{Listed, Page, Span};
+use crate::replica;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+/// The merged result of reading one key interval from R owners.
+#[derive(Clone, Debug, Default)]
+pub struct Interval {
+    /// The keys that may go into the client's page of results, in reading order.
+    pub found: Vec<Found>,
+    /// The key at which the quorum read stopped. `None`: it reached the end of the requested range.
+    pub stop: Option<Bytes>,
+    /// The keys on which the owners differ, with each owner's record, for read repair.
+    pub differing: Vec<(Key, Vec<(NodeId, Record)>)>,
+}
+
+impl ListOp {
+    /// Merges the records that the owners returned. Each answer may stop at a different key. The result includes only
+    /// the key range that every answer covers.
+    #[must_use]
+    pub fn interval(&self, resolve: &dyn Resolve, wall_ms: u64) -> Interval {
+        let Some(lead) = self.lead_page() else { return Interval::default() };
+        let pages = self.owners.iter().filter_map(|owner| match &owner.response {
+            Response::Page(page) => Some((owner.node, page)),
+            Response::Nothing | Response::Refused => None,
+        });
+        let pages: Vec<(NodeId, &Page)> = pages.collect();
+        let span = &self.listing.span;
+        let stop = pages.iter().fold(None, |nearest, (_, page)| span.nearest(nearest, page.stop.clone()));
+        let read = stop.as_ref().map_or_else(|| span.clone(), |stop| span.split(stop).0);
+        let (mut interval, mut merged) = (Interval { stop, ..Interval::default() }, BTreeMap::new());
+        for (engine_key, held) in differing(lead, &pages, &read) {
+            let records = held.iter().map(|(_, record)| record.clone());
+            merged.insert(engine_key, replica::merge(resolve, self.policy, records));
+            interval.differing.extend(Key::from_engine_key(engine_key).map(|key| (key, held)));
+        }
+        let mut add = |engine_key: &Bytes, record: &Record| {
+            interval.found.extend(self.show(resolve, engine_key, record, wall_ms));
+        };
+        let lead = lead.rows.iter().filter(|row| read.contains(&row.engine_key));
+        if merged.is_empty() {
+            lead.for_each(|row| add(&row.engine_key, &row.record));
+            return interval;
+        }
+        let mut all: BTreeMap<&Bytes, &Record> = lead.map(|row| (&row.engine_key, &row.record)).collect();
+        all.extend(merged.iter().map(|(engine_key, record)| (*engine_key, record)));
+        if span.reverse {
+            all.into_iter().rev().for_each(|(engine_key, record)| add(engine_key, record));
+        } else {
+            all.into_iter().for_each(|(engine_key, record)| add(engine_key, record));
+        }
+        interval
+    }
+
+    /// Converts a record into the item that the client sees. Returns `None` if the key must be left out of the results.
+    fn show(&self, resolve: &dyn Resolve, engine_key: &Bytes, record: &Record, wall_ms: u64) -> Option<Found> {
+        if let Some(Watched::After(epoch)) = self.watched
+            && record.versions().iter().all(|version| version.epoch <= epoch)
+        {
+            return None;
+        }
+        let resolved;
+        let record = if record.versions().len() > 1 && self.policy.role == Role::Resolver {
+            resolved = replica::merge(resolve, self.policy, [record.clone()]);
+            &resolved
+        } else {
+            record
+        };
+        // If a resolver plugin merges the siblings, pass it the tombstones too. The plugin decides whether a delete
+        // wins.
+        let includes_deletes = self.policy.role.sees_values() && record.versions().len() > 1;
+        let visible = |v: &&Version| if includes_deletes { !v.is_expired(wall_ms) } else { !v.is_absent(wall_ms) };
+        let mut versions: Vec<Version> = if self.policy.typed() {
+            lineage::alive(record.versions(), wall_ms).cloned().collect()
+        } else {
+            record.versions().iter().filter(visible).cloned().collect()
+        };
+        if versions.iter().all(Version::is_tombstone) {
+            if !self.shows_deletes() {
+                return None;
+            }
+            let latest = record.versions().iter().max_by_key(|version| version.timestamp());
+            versions = latest.map(|latest| Version { value: None, ..latest.clone() }).into_iter().collect();
+        }
+        let key = Key::from_engine_key(engine_key)?;
+        let context = (self.policy.causal && !self.policy.typed()).then(|| record.context());
+        let listed = Listed { key, versions, context, value_bytes: 0 };
+        Some(Found { engine_key: engine_key.clone(), listed })
+    }
+}
+
+/// Returns how one owner's `page` of records differs from `lead`, the page that the coordinator received first.
+pub(super) fn diff_against(lead: &Page, page: Page) -> Page {
+    let theirs: BTreeSet<u64> = page.rows.iter().map(|row| row.print).collect();
+    let ours: BTreeSet<u64> = lead.rows.iter().map(|row| row.print).collect();
+    let missing = (0..).zip(&lead.rows).filter(|(_, row)| !theirs.contains(&row.print)).map(|(i, _)| i).collect();
+    let rows = page.rows.into_iter().filter(|row| !ours.contains(&row.print)).collect();
+    Page { rows, missing, stop: page.stop }
+}
+
+/// Finds the keys on which the owners differ, and returns each owner's record for those keys.
+fn differing<'a>(
+    lead: &'a Page,
+    pages: &[(NodeId, &'a Page)],
+    read: &Span,
+) -> BTreeMap<&'a Bytes, Vec<(NodeId, Record)>> {
+    let others = || pages.iter().filter(|(_, page)| !core::ptr::eq(*page, lead));
+    let missing = others().flat_map(|(_, page)| &page.missing).filter_map(|at| lead.rows.get(*at as usize));
+    let keys = others().flat_map(|(_, page)| &page.rows).chain(missing).map(|row| &row.engine_key);
+    let keys: BTreeSet<&Bytes> = keys.filter(|engine_key| read.contains(engine_key)).collect();
+    if keys.is_empty() {
+        return BTreeMap::new();
+    }
+    let order = |one: &Bytes, other: &Bytes| if read.reverse { other.cmp(one) } else { one.cmp(other) };
+    let find = |page: &Page, key: &Bytes| page.rows.binary_search_by(|row| order(&row.engine_key, key)).ok();
+    let held = |page: &Page, key: &Bytes| {
+        let own = find(page, key).map(|at| &page.rows[at]);
+        let same = || {
+            let at = find(lead, key).filter(|at| page.missing.binary_search(&(*at as u32)).is_err());
+            at.map(|at| &lead.rows[at])
+        };
+        own.or_else(same).map(|row| row.record.clone()).unwrap_or_default()
+    };
+    let by_owner = |key: &'a Bytes| (key, pages.iter().map(|(node, page)| (*node, held(page, key))).collect());
+    keys.into_iter().map(by_owner).collect()
+}

@@ -1,0 +1,46 @@
+//! The nodes that a write goes to, and the quorums that it needs among them.
+
+use crate::cluster::{Nodes, Owners};
+use crate::coordinator::quorum::Spread;
+use crate::model::id::NodeId;
+use alloc::vec::Vec;
+
+/// The replicas that a write goes to. While its partition moves, these are the old and the new owners.
+///
+/// Each two-element array has one entry for the old owners and one for the new owners. Without a move, only the first
+/// entry applies.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ReplicaSet {
+    /// The owners of the key's partition. While the partition moves, its old owners come first, then its new ones.
+    pub owners: Nodes,
+    /// Bit sets that mark a moving partition's old and new owners in the field `owners`. Both are zero without a move.
+    pub owner_sets: [u16; 2],
+    /// The write quorum W, as `[old owners, new owners]`. Only the first applies unless the partition is moving.
+    pub needed: [u8; 2],
+    /// How many acknowledgements make the write's timestamp final, as `[old owners, new owners]`. Only the first
+    /// applies unless the partition is moving.
+    pub ordering: [u8; 2],
+    /// The number of zones that the acknowledgements must come from, and the zone of each owner.
+    pub spread: Spread,
+    /// The available fallback nodes with their zones, in order of preference. Empty unless the quorum is sloppy.
+    pub fallbacks: Vec<(NodeId, u8)>,
+}
+
+impl ReplicaSet {
+    /// Builds the replica set for a partition's owners. `quorum` overrides the keyspace's W, and is capped at the size
+    /// of each owner set.
+    #[must_use]
+    pub fn of(placement: Owners<'_>, quorum: Option<u8>) -> Self {
+        let owners = placement.all();
+        let sizes = [placement.old, placement.next.unwrap_or(placement.old)].map(|table| table.len().max(1) as u8);
+        let needed = [0, 1].map(|i| quorum.unwrap_or(placement.w[i]).min(sizes[i]));
+        // The timestamp is final after a majority of the owners, and at least N - W + 1, have acknowledged. They
+        // overlap every write quorum, so one would have reported an acknowledged write with a later timestamp.
+        let ordering = [0, 1].map(|i| (sizes[i] / 2 + 1).max((sizes[i] + 1).saturating_sub(placement.w[i])));
+        let bits = |table: &[NodeId]| {
+            owners.iter().enumerate().fold(0, |bits, (i, owner)| bits | u16::from(table.contains(owner)) << i)
+        };
+        let owner_sets = placement.next.map_or([0; 2], |next| [bits(placement.old), bits(next)]);
+        Self { owners, owner_sets, needed, ordering, ..Self::default() }
+    }
+}

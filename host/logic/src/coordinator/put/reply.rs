@@ -1,0 +1,87 @@
+//! Builds the client's reply to a write: its answer, or the error that says what may have been stored.
+
+use super::WriteOp;
+use crate::protocol::answer::Answer;
+use crate::protocol::error::OpError;
+use crate::protocol::message::Refused;
+use crate::replica::SIBLINGS_MAX;
+use alloc::collections::BTreeSet;
+use alloc::string::{String, ToString};
+
+impl WriteOp {
+    pub(super) fn answer(&self) -> Answer {
+        let context = (self.policy.causal && !self.policy.typed()).then(|| {
+            let mut context = self.superseded.clone();
+            context.add(self.version.dot);
+            context
+        });
+        let (acks, hints) = (self.tally.acks(), self.tally.hints());
+        if self.is_operation {
+            return Answer::Applied {
+                written: self.version.written,
+                revision: None,
+                acks,
+                hints,
+                reply: self.plugin_reply.clone(),
+            };
+        }
+        Answer::Written { written: self.version.written, revision: None, acks, hints, context }
+    }
+
+    /// The error for a write that reaches its deadline without a quorum.
+    #[must_use]
+    pub fn timed_out(&self) -> OpError {
+        OpError::Timeout {
+            write: true,
+            acks: self.tally.acks(),
+            needed: self.tally.needed(),
+            owners: self.tally.owners(),
+            hints: self.tally.hints(),
+        }
+    }
+
+    /// The error for a write whose dot the coordinator could not allocate. [`OpError::NoDot`] guarantees that nothing
+    /// was written.
+    pub(super) fn no_dot_error(&self, refused: Refused) -> OpError {
+        match refused {
+            // Report an unknown outcome, because the write may be on disk despite a storage failure. A client that is
+            // told "nothing was written" may retry through another owner, which would create a duplicate version.
+            Refused::Store | Refused::TooManySiblings => self.quorum_lost(),
+            _ if self.is_already_applied() => self.quorum_lost(),
+            refused => OpError::NoDot { refused: refused.to_string() },
+        }
+    }
+
+    fn too_many_siblings(&self) -> OpError {
+        let (acks, needed, owners) = (self.tally.acks(), self.tally.needed(), self.tally.owners());
+        OpError::TooManySiblings { max: SIBLINGS_MAX as u32, acks, needed, owners, causal: self.policy.causal }
+    }
+
+    /// The error for a write that can no longer reach its quorum.
+    pub(super) fn quorum_lost(&self) -> OpError {
+        if self.refusals.contains(&Refused::TooManySiblings) {
+            return self.too_many_siblings();
+        }
+        OpError::QuorumLost {
+            write: true,
+            acks: self.tally.acks(),
+            needed: self.tally.needed(),
+            owners: self.tally.owners(),
+            hints: self.tally.hints(),
+            refused: reasons(&self.refusals),
+        }
+    }
+}
+
+/// Formats the reasons for which nodes refused a request, as a comma-separated list for an error message.
+#[must_use]
+pub fn reasons(refusals: &BTreeSet<Refused>) -> String {
+    let mut out = String::new();
+    for refused in refusals {
+        if !out.is_empty() {
+            out.push_str(", ");
+        }
+        out.push_str(&refused.to_string());
+    }
+    out
+}

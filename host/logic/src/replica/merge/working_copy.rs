@@ -1,0 +1,284 @@
+//! The working copy of a record during a group commit: admits versions, and builds the record to store.
+
+use super::SIBLINGS_MAX;
+use crate::index::digest::{self, Delta};
+use crate::index::dots::DotAllocator;
+use crate::index::metadata::{RecordMeta, Row, Rows};
+use crate::index::purgeable::PurgeEntries;
+use crate::index::receipt::Receipt;
+use crate::model::context::Context;
+use crate::model::id::{Dot, KeyspaceId};
+use crate::model::record::Record;
+use crate::model::time::Hlc;
+use crate::model::version::Version;
+use crate::port::{Batch, Policy};
+use crate::protocol::job::WriteJob;
+use crate::protocol::message::{Refused, WriteOutcome};
+use crate::replica::ports::Ports;
+use crate::replica::read::read;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+/// The maximum total size of the siblings that client writes may create for one key. The limit keeps a record small
+/// enough for one message between nodes, even after diverged replicas merge.
+pub(super) const SIBLING_BYTES_MAX: usize = 16 << 20;
+
+/// A stored or incoming version during a merge. `fresh` is `None` if only its metadata (`row`) has been read.
+pub(super) struct Candidate {
+    pub(super) row: Row,
+    pub(super) fresh: Option<Version>,
+}
+
+/// The working copy of one record while a group commit merges writes into it.
+pub(super) struct Slot {
+    /// The record's storage key.
+    pub(super) key: Bytes,
+    pub(super) policy: Policy,
+    keyspace: KeyspaceId,
+    /// The position of this record's first write in the group commit's list of writes.
+    pub(super) first: usize,
+    /// The stored versions before the merge, ordered by dot.
+    pub(super) before: Rows,
+    /// The time (Unix seconds) under which the expiry index lists this record. Zero: the record is not listed.
+    expires_s: u32,
+    /// The versions that are not superseded, ordered by dot, without duplicates.
+    pub(super) candidates: Vec<Candidate>,
+    pub(super) superseded: Context,
+    /// Whether the current group commit has added dots to this record's set of superseded dots.
+    superseded_grew: bool,
+    pub(super) changed: bool,
+    pub(super) jobs: SmallVec<[usize; 2]>,
+    /// Whether any write to this record in the group commit comes from a client. The sibling limits apply to such
+    /// writes.
+    from_client: bool,
+    pub(super) failed: Option<Refused>,
+    /// The stored versions with their values, loaded on first use.
+    stored: Option<Vec<Version>>,
+    /// New entries that mark CRDT operations on this record as applied, so that retries are recognized. The current
+    /// group commit stores them.
+    pub(super) receipts: Vec<Receipt>,
+}
+
+impl Slot {
+    pub(super) fn open(ports: Ports<'_>, key: Bytes, first: usize, job: &WriteJob) -> Self {
+        let copies = ports.digests.copies(job.key.keyspace);
+        let (meta, mut failed) = match ports.meta_cache.get(&key) {
+            Some(meta) => (meta, None),
+            None => match read(ports.store, &key) {
+                Ok(record) => {
+                    let meta = RecordMeta::of(&record);
+                    ports.meta_cache.put(&key, meta.clone());
+                    (meta, None)
+                }
+                // With N = 1, no other owner can restore a damaged record. So a client's write overwrites the damaged
+                // record.
+                Err(Refused::DamagedRecord) if job.fresh && copies == Some(1) => (RecordMeta::default(), None),
+                Err(refused) => (RecordMeta::default(), Some(refused)),
+            },
+        };
+        if copies.is_none() {
+            // Refuse writes to an unknown keyspace, because anti-entropy has no digests to track its records.
+            failed = Some(Refused::UnknownKeyspace);
+        }
+        let mut candidates = Vec::with_capacity(meta.rows.len() + 1);
+        candidates.extend(meta.rows.iter().map(|&row| Candidate { row, fresh: None }));
+        let RecordMeta { rows: before, superseded, expires_s, .. } = meta;
+        Self {
+            key,
+            policy: job.policy,
+            keyspace: job.key.keyspace,
+            first,
+            before,
+            expires_s,
+            candidates,
+            superseded,
+            superseded_grew: false,
+            changed: false,
+            jobs: SmallVec::new(),
+            from_client: false,
+            failed,
+            stored: None,
+            receipts: Vec::new(),
+        }
+    }
+
+    /// The latest timestamp of the record's versions, ignoring the version with the dot `dot`.
+    pub(super) fn latest_except(&self, dot: Dot) -> Option<Hlc> {
+        self.candidates.iter().filter(|c| c.row.dot != dot).map(|c| c.row.written).max()
+    }
+
+    /// Adds a write's version to the record. For a data type operation, also adds its deduplication entry.
+    pub(super) fn add_write(&mut self, i: usize, job: &WriteJob, dots: &DotAllocator) -> WriteOutcome {
+        let outcome = self.admit(i, job, dots);
+        if let (Some(id), WriteOutcome::Stored) = (job.receipt, &outcome) {
+            self.receipts.push(Receipt { id, dot: job.version.dot, written: job.version.written });
+        }
+        outcome
+    }
+
+    /// Validates a write's version, adds it to the record, and removes the versions that it supersedes.
+    fn admit(&mut self, i: usize, job: &WriteJob, dots: &DotAllocator) -> WriteOutcome {
+        if !job.version.is_intact() {
+            return WriteOutcome::Refused(Refused::Damaged);
+        }
+        let is_here = |dot: &Dot| self.superseded.covers(*dot) || self.candidates.iter().any(|c| c.row.dot == *dot);
+        if !job.required_dots.iter().all(is_here) {
+            return WriteOutcome::Refused(Refused::Busy);
+        }
+        // A later write has already superseded the incoming version. Acknowledge the version without checking whether
+        // its timestamp is stale.
+        if job.allocate_dot.is_none() && self.superseded.covers(job.version.dot) {
+            self.supersede(&job.superseded);
+            self.jobs.push(i);
+            return WriteOutcome::Stored;
+        }
+        // Reject a client's write unless it is newer than all other versions. Check even if the write is already
+        // stored, because a hint may have delivered it unchecked. CRDTs are exempt: timestamps don't order their
+        // states.
+        let makes_stale = |at: &Hlc| job.fresh && !self.policy.typed() && *at >= job.version.written;
+        if let Some(latest) = self.latest_except(job.version.dot).filter(makes_stale) {
+            return WriteOutcome::StaleTimestamp { latest };
+        }
+        // A Paxos proposal has the same dot as the stored version, so the check above skipped that version.
+        let is_outbid = |at: &Hlc| job.fresh && job.version.trail.is_some() && *at > job.version.written;
+        if let Some(latest) = self.candidates.iter().map(|c| c.row.written).find(is_outbid) {
+            return WriteOutcome::StaleTimestamp { latest };
+        }
+        let mut version = job.version.clone();
+        let mut outcome = WriteOutcome::Stored;
+        if let Some(clock) = job.allocate_dot {
+            let Some(allocated) = dots.next(self.highest(job), clock) else {
+                return WriteOutcome::Refused(Refused::Damaged);
+            };
+            (version.dot.counter, outcome) = (allocated.counter, WriteOutcome::DotAllocated(allocated));
+            self.superseded.add_preceding(version.dot, allocated.skipped);
+        }
+        let dot = version.dot;
+        self.supersede(&job.superseded);
+        if !self.superseded.covers(dot) {
+            // Never go back to a lower Paxos ballot, even if the stored version is suspected to be corrupt.
+            let replaces = job.replaces && version.trail.is_none();
+            self.put(version, replaces);
+        }
+        self.jobs.push(i);
+        self.from_client |= job.fresh && !job.restores;
+        outcome
+    }
+
+    /// Returns the highest dot counter that the writing node has used for this key since it booted, according to the
+    /// record and the write's causal context.
+    pub(super) fn highest(&self, job: &WriteJob) -> Option<u64> {
+        let Dot { node, incarnation, .. } = job.version.dot;
+        let ours = |c: &&Candidate| (c.row.dot.node, c.row.dot.incarnation) == (node, incarnation);
+        let living = self.candidates.iter().filter(ours).map(|c| c.row.dot.counter).max();
+        living.max(self.superseded.highest(node, incarnation)).max(job.superseded.highest(node, incarnation))
+    }
+
+    /// Marks these dots as superseded, and removes their versions.
+    pub(super) fn supersede(&mut self, superseded: &Context) {
+        if self.superseded.unite(superseded) {
+            self.candidates.retain(|c| !self.superseded.covers(c.row.dot));
+            self.superseded_grew = true;
+            self.changed = true;
+        }
+    }
+
+    /// Inserts a version, keeping the versions sorted by dot. If the dot is already present, the later timestamp wins.
+    /// With `replaces`, the stored copy counts as corrupt and always loses.
+    pub(super) fn put(&mut self, version: Version, replaces: bool) {
+        let candidate = Candidate { row: Row::of(&version), fresh: Some(version) };
+        match self.candidates.binary_search_by_key(&candidate.row.dot, |c| c.row.dot) {
+            Err(at) => self.candidates.insert(at, candidate),
+            // The same write arrived again with a later timestamp from its coordinator. Keep the later copy.
+            Ok(at) if self.candidates[at].row.written < candidate.row.written => self.candidates[at] = candidate,
+            Ok(at) if replaces && Row { superseded: 0, ..self.candidates[at].row } != candidate.row => {
+                self.candidates[at] = candidate;
+            }
+            Ok(_) => return,
+        }
+        self.changed = true;
+    }
+
+    /// Resolves a conflict by keeping only the winning version, at index `row`.
+    pub(super) fn keep(&mut self, row: usize) {
+        let only = self.candidates.swap_remove(row);
+        if self.policy.causal {
+            // Mark the losing versions as superseded. Otherwise an owner that lacks the winning version could replicate
+            // the losing versions back to this node.
+            self.candidates.drain(..).for_each(|c| self.superseded.add(c.row.dot));
+            self.superseded_grew = true;
+        }
+        // The record must be rewritten if the winning version is new, or if a stored version lost the conflict.
+        self.changed =
+            self.superseded_grew || only.fresh.is_some() || self.candidates.iter().any(|c| c.fresh.is_none());
+        self.candidates.clear();
+        self.candidates.push(only);
+    }
+
+    /// Refuses this group commit's writes to the record if they would leave more than [`SIBLINGS_MAX`] siblings. The
+    /// limit applies only if at least one of the writes is from a client.
+    pub(super) fn limit_siblings(&mut self) {
+        if self.from_client && self.candidates.len() > SIBLINGS_MAX {
+            self.failed = Some(Refused::TooManySiblings);
+        }
+    }
+
+    /// Builds the record to write, or returns `None` if the merge changed nothing. Reads missing values from the store.
+    pub(super) fn record(&mut self, ports: Ports<'_>, key: &[u8]) -> Result<Option<Record>, Refused> {
+        if let Some(refused) = self.failed {
+            return Err(refused);
+        }
+        if !self.changed {
+            return Ok(None);
+        }
+        if self.superseded.is_too_large() {
+            return Err(Refused::ContextTooLarge);
+        }
+        let versions = self.versions(ports, key)?;
+        self.stored = None;
+        let bytes = versions.iter().map(Version::value_bytes).sum::<usize>();
+        if self.from_client && versions.len() > 1 && bytes > SIBLING_BYTES_MAX {
+            return Err(Refused::TooManySiblings);
+        }
+        self.candidates.clear();
+        Ok(Some(Record::of_all(versions).with_superseded(&self.superseded)))
+    }
+
+    /// Returns the record's surviving versions with their values. Reads missing values from the store.
+    pub(super) fn versions(&mut self, ports: Ports<'_>, key: &[u8]) -> Result<Vec<Version>, Refused> {
+        if self.stored.is_none() && self.candidates.iter().any(|c| c.fresh.is_none()) {
+            self.stored = Some(read(ports.store, key)?.into_versions());
+        }
+        let stored = self.stored.as_deref().unwrap_or_default();
+        let of = |candidate: &Candidate| {
+            let stored = || stored.iter().find(|v| v.dot == candidate.row.dot).cloned();
+            candidate.fresh.clone().or_else(stored).ok_or(Refused::Store)
+        };
+        let mut versions = Vec::with_capacity(self.candidates.len());
+        self.candidates.iter().try_for_each(|candidate| of(candidate).map(|version| versions.push(version)))?;
+        Ok(versions)
+    }
+
+    /// Returns the metadata of the updated `record`. Appends the resulting changes of the anti-entropy digests to
+    /// `deltas`.
+    pub(super) fn meta(&self, key: &[u8], record: &Record, deltas: &mut Vec<Delta>) -> RecordMeta {
+        let meta = RecordMeta::of(record);
+        digest::difference(key, self.keyspace, &self.before, &meta.rows, deltas);
+        meta
+    }
+
+    /// Appends changes to `batch` that update the record's entries in the indexes of tombstones and of expiring values.
+    pub(super) fn index(&self, key: &[u8], record: &Record, batch: &mut Batch) {
+        let entries = PurgeEntries::of(record);
+        if entries.expires_s != self.expires_s {
+            batch.extend(PurgeEntries { deleted: None, expires_s: self.expires_s }.deletes(key));
+        }
+        batch.extend(entries.puts(key));
+    }
+
+    /// Returns the size of the values that a delete frees, or zero if `record` still holds a value.
+    pub(super) fn deleted_bytes(&self, record: &Record) -> u64 {
+        if record.is_absent(0) { self.before.iter().map(|row| u64::from(row.size)).sum() } else { 0 }
+    }
+}
