@@ -1,4 +1,4 @@
-//! Derives the first fresh seed from the source files of the logic and of the simulator.
+//! Derives the first fresh seed from the source files of the logic, of its pacing crate and of the simulator.
 //!
 //! The same code always runs the same seeds, with or without git. A change of other files draws no new ones.
 
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 pub(crate) fn fresh() -> u64 {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     // The shift leaves space for any number of seeds after the first.
-    digest(&root, &["host/logic", "tests/sim"]) >> 1
+    digest(&root, &["host/pacing", "host/logic", "tests/sim"]) >> 1
 }
 
 /// Lists the Rust files and the manifests below `folder`, in a fixed order. Paths are relative to `root`.
