@@ -1,13 +1,15 @@
 //! Simulated clients. Each client sends one request at a time, retries some failures, and records the results in the
 //! history.
 
-use crate::endings;
+mod endings;
+pub(crate) mod operators;
+pub(crate) mod lists;
+
 use crate::fault::Fault;
 use crate::history::{Action, History, Observed};
-use crate::lists;
-use crate::machine::{Machine, START_MS};
+use crate::mocks::machine::Machine;
 use crate::mutation::Mutation;
-use crate::plan::{MS, Plan, part};
+use crate::plan::{MS, Plan, START_MS, part};
 use crate::rng::Rng;
 use crate::sim_state::{Phase, SimState};
 use crate::workloads::{Generated, Generator, Known, Workload};

@@ -1,4 +1,4 @@
-//! The classes of faults that the simulator injects. Each run's plan sets their rate, and the module `inject`
+//! The classes of faults that the simulator injects. Each run's plan sets their rate, and `world::faults`
 //! implements them.
 
 macro_rules! faults {

@@ -1,8 +1,12 @@
 //! The history of client operations, which the invariants check. Written values are unique, so a read identifies the
 //! write that it observed.
 
-use crate::linearizable::check::{Call, Value};
+pub mod register;
+pub mod backups;
+
+use mks_logic::model::id::Key;
 use mks_logic::model::time::Hlc;
+use register::{Call, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A time on the simulator's global clock, which has no skew or drift, in microseconds.
@@ -92,4 +96,16 @@ impl History {
         self.events.push(Event { key, action, began, ended: None, observed });
         self.events.len() - 1
     }
+}
+
+/// A read that tests the guarantees of a client's session token.
+#[derive(Clone, Debug)]
+pub struct SessionRead {
+    pub(crate) client: usize,
+    pub key: Key,
+    /// The lowest timestamp that the read may return, according to the client's session guarantees.
+    pub promised: Hlc,
+    /// Whether the version that the client saw earlier may have been purged. True if every node's tombstone GC cutoff
+    /// had reached that version when the read began.
+    pub below_watermark: bool,
 }

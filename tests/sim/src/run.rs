@@ -3,6 +3,7 @@
 use crate::fault::{Fault, FaultSet};
 use crate::history::Event;
 use crate::plan::{DEADLINE_MS, MS, Plan, Reduction};
+use crate::report::{Report, Violation};
 use crate::sim_state::{Phase, SimState};
 use crate::trace::Retention;
 use crate::workloads::Known;
@@ -10,68 +11,9 @@ use crate::world::World;
 use bytes::Bytes;
 use mks_logic::model::id::NodeId;
 use mks_logic::protocol::request::Request;
-use std::collections::BTreeMap;
 
 /// The maximum number of runs that the simulator tries while it minimizes a failing run.
 const SHRINK_RUNS_MAX: usize = 200;
-
-/// A violation of an invariant.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Violation {
-    pub invariant: &'static str,
-    /// A description of what the invariant found.
-    pub text: String,
-    /// When the invariant was violated, on the simulator's global clock.
-    pub at_us: u64,
-}
-
-/// Statistics of one run, or the totals of many runs.
-#[derive(Clone, Debug, Default)]
-pub struct Report {
-    pub runs: u64,
-    /// The simulated duration, without the idle periods that the simulator jumped over.
-    pub simulated_us: u64,
-    /// The simulated duration of the phase in which clients sent requests.
-    pub load_us: u64,
-    /// The number of messages, requests, timer ticks and other inputs that nodes processed.
-    pub steps: u64,
-    /// The number of successful operations.
-    pub good: u64,
-    /// The number of failed operations.
-    pub bad: u64,
-    /// The number of recorded client operations that the invariants checked.
-    pub checked: u64,
-    /// The number of injected faults, by class.
-    pub faults: BTreeMap<Fault, u64>,
-    /// What backups and restores did, and how much of it the invariant `backups` has checked.
-    pub backups: BTreeMap<&'static str, u64>,
-}
-
-impl Report {
-    pub fn add(&mut self, other: &Self) {
-        self.runs += other.runs;
-        self.simulated_us += other.simulated_us;
-        self.load_us += other.load_us;
-        self.steps += other.steps;
-        self.good += other.good;
-        self.bad += other.bad;
-        self.checked += other.checked;
-        for (fault, more) in &other.faults {
-            *self.faults.entry(*fault).or_default() += more;
-        }
-        for (what, more) in &other.backups {
-            *self.backups.entry(what).or_default() += more;
-        }
-    }
-
-    pub(crate) fn count_backup(&mut self, what: &'static str, more: usize) {
-        *self.backups.entry(what).or_default() += more as u64;
-    }
-
-    pub(crate) fn count(&mut self, fault: Fault) {
-        *self.faults.entry(fault).or_default() += 1;
-    }
-}
 
 /// The result of a run.
 #[derive(Debug)]
@@ -119,7 +61,7 @@ fn load(world: &mut World) {
     let ran_us = |world: &World| world.sim.now_us - world.sim.skipped_us;
     let end = world.sim.plan.load_us;
     if let Some(script) = world.sim.plan.script {
-        script(world);
+        world.run_script(script);
     }
     while ran_us(world) < end && world.violation.is_none() && !world.is_exhausted() {
         let step = (end - ran_us(world)).min(100 * MS);

@@ -1,15 +1,18 @@
 //! The state of a run that invariants can inspect.
 
-use crate::backups::Backup;
-use crate::endings::ClockErrors;
+pub mod expiry;
+
 use crate::history::History;
-use crate::log::Log;
-use crate::machine::Machine;
-use crate::plan::Plan;
+use crate::history::backups::Backup;
+use crate::mocks::log::Log;
+use crate::mocks::machine::Machine;
+use crate::mutation::Mutation;
+use crate::plan::{PARTITION_BITS, Plan};
 use crate::rng::Rng;
+use expiry::ClockErrors;
 use mks_logic::cluster::{MemberState, State};
-use mks_logic::model::id::{Epoch, Key, NodeId};
-use mks_logic::model::time::Hlc;
+use mks_logic::model::id::{Epoch, Key, KeyspaceId, NodeId, PartitionId};
+use mks_logic::model::time::{Clocks, Hlc};
 use mks_logic::node::Node;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -127,5 +130,42 @@ impl SimState {
     #[must_use]
     pub fn machine(&self, id: NodeId) -> &Machine {
         &self.machines[id.0 as usize - 1]
+    }
+
+    /// The hybrid logical clock and the wall clock that `node` attaches to an outgoing message.
+    pub(crate) fn clocks(&self, node: &Node, wall_ms: u64) -> Clocks {
+        let hybrid = node.clock().max(Hlc::from_ms(wall_ms));
+        if self.plan.mutation == Some(Mutation::NoWallClock) { hybrid.into() } else { Clocks { hybrid, wall_ms } }
+    }
+
+    /// Returns each keyspace's replication factor, for anti-entropy. With the injected bug `UngroupedDigests`, returns
+    /// the initial factors instead of the current ones.
+    pub(crate) fn copies_known(&self, state: &State) -> Vec<(KeyspaceId, u8)> {
+        let state = if self.plan.mutation == Some(Mutation::UngroupedDigests) { &self.initial_state } else { state };
+        state.all_copies_max().collect()
+    }
+
+    /// Describes the work that tombstone GC has left before the run can end. Returns `None` if no work remains.
+    #[must_use]
+    pub fn pending_gc(&self) -> Option<String> {
+        let (state, goal) = (&self.log.state, self.gc_goal?);
+        let mut partitions = (0..1 << PARTITION_BITS).map(PartitionId);
+        if let Some(partition) = partitions.find(|partition| state.watermark(*partition).epoch < goal) {
+            let (watermark, closed, waits) = (state.watermark(partition), state.closed(), state.awaits(partition));
+            let nodes = self.present().map(|machine| (machine.id, machine.node.as_ref().map(Node::gc_progress)));
+            let nodes: Vec<_> = nodes.collect();
+            return Some(format!(
+                "{partition} has the watermark {watermark:?}, below {goal}; {closed:?} is closed, awaiting {waits:?}: \
+                 {nodes:?}"
+            ));
+        }
+        let busy = |node: &Node| {
+            let progress = node.gc_progress();
+            progress.confirming + progress.purging > 0 || progress.undrained.is_some()
+        };
+        let late =
+            |machine: &&Machine| machine.applied < self.log.entries.len() || machine.node.as_ref().is_none_or(busy);
+        let late = self.present().find(late)?;
+        Some(format!("{} is not done: {:?}", late.id, late.node.as_ref().map(Node::gc_progress)))
     }
 }

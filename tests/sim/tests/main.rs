@@ -5,7 +5,8 @@ mod sources;
 
 use mks_tests_sim::mutation::Mutation;
 use mks_tests_sim::plan::{Plan, Reduction, Scenario};
-use mks_tests_sim::run::{Report, run, shrink};
+use mks_tests_sim::report::Report;
+use mks_tests_sim::run::{run, shrink};
 use mks_tests_sim::trace::Retention;
 use std::collections::BTreeSet;
 

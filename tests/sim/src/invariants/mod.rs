@@ -1,45 +1,13 @@
 //! The invariants (test oracles) that every run must satisfy. Each invariant is one file.
 
-mod acks;
-pub(crate) mod backups;
-mod bounds;
-mod chosen;
-mod convergence;
-mod data_types;
-mod dots;
-mod drops;
-mod epochs;
-mod expiry;
-mod forks;
-mod future;
-mod handover;
-mod joins;
-mod leftovers;
-mod levels;
-mod linearizable;
-mod liveness;
-mod merging;
-mod moves;
-mod order;
-mod meta_cache;
-mod phantoms;
-mod ranges;
-mod replaced;
-mod replies;
-mod rights;
-mod scrub;
-mod tombstone_gc;
-mod sessions;
-pub mod siblings;
-mod timestamps;
-mod digests;
-pub mod visibility;
-mod watched;
+pub mod consistency;
+pub(crate) mod durability;
+mod cluster;
+mod node;
 
-use crate::backups::Backup;
 use crate::clients::PendingRequest;
-use crate::history::RegisterEvent;
-use crate::sessions::SessionRead;
+use crate::history::backups::Backup;
+use crate::history::{RegisterEvent, SessionRead};
 use crate::sim_state::SimState;
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Key, NodeId};
@@ -147,53 +115,53 @@ pub trait Invariant {
 #[must_use]
 pub fn all() -> Vec<Box<dyn Invariant>> {
     vec![
-        Box::<acks::Acks>::default(),
-        Box::<backups::Backups>::default(),
-        Box::<bounds::Bounds>::default(),
-        Box::<chosen::Chosen>::default(),
-        Box::<convergence::Convergence>::default(),
-        Box::<data_types::DataTypes>::default(),
-        Box::<dots::Dots>::default(),
-        Box::<drops::Drops>::default(),
-        Box::<epochs::Epochs>::default(),
-        Box::<expiry::Expiry>::default(),
-        Box::<forks::Forks>::default(),
-        Box::<future::Future>::default(),
-        Box::<handover::Handover>::default(),
-        Box::<joins::Joins>::default(),
-        Box::<leftovers::Leftovers>::default(),
-        Box::<levels::Levels>::default(),
-        Box::<linearizable::Linearizable>::default(),
-        Box::<liveness::Liveness>::default(),
-        Box::<merging::Merging>::default(),
-        Box::<moves::Moves>::default(),
-        Box::<order::Order>::default(),
-        Box::<meta_cache::MetaCache>::default(),
-        Box::<phantoms::Phantoms>::default(),
-        Box::<ranges::Ranges>::default(),
-        Box::<replaced::Replaced>::default(),
-        Box::<replies::Replies>::default(),
-        Box::<rights::Rights>::default(),
-        Box::<scrub::Scrub>::default(),
-        Box::<tombstone_gc::TombstoneGc>::default(),
-        Box::<sessions::Sessions>::default(),
-        Box::<siblings::Siblings>::default(),
-        Box::<timestamps::Timestamps>::default(),
-        Box::<digests::Digests>::default(),
-        Box::<visibility::Visibility>::default(),
-        Box::<watched::Watched>::default(),
+        Box::<durability::acks::Acks>::default(),
+        Box::<durability::backups::Backups>::default(),
+        Box::<node::bounds::Bounds>::default(),
+        Box::<durability::chosen::Chosen>::default(),
+        Box::<durability::convergence::Convergence>::default(),
+        Box::<consistency::data_types::DataTypes>::default(),
+        Box::<durability::dots::Dots>::default(),
+        Box::<cluster::drops::Drops>::default(),
+        Box::<cluster::epochs::Epochs>::default(),
+        Box::<consistency::expiry::Expiry>::default(),
+        Box::<cluster::forks::Forks>::default(),
+        Box::<node::future::Future>::default(),
+        Box::<durability::handover::Handover>::default(),
+        Box::<consistency::joins::Joins>::default(),
+        Box::<node::leftovers::Leftovers>::default(),
+        Box::<cluster::levels::Levels>::default(),
+        Box::<consistency::linearizable::Linearizable>::default(),
+        Box::<node::liveness::Liveness>::default(),
+        Box::<consistency::merging::Merging>::default(),
+        Box::<durability::moves::Moves>::default(),
+        Box::<consistency::order::Order>::default(),
+        Box::<node::meta_cache::MetaCache>::default(),
+        Box::<consistency::phantoms::Phantoms>::default(),
+        Box::<consistency::ranges::Ranges>::default(),
+        Box::<cluster::replaced::Replaced>::default(),
+        Box::<node::replies::Replies>::default(),
+        Box::<cluster::rights::Rights>::default(),
+        Box::<durability::scrub::Scrub>::default(),
+        Box::<durability::tombstone_gc::TombstoneGc>::default(),
+        Box::<consistency::sessions::Sessions>::default(),
+        Box::<consistency::siblings::Siblings>::default(),
+        Box::<consistency::timestamps::Timestamps>::default(),
+        Box::<node::digests::Digests>::default(),
+        Box::<consistency::visibility::Visibility>::default(),
+        Box::<consistency::watched::Watched>::default(),
     ]
 }
 
 /// Creates the invariants that need no history of clients, and that work with any number of partitions.
 pub(crate) fn of_nodes() -> Vec<Box<dyn Invariant>> {
     vec![
-        Box::<bounds::Bounds>::default(),
-        Box::<dots::Dots>::default(),
-        Box::<epochs::Epochs>::default(),
-        Box::<forks::Forks>::default(),
-        Box::<scrub::Scrub>::default(),
-        Box::<digests::Digests>::default(),
+        Box::<node::bounds::Bounds>::default(),
+        Box::<durability::dots::Dots>::default(),
+        Box::<cluster::epochs::Epochs>::default(),
+        Box::<cluster::forks::Forks>::default(),
+        Box::<durability::scrub::Scrub>::default(),
+        Box::<node::digests::Digests>::default(),
     ]
 }
 

@@ -4,13 +4,25 @@
 //! delays, and where and when faults strike. A large share of the seeds catches the bug, however the logic uses random
 //! numbers.
 
-use super::{MS, Plan, scripts, usual_limits};
+use super::draw::usual_limits;
+use super::{MS, PaxosPlan, Plan};
 use crate::fault::{Fault, FaultSet};
-use crate::linearizable::{self, PaxosPlan};
 use crate::mutation::Mutation as Bug;
 use crate::workloads::Workload;
-use crate::world::World;
 use mks_logic::model::limits::Limits;
+
+/// A fixed sequence of requests and faults. The module `world::scripts` runs it.
+#[derive(Clone, Copy, Debug)]
+pub enum Script {
+    MoveBackAndForth,
+    MoveAway,
+    SetOneClockAhead,
+    CorruptUnreadRecord,
+    ReturnToOldDisk,
+    ReadAfterRepair,
+    ReadAfterRestart,
+    ReadAfterMove,
+}
 
 /// A kind of run with a name, and the deliberate bugs that its seeds must catch.
 #[derive(Debug)]
@@ -134,7 +146,7 @@ fn purging(seed: u64, workload: Workload, faults: &[Fault]) -> Plan {
 }
 
 /// Lets `script` inject the faults of `plan`, instead of the random schedule.
-fn scripted(script: fn(&mut World), plan: Plan) -> Plan {
+fn scripted(script: Script, plan: Plan) -> Plan {
     Plan { script: Some(script), every_us: u64::MAX / 4, ..plan }
 }
 
@@ -148,7 +160,7 @@ fn full_disks(seed: u64) -> Plan {
 
 fn unread_record(seed: u64) -> Plan {
     let plan = busy(seed, Workload::Registers, &[Fault::BitFlip, Fault::Drop]);
-    scripted(scripts::corrupt_unread_record, Plan { operations: 0, ..plan })
+    scripted(Script::CorruptUnreadRecord, Plan { operations: 0, ..plan })
 }
 
 /// Writes of one key compete, and the clocks of their coordinators disagree.
@@ -163,7 +175,7 @@ fn clocks_ahead(seed: u64) -> Plan {
 }
 
 fn one_clock_ahead(seed: u64) -> Plan {
-    scripted(scripts::set_one_clock_ahead, busy(seed, Workload::Registers, &[Fault::SetBack]))
+    scripted(Script::SetOneClockAhead, busy(seed, Workload::Registers, &[Fault::SetBack]))
 }
 
 /// Owners miss writes, but still reach a quorum for their own requests.
@@ -217,7 +229,7 @@ fn old_hints(seed: u64) -> Plan {
 fn moves(seed: u64) -> Plan {
     let plan = Plan { nodes: 4, keys: 16, clients: 16, ..busy(seed, Workload::Registers, &[Fault::Members]) };
     let plan = Plan { operations: 1_500, think_us: 30 * MS, load_us: 1_800 * MS, lasting_us: 100 * MS, ..plan };
-    scripted(scripts::move_back_and_forth, plan)
+    scripted(Script::MoveBackAndForth, plan)
 }
 
 /// Each key has one owner, so no other copy hides a write that a move has missed.
@@ -280,7 +292,7 @@ fn late_hints(seed: u64) -> Plan {
 fn kept_partitions(seed: u64) -> Plan {
     let plan = purging(seed, Workload::Deletes, &[Fault::Members]);
     let limits = Limits { move_keep_ms: 3_000, ..plan.limits };
-    scripted(scripts::move_away, Plan { nodes: 4, keys: 24, load_us: 1_500 * MS, lasting_us: 20 * MS, limits, ..plan })
+    scripted(Script::MoveAway, Plan { nodes: 4, keys: 24, load_us: 1_500 * MS, lasting_us: 20 * MS, limits, ..plan })
 }
 
 /// Values expire and are purged while the clocks disagree.
@@ -345,26 +357,25 @@ fn lone_owners(seed: u64) -> Plan {
 /// A node returns to a disk that has values whose deletes were purged since.
 fn old_disk(seed: u64) -> Plan {
     let plan = purging(seed, Workload::Tombstones, &[Fault::OldDisk]);
-    scripted(scripts::return_to_old_disk, Plan { keys: 40, operations: 200, ..plan })
+    scripted(Script::ReturnToOldDisk, Plan { keys: 40, operations: 200, ..plan })
 }
 
 /// A run in which `script` sends all requests. Only its proposer stores each new value.
-fn outbid(seed: u64, script: fn(&mut World)) -> Plan {
+fn outbid(seed: u64, script: Script) -> Plan {
     let paxos = Some(PaxosPlan { lost_percent: 100, bursts: true, ..REGISTERS });
     scripted(script, Plan { paxos, operations: 0, epoch_us: 5_000 * MS, ..Plan::calm(seed) })
 }
 
 fn outbid_repair(seed: u64) -> Plan {
-    outbid(seed, linearizable::scripts::read_after_repair)
+    outbid(seed, Script::ReadAfterRepair)
 }
 
 fn outbid_restart(seed: u64) -> Plan {
-    outbid(seed, linearizable::scripts::read_after_restart)
+    outbid(seed, Script::ReadAfterRestart)
 }
 
 /// The keys are in all partitions, so that the script finds one that moves in the way it needs.
 fn outbid_move(seed: u64) -> Plan {
-    let (faults, plan) =
-        (FaultSet::default().with(Fault::Members), outbid(seed, linearizable::scripts::read_after_move));
+    let (faults, plan) = (FaultSet::default().with(Fault::Members), outbid(seed, Script::ReadAfterMove));
     Plan { faults, spares: 1, keys: 100, lasting_us: 20 * MS, ..plan }
 }

@@ -1,10 +1,8 @@
 //! Hand-written parameters for special simulation runs, which random seeds never produce.
 
-use super::{DEADLINE_MS, MS, Plan, SLOW_GOSSIP, part, quorums, usual_limits};
+use super::draw::{SLOW_GOSSIP, quorums, usual_limits};
+use super::{DEADLINE_MS, MS, PARTITION_BITS, PaxosPlan, Plan, START_MS, part};
 use crate::fault::{Fault, FaultSet};
-use crate::linearizable::PaxosPlan;
-use crate::log::PARTITION_BITS;
-use crate::machine::START_MS;
 use crate::rng::Rng;
 use crate::workloads::Workload;
 use mks_logic::cluster::Copies;

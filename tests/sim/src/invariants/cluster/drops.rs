@@ -1,0 +1,53 @@
+//! Checks that after recovery no node has a record, an anti-entropy hash or a hint of a dropped keyspace.
+
+use crate::fault::Fault;
+use crate::invariants::{Invariant, Verdict};
+use crate::mocks::machine::Machine;
+use crate::sim_state::{Phase, SimState};
+use mks_logic::index::digest::Digests as _;
+use mks_logic::model::id::{Key, KeyspaceId};
+use mks_logic::port::{Read as _, Table};
+use mks_logic::protocol::job::{Hint, HintId};
+use std::ops::ControlFlow;
+
+#[derive(Debug, Default)]
+pub(crate) struct Drops;
+
+/// The keyspaces of all records and hints on a machine's disk.
+fn held(machine: &Machine) -> Vec<KeyspaceId> {
+    let mut held = Vec::new();
+    let mut note = |keyspace: Option<KeyspaceId>| {
+        held.extend(keyspace);
+        ControlFlow::Continue(())
+    };
+    let _ = machine
+        .disk
+        .scan(Table::Records, &[], None, &mut |key, _| note(Key::from_engine_key(key).map(|key| key.keyspace)));
+    let _ = machine.disk.scan(Table::Hints, &[], None, &mut |key, value| {
+        let hint = HintId::from_engine_key(key).and_then(|id| Hint::decode(id, &value.to_vec().into()));
+        note(hint.map(|hint| hint.key.keyspace))
+    });
+    held
+}
+
+impl Invariant for Drops {
+    fn name(&self) -> &'static str {
+        "drops"
+    }
+
+    fn ended(&mut self, sim: &SimState) -> Verdict {
+        let state = &sim.log.state;
+        if sim.phase != Phase::Liveness || !sim.plan.faults.has(Fault::Drop) || sim.plan.faults.has(Fault::BitFlip) {
+            return Ok(());
+        }
+        for machine in sim.present().filter(|machine| state.members.contains_key(&machine.id)) {
+            if let Some(keyspace) = held(machine).into_iter().find(|keyspace| state.is_dropped(*keyspace)) {
+                return Err(format!("{} still holds something of {keyspace}, which was dropped", machine.id));
+            }
+            if machine.digests.dropped(KeyspaceId(state.keyspace_next)).is_some() {
+                return Err(format!("{} still has digests of a dropped keyspace", machine.id));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,8 @@
+//! What the nodes must agree on: epochs, the ring, feature levels, keyspaces and rights.
+
+pub(super) mod epochs;
+pub(super) mod forks;
+pub(super) mod levels;
+pub(super) mod drops;
+pub(super) mod replaced;
+pub(super) mod rights;

@@ -1,0 +1,126 @@
+//! Checks the guarantees of a linearizable keyspace, from what its clients saw.
+//!
+//! - The operations on each key are linearizable, with unknown outcomes and expiry.
+//! - A value keeps its revision, and a write gets a higher revision than all that were seen before it began.
+//! - No read returns a value that has expired on all clocks.
+
+use crate::history::register::{Call, Expect, Value, check};
+use crate::history::{RegisterEvent, Seen};
+use crate::invariants::{Invariant, Verdict};
+use crate::sim_state::SimState;
+use mks_logic::model::time::Hlc;
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Debug, Default)]
+pub(crate) struct Linearizable;
+
+impl Invariant for Linearizable {
+    fn name(&self) -> &'static str {
+        "linearizable"
+    }
+
+    fn register_replied(&mut self, _sim: &SimState, event: &RegisterEvent) -> Verdict {
+        match event.seen {
+            Some(Seen::Value { value, .. }) if event.call.writes.is_some() && event.call.expect.holds(value) => {
+                Err(format!("{event:?} fails, but shows a value for which its condition holds"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn ended(&mut self, sim: &SimState) -> Verdict {
+        let Some(paxos) = sim.plan.paxos else { return Ok(()) };
+        for (at, key) in sim.keys.iter().enumerate() {
+            let of_key = sim.history.registers.iter().filter(|event| event.key == at && !event.is_void);
+            let events: Vec<&RegisterEvent> = of_key.collect();
+            let expiring = events.iter().filter(|event| event.expires_ms > 0);
+            let expiries: BTreeMap<_, _> =
+                expiring.filter_map(|event| Some((event.call.writes??, sim.expiry(event.expires_ms)))).collect();
+            let calls = if paxos.typed { counter_calls(&events) } else { register_calls(&events) };
+            let calls = if expiries.is_empty() { without_idle_puts(calls) } else { calls };
+            let is_expired = |call: &&Call| {
+                let (Expect::Is(Some(value)), Some(_)) = (call.expect, call.ended) else { return false };
+                expiries.get(&value).is_some_and(|expiry| expiry.latest < call.began)
+            };
+            let expired =
+                calls.iter().find(is_expired).map_or(Ok(()), |call| Err(format!("{call:?} sees an expired value")));
+            let earliest = expiries.iter().map(|(value, expiry)| (*value, expiry.earliest)).collect();
+            expired
+                .and_then(|()| check_revisions(&events))
+                .and_then(|()| check(&calls, &earliest))
+                .map_err(|why| format!("{key:?}: {why}"))?;
+        }
+        Ok(())
+    }
+}
+
+/// Translates the requests for one key into operations on a register. A failed condition becomes a read.
+fn register_calls(events: &[&RegisterEvent]) -> Vec<Call> {
+    let call_of = |RegisterEvent { call, seen, .. }: &&RegisterEvent| match seen {
+        Some(Seen::Value { value, .. }) => Some(Call { expect: Expect::Is(*value), writes: None, ..*call }),
+        Some(Seen::Omitted) => Some(Call { expect: Expect::IsNot(None), writes: None, ..*call }),
+        Some(Seen::List(_)) | None => call.writes.map(|_| *call),
+    };
+    events.iter().filter_map(call_of).collect()
+}
+
+/// Leaves out the puts with an unknown outcome that can't explain anything, which keeps the search small. Such a put's
+/// value was never seen, and no operation in the history merely needs the key to be present.
+fn without_idle_puts(mut calls: Vec<Call>) -> Vec<Call> {
+    let seen: BTreeSet<Value> =
+        calls.iter().filter_map(|call| if let Expect::Is(value) = call.expect { Some(value) } else { None }).collect();
+    let last_vague = calls
+        .iter()
+        .filter(|call| matches!(call.expect, Expect::IsNot(_)))
+        .map(|call| call.ended.unwrap_or(u64::MAX))
+        .max();
+    let is_idle = |call: &Call| {
+        call.ended.is_none()
+            && call.writes.is_some_and(|value| value.is_some() && !seen.contains(&value))
+            && last_vague < Some(call.began)
+    };
+    calls.retain(|call| !is_idle(call));
+    calls
+}
+
+/// Translates the requests for a counter into operations on a register whose value is the latest increment. A view
+/// lists all increments in order, which tells what each increment must have followed.
+fn counter_calls(events: &[&RegisterEvent]) -> Vec<Call> {
+    let (mut calls, mut follows) = (Vec::new(), BTreeMap::new());
+    for RegisterEvent { call, seen, .. } in events {
+        let Some(Seen::List(list)) = seen else { continue };
+        let previous = std::iter::once(None).chain(list.iter().copied().map(Some));
+        let agrees =
+            list.iter().zip(previous).all(|(number, before)| *follows.entry(*number).or_insert(before) == before);
+        // No increment is zero. So a view that contradicts another one, or counts an increment twice, fits nowhere.
+        calls.push(Call { expect: Expect::Is(if agrees { list.last().copied() } else { Some(0) }), ..*call });
+    }
+    for RegisterEvent { call, .. } in events.iter().filter(|event| event.call.writes.is_some()) {
+        let before = call.writes.flatten().and_then(|number| follows.get(&number));
+        calls.push(Call { expect: before.map_or(Expect::Any, |before| Expect::Is(*before)), ..*call });
+    }
+    calls
+}
+
+fn check_revisions(events: &[&RegisterEvent]) -> Verdict {
+    let shown = |event: &RegisterEvent| match event.seen {
+        Some(Seen::Value { value, revision, .. }) => (value, revision),
+        Some(Seen::Omitted) => (None, None),
+        _ => (event.call.writes.flatten(), event.revision),
+    };
+    let mut revisions: BTreeMap<u64, Hlc> = BTreeMap::new();
+    for event in events {
+        if let (Some(value), Some(revision)) = shown(event)
+            && *revisions.entry(value).or_insert(revision) != revision
+        {
+            return Err(format!("{event:?} shows another revision than {:?}", revisions[&value]));
+        }
+        let is_above = |earlier: &&&RegisterEvent| {
+            earlier.call.ended.is_some_and(|ended| ended < event.call.began) && shown(earlier).1 >= event.revision
+        };
+        if let Some(earlier) = events.iter().find(is_above).filter(|_| event.revision.is_some()) {
+            return Err(format!("{event:?} has no higher revision than {earlier:?}"));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,15 @@
+//! What clients may see: the guarantees of reads and writes in each kind of keyspace.
+
+pub mod visibility;
+pub mod siblings;
+pub(super) mod joins;
+pub(super) mod merging;
+pub(super) mod data_types;
+pub(super) mod linearizable;
+pub(super) mod sessions;
+pub(super) mod timestamps;
+pub(super) mod order;
+pub(super) mod expiry;
+pub(super) mod phantoms;
+pub(super) mod ranges;
+pub(super) mod watched;

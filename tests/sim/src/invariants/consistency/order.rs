@@ -1,0 +1,148 @@
+//! Checks that a write keeps its timestamp once the coordinator knows that a majority of the replicas have stored it.
+//! Otherwise a retry with a higher timestamp could replace a newer value.
+//!
+//! The check skips:
+//! - Causal keyspaces, where timestamps do not order writes.
+//! - Writes during a partition move or an epoch change, which are resent with a new timestamp.
+
+use crate::clients::{number, parts};
+use crate::fault::Fault;
+use crate::history::Action;
+use crate::invariants::{Invariant, Replied, Verdict};
+use crate::sim_state::SimState;
+use mks_logic::model::id::{Epoch, Key, NodeId};
+use mks_logic::model::time::Hlc;
+use mks_logic::model::version::Version;
+use mks_logic::protocol::event::{Effect, Input};
+use mks_logic::protocol::job::{Done, Job, JobId, Outcome};
+use mks_logic::protocol::message::{Message, Tag, WriteOutcome};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Identifies a write, as (coordinator, id of the coordinator's process, index of the key, written value). Written
+/// values are unique.
+type Write = (NodeId, u128, usize, u64);
+
+/// Identifies the write that an acknowledgement is for: by request id for a remote replica, or by job id for the
+/// coordinator's own disk.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum AckId {
+    Peer(Tag),
+    Disk(JobId),
+}
+
+#[derive(Debug)]
+struct Attempt {
+    /// A unique number for this attempt of a write, so that acknowledgements of an earlier attempt do not count.
+    number: u64,
+    written: Hlc,
+    epoch: Epoch,
+    holders: BTreeSet<NodeId>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Order {
+    attempts: BTreeMap<Write, Attempt>,
+    count: u64,
+    sent: BTreeMap<(NodeId, AckId), (Write, u64)>,
+}
+
+impl Order {
+    fn record_write(
+        &mut self,
+        sim: &SimState,
+        node: NodeId,
+        ack_id: AckId,
+        (key, version): (&Key, &Version),
+    ) -> Verdict {
+        let (Some(value), Some(at)) = (&version.value, sim.keys.iter().position(|known| known == key)) else {
+            return Ok(());
+        };
+        let write = (node, sim.machine(node).boot_id, at, number(value));
+        let Version { written, epoch, .. } = *version;
+        self.count += 1;
+        let number = self.count;
+        let fresh = || Attempt { number, written, epoch, holders: BTreeSet::new() };
+        let attempt = self.attempts.entry(write).or_insert_with(fresh);
+        if attempt.written != written {
+            let before = std::mem::replace(attempt, fresh());
+            if before.epoch == epoch && is_majority(sim, key, &before.holders) {
+                return Err(format!(
+                    "{:?} held {value:?} of {key:?} with the timestamp {:?}, and {node} gives it {written:?}",
+                    before.holders, before.written
+                ));
+            }
+        }
+        self.sent.insert((node, ack_id), (write, attempt.number));
+        Ok(())
+    }
+
+    fn record_ack(&mut self, node: NodeId, ack_id: AckId, holder: NodeId) {
+        let Some((write, attempt)) = self.sent.get(&(node, ack_id)) else { return };
+        if let Some(attempt) = self.attempts.get_mut(write).filter(|known| known.number == *attempt) {
+            attempt.holders.insert(holder);
+        }
+    }
+}
+
+fn is_majority(sim: &SimState, key: &Key, holders: &BTreeSet<NodeId>) -> bool {
+    let owners = sim.owners(key);
+    2 * owners.iter().filter(|owner| holders.contains(owner)).count() > owners.len()
+}
+
+fn applies(sim: &SimState) -> bool {
+    let moves = sim.plan.faults.has(Fault::Members) || sim.plan.faults.has(Fault::Copies);
+    !sim.plan.workload.is_causal() && !moves
+}
+
+impl Invariant for Order {
+    fn name(&self) -> &'static str {
+        "order"
+    }
+
+    fn before_step(&mut self, sim: &SimState, node: NodeId, input: &Input) -> Verdict {
+        if applies(sim) {
+            match input {
+                Input::Peer { from, message: Message::Written { tag, outcome: WriteOutcome::Stored }, .. } => {
+                    self.record_ack(node, AckId::Peer(*tag), *from);
+                }
+                Input::Done(Done { job, outcome: Outcome::Written(WriteOutcome::Stored), .. }) => {
+                    self.record_ack(node, AckId::Disk(*job), node)
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn after_step(&mut self, sim: &SimState, node: NodeId, effects: &[Effect]) -> Verdict {
+        for effect in effects.iter().filter(|_| applies(sim)) {
+            match effect {
+                Effect::Send { message: Message::Write { tag, key, version, fresh: true, .. }, .. } => {
+                    self.record_write(sim, node, AckId::Peer(*tag), (key, version))?;
+                }
+                Effect::Disk(Job::Write(job)) if job.fresh && job.version.dot.node == node => {
+                    self.record_write(sim, node, AckId::Disk(job.job), (&job.key, &job.version))?;
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops tracking a write if the client gets its reply before a majority of replicas have acknowledged it. The
+    /// coordinator ignores later acknowledgements, so a retry may change the write's timestamp.
+    fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
+        let Some(pending) = replied.pending else { return Ok(()) };
+        for (key, action) in parts(&pending.request) {
+            let (Action::Write(Some(value)), Some(at)) = (action, sim.keys.iter().position(|known| known == key))
+            else {
+                continue;
+            };
+            let write = (pending.node, pending.boot_id, at, value);
+            if self.attempts.get(&write).is_some_and(|attempt| !is_majority(sim, key, &attempt.holders)) {
+                self.attempts.remove(&write);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,85 @@
+//! Checks the order of timestamps in last-write-wins keyspaces.
+//!
+//! - A write gets a higher timestamp than every write of its key that was acknowledged before it began.
+//! - The timestamp of a record that a replica has fsynced never decreases.
+//!
+//! Writes that needed hints to reach W are exempt. They reached no quorum of owners, so only clocks order them.
+
+use crate::invariants::{Invariant, Replied, Verdict};
+use crate::plan::PARTITION_BITS;
+use crate::sim_state::SimState;
+use mks_logic::model::id::NodeId;
+use mks_logic::model::time::Hlc;
+use mks_logic::protocol::answer::Answer;
+use mks_logic::protocol::event::Effect;
+use mks_logic::protocol::job::{Job, MoveJob, MoveWork, WriteJob};
+use std::collections::BTreeMap;
+
+#[derive(Debug, Default)]
+pub(crate) struct Timestamps {
+    /// The latest timestamp that each replica has fsynced for each key.
+    synced: BTreeMap<(NodeId, Vec<u8>), Hlc>,
+    /// The write acknowledgements of each key, in order of arrival. Each entry is (arrival time, highest timestamp
+    /// acknowledged so far).
+    acked: BTreeMap<usize, Vec<(u64, Hlc)>>,
+}
+
+impl Invariant for Timestamps {
+    fn name(&self) -> &'static str {
+        "timestamps"
+    }
+
+    fn after_step(&mut self, _sim: &SimState, node: NodeId, effects: &[Effect]) -> Verdict {
+        for effect in effects {
+            // When a node deletes a partition that has moved away, stop tracking the timestamps of its records.
+            if let Effect::Disk(Job::Move(MoveJob { work: MoveWork::Drop { partition, .. }, .. })) = effect {
+                self.synced.retain(|(owner, key), _| *owner != node || !key.starts_with(&partition.0.to_be_bytes()));
+            }
+        }
+        Ok(())
+    }
+
+    fn committed(&mut self, sim: &SimState, node: NodeId, group: &[WriteJob]) -> Verdict {
+        if sim.plan.workload.is_causal() || sim.plan.workload.is_joined() {
+            return Ok(());
+        }
+        for job in group {
+            let key = job.key.engine_key(PARTITION_BITS);
+            let disk = &sim.machine(node).disk;
+            // Skip corrupted records and records of dropped keyspaces. Such records lose versions, so their timestamps
+            // may decrease.
+            if disk.was_corrupted(&key) || sim.log.state.is_dropped(job.key.keyspace) {
+                continue;
+            }
+            let latest = disk.synced_record(&key).latest().unwrap_or_default();
+            let known = self.synced.entry((node, key)).or_default();
+            let position = sim.keys.iter().position(|key| *key == job.key);
+            if latest < *known && !position.is_some_and(|at| sim.is_purged(at, *known)) {
+                return Err(format!("{node} held {known:?} of {:?}, now {latest:?}", job.key));
+            }
+            *known = latest;
+        }
+        Ok(())
+    }
+
+    fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
+        if sim.plan.workload.is_causal() || sim.plan.workload.is_joined() {
+            return Ok(());
+        }
+        for (at, key, reply) in &replied.parts {
+            let Ok(Answer::Written { written, hints: 0, .. }) = reply else { continue };
+            let event = &sim.history.events[*at];
+            let acked = self.acked.entry(*key).or_default();
+            let before = acked.partition_point(|(when, _)| *when < event.began);
+            if let Some((_, above)) = before.checked_sub(1).map(|i| acked[i]).filter(|(_, above)| above >= written) {
+                let key = &sim.keys[*key];
+                return Err(format!("{key:?}: {written:?} is acknowledged, {above:?} was before it began"));
+            }
+            if event.ended.is_some() {
+                let latest = acked.last().map_or(Hlc::ZERO, |(_, latest)| *latest).max(*written);
+                acked.push((sim.now_us, latest));
+            }
+        }
+        Ok(())
+    }
+}

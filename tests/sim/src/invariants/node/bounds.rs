@@ -1,0 +1,38 @@
+//! Checks that the queues and tables of a node stay within their limits.
+
+use crate::invariants::{Invariant, Verdict};
+use crate::sim_state::SimState;
+use crate::workloads::Workload;
+use mks_logic::model::id::NodeId;
+use mks_logic::protocol::event::Effect;
+use mks_logic::replica::SIBLINGS_MAX;
+
+#[derive(Debug, Default)]
+pub(crate) struct Bounds;
+
+impl Invariant for Bounds {
+    fn name(&self) -> &'static str {
+        "bounds"
+    }
+
+    fn after_step(&mut self, sim: &SimState, node: NodeId, _effects: &[Effect]) -> Verdict {
+        let Some(process) = &sim.machine(node).node else { return Ok(()) };
+        let (load, limits) = (process.load(), &sim.plan.limits);
+        // A node may legitimately exceed its load limits in three cases:
+        // - Repairing a local record may queue one extra disk task for each sibling.
+        // - An idle node accepts one batch even if its items alone exceed the limit on operations.
+        // - The last request that a node admits may take one further operation: the batch that collects its items, or
+        //   the read before a plugin call.
+        let items = if matches!(sim.plan.workload, Workload::Batches | Workload::Sets) { sim.keys.len() } else { 1 };
+        let operations = limits.operations_max.max(items) + 1;
+        let fits = load.operations <= operations
+            && load.jobs <= limits.disk_jobs_max + SIBLINGS_MAX
+            && load.early <= limits.early_messages_max;
+        // A CRDT operation lingers beyond the limit for as long as its disk job runs.
+        let fits = fits && load.lingering <= limits.lingering_max + load.jobs;
+        let fits = fits && load.hint_jobs <= limits.disk_jobs_max + 64;
+        let fits = fits && load.repairs <= limits.repairs_max + SIBLINGS_MAX;
+        let fits = fits && load.deadlines == load.operations + load.lingering && load.awaiting_epoch <= load.operations;
+        if fits { Ok(()) } else { Err(format!("{node} holds {load:?}")) }
+    }
+}

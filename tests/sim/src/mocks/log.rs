@@ -1,0 +1,180 @@
+//! A model of the epoch log (the replicated log of cluster metadata) with Raft's guarantee: every node receives the
+//! same entries in the same order, after any delay.
+
+pub use crate::plan::PARTITION_BITS;
+
+use super::data_types::{COUNTER_PLUGIN, SET_PLUGIN};
+use super::plugins::{JOIN_PLUGIN, KEEP_PLUGIN, LWW_PLUGIN, SHADOW_PLUGIN, UNION_PLUGIN, other_version};
+use crate::fault::Fault;
+use crate::plan::Plan;
+use crate::workloads::Workload;
+use mks_logic::cluster::{Addresses, BootIds, Entry, Keyspace, KeyspaceKind, LEVEL, State};
+use mks_logic::model::id::{KeyspaceId, NodeId};
+use mks_logic::port::{ResolverHash, Role};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// The keyspace that the workload uses.
+pub const KEYSPACE: KeyspaceId = KeyspaceId(2);
+
+const KEYSPACE_NAME: &str = "sim";
+/// The id of the second keyspace that some runs have. This keyspace starts with the settings of the main keyspace,
+/// [`KEYSPACE`].
+pub const NEIGHBOUR: KeyspaceId = KeyspaceId(3);
+/// A simulated plugin has two versions, labelled "1" and "2". Upgrades and rollbacks switch between them.
+const FIRST_VERSION: &str = "1";
+const NEXT_VERSION: &str = "2";
+
+/// All entries of the epoch log (the Raft log of cluster metadata) since the start of the run.
+#[derive(Debug, Default)]
+pub struct Log {
+    pub entries: Vec<Entry>,
+    /// The cluster state after the last log entry.
+    pub state: Arc<State>,
+    /// The cluster state after each log entry.
+    pub states: Vec<Arc<State>>,
+    /// Until this time, the simulated Raft log has no majority and commits nothing.
+    pub stalled_until: u64,
+    /// Whether the Raft leader's next proposal is already in the simulator's event queue.
+    pub lead_scheduled: bool,
+}
+
+impl Log {
+    /// The hash of the resolver or CRDT plugin that the workload's keyspace uses.
+    #[must_use]
+    pub fn plugin(&self) -> ResolverHash {
+        self.state.keyspaces.get(&KEYSPACE).map_or(ResolverHash::NONE, |keyspace| keyspace.resolver_hash)
+    }
+
+    /// Returns the log entry that upgrades or rolls back the plugin of the workload's keyspace, [`KEYSPACE`]. Each mock
+    /// plugin has two versions.
+    #[must_use]
+    pub fn upgrade(&self) -> Entry {
+        let mut keyspace = self.state.keyspaces[&KEYSPACE].clone();
+        keyspace.resolver_hash = other_version(keyspace.resolver_hash);
+        if let Some((name, version)) = keyspace.resolver.split_once('@') {
+            keyspace.resolver =
+                format!("{name}@{}", if version == FIRST_VERSION { NEXT_VERSION } else { FIRST_VERSION });
+        }
+        Entry::AlterKeyspace { keyspace }
+    }
+}
+
+/// Returns the metadata log entry that a node proposes at each start, to join or rejoin the cluster.
+#[must_use]
+pub fn open(node: NodeId, boot_id: u128) -> Entry {
+    let at = |port: u64| format!("node-{}.test:{port}", node.0);
+    let addresses = Addresses { client: at(1), peer: at(2), http: at(3) };
+    Entry::Open {
+        node,
+        directory: u128::from(node.0),
+        boot_id,
+        addresses,
+        zone: String::new(),
+        weight: 100,
+        boot_ids: BootIds::default(),
+    }
+}
+
+/// Returns the log entry that starts or stops a shadow plugin on the workload's keyspace. A shadow runs beside the real
+/// plugin, only for comparison.
+#[must_use]
+pub fn shadow(on: bool) -> Entry {
+    Entry::ShadowPlugin { plugin: SHADOW_PLUGIN, keyspace: KEYSPACE_NAME.into(), on }
+}
+
+/// Caches the initial cluster state for each number of nodes and of partitions, because computing a ring takes longer
+/// than many simulation runs do.
+static FORMED: Mutex<BTreeMap<(u64, u8), State>> = Mutex::new(BTreeMap::new());
+
+/// Returns the state of a newly formed cluster with `nodes` members.
+///
+/// # Panics
+/// If such a cluster cannot be formed.
+#[must_use]
+pub fn form(nodes: u64) -> State {
+    form_with(nodes, PARTITION_BITS)
+}
+
+fn form_with(nodes: u64, partition_bits: u8) -> State {
+    let mut state = State::default();
+    let mut apply = |entry: &Entry| state.apply(entry).map(drop).expect("a cluster can be formed");
+    let resolver = "lww".to_string();
+    let expect = nodes as u32;
+    apply(&Entry::Found { cluster: 1, partition_bits, expect, resolver, resolver_hash: LWW_PLUGIN });
+    for node in 1..=nodes {
+        apply(&open(NodeId(node), u128::from(node)));
+    }
+    let entry = state.form_entry().expect("all have joined");
+    state.apply(&entry).map(drop).expect("the ring is right");
+    state
+}
+
+/// Returns the initial state of a run: all nodes have joined, and the planned keyspaces exist.
+#[must_use]
+pub fn begin(plan: &Plan) -> Arc<State> {
+    let mut formed = FORMED.lock().unwrap_or_else(PoisonError::into_inner);
+    let shape @ (nodes, partition_bits) = (plan.nodes, plan.partition_bits);
+    let mut state = formed.entry(shape).or_insert_with(|| form_with(nodes, partition_bits)).clone();
+    drop(formed);
+    let (n, r, w) = plan.quorums;
+    let workload = if plan.paxos.is_some_and(|paxos| paxos.typed) { Workload::Counts } else { plan.workload };
+    let causal = workload.is_causal();
+    let (resolver, resolver_hash) = match workload {
+        Workload::Counts => ("counter", COUNTER_PLUGIN),
+        Workload::Additions => ("set", SET_PLUGIN),
+        Workload::Unions => ("union", UNION_PLUGIN),
+        Workload::Joins => ("join", JOIN_PLUGIN),
+        _ if causal => ("keep-siblings", KEEP_PLUGIN),
+        _ => ("lww", LWW_PLUGIN),
+    };
+    let role = match workload {
+        kind if kind.is_typed() => Role::DataType,
+        kind if kind.is_joined() => Role::WriteMerger,
+        kind if kind.is_merged() => Role::ReadMerger,
+        _ => Role::Resolver,
+    };
+    let uploaded = plan.faults.has(Fault::Quarantine);
+    let name = resolver;
+    let resolver = if uploaded { format!("{name}@{FIRST_VERSION}") } else { name.to_string() };
+    if uploaded {
+        let next = (other_version(resolver_hash), name, NEXT_VERSION);
+        for (plugin, name, version) in
+            [(resolver_hash, name, FIRST_VERSION), next, (SHADOW_PLUGIN, "rival", FIRST_VERSION)]
+        {
+            let (node, name, version, bytes) = (NodeId(1), name.to_string(), version.to_string(), 1);
+            let install = Entry::InstallPlugin { plugin, node, name, version, bytes, role };
+            let holds = (2..=plan.nodes).map(|node| Entry::HoldPlugin { plugin, node: NodeId(node) });
+            for entry in std::iter::once(install).chain(holds) {
+                state.apply(&entry).map(drop).expect("all members have the plugin");
+            }
+        }
+    }
+    let keyspace = Keyspace {
+        name: KEYSPACE_NAME.into(),
+        n,
+        r,
+        w,
+        durability: plan.durability,
+        ttl_ms: 0,
+        resolver,
+        resolver_hash,
+        kind: plan
+            .paxos
+            .map_or(if causal { KeyspaceKind::Causal } else { KeyspaceKind::Plain }, |_| KeyspaceKind::Linearizable),
+        quarantined: false,
+        role,
+    };
+    if !plan.faults.has(Fault::Releases) {
+        let entry = state.level_entry(|_, _| Some(LEVEL)).expect("all members run this release");
+        state.apply(&entry).map(drop).expect("all members were asked");
+    }
+    let neighbour = plan.neighbour.then(|| Keyspace { name: "neighbour".into(), ..keyspace.clone() });
+    for keyspace in [Some(keyspace), neighbour].into_iter().flatten() {
+        state.apply(&Entry::CreateKeyspace { keyspace }).map(drop).expect("the keyspace fits the ring");
+    }
+    // Start a shadow plugin, which runs beside the real plugin for comparison. Ignore the error, because some kinds of
+    // keyspace allow no shadow plugin.
+    let _ = state.apply(&shadow(true));
+    Arc::new(state)
+}

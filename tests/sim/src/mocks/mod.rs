@@ -1,0 +1,8 @@
+//! What a simulated node has instead of real plugins, a disk, the epoch log and a machine.
+
+pub mod data_types;
+pub mod plugins;
+pub mod disk;
+pub mod digests;
+pub mod log;
+pub mod machine;

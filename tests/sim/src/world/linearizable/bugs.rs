@@ -1,0 +1,132 @@
+//! Injects the deliberate bugs of Paxos, by changing the messages of nodes and the results of their disk jobs.
+
+use crate::mutation::Mutation;
+use crate::world::World;
+use crate::world::event::{Frame, Local};
+use mks_logic::model::id::{Key, NodeId};
+use mks_logic::model::time::{Clocks, Hlc};
+use mks_logic::protocol::event::Input;
+use mks_logic::protocol::job::{Done, Outcome};
+use mks_logic::protocol::message::{Message, PaxosAsk, Tag, Vote};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What the deliberate bugs remember of a run.
+#[derive(Debug, Default)]
+pub(crate) struct Bugs {
+    /// The key of each Paxos request, by its coordinator and tag.
+    keys: BTreeMap<(NodeId, Tag), Key>,
+    /// The revisions that were proposed for each key, each with the ballot of its first proposal.
+    proposed: BTreeMap<(Key, Option<Hlc>), Hlc>,
+    /// The bound of its promises that each process loaded at its start, by boot id.
+    loaded: BTreeMap<u128, Hlc>,
+    /// The promises that each node has been told of when it fetched partitions.
+    inherited: BTreeSet<(NodeId, Hlc)>,
+}
+
+impl World {
+    /// Applies the bugs that concern the stored bound of a node's promises.
+    pub(crate) fn mutate_bound(&mut self, id: NodeId, done: &mut Done) {
+        let (Outcome::Bound(Some(bound)), boot_id) = (&mut done.outcome, self.sim.machine(id).boot_id) else { return };
+        let Entry::Vacant(loaded) = self.bugs.loaded.entry(boot_id) else { return };
+        let hybrid = *loaded.insert(*bound);
+        let mutation = self.sim.plan.mutation;
+        if matches!(mutation, Some(Mutation::PromisesForgotten | Mutation::NoDoubtAfterRestart)) {
+            *bound = Hlc::ZERO;
+        }
+        // This bug must lose only the doubt, so the simulator keeps the node's promises. It moves the node's clock
+        // above them here, and refuses lower ballots of other nodes in `mutate_paxos`.
+        let peer = self.sim.machine(id).state.members.keys().copied().find(|peer| *peer != id);
+        if let (Some(Mutation::NoDoubtAfterRestart), Some(from)) = (mutation, peer) {
+            let wall_ms = self.sim.machine(id).now(self.sim.now_us).wall_ms;
+            self.local(id, 0, Local::Input(Box::new(Input::Clock { from, clock: Clocks { hybrid, wall_ms } })));
+        }
+    }
+
+    /// Applies the bugs that concern a Paxos message on its arrival. Returns false if the message must be dropped.
+    pub(crate) fn mutate_paxos(&mut self, (from, to): (NodeId, NodeId), message: &mut Message) -> bool {
+        let Some(mutation) = self.sim.plan.mutation.filter(|_| self.sim.plan.paxos.is_some()) else { return true };
+        match (mutation, &mut *message) {
+            (Mutation::NoTrail, Message::Forward { request, .. }) if request.retried => {
+                request.request_id = request.request_id.map(|id| id + 2);
+            }
+            (Mutation::DelayUnnoticed, Message::Forward { request, .. }) if !request.retried => {
+                request.first_arrived_ms = None;
+            }
+            (Mutation::RoundClockUnchecked, Message::Voted { vote: Vote::Report(report), .. }) => {
+                report.purged.expired_ms = self.sim.machine(to).now(self.sim.now_us).wall_ms;
+            }
+            (Mutation::NoDoubtAfterMove, Message::Synced { promised, .. }) => {
+                _ = self.bugs.inherited.insert((to, *promised))
+            }
+            (Mutation::OneMajority, Message::Paxos { tag, key, .. }) => {
+                self.bugs.keys.insert((from, *tag), key.clone());
+                let state = &self.sim.machine(from).state;
+                return state.owners_of(key.place(state.partition_bits).partition, key.keyspace).read.contains(&to);
+            }
+            (Mutation::PromisesIgnored, Message::Paxos { tag, key, ask: PaxosAsk::Accept { version, .. }, .. }) => {
+                let repair = super::repair(key.clone(), version.clone());
+                self.send(from, to, Frame::Message(Box::new(repair)));
+                self.bugs.keys.insert((from, *tag), key.clone());
+            }
+            (Mutation::PromisesIgnored, Message::Voted { tag, vote: vote @ Vote::Outbid { .. } })
+                if self.bugs.keys.contains_key(&(to, *tag)) =>
+            {
+                *vote = Vote::Accepted { promised_next: false };
+            }
+            (Mutation::NoDoubtAfterRestart, Message::Paxos { tag, ask, .. }) => {
+                let ballot = match ask {
+                    PaxosAsk::Peek(_) => return true,
+                    PaxosAsk::Prepare { ballot } => *ballot,
+                    PaxosAsk::Accept { version, .. } => version.written,
+                };
+                let bound = self.bugs.loaded.get(&self.sim.machine(to).boot_id).copied().unwrap_or_default();
+                if ballot <= bound {
+                    self.answer(to, from, *tag, Vote::Outbid { ballot: bound });
+                    return false;
+                }
+            }
+            (Mutation::NoWriteBack, Message::Paxos { tag, key, ask: PaxosAsk::Accept { version, .. }, .. }) => {
+                let first = *self.bugs.proposed.entry((key.clone(), version.revision())).or_insert(version.written);
+                if first != version.written {
+                    self.answer(to, from, *tag, Vote::Accepted { promised_next: false });
+                    return false;
+                }
+            }
+            (_, Message::Voted { vote: Vote::Report(report), .. })
+                if self.ignores_doubt(mutation, from, report.doubt) =>
+            {
+                report.doubt = Hlc::ZERO;
+            }
+            _ => {}
+        }
+        true
+    }
+
+    /// Sends a vote in the name of `owner`.
+    fn answer(&mut self, owner: NodeId, coordinator: NodeId, tag: Tag, vote: Vote) {
+        self.send(owner, coordinator, Frame::Message(Box::new(Message::Voted { tag, vote })));
+    }
+
+    fn ignores_doubt(&self, mutation: Mutation, owner: NodeId, doubt: Hlc) -> bool {
+        match mutation {
+            Mutation::NoDoubt => true,
+            Mutation::NoDoubtAfterMove => self.bugs.inherited.contains(&(owner, doubt)),
+            _ => false,
+        }
+    }
+
+    /// For [`Mutation::OneMajority`]: the nodes in whose name a vote is repeated. While a partition moves, these are
+    /// the owners that only the other ring has.
+    pub(crate) fn forged_voters(&self, (from, to): (NodeId, NodeId), message: &Message) -> Vec<NodeId> {
+        let (Message::Voted { tag, .. }, Some(Mutation::OneMajority)) = (message, self.sim.plan.mutation) else {
+            return Vec::new();
+        };
+        let (Some(key), state) = (self.bugs.keys.get(&(to, *tag)), &self.sim.machine(to).state) else {
+            return Vec::new();
+        };
+        let owners = state.owners_of(key.place(state.partition_bits).partition, key.keyspace);
+        let others = owners.all().into_iter().filter(|owner| !owners.read.contains(owner) && *owner != to);
+        others.filter(|_| owners.read.contains(&from)).collect()
+    }
+}

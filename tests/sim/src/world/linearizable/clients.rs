@@ -1,0 +1,274 @@
+//! The clients of a linearizable keyspace. Each sends one request at a time to a random node, and retries most writes
+//! with an unknown outcome on any node.
+
+use super::TICKETS;
+use super::copies::ABANDONED;
+use crate::clients::{lists, number, numbers};
+use crate::history::register::{Call, Expect, Value};
+use crate::history::{RegisterEvent, Seen};
+use crate::mutation::Mutation;
+use crate::plan::{DEADLINE_MS, MS, Plan, START_MS, part};
+use crate::rng::Rng;
+use crate::sim_state::Phase;
+use crate::world::World;
+use crate::world::event::Event;
+use bytes::Bytes;
+use mks_logic::model::id::NodeId;
+use mks_logic::model::time::Hlc;
+use mks_logic::model::version::Version;
+use mks_logic::protocol::answer::{Answer, Reply};
+use mks_logic::protocol::error::OpError;
+use mks_logic::protocol::event::Ticket;
+use mks_logic::protocol::operation::{Condition, Operation};
+use mks_logic::protocol::request::Request;
+use std::collections::BTreeMap;
+
+/// In a run with bursts, clients read this many of the latest keys again after each restart and each ring change.
+const REREAD_KEYS: usize = 8;
+const DEADLINES_MS: [Option<u64>; 4] = [Some(30), Some(100), Some(400), None];
+/// The deadline of a script's requests. Each has ended before the script's next step.
+const SCRIPTED_DEADLINE_MS: u64 = 100;
+
+/// A request that waits for its reply, or for its retry.
+#[derive(Debug)]
+struct Pending {
+    /// `None` for a final check, which the simulator itself sends.
+    client: Option<usize>,
+    node: NodeId,
+    request: Request,
+    /// The index of the request in the history. `None` for a read that need not be linearizable.
+    event: Option<usize>,
+}
+
+#[derive(Debug)]
+pub(crate) struct RegisterClients {
+    pub(super) rng: Rng,
+    open: BTreeMap<Ticket, Pending>,
+    to_retry: BTreeMap<usize, Pending>,
+    /// The value and the revision that each client last saw, by client and key.
+    known: BTreeMap<(usize, usize), (u64, Hlc)>,
+    /// The keys that clients read next, because their owners have just changed or restarted.
+    to_read: Vec<usize>,
+    /// The number of finished ring changes and of restarts when `to_read` was last filled.
+    upheavals: u64,
+    /// The number of requests so far, including retries. It also makes tickets and written values unique.
+    sent: u64,
+}
+
+impl RegisterClients {
+    pub(crate) fn new(plan: &Plan) -> Self {
+        let (rng, known) = (Rng::new(plan.seed, part::PAXOS + (1 << 32)), BTreeMap::new());
+        Self {
+            rng,
+            open: BTreeMap::new(),
+            to_retry: BTreeMap::new(),
+            known,
+            to_read: Vec::new(),
+            upheavals: 0,
+            sent: 0,
+        }
+    }
+
+    pub(crate) fn waiting(&self) -> usize {
+        self.open.len()
+    }
+}
+
+/// Whether an error promises that the request changed nothing.
+const fn did_nothing(error: &OpError) -> bool {
+    !matches!(error, OpError::Timeout { .. } | OpError::QuorumLost { .. } | OpError::Forgotten)
+}
+
+impl World {
+    /// Sends a client's next request, or the retry of its previous one.
+    pub(crate) fn register_client(&mut self, client: usize) {
+        let alive: Vec<NodeId> = self.sim.machines.iter().filter(|m| m.node.is_some()).map(|m| m.id).collect();
+        if self.sim.phase != Phase::Safety || self.registers.sent >= 3 * self.sim.plan.operations / 2 {
+            return;
+        }
+        if alive.is_empty() {
+            return self.schedule(10 * MS, Event::Client(client));
+        }
+        let node = self.registers.rng.pick(&alive);
+        if let Some(mut pending) = self.registers.to_retry.remove(&client) {
+            pending.request.retried = true;
+            if self.sim.plan.mutation == Some(Mutation::NoTrail) {
+                pending.request.request_id = pending.request.request_id.map(|id| id + 1);
+            }
+            return self.send_request(Pending { node, ..pending });
+        }
+        let (key, may_write) = self.pick_key();
+        let rng = &mut self.registers.rng;
+        let (writes, is_weak) = (may_write && rng.chance(65), rng.chance(10));
+        let (mut request, event) = self.generate(Some(client), key, writes);
+        let is_hasty = writes && self.sim.plan.paxos.is_some_and(|paxos| paxos.bursts);
+        request.deadline_ms = self.registers.rng.pick(&DEADLINES_MS[..if is_hasty { 2 } else { 4 }]);
+        // Weak reads and range reads are not checked here. They are sent because they cause read repairs.
+        let event = if is_weak && !writes { None } else { Some(self.sim.history.begin_register(event)) };
+        if event.is_none() {
+            let listing = lists::generate(&mut self.registers.rng, &self.sim.keys[key]).filter(|_| self.sim.plan.lists);
+            request.quorum = listing.is_none().then_some(1);
+            request.operation = listing.map_or(request.operation, Operation::List);
+        }
+        self.may_overlap(client, &alive, &mut request);
+        self.send_request(Pending { client: Some(client), node, request, event });
+        self.may_repair(key);
+        let other = self.registers.rng.below(key as u64 + 1);
+        self.may_repair(other as usize);
+    }
+
+    /// Picks the key of the next request. Also returns whether the request may be a write.
+    fn pick_key(&mut self) -> (usize, bool) {
+        let (plan, rng) = (&self.sim.plan, &mut self.registers.rng);
+        let Some(paxos) = plan.paxos.filter(|paxos| paxos.bursts) else { return (rng.below(plan.keys) as usize, true) };
+        let current = (self.sim.now_us - self.sim.skipped_us) * plan.keys / plan.load_us;
+        let state = &self.sim.log.state;
+        let starts: u64 = state.members.values().map(|member| member.incarnation.0 - 1).sum();
+        let upheavals = state.changes - u64::from(state.change.is_some()) + starts;
+        if std::mem::replace(&mut self.registers.upheavals, upheavals) != upheavals {
+            self.registers.to_read = (0..current.min(plan.keys) as usize).rev().take(REREAD_KEYS).collect();
+        }
+        if let Some(key) = self.registers.to_read.pop() {
+            return (key, false);
+        }
+        let is_earlier = rng.chance(paxos.revisit_percent);
+        ((if is_earlier { rng.below(current + 1) } else { current } % plan.keys) as usize, !is_earlier)
+    }
+
+    /// Generates a read or a write of a key, with its entry for the history.
+    fn generate(&mut self, client: Option<usize>, at: usize, writes: bool) -> (Request, RegisterEvent) {
+        let (RegisterClients { rng, known, sent, .. }, sim) = (&mut self.registers, &self.sim);
+        let (key, typed) = (sim.keys[at].clone(), sim.plan.paxos.is_some_and(|paxos| paxos.typed));
+        let call = Call { began: sim.now_us, ended: None, expect: Expect::Any, writes: None };
+        let mut event = RegisterEvent { key: at, call, revision: None, expires_ms: 0, seen: None, is_void: false };
+        if !writes {
+            let read = if typed { Operation::View { key, query: Bytes::new() } } else { Operation::Get { key } };
+            return (Request::new(read), event);
+        }
+        let (number, now_ms) = (*sent + 1, START_MS + sim.now_us / MS);
+        let (value, deletes) = (Bytes::copy_from_slice(&number.to_be_bytes()), rng.chance(if typed { 8 } else { 20 }));
+        let operation = match (deletes, typed) {
+            (true, _) => Operation::Delete { key },
+            (false, true) => Operation::Apply { key, operation: value },
+            (false, false) => Operation::Put { key, value },
+        };
+        let last = client.and_then(|client| known.get(&(client, at)));
+        let (condition, expect) = match (rng.below(10), last) {
+            _ if typed || client.is_none() => (None, Expect::Any),
+            (0..5, Some((value, revision))) => (Some(Condition::Revision(*revision)), Expect::Is(Some(*value))),
+            (0..7, _) => (Some(Condition::Absent), Expect::Is(None)),
+            (7, _) => (Some(Condition::Present), Expect::IsNot(None)),
+            _ => (None, Expect::Any),
+        };
+        if !deletes && sim.plan.ttl_ms > 0 && rng.chance(60) {
+            event.expires_ms = now_ms + rng.between(1, sim.plan.ttl_ms);
+        }
+        event.call = Call { expect, writes: Some((!deletes).then_some(number)), ..call };
+        let request_id = sim.plan.paxos.map(|paxos| paxos.request_id(client, now_ms, rng.draw()));
+        (Request { condition, request_id, expires_ms: Some(event.expires_ms), ..Request::new(operation) }, event)
+    }
+
+    fn send_request(&mut self, pending: Pending) {
+        self.registers.sent += 1;
+        let (ticket, node, request) =
+            (Ticket(TICKETS.start + self.registers.sent), pending.node, pending.request.clone());
+        self.registers.open.insert(ticket, pending);
+        self.submit(node, ticket, request);
+    }
+
+    /// Sends one request as a final check, and waits for its reply.
+    pub(super) fn probe(&mut self, node: NodeId, key: usize, writes: bool) {
+        let (request, event) = self.generate(None, key, writes);
+        let event = Some(self.sim.history.begin_register(event));
+        self.send_request(Pending { client: None, node, request, event });
+        let end = self.sim.now_us + 2 * DEADLINE_MS * MS;
+        self.advance_while(end, |world| world.registers.waiting() > 0);
+    }
+
+    /// Sends a read or an unconditional put for a script. The request may fail.
+    pub(super) fn send_scripted(&mut self, node: NodeId, key: usize, writes: bool) {
+        let (request, event) = loop {
+            let (request, event) = self.generate(None, key, writes);
+            if !matches!(request.operation, Operation::Delete { .. }) {
+                break (request, event);
+            }
+        };
+        let event = Some(self.sim.history.begin_register(event));
+        let request = Request { deadline_ms: Some(SCRIPTED_DEADLINE_MS), ..request };
+        self.send_request(Pending { client: Some(0), node, request, event });
+    }
+
+    /// Records the reply to a request of these clients, and schedules the client's next request.
+    pub(crate) fn register_replied(&mut self, node: NodeId, ticket: Ticket, reply: &Reply) {
+        if ticket == ABANDONED {
+            return;
+        }
+        let Some(pending) = self.registers.open.remove(&ticket) else {
+            return self.violate("replies", format!("{node} answers twice: {reply:?}"));
+        };
+        let is_final = matches!(reply, Ok(_) | Err(OpError::ConditionFailed { .. }));
+        *if is_final { &mut self.report.good } else { &mut self.report.bad } += 1;
+        if let (None, Err(error)) = (pending.client, reply) {
+            return self.violate("liveness", format!("{node} fails a request: {error}"));
+        }
+        if let Some(at) = pending.event {
+            self.record(&pending, at, reply);
+            self.check(|invariant, sim| invariant.register_replied(sim, &sim.history.registers[at]));
+        }
+        let is_open = pending.event.is_some_and(|at| !is_final && !self.sim.history.registers[at].is_void);
+        self.continue_client(pending, is_open && *reply != Err(OpError::Forgotten));
+    }
+
+    fn record(&mut self, pending: &Pending, at: usize, reply: &Reply) {
+        let (event, now_us) = (&mut self.sim.history.registers[at], self.sim.now_us);
+        let shown = |version: Option<&Version>, ballot: Hlc| {
+            let value = version.and_then(|version| version.value.as_deref()).map(number);
+            Seen::Value { value, revision: version.and_then(Version::revision), ballot }
+        };
+        match reply {
+            Ok(Answer::Written { revision, .. } | Answer::Applied { revision, .. }) => event.revision = *revision,
+            Ok(Answer::Found { versions, latest, .. }) => event.seen = Some(shown(versions.first(), *latest)),
+            Ok(Answer::Viewed { answer }) => {
+                event.seen = Some(Seen::List(numbers(answer.as_deref().unwrap_or_default()).collect()))
+            }
+            Err(OpError::ConditionFailed { current: Some(found) }) if found.value.is_none() => {
+                event.seen = Some(Seen::Omitted)
+            }
+            Err(OpError::ConditionFailed { current }) => {
+                event.seen =
+                    Some(shown(current.as_deref(), current.as_ref().map_or(Hlc::ZERO, |version| version.written)));
+            }
+            Ok(_) | Err(_) => {
+                let is_first_refusal = !pending.request.retried && reply.as_ref().is_err_and(did_nothing);
+                event.is_void = event.call.writes.is_none() || is_first_refusal;
+                return;
+            }
+        }
+        event.call.ended = Some(now_us);
+        let latest: (Value, _) = match &event.seen {
+            Some(Seen::Value { value, revision, .. }) => (*value, *revision),
+            _ => (event.call.writes.flatten(), event.revision),
+        };
+        if let (Some(client), (Some(value), Some(revision))) = (pending.client, latest) {
+            self.registers.known.insert((client, event.key), (value, revision));
+        }
+    }
+
+    fn continue_client(&mut self, pending: Pending, may_retry: bool) {
+        let Some(client) = pending.client else { return };
+        let is_write = !pending.request.operation.reads();
+        let retry_percent = if self.sim.plan.paxos.is_some_and(|paxos| paxos.bursts) { 20 } else { 75 };
+        if may_retry && is_write && self.registers.rng.chance(retry_percent) {
+            self.registers.to_retry.insert(client, pending);
+        }
+        let pause = self.clients.pause(&self.sim);
+        self.schedule(pause, Event::Client(client));
+    }
+
+    /// Tells the clients that were waiting for a crashed node that their connections have broken.
+    pub(crate) fn registers_crashed(&mut self, node: NodeId) {
+        let lost: Vec<Pending> =
+            self.registers.open.extract_if(.., |_, pending| pending.node == node).map(|(_, p)| p).collect();
+        lost.into_iter().for_each(|pending| self.continue_client(pending, true));
+    }
+}

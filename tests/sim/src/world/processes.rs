@@ -1,0 +1,127 @@
+//! Starts, crashes and restarts the process of a machine.
+
+use super::World;
+use super::event::{Event, Local};
+use crate::mocks::digests::SharedDigests;
+use crate::mocks::log;
+use crate::mutation::Mutation;
+use crate::plan::MS;
+use mks_logic::index::dots::DotAllocator;
+use mks_logic::model::id::NodeId;
+use mks_logic::node::{Node, NodeOptions};
+use mks_logic::replica::scrub;
+use std::sync::Arc;
+
+impl World {
+    /// Crashes a process, and restarts it after `lasts` microseconds. With `power`, the disk also loses its unsynced
+    /// writes.
+    pub(crate) fn crash(&mut self, id: NodeId, power: bool, lasts: u64) {
+        self.note(|| format!("{id} dies{}", if power { " without power" } else { "" }));
+        let keeps_cache = self.sim.plan.mutation == Some(Mutation::StaleMetadata);
+        let machine = self.machine(id);
+        machine.dying = false;
+        if machine.node.take().is_none() {
+            return;
+        }
+        machine.waiting.clear();
+        machine.committing = false;
+        machine.wake_us = u64::MAX;
+        machine.paused_until = 0;
+        if power {
+            machine.disk.lose_power();
+            let fsyncs = machine.disk.fsyncs();
+            // A power cut also rolls the node's cluster state back to the last fsync.
+            if let Some((_, state, applied)) = machine.unsynced.iter().find(|(at, ..)| *at == fsyncs) {
+                (machine.state, machine.applied) = (Arc::clone(state), *applied);
+            }
+            machine.unsynced.clear();
+        }
+        machine.disk.open();
+        machine.dots = DotAllocator::default();
+        if !keeps_cache {
+            machine.disk.drop_cache();
+        }
+        for other in (1..=self.sim.plan.machines()).map(NodeId).filter(|other| *other != id) {
+            let stream = self.net.stream(id, other);
+            stream.connected = false;
+            stream.held.clear();
+            self.break_stream(other, id);
+        }
+        self.registers_crashed(id);
+        self.backups_crashed(id);
+        for client in self.clients.on_crash(id) {
+            self.schedule(MS, Event::Client(client));
+        }
+        self.schedule(lasts, Event::Start { node: id });
+    }
+
+    /// Stops a simulated node permanently, because it left the cluster or was declared dead.
+    pub(crate) fn retire(&mut self, id: NodeId) {
+        self.note(|| format!("{id} is gone"));
+        self.machine(id).gone = true;
+        self.crash(id, false, MS);
+    }
+
+    pub(crate) fn start(&mut self, id: NodeId) {
+        if self.machine(id).node.is_some() || self.machine(id).gone {
+            return;
+        }
+        if !self.open_digests(id) {
+            // A process that cannot read its disk exits and is restarted.
+            self.schedule(20 * MS, Event::Start { node: id });
+            return;
+        }
+        // Pick a new random boot id at each start. Message ids derive from it, so a late reply from before the restart
+        // cannot match a new message.
+        let boot_id = u128::from(self.node_rng.draw()) << 64 | u128::from(self.node_rng.draw());
+        self.machine(id).boot_id = boot_id;
+        self.open(id);
+        // Catch up with the metadata log, and propose to rejoin the cluster with a new incarnation number.
+        let upto = self.sim.log.entries.len();
+        let delay = self.node_rng.between(100, self.sim.plan.lag_us);
+        self.schedule(delay, Event::Deliver { node: id, upto });
+        self.propose(log::open(id, boot_id));
+    }
+
+    /// Loads a node's anti-entropy state from its disk: the hashes, and the keys to recheck after corruption. Returns
+    /// false if the disk fails.
+    pub(crate) fn open_digests(&mut self, id: NodeId) -> bool {
+        let keyspaces = self.sim.copies_known(&self.sim.machine(id).state);
+        let machine = self.machine(id);
+        let opened = SharedDigests::open(&machine.disk, keyspaces)
+            .and_then(|digests| Ok((digests, scrub::unsure(&machine.disk)?)));
+        match opened {
+            Ok((digests, unsure)) => {
+                (machine.digests, machine.unverified) = (digests, unsure);
+                true
+            }
+            Err(error) => {
+                self.note(|| format!("{id} does not start: {error}"));
+                false
+            }
+        }
+    }
+
+    pub(crate) fn open(&mut self, id: NodeId) {
+        let (limits, gossip) = (self.sim.plan.limits.clone(), self.sim.plan.gossip);
+        let seed = self.node_rng.draw();
+        let machine = self.machine(id);
+        let (boot_id, unverified) = (machine.boot_id, std::mem::take(&mut machine.unverified));
+        machine.node = Some(Node::new(NodeOptions { me: id, boot_id, limits, gossip, seed, unverified }));
+        self.note(|| format!("{id} starts as {boot_id}"));
+        self.show_disk(id);
+        self.publish_state(id);
+        for to in (1..=self.sim.plan.machines()).map(NodeId).filter(|other| *other != id) {
+            self.net.stream(id, to).breaking = false;
+            let delay = self.node_rng.between(MS, 10 * MS);
+            self.schedule(delay, Event::Connect { from: id, to });
+        }
+    }
+
+    /// Crashes a simulated node after `delay` microseconds plus up to 5 ms, as a real node exits after a fatal storage
+    /// error. Until the crash, the node may still send replies.
+    pub(crate) fn die_soon(&mut self, id: NodeId, delay: u64) {
+        let after = self.rng.between(delay, delay + 5 * MS);
+        self.local(id, after, Local::Die);
+    }
+}

@@ -1,0 +1,77 @@
+//! Routes the requests of simulated clients to nodes, and each reply back to the client that waits for it.
+
+mod lists;
+pub(super) mod sessions;
+pub(super) mod watchers;
+
+use super::event::{Event, Local};
+use super::{World, backups, linearizable};
+use crate::clients::operators::is_temp_write;
+use crate::invariants::Replied;
+use crate::mutation::Mutation;
+use crate::plan::MS;
+use mks_logic::model::id::NodeId;
+use mks_logic::protocol::answer::Reply;
+use mks_logic::protocol::event::{Input, Ticket};
+use mks_logic::protocol::request::Request;
+
+impl World {
+    /// Passes a request to a node immediately. If the node is suspended, the request waits until the node resumes.
+    pub(crate) fn submit(&mut self, node: NodeId, ticket: Ticket, request: Request) {
+        if self.sim.machine(node).paused_until > self.sim.now_us {
+            self.submit_soon(node, ticket, request);
+        } else {
+            self.step(node, Input::Client { ticket, request });
+        }
+    }
+
+    /// Queues a request for a node as a separate simulator event. If the node is suspended, the request waits until the
+    /// node resumes.
+    pub(crate) fn submit_soon(&mut self, node: NodeId, ticket: Ticket, request: Request) {
+        let after_us = self.sim.machine(node).paused_until.saturating_sub(self.sim.now_us);
+        self.local(node, after_us, Local::Input(Box::new(Input::Client { ticket, request })));
+    }
+
+    pub(crate) fn client(&mut self, client: usize) {
+        match self.clients.next(client, &mut self.sim) {
+            Some((node, ticket, mut request)) => {
+                let writes = !request.operation.reads();
+                request.sloppy |= writes && self.sim.plan.mutation == Some(Mutation::HintsCount);
+                request.session = self.sessions.token(client).filter(|_| self.sim.machine(node).level > 0);
+                self.submit(node, ticket, request);
+            }
+            None => self.schedule(10 * MS, Event::Client(client)),
+        }
+    }
+
+    pub(crate) fn replied(&mut self, id: NodeId, ticket: Ticket, reply: &Reply) {
+        if is_temp_write(ticket) {
+            return;
+        }
+        if linearizable::TICKETS.contains(&ticket.0) {
+            return self.register_replied(id, ticket, reply);
+        }
+        if backups::TICKETS.contains(&ticket.0) {
+            return self.backup_replied(ticket, reply);
+        }
+        if watchers::TICKETS.contains(&ticket.0) {
+            return self.polled(ticket, reply);
+        }
+        if sessions::TICKETS.contains(&ticket.0) {
+            return self.session_read(ticket, reply);
+        }
+        let pending = self.clients.replied(ticket, reply, &mut self.sim);
+        let replied = Replied::new(id, pending.as_ref(), reply, &self.sim);
+        self.check(|invariant, sim| invariant.replied(sim, &replied));
+        let Some(pending) = &pending else { return };
+        let answers = pending.answers(reply, &self.sim);
+        self.continue_session(pending, &answers);
+        let good = answers.iter().filter(|(_, reply)| reply.is_ok()).count() as u64;
+        self.report.good += good;
+        self.report.bad += answers.len() as u64 - good;
+        if let Some(client) = pending.client {
+            let pause = self.clients.pause(&self.sim);
+            self.schedule(pause, Event::Client(client));
+        }
+    }
+}
