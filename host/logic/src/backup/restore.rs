@@ -3,7 +3,7 @@
 //! A stored record can't be copied into a cluster. Its dots may belong to other writes there, its epoch is closed, and
 //! a tombstone could hide it. New writes have none of these problems, and reach watchers like any write.
 
-use super::writes::{Conflicts, Shown, Write, Writes};
+use super::writes::{ConflictMode, RestoreWrites, VisibleValue, Write};
 use crate::cluster::{RestoreMode, State, UNDO_LEVEL};
 use crate::model::context::Context;
 use crate::model::id::{Epoch, Key};
@@ -67,7 +67,7 @@ pub struct Attempt {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stage {
+enum RestoreStage {
     /// Reads the key, to learn whether it is absent or to get its causal context.
     Read,
     /// Sends the write with this index.
@@ -78,8 +78,8 @@ enum Stage {
 
 /// What the first read has found.
 #[derive(Default)]
-struct Present {
-    values: Vec<Shown>,
+struct CurrentValues {
+    values: Vec<VisibleValue>,
     /// Empty for a data type.
     versions: Vec<Version>,
 }
@@ -88,7 +88,7 @@ struct Present {
 #[derive(Debug)]
 pub struct KeyRestore {
     key: Key,
-    writes: Writes,
+    writes: RestoreWrites,
     attempt: Attempt,
     mode: RestoreMode,
     /// The epoch in which the keyspace was closed. Versions from then on are those of the restore.
@@ -101,7 +101,7 @@ pub struct KeyRestore {
     reads_back: bool,
     /// In a causal keyspace: the context with which the first write replaces all that the key has.
     context: Option<Context>,
-    stage: Stage,
+    stage: RestoreStage,
     /// The outcome if the writes take effect.
     outcome: Restored,
 }
@@ -123,7 +123,7 @@ impl KeyRestore {
         let (keyspace, mode) =
             state.keyspaces.get(&key.keyspace).zip(mode).ok_or(OpError::UnknownKeyspace(key.keyspace))?;
         let is_undo = closed.is_none();
-        let mut writes = Writes::of(keyspace, types, record, attempt.wall_ms)?;
+        let mut writes = RestoreWrites::of(keyspace, types, record, attempt.wall_ms)?;
         // A delete in an open keyspace could remove a client's value.
         if writes.all.is_empty() || is_undo && !writes.has_value() {
             return Ok(Progress::Done(Restored::Absent));
@@ -131,16 +131,17 @@ impl KeyRestore {
         if is_undo {
             writes.view_state(keyspace, types)?;
         }
-        let (is_new, only_missing) = (closed.is_some_and(|restore| restore.is_new), mode == RestoreMode::Missing);
+        let is_new = closed.is_some_and(|restore| restore.is_new);
+        let only_missing = mode == RestoreMode::Missing;
         let needs_absence = match writes.conflicts {
             // A replacement that failed could take effect much later, and remove the operations of clients.
-            Conflicts::Joined => (is_new || only_missing) && state.level >= UNDO_LEVEL,
-            Conflicts::Paxos => is_undo && only_missing,
-            Conflicts::LastWriteWins | Conflicts::Resolved | Conflicts::Siblings => false,
+            ConflictMode::Joined => (is_new || only_missing) && state.level >= UNDO_LEVEL,
+            ConflictMode::Paxos => is_undo && only_missing,
+            ConflictMode::LastWriteWins | ConflictMode::Resolved | ConflictMode::Siblings => false,
         };
-        let is_backdated = is_undo && only_missing && writes.conflicts == Conflicts::LastWriteWins;
+        let is_backdated = is_undo && only_missing && writes.conflicts == ConflictMode::LastWriteWins;
         let reads_first =
-            is_undo || only_missing || writes.conflicts == Conflicts::Siblings || !writes.has_value() && !is_new;
+            is_undo || only_missing || writes.conflicts == ConflictMode::Siblings || !writes.has_value() && !is_new;
         let overlapping = keyspace.n + 1 - keyspace.w;
         Ok(Progress::Pending(Self {
             key,
@@ -151,9 +152,9 @@ impl KeyRestore {
             condition: needs_absence.then_some(Condition::Absent),
             // Writes that the read will not see are in later epochs, and so have higher timestamps.
             backdated_after: is_backdated.then(|| state.closed().clock),
-            reads_back: is_backdated || writes.conflicts == Conflicts::Resolved && writes.has_value() && !is_new,
+            reads_back: is_backdated || writes.conflicts == ConflictMode::Resolved && writes.has_value() && !is_new,
             context: None,
-            stage: if reads_first { Stage::Read } else { Stage::Write(0) },
+            stage: if reads_first { RestoreStage::Read } else { RestoreStage::Write(0) },
             outcome: if writes.has_value() { Restored::Written } else { Restored::Absent },
             writes,
         }))
@@ -168,7 +169,7 @@ impl KeyRestore {
     /// Whether a retry of a write without a request id could add a value twice, or replace that of a client.
     #[must_use]
     pub fn needs_request_ids(&self) -> bool {
-        self.writes.conflicts == Conflicts::Siblings || self.attempt.undo.is_some()
+        self.writes.conflicts == ConflictMode::Siblings || self.attempt.undo.is_some()
     }
 
     /// The next request. After a failure, the caller sends it again with the same request id.
@@ -177,7 +178,7 @@ impl KeyRestore {
         let key = self.key.clone();
         let origin = if self.attempt.undo.is_some() { Origin::Undo } else { Origin::Restore };
         let request = |operation| Request { origin, ..Request::new(operation) };
-        let Stage::Write(index) = self.stage else {
+        let RestoreStage::Write(index) = self.stage else {
             let query = Bytes::new();
             let read = if self.writes.is_typed { Operation::View { key, query } } else { Operation::Get { key } };
             return Request { quorum: self.read_quorum, ..request(read) };
@@ -189,7 +190,9 @@ impl KeyRestore {
             Some(value) => Operation::Put { key, value },
             None => Operation::Delete { key },
         };
-        let (context, condition, backdated_after) = (self.context.clone(), self.condition, self.backdated_after);
+        let context = self.context.clone();
+        let condition = self.condition;
+        let backdated_after = self.backdated_after;
         Request { expires_ms, context, condition, backdated_after, ..request(operation) }
     }
 
@@ -197,25 +200,27 @@ impl KeyRestore {
     #[must_use]
     pub fn answered(mut self, answer: Answer) -> Progress {
         self.stage = match (self.stage, answer) {
-            (Stage::Read, answer) => {
+            (RestoreStage::Read, answer) => {
                 let present = self.take_read(answer);
                 let writes = self.decide(&present);
                 if !writes || self.attempt.undo.is_some_and(|undo| undo.is_dry_run) {
                     return Progress::Done(self.outcome);
                 }
-                Stage::Write(0)
+                RestoreStage::Write(0)
             }
-            (Stage::Write(index), _) if index + 1 < self.writes.all.len() => {
+            (RestoreStage::Write(index), _) if index + 1 < self.writes.all.len() => {
                 // The further values have no context, so that they become siblings of the first.
                 self.context = None;
-                Stage::Write(index + 1)
+                RestoreStage::Write(index + 1)
             }
-            (Stage::Write(_), _) if self.reads_back => Stage::ReadBack,
-            (Stage::ReadBack, Answer::Found { versions, .. }) if !versions.iter().any(|found| self.has(found)) => {
+            (RestoreStage::Write(_), _) if self.reads_back => RestoreStage::ReadBack,
+            (RestoreStage::ReadBack, Answer::Found { versions, .. })
+                if !versions.iter().any(|found| self.backup_has(found)) =>
+            {
                 let is_newer = self.backdated_after.is_some() && !versions.is_empty();
                 return Progress::Done(if is_newer { Restored::Kept } else { Restored::Overruled });
             }
-            (Stage::Write(_) | Stage::ReadBack, _) => return Progress::Done(self.outcome),
+            (RestoreStage::Write(_) | RestoreStage::ReadBack, _) => return Progress::Done(self.outcome),
         };
         Progress::Pending(self)
     }
@@ -227,38 +232,39 @@ impl KeyRestore {
             return Progress::Done(Restored::Kept);
         }
         // Tombstone GC has passed the timestamp. The key must be read again before it gets a later one.
-        Progress::Pending(Self { stage: Stage::Read, backdated_after: Some(state.closed().clock), ..self })
+        Progress::Pending(Self { stage: RestoreStage::Read, backdated_after: Some(state.closed().clock), ..self })
     }
 
-    fn take_read(&mut self, answer: Answer) -> Present {
+    fn take_read(&mut self, answer: Answer) -> CurrentValues {
         match answer {
             Answer::Found { versions, context, latest } => {
                 self.context = context;
                 self.backdated_after = self.backdated_after.map(|after| after.max(latest));
-                Present { values: versions.iter().map(Shown::of).collect(), versions }
+                CurrentValues { values: versions.iter().map(VisibleValue::of).collect(), versions }
             }
             Answer::Viewed { answer } => {
-                let shown = |answer: Bytes| Shown { digest: value_digest(Some(&answer)), expires_ms: 0 };
-                Present { values: answer.map(shown).into_iter().collect(), versions: Vec::new() }
+                let shown = |answer: Bytes| VisibleValue { digest: value_digest(Some(&answer)), expires_ms: 0 };
+                CurrentValues { values: answer.map(shown).into_iter().collect(), versions: Vec::new() }
             }
-            _ => Present::default(),
+            _ => CurrentValues::default(),
         }
     }
 
     /// Sets the outcome for a key that has the values `present`. Returns whether to write.
-    fn decide(&mut self, present: &Present) -> bool {
+    fn decide(&mut self, present: &CurrentValues) -> bool {
         if present.values.is_empty() {
             return true;
         } else if !self.writes.has_value() {
             return false;
         }
-        let (is_own, is_undo) = (self.may_be_own(present), self.attempt.undo.is_some());
-        let is_joined = self.writes.conflicts == Conflicts::Joined;
+        let is_own = self.may_be_own(present);
+        let is_undo = self.attempt.undo.is_some();
+        let is_joined = self.writes.conflicts == ConflictMode::Joined;
         // Equal views of a data type may hide other states, and other expiry times.
         let trusts_reads = !self.writes.is_typed || self.mode == RestoreMode::Missing;
         let is_begun = is_undo && self.writes.may_be_begun(&present.values);
         self.outcome = match self.mode {
-            _ if is_undo && trusts_reads && self.writes.equal(&present.values) => Restored::Unchanged,
+            _ if is_undo && trusts_reads && self.writes.would_leave(&present.values) => Restored::Unchanged,
             RestoreMode::Over if is_undo => Restored::Replaced,
             RestoreMode::Over => Restored::Written,
             RestoreMode::Missing if is_own && !is_joined => Restored::Written,
@@ -270,26 +276,30 @@ impl KeyRestore {
     }
 
     /// Whether an earlier attempt may have written `present`. The key may then lack siblings, or be on too few owners.
-    fn may_be_own(&self, present: &Present) -> bool {
+    fn may_be_own(&self, present: &CurrentValues) -> bool {
         let repeats_since_ms = self.attempt.repeats_since_ms;
         let is_own = |version: &Version| match self.closed_in {
             Some(closed_in) => version.epoch >= closed_in,
-            None if self.backdated_after.is_some() => version.is_backdated() && self.has(version),
-            None => repeats_since_ms.is_some_and(|since_ms| version.written.ms() >= since_ms) && self.has(version),
+            None if self.backdated_after.is_some() => version.is_backdated() && self.backup_has(version),
+            None => {
+                repeats_since_ms.is_some_and(|since_ms| version.written.ms() >= since_ms) && self.backup_has(version)
+            }
         };
         match self.writes.conflicts {
             // A linearizable read has stored its answer on a majority.
-            Conflicts::Paxos => false,
+            ConflictMode::Paxos => false,
             // Without its condition, the write would replace the value instead of replicating it.
-            Conflicts::Joined => {
+            ConflictMode::Joined => {
                 repeats_since_ms.is_some() && (self.condition.is_some() || self.mode == RestoreMode::Over)
             }
-            Conflicts::LastWriteWins | Conflicts::Resolved | Conflicts::Siblings => present.versions.iter().all(is_own),
+            ConflictMode::LastWriteWins | ConflictMode::Resolved | ConflictMode::Siblings => {
+                present.versions.iter().all(is_own)
+            }
         }
     }
 
     /// Whether the backup has the value of `version`.
-    fn has(&self, version: &Version) -> bool {
+    fn backup_has(&self, version: &Version) -> bool {
         self.writes.shown.iter().any(|shown| shown.digest == version.digest)
     }
 }

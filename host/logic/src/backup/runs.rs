@@ -42,7 +42,8 @@ pub fn plan(known: &[Run], digests: &[(u16, u128)]) -> Vec<Step> {
     let read = |buckets: Range<u16>| within(buckets.clone()).next().map(|_| Step::Read(buckets));
     let mut usable: Vec<(Range<u16>, Step)> = known.iter().enumerate().filter_map(step_of).collect();
     usable.sort_by_key(|(buckets, _)| buckets.start);
-    let (mut steps, mut covered) = (Vec::new(), 0);
+    let mut steps = Vec::new();
+    let mut covered = 0;
     for (buckets, step) in usable {
         if buckets.start >= covered {
             steps.extend(read(covered..buckets.start));

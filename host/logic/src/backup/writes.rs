@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 /// What becomes of concurrent writes of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Conflicts {
+pub(super) enum ConflictMode {
     LastWriteWins,
     /// Another resolver decides, in a plain keyspace.
     Resolved,
@@ -24,7 +24,7 @@ pub(super) enum Conflicts {
     Paxos,
 }
 
-impl Conflicts {
+impl ConflictMode {
     fn of(keyspace: &Keyspace) -> Self {
         match keyspace.kind {
             KeyspaceKind::Linearizable => Self::Paxos,
@@ -46,12 +46,12 @@ pub(super) struct Write {
 
 /// What a read shows of a value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Shown {
+pub(super) struct VisibleValue {
     pub(super) digest: u64,
     pub(super) expires_ms: u64,
 }
 
-impl Shown {
+impl VisibleValue {
     pub(super) const fn of(version: &Version) -> Self {
         Self { digest: version.digest, expires_ms: version.expires_ms }
     }
@@ -59,18 +59,18 @@ impl Shown {
 
 /// The writes that bring one record back.
 #[derive(Debug)]
-pub(super) struct Writes {
-    pub(super) conflicts: Conflicts,
+pub(super) struct RestoreWrites {
+    pub(super) conflicts: ConflictMode,
     pub(super) is_typed: bool,
     /// In the order in which they are sent.
     pub(super) all: Vec<Write>,
     /// The values that a read returns afterwards. For a data type, only [`Self::view_state`] sets them.
     pub(super) values: Vec<Bytes>,
     /// The digests and expiry times of `values`.
-    pub(super) shown: Vec<Shown>,
+    pub(super) shown: Vec<VisibleValue>,
 }
 
-impl Writes {
+impl RestoreWrites {
     /// Chooses the writes for `record` at `wall_ms`. If a data type has concurrent states, its plugin joins them.
     pub(super) fn of(
         keyspace: &Keyspace,
@@ -78,26 +78,27 @@ impl Writes {
         record: &Record,
         wall_ms: u64,
     ) -> Result<Self, OpError> {
-        let (conflicts, is_typed) = (Conflicts::of(keyspace), keyspace.typed());
+        let conflicts = ConflictMode::of(keyspace);
+        let is_typed = keyspace.typed();
         if is_typed {
             let all = joined_state(keyspace, types, record, wall_ms)?.into_iter().collect();
             return Ok(Self { conflicts, is_typed, all, values: Vec::new(), shown: Vec::new() });
         }
         let mut versions: Vec<&Version> = record.versions().iter().collect();
         versions.sort_by_key(|version| version.timestamp());
-        if conflicts == Conflicts::LastWriteWins {
+        if conflicts == ConflictMode::LastWriteWins {
             // An owner whose resolver has failed keeps overwritten versions too. No reader may see them again.
             versions.drain(..versions.len().saturating_sub(1));
         }
         // Another resolver may prefer a delete to later writes. It also needs the deletes of an open conflict.
-        versions.retain(|version| conflicts == Conflicts::Resolved || !version.is_absent(wall_ms));
+        versions.retain(|version| conflicts == ConflictMode::Resolved || !version.is_absent(wall_ms));
         let write = |version: &&Version| Write {
             value: version.value.clone().filter(|_| !version.is_absent(wall_ms)),
             expires_ms: version.expires_ms,
         };
         let all: Vec<Write> = versions.iter().map(write).collect();
         let values = all.iter().filter_map(|write| write.value.clone()).collect();
-        let shown = versions.into_iter().filter(|version| !version.is_absent(wall_ms)).map(Shown::of).collect();
+        let shown = versions.into_iter().filter(|version| !version.is_absent(wall_ms)).map(VisibleValue::of).collect();
         Ok(Self { conflicts, is_typed, all, values, shown })
     }
 
@@ -108,7 +109,7 @@ impl Writes {
         };
         let value =
             types.view(keyspace.resolver_hash, &[state], &Bytes::new()).map_err(|error| OpError::Type { error })?;
-        self.shown = vec![Shown { digest: value_digest(Some(&value)), expires_ms: 0 }];
+        self.shown = vec![VisibleValue { digest: value_digest(Some(&value)), expires_ms: 0 }];
         self.values = vec![value];
         Ok(())
     }
@@ -118,14 +119,14 @@ impl Writes {
     }
 
     /// Whether `present` are siblings that an interruption of the writes could have left.
-    pub(super) fn may_be_begun(&self, present: &[Shown]) -> bool {
-        self.conflicts == Conflicts::Siblings
+    pub(super) fn may_be_begun(&self, present: &[VisibleValue]) -> bool {
+        self.conflicts == ConflictMode::Siblings
             && self.shown.first().is_some_and(|first| present.contains(first))
             && present.iter().all(|one| self.shown.contains(one))
     }
 
     /// Whether `present` are the values that the writes would leave.
-    pub(super) fn equal(&self, present: &[Shown]) -> bool {
+    pub(super) fn would_leave(&self, present: &[VisibleValue]) -> bool {
         present.iter().all(|one| self.shown.contains(one)) && self.shown.iter().all(|one| present.contains(one))
     }
 }

@@ -25,8 +25,8 @@ pub enum Mode {
     /// Access control is off: nodes serve every client.
     #[default]
     Off,
-    /// The dry-run mode of access control. Nodes serve a request even if its user lacks the required permission, but
-    /// they record such requests.
+    /// The trial mode of access control. Nodes serve a request even if its user lacks the required permission, but they
+    /// record such requests.
     Trial,
     /// Nodes refuse a request unless its user has the required right.
     On,

@@ -17,7 +17,7 @@ impl State {
         let change = self.change.as_ref().map(|change| (change.id, change.moving));
         let of_plugin = self.plugin_history_text(signed.entry);
         let applied = self.dispatch(signed.entry)?;
-        self.close();
+        self.close_drained_epochs();
         self.release_names();
         self.record_history(&signed, before, change);
         let of_plugin = of_plugin.filter(|_| before < self.epoch);
@@ -25,13 +25,19 @@ impl State {
         Ok(applied)
     }
 
-    fn dispatch(&mut self, entry: &Entry) -> Result<Applied, Refusal> {
+    /// Until the cluster exists, refuses every entry but the one that creates it.
+    fn check_bootstrapped(&self, entry: &Entry) -> Result<(), Refusal> {
         if self.cluster == 0 && !matches!(entry, Entry::Found { .. }) {
             return Err(Refusal::Order("the cluster does not exist yet; start one node with --bootstrap".to_string()));
         }
+        Ok(())
+    }
+
+    fn dispatch(&mut self, entry: &Entry) -> Result<Applied, Refusal> {
+        self.check_bootstrapped(entry)?;
         match entry {
             Entry::Found { cluster, partition_bits, expect, resolver, resolver_hash } => {
-                self.found(*cluster, *partition_bits, *expect, resolver, *resolver_hash)
+                self.bootstrap(*cluster, *partition_bits, *expect, resolver, *resolver_hash)
             }
             Entry::Open { node, directory, boot_id, addresses, zone, weight, boot_ids } => {
                 let member = Member {
@@ -43,33 +49,37 @@ impl State {
                     weight: *weight,
                     state: MemberState::Joining,
                 };
-                self.open(*node, member, boot_ids)
+                self.admit_node(*node, member, boot_ids)
             }
             Entry::Form { ring } => self.form(ring),
             Entry::CreateKeyspace { keyspace } => self.create_keyspace(keyspace).map(Applied::Keyspace),
             Entry::AlterKeyspace { keyspace } => self.alter_keyspace(keyspace),
             Entry::Advance => {
-                self.formed()?;
-                self.advance();
+                self.require_formed()?;
+                self.advance_epoch();
                 Ok(Applied::Done)
             }
             Entry::Change { request, seen } => self.request_change(request, *seen).map(|()| Applied::Done),
-            Entry::Begin { requested_changes, ring } => self.begin(*requested_changes, ring).map(|()| Applied::Done),
-            Entry::Hold { change, node, partitions } => self.hold(*change, *node, partitions).map(|()| Applied::Done),
-            Entry::Seen { change, node } => self.seen(*change, *node).map(|()| Applied::Done),
-            Entry::Left { node } => self.left(*node).map(|()| Applied::Done),
+            Entry::Begin { requested_changes, ring } => {
+                self.begin_ring_change(*requested_changes, ring).map(|()| Applied::Done)
+            }
+            Entry::Hold { change, node, partitions } => {
+                self.record_fetched(*change, *node, partitions).map(|()| Applied::Done)
+            }
+            Entry::Seen { change, node } => self.record_cutover_seen(*change, *node).map(|()| Applied::Done),
+            Entry::Left { node } => self.remove_left_member(*node).map(|()| Applied::Done),
             Entry::InstallPlugin { plugin, node, name, version, bytes, role } => {
-                self.install_plugin(*plugin, *node, (name, version, *bytes, *role))
+                self.install_plugin(*plugin, *node, name, version, *bytes, *role)
             }
             Entry::HoldPlugin { plugin, node } => self.hold_plugin(*plugin, *node),
             Entry::RemovePlugin { plugin } => self.remove_plugin(*plugin),
             Entry::QuarantinePlugin { plugin, node, reason } => self.stop_plugin(*plugin, *node, reason),
             Entry::ReleasePlugin { plugin } => self.release_plugin(*plugin),
             Entry::Drained { node, incarnation, watermark } => {
-                self.drain(*node, *incarnation, *watermark).map(|()| Applied::Done)
+                self.record_drained(*node, *incarnation, *watermark).map(|()| Applied::Done)
             }
             Entry::Confirm { node, closed, changes, partitions } => {
-                self.confirm(*node, *closed, *changes, partitions).map(|()| Applied::Done)
+                self.record_confirmed(*node, *closed, *changes, partitions).map(|()| Applied::Done)
             }
             Entry::ShadowPlugin { plugin, keyspace, on } => self.shadow_plugin(*plugin, keyspace, *on),
             Entry::BeginCopies { changes } => self.begin_copies(*changes).map(|()| Applied::Done),
@@ -77,7 +87,7 @@ impl State {
                 self.check_seen(Some(*seen))?;
                 self.alter_keyspace(keyspace)
             }
-            Entry::Rid { node, changes } => self.rid(*node, *changes).map(|()| Applied::Done),
+            Entry::Rid { node, changes } => self.record_data_deleted(*node, *changes).map(|()| Applied::Done),
             Entry::Level { level, members } => self.raise_level(*level, members),
             Entry::DropKeyspace { keyspace, seen } => {
                 self.check_seen(*seen)?;
@@ -88,7 +98,7 @@ impl State {
             Entry::Access { author, change } => self.change_access(author, change),
             Entry::DropsApplied { node, epoch } => self.drops_applied(*node, *epoch),
             Entry::DrainedAt { node, incarnation, watermark, wall_ms } => {
-                self.drain_at(*node, *incarnation, *watermark, *wall_ms).map(|()| Applied::Done)
+                self.record_drained_at(*node, *incarnation, *watermark, *wall_ms).map(|()| Applied::Done)
             }
             Entry::Backup { change } => self.change_backups(change),
             // `State::apply` has already removed one `Entry::Signed` wrapper, and a second one is invalid.

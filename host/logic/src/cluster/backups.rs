@@ -199,7 +199,7 @@ impl State {
     /// # Errors
     /// [`Refusal`] if the cluster is forming, or some members run an earlier release.
     pub fn check_backups(&self) -> Result<(), Refusal> {
-        self.formed()?;
+        self.require_formed()?;
         let text = "some members run an earlier release, which has no backups. Nothing was done; upgrade all members";
         if self.level < BACKUP_LEVEL { Err(Refusal::Invalid(text.to_string())) } else { Ok(()) }
     }
@@ -231,7 +231,8 @@ impl State {
             BackupChange::Completed { schedule, backup } => {
                 check_name("backup", &backup.name)?;
                 if let Some(schedule) = schedule.as_ref().and_then(|target| self.backups.schedules.get_mut(target)) {
-                    (schedule.last, schedule.failure) = (Some(backup.clone()), None);
+                    schedule.last = Some(backup.clone());
+                    schedule.failure = None;
                 }
                 self.backups.last = Some(backup.clone());
             }
@@ -244,7 +245,8 @@ impl State {
             }
             BackupChange::Checked { schedule, cursor, damage } => {
                 let details = self.details_of(schedule)?;
-                (details.check_cursor, details.damage) = (*cursor, damage.as_deref().map(shortened));
+                details.check_cursor = *cursor;
+                details.damage = damage.as_deref().map(shortened);
             }
             BackupChange::BeginRestore(begin) => return self.begin_restore(begin).map(Applied::Keyspace),
             BackupChange::Restored { keyspace, id, done } => {
@@ -341,9 +343,11 @@ impl State {
                 None => check_same_kind(known, keyspace)?,
             }
         }
-        let (existing, epoch) = (existing.map(|(id, _)| id), Epoch(self.epoch.0 + 1));
+        let existing = existing.map(|(id, _)| id);
+        let epoch = Epoch(self.epoch.0 + 1);
         let keyspace = existing.map_or_else(|| self.create_keyspace(keyspace), Ok)?;
-        let (backup, is_new) = (backup.clone(), existing.is_none());
+        let backup = backup.clone();
+        let is_new = existing.is_none();
         let restore = Restore { backup, id: *id, mode: *mode, is_new, epoch, since_ms: *at_ms, done: 0, total: *total };
         self.backups.restores.insert(keyspace, restore);
         self.backup_details.opened_early.remove(&keyspace);
@@ -354,8 +358,8 @@ impl State {
 
     /// Raises the epoch by two. Owners accept requests from the previous epoch, but then refuse all that began earlier.
     fn fence_epoch(&mut self) {
-        self.advance();
-        self.advance();
+        self.advance_epoch();
+        self.advance_epoch();
     }
 }
 

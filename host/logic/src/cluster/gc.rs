@@ -178,7 +178,12 @@ impl State {
         living.map(|(node, _)| *node).filter(|node| self.drained(*node).epoch <= self.gc.closed.epoch)
     }
 
-    pub(super) fn drain(&mut self, node: NodeId, incarnation: Incarnation, report: Watermark) -> Result<(), Refusal> {
+    pub(super) fn record_drained(
+        &mut self,
+        node: NodeId,
+        incarnation: Incarnation,
+        report: Watermark,
+    ) -> Result<(), Refusal> {
         let last = self.drained(node).epoch;
         let member = self.members.get(&node).ok_or(Refusal::NodeUnknown { node })?;
         // Refuse a report that `node` sent before it restarted. The report promises a minimum timestamp for future
@@ -200,7 +205,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn drain_at(
+    pub(super) fn record_drained_at(
         &mut self,
         node: NodeId,
         incarnation: Incarnation,
@@ -208,12 +213,12 @@ impl State {
         wall_ms: u64,
     ) -> Result<(), Refusal> {
         self.check_purge_level()?;
-        self.drain(node, incarnation, report)?;
+        self.record_drained(node, incarnation, report)?;
         self.note_wall_clock(node, wall_ms);
         Ok(())
     }
 
-    pub(super) fn confirm(
+    pub(super) fn record_confirmed(
         &mut self,
         node: NodeId,
         closed: Epoch,
@@ -265,7 +270,7 @@ impl State {
         }
     }
 
-    pub(super) fn rid(&mut self, node: NodeId, changes: u64) -> Result<(), Refusal> {
+    pub(super) fn record_data_deleted(&mut self, node: NodeId, changes: u64) -> Result<(), Refusal> {
         if self.change.is_some() || changes != self.changes {
             return Err(Refusal::Order(format!(
                 "{node} reported this when {changes} changes had begun; now it is {}",
@@ -298,7 +303,7 @@ impl State {
     ///
     /// A delayed write could bring back a value whose tombstone GC has removed. So owners refuse writes from closed
     /// epochs.
-    pub(super) fn close(&mut self) {
+    pub(super) fn close_drained_epochs(&mut self) {
         self.forget_removed_members();
         if self.ring.is_none() {
             return;

@@ -1,6 +1,6 @@
 //! Failure detection with SWIM (Das et al. 2002, with suspicion and refutation), implemented by the foca crate.
 //!
-//! The cluster's Raft log decides which nodes are *members*; this module only detects which members *respond*. The
+//! The cluster's epoch log decides which nodes are *members*; this module only detects which members *respond*. The
 //! result affects routing and hints, never ownership.
 //!
 //! foca trusts all its input, so this module validates each datagram first. The whole datagram must be well-formed. The
@@ -13,14 +13,14 @@ use crate::model::time::MonoUs;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
-use codec::{Datagram, Identity, RENEWALS_MAX, Wire};
+use codec::{Datagram, GossipCodec, Identity, RENEWALS_MAX};
 use core::fmt;
 use core::num::{NonZeroU8, NonZeroUsize};
 use core::time::Duration;
 use foca::{Foca, Message, NoCustomBroadcast, Notification, PeriodicParams, Timer};
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
-use timers::{Due, Timers};
+use timers::{TimerAction, Timers};
 
 mod codec;
 mod timers;
@@ -121,8 +121,8 @@ pub enum Dropped {
     /// The datagram was sent before its sender's latest restart, so it has an outdated incarnation.
     #[error("its sender has restarted since")]
     Stale,
-    /// The gossip datagram was dropped because its sender has restarted, and this node has not yet applied the Raft log
-    /// entry that records the restart.
+    /// The gossip datagram was dropped because its sender has restarted, and this node has not yet applied the epoch
+    /// log entry that records the restart.
     #[error("its sender's incarnation is not in our epoch log yet")]
     Ahead,
     /// The datagram is addressed to another node, or to another run of this node. It was replayed or misrouted.
@@ -155,7 +155,7 @@ impl Dropped {
     }
 }
 
-type Swim = Foca<Identity, Wire, ChaCha8Rng, NoCustomBroadcast>;
+type Swim = Foca<Identity, GossipCodec, ChaCha8Rng, NoCustomBroadcast>;
 
 /// Outgoing datagrams: the recipient, and the bytes that the caller must sign and send.
 pub type Datagrams = Vec<(NodeId, Bytes)>;
@@ -201,11 +201,12 @@ impl Membership {
     /// outputs.
     #[must_use]
     pub fn new(me: NodeId, incarnation: Incarnation, seed: u64, settings: &GossipSettings) -> Self {
-        let (rng, settings) = (ChaCha8Rng::seed_from_u64(seed), settings.clamped());
+        let rng = ChaCha8Rng::seed_from_u64(seed);
+        let settings = settings.clamped();
         Self {
             me,
             incarnation,
-            swim: Foca::new(Identity::new(me, incarnation), settings.foca(), rng, Wire),
+            swim: Foca::new(Identity::new(me, incarnation), settings.foca(), rng, GossipCodec),
             timers: Timers::default(),
             roster: BTreeMap::new(),
             alive: BTreeSet::new(),
@@ -251,7 +252,7 @@ impl Membership {
             self.drive(now, out, |swim, runtime| swim.apply_many(presumed, false, &mut *runtime));
             self.drive(now, out, |swim, runtime| swim.announce(id, &mut *runtime));
         }
-        self.timers.set(now.saturating_add(self.announce_us), Due::Announce);
+        self.timers.set(now.saturating_add(self.announce_us), TimerAction::Announce);
         self.resume_probing(now, out);
     }
 
@@ -270,12 +271,13 @@ impl Membership {
     ) -> Result<(), Dropped> {
         let mut datagram = self.admit(from, incarnation, data)?;
         let now = self.running_time(now);
-        let renewal = self.highest_own_renewal(&datagram);
+        let renewal = self.reported_rejoin_count(&datagram);
         if renewal > self.swim.identity().renewal {
             self.renew_above(now, renewal, out);
         }
         if let Some(updates) = &mut datagram.updates {
-            let (me, roster) = (*self.swim.identity(), &self.roster);
+            let me = *self.swim.identity();
+            let roster = &self.roster;
             updates.retain(|member| {
                 let id = member.id();
                 if id.node == me.node { *id == me } else { is_current(roster, id) }
@@ -298,8 +300,8 @@ impl Membership {
         // The loop terminates because no period is zero: a timer that fires is rescheduled for later than `now`.
         while let Some(due) = self.timers.pop(now) {
             match due {
-                Due::Announce => self.announce(now, out),
-                Due::Swim(timer) => {
+                TimerAction::Announce => self.announce(now, out),
+                TimerAction::Swim(timer) => {
                     let done = self.drive(now, out, |swim, runtime| swim.handle_timer(timer, &mut *runtime));
                     debug_assert!(done.is_some(), "foca got a timer out of order");
                 }
@@ -379,7 +381,7 @@ impl Membership {
 
     /// Returns how often this node has rejoined gossip after being wrongly declared down, according to the highest
     /// count in `datagram`. Ignores counts from before the node's last restart.
-    fn highest_own_renewal(&self, datagram: &Datagram) -> u32 {
+    fn reported_rejoin_count(&self, datagram: &Datagram) -> u32 {
         let about = datagram.updates.iter().flatten().map(foca::Member::id);
         about
             .chain(core::iter::once(&datagram.header.dst))
@@ -411,7 +413,7 @@ impl Membership {
             self.announced = id.node;
             self.drive(now, out, |swim, runtime| swim.announce(id, &mut *runtime));
         }
-        self.timers.set(now.saturating_add(self.announce_us), Due::Announce);
+        self.timers.set(now.saturating_add(self.announce_us), TimerAction::Announce);
     }
 
     /// Returns the SWIM identity to address a member by: the one last seen in gossip, or else one with a rejoin count
@@ -502,6 +504,6 @@ impl foca::Runtime<Identity> for FocaRuntime<'_> {
 
     fn submit_after(&mut self, timer: Timer<Identity>, after: Duration) {
         let after_us = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
-        self.timers.set(self.now.saturating_add(after_us), Due::Swim(timer));
+        self.timers.set(self.now.saturating_add(after_us), TimerAction::Swim(timer));
     }
 }

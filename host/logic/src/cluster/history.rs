@@ -62,8 +62,8 @@ impl<'a> Signed<'a> {
 }
 
 impl Entry {
-    /// Wraps this Raft log entry with the name of the user or node that requested it, and the time of the request (Unix
-    /// milliseconds). Returns an already wrapped entry unchanged.
+    /// Wraps this epoch log entry with the name of the user or node that requested it, and the time of the request
+    /// (Unix milliseconds). Returns an already wrapped entry unchanged.
     #[must_use]
     pub fn signed(self, who: impl Into<String>, at_ms: u64) -> Self {
         match self {
@@ -149,7 +149,7 @@ impl State {
         self.history.get(after.saturating_sub(1)).map(|event| event.at_ms).filter(|at_ms| *at_ms > 0)
     }
 
-    /// Returns a one-line description of the Raft log entry `entry`, as `mks epoch` would print it in the list of
+    /// Returns a one-line description of the epoch log entry `entry`, as `mks epoch` would print it in the list of
     /// configuration changes.
     #[must_use]
     pub fn describe(&self, entry: &Entry) -> Option<String> {
@@ -196,7 +196,8 @@ impl State {
 }
 
 fn push_event(history: &mut VecDeque<Event>, epoch: Epoch, signed: &Signed<'_>, what: String) {
-    let (at_ms, who) = (signed.at_ms, signed.who.to_string());
+    let at_ms = signed.at_ms;
+    let who = signed.who.to_string();
     match history.back_mut().filter(|last| last.what == what && last.who == who) {
         Some(last) => (last.epoch, last.at_ms, last.times) = (epoch, at_ms, last.times.saturating_add(1)),
         None => {

@@ -55,7 +55,7 @@ impl State {
     }
 
     pub(super) fn create_keyspace(&mut self, keyspace: &Keyspace) -> Result<KeyspaceId, Refusal> {
-        keyspace.check(self.owners_max(self.formed()?))?;
+        keyspace.check(self.owners_max(self.require_formed()?))?;
         self.check_typed_lifetime(keyspace)?;
         self.check_kind(keyspace)?;
         if self.keyspace(&keyspace.name).is_some() {
@@ -74,12 +74,12 @@ impl State {
         };
         self.keyspace_next = next;
         self.keyspaces.insert(id, self.with_quarantine_flag(keyspace));
-        self.advance();
+        self.advance_epoch();
         Ok(id)
     }
 
     pub(super) fn alter_keyspace(&mut self, keyspace: &Keyspace) -> Result<Applied, Refusal> {
-        self.formed()?;
+        self.require_formed()?;
         keyspace.check(RING_WIDTH_MAX)?;
         self.check_typed_lifetime(keyspace)?;
         let Some((id, known)) = self.keyspace(&keyspace.name) else {
@@ -114,12 +114,12 @@ impl State {
         // If the new N exceeds the ring's number of owners per partition, request a ring with more owners first.
         self.requested_changes += u64::from(self.ring.as_ref().is_some_and(|ring| ring.width() < wanted.n));
         self.fit_shadow(id);
-        self.advance();
+        self.advance_epoch();
         Ok(Applied::Keyspace(id))
     }
 
     pub(super) fn drop_keyspace(&mut self, name: &str) -> Result<Applied, Refusal> {
-        self.formed()?;
+        self.require_formed()?;
         let Some((id, _)) = self.keyspace(name) else { return Err(Refusal::KeyspaceUnknown(name.to_string())) };
         if self.level < DROP_LEVEL {
             return Err(Refusal::Invalid(format!(
@@ -138,7 +138,7 @@ impl State {
         self.wanted.remove(&id);
         self.backups.restores.remove(&id);
         self.backup_details.opened_early.remove(&id);
-        self.advance();
+        self.advance_epoch();
         self.cancel_copies(id);
         Ok(Applied::Keyspace(id))
     }

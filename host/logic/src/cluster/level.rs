@@ -77,7 +77,7 @@ pub const QUERIES_LEVEL: u32 = 1;
 
 impl State {
     /// The members that were not declared dead. All of them must support a feature level before the cluster uses it.
-    fn living(&self) -> impl Iterator<Item = (NodeId, &Member)> {
+    fn living_members(&self) -> impl Iterator<Item = (NodeId, &Member)> {
         let living = self.members.iter().filter(|(_, member)| member.state != MemberState::Dead);
         living.map(|(node, member)| (*node, member))
     }
@@ -93,8 +93,8 @@ impl State {
         if self.cluster == 0 || self.forming().is_some_and(|(joined, expected)| joined < expected) {
             return None;
         }
-        let level = self.living().map(|(node, member)| supports(node, member.boot_id)).min()??;
-        let members = self.living().map(|(node, member)| (node, member.boot_id)).collect();
+        let level = self.living_members().map(|(node, member)| supports(node, member.boot_id)).min()??;
+        let members = self.living_members().map(|(node, member)| (node, member.boot_id)).collect();
         (level > self.level).then_some(Entry::Level { level, members })
     }
 
@@ -102,7 +102,8 @@ impl State {
         if level <= self.level {
             return Err(Refusal::Order(format!("the cluster is already at level {}", self.level)));
         }
-        if let Some((node, _)) = self.living().find(|(node, member)| polled.get(node) != Some(&member.boot_id)) {
+        if let Some((node, _)) = self.living_members().find(|(node, member)| polled.get(node) != Some(&member.boot_id))
+        {
             return Err(Refusal::Order(format!(
                 "{node} has started or joined since the members reported their releases; ask them again"
             )));

@@ -1,5 +1,4 @@
-//! The deterministic state machine behind the cluster's Raft log (the epoch log): members, keyspaces, plugins and the
-//! ring.
+//! The deterministic state machine behind the cluster's epoch log: members, keyspaces, plugins and the ring.
 //!
 //! Every node validates each entry before applying it, even if the proposer has checked the entry. An entry that
 //! contradicts the state gets a [`Refusal`] and changes nothing. No result depends on a clock, a random number or a
@@ -75,7 +74,7 @@ pub const BOOT_IDS_MAX: usize = 1024;
 /// The keyspace that every cluster has from the moment it is formed.
 pub const DEFAULT_KEYSPACE: &str = "default";
 
-/// The cluster state that results from the applied entries of the Raft log. Readers share immutable copies of it.
+/// The cluster state that results from the applied entries of the epoch log. Readers share immutable copies of it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct State {
     /// Random id of the cluster, chosen at bootstrap. Zero before bootstrap.
@@ -117,7 +116,7 @@ pub struct State {
     /// Progress of tombstone GC.
     pub gc: GcState,
     /// For each keyspace, a resolver that runs in shadow mode ([`Self::shadowed`]). It is called on the keyspace's
-    /// conflicts as a trial, and its results are not applied.
+    /// conflicts, and its results are not applied.
     pub shadows: BTreeMap<KeyspaceId, ResolverHash>,
     /// Queued replication changes: for each keyspace, the requested N, R and W. These changes have not begun yet.
     pub wanted: BTreeMap<KeyspaceId, Copies>,
@@ -142,7 +141,7 @@ pub struct State {
     pub backup_details: BackupDetails,
 }
 
-/// One entry of the Raft log that replicates the cluster's configuration (the epoch log).
+/// One entry of the epoch log, which replicates the cluster's configuration with Raft.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Entry {
     /// Creates the cluster (bootstrap).
@@ -287,14 +286,13 @@ pub enum Entry {
         /// another ring or replication change has begun since, because that may leave new stale copies.
         changes: u64,
     },
-    /// Starts or ends the trial of a resolver, which sees a keyspace's conflicts but decides nothing. A new trial
-    /// replaces the keyspace's previous trial.
+    /// Starts or stops a shadow resolver, which sees a keyspace's conflicts but decides nothing. A new shadow replaces
+    /// the keyspace's previous one.
     ShadowPlugin {
         plugin: ResolverHash,
         /// Name of the keyspace.
         keyspace: String,
-        /// `true` starts a trial of the resolver, and `false` ends the trial. In a trial, the resolver runs on the
-        /// keyspace's conflicts, but its results are not applied.
+        /// `true` starts the shadow resolver, and `false` stops it.
         on: bool,
     },
     /// The leader's Raft entry that starts moving keyspaces to their requested N, R and W ([`State::wanted`]).
@@ -422,7 +420,7 @@ impl State {
         members.map(|(&node, m)| Candidate { node, zone: &m.zone, weight: m.weight }).collect()
     }
 
-    fn formed(&self) -> Result<&Ring, Refusal> {
+    fn require_formed(&self) -> Result<&Ring, Refusal> {
         self.ring.as_ref().ok_or_else(|| {
             Refusal::Order(format!(
                 "the cluster is forming: {} of {} nodes have joined; try again when all have",
@@ -432,7 +430,7 @@ impl State {
         })
     }
 
-    fn advance(&mut self) {
+    fn advance_epoch(&mut self) {
         self.epoch.0 += 1;
     }
 }

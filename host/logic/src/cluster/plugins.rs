@@ -90,9 +90,12 @@ impl State {
         &mut self,
         hash: ResolverHash,
         node: NodeId,
-        (name, version, bytes, role): (&str, &str, u64, Role),
+        name: &str,
+        version: &str,
+        bytes: u64,
+        role: Role,
     ) -> Result<Applied, Refusal> {
-        self.formed()?;
+        self.require_formed()?;
         check_name("plugin", name)?;
         check_version(version)?;
         if !self.members.contains_key(&node) {
@@ -110,7 +113,8 @@ impl State {
         }
         if let Some(known) = self.plugins.get_mut(&hash) {
             if (&known.name[..], &known.version[..], known.bytes, known.role) != (name, version, bytes, role) {
-                let (known, given) = (known.full_name(), full_name(name, version));
+                let known = known.full_name();
+                let given = full_name(name, version);
                 return Err(Refusal::Invalid(format!("the plugin {hash:?} calls itself {known}, not {given}")));
             }
             known.holders.insert(node);
@@ -135,7 +139,7 @@ impl State {
             quarantine: None,
         };
         self.plugins.insert(hash, plugin);
-        self.advance();
+        self.advance_epoch();
         Ok(Applied::Done)
     }
 
@@ -155,8 +159,8 @@ impl State {
         }
         self.plugins.remove(&hash);
         self.pauses.remove(&hash);
-        self.shadows.retain(|_, candidate| *candidate != hash);
-        self.advance();
+        self.shadows.retain(|_, shadow| *shadow != hash);
+        self.advance_epoch();
         Ok(Applied::Done)
     }
 
@@ -180,7 +184,7 @@ impl State {
         if plugin.quarantine.is_none() {
             plugin.quarantine = Some(Quarantine { node, reason: reason.to_string(), since });
             self.set_enabled(hash, false);
-            self.advance();
+            self.advance_epoch();
         }
         Ok(Applied::Done)
     }
@@ -188,7 +192,7 @@ impl State {
     pub(super) fn unquarantine(&mut self, hash: ResolverHash) -> Result<Applied, Refusal> {
         if self.known_plugin(hash)?.quarantine.take().is_some() {
             self.set_enabled(hash, true);
-            self.advance();
+            self.advance_epoch();
         }
         Ok(Applied::Done)
     }
@@ -206,7 +210,8 @@ impl State {
 
     /// Checks that a keyspace may use the resolver that it names. `current` is the resolver that the keyspace has now.
     pub(super) fn check_resolver(&self, keyspace: &Keyspace, current: Option<ResolverHash>) -> Result<(), Refusal> {
-        let (name, hash) = (&keyspace.resolver, keyspace.resolver_hash);
+        let name = &keyspace.resolver;
+        let hash = keyspace.resolver_hash;
         let Some(plugin) = self.plugins.get(&hash) else {
             // No installed plugin has the hash of the keyspace's conflict resolver. That is valid only for a built-in
             // resolver, whose name has no `@version`.
@@ -267,7 +272,7 @@ impl State {
         if ready.is_empty() {
             return Vec::new();
         }
-        self.advance();
+        self.advance_epoch();
         let mut names = Vec::new();
         for hash in ready {
             if let Some(plugin) = self.plugins.get_mut(&hash) {
@@ -278,7 +283,7 @@ impl State {
         names
     }
 
-    /// Describes a Raft log entry that concerns a plugin, for the output of `mks epoch`. Returns `None` for other
+    /// Describes an epoch log entry that concerns a plugin, for the output of `mks epoch`. Returns `None` for other
     /// entries. Call this before the entry is applied.
     pub(super) fn plugin_history_text(&self, entry: &Entry) -> Option<String> {
         let named = |hash: &ResolverHash| self.plugins.get(hash).map(Plugin::full_name);

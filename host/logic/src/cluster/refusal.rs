@@ -8,10 +8,10 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Why an entry of the cluster's Raft log was refused. A refused entry leaves the cluster state unchanged.
+/// Why an entry of the cluster's epoch log was refused. A refused entry leaves the cluster state unchanged.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
 pub enum Refusal {
-    /// The proposed Raft log entry was refused because it does not fit the current cluster state. For example, it is
+    /// The proposed epoch log entry was refused because it does not fit the current cluster state. For example, it is
     /// late, early or a duplicate.
     #[error("{0}")]
     Order(String),
@@ -46,7 +46,7 @@ pub enum Refusal {
         /// The current epoch.
         now: Epoch,
     },
-    /// The proposed Raft log entry was refused because it is inconsistent, exceeds a limit, or contradicts the
+    /// The proposed epoch log entry was refused because it is inconsistent, exceeds a limit, or contradicts the
     /// cluster's configuration.
     #[error("{0}")]
     Invalid(String),

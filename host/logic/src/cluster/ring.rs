@@ -267,7 +267,8 @@ impl Ring {
             let partition = PartitionId(u16::try_from(p).ok()?);
             let (old, new) = (self.owners(partition, n), next.owners(partition, n));
             let only = |a: &[NodeId], b: &[NodeId]| a.iter().filter(|n| !b.contains(n)).copied().collect::<Vec<_>>();
-            let (gains, loses) = (only(new, old), only(old, new));
+            let gains = only(new, old);
+            let loses = only(old, new);
             (!gains.is_empty() || !loses.is_empty()).then_some(Move { partition, gains, loses })
         })
     }

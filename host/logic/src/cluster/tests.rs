@@ -435,7 +435,7 @@ proptest! {
         let (mut state, mut twin) = (State::default(), State::default());
         for entry in &entries {
             let before = state.clone();
-            // The test applies random Raft log entries. But if the cluster can create its first ring or begin a ring
+            // The test applies random epoch log entries. But if the cluster can create its first ring or begin a ring
             // change, apply the entry that does so instead.
             let entry = &state.form_entry().or_else(|| state.begin_entry()).unwrap_or_else(|| entry.clone());
             let outcome = state.apply(entry);

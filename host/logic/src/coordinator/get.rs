@@ -28,7 +28,7 @@ const ABSENT: u64 = 0;
 
 /// What one owner has returned to the coordinator of a read so far.
 #[derive(Clone, Debug)]
-enum Response {
+enum OwnerResponse {
     Nothing,
     Digest(u64),
     Record(u64, Record),
@@ -36,9 +36,9 @@ enum Response {
 }
 
 #[derive(Clone, Debug)]
-struct Owner {
+struct OwnerProgress {
     node: NodeId,
-    response: Response,
+    response: OwnerResponse,
     /// The latest request to this owner. `None`: the owner was not queried.
     asked: Option<Want>,
     /// Whether the connection to the owner broke while a request was in flight.
@@ -47,14 +47,14 @@ struct Owner {
     repaired: Option<u64>,
 }
 
-impl Owner {
+impl OwnerProgress {
     /// Returns the digest that this owner reported, if any. Returns `None` while its full record is being fetched, so
     /// that read repair waits to see exactly what the owner lacks.
     fn reported_digest(&self) -> Option<u64> {
         match self.response {
-            Response::Record(digest, _) => Some(digest),
-            Response::Digest(digest) => (self.lost || !self.is_pending(Want::Record)).then_some(digest),
-            Response::Nothing | Response::Refused => None,
+            OwnerResponse::Record(digest, _) => Some(digest),
+            OwnerResponse::Digest(digest) => (self.lost || !self.is_pending(Want::Record)).then_some(digest),
+            OwnerResponse::Nothing | OwnerResponse::Refused => None,
         }
     }
 
@@ -67,7 +67,7 @@ impl Owner {
     /// version whose replacement was lost in transit.
     fn missing_versions(&self, merged: &Record) -> (Vec<Version>, Context) {
         let all = merged.versions();
-        let is_missing = |v: &&Version| !matches!(&self.response, Response::Record(_, record) if record.holds(v));
+        let is_missing = |v: &&Version| !matches!(&self.response, OwnerResponse::Record(_, record) if record.holds(v));
         let missing: Vec<Version> = all.iter().filter(is_missing).cloned().collect();
         let superseded = if missing.len() > 1 { Context::default() } else { merged.superseded().clone() };
         (if missing.is_empty() { all.to_vec() } else { missing }, superseded)
@@ -76,17 +76,17 @@ impl Owner {
     /// If this owner has returned its full record, and not just a digest, returns the digest of that record.
     fn record_digest(&self) -> Option<u64> {
         match self.response {
-            Response::Record(digest, _) => Some(digest),
-            Response::Nothing | Response::Digest(_) | Response::Refused => None,
+            OwnerResponse::Record(digest, _) => Some(digest),
+            OwnerResponse::Nothing | OwnerResponse::Digest(_) | OwnerResponse::Refused => None,
         }
     }
 
     /// Whether a request of the kind `want` (full record or digest) was sent to this owner and is still unanswered.
     fn is_pending(&self, want: Want) -> bool {
         let open = match self.response {
-            Response::Nothing => true,
-            Response::Digest(_) => want == Want::Record,
-            Response::Record(..) | Response::Refused => false,
+            OwnerResponse::Nothing => true,
+            OwnerResponse::Digest(_) => want == Want::Record,
+            OwnerResponse::Record(..) | OwnerResponse::Refused => false,
         };
         open && self.asked == Some(want)
     }
@@ -98,7 +98,7 @@ pub struct ReadOp {
     pub key: Key,
     policy: Policy,
     needed: u8,
-    owners: Vec<Owner>,
+    owners: Vec<OwnerProgress>,
     refusals: BTreeSet<Refused>,
     spread: Spread,
     began: (MonoUs, Epoch),
@@ -140,10 +140,16 @@ impl ReadOp {
             i if i < usize::from(needed) => Some(Want::Digest),
             _ => None,
         };
-        let owner =
-            |(i, node)| Owner { node, response: Response::Nothing, asked: want(i), lost: false, repaired: None };
+        let owner = |(i, node)| OwnerProgress {
+            node,
+            response: OwnerResponse::Nothing,
+            asked: want(i),
+            lost: false,
+            repaired: None,
+        };
         let owners = owners.into_iter().enumerate().map(owner).collect();
-        let (refusals, spread) = (BTreeSet::new(), Spread::default());
+        let refusals = BTreeSet::new();
+        let spread = Spread::default();
         let began = (0, Epoch(0));
         Self {
             key,
@@ -240,7 +246,7 @@ impl ReadOp {
 
     /// The next owner to query, if the queried owners that can still answer are too few or span too few zones.
     fn next_owner(&self) -> Option<usize> {
-        let in_play = |o: &Owner| o.asked.is_some() && !o.lost && !matches!(o.response, Response::Refused);
+        let in_play = |o: &OwnerProgress| o.asked.is_some() && !o.lost && !matches!(o.response, OwnerResponse::Refused);
         let slots = self.owners.iter().enumerate().fold(0, |slots, (i, o)| slots | u16::from(in_play(o)) << i);
         if self.tally().suffices(slots, &self.spread) {
             return None;
@@ -256,7 +262,7 @@ impl ReadOp {
 
     /// Handles an owner's answer, and returns the next step.
     pub fn answered(&mut self, node: NodeId, outcome: ReadOutcome, resolve: &dyn Resolve, wall_ms: u64) -> Next {
-        if self.record_answer(node, outcome) { self.next(resolve, wall_ms) } else { Next::Wait }
+        if self.record_answer(node, outcome) { self.next_step(resolve, wall_ms) } else { Next::Wait }
     }
 
     /// Records an answer that arrives after the reply to the client. [`Self::repairs`] then returns any new read
@@ -270,16 +276,18 @@ impl ReadOp {
         let Some(owner) = self.owners.iter_mut().find(|o| o.node == node) else { return false };
         owner.lost = false;
         match outcome {
-            ReadOutcome::Record(record) => owner.response = Response::Record(record.digest(), record),
-            ReadOutcome::Digest(digest) if matches!(owner.response, Response::Nothing | Response::Refused) => {
-                owner.response = Response::Digest(digest);
+            ReadOutcome::Record(record) => owner.response = OwnerResponse::Record(record.digest(), record),
+            ReadOutcome::Digest(digest)
+                if matches!(owner.response, OwnerResponse::Nothing | OwnerResponse::Refused) =>
+            {
+                owner.response = OwnerResponse::Digest(digest);
             }
             ReadOutcome::Digest(_) => {}
             // The read's epoch is outdated. The client already has its reply, so count this as a refusal instead of
             // restarting the read.
-            ReadOutcome::StaleEpoch { .. } => owner.response = Response::Refused,
+            ReadOutcome::StaleEpoch { .. } => owner.response = OwnerResponse::Refused,
             ReadOutcome::Refused(refused) => {
-                owner.response = Response::Refused;
+                owner.response = OwnerResponse::Refused;
                 self.refusals.insert(refused);
             }
         }
@@ -307,10 +315,10 @@ impl ReadOp {
         let mut tally = Tally::new(self.owners.len(), self.needed).spread(self.spread);
         for (i, owner) in self.owners.iter().enumerate() {
             match &owner.response {
-                Response::Record(..) => tally.ack(i),
-                Response::Digest(digest) if self.holds(*digest) => tally.ack(i),
-                Response::Refused => tally.refuse(i),
-                Response::Nothing | Response::Digest(_) => {}
+                OwnerResponse::Record(..) => tally.ack(i),
+                OwnerResponse::Digest(digest) if self.holds(*digest) => tally.ack(i),
+                OwnerResponse::Refused => tally.refuse(i),
+                OwnerResponse::Nothing | OwnerResponse::Digest(_) => {}
             }
         }
         tally
@@ -320,7 +328,7 @@ impl ReadOp {
         self.owners.iter().any(|o| o.record_digest() == Some(digest))
     }
 
-    fn next(&mut self, resolve: &dyn Resolve, wall_ms: u64) -> Next {
+    fn next_step(&mut self, resolve: &dyn Resolve, wall_ms: u64) -> Next {
         let tally = self.tally();
         match tally.verdict() {
             Verdict::Won if self.is_behind() => self.ask(true),
@@ -334,11 +342,11 @@ impl ReadOp {
     /// requests go to all remaining owners (a hedged read).
     fn ask(&mut self, all_owners: bool) -> Next {
         let mut asks = Vec::new();
-        let mut put = |owner: &mut Owner, want| {
+        let mut put = |owner: &mut OwnerProgress, want| {
             owner.asked = Some(want);
             asks.push((owner.node, want));
         };
-        let held: SmallVec<[u64; 4]> = self.owners.iter().filter_map(Owner::record_digest).collect();
+        let held: SmallVec<[u64; 4]> = self.owners.iter().filter_map(OwnerProgress::record_digest).collect();
         if held.is_empty() {
             // No owner has sent the full record yet, so make sure that one is asked for it. When hedging, ask another
             // one too: an owner may answer digests quickly from its cache, yet be slow to read the record from disk.
@@ -346,7 +354,7 @@ impl ReadOp {
                 let known = self
                     .owners
                     .iter()
-                    .position(|o| matches!(o.response, Response::Digest(_)) && o.reported_digest().is_some());
+                    .position(|o| matches!(o.response, OwnerResponse::Digest(_)) && o.reported_digest().is_some());
                 let fresh = || self.owners.iter().position(|o| o.asked.is_none());
                 if let Some(i) = known.or_else(fresh) {
                     put(&mut self.owners[i], Want::Record);
@@ -355,7 +363,8 @@ impl ReadOp {
         } else {
             // In a quorum read, some owners send only a digest of their record. If a digest matches none of the full
             // records received so far, request that owner's full record.
-            let mismatched = |o: &&mut Owner| matches!(o.response, Response::Digest(d) if !held.contains(&d));
+            let mismatched =
+                |o: &&mut OwnerProgress| matches!(o.response, OwnerResponse::Digest(d) if !held.contains(&d));
             self.owners
                 .iter_mut()
                 .filter(mismatched)
@@ -375,8 +384,8 @@ impl ReadOp {
 
     fn records(&self) -> impl Iterator<Item = &Record> {
         self.owners.iter().filter_map(|o| match &o.response {
-            Response::Record(_, record) => Some(record),
-            Response::Nothing | Response::Digest(_) | Response::Refused => None,
+            OwnerResponse::Record(_, record) => Some(record),
+            OwnerResponse::Nothing | OwnerResponse::Digest(_) | OwnerResponse::Refused => None,
         })
     }
 
@@ -394,7 +403,7 @@ impl ReadOp {
     /// repaired once per merged record. Repairs include tombstones and expired versions: clients don't see them, but
     /// owners store them.
     pub fn repairs(&mut self, resolve: &dyn Resolve) -> Vec<Repair> {
-        let mut digests = self.owners.iter().filter_map(Owner::reported_digest);
+        let mut digests = self.owners.iter().filter_map(OwnerProgress::reported_digest);
         let first = digests.next();
         if digests.all(|digest| Some(digest) == first) {
             return Vec::new();
@@ -404,10 +413,10 @@ impl ReadOp {
             return Vec::new();
         }
         let digest = merged.digest();
-        let differs = |o: &&mut Owner| {
+        let differs = |o: &&mut OwnerProgress| {
             o.repaired != Some(digest) && o.reported_digest().is_some_and(|reported| reported != digest)
         };
-        let repair = |owner: &mut Owner| {
+        let repair = |owner: &mut OwnerProgress| {
             owner.repaired = Some(digest);
             let absent = owner.reported_digest() == Some(ABSENT);
             let (versions, superseded) = owner.missing_versions(&merged);
@@ -428,7 +437,7 @@ impl ReadOp {
         if self.is_behind() {
             return OpError::BehindSession;
         }
-        let responded = |o: &&Owner| matches!(o.response, Response::Digest(_) | Response::Record(..));
+        let responded = |o: &&OwnerProgress| matches!(o.response, OwnerResponse::Digest(_) | OwnerResponse::Record(..));
         OpError::Timeout {
             write: false,
             acks: self.owners.iter().filter(responded).count() as u8,
@@ -441,7 +450,9 @@ impl ReadOp {
 
 /// The error of a read that too many owners have refused.
 pub(crate) fn quorum_lost(tally: &Tally, refusals: &BTreeSet<Refused>) -> OpError {
-    let (acks, needed, owners) = (tally.acks(), tally.needed(), tally.owners());
+    let acks = tally.acks();
+    let needed = tally.needed();
+    let owners = tally.owners();
     OpError::QuorumLost { write: false, acks, needed, owners, hints: 0, refused: reasons(refusals) }
 }
 

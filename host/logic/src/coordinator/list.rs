@@ -31,16 +31,16 @@ const PLUGIN_RECORDS_MAX: u32 = 100;
 
 /// What one owner has returned to the coordinator of a range read so far.
 #[derive(Clone, Debug)]
-enum Response {
+enum OwnerResponse {
     Nothing,
     Page(Page),
     Refused,
 }
 
 #[derive(Clone, Debug)]
-struct Owner {
+struct OwnerProgress {
     node: NodeId,
-    response: Response,
+    response: OwnerResponse,
     /// What this owner was asked for: nothing yet (`None`), all records in the range (`Some(true)`), or only those that
     /// differ from the first answer (`Some(false)`).
     asked: Option<bool>,
@@ -68,7 +68,7 @@ pub struct ListOp {
     policy: Policy,
     needed: u8,
     spread: Spread,
-    owners: Vec<Owner>,
+    owners: Vec<OwnerProgress>,
     /// The index of the first owner that answered. The other owners read only up to the last key of that answer.
     lead: Option<usize>,
     refusals: BTreeSet<Refused>,
@@ -113,8 +113,12 @@ impl ListOp {
     /// expected latency.
     #[must_use]
     pub fn new(listing: Listing, owners: Vec<NodeId>, (needed, spread): (u8, Spread), policy: Policy) -> Self {
-        let owner =
-            |(i, node)| Owner { node, response: Response::Nothing, asked: (i == 0).then_some(true), lost: false };
+        let owner = |(i, node)| OwnerProgress {
+            node,
+            response: OwnerResponse::Nothing,
+            asked: (i == 0).then_some(true),
+            lost: false,
+        };
         Self {
             listing,
             watched: None,
@@ -159,7 +163,8 @@ impl ListOp {
     #[must_use]
     pub fn without(mut self, unable: &[NodeId]) -> Self {
         for owner in self.owners.iter_mut().filter(|owner| unable.contains(&owner.node)) {
-            (owner.response, owner.asked) = (Response::Refused, Some(false));
+            owner.response = OwnerResponse::Refused;
+            owner.asked = Some(false);
         }
         self
     }
@@ -219,20 +224,21 @@ impl ListOp {
     /// Returns the unanswered range requests, each with the node to which it was sent.
     #[must_use]
     pub fn unanswered(&self) -> Vec<(NodeId, PageAsk)> {
-        let is_pending = |owner: &&Owner| owner.asked.is_some() && matches!(owner.response, Response::Nothing);
+        let is_pending =
+            |owner: &&OwnerProgress| owner.asked.is_some() && matches!(owner.response, OwnerResponse::Nothing);
         self.owners.iter().filter(is_pending).map(|owner| (owner.node, self.request_for(owner))).collect()
     }
 
     fn lead_page(&self) -> Option<&Page> {
         self.lead.and_then(|lead| match &self.owners[lead].response {
-            Response::Page(page) => Some(page),
-            Response::Nothing | Response::Refused => None,
+            OwnerResponse::Page(page) => Some(page),
+            OwnerResponse::Nothing | OwnerResponse::Refused => None,
         })
     }
 
     /// Builds the range request for an owner. Once one owner has returned its records, later requests normally list
     /// fingerprints of those records. The recipient then returns only the records that differ.
-    fn request_for(&self, owner: &Owner) -> PageAsk {
+    fn request_for(&self, owner: &OwnerProgress) -> PageAsk {
         let Listing { span, limit, show, scans } = &self.listing;
         let lead = self.lead_page().filter(|_| owner.asked != Some(true));
         let span = match lead.and_then(|page| page.stop.as_ref()) {
@@ -265,27 +271,29 @@ impl ListOp {
             PageOutcome::StaleEpoch { .. } => return Next::Wait,
             PageOutcome::Refused(refused) => {
                 self.refusals.insert(refused);
-                if matches!(self.owners[at].response, Response::Nothing) {
-                    self.owners[at].response = Response::Refused;
+                if matches!(self.owners[at].response, OwnerResponse::Nothing) {
+                    self.owners[at].response = OwnerResponse::Refused;
                 }
             }
-            PageOutcome::Page(_) if !matches!(self.owners[at].response, Response::Nothing | Response::Refused) => {}
+            PageOutcome::Page(_)
+                if !matches!(self.owners[at].response, OwnerResponse::Nothing | OwnerResponse::Refused) => {}
             PageOutcome::Page(page) => {
                 let page = match self.lead_page() {
                     Some(lead) if self.owners[at].asked == Some(true) => diff_against(lead, page),
                     _ => page,
                 };
-                self.owners[at].response = Response::Page(page);
+                self.owners[at].response = OwnerResponse::Page(page);
                 self.lead = self.lead.or(Some(at));
             }
         }
-        self.next()
+        self.next_step()
     }
 
     /// Handles a broken connection to an owner. If an answer was pending, queries another owner if one is left.
     pub fn lost(&mut self, node: NodeId) -> Next {
-        let is_pending =
-            |o: &&mut Owner| o.node == node && o.asked.is_some() && matches!(o.response, Response::Nothing);
+        let is_pending = |o: &&mut OwnerProgress| {
+            o.node == node && o.asked.is_some() && matches!(o.response, OwnerResponse::Nothing)
+        };
         match self.owners.iter_mut().find(is_pending) {
             Some(owner) => {
                 owner.lost = true;
@@ -305,17 +313,17 @@ impl ListOp {
         let mut tally = Tally::new(self.owners.len(), self.needed).spread(self.spread);
         for (i, owner) in self.owners.iter().enumerate() {
             match owner.response {
-                Response::Page(_) => tally.ack(i),
-                Response::Refused => tally.refuse(i),
-                Response::Nothing => {}
+                OwnerResponse::Page(_) => tally.ack(i),
+                OwnerResponse::Refused => tally.refuse(i),
+                OwnerResponse::Nothing => {}
             }
         }
         tally
     }
 
-    fn next(&mut self) -> Next {
+    fn next_step(&mut self) -> Next {
         let tally = self.tally();
-        let followed_refused = self.watched.is_some() && matches!(self.owners[0].response, Response::Refused);
+        let followed_refused = self.watched.is_some() && matches!(self.owners[0].response, OwnerResponse::Refused);
         let verdict = if followed_refused { Verdict::Lost } else { tally.verdict() };
         match verdict {
             Verdict::Won => Next::Read,
@@ -330,7 +338,8 @@ impl ListOp {
         let mut asks = Vec::new();
         let mut more = one_more;
         loop {
-            let in_play = |o: &Owner| o.asked.is_some() && !o.lost && !matches!(o.response, Response::Refused);
+            let in_play =
+                |o: &OwnerProgress| o.asked.is_some() && !o.lost && !matches!(o.response, OwnerResponse::Refused);
             let slots = self.owners.iter().enumerate().fold(0, |slots, (i, o)| slots | u16::from(in_play(o)) << i);
             let enough = if self.lead.is_some() { self.tally().suffices(slots, &self.spread) } else { slots != 0 };
             if enough && !core::mem::take(&mut more) {
@@ -347,8 +356,10 @@ impl ListOp {
     /// The size of the values that the read holds in memory.
     #[must_use]
     pub fn held_bytes(&self) -> usize {
-        let pages =
-            self.owners.iter().map(|owner| if let Response::Page(page) = &owner.response { page.bytes() } else { 0 });
+        let pages = self
+            .owners
+            .iter()
+            .map(|owner| if let OwnerResponse::Page(page) = &owner.response { page.bytes() } else { 0 });
         let asked = self.suspended.iter().flat_map(|(found, _)| found).flat_map(|found| &found.listed.versions);
         self.bytes + pages.sum::<usize>() + asked.map(Version::value_bytes).sum::<usize>()
     }
@@ -356,7 +367,8 @@ impl ListOp {
     /// The error for a page read that reaches its deadline.
     #[must_use]
     pub fn timed_out(&self) -> OpError {
-        let (acks, owners) = (self.tally().acks(), self.owners.len() as u8);
+        let acks = self.tally().acks();
+        let owners = self.owners.len() as u8;
         OpError::Timeout { write: false, acks, needed: self.needed, owners, hints: 0 }
     }
 }

@@ -45,7 +45,7 @@ const MERGES_MAX: u8 = 8;
 
 /// The progress of a write. Writes to causal keyspaces begin at `NeedsDot`, all others at `Replicating`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stage {
+enum WriteStage {
     /// The version has no dot yet. The coordinator's own store must allocate one before any other owner gets the write.
     NeedsDot,
     /// The coordinator is storing the write locally, which gives the write its dot (unique version id).
@@ -57,7 +57,7 @@ enum Stage {
     Ordered,
 }
 
-impl Stage {
+impl WriteStage {
     const fn first(version: &Version) -> Self {
         if version.dot.counter == 0 { Self::NeedsDot } else { Self::Replicating }
     }
@@ -97,7 +97,7 @@ pub struct WriteOp {
     /// A hash of the ring by which the coordinator routed this write. Each owner compares the hash with that of its own
     /// ring for the same epoch.
     pub ring_digest: RingDigest,
-    stage: Stage,
+    stage: WriteStage,
     /// The number of counters that the dot allocator jumped over before it chose this write's dot. The write marks them
     /// as superseded, so that the causal context has no gap.
     skipped: u64,
@@ -153,7 +153,7 @@ impl WriteOp {
     ) -> Self {
         let mut op = Self {
             key,
-            stage: Stage::first(&version),
+            stage: WriteStage::first(&version),
             began: version.epoch,
             is_operation: false,
             restores: false,
@@ -190,8 +190,11 @@ impl WriteOp {
         self.fallbacks = fallbacks.into_iter().filter(|(node, _)| !owners.contains(node)).map(fallback).collect();
         self.fallbacks.truncate(OWNERS_MAX);
         self.tally.set_spare(self.fallbacks.len());
-        (self.owners, self.owner_sets, self.spread) = (owners, owner_sets, spread);
-        (self.ordering, self.stale_answers) = (ordering, 0);
+        self.owners = owners;
+        self.owner_sets = owner_sets;
+        self.spread = spread;
+        self.ordering = ordering;
+        self.stale_answers = 0;
     }
 
     /// Whether the write's timestamp is final. Raising it on a retry could then overwrite a newer write.
@@ -200,12 +203,12 @@ impl WriteOp {
     /// write quorum, so no write that was acknowledged earlier can have a higher timestamp.
     #[must_use]
     pub fn is_ordered(&self) -> bool {
-        self.stage == Stage::Ordered
+        self.stage == WriteStage::Ordered
     }
 
     /// Makes this retry resend the `version` of an earlier attempt. `ordered` means that its timestamp is final.
     pub fn resume(&mut self, version: Version, ordered: bool) {
-        self.stage = if ordered { Stage::Ordered } else { Stage::first(&version) };
+        self.stage = if ordered { WriteStage::Ordered } else { WriteStage::first(&version) };
         self.version = version;
     }
 
@@ -218,13 +221,13 @@ impl WriteOp {
 
     /// Moves this write to the stage in which the coordinator stores it locally to get its dot (unique version id).
     pub fn start_allocating_dot(&mut self) {
-        self.stage = Stage::AllocatingDot;
+        self.stage = WriteStage::AllocatingDot;
     }
 
     /// Whether the coordinator is storing the write locally, which gives the write its dot (unique version id).
     #[must_use]
     pub fn is_allocating_dot(&self) -> bool {
-        self.stage == Stage::AllocatingDot
+        self.stage == WriteStage::AllocatingDot
     }
 
     /// The bytes that this write holds in memory: its key, its values and its causal context.
@@ -251,7 +254,7 @@ impl WriteOp {
     /// Whether the version still lacks its dot, because the coordinator has not stored it locally yet.
     #[must_use]
     pub fn lacks_dot(&self) -> bool {
-        matches!(self.stage, Stage::NeedsDot | Stage::AllocatingDot)
+        matches!(self.stage, WriteStage::NeedsDot | WriteStage::AllocatingDot)
     }
 
     /// Returns the dot, timestamp and expiry that a retry of this write must reuse. If an earlier attempt already
@@ -302,19 +305,21 @@ impl WriteOp {
 
     /// Handles the answer of an owner or a fallback node to the current attempt, and returns the next step.
     pub fn answered(&mut self, node: NodeId, outcome: &WriteOutcome) -> Next {
-        if self.stage == Stage::AllocatingDot && node == self.version.dot.node {
-            self.stage = Stage::NeedsDot;
+        if self.stage == WriteStage::AllocatingDot && node == self.version.dot.node {
+            self.stage = WriteStage::NeedsDot;
         }
         let Some(i) = self.owners.iter().position(|o| *o == node) else { return self.fallback_answered(node, outcome) };
         match outcome {
             WriteOutcome::Stored => self.tally.ack(i),
             WriteOutcome::DotAllocated(Allocated { counter, skipped }) => {
-                (self.version.dot.counter, self.stage) = (*counter, Stage::Replicating);
+                self.version.dot.counter = *counter;
+                self.stage = WriteStage::Replicating;
                 self.supersede_skipped(*skipped);
                 self.tally.ack(i);
             }
             WriteOutcome::Applied { version, superseded, reply } => {
-                (self.version, self.stage) = (Version::clone(version), Stage::Replicating);
+                self.version = Version::clone(version);
+                self.stage = WriteStage::Replicating;
                 self.superseded = superseded.clone();
                 self.plugin_reply = reply.clone();
                 self.apply = None;
@@ -346,9 +351,9 @@ impl WriteOp {
         // The timestamp is final once a majority of the owners, and at least N - W + 1, have acknowledged. Causal
         // keyspaces don't order writes by timestamp, so they skip this.
         if !self.policy.causal && self.tally.acked_by(self.ordering) {
-            self.stage = Stage::Ordered;
+            self.stage = WriteStage::Ordered;
         }
-        self.next()
+        self.next_step()
     }
 
     /// Counts a "stale timestamp" answer. Returns true if the timestamp is final, so the owner should be asked to merge
@@ -358,7 +363,7 @@ impl WriteOp {
         self.is_ordered() && self.stale_answers <= MERGES_MAX
     }
 
-    fn next(&self) -> Next {
+    fn next_step(&self) -> Next {
         match self.tally.verdict() {
             Verdict::Pending => Next::Wait,
             Verdict::Won => Next::Done(Ok(self.answer())),

@@ -176,7 +176,7 @@ impl Tally {
     /// requirement.
     #[must_use]
     pub fn suffices(&self, slots: u16, spread: &Spread) -> bool {
-        self.quorums().all(|set| self.suffices_in(set, slots, spread))
+        self.quorums().all(|(set, needed)| self.suffices_in(set, needed, slots, spread))
     }
 
     /// The owner sets that each need a quorum, as bit sets with their quorum sizes. There are two while the partition
@@ -186,7 +186,7 @@ impl Tally {
         all.into_iter().zip(self.needed).filter(|(set, _)| *set != 0)
     }
 
-    fn suffices_in(&self, (set, needed): (u16, u8), slots: u16, spread: &Spread) -> bool {
+    fn suffices_in(&self, set: u16, needed: u8, slots: u16, spread: &Spread) -> bool {
         let slots = slots & set;
         let positions = (0..usize::from(self.owners)).filter(|i| slots & 1 << i != 0);
         let zones = if spread.zones_min > 1 { spread.zones_of(positions) } else { spread.zones_min };
@@ -197,7 +197,7 @@ impl Tally {
     /// partition has two quorums: one of its old owners and one of its new owners.
     #[must_use]
     pub fn unmet_quorums(&self, owner: usize, slots: u16, spread: &Spread) -> usize {
-        let lacks = |set: &(u16, u8)| set.0 & 1 << owner != 0 && !self.suffices_in(*set, slots, spread);
+        let lacks = |&(set, needed): &(u16, u8)| set & 1 << owner != 0 && !self.suffices_in(set, needed, slots, spread);
         self.quorums().filter(lacks).count()
     }
 
@@ -212,7 +212,7 @@ impl Tally {
         let spread = if self.spare > 0 { Spread::default() } else { self.spread };
         let reachable = |(set, needed): (u16, u8)| {
             let spare = ((hopeless & set).count_ones() as u8).min(self.spare);
-            self.suffices_in((set, needed.saturating_sub(spare)), open, &spread)
+            self.suffices_in(set, needed.saturating_sub(spare), open, &spread)
         };
         if self.suffices(taken, &self.spread) {
             Verdict::Won

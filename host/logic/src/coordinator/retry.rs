@@ -26,7 +26,8 @@ pub fn item_id(batch: RequestId, item: u32) -> RequestId {
 /// The creation time of a request id in Unix milliseconds, if the id is a UUIDv7.
 #[must_use]
 pub const fn made_ms(id: RequestId) -> Option<u64> {
-    let (version, variant) = (id >> 76 & 0xF, id >> 62 & 3);
+    let version = id >> 76 & 0xF;
+    let variant = id >> 62 & 3;
     if version == 7 && variant == 2 { Some((id >> 80) as u64) } else { None }
 }
 
@@ -71,7 +72,7 @@ impl WriteIdentity {
 }
 
 #[derive(Clone, Debug)]
-enum Outcome {
+enum RememberedOutcome {
     InProgress,
     Done(Reply),
     /// The write ended without a quorum. Some owners may have stored the version.
@@ -97,7 +98,7 @@ pub enum Seen {
 #[derive(Debug)]
 pub struct RetryCache {
     max: usize,
-    known: BTreeMap<RequestId, (u64, Outcome)>,
+    known: BTreeMap<RequestId, (u64, RememberedOutcome)>,
     order: VecDeque<RequestId>,
 }
 
@@ -120,12 +121,14 @@ impl RetryCache {
     pub fn begin(&mut self, request: RequestId, fingerprint: u64) -> Seen {
         match self.known.get_mut(&request) {
             Some((known, _)) if *known != fingerprint => Seen::Different,
-            Some((_, Outcome::InProgress)) => Seen::InProgress,
-            Some((_, Outcome::Done(reply))) => Seen::Done(reply.clone()),
-            Some((_, outcome @ Outcome::Unknown(_))) => match core::mem::replace(outcome, Outcome::InProgress) {
-                Outcome::Unknown(identity) => Seen::Again(identity),
-                Outcome::InProgress | Outcome::Done(_) => Seen::New,
-            },
+            Some((_, RememberedOutcome::InProgress)) => Seen::InProgress,
+            Some((_, RememberedOutcome::Done(reply))) => Seen::Done(reply.clone()),
+            Some((_, outcome @ RememberedOutcome::Unknown(_))) => {
+                match core::mem::replace(outcome, RememberedOutcome::InProgress) {
+                    RememberedOutcome::Unknown(identity) => Seen::Again(identity),
+                    RememberedOutcome::InProgress | RememberedOutcome::Done(_) => Seen::New,
+                }
+            }
             None => {
                 while self.order.len() >= self.max {
                     if let Some(oldest) = self.order.pop_front() {
@@ -133,7 +136,7 @@ impl RetryCache {
                     }
                 }
                 self.order.push_back(request);
-                self.known.insert(request, (fingerprint, Outcome::InProgress));
+                self.known.insert(request, (fingerprint, RememberedOutcome::InProgress));
                 Seen::New
             }
         }
@@ -145,7 +148,7 @@ impl RetryCache {
         match self.known.get_mut(&request) {
             Some((known, _)) if *known != fingerprint => Seen::Different,
             Some((_, outcome)) => {
-                *outcome = Outcome::InProgress;
+                *outcome = RememberedOutcome::InProgress;
                 Seen::New
             }
             None => self.begin(request, fingerprint),
@@ -157,9 +160,9 @@ impl RetryCache {
     #[must_use]
     pub fn can_answer(&self, request: RequestId) -> bool {
         match self.known.get(&request) {
-            Some((_, Outcome::Done(_))) => true,
-            Some((_, Outcome::Unknown(identity))) => identity.dot.counter != 0,
-            Some((_, Outcome::InProgress)) | None => false,
+            Some((_, RememberedOutcome::Done(_))) => true,
+            Some((_, RememberedOutcome::Unknown(identity))) => identity.dot.counter != 0,
+            Some((_, RememberedOutcome::InProgress)) | None => false,
         }
     }
 
@@ -175,10 +178,10 @@ impl RetryCache {
         *outcome = match reply.clone() {
             Ok(Answer::Applied { written, revision, acks, hints, reply }) => {
                 let reply = reply.filter(|output| output.len() <= REPLY_BYTES_MAX);
-                Outcome::Done(Ok(Answer::Applied { written, revision, acks, hints, reply }))
+                RememberedOutcome::Done(Ok(Answer::Applied { written, revision, acks, hints, reply }))
             }
-            reply @ Ok(_) => Outcome::Done(reply),
-            Err(_) => Outcome::Unknown(identity),
+            reply @ Ok(_) => RememberedOutcome::Done(reply),
+            Err(_) => RememberedOutcome::Unknown(identity),
         };
     }
 }

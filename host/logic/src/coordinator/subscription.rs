@@ -101,7 +101,8 @@ impl Subscription {
         let owner = |cursor: &Cursor| cursor.source.map(|source| source.node);
         let changed_owner = owner(&poll.cursor).is_some_and(|before| Some(before) != owner(&cursor));
         self.reads -= usize::from(!poll.waits);
-        (poll.cursor, poll.waits) = (cursor, !more);
+        poll.cursor = cursor;
+        poll.waits = !more;
         if more && poll.cursor.pass.is_some() {
             // The watch is partway through this partition's existing keys. Finish them before starting another
             // partition. That keeps the resume token small, because the token stores a key for each half-read

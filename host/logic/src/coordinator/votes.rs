@@ -147,7 +147,9 @@ impl Votes {
     /// The error for a request that too many owners have refused.
     #[must_use]
     pub fn lost(&self, write: bool) -> OpError {
-        let (acks, needed, owners) = (self.acks(), self.tally.needed(), self.tally.owners());
+        let acks = self.acks();
+        let needed = self.tally.needed();
+        let owners = self.tally.owners();
         OpError::QuorumLost { write, acks, needed, owners, hints: 0, refused: reasons(&self.refusals) }
     }
 }

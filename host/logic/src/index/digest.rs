@@ -265,7 +265,8 @@ pub fn key_hash(engine_key: &[u8]) -> u64 {
 /// by dot.
 pub fn difference(engine_key: &[u8], keyspace: KeyspaceId, before: &[Row], after: &[Row], deltas: &mut Vec<Delta>) {
     let Some(place) = Place::of_engine_key(engine_key) else { return };
-    let (key, first) = (key_hash(engine_key), deltas.len());
+    let key = key_hash(engine_key);
+    let first = deltas.len();
     let mut add = |epoch: Epoch, digest: u128| match deltas[first..].iter_mut().find(|delta| delta.epoch == epoch) {
         Some(delta) => delta.digest = delta.digest.wrapping_add(digest),
         None => deltas.push(Delta { partition: place.partition, keyspace, bucket: place.bucket, epoch, digest }),

@@ -113,7 +113,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn time_kills_only_expired_states_and_revives_none(
+        fn a_later_read_drops_only_expired_states_and_brings_none_back(
             states in prop::collection::vec((0u64..20, 0u64..20), 0..6), wall_ms in 0u64..20,
         ) {
             let states: Vec<Version> = states.into_iter().map(|(born, expires)| state(born, expires)).collect();

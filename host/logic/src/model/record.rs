@@ -329,7 +329,8 @@ fn encode_version(version: &Version, out: &mut impl BufMut) {
     out.put_u64_le(version.written.0);
     put_varint(out, version.epoch.0);
     put_varint(out, version.expires_ms);
-    let (has_lineage, has_trail) = (version.lineage != Lineage::NONE, version.trail.is_some());
+    let has_lineage = version.lineage != Lineage::NONE;
+    let has_trail = version.trail.is_some();
     let flags = [
         (version.is_tombstone(), FLAG_TOMBSTONE),
         (has_lineage, FLAG_LINEAGE),

@@ -56,7 +56,7 @@ pub struct TrailEntry {
 
 /// A trail counts each kind of write apart, so that frequent writes don't push out those that are costly to forget.
 #[derive(PartialEq, Eq)]
-enum Kind {
+enum WriteKind {
     First,
     /// Once it is forgotten, first attempts that were sent before it fail.
     Repeated,
@@ -65,11 +65,11 @@ enum Kind {
 }
 
 impl TrailEntry {
-    const fn kind(&self) -> Kind {
+    const fn kind(&self) -> WriteKind {
         match self.attempt {
-            Attempt::First => Kind::First,
-            Attempt::Retried if self.ahead_ms > 0 => Kind::RetriedAhead,
-            Attempt::TakenOver | Attempt::Retried => Kind::Repeated,
+            Attempt::First => WriteKind::First,
+            Attempt::Retried if self.ahead_ms > 0 => WriteKind::RetriedAhead,
+            Attempt::TakenOver | Attempt::Retried => WriteKind::Repeated,
         }
     }
 }
@@ -149,7 +149,8 @@ impl Trail {
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        let (mut previous, first_ms) = (self.forgotten.revision, self.forgotten.arrived_ms[Attempt::First as usize]);
+        let mut previous = self.forgotten.revision;
+        let first_ms = self.forgotten.arrived_ms[Attempt::First as usize];
         for number in [self.revision.0, previous.0, first_ms, self.entries.len() as u64] {
             put_varint(out, number);
         }
@@ -172,7 +173,8 @@ impl Trail {
 
     /// Decodes a trail. `has_attempts` is what [`Self::has_attempts`] has returned for it.
     pub(super) fn decode(bytes: &mut Bytes, has_attempts: bool) -> Result<Self, MalformedContext> {
-        let (latest, mut revision) = (Hlc(get_varint(bytes)?), Hlc(get_varint(bytes)?));
+        let latest = Hlc(get_varint(bytes)?);
+        let mut revision = Hlc(get_varint(bytes)?);
         let forgotten = Forgotten::of_first_attempts(revision, get_varint(bytes)?);
         let mut trail = Self { revision: latest, forgotten, entries: VecDeque::new() };
         for _ in 0..get_varint(bytes)? {

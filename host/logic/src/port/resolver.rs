@@ -175,7 +175,8 @@ impl Columns {
     /// Returns the dot of the version at position `row` in this batch's column vectors.
     #[must_use]
     pub fn dot(&self, row: usize) -> Dot {
-        let (node, incarnation) = (NodeId(self.nodes[row]), Incarnation(self.incarnations[row]));
+        let node = NodeId(self.nodes[row]);
+        let incarnation = Incarnation(self.incarnations[row]);
         Dot { node, incarnation, counter: self.counters[row] }
     }
 

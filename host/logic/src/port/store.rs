@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub enum Table {
     /// The records, each under its storage key ([`crate::model::id::Key::engine_key`]). Values may be large.
     Records,
-    /// The cluster's Raft log: its entries and votes.
+    /// The cluster's epoch log: its entries and votes.
     Log,
     /// Metadata about the node's data directory.
     Meta,
@@ -92,7 +92,9 @@ pub trait Read {
     fn scan_back(&self, table: Table, start: &[u8], end: Option<&[u8]>, visit: Visit<'_>) -> Result<(), StoreError> {
         let mut end = end.map(<[u8]>::to_vec);
         loop {
-            let (mut last, mut bytes, mut whole) = (VecDeque::new(), 0, true);
+            let mut last = VecDeque::new();
+            let mut bytes = 0;
+            let mut whole = true;
             self.scan(table, start, end.as_deref(), &mut |key, value| {
                 bytes += key.len() + value.len();
                 last.push_back((key.to_vec(), value.to_vec()));
@@ -174,7 +176,7 @@ pub struct StoreStats {
     pub fsyncs: u64,
     /// How long the engine has stalled writers since the store was opened, in microseconds.
     pub stall_us: u64,
-    /// The statistics of the shadow engine (a second engine on trial), if one is configured.
+    /// The statistics of the shadow engine, if one is configured.
     pub shadow: Option<ShadowStats>,
     pub reclaim: ReclaimStats,
 }
@@ -204,16 +206,16 @@ pub struct DiskSpace {
     pub reserve_bytes: u64,
 }
 
-/// The statistics of a shadow engine since the store was opened. A shadow engine is on trial: it gets the same writes
-/// as the primary engine, but serves no reads.
+/// The statistics of a shadow engine since the store was opened. A shadow engine gets the same writes as the primary
+/// engine, but serves no reads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShadowStats {
-    /// The name of the second storage engine, which is on trial.
+    /// The name of the shadow engine.
     pub engine: &'static str,
     pub state: ShadowState,
     /// Why the shadow storage engine (a second engine under evaluation) stopped. Empty while that engine runs.
     pub reason: String,
-    /// The number of write batches that the second storage engine, which is on trial, has applied.
+    /// The number of write batches that the shadow engine has applied.
     pub batches: u64,
     /// How many write batches the shadow storage engine lags behind the primary engine.
     pub lag: u64,
@@ -225,8 +227,7 @@ pub struct ShadowStats {
     /// The number of entries compared between the primary storage engine and the shadow engine. Both engines are read
     /// as of the same write batch.
     pub compared: u64,
-    /// Number of compared entries that differed between the primary storage engine and the shadow engine, which mirrors
-    /// its writes for evaluation.
+    /// Number of compared entries that differed between the primary storage engine and the shadow engine.
     pub differing: u64,
     /// Human-readable descriptions of the first entries that differed between the primary and the shadow storage
     /// engine.
@@ -236,11 +237,11 @@ pub struct ShadowStats {
     pub store_write_ns: u64,
     /// Nanoseconds that the shadow engine spent writing.
     pub write_ns: u64,
-    /// The disk usage in bytes of the second storage engine, which is on trial.
+    /// The disk usage in bytes of the shadow engine.
     pub disk_bytes: u64,
 }
 
-/// The life cycle of a shadow engine: a second storage engine on trial, which gets all writes but serves no reads.
+/// The life cycle of a shadow engine: a second storage engine, which gets all writes but serves no reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ShadowState {
     #[default]
@@ -271,7 +272,7 @@ impl ShadowState {
         }
     }
 
-    /// Whether the second storage engine, which is on trial, has stopped taking writes.
+    /// Whether the shadow engine has stopped taking writes.
     #[must_use]
     pub const fn has_ended(self) -> bool {
         matches!(self, Self::Behind | Self::Failed)
@@ -306,6 +307,6 @@ pub enum FreeSpace {
     /// The disk is so full that client writes are rejected, or soon will be. The engine must reclaim space at any cost.
     Low,
     /// The disk is almost full, so the storage engine may only reclaim space without copying data. The remaining space
-    /// is reserved for the Raft log, because the node stops if it can't write that log.
+    /// is reserved for the epoch log, because the node stops if it can't write that log.
     Exhausted,
 }

@@ -15,7 +15,7 @@ pub enum OpError {
     /// The cluster has no ring yet.
     #[error("{}; nothing was done, try again shortly", forming(*.joined, *.expected))]
     Forming { joined: u32, expected: u32 },
-    /// This node has just started, and may not coordinate writes yet. It waits until the Raft log assigns its
+    /// This node has just started, and may not coordinate writes yet. It waits until the epoch log assigns its
     /// incarnation number, and until it can check its clock against another member's.
     #[error(
         "this node has just started and does not serve requests yet. It waits for its store, for its incarnation from \

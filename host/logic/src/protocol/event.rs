@@ -33,7 +33,7 @@ pub enum Input {
     Datagram { from: NodeId, incarnation: Incarnation, data: Bytes },
     /// A disk job that the node started has ended.
     Done(Done),
-    /// The new cluster state, after this node has applied changes from the Raft log.
+    /// The new cluster state, after this node has applied changes from the epoch log.
     Cluster(Arc<State>),
     /// The time that the node requested by [`crate::node::Node::next_wake`] has come, so its timers must run.
     Tick,

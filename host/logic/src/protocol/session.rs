@@ -28,13 +28,13 @@ const EVICTED_SHIFT: u32 = TIMESTAMP_BITS - u32::BITS;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Session {
     /// The latest timestamp that the client saw for each recently used key, the least recently used key first.
-    entries: Vec<Entry>,
+    entries: Vec<TrackedKey>,
     /// The token forgets old keys. This is an upper bound on the timestamps of the client's writes to those keys.
     evicted: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Entry {
+struct TrackedKey {
     hash: u64,
     wrote: bool,
     latest: Hlc,
@@ -48,16 +48,16 @@ fn hash(key: &Key) -> u64 {
 impl Session {
     /// Records an acknowledged write of the session.
     pub fn wrote(&mut self, key: &Key, written: Hlc) {
-        self.note(Entry { hash: hash(key), wrote: true, latest: written });
+        self.note(TrackedKey { hash: hash(key), wrote: true, latest: written });
     }
 
     /// Updates the client's session token after a read of `key`, so that later reads return nothing older. `latest` is
     /// the latest timestamp that the read saw, tombstones included.
     pub fn read(&mut self, key: &Key, latest: Hlc) {
-        self.note(Entry { hash: hash(key), wrote: false, latest });
+        self.note(TrackedKey { hash: hash(key), wrote: false, latest });
     }
 
-    fn note(&mut self, mut entry: Entry) {
+    fn note(&mut self, mut entry: TrackedKey) {
         entry.latest = entry.latest.min(Hlc(TIMESTAMP_MAX));
         if let Some(at) = self.entries.iter().position(|listed| listed.hash == entry.hash) {
             let before = self.entries.remove(at);
@@ -114,7 +114,7 @@ impl Session {
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = self.evicted.to_le_bytes().to_vec();
-        for Entry { hash, wrote, latest } in &self.entries {
+        for TrackedKey { hash, wrote, latest } in &self.entries {
             let packed = u128::from(hash << 1 | u64::from(*wrote)) << TIMESTAMP_BITS | u128::from(latest.0);
             bytes.extend_from_slice(&packed.to_le_bytes()[..ENTRY_BYTES]);
         }
@@ -129,7 +129,7 @@ impl Session {
         let entry = |bytes: &[u8; ENTRY_BYTES]| {
             let packed = bytes.iter().rfold(0, |packed, byte| packed << 8 | u128::from(*byte));
             let head = (packed >> TIMESTAMP_BITS) as u64;
-            Entry { hash: head >> 1, wrote: head & 1 == 1, latest: Hlc(packed as u64 & TIMESTAMP_MAX) }
+            TrackedKey { hash: head >> 1, wrote: head & 1 == 1, latest: Hlc(packed as u64 & TIMESTAMP_MAX) }
         };
         (entries.len() <= KEYS_MAX)
             .then(|| Self { entries: entries.iter().map(entry).collect(), evicted: u32::from_le_bytes(*evicted) })
@@ -184,7 +184,8 @@ mod tests {
         fn a_session_round_trips_and_stays_small(steps: Vec<(u8, u64, bool)>) {
             let mut session = Session::default();
             for (name, latest, wrote) in steps {
-                session.note(Entry { hash: hash(&key(&name.to_string())), wrote, latest: Hlc(latest >> (name % 16)) });
+                let latest = Hlc(latest >> (name % 16));
+                session.note(TrackedKey { hash: hash(&key(&name.to_string())), wrote, latest });
             }
             prop_assert!(session.to_bytes().len() <= 196);
             prop_assert_eq!(Session::from_bytes(&session.to_bytes()), Some(session));

@@ -15,7 +15,8 @@ pub fn raise(store: &dyn Store, ballot: Hlc) -> Result<Hlc, StoreError> {
     let stored = store.get(Table::Meta, KEY)?.map_or(Ok([0; 8]), |bytes| bytes[..].try_into());
     let stored = stored.map_err(|_| StoreError::Corrupt("the bound of Paxos promises is not eight bytes".into()))?;
     let bound = ballot.max(Hlc(u64::from_be_bytes(stored)));
-    let (key, value) = (Bytes::from_static(KEY), Bytes::copy_from_slice(&bound.0.to_be_bytes()));
+    let key = Bytes::from_static(KEY);
+    let value = Bytes::copy_from_slice(&bound.0.to_be_bytes());
     store.apply(alloc::vec![Change::Put { table: Table::Meta, key, value }], Durability::Sync)?;
     Ok(bound)
 }

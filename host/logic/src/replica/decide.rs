@@ -54,7 +54,10 @@ impl<'a> Register<'a> {
     /// this round has reported it as absent.
     fn expire(&mut self) {
         if (1..=self.draft.wall_ms.max(self.draft.purged.expired_ms)).contains(&self.expires_ms) {
-            (self.value, self.digest, self.expires_ms, self.is_change) = (None, 0, 0, true);
+            self.value = None;
+            self.digest = 0;
+            self.expires_ms = 0;
+            self.is_change = true;
         }
     }
 
@@ -87,7 +90,7 @@ impl<'a> Register<'a> {
             return Decided::Read(self.current());
         }
         if let Some(earlier) = self.trail.find(command.id) {
-            return self.repeat(command, earlier);
+            return self.repeat_outcome(command, earlier);
         }
         if self.may_be_forgotten(command) {
             return Decided::Forgotten;
@@ -117,7 +120,7 @@ impl<'a> Register<'a> {
     }
 
     /// Gives a retry the outcome of its earlier attempt.
-    fn repeat(&self, command: &Command, earlier: TrailEntry) -> Decided {
+    fn repeat_outcome(&self, command: &Command, earlier: TrailEntry) -> Decided {
         if earlier.is_applied {
             return Decided::Applied { revision: earlier.revision, reply: None };
         }
@@ -158,7 +161,8 @@ impl<'a> Register<'a> {
         match self.next_value(command, revision) {
             Ok((value, reply)) => {
                 self.expires_ms = if value.is_some() { command.expires_ms.unwrap_or(self.expires_ms) } else { 0 };
-                (self.digest, self.value) = (value_digest(value.as_deref()), value);
+                self.digest = value_digest(value.as_deref());
+                self.value = value;
                 // A write that has waited for long may bring a value that has already expired.
                 self.expire();
                 Decided::Applied { revision, reply }

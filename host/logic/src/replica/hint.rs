@@ -134,11 +134,12 @@ impl HintId {
 /// that store or delete hints share one commit.
 pub fn work(store: &dyn Store, jobs: &[HintJob]) -> Vec<HintOutcome> {
     let mut outcomes = Vec::with_capacity(jobs.len());
-    let mut waiting = Waiting::default();
+    let mut waiting = PendingChanges::default();
     for HintJob { work, .. } in jobs {
         match work {
             HintWork::Keep(hint, durability) => {
-                let (key, value) = (hint.id.engine_key(), hint.encode());
+                let key = hint.id.engine_key();
+                let value = hint.encode();
                 waiting.batch.push(Change::Put { table: Table::Hints, key, value });
                 waiting.sync |= *durability == Durability::Sync;
             }
@@ -161,14 +162,14 @@ fn removal(id: &HintId) -> Change {
 
 /// The pending insertions and deletions of hints. [`flush`] commits them as one batch.
 #[derive(Default)]
-struct Waiting<'a> {
+struct PendingChanges<'a> {
     batch: Batch,
     jobs: Vec<&'a HintWork>,
     sync: bool,
 }
 
-fn flush(store: &dyn Store, waiting: &mut Waiting<'_>, outcomes: &mut Vec<HintOutcome>) {
-    let Waiting { batch, jobs, sync } = core::mem::take(waiting);
+fn flush(store: &dyn Store, waiting: &mut PendingChanges<'_>, outcomes: &mut Vec<HintOutcome>) {
+    let PendingChanges { batch, jobs, sync } = core::mem::take(waiting);
     if jobs.is_empty() {
         return;
     }
@@ -227,7 +228,9 @@ fn load(
 ) -> Result<HintOutcome, StoreError> {
     let (start, end) = range(owner);
     let start = after.map_or(start, |id| [&id.engine_key()[..], &[0]].concat().into());
-    let (mut hints, mut damaged, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut hints = Vec::new();
+    let mut damaged = Vec::new();
+    let mut bytes = 0;
     store.scan(Table::Hints, &start, end.as_deref(), &mut |key, value| {
         let full = bytes + value.len() > bytes_max && bytes > 0;
         if full || hints.len() + damaged.len() >= count_max {

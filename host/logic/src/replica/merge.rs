@@ -8,7 +8,7 @@
 //! other owners stay siblings until the next operation joins them.
 
 use super::ports::Ports;
-use super::shadow::{Trial, TrialCollector};
+use super::shadow::{ShadowCollector, Trial};
 use crate::cluster::Shadows;
 use crate::index::receipt;
 use crate::port::{Change, Table};
@@ -17,9 +17,9 @@ use crate::protocol::message::{Refused, WriteOutcome};
 use alloc::vec::Vec;
 use core::mem::take;
 use core::slice;
-use keys::Keys;
+use keys::GroupKeys;
 use resolve::resolve_conflicts;
-use working_copy::Slot;
+use working_copy::WorkingCopy;
 
 mod commit;
 mod keys;
@@ -71,8 +71,8 @@ pub fn merge_writes(ports: Ports<'_>, jobs: &[WriteJob]) -> (Vec<WriteOutcome>, 
     (outcomes, stats)
 }
 
-/// Like [`merge_writes`], but also returns the resolved conflicts, so that candidate resolvers can be tested on them.
-/// The fsync may be left to the caller.
+/// Like [`merge_writes`], but also returns the resolved conflicts, so that shadow resolvers can be tested on them. The
+/// fsync may be left to the caller.
 pub fn merge_writes_shadowed(
     ports: Ports<'_>,
     jobs: &[WriteJob],
@@ -100,25 +100,26 @@ pub fn merge_writes_shadowed(
 }
 
 /// Merges each write into the working copy of its record. Returns the copies in key order, and the writes' outcomes.
-fn fill_slots(
+fn fill_working_copies(
     ports: Ports<'_>,
     jobs: &[WriteJob],
-    collector: &mut TrialCollector<'_>,
-) -> (Vec<Slot>, Vec<WriteOutcome>) {
-    let Keys { sorted: mut keys, positions } = Keys::of(jobs, ports.partition_bits);
-    let mut slots: Vec<Option<Slot>> = keys.iter().map(|_| None).collect();
+    collector: &mut ShadowCollector<'_>,
+) -> (Vec<WorkingCopy>, Vec<WriteOutcome>) {
+    let GroupKeys { sorted: mut keys, positions } = GroupKeys::of(jobs, ports.partition_bits);
+    let mut working_copies: Vec<Option<WorkingCopy>> = keys.iter().map(|_| None).collect();
     let mut outcomes = Vec::with_capacity(jobs.len());
     for (i, (job, position)) in jobs.iter().zip(positions).enumerate() {
-        let slot = slots[position].get_or_insert_with(|| Slot::open(ports, take(&mut keys[position]), i, job));
+        let copy =
+            working_copies[position].get_or_insert_with(|| WorkingCopy::open(ports, take(&mut keys[position]), i, job));
         // The keyspace's conflict resolution policy may change between two writes to one record in a group commit. Use
         // the last write's policy.
-        slot.policy = job.policy;
+        copy.policy = job.policy;
         outcomes.push(match &job.apply {
-            Some(apply) => slot.apply(i, job, apply, ports, collector),
-            None => slot.add_write(i, job, ports.dots),
+            Some(apply) => copy.apply(i, job, apply, ports, collector),
+            None => copy.add_write(i, job, ports.dots),
         });
     }
-    (slots.into_iter().map_while(|slot| slot).collect(), outcomes)
+    (working_copies.into_iter().map_while(|copy| copy).collect(), outcomes)
 }
 
 /// Merges a group of writes into their records and commits them in one batch, without retries.
@@ -128,17 +129,19 @@ fn merge_group(
     shadows: &Shadows,
     fsync: Fsync,
 ) -> (Vec<WriteOutcome>, MergeStats, Vec<Trial>) {
-    let mut collector = TrialCollector::new(shadows);
-    let (mut slots, mut outcomes) = fill_slots(ports, jobs, &mut collector);
-    let mut stats = resolve_conflicts(ports, jobs, &mut slots, &mut collector);
-    let mut batch = Vec::with_capacity(slots.len() + DIGEST_CHANGES);
-    let (mut metas, mut deltas) = (Vec::with_capacity(slots.len()), Vec::with_capacity(2 * slots.len()));
-    let (mut receipts, mut garbage) = (Vec::new(), 0);
-    for slot in &mut slots {
-        let key = take(&mut slot.key);
-        let record = slot.record(ports, &key);
+    let mut collector = ShadowCollector::new(shadows);
+    let (mut working_copies, mut outcomes) = fill_working_copies(ports, jobs, &mut collector);
+    let mut stats = resolve_conflicts(ports, jobs, &mut working_copies, &mut collector);
+    let mut batch = Vec::with_capacity(working_copies.len() + DIGEST_CHANGES);
+    let mut metas = Vec::with_capacity(working_copies.len());
+    let mut deltas = Vec::with_capacity(2 * working_copies.len());
+    let mut receipts = Vec::new();
+    let mut garbage = 0;
+    for copy in &mut working_copies {
+        let key = take(&mut copy.key);
+        let record = copy.record(ports, &key);
         if record.is_ok() {
-            receipts.append(&mut slot.receipts);
+            receipts.append(&mut copy.receipts);
         }
         match record {
             Ok(None) => {}
@@ -146,13 +149,13 @@ fn merge_group(
                 let value = record.encode();
                 batch.push(Change::Put { table: Table::Records, key: key.clone(), value });
                 stats.written += 1;
-                let meta = slot.meta(&key, &record, &mut deltas);
-                slot.index(&key, &record, &mut batch);
-                garbage += slot.deleted_bytes(&record);
+                let meta = copy.meta(&key, &record, &mut deltas);
+                copy.index(&key, &record, &mut batch);
+                garbage += copy.deleted_bytes(&record);
                 metas.push((key, meta));
             }
             Err(refused) => {
-                for &i in &slot.jobs {
+                for &i in &copy.jobs {
                     outcomes[i] = WriteOutcome::Refused(refused);
                 }
             }
@@ -160,7 +163,7 @@ fn merge_group(
     }
     batch.extend(receipt::changes(ports.store, &receipts));
     batch.extend(ports.digests.stage(deltas));
-    let committed = commit::commit(ports.store, (jobs, &mut outcomes), batch, fsync);
+    let committed = commit::commit(ports.store, jobs, &mut outcomes, batch, fsync);
     ports.digests.finish(committed);
     if !committed {
         stats.written = 0;

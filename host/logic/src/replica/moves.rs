@@ -117,7 +117,7 @@ pub enum MoveError {
 pub fn work(ports: Ports<'_>, work: &MoveWork) -> MoveOutcome {
     let done = match work {
         MoveWork::Flush => ports.store.apply(Vec::new(), Durability::Sync).map(|()| MoveOutcome::Flushed),
-        MoveWork::Survey => survey(ports),
+        MoveWork::Survey => stored_partitions(ports),
         MoveWork::CheckSpace => Ok(MoveOutcome::Space(ports.store.stats().free)),
         MoveWork::Drop { partition, only, after } => drop_part(ports, *partition, only.as_ref(), after),
         MoveWork::Sweep { next, from } => sweep::sweep(ports, *next, from),
@@ -127,7 +127,7 @@ pub fn work(ports: Ports<'_>, work: &MoveWork) -> MoveOutcome {
 
 /// Lists the partitions that have records. The anti-entropy digests omit damaged records, so this function also looks
 /// up each partition's first record in the store.
-fn survey(ports: Ports<'_>) -> Result<MoveOutcome, StoreError> {
+fn stored_partitions(ports: Ports<'_>) -> Result<MoveOutcome, StoreError> {
     let mut held: BTreeSet<(PartitionId, u8)> = ports.digests.held().into_iter().collect();
     let mut start = Some(Bytes::new());
     while let Some(from) = start.take() {
@@ -173,10 +173,17 @@ fn drop_part(
 ) -> Result<MoveOutcome, StoreError> {
     let (start, end) = partition.engine_keys();
     let start = if after.is_empty() { start } else { [after, &[0][..]].concat().into() };
-    let (mut batch, mut deltas, mut records, mut last) = (Vec::new(), Vec::new(), 0, after.clone());
-    let (mut seen, mut bytes, mut garbage, mut more) = (0, 0, 0, false);
+    let mut batch = Vec::new();
+    let mut deltas = Vec::new();
+    let mut records = 0;
+    let mut last = after.clone();
+    let mut seen = 0;
+    let mut bytes = 0;
+    let mut garbage = 0;
+    let mut more = false;
     ports.store.scan(Table::Records, &start, Some(&end), &mut |key, value| {
-        (seen, bytes) = (seen + 1, bytes + value.len());
+        seen += 1;
+        bytes += value.len();
         last = Bytes::copy_from_slice(key);
         let keyspace = Key::from_engine_key(key).map(|key| key.keyspace);
         if is_dropped(ports, keyspace, only) {

@@ -25,8 +25,11 @@ pub(super) fn read(ports: Ports<'_>, job: &PackJob) -> (PackOutcome, Option<Key>
         let digests = all.filter(|(_, digest)| *digest != 0).collect();
         return (PackOutcome::Packed(Packed { digests, ..Packed::default() }), None);
     }
-    let (mut page, mut recomputed, mut bytes) = (Packed::default(), zeroed(), 0);
-    let (mut previous, mut damaged) = (None, None);
+    let mut page = Packed::default();
+    let mut recomputed = zeroed();
+    let mut bytes = 0;
+    let mut previous = None;
+    let mut damaged = None;
     let scanned = scan_span(ports, span, &mut |key, value| {
         let bucket = Place::of_engine_key(key).map_or(0, |place| place.bucket);
         let size = key.len() + value.len();

@@ -24,7 +24,7 @@ pub fn read_page(ports: Ports<'_>, ask: &PageAsk) -> (PageOutcome, Option<Key>) 
     let known = ask.known.iter().zip(0..).map(|(print, i)| (*print, i)).collect();
     let buffer = BytesMut::with_capacity(if ask.scans { SCAN_BUFFER_BYTES } else { 0 });
     let mut reading =
-        Reading { ask, known, buffer, page: Page::default(), bytes: 0, read: 0, last: None, failed: None };
+        PageBuilder { ask, known, buffer, page: Page::default(), bytes: 0, read: 0, last: None, failed: None };
     if let Some(keys) = &ask.only {
         for engine_key in keys.iter().filter(|engine_key| span.contains(engine_key)) {
             let flow = match ports.store.get(Table::Records, engine_key) {
@@ -47,7 +47,8 @@ pub fn read_page(ports: Ports<'_>, ask: &PageAsk) -> (PageOutcome, Option<Key>) 
 /// Visits the storage keys and encoded records in `span`.
 pub(super) fn scan_span(ports: Ports<'_>, span: &Span, take: Visit<'_>) -> Result<(), StoreError> {
     let (first, last) = span.partition.engine_keys();
-    let (mut at, end) = (span.start.clone().max(first), span.end.clone().min(last));
+    let mut at = span.start.clone().max(first);
+    let end = span.end.clone().min(last);
     while at < end {
         let mut elsewhere = None;
         let mut visit = |engine_key: &[u8], value: &[u8]| {
@@ -84,7 +85,7 @@ fn next_place(ports: Ports<'_>, span: &Span, met: &[u8]) -> Option<Bytes> {
     Some(start.concat().into())
 }
 
-struct Reading<'a> {
+struct PageBuilder<'a> {
     ask: &'a PageAsk,
     /// The fingerprints of the coordinator's records that this owner has not found in its own store yet. Each maps to
     /// its index in the request.
@@ -99,7 +100,7 @@ struct Reading<'a> {
     failed: Option<(Refused, Option<Key>)>,
 }
 
-impl Reading<'_> {
+impl PageBuilder<'_> {
     fn copy(&mut self, bytes: &[u8]) -> Bytes {
         self.buffer.extend_from_slice(bytes);
         self.buffer.split().freeze()

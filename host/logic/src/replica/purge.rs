@@ -27,7 +27,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::ControlFlow;
-use rules::{Rules, Verdict};
+use rules::{PurgeRules, Verdict};
 
 /// The maximum number of index entries or records that one purge job reads, so that it does not delay writes for long.
 const PART_MAX: usize = 1_000;
@@ -50,7 +50,8 @@ fn flush(ports: Ports<'_>) -> Result<(), StoreError> {
 }
 
 fn marks(ports: Ports<'_>) -> Result<GcOutcome, StoreError> {
-    let (mut found, (start, end)) = (Vec::new(), tombstones::MARKS_SPAN);
+    let mut found = Vec::new();
+    let (start, end) = tombstones::MARKS_SPAN;
     ports.store.scan(Table::Digests, start, Some(end), &mut |key, value| {
         found.extend(tombstones::read_mark(key, value));
         ControlFlow::Continue(())
@@ -61,7 +62,8 @@ fn marks(ports: Ports<'_>) -> Result<GcOutcome, StoreError> {
 /// Checks for pending hints from `epoch` or earlier. If there are none, syncs the store, so that deleted hints can't
 /// reappear after a power cut.
 fn drain(ports: Ports<'_>, epoch: Epoch) -> Result<GcOutcome, StoreError> {
-    let (mut keeps, mut least): (_, Option<Hlc>) = (None, None);
+    let mut keeps = None;
+    let mut least: Option<Hlc> = None;
     ports.store.scan(Table::Hints, &[], None, &mut |key, _| {
         let Some(id) = HintId::from_engine_key(key) else { return ControlFlow::Continue(()) };
         if id.epoch <= epoch {
@@ -100,10 +102,10 @@ fn expire_receipts(ports: Ports<'_>, now_ms: u64, after: &[u8]) -> Result<GcOutc
 }
 
 /// The changes that one purge job accumulates.
-struct Part<'a> {
+struct PurgeBatch<'a> {
     ports: Ports<'a>,
     purge: &'a Purge,
-    rules: Rules<'a>,
+    rules: PurgeRules<'a>,
     batch: Batch,
     deltas: Vec<Delta>,
     /// The keys of the purged records. A set, because a record may have several index entries.
@@ -113,11 +115,13 @@ struct Part<'a> {
 }
 
 fn part(ports: Ports<'_>, purge: &Purge) -> Result<GcOutcome, StoreError> {
-    let rules = Rules::new(purge, ports.resolve);
-    let (batch, deltas, gone) = (Vec::new(), Vec::new(), BTreeSet::new());
-    let mut part = Part { ports, purge, rules, batch, deltas, gone, gone_bytes: 0 };
+    let rules = PurgeRules::new(purge, ports.resolve);
+    let batch = Vec::new();
+    let deltas = Vec::new();
+    let gone = BTreeSet::new();
+    let mut part = PurgeBatch { ports, purge, rules, batch, deltas, gone, gone_bytes: 0 };
     let next = if purge.whole { part.purge_by_scan()? } else { part.purge_by_index()? };
-    let Part { mut batch, deltas, gone, gone_bytes, .. } = part;
+    let PurgeBatch { mut batch, deltas, gone, gone_bytes, .. } = part;
     if next.is_none() {
         batch.push(tombstones::mark(purge.partition, purge.watermark));
     }
@@ -133,7 +137,7 @@ fn part(ports: Ports<'_>, purge: &Purge) -> Result<GcOutcome, StoreError> {
     Ok(GcOutcome::Purged { removed: gone.len() as u64, next })
 }
 
-impl Part<'_> {
+impl PurgeBatch<'_> {
     /// Reads the next index entries whose records may be old enough to purge. Reads the tombstone index first, and then
     /// the expiry index.
     fn due_entries(&self) -> Result<Vec<Bytes>, StoreError> {
@@ -156,7 +160,9 @@ impl Part<'_> {
     /// Returns the key after which the next batch starts.
     fn purge_by_index(&mut self) -> Result<Option<Bytes>, StoreError> {
         let keys = self.due_entries()?;
-        let (mut bytes, mut last, mut more) = (0, None, keys.len() == PART_MAX);
+        let mut bytes = 0;
+        let mut last = None;
+        let mut more = keys.len() == PART_MAX;
         for key in &keys {
             if bytes >= PART_BYTES_MAX {
                 more = true;
@@ -184,7 +190,9 @@ impl Part<'_> {
         let Purge { partition, after, .. } = self.purge;
         let (start, end) = partition.engine_keys();
         let start = if after.is_empty() { start } else { successor(after) };
-        let (mut rows, mut bytes, mut more): (Vec<(Bytes, Bytes)>, _, _) = (Vec::new(), 0, false);
+        let mut rows: Vec<(Bytes, Bytes)> = Vec::new();
+        let mut bytes = 0;
+        let mut more = false;
         self.ports.store.scan(Table::Records, &start, Some(&end), &mut |key, value| {
             rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
             bytes += value.len();

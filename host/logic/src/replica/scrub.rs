@@ -108,7 +108,7 @@ fn unreadable(error: &StoreError, bucket: u16) -> ScrubOutcome {
 }
 
 /// The result of decoding a stored record.
-enum Seen {
+enum DecodedRecord {
     /// The record's keyspace and the metadata of its versions.
     Versions(KeyspaceId, Rows),
     /// The record is malformed or fails its checksum.
@@ -118,12 +118,12 @@ enum Seen {
     Unknown,
 }
 
-fn read(key: &[u8], value: &[u8]) -> Seen {
+fn read(key: &[u8], value: &[u8]) -> DecodedRecord {
     let keyspace = Key::from_engine_key(key).map(|key| key.keyspace);
     match (Record::decode(&Bytes::copy_from_slice(value)), keyspace) {
-        (Ok(record), Some(keyspace)) => Seen::Versions(keyspace, RecordMeta::of(&record).rows),
-        (Err(DecodeError::Malformed | DecodeError::Damaged), _) => Seen::Damaged,
-        (Ok(_) | Err(DecodeError::FutureFormat(_)), _) => Seen::Unknown,
+        (Ok(record), Some(keyspace)) => DecodedRecord::Versions(keyspace, RecordMeta::of(&record).rows),
+        (Err(DecodeError::Malformed | DecodeError::Damaged), _) => DecodedRecord::Damaged,
+        (Ok(_) | Err(DecodeError::FutureFormat(_)), _) => DecodedRecord::Unknown,
     }
 }
 
@@ -138,7 +138,8 @@ fn scan(ports: Ports<'_>, partition: PartitionId, from: u16) -> ScrubOutcome {
     let start = first_key(partition, from).to_be_bytes();
     let mut scanned = Scanned::default();
     let mut recomputed = Contributions::new();
-    let (mut bucket, mut damaged) = (from, Vec::new());
+    let mut bucket = from;
+    let mut damaged = Vec::new();
     let done = ports.store.scan(Table::Records, &start, end.as_ref().map(|end| &end[..]), &mut |key, value| {
         let Some(place) = Place::of_engine_key(key) else { return ControlFlow::Continue(()) };
         let full = scanned.bytes >= SCAN_BYTES_MAX || damaged.len() >= SUSPECTS_MAX;
@@ -150,15 +151,15 @@ fn scan(ports: Ports<'_>, partition: PartitionId, from: u16) -> ScrubOutcome {
         scanned.records += 1;
         scanned.bytes += (key.len() + value.len()) as u64;
         match read(key, value) {
-            Seen::Versions(keyspace, rows) => {
+            DecodedRecord::Versions(keyspace, rows) => {
                 let hash = digest::key_hash(key);
                 for row in rows {
                     let sum = recomputed.entry((keyspace, bucket, row.epoch)).or_default();
                     *sum = sum.wrapping_add(digest::contribution(hash, &row));
                 }
             }
-            Seen::Damaged if damaged.last() != Some(&bucket) => damaged.push(bucket),
-            Seen::Damaged | Seen::Unknown => {}
+            DecodedRecord::Damaged if damaged.last() != Some(&bucket) => damaged.push(bucket),
+            DecodedRecord::Damaged | DecodedRecord::Unknown => {}
         }
         ControlFlow::Continue(())
     });
@@ -191,17 +192,17 @@ fn check(ports: Ports<'_>, partition: PartitionId, bucket: u16) -> Result<Checke
         checked.records += 1;
         checked.bytes += (key.len() + value.len()) as u64;
         match read(key, value) {
-            Seen::Versions(keyspace, rows) => {
+            DecodedRecord::Versions(keyspace, rows) => {
                 let hash = digest::key_hash(key);
                 for row in rows {
                     let sum: &mut u128 = recomputed.entry((keyspace, row.epoch)).or_default();
                     *sum = sum.wrapping_add(digest::contribution(hash, &row));
                 }
             }
-            Seen::Damaged if checked.damaged.len() < DAMAGED_MAX => {
+            DecodedRecord::Damaged if checked.damaged.len() < DAMAGED_MAX => {
                 checked.damaged.push(Bytes::copy_from_slice(key));
             }
-            Seen::Damaged | Seen::Unknown => {}
+            DecodedRecord::Damaged | DecodedRecord::Unknown => {}
         }
         ControlFlow::Continue(())
     })?;

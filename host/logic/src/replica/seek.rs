@@ -24,7 +24,8 @@ pub(crate) const fn keyspace_of(prefix: u64) -> KeyspaceId {
 ///
 /// `prefix` is the scan's current position. `first(id)` must return the lowest wanted keyspace id from `id` upwards.
 pub(crate) fn next_place(prefix: u64, first: impl Fn(u32) -> Option<u32>) -> Option<Bytes> {
-    let (bucket, keyspace) = (prefix >> 32, prefix as u32);
+    let bucket = prefix >> 32;
+    let keyspace = prefix as u32;
     let here = keyspace.checked_add(1).and_then(&first).map(|id| bucket << 32 | u64::from(id));
     let next =
         || (bucket < u64::from(u32::MAX)).then(|| first(0)).flatten().map(|id| (bucket + 1) << 32 | u64::from(id));

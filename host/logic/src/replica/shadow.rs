@@ -1,11 +1,11 @@
-//! Tests a *candidate* (or shadow) plugin on a keyspace's real conflicts. Its results are compared with those of the
-//! active plugin, and never affect data.
+//! Tests a *shadow* plugin on a keyspace's real conflicts. Its results are compared with those of the active plugin,
+//! and never affect data.
 //!
-//! Each conflict is saved as a [`Trial`] once the write or read is done. A background thread runs the candidate on it,
-//! and records differences in a [`TrialLog`]. Skipped conflicts and failures are counted separately. Every owner runs
-//! its own tests, so one write counts N times.
+//! Each conflict is saved as a [`Trial`] once the write or read is done. A background thread runs the shadow on it, and
+//! records differences in a [`TrialLog`]. Skipped conflicts and failures are counted separately. Every owner runs its
+//! own tests, so one write counts N times.
 //!
-//! A candidate data type repeats operations and queries instead, and must give the same answers.
+//! A shadow data type repeats operations and queries instead, and must give the same answers.
 
 use crate::cluster::{Shadow, Shadows};
 use crate::model::id::{Dot, Key, KeyspaceId};
@@ -18,29 +18,29 @@ pub use typed::Called;
 
 mod typed;
 
-/// The maximum number of example conflicts that are kept per keyspace when a candidate plugin is tested. The oldest
+/// The maximum number of example conflicts that are kept per keyspace when a shadow plugin is tested. The oldest
 /// examples are evicted.
 pub const SAMPLES_MAX: usize = 16;
 /// The maximum number of conflicts that plugin test reports keep as examples of differing results, for all keyspaces
 /// together.
 pub const SAMPLES_OF_ALL_MAX: usize = 64;
-/// The maximum number of versions that the test report of a candidate resolver shows for one example conflict.
+/// The maximum number of versions that the test report of a shadow resolver shows for one example conflict.
 pub const SAMPLE_VERSIONS_MAX: usize = 16;
-/// The test report of a candidate resolver truncates each merged value to this many bytes.
+/// The test report of a shadow resolver truncates each merged value to this many bytes.
 pub const SAMPLE_BYTES_MAX: usize = 64;
 
-/// Conflicts that a keyspace's active plugin has resolved. A candidate plugin resolves them again, so that the results
-/// can be compared.
+/// Conflicts that a keyspace's active plugin has resolved. A shadow plugin resolves them again, so that the results can
+/// be compared.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Trial {
     pub keyspace: KeyspaceId,
-    /// The keyspace's active plugin, and the candidate plugin that is tested against it.
+    /// The keyspace's active plugin, and the shadow plugin that is tested against it.
     pub shadow: Shadow,
-    resolved: Resolved,
+    resolved: RecordedWork,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Resolved {
+enum RecordedWork {
     /// Conflicts that an owner resolved from the metadata of the versions.
     Metadata { keys: Vec<Key>, conflicts: Columns, verdicts: Vec<Verdict> },
     /// A conflict that the resolver merged from the siblings' values, during a write or a read.
@@ -49,38 +49,37 @@ enum Resolved {
     DataType { key: Key, called: Called },
 }
 
-/// The result of testing a candidate plugin against the active plugin, on the conflicts of one [`Trial`].
+/// The result of testing a shadow plugin against the active plugin, on the conflicts of one [`Trial`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Findings {
-    /// The number of conflicts that the candidate plugin under test received.
+    /// The number of conflicts that the shadow plugin received.
     pub conflicts: u64,
-    /// The number of conflicts that the candidate plugin resolved differently from the active plugin.
+    /// The number of conflicts that the shadow plugin resolved differently from the active plugin.
     pub differs: u64,
-    /// The latest conflicts that the candidate plugin resolved differently from the active plugin.
+    /// The latest conflicts that the shadow plugin resolved differently from the active plugin.
     pub samples: Vec<Sample>,
-    /// The error, if the call to the candidate plugin failed. All conflicts in that call then count as failed.
+    /// The error, if the call to the shadow plugin failed. All conflicts in that call then count as failed.
     pub failure: Option<ResolveError>,
 }
 
-/// An example of a conflict that the keyspace's active resolver and a candidate resolver under test resolve
-/// differently.
+/// An example of a conflict that the keyspace's active resolver and a shadow resolver resolve differently.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sample {
     pub key: Key,
     /// At most [`SAMPLE_VERSIONS_MAX`] of the conflicting versions. A version has priority if the active resolver and
-    /// the candidate resolver disagree on it.
+    /// the shadow resolver disagree on it.
     pub versions: Vec<SampleVersion>,
     /// The total number of versions in the conflict. The test report may list only some of them.
     pub versions_all: usize,
     /// The merged value, if the keyspace's current conflict resolver produced one.
     pub active: Option<SampleValue>,
-    /// The merged value, if the candidate resolver under test produced one.
+    /// The merged value, if the shadow resolver produced one.
     pub candidate: Option<SampleValue>,
     /// The time when this conflict was recorded, in milliseconds since 1970.
     pub at_ms: u64,
 }
 
-/// The metadata of a conflicting version, and whether the active resolver and the candidate resolver keep the version.
+/// The metadata of a conflicting version, and whether the active resolver and the shadow resolver keep the version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SampleVersion {
     pub dot: Dot,
@@ -93,7 +92,7 @@ pub struct SampleVersion {
     pub digest: u64,
     /// Whether the keyspace's current conflict resolver keeps this sibling.
     pub active: bool,
-    /// Whether the candidate resolver under test would keep this version.
+    /// Whether the shadow resolver would keep this version.
     pub candidate: bool,
 }
 
@@ -106,29 +105,29 @@ pub struct SampleValue {
     pub head: Bytes,
 }
 
-/// Returns the candidate plugin that the keyspace is testing against the plugin `active`. Returns `None` if there is no
+/// Returns the shadow plugin that the keyspace is testing against the plugin `active`. Returns `None` if there is no
 /// such test, or if the test is paused.
 fn shadow_for(shadows: &Shadows, keyspace: KeyspaceId, active: ResolverHash) -> Option<Shadow> {
     shadows.get(&keyspace).copied().filter(|shadow| shadow.runs && shadow.active == active)
 }
 
-/// Collects the conflicts of one commit, so that candidate plugins can be tested on them.
+/// Collects the conflicts of one commit, so that shadow plugins can be tested on them.
 #[derive(Debug)]
-pub(crate) struct TrialCollector<'a> {
+pub(crate) struct ShadowCollector<'a> {
     shadows: &'a Shadows,
     trials: BTreeMap<KeyspaceId, Trial>,
-    /// The calls that need values (CRDT operations and merges by value), saved for testing a candidate plugin. One
-    /// entry per call.
+    /// The calls that need values (CRDT operations and merges by value), saved for testing a shadow plugin. One entry
+    /// per call.
     by_value: Vec<Trial>,
 }
 
-impl<'a> TrialCollector<'a> {
+impl<'a> ShadowCollector<'a> {
     pub(crate) const fn new(shadows: &'a Shadows) -> Self {
         Self { shadows, trials: BTreeMap::new(), by_value: Vec::new() }
     }
 
-    /// Saves a conflict that was decided from metadata alone, so that a candidate resolver can be tested on it later.
-    /// Does nothing if the keyspace has no candidate.
+    /// Saves a conflict that was decided from metadata alone, so that a shadow resolver can be tested on it later. Does
+    /// nothing if the keyspace has no shadow.
     pub(crate) fn add_by_metadata(
         &mut self,
         key: &Key,
@@ -138,23 +137,23 @@ impl<'a> TrialCollector<'a> {
     ) {
         let keyspace = key.keyspace;
         let Some(shadow) = shadow_for(self.shadows, keyspace, active) else { return };
-        let none = || Resolved::Metadata { keys: Vec::new(), conflicts: Columns::default(), verdicts: Vec::new() };
+        let none = || RecordedWork::Metadata { keys: Vec::new(), conflicts: Columns::default(), verdicts: Vec::new() };
         let trial = self.trials.entry(keyspace).or_insert_with(|| Trial { keyspace, shadow, resolved: none() });
-        if let Resolved::Metadata { keys, conflicts, verdicts } = &mut trial.resolved {
+        if let RecordedWork::Metadata { keys, conflicts, verdicts } = &mut trial.resolved {
             describe(conflicts);
             keys.push(key.clone());
             verdicts.push(verdict);
         }
     }
 
-    /// Saves the siblings and the result of a merge by value, so that a candidate resolver can be tested on them later.
-    /// Does nothing if the keyspace has no candidate.
+    /// Saves the siblings and the result of a merge by value, so that a shadow resolver can be tested on them later.
+    /// Does nothing if the keyspace has no shadow.
     pub(crate) fn add_by_value(&mut self, key: &Key, active: ResolverHash, siblings: &Siblings, merged: &Merged) {
         self.by_value.extend(Trial::by_value(self.shadows, active, key, siblings, merged));
     }
 
-    /// Saves an applied CRDT operation, so that a candidate plugin can be tested on it later. Does nothing if the
-    /// keyspace has no candidate.
+    /// Saves an applied CRDT operation, so that a shadow plugin can be tested on it later. Does nothing if the keyspace
+    /// has no shadow.
     pub(crate) fn add_operation(&mut self, key: &Key, active: ResolverHash, called: impl FnOnce() -> Called) {
         self.by_value.extend(Trial::by_type(self.shadows, active, key, called));
     }
@@ -165,8 +164,8 @@ impl<'a> TrialCollector<'a> {
 }
 
 impl Trial {
-    /// Captures the siblings and the result of a value resolver's merge, so that a candidate resolver can repeat the
-    /// merge as a test. Returns `None` if the keyspace is not testing a candidate.
+    /// Captures the siblings and the result of a value resolver's merge, so that a shadow resolver can repeat the merge
+    /// as a test. Returns `None` if the keyspace has no shadow.
     #[must_use]
     pub fn by_value(
         shadows: &Shadows,
@@ -177,33 +176,32 @@ impl Trial {
     ) -> Option<Self> {
         let keyspace = key.keyspace;
         let shadow = shadow_for(shadows, keyspace, active)?;
-        let resolved = Resolved::Values { key: key.clone(), siblings: siblings.clone(), merged: merged.clone() };
+        let resolved = RecordedWork::Values { key: key.clone(), siblings: siblings.clone(), merged: merged.clone() };
         Some(Self { keyspace, shadow, resolved })
     }
 
     #[must_use]
     pub fn conflicts(&self) -> u64 {
         match &self.resolved {
-            Resolved::Metadata { verdicts, .. } => verdicts.len() as u64,
-            Resolved::Values { .. } | Resolved::DataType { .. } => 1,
+            RecordedWork::Metadata { verdicts, .. } => verdicts.len() as u64,
+            RecordedWork::Values { .. } | RecordedWork::DataType { .. } => 1,
         }
     }
 
-    /// The approximate memory, in bytes, that these conflicts take while they are queued for testing a candidate
-    /// plugin.
+    /// The approximate memory, in bytes, that these conflicts take while they are queued for testing a shadow plugin.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let of_key = |key: &Key| size_of::<Key>() + key.partition_key.len() + key.sort_key.len();
         match &self.resolved {
             // The metadata of one version takes 45 bytes in the resolver's columnar input.
-            Resolved::Metadata { keys, conflicts, .. } => {
+            RecordedWork::Metadata { keys, conflicts, .. } => {
                 keys.iter().map(of_key).sum::<usize>() + conflicts.nodes.len() * 45
             }
-            Resolved::Values { key, siblings, merged } => {
+            RecordedWork::Values { key, siblings, merged } => {
                 let merged = if let Merged::Value(value) = merged { value.len() } else { 0 };
                 of_key(key) + siblings.values.iter().map(Bytes::len).sum::<usize>() + merged
             }
-            Resolved::DataType { key, called } => of_key(key) + called.bytes(),
+            RecordedWork::DataType { key, called } => of_key(key) + called.bytes(),
         }
     }
 
@@ -212,24 +210,25 @@ impl Trial {
     #[must_use]
     pub fn last_conflict(&self) -> Option<Sample> {
         match &self.resolved {
-            Resolved::Metadata { keys, conflicts, verdicts } => {
-                let (key, verdict) = (keys.last()?, *verdicts.last()?);
+            RecordedWork::Metadata { keys, conflicts, verdicts } => {
+                let key = keys.last()?;
+                let verdict = *verdicts.last()?;
                 Some(Sample::new(key, conflicts, keys.len() - 1, |row| (verdict_keeps(verdict, row), false)))
             }
-            Resolved::Values { key, siblings, merged } => Some(Sample::of_merges(key, siblings, merged, merged)),
-            Resolved::DataType { .. } => None,
+            RecordedWork::Values { key, siblings, merged } => Some(Sample::of_merges(key, siblings, merged, merged)),
+            RecordedWork::DataType { .. } => None,
         }
     }
 
-    /// Runs the candidate plugin on the recorded conflicts, and compares its results with those of the active plugin.
+    /// Runs the shadow plugin on the recorded conflicts, and compares its results with those of the active plugin.
     #[must_use]
     pub fn run(&self, resolve: &dyn Resolve, types: &dyn DataTypes) -> Findings {
         let found = match &self.resolved {
-            Resolved::Metadata { keys, conflicts, verdicts } => {
+            RecordedWork::Metadata { keys, conflicts, verdicts } => {
                 self.run_by_metadata(resolve, keys, conflicts, verdicts)
             }
-            Resolved::Values { key, siblings, merged } => self.run_by_value(resolve, key, siblings, merged),
-            Resolved::DataType { key, called } => self.run_by_type(types, key, called),
+            RecordedWork::Values { key, siblings, merged } => self.run_by_value(resolve, key, siblings, merged),
+            RecordedWork::DataType { key, called } => self.run_by_type(types, key, called),
         };
         let mut findings = found.unwrap_or_else(|error| Findings { failure: Some(error), ..Findings::default() });
         findings.conflicts = self.conflicts();
@@ -296,14 +295,16 @@ fn shown<'a>(siblings: &'a Siblings, merged: &'a Merged) -> Vec<&'a Bytes> {
 }
 
 impl Sample {
-    /// Builds an example conflict for the test report of a candidate resolver. The callback `kept(i)` returns two
-    /// flags: whether the active resolver keeps version `i`, and whether the candidate does.
+    /// Builds an example conflict for the test report of a shadow resolver. The callback `kept(i)` returns two flags:
+    /// whether the active resolver keeps version `i`, and whether the shadow does.
     fn new(key: &Key, columns: &Columns, conflict: usize, kept: impl Fn(usize) -> (bool, bool)) -> Self {
         let rows = columns.rows(conflict);
         let version = |(i, row): (usize, usize)| {
             let (active, candidate) = kept(i);
             let tombstone = columns.marks[row] & Columns::TOMBSTONE != 0;
-            let (written, size, digest) = (columns.written[row], columns.sizes[row], columns.digests[row]);
+            let written = columns.written[row];
+            let size = columns.sizes[row];
+            let digest = columns.digests[row];
             SampleVersion { dot: columns.dot(row), written, size, tombstone, digest, active, candidate }
         };
         let mut versions: Vec<SampleVersion> = rows.clone().enumerate().map(version).collect();
@@ -348,29 +349,29 @@ impl SampleValue {
 #[derive(Clone, Debug, Default)]
 pub struct TrialLog(BTreeMap<KeyspaceId, TrialReport>);
 
-/// The accumulated results of testing a candidate plugin against one keyspace's active plugin.
+/// The accumulated results of testing a shadow plugin against one keyspace's active plugin.
 #[derive(Clone, Debug)]
 pub struct TrialReport {
-    /// The keyspace's active plugin, and the candidate plugin that is tested against it.
+    /// The keyspace's active plugin, and the shadow plugin that is tested against it.
     pub shadow: Shadow,
     pub stats: TrialStats,
-    /// The most recent error of the candidate plugin under test.
+    /// The most recent error of the shadow plugin.
     pub failure: Option<String>,
-    /// Conflicts that the candidate plugin resolved differently from the active plugin, oldest first.
+    /// Conflicts that the shadow plugin resolved differently from the active plugin, oldest first.
     pub samples: VecDeque<Sample>,
 }
 
-/// The statistics of testing a candidate plugin on a keyspace's conflicts: the number of conflicts with each outcome.
+/// The statistics of testing a shadow plugin on a keyspace's conflicts: the number of conflicts with each outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TrialStats {
-    /// The number of conflicts that the candidate plugin under test received.
+    /// The number of conflicts that the shadow plugin received.
     pub conflicts: u64,
-    /// The number of conflicts that the candidate plugin resolved differently from the active plugin.
+    /// The number of conflicts that the shadow plugin resolved differently from the active plugin.
     pub differs: u64,
-    /// The number of conflicts on which the candidate plugin under test failed.
+    /// The number of conflicts on which the shadow plugin failed.
     pub failures: u64,
-    /// The number of conflicts on which the candidate plugin was not tested. Either the queue of conflicts was full,
-    /// the candidate had just failed, or this node lacks the candidate.
+    /// The number of conflicts on which the shadow plugin was not tested. Either the queue of conflicts was full, the
+    /// shadow had just failed, or this node lacks the shadow.
     pub dropped: u64,
 }
 
@@ -382,8 +383,8 @@ impl TrialReport {
 }
 
 impl TrialLog {
-    /// Starts a report for each new plugin trial, which compares a candidate with a keyspace's active plugin. Deletes
-    /// the reports of trials that have ended.
+    /// Starts a report for each new pair of a shadow and an active plugin. Deletes the reports of shadows that have
+    /// stopped.
     pub fn set_shadows(&mut self, shadows: &Shadows) {
         self.0.retain(|keyspace, report| shadows.get(keyspace).is_some_and(|shadow| report.shadow.is_like(shadow)));
         for (&keyspace, &shadow) in shadows {
@@ -391,7 +392,7 @@ impl TrialLog {
         }
     }
 
-    /// Adds a candidate plugin's test results to the keyspace's report. Ignores the results if the keyspace has since
+    /// Adds a shadow plugin's test results to the keyspace's report. Ignores the results if the keyspace has since
     /// changed or ended that test.
     pub fn record(&mut self, trial: &Trial, findings: Findings, now_ms: u64) {
         let Some(report) = self.report(trial) else { return };
@@ -407,7 +408,7 @@ impl TrialLog {
         self.evict_samples();
     }
 
-    /// Counts a batch of recorded conflicts, `trial`, as skipped: the plugin under test was never run on them.
+    /// Counts a batch of recorded conflicts, `trial`, as skipped: the shadow was never run on them.
     pub fn record_dropped(&mut self, trial: &Trial) {
         if let Some(report) = self.report(trial) {
             report.stats.dropped += trial.conflicts();

@@ -148,7 +148,7 @@ pub struct Session {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Way {
+enum TransferDirection {
     Push,
     Pull,
 }
@@ -168,16 +168,20 @@ struct Bulk {
 impl Bulk {
     /// Returns the hash buckets for the next anti-entropy request, and whether this node sends or fetches them. Their
     /// records are transferred without being compared.
-    fn page(&self) -> Option<(Way, Vec<u16>)> {
-        let (way, queue) = if self.push.is_empty() { (Way::Pull, &self.pull) } else { (Way::Push, &self.push) };
+    fn page(&self) -> Option<(TransferDirection, Vec<u16>)> {
+        let (way, queue) = if self.push.is_empty() {
+            (TransferDirection::Pull, &self.pull)
+        } else {
+            (TransferDirection::Push, &self.push)
+        };
         let buckets: Vec<u16> = queue.iter().take(PAGE_BUCKETS).copied().collect();
         (!buckets.is_empty()).then_some((way, buckets))
     }
 
     /// Removes the fully transferred hash buckets from the push or pull queue. If `more` is set, the next request
     /// resumes after the storage key `next`.
-    fn advance(&mut self, way: Way, more: bool, next: Bytes) {
-        let queue = if way == Way::Push { &mut self.push } else { &mut self.pull };
+    fn advance(&mut self, way: TransferDirection, more: bool, next: Bytes) {
+        let queue = if way == TransferDirection::Push { &mut self.push } else { &mut self.pull };
         let page = queue.len().min(PAGE_BUCKETS);
         let at = Place::of_engine_key(&next).filter(|_| more && next > self.after);
         let done = at.map_or(page, |at| queue.iter().take(page).take_while(|bucket| **bucket < at.bucket).count());
@@ -261,7 +265,8 @@ impl Session {
 
     fn next(&mut self) -> SyncAction {
         let Self { range, nonce, .. } = *self;
-        let (bulk, page_left) = (self.bulk.page(), !self.wants.is_empty() || !self.lists.is_empty());
+        let bulk = self.bulk.page();
+        let page_left = !self.wants.is_empty() || !self.lists.is_empty();
         if self.plan.is_empty() && bulk.is_none() && !page_left {
             // Only records that the new owner failed to store make a move incomplete. Failures on the previous owner
             // must not block the move: its disk may stay full until the move ends.
@@ -292,8 +297,10 @@ impl Session {
         }
         let after = self.bulk.after.clone();
         match bulk {
-            Some((Way::Push, buckets)) => SyncAction::Work(Work::Page { range, buckets, after, whole: false }),
-            Some((Way::Pull, buckets)) => self.ask(SyncAsk::Pull { range, buckets, after }),
+            Some((TransferDirection::Push, buckets)) => {
+                SyncAction::Work(Work::Page { range, buckets, after, whole: false })
+            }
+            Some((TransferDirection::Pull, buckets)) => self.ask(SyncAsk::Pull { range, buckets, after }),
             None => SyncAction::Done(End::Repaired),
         }
     }
@@ -324,7 +331,7 @@ impl Session {
                 self.repair(records)
             }
             Found::Records { records, more, next } => {
-                self.bulk.advance(Way::Push, more, next);
+                self.bulk.advance(TransferDirection::Push, more, next);
                 if records.is_empty() {
                     return self.next();
                 }
@@ -360,7 +367,8 @@ impl Session {
                     self.plan_handover(lists);
                 } else {
                     requeue(&mut self.plan, lists.iter().filter(|list| list.more).map(|list| list.bucket));
-                    (self.lists, self.sent_upto) = (lists, None);
+                    self.lists = lists;
+                    self.sent_upto = None;
                 }
                 self.next()
             }
@@ -370,7 +378,7 @@ impl Session {
                 self.take(records)
             }
             (SyncAsk::Pull { .. }, SyncAnswer::Records { records, more, next, .. }) => {
-                self.bulk.advance(Way::Pull, more, next);
+                self.bulk.advance(TransferDirection::Pull, more, next);
                 self.take(records)
             }
             _ => SyncAction::Done(End::InvalidAnswer),
@@ -403,7 +411,8 @@ impl Session {
             lists.remove(0);
         }
         requeue(&mut self.plan, lists.extract_if(.., |list| list.more).map(|list| list.bucket));
-        (self.lists, self.sent_upto) = (lists, Some(Bytes::new()));
+        self.lists = lists;
+        self.sent_upto = Some(Bytes::new());
     }
 
     /// Notes that the records up to the storage key `next` are sent, and drops the peer's fingerprints for the finished
@@ -420,7 +429,8 @@ impl Session {
     fn repair(&mut self, records: Vec<(Key, Record)>) -> SyncAction {
         let Self { range, nonce, .. } = *self;
         self.stats.sent += records.len() as u64;
-        let (mut wants, mut prints) = (Vec::new(), 0);
+        let mut wants = Vec::new();
+        let mut prints = 0;
         for want in &self.wants {
             if prints >= WANTS_MAX {
                 break;

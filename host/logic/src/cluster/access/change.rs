@@ -277,7 +277,7 @@ fn check_own_role(role: &str) -> Result<(), Refusal> {
 
 fn remove_all<T: Ord + fmt::Display>(held: &mut BTreeSet<T>, gone: &BTreeSet<T>, holder: &str) -> Result<(), Refusal> {
     if let Some(missing) = gone.difference(held).next() {
-        let held = listed(held);
+        let held = format_list(held);
         return Err(Refusal::Invalid(format!(
             "{holder} does not have {missing}; it has [{held}]. Nothing was changed"
         )));
@@ -286,7 +286,7 @@ fn remove_all<T: Ord + fmt::Display>(held: &mut BTreeSet<T>, gone: &BTreeSet<T>,
     Ok(())
 }
 
-fn listed<T: fmt::Display>(items: &BTreeSet<T>) -> String {
+fn format_list<T: fmt::Display>(items: &BTreeSet<T>) -> String {
     items.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
@@ -301,8 +301,8 @@ impl fmt::Display for AccessChange {
             Self::AddUser(change) => write!(f, "user {} was added{change}", change.name),
             Self::AlterUser(change) => write!(f, "user {} was altered{change}", change.name),
             Self::RemoveUser(name) => write!(f, "user {name} was removed"),
-            Self::Grant(role, grants) => write!(f, "role {role} was granted {}", listed(grants)),
-            Self::Revoke(role, grants) => write!(f, "role {role} lost {}", listed(grants)),
+            Self::Grant(role, grants) => write!(f, "role {role} was granted {}", format_list(grants)),
+            Self::Revoke(role, grants) => write!(f, "role {role} lost {}", format_list(grants)),
             Self::RemoveRole(role) => write!(f, "role {role} was removed"),
             Self::AddToken(id, token) => write!(f, "token {id:016x} was created for user {}", token.user),
             Self::RemoveToken(id) => write!(f, "token {id:016x} was revoked"),
@@ -315,7 +315,8 @@ impl fmt::Display for AccessChange {
 
 impl fmt::Display for UserChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let roles = |verb, roles: &BTreeSet<String>| (!roles.is_empty()).then(|| format!("{verb} {}", listed(roles)));
+        let roles =
+            |verb, roles: &BTreeSet<String>| (!roles.is_empty()).then(|| format!("{verb} {}", format_list(roles)));
         let limit = |unit, rate| match rate {
             0 => format!("no limit on {unit}"),
             rate => format!("at most {rate} {unit} per second"),

@@ -35,7 +35,7 @@ pub struct Horizon {
 
 /// What GC records about an epoch once all its writes have finished.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct Closing {
+struct ClosedEpoch {
     /// The cluster's current epoch when GC added this record.
     during: Epoch,
     /// When this record's epoch ended, all writes up to the epoch `previous` were known to have finished.
@@ -51,7 +51,7 @@ pub struct Horizons {
     first: Epoch,
     /// The wall clock that each member last reported, in Unix milliseconds.
     walls: BTreeMap<NodeId, u64>,
-    closings: BTreeMap<Epoch, Closing>,
+    closings: BTreeMap<Epoch, ClosedEpoch>,
 }
 
 impl State {
@@ -102,7 +102,7 @@ impl State {
             .map_or_else(Default::default, |(epoch, closing)| (*epoch, closing.previous));
         let horizon = Horizon { expired_ms: wall_ms - wall_ms % 1_000, causal };
         let mut horizons = core::mem::take(&mut self.horizons);
-        horizons.closings.insert(closed, Closing { during: self.epoch, previous, horizon });
+        horizons.closings.insert(closed, ClosedEpoch { during: self.epoch, previous, horizon });
         horizons.closings.retain(|epoch, _| self.knows_closing(*epoch));
         horizons.walls.retain(|node, _| self.members.contains_key(node));
         if horizons.first == Epoch(0) {

@@ -105,9 +105,9 @@ fn read_updates(data: &mut &[u8]) -> Result<Vec<Member<Identity>>, WireError> {
 
 /// The codec with which the SWIM library (foca) encodes and decodes its messages.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Wire;
+pub(super) struct GossipCodec;
 
-impl foca::Codec<Identity> for Wire {
+impl foca::Codec<Identity> for GossipCodec {
     type Error = WireError;
 
     fn encode_header(&mut self, header: &Header<Identity>, mut buf: impl BufMut) -> Result<(), WireError> {
@@ -146,12 +146,12 @@ mod kind {
 
 /// A temporary buffer for encoding one header or membership update. The bytes are copied to the datagram only if they
 /// all fit, so a datagram never holds a partial item.
-struct Item {
+struct EncodeBuffer {
     bytes: [u8; Self::BYTES_MAX],
     len: usize,
 }
 
-impl Item {
+impl EncodeBuffer {
     /// Maximum size of one encoded header or member update. The header is larger: three identities of up to 25 bytes
     /// each, plus a few small fields.
     const BYTES_MAX: usize = 96;
@@ -188,7 +188,7 @@ impl Item {
 }
 
 fn write_header(header: &Header<Identity>, buf: &mut impl BufMut) -> Result<(), WireError> {
-    let mut item = Item::new();
+    let mut item = EncodeBuffer::new();
     item.identity(&header.src).number(u64::from(header.src_incarnation)).identity(&header.dst);
     match &header.message {
         Message::Ping(probe) => item.byte(kind::PING).byte(*probe),
@@ -238,7 +238,7 @@ fn write_member(member: &Member<Identity>, buf: &mut impl BufMut) -> Result<(), 
         State::Suspect => 1,
         State::Down => 2,
     };
-    Item::new().identity(member.id()).number(u64::from(member.incarnation())).byte(state).put(buf)
+    EncodeBuffer::new().identity(member.id()).number(u64::from(member.incarnation())).byte(state).put(buf)
 }
 
 fn read_member(buf: &mut impl Buf) -> Result<Member<Identity>, WireError> {
@@ -380,6 +380,6 @@ mod tests {
         let header = Header { src: longest, src_incarnation: u16::MAX, dst: longest, message };
         let mut bytes = Vec::new();
         write_header(&header, &mut bytes).unwrap();
-        assert!(bytes.len() <= Item::BYTES_MAX);
+        assert!(bytes.len() <= EncodeBuffer::BYTES_MAX);
     }
 }

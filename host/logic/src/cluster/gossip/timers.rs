@@ -12,7 +12,7 @@ use foca::Timer;
 
 /// What a gossip timer does when it fires.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Due {
+pub(super) enum TimerAction {
     /// A timer that the SWIM library (foca) has set.
     Swim(Timer<Identity>),
     /// Try to contact the members that seem dead.
@@ -22,7 +22,7 @@ pub(super) enum Due {
 /// The kind of a gossip timer. If two timers have the same deadline, the variant that is declared first fires first.
 /// SWIM probing depends on this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Slot {
+enum TimerKind {
     Indirect,
     Probe,
     Suspicion(NodeId),
@@ -33,18 +33,18 @@ enum Slot {
     Announce,
 }
 
-impl Due {
-    const fn slot(&self) -> Slot {
+impl TimerAction {
+    const fn slot(&self) -> TimerKind {
         match self {
-            Self::Announce => Slot::Announce,
+            Self::Announce => TimerKind::Announce,
             Self::Swim(timer) => match timer {
-                Timer::SendIndirectProbe { .. } => Slot::Indirect,
-                Timer::ProbeRandomMember(_) => Slot::Probe,
-                Timer::ChangeSuspectToDown { member_id, .. } => Slot::Suspicion(member_id.node),
-                Timer::PeriodicAnnounce(_) => Slot::SwimAnnounce,
-                Timer::PeriodicGossip(_) => Slot::SwimGossip,
-                Timer::RemoveDown(id) => Slot::Forget(id.node),
-                Timer::PeriodicAnnounceDown(_) => Slot::SwimAnnounceDown,
+                Timer::SendIndirectProbe { .. } => TimerKind::Indirect,
+                Timer::ProbeRandomMember(_) => TimerKind::Probe,
+                Timer::ChangeSuspectToDown { member_id, .. } => TimerKind::Suspicion(member_id.node),
+                Timer::PeriodicAnnounce(_) => TimerKind::SwimAnnounce,
+                Timer::PeriodicGossip(_) => TimerKind::SwimGossip,
+                Timer::RemoveDown(id) => TimerKind::Forget(id.node),
+                Timer::PeriodicAnnounceDown(_) => TimerKind::SwimAnnounceDown,
             },
         }
     }
@@ -52,8 +52,8 @@ impl Due {
 
 #[derive(Debug, Default)]
 pub(super) struct Timers {
-    queue: BTreeMap<(MonoUs, Slot), Due>,
-    at: BTreeMap<Slot, MonoUs>,
+    queue: BTreeMap<(MonoUs, TimerKind), TimerAction>,
+    at: BTreeMap<TimerKind, MonoUs>,
 }
 
 impl Timers {
@@ -61,7 +61,7 @@ impl Timers {
     ///
     /// An identical timer is never postponed. Otherwise each failed probe would restart the suspicion timer, and delay
     /// declaring the member down.
-    pub(super) fn set(&mut self, at: MonoUs, due: Due) {
+    pub(super) fn set(&mut self, at: MonoUs, due: TimerAction) {
         let slot = due.slot();
         if let Some(&earlier) = self.at.get(&slot) {
             if self.queue.get(&(earlier, slot)) == Some(&due) && earlier <= at {
@@ -74,7 +74,7 @@ impl Timers {
     }
 
     /// Takes the earliest timer that is due at `now`.
-    pub(super) fn pop(&mut self, now: MonoUs) -> Option<Due> {
+    pub(super) fn pop(&mut self, now: MonoUs) -> Option<TimerAction> {
         let first = self.queue.first_entry()?;
         if first.key().0 > now {
             return None;
@@ -91,7 +91,7 @@ impl Timers {
 
     /// Cancels the timers of a node that is no longer a member.
     pub(super) fn forget(&mut self, node: NodeId) {
-        for slot in [Slot::Suspicion(node), Slot::Forget(node)] {
+        for slot in [TimerKind::Suspicion(node), TimerKind::Forget(node)] {
             if let Some(at) = self.at.remove(&slot) {
                 self.queue.remove(&(at, slot));
             }
@@ -117,17 +117,17 @@ mod tests {
         Identity::new(NodeId(node), Incarnation(1))
     }
 
-    fn suspicion(node: u64, incarnation: u16) -> Due {
-        Due::Swim(Timer::ChangeSuspectToDown { member_id: id(node), incarnation, token: 0 })
+    fn suspicion(node: u64, incarnation: u16) -> TimerAction {
+        TimerAction::Swim(Timer::ChangeSuspectToDown { member_id: id(node), incarnation, token: 0 })
     }
 
-    fn any_due() -> impl Strategy<Value = Due> {
+    fn any_due() -> impl Strategy<Value = TimerAction> {
         prop_oneof![
-            any::<u8>().prop_map(|token| Due::Swim(Timer::ProbeRandomMember(token))),
-            any::<u8>().prop_map(|token| Due::Swim(Timer::SendIndirectProbe { probed_id: id(1), token })),
-            any::<u8>().prop_map(|token| Due::Swim(Timer::PeriodicGossip(token))),
+            any::<u8>().prop_map(|token| TimerAction::Swim(Timer::ProbeRandomMember(token))),
+            any::<u8>().prop_map(|token| TimerAction::Swim(Timer::SendIndirectProbe { probed_id: id(1), token })),
+            any::<u8>().prop_map(|token| TimerAction::Swim(Timer::PeriodicGossip(token))),
             (1u64..4, 0u16..3).prop_map(|(node, incarnation)| suspicion(node, incarnation)),
-            Just(Due::Announce),
+            Just(TimerAction::Announce),
         ]
     }
 
@@ -155,8 +155,8 @@ mod tests {
     #[test]
     fn at_equal_deadlines_the_indirect_probe_fires_before_the_next_probe() {
         let mut timers = Timers::default();
-        let probe = Due::Swim(Timer::ProbeRandomMember(0));
-        let indirect = Due::Swim(Timer::SendIndirectProbe { probed_id: id(1), token: 0 });
+        let probe = TimerAction::Swim(Timer::ProbeRandomMember(0));
+        let indirect = TimerAction::Swim(Timer::SendIndirectProbe { probed_id: id(1), token: 0 });
         timers.set(5, probe.clone());
         timers.set(5, indirect.clone());
         let order: Vec<_> = core::iter::from_fn(|| timers.pop(5)).collect();

@@ -12,13 +12,13 @@ use serde::{Deserialize, forward_to_deserialize_any};
 
 /// Deserializes any entry except [`Entry::Signed`]. Used with serde's `deserialize_with`.
 pub(in crate::cluster) fn entry<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<Entry>, D::Error> {
-    Entry::deserialize(Plain(deserializer)).map(Box::new)
+    Entry::deserialize(RejectSigned(deserializer)).map(Box::new)
 }
 
 /// Wraps a deserializer, and fails on the variant [`Entry::Signed`], so that log entries can't nest without limit.
-struct Plain<D>(D);
+struct RejectSigned<D>(D);
 
-impl<'de, D: Deserializer<'de>> Deserializer<'de> for Plain<D> {
+impl<'de, D: Deserializer<'de>> Deserializer<'de> for RejectSigned<D> {
     type Error = D::Error;
 
     fn deserialize_enum<V: Visitor<'de>>(

@@ -46,7 +46,7 @@ impl BootIds {
 }
 
 impl State {
-    pub(in crate::cluster) fn found(
+    pub(in crate::cluster) fn bootstrap(
         &mut self,
         cluster: u128,
         partition_bits: u8,
@@ -82,7 +82,7 @@ impl State {
         Ok(Applied::Done)
     }
 
-    pub(in crate::cluster) fn open(
+    pub(in crate::cluster) fn admit_node(
         &mut self,
         node: NodeId,
         mut member: Member,
@@ -112,7 +112,7 @@ impl State {
             member.incarnation = Incarnation(1);
             self.members.insert(node, member);
             self.forget_addresses(&moved);
-            self.advance();
+            self.advance_epoch();
             return Ok(Applied::Opened(Incarnation(1)));
         };
         if known.directory != member.directory {
@@ -138,7 +138,8 @@ impl State {
         if !forming {
             // Once the cluster is formed, a known member keeps its zone and weight, even if its config differs.
             // Changing them takes a `ChangeRequest`.
-            (member.zone, member.weight) = (core::mem::take(&mut known.zone), known.weight);
+            member.zone = core::mem::take(&mut known.zone);
+            member.weight = known.weight;
         }
         *known = member;
         self.forget_addresses(&moved);

@@ -12,8 +12,7 @@
 //!    are now read from the new owners.
 //! 3. *Ended*: only one ring is in force.
 
-use crate::cluster::parts::check_zone;
-use crate::cluster::ring::{RING_WIDTH_MAX, Ring, WEIGHT_MAX};
+use crate::cluster::ring::{RING_WIDTH_MAX, Ring};
 use crate::cluster::{Copies, Entry, MEMBERS_MAX, Member, MemberState, Refusal, State};
 use crate::model::id::{Epoch, KeyspaceId, NodeId, PartitionId};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -49,7 +48,7 @@ pub enum ChangeRequest {
     /// Changes a member's share of the data.
     Weight {
         node: NodeId,
-        /// Relative share of the data, from 1 to [`WEIGHT_MAX`].
+        /// Relative share of the data, from 1 to [`crate::cluster::ring::WEIGHT_MAX`].
         weight: u32,
     },
     /// Changes a member's failure domain.
@@ -132,7 +131,7 @@ impl Change {
 }
 
 /// Whether `a` and `b` contain the same nodes, in any order.
-pub(in crate::cluster) fn same(a: &[NodeId], b: &[NodeId]) -> bool {
+pub(in crate::cluster) fn same_nodes(a: &[NodeId], b: &[NodeId]) -> bool {
     a.len() == b.len() && a.iter().all(|node| b.contains(node))
 }
 
@@ -165,7 +164,7 @@ impl State {
     }
 
     /// Number of members in the state *up*.
-    pub(in crate::cluster) fn up(&self) -> usize {
+    pub(in crate::cluster) fn members_up(&self) -> usize {
         self.members.values().filter(|member| member.state == MemberState::Up).count()
     }
 
@@ -174,7 +173,7 @@ impl State {
     /// It grows only if an operator requests a larger N. Growing it for new members would move data even in keyspaces
     /// with a small N.
     fn next_width(&self) -> u8 {
-        let up = u8::try_from(self.up()).unwrap_or(u8::MAX);
+        let up = u8::try_from(self.members_up()).unwrap_or(u8::MAX);
         let wanted = self.wanted.values().map(|wanted| wanted.n).max().unwrap_or(0);
         self.ring.as_ref().map_or(RING_WIDTH_MAX, Ring::width).max(wanted).min(up)
     }
@@ -199,8 +198,8 @@ impl State {
             .map_err(|error| Refusal::Invalid(error.to_string()))
     }
 
-    /// The Raft log entry that starts the move to a new ring, if a new ring is due. The leader proposes the entry. Slow
-    /// for large clusters.
+    /// The epoch log entry that starts the move to a new ring, if a new ring is due. The leader proposes the entry.
+    /// Slow for large clusters.
     #[must_use]
     pub fn begin_entry(&self) -> Option<Entry> {
         if self.ring.is_none() || self.change.is_some() || !self.has_pending_requests() {
@@ -216,127 +215,15 @@ impl State {
         self.form_entry().or_else(|| self.begin_entry()).or_else(|| self.begin_copies_entry())
     }
 
-    pub(in crate::cluster) fn request_change(
-        &mut self,
-        request_change: &ChangeRequest,
-        seen: Option<Epoch>,
-    ) -> Result<(), Refusal> {
-        self.formed()?;
-        self.check_seen(seen)?;
-        match request_change {
-            ChangeRequest::Accept { node } => self.accept(*node)?,
-            ChangeRequest::Leave { node, dead } => self.leave(*node, *dead)?,
-            ChangeRequest::Replace { gone, by, dead } => self.replace(*gone, *by, *dead)?,
-            ChangeRequest::Weight { node, weight } => {
-                if *weight == 0 || *weight > WEIGHT_MAX {
-                    return Err(Refusal::Invalid(format!(
-                        "the weight of {node} can't be {weight}; it must be 1 to {WEIGHT_MAX} (100 is usual)"
-                    )));
-                }
-                self.member_mut(*node)?.weight = *weight;
-            }
-            ChangeRequest::Zone { node, zone } => {
-                check_zone(*node, zone)?;
-                self.member_mut(*node)?.zone.clone_from(zone);
-            }
-        }
-        self.requested_changes += 1;
-        self.epoch.0 += 1;
-        self.remove_dead_members();
-        self.check_progress();
-        Ok(())
-    }
-
-    /// Refuses an operator's request if the epoch has changed since the dry run that the operator saw.
-    pub(in crate::cluster) fn check_seen(&self, seen: Option<Epoch>) -> Result<(), Refusal> {
-        match seen.filter(|seen| *seen != self.epoch) {
-            Some(seen) => Err(Refusal::Stale { seen, now: self.epoch }),
-            None => Ok(()),
-        }
-    }
-
-    fn member_mut(&mut self, node: NodeId) -> Result<&mut Member, Refusal> {
+    pub(super) fn member_mut(&mut self, node: NodeId) -> Result<&mut Member, Refusal> {
         if self.removed.contains_key(&node) {
             return Err(Refusal::Removed { node });
         }
         self.members.get_mut(&node).ok_or(Refusal::NodeUnknown { node })
     }
 
-    fn accept(&mut self, node: NodeId) -> Result<(), Refusal> {
-        let member = self.member_mut(node)?;
-        match member.state {
-            MemberState::Joining | MemberState::Leaving => member.state = MemberState::Up,
-            MemberState::Up => return Err(Refusal::Order(format!("{node} is already a full member"))),
-            MemberState::Dead => {
-                return Err(Refusal::Order(format!(
-                    "{node} was declared dead, and other nodes take over its data. Start it with an empty data \
-                     directory and a new node id"
-                )));
-            }
-        }
-        Ok(())
-    }
-
-    fn leave(&mut self, node: NodeId, dead: bool) -> Result<(), Refusal> {
-        let member_state = self.member_mut(node)?.state;
-        match member_state {
-            MemberState::Dead => return Err(Refusal::Order(format!("{node} was already declared dead"))),
-            MemberState::Leaving if !dead => return Err(Refusal::Order(format!("{node} is already leaving"))),
-            MemberState::Up => self.check_enough(node)?,
-            MemberState::Leaving | MemberState::Joining => {}
-        }
-        if self.removed.len() >= REMOVED_MAX {
-            return Err(Refusal::Invalid(format!("{REMOVED_MAX} nodes have left this cluster; no more can leave")));
-        }
-        self.member_mut(node)?.state = if dead { MemberState::Dead } else { MemberState::Leaving };
-        Ok(())
-    }
-
-    /// Refuses to let `node` leave if fewer members would be up than some keyspace's N.
-    fn check_enough(&self, node: NodeId) -> Result<(), Refusal> {
-        let left = self.up() - 1;
-        let most = |id: &KeyspaceId| self.copies_max(*id).max(self.copies_wanted(*id).map_or(0, |wanted| wanted.n));
-        let widest = self.keyspaces.iter().map(|(id, keyspace)| (keyspace, most(id))).max_by_key(|(_, n)| *n);
-        match widest.filter(|(_, n)| usize::from(*n) > left) {
-            Some((keyspace, n)) => Err(Refusal::Invalid(format!(
-                "{node} can't leave: {left} members would be left to own data, and keyspace {:?} has n = {n} owners \
-                 per key. Add another node first, or replace {node}",
-                keyspace.name
-            ))),
-            None => Ok(()),
-        }
-    }
-
-    fn replace(&mut self, gone: NodeId, by: NodeId, dead: bool) -> Result<(), Refusal> {
-        let (old, new) = (self.member_mut(gone)?.state, self.member_mut(by)?.state);
-        if gone == by {
-            return Err(Refusal::Invalid(format!("{gone} can't replace itself")));
-        }
-        if new != MemberState::Joining {
-            return Err(Refusal::Invalid(format!(
-                "{by} is {}; only a joining node can replace another one",
-                new.name()
-            )));
-        }
-        if matches!(old, MemberState::Joining | MemberState::Dead) {
-            return Err(Refusal::Invalid(format!(
-                "{gone} is {}, so it owns nothing that another node could take over",
-                old.name()
-            )));
-        }
-        if !dead {
-            return Err(Refusal::Invalid(format!(
-                "{gone} is not known to be dead. If it runs, use `mks node leave`, which copies its data to other \
-                 nodes first. If it will never come back, repeat the command with --force"
-            )));
-        }
-        self.member_mut(gone)?.state = MemberState::Dead;
-        self.member_mut(by)?.state = MemberState::Up;
-        Ok(())
-    }
-
-    pub(in crate::cluster) fn begin(&mut self, requested_changes: u64, ring: &Ring) -> Result<(), Refusal> {
-        self.formed()?;
+    pub(in crate::cluster) fn begin_ring_change(&mut self, requested_changes: u64, ring: &Ring) -> Result<(), Refusal> {
+        self.require_formed()?;
         if let Some(change) = &self.change {
             return Err(Refusal::Order(format!(
                 "change {} is running; newer requests are queued behind it",
@@ -372,7 +259,7 @@ impl State {
         })
     }
 
-    pub(in crate::cluster) fn hold(
+    pub(in crate::cluster) fn record_fetched(
         &mut self,
         id: u64,
         node: NodeId,
@@ -398,7 +285,7 @@ impl State {
         Ok(())
     }
 
-    pub(in crate::cluster) fn seen(&mut self, id: u64, node: NodeId) -> Result<(), Refusal> {
+    pub(in crate::cluster) fn record_cutover_seen(&mut self, id: u64, node: NodeId) -> Result<(), Refusal> {
         self.member_mut(node)?;
         let change = self.running_change(id)?;
         if change.closing.is_none() {
@@ -412,7 +299,7 @@ impl State {
     }
 
     /// Removes a leaving member that has transferred all its data.
-    pub(in crate::cluster) fn left(&mut self, node: NodeId) -> Result<(), Refusal> {
+    pub(in crate::cluster) fn remove_left_member(&mut self, node: NodeId) -> Result<(), Refusal> {
         let member = self.member_mut(node)?;
         if member.state != MemberState::Leaving {
             return Err(Refusal::Order(format!("{node} is {} and was not asked to leave", member.state.name())));
@@ -432,7 +319,7 @@ impl State {
     }
 
     /// Members that were declared dead.
-    pub(in crate::cluster) fn dead(&self) -> impl Iterator<Item = NodeId> + '_ {
+    pub(in crate::cluster) fn dead_members(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.members.iter().filter(|(_, member)| member.state == MemberState::Dead).map(|(node, _)| *node)
     }
 
@@ -451,8 +338,8 @@ impl State {
     ///
     /// Members that leave gracefully are not removed here, because they may still have hints to deliver. Each of them
     /// reports when it is ready to be removed.
-    fn remove_dead_members(&mut self) {
-        let gone: Vec<NodeId> = self.dead().filter(|node| !self.owns_anything(*node)).collect();
+    pub(super) fn remove_dead_members(&mut self) {
+        let gone: Vec<NodeId> = self.dead_members().filter(|node| !self.owns_anything(*node)).collect();
         gone.into_iter().for_each(|node| self.remove(node));
     }
 
@@ -488,7 +375,7 @@ impl State {
             }
         }
         if self.is_seen() {
-            self.end();
+            self.end_change();
         }
     }
 
@@ -508,14 +395,14 @@ impl State {
                 // Old owners may serve stale reads until they confirm the switch to the new owners, so wait for them.
                 // Even an owner that was declared dead might still be running. But if only dead owners are left, stop
                 // waiting, or the change would never end.
-                (now == then && same(old, change.next.owners(partition, then.n)))
+                (now == then && same_nodes(old, change.next.owners(partition, then.n)))
                     || silent.len() < usize::from(now.r)
                     || !silent.into_iter().any(|node| self.has_living(*node))
             })
         })
     }
 
-    fn end(&mut self) {
+    fn end_change(&mut self) {
         let Some(change) = self.change.take() else { return };
         let Some(ring) = &self.ring else { return };
         let copies = change.copies;

@@ -6,7 +6,7 @@
 //! The ring lists several owners for each partition, and a keyspace uses the first N of them. So a new N normally needs
 //! no new ring. If N exceeds the length of the lists, a ring change first makes them longer.
 
-use super::change::{Change, Owners, same};
+use super::change::{Change, Owners, same_nodes};
 use crate::cluster::ring::{RING_WIDTH_MAX, Ring};
 use crate::cluster::{Copies, Entry, Keyspace, Refusal, State};
 use crate::model::id::{KeyspaceId, NodeId, PartitionId};
@@ -22,7 +22,9 @@ impl Keyspace {
     }
 
     pub(in crate::cluster) fn set_copies(&mut self, Copies { n, r, w }: Copies) {
-        (self.n, self.r, self.w) = (n, r, w);
+        self.n = n;
+        self.r = r;
+        self.w = w;
     }
 }
 
@@ -85,7 +87,7 @@ impl State {
         let alone = Owners { read: old, old, next: None, r: now.r, w: [now.w; 2] };
         let Some(change) = &self.change else { return alone };
         let next = change.next.owners(partition, then.n);
-        if now == then && same(old, next) {
+        if now == then && same_nodes(old, next) {
             return alone;
         }
         let (read, r) = if change.is_cut(partition) { (next, then.r) } else { (old, now.r) };
@@ -101,10 +103,13 @@ impl State {
     /// - An acknowledged write might be on fewer owners than the new W. Future changes of the ring or the quorums
     ///   assume that W owners have it.
     pub(in crate::cluster) fn gainers<'a>(
-        (now, then): (Copies, Copies),
-        (old, next): (&'a [NodeId], &'a [NodeId]),
+        now: Copies,
+        then: Copies,
+        old: &'a [NodeId],
+        next: &'a [NodeId],
     ) -> impl Iterator<Item = NodeId> + use<'a> {
-        let (missed, few) = (now.w + then.r <= now.n, now.w + then.n < now.n + then.w);
+        let missed = now.w + then.r <= now.n;
+        let few = now.w + then.n < now.n + then.w;
         let all = now != then && (missed || few);
         next.iter().copied().filter(move |node| all || !old.contains(node))
     }
@@ -112,9 +117,10 @@ impl State {
     /// Whether `node` must fetch a partition of this keyspace before reads switch to the partition's new owners.
     #[must_use]
     pub fn gains(&self, node: NodeId, partition: PartitionId, id: KeyspaceId) -> bool {
-        let (Some(change), Some(copies)) = (&self.change, self.copies(id)) else { return false };
-        let owners = (self.owners(partition, copies.0.n), change.next.owners(partition, copies.1.n));
-        Self::gainers(copies, owners).any(|gainer| gainer == node)
+        let (Some(change), Some((now, then))) = (&self.change, self.copies(id)) else { return false };
+        let old = self.owners(partition, now.n);
+        let next = change.next.owners(partition, then.n);
+        Self::gainers(now, then, old, next).any(|gainer| gainer == node)
     }
 
     /// Whether a keyspace can switch to the N, R and W in `wanted` immediately. N must stay the same, and neither R nor
@@ -165,7 +171,8 @@ impl State {
 
     /// Refuses an N above [`RING_WIDTH_MAX`], or above the number of members that are up.
     pub(in crate::cluster) fn check_copies(&self, keyspace: &Keyspace) -> Result<(), Refusal> {
-        let (up, n) = (self.up(), keyspace.n);
+        let up = self.members_up();
+        let n = keyspace.n;
         if n > RING_WIDTH_MAX || usize::from(n) > up {
             return Err(Refusal::Invalid(format!(
                 "a key can't have n = {n} owners: {up} members own data, and the limit is {RING_WIDTH_MAX}"
@@ -189,7 +196,7 @@ impl State {
     }
 
     pub(in crate::cluster) fn begin_copies(&mut self, changes: u64) -> Result<(), Refusal> {
-        let ring = self.formed()?.clone();
+        let ring = self.require_formed()?.clone();
         if let Some(change) = &self.change {
             return Err(Refusal::Order(format!(
                 "change {} is running; newer requests are queued behind it",
@@ -213,14 +220,16 @@ impl State {
         // Advance the epoch, so that owners refuse requests from coordinators that know only the old N, R and W.
         // Advance by two, because owners also accept requests from the previous epoch.
         self.epoch.0 += 2;
-        let (id, began) = (self.changes, self.epoch);
+        let id = self.changes;
+        let began = self.epoch;
         // Members that are already declared dead need not confirm the change. Any node that has applied this log entry
         // knows that they are dead, and ignores them.
-        let seen = self.dead().collect();
+        let seen = self.dead_members().collect();
         self.change = Some(Change { id, began, next, copies, waits: BTreeMap::new(), moving: 0, closing: None, seen });
         let waits = self.all_gainers(&old);
         if let Some(change) = &mut self.change {
-            (change.moving, change.waits) = (waits.len() as u32, waits);
+            change.moving = waits.len() as u32;
+            change.waits = waits;
         }
         self.unconfirm_moving();
         self.check_progress();
@@ -234,7 +243,7 @@ impl State {
         for (partition, _) in self.change.iter().flat_map(|change| change.next.iter()) {
             for &(now, then) in &copies {
                 let next = self.change.as_ref().map_or(&[][..], |change| change.next.owners(partition, then.n));
-                for node in Self::gainers((now, then), (old.owners(partition, now.n), next)) {
+                for node in Self::gainers(now, then, old.owners(partition, now.n), next) {
                     let gainers = gains.entry(partition).or_default();
                     if !gainers.contains(&node) {
                         gainers.push(node);

@@ -60,7 +60,7 @@ impl State {
         }
         self.keyspaces.insert(KeyspaceId(self.keyspace_next), keyspace);
         self.keyspace_next += 1;
-        self.advance();
+        self.advance_epoch();
         Ok(Applied::Done)
     }
 }

@@ -3,6 +3,7 @@
 pub(super) mod admission;
 mod formation;
 pub(super) mod change;
+mod requests;
 mod copies;
 pub(super) mod plan;
 pub(super) mod ring_digest;

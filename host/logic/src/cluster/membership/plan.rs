@@ -51,7 +51,7 @@ impl State {
             then.request_change(request, None)?;
         }
         let copies = Copies { n: self.widest().clamp(1, RING_WIDTH_MAX), ..Copies::default() };
-        Ok(self.compare((self.latest_ring()?, copies), (&then.solve()?, copies)))
+        Ok(self.plan_between(self.latest_ring()?, copies, &then.solve()?, copies))
     }
 
     /// Computes which partitions would move if a keyspace got a new definition. Other keyspaces are not counted. If the
@@ -66,7 +66,7 @@ impl State {
         let solved = then.has_pending_requests().then(|| then.solve()).transpose()?;
         let known = self.keyspace(&keyspace.name).and_then(|(id, _)| self.copies(id));
         let before = known.map_or(keyspace.copies(), |(_, next)| next);
-        Ok(self.compare((old, before), (solved.as_ref().unwrap_or(old), keyspace.copies())))
+        Ok(self.plan_between(old, before, solved.as_ref().unwrap_or(old), keyspace.copies()))
     }
 
     /// The target ring if a ring or replication change is running, and otherwise the current ring.
@@ -75,7 +75,7 @@ impl State {
         ring.ok_or_else(|| Refusal::Order("the cluster is forming: it has no ring yet".into()))
     }
 
-    fn compare(&self, (old, before): (&Ring, Copies), (new, after): (&Ring, Copies)) -> Plan {
+    fn plan_between(&self, old: &Ring, before: Copies, new: &Ring, after: Copies) -> Plan {
         let mut loads: BTreeMap<NodeId, Load> = BTreeMap::new();
         let mut count = |nodes: &[NodeId], add: fn(&mut Load)| {
             for &node in nodes {
@@ -84,8 +84,9 @@ impl State {
         };
         let mut moves = Vec::new();
         for (partition, _) in new.iter() {
-            let (had, has) = (old.owners(partition, before.n), new.owners(partition, after.n));
-            let gains: Vec<NodeId> = Self::gainers((before, after), (had, has)).collect();
+            let had = old.owners(partition, before.n);
+            let has = new.owners(partition, after.n);
+            let gains: Vec<NodeId> = Self::gainers(before, after, had, has).collect();
             let loses: Vec<NodeId> = had.iter().copied().filter(|node| !has.contains(node)).collect();
             count(had, |load| load.before += 1);
             count(has, |load| load.after += 1);

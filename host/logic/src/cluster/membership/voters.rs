@@ -16,8 +16,8 @@ impl State {
     /// A voter change (joint consensus) needs a majority of both the present and the next voters. An unfinished change
     /// blocks all other voter changes. So the leader begins a change only while both majorities respond.
     ///
-    /// The callback `follows` returns whether a member has replicated nearly the whole Raft log. The callback `answers`
-    /// returns whether a member has responded to the leader recently.
+    /// The callback `follows` returns whether a member has replicated nearly the whole epoch log. The callback
+    /// `answers` returns whether a member has responded to the leader recently.
     #[must_use]
     pub fn next_voters(
         &self,

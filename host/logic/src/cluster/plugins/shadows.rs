@@ -1,8 +1,8 @@
-//! Resolver trials (shadow resolvers), which test a candidate plugin on a keyspace's real conflicts. The candidate's
-//! results are never applied. [`crate::replica::shadow`] runs the candidate.
+//! Shadow resolvers, which test a plugin on a keyspace's real conflicts. The shadow's results are never applied.
+//! [`crate::replica::shadow`] runs the shadow.
 //!
-//! A trial ends when the candidate becomes the keyspace's resolver, when the keyspace gets an incompatible resolver, or
-//! when the candidate is removed.
+//! A shadow stops when it becomes the keyspace's resolver, when the keyspace gets an incompatible resolver, or when its
+//! plugin is removed.
 
 use crate::cluster::{Applied, Keyspace, Quarantine, Refusal, State};
 use crate::model::id::KeyspaceId;
@@ -12,31 +12,31 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// A resolver trial: a candidate plugin runs on a keyspace's conflicts, but its results are not applied.
+/// A shadow resolver: a plugin that runs on a keyspace's conflicts, but decides nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Shadow {
     /// The resolver that decides the keyspace's conflicts.
     pub active: ResolverHash,
     /// The plugin that is being tested as a resolver. Its results are not applied.
     pub candidate: ResolverHash,
-    /// Whether the candidate resolver is being tested now. The test pauses while the candidate or the active resolver
-    /// is quarantined.
+    /// Whether the shadow resolver is being tested now. The test pauses while the shadow or the active resolver is
+    /// quarantined.
     pub runs: bool,
 }
 
 impl Shadow {
-    /// Whether `self` and `other` test the same candidate plugin against the same active conflict resolver.
+    /// Whether `self` and `other` test the same shadow plugin against the same active conflict resolver.
     #[must_use]
     pub fn is_like(&self, other: &Self) -> bool {
         (self.active, self.candidate) == (other.active, other.candidate)
     }
 }
 
-/// For each keyspace, the plugin that is being tested as a candidate resolver.
+/// For each keyspace, the plugin that is being tested as a shadow resolver.
 pub type Shadows = BTreeMap<KeyspaceId, Shadow>;
 
 impl State {
-    /// Lists the plugins that are being tested as candidate resolvers, by keyspace.
+    /// Lists the plugins that are being tested as shadow resolvers, by keyspace.
     #[must_use]
     pub fn shadowed(&self) -> Shadows {
         let free = |hash: &ResolverHash| self.plugins.get(hash).is_none_or(|plugin| plugin.quarantine.is_none());
@@ -48,10 +48,10 @@ impl State {
         self.shadows.iter().filter_map(of).collect()
     }
 
-    /// The names of the keyspaces that are testing `plugin` as a candidate resolver.
+    /// The names of the keyspaces that are testing `plugin` as a shadow resolver.
     #[must_use]
     pub fn plugin_shadows(&self, plugin: ResolverHash) -> Vec<String> {
-        let shadows = self.shadows.iter().filter(|(_, candidate)| **candidate == plugin);
+        let shadows = self.shadows.iter().filter(|(_, shadow)| **shadow == plugin);
         shadows.filter_map(|(id, _)| self.keyspaces.get(id)).map(|keyspace| keyspace.name.clone()).collect()
     }
 
@@ -71,7 +71,7 @@ impl State {
                 return Err(Refusal::Invalid(format!("{full_name} does not shadow keyspace {name:?}")));
             }
             self.shadows.remove(&id);
-            self.advance();
+            self.advance_epoch();
             return Ok(Applied::Done);
         }
         if let Some(Quarantine { reason, .. }) = &plugin.quarantine {
@@ -80,27 +80,27 @@ impl State {
         if plugin.armed.is_none() {
             return Err(Refusal::PluginNotArmed { plugin: full_name, waits: self.plugin_waits(plugin) });
         }
-        check_shadow((hash, &full_name, plugin.role), keyspace).map_err(Refusal::Invalid)?;
+        check_shadow(hash, &full_name, plugin.role, keyspace).map_err(Refusal::Invalid)?;
         if !shadows {
             self.shadows.insert(id, hash);
-            self.advance();
+            self.advance_epoch();
         }
         Ok(Applied::Done)
     }
 
-    /// Stops testing a keyspace's candidate resolver if the candidate is incompatible with the keyspace's new resolver.
+    /// Stops testing a keyspace's shadow resolver if the shadow is incompatible with the keyspace's new resolver.
     pub(in crate::cluster) fn fit_shadow(&mut self, id: KeyspaceId) {
         let (Some(hash), Some(keyspace)) = (self.shadows.get(&id), self.keyspaces.get(&id)) else { return };
-        let fits = self.plugins.get(hash).is_some_and(|p| check_shadow((*hash, "", p.role), keyspace).is_ok());
+        let fits = self.plugins.get(hash).is_some_and(|p| check_shadow(*hash, "", p.role, keyspace).is_ok());
         if !fits {
             self.shadows.remove(&id);
         }
     }
 }
 
-/// Checks that a plugin may run as a trial on the keyspace's write conflicts, beside the keyspace's real conflict
+/// Checks that a plugin may run as a shadow on the keyspace's write conflicts, beside the keyspace's real conflict
 /// resolver. The error explains why it may not.
-fn check_shadow((hash, plugin, role): (ResolverHash, &str, Role), keyspace: &Keyspace) -> Result<(), String> {
+fn check_shadow(hash: ResolverHash, plugin: &str, role: Role, keyspace: &Keyspace) -> Result<(), String> {
     let Keyspace { name, resolver, .. } = keyspace;
     if keyspace.resolver_hash == hash {
         return Err(format!("{plugin} is already the resolver of keyspace {name:?}"));

@@ -52,14 +52,14 @@ pub(super) fn order(layout: &Layout, previous: Option<&Ring>, table: &mut [u32])
     let none = vec![0; column.len()];
     let column_quotas = column_quotas(layout, &quotas, if previous.is_some() { &column } else { &none });
     for position in (1..width).rev() {
-        Column::new(layout, table, position, &column_quotas).balance();
+        ColumnBalancer::new(layout, table, position, &column_quotas).balance();
     }
 }
 
 /// The working state for balancing one position of the owner lists, such as the third owner.
 ///
 /// Positions are balanced from last to first, so an owner may swap only with an earlier one in its list.
-struct Column<'a> {
+struct ColumnBalancer<'a> {
     layout: &'a Layout,
     table: &'a mut [u32],
     position: usize,
@@ -68,7 +68,7 @@ struct Column<'a> {
     quotas: Vec<u64>,
 }
 
-impl<'a> Column<'a> {
+impl<'a> ColumnBalancer<'a> {
     fn new(layout: &'a Layout, table: &'a mut [u32], position: usize, column_quotas: &[u64]) -> Self {
         let mut held = vec![Vec::new(); layout.nodes.len()];
         for (row, p) in table.chunks(layout.width).zip(0u32..) {

@@ -1,6 +1,6 @@
 //! Chooses the owners of each partition: greedily from scratch, or by rebalancing a previous ring.
 
-use super::share::{Layout, Spread, scatter, urgency};
+use super::share::{Layout, ZoneLimits, scatter, urgency};
 use super::{Ring, order};
 use crate::model::id::{NodeId, PartitionId};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -16,10 +16,10 @@ pub(super) const OPEN: u32 = u32::MAX;
 const PATH_CHECKS_MAX: u64 = 400_000_000;
 
 /// The former owners of each partition that may still have its data.
-type Leftovers = BTreeMap<PartitionId, BTreeSet<NodeId>>;
+type FormerOwners = BTreeMap<PartitionId, BTreeSet<NodeId>>;
 
 /// Returns the owners of all partitions, as `partitions * width` node indices.
-pub(super) fn place(layout: &Layout, previous: Option<&Ring>, leftovers: &Leftovers) -> Vec<u32> {
+pub(super) fn place(layout: &Layout, previous: Option<&Ring>, leftovers: &FormerOwners) -> Vec<u32> {
     previous.and_then(|previous| rebalance(layout, previous, leftovers)).unwrap_or_else(|| assign_fresh(layout))
 }
 
@@ -52,7 +52,7 @@ fn assign_fresh(layout: &Layout) -> Vec<u32> {
             let key = if extra >= rest { u64::MAX } else { urgency(extra, extras_at_first[zone], noise) };
             (Reverse(key), zone)
         }));
-        first(&mut zones, spread.extra);
+        sort_smallest(&mut zones, spread.extra);
         let chosen = &zones[..spread.extra.min(zones.len())];
         for (zone, members) in layout.zones.iter().enumerate() {
             let extra = chosen.iter().any(|&(_, chosen)| chosen == zone);
@@ -68,7 +68,7 @@ fn assign_fresh(layout: &Layout) -> Vec<u32> {
                 let key = if have >= visits { u64::MAX } else { urgency(have, quotas[node as usize], noise) };
                 (Reverse(key), node)
             }));
-            first(&mut nodes, count);
+            sort_smallest(&mut nodes, count);
             for &(_, node) in nodes.iter().take(count) {
                 left[node as usize] -= 1;
                 table.push(node);
@@ -85,7 +85,7 @@ fn assign_fresh(layout: &Layout) -> Vec<u32> {
 }
 
 /// Moves the `count` smallest items to the front, in ascending order.
-fn first<T: Ord>(items: &mut [T], count: usize) {
+fn sort_smallest<T: Ord>(items: &mut [T], count: usize) {
     if count > 0 && count < items.len() {
         items.select_nth_unstable(count - 1);
     }
@@ -94,11 +94,11 @@ fn first<T: Ord>(items: &mut [T], count: usize) {
 }
 
 /// Rebalances the previous ring with as few moves as possible. Returns `None` if no fair assignment was found.
-fn rebalance(layout: &Layout, previous: &Ring, leftovers: &Leftovers) -> Option<Vec<u32>> {
+fn rebalance(layout: &Layout, previous: &Ring, leftovers: &FormerOwners) -> Option<Vec<u32>> {
     let mut state = Rebalance::new(layout, previous, leftovers);
     state.fill_open();
     for by_column in [true, false] {
-        state.unload(by_column);
+        state.move_surplus(by_column);
     }
     state.augment_all().then(|| {
         for row in state.table.chunks_mut(layout.width) {
@@ -117,7 +117,7 @@ fn rebalance(layout: &Layout, previous: &Ring, leftovers: &Leftovers) -> Option<
 /// partitions than their quota.
 struct Rebalance<'a> {
     layout: &'a Layout,
-    spread: Spread,
+    spread: ZoneLimits,
     /// The owner lists of all partitions, concatenated. Each element is a node index, or [`OPEN`] if unassigned.
     table: Vec<u32>,
     /// The owner lists of the previous ring. These owners have the data now.
@@ -139,7 +139,7 @@ struct Rebalance<'a> {
 }
 
 impl<'a> Rebalance<'a> {
-    fn new(layout: &'a Layout, previous: &Ring, leftovers: &Leftovers) -> Self {
+    fn new(layout: &'a Layout, previous: &Ring, leftovers: &FormerOwners) -> Self {
         let width = layout.width;
         let index: BTreeMap<NodeId, u32> = layout.nodes.iter().zip(0..).map(|(&node, i)| (node, i)).collect();
         let mut table = vec![OPEN; layout.partitions * width];
@@ -178,7 +178,7 @@ impl<'a> Rebalance<'a> {
     }
 
     /// Moves the partition copy `slot` from its current owner to `node`.
-    fn give(&mut self, slot: u32, node: u32) {
+    fn reassign(&mut self, slot: u32, node: u32) {
         let position = slot as usize % self.layout.width;
         let from = core::mem::replace(&mut self.table[slot as usize], node);
         if from != OPEN {
@@ -234,9 +234,10 @@ impl<'a> Rebalance<'a> {
 
     /// Picks a node to fill the entry `slot` of a partition's owner list. Only nodes below their quota qualify. A node
     /// that already has the data is preferred. Otherwise the node that is furthest below its quota, in percent, wins.
-    fn taker(&mut self, slot: u32, by_column: bool) -> Option<u32> {
+    fn pick_new_owner(&mut self, slot: u32, by_column: bool) -> Option<u32> {
         let width = self.layout.width;
-        let (p, position) = (slot as usize / width, slot as usize % width);
+        let p = slot as usize / width;
+        let position = slot as usize % width;
         self.checks += self.under.len() as u64;
         let wants = |node: &u32| {
             let i = *node as usize * width + position;
@@ -245,7 +246,7 @@ impl<'a> Rebalance<'a> {
         let key = |node: &u32| {
             let missing = self.quota(*node) - self.load(*node);
             let urgency = urgency(missing, self.quota(*node), scatter(p, u64::from(*node)));
-            (self.had(slot, *node), urgency, Reverse(*node))
+            (self.has_data(slot, *node), urgency, Reverse(*node))
         };
         self.under.iter().copied().filter(wants).filter(|&node| self.may_take(slot, node)).max_by_key(key)
     }
@@ -256,9 +257,9 @@ impl<'a> Rebalance<'a> {
         let mut open: Vec<u32> = (0u32..).zip(&self.table).filter(|&(_, &n)| n == OPEN).map(|(slot, _)| slot).collect();
         open.sort_by_key(|&slot| scatter(slot as usize, 0));
         for by_column in [true, false] {
-            open.retain(|&slot| match self.taker(slot, by_column) {
+            open.retain(|&slot| match self.pick_new_owner(slot, by_column) {
                 Some(node) => {
-                    self.give(slot, node);
+                    self.reassign(slot, node);
                     false
                 }
                 None => true,
@@ -267,7 +268,7 @@ impl<'a> Rebalance<'a> {
     }
 
     /// Moves partition copies from nodes that own too many to nodes that own too few.
-    fn unload(&mut self, by_column: bool) {
+    fn move_surplus(&mut self, by_column: bool) {
         let width = self.layout.width;
         for node in 0..self.layout.nodes.len() as u32 {
             if self.load(node) <= self.quota(node) || self.under.is_empty() {
@@ -289,8 +290,8 @@ impl<'a> Rebalance<'a> {
                 if by_column && self.column[i] <= self.column_quotas[i] {
                     continue;
                 }
-                if let Some(taker) = self.taker(slot, by_column) {
-                    self.give(slot, taker);
+                if let Some(taker) = self.pick_new_owner(slot, by_column) {
+                    self.reassign(slot, taker);
                 }
             }
         }
@@ -308,7 +309,7 @@ impl<'a> Rebalance<'a> {
                 return self.under.is_empty();
             }
             let Some(path) = self.augment(&open, &over) else { return false };
-            self.repeat(&path, &open);
+            self.repeat_chain(&path, &open);
         }
     }
 
@@ -318,8 +319,8 @@ impl<'a> Rebalance<'a> {
     ///
     /// A move costs 1 if it adds a data transfer and 0 otherwise, so this is a 0-1 breadth-first search. Returns `None`
     /// if it finds no chain within its work limit.
-    fn augment(&mut self, open: &[u32], over: &[u32]) -> Option<Vec<Step>> {
-        let mut search = Search::new(self.layout.nodes.len());
+    fn augment(&mut self, open: &[u32], over: &[u32]) -> Option<Vec<ChainStep>> {
+        let mut search = ChainSearch::new(self.layout.nodes.len());
         over.iter().for_each(|&node| search.push(node, 0, None));
         open.iter().for_each(|&slot| self.reach(slot, 0, &mut search));
         while let Some(node) = search.next() {
@@ -341,18 +342,18 @@ impl<'a> Rebalance<'a> {
         let mut steps = Vec::new();
         while let Some(slot) = (node != OPEN).then(|| search.taken[node as usize]).flatten() {
             let from = self.table[slot as usize];
-            steps.push((slot, Step { from, to: node, costs: self.costs(slot, node) }));
+            steps.push((slot, ChainStep { from, to: node, costs: self.adds_transfer(slot, node) }));
             node = from;
         }
         for (slot, step) in &steps {
-            self.give(*slot, step.to);
+            self.reassign(*slot, step.to);
         }
         Some(steps.into_iter().map(|(_, step)| step).collect())
     }
 
     /// Moves more partitions along the chain of nodes `path`, because a new search for each partition would be too
     /// slow. These moves make no other chain cheaper, so `path` remains the best.
-    fn repeat(&mut self, path: &[Step], open: &[u32]) {
+    fn repeat_chain(&mut self, path: &[ChainStep], open: &[u32]) {
         let slots_of = |from: u32| if from == OPEN { open.to_vec() } else { self.held[from as usize].clone() };
         let mut slots: Vec<_> = path.iter().map(|step| slots_of(step.from).into_iter()).collect();
         let (Some(last), Some(first)) = (path.first(), path.last()) else { return };
@@ -365,31 +366,31 @@ impl<'a> Rebalance<'a> {
                 let fits = |&slot: &u32| {
                     self.table[slot as usize] == step.from
                         && taken.iter().all(|&(other, _)| partition(other) != partition(slot))
-                        && self.costs(slot, step.to) == step.costs
+                        && self.adds_transfer(slot, step.to) == step.costs
                         && self.may_take(slot, step.to)
                 };
                 let Some(slot) = slots.find(fits) else { return };
                 taken.push((slot, step.to));
             }
             for (slot, node) in taken {
-                self.give(slot, node);
+                self.reassign(slot, node);
             }
         }
     }
 
     /// Whether assigning the replica `slot` to `node` increases the number of data transfers. It doesn't if `node`
     /// already has the data, or if the currently assigned node would need a transfer too.
-    fn costs(&self, slot: u32, node: u32) -> bool {
+    fn adds_transfer(&self, slot: u32, node: u32) -> bool {
         let giver = self.table[slot as usize];
-        (giver == OPEN || self.had(slot, giver)) && !self.had(slot, node)
+        (giver == OPEN || self.has_data(slot, giver)) && !self.has_data(slot, node)
     }
 
     /// One step of the search: tries each node as the new owner of the replica `slot`, and queues those that are now
     /// reached at a lower cost.
-    fn reach(&mut self, slot: u32, cost: u32, search: &mut Search) {
+    fn reach(&mut self, slot: u32, cost: u32, search: &mut ChainSearch) {
         self.checks += search.cost.len() as u64;
         for node in 0..search.cost.len() as u32 {
-            let cost = cost + u32::from(self.costs(slot, node));
+            let cost = cost + u32::from(self.adds_transfer(slot, node));
             if cost < search.cost[node as usize] && self.may_take(slot, node) {
                 search.push(node, cost, Some(slot));
                 let found = search.found.map_or(u32::MAX, |found| search.cost[found as usize]);
@@ -402,7 +403,7 @@ impl<'a> Rebalance<'a> {
 
     /// Whether `node` already stores a partition's data, as a current or former owner. `slot` identifies the partition
     /// and one of its replicas: it is `partition * width + position`.
-    fn had(&self, slot: u32, node: u32) -> bool {
+    fn has_data(&self, slot: u32, node: u32) -> bool {
         let partition = slot as usize / self.layout.width;
         let start = partition * self.layout.width;
         self.before[start..start + self.layout.width].contains(&node) || self.leftovers.contains(&(partition, node))
@@ -410,7 +411,7 @@ impl<'a> Rebalance<'a> {
 
     /// Whether the chain of moves to `node` already includes the partition of `slot`. A chain may move each partition
     /// only once.
-    fn on_path(&self, mut node: u32, slot: u32, search: &Search) -> bool {
+    fn on_path(&self, mut node: u32, slot: u32, search: &ChainSearch) -> bool {
         let partition = slot as usize / self.layout.width;
         while let Some(slot) = (node != OPEN).then(|| search.taken[node as usize]).flatten() {
             if slot as usize / self.layout.width == partition {
@@ -423,7 +424,7 @@ impl<'a> Rebalance<'a> {
 }
 
 /// A 0-1 breadth-first search for the cheapest chain of partition moves that ends at an underloaded node.
-struct Search {
+struct ChainSearch {
     /// For each node, the cost of the cheapest known chain of partition moves to that node, in data transfers.
     cost: Vec<u32>,
     /// Back pointers: for each node, the replica that it receives in its cheapest known chain of moves, as an index
@@ -435,7 +436,7 @@ struct Search {
     found: Option<u32>,
 }
 
-impl Search {
+impl ChainSearch {
     fn new(nodes: usize) -> Self {
         Self {
             cost: vec![u32::MAX; nodes],
@@ -470,7 +471,7 @@ impl Search {
 
 /// One step in a chain of partition moves: the node `to` takes a partition from the node `from`. `from` is [`OPEN`] if
 /// the partition lacked an owner. `costs` is true if the step needs an additional data transfer.
-struct Step {
+struct ChainStep {
     from: u32,
     to: u32,
     costs: bool,
@@ -478,7 +479,7 @@ struct Step {
 
 /// Removes owners from a partition if too many of them are in one zone. This can happen after the zones or the number
 /// of owners per partition have changed.
-fn open_crowded_slots(layout: &Layout, spread: &Spread, table: &mut [u32]) {
+fn open_crowded_slots(layout: &Layout, spread: &ZoneLimits, table: &mut [u32]) {
     for row in table.chunks_mut(layout.width) {
         loop {
             let count = |zone: usize| row.iter().filter(|&&n| n != OPEN && layout.zone(n) == zone).count();

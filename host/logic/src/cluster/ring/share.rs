@@ -36,7 +36,7 @@ pub(super) struct Layout {
 
 /// Limits on how many of a partition's first N owners may be in each zone.
 #[derive(Debug)]
-pub(super) struct Spread {
+pub(super) struct ZoneLimits {
     /// For each zone, how many owners every partition must have in that zone. This is 0 unless the cluster has fewer
     /// zones than a partition has owners.
     pub(super) low: Vec<u8>,
@@ -55,7 +55,7 @@ struct Shares {
 }
 
 /// One zone's or node's fractional share of the partition copies, which [`apportion`] rounds to a whole number.
-struct Part {
+struct FractionalShare {
     share: u64,
     /// The most partition copies that the zone or node may own.
     max: u64,
@@ -109,11 +109,11 @@ impl Layout {
     }
 
     /// Returns the per-zone minimum and maximum that spread a partition's first `prefix` owners most evenly.
-    pub(super) fn spread(&self, prefix: usize) -> Spread {
+    pub(super) fn spread(&self, prefix: usize) -> ZoneLimits {
         let capacity = |cap: usize| -> usize { self.zones.iter().map(|zone| zone.len().min(cap)).sum() };
         let cap = (1..=prefix).find(|&cap| capacity(cap) >= prefix).unwrap_or(prefix);
         let count = |cap: usize| self.zones.iter().map(|zone| zone.len().min(cap) as u8).collect();
-        Spread { low: count(cap - 1), high: count(cap), extra: prefix - capacity(cap - 1) }
+        ZoneLimits { low: count(cap - 1), high: count(cap), extra: prefix - capacity(cap - 1) }
     }
 
     /// Whether a partition's owner list (`row`) is correctly spread over zones.
@@ -121,7 +121,7 @@ impl Layout {
     /// Each zone must stay within its minimum and maximum number of owners. The zones must also alternate: first one
     /// owner from each zone, then a second owner from each zone, and so on. Keyspaces use the first N owners, so this
     /// order spreads their replicas for every N.
-    pub(super) fn is_spread(&self, row: &[u32], spread: &Spread) -> bool {
+    pub(super) fn is_spread(&self, row: &[u32], spread: &ZoneLimits) -> bool {
         let count = |zone: usize| row.iter().filter(|&&node| self.zone(node) == zone).count();
         (0..row.len()).is_sorted_by_key(|i| self.rank(row, i))
             && row.iter().all(|&node| count(self.zone(node)) <= usize::from(spread.high[self.zone(node)]))
@@ -152,12 +152,12 @@ impl Layout {
         let spread = self.spread(prefix);
         let cap = self.partitions as u64;
         let node_max = |node: u32| max.map_or(cap, |max| max[node as usize]);
-        let zone_parts: Vec<Part> = self
+        let zone_parts: Vec<FractionalShare> = self
             .zones
             .iter()
             .zip(&shares.zones)
             .zip(&spread.high)
-            .map(|((zone, &share), &high)| Part {
+            .map(|((zone, &share), &high)| FractionalShare {
                 share,
                 max: (cap * u64::from(high)).min(zone.iter().map(|&node| node_max(node)).sum()),
                 kept: zone.iter().map(|&node| kept[node as usize]).sum(),
@@ -165,9 +165,9 @@ impl Layout {
             .collect();
         let mut quotas = alloc::vec![0; self.nodes.len()];
         for (zone, total) in self.zones.iter().zip(apportion(cap * prefix as u64, &zone_parts)) {
-            let parts: Vec<Part> = zone
+            let parts: Vec<FractionalShare> = zone
                 .iter()
-                .map(|&node| Part {
+                .map(|&node| FractionalShare {
                     share: shares.nodes[node as usize],
                     max: node_max(node),
                     kept: kept[node as usize],
@@ -222,7 +222,8 @@ fn at_level(level: u128, weight: u64, cap: u64) -> u64 {
 /// Binary search for the lowest `level` (partitions per unit of node weight) that is `enough`. The search stops where a
 /// node of weight 1 gets the maximum share, `cap`.
 fn lowest_level(cap: u64, enough: impl Fn(u128) -> bool) -> u128 {
-    let (mut low, mut high) = (0u128, u128::from(cap) << (LEVEL_BITS - SHARE_BITS));
+    let mut low = 0u128;
+    let mut high = u128::from(cap) << (LEVEL_BITS - SHARE_BITS);
     while low < high {
         let middle = (low + high) / 2;
         if enough(middle) { high = middle } else { low = middle + 1 }
@@ -237,13 +238,14 @@ fn lowest_level(cap: u64, enough: impl Fn(u128) -> bool) -> u128 {
 /// - those that already own more than their rounded-down share, which avoids moving data
 /// - those with the largest remainder
 /// - any that are below their maximum
-fn apportion(total: u64, parts: &[Part]) -> Vec<u64> {
-    let whole = |part: &Part| (part.share + SHARE_NOISE) >> SHARE_BITS;
-    let fraction = |part: &Part| (part.share + SHARE_NOISE) & ((1 << SHARE_BITS) - 1);
+fn apportion(total: u64, parts: &[FractionalShare]) -> Vec<u64> {
+    let whole = |part: &FractionalShare| (part.share + SHARE_NOISE) >> SHARE_BITS;
+    let fraction = |part: &FractionalShare| (part.share + SHARE_NOISE) & ((1 << SHARE_BITS) - 1);
     let mut slots: Vec<u64> = parts.iter().map(|part| whole(part).min(part.max)).collect();
     let mut order: Vec<usize> = (0..parts.len()).collect();
     order.sort_by_key(|&i| {
-        let (part, fraction) = (&parts[i], fraction(&parts[i]));
+        let part = &parts[i];
+        let fraction = fraction(&parts[i]);
         let real = fraction > 2 * SHARE_NOISE;
         (Reverse(real), Reverse(real && part.kept > slots[i]), Reverse(fraction), i)
     });

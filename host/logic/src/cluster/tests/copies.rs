@@ -103,7 +103,7 @@ fn every_read_quorum_after_a_change_overlaps_every_earlier_write() {
     for now in copies.clone().filter(|now| now.is_strict()) {
         for then in copies.clone() {
             let (old, next) = (&nodes[..usize::from(now.n)], &nodes[..usize::from(then.n)]);
-            let gained = State::gainers((now, then), (old, next)).fold(0u32, |set, node| set | 1 << node.0);
+            let gained = State::gainers(now, then, old, next).fold(0u32, |set, node| set | 1 << node.0);
             let bits = |n: u8| (1u32 << n) - 1;
             for wrote in sets(bits(now.n), now.w) {
                 let holds = wrote | gained;

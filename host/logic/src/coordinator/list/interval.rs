@@ -1,6 +1,6 @@
 //! Merges the owners' records of one key interval, and finds the keys on which the owners differ.
 
-use super::{Found, ListOp, Response, Watched};
+use super::{Found, ListOp, OwnerResponse, Watched};
 use crate::model::id::{Key, NodeId};
 use crate::model::lineage;
 use crate::model::record::Record;
@@ -30,21 +30,22 @@ impl ListOp {
     pub fn interval(&self, resolve: &dyn Resolve, wall_ms: u64) -> Interval {
         let Some(lead) = self.lead_page() else { return Interval::default() };
         let pages = self.owners.iter().filter_map(|owner| match &owner.response {
-            Response::Page(page) => Some((owner.node, page)),
-            Response::Nothing | Response::Refused => None,
+            OwnerResponse::Page(page) => Some((owner.node, page)),
+            OwnerResponse::Nothing | OwnerResponse::Refused => None,
         });
         let pages: Vec<(NodeId, &Page)> = pages.collect();
         let span = &self.listing.span;
         let stop = pages.iter().fold(None, |nearest, (_, page)| span.nearest(nearest, page.stop.clone()));
         let read = stop.as_ref().map_or_else(|| span.clone(), |stop| span.split(stop).0);
-        let (mut interval, mut merged) = (Interval { stop, ..Interval::default() }, BTreeMap::new());
-        for (engine_key, held) in differing(lead, &pages, &read) {
+        let mut interval = Interval { stop, ..Interval::default() };
+        let mut merged = BTreeMap::new();
+        for (engine_key, held) in differing_keys(lead, &pages, &read) {
             let records = held.iter().map(|(_, record)| record.clone());
             merged.insert(engine_key, replica::merge(resolve, self.policy, records));
             interval.differing.extend(Key::from_engine_key(engine_key).map(|key| (key, held)));
         }
         let mut add = |engine_key: &Bytes, record: &Record| {
-            interval.found.extend(self.show(resolve, engine_key, record, wall_ms));
+            interval.found.extend(self.visible_item(resolve, engine_key, record, wall_ms));
         };
         let lead = lead.rows.iter().filter(|row| read.contains(&row.engine_key));
         if merged.is_empty() {
@@ -62,7 +63,7 @@ impl ListOp {
     }
 
     /// Converts a record into the item that the client sees. Returns `None` if the key must be left out of the results.
-    fn show(&self, resolve: &dyn Resolve, engine_key: &Bytes, record: &Record, wall_ms: u64) -> Option<Found> {
+    fn visible_item(&self, resolve: &dyn Resolve, engine_key: &Bytes, record: &Record, wall_ms: u64) -> Option<Found> {
         if let Some(Watched::After(epoch)) = self.watched
             && record.versions().iter().all(|version| version.epoch <= epoch)
         {
@@ -108,7 +109,7 @@ pub(super) fn diff_against(lead: &Page, page: Page) -> Page {
 }
 
 /// Finds the keys on which the owners differ, and returns each owner's record for those keys.
-fn differing<'a>(
+fn differing_keys<'a>(
     lead: &'a Page,
     pages: &[(NodeId, &'a Page)],
     read: &Span,

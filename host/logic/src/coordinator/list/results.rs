@@ -32,7 +32,8 @@ impl ListOp {
     pub fn take(&mut self, found: Vec<Found>, stop: Option<Bytes>) -> Option<Answer> {
         self.rounds += 1;
         self.read_bytes += self.lead_page().map_or(0, Page::bytes) as u64;
-        let (mut stop, mut full) = (stop, false);
+        let mut stop = stop;
+        let mut full = false;
         let mut last: Option<Bytes> = None;
         for Found { engine_key, mut listed } in found {
             if self.listing.show == Show::PartitionKeys {
@@ -52,7 +53,8 @@ impl ListOp {
                 // The next page starts with this key.
                 let key = &engine_key;
                 stop = Some(if self.listing.span.reverse { [&key[..], &[0]].concat().into() } else { key.clone() });
-                (full, last) = (true, None);
+                full = true;
+                last = None;
                 break;
             }
             self.count += 1;
@@ -63,7 +65,8 @@ impl ListOp {
             let boundary = self.listing.span.after(&engine_key);
             self.found.push(listed);
             if self.found.len() >= self.listing.limit as usize {
-                (full, stop) = (true, Some(boundary));
+                full = true;
+                stop = Some(boundary);
                 break;
             }
         }

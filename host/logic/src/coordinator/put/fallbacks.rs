@@ -1,6 +1,6 @@
 //! The sloppy quorum of a write: chooses fallback nodes for unavailable owners, and counts their answers.
 
-use super::{Next, Stage, WriteOp};
+use super::{Next, WriteOp, WriteStage};
 use crate::coordinator::quorum::Verdict;
 use crate::model::id::NodeId;
 use crate::protocol::message::WriteOutcome;
@@ -47,7 +47,8 @@ impl WriteOp {
             return chosen;
         }
         // Find the owners that have acknowledged or may still acknowledge, directly or through a fallback node.
-        let (mut slots, mut spread) = (0u16, self.spread);
+        let mut slots = 0u16;
+        let mut spread = self.spread;
         for (i, owner) in self.owners.iter().enumerate() {
             let expected = !self.tally.answered(i) && !self.owners_overdue && is_reachable(*owner);
             slots |= u16::from(expected || self.tally.acked(i)) << i;
@@ -98,7 +99,7 @@ impl WriteOp {
             WriteOutcome::StaleEpoch { current } => return Next::AwaitEpoch { epoch: *current },
             // The fallback node rejected the hint, because such an old timestamp would make tombstone GC unsafe. Retry
             // with a timestamp above `latest`.
-            WriteOutcome::StaleTimestamp { latest } if self.stage != Stage::Ordered => {
+            WriteOutcome::StaleTimestamp { latest } if self.stage != WriteStage::Ordered => {
                 return Next::Retimestamp { above: *latest };
             }
             WriteOutcome::StaleTimestamp { .. } | WriteOutcome::Refused(_) => {
@@ -111,6 +112,6 @@ impl WriteOp {
             WriteOutcome::DotAllocated(_) | WriteOutcome::Applied { .. } => {}
             WriteOutcome::DedupAnswer(_) | WriteOutcome::NotApplied(_) => {}
         }
-        self.next()
+        self.next_step()
     }
 }

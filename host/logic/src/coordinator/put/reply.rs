@@ -53,7 +53,9 @@ impl WriteOp {
     }
 
     fn too_many_siblings(&self) -> OpError {
-        let (acks, needed, owners) = (self.tally.acks(), self.tally.needed(), self.tally.owners());
+        let acks = self.tally.acks();
+        let needed = self.tally.needed();
+        let owners = self.tally.owners();
         OpError::TooManySiblings { max: SIBLINGS_MAX as u32, acks, needed, owners, causal: self.policy.causal }
     }
 

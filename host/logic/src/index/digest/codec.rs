@@ -18,8 +18,8 @@
 //! Pages and deltas end in an xxh3-64 checksum of the preceding bytes. Keys are big-endian, values little-endian.
 
 use super::Delta;
-use super::page::{Page, PageId};
-use super::part::Part;
+use super::page::{DigestPage, PageId};
+use super::part::CompactDigests;
 use crate::model::id::{BUCKETS, Epoch, KeyspaceId, PartitionId};
 use crate::port::{Change, Table};
 use alloc::vec::Vec;
@@ -91,7 +91,7 @@ pub(super) fn decode_deltas(bytes: &[u8]) -> Option<Vec<Delta>> {
     Some(deltas)
 }
 
-pub(super) fn encode_page(page: &Page, last_commit: u64) -> Vec<u8> {
+pub(super) fn encode_page(page: &DigestPage, last_commit: u64) -> Vec<u8> {
     let mut out = Vec::new();
     put_varint(&mut out, last_commit);
     let parts = page.parts();
@@ -108,7 +108,7 @@ pub(super) fn encode_page(page: &Page, last_commit: u64) -> Vec<u8> {
 
 /// Decodes a digest checkpoint and the number of the last commit that it includes. Returns `None` if the bytes are
 /// damaged.
-pub(super) fn decode_page(bytes: &[u8]) -> Option<(Page, u64)> {
+pub(super) fn decode_page(bytes: &[u8]) -> Option<(DigestPage, u64)> {
     let mut at = verify_checksum(bytes)?;
     let last_commit = get_varint(&mut at)?;
     let mut parts = Vec::new();
@@ -116,7 +116,7 @@ pub(super) fn decode_page(bytes: &[u8]) -> Option<(Page, u64)> {
         let epoch = Epoch(get_varint(&mut at)?);
         let bitmap = at.split_at_checked(BITMAP_BYTES)?;
         at = bitmap.1;
-        let mut digests = Part::default();
+        let mut digests = CompactDigests::default();
         for bucket in 0..BUCKETS as u16 {
             if bitmap.0[usize::from(bucket) / 8] >> (bucket % 8) & 1 == 1 {
                 digests.add(bucket, at.try_get_u128_le().ok()?);
@@ -124,7 +124,7 @@ pub(super) fn decode_page(bytes: &[u8]) -> Option<(Page, u64)> {
         }
         parts.push((epoch, digests));
     }
-    (!at.has_remaining()).then_some((Page::of_parts(parts)?, last_commit))
+    (!at.has_remaining()).then_some((DigestPage::of_parts(parts)?, last_commit))
 }
 
 fn with_checksum(mut out: Vec<u8>) -> Vec<u8> {

@@ -1,6 +1,6 @@
 //! A page holds the digests of one keyspace in one partition. It is the unit of checkpointing.
 
-use super::part::Part;
+use super::part::CompactDigests;
 use super::{Age, BucketDigests, Delta};
 use crate::model::id::{BUCKETS, Epoch, KeyspaceId, PartitionId};
 use alloc::vec::Vec;
@@ -21,29 +21,29 @@ pub(super) type PageId = (PartitionId, KeyspaceId);
 /// The digests of one keyspace in one partition. Each of the latest two epochs has its own digests. The digests of all
 /// earlier epochs are summed in `base`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Page {
-    base: Part,
+pub(super) struct DigestPage {
+    base: CompactDigests,
     /// The anti-entropy digests of the records written in the latest two cluster epochs: up to two entries, oldest
     /// first. Each entry has one digest per bucket.
-    epochs: Vec<(Epoch, Part)>,
+    epochs: Vec<(Epoch, CompactDigests)>,
     /// The sequence number of the first storage commit that changed these anti-entropy digests since their last
     /// snapshot on disk. `None` if the snapshot is up to date.
     pub(super) dirty: Option<u64>,
 }
 
-impl Page {
+impl DigestPage {
     fn newest(&self) -> Epoch {
         self.epochs.last().map_or(Epoch(0), |(epoch, _)| *epoch)
     }
 
     pub(super) fn add(&mut self, delta: &Delta) {
         if self.epochs.is_empty() || delta.epoch > self.newest() {
-            self.epochs.push((delta.epoch, Part::default()));
+            self.epochs.push((delta.epoch, CompactDigests::default()));
             self.fold();
         }
         let previous = self.newest().0.saturating_sub(1);
         if delta.epoch.0 == previous && self.epochs.iter().all(|(epoch, _)| *epoch != delta.epoch) {
-            self.epochs.insert(0, (delta.epoch, Part::default()));
+            self.epochs.insert(0, (delta.epoch, CompactDigests::default()));
         }
         let own = self.epochs.iter_mut().find(|(epoch, _)| *epoch == delta.epoch);
         own.map_or(&mut self.base, |(_, digests)| digests).add(delta.bucket, delta.digest);
@@ -86,7 +86,7 @@ impl Page {
 
     /// Returns the digests by epoch, in storage order: first the sum of all old epochs, labelled epoch 0, then up to
     /// two latest epochs.
-    pub(super) fn parts(&self) -> Vec<(Epoch, &Part)> {
+    pub(super) fn parts(&self) -> Vec<(Epoch, &CompactDigests)> {
         let base = [(Epoch(0), &self.base)];
         base.into_iter().chain(self.epochs.iter().map(|(epoch, digests)| (*epoch, digests))).collect()
     }
@@ -98,7 +98,8 @@ impl Page {
 
     /// The first bucket at or after `bucket` with a nonzero digest.
     pub(super) fn first_filled(&self, bucket: u16) -> Option<u16> {
-        let first = |digests: &Part| digests.iter().map(|(filled, _)| filled).find(|filled| *filled >= bucket);
+        let first =
+            |digests: &CompactDigests| digests.iter().map(|(filled, _)| filled).find(|filled| *filled >= bucket);
         self.parts().into_iter().filter_map(|(_, digests)| first(digests)).min()
     }
 
@@ -111,7 +112,7 @@ impl Page {
 
     /// Builds the digests from their stored `parts`: one for all old epochs, then up to two for the latest epochs. Any
     /// other number of parts gives `None`.
-    pub(super) fn of_parts(mut parts: Vec<(Epoch, Part)>) -> Option<Self> {
+    pub(super) fn of_parts(mut parts: Vec<(Epoch, CompactDigests)>) -> Option<Self> {
         if parts.is_empty() || parts.len() > 3 {
             return None;
         }

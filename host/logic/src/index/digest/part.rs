@@ -10,29 +10,29 @@ const SPARSE_MAX: usize = 128;
 
 /// One digest for each bucket, all zero by default.
 #[derive(Clone, Debug)]
-pub(super) enum Part {
+pub(super) enum CompactDigests {
     /// (bucket, digest) pairs for the buckets whose digest is not zero, ordered by bucket.
     Sparse(Vec<(u16, u128)>),
     /// The digest of every bucket, including zero digests. The index is the bucket number.
     Dense(Vec<u128>),
 }
 
-impl Default for Part {
+impl Default for CompactDigests {
     fn default() -> Self {
         Self::Sparse(Vec::new())
     }
 }
 
 /// Two values are equal if they hold the same digests, even if one is stored sparsely and the other densely.
-impl PartialEq for Part {
+impl PartialEq for CompactDigests {
     fn eq(&self, other: &Self) -> bool {
         self.iter().eq(other.iter())
     }
 }
 
-impl Eq for Part {}
+impl Eq for CompactDigests {}
 
-impl Part {
+impl CompactDigests {
     /// Adds `digest` to the digest of `bucket`, with wrapping addition.
     pub(super) fn add(&mut self, bucket: u16, digest: u128) {
         let bucket = bucket % BUCKETS as u16;
@@ -96,7 +96,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_part_behaves_like_a_plain_array(deltas in prop::collection::vec((0u16..300, 0u128..3), 0..900)) {
-            let (mut part, mut plain) = (Part::default(), zeroed());
+            let (mut part, mut plain) = (CompactDigests::default(), zeroed());
             for (bucket, digest) in deltas {
                 let digest = digest.wrapping_sub(1);
                 part.add(bucket, digest);

@@ -1,7 +1,7 @@
 //! Keeps a node's anti-entropy digests in memory. Persists them as checkpoints plus a log of changes, and recovers them
 //! at startup.
 
-use super::page::{FLUSH_EVERY, Page, PageId};
+use super::page::{DigestPage, FLUSH_EVERY, PageId};
 use super::{Age, BucketDigests, Buckets, Contributions, Delta, Range, codec, difference, zeroed};
 use crate::index::metadata::RecordMeta;
 use crate::model::id::{Epoch, Key, KeyspaceId, PartitionId};
@@ -29,7 +29,7 @@ const REBUILD_KEYS_MAX: usize = 4_096;
 
 /// Changes to the in-memory digests that take effect once the storage engine has committed their batch.
 #[derive(Debug)]
-struct Staged {
+struct StagedChanges {
     deltas: Vec<Delta>,
     flushed: Vec<PageId>,
     credit: usize,
@@ -41,7 +41,7 @@ struct Staged {
 #[derive(Debug, Default)]
 pub struct DigestTable {
     copies: BTreeMap<KeyspaceId, u8>,
-    pages: BTreeMap<PageId, Page>,
+    pages: BTreeMap<PageId, DigestPage>,
     /// The (partition, keyspace) pairs whose digests have changed since their last snapshot, oldest change first.
     dirty: BTreeSet<(u64, PageId)>,
     /// Whether the store contains the marker key which says that the stored anti-entropy digests match the records.
@@ -53,7 +53,7 @@ pub struct DigestTable {
     credit: usize,
     /// The entries of the digest log with a commit number below this value have been deleted.
     trimmed: u64,
-    staged: Option<Staged>,
+    staged: Option<StagedChanges>,
 }
 
 impl DigestTable {
@@ -86,7 +86,8 @@ impl DigestTable {
             return Ok(Some(table));
         }
         let Some(mut table) = recompute_with_progress(store, copies, progress)? else { return Ok(None) };
-        (table.next, table.trimmed) = (1, 1);
+        table.next = 1;
+        table.trimmed = 1;
         // The stored anti-entropy digests could not be loaded. Delete what is left of them, even if the store has no
         // records. Otherwise the remains would be mixed with the digests of later commits.
         let mut is_left = false;
@@ -158,7 +159,8 @@ impl DigestTable {
         }
         let pages: Vec<_> = self.pages.iter().collect();
         for pages in pages.chunks(REBUILD_PAGES_MAX) {
-            let put = |(id, page): &(&PageId, &Page)| codec::put(codec::page_key(**id), codec::encode_page(page, 0));
+            let put =
+                |(id, page): &(&PageId, &DigestPage)| codec::put(codec::page_key(**id), codec::encode_page(page, 0));
             store.apply(pages.iter().map(put).collect(), Durability::Os)?;
         }
         store.apply(alloc::vec![codec::put(codec::MARK, codec::FORMAT)], Durability::Sync)?;
@@ -211,7 +213,7 @@ impl DigestTable {
         }
         // Cap the budget for writing snapshots, so that it does not pile up while none is needed.
         let credit = credit.min(FLUSH_EVERY);
-        self.staged = Some(Staged { deltas, flushed, credit, trimmed });
+        self.staged = Some(StagedChanges { deltas, flushed, credit, trimmed });
         batch
     }
 
@@ -347,7 +349,7 @@ impl DigestTable {
     }
 
     /// The digests of each keyspace in a partition.
-    fn of(&self, partition: PartitionId) -> impl Iterator<Item = (KeyspaceId, &Page)> {
+    fn of(&self, partition: PartitionId) -> impl Iterator<Item = (KeyspaceId, &DigestPage)> {
         let all = (partition, KeyspaceId(0))..=(partition, KeyspaceId(u32::MAX));
         self.pages.range(all).map(|((_, keyspace), page)| (*keyspace, page))
     }
@@ -375,7 +377,8 @@ fn recompute_with_progress(
 ) -> Result<Option<DigestTable>, StoreError> {
     let mut table = DigestTable { copies, ..DigestTable::default() };
     let mut deltas = Vec::new();
-    let (mut records, mut proceed) = (0u64, true);
+    let mut records = 0u64;
+    let mut proceed = true;
     store.scan(Table::Records, &[], None, &mut |key, value| {
         records += 1;
         if records.is_multiple_of(PROGRESS_EVERY) {

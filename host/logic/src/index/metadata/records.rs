@@ -13,7 +13,7 @@ const RECORD_BYTES_MAX: usize = 64 << 10;
 const ENTRY_BYTES: usize = 160;
 
 #[derive(Debug)]
-struct Entry {
+struct CachedRecord {
     key: Fingerprint,
     /// The record in its storage format. `None` after a change of the key: the entry then only keeps its place in the
     /// queue.
@@ -21,7 +21,7 @@ struct Entry {
     was_read: bool,
 }
 
-impl Entry {
+impl CachedRecord {
     fn bytes(&self) -> usize {
         ENTRY_BYTES + self.encoded.as_ref().map_or(0, Bytes::len)
     }
@@ -29,7 +29,7 @@ impl Entry {
 
 #[derive(Debug, Default)]
 pub(super) struct RecordTable {
-    entries: HashTable<Entry>,
+    entries: HashTable<CachedRecord>,
     /// The key of each entry, the next one to evict first.
     queue: VecDeque<Fingerprint>,
     bytes: usize,
@@ -55,7 +55,7 @@ impl RecordTable {
         let entry = self.entries.entry(key.0, |entry| entry.key == key, |entry| entry.key.0).or_insert_with(|| {
             self.queue.push_back(key);
             self.bytes += ENTRY_BYTES;
-            Entry { key, encoded: None, was_read: false }
+            CachedRecord { key, encoded: None, was_read: false }
         });
         // Copy the record. A slice of an engine's block would keep the whole block allocated.
         let replaced = entry.into_mut().encoded.replace(Bytes::copy_from_slice(encoded));

@@ -13,7 +13,7 @@ use core::num::NonZeroU32;
 use hashbrown::HashTable;
 
 /// Bytes of memory for a typical cached record: its entry, its slot in the hash table, and spare capacity.
-pub const META_BYTES: usize = size_of::<Entry>() + 16;
+pub const META_BYTES: usize = size_of::<CachedMeta>() + 16;
 
 /// Packed metadata for the common case: a record with one version and no superseded dots.
 #[derive(Clone, Copy, Debug)]
@@ -72,18 +72,19 @@ impl Single {
             tombstone: self.size.get() == 1,
             superseded: 0,
         };
-        let (digest, expires_s) = (self.record_digest, self.expires_s);
+        let digest = self.record_digest;
+        let expires_s = self.expires_s;
         RecordMeta { rows: [row].into(), digest, expires_s, ..RecordMeta::default() }
     }
 }
 
 #[derive(Debug)]
-enum Packed {
+enum PackedMeta {
     Single(Single),
     Other(Box<RecordMeta>),
 }
 
-impl Packed {
+impl PackedMeta {
     fn of(meta: RecordMeta) -> Self {
         Single::of(&meta).map_or_else(|| Self::Other(Box::new(meta)), Self::Single)
     }
@@ -101,9 +102,9 @@ impl Packed {
 }
 
 #[derive(Debug)]
-struct Entry {
+struct CachedMeta {
     key: Fingerprint,
-    meta: Packed,
+    meta: PackedMeta,
 }
 
 /// A cache of record metadata with a limit in bytes. It allocates memory on demand, and evicts the oldest entries when
@@ -113,7 +114,7 @@ struct Entry {
 /// goes when that metadata is replaced or removed. So a cached record is never staler than the metadata.
 #[derive(Debug)]
 pub struct MetaTable {
-    entries: Vec<Entry>,
+    entries: Vec<CachedMeta>,
     /// Maps the hash of a key to its position in `entries`.
     index: HashTable<u32>,
     /// The position in `entries` of the next entry to evict.
@@ -145,8 +146,8 @@ impl MetaTable {
     #[must_use]
     pub fn digest(&self, key: Fingerprint) -> Option<u64> {
         Some(match &self.entries[self.position(key)?].meta {
-            Packed::Single(single) => single.record_digest,
-            Packed::Other(meta) => meta.digest,
+            PackedMeta::Single(single) => single.record_digest,
+            PackedMeta::Other(meta) => meta.digest,
         })
     }
 
@@ -179,19 +180,19 @@ impl MetaTable {
     #[must_use]
     pub fn get(&self, key: Fingerprint) -> Option<RecordMeta> {
         Some(match &self.entries[self.position(key)?].meta {
-            Packed::Single(single) => single.meta(),
-            Packed::Other(meta) => RecordMeta::clone(meta),
+            PackedMeta::Single(single) => single.meta(),
+            PackedMeta::Other(meta) => RecordMeta::clone(meta),
         })
     }
 
     /// Caches the metadata of a record, and evicts other entries if necessary.
     pub fn put(&mut self, key: Fingerprint, meta: RecordMeta) {
         self.records.release(key);
-        self.put_packed(key, Packed::of(meta));
+        self.put_packed(key, PackedMeta::of(meta));
         self.records.evict_to(self.space_for_records());
     }
 
-    fn put_packed(&mut self, key: Fingerprint, meta: Packed) {
+    fn put_packed(&mut self, key: Fingerprint, meta: PackedMeta) {
         if meta.bytes() > self.bytes_max {
             return self.forget(key);
         }
@@ -208,7 +209,7 @@ impl MetaTable {
             entries.reserve_exact(entries.len() / 8 + 4);
         }
         index.insert_unique(key.0, entries.len() as u32, |position| entries[*position as usize].key.0);
-        entries.push(Entry { key, meta });
+        entries.push(CachedMeta { key, meta });
     }
 
     pub fn forget(&mut self, key: Fingerprint) {

@@ -103,7 +103,8 @@ impl Forgotten {
         let margin_ms = if attempt == Attempt::Retried && ahead_ms <= CLIENT_CLOCK_ERROR_MS { ahead_ms } else { 0 };
         let latest_ms = &mut self.arrived_ms[attempt as usize];
         *latest_ms = arrived_ms.saturating_add(margin_ms).max(*latest_ms);
-        let (latest_ms, id_ms) = (self.latest_arrival_ms(), arrived_ms.saturating_add(ahead_ms));
+        let latest_ms = self.latest_arrival_ms();
+        let id_ms = arrived_ms.saturating_add(ahead_ms);
         self.ahead.retain(|ids| *ids.end() > latest_ms);
         if id_ms > latest_ms && !self.is_ahead(id_ms) {
             self.add_ahead(id_ms);

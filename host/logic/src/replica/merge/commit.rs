@@ -32,7 +32,8 @@ pub fn sync_writes<'a>(store: &dyn Store, outcomes: impl IntoIterator<Item = &'a
 /// Commits the batch. On failure, turns all successful outcomes into refusals and returns false.
 pub(super) fn commit(
     store: &dyn Store,
-    (jobs, outcomes): (&[WriteJob], &mut [WriteOutcome]),
+    jobs: &[WriteJob],
+    outcomes: &mut [WriteOutcome],
     batch: Batch,
     fsync: Fsync,
 ) -> bool {

@@ -6,14 +6,14 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 /// The distinct storage keys of a group commit.
-pub(super) struct Keys {
+pub(super) struct GroupKeys {
     /// The keys in ascending order. They share one allocation.
     pub(super) sorted: Vec<Bytes>,
     /// For each write, the position of its key in `sorted`.
     pub(super) positions: Vec<usize>,
 }
 
-impl Keys {
+impl GroupKeys {
     pub(super) fn of(jobs: &[WriteJob], partition_bits: u8) -> Self {
         let mut buffer = Vec::with_capacity(jobs.iter().map(|job| job.key.engine_key_capacity()).sum());
         let append = |(i, job): (usize, &WriteJob)| {

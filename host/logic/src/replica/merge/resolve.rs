@@ -1,7 +1,7 @@
 //! Calls a keyspace's resolver on concurrent versions, for group commits and for reads.
 
 use super::MergeStats;
-use super::working_copy::Slot;
+use super::working_copy::WorkingCopy;
 use crate::index::digest;
 use crate::index::metadata::Row;
 use crate::model::id::Key;
@@ -11,7 +11,7 @@ use crate::port::{Columns, Merged, Policy, Resolve, ResolveError, ResolverHash, 
 use crate::protocol::job::WriteJob;
 use crate::protocol::message::Refused;
 use crate::replica::ports::Ports;
-use crate::replica::shadow::TrialCollector;
+use crate::replica::shadow::ShadowCollector;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
@@ -20,50 +20,50 @@ use alloc::vec::Vec;
 pub(super) fn resolve_conflicts(
     ports: Ports<'_>,
     jobs: &[WriteJob],
-    slots: &mut [Slot],
-    collector: &mut TrialCollector<'_>,
+    working_copies: &mut [WorkingCopy],
+    collector: &mut ShadowCollector<'_>,
 ) -> MergeStats {
     let mut stats = MergeStats::default();
-    let mut by_resolver: BTreeMap<ResolverHash, (Columns, Vec<&mut Slot>)> = BTreeMap::new();
-    let records = slots.len();
-    for slot in slots.iter_mut().filter(|slot| slot.failed.is_none() && slot.candidates.len() > 1) {
-        if slot.policy.role == Role::WriteMerger {
-            let key = &slot.key.clone();
+    let mut by_resolver: BTreeMap<ResolverHash, (Columns, Vec<&mut WorkingCopy>)> = BTreeMap::new();
+    let records = working_copies.len();
+    for copy in working_copies.iter_mut().filter(|copy| copy.failed.is_none() && copy.live.len() > 1) {
+        if copy.policy.role == Role::WriteMerger {
+            let key = &copy.key.clone();
             stats.conflicts += 1;
-            stats.unresolved += u64::from(!slot.resolve_by_value(ports, key, &jobs[slot.first].key, collector));
+            stats.unresolved += u64::from(!copy.resolve_by_value(ports, key, &jobs[copy.first].key, collector));
         }
-        if slot.policy.role != Role::Resolver {
-            slot.limit_siblings();
+        if copy.policy.role != Role::Resolver {
+            copy.limit_siblings();
             continue;
         }
         let (columns, conflicts) = by_resolver
-            .entry(slot.policy.resolver)
+            .entry(copy.policy.resolver)
             .or_insert_with(|| (Columns::with_capacity(records), Vec::with_capacity(records)));
-        describe(slot.candidates.iter().map(|c| c.row), columns);
-        columns.keys.push(digest::key_hash(&slot.key));
-        conflicts.push(slot);
+        describe(copy.live.iter().map(|c| c.row), columns);
+        columns.keys.push(digest::key_hash(&copy.key));
+        conflicts.push(copy);
     }
     for (resolver, (columns, conflicts)) in by_resolver {
         stats.conflicts += conflicts.len() as u64;
         let verdicts = verdicts(ports.resolve, resolver, &columns);
-        for (i, slot) in conflicts.into_iter().enumerate() {
+        for (i, copy) in conflicts.into_iter().enumerate() {
             let verdict = match &verdicts {
                 Ok(verdicts) => verdicts.as_ref().map(|v| v[i]),
                 Err(refused) => {
-                    slot.failed = Some(*refused);
+                    copy.failed = Some(*refused);
                     continue;
                 }
             };
             if let Some(verdict) = verdict {
-                let rows = slot.candidates.iter().map(|c| c.row);
-                collector.add_by_metadata(&jobs[slot.first].key, resolver, verdict, |columns| describe(rows, columns));
+                let rows = copy.live.iter().map(|c| c.row);
+                collector.add_by_metadata(&jobs[copy.first].key, resolver, verdict, |columns| describe(rows, columns));
             }
             match verdict {
-                Some(Verdict::Keep(row)) => slot.keep(row as usize),
+                Some(Verdict::Keep(row)) => copy.keep(row as usize),
                 Some(Verdict::KeepAll) => {}
                 None => stats.unresolved += 1,
             }
-            slot.limit_siblings();
+            copy.limit_siblings();
         }
     }
     stats

@@ -1,7 +1,7 @@
 //! Applies operations, deletes and replacements to the local record of a data type (CRDT).
 
 use super::Ports;
-use super::working_copy::Slot;
+use super::working_copy::WorkingCopy;
 use crate::index::digest;
 use crate::index::dots::Allocated;
 use crate::index::receipt::{self, Receipt};
@@ -13,14 +13,21 @@ use crate::model::version::{Lineage, Version, value_digest};
 use crate::port::{NewState, StoreError, TypeError};
 use crate::protocol::job::{Apply, ApplyAction, WriteJob};
 use crate::protocol::message::{Refused, WriteOutcome};
-use crate::replica::shadow::{Called, TrialCollector};
+use crate::replica::shadow::{Called, ShadowCollector};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+/// A CRDT write, and the action that it takes on its record.
+struct TypedWrite<'a> {
+    job: &'a WriteJob,
+    apply: &'a Apply,
+    action: &'a ApplyAction,
+}
+
 /// The current value of a key that holds a CRDT, before a write is applied.
-struct Base {
+struct CurrentValue {
     /// The key's CRDT states that are neither deleted nor expired.
     states: Vec<Bytes>,
     /// The creation time and the delete cutoff that the updated state inherits. States created before the cutoff count
@@ -33,7 +40,7 @@ struct Base {
     cutoff_all: Hlc,
 }
 
-impl Base {
+impl CurrentValue {
     fn of(versions: &[Version], job: &WriteJob, apply: &Apply) -> Self {
         let cutoff = lineage::cutoff(versions, apply.wall_ms);
         let alive = lineage::born_since(versions, cutoff);
@@ -50,7 +57,7 @@ impl Base {
 }
 
 /// The content of the new version that results from a CRDT write.
-struct Content {
+struct NewContent {
     /// `None` for a tombstone.
     state: Option<Bytes>,
     lineage: Lineage,
@@ -58,7 +65,7 @@ struct Content {
     reply: Option<Bytes>,
 }
 
-impl Content {
+impl NewContent {
     const fn tombstone(cutoff: Hlc) -> Self {
         Self { state: None, lineage: Lineage { born: Hlc::ZERO, cutoff }, expires_ms: 0, reply: None }
     }
@@ -68,7 +75,7 @@ impl Content {
     }
 }
 
-impl Slot {
+impl WorkingCopy {
     /// Applies a write to the join of the local CRDT states and those from the quorum read. One new version supersedes
     /// them all. If the plugin fails, the record is unchanged.
     ///
@@ -79,7 +86,7 @@ impl Slot {
         job: &WriteJob,
         apply: &Apply,
         ports: Ports<'_>,
-        collector: &mut TrialCollector<'_>,
+        collector: &mut ShadowCollector<'_>,
     ) -> WriteOutcome {
         let Ok(known) = self.receipt(job, ports) else { return WriteOutcome::Refused(Refused::Store) };
         if apply.action == ApplyAction::Dedup && known.is_none() {
@@ -105,7 +112,7 @@ impl Slot {
         let mut superseded = self.superseded.clone();
         superseded.unite(&job.superseded);
         held.iter().for_each(|version| superseded.add(version.dot));
-        let base = Base::of(&self.inputs(held, job, apply), job, apply);
+        let base = CurrentValue::of(&self.inputs(held, job, apply), job, apply);
         let Dot { node, incarnation, .. } = job.version.dot;
         let clock = job.allocate_dot.unwrap_or(job.version.written.0);
         let Some(Allocated { counter, skipped }) = ports.dots.next(superseded.highest(node, incarnation), clock) else {
@@ -126,8 +133,8 @@ impl Slot {
             // purged or lost.
             (_, Some(_)) => return WriteOutcome::Refused(Refused::Store),
         };
-        let content = self.content((job, apply, action), base, dot, ports, collector);
-        let Content { state, lineage, expires_ms, reply } = match content {
+        let content = self.content(TypedWrite { job, apply, action }, base, dot, ports, collector);
+        let NewContent { state, lineage, expires_ms, reply } = match content {
             Ok(content) if content.state.as_ref().is_none_or(|state| u32::try_from(state.len()).is_ok()) => content,
             Ok(_) => return WriteOutcome::NotApplied(TypeError::Failed("the new state is too large".into())),
             Err(error) => {
@@ -150,12 +157,12 @@ impl Slot {
     /// a tombstone.
     fn content(
         &self,
-        (job, apply, action): (&WriteJob, &Apply, &ApplyAction),
-        Base { states, lineage, expires_ms, cutoff_all }: Base,
+        TypedWrite { job, apply, action }: TypedWrite<'_>,
+        CurrentValue { states, lineage, expires_ms, cutoff_all }: CurrentValue,
         dot: Dot,
         ports: Ports<'_>,
-        collector: &mut TrialCollector<'_>,
-    ) -> Result<Content, TypeError> {
+        collector: &mut ShadowCollector<'_>,
+    ) -> Result<NewContent, TypeError> {
         let plugin = self.policy.resolver;
         // Joining a state with itself forces the plugin to decode it.
         let validated = |state: &Bytes| {
@@ -172,21 +179,23 @@ impl Slot {
                 let (operation, made) = (operation.clone(), state.clone());
                 collector.add_operation(&job.key, plugin, || Called::Operation { at, states, operation, made });
                 let expires_ms = if apply.keeps_expiry { expires_ms } else { job.version.expires_ms };
-                Ok(Content { reply, ..Content::state(state, lineage, expires_ms) })
+                Ok(NewContent { reply, ..NewContent::state(state, lineage, expires_ms) })
             }
-            ApplyAction::Delete => Ok(Content::tombstone(cutoff_all)),
+            ApplyAction::Delete => Ok(NewContent::tombstone(cutoff_all)),
             ApplyAction::Replace(state) => {
                 let lineage = Lineage { born: cutoff_all, cutoff: cutoff_all };
-                Ok(Content::state(validated(state)?, lineage, job.version.expires_ms))
+                Ok(NewContent::state(validated(state)?, lineage, job.version.expires_ms))
             }
             ApplyAction::Fill(state) if states.is_empty() => {
-                Ok(Content::state(validated(state)?, lineage, job.version.expires_ms))
+                Ok(NewContent::state(validated(state)?, lineage, job.version.expires_ms))
             }
             // A retry replicates the key's current state. Here that is a tombstone, because the value has since been
             // deleted or has expired.
-            ApplyAction::Rewrite(_) | ApplyAction::Dedup if states.is_empty() => Ok(Content::tombstone(lineage.cutoff)),
+            ApplyAction::Rewrite(_) | ApplyAction::Dedup if states.is_empty() => {
+                Ok(NewContent::tombstone(lineage.cutoff))
+            }
             ApplyAction::Rewrite(_) | ApplyAction::Dedup | ApplyAction::Fill(_) => {
-                ports.types.join(plugin, &states).map(|state| Content::state(state, lineage, expires_ms))
+                ports.types.join(plugin, &states).map(|state| NewContent::state(state, lineage, expires_ms))
             }
         }
     }

@@ -5,16 +5,16 @@
 
 use super::Ports;
 use super::resolve::siblings;
-use super::working_copy::{Candidate, Slot};
+use super::working_copy::{LiveVersion, WorkingCopy};
 use crate::index::metadata::Row;
 use crate::model::id::Key;
 use crate::model::version::Version;
 use crate::port::{Merged, ResolveError, ResolverHash};
 use crate::protocol::message::Refused;
-use crate::replica::shadow::TrialCollector;
+use crate::replica::shadow::ShadowCollector;
 use alloc::vec::Vec;
 
-impl Slot {
+impl WorkingCopy {
     /// Replaces the record's conflicting versions with the resolver's result. Returns false if the resolver gave no
     /// valid result, so that all siblings are kept.
     pub(super) fn resolve_by_value(
@@ -22,7 +22,7 @@ impl Slot {
         ports: Ports<'_>,
         engine_key: &[u8],
         key: &Key,
-        collector: &mut TrialCollector<'_>,
+        collector: &mut ShadowCollector<'_>,
     ) -> bool {
         let resolver = self.policy.resolver;
         if resolver == ResolverHash::NONE {
@@ -55,9 +55,9 @@ impl Slot {
 
     /// Replaces all versions of the record with `versions`.
     fn replace_all(&mut self, versions: Vec<Version>) {
-        let candidate = |version| Candidate { row: Row::of(&version), fresh: Some(version) };
-        self.candidates = versions.into_iter().map(candidate).collect();
+        let sibling = |version| LiveVersion { row: Row::of(&version), fresh: Some(version) };
+        self.live = versions.into_iter().map(sibling).collect();
         // Skip the disk write if the resolved versions equal the versions that are already stored.
-        self.changed = !self.candidates.iter().map(|candidate| &candidate.row).eq(&self.before);
+        self.changed = !self.live.iter().map(|sibling| &sibling.row).eq(&self.before);
     }
 }

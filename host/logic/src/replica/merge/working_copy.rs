@@ -25,13 +25,13 @@ use smallvec::SmallVec;
 pub(super) const SIBLING_BYTES_MAX: usize = 16 << 20;
 
 /// A stored or incoming version during a merge. `fresh` is `None` if only its metadata (`row`) has been read.
-pub(super) struct Candidate {
+pub(super) struct LiveVersion {
     pub(super) row: Row,
     pub(super) fresh: Option<Version>,
 }
 
 /// The working copy of one record while a group commit merges writes into it.
-pub(super) struct Slot {
+pub(super) struct WorkingCopy {
     /// The record's storage key.
     pub(super) key: Bytes,
     pub(super) policy: Policy,
@@ -43,7 +43,7 @@ pub(super) struct Slot {
     /// The time (Unix seconds) under which the expiry index lists this record. Zero: the record is not listed.
     expires_s: u32,
     /// The versions that are not superseded, ordered by dot, without duplicates.
-    pub(super) candidates: Vec<Candidate>,
+    pub(super) live: Vec<LiveVersion>,
     pub(super) superseded: Context,
     /// Whether the current group commit has added dots to this record's set of superseded dots.
     superseded_grew: bool,
@@ -60,7 +60,7 @@ pub(super) struct Slot {
     pub(super) receipts: Vec<Receipt>,
 }
 
-impl Slot {
+impl WorkingCopy {
     pub(super) fn open(ports: Ports<'_>, key: Bytes, first: usize, job: &WriteJob) -> Self {
         let copies = ports.digests.copies(job.key.keyspace);
         let (meta, mut failed) = match ports.meta_cache.get(&key) {
@@ -81,8 +81,8 @@ impl Slot {
             // Refuse writes to an unknown keyspace, because anti-entropy has no digests to track its records.
             failed = Some(Refused::UnknownKeyspace);
         }
-        let mut candidates = Vec::with_capacity(meta.rows.len() + 1);
-        candidates.extend(meta.rows.iter().map(|&row| Candidate { row, fresh: None }));
+        let mut live = Vec::with_capacity(meta.rows.len() + 1);
+        live.extend(meta.rows.iter().map(|&row| LiveVersion { row, fresh: None }));
         let RecordMeta { rows: before, superseded, expires_s, .. } = meta;
         Self {
             key,
@@ -91,7 +91,7 @@ impl Slot {
             first,
             before,
             expires_s,
-            candidates,
+            live,
             superseded,
             superseded_grew: false,
             changed: false,
@@ -105,7 +105,7 @@ impl Slot {
 
     /// The latest timestamp of the record's versions, ignoring the version with the dot `dot`.
     pub(super) fn latest_except(&self, dot: Dot) -> Option<Hlc> {
-        self.candidates.iter().filter(|c| c.row.dot != dot).map(|c| c.row.written).max()
+        self.live.iter().filter(|c| c.row.dot != dot).map(|c| c.row.written).max()
     }
 
     /// Adds a write's version to the record. For a data type operation, also adds its deduplication entry.
@@ -122,7 +122,7 @@ impl Slot {
         if !job.version.is_intact() {
             return WriteOutcome::Refused(Refused::Damaged);
         }
-        let is_here = |dot: &Dot| self.superseded.covers(*dot) || self.candidates.iter().any(|c| c.row.dot == *dot);
+        let is_here = |dot: &Dot| self.superseded.covers(*dot) || self.live.iter().any(|c| c.row.dot == *dot);
         if !job.required_dots.iter().all(is_here) {
             return WriteOutcome::Refused(Refused::Busy);
         }
@@ -142,16 +142,17 @@ impl Slot {
         }
         // A Paxos proposal has the same dot as the stored version, so the check above skipped that version.
         let is_outbid = |at: &Hlc| job.fresh && job.version.trail.is_some() && *at > job.version.written;
-        if let Some(latest) = self.candidates.iter().map(|c| c.row.written).find(is_outbid) {
+        if let Some(latest) = self.live.iter().map(|c| c.row.written).find(is_outbid) {
             return WriteOutcome::StaleTimestamp { latest };
         }
         let mut version = job.version.clone();
         let mut outcome = WriteOutcome::Stored;
         if let Some(clock) = job.allocate_dot {
-            let Some(allocated) = dots.next(self.highest(job), clock) else {
+            let Some(allocated) = dots.next(self.highest_counter(job), clock) else {
                 return WriteOutcome::Refused(Refused::Damaged);
             };
-            (version.dot.counter, outcome) = (allocated.counter, WriteOutcome::DotAllocated(allocated));
+            version.dot.counter = allocated.counter;
+            outcome = WriteOutcome::DotAllocated(allocated);
             self.superseded.add_preceding(version.dot, allocated.skipped);
         }
         let dot = version.dot;
@@ -168,17 +169,17 @@ impl Slot {
 
     /// Returns the highest dot counter that the writing node has used for this key since it booted, according to the
     /// record and the write's causal context.
-    pub(super) fn highest(&self, job: &WriteJob) -> Option<u64> {
+    pub(super) fn highest_counter(&self, job: &WriteJob) -> Option<u64> {
         let Dot { node, incarnation, .. } = job.version.dot;
-        let ours = |c: &&Candidate| (c.row.dot.node, c.row.dot.incarnation) == (node, incarnation);
-        let living = self.candidates.iter().filter(ours).map(|c| c.row.dot.counter).max();
+        let ours = |c: &&LiveVersion| (c.row.dot.node, c.row.dot.incarnation) == (node, incarnation);
+        let living = self.live.iter().filter(ours).map(|c| c.row.dot.counter).max();
         living.max(self.superseded.highest(node, incarnation)).max(job.superseded.highest(node, incarnation))
     }
 
     /// Marks these dots as superseded, and removes their versions.
     pub(super) fn supersede(&mut self, superseded: &Context) {
         if self.superseded.unite(superseded) {
-            self.candidates.retain(|c| !self.superseded.covers(c.row.dot));
+            self.live.retain(|c| !self.superseded.covers(c.row.dot));
             self.superseded_grew = true;
             self.changed = true;
         }
@@ -187,13 +188,13 @@ impl Slot {
     /// Inserts a version, keeping the versions sorted by dot. If the dot is already present, the later timestamp wins.
     /// With `replaces`, the stored copy counts as corrupt and always loses.
     pub(super) fn put(&mut self, version: Version, replaces: bool) {
-        let candidate = Candidate { row: Row::of(&version), fresh: Some(version) };
-        match self.candidates.binary_search_by_key(&candidate.row.dot, |c| c.row.dot) {
-            Err(at) => self.candidates.insert(at, candidate),
+        let sibling = LiveVersion { row: Row::of(&version), fresh: Some(version) };
+        match self.live.binary_search_by_key(&sibling.row.dot, |c| c.row.dot) {
+            Err(at) => self.live.insert(at, sibling),
             // The same write arrived again with a later timestamp from its coordinator. Keep the later copy.
-            Ok(at) if self.candidates[at].row.written < candidate.row.written => self.candidates[at] = candidate,
-            Ok(at) if replaces && Row { superseded: 0, ..self.candidates[at].row } != candidate.row => {
-                self.candidates[at] = candidate;
+            Ok(at) if self.live[at].row.written < sibling.row.written => self.live[at] = sibling,
+            Ok(at) if replaces && Row { superseded: 0, ..self.live[at].row } != sibling.row => {
+                self.live[at] = sibling;
             }
             Ok(_) => return,
         }
@@ -202,24 +203,23 @@ impl Slot {
 
     /// Resolves a conflict by keeping only the winning version, at index `row`.
     pub(super) fn keep(&mut self, row: usize) {
-        let only = self.candidates.swap_remove(row);
+        let only = self.live.swap_remove(row);
         if self.policy.causal {
             // Mark the losing versions as superseded. Otherwise an owner that lacks the winning version could replicate
             // the losing versions back to this node.
-            self.candidates.drain(..).for_each(|c| self.superseded.add(c.row.dot));
+            self.live.drain(..).for_each(|c| self.superseded.add(c.row.dot));
             self.superseded_grew = true;
         }
         // The record must be rewritten if the winning version is new, or if a stored version lost the conflict.
-        self.changed =
-            self.superseded_grew || only.fresh.is_some() || self.candidates.iter().any(|c| c.fresh.is_none());
-        self.candidates.clear();
-        self.candidates.push(only);
+        self.changed = self.superseded_grew || only.fresh.is_some() || self.live.iter().any(|c| c.fresh.is_none());
+        self.live.clear();
+        self.live.push(only);
     }
 
     /// Refuses this group commit's writes to the record if they would leave more than [`SIBLINGS_MAX`] siblings. The
     /// limit applies only if at least one of the writes is from a client.
     pub(super) fn limit_siblings(&mut self) {
-        if self.from_client && self.candidates.len() > SIBLINGS_MAX {
+        if self.from_client && self.live.len() > SIBLINGS_MAX {
             self.failed = Some(Refused::TooManySiblings);
         }
     }
@@ -241,22 +241,22 @@ impl Slot {
         if self.from_client && versions.len() > 1 && bytes > SIBLING_BYTES_MAX {
             return Err(Refused::TooManySiblings);
         }
-        self.candidates.clear();
+        self.live.clear();
         Ok(Some(Record::of_all(versions).with_superseded(&self.superseded)))
     }
 
     /// Returns the record's surviving versions with their values. Reads missing values from the store.
     pub(super) fn versions(&mut self, ports: Ports<'_>, key: &[u8]) -> Result<Vec<Version>, Refused> {
-        if self.stored.is_none() && self.candidates.iter().any(|c| c.fresh.is_none()) {
+        if self.stored.is_none() && self.live.iter().any(|c| c.fresh.is_none()) {
             self.stored = Some(read(ports.store, key)?.into_versions());
         }
         let stored = self.stored.as_deref().unwrap_or_default();
-        let of = |candidate: &Candidate| {
-            let stored = || stored.iter().find(|v| v.dot == candidate.row.dot).cloned();
-            candidate.fresh.clone().or_else(stored).ok_or(Refused::Store)
+        let of = |sibling: &LiveVersion| {
+            let stored = || stored.iter().find(|v| v.dot == sibling.row.dot).cloned();
+            sibling.fresh.clone().or_else(stored).ok_or(Refused::Store)
         };
-        let mut versions = Vec::with_capacity(self.candidates.len());
-        self.candidates.iter().try_for_each(|candidate| of(candidate).map(|version| versions.push(version)))?;
+        let mut versions = Vec::with_capacity(self.live.len());
+        self.live.iter().try_for_each(|sibling| of(sibling).map(|version| versions.push(version)))?;
         Ok(versions)
     }
 

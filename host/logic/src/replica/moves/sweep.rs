@@ -45,7 +45,10 @@ fn remove_from(
     is_dropped: impl Fn(KeyspaceId) -> bool,
 ) -> Result<(u64, Option<Bytes>), StoreError> {
     let end = partition.engine_keys().1;
-    let (mut batch, mut records, mut bytes, mut seeks) = (Vec::new(), 0, 0, 0);
+    let mut batch = Vec::new();
+    let mut records = 0;
+    let mut bytes = 0;
+    let mut seeks = 0;
     let mut rest = Some(start);
     while let Some(from) = rest.take_if(|_| seeks < SEEKS_MAX && records < DROP_RECORDS_MAX && bytes < PART_BYTES_MAX) {
         seeks += 1;
@@ -59,7 +62,8 @@ fn remove_from(
             batch.push(Change::Delete { table: Table::Records, key: Bytes::copy_from_slice(key) });
             let record = Record::decode(&Bytes::copy_from_slice(value)).unwrap_or_default();
             batch.extend(PurgeEntries::of(&record).deletes(key));
-            (records, bytes) = (records + 1, bytes + key.len() + value.len());
+            records += 1;
+            bytes += key.len() + value.len();
             if records < DROP_RECORDS_MAX && bytes < PART_BYTES_MAX {
                 return ControlFlow::Continue(());
             }

@@ -32,7 +32,9 @@ pub fn yields_to_later_writes(resolve: &dyn Resolve, resolver: ResolverHash) -> 
         return None;
     }
     let dot = |node, counter| Dot { node: NodeId(node), incarnation: Incarnation(1), counter };
-    let (tombstone, mut columns, mut expected) = (dot(2, 7), Columns::default(), Vec::new());
+    let tombstone = dot(2, 7);
+    let mut columns = Columns::default();
+    let mut expected = Vec::new();
     for later in [dot(1, 9), dot(2, 8), dot(3, 1)] {
         for (delay, value) in DELAYS.into_iter().flat_map(|delay| VALUES.map(|value| (delay, value))) {
             let mut rows = [(tombstone, DELETED.0, None), (later, DELETED.0 + delay.0, value)];

@@ -29,7 +29,7 @@ impl Verdict {
 }
 
 /// Decides which records one batch of tombstone GC may purge, according to each keyspace's conflict resolution.
-pub(super) struct Rules<'a> {
+pub(super) struct PurgeRules<'a> {
     watermark: Watermark,
     horizon: Option<Horizon>,
     resolve: &'a dyn Resolve,
@@ -37,7 +37,7 @@ pub(super) struct Rules<'a> {
     probed: BTreeMap<ResolverHash, Option<bool>>,
 }
 
-impl<'a> Rules<'a> {
+impl<'a> PurgeRules<'a> {
     pub(super) fn new(purge: &Purge, resolve: &'a dyn Resolve) -> Self {
         Self { watermark: purge.watermark, horizon: purge.horizon, resolve, probed: BTreeMap::new() }
     }
@@ -46,7 +46,7 @@ impl<'a> Rules<'a> {
         let Some(latest) = record.last_write() else { return Verdict::Keep };
         match (rule, self.horizon) {
             (PurgeRule::Latest, _) => self.by_latest(latest),
-            (PurgeRule::Causal, Some(horizon)) => self.causal(record, horizon),
+            (PurgeRule::Causal, Some(horizon)) => self.causal_verdict(record, horizon),
             (PurgeRule::IfResolverYields(resolver), Some(_)) => self.by_resolver(record, resolver),
             // Older releases can't purge these tombstones, and all owners must purge alike. So keep them until every
             // node is upgraded, which `horizon` signals.
@@ -73,7 +73,7 @@ impl<'a> Rules<'a> {
         }
     }
 
-    fn causal(&self, record: &Record, horizon: Horizon) -> Verdict {
+    fn causal_verdict(&self, record: &Record, horizon: Horizon) -> Verdict {
         if !record.is_absent(horizon.expired_ms) {
             return if record.is_absent(u64::MAX) { Verdict::AwaitExpiry } else { Verdict::Keep };
         }

@@ -24,7 +24,7 @@ fn trial(keyspace: u32, conflicts: u64, versions: u64) -> Trial {
         keys.push(Key { keyspace: KeyspaceId(keyspace), ..key(&format!("k{i}")) });
         verdicts.push(Verdict::Keep(versions as u32 - 1));
     }
-    let resolved = Resolved::Metadata { keys, conflicts: columns, verdicts };
+    let resolved = RecordedWork::Metadata { keys, conflicts: columns, verdicts };
     Trial { keyspace: KeyspaceId(keyspace), shadow: shadow(LWW_PLUGIN, FIRST_PLUGIN), resolved }
 }
 
@@ -81,7 +81,7 @@ fn a_truncated_sample_keeps_the_versions_on_which_the_plugins_disagree() {
 }
 
 #[test]
-fn a_report_belongs_to_one_pair_of_resolver_and_candidate() {
+fn a_report_belongs_to_one_pair_of_resolver_and_shadow() {
     let mut log = new_log(2);
     let late = trial(1, 1, 2);
     log.record(&late, late.run(&FakeResolver::Work, &Tallies), 1);
@@ -93,7 +93,7 @@ fn a_report_belongs_to_one_pair_of_resolver_and_candidate() {
     log.record(&late, late.run(&FakeResolver::Work, &Tallies), 1);
     log.record_dropped(&late);
     let report = log.of(KeyspaceId(1)).unwrap();
-    assert_eq!(report.stats, TrialStats::default(), "trials of the previous candidate are ignored");
+    assert_eq!(report.stats, TrialStats::default(), "results of the previous shadow are ignored");
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn merges_differ_only_if_clients_would_read_different_values() {
     let run = |merged: Merged, rules: FakeResolver| {
         Trial::by_value(&shadows, LWW_PLUGIN, &key, &siblings, &merged).unwrap().run(&rules, &Tallies)
     };
-    // The active resolver and the candidate both merge the siblings into "aab", so no difference is reported.
+    // The active resolver and the shadow both merge the siblings into "aab", so no difference is reported.
     assert_eq!(run(Merged::Value("aab".into()), FakeResolver::Work), Findings { conflicts: 1, ..Findings::default() });
     let findings = run(Merged::Kept(vec![0, 1]), FakeResolver::Work);
     let sample = &findings.samples[0];
@@ -152,5 +152,5 @@ fn another_version_of_a_data_type_must_lead_to_the_same_answers() {
         run(Called::Question { states: vec![states.into()], question: "".into(), answer: answer.into() })
     };
     assert_eq!((question("a", "a").differs, question("a", "b").differs), (0, 1));
-    assert!(question("no state", "a").failure.is_some(), "the candidate can't decode the stored state");
+    assert!(question("no state", "a").failure.is_some(), "the shadow can't decode the stored state");
 }

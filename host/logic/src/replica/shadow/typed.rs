@@ -1,9 +1,9 @@
-//! Tests a candidate data type plugin against the keyspace's active plugin.
+//! Tests a shadow data type plugin against the keyspace's active plugin.
 //!
 //! The two plugins may encode their CRDT states differently. So the test compares their answers to queries, never the
 //! states.
 
-use super::{Findings, Resolved, Sample, SampleValue, Trial, shadow_for};
+use super::{Findings, RecordedWork, Sample, SampleValue, Trial, shadow_for};
 use crate::cluster::Shadows;
 use crate::model::id::{Dot, Key};
 use crate::model::time::Hlc;
@@ -12,8 +12,8 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A recorded call to a keyspace's active data type plugin: the input and the result. A candidate plugin repeats the
-/// call as a test.
+/// A recorded call to a keyspace's active data type plugin: the input and the result. A shadow plugin repeats the call
+/// as a test.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Called {
     /// A call that applied a client's operation to a key's CRDT state.
@@ -50,8 +50,8 @@ impl Called {
 const WHOLE: Bytes = Bytes::new();
 
 impl Trial {
-    /// Captures a call to the active data type plugin, so that a candidate plugin can repeat the call as a test.
-    /// Returns `None` if the keyspace is not testing a candidate.
+    /// Captures a call to the active data type plugin, so that a shadow plugin can repeat the call as a test. Returns
+    /// `None` if the keyspace has no shadow.
     #[must_use]
     pub fn by_type(
         shadows: &Shadows,
@@ -60,7 +60,7 @@ impl Trial {
         called: impl FnOnce() -> Called,
     ) -> Option<Self> {
         let shadow = shadow_for(shadows, key.keyspace, active)?;
-        let resolved = Resolved::DataType { key: key.clone(), called: called() };
+        let resolved = RecordedWork::DataType { key: key.clone(), called: called() };
         Some(Self { keyspace: key.keyspace, shadow, resolved })
     }
 
@@ -70,7 +70,8 @@ impl Trial {
         key: &Key,
         called: &Called,
     ) -> Result<Findings, ResolveError> {
-        let (active, candidate) = (self.shadow.active, self.shadow.candidate);
+        let active = self.shadow.active;
+        let candidate = self.shadow.candidate;
         let failed = |error: TypeError| match error {
             TypeError::NoSpace(reason) => ResolveError::NoSpace(reason),
             error => ResolveError::Failed(error.to_string()),

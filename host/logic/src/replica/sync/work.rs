@@ -31,7 +31,7 @@ const READ_BYTES_MAX: usize = 256 << 20;
 /// record or bucket is always included.
 #[must_use]
 pub fn found(ports: Ports<'_>, work: &Work, bytes_max: usize) -> Found {
-    let scan = |range, nonce, whole| Scan { ports, range, nonce, whole };
+    let scan = |range, nonce, whole| RangeScan { ports, range, nonce, whole };
     // During a partition move, the new owner must be able to distinguish damaged records from absent records.
     let moves = |range: &Range| range.age == Age::Any;
     let done = match work {
@@ -39,10 +39,10 @@ pub fn found(ports: Ports<'_>, work: &Work, bytes_max: usize) -> Found {
         Work::Sketch { range, nonce, buckets } => sketch(scan(range, *nonce, false), buckets, bytes_max),
         Work::List { range, nonce, sketches } => list(scan(range, *nonce, moves(range)), sketches, bytes_max),
         Work::Differ { range, nonce, lists, after } => {
-            differ(scan(range, *nonce, false), lists, after.as_ref(), bytes_max)
+            find_differences(scan(range, *nonce, false), lists, after.as_ref(), bytes_max)
         }
         Work::Fetch { range, nonce, sent, wants, after } => {
-            fetch(scan(range, *nonce, moves(range)), sent, (wants, after), bytes_max)
+            fetch(scan(range, *nonce, moves(range)), sent, wants, after, bytes_max)
         }
         Work::Page { range, buckets, after, whole } => page(scan(range, 0, *whole), buckets, after, bytes_max),
     };
@@ -51,7 +51,7 @@ pub fn found(ports: Ports<'_>, work: &Work, bytes_max: usize) -> Found {
 
 /// The parameters of a scan over the records of a range.
 #[derive(Clone, Copy)]
-struct Scan<'a> {
+struct RangeScan<'a> {
     ports: Ports<'a>,
     range: &'a Range,
     nonce: u64,
@@ -67,7 +67,7 @@ pub(super) fn print(nonce: u64, engine_key: &[u8], record: &Record) -> (u64, u64
 }
 
 /// A scanned record with its hashes.
-struct Seen<'a> {
+struct HashedRecord<'a> {
     engine_key: &'a [u8],
     /// The stored size of the key and the record.
     bytes: usize,
@@ -78,15 +78,15 @@ struct Seen<'a> {
     record: Record,
 }
 
-impl Seen<'_> {
+impl HashedRecord<'_> {
     fn slice(&self, bits: u8) -> u16 {
         (self.slice >> (64 - u32::from(SLICE_BITS_MAX)) >> (SLICE_BITS_MAX - bits)) as u16
     }
 }
 
-impl Scan<'_> {
+impl RangeScan<'_> {
     /// Visits a hash bucket's intact records that have a version from the epochs being compared.
-    fn bucket(self, bucket: u16, visit: impl FnMut(Seen<'_>) -> ControlFlow<()>) -> Result<(), StoreError> {
+    fn bucket(self, bucket: u16, visit: impl FnMut(HashedRecord<'_>) -> ControlFlow<()>) -> Result<(), StoreError> {
         self.span(bucket..=bucket, &[], visit)
     }
 
@@ -96,7 +96,7 @@ impl Scan<'_> {
         self,
         buckets: RangeInclusive<u16>,
         after: &[u8],
-        mut visit: impl FnMut(Seen<'_>) -> ControlFlow<()>,
+        mut visit: impl FnMut(HashedRecord<'_>) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         let first_key = |bucket: u16| (u32::from(self.range.partition.0) << 16) | u32::from(bucket);
         let start = first_key(*buckets.start()).to_be_bytes();
@@ -113,7 +113,7 @@ impl Scan<'_> {
                 return ControlFlow::Continue(());
             }
             let (slice, print) = print(self.nonce, engine_key, &record);
-            visit(Seen { engine_key, bytes: engine_key.len() + value.len(), slice, print, record })
+            visit(HashedRecord { engine_key, bytes: engine_key.len() + value.len(), slice, print, record })
         })?;
         if damaged && self.whole { Err(StoreError::Corrupt("a record is damaged".into())) } else { Ok(()) }
     }
@@ -133,7 +133,8 @@ impl Scan<'_> {
     /// Divides a bucket into 2^`bits` slices by key hash, and computes the digest of each slice. If `bits` is `None`,
     /// the bucket's size determines the number of slices. Also returns the number of bytes read.
     fn sketch(self, bucket: u16, bits: Option<u8>) -> Result<(Sketch, usize), StoreError> {
-        let (mut keys, mut read) = (0usize, 0);
+        let mut keys = 0usize;
+        let mut read = 0;
         let mut digests = alloc::vec![0u64; 1 << SLICE_BITS_MAX];
         self.bucket(bucket, |seen| {
             keys += 1;
@@ -151,8 +152,10 @@ impl Scan<'_> {
     }
 }
 
-fn sketch(scan: Scan<'_>, buckets: &[u16], bytes_max: usize) -> Result<Found, StoreError> {
-    let (mut sketches, mut bytes, mut read) = (Vec::new(), 0, 0);
+fn sketch(scan: RangeScan<'_>, buckets: &[u16], bytes_max: usize) -> Result<Found, StoreError> {
+    let mut sketches = Vec::new();
+    let mut bytes = 0;
+    let mut read = 0;
     for &bucket in buckets {
         if read >= READ_BYTES_MAX {
             break;
@@ -168,8 +171,11 @@ fn sketch(scan: Scan<'_>, buckets: &[u16], bytes_max: usize) -> Result<Found, St
     Ok(Found::Sketches(sketches))
 }
 
-fn list(scan: Scan<'_>, sketches: &[Sketch], bytes_max: usize) -> Result<Found, StoreError> {
-    let (mut lists, mut bytes, mut read, mut covered) = (Vec::new(), 0, 0, 0);
+fn list(scan: RangeScan<'_>, sketches: &[Sketch], bytes_max: usize) -> Result<Found, StoreError> {
+    let mut lists = Vec::new();
+    let mut bytes = 0;
+    let mut read = 0;
+    let mut covered = 0;
     for theirs in sketches {
         if theirs.bits > SLICE_BITS_MAX || theirs.digests.len() != 1 << theirs.bits {
             return Ok(Found::Failed);
@@ -214,8 +220,17 @@ fn list(scan: Scan<'_>, sketches: &[Sketch], bytes_max: usize) -> Result<Found, 
     Ok(Found::Lists { lists, covered })
 }
 
-fn differ(scan: Scan<'_>, lists: &[List], after: Option<&Bytes>, bytes_max: usize) -> Result<Found, StoreError> {
-    let (mut records, mut wants, mut bytes, mut more, mut next) = (Vec::new(), Vec::new(), 0, false, Bytes::new());
+fn find_differences(
+    scan: RangeScan<'_>,
+    lists: &[List],
+    after: Option<&Bytes>,
+    bytes_max: usize,
+) -> Result<Found, StoreError> {
+    let mut records = Vec::new();
+    let mut wants = Vec::new();
+    let mut bytes = 0;
+    let mut more = false;
+    let mut next = Bytes::new();
     let gives = after.is_some();
     for (i, list) in lists.iter().enumerate() {
         if more && gives {
@@ -251,12 +266,16 @@ fn differ(scan: Scan<'_>, lists: &[List], after: Option<&Bytes>, bytes_max: usiz
 }
 
 fn fetch(
-    scan: Scan<'_>,
+    scan: RangeScan<'_>,
     sent: &[(Key, u64)],
-    (wants, after): (&[Prints], &Bytes),
+    wants: &[Prints],
+    after: &Bytes,
     bytes_max: usize,
 ) -> Result<Found, StoreError> {
-    let (mut records, mut bytes, mut more, mut next) = (Vec::new(), 0, false, after.clone());
+    let mut records = Vec::new();
+    let mut bytes = 0;
+    let mut more = false;
+    let mut next = after.clone();
     let mut answered = BTreeSet::new();
     for (key, digest) in sent {
         if bytes >= bytes_max {
@@ -293,8 +312,11 @@ fn fetch(
     Ok(Found::Records { records, more, next })
 }
 
-fn page(scan: Scan<'_>, buckets: &[u16], after: &[u8], bytes_max: usize) -> Result<Found, StoreError> {
-    let (mut records, mut bytes, mut more, mut next) = (Vec::new(), 0, false, Bytes::new());
+fn page(scan: RangeScan<'_>, buckets: &[u16], after: &[u8], bytes_max: usize) -> Result<Found, StoreError> {
+    let mut records = Vec::new();
+    let mut bytes = 0;
+    let mut more = false;
+    let mut next = Bytes::new();
     // Read consecutive buckets in one scan. A bucket has few records, and starting a scan costs as much as reading
     // many.
     for neighbours in buckets.chunk_by(|a, b| a.checked_add(1) == Some(*b)) {

@@ -1,4 +1,4 @@
-//! Tests which conflicts a group commit records for shadow testing, in which a candidate resolver resolves them again.
+//! Tests which conflicts a group commit records for shadow testing, in which a shadow resolver resolves them again.
 
 use super::*;
 use crate::cluster::Shadow;
@@ -6,7 +6,7 @@ use crate::port::StoreError;
 use crate::replica::shadow::{Findings, TrialLog};
 use crate::testing::{FIRST_PLUGIN, LWW, LWW_PLUGIN, Tallies};
 
-/// Configures first-write-wins as the candidate resolver to test in the last-write-wins keyspace.
+/// Configures first-write-wins as the shadow resolver to test in the last-write-wins keyspace.
 fn shadows() -> Shadows {
     [(LWW, Shadow { active: LWW_PLUGIN, candidate: FIRST_PLUGIN, runs: true })].into()
 }
@@ -21,10 +21,10 @@ fn run(trials: &[Trial], rules: FakeResolver) -> Findings {
 }
 
 proptest! {
-    /// Testing a candidate resolver changes neither the results of writes nor the stored records, even if the candidate
+    /// Testing a shadow resolver changes neither the results of writes nor the stored records, even if the shadow
     /// fails.
     #[test]
-    fn a_candidate_changes_nothing(
+    fn a_shadow_changes_nothing(
         writes in prop::collection::vec((0u8..3, 1u64..4, 1u64..9, any::<bool>()), 1..12),
         size in 1usize..5,
         how in 0usize..5,
@@ -74,7 +74,7 @@ fn a_sample_has_the_key_the_versions_and_the_winners_of_a_conflict() {
     let sampled: Vec<_> = sample.versions.iter().map(|v| (v.dot, v.written, v.active, v.candidate)).collect();
     assert_eq!(sampled, [(jobs[0].version.dot, 10, false, true), (jobs[2].version.dot, 11, true, false)]);
     assert_eq!(sample.versions[0].size as usize, "1 at 10".len());
-    // Write to a key that already has a stored version. The candidate resolver's test report must show both versions in
+    // Write to a key that already has a stored version. The shadow resolver's test report must show both versions in
     // its example conflict.
     let findings = run(&collect_trials(&disk, FakeResolver::Work, &shadows(), &[put("b", 3, 12)]), FakeResolver::Work);
     assert_eq!(findings.samples[0].versions.len(), 2);
