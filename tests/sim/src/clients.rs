@@ -93,10 +93,12 @@ impl Clients {
     #[must_use]
     pub fn new(plan: &Plan) -> Self {
         let rng = Rng::new(plan.seed, part::CLIENTS);
-        let (to_retry, known) = (vec![None; plan.clients], vec![BTreeMap::new(); plan.clients + 1]);
+        let to_retry = vec![None; plan.clients];
+        let known = vec![BTreeMap::new(); plan.clients + 1];
         let sloppy = Rng::new(plan.seed, part::SLOPPY + 1);
         let pages = Rng::new(plan.seed, part::LISTS + (1 << 32));
-        let (retries, typed) = (Rng::new(plan.seed, part::RETRIES), plan.workload.is_typed());
+        let retries = Rng::new(plan.seed, part::RETRIES);
+        let typed = plan.workload.is_typed();
         Self {
             rng,
             sloppy,
@@ -119,7 +121,8 @@ impl Clients {
         if plan.rests {
             // Clients alternate between work and a pause. The pause ends at about the time when tombstone GC purges the
             // clients' deletes.
-            let (cycle_us, work_us) = (13 * plan.epoch_us, 3 * plan.epoch_us);
+            let cycle_us = 13 * plan.epoch_us;
+            let work_us = 3 * plan.epoch_us;
             let rest_us = Some(sim.now_us % cycle_us).filter(|at| *at > work_us).map_or(0, |at| cycle_us - at);
             return rest_us + self.rng.between(100, 8 * plan.think_us);
         }
@@ -147,9 +150,11 @@ impl Clients {
                 again.node = self.retries.pick(&alive);
             }
             let machine = &sim.machines[again.node.0 as usize - 1];
-            (again.boot_id, again.request.retried) = (machine.boot_id, true);
+            again.boot_id = machine.boot_id;
+            again.request.retried = true;
             (again.sent_us, again.sent_mono_us) = sent(machine, sim.now_us);
-            let (node, request) = (again.node, again.request.clone());
+            let node = again.node;
+            let request = again.request.clone();
             return Some((node, self.put(again), request));
         }
         // Retry a put or delete on the same coordinator, because only that node remembers the request id. If it has
@@ -163,9 +168,11 @@ impl Clients {
             alive.contains(&pending.node) && owns && (same && is_prompt || !sim.plan.workload.is_causal())
         };
         if let Some(again) = self.to_retry[client].take().filter(knows) {
-            let (node, request) = (again.node, again.request.clone());
+            let node = again.node;
+            let request = again.request.clone();
             let machine = &sim.machines[node.0 as usize - 1];
-            let (boot_id, (sent_us, sent_mono_us)) = (machine.boot_id, sent(machine, sim.now_us));
+            let boot_id = machine.boot_id;
+            let (sent_us, sent_mono_us) = sent(machine, sim.now_us);
             return Some((node, self.put(PendingRequest { boot_id, sent_us, sent_mono_us, ..again }), request));
         }
         let node = self.rng.pick(&alive);
@@ -175,7 +182,8 @@ impl Clients {
             Generator { rng: &mut self.rng, keys: &sim.keys, serial: &mut self.serial, known, delete_once };
         let Generated { operation, context, observed } =
             endings::delete_instead(sim.plan.workload.generate(&mut generator), &sim.plan, &mut self.endings);
-        let (writes, hasty) = (!operation.reads(), sim.plan.workload == Workload::Tombstones);
+        let writes = !operation.reads();
+        let hasty = sim.plan.workload == Workload::Tombstones;
         // The test of delayed hints needs deletes whose coordinator has outdated cluster metadata. So send them to node
         // 1, which receives metadata late.
         let node = if delete_once && matches!(operation, Operation::Delete { .. }) { NodeId(1) } else { node };
@@ -247,8 +255,10 @@ impl Clients {
         let expiry = request.expires_ms.filter(|at| *at > 0);
         sim.history.expiries.extend(events.iter().filter_map(|event| Some((*event, expiry?))));
         let machine = &sim.machines[node.0 as usize - 1];
-        let (boot_id, (sent_us, sent_mono_us)) = (machine.boot_id, sent(machine, sim.now_us));
-        let (coordinates, epoch) = (coordinates(&request, machine), sim.log.state.epoch);
+        let boot_id = machine.boot_id;
+        let (sent_us, sent_mono_us) = sent(machine, sim.now_us);
+        let coordinates = coordinates(&request, machine);
+        let epoch = sim.log.state.epoch;
         self.put(PendingRequest { client, request, node, boot_id, sent_us, sent_mono_us, events, coordinates, epoch })
     }
 

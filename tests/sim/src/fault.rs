@@ -58,7 +58,7 @@ faults! {
     Drift, "drift";
     /// A wall clock jumps forward or back.
     Jump, "jump";
-    /// A node receives no entries of the epoch log (the Raft log of cluster metadata) for a while.
+    /// A node receives no entries of the epoch log for a while.
     LogLag, "log-lag";
     /// The cluster's epoch (configuration number) advances at an unexpected time.
     Epoch, "epoch";
@@ -67,7 +67,7 @@ faults! {
     Resolver, "resolver";
     /// Nodes join, leave, are declared dead, are replaced, or change their weight or zone.
     Members, "members";
-    /// The Raft log of cluster metadata has no majority for a while, so proposals wait.
+    /// The epoch log has no majority for a while, so proposals wait.
     LogStall, "log-stall";
     /// A machine is off for days. The simulator skips these days on all clocks.
     Away, "away";

@@ -51,14 +51,14 @@ pub struct RegisterEvent {
     /// When the written value expires, in Unix milliseconds. Zero: never.
     pub expires_ms: u64,
     /// What a read or a failed condition returned.
-    pub seen: Option<Seen>,
+    pub seen: Option<ShownState>,
     /// Whether the request ended with an error which promises that nothing was changed.
     pub is_void: bool,
 }
 
 /// The state of a key that a reply showed.
 #[derive(Clone, Debug)]
-pub enum Seen {
+pub enum ShownState {
     /// A value and its revision, with the Paxos ballot under which they were read.
     Value { value: Value, revision: Option<Hlc>, ballot: Hlc },
     /// The key had a value, which the reply leaves out.

@@ -142,7 +142,8 @@ fn full_plan(seed: u64, options: &Options) -> Plan {
 /// Prints for each deliberate bug how many seeds of its plan catch it, and with which invariants. `--plan` selects the
 /// bugs of one plan, or with `--mutation` the plan to try.
 fn catch_rates(options: &Options) -> ExitCode {
-    let (from, seeds) = (options.from.unwrap_or(0), options.seeds.unwrap_or(20));
+    let from = options.from.unwrap_or(0);
+    let seeds = options.seeds.unwrap_or(20);
     let is_selected = |bug: &Mutation| match options.mutation {
         Some(only) => only == *bug,
         None => options.scenario.is_none_or(|only| only.name == Scenario::of(*bug).name),
@@ -198,8 +199,11 @@ fn many(options: &Options) -> ExitCode {
     let end = options.minutes.map(|minutes| Instant::now() + Duration::from_secs_f64(minutes * 60.0));
     let cores = || std::thread::available_parallelism().map_or(1, usize::from);
     let jobs = options.jobs.unwrap_or_else(|| if options.measure { 1 } else { cores() });
-    let (next, total, failed) = (AtomicU64::new(0), Mutex::new(Report::default()), Mutex::new(Vec::new()));
-    let (begin, bar) = (Instant::now(), bar(options, seeds));
+    let next = AtomicU64::new(0);
+    let total = Mutex::new(Report::default());
+    let failed = Mutex::new(Vec::new());
+    let begin = Instant::now();
+    let bar = bar(options, seeds);
     println!("seeds from {from}, {jobs} at a time");
     std::thread::scope(|scope| {
         for _ in 0..jobs {

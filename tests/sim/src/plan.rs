@@ -101,11 +101,11 @@ pub struct Plan {
     pub load_us: u64,
     /// The maximum network delay of most messages. A few take up to five times as long.
     pub delay_us: u64,
-    /// The maximum delay with which the cluster's metadata log commits or delivers an entry.
+    /// The maximum delay with which the epoch log commits or delivers an entry.
     pub lag_us: u64,
     /// The approximate interval at which the cluster's epoch (configuration number) advances.
     pub epoch_us: u64,
-    /// How far node 1 may lag behind the other nodes in receiving the cluster's metadata log.
+    /// How far node 1 may lag behind the other nodes in receiving the epoch log.
     pub behind_us: u64,
     /// The interval between heartbeats on a connection between two nodes.
     pub idle_us: u64,

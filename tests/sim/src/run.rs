@@ -94,7 +94,8 @@ fn liveness(world: &mut World) {
     world.finish_backup();
     world.check_recovered();
     world.sim.phase = Phase::Liveness;
-    let (keys, workload) = (world.sim.keys.clone(), world.sim.plan.workload);
+    let keys = world.sim.keys.clone();
+    let workload = world.sim.plan.workload;
     let nodes: Vec<NodeId> = world.sim.present().map(|machine| machine.id).collect();
     world.end_watchers(&nodes);
     if world.sim.plan.paxos.is_some() {

@@ -37,7 +37,7 @@ pub struct SimState {
     pub phase: Phase,
     /// The simulated servers, indexed by node id minus 1.
     pub machines: Vec<Machine>,
-    /// The simulated Raft log of cluster metadata.
+    /// The simulated epoch log.
     pub log: Log,
     /// The cluster state at the start of the run.
     pub initial_state: Arc<State>,
@@ -117,7 +117,7 @@ impl SimState {
         }
         for machine in self.present() {
             let moves = machine.node.as_ref().map(Node::moves).unwrap_or_default();
-            // Check that the node has applied all membership changes. Count the changes instead of comparing Raft log
+            // Check that the node has applied all membership changes. Count the changes instead of comparing epoch log
             // indexes, which unrelated entries keep raising.
             let behind = (machine.state.changes, machine.state.change.is_some()) != (state.changes, false);
             if behind || !moves.is_empty() {
@@ -148,10 +148,13 @@ impl SimState {
     /// Describes the work that tombstone GC has left before the run can end. Returns `None` if no work remains.
     #[must_use]
     pub fn pending_gc(&self) -> Option<String> {
-        let (state, goal) = (&self.log.state, self.gc_goal?);
+        let state = &self.log.state;
+        let goal = self.gc_goal?;
         let mut partitions = (0..1 << PARTITION_BITS).map(PartitionId);
         if let Some(partition) = partitions.find(|partition| state.watermark(*partition).epoch < goal) {
-            let (watermark, closed, waits) = (state.watermark(partition), state.closed(), state.awaits(partition));
+            let watermark = state.watermark(partition);
+            let closed = state.closed();
+            let waits = state.awaits(partition);
             let nodes = self.present().map(|machine| (machine.id, machine.node.as_ref().map(Node::gc_progress)));
             let nodes: Vec<_> = nodes.collect();
             return Some(format!(

@@ -24,8 +24,8 @@ use crate::rng::Rng;
 use crate::sim_state::SimState;
 use crate::trace::Trace;
 use backups::BackupClient;
-use event::{Event, Local, Timed};
-use linearizable::{Bugs, RegisterClients};
+use event::{Event, ProcessEvent, ScheduledEvent};
+use linearizable::{PaxosBugState, RegisterClients};
 use mks_logic::model::id::NodeId;
 use mks_logic::protocol::event::{Effect, Input};
 use mks_logic::protocol::request::Request;
@@ -48,14 +48,14 @@ pub struct World {
     pub(crate) watchers: Vec<Watcher>,
     pub(crate) registers: RegisterClients,
     pub(crate) backups: BackupClient,
-    pub(crate) bugs: Bugs,
+    pub(crate) bugs: PaxosBugState,
     /// Set while a clock is about to jump in the next Paxos round: for how long it will stay ahead.
     pub(crate) next_round_jump_us: Option<u64>,
     pub(crate) net: Network,
     pub(crate) fault_rngs: Vec<Rng>,
     pub(crate) rng: Rng,
     pub(crate) node_rng: Rng,
-    pub(crate) heap: BinaryHeap<Timed>,
+    pub(crate) heap: BinaryHeap<ScheduledEvent>,
     scheduled: u64,
     invariants: Vec<Box<dyn Invariant>>,
     effects: Vec<Effect>,
@@ -85,7 +85,7 @@ impl World {
                     self.step(id, Input::Tick);
                 }
                 _ if next <= end => {
-                    let Some(Timed { at, event }) = self.heap.pop() else { return };
+                    let Some(ScheduledEvent { at, event }) = self.heap.pop() else { return };
                     self.sim.now_us = at.0.0;
                     self.handle(event);
                 }
@@ -152,14 +152,14 @@ impl World {
 
     pub(crate) fn schedule(&mut self, after_us: u64, event: Event) {
         self.scheduled += 1;
-        self.heap.push(Timed { at: Reverse((self.sim.now_us + after_us, self.scheduled)), event });
+        self.heap.push(ScheduledEvent { at: Reverse((self.sim.now_us + after_us, self.scheduled)), event });
     }
 
     pub(crate) fn machine(&mut self, id: NodeId) -> &mut Machine {
         &mut self.sim.machines[id.0 as usize - 1]
     }
 
-    pub(crate) fn local(&mut self, node: NodeId, after_us: u64, what: Local) {
+    pub(crate) fn schedule_local(&mut self, node: NodeId, after_us: u64, what: ProcessEvent) {
         let boot_id = self.machine(node).boot_id;
         self.schedule(after_us, Event::Local { node, boot_id, what });
     }

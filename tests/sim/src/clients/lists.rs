@@ -21,7 +21,8 @@ const SORT_KEYS: u64 = 5;
 
 /// Returns test key number `i` for runs with range reads. Consecutive keys share a partition key.
 pub(crate) fn key(i: u64) -> Key {
-    let (partition_key, sort_key) = (format!("list {}", i / SORT_KEYS), format!("{}", i % SORT_KEYS));
+    let partition_key = format!("list {}", i / SORT_KEYS);
+    let sort_key = format!("{}", i % SORT_KEYS);
     Key { keyspace: KEYSPACE, partition_key: partition_key.into(), sort_key: sort_key.into() }
 }
 
@@ -30,7 +31,8 @@ pub(crate) fn generate(rng: &mut Rng, key: &Key) -> Option<Listing> {
     if !rng.chance(PAGES_PERCENT) {
         return None;
     }
-    let (limit, scans) = (rng.pick(&[1, 2, 3, 1_000]), rng.chance(40));
+    let limit = rng.pick(&[1, 2, 3, 1_000]);
+    let scans = rng.chance(40);
     let span = if scans {
         Span::of_partition(key.keyspace, key.place(PARTITION_BITS).partition)
     } else {

@@ -83,7 +83,8 @@ struct Search<'a> {
 pub fn check(calls: &[Call], expiries: &BTreeMap<u64, TimeUs>) -> Result<(), String> {
     let (mut known, unknown): (Vec<&Call>, Vec<&Call>) = calls.iter().partition(|call| call.ended.is_some());
     known.sort_by_key(|call| call.began);
-    let (mut placed, mut used) = (vec![false; known.len()], vec![false; unknown.len()]);
+    let mut placed = vec![false; known.len()];
+    let mut used = vec![false; unknown.len()];
     let effects = unknown.iter().map(|call| Effect::of(call, calls, expiries)).collect();
     let mut search = Search { known, unknown, effects, expiries, visited: BTreeMap::new(), states: 0, stuck_at: 0 };
     if search.continues(None, None, &mut placed, &mut used) {

@@ -70,7 +70,7 @@ pub trait Invariant {
         Ok(())
     }
 
-    /// Called after a node has applied an entry of the cluster's metadata log, or has started from its stored state.
+    /// Called after a node has applied an entry of the epoch log, or has started from its stored state.
     fn applied(&mut self, _sim: &SimState, _node: NodeId) -> Verdict {
         Ok(())
     }
@@ -118,15 +118,15 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<durability::acks::Acks>::default(),
         Box::<durability::backups::Backups>::default(),
         Box::<node::bounds::Bounds>::default(),
-        Box::<durability::chosen::Chosen>::default(),
+        Box::<durability::chosen::ChosenValues>::default(),
         Box::<durability::convergence::Convergence>::default(),
         Box::<consistency::data_types::DataTypes>::default(),
         Box::<durability::dots::Dots>::default(),
         Box::<cluster::drops::Drops>::default(),
         Box::<cluster::epochs::Epochs>::default(),
         Box::<consistency::expiry::Expiry>::default(),
-        Box::<cluster::forks::Forks>::default(),
-        Box::<node::future::Future>::default(),
+        Box::<cluster::forks::SameRing>::default(),
+        Box::<node::future::ClockBound>::default(),
         Box::<durability::handover::Handover>::default(),
         Box::<consistency::joins::Joins>::default(),
         Box::<node::leftovers::Leftovers>::default(),
@@ -139,7 +139,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<node::meta_cache::MetaCache>::default(),
         Box::<consistency::phantoms::Phantoms>::default(),
         Box::<consistency::ranges::Ranges>::default(),
-        Box::<cluster::replaced::Replaced>::default(),
+        Box::<cluster::replaced::ReusedNames>::default(),
         Box::<node::replies::Replies>::default(),
         Box::<cluster::rights::Rights>::default(),
         Box::<durability::scrub::Scrub>::default(),
@@ -159,7 +159,7 @@ pub(crate) fn of_nodes() -> Vec<Box<dyn Invariant>> {
         Box::<node::bounds::Bounds>::default(),
         Box::<durability::dots::Dots>::default(),
         Box::<cluster::epochs::Epochs>::default(),
-        Box::<cluster::forks::Forks>::default(),
+        Box::<cluster::forks::SameRing>::default(),
         Box::<durability::scrub::Scrub>::default(),
         Box::<node::digests::Digests>::default(),
     ]

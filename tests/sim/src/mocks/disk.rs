@@ -142,7 +142,8 @@ impl Disk {
     /// Lets the cache hold whole records. With `stay_stale`, it keeps them when their keys change.
     pub fn cache_records(&self, stay_stale: bool) {
         let mut state = self.state();
-        (state.caches_records, state.stale_records) = (true, stay_stale.then(Rows::new));
+        state.caches_records = true;
+        state.stale_records = stay_stale.then(Rows::new);
     }
 
     /// Makes every later fsync report success without persisting anything.
@@ -220,7 +221,8 @@ impl Disk {
     /// Replaces all data by those of a snapshot.
     pub fn roll_back_to(&self, copy: &Self) {
         let mut state = self.state();
-        (state.rows, state.unsynced) = (copy.state().rows.clone(), Default::default());
+        state.rows = copy.state().rows.clone();
+        state.unsynced = Default::default();
     }
 
     /// Returns a record as it was written, without injected I/O errors or corruption.
@@ -241,7 +243,8 @@ impl Disk {
     #[must_use]
     pub fn hints(&self, synced: bool) -> Vec<HintId> {
         let state = self.state();
-        let (rows, unsynced) = (&state.rows[Table::Hints as usize], &state.unsynced[Table::Hints as usize]);
+        let rows = &state.rows[Table::Hints as usize];
+        let unsynced = &state.unsynced[Table::Hints as usize];
         let lasts = |key: &&Bytes| !synced || !matches!(unsynced.get(*key), Some(None));
         // A deleted hint reappears after a power cut if the deletion was not fsynced.
         let back = unsynced.iter().filter(|(_, before)| synced && before.is_some()).map(|(key, _)| key);
@@ -284,7 +287,8 @@ impl MetaCache for Disk {
     }
 
     fn load(&self, key: &[u8], want: Want, read: ReadRecord<'_>) -> Result<Record, Refused> {
-        let ((record, encoded), mut state) = (read()?, self.state());
+        let (record, encoded) = read()?;
+        let mut state = self.state();
         if state.caches_records {
             state.cache().offer(fingerprint(key), &record, (want == Want::Record).then_some(&encoded));
         }

@@ -1,5 +1,5 @@
-//! A model of the epoch log (the replicated log of cluster metadata) with Raft's guarantee: every node receives the
-//! same entries in the same order, after any delay.
+//! A model of the epoch log with Raft's guarantee: every node receives the same entries in the same order, after any
+//! delay.
 
 pub use crate::plan::PARTITION_BITS;
 
@@ -25,7 +25,7 @@ pub const NEIGHBOUR: KeyspaceId = KeyspaceId(3);
 const FIRST_VERSION: &str = "1";
 const NEXT_VERSION: &str = "2";
 
-/// All entries of the epoch log (the Raft log of cluster metadata) since the start of the run.
+/// All entries of the epoch log since the start of the run.
 #[derive(Debug, Default)]
 pub struct Log {
     pub entries: Vec<Entry>,
@@ -33,7 +33,7 @@ pub struct Log {
     pub state: Arc<State>,
     /// The cluster state after each log entry.
     pub states: Vec<Arc<State>>,
-    /// Until this time, the simulated Raft log has no majority and commits nothing.
+    /// Until this time, the simulated epoch log has no majority and commits nothing.
     pub stalled_until: u64,
     /// Whether the Raft leader's next proposal is already in the simulator's event queue.
     pub lead_scheduled: bool,
@@ -60,7 +60,7 @@ impl Log {
     }
 }
 
-/// Returns the metadata log entry that a node proposes at each start, to join or rejoin the cluster.
+/// Returns the epoch log entry that a node proposes at each start, to join or rejoin the cluster.
 #[must_use]
 pub fn open(node: NodeId, boot_id: u128) -> Entry {
     let at = |port: u64| format!("node-{}.test:{port}", node.0);
@@ -142,7 +142,10 @@ pub fn begin(plan: &Plan) -> Arc<State> {
         for (plugin, name, version) in
             [(resolver_hash, name, FIRST_VERSION), next, (SHADOW_PLUGIN, "rival", FIRST_VERSION)]
         {
-            let (node, name, version, bytes) = (NodeId(1), name.to_string(), version.to_string(), 1);
+            let node = NodeId(1);
+            let name = name.to_string();
+            let version = version.to_string();
+            let bytes = 1;
             let install = Entry::InstallPlugin { plugin, node, name, version, bytes, role };
             let holds = (2..=plan.nodes).map(|node| Entry::HoldPlugin { plugin, node: NodeId(node) });
             for entry in std::iter::once(install).chain(holds) {

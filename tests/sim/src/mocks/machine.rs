@@ -30,7 +30,7 @@ pub struct Machine {
     /// The users and access rights that this node enforces.
     pub enforced: Access,
     pub disk: Disk,
-    pub marks: Marks,
+    pub marks: DiskMarks,
     /// The in-memory hashes of stored records, which anti-entropy compares between replicas.
     pub digests: SharedDigests,
     /// The keys that were restored after corruption and still await an anti-entropy check. Loaded from disk at startup.
@@ -40,20 +40,20 @@ pub struct Machine {
     pub plugins: MockPlugins,
     /// This node's view of the cluster state, from the log entries that it has applied.
     pub state: Arc<State>,
-    /// The number of entries of the cluster's metadata log that this node has applied.
+    /// The number of entries of the epoch log that this node has applied.
     pub applied: usize,
     /// Earlier cluster states of this node, so that a power cut can roll it back to its last fsync. Each entry holds:
     /// - the disk's fsync count when the state was replaced
     /// - the state
     /// - the number of log entries that the state includes
     pub unsynced: Vec<(u64, Arc<State>, usize)>,
-    /// Until this time, the node receives no entries of the cluster's metadata log.
+    /// Until this time, the node receives no entries of the epoch log.
     pub log_lag_until: u64,
     /// Writes that wait for the next group commit.
     pub waiting: Vec<WriteJob>,
-    /// The CRDT operations that this node has run. Only the injected bug [`Mutation::ApplyAgain`] uses them.
+    /// The CRDT operations that this node has run. Only the injected bug `Mutation::ApplyAgain` uses them.
     pub operations: Vec<Bytes>,
-    /// The epoch up to which the injected bug [`Mutation::PurgeEarly`] has purged tombstones.
+    /// The epoch up to which the injected bug `Mutation::PurgeEarly` has purged tombstones.
     pub purged_early: Epoch,
     /// Whether the node's next group commit is already in the simulator's event queue.
     pub committing: bool,
@@ -92,7 +92,7 @@ impl Machine {
             level: LEVEL,
             enforced: Access::default(),
             disk: Disk::default(),
-            marks: Marks::default(),
+            marks: DiskMarks::default(),
             digests: SharedDigests::default(),
             unverified: Vec::new(),
             dots: DotAllocator::default(),
@@ -167,7 +167,7 @@ impl Machine {
 
 /// What a machine keeps on its disk to recognize old copies.
 #[derive(Debug, Default)]
-pub struct Marks {
+pub struct DiskMarks {
     pub(crate) history: DiskHistory,
     pub(crate) witness: Witness,
     /// For each peer, the fsyncs that its disk had made when its admitted process sent the latest frame. The simulator

@@ -220,7 +220,8 @@ fn only_hints(seed: u64) -> Plan {
 
 /// Hints are the only copies of writes, and wait for many epochs.
 fn old_hints(seed: u64) -> Plan {
-    let (faults, plan) = (FaultSet::default().with(Fault::DiskFull), only_hints(seed));
+    let faults = FaultSet::default().with(Fault::DiskFull);
+    let plan = only_hints(seed);
     let limits = Limits { hint_retry_ms: 700, move_retry_ms: 40, ..plan.limits };
     Plan { faults, epoch_us: 50 * MS, limits, ..plan }
 }
@@ -259,7 +260,8 @@ fn ranges(seed: u64) -> Plan {
 
 /// Clients watch keys that are written about once, so that no later change hides one that they have missed.
 fn watches(seed: u64) -> Plan {
-    let (limits, plan) = (Limits { page_records_max: 1, ..usual_limits() }, busy(seed, Workload::Registers, &[]));
+    let limits = Limits { page_records_max: 1, ..usual_limits() };
+    let plan = busy(seed, Workload::Registers, &[]);
     Plan { watched: true, keys: 100, operations: 150, think_us: 20 * MS, load_us: 600 * MS, limits, ..plan }
 }
 
@@ -339,7 +341,8 @@ fn moving_registers(seed: u64) -> Plan {
 
 /// The first owner of a counter wakes up with writes that the key has applied and forgotten meanwhile.
 fn paused_owner(seed: u64) -> Plan {
-    let (paxos, limits) = (PaxosPlan { typed: true, ..REGISTERS }, Limits { trail_writes_max: 1, ..usual_limits() });
+    let paxos = PaxosPlan { typed: true, ..REGISTERS };
+    let limits = Limits { trail_writes_max: 1, ..usual_limits() };
     let plan = busy(seed, Workload::Registers, &[Fault::OwnerPause]);
     Plan { paxos: Some(paxos), keys: 1, clients: 8, load_us: 2_000 * MS, every_us: 500 * MS, limits, ..plan }
 }
@@ -376,6 +379,7 @@ fn outbid_restart(seed: u64) -> Plan {
 
 /// The keys are in all partitions, so that the script finds one that moves in the way it needs.
 fn outbid_move(seed: u64) -> Plan {
-    let (faults, plan) = (FaultSet::default().with(Fault::Members), outbid(seed, Script::ReadAfterMove));
+    let faults = FaultSet::default().with(Fault::Members);
+    let plan = outbid(seed, Script::ReadAfterMove);
     Plan { faults, spares: 1, keys: 100, lasting_us: 20 * MS, ..plan }
 }

@@ -30,7 +30,8 @@ pub(super) fn quorums(rng: &mut Rng, nodes: u64) -> (u8, u8, u8) {
 /// Picks the workload of a simulation run. Each family of workloads has its own random number generator. Adding a
 /// family therefore leaves the run's other random parameters unchanged.
 fn workload(seed: u64, rng: &mut Rng) -> Workload {
-    let (plain, mut causal) = (rng.pick(Workload::PLAIN), Rng::new(seed, part::CAUSAL));
+    let plain = rng.pick(Workload::PLAIN);
+    let mut causal = Rng::new(seed, part::CAUSAL);
     let kind = if causal.chance(35) { causal.pick(Workload::CAUSAL) } else { plain };
     let mut typed = Rng::new(seed, part::TYPED);
     let kind = if typed.chance(25) { typed.pick(Workload::TYPED) } else { kind };

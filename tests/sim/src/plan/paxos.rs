@@ -48,9 +48,11 @@ impl Plan {
     /// Derives a run with a linearizable keyspace from a seed.
     #[must_use]
     pub fn linearizable(seed: u64) -> Self {
-        let (mut plan, mut rng) = (Self::draw(seed), Rng::new(seed, part::PAXOS));
+        let mut plan = Self::draw(seed);
+        let mut rng = Rng::new(seed, part::PAXOS);
         let (typed, bursts) = (rng.chance(20), rng.chance(40));
-        let (lost_percent, repair_percent) = (rng.pick(&[0, 0, 5, 20, 50]), rng.pick(&[0, 0, 10, 50]));
+        let lost_percent = rng.pick(&[0, 0, 5, 20, 50]);
+        let repair_percent = rng.pick(&[0, 0, 10, 50]);
         let lost_percent = if bursts { 20 + lost_percent } else { lost_percent };
         plan.paxos = Some(PaxosPlan {
             typed,
@@ -61,16 +63,20 @@ impl Plan {
             ..PaxosPlan::REGISTERS
         });
         let Copies { n, r, w } = Copies::majority(plan.quorums.0);
-        (plan.quorums, plan.durability) = ((n, r, w), Durability::Sync);
+        plan.quorums = (n, r, w);
+        plan.durability = Durability::Sync;
         if plan.workload != Workload::Tombstones {
             plan.workload = Workload::Registers;
         }
         // Such a keyspace exists only after an upgrade has ended, and its mock plugins are built in.
         plan.faults = plan.faults.without(FaultSet::default().with(Fault::Releases).with(Fault::Quarantine));
-        (plan.neighbour, plan.delete_once) = (false, false);
+        plan.neighbour = false;
+        plan.delete_once = false;
         (plan.watched, plan.ttl_ms) = if typed { (false, 0) } else { (plan.watched, plan.ttl_ms) };
         if bursts {
-            (plan.keys, plan.lists, plan.watched) = (rng.between(15, 40), false, false);
+            plan.keys = rng.between(15, 40);
+            plan.lists = false;
+            plan.watched = false;
             // Tombstone GC would soon make all owners equal, so delay it in half of these runs.
             plan.epoch_us = rng.pick(&[plan.epoch_us, plan.load_us.min(3_000 * MS)]);
             if rng.chance(40) {
@@ -82,8 +88,12 @@ impl Plan {
 
     /// Leaves a single class of faults, so that unfinished rounds are not settled by accident before it strikes.
     fn with_only(self, fault: Fault) -> Self {
-        let (faults, spares) = (FaultSet::default().with(fault), if fault == Fault::Members { 2 } else { 0 });
-        let (load_us, every_us, lasting_us, lag_us) = (2_500 * MS, 2_000 * MS, 50 * MS, 5 * MS);
+        let faults = FaultSet::default().with(fault);
+        let spares = if fault == Fault::Members { 2 } else { 0 };
+        let load_us = 2_500 * MS;
+        let every_us = 2_000 * MS;
+        let lasting_us = 50 * MS;
+        let lag_us = 5 * MS;
         let plan =
             Self { faults, spares, load_us, every_us, lasting_us, lag_us, epoch_us: load_us, behind_us: 0, ..self };
         Self { workload: Workload::Registers, quorums: (3, 2, 2), operations: 400, rests: false, ttl_ms: 0, ..plan }
@@ -101,7 +111,9 @@ impl Plan {
             self.faults = self.faults.with(Fault::LateRetry);
         }
         self.paxos = Some(PaxosPlan { overlap_percent: rng.pick(&[0, 10, 30]), wrong_clocks: rng.chance(50), ..paxos });
-        (self.keys, self.lists, self.limits.trail_writes_max) = (1, false, rng.between(1, 6) as usize);
+        self.keys = 1;
+        self.lists = false;
+        self.limits.trail_writes_max = rng.between(1, 6) as usize;
         self
     }
 }

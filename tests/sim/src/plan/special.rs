@@ -94,7 +94,8 @@ impl Plan {
     /// send only a few requests a day and background work is rare.
     #[must_use]
     pub fn month(seed: u64) -> Self {
-        let (mut rng, hour_ms) = (Rng::new(seed, part::MONTH), 3_600_000);
+        let mut rng = Rng::new(seed, part::MONTH);
+        let hour_ms = 3_600_000;
         let hour_us = hour_ms * MS;
         let faults = [Fault::Kill, Fault::PowerCut, Fault::Cut, Fault::LogLag, Fault::Late];
         let faults = faults.iter().copied().filter(|_| rng.chance(50)).fold(FaultSet::default(), FaultSet::with);

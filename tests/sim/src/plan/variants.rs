@@ -73,12 +73,12 @@ const PURGING_FAULTS: [Fault; 14] = [
 impl Plan {
     /// Lets each part of the simulation change the plan, with its own random number generator.
     pub(super) fn variants(self) -> Self {
-        self.members()
+        self.membership_changes()
             .epochs()
             .tombstone_gc()
-            .copies()
-            .pages()
-            .keeps()
+            .replication_changes()
+            .small_sync_messages()
+            .kept_partitions()
             .quarantine()
             .upgrade()
             .neighbour()
@@ -96,7 +96,7 @@ impl Plan {
     }
 
     /// Makes the epoch advance periodically under load, so that tombstone GC runs while faults are injected. An epoch
-    /// lasts at least twice the metadata log's delivery delay.
+    /// lasts at least twice the epoch log's delivery delay.
     ///
     /// In some runs, also switches a node off for days.
     fn epochs(mut self) -> Self {
@@ -165,10 +165,15 @@ impl Plan {
     pub(super) fn with_late_hints(mut self) -> Self {
         self.delete_once = true;
         self.faults = FaultSet::default().with(Fault::Isolate);
-        (self.behind_us, self.lag_us) = (self.epoch_us, self.epoch_us / 8);
-        (self.lasting_us, self.every_us) = (3 * self.epoch_us, 1_000 * MS);
-        (self.nodes, self.spares) = (4, 0);
-        (self.keys, self.clients, self.operations) = (80, 6, 800);
+        self.behind_us = self.epoch_us;
+        self.lag_us = self.epoch_us / 8;
+        self.lasting_us = 3 * self.epoch_us;
+        self.every_us = 1_000 * MS;
+        self.nodes = 4;
+        self.spares = 0;
+        self.keys = 80;
+        self.clients = 6;
+        self.operations = 800;
         self.skew_ms = 20;
         self.limits.hint_retry_ms = 15 * self.epoch_us / MS;
         self
@@ -185,7 +190,7 @@ impl Plan {
 
     /// Enables membership changes in some runs. Half of these runs use busy clients and few other faults, so that many
     /// requests overlap each phase of a change.
-    fn members(mut self) -> Self {
+    fn membership_changes(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::MEMBERS);
         if !rng.chance(40) {
             return self;
@@ -212,7 +217,7 @@ impl Plan {
     }
 
     /// Enables changes of the replication factor in some simulation runs.
-    fn copies(mut self) -> Self {
+    fn replication_changes(mut self) -> Self {
         if Rng::new(self.seed, part::COPIES).chance(COPIES_PERCENT) {
             self.faults = self.faults.with(Fault::Copies);
         }
@@ -240,7 +245,7 @@ impl Plan {
 
     /// Limits anti-entropy messages to a few records in some runs. Comparing two replicas then takes many messages, as
     /// it does with millions of records.
-    fn pages(mut self) -> Self {
+    fn small_sync_messages(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::PAGES);
         if rng.chance(PAGES_PERCENT) {
             self.limits.sync_message_bytes_max = rng.pick(&[1, 150, 400]);
@@ -250,7 +255,7 @@ impl Plan {
 
     /// In some runs, an old owner keeps its copy of a moved partition for a while. This tests moving a partition back
     /// to a node with stale data.
-    fn keeps(mut self) -> Self {
+    fn kept_partitions(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::KEEPS);
         if rng.chance(KEEPS_PERCENT) {
             self.limits.move_keep_ms = rng.pick(&[50, 300, 2_000]);
@@ -278,7 +283,7 @@ impl Plan {
 
     /// Makes some runs test a rolling upgrade, by starting all machines with an older release. Skips runs that test
     /// delayed hints, because they need node 1 to stay up.
-    pub(crate) fn releases(mut self) -> Self {
+    fn releases(mut self) -> Self {
         if !self.delete_once && Rng::new(self.seed, part::RELEASES).chance(RELEASES_PERCENT) {
             self.faults = self.faults.with(Fault::Releases);
         }
@@ -286,7 +291,7 @@ impl Plan {
     }
 
     /// Enables two faults in some simulation runs: wall clocks that are far ahead, and restarts of the whole cluster.
-    pub(crate) fn set_back(mut self) -> Self {
+    fn set_back(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::SET_BACK);
         let (set_back, restart) = (rng.chance(SET_BACK_PERCENT), rng.chance(RESTART_PERCENT));
         if set_back && !self.delete_once {
@@ -307,7 +312,7 @@ impl Plan {
     }
 
     /// Makes some simulation runs repeatedly create and drop a temporary keyspace.
-    pub(crate) fn drops(mut self) -> Self {
+    fn drops(mut self) -> Self {
         if Rng::new(self.seed, part::DROPS).chance(DROPS_PERCENT) {
             self.faults = self.faults.with(Fault::Drop);
         }
@@ -315,7 +320,7 @@ impl Plan {
     }
 
     /// Enables random changes of users, roles and tokens in some simulation runs.
-    pub(crate) fn access(mut self) -> Self {
+    fn access(mut self) -> Self {
         if Rng::new(self.seed, part::ACCESS).chance(ACCESS_PERCENT) {
             self.faults = self.faults.with(Fault::Access);
         }
@@ -323,7 +328,7 @@ impl Plan {
     }
 
     /// Enables range reads and scans in some simulation runs, with several sort keys for each partition key.
-    pub(crate) fn lists(mut self) -> Self {
+    fn lists(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::LISTS);
         let fits = !self.delete_once && !self.neighbour && self.workload != Workload::Tombstones;
         if fits && rng.chance(LISTS_PERCENT) {
@@ -337,7 +342,7 @@ impl Plan {
 
     /// Adds watching clients to some simulation runs. Skips runs with resolver faults, because unresolved siblings
     /// would stay in a client's copy of the watched keys.
-    pub(crate) fn watchers(mut self) -> Self {
+    fn watchers(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::WATCHERS);
         let resolves = !self.faults.has(Fault::Resolver) && !self.faults.has(Fault::Quarantine);
         let has_capacity = self.limits.operations_max == Limits::default().operations_max;
@@ -349,14 +354,14 @@ impl Plan {
         self
     }
 
-    pub(crate) fn old_disks(mut self) -> Self {
+    fn old_disks(mut self) -> Self {
         if !self.delete_once && Rng::new(self.seed, part::OLD_DISKS).chance(OLD_DISKS_PERCENT) {
             self.faults = self.faults.with(Fault::OldDisk);
         }
         self
     }
 
-    pub(crate) fn lone_owners(self) -> Self {
+    fn lone_owners(self) -> Self {
         let is_chosen = Rng::new(self.seed, part::LONE_OWNERS).chance(LONE_OWNERS_PERCENT);
         if self.workload == Workload::Counts && is_chosen { self.with_lone_owners() } else { self }
     }
@@ -379,7 +384,7 @@ impl Plan {
     ///
     /// Half of these runs also exercise tombstone GC. GC then runs often, and clients pause long enough for deleted and
     /// expired records to be purged.
-    pub(crate) fn endings(mut self) -> Self {
+    fn endings(mut self) -> Self {
         let mut rng = Rng::new(self.seed, part::ENDINGS);
         if self.delete_once || self.neighbour || self.workload.is_joined() || !rng.chance(ENDINGS_PERCENT) {
             return self;
@@ -395,11 +400,16 @@ impl Plan {
             let kept = PURGING_FAULTS.into_iter().filter(|fault| self.faults.has(*fault) && rng.chance(60));
             self.faults = kept.fold(FaultSet::default(), FaultSet::with);
             self.spares = if self.faults.has(Fault::Members) { self.spares } else { 0 };
-            (self.rests, self.load_us, self.think_us) = (true, 8_000 * MS, 10 * MS);
-            (self.keys, self.operations) = (self.keys.max(rng.between(2, 10)), rng.between(150, 300));
+            self.rests = true;
+            self.load_us = 8_000 * MS;
+            self.think_us = 10 * MS;
+            self.keys = self.keys.max(rng.between(2, 10));
+            self.operations = rng.between(150, 300);
             self.epoch_us = rng.between(50, 120) * MS;
-            (self.lag_us, self.delay_us) = (rng.pick(&[MS, self.epoch_us / 8]), rng.pick(&[1, 3]) * MS);
-            (self.every_us, self.lasting_us) = (rng.between(700, 2_500) * MS, rng.between(3, 10) * self.epoch_us);
+            self.lag_us = rng.pick(&[MS, self.epoch_us / 8]);
+            self.delay_us = rng.pick(&[1, 3]) * MS;
+            self.every_us = rng.between(700, 2_500) * MS;
+            self.lasting_us = rng.between(3, 10) * self.epoch_us;
             self.limits = Limits { move_retry_ms: 40, hint_retry_ms: 100, hint_after_ms: 50, ..self.limits };
         }
         self

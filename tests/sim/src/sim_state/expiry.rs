@@ -42,7 +42,8 @@ impl SimState {
     /// When a value expires whose expiry is `at_ms`, in Unix milliseconds.
     #[must_use]
     pub fn expiry(&self, at_ms: u64) -> Expiry {
-        let (ClockErrors { behind_ms, ahead_ms }, after_ms) = (self.clock_errors, at_ms - START_MS);
+        let ClockErrors { behind_ms, ahead_ms } = self.clock_errors;
+        let after_ms = at_ms - START_MS;
         Expiry { earliest: after_ms.saturating_sub(ahead_ms + 1) * MS, latest: (after_ms + behind_ms + 1) * MS }
     }
 }

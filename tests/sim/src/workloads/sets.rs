@@ -12,7 +12,8 @@ pub(super) fn generate(generator: &mut Generator<'_>) -> Generated {
         75..80 => generator.put(at, false),
         80..85 => generator.delete(at),
         _ => {
-            let (mut items, mut observed) = (Vec::new(), Vec::new());
+            let mut items = Vec::new();
+            let mut observed = Vec::new();
             for at in 0..generator.keys.len() {
                 let known = generator.known.get(&at).cloned();
                 let deletes = known.is_some() && generator.rng.chance(20);

@@ -14,7 +14,8 @@ pub(super) fn generate(generator: &mut Generator<'_>) -> Operation {
     let values = if generator.delete_once { 1 } else { VALUES };
     let of = |value: u64| generator.keys[(value / values) as usize % generator.keys.len()].clone();
     // `last` is the key that the latest put wrote, and `next` is the key that the next put will write.
-    let (last, next) = (of(written.saturating_sub(1)), of(written));
+    let last = of(written.saturating_sub(1));
+    let next = of(written);
     match generator.rng.below(100) {
         0..15 => Operation::Get { key: last },
         15..25 => Operation::Get { key: generator.key() },

@@ -1,7 +1,7 @@
 //! Handles one event: passes inputs to nodes, and executes their effects.
 
 use super::World;
-use super::event::{Event, Frame, Local};
+use super::event::{Event, Frame, ProcessEvent};
 use crate::fault::Fault;
 use crate::mutation::Mutation;
 use crate::plan::MS;
@@ -21,7 +21,7 @@ impl World {
         }
         match event {
             Event::Arrive { from, to, connection, boot_id, header, frame } => {
-                self.arrive((from, to), (connection, boot_id), header, frame);
+                self.arrive(from, to, connection, boot_id, header, frame);
             }
             Event::Late { from, to, boot_id, clock, message } => {
                 if self.machine(to).boot_id == boot_id {
@@ -45,16 +45,16 @@ impl World {
             Event::Local { node, boot_id, what } => {
                 if self.machine(node).boot_id == boot_id && self.machine(node).node.is_some() {
                     match what {
-                        Local::Commit => self.commit(node),
-                        Local::Sync(written) => self.sync(node, written),
-                        Local::Read(job) => self.read(node, *job, 0),
-                        Local::List(job) => self.list(node, *job, 0),
-                        Local::Move(job) => self.moves(node, job),
-                        Local::Die => {
+                        ProcessEvent::Commit => self.commit(node),
+                        ProcessEvent::Sync(written) => self.sync(node, written),
+                        ProcessEvent::Read(job) => self.read(node, *job, 0),
+                        ProcessEvent::List(job) => self.list(node, *job, 0),
+                        ProcessEvent::Move(job) => self.moves(node, job),
+                        ProcessEvent::Die => {
                             let lasts = self.rng.between(5 * MS, 100 * MS);
                             self.crash(node, self.sim.plan.loses_power(), lasts);
                         }
-                        Local::Input(input) => self.step(node, *input),
+                        ProcessEvent::Input(input) => self.step(node, *input),
                     }
                 }
             }

@@ -19,18 +19,20 @@ impl World {
         self.schedule(delay, Event::Propose(Box::new(entry)));
     }
 
-    /// With a chance of 60 %, makes a random set of nodes lag behind the cluster's metadata log. Called whenever a
-    /// membership change or a partition move enters its next phase.
+    /// With a chance of 60 %, makes a random set of nodes lag behind the epoch log. Called whenever a membership change
+    /// or a partition move enters its next phase.
     fn lag_random_nodes(&mut self) {
         if self.sim.phase != Phase::Safety {
             return;
         }
-        let (machines, lasting) = (self.sim.plan.machines(), self.sim.plan.lasting_us);
+        let machines = self.sim.plan.machines();
+        let lasting = self.sim.plan.lasting_us;
         let rng = &mut self.fault_rngs[Fault::Members as usize];
         if !rng.chance(60) {
             return;
         }
-        let (lasts, who) = (rng.between(lasting / 4, 2 * lasting), rng.draw());
+        let lasts = rng.between(lasting / 4, 2 * lasting);
+        let who = rng.draw();
         let until = self.sim.now_us + lasts;
         for id in (1..=machines).filter(|id| who >> id & 1 == 1).map(NodeId) {
             let machine = self.machine(id);
@@ -108,9 +110,10 @@ impl World {
         }
     }
 
-    /// Makes a simulated node apply the cluster's metadata log up to, but excluding, the index `upto`.
+    /// Makes a simulated node apply the epoch log up to, but excluding, the index `upto`.
     pub(crate) fn deliver(&mut self, id: NodeId, upto: usize) {
-        let (now_us, mutation) = (self.sim.now_us, self.sim.plan.mutation);
+        let now_us = self.sim.now_us;
+        let mutation = self.sim.plan.mutation;
         let machine = self.machine(id);
         if machine.node.is_none() {
             return;
@@ -174,8 +177,7 @@ impl World {
         }
     }
 
-    /// Proposes a node's entry to the cluster's metadata log. 10 % of these proposals are lost on the way to the Raft
-    /// leader.
+    /// Proposes a node's entry to the epoch log. 10 % of these proposals are lost on the way to the Raft leader.
     pub(super) fn propose_lossy(&mut self, entry: Entry) {
         if self.rng.chance(10) {
             return;

@@ -19,7 +19,7 @@ pub(crate) enum Event {
         connection: u32,
         /// Identifies the receiver's process at the time of sending, to detect a restart before the message arrives.
         boot_id: u128,
-        header: Header,
+        header: FrameHeader,
         frame: Frame,
     },
     /// A write reaches a replica long after its connection broke.
@@ -49,9 +49,9 @@ pub(crate) enum Event {
     Local {
         node: NodeId,
         boot_id: u128,
-        what: Local,
+        what: ProcessEvent,
     },
-    /// A node receives the cluster's metadata log up to, but excluding, the index `upto`.
+    /// A node receives the epoch log up to, but excluding, the index `upto`.
     Deliver {
         node: NodeId,
         upto: usize,
@@ -100,7 +100,7 @@ impl Event {
 
 /// A scheduled event for one node's process. The event is dropped if that process crashes before the event is due.
 #[derive(Debug)]
-pub(crate) enum Local {
+pub(crate) enum ProcessEvent {
     Commit,
     /// The fsync of committed writes, on a node that syncs apart from its commits.
     Sync(Vec<(WriteJob, WriteOutcome)>),
@@ -144,31 +144,31 @@ pub(crate) enum Frame {
 
 /// What every frame tells about its sender.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Header {
+pub(crate) struct FrameHeader {
     pub(super) clock: Clocks,
     pub(super) mark: DiskMark,
 }
 
-pub(crate) struct Timed {
+pub(crate) struct ScheduledEvent {
     pub(crate) at: Reverse<(u64, u64)>,
     pub(crate) event: Event,
 }
 
-impl PartialEq for Timed {
+impl PartialEq for ScheduledEvent {
     fn eq(&self, other: &Self) -> bool {
         self.at == other.at
     }
 }
 
-impl Eq for Timed {}
+impl Eq for ScheduledEvent {}
 
-impl PartialOrd for Timed {
+impl PartialOrd for ScheduledEvent {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Timed {
+impl Ord for ScheduledEvent {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         self.at.cmp(&other.at)
     }

@@ -35,7 +35,8 @@ impl World {
         if self.sim.phase != Phase::Safety {
             return;
         }
-        let (every, lasting) = (self.sim.plan.every_us, self.sim.plan.lasting_us);
+        let every = self.sim.plan.every_us;
+        let lasting = self.sim.plan.lasting_us;
         let rng = &mut self.fault_rngs[fault as usize];
         let pause = rng.between(every / 4, every * 2);
         let (a, b, lasts) = {
@@ -57,17 +58,18 @@ impl World {
         self.schedule(pause, Event::Fault(fault));
         self.report.count(fault);
         self.note(|| format!("FAULT {} {a} {b} for {} ms", fault.name(), lasts / MS));
-        self.inject(fault, (a, b), lasts, number);
+        self.inject(fault, a, b, lasts, number);
     }
 
     fn quarantine(&mut self, node: NodeId, lasts: u64, number: u64) {
-        let (plugin, reason) = (self.sim.log.plugin(), "injected fault".into());
+        let plugin = self.sim.log.plugin();
+        let reason = "injected fault".into();
         self.propose(Entry::QuarantinePlugin { plugin, node, reason });
         self.propose(shadow(number.is_multiple_of(2)));
         self.schedule(lasts, Event::FaultEnd(FaultEnd::Quarantine));
     }
 
-    fn inject(&mut self, fault: Fault, (a, b): (NodeId, NodeId), lasts: u64, number: u64) {
+    fn inject(&mut self, fault: Fault, a: NodeId, b: NodeId, lasts: u64, number: u64) {
         let now_us = self.sim.now_us;
         match fault {
             Fault::Break => self.break_stream(a, b),
@@ -177,7 +179,8 @@ impl World {
     /// Randomly changes a keyspace's replication settings. Either N changes and R and W become majorities, or only R
     /// and W change. N stays at least 2 if a disk can lose data in this run.
     fn change_replication(&mut self, number: u64) {
-        let (state, faults) = (&self.sim.log.state, self.sim.plan.faults);
+        let state = &self.sim.log.state;
+        let faults = self.sim.plan.faults;
         let which = if self.sim.plan.neighbour && number >> 50 & 1 == 1 { NEIGHBOUR } else { KEYSPACE };
         let Some(keyspace) = state.keyspaces.get(&which) else { return };
         let least = if faults.has(Fault::Members) || faults.has(Fault::BitFlip) { 2 } else { 1 };
@@ -235,7 +238,8 @@ impl World {
         for (x, y) in self.net.pairs() {
             let rng = &mut self.fault_rngs[Fault::Swizzle as usize];
             if rng.chance(70) {
-                let (begin, number) = (rng.below(lasts / 2), rng.draw());
+                let begin = rng.below(lasts / 2);
+                let number = rng.draw();
                 let lasts = rng.between(lasts / 2, lasts);
                 self.schedule(begin, Event::Cut(x, y, lasts, number));
             }
@@ -285,7 +289,8 @@ impl World {
         self.sim.log.stalled_until = self.sim.log.stalled_until.min(self.sim.now_us);
         self.note(|| "HEAL".into());
         for id in (1..=self.sim.plan.machines()).map(NodeId) {
-            let (now_us, plugins) = (self.sim.now_us, self.healthy_plugins(id));
+            let now_us = self.sim.now_us;
+            let plugins = self.healthy_plugins(id);
             let machine = self.machine(id);
             machine.disk.heal();
             machine.plugins = plugins;

@@ -1,7 +1,7 @@
 //! Runs the disk jobs of simulated nodes, with random delays and the deliberate bugs that affect these jobs.
 
 use super::World;
-use super::event::Local;
+use super::event::ProcessEvent;
 use crate::mocks::plugins::run_shadow;
 use crate::mutation::Mutation;
 use crate::plan::MS;
@@ -40,7 +40,7 @@ impl World {
 
     /// Delivers the result of a disk job to its simulated node after a delay.
     pub(crate) fn report_done(&mut self, id: NodeId, delay_us: u64, done: Done) {
-        self.local(id, delay_us, Local::Input(Box::new(Input::Done(done))));
+        self.schedule_local(id, delay_us, ProcessEvent::Input(Box::new(Input::Done(done))));
     }
 
     /// Delivers the result of a disk job to its node after a random delay. The node then crashes if an fsync has
@@ -49,7 +49,7 @@ impl World {
         let delay = self.rng.between(20, MS) * self.machine(id).slow;
         self.report_done(id, delay, done);
         if self.machine(id).disk.is_stopped() {
-            self.local(id, delay, Local::Die);
+            self.schedule_local(id, delay, ProcessEvent::Die);
         }
     }
 
@@ -58,7 +58,7 @@ impl World {
         if self.rng.chance(50) {
             self.read(id, job, delay);
         } else {
-            self.local(id, delay, Local::Read(Box::new(job)));
+            self.schedule_local(id, delay, ProcessEvent::Read(Box::new(job)));
         }
     }
 
@@ -84,7 +84,7 @@ impl World {
         if !machine.committing && !machine.waiting.is_empty() {
             machine.committing = true;
             let delay = delay * machine.slow;
-            self.local(id, delay, Local::Commit);
+            self.schedule_local(id, delay, ProcessEvent::Commit);
         }
     }
 
@@ -100,17 +100,19 @@ impl World {
         self.add_again(id, before);
         trials.iter().for_each(run_shadow);
         let machine = self.machine(id);
-        let (stopped, slow) = (machine.disk.is_stopped(), machine.slow);
+        let stopped = machine.disk.is_stopped();
+        let slow = machine.slow;
         self.check(|invariant, sim| invariant.committed(sim, id, &group));
         let delay = self.rng.between(10, MS) * slow;
         if fsync == Fsync::Later && replica::needs_fsync(&group, &outcomes) && mutation != Some(Mutation::AckBeforeSync)
         {
             // The fsync takes long enough for further commits, reads and crashes to come before its end.
-            self.local(id, 5 * delay, Local::Sync(group.into_iter().zip(outcomes).collect()));
+            self.schedule_local(id, 5 * delay, ProcessEvent::Sync(group.into_iter().zip(outcomes).collect()));
         } else if mutation != Some(Mutation::AckBeforeCommit) {
             for (job, mut outcome) in group.into_iter().zip(outcomes) {
                 if let (Some(Mutation::OldName), WriteOutcome::DotAllocated(dot)) = (mutation, &mut outcome) {
-                    (dot.counter, dot.skipped) = (dot.counter - 1, 0);
+                    dot.counter -= 1;
+                    dot.skipped = 0;
                 }
                 self.report_done(id, delay, Job::Write(job).done(Outcome::Written(outcome)));
             }
@@ -148,7 +150,8 @@ impl World {
     fn call_plugin(&mut self, id: NodeId, mut job: PluginJob) {
         self.mutate_plugin_input(&mut job);
         let machine = self.machine(id);
-        let (output, slow) = (job.call(&machine.plugins, &machine.plugins), machine.slow);
+        let output = job.call(&machine.plugins, &machine.plugins);
+        let slow = machine.slow;
         if let (PluginInput::Merge(siblings), PluginOutput::Merge(Ok(merged))) = (&job.input, &output) {
             let shadows = machine.state.shadowed();
             Trial::by_value(&shadows, job.plugin, &job.key, siblings, merged).iter().for_each(run_shadow);
@@ -175,7 +178,8 @@ impl World {
             let work = HintWork::Drop(hints.iter().map(|hint| hint.id).collect());
             hint::work(&machine.disk, &[HintJob { job: job.job, work }]);
         }
-        let (stopped, slow) = (machine.disk.is_stopped(), machine.slow);
+        let stopped = machine.disk.is_stopped();
+        let slow = machine.slow;
         let delay = self.rng.between(20, MS) * slow;
         self.report_done(id, delay, Job::Hint(job).done(Outcome::Hinted(outcome)));
         if stopped {
@@ -203,7 +207,7 @@ impl World {
             // early. The invariants need time to notice that the data is still there.
             let longer = if self.sim.plan.mutation == Some(Mutation::RidEarly) { 8 } else { 2 };
             let delay = self.rng.between(0, longer * self.sim.plan.lasting_us);
-            return self.local(id, delay, Local::Move(job));
+            return self.schedule_local(id, delay, ProcessEvent::Move(job));
         }
         self.moves(id, job);
     }

@@ -4,7 +4,7 @@
 //! notified. A cut link buffers frames until the cut ends or the stream breaks.
 
 use super::World;
-use super::event::{Event, Frame, Header, Local};
+use super::event::{Event, Frame, FrameHeader, ProcessEvent};
 use crate::fault::Fault;
 use crate::mocks::log::KEYSPACE;
 use crate::mutation::Mutation;
@@ -49,7 +49,7 @@ pub(crate) struct Stream {
     /// The extra delay of each message while a fault slows this network link, in microseconds.
     pub slow_us: u64,
     /// The messages that were sent while the network link was cut, and that wait for the cut to end.
-    pub held: Vec<(Header, Frame)>,
+    pub held: Vec<(FrameHeader, Frame)>,
 }
 
 /// The simulated connections between all pairs of nodes.
@@ -110,7 +110,7 @@ impl World {
         let now_us = self.sim.now_us;
         let machine = self.sim.machine(from);
         let Some(node) = machine.node.as_ref().filter(|_| !machine.dying) else { return };
-        let header = Header { clock: self.sim.clocks(node, machine.now(now_us).wall_ms), mark: machine.mark() };
+        let header = FrameHeader { clock: self.sim.clocks(node, machine.now(now_us).wall_ms), mark: machine.mark() };
         let stream = self.net.stream(from, to);
         if stream.connected && stream.cuts > 0 {
             stream.held.push((header, frame));
@@ -119,13 +119,13 @@ impl World {
         }
     }
 
-    pub(crate) fn transmit(&mut self, from: NodeId, to: NodeId, header: Header, frame: Frame) {
+    pub(crate) fn transmit(&mut self, from: NodeId, to: NodeId, header: FrameHeader, frame: Frame) {
         let now_us = self.sim.now_us;
         let usual = self.sim.plan.delay_us;
         let longest = if self.rng.chance(8) { 5 * usual } else { usual };
         if self.breaks_at(from, to, &frame) {
             let boot_id = self.machine(to).boot_id;
-            self.lost((from, to), boot_id, header.clock, frame);
+            self.lost(from, to, boot_id, header.clock, frame);
             self.break_stream(from, to);
             return;
         }
@@ -135,21 +135,24 @@ impl World {
         let stream = self.net.stream(from, to);
         if stream.connected {
             stream.last_arrival = stream.last_arrival.max(now_us + delay + stream.slow_us);
-            let (after, connection) = (stream.last_arrival - now_us, stream.connection);
+            let after = stream.last_arrival - now_us;
+            let connection = stream.connection;
             self.schedule(after, Event::Arrive { from, to, connection, boot_id, header, frame });
         }
     }
 
     pub(crate) fn arrive(
         &mut self,
-        (from, to): (NodeId, NodeId),
-        (connection, boot_id): (u32, u128),
-        header: Header,
+        from: NodeId,
+        to: NodeId,
+        connection: u32,
+        boot_id: u128,
+        header: FrameHeader,
         frame: Frame,
     ) {
         let stream = self.net.stream(from, to);
         if !stream.connected || stream.connection != connection {
-            self.lost((from, to), boot_id, header.clock, frame);
+            self.lost(from, to, boot_id, header.clock, frame);
             return;
         }
         self.observe_mark(from, to, header.mark);
@@ -182,13 +185,13 @@ impl World {
         let fresh = matches!(**message, Message::Write { fresh: true, .. });
         if dies && fresh && self.fault_rngs[Fault::Kill as usize].chance(DIES_PERCENT) {
             self.machine(from).dying = true;
-            self.local(from, 0, Local::Die);
+            self.schedule_local(from, 0, ProcessEvent::Die);
         }
     }
 
     /// Drops a message that was in flight when its connection broke. With [`Fault::Late`], a write is instead delivered
     /// much later, unless the receiver has restarted.
-    fn lost(&mut self, (from, to): (NodeId, NodeId), boot_id: u128, clock: Clocks, frame: Frame) {
+    fn lost(&mut self, from: NodeId, to: NodeId, boot_id: u128, clock: Clocks, frame: Frame) {
         if !late(&self.sim, &frame) {
             return;
         }
@@ -201,7 +204,7 @@ impl World {
 
     /// Delivers a message to a node, after applying the deliberate bugs that change messages.
     pub(crate) fn receive(&mut self, from: NodeId, to: NodeId, clock: Clocks, mut message: Message) {
-        if self.intercept_list(from, to, &message) || !self.mutate_paxos((from, to), &mut message) {
+        if self.intercept_list(from, to, &message) || !self.mutate_paxos(from, to, &mut message) {
             return;
         }
         let mut twice = None;
@@ -220,7 +223,8 @@ impl World {
             }
             (Some(Mutation::AnyEpoch), Message::Write { version, ring_digest, .. }) => {
                 let state = &self.sim.machine(to).state;
-                (version.epoch, *ring_digest) = (version.epoch.max(state.epoch), state.ring_digest());
+                version.epoch = version.epoch.max(state.epoch);
+                *ring_digest = state.ring_digest();
             }
             (Some(Mutation::UnionQuorum), Message::Written { outcome: WriteOutcome::Stored, .. }) => {
                 // Injected bug: during a partition move, one acknowledgement counts for both the old and the new
@@ -243,7 +247,8 @@ impl World {
                 | SyncAsk::Pull { range, .. }) = ask;
                 if range.age == Age::Any {
                     let is_behind = range.epoch > epoch;
-                    (range.epoch, *ring_digest) = (epoch, state.ring_digest());
+                    range.epoch = epoch;
+                    *ring_digest = state.ring_digest();
                     if is_behind && self.sim.phase == Phase::Safety {
                         // Delay new cluster metadata for the node that receives this message, so that the node stays
                         // outdated for a while.
@@ -257,7 +262,7 @@ impl World {
             _ => {}
         }
         self.take_closed(to, &message);
-        for other in self.forged_voters((from, to), &message) {
+        for other in self.forged_voters(from, to, &message) {
             self.step(to, Input::Peer { from: other, clock, message: message.clone() });
         }
         self.step(to, Input::Peer { from, clock, message });
@@ -324,11 +329,12 @@ impl World {
             stream.connected = false;
             stream.breaking = true;
             let held = std::mem::take(&mut stream.held);
-            let (boot_id, delay) = (self.machine(from).boot_id, self.rng.below(20 * MS));
+            let boot_id = self.machine(from).boot_id;
+            let delay = self.rng.below(20 * MS);
             self.schedule(delay, Event::Broken { from, to, boot_id });
             let boot_id = self.machine(to).boot_id;
             for (header, frame) in held {
-                self.lost((from, to), boot_id, header.clock, frame);
+                self.lost(from, to, boot_id, header.clock, frame);
             }
         }
     }

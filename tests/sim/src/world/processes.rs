@@ -1,7 +1,7 @@
 //! Starts, crashes and restarts the process of a machine.
 
 use super::World;
-use super::event::{Event, Local};
+use super::event::{Event, ProcessEvent};
 use crate::mocks::digests::SharedDigests;
 use crate::mocks::log;
 use crate::mutation::Mutation;
@@ -32,7 +32,8 @@ impl World {
             let fsyncs = machine.disk.fsyncs();
             // A power cut also rolls the node's cluster state back to the last fsync.
             if let Some((_, state, applied)) = machine.unsynced.iter().find(|(at, ..)| *at == fsyncs) {
-                (machine.state, machine.applied) = (Arc::clone(state), *applied);
+                machine.state = Arc::clone(state);
+                machine.applied = *applied;
             }
             machine.unsynced.clear();
         }
@@ -76,7 +77,7 @@ impl World {
         let boot_id = u128::from(self.node_rng.draw()) << 64 | u128::from(self.node_rng.draw());
         self.machine(id).boot_id = boot_id;
         self.open(id);
-        // Catch up with the metadata log, and propose to rejoin the cluster with a new incarnation number.
+        // Catch up with the epoch log, and propose to rejoin the cluster with a new incarnation number.
         let upto = self.sim.log.entries.len();
         let delay = self.node_rng.between(100, self.sim.plan.lag_us);
         self.schedule(delay, Event::Deliver { node: id, upto });
@@ -92,7 +93,8 @@ impl World {
             .and_then(|digests| Ok((digests, scrub::unsure(&machine.disk)?)));
         match opened {
             Ok((digests, unsure)) => {
-                (machine.digests, machine.unverified) = (digests, unsure);
+                machine.digests = digests;
+                machine.unverified = unsure;
                 true
             }
             Err(error) => {
@@ -103,10 +105,12 @@ impl World {
     }
 
     pub(crate) fn open(&mut self, id: NodeId) {
-        let (limits, gossip) = (self.sim.plan.limits.clone(), self.sim.plan.gossip);
+        let limits = self.sim.plan.limits.clone();
+        let gossip = self.sim.plan.gossip;
         let seed = self.node_rng.draw();
         let machine = self.machine(id);
-        let (boot_id, unverified) = (machine.boot_id, std::mem::take(&mut machine.unverified));
+        let boot_id = machine.boot_id;
+        let unverified = std::mem::take(&mut machine.unverified);
         machine.node = Some(Node::new(NodeOptions { me: id, boot_id, limits, gossip, seed, unverified }));
         self.note(|| format!("{id} starts as {boot_id}"));
         self.show_disk(id);
@@ -122,6 +126,6 @@ impl World {
     /// error. Until the crash, the node may still send replies.
     pub(crate) fn die_soon(&mut self, id: NodeId, delay: u64) {
         let after = self.rng.between(delay, delay + 5 * MS);
-        self.local(id, after, Local::Die);
+        self.schedule_local(id, after, ProcessEvent::Die);
     }
 }

@@ -4,7 +4,7 @@ mod lists;
 pub(super) mod sessions;
 pub(super) mod watchers;
 
-use super::event::{Event, Local};
+use super::event::{Event, ProcessEvent};
 use super::{World, backups, linearizable};
 use crate::clients::operators::is_temp_write;
 use crate::invariants::Replied;
@@ -29,7 +29,7 @@ impl World {
     /// node resumes.
     pub(crate) fn submit_soon(&mut self, node: NodeId, ticket: Ticket, request: Request) {
         let after_us = self.sim.machine(node).paused_until.saturating_sub(self.sim.now_us);
-        self.local(node, after_us, Local::Input(Box::new(Input::Client { ticket, request })));
+        self.schedule_local(node, after_us, ProcessEvent::Input(Box::new(Input::Client { ticket, request })));
     }
 
     pub(crate) fn client(&mut self, client: usize) {

@@ -3,7 +3,7 @@
 use super::World;
 use super::backups::{self, BackupClient};
 use super::event::Event;
-use super::linearizable::{Bugs, RegisterClients};
+use super::linearizable::{PaxosBugState, RegisterClients};
 use super::network::Network;
 use super::requests::sessions::Sessions;
 use crate::clients::{Clients, lists};
@@ -97,7 +97,7 @@ impl World {
             watchers: Vec::new(),
             registers: RegisterClients::new(plan),
             backups: BackupClient::new(plan),
-            bugs: Bugs::default(),
+            bugs: PaxosBugState::default(),
             next_round_jump_us: None,
             net: Network::new(plan.machines() as usize),
             fault_rngs: (0..Fault::ALL.len() as u64).map(|i| Rng::new(seed, part::FAULTS + i)).collect(),
@@ -117,7 +117,8 @@ impl World {
         let plan = self.sim.plan.clone();
         self.note(|| plan.to_string());
         for id in (1..=plan.nodes).map(NodeId) {
-            let (plugins, mut rng) = (self.healthy_plugins(id), Rng::new(plan.seed, part::NODES + (id.0 << 8)));
+            let plugins = self.healthy_plugins(id);
+            let mut rng = Rng::new(plan.seed, part::NODES + (id.0 << 8));
             let machine = self.machine(id);
             machine.level = if plan.faults.has(Fault::Releases) { 0 } else { machine.level };
             machine.plugins = plugins;

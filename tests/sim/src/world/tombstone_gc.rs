@@ -2,7 +2,7 @@
 //! and injects deliberate GC bugs.
 
 use super::World;
-use super::event::{Event, Timed};
+use super::event::{Event, ScheduledEvent};
 use crate::mocks::log::KEYSPACE;
 use crate::mutation::Mutation;
 use crate::plan::{MS, PARTITION_BITS, part};
@@ -42,7 +42,10 @@ impl World {
             return;
         }
         self.note(|| format!("{} days pass", by_us / 86_400_000_000));
-        let later = |Timed { at: Reverse((at, number)), event }| Timed { at: Reverse((at + by_us, number)), event };
+        let later = |ScheduledEvent { at: Reverse((at, number)), event }| ScheduledEvent {
+            at: Reverse((at + by_us, number)),
+            event,
+        };
         self.heap = std::mem::take(&mut self.heap).into_iter().map(later).collect();
         self.sim.now_us += by_us;
         self.sim.skipped_us += by_us;
@@ -81,7 +84,8 @@ impl World {
         }
         self.machine(id).purged_early = watermark.epoch;
         for partition in (0..1 << PARTITION_BITS).map(PartitionId) {
-            let (rules, after) = ([(KEYSPACE, PurgeRule::Latest)].into(), bytes::Bytes::new());
+            let rules = [(KEYSPACE, PurgeRule::Latest)].into();
+            let after = bytes::Bytes::new();
             let purge = Purge { partition, watermark, horizon: None, rules, whole: true, after };
             self.gc_work(id, &GcWork::Purge(purge));
         }
@@ -89,7 +93,8 @@ impl World {
 
     /// Purges tombstones and expired values, with a deliberate bug that may change which records are removed.
     fn purge_mutated(&mut self, id: NodeId, mut purge: Purge, mutation: Mutation) -> GcOutcome {
-        let (partition, watermark) = (purge.partition, purge.watermark);
+        let partition = purge.partition;
+        let watermark = purge.watermark;
         let wall_ms = self.sim.machine(id).now(self.sim.now_us).wall_ms;
         match (mutation, &mut purge.horizon) {
             (Mutation::EpochAlone, _) => purge.watermark.clock = Hlc(u64::MAX),
@@ -140,7 +145,7 @@ impl World {
         self.commit_soon(id);
     }
 
-    /// Injects the bug [`Mutation::RidEarly`]: a node tells the Raft log that it has deleted the partitions it no
+    /// Injects the bug [`Mutation::RidEarly`]: a node tells the epoch log that it has deleted the partitions it no
     /// longer owns, without waiting for the deletion.
     pub(crate) fn rid_early(&mut self, id: NodeId) {
         let state = &self.sim.machine(id).state;

@@ -1,4 +1,4 @@
-//! Checks the epoch log (the Raft log of cluster metadata), and that replicas reject writes from old epochs.
+//! Checks the epoch log, and that replicas reject writes from old epochs.
 //!
 //! - Nodes that have applied the same entries have the same cluster state.
 //! - The epoch of a running node never decreases.
@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 #[derive(Debug, Default)]
 pub(crate) struct Epochs {
-    /// Maps a count of applied Raft log entries to the cluster state that every node must have at that count.
+    /// Maps a count of applied epoch log entries to the cluster state that every node must have at that count.
     states: BTreeMap<usize, Arc<State>>,
     /// The latest epoch of each process, by (node id, boot id). Tracked per process, because a node may restart in an
     /// earlier epoch after a power cut.

@@ -7,9 +7,9 @@ use mks_logic::model::id::NodeId;
 use mks_logic::protocol::event::Effect;
 
 #[derive(Debug, Default)]
-pub(crate) struct Forks;
+pub(crate) struct SameRing;
 
-impl Invariant for Forks {
+impl Invariant for SameRing {
     fn name(&self) -> &'static str {
         "forks"
     }

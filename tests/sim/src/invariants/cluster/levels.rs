@@ -15,7 +15,8 @@ impl Invariant for Levels {
 
     fn applied(&mut self, sim: &SimState, node: NodeId) -> Verdict {
         let machine = sim.machine(node);
-        let (level, supported) = (machine.state.level, machine.level);
+        let level = machine.state.level;
+        let supported = machine.level;
         // Do not check members that were declared dead. The cluster enables new features without waiting for dead
         // members to upgrade.
         if level > supported && machine.state.has_living(node) {

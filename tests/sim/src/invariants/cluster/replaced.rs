@@ -12,13 +12,13 @@ use mks_logic::protocol::operation::Operation;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
-pub(crate) struct Replaced {
+pub(crate) struct ReusedNames {
     /// The writes that must fail, each with the id of the keyspace that it targets. That keyspace was dropped, and its
     /// name has been reused.
     misdirected: BTreeMap<Ticket, KeyspaceId>,
 }
 
-impl Invariant for Replaced {
+impl Invariant for ReusedNames {
     fn name(&self) -> &'static str {
         "replaced"
     }

@@ -115,7 +115,7 @@ impl Model {
 
 #[derive(Debug, Default)]
 pub(crate) struct Rights {
-    /// The expected users, roles and grants after each entry of the cluster's metadata log.
+    /// The expected users, roles and grants after each entry of the epoch log.
     models: Vec<Model>,
     revision: u64,
     /// Every login credential that was valid at some point of the run, as (user name, version of the user's record).

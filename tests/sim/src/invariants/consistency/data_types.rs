@@ -72,7 +72,8 @@ struct Updates {
 pub(crate) fn violations(events: &[Event], expiries: &Expiries) -> Vec<(Event, String)> {
     let mut updates: BTreeMap<usize, Updates> = BTreeMap::new();
     for (at, event) in events.iter().enumerate() {
-        let (updates, interval) = (updates.entry(event.key).or_default(), (event.began, event.ended));
+        let updates = updates.entry(event.key).or_default();
+        let interval = (event.began, event.ended);
         let expiry = |of: &Expiry| (of.earliest.max(event.began), event.ended.map(|ended| ended.max(of.latest)));
         updates.expiries.extend(expiries.get(&at).map(expiry));
         match event.action {
@@ -88,7 +89,7 @@ pub(crate) fn violations(events: &[Event], expiries: &Expiries) -> Vec<(Event, S
     for view in events {
         let (Action::Read(seen), Some(ended)) = (&view.action, view.ended) else { continue };
         let shown: Vec<u64> = seen.iter().filter_map(|value| *value).collect();
-        if let Some(why) = updates[&view.key].wrong(&shown, view.began, ended) {
+        if let Some(why) = updates[&view.key].violation_in_read(&shown, view.began, ended) {
             found.push((view.clone(), why));
         }
     }
@@ -96,7 +97,7 @@ pub(crate) fn violations(events: &[Event], expiries: &Expiries) -> Vec<(Event, S
 }
 
 impl Updates {
-    fn wrong(&self, shown: &[u64], began: TimeUs, ended: TimeUs) -> Option<String> {
+    fn violation_in_read(&self, shown: &[u64], began: TimeUs, ended: TimeUs) -> Option<String> {
         let distinct: BTreeSet<u64> = shown.iter().copied().collect();
         if distinct.len() < shown.len() {
             return Some("an operation counts twice".into());

@@ -38,7 +38,7 @@ impl Invariant for Joins {
             for read in &events {
                 let (Action::Read(seen), Some(ended)) = (&read.action, read.ended) else { continue };
                 let shown = seen.iter().filter_map(|value| *value).collect();
-                let wrong = wrong(&events, &shown, (read.began, ended), read.began < lenient_until);
+                let wrong = violation_in_read(&events, &shown, read.began, ended, read.began < lenient_until);
                 wrong.map_or(Ok(()), |why| Err(format!("of {key:?}: {why} in {read:?}")))?;
             }
             // Do not compare the replicas in runs with very short disk queues. A full queue also rejects anti-entropy
@@ -60,16 +60,17 @@ fn equal(sim: &SimState, key: &Key, events: &[&Event]) -> Verdict {
     }
     let versions = records.first().map_or(&[][..], Record::versions);
     let there = versions.iter().filter_map(|version| version.value.as_ref()).flat_map(|v| numbers(v)).collect();
-    let wrong = wrong(events, &there, (sim.now_us, sim.now_us), true);
+    let wrong = violation_in_read(events, &there, sim.now_us, sim.now_us, true);
     wrong.map_or(Ok(()), |why| Err(format!("{why} at the owners of {key:?}")))
 }
 
 /// Checks one read against the recorded writes of its key. `there` holds the values that the read returned. If the
 /// writes cannot explain these values, returns the reason.
-pub(crate) fn wrong(
+pub(crate) fn violation_in_read(
     events: &[&Event],
     there: &BTreeSet<u64>,
-    (began, ended): (TimeUs, TimeUs),
+    began: TimeUs,
+    ended: TimeUs,
     lenient: bool,
 ) -> Option<String> {
     let deletes = || events.iter().filter(|event| event.action == Action::Write(None));
@@ -103,7 +104,7 @@ mod tests {
         let events = [write(Some(1), 10, 20), write(Some(2), 12, None), write(None, 40, 50), write(Some(3), 60, 70)];
         let events: Vec<&Event> = events.iter().collect();
         let is_sound = |there: &[u64], began, ended| {
-            wrong(&events, &there.iter().copied().collect(), (began, ended), false).is_none()
+            violation_in_read(&events, &there.iter().copied().collect(), began, ended, false).is_none()
         };
         assert!(
             is_sound(&[1], 25, 28) && is_sound(&[1, 2], 25, 28) && !is_sound(&[2], 25, 28) && !is_sound(&[], 25, 28)

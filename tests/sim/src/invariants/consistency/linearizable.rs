@@ -5,7 +5,7 @@
 //! - No read returns a value that has expired on all clocks.
 
 use crate::history::register::{Call, Expect, Value, check};
-use crate::history::{RegisterEvent, Seen};
+use crate::history::{RegisterEvent, ShownState};
 use crate::invariants::{Invariant, Verdict};
 use crate::sim_state::SimState;
 use mks_logic::model::time::Hlc;
@@ -21,7 +21,7 @@ impl Invariant for Linearizable {
 
     fn register_replied(&mut self, _sim: &SimState, event: &RegisterEvent) -> Verdict {
         match event.seen {
-            Some(Seen::Value { value, .. }) if event.call.writes.is_some() && event.call.expect.holds(value) => {
+            Some(ShownState::Value { value, .. }) if event.call.writes.is_some() && event.call.expect.holds(value) => {
                 Err(format!("{event:?} fails, but shows a value for which its condition holds"))
             }
             _ => Ok(()),
@@ -57,9 +57,9 @@ impl Invariant for Linearizable {
 /// Translates the requests for one key into operations on a register. A failed condition becomes a read.
 fn register_calls(events: &[&RegisterEvent]) -> Vec<Call> {
     let call_of = |RegisterEvent { call, seen, .. }: &&RegisterEvent| match seen {
-        Some(Seen::Value { value, .. }) => Some(Call { expect: Expect::Is(*value), writes: None, ..*call }),
-        Some(Seen::Omitted) => Some(Call { expect: Expect::IsNot(None), writes: None, ..*call }),
-        Some(Seen::List(_)) | None => call.writes.map(|_| *call),
+        Some(ShownState::Value { value, .. }) => Some(Call { expect: Expect::Is(*value), writes: None, ..*call }),
+        Some(ShownState::Omitted) => Some(Call { expect: Expect::IsNot(None), writes: None, ..*call }),
+        Some(ShownState::List(_)) | None => call.writes.map(|_| *call),
     };
     events.iter().filter_map(call_of).collect()
 }
@@ -86,9 +86,10 @@ fn without_idle_puts(mut calls: Vec<Call>) -> Vec<Call> {
 /// Translates the requests for a counter into operations on a register whose value is the latest increment. A view
 /// lists all increments in order, which tells what each increment must have followed.
 fn counter_calls(events: &[&RegisterEvent]) -> Vec<Call> {
-    let (mut calls, mut follows) = (Vec::new(), BTreeMap::new());
+    let mut calls = Vec::new();
+    let mut follows = BTreeMap::new();
     for RegisterEvent { call, seen, .. } in events {
-        let Some(Seen::List(list)) = seen else { continue };
+        let Some(ShownState::List(list)) = seen else { continue };
         let previous = std::iter::once(None).chain(list.iter().copied().map(Some));
         let agrees =
             list.iter().zip(previous).all(|(number, before)| *follows.entry(*number).or_insert(before) == before);
@@ -104,8 +105,8 @@ fn counter_calls(events: &[&RegisterEvent]) -> Vec<Call> {
 
 fn check_revisions(events: &[&RegisterEvent]) -> Verdict {
     let shown = |event: &RegisterEvent| match event.seen {
-        Some(Seen::Value { value, revision, .. }) => (value, revision),
-        Some(Seen::Omitted) => (None, None),
+        Some(ShownState::Value { value, revision, .. }) => (value, revision),
+        Some(ShownState::Omitted) => (None, None),
         _ => (event.call.writes.flatten(), event.revision),
     };
     let mut revisions: BTreeMap<u64, Hlc> = BTreeMap::new();

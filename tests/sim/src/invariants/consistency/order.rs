@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Identifies a write, as (coordinator, id of the coordinator's process, index of the key, written value). Written
 /// values are unique.
-type Write = (NodeId, u128, usize, u64);
+type WriteId = (NodeId, u128, usize, u64);
 
 /// Identifies the write that an acknowledgement is for: by request id for a remote replica, or by job id for the
 /// coordinator's own disk.
@@ -41,19 +41,13 @@ struct Attempt {
 
 #[derive(Debug, Default)]
 pub(crate) struct Order {
-    attempts: BTreeMap<Write, Attempt>,
+    attempts: BTreeMap<WriteId, Attempt>,
     count: u64,
-    sent: BTreeMap<(NodeId, AckId), (Write, u64)>,
+    sent: BTreeMap<(NodeId, AckId), (WriteId, u64)>,
 }
 
 impl Order {
-    fn record_write(
-        &mut self,
-        sim: &SimState,
-        node: NodeId,
-        ack_id: AckId,
-        (key, version): (&Key, &Version),
-    ) -> Verdict {
+    fn record_write(&mut self, sim: &SimState, node: NodeId, ack_id: AckId, key: &Key, version: &Version) -> Verdict {
         let (Some(value), Some(at)) = (&version.value, sim.keys.iter().position(|known| known == key)) else {
             return Ok(());
         };
@@ -118,10 +112,10 @@ impl Invariant for Order {
         for effect in effects.iter().filter(|_| applies(sim)) {
             match effect {
                 Effect::Send { message: Message::Write { tag, key, version, fresh: true, .. }, .. } => {
-                    self.record_write(sim, node, AckId::Peer(*tag), (key, version))?;
+                    self.record_write(sim, node, AckId::Peer(*tag), key, version)?;
                 }
                 Effect::Disk(Job::Write(job)) if job.fresh && job.version.dot.node == node => {
-                    self.record_write(sim, node, AckId::Disk(job.job), (&job.key, &job.version))?;
+                    self.record_write(sim, node, AckId::Disk(job.job), &job.key, &job.version)?;
                 }
                 _ => {}
             }

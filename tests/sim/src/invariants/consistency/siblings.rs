@@ -34,7 +34,7 @@ impl Invariant for Siblings {
 
 /// When a value was written, acknowledged and superseded.
 #[derive(Clone, Copy)]
-struct Value {
+struct ValueLifetime {
     began: TimeUs,
     acked: Option<TimeUs>,
     /// The time of the first acknowledgement of a write that superseded the value.
@@ -45,11 +45,11 @@ fn earlier(known: &mut Option<TimeUs>, at: TimeUs) {
     *known = Some(known.map_or(at, |known| known.min(at)));
 }
 
-fn values<'a>(events: impl Iterator<Item = &'a Event> + Clone) -> BTreeMap<u64, Value> {
+fn values<'a>(events: impl Iterator<Item = &'a Event> + Clone) -> BTreeMap<u64, ValueLifetime> {
     let mut values = BTreeMap::new();
     for event in events.clone() {
         if let Action::Write(Some(value)) = event.action {
-            values.insert(value, Value { began: event.began, acked: event.ended, gone: None });
+            values.insert(value, ValueLifetime { began: event.began, acked: event.ended, gone: None });
         }
     }
     for event in events.filter(|event| matches!(event.action, Action::Write(_))) {
@@ -78,7 +78,7 @@ pub fn violations(events: &[Event], expiries: &Expiries) -> Vec<(Event, String)>
             let shown: Vec<u64> = seen.iter().filter_map(|value| *value).collect();
             let may_have_expired = |value: &u64| expiries.get(value).is_some_and(|expiry| expiry.earliest < ended);
             let expired = values.keys().copied().filter(may_have_expired).collect();
-            if let Some(why) = wrong((&values, &events), (&shown, expired), read.began, ended) {
+            if let Some(why) = violation_in_read(&values, &events, &shown, expired, read.began, ended) {
                 found.push(((*read).clone(), why));
             }
         }
@@ -111,9 +111,11 @@ fn accounted(events: &[&Event], there: &BTreeSet<u64>, ended: TimeUs) -> BTreeSe
     }
 }
 
-fn wrong(
-    (values, events): (&BTreeMap<u64, Value>, &[&Event]),
-    (shown, mut expired): (&[u64], BTreeSet<u64>),
+fn violation_in_read(
+    values: &BTreeMap<u64, ValueLifetime>,
+    events: &[&Event],
+    shown: &[u64],
+    mut expired: BTreeSet<u64>,
     began: TimeUs,
     ended: TimeUs,
 ) -> Option<String> {
@@ -124,12 +126,12 @@ fn wrong(
     for value in &distinct {
         match values.get(value) {
             Some(known) if known.began >= ended => return Some(format!("{value} is not written yet")),
-            Some(Value { gone: Some(gone), .. }) if *gone < began => return Some(format!("{value} came back")),
+            Some(ValueLifetime { gone: Some(gone), .. }) if *gone < began => return Some(format!("{value} came back")),
             Some(_) => {}
             None => return Some(format!("no client wrote {value}")),
         }
     }
-    let must = |known: &Value| known.acked.is_some_and(|at| at < began);
+    let must = |known: &ValueLifetime| known.acked.is_some_and(|at| at < began);
     if values.iter().all(|(value, known)| !must(known) || distinct.contains(value)) {
         return None;
     }

@@ -13,7 +13,7 @@
 
 use crate::clients::numbers;
 use crate::history::backups::Backup;
-use crate::history::{Action, Event, Observed, RegisterEvent, Seen};
+use crate::history::{Action, Event, Observed, RegisterEvent, ShownState};
 use crate::invariants::consistency::{data_types, joins, siblings, visibility};
 use crate::invariants::{Invariant, Verdict};
 use crate::mocks::data_types as types;
@@ -37,7 +37,7 @@ use std::collections::BTreeSet;
 pub(crate) const NAME: &str = "backups";
 
 /// The values that a read of a key returns. `None`: the key is absent.
-pub(crate) type Shown = Option<Vec<u64>>;
+pub(crate) type ShownValues = Option<Vec<u64>>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Backups;
@@ -53,7 +53,8 @@ impl Invariant for Backups {
             return Err(format!("the backup has {key:?} twice, or no client wrote that key"));
         }
         let (mut events, expiries) = writes(sim);
-        let (began, ended) = (backup.began, backup.ended);
+        let began = backup.began;
+        let ended = backup.ended;
         for (at, key) in sim.keys.iter().enumerate() {
             let record = backup.record(key);
             let shown = shown(&sim.plan, &record, START_MS + ended / MS);
@@ -84,7 +85,7 @@ fn wrong_read(plan: &Plan, events: &[Event], expiries: &Expiries) -> Option<(Eve
             let was_written = |value: &&u64| of_key.iter().any(|event| event.action == Action::Write(Some(**value)));
             let phantom =
                 there.iter().find(|value| !was_written(value)).map(|value| format!("no client wrote {value}"));
-            let why = phantom.or(joins::wrong(&of_key, &there, (read.began, read.ended?), false))?;
+            let why = phantom.or(joins::violation_in_read(&of_key, &there, read.began, read.ended?, false))?;
             Some((read.clone(), why))
         })
     } else {
@@ -97,7 +98,8 @@ fn wrong_read(plan: &Plan, events: &[Event], expiries: &Expiries) -> Option<(Eve
 /// A write of a linearizable keyspace whose condition has failed counts as unacknowledged. An earlier round may have
 /// left its value on a minority of the owners, where a backup can find it.
 fn writes(sim: &SimState) -> (Vec<Event>, Expiries) {
-    let (mut events, mut expiries) = (Vec::new(), Expiries::new());
+    let mut events = Vec::new();
+    let mut expiries = Expiries::new();
     let mut add = |event: Event, expires_ms: u64| {
         expiries.extend((expires_ms > 0).then(|| (events.len(), sim.expiry(expires_ms))));
         events.push(event);
@@ -109,7 +111,8 @@ fn writes(sim: &SimState) -> (Vec<Event>, Expiries) {
     }
     for RegisterEvent { key, call, seen, expires_ms, is_void, .. } in &sim.history.registers {
         let Some(value) = call.writes.filter(|_| !is_void) else { continue };
-        let (action, ended) = (Action::Write(value), call.ended.filter(|_| seen.is_none()));
+        let action = Action::Write(value);
+        let ended = call.ended.filter(|_| seen.is_none());
         add(Event { key: *key, action, began: call.began, ended, observed: Observed::new() }, *expires_ms);
     }
     (events, expiries)
@@ -127,7 +130,7 @@ fn revisions_before<'a>(sim: &'a SimState, backup: &Backup) -> impl Iterator<Ite
     let began = backup.began;
     let earlier = sim.history.registers.iter().filter(move |event| event.call.ended.is_some_and(|at| at < began));
     earlier.filter_map(|event| match event.seen {
-        Some(Seen::Value { revision, .. }) => Some((event.key, revision?)),
+        Some(ShownState::Value { revision, .. }) => Some((event.key, revision?)),
         _ => Some((event.key, event.revision?)),
     })
 }
@@ -138,7 +141,7 @@ pub(crate) fn revision_before(sim: &SimState, backup: &Backup) -> Option<Hlc> {
 }
 
 /// What a read of `record` returns at `wall_ms`, if the keyspace's plugin works.
-fn shown(plan: &Plan, record: &Record, wall_ms: u64) -> Shown {
+fn shown(plan: &Plan, record: &Record, wall_ms: u64) -> ShownValues {
     let versions = record.versions();
     let living: Vec<&Version> = if plan.is_typed() {
         lineage::alive(versions, wall_ms).collect()
@@ -163,7 +166,8 @@ fn shown(plan: &Plan, record: &Record, wall_ms: u64) -> Shown {
 /// # Errors
 /// If a record is damaged or outside the requested span, or the next page would not begin after this one.
 pub(crate) fn decode_page(pack: &Pack, packed: &Packed) -> Result<Vec<(Key, Record)>, String> {
-    let (span, end) = (&pack.span, packed.rest.as_ref().unwrap_or(&pack.span.end));
+    let span = &pack.span;
+    let end = packed.rest.as_ref().unwrap_or(&pack.span.end);
     if *end <= span.start || !packed.records.is_sorted_by(|one, other| one.0 < other.0) {
         return Err(format!("a page that is out of order: {packed:?}"));
     }
@@ -184,8 +188,8 @@ pub(crate) fn check_closed(node: NodeId, reply: &Reply) -> Verdict {
 
 /// What a key of the second cluster had before the restore.
 #[derive(Debug, Default)]
-pub(crate) struct Earlier {
-    pub(crate) shown: Shown,
+pub(crate) struct BeforeRestore {
+    pub(crate) shown: ShownValues,
     pub(crate) is_deleted: bool,
 }
 
@@ -194,7 +198,7 @@ pub(crate) struct Earlier {
 pub(crate) struct RestoredKey<'a> {
     /// The record in the backup.
     pub(crate) record: &'a Record,
-    pub(crate) earlier: &'a Earlier,
+    pub(crate) earlier: &'a BeforeRestore,
     pub(crate) mode: RestoreMode,
     /// Whether the keyspace stayed open.
     pub(crate) is_undo: bool,
@@ -205,7 +209,7 @@ pub(crate) struct RestoredKey<'a> {
     /// The lowest wall clock during the restore, the lowest one during the reads, and the highest one so far.
     pub(crate) walls_ms: [u64; 3],
     /// The first read after the restore.
-    pub(crate) shown: Shown,
+    pub(crate) shown: ShownValues,
     /// The highest revision that a client saw before the backup began.
     pub(crate) revision_before: Option<Hlc>,
     /// The revision of `shown`.
@@ -213,15 +217,15 @@ pub(crate) struct RestoredKey<'a> {
     /// The value and the revision of a write after the first read.
     pub(crate) next: (u64, Option<Hlc>),
     /// A read after that write.
-    pub(crate) after: Shown,
+    pub(crate) after: ShownValues,
 }
 
-fn set(shown: &Shown) -> Option<BTreeSet<u64>> {
+fn set(shown: &ShownValues) -> Option<BTreeSet<u64>> {
     shown.as_ref().map(|values| values.iter().copied().collect())
 }
 
 /// Whether `all` has each value of `some`, and is present if `some` is.
-fn includes(all: &Shown, some: &Shown) -> bool {
+fn includes(all: &ShownValues, some: &ShownValues) -> bool {
     set(some).is_none_or(|some| set(all).is_some_and(|all| all.is_superset(&some)))
 }
 

@@ -4,7 +4,7 @@
 //! A version that does not could win a later round, and undo what the client saw. This check finds such a version even
 //! if the run ends before it wins.
 
-use crate::history::{RegisterEvent, Seen};
+use crate::history::{RegisterEvent, ShownState};
 use crate::invariants::{Invariant, Verdict};
 use crate::plan::PARTITION_BITS;
 use crate::sim_state::SimState;
@@ -15,12 +15,12 @@ use mks_logic::protocol::job::WriteJob;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
-pub(crate) struct Chosen {
+pub(crate) struct ChosenValues {
     /// For each key, the highest revision that a client has read, with the ballot under which it was read.
     seen: BTreeMap<Key, (Hlc, Hlc)>,
 }
 
-impl Chosen {
+impl ChosenValues {
     fn check(&self, sim: &SimState, node: NodeId, key: &Key) -> Verdict {
         let Some((revision, ballot)) = self.seen.get(key).filter(|_| sim.log.state.has_living(node)) else {
             return Ok(());
@@ -37,7 +37,7 @@ impl Chosen {
     }
 }
 
-impl Invariant for Chosen {
+impl Invariant for ChosenValues {
     fn name(&self) -> &'static str {
         "chosen"
     }
@@ -47,7 +47,7 @@ impl Invariant for Chosen {
     }
 
     fn register_replied(&mut self, sim: &SimState, event: &RegisterEvent) -> Verdict {
-        let Some(Seen::Value { revision: Some(revision), ballot, .. }) = event.seen else { return Ok(()) };
+        let Some(ShownState::Value { revision: Some(revision), ballot, .. }) = event.seen else { return Ok(()) };
         let key = &sim.keys[event.key];
         let highest = self.seen.entry(key.clone()).or_default();
         *highest = (revision, ballot).max(*highest);

@@ -24,7 +24,8 @@ impl Invariant for Moves {
         }
         sim.check_stable()?;
         for key in &sim.keys {
-            let (owners, engine_key) = (sim.owners(key), key.engine_key(PARTITION_BITS));
+            let owners = sim.owners(key);
+            let engine_key = key.engine_key(PARTITION_BITS);
             let digest = |node: &_| sim.machine(*node).disk.record(&engine_key).digest();
             let digests: Vec<u64> = owners.iter().map(digest).collect();
             if digests.windows(2).any(|pair| pair[0] != pair[1]) {

@@ -85,7 +85,8 @@ impl Invariant for TombstoneGc {
     }
 
     fn purged(&mut self, sim: &SimState, node: NodeId, at: usize, purged: &Record) -> Verdict {
-        let (key, mut members) = (&sim.keys[at], sim.machines.iter().filter(|m| sim.log.state.has_living(m.id)));
+        let key = &sim.keys[at];
+        let mut members = sim.machines.iter().filter(|m| sim.log.state.has_living(m.id));
         // GC may purge a value only after it has expired on every member's clock. Ignore members that joined during the
         // run, because the purge may have been decided before they joined.
         let founders = members.clone().filter(|machine| machine.id.0 <= sim.plan.nodes);

@@ -17,7 +17,8 @@ impl Invariant for Bounds {
 
     fn after_step(&mut self, sim: &SimState, node: NodeId, _effects: &[Effect]) -> Verdict {
         let Some(process) = &sim.machine(node).node else { return Ok(()) };
-        let (load, limits) = (process.load(), &sim.plan.limits);
+        let load = process.load();
+        let limits = &sim.plan.limits;
         // A node may legitimately exceed its load limits in three cases:
         // - Repairing a local record may queue one extra disk task for each sibling.
         // - An idle node accepts one batch even if its items alone exceed the limit on operations.

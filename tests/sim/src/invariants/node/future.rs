@@ -12,9 +12,9 @@ use mks_logic::protocol::event::Effect;
 const USUAL_MS: u64 = 60_000;
 
 #[derive(Debug, Default)]
-pub(crate) struct Future;
+pub(crate) struct ClockBound;
 
-impl Invariant for Future {
+impl Invariant for ClockBound {
     fn name(&self) -> &'static str {
         "future"
     }

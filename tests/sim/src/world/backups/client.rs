@@ -30,11 +30,11 @@ const CUT_PERCENT: u64 = 60;
 /// The chance that a run has an index, so that later backups patch it.
 const INDEX_PERCENT: u64 = 60;
 
-type Place = (KeyspaceId, PartitionId);
+type KeyspacePartition = (KeyspaceId, PartitionId);
 
 /// The part of a running backup that reads one keyspace in one partition.
 #[derive(Debug)]
-struct Slice {
+struct PartitionBackup {
     /// The request that is under way, or is sent next.
     pack: Pack,
     /// The buckets that are still to be read. `pack` asks for the first range.
@@ -52,8 +52,8 @@ pub(crate) struct BackupClient {
     pub(super) rng: Rng,
     /// The backup that is under way, if `slices` is not empty.
     draft: Backup,
-    slices: BTreeMap<Place, Slice>,
-    open: BTreeMap<Ticket, (NodeId, Place)>,
+    slices: BTreeMap<KeyspacePartition, PartitionBackup>,
+    open: BTreeMap<Ticket, (NodeId, KeyspacePartition)>,
     /// The replies to the requests of a restore.
     pub(super) replies: BTreeMap<Ticket, Reply>,
     sent: u64,
@@ -61,7 +61,8 @@ pub(crate) struct BackupClient {
 
 impl BackupClient {
     pub(crate) fn new(plan: &Plan) -> Self {
-        let (rng, draft) = (Rng::new(plan.seed, part::BACKUPS + (2 << 32)), Backup::default());
+        let rng = Rng::new(plan.seed, part::BACKUPS + (2 << 32));
+        let draft = Backup::default();
         Self { rng, draft, slices: BTreeMap::new(), open: BTreeMap::new(), replies: BTreeMap::new(), sent: 0 }
     }
 
@@ -90,7 +91,8 @@ fn cut(rng: &mut Rng, buckets: Range<u16>, records: Vec<(Key, Record)>) -> Vec<S
     let has_index = rng.chance(INDEX_PERCENT);
     let empty =
         |start| StoredRun { run: Run { buckets: start..buckets.end, digest: 0, has_index }, records: Vec::new() };
-    let (mut runs, mut open) = (Vec::new(), empty(buckets.start));
+    let mut runs = Vec::new();
+    let mut open = empty(buckets.start);
     for (key, record) in records {
         let bucket = key.place(PARTITION_BITS).bucket;
         let is_boundary = open.records.last().is_some_and(|(last, _)| last.place(PARTITION_BITS).bucket < bucket);
@@ -114,15 +116,17 @@ impl World {
 
     /// Begins a backup. Beside the partitions with keys, it reads one random partition.
     pub(crate) fn begin_backup(&mut self) {
-        let (attempt, other) = (self.backups.rng.draw(), self.backups.rng.below(1 << PARTITION_BITS) as u16);
+        let attempt = self.backups.rng.draw();
+        let other = self.backups.rng.below(1 << PARTITION_BITS) as u16;
         let places = self.sim.keys.iter().map(|key| (key.keyspace, key.place(PARTITION_BITS).partition));
-        let places: BTreeSet<Place> = places.chain([(self.sim.keys[0].keyspace, PartitionId(other))]).collect();
+        let places: BTreeSet<KeyspacePartition> =
+            places.chain([(self.sim.keys[0].keyspace, PartitionId(other))]).collect();
         let clock = self.sim.backups.last().map(|earlier| earlier.clock).unwrap_or_default();
         self.backups.draft = Backup { began: self.sim.now_us, clock, ..Backup::default() };
         self.note(|| format!("BACKUP {attempt} begins"));
         for place in places {
             let pack = Pack::digests(attempt, place.0, place.1);
-            let slice = Slice {
+            let slice = PartitionBackup {
                 pack,
                 reads: VecDeque::new(),
                 records: Vec::new(),
@@ -135,7 +139,7 @@ impl World {
     }
 
     /// Sends the next request for one keyspace in one partition.
-    pub(crate) fn send_pack(&mut self, place: Place) {
+    pub(crate) fn send_pack(&mut self, place: KeyspacePartition) {
         let Some(node) = self.sim.any_upgraded(&mut self.backups.rng) else {
             return self.schedule(10 * MS, Event::Pack(place));
         };
@@ -172,8 +176,9 @@ impl World {
     }
 
     /// Takes an owner's answer, and prepares the next request. Returns whether the slice is complete.
-    fn take_packed(&mut self, slice: &mut Slice, packed: &Packed) -> Result<bool, String> {
-        let (attempt, place) = (slice.pack.attempt, slice.pack.span.place());
+    fn take_packed(&mut self, slice: &mut PartitionBackup, packed: &Packed) -> Result<bool, String> {
+        let attempt = slice.pack.attempt;
+        let place = slice.pack.span.place();
         self.backups.draft.clock = self.backups.draft.clock.max(packed.clock);
         if slice.pack.want == PackWant::Digests {
             self.plan_reads(slice, &packed.digests);
@@ -201,7 +206,7 @@ impl World {
     }
 
     /// Stores the records that were read from `buckets`: in the patch that has asked for them, or as new runs.
-    fn store_records(&mut self, slice: &mut Slice, buckets: Range<u16>) {
+    fn store_records(&mut self, slice: &mut PartitionBackup, buckets: Range<u16>) {
         let records = std::mem::take(&mut slice.records);
         let Some((run, patch)) = slice.patches.iter_mut().find(|(_, patch)| patch.reads.contains(&buckets)) else {
             let runs = cut(&mut self.backups.rng, buckets, records);
@@ -216,7 +221,7 @@ impl World {
         }
     }
 
-    fn end_patch(&mut self, place: Place, mut run: StoredRun, patch: &RunPatch) -> Result<(), String> {
+    fn end_patch(&mut self, place: KeyspacePartition, mut run: StoredRun, patch: &RunPatch) -> Result<(), String> {
         run.records.retain(|stored| !patch.removed.contains(&indexed(stored).0));
         run.run.digest =
             run.records.iter().fold(0, |sum: u128, (key, record)| sum.wrapping_add(digest_of(key, record)));
@@ -229,7 +234,7 @@ impl World {
     }
 
     /// Adds the unchanged runs of the latest backup to the running one, and chooses the buckets that must be read.
-    fn plan_reads(&mut self, slice: &mut Slice, digests: &[(u16, u128)]) {
+    fn plan_reads(&mut self, slice: &mut PartitionBackup, digests: &[(u16, u128)]) {
         let place = slice.pack.span.place();
         let earlier = self.sim.backups.last().and_then(|earlier| earlier.runs.get(&place));
         let stored = earlier.map_or(&[][..], Vec::as_slice);

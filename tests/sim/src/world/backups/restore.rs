@@ -2,9 +2,9 @@
 //!
 //! Some runs restore the keys as an undo: their keyspaces stay open, and a client may write a key meanwhile.
 
-use super::target::{SKEW_MS, Target};
+use super::target::{SKEW_MS, TargetCluster};
 use crate::history::backups::Backup;
-use crate::invariants::durability::backups::{self, Earlier, RestoredKey};
+use crate::invariants::durability::backups::{self, BeforeRestore, RestoredKey};
 use crate::mocks::log::KEYSPACE;
 use crate::mutation::Mutation;
 use crate::plan::{DEADLINE_MS, MS, START_MS, part};
@@ -44,11 +44,11 @@ const CROWD_VALUES: u64 = 1 << 36;
 const DEADLINES_MS: [Option<u64>; 3] = [Some(40), Some(400), None];
 
 /// One key of the first cluster during the restore.
-struct Item {
+struct KeyToRestore {
     /// The key in the second cluster.
     key: Key,
     record: Record,
-    earlier: Earlier,
+    earlier: BeforeRestore,
     /// Whether a write of the restore had an unknown outcome.
     is_disturbed: bool,
     /// The value that a client has written during the undo of the key.
@@ -60,14 +60,15 @@ fn crowd(record: &mut Record) {
     let Some(latest) = record.last_write().cloned() else { return };
     for counter in 1..=SIBLINGS_MAX as u64 + 2 {
         let value: Vec<u8> = (0..3).flat_map(|part| (CROWD_VALUES + 3 * counter + part).to_be_bytes()).collect();
-        let (dot, digest) = (Dot { node: NodeId(u64::MAX), counter, ..latest.dot }, value_digest(Some(&value)));
+        let dot = Dot { node: NodeId(u64::MAX), counter, ..latest.dot };
+        let digest = value_digest(Some(&value));
         record.insert(Version { dot, digest, value: Some(value.into()), expires_ms: 0, ..latest.clone() });
     }
 }
 
 struct Restore {
-    target: Target,
-    items: Vec<Item>,
+    target: TargetCluster,
+    items: Vec<KeyToRestore>,
     mode: RestoreMode,
     /// Whether the keyspaces stay open.
     is_undo: bool,
@@ -99,14 +100,14 @@ impl World {
             RestoreMode::Over
         };
         let plan = self.sim.plan.second_cluster(&mut rng, start_ms + lead_ms);
-        let item = |key: &Key| Item {
+        let item = |key: &Key| KeyToRestore {
             key: key.clone(),
             record: backup.record(key),
-            earlier: Earlier::default(),
+            earlier: BeforeRestore::default(),
             is_disturbed: false,
             raced: None,
         };
-        let mut items: Vec<Item> = self.sim.keys.iter().map(item).collect();
+        let mut items: Vec<KeyToRestore> = self.sim.keys.iter().map(item).collect();
         if plan.workload.is_causal() && !plan.is_typed() && plan.paxos.is_none() && rng.chance(CROWD_PERCENT) {
             let crowded = items.iter_mut().find(|item| !item.record.versions().is_empty());
             self.report.count_backup("keys above the limits", crowded.map(|item| crowd(&mut item.record)).iter().len());
@@ -114,14 +115,15 @@ impl World {
         // Only the cluster that made a backup is sure to have higher revisions without a closed keyspace.
         let revision = backups::revision_before(&self.sim, &backup).filter(|_| !is_undo);
         let mut restore =
-            Restore { target: Target::new(plan, rng, self), items, mode, is_undo, revision, start_ms, lead_ms };
+            Restore { target: TargetCluster::new(plan, rng, self), items, mode, is_undo, revision, start_ms, lead_ms };
         let verdict = restore.run(&backup, has_earlier);
         let mut second = restore.target.world;
         verdict.unwrap_or_else(|text| second.violate(backups::NAME, text));
         second.end();
         second.report.count_backup("restores", 1);
         self.report.add(&second.report);
-        (self.trace, self.violation) = (second.trace, second.violation);
+        self.trace = second.trace;
+        self.violation = second.violation;
     }
 }
 
@@ -147,7 +149,8 @@ impl Restore {
     }
 
     fn restore_keyspaces(&mut self, backup: &Backup, exist: bool) -> Result<(), String> {
-        let (keyspaces, mutation) = (self.close(backup, exist)?, self.target.world.sim.plan.mutation);
+        let keyspaces = self.close(backup, exist)?;
+        let mutation = self.target.world.sim.plan.mutation;
         for at in 0..self.items.len() {
             self.probe(at)?;
             let is_skipped = mutation == Some(Mutation::RestoreNoDeletes) && self.items[at].record.is_absent(0);
@@ -173,7 +176,7 @@ impl Restore {
 
     /// Writes and deletes some of the keys, and then sets the clocks back by `lead_ms`.
     fn write_earlier_data(&mut self) -> Result<(), String> {
-        for Item { key, earlier, .. } in &mut self.items {
+        for KeyToRestore { key, earlier, .. } in &mut self.items {
             let writes = self.target.rng.below(3);
             (0..writes).try_for_each(|_| self.target.write(key, None).map(drop))?;
             earlier.is_deleted = writes > 0 && self.target.rng.chance(35);
@@ -194,11 +197,13 @@ impl Restore {
     fn close(&mut self, backup: &Backup, exists: bool) -> Result<BTreeMap<KeyspaceId, u128>, String> {
         let sim = &self.target.world.sim;
         let clock = if sim.plan.mutation == Some(Mutation::RestoreNoClock) { Hlc::ZERO } else { backup.clock };
-        let (at_ms, state) = (self.target.wall_ms(NodeId(1)), sim.log.state.clone());
+        let at_ms = self.target.wall_ms(NodeId(1));
+        let state = sim.log.state.clone();
         let mut renamed = BTreeMap::new();
         for (id, known) in state.keyspaces.range(KEYSPACE..) {
             let name = if exists { known.name.clone() } else { format!("{}-restored", known.name) };
-            let (keyspace, mode) = (Keyspace { name: name.clone(), ..known.clone() }, self.mode);
+            let keyspace = Keyspace { name: name.clone(), ..known.clone() };
+            let mode = self.mode;
             let begin = BeginRestore { keyspace, backup: "sim".into(), id: RESTORE_ID, mode, total: 1, clock, at_ms };
             self.propose(BackupChange::BeginRestore(begin));
             let state = &self.target.world.sim.log.state;
@@ -211,7 +216,8 @@ impl Restore {
 
     /// Sends a client's read or write of a key to a random node, if that node knows of the restore.
     fn probe(&mut self, at: usize) -> Result<(), String> {
-        let (key, target) = (&self.items[at].key, &mut self.target);
+        let key = &self.items[at].key;
+        let target = &mut self.target;
         let node = target.node();
         let knows = |node: &NodeId| target.world.sim.machine(*node).state.restore_of(key.keyspace, RESTORE_ID).is_ok();
         let Some(node) = node.filter(knows) else { return Ok(()) };
@@ -227,7 +233,8 @@ impl Restore {
 
     /// Restores one key, from its start as often as it is interrupted.
     fn restore_key(&mut self, at: usize) -> Result<(), String> {
-        let (began_ms, mut is_repeat) = (self.start_ms + self.target.world.sim.now_us / MS - SKEW_MS, false);
+        let began_ms = self.start_ms + self.target.world.sim.now_us / MS - SKEW_MS;
+        let mut is_repeat = false;
         loop {
             let attempt = match self.target.node() {
                 Some(node) => self.attempt(node, at, std::mem::replace(&mut is_repeat, true).then_some(began_ms)),
@@ -249,7 +256,8 @@ impl Restore {
 
     /// Lets one node restore a key. The error says why the restore was interrupted.
     fn attempt(&mut self, node: NodeId, at: usize, repeats_since_ms: Option<u64>) -> Result<Restored, String> {
-        let (Item { key, record, .. }, machine) = (&self.items[at], self.target.world.sim.machine(node));
+        let KeyToRestore { key, record, .. } = &self.items[at];
+        let machine = self.target.world.sim.machine(node);
         let undo = self.is_undo.then_some(Undo { mode: self.mode, is_dry_run: false });
         let attempt = Attempt { undo, wall_ms: self.target.wall_ms(node), repeats_since_ms };
         let begun = KeyRestore::begin(&machine.state, &machine.plugins, key.clone(), record, attempt);
@@ -265,7 +273,8 @@ impl Restore {
             if !request.operation.reads() && self.is_undo && self.mode == RestoreMode::Missing {
                 self.race(at)?;
                 if self.target.world.sim.plan.mutation == Some(Mutation::UndoBlind) {
-                    (request.condition, request.backdated_after) = (None, None);
+                    request.condition = None;
+                    request.backdated_after = None;
                 }
             }
             progress = match self.send(node, at, request, interrupt_percent)? {
@@ -277,7 +286,7 @@ impl Restore {
 
     /// May let a client write a key, once.
     fn race(&mut self, at: usize) -> Result<(), String> {
-        let Item { key, raced, record, .. } = &mut self.items[at];
+        let KeyToRestore { key, raced, record, .. } = &mut self.items[at];
         // The client's write would be refused at a key with too many siblings.
         if raced.is_none() && record.versions().len() <= SIBLINGS_MAX && self.target.rng.chance(RACE_PERCENT) {
             *raced = Some(self.target.write(key, None)?.0);
@@ -295,7 +304,8 @@ impl Restore {
         mut request: Request,
         interrupt_percent: u64,
     ) -> Result<Option<Answer>, String> {
-        let (target, is_write) = (&mut self.target, !request.operation.reads());
+        let target = &mut self.target;
+        let is_write = !request.operation.reads();
         request.request_id = is_write.then(|| target.request_id(node));
         loop {
             if target.world.sim.machine(node).node.is_none() {
@@ -318,7 +328,8 @@ impl Restore {
 
     /// Injects the bug [`Mutation::RestoreRaw`]: the owners merge the record as the backup has it.
     fn copy_raw(&mut self, at: usize) {
-        let (Item { key, record, earlier, .. }, world) = (&self.items[at], &mut self.target.world);
+        let KeyToRestore { key, record, earlier, .. } = &self.items[at];
+        let world = &mut self.target.world;
         if self.mode == RestoreMode::Missing && earlier.shown.is_some() || record.is_absent(self.start_ms) {
             return;
         }
@@ -347,7 +358,8 @@ impl Restore {
 
     /// Reads a key after the restore, writes it, and reads it again.
     fn check_key(&mut self, at: usize) -> Result<(), String> {
-        let (Item { key, record, earlier, is_disturbed, raced }, target) = (&self.items[at], &mut self.target);
+        let KeyToRestore { key, record, earlier, is_disturbed, raced } = &self.items[at];
+        let target = &mut self.target;
         let read_ms = self.start_ms + target.world.sim.now_us / MS - SKEW_MS;
         let read = target.read(key)?;
         let (value, next_revision) = target.write(key, read.context)?;

@@ -3,7 +3,7 @@
 use crate::clients::numbers;
 use crate::fault::{Fault, FaultSet};
 use crate::invariants;
-use crate::invariants::durability::backups::Shown;
+use crate::invariants::durability::backups::ShownValues;
 use crate::plan::{DEADLINE_MS, MS, Plan};
 use crate::rng::Rng;
 use crate::sim_state::Phase;
@@ -48,12 +48,12 @@ const VALUES: u64 = 1 << 40;
 /// What a quorum read of a key has returned.
 #[derive(Debug, Default)]
 pub(super) struct Read {
-    pub(super) shown: Shown,
+    pub(super) shown: ShownValues,
     pub(super) revision: Option<Hlc>,
     pub(super) context: Option<Context>,
 }
 
-pub(super) struct Target {
+pub(super) struct TargetCluster {
     pub(super) world: World,
     pub(super) rng: Rng,
     /// The workload whose operations fit the keyspaces.
@@ -62,7 +62,7 @@ pub(super) struct Target {
     pub(super) calm_us: u64,
 }
 
-impl Target {
+impl TargetCluster {
     /// Starts a cluster without faults, whose nodes are connected.
     pub(super) fn new(plan: Plan, mut rng: Rng, source: &mut World) -> Self {
         let workload = if plan.is_typed() && plan.paxos.is_some() { Workload::Counts } else { plan.workload };
@@ -117,7 +117,8 @@ impl Target {
 
     /// Sends a request, and waits up to `wait_us` for its reply. Returns `None` if there is none, or the node crashes.
     pub(super) fn call_within(&mut self, wait_us: u64, node: NodeId, request: Request) -> Option<Reply> {
-        let (ticket, boot_id) = (self.world.backups.ticket(), self.world.sim.machine(node).boot_id);
+        let ticket = self.world.backups.ticket();
+        let boot_id = self.world.sim.machine(node).boot_id;
         self.world.submit(node, ticket, request);
         self.world.advance_while(self.world.sim.now_us + wait_us, |world| {
             let machine = world.sim.machine(node);
@@ -132,7 +133,8 @@ impl Target {
 
     /// Sends a client's request until it succeeds. A retry of a put or a read goes to the same node, if it runs.
     fn insist(&mut self, mut request: Request) -> Result<Answer, String> {
-        let (mut node, until) = (None, self.world.sim.now_us + PATIENCE_US);
+        let mut node = None;
+        let until = self.world.sim.now_us + PATIENCE_US;
         loop {
             node = node.filter(|node| self.world.sim.machine(*node).node.is_some()).or_else(|| self.node());
             let reply = node.and_then(|node| {

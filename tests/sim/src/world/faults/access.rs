@@ -1,5 +1,5 @@
-//! Simulates administrators who change users, roles and tokens concurrently. The changes reach the cluster's metadata
-//! log in a random order, and then reach each node after a random delay.
+//! Simulates administrators who change users, roles and tokens concurrently. The changes reach the epoch log in a
+//! random order, and then reach each node after a random delay.
 
 use crate::clients::operators::{IDS, USERS};
 use crate::mutation::Mutation;
@@ -18,7 +18,9 @@ const ROLES: [&str; 2] = ["one", "other"];
 const GRANTS: [&str; 4] = ["read:a", "read:a*", "write:*", "users"];
 
 fn draw_change(rng: &mut Rng) -> AccessChange {
-    let (name, role, id) = (rng.pick(&USERS).to_owned(), rng.pick(&ROLES).to_owned(), rng.below(IDS));
+    let name = rng.pick(&USERS).to_owned();
+    let role = rng.pick(&ROLES).to_owned();
+    let id = rng.below(IDS);
     let grants = [rng.pick(&GRANTS).parse::<Grant>().expect("the grants are well-formed")].into();
     let user = UserChange { name: name.clone(), ..UserChange::default() };
     match rng.below(21) {

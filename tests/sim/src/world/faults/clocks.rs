@@ -36,7 +36,8 @@ impl World {
         let by_ms = AHEAD_MS[(number >> 8) as usize % AHEAD_MS.len()];
         for i in 0..count {
             let machine = self.machine(NodeId(1 + (first.0 - 1 + i) % machines));
-            (machine.ahead_ms, machine.was_ahead) = (by_ms, true);
+            machine.ahead_ms = by_ms;
+            machine.was_ahead = true;
         }
         self.sim.many_ahead |= self.sim.machines.iter().filter(|machine| machine.was_ahead).count() > 1;
         if number >> 16 & 1 == 1 {

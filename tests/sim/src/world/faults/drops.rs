@@ -24,7 +24,8 @@ impl World {
     /// Creates the temporary keyspace, or sometimes drops and recreates it. Then sends writes to the keyspace.
     pub(crate) fn churn_keyspace(&mut self, number: u64) {
         let state = &self.sim.log.state;
-        let (known, latest) = (state.keyspace(TEMP_KEYSPACE).map(|(id, _)| id), KeyspaceId(state.keyspace_next - 1));
+        let known = state.keyspace(TEMP_KEYSPACE).map(|(id, _)| id);
+        let latest = KeyspaceId(state.keyspace_next - 1);
         // The id of the latest temporary keyspace, even if it was dropped. Used to simulate late writes.
         let late_id = Some(latest).filter(|_| known == Some(latest) || state.is_dropped(latest));
         if known.is_none() {
@@ -38,7 +39,8 @@ impl World {
             // was in flight during a drop.
             let resolved = self.sim.machine(node).state.keyspace(TEMP_KEYSPACE).map(|(id, _)| id);
             let Some(keyspace) = resolved.or(late_id) else { continue };
-            let (partition_key, sort_key) = (format!("trial {}", (number >> 8).wrapping_add(i) % KEYS), "".into());
+            let partition_key = format!("trial {}", (number >> 8).wrapping_add(i) % KEYS);
+            let sort_key = "".into();
             let key = Key { keyspace, partition_key: partition_key.into(), sort_key };
             let value = (number ^ i).to_be_bytes().to_vec().into();
             let request =
@@ -52,7 +54,8 @@ impl World {
     /// changes late.
     fn recreate_temp(&mut self, number: u64) {
         let plan = &self.sim.plan;
-        let (lagging, until) = (NodeId(1 + (number >> 24) % plan.machines()), self.sim.now_us + 3 * plan.every_us);
+        let lagging = NodeId(1 + (number >> 24) % plan.machines());
+        let until = self.sim.now_us + 3 * plan.every_us;
         let again_us = 3 * plan.lag_us;
         if number >> 40 & 1 == 1 {
             let machine = self.machine(lagging);

@@ -4,7 +4,7 @@
 
 use crate::mutation::Mutation;
 use crate::world::World;
-use crate::world::event::Local;
+use crate::world::event::ProcessEvent;
 use mks_logic::model::id::NodeId;
 use mks_logic::protocol::event::Input;
 use mks_logic::protocol::message::{Message, WriteOutcome};
@@ -22,7 +22,7 @@ impl World {
             node.peers().filter(|(_, alive, linked, _)| !alive && !linked).map(|peer| peer.0).collect();
         for from in away {
             let message = Message::Written { tag: *tag, outcome: WriteOutcome::DedupAnswer(None) };
-            self.local(id, 0, Local::Input(Box::new(Input::Peer { from, clock, message })));
+            self.schedule_local(id, 0, ProcessEvent::Input(Box::new(Input::Peer { from, clock, message })));
         }
     }
 }

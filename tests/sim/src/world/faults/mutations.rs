@@ -54,7 +54,8 @@ impl World {
         if before.is_empty() {
             return;
         }
-        let (machine, mut deltas) = (self.sim.machine(id), Vec::new());
+        let machine = self.sim.machine(id);
+        let mut deltas = Vec::new();
         for (key, mut rows) in before {
             let after = RecordMeta::of(&machine.disk.record(&key)).rows;
             rows.retain(|row| !after.contains(row));
@@ -74,7 +75,9 @@ impl World {
         let keyspaces = &mut Arc::make_mut(state).keyspaces;
         for (id, Copies { n, r, w }) in begun {
             if let Some(keyspace) = keyspaces.get_mut(&id) {
-                (keyspace.n, keyspace.r, keyspace.w) = (n, r, w);
+                keyspace.n = n;
+                keyspace.r = r;
+                keyspace.w = w;
             }
         }
     }
@@ -115,7 +118,8 @@ impl World {
                 let clock_ms = job.allocate_dot.map(|clock| clock + 1);
                 // This injected bug stores a CRDT operation twice. The replica would reject the second copy, whose
                 // timestamp is not newer. So mark both as repairs, which skip that check.
-                (job.fresh, job.allocate_dot) = (false, clock_ms);
+                job.fresh = false;
+                job.allocate_dot = clock_ms;
                 let twin =
                     WriteJob { job: JobId(u64::MAX), allocate_dot: clock_ms.map(|clock| clock - 1), ..job.clone() };
                 self.machine(id).waiting.push(twin);

@@ -41,7 +41,8 @@ impl World {
             self.crash(id, false, lasts);
         }
         let shown = history.next(id.0.into(), number.into(), copy.fsyncs());
-        let (mut has_witness, mut is_refused) = (false, false);
+        let mut has_witness = false;
+        let mut is_refused = false;
         for peer in self.reachable_peers(id) {
             let Machine { state, marks, .. } = self.sim.machine(peer);
             // A witness forgets a node that has left. The epoch log refuses every directory of such a node.

@@ -2,7 +2,7 @@
 
 use crate::mutation::Mutation;
 use crate::world::World;
-use crate::world::event::{Frame, Local};
+use crate::world::event::{Frame, ProcessEvent};
 use mks_logic::model::id::{Key, NodeId};
 use mks_logic::model::time::{Clocks, Hlc};
 use mks_logic::protocol::event::Input;
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// What the deliberate bugs remember of a run.
 #[derive(Debug, Default)]
-pub(crate) struct Bugs {
+pub(crate) struct PaxosBugState {
     /// The key of each Paxos request, by its coordinator and tag.
     keys: BTreeMap<(NodeId, Tag), Key>,
     /// The revisions that were proposed for each key, each with the ballot of its first proposal.
@@ -39,12 +39,16 @@ impl World {
         let peer = self.sim.machine(id).state.members.keys().copied().find(|peer| *peer != id);
         if let (Some(Mutation::NoDoubtAfterRestart), Some(from)) = (mutation, peer) {
             let wall_ms = self.sim.machine(id).now(self.sim.now_us).wall_ms;
-            self.local(id, 0, Local::Input(Box::new(Input::Clock { from, clock: Clocks { hybrid, wall_ms } })));
+            self.schedule_local(
+                id,
+                0,
+                ProcessEvent::Input(Box::new(Input::Clock { from, clock: Clocks { hybrid, wall_ms } })),
+            );
         }
     }
 
     /// Applies the bugs that concern a Paxos message on its arrival. Returns false if the message must be dropped.
-    pub(crate) fn mutate_paxos(&mut self, (from, to): (NodeId, NodeId), message: &mut Message) -> bool {
+    pub(crate) fn mutate_paxos(&mut self, from: NodeId, to: NodeId, message: &mut Message) -> bool {
         let Some(mutation) = self.sim.plan.mutation.filter(|_| self.sim.plan.paxos.is_some()) else { return true };
         match (mutation, &mut *message) {
             (Mutation::NoTrail, Message::Forward { request, .. }) if request.retried => {
@@ -118,7 +122,7 @@ impl World {
 
     /// For [`Mutation::OneMajority`]: the nodes in whose name a vote is repeated. While a partition moves, these are
     /// the owners that only the other ring has.
-    pub(crate) fn forged_voters(&self, (from, to): (NodeId, NodeId), message: &Message) -> Vec<NodeId> {
+    pub(crate) fn forged_voters(&self, from: NodeId, to: NodeId, message: &Message) -> Vec<NodeId> {
         let (Message::Voted { tag, .. }, Some(Mutation::OneMajority)) = (message, self.sim.plan.mutation) else {
             return Vec::new();
         };

@@ -5,7 +5,7 @@ use super::TICKETS;
 use super::copies::ABANDONED;
 use crate::clients::{lists, number, numbers};
 use crate::history::register::{Call, Expect, Value};
-use crate::history::{RegisterEvent, Seen};
+use crate::history::{RegisterEvent, ShownState};
 use crate::mutation::Mutation;
 use crate::plan::{DEADLINE_MS, MS, Plan, START_MS, part};
 use crate::rng::Rng;
@@ -31,7 +31,7 @@ const SCRIPTED_DEADLINE_MS: u64 = 100;
 
 /// A request that waits for its reply, or for its retry.
 #[derive(Debug)]
-struct Pending {
+struct PendingCall {
     /// `None` for a final check, which the simulator itself sends.
     client: Option<usize>,
     node: NodeId,
@@ -43,8 +43,8 @@ struct Pending {
 #[derive(Debug)]
 pub(crate) struct RegisterClients {
     pub(super) rng: Rng,
-    open: BTreeMap<Ticket, Pending>,
-    to_retry: BTreeMap<usize, Pending>,
+    open: BTreeMap<Ticket, PendingCall>,
+    to_retry: BTreeMap<usize, PendingCall>,
     /// The value and the revision that each client last saw, by client and key.
     known: BTreeMap<(usize, usize), (u64, Hlc)>,
     /// The keys that clients read next, because their owners have just changed or restarted.
@@ -57,7 +57,8 @@ pub(crate) struct RegisterClients {
 
 impl RegisterClients {
     pub(crate) fn new(plan: &Plan) -> Self {
-        let (rng, known) = (Rng::new(plan.seed, part::PAXOS + (1 << 32)), BTreeMap::new());
+        let rng = Rng::new(plan.seed, part::PAXOS + (1 << 32));
+        let known = BTreeMap::new();
         Self {
             rng,
             open: BTreeMap::new(),
@@ -95,11 +96,12 @@ impl World {
             if self.sim.plan.mutation == Some(Mutation::NoTrail) {
                 pending.request.request_id = pending.request.request_id.map(|id| id + 1);
             }
-            return self.send_request(Pending { node, ..pending });
+            return self.send_request(PendingCall { node, ..pending });
         }
         let (key, may_write) = self.pick_key();
         let rng = &mut self.registers.rng;
-        let (writes, is_weak) = (may_write && rng.chance(65), rng.chance(10));
+        let writes = may_write && rng.chance(65);
+        let is_weak = rng.chance(10);
         let (mut request, event) = self.generate(Some(client), key, writes);
         let is_hasty = writes && self.sim.plan.paxos.is_some_and(|paxos| paxos.bursts);
         request.deadline_ms = self.registers.rng.pick(&DEADLINES_MS[..if is_hasty { 2 } else { 4 }]);
@@ -111,7 +113,7 @@ impl World {
             request.operation = listing.map_or(request.operation, Operation::List);
         }
         self.may_overlap(client, &alive, &mut request);
-        self.send_request(Pending { client: Some(client), node, request, event });
+        self.send_request(PendingCall { client: Some(client), node, request, event });
         self.may_repair(key);
         let other = self.registers.rng.below(key as u64 + 1);
         self.may_repair(other as usize);
@@ -119,7 +121,8 @@ impl World {
 
     /// Picks the key of the next request. Also returns whether the request may be a write.
     fn pick_key(&mut self) -> (usize, bool) {
-        let (plan, rng) = (&self.sim.plan, &mut self.registers.rng);
+        let plan = &self.sim.plan;
+        let rng = &mut self.registers.rng;
         let Some(paxos) = plan.paxos.filter(|paxos| paxos.bursts) else { return (rng.below(plan.keys) as usize, true) };
         let current = (self.sim.now_us - self.sim.skipped_us) * plan.keys / plan.load_us;
         let state = &self.sim.log.state;
@@ -137,16 +140,20 @@ impl World {
 
     /// Generates a read or a write of a key, with its entry for the history.
     fn generate(&mut self, client: Option<usize>, at: usize, writes: bool) -> (Request, RegisterEvent) {
-        let (RegisterClients { rng, known, sent, .. }, sim) = (&mut self.registers, &self.sim);
-        let (key, typed) = (sim.keys[at].clone(), sim.plan.paxos.is_some_and(|paxos| paxos.typed));
+        let RegisterClients { rng, known, sent, .. } = &mut self.registers;
+        let sim = &self.sim;
+        let key = sim.keys[at].clone();
+        let typed = sim.plan.paxos.is_some_and(|paxos| paxos.typed);
         let call = Call { began: sim.now_us, ended: None, expect: Expect::Any, writes: None };
         let mut event = RegisterEvent { key: at, call, revision: None, expires_ms: 0, seen: None, is_void: false };
         if !writes {
             let read = if typed { Operation::View { key, query: Bytes::new() } } else { Operation::Get { key } };
             return (Request::new(read), event);
         }
-        let (number, now_ms) = (*sent + 1, START_MS + sim.now_us / MS);
-        let (value, deletes) = (Bytes::copy_from_slice(&number.to_be_bytes()), rng.chance(if typed { 8 } else { 20 }));
+        let number = *sent + 1;
+        let now_ms = START_MS + sim.now_us / MS;
+        let value = Bytes::copy_from_slice(&number.to_be_bytes());
+        let deletes = rng.chance(if typed { 8 } else { 20 });
         let operation = match (deletes, typed) {
             (true, _) => Operation::Delete { key },
             (false, true) => Operation::Apply { key, operation: value },
@@ -168,10 +175,11 @@ impl World {
         (Request { condition, request_id, expires_ms: Some(event.expires_ms), ..Request::new(operation) }, event)
     }
 
-    fn send_request(&mut self, pending: Pending) {
+    fn send_request(&mut self, pending: PendingCall) {
         self.registers.sent += 1;
-        let (ticket, node, request) =
-            (Ticket(TICKETS.start + self.registers.sent), pending.node, pending.request.clone());
+        let ticket = Ticket(TICKETS.start + self.registers.sent);
+        let node = pending.node;
+        let request = pending.request.clone();
         self.registers.open.insert(ticket, pending);
         self.submit(node, ticket, request);
     }
@@ -180,7 +188,7 @@ impl World {
     pub(super) fn probe(&mut self, node: NodeId, key: usize, writes: bool) {
         let (request, event) = self.generate(None, key, writes);
         let event = Some(self.sim.history.begin_register(event));
-        self.send_request(Pending { client: None, node, request, event });
+        self.send_request(PendingCall { client: None, node, request, event });
         let end = self.sim.now_us + 2 * DEADLINE_MS * MS;
         self.advance_while(end, |world| world.registers.waiting() > 0);
     }
@@ -195,7 +203,7 @@ impl World {
         };
         let event = Some(self.sim.history.begin_register(event));
         let request = Request { deadline_ms: Some(SCRIPTED_DEADLINE_MS), ..request };
-        self.send_request(Pending { client: Some(0), node, request, event });
+        self.send_request(PendingCall { client: Some(0), node, request, event });
     }
 
     /// Records the reply to a request of these clients, and schedules the client's next request.
@@ -219,20 +227,21 @@ impl World {
         self.continue_client(pending, is_open && *reply != Err(OpError::Forgotten));
     }
 
-    fn record(&mut self, pending: &Pending, at: usize, reply: &Reply) {
-        let (event, now_us) = (&mut self.sim.history.registers[at], self.sim.now_us);
+    fn record(&mut self, pending: &PendingCall, at: usize, reply: &Reply) {
+        let event = &mut self.sim.history.registers[at];
+        let now_us = self.sim.now_us;
         let shown = |version: Option<&Version>, ballot: Hlc| {
             let value = version.and_then(|version| version.value.as_deref()).map(number);
-            Seen::Value { value, revision: version.and_then(Version::revision), ballot }
+            ShownState::Value { value, revision: version.and_then(Version::revision), ballot }
         };
         match reply {
             Ok(Answer::Written { revision, .. } | Answer::Applied { revision, .. }) => event.revision = *revision,
             Ok(Answer::Found { versions, latest, .. }) => event.seen = Some(shown(versions.first(), *latest)),
             Ok(Answer::Viewed { answer }) => {
-                event.seen = Some(Seen::List(numbers(answer.as_deref().unwrap_or_default()).collect()))
+                event.seen = Some(ShownState::List(numbers(answer.as_deref().unwrap_or_default()).collect()))
             }
             Err(OpError::ConditionFailed { current: Some(found) }) if found.value.is_none() => {
-                event.seen = Some(Seen::Omitted)
+                event.seen = Some(ShownState::Omitted)
             }
             Err(OpError::ConditionFailed { current }) => {
                 event.seen =
@@ -246,7 +255,7 @@ impl World {
         }
         event.call.ended = Some(now_us);
         let latest: (Value, _) = match &event.seen {
-            Some(Seen::Value { value, revision, .. }) => (*value, *revision),
+            Some(ShownState::Value { value, revision, .. }) => (*value, *revision),
             _ => (event.call.writes.flatten(), event.revision),
         };
         if let (Some(client), (Some(value), Some(revision))) = (pending.client, latest) {
@@ -254,7 +263,7 @@ impl World {
         }
     }
 
-    fn continue_client(&mut self, pending: Pending, may_retry: bool) {
+    fn continue_client(&mut self, pending: PendingCall, may_retry: bool) {
         let Some(client) = pending.client else { return };
         let is_write = !pending.request.operation.reads();
         let retry_percent = if self.sim.plan.paxos.is_some_and(|paxos| paxos.bursts) { 20 } else { 75 };
@@ -267,7 +276,7 @@ impl World {
 
     /// Tells the clients that were waiting for a crashed node that their connections have broken.
     pub(crate) fn registers_crashed(&mut self, node: NodeId) {
-        let lost: Vec<Pending> =
+        let lost: Vec<PendingCall> =
             self.registers.open.extract_if(.., |_, pending| pending.node == node).map(|(_, p)| p).collect();
         lost.into_iter().for_each(|pending| self.continue_client(pending, true));
     }

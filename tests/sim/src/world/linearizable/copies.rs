@@ -6,7 +6,7 @@
 use super::TICKETS;
 use crate::plan::{MS, PaxosPlan};
 use crate::world::World;
-use crate::world::event::{Event, Local};
+use crate::world::event::{Event, ProcessEvent};
 use mks_logic::coordinator::retry::uuid_v7;
 use mks_logic::model::id::NodeId;
 use mks_logic::model::trail::RETRY_WINDOW_MS;
@@ -35,7 +35,8 @@ impl PaxosPlan {
 impl World {
     /// Pauses the node that coordinates the first key, for about as long as a take-over takes.
     pub(crate) fn pause_first_owner(&mut self, number: u64) {
-        let (owner, now_us) = (self.sim.owners(&self.sim.keys[0])[0], self.sim.now_us);
+        let owner = self.sim.owners(&self.sim.keys[0])[0];
+        let now_us = self.sim.now_us;
         self.machine(owner).paused_until = now_us + 20 * MS + number % (700 * MS);
     }
 
@@ -51,9 +52,10 @@ impl World {
         let rng = &mut self.registers.rng;
         let has_fit_id = !paxos.wrong_clocks || client % CLOCK_ERRORS_MS.len() <= LAST_OVERLAPPING;
         if has_fit_id && !request.operation.reads() && rng.chance(paxos.overlap_percent) {
-            let (node, after_us) = (rng.pick(nodes), rng.below(400 * MS));
+            let node = rng.pick(nodes);
+            let after_us = rng.below(400 * MS);
             let first = Input::Client { ticket: ABANDONED, request: request.clone() };
-            self.local(node, after_us, Local::Input(Box::new(first)));
+            self.schedule_local(node, after_us, ProcessEvent::Input(Box::new(first)));
             request.retried = true;
         }
     }

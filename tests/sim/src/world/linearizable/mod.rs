@@ -8,7 +8,7 @@ mod copies;
 mod clients;
 pub(crate) mod scripts;
 
-pub(crate) use bugs::Bugs;
+pub(crate) use bugs::PaxosBugState;
 pub(crate) use clients::RegisterClients;
 
 use super::World;
@@ -34,7 +34,9 @@ const RESTART_PERCENT: u64 = 25;
 
 /// The message with which read repair sends a version to an owner.
 fn repair(key: Key, version: Version) -> Message {
-    let (superseded, ring_digest, durability) = (Context::default(), RingDigest::default(), Durability::Os);
+    let superseded = Context::default();
+    let ring_digest = RingDigest::default();
+    let durability = Durability::Os;
     Message::Write {
         tag: Tag(0),
         key,
@@ -68,7 +70,8 @@ impl World {
 
     /// Sometimes sends a random owner's record of a key to another owner, as read repair would.
     fn may_repair(&mut self, key: usize) {
-        let (rng, key) = (&mut self.registers.rng, self.sim.keys[key].clone());
+        let rng = &mut self.registers.rng;
+        let key = self.sim.keys[key].clone();
         let owners = self.sim.owners(&key);
         let (from, to) = (rng.pick(&owners), rng.pick(&owners));
         let is_due = self.sim.plan.paxos.is_some_and(|plan| rng.chance(plan.repair_percent));

@@ -3,7 +3,7 @@
 use crate::mutation::Mutation;
 use crate::plan::MS;
 use crate::world::World;
-use crate::world::event::{Frame, Local};
+use crate::world::event::{Frame, ProcessEvent};
 use bytes::Bytes;
 use mks_logic::coordinator::list::{Interval, ListOp};
 use mks_logic::coordinator::quorum::Spread;
@@ -21,7 +21,7 @@ impl World {
         if self.rng.chance(50) {
             self.list(id, job, delay);
         } else {
-            self.local(id, delay, Local::List(Box::new(job)));
+            self.schedule_local(id, delay, ProcessEvent::List(Box::new(job)));
         }
     }
 

@@ -87,7 +87,8 @@ impl World {
     /// Updates the client's session token from a reply. Then tests read-your-writes: sends a read with that token and R
     /// = 1.
     pub(crate) fn continue_session(&mut self, pending: &PendingRequest, answers: &[(usize, Reply)]) {
-        let (sim, Sessions { rng, clients, reads }) = (&self.sim, &mut self.sessions);
+        let sim = &self.sim;
+        let Sessions { rng, clients, reads } = &mut self.sessions;
         let Some(client) = pending.client.filter(|_| !clients.is_empty()) else { return };
         let session = &mut clients[client];
         // Range reads and scans do not update the session token.

@@ -34,7 +34,7 @@ pub(crate) struct Watcher {
     rng: Rng,
     subscription: Subscription,
     /// For each watched partition, the state of the client's requests for changes.
-    partitions: Vec<Progress>,
+    partitions: Vec<PollProgress>,
     last_ticket: Ticket,
     /// The last resume token that reached the client: for each watched partition, the point from which to continue
     /// reading changes.
@@ -45,7 +45,7 @@ pub(crate) struct Watcher {
 
 /// Tracks a watching client's polls for changes in one partition.
 #[derive(Clone, Copy, Debug, Default)]
-struct Progress {
+struct PollProgress {
     /// The id of the watching client's current request for changes. That request is scheduled or in flight. Replies to
     /// earlier requests are ignored.
     ticket: Option<Ticket>,
@@ -73,7 +73,7 @@ impl Watcher {
         Self {
             rng,
             subscription: Subscription::new(token.clone(), 0),
-            partitions: vec![Progress::default(); token.len()],
+            partitions: vec![PollProgress::default(); token.len()],
             last_ticket: Ticket(TICKETS.start + number as u64),
             token,
             copy: BTreeMap::new(),
@@ -129,13 +129,13 @@ impl World {
     /// Schedules a watching client's next requests for changes, one for each partition that is ready to be read.
     fn read_after(&mut self, number: usize, after_us: u64) {
         while let Some(index) = self.watchers[number].subscription.next_read() {
-            self.poll_after((number, index), after_us);
+            self.poll_after(number, index, after_us);
         }
     }
 
     /// Schedules a request for the changes in one watched partition. The new request replaces the client's earlier
     /// request for that partition.
-    fn poll_after(&mut self, (number, index): (usize, usize), after_us: u64) -> Ticket {
+    fn poll_after(&mut self, number: usize, index: usize, after_us: u64) -> Ticket {
         let watcher = &mut self.watchers[number];
         watcher.last_ticket.0 += WATCHERS as u64;
         let ticket = watcher.last_ticket;
@@ -154,7 +154,7 @@ impl World {
     pub(crate) fn poll(&mut self, ticket: Ticket) {
         let Some((number, index)) = self.poll_of(ticket) else { return };
         // Schedule the retry before sending the request, because the node might crash and never answer.
-        let ticket = self.poll_after((number, index), DEADLINE_MS * MS);
+        let ticket = self.poll_after(number, index, DEADLINE_MS * MS);
         let watcher = &mut self.watchers[number];
         watcher.partitions[index].sent_us = self.sim.now_us;
         let request = Request::new(Operation::Watch(Box::new(watcher.subscription.polls()[index].clone())));
@@ -165,7 +165,9 @@ impl World {
 
     pub(crate) fn polled(&mut self, ticket: Ticket, reply: &Reply) {
         let Some((number, index)) = self.poll_of(ticket) else { return };
-        let (watcher, plan, now_us) = (&mut self.watchers[number], &self.sim.plan, self.sim.now_us);
+        let watcher = &mut self.watchers[number];
+        let plan = &self.sim.plan;
+        let now_us = self.sim.now_us;
         let disconnects = self.sim.phase == Phase::Safety && watcher.rng.chance(4);
         match reply {
             _ if disconnects => {
@@ -182,12 +184,12 @@ impl World {
                 watcher.answered(now_us, index, Polled::clone(polled), plan.mutation);
                 let pause_us = watcher.rng.between(10, 10 * MS);
                 if watcher.subscription.polls()[index].waits {
-                    self.poll_after((number, index), pause_us);
+                    self.poll_after(number, index, pause_us);
                 }
                 self.read_after(number, pause_us);
                 self.check(|invariant, sim| invariant.polled(sim, number, polled));
             }
-            _ => drop(self.poll_after((number, index), 100 * MS)),
+            _ => drop(self.poll_after(number, index, 100 * MS)),
         }
     }
 
