@@ -66,6 +66,7 @@ impl State {
 
 impl Disk {
     fn state(&self) -> MutexGuard<'_, State> {
+        // Every plugin builds this crate, so it does without parking_lot.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

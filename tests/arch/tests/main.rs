@@ -17,7 +17,7 @@ const FILE_LINES_MAX: usize = 600;
 const EDGES: [(&str, &[&str]); 15] = [
     ("host/pacing", &[]),
     ("host/logic", &["mks-pacing"]),
-    ("host/store", &["mks-pacing", "mks-logic"]),
+    ("host/store", &["mks-logic"]),
     ("host/sandbox", &["mks-logic", "mks-laws"]),
     ("proto", &[]),
     ("host/tls", &["mks-proto"]),

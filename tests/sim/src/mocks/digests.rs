@@ -3,7 +3,7 @@
 use mks_logic::index::digest::{DigestTable, HoldsDigests};
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{Store, StoreError};
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 
 /// A node's table of anti-entropy hashes, behind a mutex.
 #[derive(Debug, Default)]
@@ -26,6 +26,6 @@ impl SharedDigests {
 
 impl HoldsDigests for SharedDigests {
     fn with_digests<T>(&self, work: impl FnOnce(&mut DigestTable) -> T) -> T {
-        work(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        work(&mut self.0.lock())
     }
 }

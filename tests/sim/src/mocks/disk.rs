@@ -7,8 +7,8 @@ use mks_logic::port::{Batch, Change, Durability, FreeSpace, Read, Store, StoreEr
 use mks_logic::protocol::job::HintId;
 use mks_logic::protocol::message::{Refused, Want};
 use mks_logic::replica::{MetaCache, ReadRecord, scrub};
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The simulated cache of record metadata holds only six entries, so that evictions are frequent.
 const META_CACHE_BYTES: usize = 6 * META_BYTES;
@@ -114,7 +114,7 @@ fn stopped() -> StoreError {
 
 impl Disk {
     fn state(&self) -> MutexGuard<'_, DiskState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Sets the fault that this simulated disk injects, replacing any earlier fault.

@@ -11,8 +11,9 @@ use crate::workloads::Workload;
 use mks_logic::cluster::{Addresses, BootIds, Entry, Keyspace, KeyspaceKind, LEVEL, State};
 use mks_logic::model::id::{KeyspaceId, NodeId};
 use mks_logic::port::{ResolverHash, Role};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The keyspace that the workload uses.
 pub const KEYSPACE: KeyspaceId = KeyspaceId(2);
@@ -113,7 +114,7 @@ fn form_with(nodes: u64, partition_bits: u8) -> State {
 /// Returns the initial state of a run: all nodes have joined, and the planned keyspaces exist.
 #[must_use]
 pub fn begin(plan: &Plan) -> Arc<State> {
-    let mut formed = FORMED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut formed = FORMED.lock();
     let shape @ (nodes, partition_bits) = (plan.nodes, plan.partition_bits);
     let mut state = formed.entry(shape).or_insert_with(|| form_with(nodes, partition_bits)).clone();
     drop(formed);
