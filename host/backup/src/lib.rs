@@ -1,6 +1,6 @@
 //! Backup repositories, in a folder or in S3. docs/design/backup-format.md describes their files.
 //!
-//! A [`Target`] says where a [`Repository`] is. [`Repository::create`] backs up a [`Source`]. A restore reads a
+//! A [`Target`] says where a [`Repository`] is. [`Repository::create`] backs up a [`BackupSource`]. A restore reads a
 //! [`Manifest`], and then the [`Repository::records`] of each [`Piece`] of a keyspace.
 //!
 //! All futures are `Send`, and may be dropped at any time. They hash, compress and encrypt on other threads.
@@ -23,7 +23,7 @@ mod create;
 mod tests;
 
 pub use create::Created;
-pub use create::source::{CreateOptions, OnProgress, Progress, Source, SourceError};
+pub use create::source::{BackupSource, CreateOptions, OnProgress, Progress, SourceError};
 pub use delete::Deleted;
 pub use delete::retention::Retention;
 pub use error::{Error, ErrorKind};
@@ -43,7 +43,7 @@ pub use verify::{Affected, Damage, Verified};
 fn futures_are_send(
     target: &Target,
     repository: &Repository,
-    source: &impl Source,
+    source: &impl BackupSource,
     manifest: &Manifest,
     piece: &Piece,
 ) {

@@ -159,7 +159,7 @@ enum Command {
     Repair(repair::RepairArgs),
     /// Check all records on a node's disk now, and repair damaged ones
     Scrub(scrub::ScrubArgs),
-    /// Create, list and alter keyspaces
+    /// Create, list, alter and drop keyspaces
     #[command(subcommand)]
     Keyspace(keyspace::KeyspaceCommand),
     #[command(flatten)]

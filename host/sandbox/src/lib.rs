@@ -45,7 +45,7 @@ pub use options::SandboxOptions;
 pub use resolver::{Moment, Outcome, Resolver};
 pub use runtime::values::Values;
 pub use sandbox::{Plugin, Sandbox};
-pub use shadow::DryRun;
+pub use shadow::ShadowSandbox;
 pub use storage::adapter::OpenedAdapter;
 pub use storage::engine_plugin::StorageEngine;
 pub use storage::plan::{AdapterConfig, AdapterInfo, AdapterSource, Compression, StoragePlan, Tuning};

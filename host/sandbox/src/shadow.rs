@@ -12,16 +12,16 @@ use std::sync::Arc;
 /// Calls plugins that an operator is trying out, under the normal resource limits. A failure here never suspends the
 /// plugin, because other keyspaces may depend on it.
 #[derive(Clone, Debug)]
-pub struct DryRun(Arc<Sandbox>);
+pub struct ShadowSandbox(Arc<Sandbox>);
 
-impl DryRun {
+impl ShadowSandbox {
     #[must_use]
     pub const fn new(sandbox: Arc<Sandbox>) -> Self {
         Self(sandbox)
     }
 }
 
-impl Resolve for DryRun {
+impl Resolve for ShadowSandbox {
     fn resolve(&self, hash: ResolverHash, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
         self.0
             .with_resolver(hash, |resolver| resolver.resolve_uncounted(conflicts))
@@ -37,7 +37,7 @@ impl Resolve for DryRun {
     }
 }
 
-impl DataTypes for DryRun {
+impl DataTypes for ShadowSandbox {
     fn apply(
         &self,
         data_type: ResolverHash,

@@ -101,7 +101,7 @@ fn engines(c: &mut Criterion) {
     }
 }
 
-/// Measures the cost of mirroring writes to a second (shadow) engine, by running the same puts with and without one.
+/// Measures the cost of copying writes to a second (shadow) engine, by running the same puts with and without one.
 fn shadows(c: &mut Criterion) {
     let durable = || BUILT.iter().copied().filter(|engine| *engine != Engine::Memory);
     for (engine, second) in durable().flat_map(|engine| durable().map(move |second| (engine, second))) {
@@ -125,8 +125,8 @@ fn shadows(c: &mut Criterion) {
                 n += 1;
                 n
             };
-            // With back-to-back puts, the primary engine and its mirror compete for cores and the disk. With pauses
-            // between puts, the benchmark measures only the overhead of mirroring on the writer's thread.
+            // With back-to-back puts, the primary engine and its shadow compete for cores and the disk. With pauses
+            // between puts, the benchmark measures only the overhead of copying on the writer's thread.
             for (load, pause) in [("put", Duration::ZERO), ("put with pauses", Duration::from_micros(200))] {
                 group.bench_function(BenchmarkId::new(load, name), |b| {
                     b.iter_batched(

@@ -2,7 +2,7 @@
 
 use super::chunker::{CheckedRecord, Chunker, ObjectSizes, RecordSink, encode_object};
 use super::patcher::RunPatcher;
-use super::source::{CreateOptions, OnProgress, Progress, Source, SourceError};
+use super::source::{BackupSource, CreateOptions, OnProgress, Progress, SourceError};
 use crate::error::{Error, ErrorKind, Result, shown};
 use crate::files::{Files, Inventory, RetryPolicy};
 use crate::format::catalog::{Catalog, PluginInfo};
@@ -81,7 +81,7 @@ struct SliceInProgress {
     slice: KeyspaceSlice,
 }
 
-impl<'a, S: Source> PartitionCopier<'a, S> {
+impl<'a, S: BackupSource> PartitionCopier<'a, S> {
     pub(crate) fn new(
         files: &'a Files,
         meter: &'a ProgressMeter,

@@ -2,7 +2,7 @@
 
 use super::begin::StartedBackup;
 use super::copier::PartitionCopier;
-use super::source::{CreateOptions, Source};
+use super::source::{BackupSource, CreateOptions};
 use crate::error::{Error, ErrorKind, Result, shown};
 use crate::files::{Files, each, unless_damaged};
 use crate::format::catalog::{Catalog, Definition, PluginInfo};
@@ -172,7 +172,7 @@ impl ManifestDraft {
     }
 
     /// The partitions with a keyspace that this call has not read, or whose objects are missing.
-    fn pending_partitions<S: Source>(&self, copier: &PartitionCopier<'_, S>) -> Vec<u16> {
+    fn pending_partitions<S: BackupSource>(&self, copier: &PartitionCopier<'_, S>) -> Vec<u16> {
         let is_done = |partition, id| {
             self.entries.get(&(partition, id)).is_some_and(|it| it.is_current && copier.has_runs(&it.slice.runs))
         };
@@ -181,17 +181,17 @@ impl ManifestDraft {
         (0..self.partitions()).map(|partition| partition as u16).filter(is_pending).collect()
     }
 
-    fn pending_plugins<S: Source>(&self, copier: &PartitionCopier<'_, S>) -> Vec<PluginInfo> {
+    fn pending_plugins<S: BackupSource>(&self, copier: &PartitionCopier<'_, S>) -> Vec<PluginInfo> {
         let is_done = |hash| self.stored_plugins.get(hash).is_some_and(|stored| copier.has_object(&stored.object));
         self.catalog.plugins.iter().filter(|plugin| !is_done(&plugin.hash)).cloned().collect()
     }
 
     /// Whether all keyspaces were read, and the inventory of `copier` has all objects.
-    pub(crate) fn is_complete<S: Source>(&self, copier: &PartitionCopier<'_, S>) -> bool {
+    pub(crate) fn is_complete<S: BackupSource>(&self, copier: &PartitionCopier<'_, S>) -> bool {
         self.pending_partitions(copier).is_empty() && self.pending_plugins(copier).is_empty()
     }
 
-    pub(crate) async fn store_plugins<S: Source>(&mut self, copier: &PartitionCopier<'_, S>) -> Result<()> {
+    pub(crate) async fn store_plugins<S: BackupSource>(&mut self, copier: &PartitionCopier<'_, S>) -> Result<()> {
         for info in self.pending_plugins(copier) {
             if let Some((stored, bytes_sent)) = copier.copy_plugin(&info).await? {
                 self.plugin_bytes_sent += bytes_sent;
@@ -207,7 +207,7 @@ impl ManifestDraft {
     }
 
     /// Reads all pending partitions.
-    pub(crate) async fn store_partitions<S: Source>(
+    pub(crate) async fn store_partitions<S: BackupSource>(
         &mut self,
         copier: &PartitionCopier<'_, S>,
         started: &StartedBackup,
@@ -250,7 +250,7 @@ impl ManifestDraft {
     }
 
     /// Returns the slices of all keyspaces that can be read. Writes a checkpoint if that took any records.
-    async fn store_partition<S: Source>(
+    async fn store_partition<S: BackupSource>(
         &self,
         copier: &PartitionCopier<'_, S>,
         started: &StartedBackup,

@@ -19,7 +19,7 @@ use begin::{StartedBackup, exists_error, new_attempt};
 use chunker::ObjectSizes;
 use copier::{PartitionCopier, ProgressMeter};
 use draft::ManifestDraft;
-use source::{CreateOptions, Progress, Source};
+use source::{BackupSource, CreateOptions, Progress};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,13 +48,13 @@ impl Repository {
     /// # Errors
     /// If a finished backup has the name, or the repository belongs to another cluster. Also if the store, or all
     /// keyspaces, fail for longer than [`CreateOptions::patience`]. [`Created::lacking`] lists single ones that do.
-    pub async fn create(&self, source: &impl Source, options: &CreateOptions) -> Result<Created> {
+    pub async fn create(&self, source: &impl BackupSource, options: &CreateOptions) -> Result<Created> {
         self.create_with(source, options, ObjectSizes::DEFAULT).await
     }
 
     pub(crate) async fn create_with(
         &self,
-        source: &impl Source,
+        source: &impl BackupSource,
         options: &CreateOptions,
         sizes: ObjectSizes,
     ) -> Result<Created> {
@@ -67,7 +67,7 @@ impl Repository {
         created.map_err(|error| not_created(&error, options.name.as_deref(), &meter.get().name))
     }
 
-    async fn run<S: Source>(&self, copier: &PartitionCopier<'_, S>, options: &CreateOptions) -> Result<Created> {
+    async fn run<S: BackupSource>(&self, copier: &PartitionCopier<'_, S>, options: &CreateOptions) -> Result<Created> {
         let began_ms = now_ms();
         let catalog = copier.catalog().await?;
         let mut draft = ManifestDraft::new(catalog.clone(), options)?;
@@ -127,7 +127,7 @@ impl Repository {
     }
 
     /// Claims all objects, makes sure that they exist, and writes the manifest.
-    async fn commit<S: Source>(
+    async fn commit<S: BackupSource>(
         &self,
         copier: &PartitionCopier<'_, S>,
         draft: &mut ManifestDraft,
@@ -152,13 +152,17 @@ impl Repository {
     }
 
     /// Checks the objects that a claim or a manifest has just named. Only deletes that began earlier can remove them.
-    async fn has_all_objects<S: Source>(&self, copier: &PartitionCopier<'_, S>, draft: &ManifestDraft) -> Result<bool> {
+    async fn has_all_objects<S: BackupSource>(
+        &self,
+        copier: &PartitionCopier<'_, S>,
+        draft: &ManifestDraft,
+    ) -> Result<bool> {
         wait_for_deletes(&self.files, self.lease).await?;
         copier.take_inventory().await?;
         Ok(draft.is_complete(copier))
     }
 
-    async fn write_manifest<S: Source>(
+    async fn write_manifest<S: BackupSource>(
         &self,
         copier: &PartitionCopier<'_, S>,
         draft: &ManifestDraft,

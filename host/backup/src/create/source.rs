@@ -7,7 +7,7 @@ use mks_logic::protocol::pack::{Pack, Packed};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Why a [`Source`] did not answer. Each text is one line.
+/// Why a [`BackupSource`] did not answer. Each text is one line.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SourceError {
     /// The same request may work later.
@@ -22,7 +22,7 @@ pub enum SourceError {
 }
 
 /// A cluster that can be backed up. Several calls run at a time.
-pub trait Source: Sync {
+pub trait BackupSource: Sync {
     fn catalog(&self) -> impl Future<Output = Result<Catalog, SourceError>> + Send;
 
     /// Returns the digests, or a page of the records, of one keyspace in one partition.

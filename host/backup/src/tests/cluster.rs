@@ -2,7 +2,7 @@
 
 use crate::create::chunker::ObjectSizes;
 use crate::error::Result;
-use crate::{Catalog, CreateOptions, Created, Definition, Manifest, PluginInfo, Repository, Source, SourceError};
+use crate::{BackupSource, Catalog, CreateOptions, Created, Definition, Manifest, PluginInfo, Repository, SourceError};
 use crate::{StoredDurability, StoredKind, StoredRole};
 use bytes::Bytes;
 use mks_logic::backup::record_digest;
@@ -176,7 +176,7 @@ pub(super) async fn records_of(repository: &Repository, manifest: &Manifest) -> 
     Ok(all)
 }
 
-impl Source for Cluster {
+impl BackupSource for Cluster {
     async fn catalog(&self) -> Result<Catalog, SourceError> {
         Ok(self.state().catalog.clone())
     }

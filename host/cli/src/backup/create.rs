@@ -10,7 +10,9 @@ use crate::ui::units::{self, counted};
 use bytes::Bytes;
 use clap::Args;
 use mks::format::pack;
-use mks_backup::{Catalog, CreateOptions, Created, ErrorKind, Manifest, Progress, Repository, Source, SourceError};
+use mks_backup::{
+    BackupSource, Catalog, CreateOptions, Created, ErrorKind, Manifest, Progress, Repository, SourceError,
+};
 use mks_client::{Client, Error, Retry};
 use mks_logic::model::id::PartitionId;
 use mks_logic::port::ResolverHash;
@@ -88,7 +90,7 @@ impl ClusterSource {
     }
 }
 
-impl Source for ClusterSource {
+impl BackupSource for ClusterSource {
     async fn catalog(&self) -> Result<Catalog, SourceError> {
         let ask = |mut backup: Backup| async move { backup.describe(with_author(DescribeRequest {})).await };
         let described = self.nodes.any.backup(Retry::Read, ask).await.map_err(|error| self.classify(&error))?;

@@ -8,7 +8,7 @@
 //! other owners stay siblings until the next operation joins them.
 
 use super::ports::Ports;
-use super::shadow::{ShadowCollector, Trial};
+use super::shadow::{Replay, ShadowCollector};
 use crate::cluster::Shadows;
 use crate::index::receipt;
 use crate::port::{Change, Table};
@@ -78,8 +78,8 @@ pub fn merge_writes_shadowed(
     jobs: &[WriteJob],
     shadows: &Shadows,
     fsync: Fsync,
-) -> (Vec<WriteOutcome>, MergeStats, Vec<Trial>) {
-    let (mut outcomes, mut stats, mut trials) = merge_group(ports, jobs, shadows, fsync);
+) -> (Vec<WriteOutcome>, MergeStats, Vec<Replay>) {
+    let (mut outcomes, mut stats, mut replays) = merge_group(ports, jobs, shadows, fsync);
     let full = WriteOutcome::Refused(Refused::DiskFull);
     if jobs.len() > 1 && outcomes.contains(&full) {
         // A full disk refused the whole group commit. Retry each write alone, because some may fit. For example, a
@@ -89,14 +89,14 @@ pub fn merge_writes_shadowed(
             let (alone, its, tried) = merge_group(ports, slice::from_ref(job), shadows, Fsync::Later);
             alone.into_iter().for_each(|of_it| *outcome = of_it);
             stats += its;
-            trials.extend(tried);
+            replays.extend(tried);
         }
         // A single fsync makes all the retried writes durable.
         if fsync == Fsync::Now && needs_fsync(jobs, &outcomes) {
             sync_writes(ports.store, &mut outcomes);
         }
     }
-    (outcomes, stats, trials)
+    (outcomes, stats, replays)
 }
 
 /// Merges each write into the working copy of its record. Returns the copies in key order, and the writes' outcomes.
@@ -128,7 +128,7 @@ fn merge_group(
     jobs: &[WriteJob],
     shadows: &Shadows,
     fsync: Fsync,
-) -> (Vec<WriteOutcome>, MergeStats, Vec<Trial>) {
+) -> (Vec<WriteOutcome>, MergeStats, Vec<Replay>) {
     let mut collector = ShadowCollector::new(shadows);
     let (mut working_copies, mut outcomes) = fill_working_copies(ports, jobs, &mut collector);
     let mut stats = resolve_conflicts(ports, jobs, &mut working_copies, &mut collector);
@@ -175,8 +175,8 @@ fn merge_group(
         // the next job to read the store.
         if committed { ports.meta_cache.put(&key, meta) } else { ports.meta_cache.forget(&key) }
     }
-    let trials = if committed { collector.trials() } else { Vec::new() };
-    (outcomes, stats, trials)
+    let replays = if committed { collector.replays() } else { Vec::new() };
+    (outcomes, stats, replays)
 }
 
 #[cfg(test)]

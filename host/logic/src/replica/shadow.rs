@@ -1,9 +1,9 @@
 //! Tests a *shadow* plugin on a keyspace's real conflicts. Its results are compared with those of the active plugin,
 //! and never affect data.
 //!
-//! Each conflict is saved as a [`Trial`] once the write or read is done. A background thread runs the shadow on it, and
-//! records differences in a [`TrialLog`]. Skipped conflicts and failures are counted separately. Every owner runs its
-//! own tests, so one write counts N times.
+//! Each conflict is saved as a [`Replay`] once the write or read is done. A background thread runs the shadow on it,
+//! and records differences in a [`ReplayLog`]. Skipped conflicts and failures are counted separately. Every owner runs
+//! its own tests, so one write counts N times.
 //!
 //! A shadow data type repeats operations and queries instead, and must give the same answers.
 
@@ -32,7 +32,7 @@ pub const SAMPLE_BYTES_MAX: usize = 64;
 /// Conflicts that a keyspace's active plugin has resolved. A shadow plugin resolves them again, so that the results can
 /// be compared.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Trial {
+pub struct Replay {
     pub keyspace: KeyspaceId,
     /// The keyspace's active plugin, and the shadow plugin that is tested against it.
     pub shadow: Shadow,
@@ -49,7 +49,7 @@ enum RecordedWork {
     DataType { key: Key, called: Called },
 }
 
-/// The result of testing a shadow plugin against the active plugin, on the conflicts of one [`Trial`].
+/// The result of testing a shadow plugin against the active plugin, on the conflicts of one [`Replay`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Findings {
     /// The number of conflicts that the shadow plugin received.
@@ -74,7 +74,7 @@ pub struct Sample {
     /// The merged value, if the keyspace's current conflict resolver produced one.
     pub active: Option<SampleValue>,
     /// The merged value, if the shadow resolver produced one.
-    pub candidate: Option<SampleValue>,
+    pub shadow: Option<SampleValue>,
     /// The time when this conflict was recorded, in milliseconds since 1970.
     pub at_ms: u64,
 }
@@ -93,7 +93,7 @@ pub struct SampleVersion {
     /// Whether the keyspace's current conflict resolver keeps this sibling.
     pub active: bool,
     /// Whether the shadow resolver would keep this version.
-    pub candidate: bool,
+    pub shadow: bool,
 }
 
 /// The size and the first bytes of a value that a resolver merged from siblings, as shown in a plugin test report.
@@ -115,15 +115,15 @@ fn shadow_for(shadows: &Shadows, keyspace: KeyspaceId, active: ResolverHash) -> 
 #[derive(Debug)]
 pub(crate) struct ShadowCollector<'a> {
     shadows: &'a Shadows,
-    trials: BTreeMap<KeyspaceId, Trial>,
+    replays: BTreeMap<KeyspaceId, Replay>,
     /// The calls that need values (CRDT operations and merges by value), saved for testing a shadow plugin. One entry
     /// per call.
-    by_value: Vec<Trial>,
+    by_value: Vec<Replay>,
 }
 
 impl<'a> ShadowCollector<'a> {
     pub(crate) const fn new(shadows: &'a Shadows) -> Self {
-        Self { shadows, trials: BTreeMap::new(), by_value: Vec::new() }
+        Self { shadows, replays: BTreeMap::new(), by_value: Vec::new() }
     }
 
     /// Saves a conflict that was decided from metadata alone, so that a shadow resolver can be tested on it later. Does
@@ -138,8 +138,8 @@ impl<'a> ShadowCollector<'a> {
         let keyspace = key.keyspace;
         let Some(shadow) = shadow_for(self.shadows, keyspace, active) else { return };
         let none = || RecordedWork::Metadata { keys: Vec::new(), conflicts: Columns::default(), verdicts: Vec::new() };
-        let trial = self.trials.entry(keyspace).or_insert_with(|| Trial { keyspace, shadow, resolved: none() });
-        if let RecordedWork::Metadata { keys, conflicts, verdicts } = &mut trial.resolved {
+        let replay = self.replays.entry(keyspace).or_insert_with(|| Replay { keyspace, shadow, resolved: none() });
+        if let RecordedWork::Metadata { keys, conflicts, verdicts } = &mut replay.resolved {
             describe(conflicts);
             keys.push(key.clone());
             verdicts.push(verdict);
@@ -149,21 +149,21 @@ impl<'a> ShadowCollector<'a> {
     /// Saves the siblings and the result of a merge by value, so that a shadow resolver can be tested on them later.
     /// Does nothing if the keyspace has no shadow.
     pub(crate) fn add_by_value(&mut self, key: &Key, active: ResolverHash, siblings: &Siblings, merged: &Merged) {
-        self.by_value.extend(Trial::by_value(self.shadows, active, key, siblings, merged));
+        self.by_value.extend(Replay::by_value(self.shadows, active, key, siblings, merged));
     }
 
     /// Saves an applied CRDT operation, so that a shadow plugin can be tested on it later. Does nothing if the keyspace
     /// has no shadow.
     pub(crate) fn add_operation(&mut self, key: &Key, active: ResolverHash, called: impl FnOnce() -> Called) {
-        self.by_value.extend(Trial::by_type(self.shadows, active, key, called));
+        self.by_value.extend(Replay::by_type(self.shadows, active, key, called));
     }
 
-    pub(crate) fn trials(self) -> Vec<Trial> {
-        self.trials.into_values().chain(self.by_value).collect()
+    pub(crate) fn replays(self) -> Vec<Replay> {
+        self.replays.into_values().chain(self.by_value).collect()
     }
 }
 
-impl Trial {
+impl Replay {
     /// Captures the siblings and the result of a value resolver's merge, so that a shadow resolver can repeat the merge
     /// as a test. Returns `None` if the keyspace has no shadow.
     #[must_use]
@@ -242,7 +242,7 @@ impl Trial {
         conflicts: &Columns,
         verdicts: &[Verdict],
     ) -> Result<Findings, ResolveError> {
-        let theirs = resolve.resolve(self.shadow.candidate, conflicts)?;
+        let theirs = resolve.resolve(self.shadow.plugin, conflicts)?;
         if !conflicts.fits(&theirs) {
             return Err(ResolveError::InvalidAnswer("it names versions that do not exist".to_string()));
         }
@@ -264,7 +264,7 @@ impl Trial {
         siblings: &Siblings,
         merged: &Merged,
     ) -> Result<Findings, ResolveError> {
-        let theirs = resolve.merge(self.shadow.candidate, siblings)?;
+        let theirs = resolve.merge(self.shadow.plugin, siblings)?;
         if !theirs.fits(siblings.values.len()) {
             return Err(ResolveError::InvalidAnswer("it names versions that do not exist".to_string()));
         }
@@ -300,22 +300,22 @@ impl Sample {
     fn new(key: &Key, columns: &Columns, conflict: usize, kept: impl Fn(usize) -> (bool, bool)) -> Self {
         let rows = columns.rows(conflict);
         let version = |(i, row): (usize, usize)| {
-            let (active, candidate) = kept(i);
+            let (active, shadow) = kept(i);
             let tombstone = columns.marks[row] & Columns::TOMBSTONE != 0;
             let written = columns.written[row];
             let size = columns.sizes[row];
             let digest = columns.digests[row];
-            SampleVersion { dot: columns.dot(row), written, size, tombstone, digest, active, candidate }
+            SampleVersion { dot: columns.dot(row), written, size, tombstone, digest, active, shadow }
         };
         let mut versions: Vec<SampleVersion> = rows.clone().enumerate().map(version).collect();
         if versions.len() > SAMPLE_VERSIONS_MAX {
-            versions.sort_by_key(|version| version.active == version.candidate);
+            versions.sort_by_key(|version| version.active == version.shadow);
             versions.truncate(SAMPLE_VERSIONS_MAX);
         }
         Self { versions, versions_all: rows.len(), ..Self::of(key) }
     }
 
-    fn of_merges(key: &Key, siblings: &Siblings, active: &Merged, candidate: &Merged) -> Self {
+    fn of_merges(key: &Key, siblings: &Siblings, active: &Merged, shadow: &Merged) -> Self {
         let keeps = |merged: &Merged, row: usize| match merged {
             Merged::Kept(rows) => rows.iter().any(|kept| *kept as usize == row),
             Merged::Value(_) => false,
@@ -324,8 +324,8 @@ impl Sample {
             Merged::Kept(_) => None,
             Merged::Value(value) => Some(SampleValue::new(value)),
         };
-        let sample = Self::new(key, &siblings.versions, 0, |row| (keeps(active, row), keeps(candidate, row)));
-        Self { active: value(active), candidate: value(candidate), ..sample }
+        let sample = Self::new(key, &siblings.versions, 0, |row| (keeps(active, row), keeps(shadow, row)));
+        Self { active: value(active), shadow: value(shadow), ..sample }
     }
 
     /// Creates an empty test report entry for a conflict on `key`. The caller fills in the versions and values.
@@ -334,7 +334,7 @@ impl Sample {
         let copied = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
         let (partition_key, sort_key) = (copied(&key.partition_key), copied(&key.sort_key));
         let key = Key { keyspace: key.keyspace, partition_key, sort_key };
-        Self { key, versions: Vec::new(), versions_all: 0, active: None, candidate: None, at_ms: 0 }
+        Self { key, versions: Vec::new(), versions_all: 0, active: None, shadow: None, at_ms: 0 }
     }
 }
 
@@ -347,14 +347,14 @@ impl SampleValue {
 /// The results of shadow tests since this process started, by keyspace. A shadow test runs a proposed plugin on the
 /// same inputs as the keyspace's current plugin, and compares their results.
 #[derive(Clone, Debug, Default)]
-pub struct TrialLog(BTreeMap<KeyspaceId, TrialReport>);
+pub struct ReplayLog(BTreeMap<KeyspaceId, ReplayReport>);
 
 /// The accumulated results of testing a shadow plugin against one keyspace's active plugin.
 #[derive(Clone, Debug)]
-pub struct TrialReport {
+pub struct ReplayReport {
     /// The keyspace's active plugin, and the shadow plugin that is tested against it.
     pub shadow: Shadow,
-    pub stats: TrialStats,
+    pub stats: ReplayStats,
     /// The most recent error of the shadow plugin.
     pub failure: Option<String>,
     /// Conflicts that the shadow plugin resolved differently from the active plugin, oldest first.
@@ -363,7 +363,7 @@ pub struct TrialReport {
 
 /// The statistics of testing a shadow plugin on a keyspace's conflicts: the number of conflicts with each outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct TrialStats {
+pub struct ReplayStats {
     /// The number of conflicts that the shadow plugin received.
     pub conflicts: u64,
     /// The number of conflicts that the shadow plugin resolved differently from the active plugin.
@@ -375,27 +375,27 @@ pub struct TrialStats {
     pub dropped: u64,
 }
 
-impl TrialReport {
+impl ReplayReport {
     #[must_use]
     pub fn new(shadow: Shadow) -> Self {
-        Self { shadow, stats: TrialStats::default(), failure: None, samples: VecDeque::new() }
+        Self { shadow, stats: ReplayStats::default(), failure: None, samples: VecDeque::new() }
     }
 }
 
-impl TrialLog {
+impl ReplayLog {
     /// Starts a report for each new pair of a shadow and an active plugin. Deletes the reports of shadows that have
     /// stopped.
     pub fn set_shadows(&mut self, shadows: &Shadows) {
         self.0.retain(|keyspace, report| shadows.get(keyspace).is_some_and(|shadow| report.shadow.is_like(shadow)));
         for (&keyspace, &shadow) in shadows {
-            self.0.entry(keyspace).or_insert_with(|| TrialReport::new(shadow)).shadow = shadow;
+            self.0.entry(keyspace).or_insert_with(|| ReplayReport::new(shadow)).shadow = shadow;
         }
     }
 
     /// Adds a shadow plugin's test results to the keyspace's report. Ignores the results if the keyspace has since
     /// changed or ended that test.
-    pub fn record(&mut self, trial: &Trial, findings: Findings, now_ms: u64) {
-        let Some(report) = self.report(trial) else { return };
+    pub fn record(&mut self, replay: &Replay, findings: Findings, now_ms: u64) {
+        let Some(report) = self.report(replay) else { return };
         report.stats.conflicts += findings.conflicts;
         report.stats.differs += findings.differs;
         if let Some(error) = findings.failure {
@@ -408,24 +408,24 @@ impl TrialLog {
         self.evict_samples();
     }
 
-    /// Counts a batch of recorded conflicts, `trial`, as skipped: the shadow was never run on them.
-    pub fn record_dropped(&mut self, trial: &Trial) {
-        if let Some(report) = self.report(trial) {
-            report.stats.dropped += trial.conflicts();
+    /// Counts a batch of recorded conflicts, `replay`, as skipped: the shadow was never run on them.
+    pub fn record_dropped(&mut self, replay: &Replay) {
+        if let Some(report) = self.report(replay) {
+            report.stats.dropped += replay.conflicts();
         }
     }
 
     #[must_use]
-    pub fn of(&self, keyspace: KeyspaceId) -> Option<&TrialReport> {
+    pub fn of(&self, keyspace: KeyspaceId) -> Option<&ReplayReport> {
         self.0.get(&keyspace)
     }
 
-    pub fn reports(&self) -> impl Iterator<Item = (KeyspaceId, &TrialReport)> {
+    pub fn reports(&self) -> impl Iterator<Item = (KeyspaceId, &ReplayReport)> {
         self.0.iter().map(|(keyspace, report)| (*keyspace, report))
     }
 
-    fn report(&mut self, trial: &Trial) -> Option<&mut TrialReport> {
-        self.0.get_mut(&trial.keyspace).filter(|report| report.shadow.is_like(&trial.shadow))
+    fn report(&mut self, replay: &Replay) -> Option<&mut ReplayReport> {
+        self.0.get_mut(&replay.keyspace).filter(|report| report.shadow.is_like(&replay.shadow))
     }
 
     /// Evicts example conflicts from the keyspace that has the most, so that one keyspace can't displace those of the

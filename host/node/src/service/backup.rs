@@ -4,7 +4,7 @@ use crate::format::fault::{Fault, Reason, Retry};
 use crate::service::handle::Handle;
 use crate::service::status::diagnose;
 use bytes::Bytes;
-use mks_backup::{Catalog, Source, SourceError};
+use mks_backup::{BackupSource, Catalog, SourceError};
 use mks_logic::cluster::access::Access;
 use mks_logic::port::ResolverHash;
 use mks_logic::protocol::answer::{Answer, Reply};
@@ -76,7 +76,7 @@ pub(crate) async fn plugin(handle: &Handle, hash: ResolverHash) -> Result<Bytes,
 #[derive(Debug)]
 pub struct LocalSource(pub Handle);
 
-impl Source for LocalSource {
+impl BackupSource for LocalSource {
     async fn catalog(&self) -> Result<Catalog, SourceError> {
         catalog(&self.0, true).await.map_err(source_error)
     }

@@ -9,7 +9,7 @@ use mks_logic::cluster::Shadow;
 use mks_logic::model::id::{Dot, Incarnation, Key, KeyspaceId, NodeId};
 use mks_logic::port::{Columns, Merged, ResolverHash, Siblings};
 use mks_logic::protocol::operation::Operation;
-use mks_logic::replica::shadow::Trial;
+use mks_logic::replica::shadow::Replay;
 use serde_json::{Value, json};
 
 #[tokio::test]
@@ -50,7 +50,7 @@ async fn a_cross_site_login_is_refused_and_errors_never_quote_the_password() {
 
 /// Builds a sample conflict for trying out a new resolver: the current resolver merged the siblings "a" and "b" into
 /// "ab".
-fn merged(key: &'static str) -> Trial {
+fn merged(key: &'static str) -> Replay {
     let (keyspace, active) = (KeyspaceId(2), ResolverHash([1; 32]));
     let mut versions = Columns::default();
     for n in 1..=2 {
@@ -58,9 +58,9 @@ fn merged(key: &'static str) -> Trial {
     }
     versions.close();
     let siblings = Siblings { key: key.into(), versions, values: vec!["a".into(), "b".into()] };
-    let settings = [(keyspace, Shadow { active, candidate: active, runs: true })].into();
+    let settings = [(keyspace, Shadow { active, plugin: active, runs: true })].into();
     let key = Key { keyspace, partition_key: key.into(), sort_key: "".into() };
-    Trial::by_value(&settings, active, &key, &siblings, &Merged::Value("ab".into())).unwrap()
+    Replay::by_value(&settings, active, &key, &siblings, &Merged::Value("ab".into())).unwrap()
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Tests mirroring to a second (shadow) engine: the primary must be unaffected, and comparisons find every difference.
+//! Tests copying to a second (shadow) engine: the primary must be unaffected, and comparisons find every difference.
 
 use crate::full::SmallDisk;
 use crate::history::{Model, Writer, batch, last};
@@ -23,7 +23,7 @@ fn pairs() -> impl Iterator<Item = (Engine, Engine)> {
     crate::pairs().chain(alone.map(|engine| (engine, engine)))
 }
 
-/// Returns options for a store that mirrors its writes to a second engine. The store checks the two engines for
+/// Returns options for a store that copies its writes to a second engine. The store checks the two engines for
 /// differences every millisecond.
 pub(crate) fn shadowed((engine, shadow): (Engine, Engine), directory: &Path) -> Options {
     let compare_every = Duration::from_millis(1);
@@ -39,7 +39,7 @@ fn stats(store: &dyn Store) -> ShadowStats {
     store.stats().shadow.expect("a store with a shadow")
 }
 
-/// Waits until the statistics of the shadow (mirror) engine satisfy `wanted`.
+/// Waits until the statistics of the shadow engine satisfy `wanted`.
 fn wait(store: &dyn Store, wanted: impl Fn(&ShadowStats) -> bool) -> ShadowStats {
     let began = Instant::now();
     loop {
@@ -60,7 +60,7 @@ fn wait_following(store: &dyn Store) -> ShadowStats {
 }
 
 /// Waits until the background check has made a full new pass that compares the store with its copy on the second
-/// engine. Also returns if mirroring to that engine has stopped.
+/// engine. Also returns if copying to that engine has stopped.
 fn wait_compared(store: &dyn Store) -> ShadowStats {
     let (before, entries) = (stats(store).compared, contents(store).len() as u64);
     wait(store, |stats| stats.compared > before + 2 * entries || stats.state.has_ended())
@@ -121,7 +121,7 @@ fn a_shadow_needs_no_backfill_after_a_clean_restart() {
 }
 
 /// Returns one of 3,000 filler keys. Tests store large values under these keys, so that copying the data to the shadow
-/// (mirror) engine takes many steps.
+/// engine takes many steps.
 fn bulk_key(n: u64) -> Bytes {
     format!("wide-{:05}", n % 3_000).into()
 }
@@ -140,7 +140,7 @@ fn write_during_a_backfill(pair: (Engine, Engine), fill_bytes_per_second: u64) -
     drop(store);
     let store = open(&options).unwrap();
     let (began, mut n, mut wrote_while_filling) = (Instant::now(), 0, 0);
-    // Keep writing until 10,000 entries have been compared with the shadow (mirror) engine. The writes overlap its
+    // Keep writing until 10,000 entries have been compared with the shadow engine. The writes overlap its
     // backfill, so they hit both copied and uncopied keys.
     while stats(&*store).compared < 10_000 {
         n += 1;
@@ -323,7 +323,7 @@ fn after_kill_9_the_shadow_is_backfilled_and_shows_no_difference() {
             sleep(Duration::from_millis(300 + round * 170));
             let acked = writer.kill();
             let refused = verify(&options, &mut |_| {}).expect_err("there is nothing to compare");
-            // The shadow (mirror) store is out of sync, or missing if the process was killed before creating it.
+            // The shadow store is out of sync, or missing if the process was killed before creating it.
             assert!(matches!(refused, OpenError::ShadowNotInSync { .. } | OpenError::NoShadow { .. }), "{refused}");
             let store = open(&options).unwrap();
             assert!(wait_following(&*store).filled > 0);
@@ -380,7 +380,7 @@ fn an_outdated_shadow_is_backfilled_and_an_unconfigured_one_is_deleted() {
             filled
         };
         assert_eq!(run_in_sync(), 0);
-        // Opening the store with mirroring to a second engine turned off deletes that engine's directory, `shadow/`.
+        // Opening the store with copying to a second engine turned off deletes that engine's directory, `shadow/`.
         drop(open(&small(engine, directory.path())).unwrap());
         assert!(!directory.path().join("shadow").exists());
         assert!(run_in_sync() > 0);

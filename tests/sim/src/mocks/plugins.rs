@@ -7,7 +7,7 @@ use mks_logic::model::time::Hlc;
 use mks_logic::port::{
     Columns, DataTypes, Merged, NewState, Resolve, ResolveError, ResolverHash, Siblings, TypeError, Verdict,
 };
-use mks_logic::replica::shadow::{Findings, Trial};
+use mks_logic::replica::shadow::{Findings, Replay};
 use std::collections::BTreeSet;
 
 /// The last-write-wins resolver.
@@ -67,12 +67,12 @@ impl MockPlugins {
 
 /// Tests the report that compares a shadow plugin with the real plugin. Runs a mock shadow that fails or returns wrong
 /// results, and asserts that the report is consistent.
-pub fn run_shadow(trial: &Trial) {
-    let how = trial.bytes() % (1 + MockPlugins::FAILURES.len());
+pub fn run_shadow(replay: &Replay) {
+    let how = replay.bytes() % (1 + MockPlugins::FAILURES.len());
     let plugins = MockPlugins::FAILURES.get(how).copied().unwrap_or(MockPlugins::Wrong);
-    let Findings { conflicts, differs, samples, failure } = trial.run(&plugins, &plugins);
-    let fits = conflicts == trial.conflicts() && differs <= conflicts && samples.len() as u64 <= differs;
-    assert!(fits && failure.is_some() == (plugins != MockPlugins::Wrong), "{plugins:?}: {trial:?}");
+    let Findings { conflicts, differs, samples, failure } = replay.run(&plugins, &plugins);
+    let fits = conflicts == replay.conflicts() && differs <= conflicts && samples.len() as u64 <= differs;
+    assert!(fits && failure.is_some() == (plugins != MockPlugins::Wrong), "{plugins:?}: {replay:?}");
 }
 
 impl Resolve for MockPlugins {

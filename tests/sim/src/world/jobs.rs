@@ -15,7 +15,7 @@ use mks_logic::protocol::job::{
     PluginOutput, ReadJob, Scanned, ScrubJob, ScrubOutcome, ScrubWork, WriteJob,
 };
 use mks_logic::protocol::message::WriteOutcome;
-use mks_logic::replica::shadow::Trial;
+use mks_logic::replica::shadow::Replay;
 use mks_logic::replica::{self, Fsync, hint, moves, scrub};
 use std::collections::BTreeMap;
 
@@ -96,9 +96,9 @@ impl World {
         let shadows = machine.state.shadowed();
         let before = self.rows_before(id, &group);
         let fsync = self.fsync();
-        let (outcomes, _, trials) = replica::merge_writes_shadowed(self.machine(id).ports(), &group, &shadows, fsync);
+        let (outcomes, _, replays) = replica::merge_writes_shadowed(self.machine(id).ports(), &group, &shadows, fsync);
         self.add_again(id, before);
-        trials.iter().for_each(run_shadow);
+        replays.iter().for_each(run_shadow);
         let machine = self.machine(id);
         let stopped = machine.disk.is_stopped();
         let slow = machine.slow;
@@ -154,7 +154,7 @@ impl World {
         let slow = machine.slow;
         if let (PluginInput::Merge(siblings), PluginOutput::Merge(Ok(merged))) = (&job.input, &output) {
             let shadows = machine.state.shadowed();
-            Trial::by_value(&shadows, job.plugin, &job.key, siblings, merged).iter().for_each(run_shadow);
+            Replay::by_value(&shadows, job.plugin, &job.key, siblings, merged).iter().for_each(run_shadow);
         }
         let output = self.mutate_plugin_output(output);
         let delay = self.rng.between(20, MS) * slow;

@@ -18,7 +18,7 @@ pub struct Shadow {
     /// The resolver that decides the keyspace's conflicts.
     pub active: ResolverHash,
     /// The plugin that is being tested as a resolver. Its results are not applied.
-    pub candidate: ResolverHash,
+    pub plugin: ResolverHash,
     /// Whether the shadow resolver is being tested now. The test pauses while the shadow or the active resolver is
     /// quarantined.
     pub runs: bool,
@@ -28,7 +28,7 @@ impl Shadow {
     /// Whether `self` and `other` test the same shadow plugin against the same active conflict resolver.
     #[must_use]
     pub fn is_like(&self, other: &Self) -> bool {
-        (self.active, self.candidate) == (other.active, other.candidate)
+        (self.active, self.plugin) == (other.active, other.plugin)
     }
 }
 
@@ -40,10 +40,10 @@ impl State {
     #[must_use]
     pub fn shadowed(&self) -> Shadows {
         let free = |hash: &ResolverHash| self.plugins.get(hash).is_none_or(|plugin| plugin.quarantine.is_none());
-        let of = |(id, candidate): (&KeyspaceId, &ResolverHash)| {
+        let of = |(id, plugin): (&KeyspaceId, &ResolverHash)| {
             let active = self.keyspaces.get(id)?.resolver_hash;
-            let runs = free(&active) && free(candidate);
-            Some((*id, Shadow { active, candidate: *candidate, runs }))
+            let runs = free(&active) && free(plugin);
+            Some((*id, Shadow { active, plugin: *plugin, runs }))
         };
         self.shadows.iter().filter_map(of).collect()
     }

@@ -111,9 +111,9 @@ pub(super) fn check_invariants(state: &State) {
         assert!(plugin.armed.is_some() || plugin.quarantine.is_some() || waits, "a ready plugin is not armed");
         assert!(plugin.armed.is_none_or(|epoch| epoch <= state.epoch));
     }
-    for (keyspace, candidate) in &state.shadows {
-        let (plugin, keyspace) = (&state.plugins[candidate], &state.keyspaces[keyspace]);
-        assert!(plugin.armed.is_some() && keyspace.resolver_hash != *candidate && keyspace.role == plugin.role);
+    for (keyspace, shadow) in &state.shadows {
+        let (plugin, keyspace) = (&state.plugins[shadow], &state.keyspaces[keyspace]);
+        assert!(plugin.armed.is_some() && keyspace.resolver_hash != *shadow && keyspace.role == plugin.role);
     }
     for keyspace in state.keyspaces.values() {
         let plugin = state.plugins.get(&keyspace.resolver_hash);
@@ -327,7 +327,7 @@ fn a_quarantined_resolver_is_off_until_it_is_released_or_replaced() {
     assert!(matches!(refused(&state, &long), Refusal::Invalid(_)));
 }
 
-/// The plugin that the default keyspace is testing as a candidate resolver, if any.
+/// The shadow of the default keyspace, if any.
 fn shadowing(state: &State) -> Option<Shadow> {
     state.shadowed().get(&state.keyspace(DEFAULT_KEYSPACE).unwrap().0).copied()
 }
@@ -338,7 +338,7 @@ fn a_shadow_runs_until_it_is_turned_off_promoted_or_removed() {
     let epoch = state.epoch;
     apply(&mut state, &[shadow(1, "default", true), shadow(1, "default", true)]);
     assert_eq!(state.epoch, Epoch(epoch.0 + 1), "a repeated entry changes nothing");
-    assert_eq!(shadowing(&state), Some(Shadow { active: hash_of(7), candidate: hash_of(1), runs: true }));
+    assert_eq!(shadowing(&state), Some(Shadow { active: hash_of(7), plugin: hash_of(1), runs: true }));
     assert_eq!((policy(&state).resolver, state.plugin_shadows(hash_of(1))), (hash_of(7), vec!["default".to_string()]));
     assert!(state.plugin_keyspaces(hash_of(1)).is_empty(), "a shadow is the resolver of no keyspace");
     assert_eq!(state.history.back().unwrap().what, "plugin biggest@1.0.0 shadows keyspace \"default\"");
@@ -349,13 +349,12 @@ fn a_shadow_runs_until_it_is_turned_off_promoted_or_removed() {
         apply(&mut state, std::slice::from_ref(&end));
         assert_eq!(shadowing(&state), None, "{end:?}");
     }
-    // A keyspace can run a candidate plugin as a trial beside its real conflict resolver. Altering the keyspace's R and
-    // W does not end the trial. Starting a trial of another plugin replaces the candidate.
+    // Altering the keyspace's R and W does not end its shadow. Another shadow replaces it.
     apply(&mut state, &[alter("default", 3, 1, 3), install(2, 1, "1.1.0"), hold(2, 2), hold(2, 3)]);
     assert!(shadowing(&state).is_some());
     apply(&mut state, &[shadow(2, "default", true)]);
-    assert_eq!(shadowing(&state).unwrap().candidate, hash_of(2));
-    // The cluster refuses to stop testing a plugin that is not the keyspace's candidate resolver.
+    assert_eq!(shadowing(&state).unwrap().plugin, hash_of(2));
+    // The cluster refuses to stop testing a plugin that is not the keyspace's shadow.
     assert!(matches!(refused(&state, &shadow(1, "default", false)), Refusal::Invalid(_)));
 }
 
@@ -367,7 +366,7 @@ fn a_quarantine_suspends_a_shadow_and_prevents_a_new_one() {
     assert_eq!(policy(&state).resolver, hash_of(7), "the keyspace keeps its resolver");
     apply(&mut state, &[release(1)]);
     assert!(shadowing(&state).unwrap().runs);
-    // The test of a candidate resolver also pauses while the keyspace's active resolver is in quarantine.
+    // A shadow also pauses while the keyspace's active resolver is in quarantine.
     apply(&mut state, &[install(2, 1, "1.1.0"), hold(2, 2), hold(2, 3), alter_to(1, "1.0.0")]);
     apply(&mut state, &[shadow(2, "default", true), quarantine(1, 2)]);
     assert!(!shadowing(&state).unwrap().runs);

@@ -7,13 +7,13 @@ use crate::testing::{
 };
 use alloc::vec;
 
-fn shadow(active: ResolverHash, candidate: ResolverHash) -> Shadow {
-    Shadow { active, candidate, runs: true }
+fn shadow(active: ResolverHash, plugin: ResolverHash) -> Shadow {
+    Shadow { active, plugin, runs: true }
 }
 
 /// Builds the input for testing a proposed conflict resolver: `conflicts` conflicts with `versions` versions each. In
 /// each conflict, the current resolver kept the version that is listed last.
-fn trial(keyspace: u32, conflicts: u64, versions: u64) -> Trial {
+fn replay(keyspace: u32, conflicts: u64, versions: u64) -> Replay {
     let (mut columns, mut keys, mut verdicts) = (Columns::default(), Vec::new(), Vec::new());
     for i in 0..conflicts {
         for row in 0..versions {
@@ -25,46 +25,46 @@ fn trial(keyspace: u32, conflicts: u64, versions: u64) -> Trial {
         verdicts.push(Verdict::Keep(versions as u32 - 1));
     }
     let resolved = RecordedWork::Metadata { keys, conflicts: columns, verdicts };
-    Trial { keyspace: KeyspaceId(keyspace), shadow: shadow(LWW_PLUGIN, FIRST_PLUGIN), resolved }
+    Replay { keyspace: KeyspaceId(keyspace), shadow: shadow(LWW_PLUGIN, FIRST_PLUGIN), resolved }
 }
 
-fn new_log(keyspaces: u32) -> TrialLog {
-    let mut log = TrialLog::default();
+fn new_log(keyspaces: u32) -> ReplayLog {
+    let mut log = ReplayLog::default();
     log.set_shadows(&(1..=keyspaces).map(|id| (KeyspaceId(id), shadow(LWW_PLUGIN, FIRST_PLUGIN))).collect());
     log
 }
 
-fn names(report: &TrialReport) -> Vec<String> {
+fn names(report: &ReplayReport) -> Vec<String> {
     report.samples.iter().map(|sample| String::from_utf8(sample.key.partition_key.to_vec()).unwrap()).collect()
 }
 
 #[test]
 fn agreement_leaves_no_sample_and_a_failure_is_not_a_difference() {
-    let agrees = Trial { shadow: shadow(FIRST_PLUGIN, LWW_PLUGIN), ..trial(1, 3, 2) };
+    let agrees = Replay { shadow: shadow(FIRST_PLUGIN, LWW_PLUGIN), ..replay(1, 3, 2) };
     assert_eq!(agrees.run(&FakeResolver::Work, &Tallies), Findings { conflicts: 3, ..Findings::default() });
     let mut log = new_log(1);
     for rules in [FakeResolver::Fail, FakeResolver::Nonsense, FakeResolver::Short, FakeResolver::Missing] {
-        let findings = trial(1, 3, 2).run(&rules, &Tallies);
+        let findings = replay(1, 3, 2).run(&rules, &Tallies);
         assert_eq!((findings.conflicts, findings.differs, findings.samples.len()), (3, 0, 0), "{rules:?}");
-        log.record(&trial(1, 3, 2), findings, 1);
+        log.record(&replay(1, 3, 2), findings, 1);
     }
-    log.record_dropped(&trial(1, 5, 2));
+    log.record_dropped(&replay(1, 5, 2));
     let report = log.of(KeyspaceId(1)).unwrap();
-    assert_eq!(report.stats, TrialStats { conflicts: 12, differs: 0, failures: 12, dropped: 5 });
+    assert_eq!(report.stats, ReplayStats { conflicts: 12, differs: 0, failures: 12, dropped: 5 });
     assert!(report.failure.is_some());
 }
 
 #[test]
 fn the_newest_samples_stay_and_no_keyspace_pushes_out_the_others() {
     let mut log = new_log(10);
-    let run = |log: &mut TrialLog, trial: Trial| log.record(&trial, trial.run(&FakeResolver::Work, &Tallies), 7);
-    run(&mut log, trial(1, 1, 2));
-    run(&mut log, trial(2, 40, 2));
+    let run = |log: &mut ReplayLog, replay: Replay| log.record(&replay, replay.run(&FakeResolver::Work, &Tallies), 7);
+    run(&mut log, replay(1, 1, 2));
+    run(&mut log, replay(2, 40, 2));
     let report = log.of(KeyspaceId(2)).unwrap();
     assert_eq!((report.stats.differs, report.samples.len(), report.samples[0].at_ms), (40, SAMPLES_MAX, 7));
     assert_eq!(names(report)[0], "k24");
     for keyspace in 3..=10 {
-        run(&mut log, trial(keyspace, 40, 2));
+        run(&mut log, replay(keyspace, 40, 2));
     }
     assert_eq!(log.reports().map(|(_, report)| report.samples.len()).sum::<usize>(), SAMPLES_OF_ALL_MAX);
     assert_eq!(names(log.of(KeyspaceId(1)).unwrap()), ["k0"]);
@@ -73,17 +73,17 @@ fn the_newest_samples_stay_and_no_keyspace_pushes_out_the_others() {
 
 #[test]
 fn a_truncated_sample_keeps_the_versions_on_which_the_plugins_disagree() {
-    let findings = trial(1, 1, 40).run(&FakeResolver::Work, &Tallies);
+    let findings = replay(1, 1, 40).run(&FakeResolver::Work, &Tallies);
     let sample = &findings.samples[0];
     assert_eq!((sample.versions_all, sample.versions.len()), (40, SAMPLE_VERSIONS_MAX));
     assert!(sample.versions.iter().any(|version| version.active));
-    assert!(sample.versions.iter().any(|version| version.candidate));
+    assert!(sample.versions.iter().any(|version| version.shadow));
 }
 
 #[test]
 fn a_report_belongs_to_one_pair_of_resolver_and_shadow() {
     let mut log = new_log(2);
-    let late = trial(1, 1, 2);
+    let late = replay(1, 1, 2);
     log.record(&late, late.run(&FakeResolver::Work, &Tallies), 1);
     log.set_shadows(&[(KeyspaceId(1), Shadow { runs: false, ..shadow(LWW_PLUGIN, FIRST_PLUGIN) })].into());
     let report = log.of(KeyspaceId(1)).unwrap();
@@ -93,7 +93,7 @@ fn a_report_belongs_to_one_pair_of_resolver_and_shadow() {
     log.record(&late, late.run(&FakeResolver::Work, &Tallies), 1);
     log.record_dropped(&late);
     let report = log.of(KeyspaceId(1)).unwrap();
-    assert_eq!(report.stats, TrialStats::default(), "results of the previous shadow are ignored");
+    assert_eq!(report.stats, ReplayStats::default(), "results of the previous shadow are ignored");
 }
 
 #[test]
@@ -103,16 +103,16 @@ fn merges_differ_only_if_clients_would_read_different_values() {
     let siblings = replica::siblings(&key, &versions);
     let shadows: Shadows = [(UNIONS, shadow(LWW_PLUGIN, UNION_PLUGIN))].into();
     let run = |merged: Merged, rules: FakeResolver| {
-        Trial::by_value(&shadows, LWW_PLUGIN, &key, &siblings, &merged).unwrap().run(&rules, &Tallies)
+        Replay::by_value(&shadows, LWW_PLUGIN, &key, &siblings, &merged).unwrap().run(&rules, &Tallies)
     };
     // The active resolver and the shadow both merge the siblings into "aab", so no difference is reported.
     assert_eq!(run(Merged::Value("aab".into()), FakeResolver::Work), Findings { conflicts: 1, ..Findings::default() });
     let findings = run(Merged::Kept(vec![0, 1]), FakeResolver::Work);
     let sample = &findings.samples[0];
     assert_eq!((findings.differs, &sample.key, &sample.active), (1, &key, &None));
-    assert_eq!(sample.candidate, Some(SampleValue { bytes: 3, head: "aab".into() }));
+    assert_eq!(sample.shadow, Some(SampleValue { bytes: 3, head: "aab".into() }));
     assert_eq!(
-        sample.versions.iter().map(|v| (v.active, v.candidate)).collect::<Vec<_>>(),
+        sample.versions.iter().map(|v| (v.active, v.shadow)).collect::<Vec<_>>(),
         [(true, false), (true, false), (false, false)]
     );
     let long = run(Merged::Value(vec![b'x'; 1_000].into()), FakeResolver::Work);
@@ -122,14 +122,14 @@ fn merges_differ_only_if_clients_would_read_different_values() {
         let findings = run(Merged::Kept(vec![0]), rules);
         assert!(findings.failure.is_some() && findings.differs == 0, "{rules:?}");
     }
-    let other = Trial::by_value(&shadows, FIRST_PLUGIN, &key, &siblings, &Merged::Kept(vec![0]));
+    let other = Replay::by_value(&shadows, FIRST_PLUGIN, &key, &siblings, &Merged::Kept(vec![0]));
     assert_eq!(other, None, "the shadow belongs to another resolver");
 }
 
 #[test]
-fn a_trial_reports_its_size_and_its_number_of_conflicts() {
-    assert!(trial(1, 10, 2).bytes() > 10 * 2 * 40);
-    assert_eq!(trial(1, 10, 2).conflicts(), 10);
+fn a_replay_reports_its_size_and_its_number_of_conflicts() {
+    assert!(replay(1, 10, 2).bytes() > 10 * 2 * 40);
+    assert_eq!(replay(1, 10, 2).conflicts(), 10);
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn another_version_of_a_data_type_must_lead_to_the_same_answers() {
     let shadows = Shadows::from([(TALLIES, shadow(FIRST_PLUGIN, TALLY_PLUGIN))]);
     let run = |called: Called| {
         let key = Key { keyspace: TALLIES, ..key("k") };
-        Trial::by_type(&shadows, FIRST_PLUGIN, &key, || called).unwrap().run(&FakeResolver::Work, &Tallies)
+        Replay::by_type(&shadows, FIRST_PLUGIN, &key, || called).unwrap().run(&FakeResolver::Work, &Tallies)
     };
     let at = (Dot { node: NodeId(1), incarnation: Incarnation(1), counter: 7 }, Hlc(7));
     let operation = |text: &'static str, made: &'static str| {

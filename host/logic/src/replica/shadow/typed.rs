@@ -3,7 +3,7 @@
 //! The two plugins may encode their CRDT states differently. So the test compares their answers to queries, never the
 //! states.
 
-use super::{Findings, RecordedWork, Sample, SampleValue, Trial, shadow_for};
+use super::{Findings, RecordedWork, Replay, Sample, SampleValue, shadow_for};
 use crate::cluster::Shadows;
 use crate::model::id::{Dot, Key};
 use crate::model::time::Hlc;
@@ -49,7 +49,7 @@ impl Called {
 /// The empty CRDT query, which asks the plugin for the CRDT's whole value.
 const WHOLE: Bytes = Bytes::new();
 
-impl Trial {
+impl Replay {
     /// Captures a call to the active data type plugin, so that a shadow plugin can repeat the call as a test. Returns
     /// `None` if the keyspace has no shadow.
     #[must_use]
@@ -71,26 +71,26 @@ impl Trial {
         called: &Called,
     ) -> Result<Findings, ResolveError> {
         let active = self.shadow.active;
-        let candidate = self.shadow.candidate;
+        let shadow = self.shadow.plugin;
         let failed = |error: TypeError| match error {
             TypeError::NoSpace(reason) => ResolveError::NoSpace(reason),
             error => ResolveError::Failed(error.to_string()),
         };
         let (ours, theirs) = match called {
             Called::Operation { at, states, operation, made } => {
-                let theirs = types.apply(candidate, *at, states, operation).map_err(failed)?.state;
-                let theirs = types.view(candidate, &[theirs], &WHOLE).map_err(failed)?;
+                let theirs = types.apply(shadow, *at, states, operation).map_err(failed)?.state;
+                let theirs = types.view(shadow, &[theirs], &WHOLE).map_err(failed)?;
                 (types.view(active, core::slice::from_ref(made), &WHOLE).map_err(failed)?, theirs)
             }
             Called::Question { states, question, answer } => {
-                (answer.clone(), types.view(candidate, states, question).map_err(failed)?)
+                (answer.clone(), types.view(shadow, states, question).map_err(failed)?)
             }
         };
         if ours == theirs {
             return Ok(Findings::default());
         }
-        let (active, candidate) = (Some(SampleValue::new(&ours)), Some(SampleValue::new(&theirs)));
-        let sample = Sample { active, candidate, ..Sample::of(key) };
+        let (active, shadow) = (Some(SampleValue::new(&ours)), Some(SampleValue::new(&theirs)));
+        let sample = Sample { active, shadow, ..Sample::of(key) };
         Ok(Findings { differs: 1, samples: alloc::vec![sample], ..Findings::default() })
     }
 }

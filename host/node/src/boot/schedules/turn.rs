@@ -4,7 +4,7 @@ use crate::boot::config::{Backup, read_key};
 use crate::os::clock::wall_ms;
 use crate::service::backup::LocalSource;
 use anyhow::{Context as _, bail};
-use mks_backup::{CreateOptions, ErrorKind, Lacking, Repository, Retention, Source as _};
+use mks_backup::{BackupSource as _, CreateOptions, ErrorKind, Lacking, Repository, Retention};
 use mks_logic::cluster::{BACKUP_DETAILS_LEVEL, BackupChange, Completed, Entry, Schedule, ScheduleDetails, State};
 use mks_logic::protocol::pack::Pack;
 use std::time::Duration;

@@ -7,7 +7,7 @@ use crate::os::clock::wall_ms;
 use mks_logic::cluster::{Shadow, Shadows as Settings};
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::ResolverHash;
-use mks_logic::replica::shadow::{Sample, Trial};
+use mks_logic::replica::shadow::{Replay, Sample};
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -52,23 +52,23 @@ impl Conflicts {
         for (keyspace, active) in resolvers.filter(|resolver| previous.replace(resolver.0) != Some(resolver.0)) {
             let is_due = all.get(&keyspace).is_none_or(|latest| now >= latest.taken + PERIOD);
             if is_due && !settings.get(&keyspace).is_some_and(|shadow| shadow.runs) {
-                Arc::make_mut(settings).insert(keyspace, Shadow { active, candidate: active, runs: true });
+                Arc::make_mut(settings).insert(keyspace, Shadow { active, plugin: active, runs: true });
             }
         }
     }
 
-    /// Saves the last conflict in `trial` as an example for the dashboard, unless its keyspace has a recent example.
-    pub(super) fn record(&self, trial: &Trial) {
+    /// Saves the last conflict in `replay` as an example for the dashboard, unless its keyspace has a recent example.
+    pub(super) fn record(&self, replay: &Replay) {
         let mut all = self.0.lock();
         let now = Instant::now();
-        if all.get(&trial.keyspace).is_some_and(|latest| now < latest.taken + PERIOD) {
+        if all.get(&replay.keyspace).is_some_and(|latest| now < latest.taken + PERIOD) {
             return;
         }
-        let Some(sample) = trial.last_conflict() else { return };
+        let Some(sample) = replay.last_conflict() else { return };
         let latest =
-            all.entry(trial.keyspace).or_insert_with(|| RecentConflicts { taken: now, samples: VecDeque::new() });
+            all.entry(replay.keyspace).or_insert_with(|| RecentConflicts { taken: now, samples: VecDeque::new() });
         latest.taken = now;
-        latest.samples.push_front((trial.shadow.active, Sample { at_ms: wall_ms(), ..sample }));
+        latest.samples.push_front((replay.shadow.active, Sample { at_ms: wall_ms(), ..sample }));
         latest.samples.truncate(SAMPLES_PER_KEYSPACE);
     }
 

@@ -5,7 +5,9 @@ use super::shadows::Shadows;
 use mks_logic::cluster::{Keyspace, Plugin as Announced, State};
 use mks_logic::port::{DataTypes, ResolverHash, Role};
 use mks_sandbox::check::{Broken, Options, Passed};
-use mks_sandbox::{Components, DataTypeCounters, DryRun, Moment, Plugin, Sandbox, SandboxError, check, rounds_numbers};
+use mks_sandbox::{
+    Components, DataTypeCounters, Moment, Plugin, Sandbox, SandboxError, ShadowSandbox, check, rounds_numbers,
+};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -147,7 +149,7 @@ impl Plugins {
         if !removed.is_empty() {
             tracing::warn!(?removed, "removed damaged or unknown components; needed ones are fetched again");
         }
-        let shadows = Arc::new(Shadows::new(Arc::new(DryRun::new(Arc::clone(&sandbox)))));
+        let shadows = Arc::new(Shadows::new(Arc::new(ShadowSandbox::new(Arc::clone(&sandbox)))));
         Ok(Self {
             sandbox,
             shadows,
@@ -179,7 +181,7 @@ impl Plugins {
         self.sandbox()
     }
 
-    /// Runs shadow plugins, which are on trial beside the active plugins of keyspaces.
+    /// Runs shadow plugins, which run beside the active plugins of keyspaces.
     #[must_use]
     pub const fn shadows(&self) -> &Arc<Shadows> {
         &self.shadows

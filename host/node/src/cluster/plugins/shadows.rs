@@ -10,7 +10,7 @@ use mks_logic::cluster::{Shadows as Settings, State};
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{DataTypes, Resolve, ResolverHash};
 use mks_logic::protocol::job::{PluginInput, PluginJob, PluginOutput};
-use mks_logic::replica::shadow::{Called, Trial, TrialLog, TrialReport};
+use mks_logic::replica::shadow::{Called, Replay, ReplayLog, ReplayReport};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub struct Shadows {
     runner: Arc<dyn ShadowRunner>,
     settings: ArcSwap<Settings>,
     /// The queue to the thread that runs shadow plugins. `None` while no keyspace is testing a shadow.
-    queue: Mutex<Option<SyncSender<Trial>>>,
+    queue: Mutex<Option<SyncSender<Replay>>>,
     shared: Arc<ReplayState>,
     /// A small collection of recent write conflicts from each keyspace, which the dashboard shows as examples.
     pub conflicts: Conflicts,
@@ -48,7 +48,7 @@ pub struct Shadows {
 /// The state that is shared with the thread that runs shadow plugins on real conflicts.
 #[derive(Default)]
 struct ReplayState {
-    results: Mutex<TrialLog>,
+    results: Mutex<ReplayLog>,
     waiting_bytes: AtomicUsize,
 }
 
@@ -103,59 +103,59 @@ impl Shadows {
 
     /// Queues plugin calls for replay on shadow plugins. Calls that don't fit into the queue are
     /// counted as dropped.
-    pub fn offer(&self, trials: Vec<Trial>) {
-        for trial in trials {
-            self.conflicts.record(&trial);
-            if trial.shadow.candidate == trial.shadow.active {
+    pub fn offer(&self, replays: Vec<Replay>) {
+        for replay in replays {
+            self.conflicts.record(&replay);
+            if replay.shadow.plugin == replay.shadow.active {
                 continue;
             }
-            if let Some(trial) = self.try_enqueue(trial) {
-                self.shared.results.lock().record_dropped(&trial);
+            if let Some(replay) = self.try_enqueue(replay) {
+                self.shared.results.lock().record_dropped(&replay);
             }
         }
     }
 
     /// Queues a read's plugin call for replay on the keyspace's shadow plugin, if there is one.
     pub fn offer_read(&self, settings: &Settings, job: &PluginJob, output: &PluginOutput) {
-        let trial = match (&job.input, output) {
+        let replay = match (&job.input, output) {
             (PluginInput::Merge(siblings), PluginOutput::Merge(Ok(merged))) => {
-                Trial::by_value(settings, job.plugin, &job.key, siblings, merged)
+                Replay::by_value(settings, job.plugin, &job.key, siblings, merged)
             }
             (PluginInput::View { states, text }, PluginOutput::View(Ok(answer))) => {
                 let states = states.clone();
                 let question = text.clone();
                 let answer = answer.clone();
                 let called = || Called::Question { states, question, answer };
-                Trial::by_type(settings, job.plugin, &job.key, called)
+                Replay::by_type(settings, job.plugin, &job.key, called)
             }
             _ => None,
         };
-        self.offer(trial.into_iter().collect());
+        self.offer(replay.into_iter().collect());
     }
 
     /// Reports how the results of a keyspace's shadow plugin compare with the results of the active plugin.
     #[must_use]
-    pub fn report(&self, keyspace: KeyspaceId) -> Option<TrialReport> {
+    pub fn report(&self, keyspace: KeyspaceId) -> Option<ReplayReport> {
         self.shared.results.lock().of(keyspace).cloned()
     }
 
     /// Queues recorded plugin calls for a background thread, which replays them on a shadow plugin. Gives them back
     /// if the queue is full or the thread is not running.
-    fn try_enqueue(&self, trial: Trial) -> Option<Trial> {
+    fn try_enqueue(&self, replay: Replay) -> Option<Replay> {
         let queue = self.queue.lock();
-        let (Some(queue), bytes) = (&*queue, trial.bytes()) else { return Some(trial) };
+        let (Some(queue), bytes) = (&*queue, replay.bytes()) else { return Some(replay) };
         if self.shared.waiting_bytes.load(Relaxed) + bytes > WAITING_BYTES_MAX {
-            return Some(trial);
+            return Some(replay);
         }
         self.shared.waiting_bytes.fetch_add(bytes, Relaxed);
-        let refused = queue.try_send(trial).err()?;
+        let refused = queue.try_send(replay).err()?;
         self.shared.waiting_bytes.fetch_sub(bytes, Relaxed);
         Some(match refused {
-            std::sync::mpsc::TrySendError::Full(trial) | std::sync::mpsc::TrySendError::Disconnected(trial) => trial,
+            std::sync::mpsc::TrySendError::Full(replay) | std::sync::mpsc::TrySendError::Disconnected(replay) => replay,
         })
     }
 
-    fn start(&self) -> Option<SyncSender<Trial>> {
+    fn start(&self) -> Option<SyncSender<Replay>> {
         let (sender, queue) = sync_channel(QUEUED_MAX);
         let runner = Arc::clone(&self.runner);
         let shared = Arc::clone(&self.shared);
@@ -166,24 +166,24 @@ impl Shadows {
 }
 
 /// Replays the queued calls on shadow plugins, until the queue is closed.
-fn run(runner: &dyn ShadowRunner, shared: &ReplayState, queue: &Receiver<Trial>) {
+fn run(runner: &dyn ShadowRunner, shared: &ReplayState, queue: &Receiver<Replay>) {
     let mut cooldowns: BTreeMap<ResolverHash, Instant> = BTreeMap::new();
-    while let Ok(trial) = queue.recv() {
-        shared.waiting_bytes.fetch_sub(trial.bytes(), Relaxed);
-        let candidate = trial.shadow.candidate;
+    while let Ok(replay) = queue.recv() {
+        shared.waiting_bytes.fetch_sub(replay.bytes(), Relaxed);
+        let plugin = replay.shadow.plugin;
         let begin = Instant::now();
         cooldowns.retain(|_, until| *until > begin);
-        if cooldowns.contains_key(&candidate) || !runner.has(candidate) {
-            shared.results.lock().record_dropped(&trial);
+        if cooldowns.contains_key(&plugin) || !runner.has(plugin) {
+            shared.results.lock().record_dropped(&replay);
             continue;
         }
-        let findings = trial.run(runner, runner);
+        let findings = replay.run(runner, runner);
         let took = begin.elapsed();
         if let Some(error) = &findings.failure {
-            tracing::debug!(?candidate, %error, "a shadow plugin failed; nothing depends on it");
-            cooldowns.insert(candidate, Instant::now() + COOLDOWN);
+            tracing::debug!(?plugin, %error, "a shadow plugin failed; nothing depends on it");
+            cooldowns.insert(plugin, Instant::now() + COOLDOWN);
         }
-        shared.results.lock().record(&trial, findings, wall_ms());
+        shared.results.lock().record(&replay, findings, wall_ms());
         thread::sleep(took);
     }
 }
@@ -203,7 +203,7 @@ mod tests {
     const ACTIVE: ResolverHash = ResolverHash([1; 32]);
     const SHADOW: ResolverHash = ResolverHash([2; 32]);
 
-    /// A fake resolver on trial. It blocks until `may_answer` is set, and then keeps the first version or fails.
+    /// A fake shadow. It blocks until `may_answer` is set, and then keeps the first version or fails.
     #[derive(Default)]
     struct FakeShadow {
         may_answer: AtomicBool,
@@ -247,7 +247,7 @@ mod tests {
 
     fn shadows(plugin: &Arc<FakeShadow>) -> Shadows {
         let shadows = Shadows::new(Arc::clone(plugin) as _);
-        let settings = Settings::from([(KEYSPACE, Shadow { active: ACTIVE, candidate: SHADOW, runs: true })]);
+        let settings = Settings::from([(KEYSPACE, Shadow { active: ACTIVE, plugin: SHADOW, runs: true })]);
         shadows.shared.results.lock().set_shadows(&settings);
         *shadows.queue.lock() = shadows.start();
         shadows.settings.store(Arc::new(settings));
@@ -266,7 +266,7 @@ mod tests {
         shadows.offer_read(&shadows.settings.load(), &job, &PluginOutput::Merge(Ok(merged)));
     }
 
-    fn stats(shadows: &Shadows) -> mks_logic::replica::shadow::TrialStats {
+    fn stats(shadows: &Shadows) -> mks_logic::replica::shadow::ReplayStats {
         shadows.report(KEYSPACE).unwrap().stats
     }
 
@@ -283,7 +283,7 @@ mod tests {
         let plugin = Arc::new(FakeShadow::default());
         let shadows = shadows(&plugin);
         read(&shadows, SHADOW, Merged::Kept(vec![1]));
-        assert_eq!(stats(&shadows), mks_logic::replica::shadow::TrialStats::default(), "the resolver has changed");
+        assert_eq!(stats(&shadows), mks_logic::replica::shadow::ReplayStats::default(), "the resolver has changed");
         read(&shadows, ACTIVE, Merged::Kept(vec![1]));
         until(|| plugin.asked.load(Relaxed) == 1);
         (0..QUEUED_MAX + 3).for_each(|_| read(&shadows, ACTIVE, Merged::Kept(vec![0])));
@@ -293,7 +293,7 @@ mod tests {
         assert_eq!((stats(&shadows).differs, stats(&shadows).failures), (1, 0));
         assert_eq!(shadows.shared.waiting_bytes.load(Relaxed), 0);
         read(&shadows, ACTIVE, Merged::Value(vec![0; WAITING_BYTES_MAX].into()));
-        assert_eq!(stats(&shadows).dropped, 4, "an oversized trial is dropped too");
+        assert_eq!(stats(&shadows).dropped, 4, "an oversized replay is dropped too");
     }
 
     #[test]

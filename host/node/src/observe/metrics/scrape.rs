@@ -107,7 +107,7 @@ pub(super) fn store_samples(stats: &StoreStats) -> Vec<Sample> {
     samples
 }
 
-/// The metrics of a shadow engine, a second storage engine on trial. The write times of the active and the shadow
+/// The metrics of a shadow engine. The write times of the active and the shadow
 /// engine cover the same batches, so they can be compared.
 fn shadow_samples(store_engine: &str, stats: &ShadowStats) -> Vec<Sample> {
     use SampleKind::{Counter, Gauge};

@@ -1,12 +1,12 @@
-//! Metrics of shadow plugins, which run on trial beside the active plugin of a keyspace.
+//! Metrics of shadow plugins, which run beside the active plugin of a keyspace.
 
 use super::scrape::{Sample, SampleKind};
 use crate::cluster::plugins::Shadows;
 use mks_logic::cluster::State;
-use mks_logic::replica::shadow::TrialStats;
+use mks_logic::replica::shadow::ReplayStats;
 
 /// The name and help text of a counter, and the function that reads its value.
-type CounterSpec = (&'static str, &'static str, fn(&TrialStats) -> u64);
+type CounterSpec = (&'static str, &'static str, fn(&ReplayStats) -> u64);
 
 const COUNTERS: [CounterSpec; 4] = [
     ("shadow_conflicts", "Conflicts that were also sent to the shadow", |f| f.conflicts),
@@ -15,13 +15,12 @@ const COUNTERS: [CounterSpec; 4] = [
     ("shadow_dropped", "Conflicts that were not sent to the shadow", |f| f.dropped),
 ];
 
-/// Returns the counters of each keyspace's shadow plugin, which runs on trial beside the active plugin.
+/// Returns the counters of each keyspace's shadow plugin, which runs beside the active plugin.
 pub(crate) fn shadow_samples(shadows: &Shadows, state: &State) -> Vec<Sample> {
     let mut samples = Vec::new();
     for (keyspace, shadow) in shadows.settings(std::iter::empty()).iter() {
         let (Some(page), Some(named)) = (shadows.report(*keyspace), state.keyspaces.get(keyspace)) else { continue };
-        let plugin =
-            state.plugins.get(&shadow.candidate).map_or_else(String::new, mks_logic::cluster::Plugin::full_name);
+        let plugin = state.plugins.get(&shadow.plugin).map_or_else(String::new, mks_logic::cluster::Plugin::full_name);
         samples.extend(COUNTERS.map(|(name, help, of)| Sample {
             name: name.into(),
             help: help.into(),

@@ -81,9 +81,9 @@ fn call_plugin(parts: &DiskParts, job: Job) -> bool {
     }
     let resolver = matches!(output, PluginOutput::Merge(_)).then_some((call.key.keyspace, call.plugin));
     let settings = parts.shadows.settings(resolver.into_iter());
-    let trial = settings.contains_key(&call.key.keyspace).then(|| (call.clone(), output.clone()));
+    let replay = settings.contains_key(&call.key.keyspace).then(|| (call.clone(), output.clone()));
     let keep_running = parts.report(vec![job.done(Outcome::Called(output))]);
-    if let Some((call, output)) = trial {
+    if let Some((call, output)) = replay {
         parts.shadows.offer_read(&settings, &call, &output);
     }
     keep_running

@@ -150,7 +150,7 @@ fn commit(
     let resolved = group.iter().filter(|job| job.policy.role != Role::DataType);
     let shadows = parts.shadows.settings(resolved.map(|job| (job.key.keyspace, job.policy.resolver)));
     // Even without a sync thread the fsync comes last, so that the indexes are updated while the CPU caches have them.
-    let (outcomes, stats, trials) = replica::merge_writes_shadowed(ports, &group, &shadows, Fsync::Later);
+    let (outcomes, stats, replays) = replica::merge_writes_shadowed(ports, &group, &shadows, Fsync::Later);
     let plugins: Vec<_> = group.iter().map(|job| (job.key.keyspace, job.policy.resolver)).collect();
     let (took, conflicts) = timer.take();
     scheduler.committed(Instant::now(), &plugins, &took);
@@ -172,7 +172,7 @@ fn commit(
         Some(syncer) => syncer.send(committed).is_ok(),
         None => committed.sync_and_report(parts),
     };
-    parts.shadows.offer(trials);
+    parts.shadows.offer(replays);
     keep_running
 }
 

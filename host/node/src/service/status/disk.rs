@@ -28,7 +28,7 @@ fn space(handle: &Handle, DiskSpace { free_bytes, reserve_bytes }: DiskSpace) ->
     Some(code.warn_on(handle.node, text, format!("df -h {}", quoted(&handle.site.data_dir.to_string_lossy()))))
 }
 
-/// Warns if the shadow engine (a storage engine on trial) has stopped or its data differs from the real store. The node
+/// Warns if the shadow engine has stopped or its data differs from the real store. The node
 /// does not depend on the shadow engine.
 fn shadow(stats: &ShadowStats) -> Option<String> {
     let ShadowStats { engine, state, reason, differing, .. } = stats;

@@ -126,14 +126,14 @@ fn a_write_is_refused_if_the_value_to_merge_with_is_damaged() {
 #[test]
 fn a_shadow_resolver_receives_conflicts_with_their_values() {
     let disk = Disk::default();
-    let shadows = [(WORDS, Shadow { active: WORDS_PLUGIN, candidate: UNION_PLUGIN, runs: true })].into();
+    let shadows = [(WORDS, Shadow { active: WORDS_PLUGIN, plugin: UNION_PLUGIN, runs: true })].into();
     let jobs = [words(1, 5, Some("a")), words(2, 6, Some("b"))];
-    let (.., trials) = merge_writes_shadowed(disk.ports(&FakeResolver::Work), &jobs, &shadows, Fsync::Now);
-    let [trial] = &trials[..] else { panic!("{trials:?}") };
-    let Findings { conflicts, differs, samples, .. } = trial.run(&FakeResolver::Work, &Tallies);
+    let (.., replays) = merge_writes_shadowed(disk.ports(&FakeResolver::Work), &jobs, &shadows, Fsync::Now);
+    let [replay] = &replays[..] else { panic!("{replays:?}") };
+    let Findings { conflicts, differs, samples, .. } = replay.run(&FakeResolver::Work, &Tallies);
     assert_eq!((conflicts, differs), (1, 1));
     let made = |value: &Option<crate::replica::shadow::SampleValue>| value.as_ref().map(|value| value.head.clone());
-    assert_eq!((made(&samples[0].active), made(&samples[0].candidate)), (Some("a b".into()), Some("ab".into())));
+    assert_eq!((made(&samples[0].active), made(&samples[0].shadow)), (Some("a b".into()), Some("ab".into())));
 }
 
 #[test]

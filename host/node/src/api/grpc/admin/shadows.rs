@@ -6,18 +6,18 @@ use crate::security::Caller;
 use mks_logic::cluster::State;
 use mks_logic::cluster::access::Right;
 use mks_logic::port::ResolverHash;
-use mks_logic::replica::shadow::{Sample, SampleValue, SampleVersion, TrialReport};
+use mks_logic::replica::shadow::{ReplayReport, Sample, SampleValue, SampleVersion};
 use mks_proto::v1::{Conflict, ListConflictsResponse, PluginShadow, ShadowSample, ShadowValue, ShadowVersion};
 
 /// The keyspaces that are testing `plugin` as a shadow, with the conflicts on which it and the active resolver
 /// disagree.
 pub(super) fn shadow_reports(shadows: &Shadows, state: &State, plugin: ResolverHash) -> Vec<PluginShadow> {
-    let settings = state.shadowed().into_iter().filter(|(_, shadow)| shadow.candidate == plugin);
+    let settings = state.shadowed().into_iter().filter(|(_, shadow)| shadow.plugin == plugin);
     let of = |(id, shadow): (_, mks_logic::cluster::Shadow)| {
         let keyspace = state.keyspaces.get(&id)?;
         // Use an empty report if this node has no test results yet for the shadow resolver.
         let page = shadows.report(id).filter(|page| page.shadow.is_like(&shadow));
-        let TrialReport { stats, failure, samples, .. } = page.unwrap_or_else(|| TrialReport::new(shadow));
+        let ReplayReport { stats, failure, samples, .. } = page.unwrap_or_else(|| ReplayReport::new(shadow));
         Some(PluginShadow {
             keyspace: keyspace.name.clone(),
             beside: keyspace.resolver.clone(),
@@ -51,7 +51,7 @@ pub(super) fn conflicts(shadows: &Shadows, caller: &Caller) -> ListConflictsResp
 }
 
 fn sample(sample: Sample) -> ShadowSample {
-    let Sample { key, versions, versions_all, active, candidate, at_ms } = sample;
+    let Sample { key, versions, versions_all, active, shadow, at_ms } = sample;
     ShadowSample {
         at_ms,
         partition_key: key.partition_key,
@@ -59,7 +59,7 @@ fn sample(sample: Sample) -> ShadowSample {
         versions: versions.into_iter().map(version).collect(),
         versions_all: u32::try_from(versions_all).unwrap_or(u32::MAX),
         value: active.map(value),
-        shadow_value: candidate.map(value),
+        shadow_value: shadow.map(value),
     }
 }
 
@@ -73,7 +73,7 @@ fn version(version: SampleVersion) -> ShadowVersion {
         tombstone: version.tombstone,
         digest: version.digest,
         kept: version.active,
-        shadow_keeps: version.candidate,
+        shadow_keeps: version.shadow,
     }
 }
 
