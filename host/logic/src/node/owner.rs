@@ -2,19 +2,29 @@
 //!
 //! A refusal is sent at once. Otherwise [`Node::job_done`] sends the answer when the disk job ends.
 
-use super::placement::RingMatch;
-use super::{JobFor, Node, Step};
-use crate::index::receipt::ReceiptId;
+use super::shared::context::context;
+use super::shared::jobs::JobFor;
+use super::shared::ring_digests::RingMatch;
+use super::subsystems::acceptor::VoteRecipient;
+use super::subsystems::local_store::{OwnerWrite, admit_key, admit_partition, submit_write};
+use super::{Node, Step};
 use crate::model::context::Context;
-use crate::model::id::{Dot, Epoch, Key, KeyspaceId, NodeId, PartitionId};
+use crate::model::id::{Epoch, Key, KeyspaceId, NodeId, PartitionId};
 use crate::model::impossible::impossible;
-use crate::model::version::Version;
 use crate::port::{Durability, Policy};
 use crate::protocol::event::Effect;
-use crate::protocol::job::{Apply, Job, ListJob, ReadJob, WriteJob};
-use crate::protocol::message::{Message, PageOutcome, ReadOutcome, Refused, Tag, Vote, Want, WriteOutcome};
+use crate::protocol::job::{Job, ListJob, ReadJob};
+use crate::protocol::message::{Message, PageOutcome, PaxosAsk, ReadOutcome, Refused, Tag, Vote, Want, WriteOutcome};
 use crate::protocol::page::PageAsk;
-use alloc::vec::Vec;
+use alloc::collections::VecDeque;
+
+/// Requests that peers sent in a later epoch than this node's. They wait until this node reaches that epoch.
+#[derive(Debug, Default)]
+pub(crate) struct EarlyRequests {
+    pub(crate) messages: VecDeque<(NodeId, Message)>,
+    /// The total size of the values in `messages`.
+    pub(crate) bytes: usize,
+}
 
 impl Node {
     /// Serves a coordinator's request to write, read, list or store a hint, after checking that both nodes use the same
@@ -29,13 +39,13 @@ impl Node {
             _ => return impossible(),
         };
         // The coordinator is in a later epoch than this node. Queue the message until this node catches up.
-        if epoch > self.state.epoch {
+        if epoch > self.view.state.epoch {
             self.defer_message(step, from, message);
             return;
         }
         match ring_digest
-            .filter(|_| self.accepts_epoch(epoch))
-            .map_or(RingMatch::Same, |ring_digest| self.ring_digests.compare(epoch, ring_digest))
+            .filter(|_| self.view.accepts_epoch(epoch))
+            .map_or(RingMatch::Same, |ring_digest| self.view.ring_digests.compare(epoch, ring_digest))
         {
             RingMatch::Same => {}
             // The coordinator uses a different ring, from a past epoch that this process never saw. Answer
@@ -52,9 +62,9 @@ impl Node {
                 self.serve_write(step, from, tag, OwnerWrite { ordered, restores, receipt, ..plain });
             }
             Message::Read { tag, key, want, .. } => {
-                let admitted = self.admit(&key);
+                let admitted = admit_key(&mut context!(self, step), &self.moves, &key);
                 let outcome = match admitted {
-                    _ if !self.accepts_epoch(epoch) => ReadOutcome::StaleEpoch { current: self.state.epoch },
+                    _ if !self.view.accepts_epoch(epoch) => ReadOutcome::StaleEpoch { current: self.view.state.epoch },
                     Ok(_) if self.scrub.may_lack_writes(&key) => ReadOutcome::Refused(Refused::Busy),
                     Ok(_) => {
                         let job = self.new_job(JobFor::Peer { node: from, tag });
@@ -63,15 +73,17 @@ impl Node {
                     }
                     // The coordinator is in an older epoch, in which this read may have been valid. Answer
                     // `StaleEpoch`, so that the coordinator retries.
-                    Err(Refused::NotOwner | Refused::UnknownKeyspace) if epoch < self.state.epoch => {
-                        ReadOutcome::StaleEpoch { current: self.state.epoch }
+                    Err(Refused::NotOwner | Refused::UnknownKeyspace) if epoch < self.view.state.epoch => {
+                        ReadOutcome::StaleEpoch { current: self.view.state.epoch }
                     }
                     Err(refused) => ReadOutcome::Refused(refused),
                 };
                 self.send(step, from, Message::Found { tag, outcome });
             }
-            Message::List { tag, epoch, ask, .. } => self.serve_list(step, from, (tag, epoch), ask),
-            Message::Paxos { tag, key, ask, .. } => self.serve_paxos(step, (from, tag), key, epoch, ask),
+            Message::List { tag, epoch, ask, .. } => self.serve_list(step, from, tag, epoch, ask),
+            Message::Paxos { tag, key, ask, .. } => {
+                self.serve_paxos(step, VoteRecipient { node: from, tag }, key, epoch, ask)
+            }
             Message::StoreHint { .. } => self.serve_store_hint(step, from, message),
             _ => impossible(),
         }
@@ -84,10 +96,10 @@ impl Node {
             Message::Paxos { ask, .. } => ask.bytes(),
             _ => 0,
         };
-        let has_space = self.early_bytes + bytes <= self.limits.operations_bytes_max;
-        if has_space && self.early.len() < self.limits.early_messages_max {
-            self.early_bytes += bytes;
-            self.early.push_back((from, message));
+        let has_space = self.early.bytes + bytes <= self.view.limits.operations_bytes_max;
+        if has_space && self.early.messages.len() < self.view.limits.early_messages_max {
+            self.early.bytes += bytes;
+            self.early.messages.push_back((from, message));
         } else {
             self.decline(step, from, &message, Some(Refused::Busy));
         }
@@ -96,7 +108,7 @@ impl Node {
     /// Sends a refusal of a peer's request. If `refused` is `Some`, the answer gives that reason. Otherwise the answer
     /// is `StaleEpoch`.
     fn decline(&self, step: &mut Step<'_>, from: NodeId, message: &Message, refused: Option<Refused>) {
-        let current = self.state.epoch;
+        let current = self.view.state.epoch;
         match *message {
             Message::Write { tag, .. } | Message::StoreHint { tag, .. } => {
                 let outcome = refused.map_or(WriteOutcome::StaleEpoch { current }, WriteOutcome::Refused);
@@ -119,10 +131,10 @@ impl Node {
     }
 
     /// Starts the disk job that reads one page of a range or a scan for a coordinator, or refuses the request.
-    fn serve_list(&mut self, step: &mut Step<'_>, from: NodeId, (tag, epoch): (Tag, Epoch), ask: PageAsk) {
-        let current = self.state.epoch;
-        let outcome = match self.admit_at(ask.span.keyspace, ask.span.partition) {
-            _ if !self.accepts_epoch(epoch) => PageOutcome::StaleEpoch { current },
+    fn serve_list(&mut self, step: &mut Step<'_>, from: NodeId, tag: Tag, epoch: Epoch, ask: PageAsk) {
+        let current = self.view.state.epoch;
+        let outcome = match admit_partition(&context!(self, step), &self.moves, ask.span.keyspace, ask.span.partition) {
+            _ if !self.view.accepts_epoch(epoch) => PageOutcome::StaleEpoch { current },
             Ok(_) if self.span_may_lack_writes(&ask.span) => PageOutcome::Refused(Refused::Busy),
             Ok(_) => {
                 let job = self.new_job(JobFor::Peer { node: from, tag });
@@ -137,25 +149,20 @@ impl Node {
         self.send(step, from, Message::Listed { tag, outcome });
     }
 
-    /// Whether owners still accept client reads and writes from `epoch`. A coordinator may be one epoch behind.
-    pub(crate) fn accepts_epoch(&self, epoch: Epoch) -> bool {
-        epoch.0.saturating_add(1) >= self.state.epoch.0
-    }
-
     /// Starts the disk job for a peer's write, or refuses the write.
     fn serve_write(&mut self, step: &mut Step<'_>, from: NodeId, tag: Tag, write: OwnerWrite) {
         let late = self.refusal_if_closed(&write);
-        let verdict = if write.fresh && !self.accepts_epoch(write.version.epoch) {
-            Err(WriteOutcome::StaleEpoch { current: self.state.epoch })
+        let verdict = if write.fresh && !self.view.accepts_epoch(write.version.epoch) {
+            Err(WriteOutcome::StaleEpoch { current: self.view.state.epoch })
         } else if let Some(outcome) = late {
             Err(outcome)
-        } else if self.jobs.large_bytes() >= self.limits.operations_bytes_max {
+        } else if self.jobs.large_bytes() >= self.view.limits.operations_bytes_max {
             Err(WriteOutcome::Refused(Refused::Busy))
-        } else if self.is_from_future(step.now, from, write.version.written) {
+        } else if self.view.is_from_future(step.now, from, write.version.written) {
             Err(WriteOutcome::Refused(Refused::TimestampFromFuture))
         } else {
-            let current = self.state.epoch;
-            self.admit(&write.key).map_err(|refused| match refused {
+            let current = self.view.state.epoch;
+            admit_key(&mut context!(self, step), &self.moves, &write.key).map_err(|refused| match refused {
                 // The coordinator is in an older epoch, in which this write may have been valid. Answer `StaleEpoch`,
                 // so that the coordinator retries.
                 Refused::NotOwner | Refused::UnknownKeyspace if write.fresh && write.version.epoch < current => {
@@ -175,102 +182,29 @@ impl Node {
     fn refusal_if_closed(&self, write: &OwnerWrite) -> Option<WriteOutcome> {
         // Just after a start, this node does not know yet how far tombstone GC has got. It can't tell whether the write
         // is too old to store safely, so answer `Busy`.
-        if !self.knows_purged() || !write.fresh && self.incarnation.0 == 0 {
+        if !self.gc.knows_purged() || !write.fresh && self.view.incarnation.0 == 0 {
             return Some(WriteOutcome::Refused(Refused::Busy));
         }
-        let partition = write.key.place(self.state.partition_bits).partition;
-        let causal = self.state.keyspaces.get(&write.key.keyspace).is_some_and(|keyspace| keyspace.is_causal());
-        let closed = self.is_closed(partition, &write.version, causal);
+        let partition = write.key.place(self.view.state.partition_bits).partition;
+        let causal = self.view.state.keyspaces.get(&write.key.keyspace).is_some_and(|keyspace| keyspace.is_causal());
+        let closed = self.gc.is_closed(&self.view, partition, &write.version, causal);
         // A client's write has already passed the epoch check, so only its timestamp can be too old. Let the
         // coordinator retry with a later one.
         closed.then(|| match write.fresh {
-            true => WriteOutcome::StaleTimestamp { latest: self.timestamp_lower_bound(partition) },
+            true => WriteOutcome::StaleTimestamp { latest: self.gc.timestamp_lower_bound(&self.view, partition) },
             false => WriteOutcome::Refused(Refused::Closed),
         })
-    }
-
-    /// Checks that this node owns `key` and can start a disk job for it. Returns the conflict policy of the keyspace.
-    pub(crate) fn admit(&mut self, key: &Key) -> Result<Policy, Refused> {
-        if key.partition_key.len().max(key.sort_key.len()) > self.limits.key_bytes_max {
-            self.stats.invalid_messages += 1;
-            return Err(Refused::Damaged);
-        }
-        let (keyspace, partition) = self.place_of(key);
-        self.admit_at(keyspace, partition)
-    }
-
-    fn admit_at(&self, id: KeyspaceId, partition: PartitionId) -> Result<Policy, Refused> {
-        if self.disk_is_busy() {
-            return Err(Refused::Busy);
-        }
-        let keyspace = self.state.keyspaces.get(&id).ok_or(Refused::UnknownKeyspace)?;
-        let copies = self.state.copies_max(id);
-        if !self.state.holds(self.me, partition, copies) {
-            return Err(Refused::NotOwner);
-        }
-        if self.moves.is_dropping(partition, copies) { Err(Refused::Busy) } else { Ok(keyspace.policy()) }
-    }
-
-    pub(crate) fn place_of(&self, key: &Key) -> (KeyspaceId, PartitionId) {
-        (key.keyspace, key.place(self.state.partition_bits).partition)
     }
 
     /// Whether the local store refuses jobs for this partition now: the disk queue is full, or the partition is being
     /// removed from this node.
     pub(crate) fn store_refuses(&self, (keyspace, partition): (KeyspaceId, PartitionId)) -> bool {
-        self.disk_is_busy() || self.moves.is_dropping(partition, self.state.copies_max(keyspace))
+        self.disk_is_busy() || self.moves.is_dropping(partition, self.view.state.copies_max(keyspace))
     }
 
     /// Whether this node has reached its limit of disk jobs for client requests, whichever node coordinates them.
     pub(crate) fn disk_is_busy(&self) -> bool {
-        self.jobs.for_clients() >= self.limits.disk_jobs_max
-    }
-
-    /// Starts a write job on the local store. The caller has already checked the write.
-    pub(crate) fn write_local(&mut self, step: &mut Step<'_>, origin: JobFor, write: OwnerWrite, policy: Policy) {
-        let OwnerWrite {
-            key,
-            version,
-            superseded,
-            fresh,
-            ordered,
-            restores,
-            durability,
-            replaces,
-            required_dots,
-            apply,
-            receipt,
-        } = write;
-        if fresh {
-            self.sync_note_write(step.now.mono_us, key.place(self.state.partition_bits).partition);
-        }
-        // Counter zero means that the local store must allocate the dot. It needs a unique timestamp for that, so pass
-        // the one just issued for this write.
-        let allocate_dot = (fresh && version.dot.counter == 0).then(|| self.clock.latest().0);
-        let job = self.new_job(origin);
-        self.jobs.note_value(job, version.value_bytes());
-        // A stored version of a linearizable key counts as a Paxos vote, so even a repair must be fsynced.
-        let durability = if version.trail.is_some() { Durability::Sync } else { durability };
-        if version.trail.is_some() {
-            self.note_register_write(job, &key, version.written, !fresh);
-        }
-        let fresh = fresh && !ordered;
-        let job = WriteJob {
-            job,
-            key,
-            version,
-            superseded,
-            allocate_dot,
-            fresh,
-            restores,
-            durability,
-            policy,
-            replaces,
-            required_dots,
-            apply,
-            receipt,
-        };
-        step.out.push(Effect::Disk(Job::Write(job)));
+        self.jobs.for_clients() >= self.view.limits.disk_jobs_max
     }
 
     /// Starts a read job on the local store, for an operation that this node coordinates.
@@ -278,51 +212,53 @@ impl Node {
         let job = self.new_job(JobFor::Own(tag));
         step.out.push(Effect::Disk(Job::Read(ReadJob { job, key, want })));
     }
-}
 
-/// A write for one owner: the body of a [`Message::Write`], plus options that only local writes use.
-#[derive(Clone)]
-pub(crate) struct OwnerWrite {
-    pub(crate) key: Key,
-    pub(crate) version: Version,
-    /// The dots of the earlier versions that this write replaces.
-    pub(crate) superseded: Context,
-    /// Whether this is a client's write, as opposed to a repair or a hint. An owner refuses a client's write if it
-    /// stores a newer version, so that the coordinator retries with a later timestamp.
-    pub(crate) fresh: bool,
-    /// Whether a majority of the owners has already stored the write. If so, an owner skips its usual check that a
-    /// client's write is newer than the stored version.
-    pub(crate) ordered: bool,
-    /// Whether the write is from a restore ([`WriteJob::restores`]).
-    pub(crate) restores: bool,
-    pub(crate) durability: Durability,
-    /// Whether this write replaces an already stored version that has the same dot ([`WriteJob::replaces`]). Local
-    /// writes only.
-    pub(crate) replaces: bool,
-    /// The store applies this write only if it already has the versions with these dots ([`WriteJob::required_dots`]).
-    /// Never sent to other nodes.
-    pub(crate) required_dots: Vec<Dot>,
-    /// A CRDT update, from which the store computes the value to write ([`WriteJob::apply`]). Local writes only.
-    pub(crate) apply: Option<Apply>,
-    /// Identifies the CRDT operation that produced the version, to deduplicate retries.
-    pub(crate) receipt: Option<ReceiptId>,
-}
+    /// Starts a write job on the local store. The caller has already checked the write.
+    pub(crate) fn write_local(&mut self, step: &mut Step<'_>, origin: JobFor, write: OwnerWrite, policy: Policy) {
+        if write.fresh {
+            self.anti_entropy.note_write(step.now.mono_us, self.view.place_of(&write.key).1);
+        }
+        submit_write(&mut context!(self, step), &mut self.acceptor, origin, write, policy);
+    }
 
-impl OwnerWrite {
-    /// Creates an ordinary write of a version, without a CRDT operation or a precondition.
-    pub(crate) fn plain(key: Key, version: Version, superseded: Context, fresh: bool, durability: Durability) -> Self {
-        Self {
-            key,
-            version,
-            superseded,
-            fresh,
-            ordered: false,
-            restores: false,
-            durability,
-            replaces: false,
-            required_dots: Vec::new(),
-            apply: None,
-            receipt: None,
+    /// Serves a coordinator's Paxos request. The coordinator may be this node.
+    pub(crate) fn serve_paxos(
+        &mut self,
+        step: &mut Step<'_>,
+        recipient: VoteRecipient,
+        key: Key,
+        epoch: Epoch,
+        ask: PaxosAsk,
+    ) {
+        let admitted = admit_key(&mut context!(self, step), &self.moves, &key);
+        let admitted = self.acceptor.admit(&mut context!(self, step), &self.gc, &self.scrub, &key, epoch, admitted);
+        let served = admitted.and_then(|policy| {
+            match ask {
+                PaxosAsk::Peek(want) => self.acceptor.peek(&mut context!(self, step), recipient, key, want),
+                PaxosAsk::Prepare { ballot } => {
+                    self.acceptor.prepare(&mut context!(self, step), &self.gc, recipient, key, ballot)?
+                }
+                PaxosAsk::Accept { version, next } => {
+                    let proposal =
+                        self.acceptor.accept(&mut context!(self, step), &self.gc, recipient, &key, &version, next)?;
+                    let write = OwnerWrite::plain(key, version, Context::default(), true, Durability::Sync);
+                    self.write_local(step, JobFor::Acceptor, write, policy);
+                    self.acceptor.vote_after(self.serial.last_job(), proposal);
+                }
+            }
+            Ok(())
+        });
+        if let Err(refusal) = served {
+            self.send_vote(step, recipient, refusal);
+        }
+    }
+
+    /// Passes the acceptor's vote to the coordinator, which may be this node.
+    pub(crate) fn send_vote(&mut self, step: &mut Step<'_>, VoteRecipient { node, tag }: VoteRecipient, vote: Vote) {
+        if node == self.view.me {
+            self.on_voted(step, tag, node, vote);
+        } else {
+            self.send(step, node, Message::Voted { tag, vote });
         }
     }
 }

@@ -3,62 +3,36 @@
 //! While a partition moves, it has old and new owners. A running operation restarts with the current owners if the ring
 //! changes, or if an owner reports a later epoch.
 //!
-//! All nodes in one epoch have the same ring, provided that they apply the Raft log identically. Each request carries
-//! the digest of the sender's ring ([`RingDigest`]). So the first request to or from a diverged node exposes that node,
+//! All nodes in one epoch have the same ring, provided that they apply the epoch log identically. Each request carries
+//! the digest of the sender's ring. So the first request to or from a diverged node exposes that node,
 //! and no quorum combines answers from different rings.
 
-use super::{Kind, Node, Op, Step};
-use crate::cluster::{Nodes, RingDigest, State};
+use super::{Node, Op, OpKind, Step};
+use crate::cluster::Nodes;
 use crate::coordinator::get::ReadOp;
 use crate::coordinator::put::ReplicaSet;
 use crate::coordinator::quorum::Spread;
-use crate::model::id::{Epoch, Key, KeyspaceId, NodeId, PartitionId};
+use crate::model::id::{Key, KeyspaceId, NodeId, PartitionId};
 use crate::model::impossible::impossible;
 use crate::model::time::Hlc;
 use crate::protocol::error::OpError;
 use crate::protocol::message::Tag;
+use crate::protocol::request::Request;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-/// The ring digests of this node's current epoch and of its previous one.
-#[derive(Debug, Default)]
-pub(crate) struct RingDigests {
-    now: (Epoch, RingDigest),
-    before: (Epoch, RingDigest),
+/// What a request demands of its quorum.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct QuorumOptions {
+    /// How many owners must answer. `None`: the keyspace's R or W.
+    pub(crate) quorum: Option<u8>,
+    /// How many zones those owners must span, if that matters.
+    pub(crate) zones_min: Option<u8>,
 }
 
-/// The result of comparing a coordinator's ring digest with this node's.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum RingMatch {
-    /// The result when the coordinator and this node use the same ring.
-    Same,
-    /// The rings differ, but that may be normal: the coordinator's ring is from an epoch that this process never saw.
-    Unknown,
-    /// Two nodes have different rings in the same epoch, so one node's cluster state is wrong.
-    Other,
-}
-
-impl RingDigests {
-    pub(crate) fn update(&mut self, state: &State) {
-        if state.epoch != self.now.0 {
-            self.before = self.now;
-            self.now = (state.epoch, state.ring_digest());
-        }
-    }
-
-    /// Returns the digest of the previous ring if `epoch` is this node's previous epoch. Otherwise returns the digest
-    /// of the current ring.
-    pub(crate) fn of(&self, epoch: Epoch) -> RingDigest {
-        if epoch == self.before.0 { self.before.1 } else { self.now.1 }
-    }
-
-    pub(crate) fn compare(&self, epoch: Epoch, theirs: RingDigest) -> RingMatch {
-        let known = [self.now, self.before].iter().any(|(known, _)| *known == epoch);
-        match (theirs == self.of(epoch), known) {
-            (true, _) => RingMatch::Same,
-            (false, true) => RingMatch::Other,
-            (false, false) => RingMatch::Unknown,
-        }
+impl QuorumOptions {
+    pub(crate) const fn of(request: &Request) -> Self {
+        Self { quorum: request.quorum, zones_min: request.node_confirms }
     }
 }
 
@@ -75,10 +49,10 @@ impl Node {
     }
 
     /// Creates a quorum read of `key` from its current owners.
-    pub(crate) fn read_op(&self, key: Key, (quorum, zones_min): (Option<u8>, Option<u8>)) -> Result<ReadOp, OpError> {
-        let policy = self.keyspace(key.keyspace)?.policy();
-        let (owners, needed, spread) = self.readers(self.place_of(&key), (quorum, zones_min))?;
-        Ok(ReadOp::new(key, owners, needed, policy).spread(spread).with_quorum(quorum))
+    pub(crate) fn read_op(&self, key: Key, options: QuorumOptions) -> Result<ReadOp, OpError> {
+        let policy = self.view.keyspace(key.keyspace)?.policy();
+        let (owners, needed, spread) = self.readers(self.view.place_of(&key), options)?;
+        Ok(ReadOp::new(key, owners, needed, policy).spread(spread).with_quorum(options.quorum))
     }
 
     /// The owners that serve reads of a partition, in order of preference. Also returns R, and how many zones the
@@ -86,10 +60,10 @@ impl Node {
     pub(crate) fn readers(
         &self,
         (keyspace, partition): (KeyspaceId, PartitionId),
-        (quorum, zones_min): (Option<u8>, Option<u8>),
+        QuorumOptions { quorum, zones_min }: QuorumOptions,
     ) -> Result<(Nodes, u8, Spread), OpError> {
-        let me = self.me;
-        let assigned = self.state.owners_of(partition, keyspace);
+        let me = self.view.me;
+        let assigned = self.view.state.owners_of(partition, keyspace);
         let owners = assigned.read;
         let needed = quorum.unwrap_or(assigned.r).min(owners.len().max(1) as u8);
         // Ask this node first, so that the full record comes from the local store. The reachable owners follow in
@@ -97,7 +71,7 @@ impl Node {
         let mut others: Nodes = owners.iter().copied().filter(|o| *o != me).collect();
         let rotation = self.serial.last() as usize % others.len().max(1);
         others.rotate_left(rotation);
-        others.sort_by_key(|o| (!self.is_linked(*o), !self.is_alive(*o)));
+        others.sort_by_key(|o| (!self.view.is_linked(*o), !self.view.is_alive(*o)));
         if owners.contains(&me) {
             others.insert(0, me);
         }
@@ -107,14 +81,16 @@ impl Node {
 
     /// Restarts a read with the current owners. Late answers to the earlier attempt are ignored.
     pub(crate) fn reread(&mut self, step: &mut Step<'_>, tag: Tag) {
-        let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get(&tag) else { return };
-        let ((quorum, zones_min), (began_us, _), includes_deletes) =
-            (op.requirements(), op.begun(), op.includes_deletes());
+        let Some(Op { kind: OpKind::Read(op), .. }) = self.ops.get(&tag) else { return };
+        let (quorum, zones_min) = op.requirements();
+        let options = QuorumOptions { quorum, zones_min: Some(zones_min) };
+        let (began_us, _) = op.begun();
+        let includes_deletes = op.includes_deletes();
         let timestamp_min = self.above_watermark(&op.key, op.timestamp_min());
-        match self.read_op(op.key.clone(), (quorum, Some(zones_min))).map(|op| op.at_least(timestamp_min)) {
+        match self.read_op(op.key.clone(), options).map(|op| op.at_least(timestamp_min)) {
             Ok(op) => {
-                let Some(Op { waiter, deadline, .. }) = self.remove_op(tag) else { return impossible() };
-                let kind = Kind::Read(op.began((began_us, self.state.epoch)).with_deletes(includes_deletes));
+                let Some(Op { waiter, deadline, .. }) = self.ops.remove(tag) else { return impossible() };
+                let kind = OpKind::Read(op.began((began_us, self.view.state.epoch)).with_deletes(includes_deletes));
                 self.begin_read(step, Op { waiter, deadline, bytes: 0, kind });
             }
             Err(error) => self.finish(step, tag, Err(error)),
@@ -125,9 +101,9 @@ impl Node {
     /// owner's epoch, so the restart uses the current owners.
     pub(crate) fn restart_op(&mut self, step: &mut Step<'_>, tag: Tag) {
         match self.ops.get(&tag).map(|op| &op.kind) {
-            Some(Kind::Write { .. }) => self.retimestamp(step, tag, Hlc::ZERO),
-            Some(Kind::Read(_)) => self.reread(step, tag),
-            Some(Kind::List(_)) => self.relist(step, tag),
+            Some(OpKind::Write { .. }) => self.retimestamp(step, tag, Hlc::ZERO),
+            Some(OpKind::Read(_)) => self.reread(step, tag),
+            Some(OpKind::List(_)) => self.relist(step, tag),
             _ => {}
         }
     }
@@ -135,16 +111,17 @@ impl Node {
     /// Whether an operation must restart: its owners have changed, or it is a read that began in an epoch that owners
     /// now refuse.
     pub(crate) fn is_outdated(&self, tag: Tag) -> bool {
-        let assigned = |key: &Key| self.state.owners_of(key.place(self.state.partition_bits).partition, key.keyspace);
+        let assigned =
+            |key: &Key| self.view.state.owners_of(key.place(self.view.state.partition_bits).partition, key.keyspace);
         match self.ops.get(&tag).map(|op| &op.kind) {
-            Some(Kind::Write { op, .. }) => !op.is_for(&ReplicaSet::of(assigned(&op.key), None)),
+            Some(OpKind::Write { op, .. }) => !op.is_for(&ReplicaSet::of(assigned(&op.key), None)),
             // Restart a read if the key's owners changed or now refuse the read's epoch. A mere resend would keep the
             // outdated answers in the quorum.
-            Some(Kind::Read(op)) => !self.accepts_epoch(op.begun().1) || !op.is_for(assigned(&op.key).read),
-            Some(Kind::List(op)) => {
+            Some(OpKind::Read(op)) => !self.view.accepts_epoch(op.begun().1) || !op.is_for(assigned(&op.key).read),
+            Some(OpKind::List(op)) => {
                 let span = &op.listing().span;
-                !self.accepts_epoch(op.begun().1)
-                    || !op.is_for(self.state.owners_of(span.partition, span.keyspace).read)
+                !self.view.accepts_epoch(op.begun().1)
+                    || !op.is_for(self.view.state.owners_of(span.partition, span.keyspace).read)
             }
             _ => false,
         }
@@ -155,10 +132,10 @@ impl Node {
         &self,
         key: &Key,
         sloppy: bool,
-        (quorum, zones_min): (Option<u8>, Option<u8>),
+        QuorumOptions { quorum, zones_min }: QuorumOptions,
     ) -> Result<ReplicaSet, OpError> {
-        self.keyspace(key.keyspace)?;
-        let assigned = self.state.owners_of(key.place(self.state.partition_bits).partition, key.keyspace);
+        self.view.keyspace(key.keyspace)?;
+        let assigned = self.view.state.owners_of(key.place(self.view.state.partition_bits).partition, key.keyspace);
         let replicas = ReplicaSet::of(assigned, quorum);
         let fallbacks = if sloppy { self.fallback_nodes(&replicas.owners) } else { Vec::new() };
         let (spread, zones) = self.spread(&replicas.owners, &fallbacks, zones_min)?;

@@ -4,7 +4,8 @@ use super::plugin::check_quarantine;
 use crate::cluster::{BACKUP_LEVEL, Keyspace, PURGE_LEVEL};
 use crate::model::context::Context;
 use crate::model::id::{Key, KeyspaceId, NodeId};
-use crate::node::{CheckedTime, Node, Reading};
+use crate::node::Node;
+use crate::node::shared::clocks::{CheckedTime, ClockReading};
 use crate::port::Durability;
 use crate::protocol::error::OpError;
 use crate::protocol::operation::{Condition, Item, Operation};
@@ -17,13 +18,15 @@ use bytes::Bytes;
 impl Node {
     /// Rejects a request that is invalid, or for which the node has no capacity.
     pub(crate) fn check_request(&self, request: &Request) -> Result<(), OpError> {
-        if self.state.ring.is_none() {
-            let (joined, expected) = (self.state.members.len() as u32, self.state.expect);
+        if self.view.state.ring.is_none() {
+            let joined = self.view.state.members.len() as u32;
+            let expected = self.view.state.expect;
             return Err(OpError::Forming { joined, expected });
         }
         let bytes = request.bytes();
         // An idle node admits even a request that exceeds its memory limit. Otherwise that request could never run.
-        if self.ops_bytes > 0 && self.ops_bytes + bytes > self.limits.operations_bytes_max {
+        if self.ops.unreplied_bytes() > 0 && self.ops.unreplied_bytes() + bytes > self.view.limits.operations_bytes_max
+        {
             return Err(OpError::Busy { operations: self.operations() as u64 });
         }
         self.check_capacity(request.operation.count() + self.reads_of_items(&request.operation))?;
@@ -44,10 +47,10 @@ impl Node {
             Operation::Delete { key } => self.check_write(request, key, None, request.context.as_ref()),
             Operation::Get { key } => self.check_plain(key).and_then(|()| self.check_key(request, key)),
             Operation::Batch { items } => self.check_batch(request, items, bytes),
-            Operation::Apply { key, operation } => self.check_typed(request, key, ("the operation", operation)),
-            Operation::View { key, query } => self.check_typed(request, key, ("the question", query)),
+            Operation::Apply { key, operation } => self.check_typed(request, key, "the operation", operation),
+            Operation::View { key, query } => self.check_typed(request, key, "the question", query),
             Operation::PutState { key, state } => {
-                self.check_typed(request, key, ("the value", state)).and_then(|()| self.check_level(PURGE_LEVEL))
+                self.check_typed(request, key, "the value", state).and_then(|()| self.check_level(PURGE_LEVEL))
             }
             Operation::List(listing) if listing.limit == 0 => {
                 Err(OpError::Invalid("the limit of the page is 0; nothing was read".into()))
@@ -67,7 +70,7 @@ impl Node {
     /// call. A request that starts this read only later must pass the check again.
     pub(crate) fn check_capacity(&self, more: usize) -> Result<(), OpError> {
         let running = self.operations();
-        let is_full = running > 0 && running + more > self.limits.operations_max;
+        let is_full = running > 0 && running + more > self.view.limits.operations_max;
         if is_full { Err(OpError::Busy { operations: running as u64 }) } else { Ok(()) }
     }
 
@@ -79,20 +82,20 @@ impl Node {
 
     /// Checks that this node may coordinate writes. The node must have registered with the cluster since startup, and
     /// its clock must agree with the peers' clocks.
-    pub(crate) fn check_coordinates(&self, now: Reading) -> Result<CheckedTime, OpError> {
-        if self.incarnation.0 == 0 { Err(OpError::NotAdmitted) } else { self.check_clock(now) }
+    pub(crate) fn check_coordinates(&self, now: ClockReading) -> Result<CheckedTime, OpError> {
+        if self.view.incarnation.0 == 0 { Err(OpError::NotAdmitted) } else { self.view.check_clock(now) }
     }
 
     /// A value of a backup may be larger than those of clients: a merge has made it, or its cluster had another limit.
     const fn value_bytes_max(&self, request: &Request) -> usize {
-        if request.origin.restores() { usize::MAX } else { self.limits.value_bytes_max }
+        if request.origin.restores() { usize::MAX } else { self.view.limits.value_bytes_max }
     }
 
     /// Validates a CRDT operation or query. Only keyspaces with a data type accept them.
-    fn check_typed(&self, request: &Request, key: &Key, (what, bytes): (&'static str, &Bytes)) -> Result<(), OpError> {
+    fn check_typed(&self, request: &Request, key: &Key, what: &'static str, bytes: &Bytes) -> Result<(), OpError> {
         too_large(what, bytes.len(), self.value_bytes_max(request))?;
         self.check_key(request, key)?;
-        let keyspace = self.keyspace(key.keyspace)?;
+        let keyspace = self.view.keyspace(key.keyspace)?;
         if !keyspace.typed() {
             return Err(OpError::Invalid(format!(
                 "keyspace {:?} has no data type, so it takes only put, get and delete. For other operations create a \
@@ -108,11 +111,11 @@ impl Node {
 
     /// Checks that the cluster has reached a feature level, because the request stores data in a newer format.
     fn check_level(&self, level: u32) -> Result<(), OpError> {
-        if self.state.level >= level {
+        if self.view.state.level >= level {
             return Ok(());
         }
-        let living = self.state.members.keys().copied().filter(|node| self.state.has_living(*node));
-        let nodes: Vec<NodeId> = living.filter(|node| !self.supports(*node, level)).collect();
+        let living = self.view.state.members.keys().copied().filter(|node| self.view.state.has_living(*node));
+        let nodes: Vec<NodeId> = living.filter(|node| !self.view.supports(*node, level)).collect();
         // The request needs a feature that the cluster has not enabled yet. If all members run a release that supports
         // it, it will be enabled soon, so answer `Busy` to make the client retry.
         let soon = OpError::Busy { operations: self.operations() as u64 };
@@ -121,7 +124,7 @@ impl Node {
 
     /// Rejects a condition outside a linearizable keyspace, and options that would weaken a linearizable write.
     fn check_ordering(&self, request: &Request, key: &Key, condition: Option<Condition>) -> Result<(), OpError> {
-        let keyspace @ Keyspace { name, w, .. } = self.keyspace(key.keyspace)?;
+        let keyspace @ Keyspace { name, w, .. } = self.view.keyspace(key.keyspace)?;
         if !keyspace.is_linearizable() {
             return condition.map_or(Ok(()), |_| Err(OpError::Invalid(format!(
                 "keyspace {name:?} is not linearizable, so it takes no conditions. Nothing was written; use a keyspace \
@@ -146,7 +149,7 @@ impl Node {
     }
 
     fn check_batch(&self, request: &Request, items: &[Item], bytes: usize) -> Result<(), OpError> {
-        let limits = &self.limits;
+        let limits = &self.view.limits;
         too_large("the number of items of a batch", items.len(), limits.batch_items_max)?;
         too_large("a batch", bytes, limits.batch_bytes_max)?;
         if items.is_empty() {
@@ -168,13 +171,13 @@ impl Node {
     ) -> Result<(), OpError> {
         too_large("the value", value.map_or(0, Bytes::len), self.value_bytes_max(request))?;
         self.check_key(request, key)?;
-        if value.is_none() && self.keyspace(key.keyspace)?.typed() {
+        if value.is_none() && self.view.keyspace(key.keyspace)?.typed() {
             return if context.is_some() { Err(no_context()) } else { self.check_level(PURGE_LEVEL) };
         }
         self.check_plain(key)?;
         // A restored value keeps its expiry time, even if its keyspace has got another resolver since it was written.
         self.check_lifetime(key, request.ttl_ms.max(request.expires_ms).filter(|_| !request.origin.restores()))?;
-        match (self.keyspace(key.keyspace)?.is_causal(), context) {
+        match (self.view.keyspace(key.keyspace)?.is_causal(), context) {
             (false, Some(_)) => Err(OpError::Invalid(
                 "this keyspace is not causal, so it takes no context. Nothing was written; send the write without one, \
                  or create a causal keyspace"
@@ -187,7 +190,7 @@ impl Node {
 
     /// Rejects a TTL or an expiry time if the keyspace does not support them.
     fn check_lifetime(&self, key: &Key, ms: Option<u64>) -> Result<(), OpError> {
-        let keyspace = self.keyspace(key.keyspace)?;
+        let keyspace = self.view.keyspace(key.keyspace)?;
         if ms.is_none_or(|ms| ms == 0) {
             return Ok(());
         }
@@ -203,7 +206,7 @@ impl Node {
 
     /// Rejects a plain put or get if the keyspace stores CRDTs, which clients must access through CRDT operations.
     fn check_plain(&self, key: &Key) -> Result<(), OpError> {
-        let keyspace = self.keyspace(key.keyspace)?;
+        let keyspace = self.view.keyspace(key.keyspace)?;
         if !keyspace.typed() {
             return Ok(());
         }
@@ -215,8 +218,8 @@ impl Node {
     }
 
     fn check_key(&self, request: &Request, key: &Key) -> Result<(), OpError> {
-        too_large("the partition key", key.partition_key.len(), self.limits.key_bytes_max)?;
-        too_large("the sort key", key.sort_key.len(), self.limits.key_bytes_max)?;
+        too_large("the partition key", key.partition_key.len(), self.view.limits.key_bytes_max)?;
+        too_large("the sort key", key.sort_key.len(), self.view.limits.key_bytes_max)?;
         if key.partition_key.is_empty() {
             return Err(OpError::Invalid("the key is empty".into()));
         }
@@ -224,20 +227,20 @@ impl Node {
     }
 
     fn check_span(&self, request: &Request, span: &Span, show: Show) -> Result<(), OpError> {
-        if span.partition.0 >> self.state.partition_bits != 0 {
+        if span.partition.0 >> self.view.state.partition_bits != 0 {
             return Err(OpError::Invalid(format!(
                 "this cluster has no partition {}; nothing was read",
                 span.partition
             )));
         }
         self.check_quorum(request, span.keyspace)?;
-        if show.has_values() { check_quarantine(self.keyspace(span.keyspace)?) } else { Ok(()) }
+        if show.has_values() { check_quarantine(self.view.keyspace(span.keyspace)?) } else { Ok(()) }
     }
 
     fn check_quorum(&self, request: &Request, keyspace: KeyspaceId) -> Result<(), OpError> {
-        self.keyspace(keyspace)?;
+        self.view.keyspace(keyspace)?;
         // During a change of the replication factor, validate the quorum against the smaller of the two factors.
-        let n = self.state.copies(keyspace).map_or(0, |(now, next)| now.n.min(next.n));
+        let n = self.view.state.copies(keyspace).map_or(0, |(now, next)| now.n.min(next.n));
         if let Some(confirms) = request.node_confirms.filter(|confirms| *confirms == 0 || *confirms > n) {
             return Err(OpError::Invalid(format!(
                 "node_confirms can't be {confirms}: this keyspace has {n} owners per key, so ask for 1 to {n}"

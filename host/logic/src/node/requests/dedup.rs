@@ -29,8 +29,9 @@ use crate::model::record::Record;
 use crate::model::time::{Hlc, MonoUs};
 use crate::model::trail::RETRY_WINDOW_MS;
 use crate::model::version::{Lineage, Version};
-use crate::node::owner::OwnerWrite;
-use crate::node::{Client, JobFor, Kind, Node, Op, Step};
+use crate::node::shared::jobs::JobFor;
+use crate::node::subsystems::local_store::OwnerWrite;
+use crate::node::{Client, Node, Op, OpKind, Step};
 use crate::port::Durability;
 use crate::protocol::error::OpError;
 use crate::protocol::job::{Apply, ApplyAction};
@@ -111,7 +112,9 @@ impl Claims {
     /// Creates an empty table that tracks the latest attempt of up to `max` retried CRDT operations. A `max` of zero is
     /// treated as one.
     pub(crate) fn new(max: usize) -> Self {
-        let (latest, order, away) = (BTreeMap::new(), VecDeque::new(), BTreeMap::new());
+        let latest = BTreeMap::new();
+        let order = VecDeque::new();
+        let away = BTreeMap::new();
         let ring = (RingDigest::default(), 0);
         Self { max: max.max(1), latest, order, evicted: Hlc::ZERO, ring, away, last_tick: 0, dedup_until: 0, linked: 0 }
     }
@@ -155,16 +158,18 @@ impl DedupOp {
 
 impl Node {
     /// Tracks member removals and ring changes. A former owner may have applied an operation that a client now retries.
-    pub(crate) fn dedup_cluster(&mut self, step: &Step<'_>, before: &State) {
+    pub(crate) fn dedup_on_state_change(&mut self, step: &Step<'_>, before: &State) {
         // Remember removed members, which may have applied an operation that a client will retry. At startup, skip
         // those that left before the deduplication window (`KEPT_MS`).
-        let (starts, now, now_ms) = (before.cluster == 0, step.now, self.time_passed(step.now).unix_ms());
-        let is_old = |node| self.state.left_by_ms(node).is_some_and(|left| now_ms.saturating_sub(left) > KEPT_MS);
-        let gone = self.state.removed.keys().filter(|node| !before.removed.contains_key(node));
+        let starts = before.cluster == 0;
+        let now = step.now;
+        let now_ms = self.view.time_passed(step.now).unix_ms();
+        let is_old = |node| self.view.state.left_by_ms(node).is_some_and(|left| now_ms.saturating_sub(left) > KEPT_MS);
+        let gone = self.view.state.removed.keys().filter(|node| !before.removed.contains_key(node));
         for node in gone.filter(|node| !starts || !is_old(**node)) {
             self.claims.away.entry(*node).or_insert(now.mono_us);
         }
-        let ring_digest = self.ring_digests.of(self.state.epoch);
+        let ring_digest = self.view.ring_digests.of(self.view.state.epoch);
         if self.claims.ring.0 != ring_digest {
             self.claims.ring = (ring_digest, step.now.mono_us);
         }
@@ -172,14 +177,16 @@ impl Node {
 
     /// Detects a pause of this process, and tracks since when each member is unreachable.
     pub(crate) fn dedup_tick(&mut self, step: &Step<'_>) {
-        let (now, last_tick) = (step.now.mono_us, self.claims.last_tick);
+        let now = step.now.mono_us;
+        let last_tick = self.claims.last_tick;
         self.claims.last_tick = now;
         if last_tick != 0 && now > last_tick + PAUSE_US {
             self.claims.dedup_until = now + AFTER_PAUSE_US;
         }
-        let is_away = |node: &NodeId| *node != self.me && !self.is_alive(*node) && !self.is_linked(*node);
-        let away: BTreeSet<NodeId> = self.state.members.keys().copied().filter(is_away).collect();
-        let left = |node: &NodeId| !self.state.members.contains_key(node);
+        let is_away =
+            |node: &NodeId| *node != self.view.me && !self.view.is_alive(*node) && !self.view.is_linked(*node);
+        let away: BTreeSet<NodeId> = self.view.state.members.keys().copied().filter(is_away).collect();
+        let left = |node: &NodeId| !self.view.state.members.contains_key(node);
         self.claims.away.retain(|node, since| away.contains(node) || left(node) && now < *since + KEPT_MS * 1_000);
         for node in away {
             self.claims.away.entry(node).or_insert(now);
@@ -201,15 +208,16 @@ impl Node {
 
     /// The nodes that may have applied the operation `request` on `key`.
     fn may_have_applied(&self, step: &Step<'_>, key: &Key, request: Option<RequestId>) -> BTreeSet<NodeId> {
-        let owners = self.state.owners_of(key.place(self.state.partition_bits).partition, key.keyspace);
+        let owners = self.view.state.owners_of(key.place(self.view.state.partition_bits).partition, key.keyspace);
         let mut nodes: BTreeSet<NodeId> = owners.all().into_iter().collect();
         if step.now.mono_us < self.claims.ring.1 + KEPT_MS * 1_000 {
-            nodes.extend(self.state.members.keys());
+            nodes.extend(self.view.state.members.keys());
         }
-        nodes.extend(self.claims.away.keys().filter(|node| !self.state.members.contains_key(node)));
+        nodes.extend(self.claims.away.keys().filter(|node| !self.view.state.members.contains_key(node)));
         // A replica that failed before the client created the operation can't have applied it. Allow for clock skew
         // twice: between nodes, and between node and client.
-        let (now_ms, margin_ms) = (self.cluster_time(step.now).unix_ms(), 2 * self.limits.clock_offset_max_ms);
+        let now_ms = self.view.cluster_time(step.now).unix_ms();
+        let margin_ms = 2 * self.view.limits.clock_offset_max_ms;
         let made_ms = request.and_then(made_ms).filter(|made_ms| *made_ms <= now_ms + margin_ms);
         let away_ms = |since: &MonoUs| (step.now.mono_us - since) / 1_000;
         let was_away = |node: &NodeId| {
@@ -217,7 +225,7 @@ impl Node {
             since_ms.zip(made_ms).is_some_and(|(since_ms, made_ms)| since_ms + margin_ms < made_ms)
         };
         // An operation begins with a read quorum. Owners that are only cut off may have one among themselves.
-        let is_cut_off = |node: &NodeId| self.claims.away.contains_key(node) && self.state.has_living(*node);
+        let is_cut_off = |node: &NodeId| self.claims.away.contains_key(node) && self.view.state.has_living(*node);
         let have_quorum = owners.all().into_iter().filter(is_cut_off).count() >= usize::from(owners.r);
         nodes.retain(|node| !was_away(node) || have_quorum && is_cut_off(node));
         nodes
@@ -228,7 +236,8 @@ impl Node {
         &self,
         step: &Step<'_>,
         request: &Request,
-        (key, action): (&Key, &ApplyAction),
+        key: &Key,
+        action: &ApplyAction,
         begun: MonoUs,
     ) -> Option<ReceiptId> {
         let request_id = request.request_id?;
@@ -247,7 +256,8 @@ impl Node {
         step: &mut Step<'_>,
         (waiter, deadline): Client,
         request: Request,
-        (key, action): (Key, ApplyAction),
+        key: Key,
+        action: ApplyAction,
         id: ReceiptId,
     ) -> Result<(), OpError> {
         let now_ms = self.check_coordinates(step.now)?.unix_ms();
@@ -255,10 +265,12 @@ impl Node {
         if age_ms > RETRY_WINDOW_MS {
             return Err(OpError::Forgotten);
         }
-        let (began, unanswered) = (self.state.epoch, BTreeSet::new());
+        let began = self.view.state.epoch;
+        let unanswered = BTreeSet::new();
         let op = DedupOp { request, key, action, began, id, claim: Hlc::ZERO, claims: 0, unanswered };
-        let (tag, bytes) = (self.next_tag(), op.request.bytes());
-        self.insert_op(tag, Op { waiter, deadline, bytes, kind: Kind::Dedup(op) });
+        let tag = self.next_tag();
+        let bytes = op.request.bytes();
+        self.ops.insert(tag, Op { waiter, deadline, bytes, kind: OpKind::Dedup(op) });
         self.start_claim(step, tag, Hlc::ZERO);
         Ok(())
     }
@@ -267,38 +279,49 @@ impl Node {
     /// the replicas to reject older attempts. Late answers to a previous round are ignored.
     fn start_claim(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
         let claim = self.timestamp(step.now, above);
-        let Some(mut taken) = self.remove_op(tag) else { return impossible() };
-        if let Kind::Dedup(op) = &mut taken.kind {
+        let Some(mut taken) = self.ops.remove(tag) else { return impossible() };
+        if let OpKind::Dedup(op) = &mut taken.kind {
             op.unanswered = self.may_have_applied(step, &op.key, op.request.request_id);
-            (op.claim, op.claims) = (claim, op.claims + 1);
+            op.claim = claim;
+            op.claims += 1;
         }
         let tag = self.next_tag();
-        self.insert_op(tag, taken);
+        self.ops.insert(tag, taken);
         self.send_claim(step, tag);
     }
 
     /// Asks replicas whether they already applied a retried CRDT operation. Skips those that have answered. A timer
     /// repeats this, as answers get lost and replicas can be busy.
     pub(crate) fn send_claim(&mut self, step: &mut Step<'_>, tag: Tag) {
-        let Some(Op { kind: Kind::Dedup(op), .. }) = self.ops.get(&tag) else { return };
-        let (key, id, claim) = (op.key.clone(), op.id, op.claim);
-        self.hedges.insert((step.now.mono_us + RETRY_INTERVAL_US, tag));
+        let Some(Op { kind: OpKind::Dedup(op), .. }) = self.ops.get(&tag) else { return };
+        let key = op.key.clone();
+        let id = op.id;
+        let claim = op.claim;
         // Ask this node's own replica last. It may answer at once, and that answer may end the operation before the
         // other replicas were asked.
         let mut replicas: Vec<NodeId> = op.unanswered.iter().copied().collect();
-        replicas.sort_by_key(|replica| *replica == self.me);
+        replicas.sort_by_key(|replica| *replica == self.view.me);
+        self.ops.hedges.insert((step.now.mono_us + RETRY_INTERVAL_US, tag));
         for replica in replicas {
-            if replica != self.me {
+            if replica != self.view.me {
                 self.send(step, replica, Message::Dedup { tag, key: key.clone(), id, claim });
-            } else if let Err(outcome) = self.dedup_local(step, JobFor::Own(tag), key.clone(), (id, claim)) {
-                self.dedup_answered(step, tag, self.me, &outcome);
+            } else if let Err(outcome) = self.dedup_local(step, JobFor::Own(tag), key.clone(), id, claim) {
+                self.dedup_answered(step, tag, self.view.me, &outcome);
             }
         }
     }
 
     /// Serves a coordinator that asks whether this replica has applied an earlier attempt of a CRDT operation.
-    pub(crate) fn serve_dedup(&mut self, step: &mut Step<'_>, from: NodeId, tag: Tag, key: Key, of: (ReceiptId, Hlc)) {
-        if let Err(outcome) = self.dedup_local(step, JobFor::Peer { node: from, tag }, key, of) {
+    pub(crate) fn serve_dedup(
+        &mut self,
+        step: &mut Step<'_>,
+        from: NodeId,
+        tag: Tag,
+        key: Key,
+        id: ReceiptId,
+        claim: Hlc,
+    ) {
+        if let Err(outcome) = self.dedup_local(step, JobFor::Peer { node: from, tag }, key, id, claim) {
             self.send(step, from, Message::Written { tag, outcome });
         }
     }
@@ -310,16 +333,19 @@ impl Node {
         step: &mut Step<'_>,
         origin: JobFor,
         key: Key,
-        (id, claim): (ReceiptId, Hlc),
+        id: ReceiptId,
+        claim: Hlc,
     ) -> Result<(), WriteOutcome> {
         self.claims.claim(id, claim).map_err(|latest| WriteOutcome::StaleTimestamp { latest })?;
         if self.disk_is_busy() {
             return Err(WriteOutcome::Refused(Refused::Busy));
         }
         // A node that does not know the keyspace yet cannot have applied the operation.
-        let policy = self.state.keyspaces.get(&key.keyspace).map(Keyspace::policy);
+        let policy = self.view.state.keyspaces.get(&key.keyspace).map(Keyspace::policy);
         let policy = policy.ok_or(WriteOutcome::DedupAnswer(None))?;
-        let (dot, epoch, lineage) = (Dot::default(), self.state.epoch, Lineage::NONE);
+        let dot = Dot::default();
+        let epoch = self.view.state.epoch;
+        let lineage = Lineage::NONE;
         let version =
             Version { dot, written: claim, epoch, expires_ms: 0, digest: 0, value: None, lineage, trail: None };
         let apply = Some(Apply::new(ApplyAction::Dedup));
@@ -337,7 +363,7 @@ impl Node {
         replica: NodeId,
         outcome: &WriteOutcome,
     ) -> bool {
-        let Some(Op { kind: Kind::Dedup(op), .. }) = self.ops.get_mut(&tag) else { return false };
+        let Some(Op { kind: OpKind::Dedup(op), .. }) = self.ops.get_mut(&tag) else { return false };
         match outcome {
             WriteOutcome::DedupAnswer(Some(known)) => self.finish_dedup(step, tag, Some(known.clone())),
             WriteOutcome::DedupAnswer(None) => {
@@ -359,13 +385,15 @@ impl Node {
     /// Stops asking the replicas whether they already applied a retried CRDT operation, and starts the quorum read of
     /// its key.
     fn finish_dedup(&mut self, step: &mut Step<'_>, tag: Tag, known: Option<(Dot, Record)>) {
-        let Some(Op { waiter, deadline, kind: Kind::Dedup(op), .. }) = self.remove_op(tag) else { return impossible() };
+        let Some(Op { waiter, deadline, kind: OpKind::Dedup(op), .. }) = self.ops.remove(tag) else {
+            return impossible();
+        };
         let dedup = DedupResult { claim: op.claim, known, began: op.began };
         // Next, the retried CRDT operation reads the key's current state from a quorum. That read is a new operation,
         // so check the limit on running operations.
         let begun = self
             .check_capacity(1)
-            .and_then(|()| self.read_for_apply(step, (waiter, deadline), op.request, (op.key, op.action), Some(dedup)));
+            .and_then(|()| self.read_for_apply(step, (waiter, deadline), op.request, op.key, op.action, Some(dedup)));
         if let Err(error) = begun {
             self.reply(step, waiter, Err(error));
         }

@@ -1,13 +1,14 @@
 //! The entry point of every client request: the node checks it, and then coordinates it or forwards it to an owner.
 
-use super::plugin::{EarlierAttempt, PluginCall, prefer_unknown};
+use super::plugin::{EarlierAttempt, PluginCall};
 use super::write::Update;
-use crate::cluster::Keyspace;
 use crate::coordinator::batch::BatchOp;
 use crate::coordinator::retry::item_id;
 use crate::model::id::{Key, KeyspaceId, PartitionId};
 use crate::model::time::Hlc;
-use crate::node::{Client, Kind, Node, Op, Step, Waiter};
+use crate::node::op_table::prefer_unknown;
+use crate::node::placement::QuorumOptions;
+use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::port::Role;
 use crate::protocol::error::OpError;
 use crate::protocol::job::ApplyAction;
@@ -34,19 +35,15 @@ impl Node {
         }
     }
 
-    pub(crate) fn keyspace(&self, id: KeyspaceId) -> Result<&Keyspace, OpError> {
-        self.state.keyspaces.get(&id).ok_or(OpError::UnknownKeyspace(id))
-    }
-
     /// Starts a client request that has passed validation. If this returns `Ok`, the caller must not reply to the
     /// client. Either the reply was already sent, or a running operation will send it.
     fn start_request(&mut self, step: &mut Step<'_>, waiter: Waiter, mut request: Request) -> Result<(), OpError> {
-        let deadline_ms = request.deadline_ms.unwrap_or(self.limits.deadline_default_ms);
-        let deadline = step.now.mono_us + deadline_ms.min(self.limits.deadline_max_ms) * 1_000;
+        let deadline_ms = request.deadline_ms.unwrap_or(self.view.limits.deadline_default_ms);
+        let deadline = step.now.mono_us + deadline_ms.min(self.view.limits.deadline_max_ms) * 1_000;
         if let Some(session) = request.session.as_ref().filter(|_| request.operation.reads())
-            && let Some(place) = request.operation.place(self.state.partition_bits)
+            && let Some(place) = request.operation.place(self.view.state.partition_bits)
         {
-            request.quorum = session.read_quorum(&self.state, place, request.operation.key(), request.quorum);
+            request.quorum = session.read_quorum(&self.view.state, place, request.operation.key(), request.quorum);
         }
         if let Some(key) = self.linearizable_key(&request).cloned() {
             return self.start_linearizable(step, (waiter, deadline), request, key);
@@ -54,7 +51,8 @@ impl Node {
         if let Route::Forward(place) = self.route(step, waiter, &request)? {
             return self.forward(step, (waiter, deadline), request, place, BTreeSet::new());
         }
-        let (client, request) = ((waiter, deadline), &request);
+        let client = (waiter, deadline);
+        let request = &request;
         match &request.operation {
             Operation::Put { key, value } => self.start_write(step, client, request, key, Update::Put(value.clone())),
             Operation::Delete { key } if self.is_typed_write(request) => {
@@ -99,9 +97,10 @@ impl Node {
 
     /// Routes a request for one key. An owner coordinates the request itself, and any other node normally forwards it.
     fn route_key(&self, request: &Request, key: &Key, is_forwarded: bool) -> Result<Route, OpError> {
-        let (is_causal, reads) = (self.keyspace(key.keyspace)?.policy().causal, request.operation.reads());
-        let place @ (keyspace, partition) = self.place_of(key);
-        let is_owner = self.state.holds(self.me, partition, self.state.copies_max(keyspace));
+        let is_causal = self.view.keyspace(key.keyspace)?.policy().causal;
+        let reads = request.operation.reads();
+        let place @ (keyspace, partition) = self.view.place_of(key);
+        let is_owner = self.view.state.holds(self.view.me, partition, self.view.state.copies_max(keyspace));
         match self.earlier_attempt(request, is_owner) {
             Some(EarlierAttempt::Forwarded) if !is_forwarded => return Ok(Route::Forward(place)),
             Some(_) => return Err(self.unknown_outcome(request)),
@@ -115,7 +114,7 @@ impl Node {
             return if is_owner || !needs_owner { Ok(Route::Local) } else { Err(OpError::NoOwner) };
         }
         let reaches_owner =
-            || self.state.owners_of(partition, keyspace).all().iter().any(|owner| self.is_reachable(*owner));
+            || self.view.state.owners_of(partition, keyspace).all().iter().any(|owner| self.view.is_reachable(*owner));
         // If no owner is reachable, a non-owner may coordinate a sloppy write, because fallback nodes can store the
         // write.
         let is_local = is_owner || request.sloppy && !reads && !needs_owner && !reaches_owner();
@@ -123,24 +122,24 @@ impl Node {
     }
 
     fn route_span(&self, span: &Span, is_forwarded: bool) -> Route {
-        let is_owner = self.state.holds(self.me, span.partition, self.state.copies_max(span.keyspace));
+        let is_owner = self.view.state.holds(self.view.me, span.partition, self.view.state.copies_max(span.keyspace));
         if is_owner || is_forwarded { Route::Local } else { Route::Forward(span.place()) }
     }
 
     /// The latest timestamp that the client's session has seen for `key`. Zero if the request has no session token.
     pub(crate) fn session_timestamp(&self, request: &Request, key: &Key) -> Hlc {
-        request.session.as_ref().map_or(Hlc::ZERO, |session| session.timestamp_min(&self.state, key))
+        request.session.as_ref().map_or(Hlc::ZERO, |session| session.timestamp_min(&self.view.state, key))
     }
 
     fn start_get(&mut self, step: &mut Step<'_>, client: Client, request: &Request, key: &Key) -> Result<(), OpError> {
-        let role = self.keyspace(key.keyspace)?.policy().role;
+        let role = self.view.keyspace(key.keyspace)?.policy().role;
         // A restore compares the siblings with those of its backup, which a merge would hide.
         let wants_siblings = role == Role::ReadMerger && request.origin.restores();
         if role.sees_values() && !wants_siblings {
             return self.start_plugin_op(step, client, request.clone(), key.clone(), PluginCall::Merge);
         }
         let timestamp_min = self.session_timestamp(request, key);
-        self.start_read(step, client, key.clone(), (request.quorum, request.node_confirms), timestamp_min)
+        self.start_read(step, client, key.clone(), QuorumOptions::of(request), timestamp_min)
     }
 
     /// Whether the request modifies a single key in a CRDT keyspace. Owners deduplicate the retries of such a request.
@@ -150,7 +149,7 @@ impl Node {
 
     /// Whether `key` is in a causal keyspace with a data type.
     pub(crate) fn is_crdt(&self, key: &Key) -> bool {
-        self.keyspace(key.keyspace).is_ok_and(|keyspace| keyspace.typed() && keyspace.is_causal())
+        self.view.keyspace(key.keyspace).is_ok_and(|keyspace| keyspace.typed() && keyspace.is_causal())
     }
 
     /// Starts a CRDT update. If the request may be a retry, first asks the replicas whether they already applied it.
@@ -162,19 +161,21 @@ impl Node {
         key: &Key,
         action: ApplyAction,
     ) -> Result<(), OpError> {
-        let retry = self.needs_dedup(step, request, (key, &action), step.now.mono_us);
-        let (request, key) = (request.clone(), key.clone());
+        let retry = self.needs_dedup(step, request, key, &action, step.now.mono_us);
+        let request = request.clone();
+        let key = key.clone();
         match retry {
-            Some(id) => self.start_dedup(step, client, request, (key, action), id),
-            None => self.read_for_apply(step, client, request, (key, action), None),
+            Some(id) => self.start_dedup(step, client, request, key, action, id),
+            None => self.read_for_apply(step, client, request, key, action, None),
         }
     }
 
     /// Starts each item of a batch as a request of its own, and collects their replies.
     fn start_batch(&mut self, step: &mut Step<'_>, (waiter, deadline): Client, batch: &Request, items: &[Item]) {
         let deadline_ms = Some(((deadline - step.now.mono_us) / 1_000).max(1));
-        let (tag, now_ms) = (self.next_tag(), self.cluster_time(step.now).unix_ms());
-        self.insert_op(tag, Op { waiter, deadline, bytes: 0, kind: Kind::Batch(BatchOp::new(items.len())) });
+        let tag = self.next_tag();
+        let now_ms = self.view.cluster_time(step.now).unix_ms();
+        self.ops.insert(tag, Op { waiter, deadline, bytes: 0, kind: OpKind::Batch(BatchOp::new(items.len())) });
         for (Item { key, value, context, expires_ms, condition }, item) in items.iter().cloned().zip(0..) {
             let operation = match value {
                 Some(value) => Operation::Put { key, value },
@@ -185,7 +186,8 @@ impl Node {
             let expires_ms = expires_ms.or(batch.expires_ms);
             // Send the expiry time as a TTL too. Nodes on the first release of this software understand only TTLs.
             let left = |at: u64| if at == 0 { 0 } else { at.saturating_sub(now_ms).max(1) };
-            let (ttl_ms, session) = (expires_ms.map(left).or(batch.ttl_ms), batch.session.clone());
+            let ttl_ms = expires_ms.map(left).or(batch.ttl_ms);
+            let session = batch.session.clone();
             let request = Request {
                 operation,
                 deadline_ms,

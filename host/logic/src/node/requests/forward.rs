@@ -2,7 +2,7 @@
 
 use crate::model::id::{Incarnation, KeyspaceId, NodeId, PartitionId};
 use crate::model::impossible::impossible;
-use crate::node::{Client, Kind, Node, Op, Step};
+use crate::node::{Client, Node, Op, OpKind, Step};
 use crate::protocol::answer::Reply;
 use crate::protocol::error::OpError;
 use crate::protocol::message::{Message, Tag};
@@ -37,24 +37,26 @@ impl Node {
         place @ (keyspace, partition): (KeyspaceId, PartitionId),
         mut tried: BTreeSet<NodeId>,
     ) -> Result<(), OpError> {
-        self.keyspace(keyspace)?;
-        let owners = self.state.owners_of(partition, keyspace).read;
+        self.view.keyspace(keyspace)?;
+        let owners = self.view.state.owners_of(partition, keyspace).read;
         // Spread requests over the owners. A request id selects a fixed owner, which can then deduplicate retries.
         let rotation = request.request_id.unwrap_or(u128::from(self.serial.last())) % owners.len().max(1) as u128;
         let rotation = rotation as usize;
         let (before, after) = owners.split_at(rotation);
         let level = request.level();
-        if level > 0 && owners.iter().all(|owner| self.is_below(*owner, level)) {
+        if level > 0 && owners.iter().all(|owner| self.view.is_below(*owner, level)) {
             return Err(OpError::NotUpgraded { nodes: owners.to_vec() });
         }
-        let fit = |owner: &&NodeId| self.is_linked(**owner) && !tried.contains(owner) && self.supports(**owner, level);
+        let fit = |owner: &&NodeId| {
+            self.view.is_linked(**owner) && !tried.contains(owner) && self.view.supports(**owner, level)
+        };
         // Send a watch request to the owner that served the client's previous watch request. Any other owner would have
         // to rescan the watched keys.
         let followed = match &request.operation {
             Operation::Watch(poll) => poll.cursor.source.map(|source| source.node),
             _ => None,
         };
-        let rank = |owner: &&NodeId| (self.is_alive(**owner), Some(**owner) == followed);
+        let rank = |owner: &&NodeId| (self.view.is_alive(**owner), Some(**owner) == followed);
         let to = after.iter().chain(before).filter(fit).max_by_key(rank).copied();
         let typed = self.is_typed_write(&request);
         let id = request.request_id.filter(|_| typed);
@@ -63,45 +65,51 @@ impl Node {
             request.retried = true;
         }
         let (to, incarnation, is_retry) = match (before, to) {
-            (Some((node, incarnation)), _) if self.is_linked(node) => (node, incarnation, true),
+            (Some((node, incarnation)), _) if self.view.is_linked(node) => (node, incarnation, true),
             (Some(_), _) => return Err(self.unknown_outcome(&request)),
             (None, to) => {
                 let to = to.ok_or(OpError::NoOwner)?;
-                let incarnation = self.state.members.get(&to).filter(|_| id.is_some()).map(|member| member.incarnation);
+                let incarnation =
+                    self.view.state.members.get(&to).filter(|_| id.is_some()).map(|member| member.incarnation);
                 (to, incarnation.unwrap_or(Incarnation(0)), false)
             }
         };
         id.into_iter().for_each(|id| self.forwarded_ops.insert(id, (to, incarnation)));
         tried.insert(to);
-        self.send_forward(step, (waiter, deadline), Kind::Forward { to, request, place, tried, is_retry }, incarnation);
+        self.send_forward(
+            step,
+            (waiter, deadline),
+            OpKind::Forward { to, request, place, tried, is_retry },
+            incarnation,
+        );
         Ok(())
     }
 
-    /// Registers a [`Kind::Forward`] operation, and sends its request. Returns the operation's tag.
+    /// Registers a [`OpKind::Forward`] operation, and sends its request. Returns the operation's tag.
     pub(crate) fn send_forward(
         &mut self,
         step: &mut Step<'_>,
         (waiter, deadline): Client,
-        kind: Kind,
+        kind: OpKind,
         incarnation: Incarnation,
     ) -> Tag {
         let tag = self.next_tag();
-        let Kind::Forward { to, request, .. } = &kind else { return impossible() };
+        let OpKind::Forward { to, request, .. } = &kind else { return impossible() };
         self.stats.forwards += 1;
         let remaining_ms = (deadline.saturating_sub(step.now.mono_us) / 1_000).max(1);
         self.send(step, *to, Message::Forward { tag, request: request.clone(), remaining_ms, incarnation });
-        self.insert_op(tag, Op { waiter, deadline, bytes: request.bytes(), kind });
+        self.ops.insert(tag, Op { waiter, deadline, bytes: request.bytes(), kind });
         tag
     }
 
     /// Whether all members run a release that deduplicates retried CRDT operations across nodes ([`super::dedup`]).
     fn owners_dedup(&self) -> bool {
-        self.state.level > 0
+        self.view.state.level > 0
     }
 
     /// Handles the reply of the owner that a request was forwarded to.
     pub(crate) fn on_forwarded(&mut self, step: &mut Step<'_>, tag: Tag, from: NodeId, reply: Reply) {
-        let Some(Op { kind: Kind::Forward { to, is_retry, request, .. }, .. }) = self.ops.get(&tag) else { return };
+        let Some(Op { kind: OpKind::Forward { to, is_retry, request, .. }, .. }) = self.ops.get(&tag) else { return };
         let unknown = is_retry.then(|| self.unknown_outcome(request));
         match reply {
             _ if *to != from => {}
@@ -122,17 +130,18 @@ impl Node {
     /// Forwards a read again after the owner has reconnected, because the reply may have been lost. A write is not
     /// forwarded again: it may still be running on the owner.
     pub(crate) fn forward_again(&mut self, step: &mut Step<'_>, tag: Tag, peer: NodeId) {
-        let Some(Op { deadline, kind: Kind::Forward { to, request, .. }, .. }) = self.ops.get(&tag) else { return };
+        let Some(Op { deadline, kind: OpKind::Forward { to, request, .. }, .. }) = self.ops.get(&tag) else { return };
         if *to == peer && request.operation.reads() {
             let remaining_ms = (deadline.saturating_sub(step.now.mono_us) / 1_000).max(1);
-            let (request, incarnation) = (request.clone(), Incarnation(0));
+            let request = request.clone();
+            let incarnation = Incarnation(0);
             self.send(step, peer, Message::Forward { tag, request, remaining_ms, incarnation });
         }
     }
 
     /// Handles a lost connection to the owner that coordinates a forwarded request.
     pub(crate) fn forward_lost(&mut self, step: &mut Step<'_>, tag: Tag) {
-        let Some(Op { kind: Kind::Forward { request, .. }, .. }) = self.ops.get(&tag) else { return impossible() };
+        let Some(Op { kind: OpKind::Forward { request, .. }, .. }) = self.ops.get(&tag) else { return impossible() };
         if self.forwards_linearizable(tag) {
             return self.take_over(step, tag, true);
         }
@@ -145,7 +154,8 @@ impl Node {
     /// Forwards the request to the next owner if `may_retry` is set and attempts remain. Otherwise fails it with
     /// `error`.
     fn forward_to_next(&mut self, step: &mut Step<'_>, tag: Tag, may_retry: bool, error: OpError) {
-        let Some(Op { waiter, deadline, kind: Kind::Forward { request, place, tried, .. }, .. }) = self.remove_op(tag)
+        let Some(Op { waiter, deadline, kind: OpKind::Forward { request, place, tried, .. }, .. }) =
+            self.ops.remove(tag)
         else {
             return impossible();
         };
@@ -162,9 +172,11 @@ impl Node {
     /// Builds the timeout error for a request whose outcome is unknown. For example, this node forwarded the request to
     /// an owner and got no reply.
     pub(crate) fn unknown_outcome(&self, request: &Request) -> OpError {
-        let Some((keyspace, _)) = request.operation.place(self.state.partition_bits) else { return OpError::NoOwner };
+        let Some((keyspace, _)) = request.operation.place(self.view.state.partition_bits) else {
+            return OpError::NoOwner;
+        };
         let write = !request.operation.reads();
-        let (n, r, w) = self.keyspace(keyspace).map_or((0, 0, 0), |k| (k.n, k.r, k.w));
+        let (n, r, w) = self.view.keyspace(keyspace).map_or((0, 0, 0), |k| (k.n, k.r, k.w));
         let needed = request.quorum.unwrap_or(if write { w } else { r });
         OpError::Timeout { write, acks: 0, needed, owners: n, hints: 0 }
     }

@@ -1,21 +1,25 @@
 //! Routes the requests for single keys of linearizable keyspaces, and serves reads in one round trip.
 //!
 //! Any node could run a Paxos round, but two that do so for the same key abort each other's rounds. So requests go to
-//! the key's first reachable owner, which runs them in `rounds`. That choice affects only speed: if the owner fails or
-//! is slow, the next one takes over at once.
+//! the key's first reachable owner, which acts as the proposer. That choice affects only speed: if the owner fails
+//! or is slow, the next one takes over at once.
 //!
 //! A read first *peeks* at the owners. If a majority has accepted the same version, that version is the answer.
 //! Otherwise the read joins a round.
 
+mod attempts;
+mod queue;
+
 use super::forward::is_local_failure;
-use super::plugin::prefer_unknown;
-use super::rounds::found;
-use crate::cluster::{Keyspace, RingDigest};
+use crate::cluster::Keyspace;
 use crate::coordinator::quorum::Verdict;
 use crate::coordinator::votes::Votes;
-use crate::model::id::{Epoch, Incarnation, Key, NodeId};
+use crate::model::id::{Incarnation, Key, NodeId};
 use crate::model::impossible::impossible;
-use crate::node::{Client, Kind, Node, Op, Step, Waiter};
+use crate::node::op_table::prefer_unknown;
+use crate::node::subsystems::acceptor::VoteRecipient;
+use crate::node::subsystems::proposer::{PaxosTarget, found};
+use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::port::TypeError;
 use crate::protocol::answer::Reply;
 use crate::protocol::error::OpError;
@@ -24,7 +28,6 @@ use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
-use alloc::vec::Vec;
 
 /// The longest wait for the owner that a request was forwarded to, in microseconds. Then the next owner takes over.
 const TAKE_OVER_US: u64 = 1_000_000;
@@ -45,7 +48,7 @@ impl Node {
     pub(crate) fn linearizable_key<'a>(&self, request: &'a Request) -> Option<&'a Key> {
         let is_weak = |keyspace: &Keyspace| request.operation.reads() && request.quorum.is_some_and(|r| r < keyspace.r);
         let is_linearizable = |keyspace: &Keyspace| keyspace.is_linearizable() && !is_weak(keyspace);
-        request.operation.key().filter(|key| self.keyspace(key.keyspace).is_ok_and(is_linearizable))
+        request.operation.key().filter(|key| self.view.keyspace(key.keyspace).is_ok_and(is_linearizable))
     }
 
     /// Starts a linearizable request for `key`.
@@ -59,12 +62,12 @@ impl Node {
         if !request.operation.reads() && !matches!(client.0, Waiter::Peer { .. }) {
             self.identify_write(step, &mut request);
         }
-        let (keyspace, partition) = self.place_of(&key);
-        let is_owner = self.state.owners_of(partition, keyspace).read.contains(&self.me);
-        if matches!(request.operation, Operation::Get { .. }) && is_owner && !self.rounds.is_running(&key) {
+        let (keyspace, partition) = self.view.place_of(&key);
+        let is_owner = self.view.state.owners_of(partition, keyspace).read.contains(&self.view.me);
+        if matches!(request.operation, Operation::Get { .. }) && is_owner && !self.proposer.is_running(&key) {
             return self.start_peek(step, client, request, key);
         }
-        self.route_linearizable(step, client, request, key, Default::default())
+        self.route_linearizable(step, client, request, key, BTreeSet::new(), false)
     }
 
     /// Forwards a request to the first reachable owner of `key` that is not in `tried`, or coordinates it here.
@@ -75,17 +78,18 @@ impl Node {
         client @ (waiter, deadline): Client,
         request: Request,
         key: Key,
-        (mut tried, is_retry): (BTreeSet<NodeId>, bool),
+        mut tried: BTreeSet<NodeId>,
+        is_retry: bool,
     ) -> Result<(), OpError> {
-        let place @ (keyspace, partition) = self.place_of(&key);
-        let owners = self.state.owners_of(partition, keyspace).read;
-        let is_fit = |owner: &NodeId| match *owner == self.me {
+        let place @ (keyspace, partition) = self.view.place_of(&key);
+        let owners = self.view.state.owners_of(partition, keyspace).read;
+        let is_fit = |owner: &NodeId| match *owner == self.view.me {
             true => self.check_coordinates(step.now).is_ok(),
-            false => self.is_reachable(*owner) && !tried.contains(owner),
+            false => self.view.is_reachable(*owner) && !tried.contains(owner),
         };
         let may_forward = matches!(waiter, Waiter::Client(_) | Waiter::Item { .. });
-        let Some(to) = owners.iter().copied().find(is_fit).filter(|owner| may_forward && *owner != self.me) else {
-            if !owners.iter().any(|owner| *owner == self.me || self.is_linked(*owner)) {
+        let Some(to) = owners.iter().copied().find(is_fit).filter(|owner| may_forward && *owner != self.view.me) else {
+            if !owners.iter().any(|owner| *owner == self.view.me || self.view.is_linked(*owner)) {
                 return Err(OpError::NoOwner);
             }
             return match &request.operation {
@@ -98,22 +102,22 @@ impl Node {
             };
         };
         tried.insert(to);
-        let forward = Kind::Forward { to, request, place, tried, is_retry };
+        let forward = OpKind::Forward { to, request, place, tried, is_retry };
         let tag = self.send_forward(step, client, forward, Incarnation(0));
         let wait_us = (deadline.saturating_sub(step.now.mono_us) / 2).min(TAKE_OVER_US);
-        self.hedges.insert((step.now.mono_us + wait_us, tag));
+        self.ops.hedges.insert((step.now.mono_us + wait_us, tag));
         Ok(())
     }
 
     /// Whether the operation is a linearizable request that this node has forwarded to an owner.
     pub(crate) fn forwards_linearizable(&self, tag: Tag) -> bool {
         let kind = self.ops.get(&tag).map(|op| &op.kind);
-        matches!(kind, Some(Kind::Forward { request, .. }) if self.linearizable_key(request).is_some())
+        matches!(kind, Some(OpKind::Forward { request, .. }) if self.linearizable_key(request).is_some())
     }
 
     /// Handles the reply to a linearizable request that this node has forwarded.
     pub(crate) fn linearizable_forwarded(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
-        let Some(Op { kind: Kind::Forward { request, is_retry, .. }, .. }) = self.ops.get(&tag) else {
+        let Some(Op { kind: OpKind::Forward { request, is_retry, .. }, .. }) = self.ops.get(&tag) else {
             return impossible();
         };
         let unknown = is_retry.then(|| self.unknown_outcome(request));
@@ -127,8 +131,8 @@ impl Node {
     /// Gives up on the owner that a linearizable request was forwarded to, and passes the request to the next owner.
     /// `may_have_run` is false if the first owner has reported that it did nothing.
     pub(crate) fn take_over(&mut self, step: &mut Step<'_>, tag: Tag, may_have_run: bool) {
-        let Some(Op { waiter, deadline, kind: Kind::Forward { mut request, tried, is_retry, .. }, .. }) =
-            self.remove_op(tag)
+        let Some(Op { waiter, deadline, kind: OpKind::Forward { mut request, tried, is_retry, .. }, .. }) =
+            self.ops.remove(tag)
         else {
             return impossible();
         };
@@ -136,7 +140,7 @@ impl Node {
         let is_retry = is_retry || may_have_run && !request.operation.reads();
         request.retried |= is_retry;
         let unknown = is_retry.then(|| self.unknown_outcome(&request));
-        if let Err(error) = self.route_linearizable(step, (waiter, deadline), request, key, (tried, is_retry)) {
+        if let Err(error) = self.route_linearizable(step, (waiter, deadline), request, key, tried, is_retry) {
             self.reply(step, waiter, Err(prefer_unknown(unknown, error)));
         }
     }
@@ -148,11 +152,12 @@ impl Node {
         request: Request,
         key: Key,
     ) -> Result<(), OpError> {
-        let votes = Votes::new(self.replica_set(&key, false, (None, None))?);
-        let (tag, bytes) = (self.next_tag(), request.bytes());
-        let kind = Kind::Peek(Box::new(Peek { request, key, votes, is_overdue: false }));
-        self.insert_op(tag, Op { waiter, deadline, bytes, kind });
-        self.hedges.insert((step.now.mono_us + self.limits.hedge_after_ms * 1_000, tag));
+        let votes = Votes::new(self.view.voters(&key)?);
+        let tag = self.next_tag();
+        let bytes = request.bytes();
+        let kind = OpKind::Peek(Box::new(Peek { request, key, votes, is_overdue: false }));
+        self.ops.insert(tag, Op { waiter, deadline, bytes, kind });
+        self.ops.hedges.insert((step.now.mono_us + self.view.limits.hedge_after_ms * 1_000, tag));
         self.send_peek(step, tag, None);
         Ok(())
     }
@@ -160,34 +165,36 @@ impl Node {
     /// Asks the owners that have not answered a peek, or only the given owner. Only this node returns the value, and
     /// the other owners return digests.
     pub(crate) fn send_peek(&mut self, step: &mut Step<'_>, tag: Tag, only: Option<NodeId>) {
-        let Some(Op { kind: Kind::Peek(peek), .. }) = self.ops.get(&tag) else { return };
-        let (key, me) = (peek.key.clone(), self.me);
+        let Some(Op { kind: OpKind::Peek(peek), .. }) = self.ops.get(&tag) else { return };
+        let key = peek.key.clone();
+        let me = self.view.me;
         let owners = peek.votes.unanswered().filter(|owner| only.is_none_or(|only| only == *owner)).collect();
         let ask = |owner| PaxosAsk::Peek(if owner == me { Want::Record } else { Want::Digest });
-        self.ask_owners(step, (tag, &key), (self.state.epoch, self.ring_digests.of(self.state.epoch)), owners, ask);
+        let epoch = self.view.state.epoch;
+        let ring_digest = self.view.ring_digests.of(epoch);
+        self.ask_owners(step, PaxosTarget { tag, key, epoch, ring_digest, owners }, ask);
     }
 
     /// Sends a Paxos request to `owners`. This node is asked last, because its answer may end the operation at once.
     pub(crate) fn ask_owners(
         &mut self,
         step: &mut Step<'_>,
-        (tag, key): (Tag, &Key),
-        (epoch, ring_digest): (Epoch, RingDigest),
-        owners: Vec<NodeId>,
+        PaxosTarget { tag, key, epoch, ring_digest, owners }: PaxosTarget,
         ask: impl Fn(NodeId) -> PaxosAsk,
     ) {
-        for peer in owners.iter().copied().filter(|owner| *owner != self.me) {
+        for peer in owners.iter().copied().filter(|owner| *owner != self.view.me) {
             self.send(step, peer, Message::Paxos { tag, key: key.clone(), epoch, ring_digest, ask: ask(peer) });
         }
-        if owners.contains(&self.me) {
-            self.serve_paxos(step, (self.me, tag), key.clone(), epoch, ask(self.me));
+        if owners.contains(&self.view.me) {
+            self.serve_paxos(step, VoteRecipient { node: self.view.me, tag }, key, epoch, ask(self.view.me));
         }
     }
 
     /// Handles an owner's answer to a peek, a prepare or an accept.
     pub(crate) fn on_voted(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, vote: Vote) {
-        let Some(Op { kind: Kind::Peek(peek), bytes, .. }) = self.ops.get_mut(&tag) else {
-            return self.round_voted(step, tag, owner, vote);
+        let Some(Op { kind: OpKind::Peek(peek), bytes, .. }) = self.ops.get_mut(&tag) else {
+            return self
+                .with_proposer(step, |proposer, cx, neighbors| proposer.on_vote(cx, neighbors, tag, owner, vote));
         };
         let bytes = *bytes + vote.bytes();
         peek.votes.count(owner, vote);
@@ -197,40 +204,36 @@ impl Node {
     /// Answers a read if the owners agree, or passes it to a round if they can't. With `is_overdue`, stops waiting for
     /// slow owners.
     pub(crate) fn advance_peek(&mut self, step: &mut Step<'_>, tag: Tag, is_overdue: bool) {
-        if let Some(Op { kind: Kind::Peek(peek), .. }) = self.ops.get_mut(&tag) {
+        if let Some(Op { kind: OpKind::Peek(peek), .. }) = self.ops.get_mut(&tag) {
             peek.is_overdue |= is_overdue;
         }
-        let Some(Op { kind: Kind::Peek(peek), .. }) = self.ops.get(&tag) else { return };
-        let (votes, version) = (&peek.votes, peek.votes.latest());
-        let expired_ms = self.time_passed(step.now).unix_ms().max(votes.purged().expired_ms);
+        let Some(Op { kind: OpKind::Peek(peek), .. }) = self.ops.get(&tag) else { return };
+        let votes = &peek.votes;
+        let version = peek.votes.latest();
+        let expired_ms = self.view.time_passed(step.now).unix_ms().max(votes.purged().expired_ms);
         let is_expired = version.is_some_and(|version| version.is_expired(expired_ms));
         // Answers from the owners of an earlier ring prove nothing if they were given in a later epoch.
-        let is_current = self.is_for_current_owners(&peek.key, votes);
+        let is_current = self.view.is_for_current_owners(&peek.key, votes);
         if votes.is_chosen() && is_current && !is_expired {
             let latest = version.map(|version| version.written).unwrap_or_default();
             let answer = found(version.filter(|version| !version.is_tombstone()).cloned(), latest);
             self.stats.paxos.fast_reads += 1;
             return self.finish(step, tag, Ok(answer));
         }
-        let is_due = |owner: NodeId| owner == self.me || self.is_linked(owner);
-        let is_quorate = votes.verdict() == Verdict::Won && !votes.unanswered().any(|owner| owner == self.me);
+        let is_due = |owner: NodeId| owner == self.view.me || self.view.is_linked(owner);
+        let is_quorate = votes.verdict() == Verdict::Won && !votes.unanswered().any(|owner| owner == self.view.me);
         let waits =
             votes.unanswered().any(is_due) && !(peek.is_overdue && (is_quorate || votes.refusers().count() > 0));
         if waits && is_current && !is_expired {
             return;
         }
-        let Some(Op { waiter, deadline, kind: Kind::Peek(peek), .. }) = self.remove_op(tag) else {
+        let Some(Op { waiter, deadline, kind: OpKind::Peek(peek), .. }) = self.ops.remove(tag) else {
             return impossible();
         };
         if let Err(error) =
-            self.route_linearizable(step, (waiter, deadline), peek.request, peek.key, Default::default())
+            self.route_linearizable(step, (waiter, deadline), peek.request, peek.key, BTreeSet::new(), false)
         {
             self.reply(step, waiter, Err(error));
         }
-    }
-
-    /// Whether `votes` counts the answers of exactly the nodes that own `key` now.
-    pub(crate) fn is_for_current_owners(&self, key: &Key, votes: &Votes) -> bool {
-        self.replica_set(key, false, (None, None)).is_ok_and(|now| now == *votes.replicas())
     }
 }

@@ -9,7 +9,9 @@ use crate::model::impossible::impossible;
 use crate::model::lineage;
 use crate::model::record::Record;
 use crate::model::version::{Version, value_digest};
-use crate::node::{Client, JobFor, Kind, Node, Op, Step, Waiter};
+use crate::node::placement::QuorumOptions;
+use crate::node::shared::jobs::JobFor;
+use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::port::{Policy, ResolveError, ResolverHash, Role, TypeError};
 use crate::protocol::answer::Answer;
 use crate::protocol::error::OpError;
@@ -39,42 +41,44 @@ impl Node {
             self.reply(step, waiter, Ok(Answer::Listed { found: Vec::new(), count: 0, rest: None, read_bytes: 0 }));
             return Ok(());
         }
-        let op = self.list_op(listing.clone(), (request.quorum, request.node_confirms))?;
-        let op = op.began((step.now.mono_us, self.state.epoch));
-        self.begin_list(step, Op { waiter, deadline, bytes: 0, kind: Kind::List(Box::new(op)) });
+        let op = self.list_op(listing.clone(), QuorumOptions::of(request))?;
+        let op = op.began((step.now.mono_us, self.view.state.epoch));
+        self.begin_list(step, Op { waiter, deadline, bytes: 0, kind: OpKind::List(Box::new(op)) });
         Ok(())
     }
 
     /// Creates the quorum read of one page of a range or a scan, from the current owners.
-    pub(crate) fn list_op(&self, listing: Listing, quorum: (Option<u8>, Option<u8>)) -> Result<ListOp, OpError> {
-        let policy = self.keyspace(listing.span.keyspace)?.policy();
-        let (mut owners, needed, _) = self.readers((listing.span.keyspace, listing.span.partition), quorum)?;
-        let old: Vec<NodeId> = owners.iter().copied().filter(|owner| self.is_below(*owner, QUERIES_LEVEL)).collect();
+    pub(crate) fn list_op(&self, listing: Listing, options: QuorumOptions) -> Result<ListOp, OpError> {
+        let policy = self.view.keyspace(listing.span.keyspace)?.policy();
+        let (mut owners, needed, _) = self.readers((listing.span.keyspace, listing.span.partition), options)?;
+        let old: Vec<NodeId> =
+            owners.iter().copied().filter(|owner| self.view.is_below(*owner, QUERIES_LEVEL)).collect();
         if owners.len() < usize::from(needed) + old.len() {
             return Err(OpError::NotUpgraded { nodes: old });
         }
         // Skip owners whose release has no range reads. The remaining owners suffice for the quorum.
         owners.sort_by_key(|owner| old.contains(owner));
-        let (spread, _) = self.spread(&owners, &[], quorum.1)?;
-        let op = ListOp::new(listing, owners.into_vec(), (needed, spread), policy).with_quorum(quorum.0).without(&old);
-        Ok(op.within(self.limits.page_bytes_max, self.limits.page_records_max))
+        let (spread, _) = self.spread(&owners, &[], options.zones_min)?;
+        let op =
+            ListOp::new(listing, owners.into_vec(), (needed, spread), policy).with_quorum(options.quorum).without(&old);
+        Ok(op.within(self.view.limits.page_bytes_max, self.view.limits.page_records_max))
     }
 
     pub(crate) fn begin_list(&mut self, step: &mut Step<'_>, op: Op) {
-        let Kind::List(list) = &op.kind else { return impossible() };
+        let OpKind::List(list) = &op.kind else { return impossible() };
         let asks = list.unanswered();
         let tag = self.next_tag();
-        self.insert_op(tag, op);
-        self.hedges.insert((step.now.mono_us + HEDGE_FACTOR * self.limits.hedge_after_ms * 1_000, tag));
+        self.ops.insert(tag, op);
+        self.ops.hedges.insert((step.now.mono_us + HEDGE_FACTOR * self.view.limits.hedge_after_ms * 1_000, tag));
         self.list_from(step, tag, asks);
     }
 
     pub(crate) fn list_from(&mut self, step: &mut Step<'_>, tag: Tag, asks: Vec<(NodeId, PageAsk)>) {
         for (owner, ask) in asks {
-            let dead = !self.state.has_living(self.me);
-            if owner != self.me {
-                let epoch = self.state.epoch;
-                let ring_digest = self.ring_digests.of(epoch);
+            let dead = !self.view.state.has_living(self.view.me);
+            if owner != self.view.me {
+                let epoch = self.view.state.epoch;
+                let ring_digest = self.view.ring_digests.of(epoch);
                 self.send(step, owner, Message::List { tag, epoch, ring_digest, ask });
             } else if dead || self.store_refuses(ask.span.place()) || self.span_may_lack_writes(&ask.span) {
                 self.on_listed(step, tag, owner, PageOutcome::Refused(Refused::Busy));
@@ -87,19 +91,19 @@ impl Node {
 
     /// Whether a local record in the key range may lack an acknowledged write, because of disk corruption.
     pub(crate) fn span_may_lack_writes(&self, span: &Span) -> bool {
-        let bits = self.state.partition_bits;
+        let bits = self.view.state.partition_bits;
         self.scrub.may_lack_writes_at(|key: &Key| span.contains(&key.engine_key(bits)))
     }
 
     /// Handles an owner's answer to the request for one page of a range or a scan.
     pub(crate) fn on_listed(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: PageOutcome) {
-        let Some(Op { kind: Kind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
+        let Some(Op { kind: OpKind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
         if op.awaits_plugin() {
             return;
         }
         if let PageOutcome::StaleEpoch { current } = outcome {
-            if current > self.state.epoch {
-                self.awaiting_epoch.insert(tag, current);
+            if current > self.view.state.epoch {
+                self.ops.awaiting_epoch.insert(tag, current);
             } else {
                 self.relist(step, tag);
             }
@@ -130,10 +134,11 @@ impl Node {
     /// Merges the key lists from R owners, and repairs stale owners. Then runs the keyspace's plugin on the values that
     /// need it.
     fn merge_pages(&mut self, step: &mut Step<'_>, tag: Tag) {
-        let Some(Op { kind: Kind::List(op), waiter, .. }) = self.ops.get(&tag) else { return };
+        let Some(Op { kind: OpKind::List(op), waiter, .. }) = self.ops.get(&tag) else { return };
         let waiter = *waiter;
-        let Interval { found, stop, differing } = op.interval(step.resolve, self.time_passed(step.now).unix_ms());
-        let (policy, show) = (op.policy(), op.listing().show);
+        let Interval { found, stop, differing } = op.interval(step.resolve, self.view.time_passed(step.now).unix_ms());
+        let policy = op.policy();
+        let show = op.listing().show;
         for (key, held) in differing {
             match waiter {
                 Waiter::Watch(poll) => self.catch_up(step, poll, policy, &key, &held),
@@ -149,6 +154,7 @@ impl Node {
         }
         // The plugin may have been stopped (quarantined), restarted or upgraded during the read.
         match self
+            .view
             .keyspace(found[0].listed.key.keyspace)
             .and_then(|keyspace| check_quarantine(keyspace).map(|()| keyspace))
         {
@@ -160,7 +166,7 @@ impl Node {
             return self.reject_busy(step, tag);
         }
         let job = self.new_job(JobFor::Own(tag));
-        let Some(Op { deadline: until, kind: Kind::List(op), .. }) = self.ops.get_mut(&tag) else {
+        let Some(Op { deadline: until, kind: OpKind::List(op), .. }) = self.ops.get_mut(&tag) else {
             return impossible();
         };
         let key = found[0].listed.key.clone();
@@ -180,8 +186,9 @@ impl Node {
 
     /// Replaces the siblings or CRDT states in a page of results with the values that the plugin computed from them.
     pub(crate) fn on_list_output(&mut self, step: &mut Step<'_>, tag: Tag, output: PluginOutput) {
-        let Some(Op { kind: Kind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
-        let (policy, show) = (op.policy(), op.listing().show);
+        let Some(Op { kind: OpKind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
+        let policy = op.policy();
+        let show = op.listing().show;
         let shows_deletes = op.shows_deletes();
         let (Some((mut found, stop)), PluginOutput::Many(outputs)) = (op.resume(), output) else { return };
         let mut outputs = outputs.into_iter();
@@ -215,7 +222,7 @@ impl Node {
     /// Adds keys to a listing's page, after the owners' answers for them were merged. Replies if the page is complete,
     /// and otherwise reads more keys.
     fn extend_page(&mut self, step: &mut Step<'_>, tag: Tag, found: Vec<Found>, stop: Option<Bytes>) {
-        let Some(Op { kind: Kind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
+        let Some(Op { kind: OpKind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
         match op.take(found, stop) {
             Some(answer) => self.finish(step, tag, Ok(answer)),
             None => self.relist(step, tag),
@@ -224,16 +231,17 @@ impl Node {
 
     /// Reads the rest of a key range from the current owners. Late answers to the previous read are ignored.
     pub(crate) fn relist(&mut self, step: &mut Step<'_>, tag: Tag) {
-        let Some(Op { kind: Kind::List(op), .. }) = self.ops.get(&tag) else { return };
-        let ((quorum, zones_min), (began_us, _)) = (op.requirements(), op.begun());
-        match self.list_op(op.listing().clone(), (quorum, Some(zones_min))) {
+        let Some(Op { kind: OpKind::List(op), .. }) = self.ops.get(&tag) else { return };
+        let (quorum, zones_min) = op.requirements();
+        let (began_us, _) = op.begun();
+        match self.list_op(op.listing().clone(), QuorumOptions { quorum, zones_min: Some(zones_min) }) {
             Ok(next) => {
-                let Some(Op { waiter, deadline, kind: Kind::List(op), .. }) = self.remove_op(tag) else {
+                let Some(Op { waiter, deadline, kind: OpKind::List(op), .. }) = self.ops.remove(tag) else {
                     return impossible();
                 };
-                let next = next.began((began_us, self.state.epoch)).continuing(*op);
+                let next = next.began((began_us, self.view.state.epoch)).continuing(*op);
                 let bytes = next.held_bytes();
-                self.begin_list(step, Op { waiter, deadline, bytes, kind: Kind::List(Box::new(next)) });
+                self.begin_list(step, Op { waiter, deadline, bytes, kind: OpKind::List(Box::new(next)) });
             }
             Err(error) => self.finish(step, tag, Err(error)),
         }
@@ -262,6 +270,7 @@ fn plugin_input(policy: Policy, show: Show, key: &Key, versions: &[Version]) -> 
 /// is the highest among `states`.
 fn view_version(states: &[Version], answer: Bytes) -> Vec<Version> {
     let latest = states.iter().max_by_key(|version| version.timestamp()).cloned();
-    let (digest, expires_ms) = (value_digest(Some(&answer)), lineage::expires_ms(states.iter()));
+    let digest = value_digest(Some(&answer));
+    let expires_ms = lineage::expires_ms(states.iter());
     latest.map(|latest| Version { value: Some(answer), digest, expires_ms, ..latest }).into_iter().collect()
 }

@@ -21,7 +21,10 @@ use crate::model::impossible::impossible;
 use crate::model::lineage;
 use crate::model::time::{Hlc, MonoUs};
 use crate::model::version::Version;
-use crate::node::{Client, JobFor, Kind, Node, Op, Step, Waiter};
+use crate::node::op_table::prefer_unknown;
+use crate::node::placement::QuorumOptions;
+use crate::node::shared::jobs::JobFor;
+use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::port::{Policy, ResolveError, ResolverHash, Role, TypeError};
 use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::OpError;
@@ -99,20 +102,22 @@ impl Node {
         key: Key,
         call: PluginCall,
     ) -> Result<(), OpError> {
-        let keyspace = self.keyspace(key.keyspace)?;
+        let keyspace = self.view.keyspace(key.keyspace)?;
         check_quarantine(keyspace)?;
-        let quorum = if request.operation.reads() { (request.quorum, request.node_confirms) } else { (None, None) };
+        let quorum = if request.operation.reads() { QuorumOptions::of(&request) } else { QuorumOptions::default() };
         let is_linearizable = self.linearizable_key(&request).is_some();
         let merges = matches!(call, PluginCall::Merge);
-        let read = self.read_op(key.clone(), quorum)?.began((step.now.mono_us, self.state.epoch)).with_deletes(merges);
-        let (tag, bytes) = (self.next_tag(), request.bytes());
-        let began = if let PluginCall::Apply(_, Some(dedup)) = &call { dedup.began } else { self.state.epoch };
+        let read =
+            self.read_op(key.clone(), quorum)?.began((step.now.mono_us, self.view.state.epoch)).with_deletes(merges);
+        let tag = self.next_tag();
+        let bytes = request.bytes();
+        let began = if let PluginCall::Apply(_, Some(dedup)) = &call { dedup.began } else { self.view.state.epoch };
         let kind =
-            Kind::Plugin(PluginOp { request, key: key.clone(), call, begun: step.now.mono_us, began, pending: None });
-        self.insert_op(tag, Op { waiter, deadline, bytes, kind });
+            OpKind::Plugin(PluginOp { request, key: key.clone(), call, begun: step.now.mono_us, began, pending: None });
+        self.ops.insert(tag, Op { waiter, deadline, bytes, kind });
         let waiter = Waiter::Plugin(tag);
         if !is_linearizable {
-            self.begin_read(step, Op { waiter, deadline, bytes: 0, kind: Kind::Read(read) });
+            self.begin_read(step, Op { waiter, deadline, bytes: 0, kind: OpKind::Read(read) });
         } else if let Err(error) =
             self.start_linearizable(step, (waiter, deadline), Request::new(Operation::Get { key: key.clone() }), key)
         {
@@ -140,7 +145,8 @@ impl Node {
         step: &mut Step<'_>,
         client: Client,
         request: Request,
-        (key, action): (Key, ApplyAction),
+        key: Key,
+        action: ApplyAction,
         dedup: Option<DedupResult>,
     ) -> Result<(), OpError> {
         self.start_plugin_op(step, client, request, key, PluginCall::Apply(action, dedup))
@@ -148,9 +154,9 @@ impl Node {
 
     /// Handles the result of a quorum read: passes the versions to the keyspace's plugin.
     pub(crate) fn on_plugin_read(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
-        let Some(Op { kind: Kind::Plugin(op), .. }) = self.ops.get(&tag) else { return };
+        let Some(Op { kind: OpKind::Plugin(op), .. }) = self.ops.get(&tag) else { return };
         // The plugin may have been stopped for repeated failures (quarantined) during the read.
-        let (versions, context) = match self.keyspace(op.key.keyspace).and_then(check_quarantine).and(reply) {
+        let (versions, context) = match self.view.keyspace(op.key.keyspace).and_then(check_quarantine).and(reply) {
             Ok(Answer::Found { versions, context, .. }) => (versions, context),
             // A successful quorum read always answers `Found`.
             Ok(_) => return impossible(),
@@ -169,17 +175,18 @@ impl Node {
 
     /// Starts the write of a CRDT operation, once the quorum read has returned the key's current state.
     fn apply_operation(&mut self, step: &mut Step<'_>, tag: Tag, action: ApplyAction, input: ApplyInput) {
-        let Some(Op { waiter, deadline, kind: Kind::Plugin(op), .. }) = self.remove_op(tag) else {
+        let Some(Op { waiter, deadline, kind: OpKind::Plugin(op), .. }) = self.ops.remove(tag) else {
             return impossible();
         };
         let PluginOp { request, key, begun, .. } = op;
         // Check again whether this CRDT operation is a duplicate. If this node stalled during the quorum read, the
         // client may have retried the operation on another node.
-        let retry = self.needs_dedup(step, &request, (&key, &action), begun);
+        let retry = self.needs_dedup(step, &request, &key, &action, begun);
         let started = match retry.filter(|id| input.dedup.is_none() && self.claims.allows(*id, Hlc::ZERO)) {
-            Some(id) => self.start_dedup(step, (waiter, deadline), request, (key, action), id),
+            Some(id) => self.start_dedup(step, (waiter, deadline), request, key, action, id),
             None => {
-                let (unknown, update) = (self.unknown_if_retry(&request), Update::Apply(action, input));
+                let unknown = self.unknown_if_retry(&request);
+                let update = Update::Apply(action, input);
                 self.start_write(step, (waiter, deadline), &request, &key, update)
                     .map_err(|e| prefer_unknown(unknown, e))
             }
@@ -192,13 +199,13 @@ impl Node {
     /// Returns the current conflict policy of the keyspace that the client request `tag` accesses. `None` unless that
     /// request is in progress and needs a CRDT or resolver plugin.
     fn plugin_policy(&self, tag: Tag) -> Option<Policy> {
-        let Some(Op { kind: Kind::Plugin(op), .. }) = self.ops.get(&tag) else { return None };
-        self.state.keyspaces.get(&op.key.keyspace).map(Keyspace::policy)
+        let Some(Op { kind: OpKind::Plugin(op), .. }) = self.ops.get(&tag) else { return None };
+        self.view.state.keyspaces.get(&op.key.keyspace).map(Keyspace::policy)
     }
 
     /// Calls the data type plugin to answer a client's query on the CRDT states that a quorum read returned.
     fn start_view(&mut self, step: &mut Step<'_>, tag: Tag, versions: &[Version], text: Bytes) {
-        let alive = lineage::alive(versions, self.time_passed(step.now).unix_ms());
+        let alive = lineage::alive(versions, self.view.time_passed(step.now).unix_ms());
         let states: Vec<Bytes> = alive.filter_map(|version| version.value.clone()).collect();
         let Some(policy) = self.plugin_policy(tag).filter(|_| !states.is_empty()) else {
             return self.finish(step, tag, Ok(Answer::Viewed { answer: None }));
@@ -206,7 +213,7 @@ impl Node {
         if self.disk_is_busy() {
             return self.reject_busy(step, tag);
         }
-        self.call_plugin(step, tag, (policy.resolver, PluginInput::View { states, text }), PendingCall::View);
+        self.call_plugin(step, tag, policy.resolver, PluginInput::View { states, text }, PendingCall::View);
     }
 
     /// Calls the resolver to merge siblings. Replies at once if there is nothing to merge or no active resolver.
@@ -219,25 +226,27 @@ impl Node {
         if is_busy && policy.is_some_and(|policy| policy.role == Role::WriteMerger) {
             return self.reject_busy(step, tag);
         }
-        let Some(Op { kind: Kind::Plugin(op), .. }) = self.ops.get(&tag) else { return impossible() };
+        let Some(Op { kind: OpKind::Plugin(op), .. }) = self.ops.get(&tag) else { return impossible() };
         if !needs_merge || is_busy {
             return self.finish(step, tag, Ok(found_answer(versions, context)));
         }
         let input = PluginInput::Merge(Box::new(replica::siblings(&op.key, &versions)));
-        self.call_plugin(step, tag, (resolver, input), PendingCall::Merge { versions, context });
+        self.call_plugin(step, tag, resolver, input, PendingCall::Merge { versions, context });
     }
 
     fn call_plugin(
         &mut self,
         step: &mut Step<'_>,
         tag: Tag,
-        (plugin, input): (ResolverHash, PluginInput),
+        plugin: ResolverHash,
+        input: PluginInput,
         pending: PendingCall,
     ) {
-        let Some(Op { bytes, deadline: until, kind: Kind::Plugin(op), .. }) = self.ops.get_mut(&tag) else {
+        let Some(Op { bytes, deadline: until, kind: OpKind::Plugin(op), .. }) = self.ops.get_mut(&tag) else {
             return impossible();
         };
-        let (key, until) = (op.key.clone(), *until);
+        let key = op.key.clone();
+        let until = *until;
         op.pending = Some(pending);
         let held = *bytes + input.bytes();
         if !self.reserve_bytes(tag, held) {
@@ -249,11 +258,11 @@ impl Node {
 
     /// Handles the result of a plugin call, and replies.
     pub(crate) fn on_plugin_output(&mut self, step: &mut Step<'_>, tag: Tag, output: PluginOutput) {
-        if let Some(Op { kind: Kind::List(_), .. }) = self.ops.get(&tag) {
+        if let Some(Op { kind: OpKind::List(_), .. }) = self.ops.get(&tag) {
             return self.on_list_output(step, tag, output);
         }
         let by_owners = self.plugin_policy(tag).is_some_and(|policy| policy.role == Role::WriteMerger);
-        let Some(Op { kind: Kind::Plugin(op), .. }) = self.ops.get_mut(&tag) else { return };
+        let Some(Op { kind: OpKind::Plugin(op), .. }) = self.ops.get_mut(&tag) else { return };
         let reply = match (op.pending.take(), output) {
             // This node has no memory to run the plugin now. The same request may succeed a moment later.
             (Some(PendingCall::View), PluginOutput::View(Err(TypeError::NoSpace(_)))) => {
@@ -276,7 +285,7 @@ impl Node {
     /// Handles a plugin call that missed the deadline.
     pub(crate) fn plugin_timed_out(&mut self, step: &mut Step<'_>, tag: Tag) {
         let by_owners = self.plugin_policy(tag).is_some_and(|policy| policy.role == Role::WriteMerger);
-        let Some(Op { kind: Kind::Plugin(op), .. }) = self.ops.get_mut(&tag) else { return impossible() };
+        let Some(Op { kind: OpKind::Plugin(op), .. }) = self.ops.get_mut(&tag) else { return impossible() };
         let reply = match op.pending.take() {
             Some(PendingCall::Merge { .. }) if by_owners => return self.reject_busy(step, tag),
             Some(PendingCall::Merge { versions, context }) => Ok(found_answer(versions, context)),
@@ -301,23 +310,6 @@ impl Node {
         let forwarded = self.forwarded_ops.owner_of(id).map(|_| EarlierAttempt::Forwarded);
         forwarded.or_else(|| (!is_owner && self.request_ids.contains(id)).then_some(EarlierAttempt::Here))
     }
-}
-
-/// Chooses the error for a failed CRDT operation. If an earlier attempt may have written (`unknown` is set), the error
-/// must not imply "nothing was written". The client would then try another node, and apply the operation twice.
-pub(crate) fn prefer_unknown(unknown: Option<OpError>, error: OpError) -> OpError {
-    let denies = matches!(
-        error,
-        OpError::Busy { .. }
-            | OpError::ClockOff { .. }
-            | OpError::NotAdmitted
-            | OpError::NoDot { .. }
-            | OpError::NoOwner
-            | OpError::Type { .. }
-            | OpError::Timeout { write: false, .. }
-            | OpError::QuorumLost { write: false, .. }
-    );
-    unknown.filter(|_| denies).unwrap_or(error)
 }
 
 /// Fails if the keyspace's data type plugin is quarantined: stopped on all nodes after repeated failures.

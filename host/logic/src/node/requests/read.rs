@@ -4,7 +4,8 @@ use crate::coordinator::get;
 use crate::model::id::{Key, NodeId};
 use crate::model::impossible::impossible;
 use crate::model::time::Hlc;
-use crate::node::{Client, Kind, Node, Op, Step, Waiter};
+use crate::node::placement::QuorumOptions;
+use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::protocol::error::OpError;
 use crate::protocol::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};
 use smallvec::SmallVec;
@@ -19,12 +20,12 @@ impl Node {
         step: &mut Step<'_>,
         (waiter, deadline): Client,
         key: Key,
-        quorum: (Option<u8>, Option<u8>),
+        quorum: QuorumOptions,
         timestamp_min: Hlc,
     ) -> Result<(), OpError> {
         let timestamp_min = self.above_watermark(&key, timestamp_min);
-        let op = self.read_op(key, quorum)?.at_least(timestamp_min).began((step.now.mono_us, self.state.epoch));
-        self.begin_read(step, Op { waiter, deadline, bytes: 0, kind: Kind::Read(op) });
+        let op = self.read_op(key, quorum)?.at_least(timestamp_min).began((step.now.mono_us, self.view.state.epoch));
+        self.begin_read(step, Op { waiter, deadline, bytes: 0, kind: OpKind::Read(op) });
         Ok(())
     }
 
@@ -34,7 +35,7 @@ impl Node {
     /// All owners have every write up to the watermark. And if the session saw a tombstone that is now purged, the read
     /// could never find its timestamp.
     pub(crate) fn above_watermark(&self, key: &Key, timestamp_min: Hlc) -> Hlc {
-        if timestamp_min > Hlc::ZERO && timestamp_min > self.state.watermark(self.place_of(key).1).clock {
+        if timestamp_min > Hlc::ZERO && timestamp_min > self.view.state.watermark(self.view.place_of(key).1).clock {
             timestamp_min
         } else {
             Hlc::ZERO
@@ -43,28 +44,28 @@ impl Node {
 
     /// Asks more owners, because the answers to a read are slow, or older than a version that the client has seen.
     pub(crate) fn hedge_read(&mut self, step: &mut Step<'_>, tag: Tag) {
-        let Some(Op { kind: Kind::Read(op), deadline, .. }) = self.ops.get(&tag) else { return impossible() };
+        let Some(Op { kind: OpKind::Read(op), deadline, .. }) = self.ops.get(&tag) else { return impossible() };
         let again_at = step.now.mono_us + RETRY_INTERVAL_US;
         if op.timestamp_min() > Hlc::ZERO && again_at < *deadline {
-            if op.is_behind() && !op.unanswered().any(|(owner, _)| self.is_reachable(owner)) {
+            if op.is_behind() && !op.unanswered().any(|(owner, _)| self.view.is_reachable(owner)) {
                 return self.reread(step, tag);
             }
-            self.hedges.insert((again_at, tag));
+            self.ops.hedges.insert((again_at, tag));
         }
-        let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get_mut(&tag) else { return impossible() };
+        let Some(Op { kind: OpKind::Read(op), .. }) = self.ops.get_mut(&tag) else { return impossible() };
         let next = op.hedge();
         self.stats.hedges += 1;
         self.advance_read(step, tag, next);
     }
 
     pub(crate) fn begin_read(&mut self, step: &mut Step<'_>, op: Op) {
-        let Kind::Read(read) = &op.kind else { return impossible() };
+        let OpKind::Read(read) = &op.kind else { return impossible() };
         let (key, asks): (Key, SmallVec<[_; 4]>) = (read.key.clone(), read.unanswered().collect());
         let is_repeated = read.timestamp_min() > Hlc::ZERO && read.begun().0 < step.now.mono_us;
         let hedge_after_us = if is_repeated { RETRY_INTERVAL_US } else { self.hedge_after_us() };
         let tag = self.next_tag();
-        self.insert_op(tag, op);
-        self.hedges.insert((step.now.mono_us + hedge_after_us, tag));
+        self.ops.insert(tag, op);
+        self.ops.hedges.insert((step.now.mono_us + hedge_after_us, tag));
         for (owner, want) in asks {
             self.read_from(step, tag, owner, key.clone(), want);
         }
@@ -76,29 +77,32 @@ impl Node {
     /// Hedged reads count with their full latency. So an owner that is always slow raises the delay to the upper limit.
     #[must_use]
     pub fn hedge_after_us(&self) -> u64 {
-        let (least, most) = (self.limits.hedge_after_min_ms * 1_000, self.limits.hedge_after_ms * 1_000);
+        let least = self.view.limits.hedge_after_min_ms * 1_000;
+        let most = self.view.limits.hedge_after_ms * 1_000;
         self.latencies.p99_us().map_or(most, |p99| p99.max(least).min(most))
     }
 
     pub(crate) fn read_from(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, key: Key, want: Want) {
         // A node that was declared dead must not answer reads. A partition may have moved without that node, so the
         // node's data may be stale.
-        let dead = !self.state.has_living(self.me);
-        if owner == self.me && (dead || self.store_refuses(self.place_of(&key)) || self.scrub.may_lack_writes(&key)) {
+        let dead = !self.view.state.has_living(self.view.me);
+        if owner == self.view.me
+            && (dead || self.store_refuses(self.view.place_of(&key)) || self.scrub.may_lack_writes(&key))
+        {
             self.on_found(step, tag, owner, ReadOutcome::Refused(Refused::Busy));
-        } else if owner == self.me {
+        } else if owner == self.view.me {
             self.read_local(step, tag, key, want);
         } else {
-            let epoch = self.state.epoch;
-            let ring_digest = self.ring_digests.of(epoch);
+            let epoch = self.view.state.epoch;
+            let ring_digest = self.view.ring_digests.of(epoch);
             self.send(step, owner, Message::Read { tag, key, epoch, ring_digest, want });
         }
     }
 
     /// Handles an owner's answer to a read.
     pub(crate) fn on_found(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: ReadOutcome) {
-        let expired_ms = self.time_passed(step.now).unix_ms();
-        let Some(Op { kind: Kind::Read(op), waiter, .. }) = self.ops.get_mut(&tag) else {
+        let expired_ms = self.view.time_passed(step.now).unix_ms();
+        let Some(Op { kind: OpKind::Read(op), waiter, .. }) = self.ops.get_mut(&tag) else {
             // An owner on an older release treats a deduplication request as a plain read. Count its answer as
             // "operation not applied".
             self.dedup_answered(step, tag, owner, &WriteOutcome::DedupAnswer(None));
@@ -111,8 +115,8 @@ impl Node {
         if let ReadOutcome::StaleEpoch { current } = outcome {
             // If this owner is in a later epoch, restart the read once this node reaches that epoch. Keep the read
             // running until then, because owners in this node's epoch may still complete the quorum.
-            if current > self.state.epoch {
-                self.awaiting_epoch.insert(tag, current);
+            if current > self.view.state.epoch {
+                self.ops.awaiting_epoch.insert(tag, current);
             } else {
                 self.reread(step, tag);
             }
@@ -134,13 +138,13 @@ impl Node {
             // The key's owners changed during the read, so the answers may be from former owners. Restart the read.
             get::Next::Done(_) if self.is_outdated(tag) => self.reread(step, tag),
             get::Next::Done(reply) => {
-                if let (true, Some(Op { kind: Kind::Read(op), .. })) = (reply.is_ok(), self.ops.get(&tag)) {
+                if let (true, Some(Op { kind: OpKind::Read(op), .. })) = (reply.is_ok(), self.ops.get(&tag)) {
                     self.latencies.record(step.now.mono_us.saturating_sub(op.begun().0));
                 }
                 self.finish(step, tag, reply);
             }
             get::Next::Ask(asks) => {
-                let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get(&tag) else { return impossible() };
+                let Some(Op { kind: OpKind::Read(op), .. }) = self.ops.get(&tag) else { return impossible() };
                 let key = op.key.clone();
                 for (owner, want) in asks {
                     self.stats.records_fetched += u64::from(want == Want::Record);

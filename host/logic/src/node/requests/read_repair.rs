@@ -8,8 +8,10 @@ use crate::cluster::{Keyspace, RingDigest};
 use crate::coordinator::get::Repair;
 use crate::model::id::{Key, NodeId};
 use crate::model::time::MonoUs;
-use crate::node::owner::OwnerWrite;
-use crate::node::{Cause, JobFor, Kind, Node, Op, Step};
+use crate::node::shared::jobs::JobFor;
+use crate::node::shared::stats::Cause;
+use crate::node::subsystems::local_store::OwnerWrite;
+use crate::node::{Node, Op, OpKind, Step};
 use crate::port::Durability;
 use crate::protocol::message::{Message, Tag};
 use alloc::collections::{BTreeMap, VecDeque};
@@ -59,7 +61,7 @@ impl Node {
     /// Performs read repair after a successful read: sends the merged record to the owners that answered with stale
     /// data. Repeated calls do not send the same record to an owner twice.
     pub(crate) fn read_repair(&mut self, step: &mut Step<'_>, tag: Tag, ending: Ending) {
-        let Some(Op { kind: Kind::Read(op), .. }) = self.ops.get_mut(&tag) else { return };
+        let Some(Op { kind: OpKind::Read(op), .. }) = self.ops.get_mut(&tag) else { return };
         if ending != Ending::Success {
             return;
         }
@@ -73,12 +75,12 @@ impl Node {
 
     /// Sends each stale owner its missing versions of `key`.
     pub(crate) fn send_repairs(&mut self, step: &mut Step<'_>, key: &Key, repairs: Vec<Repair>) {
-        let Ok(policy) = self.keyspace(key.keyspace).map(Keyspace::policy) else { return };
-        let partition = key.place(self.state.partition_bits).partition;
+        let Ok(policy) = self.view.keyspace(key.keyspace).map(Keyspace::policy) else { return };
+        let partition = key.place(self.view.state.partition_bits).partition;
         for Repair { owner, absent, mut versions, superseded } in repairs {
             // Skip versions older than the tombstone GC watermark, and leave them to anti-entropy. A read repair could
             // resurrect a deleted version whose tombstone is already purged.
-            versions.retain(|version| !self.is_closed(partition, version, policy.causal));
+            versions.retain(|version| !self.gc.is_closed(&self.view, partition, version, policy.causal));
             if versions.is_empty() {
                 continue;
             }
@@ -86,7 +88,7 @@ impl Node {
                 self.stats.repairs_dropped += 1;
                 continue;
             }
-            let cause = if owner == self.me {
+            let cause = if owner == self.view.me {
                 Cause::OwnDisk
             } else if absent {
                 Cause::Absent
@@ -97,13 +99,17 @@ impl Node {
             for version in versions {
                 let tag = self.next_tag();
                 let bytes = version.value_bytes();
-                self.repairs.sent(tag, bytes, step.now.mono_us + self.limits.repair_after_ms * 1_000);
-                let (key, superseded, fresh, durability) = (key.clone(), superseded.clone(), false, Durability::Os);
-                if owner == self.me {
+                self.repairs.sent(tag, bytes, step.now.mono_us + self.view.limits.repair_after_ms * 1_000);
+                let key = key.clone();
+                let superseded = superseded.clone();
+                let fresh = false;
+                let durability = Durability::Os;
+                if owner == self.view.me {
                     let write = OwnerWrite::plain(key, version, superseded, fresh, durability);
                     self.write_local(step, JobFor::Own(tag), write, policy);
                 } else {
-                    let (ordered, ring_digest) = (false, RingDigest::default());
+                    let ordered = false;
+                    let ring_digest = RingDigest::default();
                     let message = Message::Write {
                         tag,
                         key,
@@ -125,9 +131,9 @@ impl Node {
     /// Whether another read repair may be sent to `owner`. The owner must be available. The number and the size of the
     /// repairs in flight must be below their limits, not counting the new repair.
     fn may_repair(&self, owner: NodeId) -> bool {
-        let available = if owner == self.me { !self.disk_is_busy() } else { self.is_linked(owner) };
+        let available = if owner == self.view.me { !self.disk_is_busy() } else { self.view.is_linked(owner) };
         let Repairs { in_flight, bytes, .. } = &self.repairs;
-        available && in_flight.len() < self.limits.repairs_max && *bytes < self.limits.repairs_bytes_max
+        available && in_flight.len() < self.view.limits.repairs_max && *bytes < self.view.limits.repairs_bytes_max
     }
 
     /// Stops tracking a read repair once the owner has answered, even with a refusal.

@@ -2,7 +2,7 @@
 
 use crate::cluster::State;
 use crate::model::id::{Key, KeyspaceId};
-use crate::node::{Kind, Node, Op, Step, Waiter};
+use crate::node::{Node, Op, OpKind, Step, Waiter};
 use crate::protocol::error::OpError;
 use crate::protocol::request::{Origin, Request};
 use alloc::vec::Vec;
@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 impl Node {
     /// Rejects a restore's request for an open keyspace, and any other request for a closed one.
     pub(crate) fn check_restore(&self, request: &Request) -> Result<(), OpError> {
-        let restores = &self.state.backups.restores;
+        let restores = &self.view.state.backups.restores;
         let needs_closed = request.origin == Origin::Restore;
         if restores.is_empty() && !needs_closed {
             return Ok(());
@@ -21,18 +21,19 @@ impl Node {
         });
         let Some(id) = unfit else { return Ok(()) };
         // A restore's request is told to retry, because this node may not have heard of the restore yet.
-        Err(OpError::if_restoring(&self.state, id).unwrap_or(OpError::Busy { operations: self.operations() as u64 }))
+        Err(OpError::if_restoring(&self.view.state, id)
+            .unwrap_or(OpError::Busy { operations: self.operations() as u64 }))
     }
 
     /// Ends the requests for single keys of each keyspace that was closed or opened since the state `before`. They
     /// would otherwise restart in the new epoch, and so get past [`Self::check_restore`].
-    pub(crate) fn restores_cluster(&mut self, step: &mut Step<'_>, before: &State) {
-        if before.backups.restores.is_empty() && self.state.backups.restores.is_empty() {
+    pub(crate) fn end_ops_across_restore(&mut self, step: &mut Step<'_>, before: &State) {
+        if before.backups.restores.is_empty() && self.view.state.backups.restores.is_empty() {
             return;
         }
         let began = |state: &State, id: KeyspaceId| state.backups.restores.get(&id).map(|restore| restore.epoch);
         let is_affected = |op: &Op| {
-            let has_changed = |key: &Key| began(before, key.keyspace) != began(&self.state, key.keyspace);
+            let has_changed = |key: &Key| began(before, key.keyspace) != began(&self.view.state, key.keyspace);
             op.waiter != Waiter::Replied && op.kind.key().is_some_and(has_changed)
         };
         let affected = self.ops.iter().filter(|(_, op)| is_affected(op));
@@ -42,7 +43,7 @@ impl Node {
     }
 }
 
-impl Kind {
+impl OpKind {
     /// The key of an operation that this node runs against the key's owners.
     fn key(&self) -> Option<&Key> {
         match self {

@@ -17,8 +17,10 @@ use crate::model::context::Context;
 use crate::model::id::{Key, NodeId};
 use crate::model::record::Record;
 use crate::model::time::MonoUs;
-use crate::node::owner::OwnerWrite;
-use crate::node::{Client, JobFor, Kind, Node, Op, Step, Waiter};
+use crate::node::placement::QuorumOptions;
+use crate::node::shared::jobs::JobFor;
+use crate::node::subsystems::local_store::OwnerWrite;
+use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::port::{Durability, Policy};
 use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::OpError;
@@ -69,8 +71,8 @@ pub(crate) struct WatchOp {
 impl Node {
     /// Routes a watch request to the owner that the watcher last polled, as long as that owner is reachable.
     pub(crate) fn route_watch(&self, step: &Step<'_>, poll: &Poll, is_forwarded: bool) -> Result<Route, OpError> {
-        let owners = self.state.owners_of(poll.span.partition, poll.span.keyspace).read;
-        let is_other = |node: NodeId| node != self.me && owners.contains(&node) && self.is_reachable(node);
+        let owners = self.view.state.owners_of(poll.span.partition, poll.span.keyspace).read;
+        let is_other = |node: NodeId| node != self.view.me && owners.contains(&node) && self.view.is_reachable(node);
         let follows_other = poll.cursor.source.is_some_and(|source| is_other(source.node));
         match (self.serves_watch(step, &poll.span), is_forwarded) {
             (true, _) if is_forwarded || !follows_other => Ok(Route::Local),
@@ -95,22 +97,23 @@ impl Node {
                 self.reply(step, waiter, Ok(Polled::empty(cursor, false).into()));
             }
             (false, true) => {
-                if self.watches.log.waiting() >= self.limits.watched_partitions_max {
+                if self.watches.log.waiting() >= self.view.limits.watched_partitions_max {
                     return Err(OpError::Busy { operations: self.operations() as u64 });
                 }
                 // Wait for a change only until halfway to the request's deadline. If another node forwarded the
                 // request, the reply then arrives before that node times out.
-                let (tag, deadline) = (self.next_tag(), step.now.mono_us.midpoint(deadline));
+                let tag = self.next_tag();
+                let deadline = step.now.mono_us.midpoint(deadline);
                 self.watches.log.wait(tag, poll.span.clone());
-                self.insert_op(tag, Op { waiter, deadline, bytes: 0, kind: Kind::Watch(Box::new(op)) });
+                self.ops.insert(tag, Op { waiter, deadline, bytes: 0, kind: OpKind::Watch(Box::new(op)) });
             }
             (true, false) => {
                 let (listing, watched) = self.next_page(&mut op);
                 let quorum = matches!(watched, Watched::Keys(_)).then_some(1);
-                let list = self.list_op(listing, (quorum, None))?.watching(watched);
-                let kind = Kind::List(Box::new(list.began((step.now.mono_us, self.state.epoch))));
+                let list = self.list_op(listing, QuorumOptions { quorum, zones_min: None })?.watching(watched);
+                let kind = OpKind::List(Box::new(list.began((step.now.mono_us, self.view.state.epoch))));
                 let tag = self.next_tag();
-                self.insert_op(tag, Op { waiter, deadline, bytes: 0, kind: Kind::Watch(Box::new(op)) });
+                self.ops.insert(tag, Op { waiter, deadline, bytes: 0, kind: OpKind::Watch(Box::new(op)) });
                 self.begin_list(step, Op { waiter: Waiter::Watch(tag), deadline, bytes: 0, kind });
             }
         }
@@ -119,27 +122,28 @@ impl Node {
 
     /// Whether this node can serve a watch: it owns the keys, its store works, and it reaches R owners.
     fn serves_watch(&self, step: &Step<'_>, span: &Span) -> bool {
-        let assigned = self.state.owners_of(span.partition, span.keyspace);
-        let reached = assigned.read.iter().filter(|owner| self.is_reachable(**owner)).count();
-        let is_admitted = self.incarnation.0 != 0 && self.knows_purged() && self.state.has_living(self.me);
+        let assigned = self.view.state.owners_of(span.partition, span.keyspace);
+        let reached = assigned.read.iter().filter(|owner| self.view.is_reachable(**owner)).count();
+        let is_admitted =
+            self.view.incarnation.0 != 0 && self.gc.knows_purged() && self.view.state.has_living(self.view.me);
         let store_works = step.now.mono_us >= self.watches.paused_until && !self.span_may_lack_writes(span);
-        is_admitted && store_works && assigned.read.contains(&self.me) && reached >= usize::from(assigned.r)
+        is_admitted && store_works && assigned.read.contains(&self.view.me) && reached >= usize::from(assigned.r)
     }
 
     /// The sequence number up to which a watcher has read this node's change log. `None` if the watcher's cursor is
     /// from another node, or from before this node restarted.
     fn position(&self, cursor: &Cursor) -> Option<u64> {
-        let is_ours = |source: &Source| source.node == self.me && source.incarnation == self.incarnation;
+        let is_ours = |source: &Source| source.node == self.view.me && source.incarnation == self.view.incarnation;
         cursor.source.filter(is_ours).map(|source| source.position)
     }
 
     fn source(&self, position: u64) -> Source {
-        Source { node: self.me, incarnation: self.incarnation, position }
+        Source { node: self.view.me, incarnation: self.view.incarnation, position }
     }
 
     /// The cursor of a watcher that has received every change that this node has stored.
     fn cursor_at_head(&self, span: &Span) -> Cursor {
-        let since = Since::Watermark(self.state.watermark(span.partition).epoch);
+        let since = Since::Watermark(self.view.state.watermark(span.partition).epoch);
         Cursor { since, source: Some(self.source(self.watches.log.head())), pass: None }
     }
 
@@ -151,7 +155,7 @@ impl Node {
 
     /// Whether tombstone GC may have purged deletes that the watcher has not received yet.
     fn is_purged(&self, span: &Span, since: Since) -> bool {
-        let purged = self.state.watermark(span.partition).epoch.max(self.gc.purged(span.partition).epoch);
+        let purged = self.view.state.watermark(span.partition).epoch.max(self.gc.purged(span.partition).epoch);
         matches!(since, Since::Watermark(epoch) if epoch < purged)
     }
 
@@ -163,14 +167,15 @@ impl Node {
         let from = cursor.pass.as_ref().map(|pass| Bytes::copy_from_slice(&pass.from)).unwrap_or_default();
         let span = Span { start: from.max(span.start.clone()), ..span.clone() };
         let scans = !matches!(watched, Watched::Keys(_));
-        (Listing { span, show: *show, limit: self.limits.page_records_max, scans }, watched)
+        (Listing { span, show: *show, limit: self.view.limits.page_records_max, scans }, watched)
     }
 
     /// The next changed keys to send to a watcher, taken from the change log and sorted. `None` if the watcher must
     /// rescan all watched keys instead.
     fn logged_keys(&self, Poll { span, cursor, .. }: &mut Poll) -> Option<Vec<Bytes>> {
-        let (log, position) = (&self.watches.log, self.position(cursor)?);
-        let keys_max = self.limits.page_records_max as usize;
+        let log = &self.watches.log;
+        let position = self.position(cursor)?;
+        let keys_max = self.view.limits.page_records_max as usize;
         let left_over = log.since(span, position)?.nth(keys_max);
         let pass = cursor.pass.get_or_insert_with(|| match left_over {
             Some(entry) => Pass { from: Vec::new(), upto: Some(entry.position), then: cursor.since },
@@ -213,24 +218,25 @@ impl Node {
         held: &[(NodeId, Record)],
     ) {
         let merged = replica::merge(step.resolve, policy, held.iter().map(|(_, record)| record.clone()));
-        let own = held.iter().find(|(owner, _)| *owner == self.me).map(|(_, record)| record);
+        let own = held.iter().find(|(owner, _)| *owner == self.view.me).map(|(_, record)| record);
         let missing: Vec<_> = merged.versions().iter().filter(|v| !own.is_some_and(|own| own.holds(v))).collect();
-        let place = self.place_of(key);
+        let place = self.view.place_of(key);
         let mut required_dots = Vec::new();
         for version in &missing {
             // Storing a version below the GC watermark could resurrect a deleted value. Answer `Busy` instead, so that
             // the client retries until anti-entropy has reconciled the key.
-            if self.store_refuses(place) || self.is_closed(place.1, version, policy.causal) {
+            if self.store_refuses(place) || self.gc.is_closed(&self.view, place.1, version, policy.causal) {
                 return self.reject_busy(step, tag);
             }
-            let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get_mut(&tag) else { return };
+            let Some(Op { kind: OpKind::Watch(op), .. }) = self.ops.get_mut(&tag) else { return };
             op.writes += 1;
             let mut write =
                 OwnerWrite::plain(key.clone(), (*version).clone(), Context::default(), false, Durability::Os);
             // Only the last of these writes deletes the superseded versions, because they must stay until all new
             // versions are stored.
             if required_dots.len() + 1 == missing.len() && !merged.superseded().is_empty() {
-                (write.superseded, write.required_dots) = (merged.superseded().clone(), required_dots.clone());
+                write.superseded = merged.superseded().clone();
+                write.required_dots = required_dots.clone();
             }
             required_dots.push(version.dot);
             self.write_local(step, JobFor::Watch(tag), write, policy);
@@ -240,16 +246,17 @@ impl Node {
     /// Handles the outcome of a local write started by [`Self::catch_up`]. Such writes bring this node's store up to
     /// date before it answers a watch request.
     pub(crate) fn caught_up(&mut self, step: &mut Step<'_>, tag: Tag, outcome: &WriteOutcome) {
-        let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get_mut(&tag) else { return };
+        let Some(Op { kind: OpKind::Watch(op), .. }) = self.ops.get_mut(&tag) else { return };
         op.writes -= 1;
         if outcome.is_stored() { self.answer_poll(step, tag) } else { self.reject_busy(step, tag) }
     }
 
     /// Advances a watcher's cursor after a page of changes was read, and sends the page to the watcher.
     pub(crate) fn watch_listed(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
-        let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get(&tag) else { return };
+        let Some(Op { kind: OpKind::Watch(op), .. }) = self.ops.get(&tag) else { return };
         let Ok(Answer::Listed { found, rest, read_bytes, .. }) = reply else { return self.finish(step, tag, reply) };
-        let (mut next, reset) = (op.poll.clone(), op.reset);
+        let mut next = op.poll.clone();
+        let reset = op.reset;
         let Some(pass) = next.cursor.pass.take() else { return };
         let replays = pass.upto.is_none();
         if replays && self.is_purged(&next.span, next.cursor.since) {
@@ -261,15 +268,16 @@ impl Node {
             next.cursor.since = pass.then;
             next.cursor.source = pass.upto.map(|upto| self.source(upto)).or(next.cursor.source);
         }
-        let (more, replayed_bytes) = (self.has_changes(&next), if replays { read_bytes } else { 0 });
-        if let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get_mut(&tag) {
+        let more = self.has_changes(&next);
+        let replayed_bytes = if replays { read_bytes } else { 0 };
+        if let Some(Op { kind: OpKind::Watch(op), .. }) = self.ops.get_mut(&tag) {
             op.answer = Some(Polled { changes: found, cursor: next.cursor, reset, more, replayed_bytes });
         }
         self.answer_poll(step, tag);
     }
 
     fn answer_poll(&mut self, step: &mut Step<'_>, tag: Tag) {
-        if let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get_mut(&tag)
+        if let Some(Op { kind: OpKind::Watch(op), .. }) = self.ops.get_mut(&tag)
             && op.writes == 0
             && let Some(answer) = op.answer.take()
         {
@@ -282,7 +290,7 @@ impl Node {
         if self.watches.log.is_idle() {
             return;
         }
-        for scope in Scope::around(key.keyspace, key.place(self.state.partition_bits)) {
+        for scope in Scope::around(key.keyspace, key.place(self.view.state.partition_bits)) {
             if self.watches.log.records(scope) {
                 self.log_change_in(step, scope, key);
             }
@@ -291,9 +299,9 @@ impl Node {
 
     fn log_change_in(&mut self, step: &mut Step<'_>, scope: Scope, key: &Key) {
         let source = Some(self.source(self.watches.log.head()));
-        let engine_key = key.engine_key(self.state.partition_bits).into();
-        for tag in self.watches.log.push(scope, engine_key, self.limits.change_log_bytes_max) {
-            let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get(&tag) else { continue };
+        let engine_key = key.engine_key(self.view.state.partition_bits).into();
+        for tag in self.watches.log.push(scope, engine_key, self.view.limits.change_log_bytes_max) {
+            let Some(Op { kind: OpKind::Watch(op), .. }) = self.ops.get(&tag) else { continue };
             let cursor = Cursor { source, ..self.cursor_at_head(&op.poll.span) };
             self.finish(step, tag, Ok(Polled::empty(cursor, true).into()));
         }
@@ -301,7 +309,7 @@ impl Node {
 
     /// Ends a watch request at its deadline: no change arrived, or reading the changes took too long.
     pub(crate) fn watch_timed_out(&mut self, step: &mut Step<'_>, tag: Tag) {
-        let Some(Op { kind: Kind::Watch(op), .. }) = self.ops.get(&tag) else { return };
+        let Some(Op { kind: OpKind::Watch(op), .. }) = self.ops.get(&tag) else { return };
         if !op.poll.waits {
             return self.reject_busy(step, tag);
         }
@@ -311,15 +319,16 @@ impl Node {
     }
 
     /// Fails the watch requests for partitions that this node has lost, and for dropped keyspaces.
-    pub(crate) fn watch_cluster(&mut self, step: &mut Step<'_>) {
-        let (state, me) = (&self.state, self.me);
+    pub(crate) fn end_lost_watches(&mut self, step: &mut Step<'_>) {
+        let state = &self.view.state;
+        let me = self.view.me;
         let is_lost = |(keyspace, partition)| {
             !state.keyspaces.contains_key(&keyspace) || !state.owners_of(partition, keyspace).read.contains(&me)
         };
         if !self.watches.log.close(is_lost) {
             return;
         }
-        let polls_lost = |op: &Op| matches!(&op.kind, Kind::Watch(op) if is_lost(op.poll.span.place()));
+        let polls_lost = |op: &Op| matches!(&op.kind, OpKind::Watch(op) if is_lost(op.poll.span.place()));
         let tags: Vec<Tag> = self.ops.iter().filter(|(_, op)| polls_lost(op)).map(|(tag, _)| *tag).collect();
         for tag in tags {
             self.finish(step, tag, Err(OpError::NoOwner));
@@ -330,7 +339,7 @@ impl Node {
     pub(crate) fn watch_tick(&mut self, now_us: MonoUs) {
         if now_us >= self.watches.sweep_at {
             self.watches.sweep_at = now_us + SWEEP_US;
-            self.watches.log.close_unpolled(now_us.saturating_sub(self.limits.deadline_max_ms * 1_000));
+            self.watches.log.close_unpolled(now_us.saturating_sub(self.view.limits.deadline_max_ms * 1_000));
         }
     }
 }

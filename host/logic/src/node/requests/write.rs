@@ -2,6 +2,8 @@
 //!
 //! [`WriteOp`] counts the acknowledgements. This module connects it to the node's clock, store and peers.
 
+mod sloppy;
+
 use super::dedup::DedupResult;
 use crate::cluster::{Keyspace, Nodes, PURGE_LEVEL};
 use crate::coordinator::put::{self, ReplicaSet, WriteOp};
@@ -12,8 +14,12 @@ use crate::model::id::{Dot, Epoch, Key, NodeId};
 use crate::model::impossible::impossible;
 use crate::model::time::Hlc;
 use crate::model::version::{Lineage, Version, value_digest};
-use crate::node::owner::OwnerWrite;
-use crate::node::{CheckedTime, Client, JobFor, Kind, Node, Op, Reading, Step, Waiter};
+use crate::node::placement::QuorumOptions;
+use crate::node::shared::clocks::{CheckedTime, ClockReading};
+use crate::node::shared::context::context;
+use crate::node::shared::jobs::JobFor;
+use crate::node::subsystems::local_store::OwnerWrite;
+use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::port::Policy;
 use crate::protocol::error::OpError;
 use crate::protocol::job::{Apply, ApplyAction};
@@ -56,7 +62,8 @@ impl ApplyInput {
             apply.action = ApplyAction::Rewrite(dot);
             // Merge the quorum read with the record of the replica that already applied the operation. Drop the
             // versions that either side has superseded.
-            let (theirs, seen_there) = (record.versions(), record.context());
+            let theirs = record.versions();
+            let seen_there = record.context();
             let has = |versions: &[Version], dot: Dot| versions.iter().any(|version| version.dot == dot);
             let new = theirs.iter().filter(|v| !context.covers(v.dot)).cloned().collect::<Vec<_>>();
             seen.retain(|v| !seen_there.covers(v.dot) || has(theirs, v.dot));
@@ -65,6 +72,22 @@ impl ApplyInput {
         }
         (Apply { seen, ..apply }, context, claim)
     }
+}
+
+/// The parts of a write that depend on the kind of its [`Update`].
+struct PreparedWrite {
+    /// `None` for a delete, and for a CRDT operation, whose value the local store computes.
+    value: Option<Bytes>,
+    expires_ms: u64,
+    superseded: Context,
+    apply: Option<Apply>,
+    receipt: Option<ReceiptId>,
+    /// The timestamp of a retried CRDT operation. Replicas reject older attempts.
+    claim: Option<Hlc>,
+    /// The epoch in which the request began.
+    began: Epoch,
+    /// Tells a retry from another write with the same request id.
+    write_hash: u64,
 }
 
 /// When the value of a put expires, in Unix milliseconds. Zero means never.
@@ -89,37 +112,27 @@ impl Node {
         update: Update,
     ) -> Result<(), OpError> {
         let now = self.check_coordinates(step.now)?;
-        let keyspace = self.keyspace(key.keyspace)?;
-        let (policy, durability) = (keyspace.policy(), request.durability.unwrap_or(keyspace.durability));
-        let replicas = self.replica_set(key, request.sloppy, (request.quorum, request.node_confirms))?;
-        let (mut value, mut expires_ms, mut superseded) = (None, 0, request.context.clone().unwrap_or_default());
-        let (mut apply, mut receipt, mut claim) = (None, None, None);
-        let mut began = self.state.epoch;
-        let write_hash = match update {
-            Update::Put(bytes) => {
-                expires_ms = expiry_ms(request, keyspace, now);
-                fingerprint(key, Some(value.insert(bytes)))
-            }
-            Update::Delete => fingerprint(key, None),
-            Update::Apply(..) if !replicas.owners.contains(&self.me) => return Err(self.lost_partition(request)),
-            Update::Apply(action, input) => {
-                receipt = request.request_id.map(|id| ReceiptId::of(id, key, &action.input()));
-                let write_hash = fingerprint(key, Some(&action.input()));
-                (expires_ms, began) = (expiry_ms(request, keyspace, now), input.began);
-                let (begun, seen, of_retry) = input.apply(self.new_apply(now, request, keyspace, action));
-                (apply, superseded, claim) = (Some(begun), seen, of_retry);
-                write_hash
-            }
-        };
+        let keyspace = self.view.keyspace(key.keyspace)?;
+        let policy = keyspace.policy();
+        let durability = request.durability.unwrap_or(keyspace.durability);
+        let replicas = self.replica_set(key, request.sloppy, QuorumOptions::of(request))?;
+        if matches!(update, Update::Apply(..)) && !replicas.owners.contains(&self.view.me) {
+            return Err(self.lost_partition(request));
+        }
+        let PreparedWrite { value, expires_ms, superseded, apply, receipt, claim, began, write_hash } =
+            self.prepare_write(now, request, keyspace, key, update);
         let version = self.new_version(step, value, expires_ms, policy, self.session_timestamp(request, key));
         let mut op = Box::new(WriteOp::new(key.clone(), (version, superseded), replicas, durability, policy));
         op.restores = request.origin.restores();
         if let Some(after) = request.backdated_after {
             self.backdate(&mut op, after)?;
         }
-        (op.sloppy, op.quorum, op.apply) = (request.sloppy, request.quorum, apply);
+        op.sloppy = request.sloppy;
+        op.quorum = request.quorum;
+        op.apply = apply;
         op.receipt = receipt.map(|id| (id, claim.unwrap_or(Hlc::ZERO)));
-        (op.began, op.is_operation) = (began, matches!(request.operation, Operation::Apply { .. }));
+        op.began = began;
+        op.is_operation = matches!(request.operation, Operation::Apply { .. });
         // Mark the request id as in progress only after all checks have passed. Otherwise a rejected request would
         // leave its id marked.
         // A backdated write needs no id: each attempt has the same timestamp.
@@ -143,10 +156,44 @@ impl Node {
                 }
             }
         }
-        let (tag, bytes) = (self.next_tag(), op.bytes());
-        self.insert_op(tag, Op { waiter, deadline, bytes, kind: Kind::Write { op, request: request_id } });
+        let tag = self.next_tag();
+        let bytes = op.bytes();
+        self.ops.insert(tag, Op { waiter, deadline, bytes, kind: OpKind::Write { op, request: request_id } });
         self.begin_write(step, tag);
         Ok(())
+    }
+
+    fn prepare_write(
+        &self,
+        now: CheckedTime,
+        request: &Request,
+        keyspace: &Keyspace,
+        key: &Key,
+        update: Update,
+    ) -> PreparedWrite {
+        let plain = |value: Option<Bytes>, expires_ms| PreparedWrite {
+            write_hash: fingerprint(key, value.as_ref()),
+            value,
+            expires_ms,
+            superseded: request.context.clone().unwrap_or_default(),
+            apply: None,
+            receipt: None,
+            claim: None,
+            began: self.view.state.epoch,
+        };
+        match update {
+            Update::Put(value) => plain(Some(value), expiry_ms(request, keyspace, now)),
+            Update::Delete => plain(None, 0),
+            Update::Apply(action, input) => {
+                let receipt = request.request_id.map(|id| ReceiptId::of(id, key, &action.input()));
+                let write_hash = fingerprint(key, Some(&action.input()));
+                let expires_ms = expiry_ms(request, keyspace, now);
+                let began = input.began;
+                let (apply, superseded, claim) = input.apply(self.new_apply(now, request, keyspace, action));
+                let apply = Some(apply);
+                PreparedWrite { value: None, expires_ms, superseded, apply, receipt, claim, began, write_hash }
+            }
+        }
     }
 
     /// Gives a write the timestamp directly after `after`, and makes it final.
@@ -154,7 +201,7 @@ impl Node {
     /// # Errors
     /// [`OpError::ConditionFailed`] if tombstone GC may have purged a later delete of the key.
     fn backdate(&self, op: &mut WriteOp, after: Hlc) -> Result<(), OpError> {
-        if after < self.timestamp_lower_bound(self.place_of(&op.key).1) {
+        if after < self.gc.timestamp_lower_bound(&self.view, self.view.place_of(&op.key).1) {
             return Err(OpError::ConditionFailed { current: None });
         }
         op.resume(op.version.clone().backdated(&op.key, after), true);
@@ -168,7 +215,7 @@ impl Node {
             connection: request.connection,
             wall_ms: now.unix_ms(),
             keeps_expiry: request.ttl_ms.or(request.expires_ms).is_none() && keyspace.ttl_ms == 0,
-            with_lineage: self.state.level >= PURGE_LEVEL,
+            with_lineage: self.view.state.level >= PURGE_LEVEL,
             ..Apply::new(action)
         }
     }
@@ -184,7 +231,7 @@ impl Node {
 
     /// Continues a write whose earlier attempt ended with an unknown outcome. The retry reuses that attempt's version,
     /// so that the write takes effect only once.
-    fn continue_attempt(&mut self, now: Reading, op: &mut WriteOp, earlier: WriteIdentity) {
+    fn continue_attempt(&mut self, now: ClockReading, op: &mut WriteOp, earlier: WriteIdentity) {
         let WriteIdentity { dot, written, epoch, expires_ms, ordered, skipped } = earlier;
         if op.policy.typed() {
             if let Some(apply) = op.apply.as_mut().filter(|_| dot.counter != 0) {
@@ -194,13 +241,14 @@ impl Node {
             // The client reuses a request id, but its causal context covers the version that this id already wrote. So
             // the client has read that version and now overwrites it. This is a new write, and must not reuse the
             // earlier dot.
-        } else if self.accepts_epoch(epoch) {
+        } else if self.view.accepts_epoch(epoch) {
             op.resume(Version { dot, written, epoch, expires_ms, ..op.version.clone() }, ordered);
             op.supersede_skipped(skipped);
         } else {
             // Owners now refuse writes from the first attempt's epoch. So write a new version, with a later timestamp
             // that wins over the first attempt.
-            let (written, dot) = (self.timestamp(now, written), if op.policy.causal { dot } else { op.version.dot });
+            let written = self.timestamp(now, written);
+            let dot = if op.policy.causal { dot } else { op.version.dot };
             op.resume(Version { dot, written, ..op.version.clone() }, false);
             op.supersede_skipped(skipped);
         }
@@ -209,10 +257,10 @@ impl Node {
     /// Sends a new or restarted write to its owners. A sloppy write also starts its timer for turning to fallback
     /// nodes.
     fn begin_write(&mut self, step: &mut Step<'_>, tag: Tag) {
-        let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get_mut(&tag) else { return impossible() };
-        op.ring_digest = self.ring_digests.of(op.version.epoch);
+        let Some(Op { kind: OpKind::Write { op, .. }, .. }) = self.ops.get_mut(&tag) else { return impossible() };
+        op.ring_digest = self.view.ring_digests.of(op.version.epoch);
         if op.is_sloppy() {
-            self.hedges.insert((step.now.mono_us + self.limits.fallback_after_ms * 1_000, tag));
+            self.ops.hedges.insert((step.now.mono_us + self.view.limits.fallback_after_ms * 1_000, tag));
         }
         self.send_write(step, tag, None);
         self.call_fallbacks(step, tag);
@@ -230,12 +278,12 @@ impl Node {
     ) -> Version {
         let written = self.timestamp(step.now, above);
         let digest = value_digest(value.as_deref());
-        let unallocated = Dot { node: self.me, incarnation: self.incarnation, counter: 0 };
+        let unallocated = Dot { node: self.view.me, incarnation: self.view.incarnation, counter: 0 };
         let dot = if policy.causal { unallocated } else { self.next_dot() };
         Version {
             dot,
             written,
-            epoch: self.state.epoch,
+            epoch: self.view.state.epoch,
             expires_ms,
             digest,
             value,
@@ -248,9 +296,12 @@ impl Node {
     ///
     /// A write without a dot goes only to the local store, which allocates one. It is not resent until then.
     pub(crate) fn send_write(&mut self, step: &mut Step<'_>, tag: Tag, only: Option<NodeId>) {
-        let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
-        let (me, busy) = (self.me, self.store_refuses(self.place_of(&op.key)));
-        let Some(Op { kind: Kind::Write { op, .. }, waiter, .. }) = self.ops.get_mut(&tag) else { return impossible() };
+        let Some(Op { kind: OpKind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
+        let me = self.view.me;
+        let busy = self.store_refuses(self.view.place_of(&op.key));
+        let Some(Op { kind: OpKind::Write { op, .. }, waiter, .. }) = self.ops.get_mut(&tag) else {
+            return impossible();
+        };
         let only = if op.lacks_dot() {
             if only.is_some() {
                 return;
@@ -266,19 +317,23 @@ impl Node {
         } else {
             only
         };
-        let (durability, policy, ring_digest, ordered) = (op.durability, op.policy, op.ring_digest, op.is_ordered());
+        let durability = op.durability;
+        let policy = op.policy;
+        let ring_digest = op.ring_digest;
+        let ordered = op.is_ordered();
         // After the client has its reply, send the write as a repair, so that owners with a newer version don't refuse
         // it. That refusal only serves to order a write after those already acknowledged.
         let fresh = *waiter != Waiter::Replied;
         let plain = OwnerWrite::plain(op.key.clone(), op.version.clone(), op.superseded.clone(), fresh, durability);
-        let (receipt, restores) = (op.receipt.map(|(id, _)| id), op.restores);
+        let receipt = op.receipt.map(|(id, _)| id);
+        let restores = op.restores;
         let write = OwnerWrite { apply: op.apply.clone(), receipt, ordered, restores, ..plain };
         let owners: Nodes = op.unanswered().filter(|owner| only.is_none_or(|only| only == *owner)).collect();
         let mut refused = false;
         for (write, owner) in repeat_n(write, owners.len()).zip(owners) {
-            if owner == self.me && busy {
+            if owner == self.view.me && busy {
                 refused = true;
-            } else if owner == self.me {
+            } else if owner == self.view.me {
                 self.write_local(step, JobFor::Own(tag), write, policy);
             } else {
                 let OwnerWrite { key, version, superseded, fresh, durability, receipt, .. } = write;
@@ -300,7 +355,7 @@ impl Node {
         // Count the local store's refusal only after sending to the peers. Otherwise it could end the operation before
         // they get the write.
         if refused {
-            self.on_written(step, tag, self.me, &WriteOutcome::Refused(Refused::Busy));
+            self.on_written(step, tag, self.view.me, &WriteOutcome::Refused(Refused::Busy));
         }
     }
 
@@ -309,8 +364,10 @@ impl Node {
     /// The same message type also answers hint deliveries, read repairs, and duplicate checks for retried CRDT
     /// operations. This function passes those answers to their handlers.
     pub(crate) fn on_written(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, outcome: &WriteOutcome) {
-        let Some(Op { kind: Kind::Write { op, .. }, waiter, .. }) = self.ops.get_mut(&tag) else {
-            if !self.dedup_answered(step, tag, owner, outcome) && !self.hint_answered(step, tag, owner, outcome) {
+        let Some(Op { kind: OpKind::Write { op, .. }, waiter, .. }) = self.ops.get_mut(&tag) else {
+            if !self.dedup_answered(step, tag, owner, outcome)
+                && !self.hints.on_answer(&mut context!(self, step), tag, owner, outcome)
+            {
                 self.repair_answered(tag);
             }
             return;
@@ -335,8 +392,8 @@ impl Node {
             put::Next::Wait => self.call_fallbacks(step, tag),
             put::Next::Merge => self.send_write(step, tag, Some(owner)),
             put::Next::Retimestamp { above } => self.retimestamp(step, tag, above),
-            put::Next::AwaitEpoch { epoch } if epoch > self.state.epoch => {
-                self.awaiting_epoch.insert(tag, epoch);
+            put::Next::AwaitEpoch { epoch } if epoch > self.view.state.epoch => {
+                self.ops.awaiting_epoch.insert(tag, epoch);
             }
             put::Next::AwaitEpoch { .. } => self.retimestamp(step, tag, Hlc::ZERO),
             // The key's owners changed during the write, so the acknowledgements may be from former owners. Restart the
@@ -352,19 +409,20 @@ impl Node {
     /// The version gets a new dot, except in a causal keyspace. There a client may already have overwritten this write,
     /// and a new dot would bring the value back as a sibling.
     pub(crate) fn retimestamp(&mut self, step: &mut Step<'_>, tag: Tag, above: Hlc) {
-        let Some(Op { kind: Kind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
+        let Some(Op { kind: OpKind::Write { op, .. }, .. }) = self.ops.get(&tag) else { return };
         if op.version.is_backdated() {
             // With a later timestamp, it could replace a client's write.
             return self.finish(step, tag, Err(op.timed_out()));
         }
-        let replicas = self.replica_set(&op.key, op.sloppy, (op.quorum, Some(op.zones_min())));
+        let replicas =
+            self.replica_set(&op.key, op.sloppy, QuorumOptions { quorum: op.quorum, zones_min: Some(op.zones_min()) });
         // Only an owner can allocate a dot. So a write that still needs its dot requires this node to be an owner.
-        let can_proceed = |replicas: &ReplicaSet| !op.lacks_dot() || replicas.owners.contains(&self.me);
+        let can_proceed = |replicas: &ReplicaSet| !op.lacks_dot() || replicas.owners.contains(&self.view.me);
         let replicas = match replicas {
             Ok(replicas) if can_proceed(&replicas) => replicas,
             // The keyspace was dropped, so any copy of this write that an owner stored is deleted too. Report a
             // definite failure, not an unknown outcome.
-            Err(error @ OpError::UnknownKeyspace(id)) if self.state.is_dropped(id) => {
+            Err(error @ OpError::UnknownKeyspace(id)) if self.view.state.is_dropped(id) => {
                 return self.finish(step, tag, Err(error));
             }
             // Owners may have stored the earlier attempt of this write. So report an unknown outcome, whatever the
@@ -373,19 +431,20 @@ impl Node {
             Ok(_) => return self.finish(step, tag, Err(OpError::NoDot { refused: Refused::NotOwner.to_string() })),
             Err(error) => return self.finish(step, tag, Err(error)),
         };
-        let Some(mut taken) = self.remove_op(tag) else { return impossible() };
-        let Kind::Write { op, .. } = &mut taken.kind else { return impossible() };
+        let Some(mut taken) = self.ops.remove(tag) else { return impossible() };
+        let OpKind::Write { op, .. } = &mut taken.kind else { return impossible() };
         let Version { value, expires_ms, .. } = op.version.clone();
         // The new timestamp must also exceed the previous attempt's timestamp. That timestamp may be ahead of this
         // node's clock.
         let mut version = self.new_version(step, value, expires_ms, op.policy, above.max(op.version.written));
         if op.policy.causal {
-            (version.dot, version.lineage) = (op.version.dot, op.version.lineage);
+            version.dot = op.version.dot;
+            version.lineage = op.version.lineage;
         }
         op.restart(version, replicas);
         self.stats.retimestamps += 1;
         let tag = self.next_tag();
-        self.insert_op(tag, taken);
+        self.ops.insert(tag, taken);
         self.begin_write(step, tag);
     }
 }

@@ -37,7 +37,7 @@ fn refusal(solo: &mut Solo, ahead_ms: u64, clock: Clocks) -> Option<WriteOutcome
     let version = version(2, 1, Hlc::from_ms(solo.now.wall_ms + ahead_ms), Some("v"));
     let mut message = write_of(&key("k"), version, true);
     if let Message::Write { ring_digest, .. } = &mut message {
-        *ring_digest = solo.node.state.ring_digest();
+        *ring_digest = solo.node.view.state.ring_digest();
     }
     match &solo.feed(Input::Peer { from: N2, clock, message })[..] {
         [Effect::Disk(Job::Write(_))] => None,

@@ -101,13 +101,13 @@ fn a_request_is_forwarded_at_most_once() {
     let out = owner.written(helper, write_tag, WriteOutcome::Stored);
     let [(to, Message::Forwarded { reply: answer, .. })] = &sends(&out)[..] else { panic!("{out:?}") };
     assert_eq!((*to, answer.is_ok()), (sender, true));
-    let out = solo.receive(NodeId(owner.node.me.0), Message::Forwarded { tag: *tag, reply: answer.clone() });
+    let out = solo.receive(NodeId(owner.node.view.me.0), Message::Forwarded { tag: *tag, reply: answer.clone() });
     assert_eq!(reply(&out), Some(answer.clone()));
 
     // A non-owner that receives a forwarded request coordinates the request itself. Forwarding again could cause a loop
     // if the nodes' rings differ.
     let mut lost = Solo::member(sender.0, &state);
-    let out = lost.receive(owner.node.me, forward);
+    let out = lost.receive(owner.node.view.me, forward);
     let asked: Vec<NodeId> = sends(&out).into_iter().map(|(to, _)| to).collect();
     assert_eq!(asked, owners(&state, &key("k")));
     assert!(sends(&out).iter().all(|(_, message)| matches!(message, Message::Write { fresh: true, .. })), "{out:?}");

@@ -284,7 +284,7 @@ fn pending_hints_survive_a_restart() {
     let sent = fixture.link(true);
     assert_eq!(values(&sent), [b"1", b"2"]);
     sent.iter().for_each(|(tag, _)| drop(fixture.answer(*tag, STORED)));
-    assert!(fixture.solo.node.has_no_hints() && fixture.disk.hints().is_empty());
+    assert!(fixture.solo.node.hints.is_empty() && fixture.disk.hints().is_empty());
 }
 
 #[test]

@@ -62,7 +62,7 @@ fn an_early_message_waits_for_its_epoch() {
     assert!(matches!(solo.set_state(&state)[..], [Effect::Disk(Job::Read(_))]));
     state.epoch = Epoch(3);
     assert!(matches!(solo.set_state(&state)[..], [Effect::Disk(Job::Write(_))]));
-    assert!(solo.node.early.is_empty());
+    assert!(solo.node.early.messages.is_empty());
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn queued_large_values_are_bounded_in_bytes() {
     assert_eq!(outcome(&write(&mut solo, 2)), refused(Refused::Busy));
     state.epoch = Epoch(2);
     solo.set_state(&state);
-    assert_eq!((solo.node.early_bytes, solo.node.jobs.large_bytes()), (0, 20_000));
+    assert_eq!((solo.node.early.bytes, solo.node.jobs.large_bytes()), (0, 20_000));
 }
 
 #[test]

@@ -147,7 +147,7 @@ fn an_operation_whose_outcome_is_unknown_is_not_applied_again() {
     let out = solo.feed(Input::Peer { from: sends(&out)[0].0, clock, message });
     assert!(matches!(reply(&out), Some(Err(OpError::Timeout { write: true, .. }))), "{out:?}");
     solo.submit(view());
-    solo.node.limits.operations_max = 1;
+    solo.node.view.limits.operations_max = 1;
     assert!(matches!(solo.refusal(apply("a")), Err(OpError::Timeout { write: true, .. })));
     let new = Request { request_id: Some(8), ..apply("a") };
     assert!(matches!(solo.refusal(new), Err(OpError::Busy { .. })), "a new request id has no earlier attempt");

@@ -142,7 +142,7 @@ fn the_number_of_lingering_reads_is_bounded() {
         solo.feed(done(own_read(&first), Outcome::Found(record(new()))));
         assert!(reply(&solo.found(peer, tag(&first), digest(new()))).is_some(), "lingering blocks no new read");
     }
-    assert_eq!((solo.node.ops.len(), solo.node.lingering), (1, 1));
+    assert_eq!((solo.node.ops.tags().len(), solo.node.ops.lingering()), (1, 1));
 }
 
 #[test]

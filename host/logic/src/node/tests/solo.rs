@@ -93,7 +93,7 @@ impl Solo {
         | Message::StoreHint { ring_digest, .. }
         | Message::Read { ring_digest, .. } = &mut message
         {
-            *ring_digest = self.node.state.ring_digest();
+            *ring_digest = self.node.view.state.ring_digest();
         }
         self.receive_raw(from, message)
     }
@@ -131,14 +131,16 @@ impl Solo {
     /// Whether the node has replied to all requests. Operations may still wait for late answers of slow owners.
     pub(super) fn is_idle(&self) -> bool {
         let node = &self.node;
-        let empty = node.operations() == 0 && node.deadlines.len() == node.lingering && node.awaiting_epoch.is_empty();
-        empty && node.early.is_empty() && node.ops_bytes == 0
+        let empty = node.operations() == 0
+            && node.ops.deadlines().len() == node.ops.lingering()
+            && node.ops.awaiting_epoch.is_empty();
+        empty && node.early.messages.is_empty() && node.ops.unreplied_bytes() == 0
     }
 
     /// Whether the node has finished all work on requests, including read repairs and waiting for slow owners.
     pub(super) fn is_quiet(&self) -> bool {
         let node = &self.node;
-        self.is_idle() && node.ops.is_empty() && node.lingering_bytes == 0 && node.repairs.len() == 0
+        self.is_idle() && node.ops.tags().is_empty() && node.ops.lingering_bytes() == 0 && node.repairs.len() == 0
     }
 }
 

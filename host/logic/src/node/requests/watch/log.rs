@@ -52,14 +52,14 @@ struct Feed {
     /// The sequence number from which this feed is complete: it holds every change of its watched keys from that number
     /// on.
     first: u64,
-    entries: VecDeque<Entry>,
+    entries: VecDeque<LoggedChange>,
     /// The watch requests that wait for a change, each with its key range.
     waiting: Vec<(Tag, Span)>,
     polled_us: MonoUs,
 }
 
 #[derive(Debug)]
-pub(super) struct Entry {
+pub(super) struct LoggedChange {
     pub(super) position: u64,
     pub(super) engine_key: Bytes,
 }
@@ -95,7 +95,7 @@ impl ChangeLog {
 
     /// Returns the change log's entries for a key range, starting at the sequence number `position`. `None` if some of
     /// those entries are not in the log.
-    pub(super) fn since<'a>(&'a self, span: &'a Span, position: u64) -> Option<impl Iterator<Item = &'a Entry>> {
+    pub(super) fn since<'a>(&'a self, span: &'a Span, position: u64) -> Option<impl Iterator<Item = &'a LoggedChange>> {
         let feed = self.feeds.get(&Scope::of(span)).filter(|feed| (feed.first..=self.head).contains(&position))?;
         let at = feed.entries.partition_point(|entry| entry.position < position);
         Some(feed.entries.range(at..).filter(|entry| span.contains(&entry.engine_key)))
@@ -122,7 +122,7 @@ impl ChangeLog {
         let woken: Vec<Tag> = woken.map(|(tag, _)| tag).collect();
         self.waiting -= woken.len();
         self.bytes += ENTRY_BYTES + engine_key.len();
-        feed.entries.push_back(Entry { position: self.head, engine_key });
+        feed.entries.push_back(LoggedChange { position: self.head, engine_key });
         self.order.push_back(scope);
         self.head += 1;
         while self.bytes > bytes_max

@@ -1,0 +1,49 @@
+//! Tells the attempts of a linearizable write apart, so that a key can refuse each copy that it may have applied.
+//!
+//! The first node notes when a client's first attempt arrives. That time travels with every copy that nodes make.
+//! [`crate::model::trail::Forgotten`] compares it with the writes that the key no longer lists.
+
+use crate::cluster::ATTEMPTS_LEVEL;
+use crate::coordinator::retry::{plausible_made_ms, uuid_v7};
+use crate::model::trail::{Arrival, Attempt, CLIENT_CLOCK_ERROR_MS};
+use crate::node::shared::clocks::CheckedTime;
+use crate::node::{Node, Step};
+use crate::protocol::request::Request;
+
+/// A forwarded write that is older than this many milliseconds has probably been taken over meanwhile.
+const DELAYED_MS: u64 = 2_000;
+
+impl Node {
+    /// Prepares a write that comes directly from a client. Nodes repeat it by themselves, so it needs an id.
+    pub(super) fn identify_write(&mut self, step: &Step<'_>, request: &mut Request) {
+        if request.request_id.is_none() {
+            let random = [(); 2].map(|()| u128::from(self.serial.random_below(u64::MAX)));
+            request.request_id = Some(uuid_v7(self.view.cluster_time(step.now).unix_ms(), random[0] << 64 | random[1]));
+        }
+        // Without a time, a take-over counts as a client's retry. The key then decides by the request id alone.
+        let now = self.view.check_clock(step.now).ok();
+        request.first_arrived_ms = now.filter(|_| !request.retried).map(CheckedTime::unix_ms);
+    }
+
+    /// Classifies the copy of a write that this node is about to coordinate.
+    pub(super) fn arrival_of(&self, request: &Request, now: CheckedTime) -> Arrival {
+        let now_ms = now.unix_ms();
+        let skew_ms = self.view.limits.clock_offset_max_ms;
+        let mut at_ms = request.first_arrived_ms.unwrap_or(now_ms);
+        let id_ms = request.request_id.and_then(|id| plausible_made_ms(id, at_ms));
+        let is_old = id_ms.is_some_and(|id_ms| at_ms.saturating_sub(id_ms) >= CLIENT_CLOCK_ERROR_MS);
+        if self.view.state.level < ATTEMPTS_LEVEL {
+            // A coordinator of an earlier release records the time in the id, or else that of its own clock.
+            at_ms = id_ms.unwrap_or(at_ms.saturating_sub(if request.retried { 2 * skew_ms } else { 0 }));
+        }
+        let is_delayed = now_ms.saturating_sub(at_ms) >= DELAYED_MS.max(2 * skew_ms);
+        let attempt = match (request.retried, request.first_arrived_ms) {
+            _ if is_old => Attempt::Retried,
+            (true, None) => Attempt::Retried,
+            (true, Some(_)) => Attempt::TakenOver,
+            (false, _) if is_delayed => Attempt::TakenOver,
+            (false, _) => Attempt::First,
+        };
+        Arrival { attempt, at_ms, id_ms }
+    }
+}

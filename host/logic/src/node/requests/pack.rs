@@ -1,0 +1,215 @@
+//! Serves the reads of a backup ([`crate::protocol::pack`]) as an owner.
+//!
+//! The owner first compares the partition with N - W other owners. Together they include one of any W owners that have
+//! acknowledged a write. The owner remembers these comparisons, so the backup's further requests need none.
+
+use crate::model::id::{NodeId, PartitionId};
+use crate::model::impossible::impossible;
+use crate::model::time::Hlc;
+use crate::node::shared::context::context;
+use crate::node::shared::jobs::JobFor;
+use crate::node::subsystems::comparison::{FullComparisons, Pair, SyncPurpose};
+use crate::node::{Client, Node, Op, OpKind, SHORT_RETRY_DIVISOR, Step, Waiter};
+use crate::protocol::answer::Answer;
+use crate::protocol::error::OpError;
+use crate::protocol::event::Effect;
+use crate::protocol::job::{Job, PackJob, PackOutcome};
+use crate::protocol::message::Tag;
+use crate::protocol::operation::Operation;
+use crate::protocol::pack::{Pack, Packed};
+use crate::protocol::request::Request;
+use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+/// The maximum number of comparisons that a node remembers. A forgotten comparison is repeated.
+const COMPARED_MAX: usize = 16_384;
+
+/// A backup's request that waits for comparisons or for the disk.
+#[derive(Debug)]
+pub(crate) struct PackOp {
+    pack: Pack,
+    stage: PackStage,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum PackStage {
+    Compare,
+    Read,
+    /// The records did not match their digests, so the writer thread reads them again.
+    Recheck,
+}
+
+/// The comparisons that this node has finished for backups in the current epoch, each with the id of its attempt.
+#[derive(Debug, Default)]
+pub(crate) struct Packs {
+    compared: BTreeSet<(u64, Pair)>,
+}
+
+/// The comparisons that an owner still needs before it may answer.
+struct ComparisonProgress {
+    done: usize,
+    needed: usize,
+    /// The owners that were not compared yet.
+    open: Vec<NodeId>,
+}
+
+impl Node {
+    pub(crate) fn start_pack(&mut self, step: &mut Step<'_>, (waiter, deadline): Client, pack: &Pack) {
+        let tag = self.next_tag();
+        let op = PackOp { pack: pack.clone(), stage: PackStage::Compare };
+        self.ops.insert(tag, Op { waiter, deadline, bytes: 0, kind: OpKind::Pack(Box::new(op)) });
+        self.advance_pack(step, tag);
+    }
+
+    /// Returns the comparisons that `pack` still needs.
+    ///
+    /// # Errors
+    /// If this node can't serve the request, however often it compares.
+    fn comparison_progress(&self, Pack { attempt, span, .. }: &Pack) -> Result<ComparisonProgress, OpError> {
+        self.view.keyspace(span.keyspace)?;
+        let owners = self.view.state.owners_of(span.partition, span.keyspace);
+        let is_admitted = self.view.incarnation.0 != 0 && self.view.state.has_living(self.view.me);
+        if !is_admitted || !owners.read.contains(&self.view.me) {
+            return Err(OpError::NoOwner);
+        }
+        // Scrub takes a damaged record out of the digests, so a backup would not even ask for it.
+        if self.scrub.may_lack_writes_in(span.partition, self.view.state.partition_bits) {
+            return Err(self.damage(span.partition));
+        }
+        let others =
+            owners.read.iter().copied().filter(|owner| *owner != self.view.me && self.view.state.has_living(*owner));
+        let is_compared = |owner: &NodeId| self.packs.compared.contains(&(*attempt, (span.partition, *owner)));
+        let (done, open): (Vec<NodeId>, Vec<NodeId>) = others.partition(is_compared);
+        let w = usize::from(owners.w[0].min(owners.w[1]));
+        let needed = owners.read.len().saturating_sub(w).min(done.len() + open.len());
+        Ok(ComparisonProgress { done: done.len(), needed, open })
+    }
+
+    /// Starts the next comparison for a backup's request, or its read if it needs no more comparisons.
+    pub(crate) fn advance_pack(&mut self, step: &mut Step<'_>, tag: Tag) {
+        let Some(Op { kind: OpKind::Pack(op), .. }) = self.ops.get(&tag) else { return };
+        let (attempt, place @ (_, partition)) = (op.pack.attempt, op.pack.span.place());
+        let progress = match self.comparison_progress(&op.pack) {
+            _ if op.stage != PackStage::Compare => return,
+            Ok(progress) => progress,
+            Err(error) => return self.pack_elsewhere(step, tag, error),
+        };
+        let reachable: Vec<NodeId> =
+            progress.open.iter().copied().filter(|owner| self.view.is_linked(*owner)).collect();
+        if progress.done + reachable.len() < progress.needed {
+            return self.pack_elsewhere(step, tag, self.uncompared(partition, &progress));
+        }
+        if progress.done >= progress.needed && !self.store_refuses(place) {
+            return self.read_pack(step, tag, PackStage::Read);
+        }
+        let (running, idle): (Vec<NodeId>, Vec<NodeId>) =
+            reachable.iter().partition(|owner| self.anti_entropy.is_running((partition, **owner)));
+        if progress.done + running.len() < progress.needed {
+            // Choose at random, so that one failing owner can't block the backup.
+            let owner = idle[self.serial.random_below(idle.len() as u64) as usize];
+            let comparable = self.gc.comparable_epoch(&self.view, partition);
+            self.anti_entropy.start_full(
+                &mut context!(self, step),
+                (partition, owner),
+                SyncPurpose::Pack(attempt),
+                comparable,
+            );
+        }
+        self.ops.hedges.insert((step.now.mono_us + self.view.limits.move_retry_ms * 1_000 / SHORT_RETRY_DIVISOR, tag));
+    }
+
+    fn read_pack(&mut self, step: &mut Step<'_>, tag: Tag, stage: PackStage) {
+        let job = self.new_job(JobFor::Own(tag));
+        let Some(Op { kind: OpKind::Pack(op), .. }) = self.ops.get_mut(&tag) else { return impossible() };
+        op.stage = stage;
+        let pack = op.pack.clone();
+        let bytes_max = self.view.limits.page_bytes_max;
+        let job = PackJob { job, pack, bytes_max, is_exclusive: stage == PackStage::Recheck };
+        step.out.push(Effect::Disk(Job::Pack(Box::new(job))));
+    }
+
+    /// Handles a comparison for a backup that has succeeded.
+    pub(crate) fn pack_compared(&mut self, step: &Step<'_>, attempt: u64, pair: Pair) {
+        if self.packs.compared.len() >= COMPARED_MAX {
+            self.packs.compared.clear();
+        }
+        self.packs.compared.insert((attempt, pair));
+        // Wake the requests of other partitions too, because they may wait for a free anti-entropy session.
+        self.ops
+            .hedge_now(step.now.mono_us, |op| matches!(&op.kind, OpKind::Pack(op) if op.stage == PackStage::Compare));
+    }
+
+    /// Forgets all comparisons. A new epoch may bring other owners or quorums.
+    pub(crate) fn forget_packs(&mut self) {
+        self.packs.compared.clear();
+    }
+
+    /// Handles the result of the disk job of a backup's request.
+    pub(crate) fn on_packed(&mut self, step: &mut Step<'_>, tag: Tag, outcome: PackOutcome) {
+        let Some(Op { kind: OpKind::Pack(op), .. }) = self.ops.get(&tag) else { return };
+        let partition = op.pack.span.partition;
+        // This node may have lost the partition during the read, and may have begun to delete its records.
+        match self.comparison_progress(&op.pack).map(|_| outcome) {
+            Ok(PackOutcome::Packed(packed)) => {
+                let clock = self.timestamp(step.now, Hlc::ZERO);
+                self.finish(step, tag, Ok(Answer::Packed(Box::new(Packed { clock, ..packed }))));
+            }
+            Ok(PackOutcome::Mismatch) if op.stage == PackStage::Read => self.read_pack(step, tag, PackStage::Recheck),
+            Ok(PackOutcome::Mismatch) => {
+                self.with_scrub(step, |scrub, cx, neighbors| scrub.start_requested(cx, neighbors, Some(partition)));
+                self.pack_elsewhere(step, tag, self.damage(partition));
+            }
+            Ok(PackOutcome::Damaged | PackOutcome::Failed) => self.pack_elsewhere(step, tag, self.damage(partition)),
+            Err(error) => self.pack_elsewhere(step, tag, error),
+        }
+    }
+
+    /// Passes a backup's request to another owner. It fails with `error` if it was forwarded here, or no owner is left.
+    fn pack_elsewhere(&mut self, step: &mut Step<'_>, tag: Tag, error: OpError) {
+        let Some(Op { waiter, deadline, kind: OpKind::Pack(op), .. }) = self.ops.remove(tag) else {
+            return impossible();
+        };
+        let place = op.pack.span.place();
+        let request = Request::new(Operation::Pack(Box::new(op.pack)));
+        let tried = BTreeSet::from([self.view.me]);
+        if matches!(waiter, Waiter::Peer { .. })
+            || self.forward(step, (waiter, deadline), request, place, tried).is_err()
+        {
+            self.reply(step, waiter, Err(error));
+        }
+    }
+
+    /// The error for a backup's request that has reached its deadline.
+    pub(crate) fn pack_timed_out(&self, op: &PackOp) -> OpError {
+        match self.comparison_progress(&op.pack) {
+            Ok(progress) if progress.done < progress.needed => self.uncompared(op.pack.span.partition, &progress),
+            Ok(_) => OpError::Busy { operations: self.operations() as u64 },
+            Err(error) => error,
+        }
+    }
+
+    fn uncompared(
+        &self,
+        partition: PartitionId,
+        ComparisonProgress { done, needed, open }: &ComparisonProgress,
+    ) -> OpError {
+        let open: Vec<String> = open.iter().map(ToString::to_string).collect();
+        OpError::NotPacked(format!(
+            "{} has compared partition {} with {done} of {needed} required owners, so acknowledged writes could be \
+             missing. Check {} with `mks doctor`",
+            self.view.me,
+            partition.0,
+            open.join(" and ")
+        ))
+    }
+
+    fn damage(&self, partition: PartitionId) -> OpError {
+        OpError::NotPacked(format!(
+            "the disk of {} returns wrong records of partition {}. `mks scrub` repairs them from other owners",
+            self.view.me, partition.0
+        ))
+    }
+}

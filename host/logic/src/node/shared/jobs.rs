@@ -1,0 +1,104 @@
+//! Tracks this node's unfinished disk jobs.
+
+use crate::model::id::NodeId;
+use crate::protocol::job::JobId;
+use crate::protocol::message::Tag;
+use alloc::collections::BTreeMap;
+
+/// Only values above this size count towards the memory limit of disk jobs. Smaller values need no accounting, because
+/// the number of jobs is limited.
+const LARGE_BYTES: usize = 4 << 10;
+
+/// Identifies which part of the node gets the outcome of a disk job. Hinted handoff has no variant here, because it
+/// tracks and limits its own jobs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum JobFor {
+    /// Disk I/O for an operation that this node coordinates, or for a read repair.
+    Own(Tag),
+    /// A request that a peer coordinates, and that this node serves as a replica.
+    Peer {
+        node: NodeId,
+        tag: Tag,
+    },
+    /// A disk write on behalf of a watch request. It copies versions that this node lacks from other owners. The watch
+    /// request waits for the write.
+    Watch(Tag),
+    /// An anti-entropy session that this node started, or that it serves for another owner.
+    Sync(Tag),
+    /// The disk job serves a Paxos request, or stores the bound of the Paxos promises.
+    Acceptor,
+    Scrub,
+    Move,
+    Gc,
+}
+
+impl JobFor {
+    /// Whether this is a background job, for which no client waits. Such jobs don't count towards the limit on client
+    /// jobs.
+    const fn is_background(self) -> bool {
+        matches!(self, Self::Sync(_) | Self::Scrub | Self::Move | Self::Gc)
+    }
+
+    const fn is_for_peer(self) -> bool {
+        matches!(self, Self::Peer { .. } | Self::Acceptor)
+    }
+}
+
+/// The unfinished disk jobs of a node.
+#[derive(Debug, Default)]
+pub(crate) struct Jobs {
+    running: BTreeMap<JobId, JobFor>,
+    in_background: usize,
+    for_peers: usize,
+    /// The value size in bytes of each running write job whose value is larger than [`LARGE_BYTES`].
+    large: BTreeMap<JobId, usize>,
+    large_bytes: usize,
+}
+
+impl Jobs {
+    pub(crate) fn insert(&mut self, job: JobId, origin: JobFor) {
+        self.in_background += usize::from(origin.is_background());
+        self.for_peers += usize::from(origin.is_for_peer());
+        self.running.insert(job, origin);
+    }
+
+    /// Adds the size of a value to the memory total of pending disk writes, until the write `job` ends. Ignores values
+    /// of up to [`LARGE_BYTES`].
+    pub(crate) fn note_value(&mut self, job: JobId, bytes: usize) {
+        if bytes > LARGE_BYTES {
+            self.large_bytes += bytes;
+            self.large.insert(job, bytes);
+        }
+    }
+
+    pub(crate) fn remove(&mut self, job: JobId) -> Option<JobFor> {
+        let origin = self.running.remove(&job)?;
+        self.in_background -= usize::from(origin.is_background());
+        self.for_peers -= usize::from(origin.is_for_peer());
+        self.large_bytes -= self.large.remove(&job).unwrap_or(0);
+        Some(origin)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.running.len()
+    }
+
+    /// The number of unfinished disk jobs that serve client requests, whichever node coordinates those requests.
+    pub(crate) fn for_clients(&self) -> usize {
+        self.running.len() - self.in_background
+    }
+
+    /// The number of unfinished disk jobs that this node runs as an owner, for requests that others may coordinate.
+    pub(crate) const fn for_peers(&self) -> usize {
+        self.for_peers
+    }
+
+    pub(crate) const fn large_bytes(&self) -> usize {
+        self.large_bytes
+    }
+
+    /// Whether all disk jobs up to and including `job` have ended.
+    pub(crate) fn have_ended_up_to(&self, job: JobId) -> bool {
+        self.running.first_key_value().is_none_or(|(oldest, _)| *oldest > job)
+    }
+}

@@ -1,0 +1,137 @@
+//! What a node knows about itself, the cluster and its peers.
+
+use super::pace::Pace;
+use super::ring_digests::RingDigests;
+use crate::cluster::gossip::{GossipSettings, Membership};
+use crate::cluster::{Keyspace, State};
+use crate::coordinator::put::ReplicaSet;
+use crate::coordinator::votes::Votes;
+use crate::model::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
+use crate::model::limits::Limits;
+use crate::model::time::Hlc;
+use crate::model::version::Version;
+use crate::protocol::error::OpError;
+use crate::protocol::job::HintId;
+use crate::protocol::message::Message;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
+
+/// What this node knows about a peer: its connection state, its clock and its release.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Peer {
+    pub(crate) linked: bool,
+    /// The peer's wall clock minus this node's, in milliseconds, as of the peer's last message.
+    pub(crate) clock_offset_ms: i64,
+    /// This node's wall clock minus its monotonic clock at the peer's last message, if any, in milliseconds. Used to
+    /// detect a later jump of the wall clock.
+    pub(crate) clock_base_ms: Option<i64>,
+    /// The feature level of the peer's release. `None` until the peer reports it.
+    pub(crate) level: Option<u32>,
+    /// Whether the connection broke after the peer's last message. If so, the peer may have restarted, and may now run
+    /// another release.
+    pub(crate) may_have_restarted: bool,
+    /// The highest Paxos ballot that the peer has promised, as of its latest anti-entropy answer.
+    pub(crate) promised: Hlc,
+}
+
+/// A node's identity and settings, and what it knows about the cluster. Subsystems can only read it.
+#[derive(Debug)]
+pub(crate) struct NodeView {
+    pub(crate) me: NodeId,
+    /// A random id that identifies this run of the node's process.
+    pub(crate) boot_id: u128,
+    /// This process's incarnation: a number that the cluster assigns each time the node starts. Zero until it is
+    /// assigned. The node coordinates no writes until then.
+    pub(crate) incarnation: Incarnation,
+    pub(crate) limits: Limits,
+    pub(crate) gossip: GossipSettings,
+    /// The seed for all random choices that the node makes.
+    pub(crate) seed: u64,
+    /// The latest cluster state from the epoch log: members, keyspaces and the ring.
+    pub(crate) state: Arc<State>,
+    /// Digests of the current and the previous ring, to detect a peer with a different ring.
+    pub(crate) ring_digests: RingDigests,
+    /// The connection state, the clock offset and the feature level of each peer.
+    pub(crate) peers: BTreeMap<NodeId, Peer>,
+    /// The failure detector (SWIM gossip). `None` after startup, until this node has registered with the cluster.
+    pub(crate) membership: Option<Membership>,
+    pub(crate) pace: Pace,
+}
+
+impl NodeView {
+    /// The highest feature level that a peer's release supports. `None` until the peer reports it.
+    pub(crate) fn level_of(&self, node: NodeId) -> Option<u32> {
+        self.peers.get(&node)?.level
+    }
+
+    /// Whether a member is known to run a release that supports this feature level.
+    pub(crate) fn supports(&self, node: NodeId, level: u32) -> bool {
+        let reports = |peer: &Peer| !peer.may_have_restarted && peer.level >= Some(level);
+        level <= self.state.level || node == self.me || self.peers.get(&node).is_some_and(reports)
+    }
+
+    /// Whether a member has reported that its release does not support this feature level.
+    pub(crate) fn is_below(&self, node: NodeId, level: u32) -> bool {
+        self.level_of(node).is_some_and(|reported| reported < level)
+    }
+
+    pub(crate) fn is_alive(&self, node: NodeId) -> bool {
+        self.membership.as_ref().is_some_and(|m| m.is_alive(node))
+    }
+
+    pub(crate) fn is_linked(&self, node: NodeId) -> bool {
+        self.peers.get(&node).is_some_and(|p| p.linked)
+    }
+
+    /// Whether `node` is this node, or is connected and alive according to gossip.
+    pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
+        node == self.me || self.is_linked(node) && self.is_alive(node)
+    }
+
+    pub(crate) fn keyspace(&self, id: KeyspaceId) -> Result<&Keyspace, OpError> {
+        self.state.keyspaces.get(&id).ok_or(OpError::UnknownKeyspace(id))
+    }
+
+    pub(crate) fn place_of(&self, key: &Key) -> (KeyspaceId, PartitionId) {
+        (key.keyspace, key.place(self.state.partition_bits).partition)
+    }
+
+    /// Whether owners still accept client reads and writes from `epoch`. A coordinator may be one epoch behind.
+    pub(crate) fn accepts_epoch(&self, epoch: Epoch) -> bool {
+        epoch.0.saturating_add(1) >= self.state.epoch.0
+    }
+
+    /// The id of the hint that stores `version` for `owner`.
+    pub(crate) fn hint_id(&self, owner: NodeId, key: &Key, version: &Version) -> HintId {
+        let partition = key.place(self.state.partition_bits).partition;
+        HintId { owner, partition, epoch: version.epoch, written: version.written, dot: version.dot }
+    }
+
+    /// Whether `votes` counts the answers of exactly the nodes that own `key` now.
+    pub(crate) fn is_for_current_owners(&self, key: &Key, votes: &Votes) -> bool {
+        self.voters(key).is_ok_and(|now| now == *votes.replicas())
+    }
+
+    /// The other owners of a partition, except those declared dead. Empty if this node is not an owner.
+    pub(crate) fn other_owners(&self, partition: PartitionId) -> BTreeSet<NodeId> {
+        let owners = self.state.all_owners(partition, self.state.widest());
+        if !owners.contains(&self.me) {
+            return BTreeSet::new();
+        }
+        owners.into_iter().filter(|owner| *owner != self.me && self.state.has_living(*owner)).collect()
+    }
+
+    /// The owners that vote on `key` in the current ring, with the keyspace's own quorum.
+    pub(crate) fn voters(&self, key: &Key) -> Result<ReplicaSet, OpError> {
+        self.keyspace(key.keyspace)?;
+        let (keyspace, partition) = self.place_of(key);
+        Ok(ReplicaSet::of(self.state.owners_of(partition, keyspace), None))
+    }
+
+    /// Whether a message can go to a peer now. A request needs a connection.
+    ///
+    /// An answer is always sent, because a request can arrive before this node is notified of the connection.
+    pub(crate) fn can_send(&self, to: NodeId, message: &Message) -> bool {
+        self.is_linked(to) || message.is_answer()
+    }
+}

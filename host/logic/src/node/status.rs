@@ -1,0 +1,99 @@
+//! What a node reports about its subsystems and its clock, for status pages and metrics.
+
+use super::Node;
+use super::subsystems::anti_entropy::SyncStats;
+use super::subsystems::hints::NeedsSync;
+use super::subsystems::scrub::{DiskFault, ScrubStats};
+use super::subsystems::tombstone_gc::GcProgress;
+use crate::model::id::{Key, NodeId};
+use crate::model::time::{MonoUs, Now};
+use crate::protocol::job::HintCount;
+use crate::replica::moves::Moving;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+impl Node {
+    /// Scrub statistics since this process started.
+    #[must_use]
+    pub fn scrub_stats(&self) -> ScrubStats {
+        self.scrub.stats()
+    }
+
+    /// Anti-entropy statistics since this process started.
+    #[must_use]
+    pub fn sync_stats(&self) -> SyncStats {
+        self.anti_entropy.stats()
+    }
+
+    /// Returns, for each other owner, the number of partitions that await repair by anti-entropy. A partition counts if
+    /// a write was missed and no hint was stored for that write.
+    #[must_use]
+    pub fn needs_comparison(&self) -> BTreeMap<NodeId, u32> {
+        self.anti_entropy.needs_comparison()
+    }
+
+    /// Keys on which the owners still disagree after repeated comparisons.
+    #[must_use]
+    pub fn disputed_keys(&self, now: MonoUs) -> Vec<Key> {
+        self.anti_entropy.disputed_keys(&self.view, now)
+    }
+
+    /// Returns the keys on which owners keep disagreeing despite anti-entropy. Each key is returned only once.
+    pub fn take_disputed_keys(&mut self) -> Vec<Key> {
+        self.anti_entropy.take_disputed_keys()
+    }
+
+    /// This node's progress in tombstone GC.
+    #[must_use]
+    pub fn gc_progress(&self) -> GcProgress {
+        self.gc.progress(&self.view)
+    }
+
+    /// The latest faults of this node's disk, the oldest first.
+    pub fn disk_faults(&self) -> impl Iterator<Item = &DiskFault> {
+        self.scrub.disk_faults()
+    }
+
+    /// The number and size of the pending hints for each owner, for status output.
+    pub fn hints(&self) -> impl Iterator<Item = (NodeId, HintCount)> + '_ {
+        self.hints.pending()
+    }
+
+    /// Returns the partitions whose hints were dropped since the last call.
+    pub fn take_needs_sync(&mut self) -> NeedsSync {
+        self.hints.take_needs_sync()
+    }
+
+    /// This node's clock skew, if it exceeds the limit against more than half of the peers. The node then coordinates
+    /// no writes.
+    ///
+    /// The result is the largest offset in milliseconds, and positive if this node is ahead.
+    #[must_use]
+    pub fn clock_off(&self, now: Now) -> Option<i64> {
+        self.view.clock_off(now)
+    }
+
+    /// The Unix time in milliseconds up to which values have expired, for the server's work outside the logic.
+    #[must_use]
+    pub fn expired_ms(&self, now: Now) -> u64 {
+        self.view.expired_ms(now)
+    }
+
+    /// Whether this node can check its clock for skew: it has received a peer's clock, or no other member is up.
+    #[must_use]
+    pub fn can_check_clock(&self) -> bool {
+        self.view.can_check_clock()
+    }
+
+    /// The highest feature level that a peer's release supports. `None` until the peer reports it.
+    #[must_use]
+    pub fn level_of(&self, node: NodeId) -> Option<u32> {
+        self.view.level_of(node)
+    }
+
+    /// The partitions that are moving to or from this node.
+    #[must_use]
+    pub fn moves(&self) -> Vec<Moving> {
+        self.moves.status(&self.view)
+    }
+}

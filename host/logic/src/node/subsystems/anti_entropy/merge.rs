@@ -1,0 +1,73 @@
+//! Stores the records that anti-entropy has received from another owner.
+
+use super::{AntiEntropy, SyncNeighbors};
+use crate::index::digest::{Age, Range};
+use crate::model::context::Context;
+use crate::model::id::Key;
+use crate::model::record::Record;
+use crate::model::time::Hlc;
+use crate::model::version::Version;
+use crate::node::shared::context::NodeContext;
+use crate::node::shared::jobs::JobFor;
+use crate::node::subsystems::local_store::{OwnerWrite, admit_key, submit_write};
+use crate::port::Durability;
+use crate::protocol::message::Tag;
+use alloc::vec::Vec;
+
+impl AntiEntropy {
+    /// Passes the records that anti-entropy received to the writer thread. Returns the number of writes submitted, and
+    /// the number of versions skipped because this node is not allowed to store them.
+    pub(super) fn merge_records(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        neighbors: &mut SyncNeighbors<'_>,
+        tag: Tag,
+        range: Range,
+        records: Vec<(Key, Record)>,
+    ) -> (usize, usize) {
+        let mut jobs = 0;
+        let mut left_out = 0;
+        for (key, record) in records {
+            let place = key.place(cx.view.state.partition_bits);
+            let durability = cx.view.state.keyspaces.get(&key.keyspace).map(|keyspace| keyspace.durability);
+            let admitted =
+                if place.partition == range.partition { admit_key(cx, neighbors.moves, &key).ok() } else { None };
+            let Some((policy, durability)) = admitted.zip(durability) else {
+                left_out += record.versions().len();
+                continue;
+            };
+            // If anti-entropy keeps repairing the same record, the conflict resolver may be nondeterministic. Count
+            // such repairs only for resolver plugins, because the built-in resolvers are tested with each release.
+            if policy.role.resolves_on_write() && cx.view.state.plugins.contains_key(&policy.resolver) {
+                let period_us = cx.view.limits.sync_period_ms * 1_000;
+                self.disputes.note(cx.now.mono_us, period_us, &key, &record);
+            }
+            // Flush the records received for a partition move. The sender deletes its own copy once this node reports
+            // that it has the partition.
+            let durability = if range.age == Age::Any { Durability::Sync } else { durability };
+            let replaces = neighbors.scrub.distrusts(place);
+            let (versions, superseded) = record.into_parts();
+            let all = versions.len();
+            let is_valid = |v: &Version| v.epoch <= cx.view.state.epoch && v.written <= Hlc::LAST;
+            let taken: Vec<Version> = versions.into_iter().filter(is_valid).collect();
+            left_out += all - taken.len();
+            jobs += taken.len();
+            let mut beside = Vec::new();
+            for version in taken {
+                let key = key.clone();
+                let dot = version.dot;
+                let plain = OwnerWrite::plain(key, version, Context::default(), false, durability);
+                // Each received version is a separate write. Attach the record's superseded dots only to the last of
+                // these writes. The dots delete old versions, which must stay until all their replacements are stored.
+                let asked = if beside.len() + 1 == all && !superseded.is_empty() {
+                    OwnerWrite { replaces, superseded: superseded.clone(), required_dots: beside.clone(), ..plain }
+                } else {
+                    OwnerWrite { replaces, ..plain }
+                };
+                beside.push(dot);
+                submit_write(cx, neighbors.acceptor, JobFor::Sync(tag), asked, policy);
+            }
+        }
+        (jobs, left_out)
+    }
+}

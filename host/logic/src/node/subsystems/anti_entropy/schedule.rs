@@ -1,0 +1,94 @@
+//! Schedules the tasks of anti-entropy.
+
+use super::{AntiEntropy, IN_PROGRESS, RETRIES_MAX, SyncNeighbors, WaitingFor};
+use crate::model::time::MonoUs;
+use crate::node::shared::context::NodeContext;
+use crate::node::shared::view::NodeView;
+use crate::node::subsystems::agenda::{self, Due};
+use crate::node::subsystems::comparison::Pair;
+use crate::node::subsystems::tombstone_gc::TombstoneGc;
+use crate::protocol::message::Tag;
+
+#[derive(Debug)]
+pub(super) enum Task {
+    /// Send a request that the rate limit has delayed.
+    SendRequest(Tag),
+    /// Abort an anti-entropy comparison that has timed out.
+    GiveUp(Tag),
+    /// The task of running anti-entropy on a partition with a peer, after this node or the peer missed writes.
+    CompareMissing(Pair),
+    /// The task of starting an anti-entropy comparison that was explicitly requested or needs a retry. The number is
+    /// its index in the queue of such comparisons.
+    CompareDemanded(usize),
+    /// Start the periodic comparison of a partition with another owner.
+    ComparePeriodic { due: MonoUs, pair: Pair },
+}
+
+impl AntiEntropy {
+    /// All pending anti-entropy tasks. Of those that are due, the first in the list runs first.
+    pub(super) fn agenda(&self, view: &NodeView, gc: &TombstoneGc) -> impl Iterator<Item = Due<Task>> {
+        let within_budget = self.budget.ready_at(view.limits.sync_bytes_per_second);
+        let running = self.running.iter().map(move |(tag, running)| match running.waits {
+            WaitingFor::Budget(_) => Due { at: within_budget, task: Task::SendRequest(*tag) },
+            WaitingFor::Disk(_) | WaitingFor::Answer(_) => Due { at: running.deadline, task: Task::GiveUp(*tag) },
+        });
+        running.chain(self.next_comparisons(view, gc).into_iter().flatten())
+    }
+
+    /// Returns the scheduled tasks that each start an anti-entropy comparison. Returns `None` if `sync_sessions_max`
+    /// comparisons are already running.
+    fn next_comparisons(&self, view: &NodeView, gc: &TombstoneGc) -> Option<impl Iterator<Item = Due<Task>>> {
+        if self.running.len() >= view.limits.sync_sessions_max {
+            return None;
+        }
+        let missing = self.next_missed_write(view).map(|(at, pair)| Due { at, task: Task::CompareMissing(pair) });
+        let demands = self.demands.ready(|pair| self.is_ready(view, gc, pair));
+        let demanded = demands.map(|(index, at)| Due { at, task: Task::CompareDemanded(index) });
+        let periodic = self.due.first().map(|(at, pair)| {
+            let task = Task::ComparePeriodic { due: *at, pair: *pair };
+            Due { at: *at, task }
+        });
+        Some(missing.into_iter().chain(demanded).chain(periodic))
+    }
+
+    pub(super) fn next_due(&self, view: &NodeView, gc: &TombstoneGc, now: MonoUs) -> Option<Task> {
+        agenda::next_due(self.agenda(view, gc), now)
+    }
+
+    pub(super) fn run_task(&mut self, cx: &mut NodeContext<'_>, neighbors: &mut SyncNeighbors<'_>, task: Task) {
+        match task {
+            Task::SendRequest(tag) => {
+                let running = self.running.get_mut(&tag);
+                let waits = running.map(|running| core::mem::replace(&mut running.waits, WaitingFor::Disk(0)));
+                if let Some(WaitingFor::Budget(ask)) = waits {
+                    self.send_request(cx, tag, ask);
+                }
+            }
+            Task::GiveUp(tag) => self.fail(cx, neighbors, tag),
+            Task::CompareMissing(pair) => {
+                self.missing.set(pair, IN_PROGRESS);
+                self.start(cx, neighbors.gc, pair, Some(RETRIES_MAX));
+            }
+            Task::CompareDemanded(index) => self.start_demanded(cx, neighbors.gc, index),
+            Task::ComparePeriodic { due, pair } => {
+                self.due.remove(&(due, pair));
+                if cx.view.is_linked(pair.1) && self.is_ready(cx.view, neighbors.gc, &pair) {
+                    self.start(cx, neighbors.gc, pair, None);
+                } else {
+                    self.reschedule(cx, pair);
+                }
+            }
+        }
+    }
+
+    fn start_demanded(&mut self, cx: &mut NodeContext<'_>, gc: &TombstoneGc, index: usize) {
+        let Some((pair, retries)) = self.demands.take(index) else { return };
+        if cx.view.is_linked(pair.1) {
+            self.start(cx, gc, pair, Some(retries));
+            return;
+        }
+        self.stats.failed += 1;
+        self.stats.given_up += 1;
+        self.end_missed_write_repair(cx.view, cx.now.mono_us, pair, false);
+    }
+}

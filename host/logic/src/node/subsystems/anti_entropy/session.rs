@@ -1,0 +1,201 @@
+//! Runs the comparisons that this node initiates: connects each session to the other owner and to the disk.
+
+use super::{AntiEntropy, Comparison, RemainingWork, SyncNeighbors, WaitingFor, lacks_plugin};
+use crate::index::digest::{Age, Range};
+use crate::model::id::{Epoch, NodeId};
+use crate::model::impossible::impossible;
+use crate::node::shared::context::NodeContext;
+use crate::node::shared::jobs::JobFor;
+use crate::node::subsystems::comparison::{Pair, SyncPurpose};
+use crate::node::subsystems::tombstone_gc::TombstoneGc;
+use crate::protocol::event::Effect;
+use crate::protocol::exchange::{Found, SyncAnswer, SyncAsk, Work};
+use crate::protocol::job::{CompareJob, Job};
+use crate::protocol::message::{Message, Tag, WriteOutcome};
+use crate::replica::sync::{Session, SyncAction};
+use alloc::collections::VecDeque;
+
+impl AntiEntropy {
+    pub(super) fn start(&mut self, cx: &mut NodeContext<'_>, gc: &TombstoneGc, pair: Pair, demanded: Option<u8>) {
+        // Postpone anti-entropy while this node lacks a resolver plugin. A comparison would only report that the
+        // owners' plugins differ.
+        if demanded.is_none() && cx.view.state.keyspaces.values().any(|keyspace| lacks_plugin(keyspace, cx.resolve)) {
+            return self.reschedule(cx, pair);
+        }
+        let now = cx.now.mono_us;
+        let quiet = cx.view.limits.sync_quiet_ms * 1_000;
+        let last_write = self.last_write.get(&pair.0);
+        let mut ages: VecDeque<Age> = Age::ALL.into();
+        if demanded.is_none() && last_write.is_some_and(|at| at + quiet > now) {
+            ages.pop_back();
+        }
+        self.next_age(cx, gc, pair, RemainingWork { ages, demanded, is_refused: false });
+    }
+
+    pub(super) fn next_age(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        gc: &TombstoneGc,
+        pair: Pair,
+        mut remaining: RemainingWork,
+    ) {
+        let (Some(age), Some(&copies_min)) = (remaining.ages.pop_front(), self.pairs.get(&pair)) else {
+            self.end_missed_write_repair(cx.view, cx.now.mono_us, pair, !remaining.is_refused);
+            self.reschedule(cx, pair);
+            return;
+        };
+        let Some(purged) = gc.comparable_epoch(cx.view, pair.0) else {
+            self.end_missed_write_repair(cx.view, cx.now.mono_us, pair, false);
+            self.reschedule(cx, pair);
+            return;
+        };
+        let epoch = cx.view.state.epoch;
+        let closed = Epoch(0);
+        let range = Range { partition: pair.0, copies_min, epoch, age, purged, closed };
+        self.start_session(cx, pair, range, remaining, None);
+    }
+
+    pub(super) fn start_session(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        pair: Pair,
+        range: Range,
+        remaining: RemainingWork,
+        purpose: Option<SyncPurpose>,
+    ) {
+        let tag = cx.serial.tag();
+        let nonce = cx.serial.random_below(u64::MAX);
+        let plugins_hash = Self::plugins_hash(cx.view, cx.resolve, range.copies_min);
+        let bits = cx.view.state.partition_bits;
+        let (session, turn) = Session::new(range, plugins_hash, nonce, cx.view.limits.sync_steps_max, bits);
+        let session = if matches!(purpose, Some(SyncPurpose::HandOver(_))) { session.push_only() } else { session };
+        let deadline = cx.now.mono_us + cx.view.limits.sync_answer_ms * 1_000;
+        let missed = 0;
+        let waits = WaitingFor::Disk(0);
+        self.running.insert(tag, Comparison { pair, remaining, purpose, session, missed, waits, deadline });
+        // Every session begins by reading the local digests.
+        let SyncAction::Work(work) = turn else { return impossible() };
+        Self::start_read(cx, tag, work);
+    }
+
+    fn advance(&mut self, cx: &mut NodeContext<'_>, neighbors: &mut SyncNeighbors<'_>, tag: Tag, turn: SyncAction) {
+        let Some(running) = self.running.get_mut(&tag) else { return };
+        running.deadline = cx.now.mono_us + cx.view.limits.sync_answer_ms * 1_000;
+        let range = running.session.range();
+        match turn {
+            SyncAction::Ask(ask) => {
+                if self.budget.is_ready(cx.now.mono_us, cx.view.limits.sync_bytes_per_second) {
+                    self.send_request(cx, tag, ask);
+                } else {
+                    running.waits = WaitingFor::Budget(ask);
+                }
+            }
+            SyncAction::Work(work) => {
+                running.waits = WaitingFor::Disk(0);
+                Self::start_read(cx, tag, work);
+            }
+            SyncAction::Merge(records) => {
+                running.waits = WaitingFor::Disk(0);
+                let (jobs, missed) = self.merge_records(cx, neighbors, tag, range, records);
+                match self.running.get_mut(&tag) {
+                    Some(running) if jobs > 0 => (running.waits, running.missed) = (WaitingFor::Disk(jobs), missed),
+                    Some(running) => {
+                        let turn = running.session.merged(missed);
+                        self.advance(cx, neighbors, tag, turn);
+                    }
+                    None => {}
+                }
+            }
+            SyncAction::Done(end) => self.finish(cx, neighbors, tag, end),
+        }
+    }
+
+    pub(super) fn send_request(&mut self, cx: &mut NodeContext<'_>, tag: Tag, ask: SyncAsk) {
+        let rate = cx.view.pace.rate(cx.view.limits.sync_bytes_per_second, cx.view.limits.background_percent_min);
+        let Some(running) = self.running.get_mut(&tag) else { return };
+        self.budget.spend(cx.now.mono_us, ask.bytes(), rate);
+        running.deadline = cx.now.mono_us + cx.view.limits.sync_answer_ms * 1_000;
+        running.waits = WaitingFor::Answer(ask.clone());
+        let peer = running.pair.1;
+        let ring_digest = cx.view.ring_digests.of(cx.view.state.epoch);
+        cx.send(peer, Message::Sync { tag, ring_digest, ask });
+    }
+
+    pub(super) fn start_read(cx: &mut NodeContext<'_>, tag: Tag, work: Work) {
+        let job = cx.new_job(JobFor::Sync(tag));
+        let bytes_max = cx.view.limits.sync_message_bytes_max;
+        cx.out.push(Effect::Disk(Job::Compare(CompareJob { job, work, bytes_max })));
+    }
+
+    /// Handles the other owner's response. Ignores a response that no comparison waits for.
+    pub(crate) fn on_answer(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        neighbors: &mut SyncNeighbors<'_>,
+        from: NodeId,
+        tag: Tag,
+        answer: SyncAnswer,
+    ) {
+        let Some(running) = self.running.get_mut(&tag).filter(|running| running.pair.1 == from) else {
+            return;
+        };
+        if !matches!(running.waits, WaitingFor::Answer(_)) {
+            return;
+        }
+        let WaitingFor::Answer(ask) = core::mem::replace(&mut running.waits, WaitingFor::Disk(0)) else {
+            return impossible();
+        };
+        let rate = cx.view.pace.rate(cx.view.limits.sync_bytes_per_second, cx.view.limits.background_percent_min);
+        self.budget.spend(cx.now.mono_us, answer.bytes(), rate);
+        let turn = running.session.answered(&ask, answer);
+        self.retag(cx, neighbors, tag, turn);
+    }
+
+    /// Gives an anti-entropy session a new request id (tag), and runs the session's next step. A late or duplicate
+    /// response has the old tag, and so matches no request.
+    fn retag(&mut self, cx: &mut NodeContext<'_>, neighbors: &mut SyncNeighbors<'_>, tag: Tag, turn: SyncAction) {
+        let next = cx.serial.tag();
+        if let Some(running) = self.running.remove(&tag) {
+            self.running.insert(next, running);
+        }
+        self.advance(cx, neighbors, next, turn);
+    }
+
+    /// Handles the result of a disk read for a comparison that this node initiated or serves.
+    pub(crate) fn on_read(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        neighbors: &mut SyncNeighbors<'_>,
+        tag: Tag,
+        found: Found,
+    ) {
+        if self.served.contains_key(&tag) {
+            self.serve_found(cx, neighbors.acceptor, tag, found);
+        } else if let Some(running) = self.running.get_mut(&tag) {
+            let turn = running.session.found(found);
+            self.advance(cx, neighbors, tag, turn);
+        }
+    }
+
+    /// Handles the result of storing one version that anti-entropy received from another owner.
+    pub(crate) fn on_written(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        neighbors: &mut SyncNeighbors<'_>,
+        tag: Tag,
+        outcome: &WriteOutcome,
+    ) {
+        if self.served.contains_key(&tag) {
+            self.serve_written(cx, tag, outcome);
+        } else if let Some(running) = self.running.get_mut(&tag)
+            && let WaitingFor::Disk(left @ 1..) = &mut running.waits
+        {
+            running.missed += usize::from(!outcome.is_stored());
+            *left -= 1;
+            if *left == 0 {
+                let turn = running.session.merged(core::mem::take(&mut running.missed));
+                self.advance(cx, neighbors, tag, turn);
+            }
+        }
+    }
+}

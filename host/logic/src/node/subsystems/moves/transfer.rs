@@ -1,0 +1,187 @@
+//! Transfers the records of a moving partition: fetches them from old owners, or hands them over to new ones.
+
+use super::{JobPurpose, MoveNeighbors, Moves};
+use crate::model::id::{NodeId, PartitionId};
+use crate::node::shared::context::NodeContext;
+use crate::node::shared::view::NodeView;
+use crate::node::subsystems::comparison::{Pair, SyncPurpose};
+use crate::protocol::exchange::SyncRefused;
+use crate::protocol::job::MoveWork;
+use crate::replica::moves::{MoveError, Phase, Way};
+use crate::replica::sync::{End, SessionStats};
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+impl Moves {
+    /// For each replication factor N, returns a partition's old owners and how many of them to fetch from. That is
+    /// normally N - W + 1, enough to overlap every write quorum.
+    pub(super) fn sources(view: &NodeView, partition: PartitionId) -> Vec<(Vec<NodeId>, usize)> {
+        let mut least: BTreeMap<u8, u8> = BTreeMap::new();
+        for (id, keyspace) in &view.state.keyspaces {
+            if view.state.gains(view.me, partition, *id) {
+                let w = least.entry(keyspace.n).or_insert(keyspace.w);
+                *w = (*w).min(keyspace.w);
+            }
+        }
+        let group = |(n, w): (u8, u8)| {
+            let old = view.state.owners(partition, n);
+            let others = old.iter().copied().filter(|owner| *owner != view.me);
+            let owners: Vec<NodeId> = others.filter(|owner| view.state.has_living(*owner)).collect();
+            // A new owner must fetch the partition from N - W + 1 old owners. When the replication factor changes, this
+            // node may itself be an old owner. Its own copy then counts as one of them.
+            let needed = usize::from(n + 1 - w) - usize::from(old.contains(&view.me));
+            (owners.clone(), needed.min(owners.len()))
+        };
+        least.into_iter().map(group).collect()
+    }
+
+    /// Returns the owners to hand a partition over to, for the replication factor `copies`. Also returns how many must
+    /// receive it before this node may delete its copy.
+    pub(super) fn targets(view: &NodeView, partition: PartitionId, copies: u8) -> (Vec<NodeId>, usize) {
+        let keyspaces = view.state.keyspaces.keys().filter(|id| view.state.copies_max(**id) == copies);
+        let w = keyspaces.filter_map(|id| view.state.copies(*id)).map(|(now, next)| now.w.max(next.w)).max();
+        (view.state.owners(partition, copies).to_vec(), usize::from(w.unwrap_or(0)))
+    }
+
+    /// Fetches a partition that this node gains, by running anti-entropy with one old owner per call. Once the node has
+    /// synced with enough old owners to overlap every write quorum, flushes the fetched records to disk.
+    pub(super) fn fetch(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        neighbors: &mut dyn MoveNeighbors,
+        partition: PartitionId,
+    ) {
+        let now = cx.now.mono_us;
+        let Some(one) = self.incoming.get(&partition).filter(|_| !self.is_dropping(partition, 0)) else {
+            self.postpone(cx.view, now, partition, Way::In, None);
+            return;
+        };
+        let mut missing = Vec::new();
+        for (owners, needed) in Self::sources(cx.view, partition) {
+            let (done, open): (Vec<NodeId>, Vec<NodeId>) = owners.iter().partition(|o| one.compared.contains(o));
+            if done.len() < needed {
+                missing.extend(open);
+            }
+        }
+        if missing.is_empty() {
+            if !neighbors.store_inherited_promises(cx) {
+                return self.postpone(cx.view, now, partition, Way::In, None);
+            }
+            self.set_phase(Way::In, partition, Phase::Flushing);
+            self.start_job(cx, JobPurpose::Flush { change: self.change, partition }, MoveWork::Flush);
+            return;
+        }
+        // Any of these owners can supply the partition. Vary their order, so that one failing owner can't block the
+        // fetch.
+        let offset = cx.serial.last() as usize % missing.len();
+        missing.rotate_left(offset);
+        self.compare_with(cx, neighbors, partition, missing, SyncPurpose::Fetch);
+    }
+
+    /// Starts sending a partition that this node no longer owns to one of its current owners. This node keeps its copy
+    /// until enough owners have the partition, and for a limited time after that.
+    pub(super) fn hand_over(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        neighbors: &mut dyn MoveNeighbors,
+        partition: PartitionId,
+    ) {
+        let Some(one) = self.outgoing.get(&partition) else { return };
+        if !cx.jobs.have_ended_up_to(one.barrier) {
+            // Postpone the handover: a write that this node accepted while it was an owner may not be on disk yet.
+            self.postpone(cx.view, cx.now.mono_us, partition, Way::Out, None);
+            return;
+        }
+        match self.pending_targets(cx.view, partition) {
+            Some((copies, mut open)) => {
+                let offset = cx.serial.last() as usize % open.len().max(1);
+                open.rotate_left(offset);
+                self.compare_with(cx, neighbors, partition, open, SyncPurpose::HandOver(copies));
+            }
+            None => self.retain(cx, partition),
+        }
+    }
+
+    fn compare_with(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        neighbors: &mut dyn MoveNeighbors,
+        partition: PartitionId,
+        nodes: Vec<NodeId>,
+        purpose: SyncPurpose,
+    ) {
+        let now = cx.now.mono_us;
+        let way = if purpose == SyncPurpose::Fetch { Way::In } else { Way::Out };
+        let there = nodes.iter().copied().find(|node| cx.view.is_linked(*node));
+        let Some(node) = there else {
+            let error = nodes.first().map(|node| MoveError::Unreachable(*node));
+            self.postpone(cx.view, now, partition, way, error);
+            return;
+        };
+        self.set_phase(way, partition, Phase::Comparing(node));
+        if let Some(progress) = self.progress(way, partition) {
+            // This node has found a reachable owner, so clear any `Unreachable` error from the move's status.
+            progress.error = progress.error.filter(|error| !matches!(error, MoveError::Unreachable(_)));
+        }
+        if !neighbors.start_comparison(cx, (partition, node), purpose) {
+            // The partition's transfer can't start yet, so retry later. For example, anti-entropy may be comparing this
+            // partition with the same owner.
+            self.set_phase(way, partition, Phase::Waiting);
+            self.postpone(cx.view, now, partition, way, None);
+        }
+    }
+
+    /// Handles the end of an anti-entropy comparison that transferred the records of a moving partition. `end` is
+    /// `None` after a timeout, a lost connection or an epoch change.
+    pub(crate) fn on_compared(
+        &mut self,
+        cx: &NodeContext<'_>,
+        (partition, node): Pair,
+        purpose: SyncPurpose,
+        end: Option<End>,
+        tally: SessionStats,
+    ) {
+        let now = cx.now.mono_us;
+        let way = if purpose == SyncPurpose::Fetch { Way::In } else { Way::Out };
+        // Ignore the result of a comparison that the move no longer waits for, such as one from an earlier ring change.
+        let Some(progress) = self.progress(way, partition).filter(|p| p.phase == Phase::Comparing(node)) else {
+            return;
+        };
+        progress.bytes += tally.bytes;
+        progress.records += if way == Way::In { tally.received } else { tally.sent };
+        let error = match end {
+            Some(End::Clean | End::Repaired) => {
+                progress.phase = Phase::Waiting;
+                progress.at = now;
+                progress.error = None;
+                match purpose {
+                    SyncPurpose::Fetch => {
+                        if let Some(one) = self.incoming.get_mut(&partition) {
+                            one.compared.insert(node);
+                        }
+                    }
+                    // `node` has received all keyspaces with a replication factor of `copies` or more, so mark it as
+                    // done for all those factors. A higher factor only adds owners, so `node` is an owner at each.
+                    SyncPurpose::HandOver(copies) => {
+                        if let Some(one) = self.outgoing.get_mut(&partition) {
+                            one.copies.range_mut(copies..).for_each(|(_, given)| given.extend([node]));
+                        }
+                    }
+                    SyncPurpose::Gc(_) | SyncPurpose::Pack(_) => {}
+                }
+                None
+            }
+            None | Some(End::StepLimit | End::Refused(SyncRefused::OtherEpoch(_) | SyncRefused::Busy)) => {
+                self.postpone(cx.view, now, partition, way, None);
+                None
+            }
+            Some(End::Partial) => Some(MoveError::Partial(node)),
+            Some(End::PluginDrift) => Some(MoveError::PluginDrift(node)),
+            Some(End::Unready) => Some(MoveError::Store),
+            Some(End::Refused(_) | End::InvalidAnswer) => Some(MoveError::Failed(node)),
+        };
+        if error.is_some() {
+            self.postpone(cx.view, now, partition, way, error);
+        }
+    }
+}

@@ -1,0 +1,423 @@
+//! Runs Paxos rounds as the proposer for keys of linearizable keyspaces.
+//!
+//! A node runs one round for each key at a time. A round serves all requests that were waiting when it began:
+//!
+//! 1. *Prepare*: a majority of the owners promise a new ballot, and report their versions.
+//! 2. *Decide*: [`replica::decide`] applies the requests to the version with the highest ballot.
+//! 3. *Accept*: a majority stores the resulting version. The clients then get their replies.
+//!
+//! Step 3 also asks for the next promise, so the key's next round can skip step 1. A round that changes nothing skips
+//! step 3, provided that a majority has accepted the version.
+
+mod promise_cache;
+mod endings;
+
+use super::Subsystem;
+use super::hints::Hints;
+use super::tombstone_gc::TombstoneGc;
+use crate::cluster::{ATTEMPTS_LEVEL, RingDigest};
+use crate::coordinator::quorum::Verdict;
+use crate::coordinator::votes::Votes;
+use crate::index::digest::key_hash;
+use crate::model::id::{Epoch, Key, NodeId};
+use crate::model::impossible::impossible;
+use crate::model::time::{Hlc, MonoUs};
+use crate::model::version::Version;
+use crate::node::op_table::OpTable;
+use crate::node::shared::context::NodeContext;
+use crate::node::shared::jobs::JobFor;
+use crate::node::shared::view::NodeView;
+use crate::node::{Op, OpKind};
+use crate::protocol::answer::{Answer, Reply};
+use crate::protocol::event::Effect;
+use crate::protocol::job::{Action, Command, DecideJob, Decided, Decision, Draft, Job};
+use crate::protocol::message::{PaxosAsk, Purged, Tag, Vote};
+use crate::replica;
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::vec::Vec;
+use promise_cache::{CachedPromise, PromiseCache};
+
+/// After another coordinator has aborted a round, the retry waits for a random time up to this many microseconds.
+const BACKOFF_US: u64 = 2_000;
+/// After an owner has refused, a round waits this many microseconds for the other owners before it starts again.
+const PATIENCE_US: u64 = 20_000;
+/// Both waits double with each further failure, at most this many times.
+const DOUBLINGS_MAX: u8 = 6;
+
+/// A client's request that waits for a Paxos round of its key.
+#[derive(Debug)]
+pub(crate) struct QueuedCommand {
+    pub(crate) key: Key,
+    pub(crate) command: Command,
+}
+
+/// The requests for one key, and the round that runs for that key.
+#[derive(Debug, Default)]
+struct KeyQueue {
+    /// The requests in their order of arrival. Requests that have ended are removed when the next round begins.
+    requests: VecDeque<Tag>,
+    round: Tag,
+    /// The number of rounds that have failed since the last one that succeeded.
+    failures: u8,
+}
+
+#[derive(Debug)]
+struct Round {
+    key: Key,
+    /// The requests that this round serves.
+    requests: Vec<Tag>,
+    ballot: Hlc,
+    epoch: Epoch,
+    /// A hash of the ring of `epoch`, by which the round chose its owners.
+    ring_digest: RingDigest,
+    votes: Votes,
+    stage: RoundStage,
+    /// The next round of the key must have a higher ballot than this.
+    outbid: Hlc,
+}
+
+#[derive(Debug)]
+enum RoundStage {
+    Prepare,
+    /// The requests are being applied. `is_fresh` is false if the round has skipped its prepare.
+    Decide {
+        promise: CachedPromise,
+        is_fresh: bool,
+    },
+    Accept {
+        decision: Decision,
+        next: Hlc,
+        purged: Purged,
+    },
+}
+
+/// The owners that get a Paxos request, and what identifies that request.
+#[derive(Debug)]
+pub(crate) struct PaxosTarget {
+    pub(crate) tag: Tag,
+    pub(crate) key: Key,
+    pub(crate) epoch: Epoch,
+    pub(crate) ring_digest: RingDigest,
+    pub(crate) owners: Vec<NodeId>,
+}
+
+/// A step that the node executes for the proposer. Each ends, with all that it causes, before the next begins.
+///
+/// The proposer also queues its own next step if that must see the results of earlier actions.
+#[derive(Debug)]
+pub(crate) enum RoundAction {
+    /// Send a prepare or an accept. This node's own acceptor may vote at once.
+    Ask { to: PaxosTarget, ask: PaxosAsk },
+    /// Reply to a request, and end its operation.
+    Finish { tag: Tag, reply: Reply },
+    /// Fail a request as `Busy`, with the number of operations that are still running then.
+    RejectBusy(Tag),
+    /// Call [`Proposer::start_round`].
+    Start { key: Key, above: Hlc },
+    /// Call [`Proposer::retry_round`].
+    Retry(Tag),
+    /// Call [`Proposer::retry_if_idle`].
+    RetryIfIdle(Tag),
+}
+
+/// The parts of the node that the proposer works with.
+pub(crate) struct ProposerNeighbors<'a> {
+    pub(crate) ops: &'a mut OpTable,
+    pub(crate) gc: &'a TombstoneGc,
+    pub(crate) hints: &'a mut Hints,
+    pub(crate) actions: &'a mut Vec<RoundAction>,
+}
+
+/// The state of this node as a Paxos proposer.
+#[derive(Debug, Default)]
+pub(crate) struct Proposer {
+    queues: BTreeMap<Key, KeyQueue>,
+    /// The running rounds, by the tag of their current step. Each step has a new tag, so late answers are ignored.
+    running: BTreeMap<Tag, Round>,
+    /// When to start each failing round again. A timer is not cancelled if its round succeeds after all.
+    retries: BTreeSet<(MonoUs, Tag)>,
+    promises: PromiseCache,
+}
+
+impl Proposer {
+    pub(crate) fn is_running(&self, key: &Key) -> bool {
+        self.queues.contains_key(key)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.running.len()
+    }
+}
+
+/// Builds the answer to a linearizable read. `latest` is the ballot of the key's version, even if that is a tombstone.
+pub(crate) fn found(value: Option<Version>, latest: Hlc) -> Answer {
+    Answer::Found { versions: value.into_iter().collect(), context: None, latest }
+}
+
+impl Proposer {
+    /// Queues the operation `tag` for the next round of its key, and starts that round unless one is running.
+    pub(crate) fn enqueue(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        neighbors: &mut ProposerNeighbors<'_>,
+        key: Key,
+        tag: Tag,
+    ) {
+        let is_running = self.is_running(&key);
+        self.queues.entry(key.clone()).or_default().requests.push_back(tag);
+        if !is_running {
+            self.start_round(cx, neighbors, key, Hlc::ZERO);
+        }
+    }
+
+    fn command(ops: &OpTable, tag: Tag) -> Option<&Command> {
+        match &ops.get(&tag)?.kind {
+            OpKind::Queued(queued) => Some(&queued.command),
+            _ => None,
+        }
+    }
+
+    /// Issues a ballot above `above`.
+    fn ballot(cx: &mut NodeContext<'_>, gc: &TombstoneGc, above: Hlc) -> Hlc {
+        let promised = gc.promised_clock(cx.view);
+        let timestamp = cx.view.issue_timestamp(cx.clock, cx.serial, cx.now, promised, above.min(Hlc::LAST));
+        Hlc(timestamp.0.next_multiple_of(Draft::COMMANDS_MAX as u64))
+    }
+
+    /// Starts the next round of a key, with a ballot above `above`. Does nothing if no request waits.
+    pub(crate) fn start_round(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        neighbors: &mut ProposerNeighbors<'_>,
+        key: Key,
+        above: Hlc,
+    ) {
+        let Some(queue) = self.queues.get_mut(&key) else { return };
+        queue.requests.retain(|tag| neighbors.ops.contains(tag));
+        let requests: Vec<Tag> = queue.requests.iter().copied().take(Draft::COMMANDS_MAX).collect();
+        let replicas = match cx.view.voters(&key) {
+            Ok(replicas) if !requests.is_empty() => replicas,
+            result => {
+                let queue = self.queues.remove(&key).unwrap_or_default();
+                let Err(error) = result else { return };
+                let fail = |tag| RoundAction::Finish { tag, reply: Err(error.clone()) };
+                return neighbors.actions.extend(queue.requests.into_iter().map(fail));
+            }
+        };
+        let epoch = cx.view.state.epoch;
+        let votes = Votes::new(replicas);
+        let ballot = Hlc::ZERO;
+        let ring_digest = cx.view.ring_digests.of(epoch);
+        let round =
+            Round { key, requests, ballot, epoch, ring_digest, votes, stage: RoundStage::Prepare, outbid: above };
+        match self.promises.take(&round.key, epoch, cx.now.mono_us) {
+            Some(promise) => self.decide(cx, neighbors, Round { ballot: promise.ballot, ..round }, promise, false),
+            None => self.prepare_round(cx, neighbors, round),
+        }
+    }
+
+    /// Registers the next step of a round under a new tag.
+    fn enter_step(&mut self, cx: &mut NodeContext<'_>, round: Round) -> Tag {
+        let tag = cx.serial.tag();
+        if let Some(queue) = self.queues.get_mut(&round.key) {
+            queue.round = tag;
+        }
+        self.running.insert(tag, round);
+        tag
+    }
+
+    fn prepare_round(&mut self, cx: &mut NodeContext<'_>, neighbors: &mut ProposerNeighbors<'_>, round: Round) {
+        let ballot = Self::ballot(cx, neighbors.gc, round.outbid.max(round.ballot));
+        let votes = Votes::new(round.votes.replicas().clone());
+        cx.stats.paxos.prepares += 1;
+        let tag = self.enter_step(cx, Round { ballot, votes, stage: RoundStage::Prepare, ..round });
+        self.send_round(neighbors, tag, None);
+    }
+
+    /// Sends a round's prepare or accept to the owners that have not answered, or only to the given owner.
+    fn send_round(&mut self, neighbors: &mut ProposerNeighbors<'_>, tag: Tag, only: Option<NodeId>) {
+        let Some(round) = self.running.get(&tag) else { return };
+        let ask = match &round.stage {
+            RoundStage::Prepare => PaxosAsk::Prepare { ballot: round.ballot },
+            RoundStage::Accept { decision, next, .. } => {
+                PaxosAsk::Accept { version: decision.version.clone(), next: *next }
+            }
+            RoundStage::Decide { .. } => return,
+        };
+        let owners = round.votes.unanswered().filter(|owner| only.is_none_or(|only| only == *owner)).collect();
+        let to =
+            PaxosTarget { tag, key: round.key.clone(), epoch: round.epoch, ring_digest: round.ring_digest, owners };
+        neighbors.actions.push(RoundAction::Ask { to, ask });
+    }
+
+    /// Handles an owner's answer to a prepare or an accept.
+    pub(crate) fn on_vote(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        neighbors: &mut ProposerNeighbors<'_>,
+        tag: Tag,
+        owner: NodeId,
+        vote: Vote,
+    ) {
+        let Some(round) = self.running.get_mut(&tag) else { return };
+        // An owner may have a later version without having promised its ballot, if a repair brought that version.
+        let vote = match (vote, &round.stage) {
+            (Vote::Report(report), RoundStage::Prepare) => match report.version.as_ref().map(|version| version.written)
+            {
+                Some(ballot) if ballot >= round.ballot => Vote::Outbid { ballot },
+                _ => Vote::Report(report),
+            },
+            (Vote::Report(_), _) | (Vote::Accepted { .. }, RoundStage::Prepare) | (_, RoundStage::Decide { .. }) => {
+                return;
+            }
+            (vote, _) => vote,
+        };
+        let outbid = if let Vote::Outbid { ballot } = vote { Some(ballot) } else { None };
+        let is_refusal = !matches!(vote, Vote::Report(_) | Vote::Accepted { .. });
+        if !round.votes.count(owner, vote) {
+            return;
+        }
+        round.outbid = round.outbid.max(outbid.unwrap_or_default());
+        let failures = self.queues.get(&round.key).map_or(0, |queue| queue.failures.min(DOUBLINGS_MAX));
+        let wait_us = match round.votes.verdict() {
+            Verdict::Won => return self.step_won(cx, neighbors, tag),
+            Verdict::Lost if round.votes.is_hopeless() => return self.round_lost(neighbors, tag),
+            _ if !is_refusal => return,
+            // The first low ballot usually means only that another node coordinated the key before.
+            _ if outbid.is_some() && failures == 0 => return self.retry_round(cx, neighbors, tag),
+            Verdict::Lost if outbid.is_some() => cx.serial.random_below(BACKOFF_US << failures),
+            Verdict::Lost | Verdict::Pending => {
+                (PATIENCE_US << failures) + cx.serial.random_below(BACKOFF_US << failures)
+            }
+        };
+        self.retries.insert((cx.now.mono_us + wait_us, tag));
+    }
+
+    /// Continues a round after a majority has answered its prepare or its accept.
+    fn step_won(&mut self, cx: &mut NodeContext<'_>, neighbors: &mut ProposerNeighbors<'_>, tag: Tag) {
+        let Some(mut round) = self.running.remove(&tag) else { return impossible() };
+        let RoundStage::Accept { decision, next, purged } = core::mem::replace(&mut round.stage, RoundStage::Prepare)
+        else {
+            let base = round.votes.latest().cloned();
+            let purged = round.votes.purged();
+            let promise = CachedPromise { ballot: round.ballot, epoch: round.epoch, base, purged };
+            return self.decide(cx, neighbors, round, promise, true);
+        };
+        let partition = cx.view.place_of(&round.key).1;
+        let is_cut_off = |owner: &NodeId| *owner != cx.view.me && !cx.view.is_linked(*owner);
+        let missed: Vec<NodeId> = round.votes.unanswered().filter(is_cut_off).chain(round.votes.refusers()).collect();
+        missed.into_iter().for_each(|owner| neighbors.hints.note_needs_sync(cx.view, (owner, partition, round.epoch)));
+        let promise = CachedPromise { ballot: next, epoch: round.epoch, base: Some(decision.version), purged };
+        let is_promised = round.votes.has_promised_next();
+        self.end_round(cx, neighbors, round, decision.results, is_promised.then_some(promise));
+    }
+
+    /// Applies a round's requests to the key's latest version. A data type plugin does that on its own thread.
+    fn decide(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        neighbors: &mut ProposerNeighbors<'_>,
+        mut round: Round,
+        promise: CachedPromise,
+        is_fresh: bool,
+    ) {
+        round.requests.retain(|tag| neighbors.ops.contains(tag));
+        let commands: Vec<Command> =
+            round.requests.iter().filter_map(|tag| Self::command(neighbors.ops, *tag).cloned()).collect();
+        let needs_plugin =
+            commands.iter().any(|command| matches!(command.action, Action::Apply(_) | Action::PutState(_)));
+        let plugin = cx.view.keyspace(round.key.keyspace).map(|keyspace| keyspace.policy().resolver).ok();
+        let CachedPromise { ballot, epoch, base, purged } = promise.clone();
+        debug_assert!(base.as_ref().is_none_or(|base| base.written < ballot), "the ballots of a key rise");
+        let key_hash = key_hash(&round.key.engine_key(cx.view.state.partition_bits));
+        let draft = Draft {
+            key_hash,
+            base,
+            purged,
+            ballot,
+            epoch,
+            wall_ms: cx.view.time_passed(cx.now).unix_ms(),
+            trail_writes_max: cx.view.limits.trail_writes_max,
+            records_attempts: cx.view.state.level >= ATTEMPTS_LEVEL,
+            commands,
+        };
+        let tag = self.enter_step(cx, Round { stage: RoundStage::Decide { promise, is_fresh }, ..round });
+        match plugin.filter(|_| needs_plugin) {
+            Some(plugin) => {
+                let job = cx.new_job(JobFor::Own(tag));
+                cx.out.push(Effect::Disk(Job::Decide(Box::new(DecideJob { job, plugin, draft }))));
+            }
+            None => self.on_decided(cx, neighbors, tag, replica::decide(&draft, None)),
+        }
+    }
+
+    /// Proposes the version that a round's requests have produced, unless the round can answer without a write.
+    pub(crate) fn on_decided(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        neighbors: &mut ProposerNeighbors<'_>,
+        tag: Tag,
+        decision: Decision,
+    ) {
+        let Some(mut round) = self.running.remove(&tag) else { return };
+        let RoundStage::Decide { promise, is_fresh } = core::mem::replace(&mut round.stage, RoundStage::Prepare) else {
+            return impossible();
+        };
+        if !decision.is_change && !is_fresh {
+            // The remembered version may be outdated. A prepare checks that without an fsync.
+            return self.prepare_round(cx, neighbors, round);
+        }
+        if !decision.is_change && round.votes.is_chosen() {
+            return self.end_round(cx, neighbors, round, decision.results, Some(promise));
+        }
+        for (request, result) in round.requests.iter().zip(&decision.results) {
+            if let Some(Op { kind: OpKind::Queued(queued), .. }) = neighbors.ops.get_mut(request) {
+                // Later writes of the same round may have pushed this one out of the trail.
+                let applied = if let Decided::Applied { revision, .. } = result { Some(*revision) } else { None };
+                let entry = decision.version.trail.as_ref().and_then(|trail| trail.find(queued.command.id));
+                queued.command.proposed = queued.command.proposed.or(applied).or(entry.map(|entry| entry.revision));
+            }
+        }
+        let next = Self::ballot(cx, neighbors.gc, round.ballot);
+        let votes = Votes::new(round.votes.replicas().clone());
+        cx.stats.paxos.accepts += 1;
+        let tag = self.enter_step(
+            cx,
+            Round { votes, stage: RoundStage::Accept { decision, next, purged: promise.purged }, ..round },
+        );
+        self.send_round(neighbors, tag, None);
+    }
+
+    /// After a reconnect, resends the prepares and accepts that `peer` has not answered.
+    pub(crate) fn resend(&mut self, neighbors: &mut ProposerNeighbors<'_>, peer: NodeId) {
+        for tag in self.running.keys().copied().collect::<Vec<_>>() {
+            self.send_round(neighbors, tag, Some(peer));
+        }
+    }
+}
+
+impl Subsystem for Proposer {
+    type Neighbors<'a> = ProposerNeighbors<'a>;
+    type Preconditions<'a> = ();
+
+    fn next_wake(&self, _: &NodeView, (): Self::Preconditions<'_>) -> Option<MonoUs> {
+        self.retries.first().map(|(at, _)| *at)
+    }
+
+    /// Restarts the failing rounds whose wait has ended.
+    fn tick(&mut self, cx: &mut NodeContext<'_>, neighbors: &mut Self::Neighbors<'_>) {
+        let due = self.retries.extract_if(..=(cx.now.mono_us, Tag(u64::MAX)), |_| true);
+        neighbors.actions.extend(due.map(|(_, tag)| RoundAction::Retry(tag)));
+    }
+
+    /// Restarts the rounds that the new cluster state has made hopeless, or may allow to succeed.
+    fn on_state_change(&mut self, cx: &mut NodeContext<'_>, neighbors: &mut Self::Neighbors<'_>) {
+        let is_outdated = |round: &Round| {
+            round.epoch < cx.view.state.epoch
+                && (round.votes.refusers().count() > 0 || !cx.view.is_for_current_owners(&round.key, &round.votes))
+        };
+        let outdated = self.running.iter().filter(|(_, round)| is_outdated(round));
+        neighbors.actions.extend(outdated.map(|(tag, _)| RoundAction::Retry(*tag)));
+    }
+}

@@ -1,0 +1,134 @@
+//! Ends a Paxos round: replies to its requests, fails them, or tries again with a higher ballot.
+
+use super::promise_cache::CachedPromise;
+use super::{Proposer, ProposerNeighbors, Round, RoundAction, found};
+use crate::model::impossible::impossible;
+use crate::model::time::Hlc;
+use crate::model::trail::Attempt;
+use crate::model::version::Version;
+use crate::node::op_table::{OpTable, prefer_unknown};
+use crate::node::shared::context::NodeContext;
+use crate::node::shared::view::NodeView;
+use crate::node::{Op, OpKind};
+use crate::port::TypeError;
+use crate::protocol::answer::{Answer, Reply};
+use crate::protocol::error::OpError;
+use crate::protocol::job::{Action, Command, Decided};
+use crate::protocol::message::Tag;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+impl Proposer {
+    /// Replies to the requests of a round that has succeeded, and starts the key's next round.
+    pub(super) fn end_round(
+        &mut self,
+        cx: &NodeContext<'_>,
+        neighbors: &mut ProposerNeighbors<'_>,
+        round: Round,
+        results: Vec<Decided>,
+        promise: Option<CachedPromise>,
+    ) {
+        debug_assert_eq!(results.len(), round.requests.len(), "each request of a round has one result");
+        // The key's latest ballot goes into session tokens. A round that wrote nothing has not stored its own.
+        let latest =
+            promise.as_ref().map_or(Some(round.ballot), |promise| promise.base.as_ref().map(|base| base.written));
+        if let Some(promise) = promise {
+            self.promises.insert(round.key.clone(), promise, cx.now.mono_us);
+        }
+        for (tag, result) in round.requests.iter().zip(results) {
+            if let Some(command) = Self::command(neighbors.ops, *tag) {
+                let reply = Self::reply_of(cx.view, neighbors.ops, &round, command, result, latest.unwrap_or_default());
+                neighbors.actions.push(match reply {
+                    Err(OpError::Busy { .. }) => RoundAction::RejectBusy(*tag),
+                    reply => RoundAction::Finish { tag: *tag, reply },
+                });
+            }
+        }
+        if let Some(queue) = self.queues.get_mut(&round.key) {
+            queue.failures = 0;
+        }
+        neighbors.actions.push(RoundAction::Start { key: round.key, above: round.ballot });
+    }
+
+    fn reply_of(
+        view: &NodeView,
+        ops: &OpTable,
+        round: &Round,
+        command: &Command,
+        result: Decided,
+        latest: Hlc,
+    ) -> Reply {
+        let acks = round.votes.acks();
+        let is_typed = view.keyspace(round.key.keyspace).is_ok_and(|keyspace| keyspace.typed());
+        match result {
+            Decided::Read(value) => Ok(found(value.map(|value| Version { written: latest, ..value }), latest)),
+            Decided::Applied { revision: written, reply } => Ok(match (&command.action, Some(written)) {
+                (Action::Apply(_), revision) => Answer::Applied { written, revision, acks, hints: 0, reply },
+                (_, revision) => Answer::Written { written, revision, acks, hints: 0, context: None },
+            }),
+            Decided::ConditionFailed(current) => {
+                // The stored state of a data type means nothing to a client, so return only its revision.
+                let shown = |version: Version| {
+                    let value = if is_typed { Some(Bytes::new()) } else { version.value };
+                    Box::new(Version { value, written: latest, ..version })
+                };
+                Err(OpError::ConditionFailed { current: current.map(shown) })
+            }
+            Decided::NotApplied(error @ TypeError::Refused(_)) => Err(OpError::Type { error }),
+            Decided::NotApplied(error) => {
+                let may_have_run = command.arrival.attempt != Attempt::First || command.proposed.is_some();
+                let unknown = may_have_run.then(|| round.votes.timed_out(true));
+                let busy = matches!(error, TypeError::NoSpace(_))
+                    .then(|| OpError::Busy { operations: ops.unreplied() as u64 });
+                Err(prefer_unknown(unknown, busy.unwrap_or(OpError::Type { error })))
+            }
+            Decided::Forgotten => Err(OpError::Forgotten),
+        }
+    }
+
+    /// Fails the requests of a round that too many owners have refused, and starts the key's next round.
+    pub(super) fn round_lost(&mut self, neighbors: &mut ProposerNeighbors<'_>, tag: Tag) {
+        let Some(round) = self.running.remove(&tag) else { return impossible() };
+        for tag in round.requests {
+            let writes = Self::command(neighbors.ops, tag).is_some_and(|command| command.action != Action::Read);
+            neighbors.actions.push(RoundAction::Finish { tag, reply: Err(round.votes.lost(writes)) });
+        }
+        neighbors.actions.push(RoundAction::Start { key: round.key, above: round.outbid.max(round.ballot) });
+    }
+
+    /// Abandons a round, and starts a new one with a higher ballot. That is always safe: if the abandoned round's
+    /// version is chosen after all, the new round finds its writes in the key's trail.
+    pub(crate) fn retry_round(&mut self, cx: &mut NodeContext<'_>, neighbors: &mut ProposerNeighbors<'_>, tag: Tag) {
+        let Some(round) = self.running.remove(&tag) else { return };
+        if let Some(queue) = self.queues.get_mut(&round.key) {
+            queue.failures = queue.failures.saturating_add(1);
+        }
+        cx.stats.paxos.retries += 1;
+        self.start_round(cx, neighbors, round.key, round.outbid.max(round.ballot));
+    }
+
+    /// Handles the deadline of a request that waits for a round. Abandons the round if it has no requests left.
+    pub(crate) fn on_deadline(&mut self, neighbors: &mut ProposerNeighbors<'_>, tag: Tag) {
+        let Some(Op { kind: OpKind::Queued(queued), .. }) = neighbors.ops.get(&tag) else { return impossible() };
+        let writes = queued.command.action != Action::Read;
+        let round = self.queues.get(&queued.key).map(|queue| queue.round);
+        let round = round.unwrap_or_default();
+        let error = self.running.get(&round).map_or(OpError::NoOwner, |round| round.votes.timed_out(writes));
+        neighbors.actions.push(RoundAction::Finish { tag, reply: Err(error) });
+        neighbors.actions.push(RoundAction::RetryIfIdle(round));
+    }
+
+    /// Abandons a round if all its requests have ended.
+    pub(crate) fn retry_if_idle(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        neighbors: &mut ProposerNeighbors<'_>,
+        round: Tag,
+    ) {
+        let is_idle = |round: &Round| !round.requests.iter().any(|tag| neighbors.ops.contains(tag));
+        if self.running.get(&round).is_some_and(is_idle) {
+            self.retry_round(cx, neighbors, round);
+        }
+    }
+}
