@@ -121,7 +121,7 @@ pub struct Repair {
 
 /// What the coordinator must do after an owner has answered a read.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Next {
+pub enum ReadStep {
     /// Wait for more answers.
     Wait,
     /// The coordinator must send a request to each of these owners, for either the record or its digest.
@@ -261,8 +261,8 @@ impl ReadOp {
     }
 
     /// Handles an owner's answer, and returns the next step.
-    pub fn answered(&mut self, node: NodeId, outcome: ReadOutcome, resolve: &dyn Resolve, wall_ms: u64) -> Next {
-        if self.record_answer(node, outcome) { self.next_step(resolve, wall_ms) } else { Next::Wait }
+    pub fn answered(&mut self, node: NodeId, outcome: ReadOutcome, resolve: &dyn Resolve, wall_ms: u64) -> ReadStep {
+        if self.record_answer(node, outcome) { self.next_step(resolve, wall_ms) } else { ReadStep::Wait }
     }
 
     /// Records an answer that arrives after the reply to the client. [`Self::repairs`] then returns any new read
@@ -295,18 +295,18 @@ impl ReadOp {
     }
 
     /// Handles a broken connection to an owner. If an answer was pending, queries another owner if one is left.
-    pub fn lost(&mut self, node: NodeId) -> Next {
+    pub fn lost(&mut self, node: NodeId) -> ReadStep {
         match self.owners.iter_mut().find(|o| o.node == node && o.asked.is_some_and(|want| o.is_pending(want))) {
             Some(owner) => {
                 owner.lost = true;
                 self.ask(false)
             }
-            None => Next::Wait,
+            None => ReadStep::Wait,
         }
     }
 
     /// Hedges a slow read: queries all owners that have not been queried yet.
-    pub fn hedge(&mut self) -> Next {
+    pub fn hedge(&mut self) -> ReadStep {
         self.ask(true)
     }
 
@@ -328,19 +328,19 @@ impl ReadOp {
         self.owners.iter().any(|o| o.record_digest() == Some(digest))
     }
 
-    fn next_step(&mut self, resolve: &dyn Resolve, wall_ms: u64) -> Next {
+    fn next_step(&mut self, resolve: &dyn Resolve, wall_ms: u64) -> ReadStep {
         let tally = self.tally();
         match tally.verdict() {
             Verdict::Won if self.is_behind() => self.ask(true),
-            Verdict::Won => Next::Done(Ok(self.answer(resolve, wall_ms))),
-            Verdict::Lost => Next::Done(Err(quorum_lost(&tally, &self.refusals))),
+            Verdict::Won => ReadStep::Done(Ok(self.answer(resolve, wall_ms))),
+            Verdict::Lost => ReadStep::Done(Err(quorum_lost(&tally, &self.refusals))),
             Verdict::Pending => self.ask(false),
         }
     }
 
     /// Returns the read requests that the coordinator must still send to reach the quorum. If `all_owners` is true, the
     /// requests go to all remaining owners (a hedged read).
-    fn ask(&mut self, all_owners: bool) -> Next {
+    fn ask(&mut self, all_owners: bool) -> ReadStep {
         let mut asks = Vec::new();
         let mut put = |owner: &mut OwnerProgress, want| {
             owner.asked = Some(want);
@@ -379,7 +379,7 @@ impl ReadOp {
             owner.asked = Some(Want::Digest);
             asks.push((owner.node, Want::Digest));
         }
-        if asks.is_empty() { Next::Wait } else { Next::Ask(asks) }
+        if asks.is_empty() { ReadStep::Wait } else { ReadStep::Ask(asks) }
     }
 
     fn records(&self) -> impl Iterator<Item = &Record> {

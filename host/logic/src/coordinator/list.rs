@@ -97,7 +97,7 @@ pub struct Found {
 
 /// What the coordinator must do after an owner has answered a page request.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Next {
+pub enum ListStep {
     /// Wait for more answers.
     Wait,
     /// The caller must send each of these nodes its request for a page of records.
@@ -263,12 +263,12 @@ impl ListOp {
     }
 
     /// Handles an owner's answer, and returns the next step.
-    pub fn answered(&mut self, node: NodeId, outcome: PageOutcome) -> Next {
-        let Some(at) = self.owners.iter().position(|owner| owner.node == node) else { return Next::Wait };
+    pub fn answered(&mut self, node: NodeId, outcome: PageOutcome) -> ListStep {
+        let Some(at) = self.owners.iter().position(|owner| owner.node == node) else { return ListStep::Wait };
         self.owners[at].lost = false;
         match outcome {
             // The owner is in a newer epoch. Do nothing here, because the caller restarts the read in that epoch.
-            PageOutcome::StaleEpoch { .. } => return Next::Wait,
+            PageOutcome::StaleEpoch { .. } => return ListStep::Wait,
             PageOutcome::Refused(refused) => {
                 self.refusals.insert(refused);
                 if matches!(self.owners[at].response, OwnerResponse::Nothing) {
@@ -290,7 +290,7 @@ impl ListOp {
     }
 
     /// Handles a broken connection to an owner. If an answer was pending, queries another owner if one is left.
-    pub fn lost(&mut self, node: NodeId) -> Next {
+    pub fn lost(&mut self, node: NodeId) -> ListStep {
         let is_pending = |o: &&mut OwnerProgress| {
             o.node == node && o.asked.is_some() && matches!(o.response, OwnerResponse::Nothing)
         };
@@ -299,14 +299,14 @@ impl ListOp {
                 owner.lost = true;
                 self.ask(false)
             }
-            None => Next::Wait,
+            None => ListStep::Wait,
         }
     }
 
     /// Hedges a slow range read by querying one more owner. A read for a watch is not hedged until the watched owner
     /// has answered, because no other owner can replace it.
-    pub fn hedge(&mut self) -> Next {
-        if self.watched.is_some() && self.lead.is_none() { Next::Wait } else { self.ask(true) }
+    pub fn hedge(&mut self) -> ListStep {
+        if self.watched.is_some() && self.lead.is_none() { ListStep::Wait } else { self.ask(true) }
     }
 
     fn tally(&self) -> Tally {
@@ -321,20 +321,20 @@ impl ListOp {
         tally
     }
 
-    fn next_step(&mut self) -> Next {
+    fn next_step(&mut self) -> ListStep {
         let tally = self.tally();
         let followed_refused = self.watched.is_some() && matches!(self.owners[0].response, OwnerResponse::Refused);
         let verdict = if followed_refused { Verdict::Lost } else { tally.verdict() };
         match verdict {
-            Verdict::Won => Next::Read,
-            Verdict::Lost => Next::Lost(quorum_lost(&tally, &self.refusals)),
+            Verdict::Won => ListStep::Read,
+            Verdict::Lost => ListStep::Lost(quorum_lost(&tally, &self.refusals)),
             Verdict::Pending => self.ask(false),
         }
     }
 
     /// Sends the next requests of a range read. The first request goes to a single owner, whose answer fixes the key
     /// range of the page. After that answer, enough other owners are queried for a quorum.
-    fn ask(&mut self, one_more: bool) -> Next {
+    fn ask(&mut self, one_more: bool) -> ListStep {
         let mut asks = Vec::new();
         let mut more = one_more;
         loop {
@@ -350,7 +350,7 @@ impl ListOp {
             self.owners[at].asked = Some(self.lead.is_none());
             asks.push((self.owners[at].node, self.request_for(&self.owners[at])));
         }
-        if asks.is_empty() { Next::Wait } else { Next::Ask(asks) }
+        if asks.is_empty() { ListStep::Wait } else { ListStep::Ask(asks) }
     }
 
     /// The size of the values that the read holds in memory.

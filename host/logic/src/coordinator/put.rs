@@ -1,8 +1,8 @@
 //! The coordinator's state machine for one quorum write: a put, a delete or an operation on a data type.
 //!
 //! The node sends the version to all N owners of the key, and passes each answer to [`WriteOp::answered`], which
-//! returns the [`Next`] step. The write succeeds when W owners have stored it. It fails when so few owners are left
-//! that W can't be reached. This module only counts and decides: `node::requests::write` sends the messages.
+//! returns the [`WriteStep`] step. The write succeeds when W owners have stored it. It fails when so few owners are
+//! left that W can't be reached. This module only counts and decides: `node::requests::write` sends the messages.
 //!
 //! Four cases extend this basic flow:
 //!
@@ -124,7 +124,7 @@ pub struct WriteOp {
 
 /// What the coordinator must do after a node has answered a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Next {
+pub enum WriteStep {
     /// Wait for more answers.
     Wait,
     /// The owner has a later timestamp, but this write's timestamp is already final. Resend the write, and tell the
@@ -300,11 +300,14 @@ impl WriteOp {
     /// Handles an answer that arrives after the reply to the client. Returns true if the owner rejected the timestamp
     /// or epoch as stale. The caller must then resend the write as a repair, which skips those checks.
     pub fn answered_late(&mut self, owner: NodeId, outcome: &WriteOutcome) -> bool {
-        matches!(self.answered(owner, outcome), Next::Merge | Next::Retimestamp { .. } | Next::AwaitEpoch { .. })
+        matches!(
+            self.answered(owner, outcome),
+            WriteStep::Merge | WriteStep::Retimestamp { .. } | WriteStep::AwaitEpoch { .. }
+        )
     }
 
     /// Handles the answer of an owner or a fallback node to the current attempt, and returns the next step.
-    pub fn answered(&mut self, node: NodeId, outcome: &WriteOutcome) -> Next {
+    pub fn answered(&mut self, node: NodeId, outcome: &WriteOutcome) -> WriteStep {
         if self.stage == WriteStage::AllocatingDot && node == self.version.dot.node {
             self.stage = WriteStage::NeedsDot;
         }
@@ -326,22 +329,24 @@ impl WriteOp {
                 self.tally.ack(i);
             }
             WriteOutcome::DedupAnswer(_) => {}
-            WriteOutcome::NotApplied(_) if self.is_already_applied() => return Next::Done(Err(self.quorum_lost())),
+            WriteOutcome::NotApplied(_) if self.is_already_applied() => {
+                return WriteStep::Done(Err(self.quorum_lost()));
+            }
             // This node lacks the memory or a free instance to run the CRDT plugin. Report that it is busy, because
             // another owner may be able to coordinate the write.
             WriteOutcome::NotApplied(TypeError::NoSpace(_)) => {
-                return Next::Done(Err(self.no_dot_error(Refused::Busy)));
+                return WriteStep::Done(Err(self.no_dot_error(Refused::Busy)));
             }
-            WriteOutcome::NotApplied(error) => return Next::Done(Err(OpError::Type { error: error.clone() })),
+            WriteOutcome::NotApplied(error) => return WriteStep::Done(Err(OpError::Type { error: error.clone() })),
             WriteOutcome::Refused(refused) if self.lacks_dot() => {
                 self.refusals.insert(*refused);
-                return Next::Done(Err(self.no_dot_error(*refused)));
+                return WriteStep::Done(Err(self.no_dot_error(*refused)));
             }
-            WriteOutcome::StaleTimestamp { .. } if self.should_merge() => return Next::Merge,
+            WriteOutcome::StaleTimestamp { .. } if self.should_merge() => return WriteStep::Merge,
             // This write must be ordered after all acknowledged writes, but the owner has a later timestamp. So retry
             // with a higher one, instead of counting the answer as an acknowledgement.
-            WriteOutcome::StaleTimestamp { latest } => return Next::Retimestamp { above: *latest },
-            WriteOutcome::StaleEpoch { current } => return Next::AwaitEpoch { epoch: *current },
+            WriteOutcome::StaleTimestamp { latest } => return WriteStep::Retimestamp { above: *latest },
+            WriteOutcome::StaleEpoch { current } => return WriteStep::AwaitEpoch { epoch: *current },
             WriteOutcome::Refused(refused) => {
                 self.tally.refuse(i);
                 self.refused_permanently |= u16::from(!refused.is_transient()) << i;
@@ -363,11 +368,11 @@ impl WriteOp {
         self.is_ordered() && self.stale_answers <= MERGES_MAX
     }
 
-    fn next_step(&self) -> Next {
+    fn next_step(&self) -> WriteStep {
         match self.tally.verdict() {
-            Verdict::Pending => Next::Wait,
-            Verdict::Won => Next::Done(Ok(self.answer())),
-            Verdict::Lost => Next::Done(Err(self.quorum_lost())),
+            Verdict::Pending => WriteStep::Wait,
+            Verdict::Won => WriteStep::Done(Ok(self.answer())),
+            Verdict::Lost => WriteStep::Done(Err(self.quorum_lost())),
         }
     }
 

@@ -151,7 +151,7 @@ mod tests {
     use super::*;
     use crate::model::id::{Epoch, Incarnation, NodeId};
     use crate::protocol::page::{Show, Span};
-    use crate::protocol::watch::{Since, Source};
+    use crate::protocol::watch::{LogPosition, Since};
     use crate::testing::{LWW, key};
 
     fn watch(partitions: u16) -> Subscription {
@@ -163,7 +163,7 @@ mod tests {
 
     /// Builds a response from `owner` to a watch's poll, with `changes` changes and no more to follow.
     fn answer(owner: u64, changes: usize) -> Polled {
-        let source = Some(Source { node: NodeId(owner), incarnation: Incarnation(1), position: 1 });
+        let source = Some(LogPosition { node: NodeId(owner), incarnation: Incarnation(1), position: 1 });
         let change = Listed { key: key("k"), versions: Vec::new(), context: None, value_bytes: 0 };
         let cursor = Cursor { since: Since::Watermark(Epoch(1)), source, pass: None };
         Polled { changes: vec![change; changes], ..Polled::empty(cursor, false) }

@@ -29,7 +29,7 @@ pub struct Cursor {
     /// another owner, that owner must send all changes after this point.
     pub since: Since,
     /// The watcher's position in an owner's list of recently written keys. `None` before the watcher's first request.
-    pub source: Option<Source>,
+    pub source: Option<LogPosition>,
     /// Where to continue if the owner has sent the watcher only some pages of the changed keys.
     pub pass: Option<Pass>,
 }
@@ -63,7 +63,7 @@ pub enum Since {
 
 /// A watcher's position in an owner's change log, the in-memory list of recently written keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Source {
+pub struct LogPosition {
     /// The owner whose change log the watcher follows.
     pub node: NodeId,
     /// Identifies the owner's current process. A restart changes this number, and discards the owner's in-memory change

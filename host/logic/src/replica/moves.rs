@@ -29,7 +29,7 @@ pub(crate) const PART_BYTES_MAX: usize = 1 << 20;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Moving {
     pub partition: PartitionId,
-    pub way: Way,
+    pub way: MoveDirection,
     pub phase: Phase,
     /// The number of owners with which this node has completed anti-entropy for the moving partition.
     pub compared: u8,
@@ -45,7 +45,7 @@ pub struct Moving {
 
 /// The direction of a partition move, as seen from this node: incoming or outgoing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Way {
+pub enum MoveDirection {
     /// This node becomes an owner of the partition, and fetches the partition's records.
     In,
     /// This node stops being an owner of the partition, and hands the partition's records over.

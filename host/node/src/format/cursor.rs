@@ -109,7 +109,7 @@ mod tests {
     use super::*;
     use mks_logic::model::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
     use mks_logic::protocol::page::Show;
-    use mks_logic::protocol::watch::{Pass, Since, Source};
+    use mks_logic::protocol::watch::{LogPosition, Pass, Since};
 
     fn span(partition_key: &'static str, from: &str) -> Span {
         let key = Key { keyspace: KeyspaceId(3), partition_key: partition_key.into(), sort_key: Bytes::new() };
@@ -121,7 +121,7 @@ mod tests {
     fn a_watch_token_has_a_stable_encoding_and_fits_only_its_watch() {
         let poll =
             |from| [Poll { span: span("notes", from), show: Show::Values, cursor: Cursor::new(true), waits: false }];
-        let source = Some(Source { node: NodeId(2), incarnation: Incarnation(3), position: 4 });
+        let source = Some(LogPosition { node: NodeId(2), incarnation: Incarnation(3), position: 4 });
         let pass = Some(Pass { from: b"k".to_vec(), upto: Some(5), then: Since::Watermark(Epoch(6)) });
         let (mut polls, mut resumed) = (poll(""), poll(""));
         polls[0].cursor = Cursor { since: Since::Ever, source, pass };

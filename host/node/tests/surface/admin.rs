@@ -4,7 +4,7 @@ use super::fake::{FakeNode, PARTITION_BITS, key};
 use mks::cluster::epoch_log::EpochLog;
 use mks_logic::cluster::{Addresses, BootIds, Entry, Member, MemberState};
 use mks_logic::model::id::{Incarnation, NodeId, PartitionId};
-use mks_logic::replica::moves::{MoveError, Moving, Phase, Way};
+use mks_logic::replica::moves::{MoveDirection, MoveError, Moving, Phase};
 use mks_proto::detail_of;
 use mks_proto::v1::{
     AcceptNode, AlterKeyspaceRequest, ChangeMembersRequest, CreateKeyspaceRequest, Durability, EpochsRequest, Key,
@@ -527,7 +527,7 @@ async fn a_partition_that_does_not_move_names_the_node_it_waits_for() {
     let node = FakeNode::start().await;
     let stuck = Moving {
         partition: PartitionId(7),
-        way: Way::In,
+        way: MoveDirection::In,
         phase: Phase::Waiting,
         compared: 1,
         needed: 2,

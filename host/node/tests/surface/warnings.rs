@@ -12,7 +12,7 @@ use mks::service::view::NodeView;
 use mks_logic::cluster::{Entry, Member, MemberState, Plugin, Quarantine, Restore, RestoreMode, Schedule, Timing};
 use mks_logic::model::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use mks_logic::port::{ResolverHash, Role};
-use mks_logic::replica::moves::{MoveError, Moving, Phase, Way};
+use mks_logic::replica::moves::{MoveDirection, MoveError, Moving, Phase};
 use mks_proto::v1::{DiagnoseRequest, StatusRequest};
 use mks_tests_cluster::{Output, metric, mks_at};
 use mks_tls::{Authority, Identity, Name, Port, Validity};
@@ -83,7 +83,7 @@ async fn of_the_cluster(seen: &mut Seen) {
     let node = FakeNode::start().await;
     *node.log.leader.lock().unwrap() = None;
     let (partition, error) = (PartitionId(1), Some(MoveError::Unreachable(NodeId(3))));
-    let (way, phase) = (Way::In, Phase::Waiting);
+    let (way, phase) = (MoveDirection::In, Phase::Waiting);
     edit_view(&node, |view| {
         (view.peers[0].linked, view.ahead_ms) = (false, 120_000);
         view.moves = vec![Moving { partition, way, phase, compared: 0, needed: 2, records: 0, bytes: 0, error }];

@@ -15,26 +15,26 @@ fn record(written: u64) -> Record {
     Record::of(version(written, 1, Hlc(written), Some("v")))
 }
 
-fn respond(op: &mut ReadOp, node: NodeId, outcome: ReadOutcome) -> Next {
+fn respond(op: &mut ReadOp, node: NodeId, outcome: ReadOutcome) -> ReadStep {
     op.answered(node, outcome, &FakeResolver::Work, 0)
 }
 
-fn holds(op: &mut ReadOp, node: NodeId, written: u64) -> Next {
+fn holds(op: &mut ReadOp, node: NodeId, written: u64) -> ReadStep {
     respond(op, node, ReadOutcome::Record(record(written)))
 }
 
-fn digest(op: &mut ReadOp, node: NodeId, written: u64) -> Next {
+fn digest(op: &mut ReadOp, node: NodeId, written: u64) -> ReadStep {
     respond(op, node, ReadOutcome::Digest(record(written).digest()))
 }
 
-fn refuses(op: &mut ReadOp, node: NodeId) -> Next {
+fn refuses(op: &mut ReadOp, node: NodeId) -> ReadStep {
     respond(op, node, ReadOutcome::Refused(Refused::Busy))
 }
 
 /// The timestamp of the version that the read returns.
-fn returned(next: Next) -> u64 {
+fn returned(next: ReadStep) -> u64 {
     match next {
-        Next::Done(Ok(Answer::Found { versions, context: None, .. })) => versions[0].written.0,
+        ReadStep::Done(Ok(Answer::Found { versions, context: None, .. })) => versions[0].written.0,
         other => panic!("{other:?}"),
     }
 }
@@ -44,7 +44,7 @@ fn one_record_and_matching_digests_form_a_quorum() {
     let mut op = op(2);
     let asked: Vec<_> = op.unanswered().collect();
     assert_eq!(asked, [(ME, Want::Record), (N2, Want::Digest)], "only R owners are queried");
-    assert_eq!(digest(&mut op, N2, 5), Next::Wait, "a digest alone can't answer a read");
+    assert_eq!(digest(&mut op, N2, 5), ReadStep::Wait, "a digest alone can't answer a read");
     assert_eq!(returned(holds(&mut op, ME, 5)), 5);
 }
 
@@ -52,25 +52,25 @@ fn one_record_and_matching_digests_form_a_quorum() {
 fn with_r_1_another_owner_is_queried_only_if_the_first_refuses() {
     let mut op = op(1);
     assert_eq!(op.unanswered().collect::<Vec<_>>(), [(ME, Want::Record)]);
-    assert_eq!(refuses(&mut op, ME), Next::Ask(vec![(N2, Want::Record)]));
+    assert_eq!(refuses(&mut op, ME), ReadStep::Ask(vec![(N2, Want::Record)]));
     assert_eq!(returned(holds(&mut op, N2, 5)), 5);
 }
 
 #[test]
 fn a_digest_mismatch_fetches_the_record_and_the_later_version_wins() {
     let mut op = op(2);
-    assert_eq!(holds(&mut op, ME, 5), Next::Wait);
-    assert_eq!(digest(&mut op, N2, 6), Next::Ask(vec![(N2, Want::Record)]));
+    assert_eq!(holds(&mut op, ME, 5), ReadStep::Wait);
+    assert_eq!(digest(&mut op, N2, 6), ReadStep::Ask(vec![(N2, Want::Record)]));
     assert_eq!(op.unanswered().collect::<Vec<_>>(), [(N2, Want::Record)]);
-    assert_eq!(digest(&mut op, N2, 6), Next::Wait, "the record was already requested");
+    assert_eq!(digest(&mut op, N2, 6), ReadStep::Wait, "the record was already requested");
     assert_eq!(returned(holds(&mut op, N2, 6)), 6);
 }
 
 #[test]
 fn a_read_completes_as_soon_as_r_owners_agree() {
     let mut op = op(2);
-    assert_eq!(op.hedge(), Next::Ask(vec![(N3, Want::Record)]));
-    assert_eq!(op.hedge(), Next::Wait, "all owners were already queried");
+    assert_eq!(op.hedge(), ReadStep::Ask(vec![(N3, Want::Record)]));
+    assert_eq!(op.hedge(), ReadStep::Wait, "all owners were already queried");
     holds(&mut op, ME, 5);
     digest(&mut op, N2, 6);
     assert_eq!(returned(digest(&mut op, N3, 5)), 5, "two of three agree, whatever the third has");
@@ -80,8 +80,8 @@ fn a_read_completes_as_soon_as_r_owners_agree() {
 fn a_hedge_requests_the_record_from_another_owner() {
     let mut op = op(2);
     let asks = vec![(N2, Want::Record), (N3, Want::Digest)];
-    assert_eq!((digest(&mut op, N2, 5), op.hedge()), (Next::Wait, Next::Ask(asks)));
-    assert_eq!([op.hedge(), holds(&mut op, N2, 5)], [Next::Wait, Next::Wait]);
+    assert_eq!((digest(&mut op, N2, 5), op.hedge()), (ReadStep::Wait, ReadStep::Ask(asks)));
+    assert_eq!([op.hedge(), holds(&mut op, N2, 5)], [ReadStep::Wait, ReadStep::Wait]);
     assert_eq!(returned(digest(&mut op, N3, 5)), 5);
 }
 
@@ -89,16 +89,16 @@ fn a_hedge_requests_the_record_from_another_owner() {
 fn the_other_owners_form_the_quorum_if_the_first_is_lost() {
     let mut op = op(2);
     digest(&mut op, N2, 6);
-    assert_eq!(op.lost(ME), Next::Ask(vec![(N2, Want::Record), (N3, Want::Digest)]));
-    assert_eq!(holds(&mut op, N2, 6), Next::Wait);
+    assert_eq!(op.lost(ME), ReadStep::Ask(vec![(N2, Want::Record), (N3, Want::Digest)]));
+    assert_eq!(holds(&mut op, N2, 6), ReadStep::Wait);
     assert_eq!(returned(digest(&mut op, N3, 6)), 6);
 }
 
 #[test]
 fn a_read_fails_with_the_reason_if_too_many_owners_refuse() {
     let mut op = op(2);
-    assert_eq!(refuses(&mut op, N2), Next::Ask(vec![(N3, Want::Digest)]));
-    let Next::Done(Err(error)) = refuses(&mut op, N3) else { panic!("R=2 must fail after two refusals") };
+    assert_eq!(refuses(&mut op, N2), ReadStep::Ask(vec![(N3, Want::Digest)]));
+    let ReadStep::Done(Err(error)) = refuses(&mut op, N3) else { panic!("R=2 must fail after two refusals") };
     let expected =
         OpError::QuorumLost { write: false, acks: 0, needed: 2, owners: 3, hints: 0, refused: "it is busy".into() };
     assert_eq!(error, expected);
@@ -109,7 +109,7 @@ fn an_answer_after_a_refusal_counts() {
     let mut op = op(3);
     holds(&mut op, ME, 5);
     digest(&mut op, N2, 5);
-    assert!(matches!(refuses(&mut op, N3), Next::Done(Err(_))));
+    assert!(matches!(refuses(&mut op, N3), ReadStep::Done(Err(_))));
     assert_eq!(returned(digest(&mut op, N3, 5)), 5);
 }
 
@@ -117,16 +117,16 @@ fn an_answer_after_a_refusal_counts() {
 fn a_session_read_queries_more_owners_until_one_is_recent_enough() {
     assert_eq!(returned(holds(&mut op(1).at_least(Hlc(6)), ME, 6)), 6);
     let mut op = op(1).at_least(Hlc(6));
-    assert_eq!(holds(&mut op, ME, 5), Next::Ask(vec![(N2, Want::Digest), (N3, Want::Digest)]));
-    assert_eq!((digest(&mut op, N2, 5), op.timed_out()), (Next::Wait, OpError::BehindSession));
-    assert_eq!(digest(&mut op, N3, 6), Next::Ask(vec![(N3, Want::Record)]));
+    assert_eq!(holds(&mut op, ME, 5), ReadStep::Ask(vec![(N2, Want::Digest), (N3, Want::Digest)]));
+    assert_eq!((digest(&mut op, N2, 5), op.timed_out()), (ReadStep::Wait, OpError::BehindSession));
+    assert_eq!(digest(&mut op, N3, 6), ReadStep::Ask(vec![(N3, Want::Record)]));
     assert_eq!(returned(holds(&mut op, N3, 6)), 6);
 }
 
 #[test]
 fn answers_from_non_owners_are_ignored() {
     let mut op = op(1);
-    assert_eq!(holds(&mut op, NodeId(9), 5), Next::Wait);
+    assert_eq!(holds(&mut op, NodeId(9), 5), ReadStep::Wait);
 }
 
 #[test]
@@ -136,13 +136,13 @@ fn expired_and_deleted_versions_are_not_returned() {
     expiring.expires_ms = 1_000;
     let outcome = || ReadOutcome::Record(Record::of(expiring.clone()));
     let shown = |op: &mut ReadOp, wall_ms| match op.answered(ME, outcome(), &FakeResolver::Work, wall_ms) {
-        Next::Done(Ok(Answer::Found { versions, .. })) => versions.len(),
+        ReadStep::Done(Ok(Answer::Found { versions, .. })) => versions.len(),
         other => panic!("{other:?}"),
     };
     assert_eq!((shown(&mut op, 999), shown(&mut op, 1_000)), (1, 0));
     let deleted = Record::of(version(1, 2, Hlc(6), None));
     let next = respond(&mut op, ME, ReadOutcome::Record(deleted));
-    assert_eq!(next, Next::Done(Ok(Answer::Found { versions: Vec::new(), context: None, latest: Hlc(6) })));
+    assert_eq!(next, ReadStep::Done(Ok(Answer::Found { versions: Vec::new(), context: None, latest: Hlc(6) })));
 }
 
 fn take_repairs(op: &mut ReadOp) -> Vec<(NodeId, bool, Vec<u64>)> {

@@ -1,6 +1,6 @@
 //! The sloppy quorum of a write: chooses fallback nodes for unavailable owners, and counts their answers.
 
-use super::{Next, WriteOp, WriteStage};
+use super::{WriteOp, WriteStage, WriteStep};
 use crate::coordinator::quorum::Verdict;
 use crate::model::id::NodeId;
 use crate::protocol::message::WriteOutcome;
@@ -88,19 +88,19 @@ impl WriteOp {
     }
 
     /// Handles a non-owner's answer to the write. The answer counts towards W only if the node was sent a hint.
-    pub(super) fn fallback_answered(&mut self, node: NodeId, outcome: &WriteOutcome) -> Next {
+    pub(super) fn fallback_answered(&mut self, node: NodeId, outcome: &WriteOutcome) -> WriteStep {
         let asked = self.fallbacks.iter_mut().find(|s| s.node == node);
-        let Some((fallback, slot)) = asked.and_then(|s| s.slot.map(|slot| (s, slot))) else { return Next::Wait };
+        let Some((fallback, slot)) = asked.and_then(|s| s.slot.map(|slot| (s, slot))) else { return WriteStep::Wait };
         match outcome {
             WriteOutcome::Stored => {
                 fallback.answer = Some(true);
                 self.tally.ack_hint(slot, fallback.zone);
             }
-            WriteOutcome::StaleEpoch { current } => return Next::AwaitEpoch { epoch: *current },
+            WriteOutcome::StaleEpoch { current } => return WriteStep::AwaitEpoch { epoch: *current },
             // The fallback node rejected the hint, because such an old timestamp would make tombstone GC unsafe. Retry
             // with a timestamp above `latest`.
             WriteOutcome::StaleTimestamp { latest } if self.stage != WriteStage::Ordered => {
-                return Next::Retimestamp { above: *latest };
+                return WriteStep::Retimestamp { above: *latest };
             }
             WriteOutcome::StaleTimestamp { .. } | WriteOutcome::Refused(_) => {
                 fallback.answer.get_or_insert(false);

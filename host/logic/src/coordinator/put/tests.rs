@@ -34,13 +34,13 @@ fn op_for(replicas: ReplicaSet) -> WriteOp {
 #[test]
 fn a_write_succeeds_when_w_distinct_owners_acknowledge() {
     let mut op = op(2);
-    assert_eq!(op.answered(NodeId(1), &WriteOutcome::Stored), Next::Wait);
-    assert_eq!(op.answered(NodeId(1), &WriteOutcome::Stored), Next::Wait);
-    assert_eq!(op.answered(NodeId(9), &WriteOutcome::Stored), Next::Wait);
+    assert_eq!(op.answered(NodeId(1), &WriteOutcome::Stored), WriteStep::Wait);
+    assert_eq!(op.answered(NodeId(1), &WriteOutcome::Stored), WriteStep::Wait);
+    assert_eq!(op.answered(NodeId(9), &WriteOutcome::Stored), WriteStep::Wait);
     let done = op.answered(NodeId(3), &WriteOutcome::Stored);
     assert_eq!(
         done,
-        Next::Done(Ok(Answer::Written { written: Hlc(9), revision: None, acks: 2, hints: 0, context: None }))
+        WriteStep::Done(Ok(Answer::Written { written: Hlc(9), revision: None, acks: 2, hints: 0, context: None }))
     );
 }
 
@@ -49,7 +49,7 @@ fn a_stale_timestamp_is_not_an_acknowledgement() {
     let mut op = op(2);
     op.answered(NodeId(1), &WriteOutcome::Stored);
     let stale = WriteOutcome::StaleTimestamp { latest: Hlc(50) };
-    assert_eq!(op.answered(NodeId(2), &stale), Next::Retimestamp { above: Hlc(50) });
+    assert_eq!(op.answered(NodeId(2), &stale), WriteStep::Retimestamp { above: Hlc(50) });
     let version = Version { written: Hlc(51), ..op.version.clone() };
     op.restart(version, three());
     assert_eq!(op.unanswered().count(), 3, "acks of the first attempt do not count for the second");
@@ -59,7 +59,7 @@ fn a_stale_timestamp_is_not_an_acknowledgement() {
 fn a_failed_write_reports_its_acknowledgements_and_refusals() {
     let mut op = op(3);
     op.answered(NodeId(1), &WriteOutcome::Stored);
-    let Next::Done(Err(error)) = op.answered(NodeId(2), &WriteOutcome::Refused(Refused::DiskFull)) else {
+    let WriteStep::Done(Err(error)) = op.answered(NodeId(2), &WriteOutcome::Refused(Refused::DiskFull)) else {
         panic!("W=3 must fail after one refusal");
     };
     let text = error.to_string();
@@ -73,7 +73,9 @@ fn the_error_for_too_many_siblings_explains_how_to_resolve_them() {
         op.policy.causal = causal;
         let refused = WriteOutcome::Refused(Refused::TooManySiblings);
         op.answered(NodeId(1), &refused);
-        let Next::Done(Err(error)) = op.answered(NodeId(2), &refused) else { panic!("two refusals must fail W=2") };
+        let WriteStep::Done(Err(error)) = op.answered(NodeId(2), &refused) else {
+            panic!("two refusals must fail W=2")
+        };
         assert!(error.to_string().contains(way), "{error}");
     }
 }
@@ -94,11 +96,11 @@ fn only_as_many_fallbacks_are_chosen_as_the_quorum_needs() {
     assert_eq!(op.choose_fallbacks(is_reachable), [(NodeId(4), NodeId(2))]);
     assert_eq!(op.choose_fallbacks(is_reachable), [], "the hint is already in flight");
     assert_eq!(op.unanswered_fallbacks().collect::<Vec<_>>(), [(NodeId(4), NodeId(2))]);
-    assert_eq!(op.answered(NodeId(4), &WriteOutcome::Stored), Next::Wait);
+    assert_eq!(op.answered(NodeId(4), &WriteOutcome::Stored), WriteStep::Wait);
     let done = op.answered(NodeId(1), &WriteOutcome::Stored);
     assert_eq!(
         done,
-        Next::Done(Ok(Answer::Written { written: Hlc(9), revision: None, acks: 1, hints: 1, context: None }))
+        WriteStep::Done(Ok(Answer::Written { written: Hlc(9), revision: None, acks: 1, hints: 1, context: None }))
     );
     assert_eq!(op.owners_needing_hints().collect::<Vec<_>>(), [NodeId(3)], "node 2 already has a hint");
 }
@@ -110,12 +112,12 @@ fn fallbacks_replace_slow_and_refusing_owners_until_none_is_left() {
     op.answered(NodeId(1), &WriteOutcome::Stored);
     assert_eq!(op.choose_fallbacks(|_| true), [(NodeId(4), NodeId(2))]);
     let full = WriteOutcome::Refused(Refused::HintsFull);
-    assert_eq!(op.answered(NodeId(4), &full), Next::Wait);
+    assert_eq!(op.answered(NodeId(4), &full), WriteStep::Wait);
     assert_eq!(op.choose_fallbacks(|_| true), [(NodeId(5), NodeId(2))]);
-    assert_eq!(op.answered(NodeId(5), &full), Next::Wait, "the owners may still answer");
+    assert_eq!(op.answered(NodeId(5), &full), WriteStep::Wait, "the owners may still answer");
     assert_eq!(op.choose_fallbacks(|_| true), []);
     op.answered(NodeId(2), &WriteOutcome::Refused(Refused::Busy));
-    let Next::Done(Err(error)) = op.answered(NodeId(3), &WriteOutcome::Refused(Refused::Busy)) else {
+    let WriteStep::Done(Err(error)) = op.answered(NodeId(3), &WriteOutcome::Refused(Refused::Busy)) else {
         panic!("the write must fail when no node is left");
     };
     assert!(error.to_string().contains("its hints for other nodes"), "{error}");
@@ -125,8 +127,8 @@ fn fallbacks_replace_slow_and_refusing_owners_until_none_is_left() {
 fn an_owner_and_its_fallback_count_as_one_acknowledgement() {
     let mut op = sloppy();
     op.choose_fallbacks(is_reachable);
-    assert_eq!(op.answered(NodeId(4), &WriteOutcome::Stored), Next::Wait);
-    assert_eq!(op.answered(NodeId(2), &WriteOutcome::Stored), Next::Wait, "both nodes fill the same slot");
+    assert_eq!(op.answered(NodeId(4), &WriteOutcome::Stored), WriteStep::Wait);
+    assert_eq!(op.answered(NodeId(2), &WriteOutcome::Stored), WriteStep::Wait, "both nodes fill the same slot");
     assert_eq!(op.holders(), 1);
 }
 
@@ -134,7 +136,7 @@ fn an_owner_and_its_fallback_count_as_one_acknowledgement() {
 fn an_answer_from_a_fallback_that_was_not_chosen_is_ignored() {
     let mut op = sloppy();
     for node in [4, 5, 9] {
-        assert_eq!(op.answered(NodeId(node), &WriteOutcome::Stored), Next::Wait);
+        assert_eq!(op.answered(NodeId(node), &WriteOutcome::Stored), WriteStep::Wait);
     }
     assert_eq!(op.holders(), 0);
 }
@@ -150,15 +152,15 @@ fn a_write_to_a_moving_partition_needs_quorums_of_old_and_new_owners() {
     let ack = |op: &mut WriteOp, node| op.answered(NodeId(node), &WriteOutcome::Stored);
     let mut op = op_for(moving());
     assert_eq!(op.owners[..], [1, 2, 3, 4].map(NodeId));
-    assert_eq!((ack(&mut op, 1), ack(&mut op, 3)), (Next::Wait, Next::Wait), "only one new owner has it");
-    assert!(matches!(ack(&mut op, 4), Next::Done(Ok(Answer::Written { acks: 3, .. }))));
+    assert_eq!((ack(&mut op, 1), ack(&mut op, 3)), (WriteStep::Wait, WriteStep::Wait), "only one new owner has it");
+    assert!(matches!(ack(&mut op, 4), WriteStep::Done(Ok(Answer::Written { acks: 3, .. }))));
     let mut both = op_for(moving());
     ack(&mut both, 1);
-    assert!(matches!(ack(&mut both, 2), Next::Done(Ok(Answer::Written { acks: 2, .. }))));
+    assert!(matches!(ack(&mut both, 2), WriteStep::Done(Ok(Answer::Written { acks: 2, .. }))));
     let mut lost = op_for(moving());
     let full = WriteOutcome::Refused(Refused::DiskFull);
-    assert_eq!(lost.answered(NodeId(3), &full), Next::Wait);
-    assert!(matches!(lost.answered(NodeId(2), &full), Next::Done(Err(_))), "only one old owner is left");
+    assert_eq!(lost.answered(NodeId(3), &full), WriteStep::Wait);
+    assert!(matches!(lost.answered(NodeId(2), &full), WriteStep::Done(Err(_))), "only one old owner is left");
 }
 
 #[test]
@@ -177,11 +179,11 @@ fn a_write_that_a_majority_stored_keeps_its_timestamp() {
     assert!(!op.is_ordered());
     op.answered(NodeId(2), &WriteOutcome::Stored);
     assert!(op.is_ordered() && op.identity().ordered);
-    assert_eq!(op.answered(NodeId(3), &stale), Next::Merge, "the newer write must stay the winner");
+    assert_eq!(op.answered(NodeId(3), &stale), WriteStep::Merge, "the newer write must stay the winner");
     let done = op.answered(NodeId(3), &WriteOutcome::Stored);
     assert_eq!(
         done,
-        Next::Done(Ok(Answer::Written { written: Hlc(9), revision: None, acks: 3, hints: 0, context: None }))
+        WriteStep::Done(Ok(Answer::Written { written: Hlc(9), revision: None, acks: 3, hints: 0, context: None }))
     );
 }
 
@@ -193,8 +195,8 @@ fn a_write_gets_a_new_timestamp_if_an_older_release_cannot_merge_it() {
         op.answered(NodeId(node), &WriteOutcome::Stored);
     }
     let steps = (0..=MERGES_MAX).map(|_| op.answered(NodeId(3), &stale)).collect::<Vec<_>>();
-    assert_eq!(steps.iter().filter(|next| **next == Next::Merge).count(), usize::from(MERGES_MAX));
-    assert_eq!(steps.last(), Some(&Next::Retimestamp { above: Hlc(50) }));
+    assert_eq!(steps.iter().filter(|next| **next == WriteStep::Merge).count(), usize::from(MERGES_MAX));
+    assert_eq!(steps.last(), Some(&WriteStep::Retimestamp { above: Hlc(50) }));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::plugin::check_quarantine;
 use crate::cluster::QUERIES_LEVEL;
 use crate::coordinator::get::ReadOp;
-use crate::coordinator::list::{Found, Interval, ListOp, Next};
+use crate::coordinator::list::{Found, Interval, ListOp, ListStep};
 use crate::model::id::{Key, NodeId};
 use crate::model::impossible::impossible;
 use crate::model::lineage;
@@ -111,7 +111,7 @@ impl Node {
         }
         let next = op.answered(owner, outcome);
         let held = op.held_bytes();
-        if self.reserve_bytes(tag, held) || matches!(next, Next::Lost(_)) {
+        if self.reserve_bytes(tag, held) || matches!(next, ListStep::Lost(_)) {
             self.advance_list(step, tag, next);
         } else {
             self.reject_busy(step, tag);
@@ -119,15 +119,15 @@ impl Node {
     }
 
     /// Advances the quorum read of a range or a scan: asks more owners, merges their answers, or fails.
-    pub(crate) fn advance_list(&mut self, step: &mut Step<'_>, tag: Tag, next: Next) {
+    pub(crate) fn advance_list(&mut self, step: &mut Step<'_>, tag: Tag, next: ListStep) {
         match next {
-            Next::Wait => {}
-            Next::Ask(asks) => self.list_from(step, tag, asks),
+            ListStep::Wait => {}
+            ListStep::Ask(asks) => self.list_from(step, tag, asks),
             // The partition's owners changed during the read, so the answers may be from former owners. Restart the
             // read.
-            Next::Read | Next::Lost(_) if self.is_outdated(tag) => self.relist(step, tag),
-            Next::Lost(error) => self.finish(step, tag, Err(error)),
-            Next::Read => self.merge_pages(step, tag),
+            ListStep::Read | ListStep::Lost(_) if self.is_outdated(tag) => self.relist(step, tag),
+            ListStep::Lost(error) => self.finish(step, tag, Err(error)),
+            ListStep::Read => self.merge_pages(step, tag),
         }
     }
 

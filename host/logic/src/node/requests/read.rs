@@ -124,7 +124,7 @@ impl Node {
         }
         let next = op.answered(owner, outcome, step.resolve, expired_ms);
         let held = op.bytes();
-        if self.reserve_bytes(tag, held) || matches!(next, get::Next::Done(_)) {
+        if self.reserve_bytes(tag, held) || matches!(next, get::ReadStep::Done(_)) {
             self.advance_read(step, tag, next);
         } else {
             self.reject_busy(step, tag);
@@ -132,18 +132,18 @@ impl Node {
     }
 
     /// Advances a quorum read: asks more owners, replies, or restarts the read if the owners have changed.
-    pub(crate) fn advance_read(&mut self, step: &mut Step<'_>, tag: Tag, next: get::Next) {
+    pub(crate) fn advance_read(&mut self, step: &mut Step<'_>, tag: Tag, next: get::ReadStep) {
         match next {
-            get::Next::Wait => {}
+            get::ReadStep::Wait => {}
             // The key's owners changed during the read, so the answers may be from former owners. Restart the read.
-            get::Next::Done(_) if self.is_outdated(tag) => self.reread(step, tag),
-            get::Next::Done(reply) => {
+            get::ReadStep::Done(_) if self.is_outdated(tag) => self.reread(step, tag),
+            get::ReadStep::Done(reply) => {
                 if let (true, Some(Op { kind: OpKind::Read(op), .. })) = (reply.is_ok(), self.ops.get(&tag)) {
                     self.latencies.record(step.now.mono_us.saturating_sub(op.begun().0));
                 }
                 self.finish(step, tag, reply);
             }
-            get::Next::Ask(asks) => {
+            get::ReadStep::Ask(asks) => {
                 let Some(Op { kind: OpKind::Read(op), .. }) = self.ops.get(&tag) else { return impossible() };
                 let key = op.key.clone();
                 for (owner, want) in asks {

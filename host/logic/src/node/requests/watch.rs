@@ -26,7 +26,7 @@ use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::OpError;
 use crate::protocol::message::{Refused, Tag, WriteOutcome};
 use crate::protocol::page::{Listing, Span};
-use crate::protocol::watch::{Cursor, Pass, Poll, Polled, Since, Source};
+use crate::protocol::watch::{Cursor, LogPosition, Pass, Poll, Polled, Since};
 use crate::replica;
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -133,12 +133,12 @@ impl Node {
     /// The sequence number up to which a watcher has read this node's change log. `None` if the watcher's cursor is
     /// from another node, or from before this node restarted.
     fn position(&self, cursor: &Cursor) -> Option<u64> {
-        let is_ours = |source: &Source| source.node == self.view.me && source.incarnation == self.view.incarnation;
+        let is_ours = |source: &LogPosition| source.node == self.view.me && source.incarnation == self.view.incarnation;
         cursor.source.filter(is_ours).map(|source| source.position)
     }
 
-    fn source(&self, position: u64) -> Source {
-        Source { node: self.view.me, incarnation: self.view.incarnation, position }
+    fn source(&self, position: u64) -> LogPosition {
+        LogPosition { node: self.view.me, incarnation: self.view.incarnation, position }
     }
 
     /// The cursor of a watcher that has received every change that this node has stored.

@@ -389,17 +389,17 @@ impl Node {
             self.send_write(step, tag, None);
         }
         match next {
-            put::Next::Wait => self.call_fallbacks(step, tag),
-            put::Next::Merge => self.send_write(step, tag, Some(owner)),
-            put::Next::Retimestamp { above } => self.retimestamp(step, tag, above),
-            put::Next::AwaitEpoch { epoch } if epoch > self.view.state.epoch => {
+            put::WriteStep::Wait => self.call_fallbacks(step, tag),
+            put::WriteStep::Merge => self.send_write(step, tag, Some(owner)),
+            put::WriteStep::Retimestamp { above } => self.retimestamp(step, tag, above),
+            put::WriteStep::AwaitEpoch { epoch } if epoch > self.view.state.epoch => {
                 self.ops.awaiting_epoch.insert(tag, epoch);
             }
-            put::Next::AwaitEpoch { .. } => self.retimestamp(step, tag, Hlc::ZERO),
+            put::WriteStep::AwaitEpoch { .. } => self.retimestamp(step, tag, Hlc::ZERO),
             // The key's owners changed during the write, so the acknowledgements may be from former owners. Restart the
             // write.
-            put::Next::Done(_) if self.is_outdated(tag) => self.retimestamp(step, tag, Hlc::ZERO),
-            put::Next::Done(reply) => self.finish(step, tag, reply),
+            put::WriteStep::Done(_) if self.is_outdated(tag) => self.retimestamp(step, tag, Hlc::ZERO),
+            put::WriteStep::Done(reply) => self.finish(step, tag, reply),
         }
     }
 

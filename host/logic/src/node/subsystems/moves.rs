@@ -21,7 +21,7 @@ use crate::node::shared::jobs::{JobFor, Jobs};
 use crate::node::shared::view::NodeView;
 use crate::protocol::event::Effect;
 use crate::protocol::job::{Job, JobId, KeyspaceFilter, MoveJob, MoveOutcome, MoveWork};
-use crate::replica::moves::{MoveError, Phase, Way};
+use crate::replica::moves::{MoveDirection, MoveError, Phase};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use leave::KeptPartitions;
@@ -220,21 +220,28 @@ impl Moves {
         cx.out.push(Effect::Disk(Job::Move(MoveJob { job, work })));
     }
 
-    fn progress(&mut self, way: Way, partition: PartitionId) -> Option<&mut MoveProgress> {
+    fn progress(&mut self, way: MoveDirection, partition: PartitionId) -> Option<&mut MoveProgress> {
         match way {
-            Way::In => self.incoming.get_mut(&partition).map(|one| &mut one.progress),
-            Way::Out => self.outgoing.get_mut(&partition).map(|one| &mut one.progress),
+            MoveDirection::In => self.incoming.get_mut(&partition).map(|one| &mut one.progress),
+            MoveDirection::Out => self.outgoing.get_mut(&partition).map(|one| &mut one.progress),
         }
     }
 
-    fn set_phase(&mut self, way: Way, partition: PartitionId, phase: Phase) {
+    fn set_phase(&mut self, way: MoveDirection, partition: PartitionId, phase: Phase) {
         if let Some(progress) = self.progress(way, partition) {
             progress.phase = phase;
         }
     }
 
     /// Schedules a retry of a partition's move. The delay is `move_retry_ms` after an error, and shorter otherwise.
-    fn postpone(&mut self, view: &NodeView, now: MonoUs, partition: PartitionId, way: Way, error: Option<MoveError>) {
+    fn postpone(
+        &mut self,
+        view: &NodeView,
+        now: MonoUs,
+        partition: PartitionId,
+        way: MoveDirection,
+        error: Option<MoveError>,
+    ) {
         let pause = view.limits.move_retry_ms * 1_000 / if error.is_some() { 1 } else { SHORT_RETRY_DIVISOR };
         if let Some(progress) = self.progress(way, partition) {
             progress.phase = Phase::Waiting;
@@ -265,11 +272,11 @@ impl Moves {
             (JobPurpose::Survey, _) => self.survey = Survey::Due(now + cx.view.limits.move_retry_ms * 1_000),
             (JobPurpose::Flush { change, partition }, outcome) if change == self.change => {
                 if outcome == MoveOutcome::Flushed {
-                    self.set_phase(Way::In, partition, Phase::Held);
+                    self.set_phase(MoveDirection::In, partition, Phase::Held);
                     self.propose_at =
                         self.propose_at.min(now + cx.view.limits.move_retry_ms * 1_000 / SHORT_RETRY_DIVISOR);
                 } else {
-                    self.postpone(cx.view, now, partition, Way::In, Some(MoveError::Store));
+                    self.postpone(cx.view, now, partition, MoveDirection::In, Some(MoveError::Store));
                 }
             }
             (JobPurpose::Flush { .. }, _) => {}
@@ -293,7 +300,7 @@ impl Moves {
             (JobPurpose::CheckSpace, outcome) => self.on_space_checked(now, &outcome),
             (JobPurpose::Sweep, outcome) => self.on_swept(cx.view, now, outcome),
             (JobPurpose::Drop(partition), _) => {
-                self.postpone(cx.view, now, partition, Way::Out, Some(MoveError::Store))
+                self.postpone(cx.view, now, partition, MoveDirection::Out, Some(MoveError::Store))
             }
         }
         self.tick(cx, neighbors);

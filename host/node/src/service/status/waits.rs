@@ -5,7 +5,7 @@ use crate::service::handle::Handle;
 use mks_logic::cluster::ring::RING_WIDTH_MAX;
 use mks_logic::cluster::{Change, Copies, Member, MemberState, State};
 use mks_logic::model::id::{KeyspaceId, NodeId};
-use mks_logic::replica::moves::{MoveError, Phase, Way};
+use mks_logic::replica::moves::{MoveDirection, MoveError, Phase};
 use std::collections::BTreeMap;
 
 /// The maximum number of warnings about stuck partition transfers. A few are enough, because stuck transfers usually
@@ -39,8 +39,8 @@ pub fn waits(handle: &Handle, state: &State) -> Vec<Warning> {
     let stuck = stuck.filter_map(|one| one.error.map(|error| (one, error)));
     waits.extend(stuck.take(STUCK_SHOWN_MAX).map(|(one, error)| {
         let way = match one.way {
-            Way::In => "is not fetched by this node",
-            Way::Out => "is not handed over by this node",
+            MoveDirection::In => "is not fetched by this node",
+            MoveDirection::Out => "is not handed over by this node",
         };
         let dead = match error {
             MoveError::Unreachable(node) if is_down(node) => format!(": {}", describe_member(node, &is_down)),

@@ -8,7 +8,7 @@ use crate::node::shared::context::NodeContext;
 use crate::node::shared::view::NodeView;
 use crate::port::FreeSpace;
 use crate::protocol::job::{KeyspaceFilter, MoveOutcome, MoveWork};
-use crate::replica::moves::{Phase, Way};
+use crate::replica::moves::{MoveDirection, Phase};
 use alloc::collections::btree_map::Entry;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -159,10 +159,10 @@ impl Moves {
             if self.pending_targets(cx.view, partition).is_some() {
                 // The partition's owners have changed since the handover. Too few of the current owners have this
                 // node's records, so don't delete the records yet.
-                self.postpone(cx.view, now, partition, Way::Out, None);
+                self.postpone(cx.view, now, partition, MoveDirection::Out, None);
                 continue;
             }
-            self.set_phase(Way::Out, partition, Phase::Dropping);
+            self.set_phase(MoveDirection::Out, partition, Phase::Dropping);
             let narrower = |below| cx.view.state.all_copies_max().filter(move |(_, copies)| *copies < below);
             let only = self
                 .owned

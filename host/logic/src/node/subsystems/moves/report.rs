@@ -7,7 +7,7 @@ use crate::node::shared::context::NodeContext;
 use crate::node::shared::view::NodeView;
 use crate::protocol::event::Effect;
 use crate::protocol::job::MoveWork;
-use crate::replica::moves::{Moving, Phase, Way};
+use crate::replica::moves::{MoveDirection, Moving, Phase};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
@@ -28,7 +28,7 @@ impl Moves {
             // Keyspaces are grouped by replication factor, and each group moves separately. Report the progress of the
             // group that has the most old owners left to fetch from.
             let worst = groups.map(of).max_by_key(|(done, needed)| needed.saturating_sub(*done)).unwrap_or((0, 0));
-            show(*partition, Way::In, &one.progress, worst.0, worst.1)
+            show(*partition, MoveDirection::In, &one.progress, worst.0, worst.1)
         });
         let outgoing = self.outgoing.iter().map(|(partition, one)| {
             let of = |(copies, given): (&u8, &BTreeSet<NodeId>)| {
@@ -37,11 +37,11 @@ impl Moves {
             };
             let worst = one.copies.iter().map(of).max_by_key(|(done, needed)| needed.saturating_sub(*done));
             let worst = worst.unwrap_or((0, 0));
-            show(*partition, Way::Out, &one.progress, worst.0, worst.1)
+            show(*partition, MoveDirection::Out, &one.progress, worst.0, worst.1)
         });
         let kept = self.kept.iter().map(|(partition, one)| {
             let given = one.copies.values().map(BTreeSet::len).min().unwrap_or(0);
-            show(*partition, Way::Out, &one.progress, given, given)
+            show(*partition, MoveDirection::Out, &one.progress, given, given)
         });
         incoming.chain(outgoing).chain(kept).collect()
     }

@@ -15,7 +15,7 @@ use crate::protocol::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOu
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
 use crate::replica::merge_writes;
-use crate::replica::moves::{MoveError, Phase, Way};
+use crate::replica::moves::{MoveDirection, MoveError, Phase};
 use crate::testing::{FIRST, FakeResolver, LWW, PARTITION_BITS, job, key, version};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -335,7 +335,7 @@ fn a_partition_is_not_cut_over_before_enough_old_owners_were_compared() {
     assert!(cluster.state.change.as_ref().is_some_and(|change| change.waits.len() == 12), "one old owner is too few");
     let moves = cluster.nodes[&NodeId(4)].0.moves();
     assert_eq!(moves.len(), 12);
-    assert!(moves.iter().all(|one| (one.way, one.compared, one.needed) == (Way::In, 1, 2)), "{moves:?}");
+    assert!(moves.iter().all(|one| (one.way, one.compared, one.needed) == (MoveDirection::In, 1, 2)), "{moves:?}");
     let waits = |error: &Option<MoveError>| matches!(error, Some(MoveError::Unreachable(NodeId(2 | 3))));
     assert!(moves.iter().all(|one| waits(&one.error)), "the error names an unreachable owner");
     cluster.feed(NodeId(4), Input::Link { peer: NodeId(2), up: true });

@@ -7,7 +7,7 @@ use crate::node::shared::view::NodeView;
 use crate::node::subsystems::comparison::{Pair, SyncPurpose};
 use crate::protocol::exchange::SyncRefused;
 use crate::protocol::job::MoveWork;
-use crate::replica::moves::{MoveError, Phase, Way};
+use crate::replica::moves::{MoveDirection, MoveError, Phase};
 use crate::replica::sync::{End, SessionStats};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -53,7 +53,7 @@ impl Moves {
     ) {
         let now = cx.now.mono_us;
         let Some(one) = self.incoming.get(&partition).filter(|_| !self.is_dropping(partition, 0)) else {
-            self.postpone(cx.view, now, partition, Way::In, None);
+            self.postpone(cx.view, now, partition, MoveDirection::In, None);
             return;
         };
         let mut missing = Vec::new();
@@ -65,9 +65,9 @@ impl Moves {
         }
         if missing.is_empty() {
             if !neighbors.store_inherited_promises(cx) {
-                return self.postpone(cx.view, now, partition, Way::In, None);
+                return self.postpone(cx.view, now, partition, MoveDirection::In, None);
             }
-            self.set_phase(Way::In, partition, Phase::Flushing);
+            self.set_phase(MoveDirection::In, partition, Phase::Flushing);
             self.start_job(cx, JobPurpose::Flush { change: self.change, partition }, MoveWork::Flush);
             return;
         }
@@ -89,7 +89,7 @@ impl Moves {
         let Some(one) = self.outgoing.get(&partition) else { return };
         if !cx.jobs.have_ended_up_to(one.barrier) {
             // Postpone the handover: a write that this node accepted while it was an owner may not be on disk yet.
-            self.postpone(cx.view, cx.now.mono_us, partition, Way::Out, None);
+            self.postpone(cx.view, cx.now.mono_us, partition, MoveDirection::Out, None);
             return;
         }
         match self.pending_targets(cx.view, partition) {
@@ -111,7 +111,7 @@ impl Moves {
         purpose: SyncPurpose,
     ) {
         let now = cx.now.mono_us;
-        let way = if purpose == SyncPurpose::Fetch { Way::In } else { Way::Out };
+        let way = if purpose == SyncPurpose::Fetch { MoveDirection::In } else { MoveDirection::Out };
         let there = nodes.iter().copied().find(|node| cx.view.is_linked(*node));
         let Some(node) = there else {
             let error = nodes.first().map(|node| MoveError::Unreachable(*node));
@@ -142,13 +142,13 @@ impl Moves {
         tally: SessionStats,
     ) {
         let now = cx.now.mono_us;
-        let way = if purpose == SyncPurpose::Fetch { Way::In } else { Way::Out };
+        let way = if purpose == SyncPurpose::Fetch { MoveDirection::In } else { MoveDirection::Out };
         // Ignore the result of a comparison that the move no longer waits for, such as one from an earlier ring change.
         let Some(progress) = self.progress(way, partition).filter(|p| p.phase == Phase::Comparing(node)) else {
             return;
         };
         progress.bytes += tally.bytes;
-        progress.records += if way == Way::In { tally.received } else { tally.sent };
+        progress.records += if way == MoveDirection::In { tally.received } else { tally.sent };
         let error = match end {
             Some(End::Clean | End::Repaired) => {
                 progress.phase = Phase::Waiting;

@@ -4,7 +4,7 @@ use super::AdminService;
 use crate::service::status;
 use crate::service::view::ChangeView;
 use mks_logic::cluster::{Change, MemberState};
-use mks_logic::replica::moves::{Moving, Phase, Way};
+use mks_logic::replica::moves::{MoveDirection, Moving, Phase};
 use mks_proto::v1::{MoveWay, MovesResponse, PartitionMove, TableChange};
 
 impl AdminService {
@@ -43,8 +43,8 @@ fn table_change(change: &Change, view: Option<ChangeView>) -> TableChange {
 
 fn partition_move(moving: &Moving) -> PartitionMove {
     let way = match moving.way {
-        Way::In => MoveWay::In,
-        Way::Out => MoveWay::Out,
+        MoveDirection::In => MoveWay::In,
+        MoveDirection::Out => MoveWay::Out,
     };
     PartitionMove {
         partition: moving.partition.0.into(),
