@@ -39,6 +39,7 @@ use alloc::vec::Vec;
 use promise_cache::{CachedPromise, PromiseCache};
 
 /// After another coordinator has aborted a round, the retry waits for a random time up to this many microseconds.
+/// The limit doubles with each failure. This is no `mks_pacing::Backoff`, as rivals with equal pauses collide again.
 const BACKOFF_US: u64 = 2_000;
 /// After an owner has refused, a round waits this many microseconds for the other owners before it starts again.
 const PATIENCE_US: u64 = 20_000;
