@@ -85,7 +85,7 @@ const FJALL_DIRECTIVES: &str = "lsm_tree::compaction::worker=off";
 /// and errors.
 fn directives(level: &str) -> String {
     if level.contains([',', '=']) {
-        return level.split(',').map(with_present_module).map(with_present_task_module).collect::<Vec<_>>().join(",");
+        return level.split(',').map(with_present_module).map(with_present_path).collect::<Vec<_>>().join(",");
     }
     format!("warn,{OPENRAFT_DIRECTIVES},{FJALL_DIRECTIVES},mks={level},mks_store={level},mks_sandbox={level}")
 }
@@ -115,16 +115,31 @@ fn with_present_module(directive: &str) -> String {
     }
 }
 
-/// The modules of `epoch_log::tasks` that log. Old log filters name them without `tasks`.
-const MOVED_TASKS: [&str; 4] = ["admission", "contact", "reconcile", "level"];
+/// Single modules that log and have moved: the parent, and the earlier and the present path below it.
+const MOVED_PATHS: [(&str, &str, &str); 14] = [
+    ("mks::cluster::epoch_log::", "admission", "tasks::admission"),
+    ("mks::cluster::epoch_log::", "contact", "tasks::contact"),
+    ("mks::cluster::epoch_log::", "level", "tasks::level"),
+    ("mks::cluster::epoch_log::", "reconcile", "tasks::reconcile"),
+    ("mks_sandbox::", "cache", "loader::cache"),
+    ("mks_sandbox::", "engine", "runtime::engine"),
+    ("mks_sandbox::", "storage_engine", "storage::engine_plugin"),
+    ("mks_sandbox::", "value_adapter", "storage::value_adapter"),
+    ("mks_store::", "beacons", "engine::beacons"),
+    ("mks_store::", "component", "engines::component"),
+    ("mks_store::", "fjall", "engines::fjall"),
+    ("mks_store::", "reclaim", "engine::reclaim"),
+    ("mks_store::", "shadow::follow", "shadow::worker"),
+    ("mks_store::", "swap", "migration"),
+];
 
-/// Inserts `tasks` into a directive that names one of [`MOVED_TASKS`].
-fn with_present_task_module(directive: String) -> String {
-    const PARENT: &str = "mks::cluster::epoch_log::";
-    match directive.trim().strip_prefix(PARENT) {
-        Some(path) if MOVED_TASKS.iter().any(|task| path.starts_with(task)) => format!("{PARENT}tasks::{path}"),
-        _ => directive,
-    }
+/// Rewrites a directive that names one of [`MOVED_PATHS`].
+fn with_present_path(directive: String) -> String {
+    let moved = MOVED_PATHS.iter().find_map(|(parent, earlier, present)| {
+        let rest = directive.trim().strip_prefix(parent)?.strip_prefix(earlier)?;
+        Some(format!("{parent}{present}{rest}"))
+    });
+    moved.unwrap_or(directive)
 }
 
 /// Formats a panic like the default hook: thread, location and message, and a backtrace if `RUST_BACKTRACE` is set.
@@ -145,6 +160,7 @@ mod tests {
         let present =
             "info,mks::cluster::epoch_log::storage=debug,mks::runtime::event_loop=warn,mks::boot=trace,h2=off";
         assert_eq!([directives(earlier), directives(present)], [present, present]);
+        assert_eq!(directives("mks_store::fjall::journal=debug"), "mks_store::engines::fjall::journal=debug");
     }
 
     #[test]
