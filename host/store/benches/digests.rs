@@ -21,9 +21,10 @@ use mks_logic::protocol::job::{JobId, WriteJob};
 use mks_logic::protocol::message::WriteOutcome;
 use mks_logic::replica::{MetaCache, Ports, merge_writes};
 use mks_store::{BUILT, Engine, Options, open};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 const KEYSPACE: KeyspaceId = KeyspaceId(1);
@@ -85,7 +86,7 @@ struct NodeDigests(Mutex<DigestTable>);
 
 impl HoldsDigests for NodeDigests {
     fn with_digests<T>(&self, work: impl FnOnce(&mut DigestTable) -> T) -> T {
-        work(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        work(&mut self.0.lock())
     }
 }
 
@@ -94,7 +95,7 @@ struct CachedMeta(Mutex<MetaTable>);
 
 impl CachedMeta {
     fn table<T>(&self, ask: impl FnOnce(&mut MetaTable) -> T) -> T {
-        ask(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        ask(&mut self.0.lock())
     }
 }
 

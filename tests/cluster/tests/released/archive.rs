@@ -58,6 +58,7 @@ pub(super) fn unpacked(case: &Case, archive: &Path) -> Cluster {
 
 /// Starts the nodes of an archive with these flags, and waits until they are ready.
 pub(super) fn start_unpacked(cluster: &mut Cluster, arguments: &[&str]) {
+    // A test that fails with this lock must not fail the others. This crate has no other use for parking_lot.
     let lock = || NATIVE_CODE.lock().unwrap_or_else(PoisonError::into_inner);
     let known = lock();
     for node in cluster.nodes() {
