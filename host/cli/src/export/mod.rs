@@ -14,6 +14,7 @@ use crate::backup::{BackupItems, HEADING, TargetArgs};
 use crate::data::args::ReadArgs;
 use crate::format::states::keyspaces;
 use crate::os::state_file;
+use crate::rpc::admin::read_admin;
 use crate::rpc::retry::retry_while_busy;
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, Stdout, progress};
@@ -22,7 +23,7 @@ use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
 use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
 use mks_backup::{LATEST, Manifest, Repository};
-use mks_client::{Channel, Client, Retry, Scan};
+use mks_client::{Channel, Client, Scan};
 use mks_proto::context_text;
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{Item, RingRequest, ScanRequest, Show};
@@ -267,10 +268,7 @@ fn remove_files(args: &ExportArgs) {
 /// The number of partitions of the cluster. `None` if no node says it; the scan then reports why.
 async fn partitions(client: &Client, args: &ExportArgs) -> Option<u32> {
     let ask = |mut admin: AdminClient<Channel>| async move { admin.ring(RingRequest::default()).await };
-    let ring = match args.read.deadline {
-        Some(_) => client.admin_within(Retry::Read, args.read.deadline, ask).await,
-        None => client.admin(Retry::Read, ask).await,
-    };
+    let ring = read_admin(client, args.read.deadline, ask).await;
     Some(ring.ok()?.partitions).filter(|partitions| *partitions > 0)
 }
 

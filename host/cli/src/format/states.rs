@@ -1,9 +1,10 @@
 //! The data type of a keyspace, and its stored states in exports and imports.
 
+use crate::rpc::admin::read_admin;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use mks::format::items::{self, Detail};
-use mks_client::{Channel, Client, Error, Retry};
+use mks_client::{Channel, Client, Error};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{Item, KeyspaceDefinition, ListKeyspacesRequest};
 use serde_json::Value;
@@ -22,10 +23,7 @@ pub(crate) async fn data_type_of(
 /// The keyspaces that the user sees.
 pub(crate) async fn keyspaces(client: &Client, deadline: Option<Duration>) -> Result<Vec<KeyspaceDefinition>, Error> {
     let ask = |mut admin: AdminClient<Channel>| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await };
-    let listed = match deadline {
-        Some(_) => client.admin_within(Retry::Read, deadline, ask).await?,
-        None => client.admin(Retry::Read, ask).await?,
-    };
+    let listed = read_admin(client, deadline, ask).await?;
     Ok(listed.keyspaces.into_iter().filter_map(|listed| listed.keyspace).collect())
 }
 
