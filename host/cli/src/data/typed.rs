@@ -2,7 +2,7 @@
 
 use super::args::{KeyArgs, ReadArgs, WriteArgs};
 use super::put_get::{remark_revision, with_revision, with_written};
-use crate::format::states::data_type_of;
+use crate::rpc::admin::read_admin;
 use crate::ui::failure::Failure;
 use crate::ui::output::Output;
 use crate::ui::units;
@@ -10,12 +10,16 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use mks_client::Client;
-use mks_proto::v1::{ApplyRequest, ApplyResponse, ViewRequest, ViewResponse};
+use mks_client::{Channel, Client, Error};
+use mks_proto::v1::admin_client::AdminClient;
+use mks_proto::v1::{
+    ApplyRequest, ApplyResponse, ListKeyspacesRequest, ListKeyspacesResponse, ViewRequest, ViewResponse,
+};
 use mks_sandbox::Sandbox;
 use serde_json::{Value, json};
 use std::io::IsTerminal as _;
 use std::time::Duration;
+use tonic::{Code, Response};
 
 /// A command for certain data types. Other types have an operation `add` too, with another meaning.
 struct Shorthand {
@@ -30,7 +34,7 @@ impl Shorthand {
     /// Refuses a keyspace with another built-in data type. An uploaded type may be a counter or a set under any name.
     async fn check(&self, client: &Client, key: &KeyArgs, deadline: Option<Duration>) -> Result<(), Failure> {
         let keyspace = key.key().keyspace;
-        let found = data_type_of(client, &keyspace, deadline).await?.unwrap_or_default();
+        let found = visible_data_type(client, &keyspace, deadline).await?.unwrap_or_default();
         let is_built_in = Sandbox::builtin_plugins().iter().any(|(name, ..)| *name == found);
         if !is_built_in || self.data_types.contains(&found.as_str()) {
             return Ok(());
@@ -43,6 +47,22 @@ impl Shorthand {
             self.command
         )))
     }
+}
+
+/// The data type of a keyspace. `None` if it has none, or if a proxy passes on only the service `Kv`.
+async fn visible_data_type(
+    client: &Client,
+    keyspace: &str,
+    deadline: Option<Duration>,
+) -> Result<Option<String>, Error> {
+    let ask = |mut admin: AdminClient<Channel>| async move {
+        admin.list_keyspaces(ListKeyspacesRequest {}).await.or_else(|status| match status.code() {
+            Code::Unimplemented | Code::PermissionDenied => Ok(Response::new(ListKeyspacesResponse::default())),
+            _ => Err(status),
+        })
+    };
+    let mut listed = read_admin(client, deadline, ask).await?.keyspaces.into_iter().filter_map(|one| one.keyspace);
+    Ok(listed.find(|definition| definition.name == keyspace).and_then(|definition| definition.data_type))
 }
 
 /// Options of an operation on a data type.
