@@ -105,15 +105,23 @@ pub(super) fn is_gzip(file: &Path) -> bool {
     matches!(ending(file).as_str(), "gz" | "gzip")
 }
 
-/// Whether the name of a file announces neither a compression nor an unsupported format.
-pub(crate) fn may_hold_plain_text(file: &Path) -> bool {
-    !is_gzip(file) && Format::of(file, None).is_ok()
+/// Whether the name of a file fits uncompressed rows of a table, or else JSON lines.
+pub(crate) fn may_hold_lines(file: &Path, is_table: bool) -> bool {
+    let formats: &[Format] = if is_table { &[Format::Csv, Format::Tsv] } else { &[Format::Jsonl] };
+    !is_gzip(file) && formats.iter().any(|format| Format::of(file, Some(*format)).is_ok())
 }
 
 #[cfg(test)]
 mod tests {
     use super::Format::{Csv, Json, Jsonl, Tsv};
     use super::*;
+
+    #[test]
+    fn a_file_for_bad_lines_does_not_announce_another_format() {
+        let fits = |is_table| ["a.txt", "a.csv", "a.json", "a.gz"].map(|name| may_hold_lines(name.as_ref(), is_table));
+        assert_eq!(fits(true), [true, true, false, false]);
+        assert_eq!(fits(false), [true, false, true, false]);
+    }
 
     #[test]
     fn a_file_gets_the_format_of_its_name_or_is_refused() {

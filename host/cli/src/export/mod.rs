@@ -8,7 +8,7 @@
 mod format;
 mod sink;
 
-pub(crate) use format::{Format, may_hold_plain_text};
+pub(crate) use format::{Format, may_hold_lines};
 
 use crate::backup::{BackupItems, HEADING, TargetArgs};
 use crate::data::args::ReadArgs;

@@ -191,7 +191,8 @@ struct Import<'a> {
 pub(super) async fn import(client: &Client, args: &ImportArgs, output: &Output) -> Result<(), Failure> {
     let sender = BatchSender::new(client, &args.keyspace, args.write.options(args.ttl, None))?;
     let InputFile { kind, format, title, unused, entries } = InputFile::open(&args.file, &args.options)?;
-    let bad_lines = args.skip_bad.as_deref().map(create_for_bad_lines).transpose()?.map(|file| (file, title));
+    let bad_lines = args.skip_bad.as_deref().map(|path| create_for_bad_lines(path, kind)).transpose()?;
+    let bad_lines = bad_lines.map(|file| (file, title));
     if !output.is_json() {
         output.remark(&format!("reading {format}"));
     }
@@ -224,10 +225,10 @@ pub(super) async fn import(client: &Client, args: &ImportArgs, output: &Output) 
     import.report(kind, &format)
 }
 
-fn create_for_bad_lines(path: &Path) -> anyhow::Result<File> {
+fn create_for_bad_lines(path: &Path, format: Format) -> anyhow::Result<File> {
     anyhow::ensure!(
-        path.as_os_str() != "-" && export::may_hold_plain_text(path),
-        "--skip-bad copies lines to a text file, and {} does not name one. Choose a name such as bad.txt",
+        path.as_os_str() != "-" && export::may_hold_lines(path, format.is_table()),
+        "--skip-bad copies lines as they are, and {} names no file of their format. Choose a name such as bad.txt",
         path.display()
     );
     File::create_new(path).with_context(|| {
