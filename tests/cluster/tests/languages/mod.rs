@@ -3,6 +3,6 @@
 mod c;
 mod javascript;
 mod openapi;
-mod python;
+mod python_clients;
 mod retries;
 mod same_answers;

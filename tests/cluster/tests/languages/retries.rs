@@ -1,6 +1,6 @@
 //! Operations on data types count once with the retry policies that gRPC clients usually have.
 
-use super::python::{addresses, interpreter};
+use super::python_clients::{addresses, interpreter};
 use mks_client::{Client, key};
 use mks_proto::v1::{KeyspaceDefinition, ViewRequest};
 use mks_tests_cluster::{Cluster, python_modules, run_slow, skipped};

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 const JCO: [&str; 5] = ["--backend", "quickjs", "--backend-qjs-stub-wasi", "--backend-qjs-disable-async", "--out"];
 /// A wrapper that is appended to the plugin's source. Without it, a node would receive neither error messages nor large
 /// results.
-const WRAPPER: &str = include_str!("../../../templates/around.js.txt");
+const WRAPPER: &str = include_str!("../../../templates/javascript/around.js.txt");
 /// The interface that a plugin imports to print debug output.
 const DEBUG_INTERFACE: &str = "my-key-store:author/debug";
 

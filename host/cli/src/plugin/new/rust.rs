@@ -1,0 +1,25 @@
+//! The templates in Rust.
+
+use super::{Files, World, sdk};
+
+const MANIFEST: &str = include_str!("../../../templates/rust/Cargo.toml.txt");
+const IGNORED: &str = "/target\n/sdk/target\n*.wasm\n";
+
+/// All files of a new crate, by their paths in it.
+pub(super) fn files(name: &str, world: World) -> Files {
+    let library = match world {
+        World::Resolver => include_str!("../../../templates/rust/resolver.rs.txt"),
+        World::ValueResolver => include_str!("../../../templates/rust/value-resolver.rs.txt"),
+        World::Datatype => include_str!("../../../templates/rust/datatype.rs.txt"),
+        World::StorageAdapter => include_str!("../../../templates/rust/storage-adapter.rs.txt"),
+        World::ValueAdapter => include_str!("../../../templates/rust/value-adapter.rs.txt"),
+        World::StorageEngine => include_str!("../../../templates/rust/storage-engine.rs.txt"),
+    };
+    let mut files = vec![
+        ("Cargo.toml".to_owned(), MANIFEST.replace("{name}", name)),
+        ("src/lib.rs".to_owned(), library.replace("{name}", name)),
+        (".gitignore".to_owned(), IGNORED.to_owned()),
+    ];
+    files.extend(sdk::files());
+    files
+}
