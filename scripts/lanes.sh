@@ -42,6 +42,7 @@ need_lane_tools() {
       ;;
     languages)
       need_programs clang wasm-ld:lld npm
+      find_go || true
       need_python
       ;;
     python) need_python ;;

@@ -50,6 +50,22 @@ lint_python() {
     clients/python/src examples scripts
 }
 
+# Templates and examples have no go.mod. Named as files, they are compiled against the SDK's module.
+lint_go() (
+  local root=$PWD templates=$PWD/host/cli/templates/go unformatted
+  find_go || return 0
+  step "gofmt and go vet"
+  unformatted=$(gofmt -l guest-sdk/go "$templates" examples/json-merge tests/cluster/tests)
+  [ -z "$unformatted" ] || die "run gofmt -w on: $unformatted"
+  cd guest-sdk/go || return
+  # With the target and the flag of `mks plugin build`, the tests reuse the compiled standard library.
+  export GOOS=wasip1 GOARCH=wasm GOFLAGS=-trimpath
+  go vet ./...
+  go vet "$templates"/datatype/*.go
+  go vet "$templates"/value-resolver/*.go
+  go vet "$root/examples/json-merge/plugin.go"
+)
+
 cmd_lint() {
   local begin=$SECONDS
   open_report
@@ -66,6 +82,7 @@ cmd_lint() {
   step "JavaScript"
   tests/lint/run
   lint_python
+  lint_go
   step "cargo deny"
   run_cargo_deny
   has_rocksdb || note "the code for RocksDB is not checked: that needs micromamba or ROCKSDB_LIB_DIR"

@@ -102,16 +102,23 @@ install_rust() {
 # Prints the version of the package $1 that apt would install, or nothing.
 apt_candidate() { apt-cache policy "$1" 2>/dev/null | sed -n 's/^ *Candidate: *\([0-9][^+~-]*\).*/\1/p'; }
 
-# Plugins need the WebAssembly target. Installs it with rustup if possible, or else Debian's compiler with its sources.
+# Built-in plugins need one WebAssembly target, and new plugins another. Installs both with rustup if possible, or else
+# Debian's compiler with its sources.
 need_wasm() {
-  [ ! -d "$(rustc --print sysroot)/lib/rustlib/wasm32-unknown-unknown" ] || return 0
+  local target targets=()
+  for target in wasm32-unknown-unknown wasm32-wasip1; do
+    [ -d "$(rustc --print sysroot)/lib/rustlib/$target" ] || targets+=("$target")
+  done
+  [ ${#targets[@]} -gt 0 ] || return 0
   if have rustup && downloads_allowed; then
-    step "adding the WebAssembly target to the Rust toolchain"
-    if bounded "$packages_timeout" rustup target add wasm32-unknown-unknown; then return 0; fi
+    step "adding ${targets[*]} to the Rust toolchain"
+    if bounded "$packages_timeout" rustup target add "${targets[@]}"; then return 0; fi
     note "rustup could not add it; trying Debian packages"
   fi
+  # The node itself builds without WASI.
+  [ "${targets[*]}" != wasm32-wasip1 ] || can_install || return 0
   local package missing=()
-  for package in rustc-web cargo-web rust-web-src lld; do has_package "$package" || missing+=("$package"); done
+  for package in rustc-web cargo-web rust-web-src lld wasi-libc; do has_package "$package" || missing+=("$package"); done
   [ ${#missing[@]} -eq 0 ] || install_packages "${missing[@]}"
 }
 
@@ -164,6 +171,24 @@ conda_package() {
     touch "$prefix/installed"
   fi
   echo "$prefix"
+}
+
+# Puts a Go that can build plugins on the PATH: the machine's own, else conda-forge's, else Debian's. Fails if there is none.
+find_go() {
+  local prefix wanted
+  wanted=$(sed -n 's/^go //p' guest-sdk/go/go.mod)
+  if have go && at_least "go$wanted" "$(go env GOVERSION)"; then return; fi
+  if prefix=$(conda_package go-nocgo 1.26.3); then
+    mkdir -p "$tools/usr/bin"
+    ln -sf "$prefix/bin/go" "$prefix/bin/gofmt" "$tools/usr/bin"
+    PATH="$tools/usr/bin:$PATH"
+  elif can_install && apt_refresh && at_least "2:$wanted" "$(apt_candidate golang-go)"; then
+    install_packages golang-go
+  else
+    ! in_ci || die "Go $wanted or later is missing; install it, or micromamba"
+    note "code in Go is not checked: that needs Go $wanted or later, or micromamba to install it"
+    return 1
+  fi
 }
 
 # Prints the path of the tool $1. Tries PATH, then an earlier local build, then conda-forge's package in the version $2.

@@ -8,7 +8,8 @@ runs:
     - shell: bash
       run: |
         version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-        rustup toolchain install "$version" --profile minimal --component rustfmt,clippy --target wasm32-unknown-unknown
+        rustup toolchain install "$version" --profile minimal --component rustfmt,clippy \
+          --target wasm32-unknown-unknown,wasm32-wasip1
         echo "RUSTUP_TOOLCHAIN=$version" >>"$GITHUB_ENV"
     # ./dev installs MinIO, RocksDB and Kubernetes with micromamba, and skips their tests without it.
     - shell: bash

@@ -1,0 +1,3 @@
+module my-key-store/sdk
+
+go 1.24
