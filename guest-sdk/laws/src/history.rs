@@ -9,6 +9,8 @@ pub(crate) const REPLICAS_MAX: u8 = 5;
 /// Like a real timestamp, it is too large to be exact as a 64-bit float. So the tests catch plugins that convert
 /// timestamps to floats.
 pub const CLOCK_START: u64 = 1_800_000_000_000 << 16;
+/// One millisecond in clock ticks: the time between two writes of a script, unless it names another.
+pub(crate) const MILLISECOND: u64 = 1 << 16;
 /// The names of the replicas in a printed history.
 const NAMES: [char; REPLICAS_MAX as usize] = ['A', 'B', 'C', 'D', 'E'];
 
@@ -20,7 +22,7 @@ pub(crate) enum Step<W> {
     /// A replica sends its whole state to another replica.
     Send { from: u8, to: u8, delivery: Delivery },
     /// Delivers an earlier message, to simulate a duplicate or a delay. `message` is an index into all sent messages.
-    Redeliver { message: u8, to: u8 },
+    Redeliver { message: usize, to: u8 },
 }
 
 /// Whether a message reaches its destination.
@@ -43,19 +45,27 @@ pub(crate) fn name(replica: u8) -> char {
 
 impl<W> History<W> {
     /// Generates a test history of one to three phases. Each phase randomly splits the replicas into two groups, and
-    /// messages between the groups are lost.
-    pub(crate) fn generate(random: &mut Random, mut write: impl FnMut(&mut Random, u8) -> W) -> Self {
+    /// messages between the groups are lost. The history begins with `first_writes` writes.
+    pub(crate) fn generate(
+        random: &mut Random,
+        first_writes: usize,
+        mut write: impl FnMut(&mut Random, u8) -> W,
+    ) -> Self {
         let replicas = to_u8(3 + random.below(u64::from(REPLICAS_MAX) - 2));
         let mut steps = Vec::new();
         let mut messages = 0;
+        for _ in 1..first_writes {
+            let at = to_u8(random.below(replicas.into()));
+            steps.push(Step::Write { at, write: write(random, at) });
+        }
         for _ in 0..=random.below(3) {
             let groups: Vec<u64> = (0..replicas).map(|_| random.below(2)).collect();
             for _ in 0..2 + random.below(3) {
                 let (at, to) = (to_u8(random.below(replicas.into())), to_u8(random.below(replicas.into())));
-                if steps.is_empty() || random.below(5) < 2 {
+                if steps.len() < first_writes || random.below(5) < 2 {
                     steps.push(Step::Write { at, write: write(random, at) });
                 } else if messages > 0 && random.one_in(5) {
-                    steps.push(Step::Redeliver { message: to_u8(random.below(messages)), to });
+                    steps.push(Step::Redeliver { message: to_u8(random.below(messages)).into(), to });
                 } else if at != to {
                     let apart = groups[usize::from(at)] != groups[usize::from(to)];
                     steps.push(Step::Send {
@@ -78,19 +88,53 @@ impl<W> History<W> {
         })
     }
 
-    /// Formats the history with one step per line.
+    /// The messages that end every history. Replica 0 collects the states of all others in reverse order, then sends
+    /// its state to each of them.
+    pub(crate) fn final_exchange(&self) -> impl Iterator<Item = Step<W>> {
+        let send = |from, to| Step::Send { from, to, delivery: Delivery::Arrives };
+        let others = 1..self.replicas;
+        others.clone().rev().map(move |other| send(other, 0)).chain(others.map(move |other| send(0, other)))
+    }
+
+    /// Formats the history as a script.
     pub(crate) fn show(&self, write: impl Fn(&W) -> String) -> String {
-        let line = |step: &Step<W>| match step {
-            Step::Write { at, write: what } => format!("{} {}\n", name(*at), write(what)),
-            Step::Send { from, to, delivery: Delivery::Arrives } => format!("{} -> {}\n", name(*from), name(*to)),
-            Step::Send { from, to, delivery: Delivery::Lost } => {
-                format!("{} -> {}, lost on the way\n", name(*from), name(*to))
+        let mut lines = Vec::new();
+        let mut messages = 0;
+        let mut named = 1;
+        for step in &self.steps {
+            match step {
+                Step::Send { .. } => messages += 1,
+                // Shrinking has removed the message, so this step does nothing.
+                Step::Redeliver { message, .. } if *message >= messages => continue,
+                Step::Write { .. } | Step::Redeliver { .. } => {}
             }
-            Step::Redeliver { message, to } => {
-                format!("message {} comes late or again -> {}\n", message + 1, name(*to))
+            named = named.max(step.highest_replica() + 1);
+            lines.push(step.show(&write) + "\n");
+        }
+        if named < self.replicas {
+            lines.insert(0, format!("replicas {}\n", self.replicas));
+        }
+        lines.concat()
+    }
+}
+
+impl<W> Step<W> {
+    pub(crate) fn highest_replica(&self) -> u8 {
+        match *self {
+            Self::Write { at, .. } | Self::Redeliver { to: at, .. } => at,
+            Self::Send { from, to, .. } => from.max(to),
+        }
+    }
+
+    pub(crate) fn show(&self, write: impl Fn(&W) -> String) -> String {
+        match self {
+            Self::Write { at, write: what } => format!("{} {}", name(*at), write(what)),
+            Self::Send { from, to, delivery: Delivery::Arrives } => format!("{} -> {}", name(*from), name(*to)),
+            Self::Send { from, to, delivery: Delivery::Lost } => {
+                format!("{} -> {}, lost on the way", name(*from), name(*to))
             }
-        };
-        self.steps.iter().map(line).collect()
+            Self::Redeliver { message, to } => format!("message {} comes late or again -> {}", message + 1, name(*to)),
+        }
     }
 }
 
@@ -110,34 +154,24 @@ pub(crate) trait Simulation<W> {
 
     /// Runs all steps, then exchanges states until every replica has received every write.
     fn run(&mut self, history: &History<W>) -> Result<(), Self::Error> {
-        let mut messages: Vec<Self::Message> = Vec::new();
-        for step in &history.steps {
-            match step {
-                Step::Write { at, write } => self.write(*at, write)?,
-                Step::Send { from, to, delivery } => {
-                    let message = self.message(*from);
-                    if *delivery == Delivery::Arrives {
-                        self.receive(*to, &message)?;
-                    }
-                    messages.push(message);
+        let mut messages = Vec::new();
+        history.steps.iter().try_for_each(|step| self.step(step, &mut messages))?;
+        history.final_exchange().try_for_each(|step| self.step(&step, &mut messages))
+    }
+
+    /// Runs one step. `messages` collects all that were sent.
+    fn step(&mut self, step: &Step<W>, messages: &mut Vec<Self::Message>) -> Result<(), Self::Error> {
+        match step {
+            Step::Write { at, write } => self.write(*at, write),
+            Step::Send { from, to, delivery } => {
+                let message = self.message(*from);
+                if *delivery == Delivery::Arrives {
+                    self.receive(*to, &message)?;
                 }
-                Step::Redeliver { message, to } => {
-                    if let Some(message) = messages.get(usize::from(*message)).cloned() {
-                        self.receive(*to, &message)?;
-                    }
-                }
+                messages.push(message);
+                Ok(())
             }
+            Step::Redeliver { message, to } => messages.get(*message).map_or(Ok(()), |sent| self.receive(*to, sent)),
         }
-        // Replica 0 collects the states of all other replicas in reverse order, then sends its state to each of them.
-        let last = history.replicas.saturating_sub(1);
-        for other in (1..=last).rev() {
-            let message = self.message(other);
-            self.receive(0, &message)?;
-        }
-        for other in 1..=last {
-            let message = self.message(0);
-            self.receive(other, &message)?;
-        }
-        Ok(())
     }
 }

@@ -1,5 +1,6 @@
 //! The properties (laws) that plugins must satisfy, and the options and results of checking them.
 
+use crate::literal::abbreviated;
 use std::fmt;
 use std::time::Instant;
 
@@ -26,6 +27,27 @@ impl Options {
     #[must_use]
     pub fn is_late(&self) -> bool {
         self.until.is_some_and(|until| Instant::now() >= until)
+    }
+
+    /// Whether the deadline may have caused `violation`. A host fails all calls after it, to end a slow history.
+    pub(crate) fn has_cut_short(&self, violation: &Violation) -> bool {
+        violation.law == Law::Answer && self.is_late()
+    }
+}
+
+/// How strict the check of a resolver or a data type is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Rigor {
+    /// The check of earlier releases, which every plugin in use has passed. It generates words and arbitrary bytes, and
+    /// compares the values of a resolver's replicas by their size and first bytes.
+    Basic,
+    /// Every third history has only JSON objects, and whole values are compared.
+    Full,
+}
+
+impl Rigor {
+    pub(crate) fn is_json(self, seed: u64) -> bool {
+        self == Self::Full && seed % 3 == 0
     }
 }
 
@@ -80,7 +102,7 @@ pub enum Law {
     Validity,
     /// `diff` returns everything that a peer is missing, or nothing if the peer is up to date.
     Summary,
-    /// Replicas that have received all updates store the same bytes.
+    /// Replicas that have received all updates store the same bytes, or states with the same meaning.
     Convergence,
     /// A storage engine behaves like a sorted map, including across restarts.
     Map,
@@ -142,7 +164,7 @@ impl Law {
             Self::Growth => "results are not longer than their inputs by more than a bound",
             Self::Validity => "validate accepts what the type made, and merge takes what validate accepts",
             Self::Summary => "diff(a, summary(b)) completes b, and is none when b lacks nothing",
-            Self::Convergence => "replicas that have received all updates hold the same bytes",
+            Self::Convergence => "replicas that have received all updates hold the same state",
             Self::Map => "an engine holds what a sorted map would, also after it was closed and opened again",
             Self::View => "a view is a snapshot: later writes do not change it",
             Self::Crash => "after a power cut there are all batches up to one of them, and all synced ones",
@@ -191,6 +213,17 @@ impl fmt::Display for Law {
 }
 
 impl Broken {
+    /// Returns the history for a message: indented, with long lines abbreviated.
+    #[must_use]
+    pub fn outline(&self) -> String {
+        const CHARS_MAX: usize = 160;
+        let line = |line: &str| match line.char_indices().nth(CHARS_MAX) {
+            Some((end, _)) => format!("  {}..\n", &line[..end]),
+            None => format!("  {line}\n"),
+        };
+        self.history.lines().map(line).collect()
+    }
+
     /// Runs `check`, and on failure records the seed and number of cases that reproduce it. `check` must create new
     /// plugin instances on each call.
     ///
@@ -225,7 +258,8 @@ pub struct Broken {
     pub cases: u32,
     /// A human-readable description of how the plugin's result differs from the expected result.
     pub reason: String,
-    /// The smallest failing history found, with one step per line.
+    /// The smallest failing history found, with one step per line. For resolvers and data types, it is a script for
+    /// `mks plugin play`.
     pub history: String,
     /// The number of steps that shrinking removed from the original failing history.
     pub dropped: usize,
@@ -233,11 +267,9 @@ pub struct Broken {
 
 impl fmt::Display for Broken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { law, seed, cases, reason, history, .. } = self;
+        let Self { law, seed, cases, reason, .. } = self;
         writeln!(f, "the law of {law} is broken: {}", law.says())?;
-        for line in history.lines() {
-            writeln!(f, "  {line}")?;
-        }
+        f.write_str(&self.outline())?;
         writeln!(f, "  => {reason}")?;
         writeln!(f, "hint: {}", law.advice())?;
         write!(f, "again: seed {seed}, {cases} {}", if *cases == 1 { "case" } else { "cases" })
@@ -248,9 +280,16 @@ impl std::error::Error for Broken {}
 
 /// A violation of a required property in one test case, before the case is shrunk.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Violation {
-    pub(crate) law: Law,
-    pub(crate) reason: String,
+pub struct Violation {
+    /// The property that the plugin violates.
+    pub law: Law,
+    /// How the plugin's result differs from the expected result.
+    pub reason: String,
+}
+
+/// Reports a failed call, such as a trap or a timeout.
+pub(crate) fn failed(reason: String) -> Violation {
+    Violation { law: Law::Answer, reason }
 }
 
 /// Reports a violation of the property `law`, unless `holds` is true.
@@ -261,10 +300,5 @@ pub(crate) fn ensure(holds: bool, law: Law, reason: impl FnOnce() -> String) -> 
 /// Formats bytes for display: as text if they are printable, otherwise as hex. Long input is truncated.
 pub(crate) fn show(bytes: &[u8]) -> String {
     const BYTES_MAX: usize = 48;
-    let cut = &bytes[..bytes.len().min(BYTES_MAX)];
-    let more = if bytes.len() > BYTES_MAX { format!(".. ({} bytes)", bytes.len()) } else { String::new() };
-    match std::str::from_utf8(cut) {
-        Ok(text) if text.chars().all(|c| !c.is_control() || c == '\n') => format!("{text:?}{more}"),
-        _ => format!("x'{}'{more}", cut.iter().map(|byte| format!("{byte:02x}")).collect::<String>()),
-    }
+    abbreviated(bytes, BYTES_MAX)
 }

@@ -1,7 +1,8 @@
 //! A property-based checker for the laws that resolvers, data types and storage engines must obey.
 //!
 //! Replicas receive versions and states in different orders, with duplicates and delays. They converge only if merging
-//! is commutative, associative and idempotent, byte for byte.
+//! is commutative, associative and idempotent. Results are compared byte for byte, unless a data type says what its
+//! states mean.
 //!
 //! The checker generates small histories with three to five replicas, lost and duplicated messages, and network
 //! partitions. It runs the plugin through each history. When a law is violated, it shrinks the history to a small
@@ -38,22 +39,30 @@
 //! ```
 
 mod random;
+mod literal;
 mod law;
+mod coverage;
 mod history;
 mod shrink;
 mod record;
 mod resolver;
 mod compare;
 mod data_type;
+mod script;
+mod play;
 mod disk;
 mod engine;
 
 pub use compare::compare_resolvers;
-pub use data_type::{DataType, Effect, Update, check_data_type};
+pub use coverage::{Coverage, Gap};
+pub use data_type::{DataType, Effect, UNREADABLE, Update, check_data_type, examine_data_type};
 pub use disk::{Disk, DiskError};
 pub use engine::{Change, Engine, Failure, TABLES, check_engine};
 pub use history::CLOCK_START;
-pub use law::{Broken, Law, Life, Options, Passed};
+pub use law::{Broken, Law, Life, Options, Passed, Rigor, Violation};
+pub use literal::{abbreviated, literal};
+pub use play::{Outcome, Played, View, play_data_type, play_resolver};
 pub use random::Random;
 pub use record::{Answer, Version};
-pub use resolver::{Resolver, check_resolver};
+pub use resolver::{Resolver, check_resolver, examine_resolver};
+pub use script::{Script, ScriptError};

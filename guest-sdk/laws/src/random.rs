@@ -45,6 +45,18 @@ impl Random {
             _ => self.pick(&WORDS).map(|word| word.as_bytes().to_vec()).unwrap_or_default(),
         }
     }
+
+    /// Returns a small JSON object. There are few names, so that objects share some fields and differ in others.
+    pub(crate) fn json_object(&mut self) -> Vec<u8> {
+        const VALUES: [&str; 10] = ["0", "1", "2", "3", "\"x\"", "null", "[1]", "[2]", "{\"x\":1}", "{\"y\":2}"];
+        let mut fields = Vec::new();
+        for name in ["a", "b", "n"] {
+            if self.one_in(2) {
+                fields.extend(self.pick(&VALUES).map(|value| format!("\"{name}\":{value}")));
+            }
+        }
+        format!("{{{}}}", fields.join(",")).into_bytes()
+    }
 }
 
 #[cfg(test)]

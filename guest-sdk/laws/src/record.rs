@@ -134,6 +134,13 @@ impl Record {
         self.versions.entry(dots).or_default().insert(value.to_vec(), merged);
     }
 
+    /// Iterates over the dots and the value of each version. A delete has no value.
+    pub(crate) fn contents(&self) -> impl Iterator<Item = (&BTreeSet<Dot>, Option<&Vec<u8>>)> {
+        self.versions.iter().flat_map(|(dots, versions)| {
+            versions.values().map(move |version| (dots, (!version.tombstone).then_some(&version.value)))
+        })
+    }
+
     pub(crate) fn show(&self) -> String {
         let one = |(dots, version): &(BTreeSet<Dot>, Version)| {
             let dots: Vec<String> = dots.iter().map(|(n, i, c)| format!("{n}.{i}.{c}")).collect();

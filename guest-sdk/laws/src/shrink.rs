@@ -25,7 +25,8 @@ pub(crate) fn shrink<W: Clone + PartialEq>(
             if tries > TRIES_MAX || options.is_late() {
                 break 'again;
             }
-            if let Some(smaller) = violation(&candidate).filter(|smaller| smaller.law == broken.law) {
+            let is_same = |smaller: &Violation| smaller.law == broken.law && !options.has_cut_short(smaller);
+            if let Some(smaller) = violation(&candidate).filter(is_same) {
                 (history, broken) = (candidate, smaller);
                 continue 'again;
             }
@@ -60,12 +61,7 @@ fn candidates<W: Clone + PartialEq>(history: &History<W>, simpler: impl Fn(&W) -
     }
     if history.replicas > 1 {
         let replicas = history.replicas - 1;
-        let names_only_others = |step: &&Step<W>| match step {
-            Step::Write { at, .. } => *at < replicas,
-            Step::Send { from, to, .. } => from.max(to) < &replicas,
-            Step::Redeliver { to, .. } => *to < replicas,
-        };
-        if steps.iter().all(|step| names_only_others(&step)) {
+        if steps.iter().all(|step| step.highest_replica() < replicas) {
             smaller.push(History { replicas, steps: steps.clone() });
         }
     }

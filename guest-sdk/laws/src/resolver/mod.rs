@@ -1,11 +1,12 @@
 //! Checks that a resolver obeys laws such as commutativity, on random sequences of concurrent writes.
 
+use crate::coverage::Coverage;
 use crate::history::{CLOCK_START, History, Simulation, name};
-use crate::law::{Broken, Law, Life, Options, Passed, Violation, ensure, show};
+use crate::law::{Broken, Law, Life, Options, Passed, Rigor, Violation, ensure, failed, show};
+use crate::literal::literal;
 use crate::random::Random;
 use crate::record::{Answer, Record, Version, merged};
 use crate::shrink::shrink;
-use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 
 /// A merged value may exceed the combined size of its inputs by this many bytes.
@@ -46,6 +47,9 @@ pub trait Resolver {
     /// # Errors
     /// A description of the plugin failure.
     fn sample(&self, seed: u64) -> Result<Option<Vec<u8>>, String>;
+
+    /// Discards the instance that serves [`Life::Warm`], so that a counterexample does not depend on earlier histories.
+    fn discard_warm_instance(&self) {}
 }
 
 /// Searches random test histories for a case in which a resolver violates a [`Law`], such as commutativity.
@@ -53,37 +57,46 @@ pub trait Resolver {
 /// # Errors
 /// The smallest counterexample found.
 pub fn check_resolver(resolver: &impl Resolver, options: &Options) -> Result<Passed, Box<Broken>> {
-    let (checker, sees_values) = (Checker::new(resolver), resolver.sees_values());
+    examine_resolver(resolver, Rigor::Full, options).map(|coverage| coverage.passed)
+}
+
+/// Checks a resolver as [`check_resolver`] does, and reports what the histories have exercised.
+///
+/// # Errors
+/// The smallest counterexample found.
+pub fn examine_resolver(resolver: &impl Resolver, rigor: Rigor, options: &Options) -> Result<Coverage, Box<Broken>> {
+    let (checker, sees_values) = (Checker { resolver, rigor }, resolver.sees_values());
     let generate = |seed: u64| checker.generate(seed, sees_values);
     let first = options.seed;
     let mut histories: VecDeque<_> = (0..OTHER_CONFLICTS).map(|later| generate(first.wrapping_add(later))).collect();
-    let mut cases = 0;
-    while cases < options.cases && !options.is_late() {
-        let seed = first.wrapping_add(cases.into());
+    let mut coverage = Coverage::default();
+    while coverage.passed.cases < options.cases && !options.is_late() {
+        let seed = first.wrapping_add(coverage.passed.cases.into());
         histories.push_back(generate(seed.wrapping_add(OTHER_CONFLICTS)));
         let Some(history) = histories.pop_front() else { break };
         // Take the unrelated conflicts that fill the batch from the next few seeds, so that one seed reproduces the
         // whole test case.
         let others: Vec<_> = histories.iter().map(conflict).filter(|versions| versions.len() > 1).collect();
-        if let Err(violation) = checker.run(&history, &others) {
-            return Err(Box::new(shrink((history, violation), seed, options, simpler, describe, |history| {
-                checker.run(history, &others).err()
-            })));
+        match checker.run(&history, &others) {
+            Ok(more) => coverage += more,
+            Err(violation) if options.has_cut_short(&violation) => break,
+            Err(violation) => {
+                return Err(Box::new(checker.counterexample((history, violation), others, seed, options)));
+            }
         }
-        cases += 1;
     }
-    Ok(Passed { cases, refused: 0, writes: checker.writes.get() })
+    Ok(coverage)
 }
 
 /// Calls the resolver under test, and checks its results against laws such as determinism.
 pub(crate) struct Checker<'a, R> {
     resolver: &'a R,
-    writes: Cell<u64>,
+    rigor: Rigor,
 }
 
 impl<'a, R: Resolver> Checker<'a, R> {
     pub(crate) fn new(resolver: &'a R) -> Self {
-        Self { resolver, writes: Cell::new(0) }
+        Self { resolver, rigor: Rigor::Full }
     }
 
     /// Generates the writes and messages of one test case from a random seed. If the resolver never reads values
@@ -91,14 +104,23 @@ impl<'a, R: Resolver> Checker<'a, R> {
     pub(crate) fn generate(&self, seed: u64, sees_values: bool) -> History<Version> {
         let mut random = Random::new(seed);
         let mut counters = BTreeMap::new();
+        let is_json = sees_values && self.rigor.is_json(seed);
         let are_large = random.one_in(4);
-        History::generate(&mut random, |random, at| {
+        // A wrong merge of fields shows only among three or more versions.
+        let first_writes = if is_json { 5 } else { 1 };
+        History::generate(&mut random, first_writes, |random, at| {
             // Use few distinct nodes, timestamps and values, so that ties are common.
             let (node, incarnation) = (1 + random.below(3), 1 + random.below(2));
             let counter = counters.entry((node, incarnation)).or_insert(0);
             *counter += 1 + random.below(2);
             let tombstone = random.one_in(8);
-            let sample = if random.one_in(4) { None } else { self.resolver.sample(random.bits()).ok().flatten() };
+            let sample = if is_json {
+                Some(random.json_object())
+            } else if random.one_in(4) {
+                None
+            } else {
+                self.resolver.sample(random.bits()).ok().flatten()
+            };
             let may_grow = are_large && sample.is_none() && !tombstone;
             let mut value = sample.unwrap_or_else(|| random.value());
             if tombstone {
@@ -124,30 +146,82 @@ impl<'a, R: Resolver> Checker<'a, R> {
         })
     }
 
-    fn run(&self, history: &History<Version>, others: &[Vec<Version>]) -> Result<(), Violation> {
+    /// Shrinks a failing history to a script. It includes those `others` without which the plugin would pass.
+    fn counterexample(
+        &self,
+        (history, mut violation): (History<Version>, Violation),
+        mut others: Vec<Vec<Version>>,
+        seed: u64,
+        options: &Options,
+    ) -> Broken {
+        let run_alone = |history: &History<Version>, others: &[Vec<Version>]| {
+            self.resolver.discard_warm_instance();
+            self.run(history, others).err().filter(|found| !options.has_cut_short(found))
+        };
+        let law = violation.law;
+        while !others.is_empty() && !options.is_late() {
+            let fewer = [&[], &others[1..], &others[..others.len() - 1]].into_iter().find_map(|fewer| {
+                run_alone(&history, fewer).filter(|found| found.law == law).map(|found| (fewer.to_vec(), found))
+            });
+            let Some(fewer) = fewer else { break };
+            (others, violation) = fewer;
+        }
+        let mut broken =
+            shrink((history, violation), seed, options, simpler, describe, |history| run_alone(history, &others));
+        if matches!(law, Law::Batch | Law::Answer) {
+            for (key, versions) in (1..).zip(&others) {
+                broken.history.extend(versions.iter().map(|version| format!("key {key} {}\n", describe(version))));
+            }
+        }
+        broken
+    }
+
+    /// Checks all laws on one history. `others` are the conflicts of other keys, which fill a batch.
+    pub(crate) fn run(&self, history: &History<Version>, others: &[Vec<Version>]) -> Result<Coverage, Violation> {
         let all = conflict(history);
-        self.writes.set(self.writes.get() + all.len() as u64);
+        let passed = Passed { cases: 1, refused: 0, writes: all.len() as u64 };
+        let mut coverage = Coverage { passed, ..Coverage::default() };
         if all.len() < 2 {
-            return Ok(());
+            return Ok(coverage);
         }
         let once = self.check_single(&all)?;
         self.check_in_batch(&all, others)?;
-        if self.resolver.settles_at_read() {
-            return Ok(());
+        if !self.resolver.settles_at_read() {
+            self.check_idempotence(&all, &once)?;
+            self.check_convergence(history, &all, &once)?;
         }
-        self.check_idempotence(&all, &once)?;
-        let mut replicas = Replicas { checker: self, records: vec![Record::default(); history.replicas.into()] };
+        // A resolver can decide about deletes and equal values without understanding any value.
+        let needs_values =
+            all.iter().all(|version| !version.tombstone) && all.iter().any(|version| version.value != all[0].value);
+        match (self.resolver.sees_values(), needs_values, once) {
+            (true, false, _) => {}
+            (true, true, Answer::KeepAll) => coverage.undecided = 1,
+            _ => coverage.tested = 1,
+        }
+        Ok(coverage)
+    }
+
+    /// Checks that all replicas end with `once`, the resolver's answer about `all` versions of the history.
+    fn check_convergence(&self, history: &History<Version>, all: &[Version], once: &Answer) -> Result<(), Violation> {
+        let mut replicas = Replicas::new(self, history.replicas);
         replicas.run(history)?;
-        let shown: Vec<String> = replicas.records.iter().map(Record::show).collect();
-        if let Some(other) = shown.iter().position(|other| *other != shown[0]) {
-            let reason = || format!("A ends with {}, {} with {}", shown[0], name(to_u8(other)), shown[other]);
-            return ensure(false, Law::Convergence, reason);
+        let first = &replicas.records[0];
+        for (other, record) in (0..).zip(&replicas.records) {
+            let reason = || format!("A ends with {}, {} with {}", first.show(), name(other), record.show());
+            ensure(self.is_same(first, record), Law::Convergence, reason)?;
         }
         let mut whole = Record::default();
         all.iter().for_each(|version| whole.add(version));
-        whole.apply(&all, &once);
-        let reason = || format!("merged step by step it is {}, all at once {}", shown[0], whole.show());
-        ensure(whole.show() == shown[0], Law::Grouping, reason)
+        whole.apply(all, once);
+        let reason = || format!("merged step by step it is {}, all at once {}", first.show(), whole.show());
+        ensure(self.is_same(first, &whole), Law::Grouping, reason)
+    }
+
+    fn is_same(&self, a: &Record, b: &Record) -> bool {
+        match self.rigor {
+            Rigor::Basic => a.show() == b.show(),
+            Rigor::Full => a.contents().eq(b.contents()),
+        }
     }
 
     /// Checks on one conflict that the resolver is deterministic and keeps no state between calls. Also checks that
@@ -186,7 +260,11 @@ impl<'a, R: Resolver> Checker<'a, R> {
             };
             let reason = || {
                 let left = left.as_ref().map_or_else(|| "no single value".to_owned(), |value| show(value));
-                format!("all versions make {}; with one of them again it is {left}: {}", show(value), describe(version))
+                format!(
+                    "all versions make {}; with one of them again it is {left}: {}",
+                    show(value),
+                    describe_with(version, show)
+                )
             };
             ensure(left.as_ref() == Some(value), Law::Repetition, reason)?;
         }
@@ -215,6 +293,15 @@ impl<'a, R: Resolver> Checker<'a, R> {
         Ok(answers)
     }
 
+    /// Resolves the conflict in a record, if it has one.
+    fn settle(&self, record: &mut Record) -> Result<(), Violation> {
+        let conflict: Vec<Version> = record.rows().into_iter().map(|(_, version)| version).collect();
+        if conflict.len() > 1 {
+            record.apply(&conflict, &self.resolve(Life::Fresh, &conflict)?);
+        }
+        Ok(())
+    }
+
     /// Resolves a conflict as a node does: by metadata first, then by value if the resolver requests it.
     pub(crate) fn resolve(&self, life: Life, conflict: &[Version]) -> Result<Answer, Violation> {
         let answer = self.by_metadata(life, &[conflict])?.remove(0);
@@ -237,10 +324,6 @@ pub(crate) fn conflict(history: &History<Version>) -> Vec<Version> {
     all
 }
 
-fn failed(reason: String) -> Violation {
-    Violation { law: Law::Answer, reason }
-}
-
 /// Checks that a resolver's answer keeps only versions that exist, and that a merged value is within the size limit.
 fn check(answer: &Answer, conflict: &[Version]) -> Result<(), Violation> {
     let there = |row: &usize| *row < conflict.len();
@@ -257,20 +340,31 @@ fn check(answer: &Answer, conflict: &[Version]) -> Result<(), Violation> {
     ensure(bytes.len() <= most, Law::Growth, || format!("{} bytes, the most is {most}", bytes.len()))
 }
 
-struct Replicas<'a, R> {
+pub(crate) struct Replicas<'a, R> {
     checker: &'a Checker<'a, R>,
     records: Vec<Record>,
 }
 
-impl<R: Resolver> Replicas<'_, R> {
-    fn resolve(&mut self, at: u8) -> Result<(), Violation> {
-        let record = &mut self.records[usize::from(at)];
-        let conflict: Vec<Version> = record.rows().into_iter().map(|(_, version)| version).collect();
-        if conflict.len() > 1 {
-            let answer = self.checker.resolve(Life::Fresh, &conflict)?;
-            record.apply(&conflict, &answer);
+impl<'a, R: Resolver> Replicas<'a, R> {
+    pub(crate) fn new(checker: &'a Checker<'a, R>, count: u8) -> Self {
+        Self { checker, records: vec![Record::default(); count.into()] }
+    }
+
+    /// Returns the values that a client reads at a replica.
+    pub(crate) fn read(&self, at: u8) -> Result<Vec<Vec<u8>>, Violation> {
+        let mut record = self.records[usize::from(at)].clone();
+        if self.checker.resolver.settles_at_read() {
+            self.checker.settle(&mut record)?;
         }
-        Ok(())
+        let versions = record.rows().into_iter().map(|(_, version)| version);
+        Ok(versions.filter(|version| !version.tombstone).map(|version| version.value).collect())
+    }
+
+    fn resolve(&mut self, at: u8) -> Result<(), Violation> {
+        if self.checker.resolver.settles_at_read() {
+            return Ok(());
+        }
+        self.checker.settle(&mut self.records[usize::from(at)])
     }
 }
 
@@ -291,10 +385,6 @@ impl<R: Resolver> Simulation<Version> for Replicas<'_, R> {
         self.records[usize::from(to)].join(message);
         self.resolve(to)
     }
-}
-
-fn to_u8(index: usize) -> u8 {
-    u8::try_from(index).unwrap_or(u8::MAX)
 }
 
 /// Returns simpler variants of a write, as candidates for shrinking.
@@ -323,7 +413,12 @@ pub(crate) fn simpler(version: &Version) -> Vec<Version> {
     simpler
 }
 
+/// Formats a write for a script.
 pub(crate) fn describe(version: &Version) -> String {
+    describe_with(version, literal)
+}
+
+fn describe_with(version: &Version, show: fn(&[u8]) -> String) -> String {
     let Version { node, incarnation, counter, written, tombstone, value, size } = version;
     let what = match tombstone {
         true => "deletes".to_owned(),
@@ -334,201 +429,4 @@ pub(crate) fn describe(version: &Version) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use std::collections::BTreeSet;
-
-    /// A test resolver that always requests the values of a conflict, and lets a closure decide.
-    struct By<F>(F);
-
-    impl<F: Fn(Life, &[Version]) -> Answer> Resolver for By<F> {
-        fn by_metadata(&self, _: Life, batch: &[&[Version]]) -> Result<Vec<Answer>, String> {
-            Ok(vec![Answer::AskByValue; batch.len()])
-        }
-        fn by_value(&self, life: Life, conflict: &[Version]) -> Option<Result<Answer, String>> {
-            Some(Ok((self.0)(life, conflict)))
-        }
-        fn sees_values(&self) -> bool {
-            true
-        }
-        fn settles_at_read(&self) -> bool {
-            false
-        }
-        fn sample(&self, _: u64) -> Result<Option<Vec<u8>>, String> {
-            Ok(None)
-        }
-    }
-
-    fn max_by<K: Ord>(conflict: &[Version], key: impl Fn(&Version) -> K) -> Answer {
-        let row = (0..conflict.len()).max_by_key(|&row| (key(&conflict[row]), conflict[row].dot()));
-        Answer::Keep(row.expect("a conflict has versions"))
-    }
-
-    fn broken(answer: impl Fn(Life, &[Version]) -> Answer) -> Broken {
-        *check_resolver(&By(answer), &Options::default()).expect_err("it breaks a law")
-    }
-
-    fn passes(answer: impl Fn(Life, &[Version]) -> Answer) {
-        if let Err(broken) = check_resolver(&By(answer), &Options::default()) {
-            panic!("{broken}");
-        }
-    }
-
-    #[test]
-    fn total_orders_satisfy_the_laws() {
-        passes(|_, conflict| max_by(conflict, |version| version.written));
-        passes(|_, conflict| max_by(conflict, |version| version.value.len()));
-        passes(|_, _| Answer::KeepAll);
-        passes(|_, _| Answer::Keep(0));
-    }
-
-    #[test]
-    fn set_union_and_keeping_all_maxima_satisfy_the_laws() {
-        passes(|_, conflict| {
-            let lines: BTreeSet<&[u8]> = conflict.iter().flat_map(|v| v.value.split(|&byte| byte == b'\n')).collect();
-            Answer::Merged(lines.into_iter().collect::<Vec<_>>().join(&b'\n'))
-        });
-        passes(|_, conflict| {
-            let most = conflict.iter().map(|version| version.written).max();
-            Answer::KeepSome((0..conflict.len()).filter(|&row| Some(conflict[row].written) == most).collect())
-        });
-    }
-
-    #[test]
-    fn concatenation_is_caught_with_a_short_history() {
-        let broken =
-            broken(|_, conflict| Answer::Merged(conflict.iter().flat_map(|version| version.value.clone()).collect()));
-        assert!(matches!(broken.law, Law::Convergence | Law::Grouping | Law::Repetition), "{broken}");
-        assert!(broken.history.lines().count() <= 6, "{broken}");
-    }
-
-    #[test]
-    fn a_merge_that_is_not_idempotent_is_caught() {
-        let sum = broken(|_, conflict| {
-            let marks: usize = conflict.iter().map(|version| version.value.len()).sum();
-            Answer::Merged(vec![b'x'; marks])
-        });
-        assert_eq!(sum.law, Law::Repetition, "{sum}");
-    }
-
-    #[test]
-    fn keeping_the_median_or_choosing_by_a_combined_hash_is_caught() {
-        let middle = broken(|_, conflict| Answer::Keep(conflict.len() / 2));
-        assert!(matches!(middle.law, Law::Convergence | Law::Grouping), "{middle}");
-        let hashed = broken(|_, conflict| {
-            let sum = conflict.iter().fold(0u64, |sum, version| sum.wrapping_add(version.digest()));
-            Answer::Keep((sum % conflict.len() as u64) as usize)
-        });
-        assert!(matches!(hashed.law, Law::Convergence | Law::Grouping), "{hashed}");
-    }
-
-    #[test]
-    fn hidden_state_is_caught() {
-        let calls = Cell::new(0);
-        let counting = broken(|_, conflict| {
-            calls.set(calls.get() + 1);
-            Answer::Keep(calls.get() % conflict.len())
-        });
-        assert_eq!(counting.law, Law::Function, "{counting}");
-        let warm = broken(|life, conflict| match life {
-            Life::Fresh => max_by(conflict, |version| version.written),
-            Life::Warm => max_by(conflict, |version| u64::MAX - version.written),
-        });
-        assert_eq!(warm.law, Law::Memory, "{warm}");
-    }
-
-    #[test]
-    fn invalid_indexes_and_oversized_values_are_caught() {
-        assert_eq!(broken(|_, conflict| Answer::Keep(conflict.len())).law, Law::Answer);
-        assert_eq!(broken(|_, _| Answer::KeepSome(Vec::new())).law, Law::Answer);
-        assert_eq!(broken(|_, _| Answer::KeepSome(vec![1, 0])).law, Law::Answer);
-        assert_eq!(broken(|_, _| Answer::Merged(vec![0; 100 << 10])).law, Law::Growth);
-    }
-
-    #[test]
-    fn the_seed_of_a_counterexample_reproduces_it() {
-        let middle = |_: Life, conflict: &[Version]| Answer::Keep(conflict.len() / 2);
-        let found = broken(middle);
-        let again = check_resolver(&By(middle), &Options { seed: found.seed, cases: 1, until: None })
-            .expect_err("still broken");
-        assert_eq!(*again, found);
-    }
-
-    struct Batched;
-
-    impl Resolver for Batched {
-        fn by_metadata(&self, _: Life, batch: &[&[Version]]) -> Result<Vec<Answer>, String> {
-            Ok(batch.iter().enumerate().map(|(i, conflict)| Answer::Keep(i.min(conflict.len() - 1))).collect())
-        }
-        fn by_value(&self, _: Life, conflict: &[Version]) -> Option<Result<Answer, String>> {
-            Some(Ok(Answer::Keep(conflict.len() - 1)))
-        }
-        fn sees_values(&self) -> bool {
-            true
-        }
-        fn settles_at_read(&self) -> bool {
-            true
-        }
-        fn sample(&self, _: u64) -> Result<Option<Vec<u8>>, String> {
-            Ok(None)
-        }
-    }
-
-    /// A test resolver that passes a whole batch of conflicts to one closure. It resolves from metadata only.
-    struct OfBatch<F>(F);
-
-    impl<F: Fn(&[&[Version]]) -> Vec<Answer>> Resolver for OfBatch<F> {
-        fn by_metadata(&self, _: Life, batch: &[&[Version]]) -> Result<Vec<Answer>, String> {
-            Ok((self.0)(batch))
-        }
-        fn by_value(&self, _: Life, _: &[Version]) -> Option<Result<Answer, String>> {
-            None
-        }
-        fn sees_values(&self) -> bool {
-            false
-        }
-        fn settles_at_read(&self) -> bool {
-            false
-        }
-        fn sample(&self, _: u64) -> Result<Option<Vec<u8>>, String> {
-            Ok(None)
-        }
-    }
-
-    /// The resolver in this test has a bug that affects only values above 1 KiB. For those, its ranking is cyclic: A
-    /// beats B, B beats C, and C beats A.
-    #[test]
-    fn a_rule_that_fails_for_large_values_only_is_caught() {
-        let wins = |a: &Version, b: &Version| match a.size.min(b.size) {
-            0..=1024 => (a.size, a.written, a.dot()) > (b.size, b.written, b.dot()),
-            _ => (a.digest() % 3 + 3 - b.digest() % 3) % 3 == 1,
-        };
-        let best = |conflict: &[Version]| {
-            (1..conflict.len()).fold(0, |best, row| if wins(&conflict[row], &conflict[best]) { row } else { best })
-        };
-        let circle =
-            OfBatch(|batch: &[&[Version]]| batch.iter().map(|conflict| Answer::Keep(best(conflict))).collect());
-        let broken = check_resolver(&circle, &Options::default()).expect_err("it has no order above 1 KB");
-        assert!(matches!(broken.law, Law::Convergence | Law::Grouping), "{broken}");
-        assert!(broken.history.contains("and more, "), "{broken}");
-    }
-
-    #[test]
-    fn dependence_on_the_batch_position_is_caught_and_reproducible() {
-        let answer = |(at, conflict): (usize, &&[Version])| match at % 7 {
-            6 => Answer::Keep(0),
-            _ => max_by(conflict, |version| version.written),
-        };
-        let seventh = OfBatch(|batch: &[&[Version]]| batch.iter().enumerate().map(answer).collect());
-        let found = check_resolver(&seventh, &Options::default()).expect_err("the position matters");
-        assert_eq!(found.law, Law::Batch);
-        let again = check_resolver(&seventh, &Options { seed: found.seed, cases: 1, until: None });
-        assert_eq!(again.expect_err("the seed reproduces the violation"), found);
-    }
-
-    #[test]
-    fn metadata_and_values_must_agree_even_at_read() {
-        let broken = check_resolver(&Batched, &Options::default()).expect_err("row 0 is not the last one");
-        assert_eq!(broken.law, Law::Agreement);
-    }
-}
+mod tests;
