@@ -255,8 +255,7 @@ macro_rules! export_storage_adapter {
         #[cfg(target_arch = "wasm32")]
         mod __mks_export {
             use super::*;
-            #[global_allocator]
-            static ARENA: $crate::arena::Arena = $crate::arena::Arena::new();
+            $crate::install_arena!();
             type Exported = $crate::adapter::Exported<$adapter>;
             $crate::bindings::storage_adapter::export!(Exported with_types_in $crate::bindings::storage_adapter);
         }

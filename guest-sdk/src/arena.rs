@@ -4,7 +4,10 @@
 //! times as fast as with Rust's default allocator.
 //!
 //! Do not use it in a plugin that keeps allocations between calls, such as a `static` cache. Its memory would never be
-//! freed.
+//! freed. Libraries often do so, and a call that allocates much needs the sum of all its allocations.
+//!
+//! The export macros install it on `wasm32-unknown-unknown`, unless the feature `no-arena` is on. `mks plugin new`
+//! turns that feature on. WASI targets have no arena, because their C library grows the memory too.
 
 use core::alloc::Layout;
 
@@ -60,10 +63,29 @@ impl Region {
     }
 }
 
-#[cfg(target_arch = "wasm32")]
+/// Makes the arena the global allocator.
+#[cfg(all(target_os = "unknown", not(feature = "no-arena")))]
+#[doc(hidden)]
+#[macro_export]
+macro_rules! install_arena {
+    () => {
+        #[global_allocator]
+        static ARENA: $crate::arena::Arena = $crate::arena::Arena::new();
+    };
+}
+
+/// Leaves the choice of the allocator to the plugin.
+#[cfg(not(all(target_os = "unknown", not(feature = "no-arena"))))]
+#[doc(hidden)]
+#[macro_export]
+macro_rules! install_arena {
+    () => {};
+}
+
+#[cfg(all(target_arch = "wasm32", target_os = "unknown"))]
 pub use wasm::Arena;
 
-#[cfg(target_arch = "wasm32")]
+#[cfg(all(target_arch = "wasm32", target_os = "unknown"))]
 mod wasm {
     use super::{FRONT_BYTES, Region};
     use core::alloc::{GlobalAlloc, Layout};

@@ -16,6 +16,10 @@ pub mod datatype;
 #[rustfmt::skip]
 pub mod summaries;
 
+/// The bindings with which a data type says what its states mean.
+#[rustfmt::skip]
+pub mod meanings;
+
 #[rustfmt::skip]
 pub mod storage_adapter;
 

@@ -1,8 +1,11 @@
 //! Conflict-free replicated data types (CRDTs): values that clients change with operations and that replicas merge.
 //!
 //! A plugin defines the *delta* that an operation adds to a state, and the join of two states. The SDK computes the new
-//! state as the join of the old state and the delta. Every update is therefore inflationary, and a node can replicate
-//! the delta alone.
+//! state as the join of the old state and the delta. Every update is therefore inflationary.
+//!
+//! Nodes store and send whole states, never deltas. So the cost of an operation follows the size of the state.
+//!
+//! For a library that has its own encoding, see [`raw_data_type`](crate::raw_data_type).
 //!
 //! ```
 //! use mks_guest_sdk::codec::{Malformed, Reader, Writer};
@@ -53,7 +56,7 @@ use crate::bindings::summaries::exports::my_key_store::datatype::crdt_delta;
 use crate::codec::{Malformed, Reader, Writer};
 use core::marker::PhantomData;
 
-/// The unique id (dot) and the time of an update. A plugin has no clock or random numbers of its own.
+/// The unique id (dot) and the time of an update. On WASI, random numbers and the clock follow from them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Context {
     /// The id of the node that applies the client's operation to the CRDT.
@@ -122,6 +125,11 @@ pub trait DataType {
     const VERSION: &'static str;
     /// The type of the CRDT state that each replica stores for a key.
     type State: State;
+    /// Whether the SDK decodes each new state before it returns it. An operation or a merge is then refused if
+    /// [`State::read`] can't read what [`State::write`] wrote. Without that check, such a bug makes a key unreadable.
+    ///
+    /// The check costs one more `read` and `write` in each call.
+    const READS_BACK: bool = true;
 
     /// Computes the delta that the operation `op` adds to `state`.
     ///
@@ -144,7 +152,8 @@ pub trait DataType {
     }
 }
 
-/// A state that can be compared with a peer's state without transferring either in full.
+/// A state that can be compared with a peer's state without transferring either in full. Only the law
+/// check does so: nodes send whole states.
 pub trait Summary: State {
     /// Returns a compact summary of this state, which a peer passes to [`Self::diff`].
     fn summary(&self) -> Vec<u8>;
@@ -185,6 +194,11 @@ pub fn decode<S: State>(bytes: &[u8]) -> Result<S, Malformed> {
     if encode(&state) == bytes { Ok(state) } else { Err(Malformed("not the form in which this state is written")) }
 }
 
+/// Returns the error for a new state that the data type itself rejects with `reason`.
+pub(crate) fn unreadable(reason: String) -> String {
+    format!("{}: {reason}. Nothing was stored. Correct the plugin", mks_laws::UNREADABLE)
+}
+
 /// The functions of a data type on encoded states, shared by the component's exports and the native test kit.
 pub(crate) struct Plain<D>(PhantomData<D>);
 
@@ -201,6 +215,10 @@ impl<D: DataType> Plain<D> {
         let bytes = encode(&delta);
         new.join(delta);
         let state = encode(&new);
+        if D::READS_BACK {
+            drop(new);
+            Self::validate(&state).map_err(unreadable)?;
+        }
         let delta = (bytes.len() < state.len()).then_some(bytes);
         Ok(PlainEffect { state, delta, reply })
     }
@@ -210,7 +228,12 @@ impl<D: DataType> Plain<D> {
         for state in states {
             merged.join(decode(state.as_ref())?);
         }
-        Ok(encode(&merged))
+        let state = encode(&merged);
+        if D::READS_BACK {
+            drop(merged);
+            Self::validate(&state).map_err(unreadable)?;
+        }
+        Ok(state)
     }
 
     pub(crate) fn query(state: &[u8], question: &[u8]) -> Result<Vec<u8>, String> {
@@ -279,8 +302,7 @@ macro_rules! export_data_type {
         #[cfg(target_arch = "wasm32")]
         mod __mks_export {
             use super::*;
-            #[global_allocator]
-            static ARENA: $crate::arena::Arena = $crate::arena::Arena::new();
+            $crate::install_arena!();
             type Exported = $crate::data_type::Exported<$data_type>;
             $crate::bindings::datatype::export!(Exported with_types_in $crate::bindings::datatype);
         }
@@ -301,8 +323,7 @@ macro_rules! export_delta_data_type {
         #[cfg(target_arch = "wasm32")]
         mod __mks_export {
             use super::*;
-            #[global_allocator]
-            static ARENA: $crate::arena::Arena = $crate::arena::Arena::new();
+            $crate::install_arena!();
             type Exported = $crate::data_type::Exported<$data_type>;
             $crate::bindings::datatype::export!(Exported with_types_in $crate::bindings::datatype);
             $crate::bindings::summaries::export!(Exported with_types_in $crate::bindings::summaries);

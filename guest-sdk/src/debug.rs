@@ -1,6 +1,7 @@
 //! Debug output for plugin authors.
 
-/// Prints a line in `mks plugin check`, `compare` and `bench`, and in native tests. On a node, the call has no effect.
+/// Prints a line in `mks plugin check`, `compare` and `bench`, and in native tests. A node keeps the last lines for
+/// `mks plugin logs`.
 pub fn print(line: &str) {
     #[cfg(all(target_arch = "wasm32", feature = "panic-text"))]
     crate::bindings::author::my_key_store::author::debug::print(line);

@@ -30,15 +30,17 @@
 //! | resolver by values | [`values::ValueResolver`] | [`export_value_resolver!`] | `resolver.wit` |
 //! | data type (CRDT) | [`data_type::DataType`] | [`export_data_type!`] | `datatype.wit` |
 //! | data type with summaries | [`data_type::Summary`] | [`export_delta_data_type!`] | `datatype.wit` |
+//! | data type on a library | [`raw_data_type::RawDataType`] | [`export_raw_data_type!`] | also `meaning.wit` |
 //! | storage adapter | [`adapter::StorageAdapter`] | [`export_storage_adapter!`] | `storage-adapter.wit` |
 //! | value adapter | [`value_adapter::ValueAdapter`] | [`export_value_adapter!`] | `storage-adapter.wit` |
 //! | storage engine | [`engine::StorageEngine`] | [`export_storage_engine!`] | `storage-engine.wit` |
 //!
-//! Plugins are built for `wasm32-unknown-unknown`, whose standard library imports nothing from the host. A node rejects
-//! a plugin that imports a clock, randomness or files. The exception is the private directory of a storage engine.
+//! Plugins are built for `wasm32-wasip1` or `wasm32-unknown-unknown`. A node gives them no clock, randomness or files,
+//! except the private directory of a storage engine. For WASI, `mks plugin build` links deterministic substitutes into
+//! the component. On native targets, the macros export nothing.
 //!
-//! The export macros also install a [bump allocator](arena) that suits short calls. Storage engines are long-lived and
-//! keep the default allocator. On native targets, the macros export nothing.
+//! A crate from `mks plugin new` has Rust's allocator, and may set another one. The built-in plugins use a
+//! [bump allocator](arena) that suits short calls.
 
 #[doc(hidden)]
 pub mod bindings;
@@ -54,6 +56,7 @@ pub mod engine;
 pub mod resolver;
 pub mod values;
 pub mod data_type;
+pub mod raw_data_type;
 #[cfg(not(target_arch = "wasm32"))]
 pub mod testing;
 

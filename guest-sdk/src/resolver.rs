@@ -233,8 +233,7 @@ macro_rules! export_resolver {
         #[cfg(target_arch = "wasm32")]
         mod __mks_export {
             use super::*;
-            #[global_allocator]
-            static ARENA: $crate::arena::Arena = $crate::arena::Arena::new();
+            $crate::install_arena!();
             type Exported = $crate::resolver::Exported<$resolver>;
             $crate::bindings::resolver::export!(Exported with_types_in $crate::bindings::resolver);
         }

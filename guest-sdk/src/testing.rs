@@ -18,8 +18,10 @@
 //! ```
 
 mod engine;
+mod raw_data_type;
 
 use crate::data_type::{Context, DataType, Plain, PlainEffect, Summary, decode, encode};
+use crate::raw_data_type::RawDataType;
 use crate::resolver::{self, Resolver, Sibling, Verdict};
 use crate::values::{self, Moment, Outcome, ValueResolver};
 use core::fmt;
@@ -28,6 +30,7 @@ use mks_laws::{Answer, DataType as TestedType, Effect, Life, Resolver as Tested,
 
 pub use engine::{Opened, assert_engine, check_engine};
 pub use mks_laws::{Broken, Disk, Law, Options, Passed};
+pub use raw_data_type::{RawReplica, check_raw_data_type};
 
 /// Searches random test histories for a case in which a resolver violates a law, such as commutativity.
 ///
@@ -95,6 +98,15 @@ pub fn assert_data_type<D: DataType>() {
 #[track_caller]
 pub fn assert_delta_data_type<D: DataType<State: Summary>>() {
     assert_passed(check_delta_data_type::<D>(&Options::default()));
+}
+
+/// Asserts that a data type passes [`check_raw_data_type`] with the default [`Options`].
+///
+/// # Panics
+/// If the data type violates a law, or rejects every generated operation.
+#[track_caller]
+pub fn assert_raw_data_type<D: RawDataType>() {
+    assert_passed(check_raw_data_type::<D>(&Options::default()));
 }
 
 #[track_caller]

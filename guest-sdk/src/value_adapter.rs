@@ -315,8 +315,7 @@ macro_rules! export_value_adapter {
         #[cfg(target_arch = "wasm32")]
         mod __mks_export {
             use super::*;
-            #[global_allocator]
-            static ARENA: $crate::arena::Arena = $crate::arena::Arena::new();
+            $crate::install_arena!();
             type Exported = $crate::value_adapter::Exported<$adapter>;
             $crate::bindings::storage_adapter::export!(Exported with_types_in $crate::bindings::storage_adapter);
             $crate::bindings::seeing::export!(Exported with_types_in $crate::bindings::seeing);

@@ -14,7 +14,7 @@ pub mod my_key_store {
             #[doc(hidden)]
             static __FORCE_SECTION_REF: fn() = super::super::super::__link_custom_section_describing_imports;
             #[allow(unused_unsafe, clippy::all)]
-            /// Prints a line in `mks plugin check`, `compare` and `bench`. On a node, the call has no effect.
+            /// Prints a line in `mks plugin check`, `compare` and `bench`. A node keeps the last lines for `mks plugin logs`.
             #[allow(async_fn_in_trait)]
             pub fn print(line: &str) -> () {
                 unsafe {

@@ -46,8 +46,12 @@ pub mod exports {
         pub mod datatype {
             /// A conflict-free replicated data type (CRDT). Clients send operations, and replicas merge states.
             ///
-            /// `merge` must be a join: commutative, associative and idempotent. Nodes compare states byte for byte, so equal states
-            /// must have the same encoding. In particular, the encoding must not depend on the iteration order of a hash map.
+            /// `merge` must be a join: commutative, associative and idempotent. Equal inputs must give equal bytes.
+            ///
+            /// Nodes don't compare states: one node computes each stored state, and the others copy it. The law check does compare
+            /// them, by their bytes. If equal states can have different bytes, also export the interface in `meaning.wit`.
+            ///
+            /// Nodes store and send whole states. So the cost of an operation follows the size of the state, not of the change.
             ///
             /// A data type has no access to a clock, randomness or files. `update` receives a unique id and the time as arguments.
             /// A trap or a timeout never changes a stored state.
@@ -113,8 +117,8 @@ pub mod exports {
                 pub struct Effect {
                     /// The CRDT state after the update. It must equal the `merge` of the old state and `delta`.
                     pub state: _rt::Vec<u8>,
-                    /// The delta of an update: the smallest CRDT state that applies the update when another replica merges it. If
-                    /// absent, the node replicates the whole state.
+                    /// The delta of an update: the smallest CRDT state that applies the update when another replica merges it.
+                    /// Only the law check uses it. Nodes always replicate the whole state, so it may be `none`.
                     pub delta: Option<_rt::Vec<u8>>,
                     /// The reply for the client that sent the operation.
                     pub reply: Option<_rt::Vec<u8>>,
@@ -687,8 +691,8 @@ pub mod exports {
                         state: _rt::Vec<u8>,
                         question: _rt::Vec<u8>,
                     ) -> Result<_rt::Vec<u8>, _rt::String>;
-                    /// Checks that the bytes are a valid CRDT state. Only the property tests of `mks plugin check` call it, because
-                    /// nodes store only states that the data type produced.
+                    /// Checks that the bytes are a valid CRDT state. The law check calls it. A node calls it after a refusal, to tell a
+                    /// bad request from an unreadable state. A node does not validate the results of `update` and `merge`.
                     #[allow(async_fn_in_trait)]
                     fn validate(state: _rt::Vec<u8>) -> Result<(), _rt::String>;
                     /// Generates a typical operation for the property tests of `mks plugin check`. The same seed must give the same

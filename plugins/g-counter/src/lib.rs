@@ -51,6 +51,8 @@ impl DataType for GCounter {
     const NAME: &'static str = "g-counter";
     const VERSION: &'static str = env!("CARGO_PKG_VERSION");
     type State = Totals;
+    // The law check in the tests covers the encoding.
+    const READS_BACK: bool = false;
 
     fn update(context: &Context, state: &Totals, op: &[u8]) -> Result<Change<Totals>, String> {
         let amount: u64 = match command(op)? {

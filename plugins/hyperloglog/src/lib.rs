@@ -110,6 +110,8 @@ impl DataType for HyperLogLog {
     const NAME: &'static str = "hyperloglog";
     const VERSION: &'static str = env!("CARGO_PKG_VERSION");
     type State = Registers;
+    // The law check in the tests covers the encoding.
+    const READS_BACK: bool = false;
 
     fn update(_: &Context, state: &Registers, op: &[u8]) -> Result<Change<Registers>, String> {
         // Elements may be arbitrary bytes, so the operation is not parsed as UTF-8.

@@ -99,6 +99,8 @@ impl DataType for LwwMap {
     const NAME: &'static str = "lww-map";
     const VERSION: &'static str = env!("CARGO_PKG_VERSION");
     type State = Map;
+    // The law check in the tests covers the encoding.
+    const READS_BACK: bool = false;
 
     fn update(context: &Context, state: &Map, op: &[u8]) -> Result<Change<Map>, String> {
         let (word, rest) = command(op)?;

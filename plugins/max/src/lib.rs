@@ -39,6 +39,8 @@ impl DataType for Max {
     const NAME: &'static str = "max";
     const VERSION: &'static str = env!("CARGO_PKG_VERSION");
     type State = Mark;
+    // The law check in the tests covers the encoding.
+    const READS_BACK: bool = false;
 
     fn update(_: &Context, _: &Mark, op: &[u8]) -> Result<Change<Mark>, String> {
         match command(op)? {

@@ -86,6 +86,8 @@ impl DataType for OrSet {
     const NAME: &'static str = "or-set";
     const VERSION: &'static str = env!("CARGO_PKG_VERSION");
     type State = Set;
+    // The law check in the tests covers the encoding.
+    const READS_BACK: bool = false;
 
     fn update(context: &Context, state: &Set, op: &[u8]) -> Result<Change<Set>, String> {
         let (word, element) = command(op)?;

@@ -60,6 +60,8 @@ impl DataType for Stock {
     const NAME: &'static str = "stock";
     const VERSION: &'static str = env!("CARGO_PKG_VERSION");
     type State = Totals;
+    // The law check in the tests covers the encoding.
+    const READS_BACK: bool = false;
 
     fn update(context: &Context, state: &Totals, op: &[u8]) -> Result<Change<Totals>, String> {
         let (word, count) = command(op)?;
