@@ -9,6 +9,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
+use toolchain::Target;
 use wit_component::ComponentEncoder;
 
 #[allow(unreachable_pub, reason = "the library exports it")]
@@ -58,14 +59,14 @@ fn main() -> Result<()> {
     }
     println!("cargo::rerun-if-env-changed=RUSTUP_AUTO_INSTALL");
 
-    let toolchain = toolchain::find().map_err(anyhow::Error::msg)?;
+    let toolchain = toolchain::find(Target::Bare).map_err(anyhow::Error::msg)?;
     let target_dir = plugin_target_dir(&out, &root, toolchain.builds_std());
     let build = toolchain.build(&root, &target_dir, || {});
     let mut build = build.with_context(|| format!("cannot use {}", target_dir.display()))?;
     compile(&mut build.cargo)?;
     for (directory, name) in plugins() {
         let module = format!("mks_plugin_{}.wasm", directory.replace('-', "_"));
-        let module = target_dir.join(toolchain::TARGET).join("release").join(module);
+        let module = target_dir.join(Target::Bare.name()).join("release").join(module);
         encode(&module, &out.join(format!("{name}.wasm")))
             .with_context(|| format!("cannot make the component `{name}`"))?;
     }

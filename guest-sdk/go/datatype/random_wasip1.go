@@ -1,5 +1,6 @@
 // Go seeds math/rand when an instance starts, before the context of an update is known. All updates would draw the
-// same numbers. So both versions of the package get the source that crypto/rand has. They offer no function for that.
+// same numbers. So both versions of the package get the source that crypto/rand has. They offer no function for that,
+// so this file needs -ldflags=-checklinkname=0, which `mks plugin build` passes.
 
 package datatype
 

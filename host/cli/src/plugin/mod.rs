@@ -52,12 +52,36 @@ pub(super) enum LocalCommand {
 /// `mks plugin build`
 #[derive(Clone, Debug, Args)]
 pub(super) struct BuildArgs {
-    /// Directory of the plugin
-    #[arg(default_value = ".")]
-    directory: PathBuf,
-    /// File to write the component to [default: NAME.wasm in the plugin's directory]
+    /// Directory of the plugin, or a core module (FILE.wasm) of any compiler
+    #[arg(id = "directory", value_name = "SOURCE", default_value = ".")]
+    source: PathBuf,
+    /// Kind of plugin that the core module is [default: the one that its bindings name]
+    #[arg(long, value_enum)]
+    world: Option<make::World>,
+    /// File to write the component to [default: NAME.wasm in the plugin's directory, or FILE.component.wasm]
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
+}
+
+impl BuildArgs {
+    fn component(&self) -> Result<Vec<u8>, Failure> {
+        match (self.source.is_dir(), self.world) {
+            (false, world) => Ok(make::from_module(&self.source, world)?),
+            (true, None) => Ok(make::component(&self.source)?),
+            (true, Some(_)) => Err(Failure::Usage(
+                "--world is for a core module; the sources in a directory name their own. Nothing was built".to_owned(),
+            )),
+        }
+    }
+
+    /// Where the component of the plugin `name` goes. The default never overwrites a core module of that name.
+    fn output_file(&self, name: &str) -> PathBuf {
+        match &self.output {
+            Some(file) => file.clone(),
+            None if self.source.is_dir() => self.source.join(format!("{name}.wasm")),
+            None => self.source.with_extension("component.wasm"),
+        }
+    }
 }
 
 pub(super) fn run_local(command: &LocalCommand, output: &Output) -> Result<(), Failure> {
@@ -81,12 +105,12 @@ fn build(args: &BuildArgs, output: &Output) -> Result<(), Failure> {
         return Err(Failure::Usage(format!("a component is no .{extension} file. Nothing was built; use NAME.wasm")));
     }
     let begin = Instant::now();
-    let bytes = make::component(&args.directory)?;
+    let bytes = args.component()?;
     let (_home, sandbox) = sandbox()?;
     // Validate the component as a node would, so that the author sees problems before the upload.
     let plugin = sandbox.inspect("this plugin", &bytes).map_err(anyhow::Error::from)?;
     let about = check::PluginIdentity::of(&plugin, &bytes);
-    let file = args.output.clone().unwrap_or_else(|| args.directory.join(format!("{}.wasm", about.name)));
+    let file = args.output_file(&about.name);
     std::fs::write(&file, &bytes).with_context(|| format!("can't write {}", file.display()))?;
     let took = begin.elapsed();
     let result = json!({

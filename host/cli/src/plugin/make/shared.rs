@@ -1,7 +1,7 @@
 //! Chooses the cargo target directory of a plugin. Plugins share one directory if the standard library must be
 //! compiled.
 
-use mks_sandbox::toolchain::TARGET;
+use mks_sandbox::toolchain::Target;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
@@ -20,7 +20,7 @@ pub(super) fn target_directory(plugin: &Path, builds_std: bool) -> PathBuf {
 }
 
 /// Whether the target directory already has a compiled standard library.
-pub(super) fn has_std(target: &Path) -> bool {
-    let files = fs::read_dir(target.join(TARGET).join("release/deps")).into_iter().flatten().flatten();
+pub(super) fn has_std(directory: &Path, target: Target) -> bool {
+    let files = fs::read_dir(directory.join(target.name()).join("release/deps")).into_iter().flatten().flatten();
     files.map(|file| file.file_name()).any(|name| name.to_string_lossy().starts_with("libstd-"))
 }

@@ -1,6 +1,7 @@
 //! The templates in Rust.
 
 use super::{Files, World, sdk};
+use mks_sandbox::toolchain::Target;
 
 const MANIFEST: &str = include_str!("../../../templates/rust/Cargo.toml.txt");
 const IGNORED: &str = "/target\n/sdk/target\n*.wasm\n";
@@ -15,8 +16,13 @@ pub(super) fn files(name: &str, world: World) -> Files {
         World::ValueAdapter => include_str!("../../../templates/rust/value-adapter.rs.txt"),
         World::StorageEngine => include_str!("../../../templates/rust/storage-engine.rs.txt"),
     };
+    let target = match world {
+        World::Resolver | World::ValueResolver | World::Datatype => Target::Wasi,
+        // Storage must not draw the random numbers of our WASI, which repeat. Without WASI, such code does not compile.
+        World::StorageAdapter | World::ValueAdapter | World::StorageEngine => Target::Bare,
+    };
     let mut files = vec![
-        ("Cargo.toml".to_owned(), MANIFEST.replace("{name}", name)),
+        ("Cargo.toml".to_owned(), MANIFEST.replace("{name}", name).replace("{target}", target.name())),
         ("src/lib.rs".to_owned(), library.replace("{name}", name)),
         (".gitignore".to_owned(), IGNORED.to_owned()),
     ];
