@@ -7,8 +7,7 @@ use std::path::PathBuf;
 pub struct SandboxOptions {
     /// The directory for cached native code, created if missing. The sandbox deletes unknown files from its cache.
     pub directory: PathBuf,
-    /// The time limit for a resolver to process one batch of conflicts, in milliseconds. The sandbox rounds the limit
-    /// up to whole timer ticks, and adds one tick. Time spent waiting for a CPU does not count.
+    /// The CPU time in which a resolver must decide by metadata, in milliseconds. Large batches get more time.
     pub resolver_deadline_ms: u64,
     /// The deadline for one call of a storage adapter while the node starts, in milliseconds.
     pub adapter_deadline_ms: u64,
@@ -17,12 +16,12 @@ pub struct SandboxOptions {
     pub values_deadline_ms: u64,
     /// The deadline for one call of a storage engine other than `open`, in milliseconds.
     pub engine_deadline_ms: u64,
-    /// The deadline for one call into a CRDT plugin, in milliseconds. Calls with large states get more time.
+    /// The CPU time of one call to a data type or a resolver by value, in milliseconds. Large inputs get more time.
     pub data_type_deadline_ms: u64,
     /// The size limit, in bytes, for a CRDT operation or query that a client sends. The limit also applies to a CRDT
     /// state that an operation has made larger.
     pub state_bytes_max: usize,
-    /// The memory limit of a CRDT plugin's instance, in bytes. Must be a multiple of 64 KiB.
+    /// The memory limit of a data type or a resolver by value for its largest inputs, in bytes; a multiple of 64 KiB.
     ///
     /// Operations that grow a value get only `instance_bytes_max`. The difference leaves room to merge diverged
     /// replicas later.
@@ -33,7 +32,7 @@ pub struct SandboxOptions {
     pub batch_rows_max: usize,
     /// The size limit for a component, in bytes.
     pub component_bytes_max: usize,
-    /// The memory limit of one instance, in bytes; a multiple of 64 KiB.
+    /// How much the memory of an instance may exceed its initial size, in bytes; a multiple of 64 KiB.
     pub instance_bytes_max: usize,
     /// The maximum number of plugin instances that exist at once, including idle instances that are kept for reuse. At
     /// this limit, a call that needs a new instance fails.
@@ -52,7 +51,7 @@ impl Default for SandboxOptions {
             adapter_deadline_ms: 2_000,
             values_deadline_ms: 500,
             engine_deadline_ms: 5_000,
-            data_type_deadline_ms: 50,
+            data_type_deadline_ms: 200,
             state_bytes_max: 4 << 20,
             data_type_bytes_max: 256 << 20,
             data_types_max: 64,

@@ -8,6 +8,7 @@ use crate::loader::cache::CacheState;
 use crate::loader::{Interface, Loader};
 use crate::options::SandboxOptions;
 use crate::resolver::{self, CallLimits, InstanceReuse, Moment, Outcome, Resolver};
+use crate::runtime::budget::CallBudget;
 use crate::runtime::engine::{Deadline, Engine, SharedEngine, shorten};
 use crate::runtime::values::Values;
 use crate::storage::adapter::{self, OpenedAdapter};
@@ -26,7 +27,7 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The sibling values passed to a merge plugin may fill at most 1/`MERGE_SHARE` of its memory.
+/// The sibling values passed to a merge plugin may fill at most 1/`MERGE_SHARE` of its base memory.
 const MERGE_SHARE: usize = 4;
 
 /// The names of the WIT interfaces of all kinds of plugins. A plugin must export one of them. Used in error messages.
@@ -83,7 +84,13 @@ impl Sandbox {
     pub fn new(options: SandboxOptions) -> Result<Arc<Self>, SandboxError> {
         let engine = Arc::new(Engine::new(&options)?);
         let (loader, cache_state) = Loader::new(Arc::clone(&engine), &options)?;
+        let budget = CallBudget {
+            base_ms: options.data_type_deadline_ms,
+            base_bytes: options.instance_bytes_max,
+            bytes_max: options.data_type_bytes_max,
+        };
         let limits = CallLimits {
+            by_value: CallBudget { base_ms: budget.base_ms.max(options.resolver_deadline_ms), ..budget },
             deadline: Deadline::new(options.resolver_deadline_ms),
             batch_rows_max: options.batch_rows_max,
             merge_bytes_max: options.instance_bytes_max / MERGE_SHARE,
@@ -91,12 +98,7 @@ impl Sandbox {
         let load =
             |b: &builtin::Builtin| Resolver::load(&engine, &loader, b.name, b.bytes, limits, InstanceReuse::Warm);
         let builtin = builtin::RESOLVERS.iter().chain(builtin::MERGERS).map(load).collect::<Result<_, _>>()?;
-        let data_type_limits = data_type::CallLimits {
-            deadline_ms: options.data_type_deadline_ms,
-            state_bytes_max: options.state_bytes_max,
-            growth_bytes_max: options.instance_bytes_max,
-            memory_bytes_max: options.data_type_bytes_max,
-        };
+        let data_type_limits = data_type::CallLimits { budget, state_bytes_max: options.state_bytes_max };
         Ok(Arc::new(Self {
             engine,
             loader,
@@ -454,7 +456,7 @@ impl Sandbox {
 
 impl Resolve for Sandbox {
     fn resolve(&self, hash: ResolverHash, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
-        let call = |resolver: &Resolver| resolver.timed(conflicts.len(), || resolver.resolve_batch(conflicts));
+        let call = |resolver: &Resolver| resolver.timed(conflicts, || resolver.resolve_batch(conflicts));
         self.with_resolver(hash, call).ok_or(ResolveError::Unknown(hash))?
     }
 
@@ -463,9 +465,7 @@ impl Resolve for Sandbox {
     }
 
     fn merge(&self, hash: ResolverHash, siblings: &Siblings) -> Result<Merged, ResolveError> {
-        self.merge_with(hash, siblings, |resolver, versions, values| {
-            resolver.timed(1, || resolver.by_value(versions, values))
-        })
+        self.merge_with(hash, siblings, Resolver::by_value)
     }
 }
 
@@ -477,13 +477,11 @@ impl DataTypes for Sandbox {
         states: &[Bytes],
         operation: &Bytes,
     ) -> Result<NewState, TypeError> {
-        let data_type = self.data_type_or_builtin(data_type)?;
-        data_type.timed(states, || data_type.apply(at, states, operation))
+        self.data_type_or_builtin(data_type)?.apply(at, states, operation)
     }
 
     fn join(&self, data_type: ResolverHash, states: &[Bytes]) -> Result<Bytes, TypeError> {
-        let data_type = self.data_type_or_builtin(data_type)?;
-        data_type.timed(states, || data_type.join_all(states))
+        self.data_type_or_builtin(data_type)?.join_all(states)
     }
 
     fn view(&self, data_type: ResolverHash, states: &[Bytes], question: &Bytes) -> Result<Bytes, TypeError> {
@@ -493,9 +491,9 @@ impl DataTypes for Sandbox {
         Ok(answer.into())
     }
 
-    fn blame(&self, data_type: ResolverHash, key: u64, connection: u64, reason: &str) {
+    fn blame(&self, data_type: ResolverHash, key: u64, connection: u64, input_bytes: usize, reason: &str) {
         if let Some(data_type) = self.data_type(data_type) {
-            data_type.blame(key, connection, reason);
+            data_type.blame(key, connection, input_bytes, reason);
         }
     }
 }

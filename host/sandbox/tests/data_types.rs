@@ -96,7 +96,7 @@ fn a_data_type_that_fails_repeatedly_is_suspended_until_resumed() {
         assert!(sandbox.runs(hostile.hash()) && sandbox.suspended().is_empty());
         let TypeError::Failed(said) = apply() else { panic!("it traps") };
         assert!(said.contains("unreachable"), "{said}");
-        sandbox.blame(hostile.hash(), key, key % 2, &said);
+        sandbox.blame(hostile.hash(), key, key % 2, 1, &said);
     }
     assert!(!sandbox.runs(hostile.hash()) && sandbox.suspended()[0].0 == hostile.hash());
     assert!(matches!(apply(), TypeError::Failed(said) if said.contains("suspended")));
@@ -162,7 +162,7 @@ fn assert_fails(body: &str, said: &str) {
 
 #[test]
 fn hostile_data_types_are_contained() {
-    assert_fails("(loop (br 0)) (unreachable)", "no answer within 50 ms");
+    assert_fails("(loop (br 0)) (unreachable)", "no answer within 200 ms");
     assert_fails("(loop (drop (memory.grow (i32.const 16))) (br 0)) (unreachable)", "memory");
     assert_fails("(call $deeper (i32.const 0))", "stack");
     assert_fails("(unreachable)", "unreachable");

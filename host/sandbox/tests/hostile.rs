@@ -407,7 +407,7 @@ mod real_time {
     use super::*;
 
     #[test]
-    fn a_slow_resolver_that_blocks_the_writer_thread_is_suspended() {
+    fn a_slow_resolver_that_blocks_the_event_loop_is_suspended() {
         let home = tempfile::tempdir().expect("a directory");
         let options = patient_options(&home);
         let sandbox = Sandbox::new(options).expect("a sandbox");

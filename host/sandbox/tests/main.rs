@@ -5,6 +5,7 @@ mod cache;
 mod data_types;
 mod handwritten;
 mod hostile;
+mod large_inputs;
 mod modules;
 mod rules;
 mod storage_engines;

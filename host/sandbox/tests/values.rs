@@ -100,7 +100,7 @@ fn verdicts_with_invalid_rows_or_an_oversized_value_are_rejected() {
 fn an_endless_by_value_call_ends() {
     let (_home, sandbox) = sandbox_with(default_options);
     for (body, said) in [
-        ("(loop (br 0)) (unreachable)", "no answer within 20 ms"),
+        ("(loop (br 0)) (unreachable)", "no answer within 200 ms"),
         ("(loop (call $value (i32.const 0) (i32.const 80)) (br 0)) (unreachable)", ""),
     ] {
         let Err(ResolveError::Failed(reason)) = resolve(&sandbox, body) else { panic!("{body} must fail") };

@@ -37,6 +37,12 @@ pub struct Allocated {
 }
 
 impl DotAllocator {
+    /// Returns an independent allocator that predicts the next dots of this one. Its dots must not be stored.
+    pub(crate) fn snapshot(&self) -> Self {
+        let copy = |counter: &AtomicU64| AtomicU64::new(counter.load(Ordering::Acquire));
+        Self { trusted_from: copy(&self.trusted_from), purged: copy(&self.purged) }
+    }
+
     /// Reports a data loss to the dot allocator. A record may now lack its latest dots, so incrementing its highest
     /// counter could reuse a dot. Call this after records were lost, dropped or restored from other owners, and before
     /// the next write.

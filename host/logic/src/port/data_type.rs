@@ -37,8 +37,8 @@ pub trait DataTypes: Send + Sync {
     fn view(&self, data_type: ResolverHash, states: &[Bytes], query: &Bytes) -> Result<Bytes, TypeError>;
 
     /// Records which key and client connection caused a plugin failure, so that one bad key or client can't get the
-    /// plugin disabled for all clients.
-    fn blame(&self, _data_type: ResolverHash, _key: u64, _connection: u64, _reason: &str) {}
+    /// plugin disabled for all clients. `input_bytes` is the total size of the states and the operation.
+    fn blame(&self, _data_type: ResolverHash, _key: u64, _connection: u64, _input_bytes: usize, _reason: &str) {}
 }
 
 /// The result of applying a client's update to a CRDT.

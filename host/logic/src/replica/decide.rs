@@ -184,7 +184,8 @@ impl<'a> Register<'a> {
                 let at = (Dot { counter: revision.0, ..Version::REGISTER_DOT }, revision);
                 let applied = types.apply(plugin, at, self.value.as_slice(), operation);
                 if let Err(TypeError::Failed(reason)) = &applied {
-                    types.blame(plugin, self.draft.key_hash, command.connection, reason);
+                    let input_bytes = self.value.as_ref().map_or(0, Bytes::len) + operation.len();
+                    types.blame(plugin, self.draft.key_hash, command.connection, input_bytes, reason);
                 }
                 applied.map(|NewState { state, reply }| (Some(state), reply))
             }

@@ -7,7 +7,7 @@
 //! CRDT operations also run here, because they must see this node's earlier operations. Concurrent CRDT states from
 //! other owners stay siblings until the next operation joins them.
 
-use super::ports::Ports;
+use super::ports::{NoCache, Ports};
 use super::shadow::{Replay, ShadowCollector};
 use crate::cluster::Shadows;
 use crate::index::receipt;
@@ -97,6 +97,16 @@ pub fn merge_writes_shadowed(
         }
     }
     (outcomes, stats, replays)
+}
+
+/// Makes the plugin calls that [`merge_writes`] would make now, and changes nothing. So any thread may run it, and keep
+/// the results of slow calls for the writer thread.
+pub fn dry_run(ports: Ports<'_>, jobs: &[WriteJob]) {
+    let ports = Ports { meta_cache: &NoCache, dots: &ports.dots.snapshot(), ..ports };
+    let shadows = Shadows::new();
+    let mut collector = ShadowCollector::new(&shadows);
+    let (mut working_copies, _) = fill_working_copies(ports, jobs, &mut collector);
+    resolve_conflicts(ports, jobs, &mut working_copies, &mut collector);
 }
 
 /// Merges each write into the working copy of its record. Returns the copies in key order, and the writes' outcomes.

@@ -60,5 +60,20 @@ pub trait MetaCache: Send + Sync {
     }
 }
 
+/// A cache that keeps nothing.
+pub(super) struct NoCache;
+
+impl MetaCache for NoCache {
+    fn get(&self, _: &[u8]) -> Option<RecordMeta> {
+        None
+    }
+
+    fn put(&self, _: &[u8], _: RecordMeta) {}
+
+    fn forget(&self, _: &[u8]) {}
+
+    fn clear(&self) {}
+}
+
 /// Reads one record from the store, and returns it with its storage format.
 pub type ReadRecord<'a> = &'a dyn Fn() -> Result<(Record, Bytes), Refused>;

@@ -411,7 +411,8 @@ impl BootedNode {
             node,
             me,
             resolve: Arc::clone(&self.basics.sandbox) as _,
-            disk: Disk::start(&disk, self.config.node.threads()).context("can't start the disk threads")?,
+            disk: Disk::start(&disk, self.config.node.threads(), &self.config.limits)
+                .context("can't start the disk threads")?,
             digests,
             shadows: Arc::clone(self.basics.plugins.shadows()),
             links: LinkParts {

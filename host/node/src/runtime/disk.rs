@@ -5,12 +5,15 @@
 //! - On a machine with many cores, the sync thread does that fsync, while the writer merges the next group.
 //! - The reader threads serve the reads that clients wait for.
 //! - The background thread reads at a low priority, for anti-entropy, scrubs and scans.
-//! - The plugin thread calls plugins for reads: it queries CRDTs and merges siblings.
+//! - The plugin threads call plugins for reads, for linearizable operations, and ahead of slow writes.
 
 mod digests;
 mod meta_cache;
 mod scrub;
 mod parts;
+mod fair_queue;
+mod plugin_calls;
+mod plugin_pool;
 mod readers;
 mod scheduler;
 mod shares;
@@ -23,11 +26,13 @@ pub use parts::DiskParts;
 
 use crate::os::threads::Threads;
 use crate::runtime::event::Event;
-use mks_logic::port::Store;
+use fair_queue::QueueLimit;
+use mks_logic::model::limits::Limits;
 use mks_logic::protocol::job::{Done, Job, Outcome, Queue, ReadJob};
-use mks_logic::replica::{self, MetaCache};
+use mks_logic::replica;
 use parking_lot::Mutex;
-use readers::{DISPATCH_READS_MAX, is_point_read, run_background_jobs, run_plugin_jobs, run_read_jobs};
+use plugin_pool::PluginPool;
+use readers::{DISPATCH_READS_MAX, is_point_read, run_background_jobs, run_read_jobs};
 use std::io;
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -35,28 +40,26 @@ use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::thread::{self, JoinHandle};
 use syncer::sync_commits;
-use writer::write_jobs;
+use writer::{Writer, WriterInput};
 
-/// The job queues of the disk threads. The queues need no bound, because the node's state machine limits its
-/// outstanding jobs to `disk_jobs_max`.
+/// The job queues of the disk threads. The node's state machine limits its outstanding jobs to `disk_jobs_max`. Jobs
+/// that wait for a plugin also have a limit for each keyspace.
 ///
 /// Writes and single-key reads are buffered until [`Disk::dispatch`]. Waking a thread for each job would cost more than
 /// running the job.
 #[expect(missing_debug_implementations, reason = "made of trait objects")]
 pub struct Disk {
-    store: Arc<dyn Store>,
-    meta_cache: Arc<dyn MetaCache>,
-    partition_bits: u8,
+    parts: DiskParts,
     /// A reused buffer for the storage key of a read.
     engine_key: Vec<u8>,
     /// Jobs for the writer thread that are buffered until the next [`Disk::dispatch`].
     pending_writes: Vec<Job>,
     /// Single-key reads that are buffered until the next [`Disk::dispatch`].
     pending_reads: Vec<Job>,
-    writes: Sender<Vec<Job>>,
+    writes: Sender<WriterInput>,
     reads: Sender<Vec<Job>>,
     background: Sender<Job>,
-    plugin_calls: Sender<Job>,
+    plugins: Arc<PluginPool>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -76,12 +79,14 @@ impl Disk {
     ///
     /// # Errors
     /// If the operating system can't create a thread.
-    pub fn start(parts: &DiskParts, plan: Threads) -> io::Result<Self> {
+    pub fn start(parts: &DiskParts, plan: Threads, limits: &Limits) -> io::Result<Self> {
         let (writes, write_queue) = channel();
         let (reads, read_queue) = channel();
         let (syncer, sync_queue) = plan.syncs_apart.then(channel).unzip();
-        let mut threads =
-            vec![spawn("mks-writer", parts, move |parts| write_jobs(parts, &write_queue, syncer.as_ref()))?];
+        let limit = QueueLimit::of(limits);
+        let plugins = Arc::new(PluginPool::new(limit));
+        let writer = Writer::new(limit, Arc::clone(&plugins), writes.clone(), syncer);
+        let mut threads = vec![spawn("mks-writer", parts, move |parts| writer.run(parts, &write_queue))?];
         if let Some(queue) = sync_queue {
             threads.push(spawn("mks-syncer", parts, move |parts| sync_commits(parts, &queue))?);
         }
@@ -91,35 +96,33 @@ impl Disk {
             threads.push(spawn(&format!("mks-reader-{i}"), parts, move |parts| run_read_jobs(parts, &queue))?);
         }
         let (background, background_queue) = channel();
-        let (plugin_calls, plugin_queue) = channel();
         threads.push(spawn("mks-background", parts, move |parts| run_background_jobs(parts, &background_queue))?);
-        threads.push(spawn("mks-plugin", parts, move |parts| run_plugin_jobs(parts, &plugin_queue))?);
-        let meta_cache = Arc::clone(&parts.meta_cache);
-        let partition_bits = parts.partition_bits;
+        for i in 0..fair_queue::THREADS {
+            let plugins = Arc::clone(&plugins);
+            threads.push(spawn(&format!("mks-plugin-{i}"), parts, move |parts| plugins.serve(parts))?);
+        }
         let pending_writes = Vec::new();
         let pending_reads = Vec::new();
         Ok(Self {
-            store: Arc::clone(&parts.store),
-            meta_cache,
-            partition_bits,
+            parts: parts.clone(),
             engine_key: Vec::new(),
             pending_writes,
             pending_reads,
             writes,
             reads,
             background,
-            plugin_calls,
+            plugins,
             threads,
         })
     }
 
-    /// Queues a disk job. If the job reads a key and the cache has the answer, returns the result at once instead.
+    /// Queues a disk job. Returns its result at once instead if the cache has it, or if the job's queue is full.
     #[must_use]
     pub fn submit(&mut self, job: Job) -> Option<Done> {
         if let Job::Read(ReadJob { key, want, .. }) = &job {
             self.engine_key.clear();
-            key.append_engine_key(self.partition_bits, &mut self.engine_key);
-            if let Some(outcome) = replica::find_cached(&*self.meta_cache, &self.engine_key, *want) {
+            key.append_engine_key(self.parts.partition_bits, &mut self.engine_key);
+            if let Some(outcome) = replica::find_cached(&*self.parts.meta_cache, &self.engine_key, *want) {
                 return Some(job.done(Outcome::Found(outcome)));
             }
         }
@@ -129,7 +132,7 @@ impl Disk {
             Queue::Read if is_point_read(&job) => self.pending_reads.push(job),
             Queue::Read => drop(self.reads.send(vec![job])),
             Queue::Background => drop(self.background.send(job)),
-            Queue::Plugin => drop(self.plugin_calls.send(job)),
+            Queue::Plugin => return self.plugins.submit(&self.parts, job),
         }
         None
     }
@@ -142,7 +145,7 @@ impl Disk {
 
     /// Slows the store's compactions that free space to `percent` of their rate.
     pub fn set_background_percent(&self, percent: u8) {
-        self.store.set_background_percent(percent);
+        self.parts.store.set_background_percent(percent);
     }
 
     /// Sends the buffered jobs to the writer thread and the reader threads.
@@ -150,7 +153,7 @@ impl Disk {
         if !self.pending_writes.is_empty() {
             // The next batch is probably as large as this one.
             let next = Vec::with_capacity(self.pending_writes.len());
-            drop(self.writes.send(mem::replace(&mut self.pending_writes, next)));
+            drop(self.writes.send(WriterInput::Jobs(mem::replace(&mut self.pending_writes, next))));
         }
         while !self.pending_reads.is_empty() {
             let rest = self.pending_reads.split_off(self.pending_reads.len().min(DISPATCH_READS_MAX));
@@ -158,7 +161,7 @@ impl Disk {
         }
     }
 
-    /// Closes the queues, and blocks until the threads have finished all queued jobs.
+    /// Closes the queues, and blocks until the threads have finished all queued jobs on the store.
     pub fn stop(mut self) {
         self.dispatch();
         let threads = mem::take(&mut self.threads);
@@ -168,3 +171,13 @@ impl Disk {
         }
     }
 }
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        drop(self.writes.send(WriterInput::Stop));
+        self.plugins.close();
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -123,9 +123,9 @@ struct EventLoop {
     parts: EventLoopParts,
     /// A reused buffer for the effects that the state machine returns for one input.
     effects: Vec<Effect>,
-    /// Disk reads that were answered from the cache. The state machine gets these results right after its current
-    /// input.
-    cache_hits: VecDeque<Done>,
+    /// Disk jobs that the cache has answered or a full queue has refused. The state machine gets these results right
+    /// after its current input.
+    done_at_once: VecDeque<Done>,
     /// The number of tickets issued so far. A ticket is the id that matches a reply to its client request.
     tickets: u64,
     waiting: BTreeMap<Ticket, PendingRequest>,
@@ -154,7 +154,7 @@ struct EventLoop {
 pub async fn run(parts: EventLoopParts, mut stop: watch::Receiver<bool>) -> ExitReason {
     let mut event_loop = EventLoop {
         effects: Vec::new(),
-        cache_hits: VecDeque::new(),
+        done_at_once: VecDeque::new(),
         tickets: 0,
         waiting: BTreeMap::new(),
         replies: Vec::new(),
@@ -347,7 +347,7 @@ impl EventLoop {
             for effect in effects.drain(..) {
                 self.execute(effect);
             }
-            next = self.cache_hits.pop_front().map(Input::Done);
+            next = self.done_at_once.pop_front().map(Input::Done);
         }
         self.effects = effects;
     }
@@ -366,7 +366,7 @@ impl EventLoop {
                     self.parts.gossip.try_send(address, self.parts.node.incarnation(), &data);
                 }
             }
-            Effect::Disk(job) => self.cache_hits.extend(self.parts.disk.submit(job)),
+            Effect::Disk(job) => self.done_at_once.extend(self.parts.disk.submit(job)),
             // If the queue to the epoch log is full, drop the proposal. The node's state machine will make the proposal
             // again later.
             Effect::Propose { entry } => drop(self.parts.proposals.try_send(entry)),

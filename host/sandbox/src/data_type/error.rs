@@ -19,16 +19,8 @@ pub enum DataTypeError {
         max: usize,
     },
     /// The operation would make a CRDT value so large that its replicas could not be merged later.
-    #[error(
-        "the value would get too large: {what} takes {bytes} bytes, and the limit is {max}. Remove something from it, \
-         or use several keys"
-    )]
-    Full {
-        /// Names the exceeded limit in the error message: state size or memory use.
-        what: &'static str,
-        bytes: usize,
-        max: usize,
-    },
+    #[error("the value would get too large: {reason}. Remove something from it, or use several keys")]
+    Full { reason: String },
     /// The component trapped, or ran out of time or memory.
     #[error("the data type failed: {0}")]
     Failed(String),

@@ -1,36 +1,71 @@
-//! The time and memory that a call to a data type gets. Both grow with the size of its input.
+//! The limits of a data type's calls, and how far operations may grow a value.
 
-use crate::runtime::engine::Deadline;
+use super::error::DataTypeError;
+use crate::runtime::budget::CallBudget;
+use std::time::Duration;
 
-/// The deadline of a data type call grows by one millisecond per `BYTES_PER_MS` bytes of input. This allowance is
-/// ample: the built-in OR-set needs only a fraction of it, even for many short strings.
-const BYTES_PER_MS: usize = 1 << 10;
-/// The memory that a plugin call may use for each byte of input, in bytes. For comparison, an or-set of short strings
-/// needs less than 100 bytes per input byte.
-const MEMORY_PER_BYTE: usize = 1 << 10;
+/// A value may grow while its calls need at most 1/`HEADROOM` of their limits. The rest is for diverged replicas.
+const HEADROOM: u32 = 4;
+/// Smaller states get no trial merge.
+const TRIAL_BYTES_MIN: usize = 4 << 10;
 
 /// The resource limits of a data type's calls.
 #[derive(Clone, Copy)]
 pub(crate) struct CallLimits {
-    /// The base deadline of a call. Large inputs extend the deadline.
-    pub(crate) deadline_ms: u64,
+    pub(crate) budget: CallBudget,
     /// The size limit for a client's CRDT operation, and for a CRDT state that an operation has made larger.
     pub(crate) state_bytes_max: usize,
-    /// The plugin memory limit, in bytes, for an operation that grows a CRDT state. Other calls, such as merges, get
-    /// extra memory for their input, because they must not fail on existing states.
-    pub(crate) growth_bytes_max: usize,
-    /// The upper limit on the memory of any instance.
-    pub(crate) memory_bytes_max: usize,
+}
+
+/// What one call has used.
+#[derive(Clone, Copy)]
+pub(super) struct Usage {
+    pub(super) input_bytes: usize,
+    pub(super) memory_bytes: usize,
+    pub(super) cpu_time: Duration,
 }
 
 impl CallLimits {
-    /// Returns the deadline for a plugin call.
-    pub(super) fn deadline(&self, input_bytes: usize) -> Deadline {
-        Deadline::new(self.deadline_ms + (input_bytes / BYTES_PER_MS) as u64)
+    /// Checks an operation that has grown a state to `state_bytes`.
+    pub(super) fn check_growth(&self, state_bytes: usize, operation: Usage) -> Result<(), DataTypeError> {
+        check("its state", state_bytes, self.state_bytes_max, "bytes")?;
+        self.check_usage("an operation on it", operation, self.budget.base_bytes)
     }
 
-    /// Returns the memory limit for a plugin call.
-    pub(super) fn memory_bytes(&self, input_bytes: usize) -> usize {
-        input_bytes.saturating_mul(MEMORY_PER_BYTE).saturating_add(self.growth_bytes_max).min(self.memory_bytes_max)
+    /// Checks the merge of a grown state with itself.
+    pub(super) fn check_trial_merge(&self, merge: Usage) -> Result<(), DataTypeError> {
+        self.check_usage("a merge of it", merge, self.budget.bytes_max / HEADROOM as usize)
+    }
+
+    fn check_usage(&self, what: &'static str, usage: Usage, memory_bytes_max: usize) -> Result<(), DataTypeError> {
+        check(what, usage.memory_bytes, memory_bytes_max, "bytes of memory")?;
+        let time_max = self.budget.deadline(usage.input_bytes).duration() / HEADROOM;
+        check(what, usage.cpu_time.as_millis() as usize, time_max.as_millis() as usize, "ms")
+    }
+}
+
+/// Whether a state has grown past a power of two. So all trial merges of a growing value cost twice the last one.
+pub(super) fn needs_trial_merge(bytes_before: usize, bytes_after: usize) -> bool {
+    bytes_after >= TRIAL_BYTES_MIN && bytes_after.checked_ilog2() > bytes_before.checked_ilog2()
+}
+
+fn check(what: &str, amount: usize, max: usize, unit: &str) -> Result<(), DataTypeError> {
+    let reason = || format!("{what} takes {amount} {unit}, and the limit is {max}");
+    if amount <= max { Ok(()) } else { Err(DataTypeError::Full { reason: reason() }) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_stops_growing_at_a_quarter_of_the_deadline() {
+        let budget = CallBudget { base_ms: 200, base_bytes: 16 << 20, bytes_max: 256 << 20 };
+        let limits = CallLimits { budget, state_bytes_max: 4 << 20 };
+        let usage = |ms| Usage { input_bytes: 100 << 10, memory_bytes: 0, cpu_time: Duration::from_millis(ms) };
+        assert_eq!(limits.check_growth(1, usage(450)), Ok(()));
+        for refused in [limits.check_growth(1, usage(451)), limits.check_trial_merge(usage(451))] {
+            assert!(refused.unwrap_err().to_string().contains("takes 451 ms, and the limit is 450"));
+        }
     }
 }

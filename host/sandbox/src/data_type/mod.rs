@@ -4,8 +4,9 @@
 //! state.
 //!
 //! Replicas that grow during a network partition could become too large to merge: a merge needs about three times the
-//! memory and time of an operation, or more with many replicas. So an operation that grows a value gets a lower memory
-//! limit than other calls, and fails with [`DataTypeError::Full`] beyond it.
+//! memory and time of an operation, or more with many replicas. So an operation that grows a value gets lower limits
+//! than other calls, and fails with [`DataTypeError::Full`] beyond them. An operation may be far cheaper than a merge,
+//! so a state is also merged with itself each time that its size doubles.
 
 mod error;
 mod limits;
@@ -16,9 +17,11 @@ pub(crate) use limits::CallLimits;
 use crate::error::SandboxError;
 use crate::loader::{Interface, Loader, check_info};
 use crate::runtime::bindings::datatype::{crdt, crdt_delta};
-use crate::runtime::circuit_breaker::{CircuitBreaker, FailureOrigin};
+use crate::runtime::circuit_breaker::{CircuitBreaker, FailureOrigin, SMALL_INPUT_BYTES};
 use crate::runtime::engine::{CallError, Deadline, HostState, SharedEngine, shorten};
 use bytes::Bytes;
+use cpu_time::ThreadTime;
+use limits::{Usage, needs_trial_merge};
 use mks_logic::model::id::{Dot, NodeId};
 use mks_logic::model::time::Hlc;
 use mks_logic::port::{NewState, ResolverHash, TypeError};
@@ -36,9 +39,6 @@ pub const STATES_MAX: usize = 64;
 /// The most bytes of CRDT state to merge in one plugin call, because a plugin frees memory only when a call ends. Above
 /// this size, each call merges just two states.
 const MERGE_BATCH_BYTES: usize = 64 << 10;
-/// The circuit breaker scales its threshold for slow calls by the number of conflicts in a call. For a CRDT call, this
-/// many bytes of state count as one conflict.
-const BYTES_PER_CONFLICT: usize = 10;
 /// The input of a plugin call may fill at most 1/`COPIES_MIN` of the plugin's memory. The plugin holds the data several
 /// times: encoded, decoded, and as output.
 const COPIES_MIN: usize = 4;
@@ -139,7 +139,7 @@ impl DataType {
             failures: AtomicU64::new(0),
         };
         let failed = |call_error: CallError| call_error.at_load(source);
-        let mut instance = data_type.instantiate_within(Deadline::LOADING, 0).map_err(failed)?;
+        let mut instance = data_type.instantiate_within(Deadline::LOADING).map_err(failed)?;
         let info = instance.crdt.call_describe(&mut instance.store);
         let info = info.map_err(|error| failed(engine.call_error(Deadline::LOADING, &instance.store, &error)))?;
         check_info(source, &info.name, &info.version)?;
@@ -191,12 +191,39 @@ impl DataType {
     /// changed.
     pub fn update(&self, dot: Dot, now: Hlc, state: Option<&[u8]>, op: &[u8]) -> Result<Effect, DataTypeError> {
         let before = state.map_or(0, <[u8]>::len);
-        self.call_fresh(before + op.len(), |instance| {
-            let effect = self.update_in(instance, dot, now, state, op)?;
-            if effect.state.len() > before {
-                self.check_growth(effect.state.len(), instance.memory_bytes())?;
+        let (effect, usage) =
+            self.call_measured(before + op.len(), |instance| self.update_in(instance, dot, now, state, op))?;
+        if effect.state.len() > before {
+            self.limits.check_growth(effect.state.len(), usage)?;
+        }
+        if needs_trial_merge(before, effect.state.len()) {
+            self.try_merge(&effect.state)?;
+        }
+        Ok(effect)
+    }
+
+    /// Checks that replicas of a grown state can still be merged.
+    fn try_merge(&self, state: &[u8]) -> Result<(), DataTypeError> {
+        match self.call_measured(2 * state.len(), |instance| self.merge_in(instance, &[state, state])) {
+            Ok((_, usage)) => self.limits.check_trial_merge(usage),
+            Err(DataTypeError::Failed(reason)) => {
+                Err(DataTypeError::Full { reason: format!("a merge of it fails ({reason})") })
             }
-            Ok(effect)
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Runs `call` in a new instance, and returns what it has used. The time of a call with a small input is zero.
+    fn call_measured<T>(
+        &self,
+        input_bytes: usize,
+        call: impl FnOnce(&mut Instance) -> Result<T, DataTypeError>,
+    ) -> Result<(T, Usage), DataTypeError> {
+        self.call_fresh(input_bytes, |instance| {
+            let begun = (input_bytes > SMALL_INPUT_BYTES).then(ThreadTime::now);
+            let answer = call(instance)?;
+            let cpu_time = begun.map(|begun| begun.elapsed()).unwrap_or_default();
+            Ok((answer, Usage { input_bytes, memory_bytes: instance.store.data().grown_bytes(), cpu_time }))
         })
     }
 
@@ -355,14 +382,14 @@ impl DataType {
         self.call(instance, 0, |Instance { store, crdt, .. }| crdt.call_sample(store, seed).map(Ok))
     }
 
-    /// Creates a plugin instance for the property tests. It gets the time and memory limits of a call with empty input.
+    /// Creates a plugin instance for the property tests.
     pub(crate) fn instantiate(&self) -> Result<Instance, CallError> {
-        self.instantiate_within(self.limits.deadline(0), 0)
+        self.instantiate_within(self.limits.budget.deadline(0))
     }
 
-    fn instantiate_within(&self, deadline: Deadline, input_bytes: usize) -> Result<Instance, CallError> {
+    fn instantiate_within(&self, deadline: Deadline) -> Result<Instance, CallError> {
         let explain = |error: wasmtime::Error| self.engine.start_error(deadline, &error);
-        let mut store = self.engine.store_with(deadline, self.limits.memory_bytes(input_bytes));
+        let mut store = self.engine.store(deadline);
         let exports = self.component.instantiate(&mut store).map_err(explain)?;
         let crdt = self.crdt.load(&mut store, &exports).map_err(explain)?;
         let delta = self.delta.as_ref().map(|delta| delta.load(&mut store, &exports));
@@ -380,8 +407,7 @@ impl DataType {
             return Err(DataTypeError::Failed(format!("it is suspended on this node: {reason}")));
         }
         self.calls.fetch_add(1, Relaxed);
-        let instance =
-            self.instantiate_within(self.limits.deadline(input_bytes), input_bytes).map_err(DataTypeError::from);
+        let instance = self.instantiate_within(self.limits.budget.deadline(input_bytes)).map_err(DataTypeError::from);
         let answer = instance.and_then(|mut instance| call(&mut instance));
         if let Err(DataTypeError::Failed(_)) = &answer {
             self.failures.fetch_add(1, Relaxed);
@@ -403,21 +429,14 @@ impl DataType {
 
     /// Reports a failed CRDT update to the circuit breaker that suspends faulty plugins. Failed queries are not
     /// reported.
-    pub(crate) fn blame(&self, key: u64, connection: u64, reason: &str) {
+    pub(crate) fn blame(&self, key: u64, connection: u64, input_bytes: usize, reason: &str) {
         if !self.builtin {
             self.circuit_breaker.record(
                 Instant::now(),
-                FailureOrigin { keys: &[key], connection: Some(connection) },
+                FailureOrigin { keys: &[key], connection: Some(connection), input_bytes },
                 reason,
             );
         }
-    }
-
-    /// Runs the plugin call `call`, which blocks the writer thread. Reports the call's CPU time to the circuit breaker
-    /// that suspends slow plugins. Built-in data types are exempt.
-    pub(crate) fn timed<T>(&self, states: &[Bytes], call: impl FnOnce() -> T) -> T {
-        let bytes: usize = states.iter().map(Bytes::len).sum();
-        if self.builtin { call() } else { self.circuit_breaker.timed(bytes / BYTES_PER_CONFLICT, call) }
     }
 
     fn call<T>(
@@ -426,9 +445,10 @@ impl DataType {
         input_bytes: usize,
         call: impl FnOnce(&mut Instance) -> CallResult<T>,
     ) -> Result<T, DataTypeError> {
-        check_limit("the input of a call", input_bytes, self.limits.memory_bytes_max / COPIES_MIN)?;
-        let deadline = self.limits.deadline(input_bytes);
+        check_limit("the input of a call", input_bytes, self.limits.budget.bytes_max / COPIES_MIN)?;
+        let deadline = self.limits.budget.deadline(input_bytes);
         deadline.start(&mut instance.store);
+        instance.store.data_mut().allow_memory(self.limits.budget.memory_bytes(input_bytes));
         // One plugin call may return three outputs: a CRDT state, a delta and a reply. So allow three times the size
         // limit of one output.
         instance.store.set_hostcall_fuel(self.limits.state_bytes_max.saturating_add(input_bytes).saturating_mul(3));
@@ -439,15 +459,6 @@ impl DataType {
     /// Checks the size of a plugin's output, which may exceed the size of the input by at most `state_bytes_max`.
     fn check_output(&self, what: &'static str, bytes: usize, input_bytes: usize) -> Result<(), DataTypeError> {
         check_limit(what, bytes, self.limits.state_bytes_max.saturating_add(input_bytes))
-    }
-
-    /// Checks a CRDT value's size after an operation has made the value larger. The value must stay small enough that
-    /// diverged replicas can be merged later.
-    fn check_growth(&self, state_bytes: usize, memory_bytes: usize) -> Result<(), DataTypeError> {
-        let CallLimits { state_bytes_max, growth_bytes_max, .. } = self.limits;
-        let of = |what, bytes, max| if bytes <= max { Ok(()) } else { Err(DataTypeError::Full { what, bytes, max }) };
-        of("its state", state_bytes, state_bytes_max)?;
-        of("an operation on it", memory_bytes, growth_bytes_max)
     }
 }
 

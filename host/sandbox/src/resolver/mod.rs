@@ -10,6 +10,7 @@ use crate::error::SandboxError;
 use crate::loader::{Interface, Loader, check_info};
 use crate::runtime::bindings::resolver::resolve::{self, Columns as Batch};
 use crate::runtime::bindings::resolver::{settle, siblings};
+use crate::runtime::budget::CallBudget;
 use crate::runtime::circuit_breaker::{CircuitBreaker, FailureOrigin};
 use crate::runtime::engine::{CallError, Deadline, HostState, SharedEngine};
 use crate::runtime::values::{SLACK_BYTES, Siblings, Values};
@@ -50,12 +51,8 @@ pub(crate) enum InstanceReuse {
     Never,
 }
 
-/// At read time, a resolver gets one extra millisecond per this many bytes of conflicting values. That is three times
-/// what a JSON merge in JavaScript needs.
-const BYTES_PER_MS_AT_READ: usize = 1 << 10;
-/// At write time, a resolver gets one extra millisecond per this many bytes of conflicting values. That is less time
-/// than at read time, because it blocks the only writer thread.
-const BYTES_PER_MS_AT_WRITE: usize = 8 << 10;
+/// A call by metadata gets one more millisecond for this many versions.
+const ROWS_PER_MS: usize = 10;
 
 /// A loaded resolver plugin.
 pub struct Resolver {
@@ -70,6 +67,7 @@ pub struct Resolver {
     settle: Option<settle::GuestIndices>,
     moment: Moment,
     deadline: Deadline,
+    by_value_budget: CallBudget,
     batch_rows_max: usize,
     /// The limit on the total size of the siblings in one merge, in bytes.
     pub(crate) merge_bytes_max: usize,
@@ -103,6 +101,7 @@ impl Instance {
 #[derive(Clone, Copy)]
 pub(crate) struct CallLimits {
     pub(crate) deadline: Deadline,
+    pub(crate) by_value: CallBudget,
     pub(crate) batch_rows_max: usize,
     /// The node does not call a resolver for siblings whose total size exceeds this limit.
     pub(crate) merge_bytes_max: usize,
@@ -143,7 +142,9 @@ impl Resolver {
             resolve,
             settle,
             moment: Moment::AtWrite,
-            deadline: limits.deadline,
+            // A resolver that sees values never runs on the event loop, so all its calls get the longer deadline.
+            deadline: if sees_values { limits.by_value.deadline(0) } else { limits.deadline },
+            by_value_budget: limits.by_value,
             batch_rows_max: limits.batch_rows_max,
             merge_bytes_max: limits.merge_bytes_max,
             warm: (reuse == InstanceReuse::Warm).then(|| ArrayQueue::new(WARM_MAX)),
@@ -210,7 +211,7 @@ impl Resolver {
     pub(crate) fn resolve_batch(&self, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
         self.begin_call()?;
         let verdicts = self.resolve_uncounted(conflicts);
-        self.count(conflicts.len(), &conflicts.keys, verdicts.as_ref().err());
+        self.count(conflicts.len(), &conflicts.keys, 0, verdicts.as_ref().err());
         verdicts
     }
 
@@ -232,8 +233,9 @@ impl Resolver {
     pub fn by_value(&self, versions: &Columns, values: Values) -> Result<Outcome, ResolveError> {
         self.begin_call()?;
         let key = key_hash(&values.key);
+        let input_bytes = values.bytes();
         let outcome = self.by_value_uncounted(versions, values);
-        self.count(1, &[key], outcome.as_ref().err());
+        self.count(1, &[key], input_bytes, outcome.as_ref().err());
         outcome
     }
 
@@ -253,7 +255,7 @@ impl Resolver {
         Ok(())
     }
 
-    fn count(&self, conflicts: usize, keys: &[u64], error: Option<&ResolveError>) {
+    fn count(&self, conflicts: usize, keys: &[u64], input_bytes: usize, error: Option<&ResolveError>) {
         let Some(error) = error else {
             self.conflicts.fetch_add(conflicts as u64, Relaxed);
             return;
@@ -263,14 +265,16 @@ impl Resolver {
         }
         self.failures.fetch_add(1, Relaxed);
         if !self.builtin {
-            self.circuit_breaker.record(Instant::now(), FailureOrigin { keys, connection: None }, &error.to_string());
+            let origin = FailureOrigin { keys, connection: None, input_bytes };
+            self.circuit_breaker.record(Instant::now(), origin, &error.to_string());
         }
     }
 
-    /// Runs a resolver call. For an uploaded resolver that runs at write time, reports the CPU time to the circuit
-    /// breaker, because a slow call blocks the writer thread.
-    pub(crate) fn timed<T>(&self, conflicts: usize, call: impl FnOnce() -> T) -> T {
-        if self.builtin || self.moment == Moment::AtRead { call() } else { self.circuit_breaker.timed(conflicts, call) }
+    /// Runs a call by metadata. If the call is for a read, it blocks the event loop, so the circuit breaker gets its CPU
+    /// time. Only the conflicts of writes have keys.
+    pub(crate) fn timed<T>(&self, conflicts: &Columns, call: impl FnOnce() -> T) -> T {
+        let is_for_read = conflicts.keys.is_empty();
+        if is_for_read && !self.builtin { self.circuit_breaker.timed(conflicts.len(), call) } else { call() }
     }
 
     pub(crate) fn counters(&self) -> ResolverCounters {
@@ -305,9 +309,10 @@ impl Resolver {
             let max = self.batch_rows_max;
             return Err(ResolveError::Failed(format!("a batch has {rows} versions, and the limit is {max}")));
         }
-        self.deadline.start(&mut instance.store);
+        let deadline = self.deadline.extended((rows / ROWS_PER_MS) as u64);
+        deadline.start(&mut instance.store);
         let answers = instance.resolve.call_by_metadata(&mut instance.store, batch(conflicts));
-        let answers = answers.map_err(|error| self.engine.call_error(self.deadline, &instance.store, &error))?;
+        let answers = answers.map_err(|error| self.engine.call_error(deadline, &instance.store, &error))?;
         validate_answers(conflicts, &answers, self.sees_values())
     }
 
@@ -330,11 +335,8 @@ impl Resolver {
         }
         let siblings: Vec<settle::Sibling> = (0..rows).map(|row| sibling(versions, row)).collect();
         let merged_bytes_max = values.bytes().saturating_add(SLACK_BYTES);
-        let bytes_per_ms = match self.moment {
-            Moment::AtRead => BYTES_PER_MS_AT_READ,
-            Moment::AtWrite => BYTES_PER_MS_AT_WRITE,
-        };
-        let deadline = self.deadline.extended((values.bytes() / bytes_per_ms) as u64);
+        store.data_mut().allow_memory(self.by_value_budget.memory_bytes(values.bytes()));
+        let deadline = self.by_value_budget.deadline(values.bytes());
         deadline.start(store);
         // Limit the size of the result that the conflict resolver plugin returns. The limit covers the largest allowed
         // merged value, the indexes of the versions to keep, and a safety margin.

@@ -6,8 +6,11 @@
 //! One client must not be able to suspend a plugin for all. So failed client operations must come from at least
 //! [`CONNECTIONS_MIN`] connections.
 //!
-//! A slow plugin delays all keyspaces, because they share one writer thread. So using more than [`SLOW_MAX`] of CPU
-//! time per second in slow calls also counts as a failure.
+//! A correct plugin can fail on a large input, for lack of time, memory or stack. Many languages report that as an
+//! ordinary trap. So a failure counts only if the input had at most [`SMALL_INPUT_BYTES`].
+//!
+//! Slow calls wait for their keyspace's turn, except on the event loop. There, using more than [`SLOW_MAX`] of CPU time
+//! per second in slow calls also counts as a failure.
 
 use cpu_time::ThreadTime;
 use parking_lot::Mutex;
@@ -19,6 +22,8 @@ use std::time::{Duration, Instant};
 pub(crate) const FAULTS_MAX: usize = 5;
 /// Failed client operations suspend a plugin only if they came from at least this many connections.
 const CONNECTIONS_MIN: usize = 2;
+/// Every correct plugin handles values, states and operations of this total size.
+pub(crate) const SMALL_INPUT_BYTES: usize = 1 << 10;
 /// The sliding window in which failures are counted.
 const WINDOW: Duration = Duration::from_secs(60);
 
@@ -28,7 +33,7 @@ const SLOW_MAX: Duration = Duration::from_millis(250);
 /// The sliding window over which the CPU time of a plugin's slow calls is summed. A sum above `SLOW_MAX` counts as a
 /// plugin failure.
 const SECOND: Duration = Duration::from_secs(1);
-/// A plugin call that uses less CPU time than this never counts as slow. Many short calls indicate a high write rate
+/// A plugin call that uses less CPU time than this never counts as slow. Many short calls indicate a high request rate
 /// and not a slow plugin, so the circuit breaker ignores them.
 const SLOW: Duration = Duration::from_millis(1);
 /// Larger batches may take longer: a resolver call gets [`SLOW`] per this many conflicts before it counts as slow.
@@ -50,6 +55,8 @@ pub(crate) struct FailureOrigin<'a> {
     pub(crate) keys: &'a [u64],
     /// The id of the client connection whose operation caused the failed plugin call. `None` for resolver calls.
     pub(crate) connection: Option<u64>,
+    /// The total size of the values, states and operation that the call got.
+    pub(crate) input_bytes: usize,
 }
 
 #[derive(Debug, Default)]
@@ -67,7 +74,11 @@ struct RecentFailures {
 
 impl CircuitBreaker {
     /// Records a failure at `now`, and suspends the plugin if the thresholds are reached.
-    pub(crate) fn record(&self, now: Instant, FailureOrigin { keys, connection }: FailureOrigin<'_>, reason: &str) {
+    pub(crate) fn record(&self, now: Instant, origin: FailureOrigin<'_>, reason: &str) {
+        let FailureOrigin { keys, connection, input_bytes } = origin;
+        if input_bytes > SMALL_INPUT_BYTES {
+            return;
+        }
         let mut recent = self.recent.lock();
         let is_expired = |then: &Instant| now.saturating_duration_since(*then) >= WINDOW;
         let RecentFailures { failures, connections, .. } = &mut *recent;
@@ -90,7 +101,7 @@ impl CircuitBreaker {
         }
     }
 
-    /// Runs the plugin call `call` and records its CPU time, because a slow call blocks the writer thread. `conflicts`
+    /// Runs the plugin call `call` and records its CPU time, because a slow call blocks the event loop. `conflicts`
     /// is the number of conflicts that the call resolves.
     pub(crate) fn timed<T>(&self, conflicts: usize, call: impl FnOnce() -> T) -> T {
         let begun = Instant::now();
@@ -181,7 +192,7 @@ mod tests {
     fn suspends_for(failures: impl IntoIterator<Item = (Vec<u64>, Option<u64>)>) -> bool {
         let (circuit_breaker, now) = (CircuitBreaker::default(), Instant::now());
         for (keys, connection) in failures {
-            circuit_breaker.record(now, FailureOrigin { keys: &keys, connection }, "it trapped");
+            circuit_breaker.record(now, FailureOrigin { keys: &keys, connection, input_bytes: 0 }, "it trapped");
         }
         circuit_breaker.is_suspended()
     }

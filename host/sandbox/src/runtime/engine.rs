@@ -29,8 +29,10 @@ const RESERVATION_BYTES: u64 = 4 << 30;
 const CORE_INSTANCES_MAX: u32 = 64;
 /// One component may have at most this many WebAssembly memories, and at most this many tables.
 const MEMORIES_MAX: u32 = 4;
-/// The maximum number of entries (function pointers) in one WebAssembly table.
-const TABLE_ELEMENTS_MAX: usize = 10_000;
+/// The maximum number of entries (function pointers) in one WebAssembly table. Go has one for each function.
+const TABLE_ELEMENTS_MAX: usize = 100_000;
+/// This much of the memory with which a component starts counts for no limit. Python starts with about 13 MiB.
+const INITIAL_BYTES_MAX: usize = 32 << 20;
 /// The text with which a core dump starts in the cause chain of a wasmtime error.
 const DUMP: &str = "wasm coredump";
 /// Bytes of an instance's memory that stay resident for the next instance. The rest is returned to the OS.
@@ -54,6 +56,10 @@ pub(crate) struct HostState {
     timer: CallTimer,
     /// The size of the instance's linear memory, in bytes. The size never shrinks.
     memory_bytes: usize,
+    /// The part of `memory_bytes` with which the instance started, up to [`INITIAL_BYTES_MAX`].
+    initial_bytes: usize,
+    /// How much a memory may exceed `initial_bytes`.
+    grown_bytes_max: usize,
     /// The key and the sibling values of the current conflict. A resolver plugin reads them through host calls.
     pub(crate) siblings: Option<Siblings>,
     /// The directory of a storage engine.
@@ -65,10 +71,27 @@ impl HostState {
     pub(crate) const fn memory_bytes(&self) -> usize {
         self.memory_bytes
     }
+
+    /// The memory that counts for the instance's limit, in bytes.
+    pub(crate) const fn grown_bytes(&self) -> usize {
+        self.memory_bytes.saturating_sub(self.initial_bytes)
+    }
+
+    /// Raises the instance's memory limit to at least `bytes`.
+    pub(crate) fn allow_memory(&mut self, bytes: usize) {
+        self.grown_bytes_max = self.grown_bytes_max.max(bytes);
+    }
 }
 
 impl ResourceLimiter for HostState {
     fn memory_growing(&mut self, current: usize, desired: usize, maximum: Option<usize>) -> wasmtime::Result<bool> {
+        if current == 0 {
+            self.initial_bytes = self.initial_bytes.saturating_add(desired).min(INITIAL_BYTES_MAX);
+        }
+        let max = self.initial_bytes + self.grown_bytes_max;
+        if desired > max {
+            wasmtime::bail!("it asked for {desired} bytes of memory, and the limit of this call is {max}");
+        }
         let may = self.limits.memory_growing(current, desired, maximum)?;
         if may {
             self.memory_bytes += desired.saturating_sub(current);
@@ -208,18 +231,17 @@ impl Engine {
 
     /// Creates a wasmtime `Store` for one plugin instance, with the default memory limit. `deadline` starts to run now.
     pub(crate) fn store(&self, deadline: Deadline) -> Store<HostState> {
-        self.store_with(deadline, self.instance_bytes_max)
-    }
-
-    /// Creates a wasmtime `Store` for one plugin instance, with the given memory limit. `deadline` starts to run now.
-    pub(crate) fn store_with(&self, deadline: Deadline, memory_bytes_max: usize) -> Store<HostState> {
-        let limits = StoreLimitsBuilder::new()
-            .memory_size(memory_bytes_max)
-            .table_elements(TABLE_ELEMENTS_MAX)
-            .trap_on_grow_failure(true)
-            .build();
+        let limits = StoreLimitsBuilder::new().table_elements(TABLE_ELEMENTS_MAX).trap_on_grow_failure(true).build();
         let timer = CallTimer::of(deadline);
-        let state = HostState { limits, timer, memory_bytes: 0, siblings: None, files: None };
+        let state = HostState {
+            limits,
+            timer,
+            memory_bytes: 0,
+            initial_bytes: 0,
+            grown_bytes_max: self.instance_bytes_max,
+            siblings: None,
+            files: None,
+        };
         let mut store = Store::new(&self.engine, state);
         store.limiter(|state| state);
         store.set_hostcall_fuel(self.answer_bytes_max);
@@ -230,10 +252,9 @@ impl Engine {
     }
 }
 
-/// The time limit of one plugin call.
+/// The limit on the CPU time of one plugin call.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deadline {
-    ticks: u64,
     ms: u64,
 }
 
@@ -242,12 +263,9 @@ impl Deadline {
     /// machine must not cause the plugin to be rejected.
     pub(crate) const LOADING: Self = Self::new(2_000);
 
-    /// Creates a deadline of at least `ms` milliseconds. Rounding to wasmtime's 5 ms timer ticks adds at most two
-    /// ticks.
+    /// Creates a deadline of at least `ms` milliseconds.
     pub(crate) const fn new(ms: u64) -> Self {
-        // The timer's current tick may be about to end, so add one tick to guarantee at least `ms` milliseconds.
-        let ticks = ms.div_ceil(TICK.as_millis() as u64);
-        Self { ticks: if ticks == 0 { 2 } else { ticks + 1 }, ms }
+        Self { ms }
     }
 
     /// Returns this deadline extended by `ms` milliseconds.
@@ -255,16 +273,14 @@ impl Deadline {
         Self::new(self.ms + ms)
     }
 
-    /// Returns the number of timer ticks from the start of a plugin call to the first check of its CPU time. That check
-    /// comes halfway through the call's time limit.
-    const fn first_check(self) -> u64 {
-        self.ticks / 2
+    pub(crate) const fn duration(self) -> Duration {
+        Duration::from_millis(self.ms)
     }
 
     /// Starts the deadline for the next call in `store`.
     pub(crate) fn start(self, store: &mut Store<HostState>) {
         store.data_mut().timer = CallTimer::of(self);
-        store.set_epoch_deadline(self.first_check());
+        store.set_epoch_deadline(1);
     }
 
     /// Describes a failed call in one line, using the plugin's panic message if there is one.
@@ -291,14 +307,12 @@ impl Deadline {
 
 /// Distinguishes a plugin that runs too long from a plugin whose thread is starved of CPU time.
 ///
-/// A busy machine must not cause timeouts, because repeated timeouts would disable a correct plugin. So the host
-/// samples the thread's CPU time halfway to the deadline, and again at the deadline. If the thread got too little CPU
-/// time in between, the host extends the deadline.
+/// A busy machine must not cause timeouts, because repeated timeouts would disable a correct plugin. So only the thread's
+/// CPU time counts. Reading it costs a system call, so it counts from the first tick, which most calls never see.
 #[derive(Clone, Copy, Debug)]
 struct CallTimer {
     deadline: Deadline,
-    /// The thread's CPU time halfway to the call's deadline. If it has barely grown by the deadline, the thread was
-    /// starved of CPU and the plugin is not to blame.
+    /// The thread's CPU time at the first tick of the call.
     since: Option<Duration>,
     checks: u32,
 }
@@ -311,17 +325,15 @@ impl CallTimer {
     /// Decides whether to interrupt a running plugin call or to give it more time. `worked` is the CPU time that the
     /// thread has used in total.
     fn check(&mut self, worked: Duration) -> UpdateDeadline {
-        let rest = self.deadline.ticks - self.deadline.first_check();
         let since = *self.since.get_or_insert(worked);
-        // Don't interrupt a call that was only starved of CPU. It must have run for at least half of the `rest` ticks
-        // between the first check and the deadline. Half is enough, because ticks are coarse and arrive late under
-        // load.
-        let busy = self.checks > 0 && worked.saturating_sub(since) * 2 >= TICK * rest as u32;
-        if busy || self.checks > EXTENSIONS_MAX {
+        let limit = self.deadline.duration();
+        let left = limit.saturating_sub(worked.saturating_sub(since));
+        if left.is_zero() || self.checks > EXTENSIONS_MAX {
             return UpdateDeadline::Interrupt;
         }
         self.checks += 1;
-        UpdateDeadline::Continue(rest)
+        // Ever shorter extensions would be used up before a starved call has had its time.
+        UpdateDeadline::Continue(left.max(limit / 4).as_micros().div_ceil(TICK.as_micros()) as u64)
     }
 }
 
@@ -365,7 +377,7 @@ fn config(options: &SandboxOptions, addresses: u64) -> Config {
 /// Returns the address space that each WebAssembly memory needs: the largest memory limit in `options`. This only
 /// reserves addresses, and does not raise any plugin's own limit.
 fn slot_bytes(options: &SandboxOptions) -> usize {
-    options.instance_bytes_max.max(options.data_type_bytes_max)
+    options.instance_bytes_max.max(options.data_type_bytes_max) + INITIAL_BYTES_MAX
 }
 
 fn pool(options: &SandboxOptions) -> PoolingAllocationConfig {
@@ -439,13 +451,13 @@ mod tests {
 
     #[test]
     fn a_plugin_that_uses_the_cpu_is_interrupted_at_its_deadline() {
-        assert_eq!(run_checks(Duration::from_millis(15)), [true, false]);
-        assert_eq!(run_checks(Duration::from_millis(8)), [true, false]);
+        assert_eq!(run_checks(Duration::from_millis(20)), [true, false]);
+        assert_eq!(run_checks(Duration::from_millis(8)), [true, true, true, false]);
     }
 
     #[test]
     fn a_plugin_starved_of_cpu_gets_a_bounded_number_of_extensions() {
-        assert_eq!(run_checks(Duration::from_millis(1)).len(), 9, "interrupted after 8 ms of work");
+        assert_eq!(run_checks(Duration::from_millis(1)).len(), 21, "interrupted after 20 ms of work");
         assert_eq!(run_checks(Duration::ZERO).len(), EXTENSIONS_MAX as usize + 2);
     }
 

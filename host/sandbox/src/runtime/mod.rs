@@ -4,5 +4,6 @@ pub(crate) mod bindings;
 pub(crate) mod values;
 mod panic_text;
 pub(crate) mod engine;
+pub(crate) mod budget;
 mod siblings;
 pub(crate) mod circuit_breaker;

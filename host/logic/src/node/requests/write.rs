@@ -129,7 +129,7 @@ impl Node {
         }
         op.sloppy = request.sloppy;
         op.quorum = request.quorum;
-        op.apply = apply;
+        op.apply = apply.map(|apply| Apply { until: Some(deadline), ..apply });
         op.receipt = receipt.map(|id| (id, claim.unwrap_or(Hlc::ZERO)));
         op.began = began;
         op.is_operation = matches!(request.operation, Operation::Apply { .. });
@@ -399,6 +399,10 @@ impl Node {
             // The key's owners changed during the write, so the acknowledgements may be from former owners. Restart the
             // write.
             put::WriteStep::Done(_) if self.is_outdated(tag) => self.retimestamp(step, tag, Hlc::ZERO),
+            // The data type was not called, because too many calls wait or run.
+            put::WriteStep::Done(Err(OpError::NoDot { .. })) if matches!(outcome, WriteOutcome::NotApplied(_)) => {
+                self.reject_busy(step, tag);
+            }
             put::WriteStep::Done(reply) => self.finish(step, tag, reply),
         }
     }

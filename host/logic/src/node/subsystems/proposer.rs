@@ -343,11 +343,14 @@ impl Proposer {
             records_attempts: cx.view.state.level >= ATTEMPTS_LEVEL,
             commands,
         };
+        let keyspace = round.key.keyspace;
+        let deadlines = round.requests.iter().filter_map(|tag| neighbors.ops.get(tag)).map(|op| op.deadline);
+        let until = deadlines.max().unwrap_or_default();
         let tag = self.enter_step(cx, Round { stage: RoundStage::Decide { promise, is_fresh }, ..round });
         match plugin.filter(|_| needs_plugin) {
             Some(plugin) => {
                 let job = cx.new_job(JobFor::Own(tag));
-                cx.out.push(Effect::Disk(Job::Decide(Box::new(DecideJob { job, plugin, draft }))));
+                cx.out.push(Effect::Disk(Job::Decide(Box::new(DecideJob { job, keyspace, plugin, draft, until }))));
             }
             None => self.on_decided(cx, neighbors, tag, replica::decide(&draft, None)),
         }

@@ -68,14 +68,14 @@ pub enum Queue {
     /// operations run in the order in which they were queued.
     Commit,
     /// The queue for disk operations that run on the writer thread, between two group commits. Record writes and hint
-    /// operations that were queued earlier finish first.
+    /// operations that were queued earlier finish first. Only a job that raises the Paxos bound may overtake them.
     Maintenance,
     /// The queue for store reads that a client waits for. They run on a reader thread.
     Read,
     /// The queue for background reads of the store. They run on a low-priority thread, so they never delay a client's
     /// read.
     Background,
-    /// The queue for the plugin calls that clients' reads need. These calls have their own thread.
+    /// The queue for the plugin calls that clients' reads need. These calls have their own threads.
     Plugin,
 }
 

@@ -1,8 +1,8 @@
 //! Jobs for linearizable keyspaces.
 
 use super::JobId;
-use crate::model::id::Epoch;
-use crate::model::time::Hlc;
+use crate::model::id::{Epoch, KeyspaceId};
+use crate::model::time::{Hlc, MonoUs};
 use crate::model::trail::Arrival;
 use crate::model::version::Version;
 use crate::port::{ResolverHash, TypeError};
@@ -24,8 +24,11 @@ pub struct BoundJob {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DecideJob {
     pub job: JobId,
+    pub keyspace: KeyspaceId,
     pub plugin: ResolverHash,
     pub draft: Draft,
+    /// The latest deadline of the round's requests.
+    pub until: MonoUs,
 }
 
 /// The input of one Paxos round: the latest version of a key, and the requests to apply to it in order.

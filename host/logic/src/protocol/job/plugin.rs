@@ -1,4 +1,4 @@
-//! Jobs that call a plugin for a client's read. They run on a dedicated thread, because a plugin may be slow.
+//! Jobs that call a plugin for a client's read. They run on the plugin threads, because a plugin may be slow.
 
 use super::JobId;
 use crate::model::id::Key;
@@ -62,15 +62,6 @@ impl PluginInput {
             }
         }
     }
-
-    fn timed_out(&self) -> PluginOutput {
-        let reason = || "it did not run before the deadline".into();
-        match self {
-            Self::View { .. } | Self::Join(_) => PluginOutput::View(Err(TypeError::Failed(reason()))),
-            Self::Merge(_) => PluginOutput::Merge(Err(ResolveError::Failed(reason()))),
-            Self::Many(inputs) => PluginOutput::Many(inputs.iter().map(Self::timed_out).collect()),
-        }
-    }
 }
 
 /// What a plugin returned for a client's read.
@@ -88,11 +79,5 @@ impl PluginJob {
     #[must_use]
     pub fn call(&self, types: &dyn DataTypes, resolve: &dyn Resolve) -> PluginOutput {
         self.input.call(self.plugin, types, resolve)
-    }
-
-    /// The error output for a job that did not start before its deadline.
-    #[must_use]
-    pub fn timed_out(&self) -> PluginOutput {
-        self.input.timed_out()
     }
 }

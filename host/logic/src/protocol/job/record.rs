@@ -4,6 +4,7 @@ use super::JobId;
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
 use crate::model::id::{Dot, Key};
+use crate::model::time::MonoUs;
 use crate::model::version::Version;
 use crate::port::{Durability, Policy};
 use crate::protocol::exchange::Work;
@@ -69,13 +70,23 @@ pub struct Apply {
     /// Whether a new CRDT value stores its creation time, which lets a delete also remove concurrent states. True once
     /// all members can read that format.
     pub with_lineage: bool,
+    /// The deadline of the client's request. The write may be refused as busy if it can't be applied by then.
+    pub until: Option<MonoUs>,
 }
 
 impl Apply {
     /// Creates a CRDT write that performs the given action. All other fields are empty or zero.
     #[must_use]
     pub const fn new(action: ApplyAction) -> Self {
-        Self { seen: Vec::new(), action, connection: 0, wall_ms: 0, keeps_expiry: false, with_lineage: false }
+        Self {
+            seen: Vec::new(),
+            action,
+            connection: 0,
+            wall_ms: 0,
+            keeps_expiry: false,
+            with_lineage: false,
+            until: None,
+        }
     }
 }
 

@@ -133,12 +133,13 @@ impl WorkingCopy {
             // purged or lost.
             (_, Some(_)) => return WriteOutcome::Refused(Refused::Store),
         };
+        let state_bytes = base.states.iter().map(Bytes::len).sum();
         let content = self.content(TypedWrite { job, apply, action }, base, dot, ports, collector);
         let NewContent { state, lineage, expires_ms, reply } = match content {
             Ok(content) if content.state.as_ref().is_none_or(|state| u32::try_from(state.len()).is_ok()) => content,
             Ok(_) => return WriteOutcome::NotApplied(TypeError::Failed("the new state is too large".into())),
             Err(error) => {
-                self.blame(job, apply, &error, ports);
+                self.blame(job, apply, state_bytes, &error, ports);
                 return WriteOutcome::NotApplied(error);
             }
         };
@@ -201,10 +202,10 @@ impl WorkingCopy {
     }
 
     /// Records that the data type plugin failed on an operation. Repeated failures put the plugin in quarantine.
-    fn blame(&self, job: &WriteJob, apply: &Apply, error: &TypeError, ports: Ports<'_>) {
-        if let (TypeError::Failed(reason), ApplyAction::Operate(_)) = (error, &apply.action) {
+    fn blame(&self, job: &WriteJob, apply: &Apply, state_bytes: usize, error: &TypeError, ports: Ports<'_>) {
+        if let (TypeError::Failed(reason), ApplyAction::Operate(operation)) = (error, &apply.action) {
             let key = digest::key_hash(&job.key.engine_key(ports.partition_bits));
-            ports.types.blame(self.policy.resolver, key, apply.connection, reason);
+            ports.types.blame(self.policy.resolver, key, apply.connection, state_bytes + operation.len(), reason);
         }
     }
 

@@ -1,13 +1,11 @@
-//! The disk threads that only read: the reader threads, the background thread and the plugin thread.
+//! The disk threads that only read: the reader threads and the background thread.
 
 use super::parts::{DiskParts, total_if_doubled};
-use crate::observe::traffic::PluginWork;
 use crate::os::priority;
-use mks_logic::protocol::job::{Done, Job, Outcome, PluginOutput};
+use mks_logic::protocol::job::{Done, Job};
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::Receiver;
-use std::time::Instant;
 
 /// The most point reads that are sent to one reader thread together. A larger burst is spread over several readers.
 pub(super) const DISPATCH_READS_MAX: usize = 16;
@@ -58,33 +56,4 @@ fn next_group(queue: &Mutex<Receiver<Vec<Job>>>) -> Option<Vec<Job>> {
 pub(super) fn run_background_jobs(parts: &DiskParts, queue: &Receiver<Job>) {
     priority::lower();
     while queue.recv().is_ok_and(|job| parts.run(job)) {}
-}
-
-/// The main loop of the plugin thread. Runs the plugin calls that client reads need, until the node stops.
-pub(super) fn run_plugin_jobs(parts: &DiskParts, queue: &Receiver<Job>) {
-    while queue.recv().is_ok_and(|job| call_plugin(parts, job)) {}
-}
-
-fn call_plugin(parts: &DiskParts, job: Job) -> bool {
-    let Job::Plugin(call) = &job else { return parts.run(job) };
-    // Skip calls whose deadline has passed. Otherwise a slow plugin would work on expired requests and never catch up.
-    if parts.clock.now().mono_us >= call.until {
-        let outcome = Outcome::Called(call.timed_out());
-        return parts.report(vec![job.done(outcome)]);
-    }
-    let begun = Instant::now();
-    let output = call.call(&*parts.types, &*parts.resolve);
-    let conflicts = matches!(output, PluginOutput::Merge(_)).into();
-    parts.metrics.traffic.plugin(call.key.keyspace, PluginWork { conflicts, time: begun.elapsed() });
-    if let PluginOutput::Merge(Err(error)) = &output {
-        tracing::debug!(code = ?call.plugin, %error, "a read-time resolver failed; the reader gets all siblings");
-    }
-    let resolver = matches!(output, PluginOutput::Merge(_)).then_some((call.key.keyspace, call.plugin));
-    let settings = parts.shadows.settings(resolver.into_iter());
-    let replay = settings.contains_key(&call.key.keyspace).then(|| (call.clone(), output.clone()));
-    let keep_running = parts.report(vec![job.done(Outcome::Called(output))]);
-    if let Some((call, output)) = replay {
-        parts.shadows.offer_read(&settings, &call, &output);
-    }
-    keep_running
 }

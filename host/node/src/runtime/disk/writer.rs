@@ -1,24 +1,23 @@
 //! The writer thread, which does group commit: it collects the queued jobs and commits them as one batch.
 
+use super::fair_queue::{QueueLimit, start_by};
 use super::parts::{DiskParts, total_if_doubled};
-use super::scheduler::{PluginTimes, WriteScheduler};
+use super::plugin_calls::{CallLog, Memos, PluginCalls, Purpose};
+use super::plugin_pool::{DryRunDone, PluginPool};
+use super::scheduler::{QueuedWrite, WriteScheduler, may_call_plugin};
 use super::shares;
 use super::syncer::CommittedGroup;
-use bytes::Bytes;
-use mks_logic::index::digest::key_hash;
-use mks_logic::model::id::Dot;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::Version;
-use mks_logic::port::{
-    Columns, DataTypes, Merged, NewState, Resolve, ResolveError, ResolverHash, Role, Siblings, TypeError, Verdict,
-};
-use mks_logic::protocol::job::{HintJob, HintWork, Job, Outcome, WriteJob};
-use mks_logic::replica::{self, Fsync, Ports, hint};
-use parking_lot::Mutex;
-use std::collections::{BTreeMap, VecDeque};
+use mks_logic::port::{Role, TypeError};
+use mks_logic::protocol::job::{Done, HintJob, HintWork, Job, Outcome, WriteJob};
+use mks_logic::protocol::message::{Refused, WriteOutcome};
+use mks_logic::replica::{self, Fsync, hint};
+use std::collections::VecDeque;
 use std::mem::take;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::sync::mpsc::{Receiver, Sender};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -35,62 +34,145 @@ const MAINTENANCE_PAUSE_FACTOR: u32 = 3;
 /// The number of siblings that were kept because a resolver failed, since the start of the process.
 static UNRESOLVED: AtomicU64 = AtomicU64::new(0);
 
-/// The main loop of the writer thread. Runs until the node stops. Without a `syncer`, it waits for each fsync itself.
-pub(super) fn write_jobs(parts: &DiskParts, queue: &Receiver<Vec<Job>>, syncer: Option<&Sender<CommittedGroup>>) {
-    let timer = PluginTimer::new(parts);
-    let mut waiting = VecDeque::new();
-    let mut scheduler = WriteScheduler::default();
-    let mut arrived = 0;
-    let mut maintenance = VecDeque::new();
-    let mut paused_until = Instant::now();
-    loop {
-        if waiting.is_empty() {
-            let may_do = |(arrived, _): &(u64, Job)| scheduler.oldest().is_none_or(|oldest| *arrived < oldest);
-            let maintenance_at = maintenance.front().is_some_and(may_do).then_some(paused_until);
-            let next = scheduler.next_wake().into_iter().chain(maintenance_at).min();
-            let received = match next {
-                None => queue.recv().map_err(|_| RecvTimeoutError::Disconnected),
-                Some(at) => queue.recv_timeout(at.saturating_duration_since(Instant::now())),
-            };
-            match received {
-                Ok(received) => waiting.extend(received),
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) if next.is_none() => return,
-                // The node is stopping, so run the remaining jobs without throttling. Throttling only serves to keep
-                // client latency low.
-                Err(RecvTimeoutError::Disconnected) => (scheduler.is_draining, paused_until) = (true, Instant::now()),
-            }
-        }
-        waiting.extend(queue.try_iter().flatten());
-        let (mut jobs, mut bytes) = (0, 0);
-        let mut writes = Vec::with_capacity(waiting.len().min(GROUP_JOBS_MAX));
-        let mut hints = Vec::new();
-        while jobs < GROUP_JOBS_MAX && bytes < GROUP_BYTES_MAX {
-            let Some(work) = waiting.pop_front() else { break };
-            jobs += 1;
-            arrived += 1;
-            bytes += value_bytes(&work) + rewritten_bytes(parts, &work);
-            match work {
-                Job::Write(job) => writes.extend(scheduler.submit(Instant::now(), arrived, job)),
-                Job::Hint(job) => hints.push(job),
-                job => maintenance.push_back((arrived, job)),
-            }
-        }
-        writes.extend(scheduler.due(Instant::now()));
-        // Commit writes before hints. Clients wait for every write, but they wait for a hint only in a sloppy quorum.
-        let clients_write = writes.iter().any(|job| job.fresh);
-        if !(commit(parts, syncer, &timer, &mut scheduler, writes) && commit_hints(parts, hints)) {
-            return;
-        }
-        let begun = Instant::now();
-        if begun >= paused_until {
-            if !run_maintenance(parts, &mut maintenance, scheduler.oldest()) {
-                return;
-            }
-            let pause = begun.elapsed() * MAINTENANCE_PAUSE_FACTOR;
-            paused_until = if clients_write { Instant::now() + pause } else { begun };
+/// What the writer thread receives.
+pub(super) enum WriterInput {
+    Jobs(Vec<Job>),
+    DryRun(DryRunDone),
+    /// The node is stopping. The writer finishes its jobs without throttling, and makes their plugin calls itself.
+    Stop,
+}
+
+/// The state of the writer thread.
+pub(super) struct Writer {
+    scheduler: WriteScheduler,
+    plugins: Arc<PluginPool>,
+    /// The writer's own queue, for the results of dry runs.
+    inputs: Sender<WriterInput>,
+    /// Without a sync thread, the writer waits for each fsync itself.
+    syncer: Option<Sender<CommittedGroup>>,
+    waiting: VecDeque<Job>,
+    /// The number of jobs that have left `waiting`.
+    arrived: u64,
+    /// The results of the dry runs whose writes go into the next commit.
+    memos: Memos,
+    maintenance: VecDeque<(u64, Job)>,
+    maintenance_at: Instant,
+}
+
+impl Writer {
+    pub(super) fn new(
+        limit: QueueLimit,
+        plugins: Arc<PluginPool>,
+        inputs: Sender<WriterInput>,
+        syncer: Option<Sender<CommittedGroup>>,
+    ) -> Self {
+        Self {
+            scheduler: WriteScheduler::new(limit),
+            plugins,
+            inputs,
+            syncer,
+            waiting: VecDeque::new(),
+            arrived: 0,
+            memos: Memos::default(),
+            maintenance: VecDeque::new(),
+            maintenance_at: Instant::now(),
         }
     }
+
+    /// The main loop of the writer thread. Runs until the node stops.
+    pub(super) fn run(mut self, parts: &DiskParts, queue: &Receiver<WriterInput>) {
+        while self.receive(queue) {
+            let (writes, hints) = self.next_group(parts);
+            let clients_write = writes.iter().any(|job| job.fresh);
+            let calls = PluginCalls::new(parts, Purpose::Commit(take(&mut self.memos)));
+            // Commit writes before hints. Clients wait for every write, but for a hint only in a sloppy quorum.
+            let keep_running = commit(parts, self.syncer.as_ref(), calls, &mut self.scheduler, writes)
+                && self.start_dry_runs(parts)
+                && commit_hints(parts, hints);
+            if !keep_running {
+                return;
+            }
+            let begun = Instant::now();
+            if begun >= self.maintenance_at || self.scheduler.is_draining {
+                if !run_maintenance(parts, &mut self.maintenance, self.scheduler.oldest()) {
+                    return;
+                }
+                let pause = begun.elapsed() * MAINTENANCE_PAUSE_FACTOR;
+                self.maintenance_at = if clients_write { Instant::now() + pause } else { begun };
+            }
+        }
+    }
+
+    /// Waits until there is work, and takes all input. Returns false if the node is stopping and no work is left.
+    fn receive(&mut self, queue: &Receiver<WriterInput>) -> bool {
+        let may_do = |(arrived, _): &(u64, Job)| self.scheduler.oldest().is_none_or(|oldest| *arrived < oldest);
+        let maintenance_at = self.maintenance.front().is_some_and(may_do).then_some(self.maintenance_at);
+        let first = match self.scheduler.next_wake().into_iter().chain(maintenance_at).min() {
+            _ if !self.waiting.is_empty() => None,
+            next if self.scheduler.is_draining => return next.is_some(),
+            Some(at) => queue.recv_timeout(at.saturating_duration_since(Instant::now())).ok(),
+            None => queue.recv().ok(),
+        };
+        for input in first.into_iter().chain(queue.try_iter()) {
+            match input {
+                WriterInput::Jobs(jobs) => self.waiting.extend(jobs),
+                WriterInput::DryRun(DryRunDone { keyspace, cpu_time, memos }) => {
+                    self.scheduler.dry_run_done(Instant::now(), keyspace, cpu_time);
+                    self.memos.extend(memos);
+                }
+                WriterInput::Stop => self.scheduler.drain(),
+            }
+        }
+        true
+    }
+
+    /// Sorts waiting jobs into their queues. Returns the writes and the hints to commit now.
+    fn next_group(&mut self, parts: &DiskParts) -> (Vec<WriteJob>, Vec<HintJob>) {
+        let now = Instant::now();
+        let (mut jobs, mut bytes) = (0, 0);
+        let mut writes = Vec::with_capacity(self.waiting.len().min(GROUP_JOBS_MAX));
+        let mut hints = Vec::new();
+        while jobs < GROUP_JOBS_MAX && bytes < GROUP_BYTES_MAX {
+            let Some(work) = self.waiting.pop_front() else { break };
+            jobs += 1;
+            self.arrived += 1;
+            let own_bytes = value_bytes(&work);
+            let stored_bytes = rewritten_bytes(parts, &work);
+            bytes += own_bytes + stored_bytes.unwrap_or(0);
+            match work {
+                Job::Write(job) => {
+                    let deadline = job.apply.as_ref().and_then(|apply| apply.until);
+                    let start_by = deadline.map(|deadline| start_by(now, parts.clock.instant(deadline)));
+                    let write = QueuedWrite { job, arrival: self.arrived, own_bytes, stored_bytes, start_by };
+                    writes.extend(self.scheduler.submit(now, write));
+                }
+                Job::Hint(job) => hints.push(job),
+                // All linearizable keyspaces wait for the bound, so it must not wait for the writes of a slow one.
+                Job::Bound(job) if job.raise_to > Hlc::ZERO => self.maintenance.push_front((0, Job::Bound(job))),
+                job => self.maintenance.push_back((self.arrived, job)),
+            }
+        }
+        writes.extend(self.scheduler.due(now));
+        (writes, hints)
+    }
+
+    /// Passes slow writes to the plugin threads, and reports refused ones. Returns false if the writer must stop.
+    fn start_dry_runs(&mut self, parts: &DiskParts) -> bool {
+        for dry_run in self.scheduler.dry_runs(Instant::now()) {
+            let inputs = self.inputs.clone();
+            self.plugins.submit_dry_run(dry_run, move |done| drop(inputs.send(WriterInput::DryRun(done))));
+        }
+        let refused = self.scheduler.take_refused();
+        refused.is_empty() || parts.report(refused.into_iter().map(refuse_as_busy).collect())
+    }
+}
+
+fn refuse_as_busy(job: WriteJob) -> Done {
+    let outcome = match job.apply {
+        Some(_) => WriteOutcome::NotApplied(TypeError::NoSpace("too many writes of this keyspace wait".into())),
+        None => WriteOutcome::Refused(Refused::Busy),
+    };
+    Job::Write(job).done(Outcome::Written(outcome))
 }
 
 /// Runs queued maintenance jobs for one time slice, so that a long queue can't stall writes. Returns false if the
@@ -116,22 +198,24 @@ fn value_bytes(job: &Job) -> usize {
     match job {
         // The size of a CRDT after this operation is not known yet. Estimate it from the versions that the coordinator
         // read.
-        Job::Write(WriteJob { apply: Some(apply), .. }) => apply.seen.iter().map(Version::value_bytes).sum(),
+        Job::Write(WriteJob { apply: Some(apply), .. }) => {
+            apply.seen.iter().map(Version::value_bytes).sum::<usize>() + apply.action.input().len()
+        }
         Job::Write(job) => job.version.value_bytes(),
         Job::Hint(HintJob { work: HintWork::Keep(hint, _), .. }) => hint.version.value_bytes(),
         _ => 0,
     }
 }
 
-/// Estimates how many stored bytes a write must rewrite, such as the values of the key's siblings. Returns zero if the
+/// Estimates how many stored bytes a write must rewrite, such as the values of the key's siblings. `None` if the
 /// key is not in the metadata cache.
-fn rewritten_bytes(parts: &DiskParts, work: &Job) -> usize {
-    let Job::Write(WriteJob { key, policy, .. }) = work else { return 0 };
+fn rewritten_bytes(parts: &DiskParts, work: &Job) -> Option<usize> {
+    let Job::Write(WriteJob { key, policy, .. }) = work else { return Some(0) };
     if !policy.causal && policy.role == Role::Resolver {
-        return 0;
+        return Some(0);
     }
     let known = parts.meta_cache.get(&key.engine_key(parts.partition_bits));
-    known.map_or(0, |known| known.rows.iter().map(|row| row.size as usize).sum())
+    known.map(|known| known.rows.iter().map(|row| row.size as usize).sum())
 }
 
 /// Commits a group of writes and passes on their results. Returns false if the node is stopping or the store has failed
@@ -139,20 +223,21 @@ fn rewritten_bytes(parts: &DiskParts, work: &Job) -> usize {
 fn commit(
     parts: &DiskParts,
     syncer: Option<&Sender<CommittedGroup>>,
-    timer: &PluginTimer<'_>,
+    calls: PluginCalls<'_>,
     scheduler: &mut WriteScheduler,
     group: Vec<WriteJob>,
 ) -> bool {
     if group.is_empty() {
         return true;
     }
-    let ports = Ports { resolve: timer, types: timer, ..parts.ports() };
+    let ports = calls.ports();
     let resolved = group.iter().filter(|job| job.policy.role != Role::DataType);
     let shadows = parts.shadows.settings(resolved.map(|job| (job.key.keyspace, job.policy.resolver)));
     // Even without a sync thread the fsync comes last, so that the indexes are updated while the CPU caches have them.
     let (outcomes, stats, replays) = replica::merge_writes_shadowed(ports, &group, &shadows, Fsync::Later);
-    let plugins: Vec<_> = group.iter().map(|job| (job.key.keyspace, job.policy.resolver)).collect();
-    let (took, conflicts) = timer.take();
+    let callers = group.iter().filter(|job| may_call_plugin(job));
+    let plugins: Vec<_> = callers.map(|job| (job.key.keyspace, job.policy.resolver)).collect();
+    let CallLog { took, conflicts, .. } = calls.into_log();
     scheduler.committed(Instant::now(), &plugins, &took);
     for (plugin, time) in took {
         let jobs = group.iter().filter(|job| job.policy.resolver == plugin);
@@ -184,78 +269,4 @@ fn commit_hints(parts: &DiskParts, group: Vec<HintJob>) -> bool {
     let outcomes = hint::work(&*parts.store, &group);
     let done = |(job, outcome)| Job::Hint(job).done(Outcome::Hinted(outcome));
     parts.report(group.into_iter().zip(outcomes).map(done).collect())
-}
-
-/// The hashes of the keys whose conflicts each resolver got.
-type Conflicts = BTreeMap<ResolverHash, Vec<u64>>;
-
-/// Wraps the resolvers and data types, and measures how long each plugin runs.
-struct PluginTimer<'a> {
-    resolve: &'a dyn Resolve,
-    types: &'a dyn DataTypes,
-    took: Mutex<PluginTimes>,
-    conflicts: Mutex<Conflicts>,
-}
-
-impl<'a> PluginTimer<'a> {
-    fn new(parts: &'a DiskParts) -> Self {
-        Self { resolve: &*parts.resolve, types: &*parts.types, took: Mutex::default(), conflicts: Mutex::default() }
-    }
-
-    /// Returns the time that each plugin has run and its conflicts, and resets the measurements.
-    fn take(&self) -> (PluginTimes, Conflicts) {
-        let took = take(&mut *self.took.lock());
-        (took, take(&mut *self.conflicts.lock()))
-    }
-
-    fn note_conflicts(&self, resolver: ResolverHash, keys: &[u64]) {
-        self.conflicts.lock().entry(resolver).or_default().extend(keys);
-    }
-
-    fn timed<T>(&self, plugin: ResolverHash, call: impl FnOnce() -> T) -> T {
-        let begun = Instant::now();
-        let answer = call();
-        *self.took.lock().entry(plugin).or_default() += begun.elapsed();
-        answer
-    }
-}
-
-impl Resolve for PluginTimer<'_> {
-    fn resolve(&self, resolver: ResolverHash, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
-        self.note_conflicts(resolver, &conflicts.keys);
-        self.timed(resolver, || self.resolve.resolve(resolver, conflicts))
-    }
-
-    fn has(&self, resolver: ResolverHash) -> bool {
-        self.resolve.has(resolver)
-    }
-
-    fn merge(&self, resolver: ResolverHash, siblings: &Siblings) -> Result<Merged, ResolveError> {
-        self.note_conflicts(resolver, &[key_hash(&siblings.key)]);
-        self.timed(resolver, || self.resolve.merge(resolver, siblings))
-    }
-}
-
-impl DataTypes for PluginTimer<'_> {
-    fn apply(
-        &self,
-        data_type: ResolverHash,
-        at: (Dot, Hlc),
-        states: &[Bytes],
-        operation: &Bytes,
-    ) -> Result<NewState, TypeError> {
-        self.timed(data_type, || self.types.apply(data_type, at, states, operation))
-    }
-
-    fn join(&self, data_type: ResolverHash, states: &[Bytes]) -> Result<Bytes, TypeError> {
-        self.timed(data_type, || self.types.join(data_type, states))
-    }
-
-    fn view(&self, data_type: ResolverHash, states: &[Bytes], question: &Bytes) -> Result<Bytes, TypeError> {
-        self.timed(data_type, || self.types.view(data_type, states, question))
-    }
-
-    fn blame(&self, data_type: ResolverHash, key: u64, connection: u64, reason: &str) {
-        self.types.blame(data_type, key, connection, reason);
-    }
 }

@@ -1,0 +1,248 @@
+//! Tests the disk threads beside a plugin that does not return until the test lets it.
+
+use super::*;
+use crate::cluster::plugins::Shadows;
+use crate::observe::metrics::Metrics;
+use crate::os::clock::NodeClock;
+use bytes::Bytes;
+use mks_logic::index::digest::DigestTable;
+use mks_logic::model::context::Context;
+use mks_logic::model::id::{Dot, Epoch, Key, KeyspaceId};
+use mks_logic::model::time::{Hlc, MonoUs};
+use mks_logic::model::version::{Lineage, Version, value_digest};
+use mks_logic::port::{
+    Columns, DataTypes, Durability, Merged, NewState, Policy, Resolve, ResolveError, ResolverHash, Role, Siblings,
+    TypeError, Verdict,
+};
+use mks_logic::protocol::job::{Apply, ApplyAction, BoundJob, JobId, PluginInput, PluginJob, PluginOutput, WriteJob};
+use mks_logic::protocol::message::WriteOutcome;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::sync::{Semaphore, mpsc};
+
+const STUCK: u8 = 1;
+const OTHER: u8 = 2;
+const IN_A_DAY: MonoUs = 86_400_000_000;
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Plugins that concatenate their inputs. Calls for the keyspace [`STUCK`] wait until the sender of `gate` is dropped.
+struct Concat {
+    gate: Mutex<std::sync::mpsc::Receiver<()>>,
+    /// Has one permit for each call for [`STUCK`].
+    stuck_calls: Semaphore,
+}
+
+impl Concat {
+    fn call(&self, plugin: ResolverHash, inputs: &[Bytes]) -> Bytes {
+        if plugin.0[0] == STUCK {
+            self.stuck_calls.add_permits(1);
+            self.gate.lock().recv().expect_err("nothing is sent");
+        }
+        inputs.concat().into()
+    }
+}
+
+impl Resolve for Concat {
+    fn resolve(&self, plugin: ResolverHash, _: &Columns) -> Result<Vec<Verdict>, ResolveError> {
+        Err(ResolveError::Unknown(plugin))
+    }
+
+    fn has(&self, _: ResolverHash) -> bool {
+        true
+    }
+
+    fn merge(&self, plugin: ResolverHash, siblings: &Siblings) -> Result<Merged, ResolveError> {
+        Ok(Merged::Value(self.call(plugin, &siblings.values)))
+    }
+}
+
+impl DataTypes for Concat {
+    fn apply(&self, plugin: ResolverHash, _: (Dot, Hlc), states: &[Bytes], op: &Bytes) -> Result<NewState, TypeError> {
+        Ok(NewState { state: self.call(plugin, &[states.concat().into(), op.clone()]), reply: None })
+    }
+
+    fn join(&self, plugin: ResolverHash, states: &[Bytes]) -> Result<Bytes, TypeError> {
+        Ok(self.call(plugin, states))
+    }
+
+    fn view(&self, plugin: ResolverHash, states: &[Bytes], _: &Bytes) -> Result<Bytes, TypeError> {
+        Ok(self.call(plugin, states))
+    }
+}
+
+struct Rig {
+    disk: Disk,
+    plugins: Arc<Concat>,
+    gate: Option<Sender<()>>,
+    events: mpsc::Receiver<Event>,
+    outcomes: BTreeMap<JobId, Outcome>,
+}
+
+impl Rig {
+    /// Starts disk threads on which three jobs of a keyspace may wait.
+    fn start() -> Self {
+        let options = mks_store::Options { engine: mks_store::Engine::Memory, ..mks_store::Options::default() };
+        let store = mks_store::open(&options).unwrap();
+        let digests = DigestTable::open(&*store, [STUCK, OTHER].map(|keyspace| (key(keyspace).keyspace, 1))).unwrap();
+        let (gate, closed) = channel();
+        let plugins = Arc::new(Concat { gate: Mutex::new(closed), stuck_calls: Semaphore::new(0) });
+        let (sender, events) = mpsc::channel(64);
+        let parts = DiskParts {
+            store,
+            resolve: Arc::clone(&plugins) as _,
+            types: Arc::clone(&plugins) as _,
+            partition_bits: 4,
+            metrics: Metrics::new(),
+            meta_cache: Arc::new(SharedMetaCache::new(1 << 20, 1 << 10).unwrap()),
+            digests: Arc::new(SharedDigests::new(digests)),
+            dots: Arc::default(),
+            shadows: Arc::new(Shadows::new(Arc::clone(&plugins) as _)),
+            clock: NodeClock::new(0),
+            events: sender,
+        };
+        let disk =
+            Disk::start(&parts, Threads::new(1, 0), &Limits { operations_max: 12, ..Limits::default() }).unwrap();
+        Self { disk, plugins, gate: Some(gate), events, outcomes: BTreeMap::new() }
+    }
+
+    fn submit(&mut self, job: Job) {
+        self.outcomes.extend(self.disk.submit(job).map(|done| (done.job, done.outcome)));
+        self.disk.dispatch();
+    }
+
+    async fn outcome(&mut self, job: u64) -> Outcome {
+        while !self.outcomes.contains_key(&JobId(job)) {
+            let event = tokio::time::timeout(PATIENCE, self.events.recv()).await;
+            let Ok(Some(Event::Done(jobs))) = event else { panic!("job {job} did not end: {event:?}") };
+            self.outcomes.extend(jobs.into_iter().map(|done| (done.job, done.outcome)));
+        }
+        self.outcomes[&JobId(job)].clone()
+    }
+
+    /// The value that a view or an operation has returned, or `None` if it was refused as busy.
+    async fn value(&mut self, job: u64) -> Option<Bytes> {
+        match self.outcome(job).await {
+            Outcome::Called(PluginOutput::View(Ok(value))) => Some(value),
+            Outcome::Written(WriteOutcome::Applied { version, .. }) => version.value,
+            Outcome::Called(PluginOutput::View(Err(TypeError::NoSpace(_))))
+            | Outcome::Written(WriteOutcome::NotApplied(TypeError::NoSpace(_))) => None,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    async fn wait_until_stuck(&self) {
+        drop(tokio::time::timeout(PATIENCE, self.plugins.stuck_calls.acquire()).await.expect("the plugin is called"));
+    }
+
+    /// Asserts that all kinds of jobs of another keyspace end while the plugin is stuck. Then releases the plugin.
+    async fn serve_others_and_release(&mut self) {
+        self.submit(view(101, OTHER, IN_A_DAY));
+        self.submit(operation(102, OTHER, IN_A_DAY));
+        self.submit(Job::Bound(BoundJob { job: JobId(103), raise_to: Hlc(7) }));
+        assert_eq!([self.value(101).await, self.value(102).await], [Some(large(101)), Some(large(102))]);
+        assert_eq!(self.outcome(103).await, Outcome::Bound(Some(Hlc(7))));
+        self.gate = None;
+    }
+
+    /// Stops the threads, and returns how often the stuck plugin was called.
+    fn stop(self) -> usize {
+        self.disk.stop();
+        self.plugins.stuck_calls.available_permits()
+    }
+}
+
+fn key(keyspace: u8) -> Key {
+    Key { keyspace: KeyspaceId(keyspace.into()), partition_key: "k".into(), sort_key: "".into() }
+}
+
+fn large(job: u64) -> Bytes {
+    vec![job as u8; 5_000].into()
+}
+
+fn view(job: u64, keyspace: u8, until: MonoUs) -> Job {
+    let input = PluginInput::View { states: vec![large(job)], text: Bytes::new() };
+    Job::Plugin(PluginJob { job: JobId(job), key: key(keyspace), plugin: ResolverHash([keyspace; 32]), input, until })
+}
+
+fn put(job: u64, keyspace: u8, role: Role) -> WriteJob {
+    WriteJob {
+        job: JobId(job),
+        key: key(keyspace),
+        version: Version {
+            dot: Dot { counter: job, ..Dot::default() },
+            written: Hlc(job * 1_000),
+            epoch: Epoch(1),
+            expires_ms: 0,
+            digest: value_digest(Some(&large(job))),
+            value: Some(large(job)),
+            lineage: Lineage::NONE,
+            trail: None,
+        },
+        superseded: Context::default(),
+        allocate_dot: None,
+        fresh: true,
+        durability: Durability::Os,
+        policy: Policy { resolver: ResolverHash([keyspace; 32]), causal: role == Role::DataType, role },
+        replaces: false,
+        restores: false,
+        required_dots: Vec::new(),
+        apply: None,
+        receipt: None,
+    }
+}
+
+fn operation(job: u64, keyspace: u8, until: MonoUs) -> Job {
+    let apply = Apply { until: Some(until), ..Apply::new(ApplyAction::Operate(large(job))) };
+    Job::Write(WriteJob { apply: Some(apply), ..put(job, keyspace, Role::DataType) })
+}
+
+#[tokio::test]
+async fn a_flood_of_slow_reads_delays_and_refuses_only_its_own_keyspace() {
+    let mut rig = Rig::start();
+    rig.submit(view(1, STUCK, IN_A_DAY));
+    rig.wait_until_stuck().await;
+    for (job, until) in [(2, IN_A_DAY), (3, 0), (4, IN_A_DAY), (5, IN_A_DAY)] {
+        rig.submit(view(job, STUCK, until));
+    }
+    assert_eq!(rig.value(5).await, None, "the queue is full");
+    rig.serve_others_and_release().await;
+    assert_eq!(rig.value(3).await, None, "its deadline has passed");
+    assert_eq!(rig.value(4).await, Some(large(4)));
+    assert_eq!(rig.stop(), 3);
+}
+
+#[tokio::test]
+async fn slow_operations_leave_the_writer_free_and_run_once_in_their_order() {
+    let mut rig = Rig::start();
+    for (job, until) in [(1, IN_A_DAY), (2, 0), (3, IN_A_DAY), (4, IN_A_DAY)] {
+        rig.submit(operation(job, STUCK, until));
+    }
+    rig.wait_until_stuck().await;
+    assert_eq!(rig.value(4).await, None, "the queue is full");
+    rig.serve_others_and_release().await;
+    assert_eq!(rig.value(2).await, None, "its deadline has passed");
+    assert_eq!(rig.value(3).await, Some([large(1), large(3)].concat().into()));
+    assert_eq!(rig.stop(), 2);
+}
+
+#[tokio::test]
+async fn a_slow_merge_at_write_leaves_the_writer_free_and_runs_once() {
+    let mut rig = Rig::start();
+    (1..=2).for_each(|job| rig.submit(Job::Write(put(job, STUCK, Role::WriteMerger))));
+    rig.wait_until_stuck().await;
+    rig.serve_others_and_release().await;
+    assert_eq!(rig.outcome(2).await, Outcome::Written(WriteOutcome::Stored));
+    assert_eq!(rig.stop(), 1);
+}
+
+#[tokio::test]
+async fn a_commit_ignores_a_dry_run_whose_record_has_changed_since() {
+    let mut rig = Rig::start();
+    rig.submit(operation(2, STUCK, IN_A_DAY));
+    rig.wait_until_stuck().await;
+    // The writer is idle, so the test can change the record as a maintenance job would.
+    replica::merge_writes(rig.disk.parts.ports(), &[put(1, STUCK, Role::DataType)]);
+    rig.gate = None;
+    assert_eq!(rig.value(2).await, Some([large(1), large(2)].concat().into()));
+    assert_eq!(rig.stop(), 2);
+}
