@@ -3,7 +3,7 @@
 //! This is the change function of CASPaxos. It checks conditions, recognizes retries, and calls the data type. It
 //! touches no store: the result takes effect only when a majority of the owners accept it.
 
-use crate::model::id::Dot;
+use crate::model::id::{Dot, Incarnation};
 use crate::model::time::Hlc;
 use crate::model::trail::{Arrival, Attempt, RETRY_WINDOW_MS, Trail, TrailEntry};
 use crate::model::version::{Lineage, Version, value_digest};
@@ -180,8 +180,10 @@ impl<'a> Register<'a> {
             Action::Delete => Ok((None, None)),
             Action::Apply(operation) => {
                 // All operations run in one sequence, so the plugin sees a single actor whose counter is the revision.
+                // Two keys can have equal revisions. Each key is its own actor, so that the dots still differ.
                 let (types, plugin) = data_type()?;
-                let at = (Dot { counter: revision.0, ..Version::REGISTER_DOT }, revision);
+                let incarnation = Incarnation(self.draft.key_hash);
+                let at = (Dot { incarnation, counter: revision.0, ..Version::REGISTER_DOT }, revision);
                 let applied = types.apply(plugin, at, self.value.as_slice(), operation);
                 if let Err(TypeError::Failed(reason)) = &applied {
                     let input_bytes = self.value.as_ref().map_or(0, Bytes::len) + operation.len();

@@ -34,7 +34,7 @@ pub struct DecideJob {
 /// The input of one Paxos round: the latest version of a key, and the requests to apply to it in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Draft {
-    /// A hash of the key. A plugin failure is attributed to this key.
+    /// A hash of the key. It is the actor that a data type sees, and a plugin failure is attributed to it.
     pub key_hash: u64,
     /// The version with the highest ballot among a majority of the owners. `None` if none of them has a record.
     pub base: Option<Version>,

@@ -192,3 +192,13 @@ fn a_data_type_sees_the_latest_state_and_may_refuse() {
     assert_eq!(version.expires_ms, NOW_MS + 99);
     assert_eq!(String::from_utf8_lossy(&version.value.unwrap()).lines().count(), 2);
 }
+
+#[test]
+fn operations_on_two_keys_get_different_dots_at_the_same_revision() {
+    let [first, second] = [1, 2].map(|key_hash| {
+        let mut history = History(Draft { key_hash, ..History::new().0 });
+        history.round([command(1, Action::Apply("add".into()))])
+    });
+    assert_eq!(first.results, second.results);
+    assert_ne!(first.version.value, second.version.value, "the mock's state lists the dots");
+}
