@@ -16,7 +16,9 @@ pub mod datatype;
 #[rustfmt::skip]
 pub mod summaries;
 
-/// The bindings with which a data type says what its states mean.
+/// The bindings with which a data type says what its states mean. Built-in plugins leave them out, because even
+/// unused bindings change a plugin's hash.
+#[cfg(any(not(target_os = "unknown"), feature = "no-arena"))]
 #[rustfmt::skip]
 pub mod meanings;
 

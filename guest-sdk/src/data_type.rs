@@ -128,7 +128,7 @@ pub trait DataType {
     /// Whether the SDK decodes each new state before it returns it. An operation or a merge is then refused if
     /// [`State::read`] can't read what [`State::write`] wrote. Without that check, such a bug makes a key unreadable.
     ///
-    /// The check costs one more `read` and `write` in each call.
+    /// The check costs one more `read` and `write` in each call. The test kit always makes it.
     const READS_BACK: bool = true;
 
     /// Computes the delta that the operation `op` adds to `state`.
@@ -209,31 +209,36 @@ pub(crate) struct PlainEffect {
 }
 
 impl<D: DataType> Plain<D> {
-    pub(crate) fn update(context: &Context, state: Option<&[u8]>, op: &[u8]) -> Result<PlainEffect, String> {
+    fn update(context: &Context, state: Option<&[u8]>, op: &[u8]) -> Result<PlainEffect, String> {
         let mut new = state.map(decode::<D::State>).transpose()?.unwrap_or_default();
         let Change { delta, reply } = D::update(context, &new, op)?;
         let bytes = encode(&delta);
         new.join(delta);
         let state = encode(&new);
-        if D::READS_BACK {
-            drop(new);
-            Self::validate(&state).map_err(unreadable)?;
-        }
         let delta = (bytes.len() < state.len()).then_some(bytes);
         Ok(PlainEffect { state, delta, reply })
     }
 
-    pub(crate) fn merge<B: AsRef<[u8]>>(states: &[B]) -> Result<Vec<u8>, String> {
+    fn merge<B: AsRef<[u8]>>(states: &[B]) -> Result<Vec<u8>, String> {
         let mut merged = D::State::default();
         for state in states {
             merged.join(decode(state.as_ref())?);
         }
-        let state = encode(&merged);
-        if D::READS_BACK {
-            drop(merged);
-            Self::validate(&state).map_err(unreadable)?;
-        }
-        Ok(state)
+        Ok(encode(&merged))
+    }
+
+    /// Applies an operation, and checks that the new state is readable.
+    pub(crate) fn checked_update(context: &Context, state: Option<&[u8]>, op: &[u8]) -> Result<PlainEffect, String> {
+        let effect = Self::update(context, state, op)?;
+        Self::validate(&effect.state).map_err(unreadable)?;
+        Ok(effect)
+    }
+
+    /// Merges states, and checks that the result is readable.
+    pub(crate) fn checked_merge<B: AsRef<[u8]>>(states: &[B]) -> Result<Vec<u8>, String> {
+        let merged = Self::merge(states)?;
+        Self::validate(&merged).map_err(unreadable)?;
+        Ok(merged)
     }
 
     pub(crate) fn query(state: &[u8], question: &[u8]) -> Result<Vec<u8>, String> {
@@ -258,12 +263,16 @@ impl<D: DataType> crdt::Guest for Exported<D> {
     fn update(context: crdt::Context, state: Option<Vec<u8>>, op: Vec<u8>) -> Result<crdt::Effect, String> {
         let crdt::Dot { node, incarnation, counter } = context.dot;
         let context = Context { node, incarnation, counter, now: context.now };
-        let PlainEffect { state, delta, reply } = Plain::<D>::update(&context, state.as_deref(), &op)?;
+        let PlainEffect { state, delta, reply } = if D::READS_BACK {
+            Plain::<D>::checked_update(&context, state.as_deref(), &op)
+        } else {
+            Plain::<D>::update(&context, state.as_deref(), &op)
+        }?;
         Ok(crdt::Effect { state, delta, reply })
     }
 
     fn merge(states: Vec<Vec<u8>>) -> Result<Vec<u8>, String> {
-        Plain::<D>::merge(&states)
+        if D::READS_BACK { Plain::<D>::checked_merge(&states) } else { Plain::<D>::merge(&states) }
     }
 
     fn query(state: Vec<u8>, question: Vec<u8>) -> Result<Vec<u8>, String> {

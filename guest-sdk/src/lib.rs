@@ -56,6 +56,7 @@ pub mod engine;
 pub mod resolver;
 pub mod values;
 pub mod data_type;
+#[cfg(any(not(target_os = "unknown"), feature = "no-arena"))]
 pub mod raw_data_type;
 #[cfg(not(target_arch = "wasm32"))]
 pub mod testing;

@@ -3,6 +3,8 @@
 //! Such a library promises equal documents, but not equal bytes. That is enough for nodes: one node computes each
 //! stored state, and the others copy it. The law check compares states by [`RawDataType::meaning`].
 //!
+//! On `wasm32-unknown-unknown`, this module needs the feature `no-arena`: libraries exhaust the bump allocator.
+//!
 //! ```
 //! use mks_guest_sdk::data_type::Context;
 //! use mks_guest_sdk::raw_data_type::{RawDataType, Updated};

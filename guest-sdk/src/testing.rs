@@ -174,7 +174,8 @@ impl<D: DataType> Replica<D> {
     /// # Errors
     /// If the data type rejects the operation.
     pub fn apply(&mut self, op: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>, String> {
-        let PlainEffect { state, reply, .. } = Plain::<D>::update(&self.next, self.state.as_deref(), op.as_ref())?;
+        let PlainEffect { state, reply, .. } =
+            Plain::<D>::checked_update(&self.next, self.state.as_deref(), op.as_ref())?;
         self.next.counter += 1;
         self.next.now += 1;
         self.state = Some(state);
@@ -199,7 +200,7 @@ impl<D: DataType> Replica<D> {
     pub fn merge(&mut self, other: &Self) {
         let states: Vec<&Vec<u8>> = self.state.iter().chain(&other.state).collect();
         if !states.is_empty() {
-            self.state = Some(Plain::<D>::merge(&states).expect("a data type can merge its own states"));
+            self.state = Some(Plain::<D>::checked_merge(&states).expect("a data type can merge its own states"));
         }
         self.next.now = self.next.now.max(other.next.now);
     }
@@ -320,12 +321,12 @@ fn diff<D: DataType<State: Summary>>(ours: &[u8], theirs: &[u8]) -> Result<Optio
 impl<D: DataType> TestedType for Native<D> {
     fn update(&self, _: Life, update: &Update<'_>) -> Result<Result<Effect, String>, String> {
         let Update { node, incarnation, counter, now, state, op } = *update;
-        let effect = Plain::<D>::update(&Context { node, incarnation, counter, now }, state, op);
+        let effect = Plain::<D>::checked_update(&Context { node, incarnation, counter, now }, state, op);
         Ok(effect.map(|PlainEffect { state, delta, reply }| Effect { state, delta, reply }))
     }
 
     fn merge(&self, _: Life, states: &[&[u8]]) -> Result<Result<Vec<u8>, String>, String> {
-        Ok(Plain::<D>::merge(states))
+        Ok(Plain::<D>::checked_merge(states))
     }
 
     fn query(&self, _: Life, state: &[u8], question: &[u8]) -> Result<Result<Vec<u8>, String>, String> {

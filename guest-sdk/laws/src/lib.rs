@@ -38,31 +38,53 @@
 //! assert!(broken.history.lines().count() <= 2, "{}", broken.history);
 //! ```
 
+// Plugins are built without the checker. Otherwise a change of the checker could change their hashes.
+#[cfg_attr(target_arch = "wasm32", allow(dead_code, reason = "only the checker generates values"))]
 mod random;
+#[cfg(not(target_arch = "wasm32"))]
 mod literal;
+#[cfg(not(target_arch = "wasm32"))]
 mod law;
+#[cfg(not(target_arch = "wasm32"))]
 mod coverage;
+#[cfg(not(target_arch = "wasm32"))]
 mod history;
+#[cfg(not(target_arch = "wasm32"))]
 mod shrink;
+#[cfg(not(target_arch = "wasm32"))]
 mod record;
+#[cfg(not(target_arch = "wasm32"))]
 mod resolver;
+#[cfg(not(target_arch = "wasm32"))]
 mod compare;
+#[cfg(not(target_arch = "wasm32"))]
 mod data_type;
+#[cfg(not(target_arch = "wasm32"))]
 mod script;
+#[cfg(not(target_arch = "wasm32"))]
 mod play;
+#[cfg(not(target_arch = "wasm32"))]
 mod disk;
+#[cfg(not(target_arch = "wasm32"))]
 mod engine;
 
-pub use compare::compare_resolvers;
-pub use coverage::{Coverage, Gap};
-pub use data_type::{DataType, Effect, UNREADABLE, Update, check_data_type, examine_data_type};
-pub use disk::{Disk, DiskError};
-pub use engine::{Change, Engine, Failure, TABLES, check_engine};
-pub use history::CLOCK_START;
-pub use law::{Broken, Law, Life, Options, Passed, Rigor, Violation};
-pub use literal::{abbreviated, literal};
-pub use play::{Outcome, Played, View, play_data_type, play_resolver};
 pub use random::Random;
-pub use record::{Answer, Version};
-pub use resolver::{Resolver, check_resolver, examine_resolver};
-pub use script::{Script, ScriptError};
+#[cfg(not(target_arch = "wasm32"))]
+pub use {
+    compare::compare_resolvers,
+    coverage::{Coverage, Gap},
+    data_type::{DataType, Effect, Update, check_data_type, examine_data_type},
+    disk::{Disk, DiskError},
+    engine::{Change, Engine, Failure, TABLES, check_engine},
+    history::CLOCK_START,
+    law::{Broken, Law, Life, Options, Passed, Rigor, Violation},
+    literal::{abbreviated, literal},
+    play::{Outcome, Played, View, play_data_type, play_resolver},
+    record::{Answer, Version},
+    resolver::{Resolver, check_resolver, examine_resolver},
+    script::{Script, ScriptError},
+};
+
+/// The words with which the SDK refuses an operation whose result it could not decode again. That protects the stored
+/// state, but it is a bug of the data type, so the checker reports it.
+pub const UNREADABLE: &str = "the data type can't read the state that it has made";

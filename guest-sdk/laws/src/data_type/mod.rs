@@ -1,5 +1,6 @@
 //! Checks that a data type (CRDT) obeys laws such as commutativity, on random sequences of operations and messages.
 
+use crate::UNREADABLE;
 use crate::coverage::{Coverage, Gap};
 use crate::history::{CLOCK_START, History, MILLISECOND, Simulation, name};
 use crate::law::{Broken, Law, Life, Options, Passed, Rigor, Violation, ensure, failed, show};
@@ -13,10 +14,6 @@ use std::collections::BTreeMap;
 const MERGE_SLACK_BYTES: usize = 1 << 10;
 /// An operation may grow a CRDT state by at most four times the operation's size, plus this many bytes.
 const UPDATE_SLACK_BYTES: usize = 16 << 10;
-
-/// The words with which the SDK refuses an operation whose result it could not decode again. That protects the stored
-/// state, but it is a bug of the data type, so the checker reports it.
-pub const UNREADABLE: &str = "the data type can't read the state that it has made";
 
 /// The arguments with which a data type applies one client operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
