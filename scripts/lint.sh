@@ -47,7 +47,19 @@ lint_python() {
   "$bin/ruff" check --quiet --no-cache .
   "$bin/ruff" format --quiet --no-cache --diff clients examples scripts
   "$bin/mypy" --config-file clients/python/pyproject.toml --cache-dir "$python_client_venv/mypy" \
-    clients/python/src examples scripts
+    --exclude examples/json-merge clients/python/src examples scripts
+}
+
+# The runtime of plugins in Python is checked against the bindings that componentize-py generates.
+lint_python_plugins() {
+  local bin="$python_client_venv/bin" bindings="$python_client_venv/bindings" contract options=()
+  local sources=(guest-sdk/python host/cli/templates/python examples/json-merge tests/cluster/tests/languages/sources)
+  bounded "$packages_timeout" "$bin/pip" install --quiet --disable-pip-version-check --requirement guest-sdk/python/requirements.txt
+  for contract in common author resolver datatype; do options+=(--wit-path "proto/plugin/$contract.wit"); done
+  rm -rf "$bindings"
+  "$bin/componentize-py" "${options[@]}" --world=my-key-store:{author/author,resolver/value-resolver,datatype/datatype} bindings "$bindings"
+  "$bin/ruff" format --quiet --no-cache --diff "${sources[@]}"
+  MYPYPATH="$bindings" "$bin/mypy" --strict --follow-imports silent --cache-dir "$python_client_venv/mypy-plugins" "${sources[@]}"
 }
 
 # Templates and examples have no go.mod. Named as files, they are compiled against the SDK's module.
@@ -72,16 +84,18 @@ cmd_lint() {
   need_toolchain; need_lint_tools; want_rocksdb
   step "rustfmt"
   cargo fmt --all --check
-  rustfmt --edition 2024 --check examples/cart/resolver.rs
+  rustfmt --edition 2024 --check examples/cart/resolver.rs examples/json-merge/lib.rs
+  rustfmt --edition 2024 --check examples/yjs/src/lib.rs tests/cluster/tests/languages/sources/automerge/lib.rs
   step "shellcheck"
   shellcheck -x dev .ci/run .github/as-root scripts/*.sh tests/fuzz/run tests/lint/run tests/cluster/shell/* deploy/{package,notices,commands.sh} deploy/debian/p* \
-    deploy/kubernetes/{kube-local,commands.sh}
+    deploy/kubernetes/{kube-local,commands.sh} examples/json-merge/measure.sh
   step "actionlint"
   run_actionlint
   cmd_docs
   step "JavaScript"
   tests/lint/run
   lint_python
+  lint_python_plugins
   lint_go
   step "cargo deny"
   run_cargo_deny

@@ -40,6 +40,16 @@ jobs:
           sudo modprobe br_netfilter
       - run: .github/as-root ./dev test --no-skips --lane kubernetes -- --include-ignored
 
+  languages:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+      - run: .github/as-root ./dev test --no-skips --lane languages -- --include-ignored
+
   python-lowest:
     runs-on: ubuntu-24.04
     timeout-minutes: 90

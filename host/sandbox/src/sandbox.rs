@@ -1,13 +1,14 @@
 //! The `Sandbox` type, through which a node installs and calls plugins.
 
 use crate::builtin;
-use crate::counters::SandboxCounters;
+use crate::counters::{PluginCounters, SandboxCounters};
 use crate::data_type::{self, DataType};
 use crate::error::SandboxError;
 use crate::loader::cache::CacheState;
 use crate::loader::{Interface, Loader};
 use crate::options::SandboxOptions;
 use crate::resolver::{self, CallLimits, InstanceReuse, Moment, Outcome, Resolver};
+use crate::runtime::activity::{Activity, PluginLog};
 use crate::runtime::budget::CallBudget;
 use crate::runtime::engine::{Deadline, Engine, SharedEngine, shorten};
 use crate::runtime::values::Values;
@@ -22,9 +23,8 @@ use mks_logic::port::{
     Columns, DataTypes, Merged, NewState, Resolve, ResolveError, ResolverHash, Role, Siblings, TypeError, Verdict,
 };
 use parking_lot::{Mutex, RwLock};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::path::Path;
 use std::sync::Arc;
 
 /// The sibling values passed to a merge plugin may fill at most 1/`MERGE_SHARE` of its base memory.
@@ -64,6 +64,8 @@ pub struct Sandbox {
     data_type_limits: data_type::CallLimits,
     data_types_max: usize,
     data_types: RwLock<BTreeMap<ResolverHash, Arc<DataType>>>,
+    /// See [`Self::set_pending`].
+    pending: Mutex<BTreeSet<ResolverHash>>,
     engines: EngineRuntime,
     /// The number of times that each storage plugin was loaded and configured, by plugin name.
     adapter_calls: Mutex<BTreeMap<String, u64>>,
@@ -112,6 +114,7 @@ impl Sandbox {
             data_type_limits,
             data_types_max: options.data_types_max,
             data_types: RwLock::default(),
+            pending: Mutex::default(),
             engines: EngineRuntime::new(&options),
             adapter_calls: Mutex::default(),
         }))
@@ -151,6 +154,9 @@ impl Sandbox {
         if let Some(known) = self.data_type(hash) {
             return Ok(known);
         }
+        if self.pending.lock().contains(&hash) {
+            return Err(TypeError::NoSpace("it is still being fetched and compiled".into()));
+        }
         let is = |b: &&builtin::Builtin| b.hash() == blake3::Hash::from(hash.0);
         let builtin = builtin::DATA_TYPES.iter().find(is).ok_or(TypeError::Unknown(hash))?;
         let loaded = self.load_data_type(builtin.name, builtin.bytes, true);
@@ -158,6 +164,12 @@ impl Sandbox {
             SandboxError::NoSpace { reason, .. } => TypeError::NoSpace(reason),
             error => TypeError::Failed(error.to_string()),
         })
+    }
+
+    /// Names the plugins that will soon be installed. Until then, a call of such a data type reports that the node is
+    /// busy, so that the client asks another node.
+    pub fn set_pending(&self, plugins: BTreeSet<ResolverHash>) {
+        *self.pending.lock() = plugins;
     }
 
     /// Returns whether the native code cache matched its recorded fingerprint at startup, and which files were deleted.
@@ -213,8 +225,10 @@ impl Sandbox {
 
     /// Removes an installed resolver or data type, and its native code. Calls in progress complete normally.
     pub fn uninstall(&self, hash: ResolverHash) {
-        self.installed.write().remove(&hash);
-        self.data_types.write().remove(&hash);
+        let resolver = self.installed.write().remove(&hash);
+        let data_type = self.data_types.write().remove(&hash);
+        // Freeing native code takes time, so it happens outside the locks.
+        drop((resolver, data_type));
         self.evict(hash);
     }
 
@@ -316,14 +330,6 @@ impl Sandbox {
     #[must_use]
     pub fn component_bytes_max(&self) -> usize {
         self.loader.component_bytes_max()
-    }
-
-    /// Reads a component from a file.
-    ///
-    /// # Errors
-    /// Fails if the file can't be read, or exceeds the size limit for components.
-    pub fn read(&self, path: &Path) -> Result<Vec<u8>, SandboxError> {
-        self.loader.read(path)
     }
 
     /// Loads a component of any kind without installing it, for checks and measurements.
@@ -438,6 +444,24 @@ impl Sandbox {
         AdapterContext { engine, loader, deadline: *deadline, values_deadline: *values_deadline, engines }
     }
 
+    /// The latest prints and failures of an installed plugin. A copy from [`Self::inspect`] adds nothing to them.
+    #[must_use]
+    pub fn log(&self, hash: ResolverHash) -> Option<PluginLog> {
+        self.activity(hash).map(|activity| activity.log())
+    }
+
+    /// Forgets the prints and failures of an installed plugin.
+    pub fn clear_log(&self, hash: ResolverHash) {
+        if let Some(activity) = self.activity(hash) {
+            activity.clear_log();
+        }
+    }
+
+    fn activity(&self, hash: ResolverHash) -> Option<Arc<Activity>> {
+        let of_resolver = self.with_resolver(hash, |resolver| Arc::clone(&resolver.activity));
+        of_resolver.or_else(|| Some(Arc::clone(&self.data_type(hash)?.activity)))
+    }
+
     /// Returns the counters since the sandbox was opened.
     #[must_use]
     pub fn counters(&self) -> SandboxCounters {
@@ -445,7 +469,16 @@ impl Sandbox {
         let installed = self.installed.read();
         let resolvers = self.builtin.iter().chain(installed.values().map(|resolver| &**resolver));
         let adapter_calls = self.adapter_calls.lock();
+        let of = |builtin, name: &str, version: &str, hash, activity: &Activity| PluginCounters {
+            name: if builtin { name.to_owned() } else { format!("{name}@{version}") },
+            hash,
+            calls: activity.counters(),
+        };
+        let data_types = self.data_types.read();
+        let of_resolvers = resolvers.clone().map(|r| of(r.builtin, r.name(), r.version(), r.hash, &r.activity));
+        let of_types = data_types.values().map(|t| of(t.builtin, t.name(), t.version(), t.hash(), &t.activity));
         SandboxCounters {
+            plugins: of_resolvers.chain(of_types).collect(),
             resolvers: resolvers.map(Resolver::counters).collect(),
             adapter_calls: adapter_calls.iter().map(|(name, calls)| (name.clone(), *calls)).collect(),
             compiled,

@@ -248,9 +248,10 @@ fn a_file_of_200_mib_is_refused_by_its_size_alone() {
     let path = home.path().join("huge.wasm");
     std::fs::File::create(&path).and_then(|file| file.set_len(200 << 20)).expect("a sparse file");
     let before = bytes_read();
-    let error = sandbox.read(&path).expect_err("too large");
+    let source = mks_sandbox::AdapterSource::Path(path);
+    let error = sandbox.adapter(&source, &mks_sandbox::AdapterConfig::default()).map(drop).expect_err("too large");
     assert!(matches!(error, SandboxError::TooLarge { bytes: 209_715_200, .. }), "{error}");
-    assert!(error.to_string().contains("raise the limit"), "{error}");
+    assert!(error.to_string().contains("the limit is 33554432. Strip"), "{error}");
     assert!(before.zip(bytes_read()).is_none_or(|(before, after)| after - before < 1 << 20), "it was read");
 }
 
@@ -260,7 +261,7 @@ fn a_forbidden_import_is_rejected_with_advice() {
     let wasi = r#"(component (import "wasi:cli/stdout@0.2.0" (instance (export "get" (func (result u64))))))"#;
     let siblings =
         r#"(component (import "my-key-store:resolver/other@0.1.1" (instance (export "f" (func (result u64))))))"#;
-    for (text, fix) in [(wasi, "wasm32-unknown-unknown"), (siblings, "the contract of this release")] {
+    for (text, fix) in [(wasi, "`mks plugin build`"), (siblings, "the contract of this release")] {
         let error = refusal(&sandbox, &wat::parse_str(text).expect("a component")).to_string();
         assert!(error.contains(fix), "{error}");
     }

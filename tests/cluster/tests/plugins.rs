@@ -118,7 +118,7 @@ fn invalid_plugin_commands_are_refused_with_advice() {
         (&["plugin", "check", &path("nothing.wasm")], 1, "can't be read"),
         (&["plugin", "new", "Big_One"], 2, "use 1 to 64 of a-z"),
         (&["plugin", "new", "big", "--directory", &path("")], 1, "nothing was written. Choose another name"),
-        (&["plugin", "new", "big", "--lang", "python"], 2, "--lang c"),
+        (&["plugin", "new", "big", "--lang", "python", "--world", "resolver"], 2, "value-resolver or datatype"),
         (&["plugin", "new", "big", "--lang", "c", "--world", "datatype"], 2, "--world resolver only"),
         (&["plugin", "build", &path("")], 1, "mks plugin new"),
     ];

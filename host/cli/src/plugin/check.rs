@@ -2,32 +2,36 @@
 
 use super::adapter_args::AdapterArgs;
 use super::samples::Samples;
-use super::{make, read, sandbox};
+use super::{make, play, read, sandbox_for};
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, progress};
 use anyhow::{Context as _, anyhow};
 use clap::Args;
 use mks_logic::port::Adapt as _;
-use mks_sandbox::check::{self, Broken, CallStat, Passed, PluginStats};
+use mks_sandbox::check::{self, Broken, CallStat, Coverage, Gap, Passed, PluginStats, Rigor};
 use mks_sandbox::{AdapterConfig, AdapterSource, Moment, OpenedAdapter, Plugin, Sandbox, ValueAdapter};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// The number of cases between two updates of the progress bar.
 const STEP: u32 = 250;
+/// The number of cases without `--cases`.
+const CASES: u32 = 10_000;
+/// The time limit for a resolver or a data type without `--cases`. All cases would take many minutes in Python.
+const TIME_MAX: Duration = Duration::from_secs(30);
 /// How long `check` measures each call.
 const QUICK: Duration = Duration::from_millis(100);
 
 /// `mks plugin check`
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CheckArgs {
-    /// File of the component
+    /// File of the component; - for stdin
     file: PathBuf,
-    /// Number of random histories to test
-    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
-    cases: u32,
+    /// Number of random histories to test [default: 10000; of a resolver or a data type, as many as fit into 30 s]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
+    cases: Option<u32>,
     /// Seed of the first history; a counterexample names the seed that reproduces it with --cases 1
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -40,7 +44,7 @@ pub(crate) struct CheckArgs {
 /// `mks plugin bench`
 #[derive(Clone, Debug, Args)]
 pub(crate) struct BenchArgs {
-    /// File of the component
+    /// File of the component; - for stdin
     file: PathBuf,
     /// Seconds to measure each call
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=600))]
@@ -80,7 +84,7 @@ struct PluginUnderTest {
     config: AdapterConfig,
     /// The started adapter or engine. `None` for resolvers and data types.
     opened: Option<OpenedAdapter>,
-    /// The sample values from `--values` or `--size`.
+    /// The sample values from `--values`, `--size` or the component.
     samples: Vec<Vec<u8>>,
 }
 
@@ -88,11 +92,10 @@ impl PluginUnderTest {
     fn new(
         sandbox: &Sandbox,
         plugin: Plugin,
-        file: &Path,
+        (name, bytes): (&str, &[u8]),
         adapter_args: &AdapterArgs,
-        samples: &Samples,
+        samples: Vec<Vec<u8>>,
     ) -> Result<Self, Failure> {
-        let samples = samples.read()?;
         let config = adapter_args.config()?;
         if matches!(plugin, Plugin::Resolver(_) | Plugin::DataType(_)) {
             if !adapter_args.is_empty() {
@@ -101,7 +104,9 @@ impl PluginUnderTest {
             }
             return Ok(Self { plugin, config, opened: None, samples });
         }
-        let opened = sandbox.adapter(&AdapterSource::Path(file.to_owned()), &config).map_err(anyhow::Error::from);
+        // A pipe can be read only once.
+        let source = AdapterSource::Bytes { name: name.to_owned(), bytes: bytes.to_vec() };
+        let opened = sandbox.adapter(&source, &config).map_err(anyhow::Error::from);
         let opened = opened.context("the plugin does not start with the --option and --secret values given here")?;
         // Test the engine that was started with the options, not the one that was only inspected.
         let plugin = opened.engine.clone().map_or(plugin, Plugin::Engine);
@@ -120,14 +125,15 @@ impl PluginUnderTest {
 }
 
 pub(super) fn check(args: &CheckArgs, output: &Output) -> Result<(), Failure> {
-    let (_home, sandbox) = sandbox()?;
-    let (source, bytes) = read(&sandbox, &args.file)?;
+    let (source, bytes) = read(&args.file)?;
+    let (_home, sandbox) = sandbox_for(&bytes)?;
     let begin = Instant::now();
     let plugin = sandbox.inspect(&source, &bytes).map_err(anyhow::Error::from)?;
     let compiled = begin.elapsed();
     let imports = sandbox.imports(&source, &bytes).map_err(anyhow::Error::from)?;
     let about = PluginIdentity::of(&plugin, &bytes);
-    let subject = PluginUnderTest::new(&sandbox, plugin, &args.file, &args.given, &args.samples)?;
+    let subject =
+        PluginUnderTest::new(&sandbox, plugin, (&source, &bytes), &args.given, args.samples.or_embedded(&bytes)?)?;
     let begin = Instant::now();
     let laws = check_laws(&subject, args, output)?;
     let took = begin.elapsed();
@@ -135,8 +141,17 @@ pub(super) fn check(args: &CheckArgs, output: &Output) -> Result<(), Failure> {
         Some(Ok(_)) => Some(measure(&subject, QUICK)?),
         Some(Err(_)) | None => None,
     };
+    let script = match &laws {
+        Some(Err(broken)) => play::save(&subject.plugin, broken, &args.file).unwrap_or_else(|error| {
+            output.remark(&format!("no script for `mks plugin play` was written: {error:#}"));
+            None
+        }),
+        Some(Ok(_)) | None => None,
+    };
+    let samples = subject.samples.len();
     let facts = property_lines(&subject);
-    let report = CheckReport { about, bytes: bytes.len(), compiled, imports, facts, laws, took, stats };
+    let report =
+        CheckReport { about, bytes: bytes.len(), compiled, imports, facts, samples, laws, script, took, stats };
     output.result(&report.json(), |_| report.text())?;
     make::check_exact_numbers(&bytes)?;
     match report.laws {
@@ -149,6 +164,9 @@ pub(super) fn check(args: &CheckArgs, output: &Output) -> Result<(), Failure> {
                 args.samples.line(),
                 args.given.line()
             );
+            if let Some(script) = report.script.filter(|_| !output.is_json()) {
+                output.remark(&format!("to see each step: mks plugin play {:?} {script:?}", args.file));
+            }
             Err(anyhow!("the plugin breaks the law of {}; to reproduce: {again}", broken.law).into())
         }
         Some(Ok(_)) | None => Ok(()),
@@ -156,11 +174,12 @@ pub(super) fn check(args: &CheckArgs, output: &Output) -> Result<(), Failure> {
 }
 
 pub(super) fn bench(args: &BenchArgs, output: &Output) -> Result<(), Failure> {
-    let (_home, sandbox) = sandbox()?;
-    let (source, bytes) = read(&sandbox, &args.file)?;
+    let (source, bytes) = read(&args.file)?;
+    let (_home, sandbox) = sandbox_for(&bytes)?;
     let plugin = sandbox.inspect(&source, &bytes).map_err(anyhow::Error::from)?;
     let about = PluginIdentity::of(&plugin, &bytes);
-    let subject = PluginUnderTest::new(&sandbox, plugin, &args.file, &args.given, &args.samples)?;
+    let subject =
+        PluginUnderTest::new(&sandbox, plugin, (&source, &bytes), &args.given, args.samples.or_embedded(&bytes)?)?;
     if matches!(subject.plugin, Plugin::Adapter(_)) && subject.values().is_none() {
         let what = "this storage adapter runs only when a node starts, so there is nothing to measure";
         return Err(Failure::Usage(what.to_owned()));
@@ -177,42 +196,50 @@ fn check_laws(
     subject: &PluginUnderTest,
     args: &CheckArgs,
     output: &Output,
-) -> Result<Option<Result<Passed, Box<Broken>>>, Failure> {
-    let bar = progress("checking the laws", Some(args.cases.into()));
-    let mut all = Passed::default();
-    while all.cases < args.cases {
-        let cases = STEP.min(args.cases - all.cases);
-        let options = check::Options { seed: args.seed.wrapping_add(all.cases.into()), cases, until: None };
-        let passed = match &subject.plugin {
-            Plugin::Resolver(resolver) => check::resolver(resolver, &subject.samples, &options),
-            Plugin::DataType(data_type) => check::data_type(data_type, &subject.samples, &options),
-            Plugin::Engine(engine) => check::engine(engine, &options),
+) -> Result<Option<Result<Coverage, Box<Broken>>>, Failure> {
+    let wanted = args.cases.unwrap_or(CASES);
+    let until = (args.cases.is_none() && subject.opened.is_none()).then(|| Instant::now() + TIME_MAX);
+    let bar = progress("checking the laws", Some(wanted.into()));
+    bar.enable_steady_tick(Duration::from_millis(250));
+    let mut all = Coverage::default();
+    while all.passed.cases < wanted {
+        let done = all.passed.cases;
+        let options =
+            check::Options { seed: args.seed.wrapping_add(done.into()), cases: STEP.min(wanted - done), until };
+        if options.is_late() {
+            break;
+        }
+        let checked = match &subject.plugin {
+            Plugin::Resolver(resolver) => check::resolver(resolver, &subject.samples, Rigor::Full, &options),
+            Plugin::DataType(data_type) => check::data_type(data_type, &subject.samples, Rigor::Full, &options),
+            Plugin::Engine(engine) => check::engine(engine, &options).map(Coverage::from),
             Plugin::Adapter(_) => match subject.values() {
-                Some(adapter) => check::adapter(adapter, &subject.config.secrets, &subject.samples, &options),
+                Some(adapter) => {
+                    check::adapter(adapter, &subject.config.secrets, &subject.samples, &options).map(Coverage::from)
+                }
                 None => return Ok(None),
             },
         };
-        let Passed { cases, refused, writes } = match passed {
-            Ok(passed) => passed,
+        match checked {
+            Ok(coverage) => all += coverage,
             Err(broken) => {
                 bar.finish_and_clear();
                 return Ok(Some(Err(broken)));
             }
-        };
-        all.cases += cases;
-        all.refused += refused;
-        all.writes += writes;
-        bar.inc(cases.into());
+        }
+        bar.set_position(all.passed.cases.into());
     }
     bar.finish_and_clear();
-    if all.writes > 0 && all.refused == all.writes {
-        return Err(anyhow!(
-            "the plugin refused every operation, so no law was checked. Export a `sample` with valid operations"
-        )
-        .into());
+    let Passed { cases, refused, writes } = all.passed;
+    if cases < wanted {
+        output.remark(&format!("stopped after {} s and {cases} histories; for more, add --cases", TIME_MAX.as_secs()));
     }
-    if all.refused * 2 > all.writes {
-        output.remark("more than half of the operations were refused; export a better `sample` to check more of them");
+    // The other gaps are no errors: a correct resolver may keep all versions, and one history may have no conflict.
+    if let Some(gap @ (Gap::AllRefused | Gap::OneMeaning)) = all.gap() {
+        return Err(anyhow!("{gap}").into());
+    }
+    if refused * 2 > writes {
+        output.remark("more than half of the operations were refused; better samples would check more of them");
     }
     Ok(Some(Ok(all)))
 }
@@ -241,8 +268,12 @@ fn property_lines(subject: &PluginUnderTest) -> Vec<String> {
             };
             vec![format!("sees {sees}"), format!("settles {when}")]
         }
-        Plugin::DataType(data_type) if data_type.has_summaries() => vec!["has summaries of its states".to_owned()],
-        Plugin::DataType(_) | Plugin::Engine(_) => Vec::new(),
+        Plugin::DataType(data_type) => {
+            let summaries = data_type.has_summaries().then_some("has summaries of its states");
+            let meaning = data_type.has_meaning().then_some("is compared by the meaning of its states");
+            summaries.into_iter().chain(meaning).map(str::to_owned).collect()
+        }
+        Plugin::Engine(_) => Vec::new(),
         Plugin::Adapter(_) => {
             let plan = subject.opened.as_ref().and_then(|opened| opened.plan.as_ref());
             let plan = plan.map(|plan| format!("plans the engine {} with {:?}", plan.engine, plan.tuning));
@@ -258,7 +289,10 @@ struct CheckReport {
     compiled: Duration,
     imports: Vec<String>,
     facts: Vec<String>,
-    laws: Option<Result<Passed, Box<Broken>>>,
+    samples: usize,
+    laws: Option<Result<Coverage, Box<Broken>>>,
+    /// The file to which the counterexample was written.
+    script: Option<PathBuf>,
     took: Duration,
     stats: Option<PluginStats>,
 }
@@ -269,27 +303,28 @@ fn ms(time: Duration) -> u64 {
 
 impl CheckReport {
     fn json(&self) -> Value {
-        let Self { about, bytes, compiled, imports, facts, laws, took, stats } = self;
+        let Self { about, bytes, compiled, imports, facts, samples, laws, script, took, stats } = self;
         let laws = match laws {
             None => Value::Null,
-            Some(Ok(Passed { cases, refused, writes })) => json!({
+            Some(Ok(coverage @ Coverage { passed: Passed { cases, refused, writes }, .. })) => json!({
                 "kept": true, "cases": cases, "writes": writes, "refused": refused, "ms": ms(*took),
+                "warning": coverage.gap().map(|gap| gap.to_string()),
             }),
             Some(Err(broken)) => json!({
                 "kept": false, "law": broken.law.name(), "says": broken.law.says(), "seed": broken.seed, "cases": broken.cases,
                 "history": broken.history.lines().collect::<Vec<_>>(), "reason": broken.reason,
-                "advice": broken.law.advice(),
+                "advice": broken.law.advice(), "script": script.as_ref().map(|path| path.to_string_lossy()),
             }),
         };
         json!({
             "kind": about.kind, "name": about.name, "version": about.version, "hash": about.hash, "bytes": bytes,
-            "compile_ms": ms(*compiled), "imports": imports, "facts": facts, "laws": laws,
+            "compile_ms": ms(*compiled), "imports": imports, "facts": facts, "samples": samples, "laws": laws,
             "figures": stats.as_ref().map(stats_json),
         })
     }
 
     fn text(&self) -> String {
-        let Self { about, bytes, compiled, imports, facts, laws, took, stats } = self;
+        let Self { about, bytes, compiled, imports, facts, samples, laws, took, stats, .. } = self;
         let mut text = String::new();
         // Writing to a string can't fail.
         let mut line = |what: &str, said: &str| {
@@ -297,18 +332,25 @@ impl CheckReport {
         };
         line(about.kind, &format!("{} {}", about.name, about.version));
         line("hash", &about.hash);
-        line("size", &format!("{bytes} bytes, compiled here in {} ms", ms(*compiled)));
+        line("size", &format!("{bytes} bytes, loaded here in {} ms", ms(*compiled)));
         let named = if imports.is_empty() { "nothing".to_owned() } else { format!("{} (allowed)", imports.join(", ")) };
         line("imports", &named);
         facts.iter().for_each(|fact| line("", fact));
+        if *samples > 0 {
+            line("samples", &samples.to_string());
+        }
         match laws {
             None => line("laws", "none, as it sees no values"),
-            Some(Ok(Passed { cases, writes, refused })) => {
+            Some(Ok(coverage)) => {
+                let Passed { cases, writes, refused } = &coverage.passed;
                 let rate = f64::from(*cases) / took.as_secs_f64().max(0.001);
                 let said =
                     format!("kept in {cases} histories ({rate:.0} a second) with {writes} writes, {refused} refused");
                 line("laws", &said);
-                line("", "(evidence, not proof)");
+                match coverage.gap() {
+                    Some(gap) => line("WARNING", &gap.to_string()),
+                    None => line("", "(evidence, not proof)"),
+                }
             }
             Some(Err(broken)) => line("laws", &format!("BROKEN\n{broken}")),
         }

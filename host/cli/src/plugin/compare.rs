@@ -20,9 +20,9 @@ const DEADLINE_MS: u64 = 2_000;
 /// `mks plugin compare`
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CompareArgs {
-    /// File of the first resolver
+    /// File of the first resolver; - for stdin
     first: PathBuf,
-    /// File of the second resolver
+    /// File of the second resolver; - for stdin
     second: PathBuf,
     /// Number of random conflicts
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
@@ -38,9 +38,9 @@ pub(super) fn compare(args: &CompareArgs, output: &Output) -> Result<(), Failure
     let CompareArgs { first, second, cases, seed, samples } = args;
     let (_home, sandbox) =
         sandbox_with(SandboxOptions { resolver_deadline_ms: DEADLINE_MS, ..SandboxOptions::default() })?;
-    let one = resolver(&sandbox, first)?;
-    let other = resolver(&sandbox, second)?;
-    let values = samples.read()?;
+    let (one, component) = resolver(&sandbox, first)?;
+    let (other, _) = resolver(&sandbox, second)?;
+    let values = samples.or_embedded(&component)?;
     let bar = progress("comparing", Some(u64::from(*cases)));
     let mut done = 0;
     let mut writes = 0;
@@ -61,10 +61,11 @@ pub(super) fn compare(args: &CompareArgs, output: &Output) -> Result<(), Failure
     output.result(&result, |_| format!("the same answers to {done} conflicts with {writes} versions"))
 }
 
-fn resolver(sandbox: &Sandbox, file: &Path) -> Result<Box<Resolver>, Failure> {
-    let (source, bytes) = read(sandbox, file)?;
+/// Loads a resolver, and also returns the bytes of its component.
+fn resolver(sandbox: &Sandbox, file: &Path) -> Result<(Box<Resolver>, Vec<u8>), Failure> {
+    let (source, bytes) = read(file)?;
     match sandbox.inspect(&source, &bytes).map_err(anyhow::Error::from)? {
-        Plugin::Resolver(resolver) => Ok(resolver),
+        Plugin::Resolver(resolver) => Ok((resolver, bytes)),
         _ => Err(Failure::Usage(format!(
             "{source} is no resolver. To compare two versions of a data type, run one as a shadow: \
              `mks plugin shadow`"
@@ -79,7 +80,7 @@ fn report_difference(args: &CompareArgs, broken: &Broken, output: &Output) -> Re
         "reason": reason,
     });
     output.result(&result, |_| {
-        let lines: String = history.lines().map(|line| format!("  {line}\n")).collect();
+        let lines = broken.short_history();
         format!("{lines}  => {reason}\nhint: {}", law.advice())
     })?;
     let first = args.first.display();

@@ -1,20 +1,24 @@
 //! `mks plugin`: creates, builds, checks and measures plugins locally, and installs them on a running cluster.
 
+mod file;
 mod make;
+mod native_code;
 mod adapter_args;
 mod samples;
+mod play;
 mod check;
 mod compare;
 mod new;
 mod shadow_report;
 mod report;
 mod shadow;
+mod logs;
 mod live;
 
-pub(super) use live::{check_usable, run_live, upload};
+pub(super) use live::{Origin, check_usable, run_live, upload};
 
 use crate::ui::failure::Failure;
-use crate::ui::output::{Output, remark};
+use crate::ui::output::{Output, progress, remark};
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use mks_sandbox::{Sandbox, SandboxOptions};
@@ -22,7 +26,7 @@ use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// `mks plugin`
@@ -43,6 +47,8 @@ pub(super) enum LocalCommand {
     Build(BuildArgs),
     /// Check a component like a cluster does: imports, limits, laws, cost
     Check(check::CheckArgs),
+    /// Run a history of writes and messages that you wrote, and show each replica after each step
+    Play(play::PlayArgs),
     /// Compare two resolvers: both get the same random conflicts, and their answers must be the same
     Compare(compare::CompareArgs),
     /// Measure how long the calls of a component take
@@ -61,6 +67,8 @@ pub(super) struct BuildArgs {
     /// File to write the component to [default: NAME.wasm in the plugin's directory, or FILE.component.wasm]
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
+    #[command(flatten)]
+    samples: samples::BuildSamples,
 }
 
 impl BuildArgs {
@@ -74,22 +82,26 @@ impl BuildArgs {
         }
     }
 
-    /// Where the component of the plugin `name` goes. The default never overwrites a core module of that name.
-    fn output_file(&self, name: &str) -> PathBuf {
-        match &self.output {
-            Some(file) => file.clone(),
-            None if self.source.is_dir() => self.source.join(format!("{name}.wasm")),
-            None => self.source.with_extension("component.wasm"),
+    /// Where the component of the plugin `name` goes without `--output`. That never overwrites a core module.
+    fn default_file(&self, name: &str) -> PathBuf {
+        if self.source.is_dir() {
+            self.source.join(format!("{name}.wasm"))
+        } else {
+            self.source.with_extension("component.wasm")
         }
     }
 }
 
 pub(super) fn run_local(command: &LocalCommand, output: &Output) -> Result<(), Failure> {
-    show_prints();
+    match command {
+        LocalCommand::Play(_) => mks_sandbox::show_prints(play::keep_print),
+        _ => show_prints(),
+    }
     match command {
         LocalCommand::New(args) => new::new(args, output),
         LocalCommand::Build(args) => build(args, output),
         LocalCommand::Check(args) => check::check(args, output),
+        LocalCommand::Play(args) => play::play(args, output),
         LocalCommand::Compare(args) => compare::compare(args, output),
         LocalCommand::Bench(args) => check::bench(args, output),
     }
@@ -105,21 +117,29 @@ fn build(args: &BuildArgs, output: &Output) -> Result<(), Failure> {
         return Err(Failure::Usage(format!("a component is no .{extension} file. Nothing was built; use NAME.wasm")));
     }
     let begin = Instant::now();
-    let bytes = args.component()?;
-    let (_home, sandbox) = sandbox()?;
+    let given = args.samples.read()?;
+    let mut bytes = args.component()?;
+    let (_home, sandbox) = sandbox_for(&bytes)?;
     // Validate the component as a node would, so that the author sees problems before the upload.
-    let plugin = sandbox.inspect("this plugin", &bytes).map_err(anyhow::Error::from)?;
+    let bar = progress("compiling to native code", None);
+    bar.enable_steady_tick(Duration::from_millis(200));
+    let inspected = sandbox.inspect("this plugin", &bytes);
+    bar.finish_and_clear();
+    let plugin = inspected.map_err(anyhow::Error::from)?;
+    let default_file = args.default_file(&check::PluginIdentity::of(&plugin, &bytes).name);
+    let file = args.output.clone().unwrap_or_else(|| default_file.clone());
+    let samples = samples::embed(&plugin, &mut bytes, given, &args.source, [&file, &default_file])?;
     let about = check::PluginIdentity::of(&plugin, &bytes);
-    let file = args.output_file(&about.name);
     std::fs::write(&file, &bytes).with_context(|| format!("can't write {}", file.display()))?;
     let took = begin.elapsed();
     let result = json!({
         "file": file, "kind": about.kind, "name": about.name, "version": about.version, "hash": about.hash,
-        "bytes": bytes.len(), "ms": u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
+        "bytes": bytes.len(), "samples": samples, "ms": u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
     });
     output.result(&result, |_| {
+        let samples = if samples > 0 { format!(" with {samples} samples") } else { String::new() };
         format!(
-            "{}: {} {} {}, {} bytes, in {:.1} s\nnext: mks plugin check {}",
+            "{}: {} {} {}, {} bytes{samples}, in {:.1} s\nnext: mks plugin check {}",
             file.display(),
             about.kind,
             about.name,
@@ -150,6 +170,16 @@ pub(crate) fn sandbox() -> Result<(TempDir, Arc<Sandbox>), Failure> {
     sandbox_with(SandboxOptions::default())
 }
 
+/// Creates a sandbox that keeps the native code of a large `component` in the user's cache, if that is usable. Otherwise
+/// it has a temporary directory.
+fn sandbox_for(component: &[u8]) -> Result<(Option<TempDir>, Arc<Sandbox>), Failure> {
+    let directory = make::user_cache().and_then(|cache| native_code::directory(&cache, component));
+    match directory.and_then(|directory| Sandbox::new(SandboxOptions { directory, ..SandboxOptions::default() }).ok()) {
+        Some(sandbox) => Ok((None, sandbox)),
+        None => sandbox().map(|(home, sandbox)| (Some(home), sandbox)),
+    }
+}
+
 fn sandbox_with(limits: SandboxOptions) -> Result<(TempDir, Arc<Sandbox>), Failure> {
     let home = tempfile::tempdir().context("can't create a temporary directory")?;
     let options = SandboxOptions { directory: home.path().join("plugins"), ..limits };
@@ -158,7 +188,11 @@ fn sandbox_with(limits: SandboxOptions) -> Result<(TempDir, Arc<Sandbox>), Failu
 }
 
 /// Reads a component. Returns its name for error messages, and its bytes.
-fn read(sandbox: &Sandbox, file: &Path) -> Result<(String, Vec<u8>), Failure> {
-    let bytes = sandbox.read(file).map_err(anyhow::Error::from)?;
-    Ok((file.display().to_string(), bytes))
+fn read(file: &Path) -> Result<(String, Vec<u8>), Failure> {
+    let bytes = file::read(file).map_err(|failure| match failure {
+        // A file that is too large fails a check, like any other that a node refuses.
+        Failure::Usage(what) if file.is_file() => Failure::Local(anyhow::Error::msg(what)),
+        other => other,
+    })?;
+    Ok((file::name(file), bytes))
 }

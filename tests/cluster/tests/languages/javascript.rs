@@ -1,7 +1,9 @@
-//! A resolver in JavaScript: built, checked, and installed on a cluster.
+//! Plugins in JavaScript: built, checked, and installed on a cluster.
 
+use super::project::Project;
+use super::scripts::{assert_keeps_the_laws, assert_ordinary_code_works, cluster_with_code_of};
 use crate::plugin_lifecycle::{ask, assert_winner, done, shown, wait_resolver};
-use crate::plugins::{build, checked_with, folder, json};
+use crate::plugins::{checked_with, json};
 use mks_tests_cluster::{Cluster, mks, mks_slow, skipped};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -9,14 +11,7 @@ use std::sync::OnceLock;
 /// Builds the JavaScript template resolver once for all tests. Returns `Err` if this machine lacks the tools.
 fn javascript() -> Result<&'static Path, String> {
     static BUILT: OnceLock<Result<PathBuf, String>> = OnceLock::new();
-    let built = BUILT.get_or_init(|| {
-        let (folder, keep) = folder("biggest-js", "node_modules");
-        let place = folder.to_string_lossy();
-        let made = mks(&["plugin", "new", "biggest-js", "--lang", "js", "--directory", &place]);
-        assert_eq!(made.status, 0, "{made:?}");
-        keep();
-        Ok(build(&place)?["file"].as_str().unwrap().into())
-    });
+    let built = BUILT.get_or_init(|| Ok(Project::new("js", "biggest-js", "resolver").build()?.file));
     built.as_deref().map_err(Clone::clone)
 }
 
@@ -31,7 +26,8 @@ fn a_javascript_resolver_is_built_and_checked() {
     assert_eq!((checked.status, &report["laws"]["kept"]), (0, &true.into()), "{report}");
     let imports = report["imports"].as_array().unwrap();
     assert!(imports.iter().all(|import| import.as_str().unwrap().starts_with("my-key-store:")), "{imports:?}");
-    let folder = Path::new(&*component).parent().unwrap();
+    let project = Project::new("js", "biggest-js", "resolver");
+    let folder = &project.folder;
     let source = std::fs::read_to_string(folder.join("plugin.js")).unwrap();
     let throws = "print('here'); throw new RangeError(`no rule for ${batch.ends.length}`);";
     let import = "import { print } from 'my-key-store:author/debug@0.1.0';\n";
@@ -55,4 +51,27 @@ async fn a_javascript_resolver_resolves_conflicts_on_a_cluster() {
     assert_winner(cluster, ("sketches", "a"), &["a long value", "short", "also short"], "a long value").await;
     let here = shown(cluster, 1, "biggest-js@0.1.0").unwrap()["here"].clone();
     assert!(here["conflicts"].as_u64() > Some(0) && here["failures"] == 0, "{here}");
+}
+
+#[test]
+fn the_javascript_templates_that_see_values_keep_the_laws() {
+    for world in ["value-resolver", "datatype"] {
+        match Project::new("js", world, world).build() {
+            Ok(component) => assert_keeps_the_laws(&component),
+            Err(reason) => return skipped("the_javascript_templates_that_see_values_keep_the_laws", &reason),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ordinary_javascript_with_yjs_works_in_a_data_type() {
+    let project = Project::new("js", "ids", "datatype");
+    project.write_source(include_str!("sources/ids.js"));
+    project.change("package.json", "\"devDependencies\": {", "\"devDependencies\": { \"yjs\": \"13.6.33\",");
+    let component = match project.build() {
+        Ok(component) => component,
+        Err(reason) => return skipped("ordinary_javascript_with_yjs_works_in_a_data_type", &reason),
+    };
+    drop(project);
+    assert_ordinary_code_works(&cluster_with_code_of(&component), &component, &["TypeError", "plugin.js:"]).await;
 }

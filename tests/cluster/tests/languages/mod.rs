@@ -1,8 +1,15 @@
 //! Plugins and clients in other languages than Rust. These tests are the lane `languages`.
 
 mod c;
+mod go;
 mod javascript;
+mod json_merge;
+mod libraries;
 mod openapi;
+mod project;
+mod python;
 mod python_clients;
+mod random_ids;
 mod retries;
 mod same_answers;
+mod scripts;

@@ -1,8 +1,8 @@
 //! Differential test: a rule written in Rust, C and JavaScript resolves the same conflicts identically. The conflicts
 //! have timestamps and sizes as large as on a running cluster.
 
-use crate::plugins::{build, folder};
-use mks_tests_cluster::{mks, mks_slow, skipped};
+use super::project::Project;
+use mks_tests_cluster::{mks_slow, skipped};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -15,50 +15,44 @@ struct Rule {
     sources: Option<[&'static str; 3]>,
 }
 
-/// The sources of a rule in Rust, C and JavaScript.
-macro_rules! sources {
-    ($name:literal) => {
-        Some([
-            include_str!(concat!("sources/", $name, ".rs.txt")),
-            include_str!(concat!("sources/", $name, ".c.txt")),
-            include_str!(concat!("sources/", $name, ".js.txt")),
-        ])
-    };
-}
+const LANGUAGES: [&str; 3] = ["rust", "c", "js"];
 
+/// The sources in JavaScript use only what the first release offered.
 const RULES: [Rule; 3] = [
     Rule { name: "biggest", sources: None },
-    Rule { name: "json-merge", sources: sources!("json-merge") },
-    Rule { name: "last-ten", sources: sources!("last-ten") },
+    Rule {
+        name: "json-merge",
+        sources: Some([
+            include_str!("../../../../examples/json-merge/lib.rs"),
+            include_str!("sources/json-merge.c.txt"),
+            include_str!("sources/json-merge.js.txt"),
+        ]),
+    },
+    Rule {
+        name: "last-ten",
+        sources: Some([
+            include_str!("sources/last-ten.rs.txt"),
+            include_str!("sources/last-ten.c.txt"),
+            include_str!("sources/last-ten.js.txt"),
+        ]),
+    },
 ];
-
-/// Each language, its source file, and its build cache in the plugin folder.
-const LANGUAGES: [(&str, &str, &str); 3] =
-    [("rust", "src/lib.rs", "target"), ("c", "plugin.c", "target"), ("js", "plugin.js", "node_modules")];
 
 impl Rule {
     /// Builds the rule in one of [`LANGUAGES`]. Returns `Err` if this machine lacks the tools.
     fn build(&self, language: usize) -> Result<PathBuf, String> {
-        let (lang, file, kept) = LANGUAGES[language];
-        let (folder, keep) = folder(&format!("{}-in-{lang}", self.name), kept);
-        let place = folder.to_string_lossy();
-        let made = mks(&["plugin", "new", self.name, "--lang", lang, "--directory", &place]);
-        assert_eq!(made.status, 0, "{made:?}");
-        keep();
+        let lang = LANGUAGES[language];
+        let project = Project::new(lang, self.name, "resolver");
         if let Some(sources) = self.sources {
-            std::fs::write(folder.join(file), sources[language]).unwrap();
+            project.write_source(sources[language]);
             // Rules that read values need the world `value-resolver`, and one of them parses JSON.
-            change(&folder.join("package.json"), "\"world\": \"resolver\"", "\"world\": \"value-resolver\"");
-            change(&folder.join("Cargo.toml"), "[dependencies]\n", "[dependencies]\nserde_json = \"1\"\n");
+            match lang {
+                "js" => project.change("package.json", "\"world\": \"resolver\"", "\"world\": \"value-resolver\""),
+                "rust" => project.change("Cargo.toml", "[dependencies]\n", "[dependencies]\nserde_json = \"1\"\n"),
+                _ => {}
+            }
         }
-        Ok(build(&place)?["file"].as_str().unwrap().into())
-    }
-}
-
-fn change(file: &Path, from: &str, to: &str) {
-    if let Ok(text) = std::fs::read_to_string(file) {
-        assert!(text.contains(from), "{text}");
-        std::fs::write(file, text.replace(from, to)).unwrap();
+        Ok(project.build()?.file)
     }
 }
 
@@ -95,7 +89,7 @@ fn a_rule_gives_the_same_answers_in_rust_c_and_javascript() {
             let [first, second, values] = [&first, second, values].map(Path::to_string_lossy);
             mks_slow(&["plugin", "compare", &first, &second, "--values", &values, "--cases", CASES])
         };
-        for (language, (lang, ..)) in LANGUAGES.iter().enumerate().skip(1) {
+        for (language, lang) in LANGUAGES.iter().enumerate().skip(1) {
             let what = format!("{} in {lang}", rule.name);
             match rule.build(language) {
                 Ok(second) => {

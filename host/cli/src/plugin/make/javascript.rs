@@ -1,87 +1,83 @@
 //! Builds plugins in JavaScript with jco, which bundles the QuickJS engine.
 
-use super::{AUTHOR, check_exact_numbers};
-use anyhow::{Context as _, Result, bail};
-use std::ffi::OsStr;
-use std::fs;
+use super::{check_exact_numbers, script};
+use crate::ui::output::remark;
+use anyhow::{Context as _, Result};
 use std::path::Path;
-use std::process::{Command, Stdio};
-use tempfile::TempDir;
+use std::process::Command;
+use std::{fs, io};
 
+const NEEDS: &str = "Plugins in JavaScript need Node.js 20 or later, with npm. On Debian: apt install nodejs npm";
 /// The jco options for a component without WASI imports.
-const JCO: [&str; 5] = ["--backend", "quickjs", "--backend-qjs-stub-wasi", "--backend-qjs-disable-async", "--out"];
-/// A wrapper that is appended to the plugin's source. Without it, a node would receive neither error messages nor large
-/// results.
-const WRAPPER: &str = include_str!("../../../templates/javascript/around.js.txt");
-/// The interface that a plugin imports to print debug output.
-const DEBUG_INTERFACE: &str = "my-key-store:author/debug";
+const JCO: [&str; 4] = ["--backend", "quickjs", "--backend-qjs-stub-wasi", "--backend-qjs-disable-async"];
+/// The modules that run around the plugin.
+const RUNTIME: [(&str, &str); 2] = [
+    ("exports.js", include_str!("../../../../../guest-sdk/javascript/exports.js")),
+    ("runtime.js", include_str!("../../../../../guest-sdk/javascript/runtime.js")),
+];
 
 /// Builds a component with jco. On the first build, npm installs jco into the plugin's directory.
 pub(super) fn component(directory: &Path) -> Result<Vec<u8>> {
-    let manifest = fs::read_to_string(directory.join("package.json")).context("can't read package.json")?;
+    let manifest = script::read(directory, "package.json")?;
     let manifest: serde_json::Value = serde_json::from_str(&manifest).context("package.json is not valid JSON")?;
     let world = manifest.pointer("/config/world").and_then(serde_json::Value::as_str);
     let world = world.context("package.json names no world: add \"config\": { \"world\": \"resolver\" }")?;
-    // jco may be missing, or may not be the version that package.json requires.
-    if run(directory, "npm", &["ls", "@bytecodealliance/jco", "--depth=0", "--silent"]).is_err() {
-        run(directory, "npm", &["install", "--no-fund", "--no-audit"])?;
-    }
-    let source = fs::read_to_string(directory.join("plugin.js")).context("can't read plugin.js")?;
-    let whole = tempfile::Builder::new().prefix(".plugin-").suffix(".js").tempfile_in(directory);
-    let whole = whole.context("can't create a temporary file beside plugin.js")?;
-    fs::write(whole.path(), source.clone() + WRAPPER).context("can't write a temporary file beside plugin.js")?;
-    let name = whole.path().file_name().and_then(OsStr::to_str).context("a temporary file has no name")?;
-    let output = tempfile::NamedTempFile::new().context("can't create a temporary file")?;
-    let file = output.path().to_str().context("the path of the temporary directory is not UTF-8")?;
-    let printing = source.contains(DEBUG_INTERFACE).then(|| contracts(directory, world)).transpose()?;
-    let (contracts, world) = match &printing {
-        Some(contracts) => {
-            (contracts.path().to_str().context("the path of the temporary directory is not UTF-8")?, "printing")
-        }
-        None => ("wit", world),
-    };
-    let mut arguments = vec!["--no-install", "jco", "componentize", name, "--wit", contracts, "--world-name", world];
-    arguments.extend(JCO);
-    arguments.push(file);
-    run(directory, "npx", &arguments)?;
-    let component = fs::read(output.path()).context("can't read the output of jco")?;
+    let source = script::read(directory, "plugin.js")?;
+    let exports_meaning = script::defines(&source, "export const meaning");
+    install_packages(directory)?;
+
+    // jco finds only the modules in and below the directory of the first one.
+    let unwritable = "can't write temporary files beside plugin.js";
+    let home = tempfile::Builder::new().prefix(".plugin-").tempdir_in(directory).context(unwritable)?;
+    let main = tempfile::Builder::new().prefix(".plugin-").suffix(".js").tempfile_in(directory).context(unwritable)?;
+    fs::write(&main, main_module(home.path(), exports_meaning)).context(unwritable)?;
+    script::write(home.path(), &RUNTIME)?;
+    let wit = home.path().join("wit");
+    copy_folder(&directory.join("wit"), &wit).context("can't copy the contracts in wit/")?;
+    script::extend_world(&wit, world, exports_meaning)?;
+
+    let output = home.path().join("plugin.wasm");
+    let mut jco = Command::new("npx");
+    jco.current_dir(directory).args(["--no-install", "jco", "componentize"]).arg(main.path()).args(JCO);
+    jco.args(["--world-name", script::WORLD, "--wit"]).arg(wit).arg("--out").arg(&output);
+    script::run(&mut jco, "jco", NEEDS)?;
+    let component = fs::read(output).context("can't read the output of jco")?;
     check_exact_numbers(&component)?;
     Ok(component)
 }
 
-/// Runs a Node.js tool. Its stderr is passed through, and its stdout is captured to keep the stdout of `mks` clean.
-fn run(directory: &Path, tool: &str, arguments: &[&str]) -> Result<()> {
-    let output = Command::new(tool).args(arguments).current_dir(directory).stderr(Stdio::inherit()).output();
-    let output = output.with_context(|| format!("can't run {tool}: plugins in JavaScript need Node.js 20 or later"))?;
-    if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stdout);
-        bail!("{tool} {} failed ({}): {}", arguments.join(" "), output.status, said.trim());
-    }
-    Ok(())
+/// Runs `npm install` if a package is missing, or is not the version that package.json requires.
+fn install_packages(directory: &Path) -> Result<()> {
+    let npm = |arguments: [&str; 3]| {
+        script::run(Command::new("npm").args(arguments).current_dir(directory), "npm install", NEEDS)
+    };
+    npm(["ls", "--depth=0", "--silent"]).or_else(|_| {
+        remark("installing jco and the plugin's packages into node_modules");
+        npm(["install", "--no-fund", "--no-audit"])
+    })
 }
 
-/// Copies a plugin's WIT files to a temporary directory, and adds the world `printing`, which imports the debug
-/// interface.
-fn contracts(directory: &Path, world: &str) -> Result<TempDir> {
-    let home = tempfile::tempdir().context("can't create a temporary directory")?;
-    let there = directory.join("wit");
-    let copy = |folder: &Path| -> std::io::Result<()> {
-        fs::create_dir_all(home.path().join(folder))?;
-        for entry in fs::read_dir(there.join(folder))?.flatten().filter(|entry| entry.path().is_file()) {
-            fs::copy(entry.path(), home.path().join(folder).join(entry.file_name()))?;
+/// The module that jco starts with. It imports the runtime first, so that libraries find its globals while they load.
+fn main_module(runtime: &Path, exports_meaning: bool) -> String {
+    let runtime = runtime.file_name().unwrap_or_default().display();
+    format!(
+        "import {{ wrap }} from './{runtime}/exports.js';\n\
+         import * as plugin from './plugin.js';\n\
+         export * from './plugin.js';\n\
+         export const {{ resolve, settle, crdt, meaning }} = wrap(plugin, {exports_meaning});\n"
+    )
+}
+
+fn copy_folder(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let copy = to.join(entry.file_name());
+        if entry.path().is_dir() {
+            copy_folder(&entry.path(), &copy)?;
+        } else {
+            fs::write(copy, fs::read(entry.path())?)?;
         }
-        Ok(())
-    };
-    let write = || {
-        copy(Path::new(""))?;
-        for package in fs::read_dir(there.join("deps")).into_iter().flatten().flatten() {
-            copy(&Path::new("deps").join(package.file_name()))?;
-        }
-        fs::create_dir_all(home.path().join("deps/author"))?;
-        fs::write(home.path().join("deps/author/author.wit"), AUTHOR)?;
-        let world = format!("world printing {{ include {world}; import my-key-store:author/debug@0.1.0; }}\n");
-        fs::write(home.path().join("printing.wit"), world)
-    };
-    write().context("can't copy the contracts in wit/")?;
-    Ok(home)
+    }
+    Ok(())
 }

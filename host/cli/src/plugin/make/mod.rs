@@ -1,6 +1,7 @@
 //! Builds a WebAssembly component from a plugin's sources, for `mks plugin build`.
 
 mod module;
+mod script;
 mod shared;
 mod world;
 mod wasi;
@@ -9,10 +10,12 @@ mod c;
 mod go;
 mod javascript;
 mod prebuilt;
+mod python;
 mod rust;
 
 pub(crate) use c::bindings as c_bindings;
 pub(crate) use prebuilt::component as from_module;
+pub(crate) use shared::user_cache;
 pub(crate) use world::World;
 
 use anyhow::{Context as _, Result, bail};
@@ -36,12 +39,14 @@ pub(crate) fn component(directory: &Path) -> Result<Vec<u8>> {
         rust::component(&canonical()?)
     } else if is_there("go.mod") {
         go::component(&canonical()?)
+    } else if is_there("plugin.py") {
+        python::component(&canonical()?)
     } else if is_there("plugin.c") {
         wasi::component(&Module::parse(c::module(&canonical()?)?)?)
     } else {
         bail!(
-            "{shown} has no Cargo.toml, go.mod, package.json or plugin.c. Name the directory of a plugin, or create one with \
-             `mks plugin new`"
+            "{shown} has no Cargo.toml, go.mod, package.json, plugin.py or plugin.c. Name the directory of a plugin, or \
+             create one with `mks plugin new`"
         )
     }
 }
@@ -59,3 +64,6 @@ pub(crate) fn check_exact_numbers(component: &[u8]) -> Result<()> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests;

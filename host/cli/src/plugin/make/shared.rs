@@ -14,9 +14,13 @@ pub(super) fn target_directory(plugin: &Path, builds_std: bool) -> PathBuf {
         // Without a compiled standard library there is little to share, and crates with the same name would collide.
         return if builds_std { chosen } else { chosen.join(format!("plugin-{}", &name.to_hex()[..16])) };
     }
-    let home = || Some(PathBuf::from(env::var_os("HOME")?).join(".cache"));
-    let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from).or_else(home).filter(|_| builds_std);
-    cache.map_or_else(|| plugin.join("target/plugin"), |cache| cache.join("mks/plugins"))
+    user_cache().filter(|_| builds_std).map_or_else(|| plugin.join("target/plugin"), |cache| cache.join("plugins"))
+}
+
+/// The directory for the caches of `mks`, by the XDG rules.
+pub(crate) fn user_cache() -> Option<PathBuf> {
+    let absolute = |name: &str| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    Some(absolute("XDG_CACHE_HOME").or_else(|| Some(absolute("HOME")?.join(".cache")))?.join("mks"))
 }
 
 /// Whether the target directory already has a compiled standard library.

@@ -2,18 +2,24 @@
 
 use super::{Files, World, sdk};
 
-/// All files of a new plugin in JavaScript: the source, the package file for npm, and the contracts.
-pub(super) fn files(name: &str) -> Files {
-    let mut files = vec![
-        ("plugin.js".to_owned(), include_str!("../../../templates/javascript/resolver.js.txt").replace("{name}", name)),
-        (
-            "package.json".to_owned(),
-            include_str!("../../../templates/javascript/package.json.txt").replace("{name}", name),
-        ),
-        (".gitignore".to_owned(), "/node_modules\n*.wasm\n".to_owned()),
+/// All files of a new plugin in JavaScript. Returns `None` if the world has no template.
+pub(super) fn files(name: &str, world: World) -> Option<Files> {
+    let source = match world {
+        World::Resolver => include_str!("../../../templates/javascript/resolver.js"),
+        World::ValueResolver => include_str!("../../../templates/javascript/value-resolver.js"),
+        World::Datatype => include_str!("../../../templates/javascript/datatype.js"),
+        World::StorageAdapter | World::ValueAdapter | World::StorageEngine => return None,
+    };
+    let files = [
+        ("plugin.js", source),
+        ("package.json", include_str!("../../../templates/javascript/package.json.txt")),
+        ("jsconfig.json", include_str!("../../../templates/javascript/jsconfig.json.txt")),
+        ("mks.d.ts", include_str!("../../../../../guest-sdk/javascript/mks.d.ts")),
+        (".gitignore", "/node_modules\n/.plugin-*\n*.wasm\n"),
     ];
-    files.extend(sdk::contracts(World::Resolver));
-    files
+    let files =
+        files.map(|(path, text)| (path.to_owned(), text.replace("{name}", name).replace("{world}", world.name())));
+    Some(files.into_iter().chain(sdk::contracts(world)).collect())
 }
 
 #[cfg(test)]
@@ -23,7 +29,7 @@ mod tests {
 
     #[test]
     fn a_javascript_plugin_has_its_source_and_the_contracts() {
-        let files = files("biggest");
+        let files = files("biggest", World::Resolver).expect("a template");
         let text =
             |path: &str| files.iter().find(|(file, _)| file == path).map(|(_, text)| text.as_str()).expect("there");
         assert!(text("plugin.js").contains("name: \"biggest\""));

@@ -6,10 +6,12 @@
 mod sdk;
 
 mod c;
+mod go;
 mod javascript;
+mod python;
 mod rust;
 
-use super::make;
+use super::make::{self, World};
 use crate::ui::failure::Failure;
 use crate::ui::output::Output;
 use anyhow::{Context as _, bail};
@@ -25,8 +27,10 @@ type Files = Vec<(String, String)>;
 pub(crate) struct NewArgs {
     /// Name of the plugin: 1 to 64 of a-z, 0-9 and `-`, a letter first
     name: String,
-    /// Kind of plugin
+    /// Kind of plugin; a language that has no `resolver` starts with `value-resolver`
     #[arg(long, value_enum, default_value_t = World::Resolver)]
+    #[arg(default_value_if("lang", "go", "value-resolver"))]
+    #[arg(default_value_if("lang", "python", "value-resolver"))]
     world: World,
     /// Programming language
     #[arg(long, value_enum, default_value_t = Lang::Rust)]
@@ -36,40 +40,20 @@ pub(crate) struct NewArgs {
     directory: Option<PathBuf>,
 }
 
-/// Kinds of plugins that have a template.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-enum World {
-    /// Resolves conflicts by the metadata of versions
-    Resolver,
-    /// Resolves conflicts by the values of versions
-    ValueResolver,
-    /// Data type, whose values clients change by operations
-    Datatype,
-    /// Storage adapter that configures an engine
-    StorageAdapter,
-    /// Storage adapter that transforms values
-    ValueAdapter,
-    /// Storage engine, over a directory of files
-    StorageEngine,
-}
-
 /// Languages that have a template.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 enum Lang {
     /// For all worlds; small and fast
     Rust,
-    /// For the world `resolver`; 1.6 MB, as it includes the JavaScript engine
+    /// For `value-resolver` and `datatype`; 3 MB, as it includes Go's runtime
+    Go,
+    /// For resolvers and data types; 1.6 MB, as it includes the JavaScript engine
     Js,
     /// For the world `resolver`; 4 KB, without the C library
     C,
-    /// Not supported: its components are too large for a node
+    /// For `value-resolver` and `datatype`; 19 MB, as it includes the interpreter
     Python,
 }
-
-/// Why there is no template for Python; measured with componentize-py 0.25 and its `--stub-wasi`.
-const NO_PYTHON: &str = "plugins in Python are too large for a node: componentize-py builds 18 MB for a small \
-    resolver, because it includes the interpreter (6 MB of code, 11 MB of its memory). A node accepts 4 MiB. Use \
-    --lang c, js or rust";
 
 pub(super) fn new(args: &NewArgs, output: &Output) -> Result<(), Failure> {
     if !is_name(&args.name) {
@@ -78,17 +62,7 @@ pub(super) fn new(args: &NewArgs, output: &Output) -> Result<(), Failure> {
         return Err(Failure::Usage(what));
     }
     let directory = args.directory.clone().unwrap_or_else(|| PathBuf::from(&args.name));
-    let files = match (args.lang, args.world) {
-        (Lang::Rust, world) => rust::files(&args.name, world),
-        (Lang::Js, World::Resolver) => javascript::files(&args.name),
-        (Lang::C, World::Resolver) => c::files(&args.name),
-        (Lang::Python, _) => return Err(Failure::Usage(NO_PYTHON.to_owned())),
-        (Lang::Js | Lang::C, _) => {
-            let what = "this language has a template for --world resolver only. The contracts of the other worlds are \
-                in sdk/proto/plugin of a Rust plugin";
-            return Err(Failure::Usage(what.to_owned()));
-        }
-    };
+    let files = files(args)?;
     write(&directory, &files)?;
     if matches!(args.lang, Lang::C) {
         // Generate the headers now, so that an editor finds them before the first build.
@@ -98,8 +72,30 @@ pub(super) fn new(args: &NewArgs, output: &Output) -> Result<(), Failure> {
     let result = json!({ "directory": directory, "files": files.iter().map(|(path, _)| path).collect::<Vec<_>>() });
     output.result(&result, |_| {
         let name = &args.name;
-        let test = if matches!(args.lang, Lang::Rust) { "\n  cargo test" } else { "" };
+        let test = match args.lang {
+            Lang::Rust => "\n  cargo test",
+            Lang::Go => "\n  go test",
+            Lang::Js | Lang::C | Lang::Python => "",
+        };
         format!("created {shown}. Next:\n  cd {shown}{test}\n  mks plugin build\n  mks plugin check {name}.wasm")
+    })
+}
+
+fn files(args: &NewArgs) -> Result<Files, Failure> {
+    let of = |world| match args.lang {
+        Lang::Rust => Some(rust::files(&args.name, world)),
+        Lang::Go => go::files(&args.name, world),
+        Lang::Js => javascript::files(&args.name, world),
+        Lang::C => (world == World::Resolver).then(|| c::files(&args.name)),
+        Lang::Python => python::files(&args.name, world),
+    };
+    of(args.world).ok_or_else(|| {
+        let worlds = World::value_variants().iter().filter(|world| of(**world).is_some());
+        let worlds: Vec<&str> = worlds.map(|world| world.name()).collect();
+        Failure::Usage(format!(
+            "this language has a template for --world {} only. Nothing was written; --lang rust has all worlds",
+            worlds.join(" or ")
+        ))
     })
 }
 

@@ -17,6 +17,7 @@ const SDK: &[(&str, &str)] = sdk![
     "guest-sdk/src/bindings.rs",
     "guest-sdk/src/bindings/author.rs",
     "guest-sdk/src/bindings/datatype.rs",
+    "guest-sdk/src/bindings/meanings.rs",
     "guest-sdk/src/bindings/resolver.rs",
     "guest-sdk/src/bindings/seeing.rs",
     "guest-sdk/src/bindings/settling.rs",
@@ -29,10 +30,12 @@ const SDK: &[(&str, &str)] = sdk![
     "guest-sdk/src/engine.rs",
     "guest-sdk/src/lib.rs",
     "guest-sdk/src/panic_text.rs",
+    "guest-sdk/src/raw_data_type.rs",
     "guest-sdk/src/resolver.rs",
     "guest-sdk/src/size.rs",
     "guest-sdk/src/testing.rs",
     "guest-sdk/src/testing/engine.rs",
+    "guest-sdk/src/testing/raw_data_type.rs",
     "guest-sdk/src/value_adapter.rs",
     "guest-sdk/src/values.rs",
     "guest-sdk/laws/Cargo.toml",
@@ -113,6 +116,7 @@ fn workspace() -> String {
 mod tests {
     use super::*;
     use std::collections::BTreeSet;
+    use std::path::Path;
 
     fn files_below(root: &Path, directory: &str, into: &mut BTreeSet<String>) {
         for entry in std::fs::read_dir(root.join(directory)).expect("there").flatten() {

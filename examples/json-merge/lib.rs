@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 pub struct Plugin;
 
 impl ValueResolver for Plugin {
-    const NAME: &'static str = "json-merge";
+    const NAME: &'static str = "json-merge-rust";
     const VERSION: &'static str = "0.1.0";
     const WHEN: Moment = Moment::AtRead;
 

@@ -2,6 +2,7 @@
 //
 // The result must be deterministic, so that all nodes agree. Use only the versions: no clock, no Math.random.
 
+/** @type {mks.Resolve} */
 export const resolve = {
   describe() {
     return { name: "{name}", version: "0.1.0" };
@@ -26,6 +27,7 @@ export const resolve = {
 
 // The bigger value wins. Ties go to the later write, and then to the higher hash. Rows are sorted by dot, so a
 // remaining tie goes to the later row, which has the higher dot.
+/** @type {(batch: mks.Columns, row: number, best: number) => boolean} */
 function isBigger(batch, row, best) {
   for (const column of [batch.sizes, batch.written, batch.digests]) {
     if (column[row] !== column[best]) return column[row] > column[best];

@@ -1,0 +1,99 @@
+// Wraps the exports of a plugin in JavaScript: seeds each call, and passes the messages of its errors to the node.
+
+import { beginCall, forbidRandom } from "./runtime.js";
+
+/** @typedef {Record<string, (...given: any[]) => any>} Interface */
+
+/** The functions of each interface of resolvers and data types. */
+const FUNCTIONS = {
+  resolve: ["describe", "byMetadata"],
+  settle: ["when", "byValue", "sample"],
+  crdt: ["describe", "update", "merge", "query", "validate", "sample"],
+  meaning: ["of"],
+};
+/** The functions whose contract has an error result. What they throw is a refusal, and no trap. */
+const MAY_REFUSE = new Set(["update", "merge", "query", "validate", "of"]);
+
+/**
+ * @param {Record<string, Interface | undefined>} plugin the module plugin.js
+ * @param {boolean} exportsMeaning whether the world of the component has `meaning`
+ */
+export function wrap(plugin, exportsMeaning) {
+  if (plugin.crdt && plugin.meaning && !exportsMeaning) {
+    throw new Error("the build did not find `meaning`. Define it in plugin.js with `export const meaning =`");
+  }
+  if (!plugin.resolve && !plugin.crdt) forbidRandom();
+  /** @type {Record<string, Interface>} */
+  const wrapped = {};
+  for (const [name, functions] of Object.entries(FUNCTIONS)) {
+    const owner = plugin[name];
+    if (owner) wrapped[name] = Object.fromEntries(functions.map((name) => [name, guarded(owner, name)]));
+  }
+  return wrapped;
+}
+
+/** @type {(owner: Interface, name: string) => Interface[string]} */
+function guarded(owner, name) {
+  return (...given) => {
+    if (name === "update") {
+      const { dot, now } = given[0];
+      beginCall([dot.node, dot.incarnation, dot.counter, now], Number(now >> 16n));
+    } else {
+      beginCall(name === "sample" ? given : [], 0);
+    }
+    try {
+      if (!owner[name]) throw new TypeError(`plugin.js lacks the function ${name}`);
+      return checked(name, owner[name](...given));
+    } catch (error) {
+      if (MAY_REFUSE.has(name)) throw refusal(error).toWellFormed();
+      // Keep the message in memory between markers, where the node searches for it.
+      const text = error instanceof Error ? `${error}\n${error.stack}` : String(error);
+      const marked = `\x01mks-panic\x02${text.slice(0, 2000).replace(/\p{Cc}/gu, " ")}\x03`;
+      Object.assign(globalThis, { mksPanicText: new TextEncoder().encode(marked) });
+      throw error;
+    }
+  };
+}
+
+/**
+ * A plain Error is meant for the client. Other kinds, such as TypeError, also get their name and place.
+ * @param {unknown} error
+ */
+function refusal(error) {
+  if (!(error instanceof Error)) return String(error);
+  return error.name === "Error" ? error.message : `${error}, ${error.stack?.trim().split("\n")[0]}`;
+}
+
+/**
+ * Checks the bytes in a result. With another type, the bindings would trap without a message.
+ * @param {string} name
+ * @param {any} result
+ */
+function checked(name, result) {
+  /** @type {(what: string, value: unknown) => void} */
+  const expectBytes = (what, value) => {
+    if (value instanceof Uint8Array || Array.isArray(value)) return;
+    throw new TypeError(`the ${what} of ${name} must be a Uint8Array, not ${typeof value}`);
+  };
+  switch (name) {
+    case "byMetadata":
+      // Numbers of 2^31 or more would be clamped to 2^31 - 1, so return the negative number with the same bits.
+      return Array.from(result, (row) => row | 0);
+    case "byValue":
+      if (typeof result?.tag !== "string") throw new TypeError("byValue must return an object with a tag");
+      if (result.tag === "merged") expectBytes("val", result.val);
+      break;
+    case "update":
+      expectBytes("state", result?.state);
+      expectBytes("reply", result.reply ?? []);
+      break;
+    case "sample":
+      expectBytes("result", result ?? []);
+      break;
+    case "merge":
+    case "query":
+    case "of":
+      expectBytes("result", result);
+  }
+  return result;
+}

@@ -1,0 +1,63 @@
+// The types of a plugin in JavaScript, for editors and `tsc`. The contracts in wit/ explain each function and field.
+
+declare namespace mks {
+  type Info = { name: string; version: string };
+  /** The unique id of a write. */
+  type Dot = { node: bigint; incarnation: bigint; counter: bigint };
+
+  /** A batch of conflicts, with one row for each version. */
+  interface Columns {
+    ends: Uint32Array;
+    nodes: BigUint64Array;
+    incarnations: BigUint64Array;
+    counters: BigUint64Array;
+    written: BigUint64Array;
+    sizes: Uint32Array;
+    marks: Uint8Array;
+    digests: BigUint64Array;
+  }
+
+  interface Resolve {
+    describe(): Info;
+    byMetadata(batch: Columns): number[];
+  }
+
+  type Sibling = Dot & { written: bigint; size: number; tombstone: boolean; digest: bigint };
+  type Verdict =
+    | { tag: "keep"; val: number }
+    | { tag: "keep-some"; val: number[] }
+    | { tag: "keep-all" }
+    | { tag: "merged"; val: Uint8Array };
+
+  interface Settle {
+    when(): "at-read" | "at-write";
+    byValue(versions: Sibling[]): Verdict;
+    sample(seed: bigint): Uint8Array | null;
+  }
+
+  /** `now` has 48 bits of Unix milliseconds, then a 16-bit counter. */
+  type Context = { dot: Dot; now: bigint };
+
+  interface Crdt {
+    describe(): Info;
+    update(context: Context, state: Uint8Array | null, op: Uint8Array): { state: Uint8Array; reply?: Uint8Array };
+    merge(states: Uint8Array[]): Uint8Array;
+    query(state: Uint8Array, question: Uint8Array): Uint8Array;
+    validate(state: Uint8Array): void;
+    sample(seed: bigint): Uint8Array | null;
+  }
+
+  interface Meaning {
+    of(state: Uint8Array): Uint8Array;
+  }
+}
+
+declare module "my-key-store:resolver/siblings@0.1.1" {
+  export function key(): Uint8Array;
+  export function value(row: number): Uint8Array;
+  export function read(row: number, offset: number, maxLen: number): Uint8Array;
+}
+
+declare module "my-key-store:author/debug@0.1.0" {
+  export function print(line: string): void;
+}

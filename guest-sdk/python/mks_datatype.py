@@ -1,0 +1,68 @@
+"""Exports the functions of plugin.py as the world `datatype`."""
+
+from collections.abc import Callable
+from typing import TypeVar
+
+import mks_project
+import mks_runtime
+from componentize_py_types import Err
+from mks_plugin import Context, Dot, Effect
+from mks_runtime import as_bytes
+from wit_world import exports
+from wit_world.exports import crdt
+from wit_world.imports import types
+
+T = TypeVar("T")
+
+plugin = mks_runtime.load("update", "merge", "query")
+if hasattr(plugin, "meaning") != mks_project.EXPORTS_MEANING:
+    raise ImportError("the build can't tell whether to export `meaning`. Define it in plugin.py with `def meaning(`")
+
+
+def answer(compute: Callable[[], T], seed: int = 0, now_ms: int = 0) -> T:
+    """Turns an exception into a refusal. A trap would let malformed operations put the data type into quarantine."""
+    with mks_runtime.call(seed, now_ms):
+        try:
+            return compute()
+        except ValueError as error:
+            reason = mks_runtime.printable(str(error)) or mks_runtime.report(error)
+        except Exception as error:
+            reason = mks_runtime.report(error)
+            print(reason)
+    raise Err(reason)
+
+
+class Crdt(exports.Crdt):
+    def describe(self) -> types.Info:
+        return types.Info(mks_project.NAME, mks_project.VERSION)
+
+    def update(self, context: crdt.Context, state: bytes | None, op: bytes) -> crdt.Effect:
+        dot = Dot(context.dot.node, context.dot.incarnation, context.dot.counter)
+
+        def apply() -> crdt.Effect:
+            effect = plugin.update(Context(dot, context.now), state, op)
+            if not isinstance(effect, Effect):
+                raise TypeError(f"update must return an Effect, not {type(effect).__name__}")
+            reply = None if effect.reply is None else as_bytes("the reply of update", effect.reply)
+            return crdt.Effect(as_bytes("the state of update", effect.state), None, reply)
+
+        seed = dot.node << 192 | dot.incarnation << 128 | dot.counter << 64 | context.now
+        return answer(apply, seed, context.now >> 16)
+
+    def merge(self, states: list[bytes]) -> bytes:
+        return answer(lambda: as_bytes("the result of merge", plugin.merge(states)))
+
+    def query(self, state: bytes, question: bytes) -> bytes:
+        return answer(lambda: as_bytes("the result of query", plugin.query(state, question)))
+
+    def validate(self, state: bytes) -> None:
+        if self.merge([state]) != state and not mks_project.EXPORTS_MEANING:
+            raise Err("merging this state alone changes its bytes. Encode equal states alike, or define `meaning`")
+
+    def sample(self, seed: int) -> bytes | None:
+        return mks_runtime.sample(plugin, seed)
+
+
+class Meaning:
+    def of(self, state: bytes) -> bytes:
+        return answer(lambda: as_bytes("the result of meaning", plugin.meaning(state)))
