@@ -21,9 +21,9 @@ use mks_proto::v1::{
     ApplyRequest, ApplyResponse, BatchIfRequest, BatchRequest, BatchResponse, ComponentPiece, ComponentRequest,
     ControlRequest, ControlResponse, DeleteIfRequest, DeleteRangeRequest, DeleteRangeResponse, DeleteRequest,
     DiagnoseRequest, Found, Frame, GetRequest, GetResponse, Key, LoadReport, LoadReportRequest, NodeReport, PeerKey,
-    PeerMessage, PutIfRequest, PutRequest, PutStateRequest, RangeRequest, RangeResponse, Read, ScanRequest,
-    ScanResponse, SessionRequest, SessionResponse, SessionResult, Version, ViewRequest, ViewResponse, WatchRequest,
-    WatchResponse, Welcome, Write, WriteResponse, Written, found, written,
+    PeerMessage, PluginLogReport, PluginLogRequest, PutIfRequest, PutRequest, PutStateRequest, RangeRequest,
+    RangeResponse, Read, ScanRequest, ScanResponse, SessionRequest, SessionResponse, SessionResult, Version,
+    ViewRequest, ViewResponse, WatchRequest, WatchResponse, Welcome, Write, WriteResponse, Written, found, written,
 };
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -352,6 +352,10 @@ impl Peer for Service {
 
     async fn report(&self, _: Request<DiagnoseRequest>) -> Result<Response<NodeReport>, Status> {
         Err(Status::unimplemented("a baseline node has no warnings"))
+    }
+
+    async fn plugin_log(&self, _: Request<PluginLogRequest>) -> Result<Response<PluginLogReport>, Status> {
+        Err(Status::unimplemented("a baseline node has no plugins"))
     }
 
     async fn load(&self, _: Request<LoadReportRequest>) -> Result<Response<LoadReport>, Status> {

@@ -11,11 +11,13 @@
 use crate::error::SandboxError;
 use crate::loader::cache::{DirectoryHashes, write_atomic};
 use mks_logic::port::ResolverHash;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 const EXTENSION: &str = "wasm";
 
@@ -26,6 +28,15 @@ pub struct Components {
     /// The directory for the files of built-in plugins. They are kept apart from uploaded plugins, because the limits
     /// on uploads do not apply to them.
     builtin: PathBuf,
+    fingerprint: Mutex<Option<Fingerprint>>,
+}
+
+/// The latest Merkle root of the uploaded components. The dashboard asks for it often, and it covers up to 256 MiB.
+#[derive(Debug)]
+struct Fingerprint {
+    root: String,
+    /// The path, size and time of change that each file had.
+    files: BTreeSet<(PathBuf, u64, SystemTime)>,
 }
 
 impl Components {
@@ -35,7 +46,11 @@ impl Components {
     /// # Errors
     /// Fails if a directory can't be used.
     pub fn open(directory: &Path) -> Result<(Self, Vec<String>), SandboxError> {
-        let components = Self { directory: directory.join("components"), builtin: directory.join("builtin") };
+        let components = Self {
+            directory: directory.join("components"),
+            builtin: directory.join("builtin"),
+            fingerprint: Mutex::default(),
+        };
         let mut removed = Vec::new();
         for folder in [&components.directory, &components.builtin] {
             let unusable =
@@ -129,7 +144,18 @@ impl Components {
     /// # Errors
     /// When the directory can't be read.
     pub fn fingerprint(&self) -> io::Result<String> {
-        Ok(DirectoryHashes::of(&self.directory)?.root)
+        let mut files = BTreeSet::new();
+        for entry in fs::read_dir(&self.directory)? {
+            let entry = entry?;
+            let about = entry.metadata()?;
+            files.insert((entry.path(), about.len(), about.modified()?));
+        }
+        let mut latest = self.fingerprint.lock();
+        let current = match latest.take().filter(|latest| latest.files == files) {
+            Some(unchanged) => unchanged,
+            None => Fingerprint { root: DirectoryHashes::of(&self.directory)?.root, files },
+        };
+        Ok(latest.insert(current).root.clone())
     }
 }
 

@@ -25,11 +25,25 @@ pub enum SandboxError {
         reason: String,
     },
     /// The component exceeds the size limit.
-    #[error("the component {component} has {bytes} bytes, and {bytes_max} are allowed: strip it, or raise the limit")]
+    #[error(
+        "the component {component} has {bytes} bytes, and the limit is {bytes_max}. Strip its debug information, or \
+         use fewer libraries"
+    )]
     TooLarge {
         /// The plugin's name or file path.
         component: String,
         bytes: u64,
+        bytes_max: usize,
+    },
+    /// A resolver that decides by metadata alone exceeds its lower size limit.
+    #[error(
+        "the component {component} has {bytes} bytes. The limit in the world `resolver` is {bytes_max}, because all \
+         requests of a node wait for its calls. Make it smaller, or write it as a `value-resolver`"
+    )]
+    ResolverTooLarge {
+        /// The plugin's name or file path.
+        component: String,
+        bytes: usize,
         bytes_max: usize,
     },
     /// The bytes are not a valid component.
@@ -91,10 +105,10 @@ pub enum SandboxError {
         reason: String,
     },
     /// The limit of installed data types is reached.
-    #[error("{0} data types are installed, which is the limit: raise data_types_max")]
+    #[error("{0} data types are installed, which is the limit. Remove one with `mks plugin remove`")]
     TooManyDataTypes(usize),
     /// The limit of installed resolvers is reached.
-    #[error("{0} resolvers are installed, which is the limit: raise resolvers_max")]
+    #[error("{0} resolvers are installed, which is the limit. Remove one with `mks plugin remove`")]
     TooManyResolvers(usize),
     /// No such built-in adapter.
     #[error("there is no built-in storage adapter `{name}`: use {known}, or the path of a component file")]

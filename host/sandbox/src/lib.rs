@@ -35,14 +35,15 @@ mod shadow;
 pub mod toolchain;
 
 pub use components::Components;
-pub use counters::{ResolverCounters, SandboxCounters};
-pub use data_type::{DataType, DataTypeCounters, DataTypeError, Effect, STATES_MAX};
+pub use counters::{CallCounters, PluginCounters, ResolverCounters, SandboxCounters};
+pub use data_type::{DataType, DataTypeError, Effect, STATES_MAX};
 pub use error::SandboxError;
 pub use loader::cache::CacheState;
 pub use loader::debug_output::show_prints;
 pub use loader::javascript::rounds_numbers;
-pub use options::SandboxOptions;
+pub use options::{SMALL_COMPONENT_BYTES_MAX, SandboxOptions};
 pub use resolver::{Moment, Outcome, Resolver};
+pub use runtime::activity::{LogLine, PluginLog};
 pub use runtime::values::Values;
 pub use sandbox::{Plugin, Sandbox};
 pub use shadow::ShadowSandbox;

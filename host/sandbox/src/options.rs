@@ -2,6 +2,9 @@
 
 use std::path::PathBuf;
 
+/// The size limit of a component in the world `resolver`, and of any component in older releases.
+pub const SMALL_COMPONENT_BYTES_MAX: usize = 4 << 20;
+
 /// The options of a [`crate::Sandbox`]. Every field has a default, and callers usually set only `directory`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SandboxOptions {
@@ -56,7 +59,7 @@ impl Default for SandboxOptions {
             data_type_bytes_max: 256 << 20,
             data_types_max: 64,
             batch_rows_max: 100_000,
-            component_bytes_max: 4 << 20,
+            component_bytes_max: 32 << 20,
             instance_bytes_max: 16 << 20,
             instances_max: 64,
             resolvers_max: 64,

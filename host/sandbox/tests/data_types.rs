@@ -30,7 +30,9 @@ fn the_standard_data_types_obey_the_laws() {
         let Ok(Plugin::DataType(data_type)) = sandbox.inspect(name, bytes) else { panic!("{name} is a data type") };
         assert_eq!((data_type.name(), data_type.has_summaries()), (name, name == "lww-map"));
         let options = Options { cases: 100, ..Options::default() };
-        let passed = check::data_type(&data_type, &[], &options).unwrap_or_else(|broken| panic!("{name}: {broken}"));
+        let passed = check::data_type(&data_type, &[], check::Rigor::Full, &options)
+            .unwrap_or_else(|broken| panic!("{name}: {broken}"))
+            .passed;
         assert!(passed.refused * 2 < passed.writes, "{name}: {passed:?}");
         let stats = check::measure_data_type(&data_type, &[], std::time::Duration::from_millis(1));
         assert!(stats.is_ok_and(|stats| stats.memory_bytes > 0));
@@ -105,6 +107,8 @@ fn a_data_type_that_fails_repeatedly_is_suspended_until_resumed() {
     assert!(matches!(apply(), TypeError::Failed(said) if said.contains("unreachable")));
     sandbox.uninstall(hostile.hash());
     assert_eq!((sandbox.runs(hostile.hash()), apply()), (false, TypeError::Unknown(hostile.hash())));
+    sandbox.set_pending([hostile.hash()].into());
+    assert!(matches!(apply(), TypeError::NoSpace(_)), "the node is busy until it has compiled the plugin");
 }
 
 #[test]

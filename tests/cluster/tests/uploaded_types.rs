@@ -7,23 +7,24 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 
 /// Versions of one data type, built from the plugin template.
-struct Built {
-    words: PathBuf,
+pub(crate) struct Built {
+    pub words: PathBuf,
     /// Version 0.2.0: its view separates the words with commas.
     listed: PathBuf,
-    /// Version 0.3.0: traps on the operation `add boom`.
-    fragile: PathBuf,
+    /// Version 0.3.0: prints each operation, and traps on `add boom`.
+    pub fragile: PathBuf,
     /// Version 0.4.0: its merge concatenates the texts, which breaks a law.
     lawless: PathBuf,
     /// Version 0.5.0: writes and reads only a new state format.
     changed: PathBuf,
 }
 
+const PRINTS: &str = "_ if { mks_guest_sdk::debug::print(&String::from_utf8_lossy(op)); false } => unreachable!(),";
 const READS: &str = "let mut words = BTreeSet::new();";
 const WRITES: &str = "for word in &self.0 {";
 
 /// Builds the plugins once for all tests. Returns `Err` if this machine lacks the tools.
-fn built() -> Result<&'static Built, String> {
+pub(crate) fn built() -> Result<&'static Built, String> {
     static BUILT: OnceLock<Result<Built, String>> = OnceLock::new();
     BUILT.get_or_init(all).as_ref().map_err(Clone::clone)
 }
@@ -45,7 +46,7 @@ fn all() -> Result<Built, String> {
     Ok(Built {
         words: make("0.1.0", add, add)?,
         listed: make("0.2.0", ".join(\" \")", ".join(\", \")")?,
-        fragile: make("0.3.0", add, &format!("(\"add\", \"boom\") => panic!(\"boom\"),\n            {add}"))?,
+        fragile: make("0.3.0", add, &format!("{PRINTS}\n(\"add\", \"boom\") => panic!(\"boom\"),\n            {add}"))?,
         lawless: make(
             "0.4.0",
             "self.0.extend(other.0);",
@@ -158,8 +159,13 @@ async fn a_trapping_data_type_is_quarantined_and_a_rollback_keeps_its_states() {
         let failed = refusal(&ask(&cluster, 1, &["apply", name, "add", "boom", "--keyspace", "notes"]));
         assert!(["DATA_TYPE_FAILED", "QUARANTINED"].contains(&&*failed.0), "{failed:?}");
     };
+    // Each command has a connection of its own, and some owner coordinates five of these keys.
+    for name in (0..15).map(|number| format!("large {number}")) {
+        done(&ask(&cluster, 1, &["apply", &name, "add", &"x".repeat(5_000), "--keyspace", "notes"]));
+        booms(&name);
+    }
     (0..10).for_each(|_| booms("k"));
-    assert!(shown(&cluster, 1, "words@0.3.0").unwrap()["quarantine"].is_null(), "one key causes no quarantine");
+    assert!(shown(&cluster, 1, "words@0.3.0").unwrap()["quarantine"].is_null(), "only one key had a small input");
     // Each owner counts failures separately, and these keys have different first owners.
     (0..15).for_each(|number| booms(&format!("boom {number}")));
     for id in 1..=3 {

@@ -1,15 +1,16 @@
 //! `plugin install`, `list`, `show`, `alter`, `remove`: plugins of a running cluster.
 
 use super::report::{full_name, installed_text, list_json, list_text, node_list, plugin_json, show_text, state_text};
-use super::{make, shadow};
+use super::{file, logs, make, shadow};
 use crate::rpc::author::with_author;
 use crate::ui::failure::Failure;
-use crate::ui::output::{Output, progress};
+use crate::ui::output::{Output, spinner};
 use crate::ui::units;
-use anyhow::{Context as _, anyhow};
+use anyhow::anyhow;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use futures_util::stream;
+use mks::net::INSTALL_TIMEOUT;
 use mks_client::{Channel, Client, Retry};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::alter_plugin_request::Change;
@@ -17,10 +18,9 @@ use mks_proto::v1::{
     AlterPluginRequest, InstallPluginProgress, InstallPluginRequest, ListPluginsRequest, ListPluginsResponse, Plugin,
     PluginQuarantine, RemovePluginRequest,
 };
+use mks_sandbox::SMALL_COMPONENT_BYTES_MAX;
 use serde_json::{Value, json};
-use std::fs::File;
-use std::io::Read as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Streaming;
@@ -29,10 +29,6 @@ type Admin = AdminClient<Channel>;
 
 /// The size of one chunk of an upload.
 const PIECE_BYTES: usize = 256 << 10;
-/// An upper bound on the size of a component, whatever a node's limit is. A larger file is rejected locally.
-const FILE_BYTES_MAX: u64 = 64 << 20;
-/// A node compiles and checks an upload before it answers. For a plugin in JavaScript that can take half a minute.
-const CHECK_WAIT: Duration = Duration::from_secs(60);
 /// The minimum length of a hash prefix that identifies a plugin.
 const DIGITS_MIN: usize = 8;
 
@@ -46,6 +42,11 @@ pub(crate) enum LiveCommand {
     /// Show the details of a plugin
     Show {
         /// name@version, its name, or the first digits of its hash
+        plugin: String,
+    },
+    /// Show the latest prints and failures of a plugin, from all nodes
+    Logs {
+        /// name@version, its name if there is one version of it, or the first digits of its hash
         plugin: String,
     },
     /// Put a plugin into quarantine, or release it
@@ -63,9 +64,13 @@ pub(crate) enum LiveCommand {
 /// `mks plugin install`
 #[derive(Clone, Debug, Args)]
 pub(crate) struct InstallArgs {
-    /// File of the component, from `mks plugin build`
+    /// File of the component, from `mks plugin build`; - for stdin
     file: PathBuf,
-    /// Longest time to wait until all nodes have it; they fetch it even if this command ends
+    /// Install the component only if it has this hash
+    #[arg(long, value_parser = file::parse_hash, value_name = "HASH")]
+    blake3: Option<blake3::Hash>,
+    /// Longest time to wait until all nodes have it, beyond the time to compile it; they fetch it even if this
+    /// command ends
     #[arg(long, value_parser = mks_client::duration, value_name = "TIME", default_value = "30s")]
     wait: Duration,
 }
@@ -92,6 +97,7 @@ pub(crate) async fn run_live(client: &Client, command: &LiveCommand, output: &Ou
             output.result(&list_json(&all), |_| list_text(&all))
         }
         LiveCommand::Show { plugin } => show(client, plugin, output).await,
+        LiveCommand::Logs { plugin } => logs::logs(client, plugin, output).await,
         LiveCommand::Alter(args) => alter(client, args, output).await,
         LiveCommand::Shadow(args) => shadow::shadow(client, args, output).await,
         LiveCommand::Remove { plugin } => {
@@ -107,12 +113,19 @@ pub(crate) async fn run_live(client: &Client, command: &LiveCommand, output: &Ou
 }
 
 async fn install(client: &Client, args: &InstallArgs, output: &Output) -> Result<(), Failure> {
-    let bytes = read_component(&args.file)?;
+    let bytes = file::read(&args.file)?;
+    if let Some(expected) = args.blake3 {
+        file::check_hash(&args.file, &bytes, expected)?;
+    }
+    if bytes.len() > SMALL_COMPONENT_BYTES_MAX && !output.is_json() {
+        let size = units::bytes(bytes.len() as u64);
+        output.remark(&format!("each node has to compile {size}, which can take minutes"));
+    }
     if let Err(error) = make::check_exact_numbers(&bytes) {
         output.remark(&error.to_string());
     }
     let begin = Instant::now();
-    let plugin = upload(client, &bytes, args.wait).await?;
+    let plugin = upload(client, &bytes, Origin::File, args.wait).await?;
     let took_ms = u64::try_from(begin.elapsed().as_millis()).unwrap_or(u64::MAX);
     let mut result = plugin_json(&plugin);
     result["ms"] = json!(took_ms);
@@ -120,22 +133,32 @@ async fn install(client: &Client, args: &InstallArgs, output: &Output) -> Result
     check_usable(&plugin)
 }
 
+/// Where a component comes from. One from a backup was in use, so nodes don't refuse it for a check that is newer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Origin {
+    File,
+    Backup,
+}
+
 /// Installs a component, and waits up to `wait` until it is armed. Returns the plugin's last reported state.
-pub(crate) async fn upload(client: &Client, bytes: &[u8], wait: Duration) -> Result<Plugin, Failure> {
+pub(crate) async fn upload(client: &Client, bytes: &[u8], origin: Origin, wait: Duration) -> Result<Plugin, Failure> {
     let pieces: Vec<Bytes> = bytes.chunks(PIECE_BYTES).map(Bytes::copy_from_slice).collect();
     let begin = Instant::now();
+    let restored = origin == Origin::Backup;
     let total_bytes = bytes.len() as u64;
-    let bar = progress("uploading and checking", None);
-    bar.enable_steady_tick(Duration::from_millis(200));
+    let bar = spinner("the first node compiles and checks it");
     let ask = |mut admin: Admin| {
-        let uploads = pieces.clone().into_iter().map(move |piece| InstallPluginRequest { total_bytes, piece });
+        let uploads =
+            pieces.clone().into_iter().map(move |piece| InstallPluginRequest { total_bytes, piece, restored });
         let request = with_author(stream::iter(uploads));
         async move { admin.install_plugin(request).await }
     };
     // Installing the same component again has no effect, so the call may be retried on another node.
-    let asked = client.admin_within(Retry::Read, Some(wait.max(CHECK_WAIT)), ask).await;
+    let asked = client.admin_within(Retry::Read, Some(wait.max(INSTALL_TIMEOUT)), ask).await;
     bar.finish_and_clear();
-    let Some(plugin) = wait_until_armed(asked?, begin + wait).await? else {
+    // The other nodes begin only now with the same work, and may be slower.
+    let deadline = Instant::now() + 2 * begin.elapsed() + wait;
+    let Some(plugin) = wait_until_armed(asked?, deadline).await? else {
         return Err(Failure::Local(anyhow!(
             "the node stopped reporting progress. The installation may continue; check it with `mks plugin list`"
         )));
@@ -159,35 +182,18 @@ pub(crate) fn check_usable(plugin: &Plugin) -> Result<(), Failure> {
     Ok(())
 }
 
-fn read_component(file: &Path) -> Result<Vec<u8>, Failure> {
-    let unreadable = || format!("{} can't be read", file.display());
-    let mut bytes = Vec::new();
-    // A pipe or a device has no length that could be checked first.
-    let read = File::open(file).and_then(|open| open.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    if read.with_context(unreadable)? as u64 > FILE_BYTES_MAX {
-        let length = std::fs::metadata(file).map(|found| found.len()).ok().filter(|length| *length > FILE_BYTES_MAX);
-        let large = length.map_or_else(|| format!("more than {}", units::bytes(FILE_BYTES_MAX)), units::bytes);
-        return Err(Failure::Usage(format!(
-            "{} has {large}, too much for a component; name the file that `mks plugin build` wrote",
-            file.display()
-        )));
-    }
-    Ok(bytes)
-}
-
 /// Follows an installation until the plugin is armed or in quarantine, or the deadline passes. Returns the last
 /// reported state.
 async fn wait_until_armed(
     mut steps: Streaming<InstallPluginProgress>,
     deadline: Instant,
 ) -> Result<Option<Plugin>, Failure> {
-    let bar = progress("nodes that have it", Some(0));
+    let bar = spinner("waiting for the other nodes");
     let mut last = None;
     while let Ok(step) = tokio::time::timeout_at(deadline, steps.message()).await {
         match step {
             Ok(Some(InstallPluginProgress { plugin: Some(plugin) })) => {
-                bar.set_length((plugin.holders.len() + plugin.waits.len()) as u64);
-                bar.set_position(plugin.holders.len() as u64);
+                bar.set_message(format!("waiting for node {} to fetch and compile it", node_list(&plugin.waits)));
                 last = Some(plugin);
             }
             Ok(Some(_)) => {}

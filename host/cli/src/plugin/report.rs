@@ -4,7 +4,7 @@ use super::shadow_report;
 use crate::ui::output::table;
 use crate::ui::units;
 use mks_logic::port::Role;
-use mks_proto::v1::{ListPluginsResponse, Plugin, PluginHere, PluginQuarantine};
+use mks_proto::v1::{ListPluginsResponse, Plugin, PluginHere, PluginLaws, PluginQuarantine};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 
@@ -31,6 +31,16 @@ pub(super) fn state_text(plugin: &Plugin) -> String {
     }
 }
 
+/// Says what the law check of the answering node found. Returns `None` if that node has no report.
+fn laws_text(plugin: &Plugin) -> Option<String> {
+    let PluginLaws { cases, writes, refused, samples, warning, .. } = plugin.here.as_ref()?.laws.as_ref()?;
+    if !warning.is_empty() {
+        return Some(format!("WARNING: {warning}"));
+    }
+    let samples = if *samples > 0 { format!(", from {samples} samples") } else { String::new() };
+    Some(format!("kept in {cases} histories with {writes} writes{samples}, {refused} refused"))
+}
+
 pub(super) fn plugin_json(plugin: &Plugin) -> Value {
     let here = plugin.here.clone().unwrap_or_default();
     json!({
@@ -40,6 +50,10 @@ pub(super) fn plugin_json(plugin: &Plugin) -> Value {
             "node": quarantine.node, "reason": quarantine.reason, "since_epoch": quarantine.since_epoch, "ends": quarantine.ends,
         })),
         "keyspaces": plugin.keyspaces, "shadows": plugin.shadows.iter().map(shadow_report::json).collect::<Vec<_>>(),
+        "laws": here.laws.as_ref().map(|PluginLaws { kept, cases, writes, refused, samples, warning }| json!({
+            "kept": kept, "cases": cases, "writes": writes, "refused": refused, "samples": samples,
+            "warning": Some(warning).filter(|warning| !warning.is_empty()),
+        })),
         "here": {
             "ready": here.ready, "fetched_bytes": here.fetched_bytes,
             "missing": if here.missing.is_empty() { None } else { Some(here.missing) },
@@ -104,15 +118,19 @@ pub(super) fn show_text(plugin: &Plugin, node: u64) -> String {
     if let Some(epoch) = plugin.armed {
         line("", &format!("keyspaces may use it since epoch {epoch}"));
     }
+    let unknown = || format!("node {node} has no record of a check; `mks plugin check FILE` runs one");
+    line("laws", &laws_text(plugin).unwrap_or_else(unknown));
     line("nodes", &node_list(&plugin.holders));
     line("keyspaces", if plugin.keyspaces.is_empty() { "none" } else { "" });
     plugin.keyspaces.iter().for_each(|keyspace| line("", keyspace));
-    let PluginHere { ready, fetched_bytes, missing, calls, conflicts, failures } =
+    let PluginHere { ready, fetched_bytes, missing, calls, conflicts, failures, .. } =
         plugin.here.clone().unwrap_or_default();
     let here = if ready && plugin.role == DATA_TYPE {
         format!("ready; {calls} calls since the start, {failures} of them failed")
     } else if ready {
         format!("ready; {conflicts} conflicts resolved in {calls} calls since the start, {failures} calls failed")
+    } else if missing.is_empty() && fetched_bytes == plugin.bytes {
+        "being compiled and checked".to_owned()
     } else if missing.is_empty() {
         format!("being fetched, {} so far", units::bytes(fetched_bytes))
     } else {
@@ -136,6 +154,7 @@ pub(super) fn installed_text(plugin: &Plugin, took_ms: u64) -> String {
     let took = took_ms as f64 / 1_000.0;
     let size = units::bytes(plugin.bytes);
     let mut text = format!("{name}: {size}, {}, in {took:.1} s\nBLAKE3 {}", state_text(plugin), plugin.hash);
+    text.extend(laws_text(plugin).map(|laws| format!("\nlaws: {laws}")));
     if plugin.armed.is_some() && plugin.quarantine.is_none() {
         let option = if plugin.role == DATA_TYPE { "--datatype" } else { "--resolver" };
         let _ = write!(

@@ -112,6 +112,17 @@ pub(crate) fn table(header: &[&str]) -> Table {
     table
 }
 
+/// Shows on a terminal for how long some work has run, if that work has no steps to count.
+#[must_use]
+pub(crate) fn spinner(what: &str) -> ProgressBar {
+    let bar = progress(what, None);
+    if let Ok(style) = ProgressStyle::with_template("{msg} {spinner} {elapsed_precise}") {
+        bar.set_style(style);
+    }
+    bar.enable_steady_tick(Duration::from_millis(250));
+    bar
+}
+
 /// A progress bar on stderr, which is hidden unless stderr is a terminal. `steps` is `None` if the total is unknown.
 #[must_use]
 pub(crate) fn progress(what: &str, steps: Option<u64>) -> ProgressBar {

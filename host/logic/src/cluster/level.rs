@@ -20,8 +20,19 @@ use alloc::format;
 /// - 4: [`PURGE_LEVEL`].
 /// - 5: [`LINEARIZABLE_LEVEL`].
 /// - 6: [`BACKUP_LEVEL`]; [`OWN_ACCOUNT_LEVEL`]; [`LOAD_LEVEL`].
-/// - 7: [`ATTEMPTS_LEVEL`]; [`BACKUP_FORMAT_2_LEVEL`]; [`BACKUP_DETAILS_LEVEL`]; [`UNDO_LEVEL`].
+/// - 7: [`ATTEMPTS_LEVEL`]; [`BACKUP_FORMAT_2_LEVEL`]; [`BACKUP_DETAILS_LEVEL`]; [`UNDO_LEVEL`];
+///   [`LARGE_PLUGINS_LEVEL`]; [`MEANING_LEVEL`]; [`PLUGIN_LOGS_LEVEL`].
 pub const LEVEL: u32 = 7;
+
+/// From this feature level on, a plugin may have more than 4 MiB.
+pub const LARGE_PLUGINS_LEVEL: u32 = 7;
+
+/// From this feature level on, a data type may export `meaning`. An older node would compare its states by bytes, and
+/// put it into quarantine.
+pub const MEANING_LEVEL: u32 = 7;
+
+/// From this feature level on, nodes answer `Peer.PluginLog`. An older node would count the call as a malformed input.
+pub const PLUGIN_LOGS_LEVEL: u32 = 7;
 
 /// From this feature level on, a linearizable key records which of its writes were take-overs or retries.
 pub const ATTEMPTS_LEVEL: u32 = 7;

@@ -23,6 +23,8 @@ use serde::{Deserialize, Serialize};
 
 /// Maximum number of installed plugins. Every member stores each of them.
 pub const PLUGINS_MAX: usize = 64;
+/// Maximum size of all installed plugins together. It needs no level: [`PLUGINS_MAX`] plugins of older releases fit.
+const ALL_BYTES_MAX: u64 = 256 << 20;
 /// Maximum length of the reason for a quarantine, in bytes.
 pub const REASON_BYTES_MAX: usize = 1_024;
 /// An installed plugin.
@@ -86,6 +88,23 @@ impl State {
         uses.map(|keyspace| keyspace.name.clone()).collect()
     }
 
+    /// Checks that the cluster can take one more plugin, which has `bytes` bytes.
+    ///
+    /// # Errors
+    /// If the plugins would be too many, or too large together.
+    pub fn check_room_for_plugin(&self, bytes: u64) -> Result<(), Refusal> {
+        let used = self.plugins.values().map(|plugin| plugin.bytes).fold(0, u64::saturating_add);
+        let problem = if self.plugins.len() >= PLUGINS_MAX {
+            format!("the cluster has {PLUGINS_MAX} plugins, which is the limit")
+        } else if used.saturating_add(bytes) > ALL_BYTES_MAX {
+            let max = ALL_BYTES_MAX >> 20;
+            format!("this plugin has {bytes} bytes and the installed ones {used}, but all together may have {max} MiB")
+        } else {
+            return Ok(());
+        };
+        Err(Refusal::Invalid(format!("{problem}. Remove one that no keyspace uses: `mks plugin remove`")))
+    }
+
     pub(super) fn install_plugin(
         &mut self,
         hash: ResolverHash,
@@ -123,12 +142,7 @@ impl State {
         if let Some((other, known)) = self.plugins.iter().find(|(_, p)| p.name == name && p.version == version) {
             return Err(Refusal::PluginExists { plugin: known.full_name(), hash: *other });
         }
-        if self.plugins.len() >= PLUGINS_MAX {
-            return Err(Refusal::Invalid(format!(
-                "the cluster has {PLUGINS_MAX} plugins, which is the limit. Remove one that no keyspace uses: `mks \
-                 plugin remove`"
-            )));
-        }
+        self.check_room_for_plugin(bytes)?;
         let plugin = Plugin {
             name: name.to_string(),
             version: version.to_string(),

@@ -314,9 +314,8 @@ impl BootedNode {
         let (event_loop_stop, event_loop_stopped) = watch::channel(false);
         let ended = match self.cluster_known().await {
             Ok(Some(state)) => match self.digests(&state, &handle.lifecycle).await {
-                Ok(Some((digests, unverified))) => {
+                Ok(Some((digests, unverified))) if self.load_plugins(&state).await? => {
                     self.config.overruled_by(&state).iter().for_each(|warning| tracing::warn!("{warning}"));
-                    self.load_plugins(&state).await?;
                     let source = Arc::new(PeerWire::new(self.basics.trust.clone()));
                     let log = Arc::clone(&self.log) as Arc<dyn EpochLog>;
                     let pause = Duration::from_millis(self.config.limits.plugin_pause_ms);
@@ -336,7 +335,7 @@ impl BootedNode {
                     let _ = event_loop_started.send(true);
                     self.until_stopped(loop_task, front, event_loop_stop).await
                 }
-                Ok(None) => Ok(()),
+                Ok(_) => Ok(()),
                 Err(error) => Err(error),
             },
             Ok(None) => Ok(()),
@@ -349,12 +348,15 @@ impl BootedNode {
         ended
     }
 
-    /// Loads the plugins on disk, so that they can be called before the first request arrives.
-    async fn load_plugins(&self, state: &Arc<State>) -> anyhow::Result<()> {
-        let plugins = Arc::clone(&self.basics.plugins);
-        let state = Arc::clone(state);
-        let loaded = tokio::task::spawn_blocking(move || plugins.load(&state));
-        loaded.await.context("the thread that loads plugins panicked")
+    /// Loads the plugins on disk, so that they can be called before the first request arrives. Returns false if the
+    /// node stops meanwhile.
+    async fn load_plugins(&self, state: &Arc<State>) -> anyhow::Result<bool> {
+        self.basics.lifecycle.has_digests.store(true, Ordering::Relaxed);
+        let mut stopped = self.stopped.clone();
+        tokio::select! {
+            loaded = self.basics.plugins.load(Arc::clone(state)) => loaded.map(|()| true).context("can't load the plugins"),
+            _ = stopped.wait_for(|stop| *stop) => Ok(false),
+        }
     }
 
     /// Waits until the cluster state has a cluster id. `None` if the node stops before that.
@@ -415,6 +417,7 @@ impl BootedNode {
                 .context("can't start the disk threads")?,
             digests,
             shadows: Arc::clone(self.basics.plugins.shadows()),
+            plugin_logs: Arc::clone(self.basics.plugins.logs()),
             links: LinkParts {
                 trust: self.basics.trust.clone(),
                 metrics: Arc::clone(&self.basics.metrics),

@@ -9,7 +9,7 @@ use crate::os::lifecycle::{Lifecycle, Opened};
 use crate::os::priority;
 use anyhow::Context as _;
 use mks_logic::model::id::NodeId;
-use mks_sandbox::{Sandbox, SandboxOptions, ValueAdapter, ValueAdapterCounters};
+use mks_sandbox::{PluginCounters, Sandbox, SandboxOptions, ValueAdapter, ValueAdapterCounters};
 use mks_store::{Engine, OpenError, SwapProgress};
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -178,6 +178,16 @@ fn samples(sandbox: &Sandbox, plugins: &Plugins) -> Vec<Sample> {
     ]);
     for (name, calls) in counters.adapter_calls {
         samples.push(sample("adapter_calls", "Calls of storage adapters", vec![("adapter", name)], calls));
+    }
+    for PluginCounters { name, hash, calls } in counters.plugins {
+        let labels = || vec![("plugin", name.clone()), ("hash", format!("{hash:?}"))];
+        let cpu = sample("plugin_cpu_seconds", "CPU time in calls of a resolver or data type, seconds", labels(), 0);
+        samples.extend([
+            sample("plugin_calls", "Calls of a resolver or data type", labels(), calls.calls),
+            sample("plugin_refusals", "Calls whose input a data type refused", labels(), calls.refusals),
+            sample("plugin_failures", "Failed calls of a resolver or data type", labels(), calls.failures),
+            Sample { value: calls.cpu.as_secs_f64(), ..cpu },
+        ]);
     }
     for resolver in counters.resolvers {
         let labels = || vec![("resolver", resolver.name.clone()), ("hash", format!("{:?}", resolver.hash))];

@@ -39,6 +39,7 @@ codes! {
     NoCluster = "NO_CLUSTER", Critical, Node;
     Forming = "FORMING", Critical, Cluster;
     DigestsLoading = "DIGESTS_LOADING", Act, Node;
+    PluginsLoading = "PLUGINS_LOADING", Act, Node;
     NotAdmitted = "NOT_ADMITTED", Critical, Node;
     ClockUnchecked = "CLOCK_UNCHECKED", Critical, Node;
     ClockWrong = "CLOCK_WRONG", Critical, Node;

@@ -16,6 +16,11 @@ pub(super) const RESTORE_PATHS: [&str; 2] = ["/mks.v1.Backup/Load", "/mks.v1.Bac
 /// The size limit of these calls: the largest record of a backup fits.
 pub const RESTORE_BYTES_MAX: usize = (64 << 20) + MESSAGE_OVERHEAD_BYTES;
 
+/// The call that uploads a plugin.
+pub(super) const INSTALL_PATH: &str = "/mks.v1.Admin/InstallPlugin";
+/// The timeout of an upload, which is answered when the node has compiled the plugin and those before it.
+pub const INSTALL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+
 /// The limits of one gRPC call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CallLimits {

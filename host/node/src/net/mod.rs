@@ -16,7 +16,7 @@ mod serve;
 
 pub(crate) use budget::BudgetShare;
 pub use budget::BufferBudget;
-pub use call_limits::{CallLimits, RESTORE_BYTES_MAX};
+pub use call_limits::{CallLimits, INSTALL_TIMEOUT, RESTORE_BYTES_MAX};
 pub(crate) use files::{explain_full, files_max};
 pub(crate) use outgoing::Outgoing;
 pub(crate) use oversize::OversizedMessages;

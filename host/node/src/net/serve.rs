@@ -2,7 +2,7 @@
 
 use super::authority::AuthorityFilter;
 use super::budget::{BufferBudget, MeteredBody};
-use super::call_limits::{CallLimits, RESTORE_BYTES_MAX, RESTORE_PATHS};
+use super::call_limits::{CallLimits, INSTALL_PATH, INSTALL_TIMEOUT, RESTORE_BYTES_MAX, RESTORE_PATHS};
 use super::cork::CorkedStream;
 use super::outgoing::Outgoing;
 use super::oversize::{OversizedMessages, SizeLimitedBody};
@@ -197,14 +197,14 @@ impl Server {
         if let Some(refused) = &refused {
             request.extensions_mut().insert(Arc::clone(refused));
         }
+        let timeout = if request.uri().path() == INSTALL_PATH { INSTALL_TIMEOUT } else { self.limits.answer_timeout };
         let has_stored_records = RESTORE_PATHS.contains(&request.uri().path());
         let bytes_max = if has_stored_records { RESTORE_BYTES_MAX } else { self.limits.message_bytes_max };
         let request = request.map(|body| {
             let body = SizeLimitedBody::new(body, bytes_max, refused);
             Body::new(MeteredBody::new(body, Arc::clone(&self.budget), self.timeouts.message))
         });
-        let Ok(Ok(response)) = tokio::time::timeout(self.limits.answer_timeout, self.services.call(request)).await
-        else {
+        let Ok(Ok(response)) = tokio::time::timeout(timeout, self.services.call(request)).await else {
             return Status::deadline_exceeded("no answer in time: the request arrived too slowly, or takes too long")
                 .into_http();
         };

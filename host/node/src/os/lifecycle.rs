@@ -26,6 +26,8 @@ pub struct Lifecycle {
     pub copying: ArcSwapOption<String>,
     /// The number of records read so far to compute the anti-entropy digests at startup.
     pub digested: AtomicU64,
+    /// Whether the digests are loaded. The node then loads its plugins.
+    pub has_digests: AtomicBool,
     /// Whether this node is leaving the cluster and has transferred all its data to other nodes. The node then reports
     /// that it is not ready, and exits after a delay that lets load balancers notice.
     pub has_handed_over: AtomicBool,

@@ -9,7 +9,7 @@
 //! timer to fill a batch.
 
 use crate::cluster::gossip::{AddressBook, GossipReceiver, GossipSender};
-use crate::cluster::plugins::Shadows;
+use crate::cluster::plugins::{Logs, Shadows};
 use crate::observe::metrics::Metrics;
 use crate::observe::trace::{Parent, Steps, Tracer};
 use crate::runtime::disk::{Disk, SharedDigests};
@@ -85,6 +85,7 @@ pub struct EventLoopParts {
     /// Runs shadow plugins on real conflicts, so that operators can compare them with the active plugins. The
     /// event loop updates the list of shadows from each new cluster state.
     pub shadows: Arc<Shadows>,
+    pub plugin_logs: Arc<Logs>,
     /// The dependencies that all outgoing peer streams share. The event loop reads the node's clock from here too.
     pub links: LinkParts,
     pub metrics: Arc<Metrics>,
@@ -413,6 +414,7 @@ impl EventLoop {
             }
         }
         self.parts.digests.learn(state.all_copies_max());
+        self.parts.plugin_logs.update(&state);
         self.parts.shadows.update(&state);
         self.change = state.change.as_ref().map(|change| match self.change {
             Some(known) if known.id == change.id => known,

@@ -110,6 +110,7 @@ pub static METHODS: &[Method] = &[
     method("/mks.v1.Admin/Moves", Cluster(Observe)),
     method("/mks.v1.Admin/Epochs", Cluster(Observe)),
     method("/mks.v1.Admin/ListPlugins", Cluster(Observe)),
+    method("/mks.v1.Admin/PluginLogs", Cluster(Observe)),
     method("/mks.v1.Admin/PlanChange", Cluster(Operate)),
     change("/mks.v1.Admin/ChangeMembers", Cluster(Operate)),
     change("/mks.v1.Admin/Repair", Cluster(Operate)),

@@ -21,6 +21,7 @@ pub(crate) struct Action(&'static str, Right);
 
 impl Action {
     pub(crate) const LOCATE: Self = Self("locate", Right::Read);
+    pub(crate) const READ_LOGS: Self = Self("logs", Right::Read);
     pub(crate) const CONFIGURE: Self = Self("configure", Right::Admin);
 }
 

@@ -2,6 +2,7 @@
 
 use crate::cluster::epoch_log::{EpochLog, ProposeError};
 use crate::cluster::plugins::Plugins;
+use crate::format::fault::{Fault, Reason};
 use crate::format::token::{TokenSigner, Tokens};
 use crate::net::BufferBudget;
 use crate::observe::metrics::Metrics;
@@ -24,7 +25,7 @@ use mks_logic::port::{ResolverHash, Role, StoreStats};
 use mks_logic::protocol::answer::Reply;
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::request::Request;
-use mks_proto::v1::{LoadReport, LoadReportRequest, NodeReport};
+use mks_proto::v1::{LoadReport, LoadReportRequest, NodeReport, PluginLogReport};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -41,6 +42,13 @@ pub trait Reports: Send + Sync {
 
     /// Fetches the load of the node whose peer port is at `address`. On failure, returns a human-readable reason.
     fn load<'a>(&'a self, address: &'a str, request: LoadReportRequest) -> BoxFuture<'a, Result<LoadReport, String>>;
+
+    /// Fetches the log of a plugin from the node at `address`. On failure, returns a human-readable reason.
+    fn plugin_log<'a>(
+        &'a self,
+        address: &'a str,
+        plugin: ResolverHash,
+    ) -> BoxFuture<'a, Result<PluginLogReport, String>>;
 }
 
 /// Settings that describe how this node is installed. Warnings use them to suggest commands to the operator.
@@ -120,6 +128,28 @@ impl Handle {
     #[must_use]
     pub fn signer(&self, request: &Request) -> TokenSigner {
         TokenSigner::of(&self.tokens, &self.state.load(), request)
+    }
+
+    /// Rejects a change until all members support the `feature` of this `level`. A member on an older release could not
+    /// decode the epoch log entry of the change, or would reject it.
+    pub(crate) fn check_level(&self, state: &State, level: u32, feature: &str) -> Result<(), Fault> {
+        if let Some((joined, expected)) = state.forming() {
+            return Err(OpError::Forming { joined, expected }.into());
+        }
+        if state.level >= level {
+            return Ok(());
+        }
+        let view = self.view.load();
+        let behind = view.peers.iter().filter(|peer| !peer.linked || peer.level < Some(level));
+        let behind: Vec<_> =
+            behind.filter(|peer| state.has_living(peer.node)).map(|peer| peer.node.to_string()).collect();
+        let remedy = if behind.is_empty() {
+            "The cluster has not confirmed that yet; try again in some seconds".to_owned()
+        } else {
+            format!("Upgrade or reconnect {}, then try again", behind.join(", "))
+        };
+        let message = format!("nothing was changed, because all members must run a release {feature}. {remedy}");
+        Err(Fault::new(Reason::NotUpgraded, message))
     }
 
     /// Commits an entry to the epoch log, and waits until the event loop has the resulting epoch. So the caller's next

@@ -15,14 +15,15 @@ fn error_of(status: &Status) -> (Code, String, String) {
 async fn truncated_oversized_or_invalid_uploads_are_refused_and_leave_no_file() {
     let node = FakeNode::start().await;
     let mut admin = node.admin().await;
-    let piece = |total_bytes, piece: &'static [u8]| InstallPluginRequest { total_bytes, piece: piece.into() };
+    let piece =
+        |total_bytes, piece: &'static [u8]| InstallPluginRequest { restored: false, total_bytes, piece: piece.into() };
     let uploads = [
         (vec![], Code::InvalidArgument, "is empty"),
         (vec![piece(0, b"")], Code::InvalidArgument, "is empty"),
         (vec![piece(8, b"half")], Code::InvalidArgument, "ended after 4 of 8 bytes"),
         (vec![piece(4, b"four"), piece(4, b"and more")], Code::InvalidArgument, "ended after 12 of 4 bytes"),
-        (vec![piece(200 << 20, b"begin")], Code::ResourceExhausted, "209715200 bytes, the limit is 4194304"),
-        (vec![piece(u64::MAX, b"begin")], Code::ResourceExhausted, "the limit is 4194304"),
+        (vec![piece(200 << 20, b"begin")], Code::ResourceExhausted, "209715200 bytes, the limit is 33554432"),
+        (vec![piece(u64::MAX, b"begin")], Code::ResourceExhausted, "the limit is 33554432"),
         (vec![piece(6, b"a text")], Code::InvalidArgument, "no valid WebAssembly component"),
     ];
     for (pieces, code, why) in uploads {
@@ -51,9 +52,22 @@ async fn an_unknown_plugin_is_refused_with_a_hint_to_install_it() {
 }
 
 #[tokio::test]
+async fn more_than_4_mib_need_level_7() {
+    let node = FakeNode::start().await;
+    for (level, extra, reason) in [(6, 0, "BAD_PLUGIN"), (6, 1, "NOT_UPGRADED"), (7, 1, "BAD_PLUGIN")] {
+        node.log.edit(|state| state.level = level);
+        let piece = vec![0; (4 << 20) + extra];
+        let upload =
+            InstallPluginRequest { total_bytes: piece.len() as u64, piece: piece.into(), ..Default::default() };
+        let refused = node.admin().await.install_plugin(tokio_stream::iter([upload])).await.unwrap_err();
+        assert_eq!(error_of(&refused).1, reason, "{refused:?}");
+    }
+}
+
+#[tokio::test]
 async fn nothing_is_installed_while_the_cluster_forms() {
     let node = FakeNode::start_forming().await;
-    let piece = InstallPluginRequest { total_bytes: 4, piece: b"four".as_slice().into() };
+    let piece = InstallPluginRequest { restored: false, total_bytes: 4, piece: b"four".as_slice().into() };
     let refused = node.admin().await.install_plugin(tokio_stream::iter([piece])).await.unwrap_err();
     assert_eq!(error_of(&refused).1, "FORMING");
 }

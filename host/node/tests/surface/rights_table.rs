@@ -35,7 +35,7 @@ const TABLE: [(&str, &str); 29] = [
     ("---OA", "Admin/Diagnose, GET /v1/admin/diagnosis"),
     ("---OA", "Admin/History, GET /v1/admin/history"),
     ("-RWOA", "Admin/Traffic, GET /v1/admin/traffic, Admin/Identity, GET /v1/admin/identity"),
-    ("---OA", "Admin/ListConflicts, GET /v1/admin/conflicts"),
+    ("---OA", "Admin/ListConflicts, GET /v1/admin/conflicts, Admin/PluginLogs"),
     ("---OA", "GET /v1/admin/moves, GET /v1/admin/epochs, GET /v1/admin/plugins"),
     ("---OA", "Admin/PlanChange, Admin/ChangeMembers, Admin/Repair, Admin/Scrub, Admin/Compact"),
     ("----A", "Admin/CreateKeyspace, Admin/AlterKeyspace, Admin/PlanKeyspace, Admin/DropKeyspace"),

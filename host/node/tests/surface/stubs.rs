@@ -6,9 +6,10 @@ use mks::format::warning::Code;
 use mks::service::handle::Reports;
 use mks_logic::model::id::NodeId;
 use mks_logic::port::{
-    self, Batch, DiskSpace, Durability, ShadowState, ShadowStats, Store, StoreError, StoreStats, Table, Visit,
+    self, Batch, DiskSpace, Durability, ResolverHash, ShadowState, ShadowStats, Store, StoreError, StoreStats, Table,
+    Visit,
 };
-use mks_proto::v1::{LoadReport, LoadReportRequest, NodeReport};
+use mks_proto::v1::{LoadReport, LoadReportRequest, NodeReport, PluginLogReport};
 
 pub(crate) const RESERVE_BYTES: u64 = 100;
 
@@ -21,6 +22,10 @@ impl Reports for OtherNodes {
             vec![Code::DiskFull.warn_on(NodeId(2), "full", "df"), Code::Moving.warn("outdated", "mks moves")];
         let report = NodeReport { node: 2, ready: true, warnings, ..NodeReport::default() };
         ready(if address.starts_with("10.0.0.2:") { Ok(report) } else { Err("connection refused".into()) }).boxed()
+    }
+
+    fn plugin_log<'a>(&'a self, _: &'a str, _: ResolverHash) -> BoxFuture<'a, Result<PluginLogReport, String>> {
+        ready(Err("connection refused".into())).boxed()
     }
 
     fn load<'a>(&'a self, _: &'a str, _: LoadReportRequest) -> BoxFuture<'a, Result<LoadReport, String>> {

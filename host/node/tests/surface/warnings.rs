@@ -124,7 +124,7 @@ async fn of_disks_and_plugins(seen: &mut Seen) {
         state.plugins.insert(ResolverHash(blake3::hash(old_javascript).into()), plugin.clone());
         state.plugins.insert(ResolverHash([9; 32]), Plugin { quarantine, ..plugin });
     });
-    plugins.load(&node.handle.state.load());
+    plugins.load(node.handle.state.load_full()).await.unwrap();
     let key = Key { keyspace: KeyspaceId(1), partition_key: "k".into(), sort_key: "".into() };
     edit_view(&node, |view| (view.sync.drifting, view.disputed) = (1, vec![key]));
     let codes =

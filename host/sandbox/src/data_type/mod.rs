@@ -14,9 +14,12 @@ mod limits;
 pub use error::DataTypeError;
 pub(crate) use limits::CallLimits;
 
+use crate::counters::CallCounters;
 use crate::error::SandboxError;
 use crate::loader::{Interface, Loader, check_info};
+use crate::runtime::activity::Activity;
 use crate::runtime::bindings::datatype::{crdt, crdt_delta};
+use crate::runtime::bindings::meanings::meaning;
 use crate::runtime::circuit_breaker::{CircuitBreaker, FailureOrigin, SMALL_INPUT_BYTES};
 use crate::runtime::engine::{CallError, Deadline, HostState, SharedEngine, shorten};
 use bytes::Bytes;
@@ -25,7 +28,7 @@ use limits::{Usage, needs_trial_merge};
 use mks_logic::model::id::{Dot, NodeId};
 use mks_logic::model::time::Hlc;
 use mks_logic::port::{NewState, ResolverHash, TypeError};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::Arc;
 use std::time::Instant;
 use wasmtime::Store;
 use wasmtime::component::{InstancePre, Linker};
@@ -34,6 +37,8 @@ use wasmtime::component::{InstancePre, Linker};
 pub(crate) const INTERFACE: Interface = Interface("my-key-store:datatype/crdt@0.1.0");
 /// The WIT interface of delta CRDTs. Such a plugin computes what a peer is missing from a summary of the peer's state.
 const DELTA: Interface = Interface("my-key-store:datatype/crdt-delta@0.1.0");
+/// The WIT interface of data types whose equal states can have different bytes.
+const MEANING: Interface = Interface("my-key-store:meaning/meaning@0.1.0");
 /// The maximum number of CRDT states that one call of a plugin's `merge` function receives.
 pub const STATES_MAX: usize = 64;
 /// The most bytes of CRDT state to merge in one plugin call, because a plugin frees memory only when a call ends. Above
@@ -55,15 +60,6 @@ pub struct Effect {
     pub reply: Option<Vec<u8>>,
 }
 
-/// Counters of the calls into a CRDT plugin since the plugin was loaded.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct DataTypeCounters {
-    /// The total number of calls into the plugin.
-    pub calls: u64,
-    /// Calls that trapped, timed out or exceeded a resource limit.
-    pub failures: u64,
-}
-
 /// A loaded data type plugin.
 pub struct DataType {
     hash: ResolverHash,
@@ -73,13 +69,13 @@ pub struct DataType {
     component: InstancePre<HostState>,
     crdt: crdt::GuestIndices,
     delta: Option<crdt_delta::GuestIndices>,
+    meaning: Option<meaning::GuestIndices>,
     limits: CallLimits,
     /// Whether the plugin is built into some node's binary. Such a plugin is never suspended: it was tested with its
     /// release, and operators can't remove it.
     pub(crate) builtin: bool,
     pub(crate) circuit_breaker: CircuitBreaker,
-    calls: AtomicU64,
-    failures: AtomicU64,
+    pub(crate) activity: Arc<Activity>,
 }
 
 /// One instance of a data type.
@@ -87,6 +83,7 @@ pub(crate) struct Instance {
     store: Store<HostState>,
     crdt: crdt::Guest,
     delta: Option<crdt_delta::Guest>,
+    meaning: Option<meaning::Guest>,
 }
 
 impl Instance {
@@ -118,11 +115,15 @@ impl DataType {
         let loaded = loader.load(source, bytes, &[])?;
         let whole = &loaded.component;
         let wrong = |interface| move |error: wasmtime::Error| loader.wrong_world(source, whole, interface, &error);
-        let linker: Linker<HostState> = loader.linker();
+        let activity = Arc::default();
+        let linker: Linker<HostState> = loader.linker(Some(&activity));
         let component = linker.instantiate_pre(&loaded.component).map_err(wrong(INTERFACE))?;
         let crdt = crdt::GuestIndices::new(&component).map_err(wrong(INTERFACE))?;
         let has_delta = loader.exports(&loaded.component).iter().any(|export| DELTA.matches(export));
         let delta = has_delta.then(|| crdt_delta::GuestIndices::new(&component)).transpose().map_err(wrong(DELTA))?;
+        let has_meaning = loader.exports(&loaded.component).iter().any(|export| MEANING.is_of_same_name(export));
+        let meaning =
+            has_meaning.then(|| meaning::GuestIndices::new(&component)).transpose().map_err(wrong(MEANING))?;
         let hash = ResolverHash(*loaded.hash.as_bytes());
         let mut data_type = Self {
             hash,
@@ -132,11 +133,11 @@ impl DataType {
             component,
             crdt,
             delta,
+            meaning,
             limits,
             builtin: false,
             circuit_breaker: CircuitBreaker::default(),
-            calls: AtomicU64::new(0),
-            failures: AtomicU64::new(0),
+            activity,
         };
         let failed = |call_error: CallError| call_error.at_load(source);
         let mut instance = data_type.instantiate_within(Deadline::LOADING).map_err(failed)?;
@@ -173,10 +174,16 @@ impl DataType {
         self.delta.is_some()
     }
 
+    /// Whether the law check compares the data type's states by their meaning, instead of byte for byte.
+    #[must_use]
+    pub fn has_meaning(&self) -> bool {
+        self.meaning.is_some()
+    }
+
     /// The counters since the data type was loaded.
     #[must_use]
-    pub fn counters(&self) -> DataTypeCounters {
-        DataTypeCounters { calls: self.calls.load(Relaxed), failures: self.failures.load(Relaxed) }
+    pub fn counters(&self) -> CallCounters {
+        self.activity.counters()
     }
 
     /// Applies a client's operation to a CRDT state. `state` is `None` if the key has no value.
@@ -241,6 +248,7 @@ impl DataType {
         // fault.
         let failed = |error: DataTypeError| match error {
             DataTypeError::NoSpace(reason) => TypeError::NoSpace(reason),
+            DataTypeError::Refused(_) => self.refused_stored(error.to_string()),
             error => TypeError::Failed(error.to_string()),
         };
         let Some((first, mut rest)) = states.split_first() else {
@@ -377,6 +385,12 @@ impl DataType {
         Ok(diff)
     }
 
+    pub(crate) fn meaning_in(&self, instance: &mut Instance, state: &[u8]) -> Result<Vec<u8>, DataTypeError> {
+        self.call(instance, state.len(), |Instance { store, meaning, .. }| {
+            meaning.as_ref().ok_or_else(|| wasmtime::format_err!("it exports no meaning"))?.call_of(store, state)
+        })
+    }
+
     /// Generates a sample operation with the plugin's own generator.
     pub(crate) fn sample_in(&self, instance: &mut Instance, seed: u64) -> Result<Option<Vec<u8>>, DataTypeError> {
         self.call(instance, 0, |Instance { store, crdt, .. }| crdt.call_sample(store, seed).map(Ok))
@@ -393,7 +407,9 @@ impl DataType {
         let exports = self.component.instantiate(&mut store).map_err(explain)?;
         let crdt = self.crdt.load(&mut store, &exports).map_err(explain)?;
         let delta = self.delta.as_ref().map(|delta| delta.load(&mut store, &exports));
-        Ok(Instance { crdt, delta: delta.transpose().map_err(explain)?, store })
+        let meaning = self.meaning.as_ref().map(|meaning| meaning.load(&mut store, &exports));
+        let meaning = meaning.transpose().map_err(explain)?;
+        Ok(Instance { crdt, meaning, delta: delta.transpose().map_err(explain)?, store })
     }
 
     /// Runs `call` in a new plugin instance, and updates the call statistics. `input_bytes` determines the time and
@@ -406,11 +422,12 @@ impl DataType {
         if let Some(reason) = self.circuit_breaker.reason() {
             return Err(DataTypeError::Failed(format!("it is suspended on this node: {reason}")));
         }
-        self.calls.fetch_add(1, Relaxed);
-        let instance = self.instantiate_within(self.limits.budget.deadline(input_bytes)).map_err(DataTypeError::from);
-        let answer = instance.and_then(|mut instance| call(&mut instance));
-        if let Err(DataTypeError::Failed(_)) = &answer {
-            self.failures.fetch_add(1, Relaxed);
+        let deadline = self.limits.budget.deadline(input_bytes);
+        let answer = self.activity.observe(|| call(&mut self.instantiate_within(deadline)?));
+        match &answer {
+            Ok(_) | Err(DataTypeError::NoSpace(_)) => {}
+            Err(DataTypeError::Failed(reason)) => self.activity.record_failure(reason),
+            Err(_) => self.activity.record_refusal(),
         }
         answer
     }
@@ -421,10 +438,16 @@ impl DataType {
         let is_refused = matches!(error, DataTypeError::Refused(_));
         match state.filter(|_| is_refused).map(|state| self.validate(state)) {
             Some(Err(DataTypeError::Refused(reason))) => {
-                TypeError::Failed(format!("it can't read the stored value: {reason}"))
+                self.refused_stored(format!("it can't read the stored value: {reason}"))
             }
             _ => error.into(),
         }
+    }
+
+    /// Records that the plugin has refused a stored state. No client is at fault, so this is a failure.
+    fn refused_stored(&self, reason: String) -> TypeError {
+        self.activity.record_failure(&reason);
+        TypeError::Failed(reason)
     }
 
     /// Reports a failed CRDT update to the circuit breaker that suspends faulty plugins. Failed queries are not

@@ -8,13 +8,16 @@
 //! Native code runs outside the sandbox's checks, so a file is used only if it matches the hash recorded when it was
 //! written. This protects against corruption and swapped files, not against an attacker who can write to the directory.
 //!
-//! The cache is only an optimization: unusable files are deleted and compiled again. Processes that share a cache
-//! serialize their changes with the file `lock`. At worst, they delete each other's files.
+//! The cache is only an optimization: unusable files are deleted and compiled again. The file `lock` keeps
+//! other processes from changing a cache while one verifies it. At worst, they delete each other's files.
+//!
+//! A file can have 100 MB, and a request may wait for the code of a built-in plugin. So no thread reads or writes
+//! native code while it holds a mutex.
 
 use crate::error::SandboxError;
 use merkle_hash::{Algorithm, Encodable, MerkleNode, MerkleTree};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -22,6 +25,8 @@ use std::path::{Path, PathBuf};
 
 /// The maximum number of cached files. When the cache is full, newly compiled code is not stored.
 const FILES_MAX: usize = 256;
+/// The name of the directory with the native code.
+const NATIVE: &str = "native";
 /// The format identifier in the first line of the file `fingerprint`, which lists the hashes of the cached files.
 const FORMAT: &str = "my-key-store plugin cache 1";
 
@@ -46,8 +51,10 @@ pub(crate) struct NativeCodeCache {
     lock_path: PathBuf,
     tag: String,
     /// The expected names and hashes of the files in the cache of compiled plugins. This mutex also serializes changes
-    /// to the cache directory.
+    /// to the file that records them.
     known: Mutex<DirectoryHashes>,
+    /// The names of the files that are being written.
+    writing: Mutex<BTreeSet<String>>,
 }
 
 /// The Merkle root of a directory, and the hash of each file in it by name.
@@ -64,11 +71,12 @@ impl NativeCodeCache {
         let unusable =
             |error: io::Error| SandboxError::Directory { directory: directory.to_owned(), reason: error.to_string() };
         let cache = Self {
-            native: directory.join("native"),
+            native: directory.join(NATIVE),
             record: directory.join("fingerprint"),
             lock_path: directory.join("lock"),
             tag,
             known: Mutex::default(),
+            writing: Mutex::default(),
         };
         let state = cache.check().map_err(unusable)?;
         if let CacheState::Repaired { removed } = &state {
@@ -81,13 +89,12 @@ impl NativeCodeCache {
     pub(crate) fn find(&self, component: &blake3::Hash) -> Option<PathBuf> {
         let name = self.name(component);
         let path = self.native.join(&name);
-        let mut known = self.known.lock();
-        let recorded = known.files.get(&name)?.clone();
+        let recorded = self.known.lock().files.get(&name)?.clone();
         match DirectoryHashes::hash(&path) {
             Ok(found) if found == recorded => Some(path),
             _ => {
                 tracing::warn!(file = %path.display(), "native code of a plugin is damaged; compiling again");
-                self.evict(&mut known, &name);
+                self.remove(component);
                 None
             }
         }
@@ -96,36 +103,34 @@ impl NativeCodeCache {
     /// Removes a component's native code. Does nothing if the component is not cached.
     pub(crate) fn remove(&self, component: &blake3::Hash) {
         let name = self.name(component);
-        let mut known = self.known.lock();
-        if known.files.contains_key(&name) {
-            self.evict(&mut known, &name);
+        if self.known.lock().files.remove(&name).is_none() {
+            return;
+        }
+        if let Err(error) = self.change(|| fs::remove_file(self.native.join(&name))) {
+            tracing::warn!(name, %error, "native code of a plugin can't be removed; it is not used");
         }
     }
 
     /// Stores a component's native code. A failure is only logged, because it costs just a compilation at the next
     /// start.
     pub(crate) fn insert(&self, component: &blake3::Hash, code: &[u8]) {
-        let mut known = self.known.lock();
-        if known.files.len() >= FILES_MAX {
-            tracing::warn!(
-                files = known.files.len(),
-                "the plugin cache is full; this component is compiled at each start"
-            );
+        let files = self.known.lock().files.len();
+        if files >= FILES_MAX {
+            tracing::warn!(files, "the plugin cache is full; this component is compiled at each start");
             return;
         }
         let name = self.name(component);
+        if !self.writing.lock().insert(name.clone()) {
+            return;
+        }
         let path = self.native.join(&name);
-        let dir_lock = self.lock_directory();
-        let kept = dir_lock.and_then(|_dir_lock| {
+        let kept = self.change(|| {
             write_atomic(&path, code)?;
-            let mut tree = DirectoryHashes::of(&self.native)?;
-            // Record only the new file's hash. Saving the current hashes of the other files could hide their
-            // corruption.
-            let hash = tree.files.remove(&name).ok_or_else(|| io::Error::other("the file is gone"))?;
-            known.files.insert(name, hash);
-            known.root = tree.root;
-            write_atomic(&self.record, known.to_text().as_bytes())
+            let hash = DirectoryHashes::hash(&path)?;
+            self.known.lock().files.insert(name.clone(), hash);
+            Ok(())
         });
+        self.writing.lock().remove(&name);
         if let Err(error) = kept {
             let what = "can't store the native code of a plugin; the next start compiles again";
             tracing::warn!(file = %path.display(), %error, "{what}");
@@ -136,29 +141,26 @@ impl NativeCodeCache {
         format!("{}-{}.cwasm", component.to_hex(), self.tag)
     }
 
-    /// Takes the file lock, which keeps other processes from changing the directory until the returned file is dropped.
-    fn lock_directory(&self) -> io::Result<File> {
-        let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&self.lock_path)?;
-        file.lock().map(|()| file)
+    fn lock_file(&self) -> io::Result<File> {
+        OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(&self.lock_path)
     }
 
-    fn evict(&self, known: &mut DirectoryHashes, name: &str) {
-        known.files.remove(name);
-        let gone = self.lock_directory().and_then(|_dir_lock| {
-            fs::remove_file(self.native.join(name))?;
-            known.root = DirectoryHashes::of(&self.native)?.root;
-            write_atomic(&self.record, known.to_text().as_bytes())
-        });
-        if let Err(error) = gone {
-            tracing::warn!(name, %error, "native code of a plugin can't be removed; it is not used");
-        }
+    /// Adds or removes a file with `change`, and then records the known hashes.
+    fn change(&self, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let lock = self.lock_file()?;
+        lock.lock_shared()?;
+        change()?;
+        let mut known = self.known.lock();
+        known.update_root();
+        write_atomic(&self.record, known.to_text().as_bytes())
     }
 
     /// Deletes cached files that are unknown, corrupt or compiled with other settings, and records the hashes of the
     /// rest.
     fn check(&self) -> io::Result<CacheState> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.native)?;
-        let _dir_lock = self.lock_directory()?;
+        let lock = self.lock_file()?;
+        lock.lock()?;
         let text = match fs::read_to_string(&self.record) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => DirectoryHashes::of(Path::new(""))?.to_text(),
@@ -180,7 +182,9 @@ impl NativeCodeCache {
                 fs::remove_file(self.native.join(name))?;
             }
         }
-        let tree = DirectoryHashes::of(&self.native)?;
+        let mut tree = found;
+        tree.files.retain(|name, _| self.native.join(name).exists());
+        tree.update_root();
         let record = tree.to_text();
         // Save the file hashes if they have changed. Only log a failure, because a full disk must not keep the node
         // from starting.
@@ -224,9 +228,9 @@ pub(crate) fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
         _ => {}
     }
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&temporary, path)
+    let written = file.write_all(bytes).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&temporary, path));
+    // On a full disk, a partial file would keep the last free space.
+    written.inspect_err(|_| drop(fs::remove_file(&temporary)))
 }
 
 impl DirectoryHashes {
@@ -242,6 +246,17 @@ impl DirectoryHashes {
             root: root.item.hash.to_hex_string(),
             files: files.map(|file| (file.item.path.relative.to_string(), file.item.hash.to_hex_string())).collect(),
         })
+    }
+
+    /// Computes the root of the directory [`NATIVE`] from the hashes of its files, without reading them.
+    fn update_root(&mut self) {
+        let leaves: Vec<_> = self.files.values().filter_map(|hash| blake3::Hash::from_hex(hash).ok()).collect();
+        let leaves: Vec<&[u8]> = leaves.iter().map(|hash| &hash.as_bytes()[..]).collect();
+        let root = match Algorithm::Blake3.compute_merkle_hash(&leaves) {
+            Some(content) => Algorithm::Blake3.compute_hash_from_slices(NATIVE.as_bytes(), &content),
+            None => Algorithm::Blake3.compute_hash(b""),
+        };
+        self.root = root.to_hex_string();
     }
 
     /// Computes one file's leaf hash in the directory's Merkle tree, without reading the other files.

@@ -7,9 +7,11 @@ pub(crate) mod javascript;
 
 use crate::error::SandboxError;
 use crate::options::SandboxOptions;
+use crate::runtime::activity::Activity;
 use crate::runtime::engine::{SharedEngine, shorten};
 use cache::{CacheState, NativeCodeCache};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use wasmtime::component::types::{ComponentInstance, ComponentItem};
 use wasmtime::component::{Component, Linker};
@@ -155,11 +157,11 @@ impl Loader {
     }
 
     /// Creates a linker with only the debug `print` import. Callers add the other imports that their plugin kind may
-    /// use.
-    pub(crate) fn linker<T: 'static>(&self) -> Linker<T> {
+    /// use. Prints go to the log of `activity`.
+    pub(crate) fn linker<T: 'static>(&self, activity: Option<&Arc<Activity>>) -> Linker<T> {
         let mut linker = Linker::new(self.engine.inner());
         // Ignore the result: adding an import fails only for a duplicate name, and the linker is still empty.
-        drop(debug_output::link(&mut linker));
+        drop(debug_output::link(&mut linker, activity.cloned()));
         linker
     }
 
@@ -246,8 +248,8 @@ impl Loader {
 /// Returns advice for the plugin author on how to remove a forbidden import.
 fn import_advice(import: &str) -> &'static str {
     if import.starts_with("wasi:") {
-        "build Rust for wasm32-unknown-unknown instead of wasm32-wasip1 or -wasip2; stub WASI out in other languages \
-         (`mks plugin new --lang` shows how)"
+        "compile a core module for wasm32-wasip1 or wasm32-unknown-unknown, and give it to `mks plugin build`, which \
+         puts WASI into the component"
     } else if import.starts_with(OWN_PACKAGES) {
         "build it against the contract of this release, where this kind of plugin has no such import"
     } else {

@@ -8,6 +8,8 @@ pub use output::Outcome;
 use crate::counters::ResolverCounters;
 use crate::error::SandboxError;
 use crate::loader::{Interface, Loader, check_info};
+use crate::options::SMALL_COMPONENT_BYTES_MAX;
+use crate::runtime::activity::Activity;
 use crate::runtime::bindings::resolver::resolve::{self, Columns as Batch};
 use crate::runtime::bindings::resolver::{settle, siblings};
 use crate::runtime::budget::CallBudget;
@@ -18,6 +20,7 @@ use crossbeam_queue::ArrayQueue;
 use mks_logic::index::digest::key_hash;
 use mks_logic::port::{Columns, ResolveError, ResolverHash, Verdict};
 use output::{validate_answers, validate_verdict};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 use wasmtime::Store;
@@ -77,6 +80,7 @@ pub struct Resolver {
     /// release, and operators can't remove it.
     pub(crate) builtin: bool,
     pub(crate) circuit_breaker: CircuitBreaker,
+    pub(crate) activity: Arc<Activity>,
     calls: AtomicU64,
     conflicts: AtomicU64,
     failures: AtomicU64,
@@ -126,12 +130,17 @@ impl Resolver {
         let loaded = loader.load(source, bytes, &[SIBLINGS])?;
         let whole = &loaded.component;
         let wrong = |interface| move |error: wasmtime::Error| loader.wrong_world(source, whole, interface, &error);
-        let mut linker: Linker<HostState> = loader.linker();
+        let activity = Arc::default();
+        let mut linker: Linker<HostState> = loader.linker(Some(&activity));
         siblings::add_to_linker::<HostState, HasSelf<HostState>>(&mut linker, |state| state)
             .map_err(wrong(SIBLINGS))?;
         let component = linker.instantiate_pre(&loaded.component).map_err(wrong(INTERFACE))?;
         let resolve = resolve::GuestIndices::new(&component).map_err(wrong(INTERFACE))?;
         let sees_values = loader.exports(&loaded.component).iter().any(|export| SETTLE.matches(export));
+        if !sees_values && bytes.len() > SMALL_COMPONENT_BYTES_MAX {
+            let bytes_max = SMALL_COMPONENT_BYTES_MAX;
+            return Err(SandboxError::ResolverTooLarge { component: source.to_owned(), bytes: bytes.len(), bytes_max });
+        }
         let settle = sees_values.then(|| settle::GuestIndices::new(&component)).transpose().map_err(wrong(SETTLE))?;
         let mut resolver = Self {
             hash: ResolverHash(*loaded.hash.as_bytes()),
@@ -150,6 +159,7 @@ impl Resolver {
             warm: (reuse == InstanceReuse::Warm).then(|| ArrayQueue::new(WARM_MAX)),
             builtin: reuse == InstanceReuse::Warm,
             circuit_breaker: CircuitBreaker::default(),
+            activity,
             calls: AtomicU64::new(0),
             conflicts: AtomicU64::new(0),
             failures: AtomicU64::new(0),
@@ -216,13 +226,16 @@ impl Resolver {
     }
 
     /// Calls the resolver on a batch of conflicts, passing only the metadata of the versions. The call is not counted
-    /// in the statistics, and is not reported to the circuit breaker.
+    /// in `counters`, and is not reported to the circuit breaker.
     pub(crate) fn resolve_uncounted(&self, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
         let verdict = |answer| match answer {
             MetadataAnswer::Verdict(verdict) => verdict,
             MetadataAnswer::AskByValue => Verdict::KeepAll,
         };
-        Ok(self.by_metadata(conflicts)?.into_iter().map(verdict).collect())
+        let call = || self.by_metadata(conflicts);
+        let answers =
+            if self.warm.is_some() { self.activity.observe_sampled(call) } else { self.activity.observe(call) };
+        Ok(answers.inspect_err(|error| self.log_failure(error))?.into_iter().map(verdict).collect())
     }
 
     /// Resolves one conflict from the values of its siblings.
@@ -239,12 +252,18 @@ impl Resolver {
         outcome
     }
 
-    /// Calls the resolver on the sibling values of one conflict. The call is not counted in the statistics, and is not
+    /// Calls the resolver on the sibling values of one conflict. The call is not counted in `counters`, and is not
     /// reported to the circuit breaker.
     pub(crate) fn by_value_uncounted(&self, versions: &Columns, values: Values) -> Result<Outcome, ResolveError> {
         // Never reuse a plugin instance here: user values must not stay in the plugin's memory after the call.
-        let mut instance = self.instantiate()?;
-        self.by_value_in(&mut instance, versions, values)
+        let outcome = self.activity.observe(|| self.by_value_in(&mut self.instantiate()?, versions, values));
+        outcome.inspect_err(|error| self.log_failure(error))
+    }
+
+    fn log_failure(&self, error: &ResolveError) {
+        if !matches!(error, ResolveError::NoSpace(_)) {
+            self.activity.record_failure(&error.to_string());
+        }
     }
 
     fn begin_call(&self) -> Result<(), ResolveError> {
@@ -270,8 +289,8 @@ impl Resolver {
         }
     }
 
-    /// Runs a call by metadata. If the call is for a read, it blocks the event loop, so the circuit breaker gets its CPU
-    /// time. Only the conflicts of writes have keys.
+    /// Runs a call by metadata. If the call is for a read, it blocks the event loop, so the circuit breaker gets its
+    /// CPU time. Only the conflicts of writes have keys.
     pub(crate) fn timed<T>(&self, conflicts: &Columns, call: impl FnOnce() -> T) -> T {
         let is_for_read = conflicts.keys.is_empty();
         if is_for_read && !self.builtin { self.circuit_breaker.timed(conflicts.len(), call) } else { call() }

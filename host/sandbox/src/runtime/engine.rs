@@ -31,6 +31,8 @@ const CORE_INSTANCES_MAX: u32 = 64;
 const MEMORIES_MAX: u32 = 4;
 /// The maximum number of entries (function pointers) in one WebAssembly table. Go has one for each function.
 const TABLE_ELEMENTS_MAX: usize = 100_000;
+/// The size limit of wasmtime's own data for one instance, which has 32 bytes for each function in a table.
+const INSTANCE_DATA_BYTES_MAX: usize = 4 << 20;
 /// This much of the memory with which a component starts counts for no limit. Python starts with about 13 MiB.
 const INITIAL_BYTES_MAX: usize = 32 << 20;
 /// The text with which a core dump starts in the cause chain of a wasmtime error.
@@ -44,7 +46,7 @@ const KEEP_TABLE_BYTES: usize = 64 << 10;
 /// interfaces define no resources.
 const HANDLES_MAX: usize = 16;
 /// Text from or about a plugin is truncated to this number of characters.
-const REASON_CHARS_MAX: usize = 300;
+pub(super) const REASON_CHARS_MAX: usize = 300;
 
 /// The maximum number of times that a plugin call's deadline is extended because its thread is starved of CPU time.
 const EXTENSIONS_MAX: u32 = 50;
@@ -307,7 +309,7 @@ impl Deadline {
 
 /// Distinguishes a plugin that runs too long from a plugin whose thread is starved of CPU time.
 ///
-/// A busy machine must not cause timeouts, because repeated timeouts would disable a correct plugin. So only the thread's
+/// A busy machine must not cause timeouts, because repeated timeouts would disable a correct plugin. So only
 /// CPU time counts. Reading it costs a system call, so it counts from the first tick, which most calls never see.
 #[derive(Clone, Copy, Debug)]
 struct CallTimer {
@@ -394,6 +396,8 @@ fn pool(options: &SandboxOptions) -> PoolingAllocationConfig {
         .total_memories(instances.saturating_mul(2))
         .total_tables(instances.saturating_mul(2))
         .max_core_instances_per_component(CORE_INSTANCES_MAX)
+        .max_core_instance_size(INSTANCE_DATA_BYTES_MAX)
+        .max_component_instance_size(INSTANCE_DATA_BYTES_MAX)
         .max_memories_per_component(MEMORIES_MAX)
         .max_tables_per_component(MEMORIES_MAX)
         .max_memory_size(slot_bytes(options))

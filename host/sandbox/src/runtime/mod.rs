@@ -6,4 +6,5 @@ mod panic_text;
 pub(crate) mod engine;
 pub(crate) mod budget;
 mod siblings;
+pub(crate) mod activity;
 pub(crate) mod circuit_breaker;

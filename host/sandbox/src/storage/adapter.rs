@@ -54,7 +54,7 @@ fn linked(
     name: &str,
     loaded: &LoadedComponent,
 ) -> Result<InstancePre<HostState>, SandboxError> {
-    let linked = adapters.loader.linker::<HostState>().instantiate_pre(&loaded.component);
+    let linked = adapters.loader.linker::<HostState>(None).instantiate_pre(&loaded.component);
     linked.map_err(|error| adapters.loader.wrong_world(name, &loaded.component, INTERFACE, &error))
 }
 
@@ -136,6 +136,7 @@ fn read(loader: &Loader, source: &AdapterSource) -> Result<(String, Cow<'static,
             Ok(((*name).to_owned(), adapter.bytes.into()))
         }
         AdapterSource::Path(path) => Ok((path.display().to_string(), loader.read(path)?.into())),
+        AdapterSource::Bytes { name, bytes } => Ok((name.clone(), bytes.clone().into())),
     }
 }
 

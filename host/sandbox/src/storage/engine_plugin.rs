@@ -110,7 +110,7 @@ pub(crate) fn load(
         let whole = &loaded.component;
         move |error: wasmtime::Error| loader.wrong_world(name, whole, interface, &error)
     };
-    let mut linker = loader.linker();
+    let mut linker = loader.linker(None);
     files::add_to_linker::<HostState, HasSelf<HostState>>(&mut linker, |state| state).map_err(wrong(FILES))?;
     let component = linker.instantiate_pre(&loaded.component).map_err(wrong(INTERFACE))?;
     let exports = wit::GuestIndices::new(&component).map_err(wrong(INTERFACE))?;

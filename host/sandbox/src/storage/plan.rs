@@ -5,13 +5,15 @@ use mks_logic::port::ResolverHash as ContentHash;
 use std::fmt;
 use std::path::PathBuf;
 
-/// Where to load a storage plugin from: the node's own binary, or a file.
+/// Where to load a storage plugin from: the node's own binary, a file, or memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdapterSource {
     /// A built-in plugin: `fjall`, `rocksdb`, `compress`, `encrypt`, or the storage engine `bitcask`.
     Builtin(&'static str),
     /// A plugin that is loaded from the WebAssembly file at this path.
     Path(PathBuf),
+    /// A component that is already in memory. `name` appears in errors.
+    Bytes { name: String, bytes: Vec<u8> },
 }
 
 /// The storage engine that the node should open, with validated settings.

@@ -12,7 +12,7 @@ use mks_proto::v1::peer_message::Body;
 use mks_proto::v1::peer_server::{Peer, PeerServer};
 use mks_proto::v1::{
     ComponentPiece, ComponentRequest, ControlRequest, ControlResponse, DiagnoseRequest, ForwardedReply,
-    ForwardedRequest, Frame, LoadReport, LoadReportRequest, NodeReport, PeerMessage,
+    ForwardedRequest, Frame, LoadReport, LoadReportRequest, NodeReport, PeerMessage, PluginLogReport, PluginLogRequest,
 };
 use mks_store::Options;
 use mks_tests_cluster::{Cluster, NodeSetup, curl, mks_at, mks_json};
@@ -151,6 +151,10 @@ impl Peer for Recorder {
 
     async fn report(&self, request: Request<DiagnoseRequest>) -> Result<Response<NodeReport>, Status> {
         self.node.clone().report(request).await
+    }
+
+    async fn plugin_log(&self, request: Request<PluginLogRequest>) -> Result<Response<PluginLogReport>, Status> {
+        self.node.clone().plugin_log(request).await
     }
 
     async fn load(&self, request: Request<LoadReportRequest>) -> Result<Response<LoadReport>, Status> {

@@ -443,6 +443,24 @@ fn a_plugin_quarantined_before_arming_is_armed_when_it_is_released() {
 }
 
 #[test]
+fn all_plugins_together_may_have_256_mib() {
+    let sized = |n: u8, bytes| Entry::InstallPlugin {
+        plugin: hash_of(n),
+        node: NodeId(1),
+        name: "large".into(),
+        version: n.to_string(),
+        bytes,
+        role: Role::DataType,
+    };
+    let mut state = formed();
+    (10..18).for_each(|n| apply(&mut state, &[sized(n, 32 << 20)]));
+    for bytes in [1, u64::MAX] {
+        assert!(refused(&state, &sized(18, bytes)).to_string().contains("256 MiB"));
+    }
+    apply(&mut state, &[sized(10, 32 << 20), remove(10), sized(18, 32 << 20)]);
+}
+
+#[test]
 fn the_number_of_plugins_is_bounded() {
     let mut state = formed();
     for n in 0..PLUGINS_MAX {

@@ -7,7 +7,6 @@ use crate::security::bearer::{NewToken, token_id};
 use crate::service::handle::Handle;
 use mks_logic::cluster::access::{self, AccessChange, ApiToken, Credential, Grant, Mode, User, UserChange};
 use mks_logic::cluster::{ACCESS_LEVEL, Entry, OWN_ACCOUNT_LEVEL, State};
-use mks_logic::protocol::error::OpError;
 use mks_proto::v1::access_server::Access;
 use mks_proto::v1::change_access_request::Change;
 use mks_proto::v1::{
@@ -33,28 +32,6 @@ impl AccessService {
         Self { handle }
     }
 
-    /// Rejects a change until all members support the `feature` of this `level`. A member on an older release could not
-    /// decode the epoch log entry of the change, or would reject it.
-    fn check_level(&self, state: &State, level: u32, feature: &str) -> Result<(), Fault> {
-        if let Some((joined, expected)) = state.forming() {
-            return Err(OpError::Forming { joined, expected }.into());
-        }
-        if state.level >= level {
-            return Ok(());
-        }
-        let view = self.handle.view.load();
-        let behind = view.peers.iter().filter(|peer| !peer.linked || peer.level < Some(level));
-        let behind: Vec<_> =
-            behind.filter(|peer| state.has_living(peer.node)).map(|peer| peer.node.to_string()).collect();
-        let remedy = if behind.is_empty() {
-            "The cluster has not confirmed that yet; try again in some seconds".to_owned()
-        } else {
-            format!("Upgrade or reconnect {}, then try again", behind.join(", "))
-        };
-        let message = format!("nothing was changed, because all members must run a release {feature}. {remedy}");
-        Err(Fault::new(Reason::NotUpgraded, message))
-    }
-
     /// Proposes a change to the epoch log, whose rules decide whether `author` may make it.
     async fn propose(
         &self,
@@ -74,7 +51,7 @@ impl AccessService {
     fn start_own_change(&self, caller: &Caller) -> Result<(String, Credential), Fault> {
         let state = caller.state();
         let account = account_of(caller, &state)?;
-        self.check_level(&state, OWN_ACCOUNT_LEVEL, "in which users change their own accounts")?;
+        self.handle.check_level(&state, OWN_ACCOUNT_LEVEL, "in which users change their own accounts")?;
         caller.permit(&state).start_own_change()?;
         Ok(account)
     }
@@ -145,7 +122,7 @@ impl Access for AccessService {
         let caller = Caller::of(&request)?;
         let state = caller.state();
         let author = caller.permit(&state).authenticated()?.0.credential.clone();
-        self.check_level(&state, ACCESS_LEVEL, "with users")?;
+        self.handle.check_level(&state, ACCESS_LEVEL, "with users")?;
         let change = request.into_inner().change.ok_or_else(|| Fault::invalid("the request names no change"))?;
         let (change, token) = self.prepare(change).await?;
         self.propose(&caller, author, change, token).await

@@ -8,6 +8,7 @@ mod drop;
 mod copies;
 mod shadows;
 mod plugins;
+mod plugin_logs;
 mod scrub;
 mod space;
 mod store;
@@ -344,6 +345,14 @@ impl Admin for AdminService {
         let mut list = self.list_of_plugins().await;
         hide_samples(&*Caller::of(&request)?, &mut list.plugins);
         Ok(Response::new(list))
+    }
+
+    async fn plugin_logs(
+        &self,
+        request: Request<v1::PluginLogsRequest>,
+    ) -> Result<Response<v1::PluginLogsResponse>, Status> {
+        let caller = Caller::of(&request)?;
+        self.answer(self.logs_of(&request.get_ref().plugin, &caller).await)
     }
 
     async fn list_conflicts(

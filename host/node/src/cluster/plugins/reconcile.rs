@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// The node checks at least this often whether a plugin must be downloaded, deleted or quarantined.
@@ -56,6 +57,7 @@ pub async fn reconcile_plugins(
         pause,
         paused: BTreeMap::new(),
         retries: BTreeMap::new(),
+        loading: JoinSet::new(),
         files_checked: now,
         orphans_at: Some(now + ORPHAN_DELAY),
     };
@@ -65,9 +67,19 @@ pub async fn reconcile_plugins(
         tokio::select! {
             changed = states.changed() => if changed.is_err() { return },
             () = reconciler.plugins.wakeup.notified() => {}
+            Some(Ok((hash, loaded))) = reconciler.loading.join_next() => reconciler.end_load(hash, loaded).await,
             () = tokio::time::sleep(PERIOD) => {}
         }
     }
+}
+
+/// Why this node does not have an uploaded plugin yet.
+#[derive(Debug, thiserror::Error)]
+enum LoadError {
+    #[error("it can't be fetched: {0}")]
+    Fetch(String),
+    #[error(transparent)]
+    Refused(#[from] PluginError),
 }
 
 struct Reconciler {
@@ -86,12 +98,18 @@ struct Reconciler {
     paused: BTreeMap<ResolverHash, (Epoch, Instant)>,
     /// For each plugin whose download or proposal failed: the time of the next retry, and the current backoff.
     retries: BTreeMap<ResolverHash, (Instant, Backoff)>,
+    /// The task that fetches and compiles a plugin, if there is one. It can take minutes, and quarantines can't wait.
+    loading: JoinSet<(ResolverHash, Result<(), LoadError>)>,
     files_checked: Instant,
     orphans_at: Option<Instant>,
 }
 
 impl Reconciler {
     async fn round(&mut self, state: &State) {
+        let is_pending = |hash: &ResolverHash| {
+            !matches!(self.plugins.local(*hash), LocalStatus::Missing(_)) || !self.retries.contains_key(hash)
+        };
+        self.plugins.sandbox().set_pending(state.plugins.keys().copied().filter(is_pending).collect());
         if !state.members.contains_key(&self.me) {
             return;
         }
@@ -104,15 +122,9 @@ impl Reconciler {
                 self.plugins.set_status(hash, LocalStatus::Missing("its file is gone".into()));
             }
         }
+        self.begin_load(state);
         for (hash, plugin) in &state.plugins {
-            let ready = self.plugins.is_ready(*hash);
-            // Don't download a quarantined plugin: it is never called, and it may fail the tests that follow a
-            // download.
-            if !self.is_due(*hash) || (!ready && plugin.quarantine.is_some()) {
-                continue;
-            }
-            if !ready && !self.get(state, *hash, plugin).await {
-                self.back_off(*hash);
+            if !self.is_due(*hash) || !self.plugins.is_ready(*hash) {
                 continue;
             }
             let holds = Entry::HoldPlugin { plugin: *hash, node: self.me };
@@ -258,64 +270,44 @@ impl Reconciler {
         }
     }
 
-    /// Loads a plugin from disk, or fetches it from another member. Returns false if that failed and must be retried.
-    async fn get(&mut self, state: &State, hash: ResolverHash, plugin: &Plugin) -> bool {
-        if self.on_disk(hash, plugin).await {
-            self.plugins.set_status(hash, LocalStatus::Ready);
-            return true;
+    /// Starts to load the most urgent plugin that this node lacks, unless another one is being loaded.
+    fn begin_load(&mut self, state: &State) {
+        if !self.loading.is_empty() {
+            return;
         }
-        let addresses = addresses(state, self.me, &plugin.holders);
-        let progress = |done| {
-            self.plugins.set_status(hash, LocalStatus::Fetching(Progress { done, total: plugin.bytes }));
+        // Don't download a quarantined plugin: it is never called, and it may fail the tests that follow a download.
+        let lacking = state.plugins.iter().filter(|(hash, plugin)| {
+            plugin.quarantine.is_none() && !self.plugins.is_ready(**hash) && self.is_due(**hash)
+        });
+        let next = lacking.min_by_key(|(hash, plugin)| {
+            let retry_at = self.retries.get(hash).map(|(at, _)| *at);
+            (retry_at, state.plugin_keyspaces(**hash).is_empty(), plugin.bytes)
+        });
+        let Some((&hash, plugin)) = next else { return };
+        let load = Load {
+            plugins: Arc::clone(&self.plugins),
+            source: Arc::clone(&self.source),
+            addresses: addresses(state, self.me, &plugin.holders),
+            hash,
+            plugin: plugin.clone(),
+            seed: self.me.0 << 32,
         };
-        let fetched = fetch(&*self.source, &addresses, hash, plugin.bytes, progress).await;
-        let taken = match fetched {
-            Ok(bytes) => {
-                self.plugins.bytes_fetched.fetch_add(bytes.len() as u64, Relaxed);
-                self.install_fetched(plugin, bytes).await.map_err(|error| (error.to_string(), error))
-            }
-            Err(reason) => {
-                self.plugins.fetches_failed.fetch_add(1, Relaxed);
-                self.plugins.set_status(hash, LocalStatus::Missing(format!("it can't be fetched: {reason}")));
-                return false;
-            }
-        };
-        match taken {
-            Ok(()) => {
-                tracing::info!(
-                    plugin = plugin.full_name(),
-                    bytes = plugin.bytes,
-                    "fetched, checked and compiled a plugin"
-                );
-                self.plugins.set_status(hash, LocalStatus::Ready);
-                true
-            }
-            Err((message, error)) => {
-                tracing::warn!(plugin = plugin.full_name(), %error, "refused a plugin that was fetched");
-                if matches!(error, PluginError::Lawless { .. }) && plugin.quarantine.is_none() {
-                    self.propose_quarantine(hash, plugin, &message, false).await;
-                }
-                self.plugins.set_status(hash, LocalStatus::Missing(message));
-                false
-            }
-        }
+        self.loading.spawn(async move { (hash, Arc::new(load).run().await) });
     }
 
-    async fn on_disk(&self, hash: ResolverHash, plugin: &Plugin) -> bool {
-        let plugins = Arc::clone(&self.plugins);
-        let plugin = plugin.clone();
-        let read = tokio::task::spawn_blocking(move || plugins.load_from_disk(hash, &plugin));
-        matches!(read.await, Ok(Ok(true)))
-    }
-
-    async fn install_fetched(&self, plugin: &Plugin, bytes: Vec<u8>) -> Result<(), PluginError> {
-        // Each member uses a different random seed, so that the members test the plugin with different sequences of
-        // writes.
-        let plugins = Arc::clone(&self.plugins);
-        let plugin = plugin.clone();
-        let seed = self.me.0 << 32;
-        let taken = tokio::task::spawn_blocking(move || plugins.install_fetched(&plugin, &bytes, seed));
-        taken.await.map_err(|_| PluginError::Panicked)?
+    async fn end_load(&mut self, hash: ResolverHash, loaded: Result<(), LoadError>) {
+        // If the plugin was removed meanwhile, the next round deletes what the task has left.
+        self.known.insert(hash);
+        let Err(error) = loaded else { return self.plugins.set_status(hash, LocalStatus::Ready) };
+        let state = self.log.watch().borrow().clone();
+        if let (LoadError::Refused(error), Some(plugin)) = (&error, state.plugins.get(&hash)) {
+            tracing::warn!(plugin = plugin.full_name(), %error, "refused a plugin that was fetched");
+            if matches!(error, PluginError::Lawless { .. }) && plugin.quarantine.is_none() {
+                self.propose_quarantine(hash, plugin, &error.to_string(), false).await;
+            }
+        }
+        self.plugins.set_status(hash, LocalStatus::Missing(error.to_string()));
+        self.back_off(hash);
     }
 
     async fn propose(&self, entry: Entry) -> bool {
@@ -331,6 +323,39 @@ impl Reconciler {
         let now = Instant::now();
         let (retry_at, backoff) = self.retries.entry(hash).or_insert((now, Backoff::new(RETRY_FIRST, RETRY_MAX)));
         *retry_at = now + backoff.next_pause();
+    }
+}
+
+/// The loading of one uploaded plugin: from this node's disk, or else from another member.
+struct Load {
+    plugins: Arc<Plugins>,
+    source: Arc<dyn ComponentSource>,
+    addresses: Vec<String>,
+    hash: ResolverHash,
+    plugin: Plugin,
+    /// The seed of the law check. Each member has its own, so that the members try different histories.
+    seed: u64,
+}
+
+impl Load {
+    async fn run(self: Arc<Self>) -> Result<(), LoadError> {
+        let Self { plugins, source, addresses, hash, plugin, .. } = &*self;
+        let load = Arc::clone(&self);
+        let from_disk = plugins.compiler.run(move || load.plugins.load_from_disk(load.hash, &load.plugin));
+        if matches!(from_disk.await, Some(Ok(true))) {
+            return Ok(());
+        }
+        let progress = |done| plugins.set_status(*hash, LocalStatus::Fetching(Progress { done, total: plugin.bytes }));
+        let bytes = fetch(&**source, addresses, *hash, plugin.bytes, progress).await.map_err(|reason| {
+            plugins.fetches_failed.fetch_add(1, Relaxed);
+            LoadError::Fetch(reason)
+        })?;
+        plugins.bytes_fetched.fetch_add(plugin.bytes, Relaxed);
+        let load = Arc::clone(&self);
+        let installed = plugins.compiler.run(move || load.plugins.install_fetched(&load.plugin, &bytes, load.seed));
+        installed.await.ok_or(PluginError::Panicked)??;
+        tracing::info!(plugin = plugin.full_name(), bytes = plugin.bytes, "fetched, checked and compiled a plugin");
+        Ok(())
     }
 }
 

@@ -1,31 +1,25 @@
 //! The plugins of this node: checks them, stores them on disk, and loads them into the sandbox.
 
+use super::compiler::Compiler;
 use super::hex;
+use super::laws::{self, Arrival, LawReport, LawReports};
+use super::logs::Logs;
 use super::shadows::Shadows;
 use mks_logic::cluster::{Keyspace, Plugin as Announced, State};
 use mks_logic::port::{DataTypes, ResolverHash, Role};
-use mks_sandbox::check::{Broken, Options, Passed};
+use mks_sandbox::check::Broken;
+use mks_sandbox::check::samples::{self, SamplesError};
 use mks_sandbox::{
-    Components, DataTypeCounters, Moment, Plugin, Sandbox, SandboxError, ShadowSandbox, check, rounds_numbers,
+    CallCounters, Components, Moment, Plugin, SMALL_COMPONENT_BYTES_MAX, Sandbox, SandboxError, ShadowSandbox, check,
+    rounds_numbers,
 };
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, Instant};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-/// The number of random write histories with which a node tests an uploaded plugin for convergence.
-const CASES_AT_UPLOAD: u32 = 1_000;
-/// The number of random write histories with which a member tests a downloaded plugin for convergence.
-const CASES_AT_FETCH: u32 = 200;
-/// The time limit for testing an uploaded plugin. The limit is needed because a client waits for the result. A slow
-/// plugin gets fewer test cases.
-const CHECK_TIME: Duration = Duration::from_secs(15);
-/// The random test cases for a new plugin run in batches of this size. The cases of a batch share their plugin
-/// instances.
-const CASES_AT_ONCE: u32 = 10;
 /// A node handles one plugin upload at a time. This bounds memory, and keeps a failed upload from deleting the file of
 /// a concurrent upload of the same plugin.
 const UPLOADS_MAX: usize = 1;
@@ -36,6 +30,9 @@ pub enum PluginError {
     /// The sandbox can't load the plugin.
     #[error(transparent)]
     Sandbox(#[from] SandboxError),
+    /// The samples in the component can't be read.
+    #[error(transparent)]
+    Samples(#[from] SamplesError),
     /// The upload is a storage adapter or a storage engine, which can't be installed on a running cluster.
     #[error(
         "{name} is a {kind}, but only resolvers and data types can be installed on a running cluster. Set the path of \
@@ -87,6 +84,10 @@ pub struct PluginInfo {
     pub bytes: u64,
     /// The kind of plugin: a data type, or one of the kinds of conflict resolver.
     pub role: Role,
+    /// Whether the plugin is a data type that the law check compares by meaning.
+    pub has_meaning: bool,
+    /// The result of the law check on this node.
+    pub laws: LawReport,
 }
 
 /// The status of a plugin on this node.
@@ -94,7 +95,7 @@ pub struct PluginInfo {
 pub enum LocalStatus {
     /// The plugin is checked and compiled, and can be called.
     Ready,
-    /// The plugin is being downloaded.
+    /// The plugin is being downloaded. Once all its bytes are there, it is being compiled and checked.
     Fetching(Progress),
     /// The plugin is not available, for this reason.
     Missing(String),
@@ -133,6 +134,9 @@ pub struct Plugins {
     /// Held while a built-in plugin is loaded, so that concurrent callers wait instead of compiling it again.
     loading: Mutex<()>,
     shadows: Arc<Shadows>,
+    logs: Arc<Logs>,
+    law_reports: LawReports,
+    pub(super) compiler: Compiler,
     /// Wakes the background task that downloads and deletes plugins.
     pub(super) wakeup: Notify,
     pub(super) bytes_fetched: AtomicU64,
@@ -151,6 +155,9 @@ impl Plugins {
         }
         let shadows = Arc::new(Shadows::new(Arc::new(ShadowSandbox::new(Arc::clone(&sandbox)))));
         Ok(Self {
+            logs: Arc::new(Logs::new(Arc::clone(&sandbox))),
+            law_reports: LawReports::open(directory, components.list().unwrap_or_default()),
+            compiler: Compiler::default(),
             sandbox,
             shadows,
             components: Arc::new(components),
@@ -187,6 +194,12 @@ impl Plugins {
         &self.shadows
     }
 
+    /// The prints and failures of uploaded plugins.
+    #[must_use]
+    pub const fn logs(&self) -> &Arc<Logs> {
+        &self.logs
+    }
+
     /// The size limit of a plugin file, in bytes.
     #[must_use]
     pub fn bytes_max(&self) -> usize {
@@ -200,7 +213,13 @@ impl Plugins {
             .lock()
             .get(&hash)
             .cloned()
-            .unwrap_or_else(|| LocalStatus::Missing("it was just installed on the cluster".into()))
+            .unwrap_or_else(|| LocalStatus::Missing("it waits to be fetched and compiled".into()))
+    }
+
+    /// The result of this node's law check of a plugin. `None` if an earlier release checked it.
+    #[must_use]
+    pub fn law_report(&self, hash: ResolverHash) -> Option<LawReport> {
+        self.law_reports.get(hash)
     }
 
     /// Whether a plugin was built with an old JavaScript engine that rounds 64-bit timestamps. Such a plugin must be
@@ -233,7 +252,7 @@ impl Plugins {
     #[must_use]
     pub fn stats(&self, hash: ResolverHash) -> (u64, u64, u64) {
         if let Some(data_type) = self.sandbox.data_type(hash) {
-            let DataTypeCounters { calls, failures } = data_type.counters();
+            let CallCounters { calls, failures, .. } = data_type.counters();
             return (calls, 0, failures);
         }
         let resolvers = self.sandbox.counters().resolvers;
@@ -262,11 +281,23 @@ impl Plugins {
         self.local.lock().insert(hash, local);
     }
 
-    /// Loads every plugin that the cluster state refers to and that is on disk. Blocks the calling thread. The node
-    /// calls this before serving requests, so that no request waits for a compilation after a restart.
-    pub fn load(&self, state: &State) {
+    /// Loads the plugins that the cluster state refers to and that are on disk. The node calls this before serving
+    /// requests, so that no request waits for a compilation after a restart.
+    ///
+    /// # Errors
+    /// [`PluginError::Panicked`]. A plugin that can't be loaded only gets the status [`LocalStatus::Missing`].
+    pub async fn load(self: &Arc<Self>, state: Arc<State>) -> Result<(), PluginError> {
+        let plugins = Arc::clone(self);
+        self.compiler.run(move || plugins.load_needed(&state)).await.ok_or(PluginError::Panicked)
+    }
+
+    fn load_needed(&self, state: &State) {
+        // After an upgrade, compiling all plugins can take minutes. Large ones that no keyspace uses can wait.
+        let needed = state.plugins.iter().filter(|(hash, plugin)| {
+            plugin.bytes <= SMALL_COMPONENT_BYTES_MAX as u64 || !state.plugin_keyspaces(**hash).is_empty()
+        });
         let built_in = built_in(state).into_iter().map(|(hash, keyspace)| (hash, self.load_built_in(hash, keyspace)));
-        let uploaded = state.plugins.iter().map(|(hash, plugin)| (*hash, self.load_from_disk(*hash, plugin)));
+        let uploaded = needed.map(|(hash, plugin)| (*hash, self.load_from_disk(*hash, plugin)));
         for (hash, loaded) in built_in.chain(uploaded) {
             match loaded {
                 Ok(true) => self.set_status(hash, LocalStatus::Ready),
@@ -337,7 +368,9 @@ impl Plugins {
     /// Checks, stores and compiles a plugin that was fetched from another member. Blocks the calling thread.
     pub(super) fn install_fetched(&self, plugin: &Announced, bytes: &[u8], seed: u64) -> Result<(), PluginError> {
         let name = plugin.full_name();
-        self.examine(&name, bytes, Options { cases: CASES_AT_FETCH, seed, until: None })?;
+        let arrival = if plugin.armed.is_some() { Arrival::Armed } else { Arrival::Announced };
+        let info = self.examine(&name, bytes, arrival, seed)?;
+        self.law_reports.insert(info.hash, info.laws);
         self.components.write(bytes)?;
         self.install(&name, plugin.role, bytes)?;
         Ok(())
@@ -356,28 +389,30 @@ impl Plugins {
         self: &Arc<Self>,
         permit: OwnedSemaphorePermit,
         bytes: Vec<u8>,
+        arrival: Arrival,
         seed: u64,
     ) -> Result<Upload, PluginError> {
         let plugins = Arc::clone(self);
-        let taken = tokio::task::spawn_blocking(move || {
-            if plugins.components.is_builtin(hash_of(&bytes)) {
+        let taken = self.compiler.run(move || {
+            let hash = hash_of(&bytes);
+            if plugins.components.is_builtin(hash) {
                 return Err(PluginError::BuiltinElsewhere);
             }
-            let options = Options { cases: CASES_AT_UPLOAD, seed, until: None };
+            let arrival = if plugins.local.lock().contains_key(&hash) { Arrival::Restored } else { arrival };
             let info =
-                plugins.examine("the upload", &bytes, options).inspect_err(|_| plugins.evict_rejected(&bytes))?;
-            let hash = info.hash;
+                plugins.examine("the upload", &bytes, arrival, seed).inspect_err(|_| plugins.evict_rejected(&bytes))?;
             let known = plugins.local.lock().contains_key(&hash);
             // The epoch log does not list this plugin yet. Mark the upload as in progress, so that the reconciliation
             // task does not delete the plugin.
             plugins.uploading.lock().insert(hash);
             let upload = Upload { plugins: Arc::clone(&plugins), info, keeps: known, _permit: permit };
+            plugins.law_reports.insert(hash, upload.info.laws.clone());
             plugins.components.write(&bytes)?;
             plugins.install(&upload.info.name, upload.info.role, &bytes)?;
             plugins.set_status(hash, LocalStatus::Ready);
             Ok(upload)
         });
-        taken.await.map_err(|_| PluginError::Panicked)?
+        taken.await.ok_or(PluginError::Panicked)?
     }
 
     /// Frees the compiled code of a rejected plugin upload. The code is kept if this node already has the same plugin.
@@ -388,13 +423,20 @@ impl Plugins {
         }
     }
 
-    fn examine(&self, source: &str, bytes: &[u8], options: Options) -> Result<PluginInfo, PluginError> {
+    fn examine(&self, source: &str, bytes: &[u8], arrival: Arrival, seed: u64) -> Result<PluginInfo, PluginError> {
         let hash = hash_of(bytes);
         if let Some((name, ..)) = Sandbox::builtin_plugins().into_iter().find(|(_, builtin, _)| *builtin == hash) {
             return Err(PluginError::Builtin(name));
         }
         let shortages = self.sandbox.shortages();
-        let (name, version, role, checked) = match self.sandbox.inspect(source, bytes)? {
+        let plugin = self.sandbox.inspect(source, bytes)?;
+        let has_meaning = matches!(&plugin, Plugin::DataType(data_type) if data_type.has_meaning());
+        let samples = match samples::embedded(bytes) {
+            // An earlier release may have accepted the plugin without reading its samples.
+            Err(_) if arrival != Arrival::New => Vec::new(),
+            samples => samples?,
+        };
+        let (name, version, role, checked) = match plugin {
             Plugin::Resolver(resolver) => {
                 let name = resolver.name().to_owned();
                 let role = match (resolver.sees_values(), resolver.moment()) {
@@ -402,38 +444,33 @@ impl Plugins {
                     (true, Moment::AtRead) => Role::ReadMerger,
                     (true, Moment::AtWrite) => Role::WriteMerger,
                 };
-                (
-                    name,
-                    resolver.version().to_owned(),
-                    role,
-                    check_laws(options, |some| check::resolver(&resolver, &[], some)),
-                )
+                let checked = laws::judge(arrival, seed, &samples, |values, rigor, options| {
+                    check::resolver(&resolver, values, rigor, options)
+                });
+                (name, resolver.version().to_owned(), role, checked)
             }
             Plugin::DataType(data_type) => {
                 let name = data_type.name().to_owned();
                 let version = data_type.version().to_owned();
-                (name, version, Role::DataType, check_laws(options, |some| check::data_type(&data_type, &[], some)))
+                let checked = laws::judge(arrival, seed, &samples, |operations, rigor, options| {
+                    check::data_type(&data_type, operations, rigor, options)
+                });
+                (name, version, Role::DataType, checked)
             }
             Plugin::Adapter(other) => return Err(PluginError::Kind { name: other.name, kind: "storage adapter" }),
             Plugin::Engine(other) => {
                 return Err(PluginError::Kind { name: other.info().name.clone(), kind: "storage engine" });
             }
         };
-        let cases = match checked {
-            Ok(cases) => cases,
-            // If the sandbox ran out of capacity while testing the plugin, the failure is not the plugin's fault.
-            Err(_) if self.sandbox.shortages() > shortages => return Err(PluginError::NoSpace { name }),
-            Err(broken) => return Err(PluginError::Lawless { name, broken }),
-        };
-        if cases < options.cases {
-            tracing::warn!(
-                plugin = name,
-                cases,
-                of = options.cases,
-                "the plugin is slow, so it was checked with fewer cases"
-            );
+        // If the sandbox ran out of capacity while testing the plugin, a failure is not the plugin's fault.
+        if !checked.as_ref().is_ok_and(|laws| laws.kept) && self.sandbox.shortages() > shortages {
+            return Err(PluginError::NoSpace { name });
         }
-        Ok(PluginInfo { hash, name, version, bytes: bytes.len() as u64, role })
+        let laws = checked.map_err(|broken| PluginError::Lawless { name: name.clone(), broken })?;
+        if let Some(warning) = &laws.warning {
+            tracing::warn!(plugin = name, "{warning}");
+        }
+        Ok(PluginInfo { hash, name, version, bytes: bytes.len() as u64, role, has_meaning, laws })
     }
 
     /// Deletes a plugin that was removed from the cluster state: its file, its instances in the sandbox, and its
@@ -443,6 +480,7 @@ impl Plugins {
             return;
         }
         self.sandbox.uninstall(hash);
+        self.law_reports.remove(hash);
         self.local.lock().remove(&hash);
         match self.components.remove(hash) {
             Ok(()) => tracing::info!(plugin = hex(hash), "deleted a plugin that was removed"),
@@ -470,21 +508,6 @@ fn hash_of(component: &[u8]) -> ResolverHash {
     ResolverHash(*blake3::hash(component).as_bytes())
 }
 
-/// Runs random test cases to check that a plugin lets replicas converge. Stops after `all.cases` cases, or at the time
-/// limit. Returns the number of cases that ran.
-fn check_laws(all: Options, check: impl Fn(&Options) -> Result<Passed, Box<Broken>>) -> Result<u32, Box<Broken>> {
-    // The deadline also limits the shrinking of a failing test case. A long counterexample is better than many minutes
-    // of shrinking.
-    let until = Instant::now() + CHECK_TIME;
-    let mut tried = 0;
-    while tried < all.cases && Instant::now() < until {
-        let cases = CASES_AT_ONCE.min(all.cases - tried);
-        let seed = all.seed.wrapping_add(tried.into());
-        tried += check(&Options { seed, cases, until: Some(until) })?.cases;
-    }
-    Ok(tried)
-}
-
 /// An uploaded plugin that passed its checks, but is not in the epoch log yet. Dropping this guard deletes the plugin,
 /// unless [`Self::keep`] was called.
 #[expect(missing_debug_implementations, reason = "the sandbox has none")]
@@ -510,21 +533,5 @@ impl Drop for Upload {
             self.plugins.discard(self.info.hash);
         }
         self.plugins.wakeup.notify_one();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_law_check_gets_a_deadline() {
-        let begun = Instant::now();
-        let check = |options: &Options| {
-            let until = options.until.expect("the check has a deadline");
-            assert!((begun + CHECK_TIME..=Instant::now() + CHECK_TIME).contains(&until));
-            Ok(Passed { cases: options.cases, ..Passed::default() })
-        };
-        assert_eq!(check_laws(Options { cases: 25, ..Options::default() }, check), Ok(25));
     }
 }

@@ -21,7 +21,7 @@ use mks_logic::protocol::message::Tag;
 use mks_proto::v1::peer_server::{Peer, PeerServer};
 use mks_proto::v1::{
     ComponentPiece, ComponentRequest, ControlRequest, ControlResponse, DiagnoseRequest, Frame, LoadReport,
-    LoadReportRequest, NodeReport,
+    LoadReportRequest, NodeReport, PluginLogReport, PluginLogRequest,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -106,6 +106,15 @@ fn unauthenticated() -> Status {
     Status::unauthenticated("the caller is not authenticated")
 }
 
+impl PeerService {
+    fn plugin_hash(&self, hash: &[u8]) -> Result<ResolverHash, Status> {
+        hash.try_into().map(ResolverHash).map_err(|_| {
+            self.handle.metrics.malformed(Surface::Peer);
+            Status::invalid_argument("a hash has 32 bytes")
+        })
+    }
+}
+
 #[tonic::async_trait]
 impl Peer for PeerService {
     type StreamStream = BoxStream<'static, Result<Frame, Status>>;
@@ -154,16 +163,18 @@ impl Peer for PeerService {
         Ok(Response::new(status::report(&self.handle)))
     }
 
+    async fn plugin_log(&self, request: Request<PluginLogRequest>) -> Result<Response<PluginLogReport>, Status> {
+        let hash = self.plugin_hash(&request.get_ref().hash)?;
+        Ok(Response::new(self.handle.plugins.logs().report(self.handle.node, hash)))
+    }
+
     async fn load(&self, request: Request<LoadReportRequest>) -> Result<Response<LoadReport>, Status> {
         Ok(Response::new(self.handle.history.report(request.into_inner())))
     }
 
     async fn component(&self, request: Request<ComponentRequest>) -> Result<Response<ComponentPiece>, Status> {
         let ComponentRequest { hash, offset } = request.into_inner();
-        let hash = <[u8; 32]>::try_from(&hash[..]).map(ResolverHash).map_err(|_| {
-            self.handle.metrics.malformed(Surface::Peer);
-            Status::invalid_argument("a hash has 32 bytes")
-        })?;
+        let hash = self.plugin_hash(&hash)?;
         let components = Arc::clone(self.handle.plugins.components());
         let piece = tokio::task::spawn_blocking(move || components.piece(hash, offset, PIECE_BYTES_MAX));
         let piece = piece.await.map_err(|_| Status::internal("the read failed"))?;

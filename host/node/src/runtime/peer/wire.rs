@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use mks_logic::port::ResolverHash;
 use mks_proto::v1::{
     ComponentPiece, ComponentRequest, ControlRequest, DiagnoseRequest, LoadReport, LoadReportRequest, NodeReport,
+    PluginLogReport, PluginLogRequest,
 };
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -135,6 +136,19 @@ impl Reports for PeerWire {
             let channel = self.channel(address).map_err(|error| error.to_string())?;
             let answer = channel.call(request, |mut client, request| async move { client.load(request).await });
             await_report(answer, "it runs an older release, which keeps no history").await
+        })
+    }
+
+    fn plugin_log<'a>(
+        &'a self,
+        address: &'a str,
+        plugin: ResolverHash,
+    ) -> BoxFuture<'a, Result<PluginLogReport, String>> {
+        Box::pin(async move {
+            let channel = self.channel(address).map_err(|error| error.to_string())?;
+            let request = PluginLogRequest { hash: plugin.0.to_vec().into() };
+            let answer = channel.call(request, |mut client, request| async move { client.plugin_log(request).await });
+            await_report(answer, "it runs an older release").await
         })
     }
 }

@@ -19,7 +19,7 @@ pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
         let keyspaces = state.plugin_keyspaces(*hash).join(", ");
         if let Some(quarantine) = &plugin.quarantine {
             warnings.push(quarantine_warning(&name, plugin.role, &keyspaces, quarantine, state.ends_by_itself(*hash)));
-        } else if let LocalStatus::Missing(why) = handle.plugins.local(*hash) {
+        } else if let Some(why) = why_missing(handle.plugins.local(*hash), !keyspaces.is_empty()) {
             let text = missing_plugin_text(&name, plugin.role, &keyspaces, &why, handle.plugins.runs(*hash));
             warnings.push(Code::PluginMissing.warn(text, LIST));
         }
@@ -73,6 +73,15 @@ fn quarantine_warning(name: &str, role: Role, keyspaces: &str, quarantine: &Quar
          another plugin; {meanwhile}"
     );
     Code::PluginQuarantined.warn(text, format!("mks plugin alter {} --release", quoted(name)))
+}
+
+/// Why this node lacks a plugin. One that is on its way is a problem only if a keyspace uses it.
+fn why_missing(status: LocalStatus, is_used: bool) -> Option<String> {
+    match status {
+        LocalStatus::Ready => None,
+        LocalStatus::Fetching(_) => is_used.then(|| "it is being fetched and compiled".to_owned()),
+        LocalStatus::Missing(why) => Some(why),
+    }
 }
 
 /// The warning about a plugin that this node does not have.

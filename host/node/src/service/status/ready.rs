@@ -33,6 +33,9 @@ pub fn not_ready(handle: &Handle) -> Option<Warning> {
         return Some(Code::Forming.warn(text, "mks node list"));
     }
     if !lifecycle.is_running() {
+        if lifecycle.has_digests.load(Ordering::Relaxed) {
+            return see_log(Code::PluginsLoading, "this node loads its plugins, or compiles them after an upgrade");
+        }
         let records = lifecycle.digested.load(Ordering::Relaxed);
         let about = handle.store_stats().records_estimate;
         let text = format!(

@@ -57,6 +57,7 @@ impl AdminService {
         let opened = self.handle.lifecycle.opened.get().ok_or(mks_logic::protocol::error::OpError::NotAdmitted)?;
         let plugins = Arc::clone(&self.handle.plugins);
         let store = Arc::clone(&opened.store);
+        plugins.logs().add_source(plugin, id, &keyspace.name);
         let tried = tokio::task::spawn_blocking(move || plugins.try_on_states(&*store, id, plugin));
         let tried = tried.await.map_err(|_| Fault::wrong_answer())?;
         tried.map(drop).map_err(|Unreadable { key, reason }| {

@@ -2,18 +2,18 @@
 
 use super::rights::SignEntry;
 use super::{AdminService, PROGRESS_PERIOD, shadows};
-use crate::cluster::plugins::{LocalStatus, PluginError, Plugins, hex};
+use crate::cluster::plugins::{Arrival, LawReport, LocalStatus, PluginError, Plugins, Upload, hex};
 use crate::format::fault::{Fault, Reason};
 use crate::service::handle::Handle;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use mks_logic::cluster::{Entry, Plugin, State};
+use mks_logic::cluster::{Entry, LARGE_PLUGINS_LEVEL, MEANING_LEVEL, Plugin, State};
 use mks_logic::port::ResolverHash;
 use mks_proto::v1::alter_plugin_request::Change;
 use mks_proto::v1::{
     self, AlterPluginRequest, AlterPluginResponse, InstallPluginProgress, InstallPluginRequest, ListPluginsResponse,
-    PluginHere, PluginQuarantine, RemovePluginRequest, RemovePluginResponse,
+    PluginHere, PluginLaws, PluginQuarantine, RemovePluginRequest, RemovePluginResponse,
 };
-use mks_sandbox::SandboxError;
+use mks_sandbox::{SMALL_COMPONENT_BYTES_MAX, SandboxError};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Status, Streaming};
@@ -22,8 +22,8 @@ use tonic::{Status, Streaming};
 const DIGITS_MIN: usize = 8;
 /// A plugin upload is aborted if a chunk takes longer than this to arrive, because other uploads may be waiting.
 const PIECE_WAIT: Duration = Duration::from_secs(10);
-/// How long an upload waits for earlier uploads to finish.
-const TURN_WAIT: Duration = Duration::from_secs(30);
+/// How long an upload waits for earlier uploads to finish. The client may have given up one of them, and repeats it.
+const TURN_WAIT: Duration = Duration::from_secs(600);
 /// The size limit of an error message, which gRPC sends in the response headers.
 const MESSAGE_BYTES_MAX: usize = 3 << 10;
 
@@ -32,7 +32,7 @@ impl AdminService {
     pub(super) async fn install(
         &self,
         mut pieces: Streaming<InstallPluginRequest>,
-        sign: impl SignEntry,
+        sign: impl SignEntry + Send + 'static,
     ) -> Result<ResolverHash, Fault> {
         super::ring(&self.state())?;
         let plugins = &self.handle.plugins;
@@ -40,9 +40,40 @@ impl AdminService {
         let turn = turn.ok_or_else(|| {
             Fault::new(Reason::Busy, "this node is busy with other uploads; nothing was kept, try again")
         })?;
-        let bytes = receive_upload(&mut pieces, plugins.bytes_max()).await?;
-        let upload = plugins.receive(turn, bytes, u64::from(std::process::id())).await?;
+        let (bytes, arrival) = receive_upload(&mut pieces, plugins.bytes_max()).await?;
+        self.check_size(&bytes)?;
+        // A client's disconnect can't cancel this task. Otherwise a client with a short deadline could never install a
+        // large plugin. And the only copy of the file could be discarded, although the Raft entry still commits.
+        let admin = self.clone();
+        let installed = tokio::spawn(async move {
+            let upload = admin.handle.plugins.receive(turn, bytes, arrival, u64::from(std::process::id())).await?;
+            admin.announce(upload, sign).await
+        });
+        installed.await.map_err(|_| {
+            Fault::new(Reason::Internal, "the request failed on this node; check `mks plugin list` for its result")
+        })?
+    }
+
+    /// Refuses a component that is too large for the cluster, before the node spends a minute on compiling it.
+    fn check_size(&self, component: &[u8]) -> Result<(), Fault> {
+        let state = self.latest();
+        if component.len() > SMALL_COMPONENT_BYTES_MAX {
+            self.handle.check_level(&state, LARGE_PLUGINS_LEVEL, "that takes plugins of more than 4 MiB")?;
+        }
+        // An installed plugin of the same size may be the same plugin, which needs no room. The epoch log decides that.
+        let bytes = component.len() as u64;
+        if state.plugins.values().all(|plugin| plugin.bytes != bytes) {
+            state.check_room_for_plugin(bytes)?;
+        }
+        Ok(())
+    }
+
+    /// Adds a checked upload to the epoch log.
+    async fn announce(&self, upload: Upload, sign: impl SignEntry) -> Result<ResolverHash, Fault> {
         let about = upload.info.clone();
+        if about.has_meaning {
+            self.handle.check_level(&self.latest(), MEANING_LEVEL, "that compares data types by their meaning")?;
+        }
         let entry = Entry::InstallPlugin {
             plugin: about.hash,
             node: self.handle.node,
@@ -51,25 +82,12 @@ impl AdminService {
             bytes: about.bytes,
             role: about.role,
         };
-        // Propose in a separate task, which a client's disconnect can't cancel. Cancelling would discard the only copy
-        // of the plugin's file, although the Raft entry might still commit.
-        let admin = self.clone();
         let entry = sign(entry)?;
-        let proposed = tokio::spawn(async move {
-            let proposed = admin.propose(entry).await;
-            let may_be_named = match &proposed {
-                Ok(_) => true,
-                Err(fault) => fault.reason == Reason::Unconfirmed,
-            };
-            if may_be_named {
-                upload.keep();
-            }
-            proposed
-        });
-        proposed.await.map_err(|_| {
-            Fault::new(Reason::Internal, "the request failed on this node; check `mks plugin list` for its result")
-        })??;
-        Ok(about.hash)
+        let proposed = self.propose(entry).await;
+        if proposed.as_ref().err().is_none_or(|fault| fault.reason == Reason::Unconfirmed) {
+            upload.keep();
+        }
+        proposed.map(|_| about.hash)
     }
 
     pub(super) async fn list_of_plugins(&self) -> ListPluginsResponse {
@@ -127,20 +145,28 @@ impl AdminService {
 }
 
 /// Receives a whole upload. Rejects it as soon as its announced or received size exceeds `bytes_max`.
-async fn receive_upload(pieces: &mut Streaming<InstallPluginRequest>, bytes_max: usize) -> Result<Vec<u8>, Fault> {
+async fn receive_upload(
+    pieces: &mut Streaming<InstallPluginRequest>,
+    bytes_max: usize,
+) -> Result<(Vec<u8>, Arrival), Fault> {
     let mut bytes = Vec::new();
     let mut total = None;
+    let mut arrival = Arrival::New;
     loop {
         let piece = tokio::time::timeout(PIECE_WAIT, pieces.message()).await;
         let piece = piece.map_err(|_| Fault::invalid("the upload stopped before its end; nothing was kept"))?;
         let piece = piece
             .map_err(|status| Fault::invalid(format!("the upload failed: {}; nothing was kept", status.message())))?;
-        let Some(InstallPluginRequest { total_bytes, piece }) = piece else { break };
+        let Some(InstallPluginRequest { total_bytes, piece, restored }) = piece else { break };
+        if restored {
+            arrival = Arrival::Restored;
+        }
         let total = *total.get_or_insert(total_bytes);
         let so_far = (bytes.len() + piece.len()) as u64;
         if total.max(so_far) > bytes_max as u64 {
             let message = format!(
-                "the component has {} bytes, the limit is {bytes_max}; strip its debug information",
+                "the component has {} bytes, the limit is {bytes_max}; strip its debug information, or use fewer \
+                 libraries",
                 total.max(so_far)
             );
             return Err(Fault::new(Reason::TooLarge, message));
@@ -155,7 +181,7 @@ async fn receive_upload(pieces: &mut Streaming<InstallPluginRequest>, bytes_max:
         let said = total.unwrap_or_default();
         return Err(Fault::invalid(format!("the upload ended after {got} of {said} bytes; nothing was kept")));
     }
-    Ok(bytes)
+    Ok((bytes, arrival))
 }
 
 /// Streams the progress of a plugin's installation, until all members have the plugin or the plugin is quarantined.
@@ -209,7 +235,8 @@ pub(super) fn find_plugin(state: &State, name: &str) -> Result<(ResolverHash, Pl
 
 fn plugin_to_wire(plugins: &Plugins, state: &State, hash: ResolverHash, plugin: &Plugin) -> v1::Plugin {
     let (calls, conflicts, failures) = plugins.stats(hash);
-    let mut here = PluginHere { calls, conflicts, failures, ..PluginHere::default() };
+    let laws = plugins.law_report(hash).map(laws_to_wire);
+    let mut here = PluginHere { calls, conflicts, failures, laws, ..PluginHere::default() };
     match plugins.local(hash) {
         LocalStatus::Ready => here.ready = true,
         LocalStatus::Fetching(progress) => here.fetched_bytes = progress.done,
@@ -236,11 +263,15 @@ fn plugin_to_wire(plugins: &Plugins, state: &State, hash: ResolverHash, plugin: 
     }
 }
 
+fn laws_to_wire(LawReport { kept, cases, writes, refused, samples, warning }: LawReport) -> PluginLaws {
+    PluginLaws { kept, cases, writes, refused, samples, warning: warning.unwrap_or_default() }
+}
+
 impl From<PluginError> for Fault {
     fn from(error: PluginError) -> Self {
         let reason = match &error {
             PluginError::Sandbox(SandboxError::NoSpace { .. }) | PluginError::NoSpace { .. } => Reason::Busy,
-            PluginError::Sandbox(_) | PluginError::Kind { .. } => Reason::BadPlugin,
+            PluginError::Sandbox(_) | PluginError::Samples(_) | PluginError::Kind { .. } => Reason::BadPlugin,
             PluginError::Builtin(_) | PluginError::BuiltinElsewhere => Reason::Exists,
             PluginError::Lawless { .. } => Reason::Lawless,
             PluginError::Disk(_) | PluginError::Panicked => Reason::Internal,
