@@ -215,7 +215,7 @@ impl fmt::Display for Law {
 impl Broken {
     /// Returns the history for a message: indented, with long lines abbreviated.
     #[must_use]
-    pub fn outline(&self) -> String {
+    pub fn short_history(&self) -> String {
         const CHARS_MAX: usize = 160;
         let line = |line: &str| match line.char_indices().nth(CHARS_MAX) {
             Some((end, _)) => format!("  {}..\n", &line[..end]),
@@ -269,7 +269,7 @@ impl fmt::Display for Broken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { law, seed, cases, reason, .. } = self;
         writeln!(f, "the law of {law} is broken: {}", law.says())?;
-        f.write_str(&self.outline())?;
+        f.write_str(&self.short_history())?;
         writeln!(f, "  => {reason}")?;
         writeln!(f, "hint: {}", law.advice())?;
         write!(f, "again: seed {seed}, {cases} {}", if *cases == 1 { "case" } else { "cases" })

@@ -92,7 +92,9 @@ fn every_built_in_resolver_obeys_the_laws() {
     ] {
         let Ok(Plugin::Resolver(resolver)) = sandbox.inspect(name, bytes) else { panic!("{name} is a resolver") };
         let options = Options { cases: 300, ..Options::default() };
-        let passed = check::resolver(&resolver, &[], &options).unwrap_or_else(|broken| panic!("{name}: {broken}"));
+        let passed = check::resolver(&resolver, &[], check::Rigor::Full, &options)
+            .unwrap_or_else(|broken| panic!("{name}: {broken}"))
+            .passed;
         assert_eq!(passed.cases, 300);
     }
 }

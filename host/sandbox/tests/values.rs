@@ -165,7 +165,7 @@ fn cart_merge_merges_at_read_and_obeys_the_laws() {
     let merged = sandbox.resolve_by_value(hash, &conflicts(1), values(&["1 milk\n2 tea", "3 milk"]));
     assert_eq!(merged, Ok(Outcome::Merged(b"3 milk\n2 tea\n".to_vec())));
     let Ok(Plugin::Resolver(resolver)) = sandbox.inspect("cart-merge", CART) else { panic!("a resolver") };
-    let passed = check::resolver(&resolver, &[], &Options { cases: 300, ..Options::default() });
+    let passed = check::resolver(&resolver, &[], check::Rigor::Full, &Options { cases: 300, ..Options::default() });
     passed.unwrap_or_else(|broken| panic!("{broken}"));
 }
 
@@ -228,8 +228,9 @@ fn broken_law(body: &str) -> Law {
     let (_home, sandbox) = sandbox();
     let component = modules::resolver(RESOLVER, "0.1.1", body);
     let Ok(Plugin::Resolver(resolver)) = sandbox.inspect("by-hand", &component) else { panic!("a resolver") };
-    let broken = check::resolver(&resolver, &[], &Options::default()).expect_err("it breaks a law");
-    let again = check::resolver(&resolver, &[], &Options { seed: broken.seed, cases: 1, until: None });
+    let broken = check::resolver(&resolver, &[], check::Rigor::Full, &Options::default()).expect_err("it breaks a law");
+    let again =
+        check::resolver(&resolver, &[], check::Rigor::Full, &Options { seed: broken.seed, cases: 1, until: None });
     assert!(again.is_err(), "the seed finds it again");
     broken.law
 }

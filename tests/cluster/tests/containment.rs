@@ -101,7 +101,11 @@ async fn forbidden_imports_unsupported_contracts_and_oversized_uploads_are_refus
     let client = cluster.node(2).client();
     let resident = async || client.status().await.unwrap().resident_bytes;
     let (before, piece) = (resident().await, vec![0; 1 << 20]);
-    let pieces = (0..FLOOD_MIB).map(move |_| InstallPluginRequest { total_bytes: 1_000, piece: piece.clone().into() });
+    let pieces = (0..FLOOD_MIB).map(move |_| InstallPluginRequest {
+        restored: false,
+        total_bytes: 1_000,
+        piece: piece.clone().into(),
+    });
     let install = |mut admin: AdminClient<Channel>| {
         let pieces = tokio_stream::iter(pieces.clone());
         async move { admin.install_plugin(pieces).await }

@@ -18,7 +18,6 @@ const OFFLINE: [&str; 26] = [
     "backup show",
     "backup history",
     "backup verify",
-    "backup delete",
     "cert init",
     "cert node",
     "cert user",
@@ -27,6 +26,7 @@ const OFFLINE: [&str; 26] = [
     "plugin new",
     "plugin build",
     "plugin check",
+    "plugin play",
     "plugin compare",
     "plugin bench",
     "storage migrate",
@@ -81,6 +81,7 @@ fn overriding_argument(invocation: &Invocation<'_>, flag: &str) -> Option<&'stat
     match (invocation.name.as_str(), flag) {
         ("range" | "list", "limit") if invocation.has("count") => Some("with --count"),
         ("node leave", "force") if !invocation.has("dead") => Some("without --dead"),
+        ("backup delete", _) if invocation.has("force") && is_for_connection(flag) => Some("with --force"),
         ("access", "force") if !invocation.has_value("mode", "on") => Some("unless the mode is `on`"),
         ("bench", "skew") if !invocation.has_value("distribution", "zipfian") => Some("without --distribution zipfian"),
         ("export", _) if invocation.has("place") && (is_for_connection(flag) || flag == "session") => {

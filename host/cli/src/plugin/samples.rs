@@ -1,11 +1,14 @@
-//! Loads or generates the sample values with which `mks plugin check` and `mks plugin bench` test a plugin.
+//! Loads or generates the sample values with which `mks plugin check` and `mks plugin bench` test a plugin, and
+//! stores them in a component for `mks plugin build`.
 
 use crate::format::json_lines;
 use crate::ui::failure::Failure;
+use crate::ui::output::remark;
 use crate::ui::units;
 use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
-use mks_sandbox::check::Random;
+use mks_sandbox::Plugin;
+use mks_sandbox::check::{Random, samples};
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::{Path, PathBuf};
 
@@ -13,12 +16,14 @@ use std::path::{Path, PathBuf};
 const BYTES_MAX: usize = 256 << 20;
 /// The number of values that `--size` generates.
 const GENERATED_COUNT: u64 = 8;
+/// Where `mks plugin build` looks for samples in a plugin's directory.
+const DEFAULT_PATHS: [&str; 2] = ["samples", "samples.jsonl"];
 
-/// The source of the sample values. With neither option, the check generates small values.
+/// The source of the sample values. With neither option, the check uses those in the component, or generates some.
 #[derive(Clone, Debug, Args)]
 pub(super) struct Samples {
     /// Values to test with, or operations of a data type: JSON lines as for `mks batch`, or a folder with one in each
-    /// file
+    /// file [default: the samples in the component]
     #[arg(long, value_name = "PATH")]
     values: Option<PathBuf>,
     /// Test with random values of this size: 2000, 64KB, 1MB
@@ -28,17 +33,17 @@ pub(super) struct Samples {
 
 impl Samples {
     /// Reads or generates the values. Returns an empty list if neither option is set.
-    pub(super) fn read(&self) -> Result<Vec<Vec<u8>>, Failure> {
+    fn read(&self) -> Result<Vec<Vec<u8>>, Failure> {
         if let Some(bytes) = self.size {
             return Ok((1..=GENERATED_COUNT).map(|seed| text(seed, bytes)).collect());
         }
-        let Some(path) = &self.values else { return Ok(Vec::new()) };
-        let values = if path.is_dir() { of_folder(path) } else { of_lines(path) };
-        let values = values.with_context(|| format!("the values in {} can't be used", path.display()))?;
-        if values.is_empty() {
-            return Err(anyhow!("{} has no values", path.display()).into());
-        }
-        Ok(values)
+        Ok(self.values.as_deref().map(of_path).transpose()?.unwrap_or_default())
+    }
+
+    /// Reads or generates the values. If neither option is set, returns the samples in `component`.
+    pub(super) fn or_embedded(&self, component: &[u8]) -> Result<Vec<Vec<u8>>, Failure> {
+        let given = self.read()?;
+        Ok(if given.is_empty() { samples::embedded(component).map_err(anyhow::Error::from)? } else { given })
     }
 
     /// These options as command line flags, each after a space.
@@ -46,6 +51,84 @@ impl Samples {
         let values = self.values.iter().map(|path| format!(" --values {path:?}"));
         values.chain(self.size.map(|bytes| format!(" --size {bytes}"))).collect()
     }
+}
+
+/// The samples that `mks plugin build` stores in a component.
+#[derive(Clone, Debug, Args)]
+pub(super) struct BuildSamples {
+    /// Values or operations to store in the component, for the law check of every node; up to 256 KiB. JSON lines as
+    /// for `mks batch`, or a folder with one in each file [default: samples/ or samples.jsonl in the plugin's
+    /// directory, or else those of the previous build]
+    #[arg(long, value_name = "PATH")]
+    values: Option<PathBuf>,
+}
+
+impl BuildSamples {
+    /// Reads the samples of `--values`, so that a mistake in them shows before a long compilation.
+    pub(super) fn read(&self) -> anyhow::Result<Option<Vec<Vec<u8>>>> {
+        self.values.as_deref().map(for_component).transpose()
+    }
+}
+
+/// Stores samples in a new component, and returns how many it has. Without `given` ones, it takes those in `directory`,
+/// or else those of an earlier build in one of the files `previous`.
+pub(super) fn embed(
+    plugin: &Plugin,
+    component: &mut Vec<u8>,
+    given: Option<Vec<Vec<u8>>>,
+    directory: &Path,
+    previous: [&Path; 2],
+) -> Result<usize, Failure> {
+    let values = match (plugin, given) {
+        (Plugin::Adapter(_) | Plugin::Engine(_), None) => None,
+        (Plugin::Adapter(_) | Plugin::Engine(_), Some(_)) => {
+            let what =
+                "only resolvers and data types carry samples. Nothing was written; give --values to `mks plugin check`";
+            return Err(Failure::Usage(what.to_owned()));
+        }
+        (_, Some(given)) => Some(given),
+        (_, None) => of_directory(directory)?.or_else(|| previous.into_iter().find_map(of_previous_build)),
+    };
+    let Some(values) = values else { return Ok(0) };
+    samples::embed(component, &values).map_err(anyhow::Error::from)?;
+    Ok(values.len())
+}
+
+fn of_directory(directory: &Path) -> anyhow::Result<Option<Vec<Vec<u8>>>> {
+    let mut found = DEFAULT_PATHS.iter().map(|name| directory.join(name)).filter(|path| path.exists());
+    let Some(path) = found.next() else { return Ok(None) };
+    ensure!(
+        found.next().is_none(),
+        "the plugin has both samples/ and samples.jsonl. Nothing was written; choose one with --values"
+    );
+    remark(&format!("taking samples from {}", path.display()));
+    for_component(&path).map(Some)
+}
+
+fn of_previous_build(file: &Path) -> Option<Vec<Vec<u8>>> {
+    let component = file.is_file().then(|| std::fs::read(file))?.ok()?;
+    let values = samples::embedded(&component).ok().filter(|values| !values.is_empty())?;
+    remark(&format!(
+        "keeping the samples of {}; replace them with --values, or delete that file to drop them",
+        file.display()
+    ));
+    Some(values)
+}
+
+fn for_component(path: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
+    let values = of_path(path)?;
+    samples::check_size(&values).with_context(|| {
+        let bytes: usize = values.iter().map(Vec::len).sum();
+        format!("nothing was written, as the {} values in {} have {bytes} bytes", values.len(), path.display())
+    })?;
+    Ok(values)
+}
+
+fn of_path(path: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
+    let values = if path.is_dir() { of_folder(path) } else { of_lines(path) };
+    let values = values.with_context(|| format!("the values in {} can't be used", path.display()))?;
+    ensure!(!values.is_empty(), "{} has no values", path.display());
+    Ok(values)
 }
 
 /// Generates `bytes` random letters and digits.

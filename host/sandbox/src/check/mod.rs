@@ -3,21 +3,25 @@
 
 mod adapter;
 mod engine;
+pub mod samples;
 
 use crate::data_type::{self, DataType, DataTypeError, Effect};
-use crate::resolver::{self, MetadataAnswer, Moment, Outcome, Resolver};
+use crate::resolver::{self, MetadataAnswer, Moment, Resolver};
 use crate::runtime::values::Values;
 use bytes::Bytes;
 use mks_laws::{Answer, Life, Update, Version};
 use mks_logic::model::id::{Dot, Incarnation, NodeId};
 use mks_logic::model::time::Hlc;
 use mks_logic::port::{Columns, ResolveError, Verdict};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
 pub use adapter::{adapter, measure_adapter};
 pub use engine::{engine, measure_engine};
-pub use mks_laws::{Broken, Law, Options, Passed, Random};
+pub use mks_laws::{
+    Broken, Coverage, Gap, Law, Options, Outcome, Passed, Played, Random, Rigor, Script, ScriptError, View, Violation,
+    abbreviated,
+};
 
 /// Property-tests a resolver against the rules that make replicas converge. 10,000 cases take one to two seconds for a
 /// Rust resolver.
@@ -26,8 +30,16 @@ pub use mks_laws::{Broken, Law, Options, Passed, Random};
 ///
 /// # Errors
 /// The smallest counterexample that was found.
-pub fn resolver(resolver: &Resolver, values: &[Vec<u8>], options: &Options) -> Result<Passed, Box<Broken>> {
-    Broken::reproducible(options, |options| mks_laws::check_resolver(&TestedResolver::new(resolver, values), options))
+pub fn resolver(
+    resolver: &Resolver,
+    values: &[Vec<u8>],
+    rigor: Rigor,
+    options: &Options,
+) -> Result<Coverage, Box<Broken>> {
+    reproducible(options, |options| {
+        let tested = TestedResolver { until: options.until, ..TestedResolver::new(resolver, values) };
+        mks_laws::examine_resolver(&tested, rigor, options)
+    })
 }
 
 /// Searches for a conflict that two resolvers resolve differently. `values` holds optional sample values.
@@ -47,11 +59,53 @@ pub fn same_answers(
 ///
 /// # Errors
 /// The smallest counterexample that was found.
-pub fn data_type(data_type: &DataType, operations: &[Vec<u8>], options: &Options) -> Result<Passed, Box<Broken>> {
-    Broken::reproducible(options, |options| {
-        let tested = TestedDataType { data_type, operations, warm: RefCell::default(), sampler: RefCell::default() };
-        mks_laws::check_data_type(&tested, options)
+pub fn data_type(
+    data_type: &DataType,
+    operations: &[Vec<u8>],
+    rigor: Rigor,
+    options: &Options,
+) -> Result<Coverage, Box<Broken>> {
+    reproducible(options, |options| {
+        let tested = TestedDataType { until: options.until, ..TestedDataType::new(data_type, operations) };
+        mks_laws::examine_data_type(&tested, rigor, options)
     })
+}
+
+/// Runs `check`. A counterexample gets the seed and the number of cases that reproduce it.
+fn reproducible(
+    options: &Options,
+    check: impl Fn(&Options) -> Result<Coverage, Box<Broken>>,
+) -> Result<Coverage, Box<Broken>> {
+    let coverage = Cell::new(Coverage::default());
+    Broken::reproducible(options, |options| {
+        coverage.set(check(options)?);
+        Ok(coverage.get().passed)
+    })?;
+    Ok(coverage.get())
+}
+
+/// Plays a script with a resolver, and calls `report` after each step. Returns the broken law, if any.
+///
+/// # Errors
+/// The first line that can't be understood.
+pub fn play_resolver(
+    resolver: &Resolver,
+    script: &Script<'_>,
+    report: impl FnMut(Played),
+) -> Result<Option<Violation>, ScriptError> {
+    mks_laws::play_resolver(&TestedResolver::new(resolver, &[]), script, report)
+}
+
+/// Plays a script with a data type, and calls `report` after each step. Returns the broken law, if any.
+///
+/// # Errors
+/// The first line that can't be understood.
+pub fn play_data_type(
+    data_type: &DataType,
+    script: &Script<'_>,
+    report: impl FnMut(Played),
+) -> Result<Option<Violation>, ScriptError> {
+    mks_laws::play_data_type(&TestedDataType::new(data_type, &[]), script, report)
 }
 
 /// The measured latency of one kind of plugin call.
@@ -128,7 +182,7 @@ pub fn measure_data_type(data_type: &DataType, operations: &[Vec<u8>], each: Dur
     /// The number of operations that are applied to build the two CRDT states that the benchmark uses.
     const OPS: u64 = 64;
     let text = |error: DataTypeError| error.to_string();
-    let tested = TestedDataType { data_type, operations, warm: RefCell::default(), sampler: RefCell::default() };
+    let tested = TestedDataType::new(data_type, operations);
     let mut random = mks_laws::Random::new(1);
     let mut instance = data_type.instantiate()?;
     let mut states: [Option<Vec<u8>>; 2] = [None, None];
@@ -215,16 +269,22 @@ fn with_instance<I, T, E>(
     Ok(answer)
 }
 
+/// Fails after the deadline of a check. One history makes hundreds of calls, so it could otherwise take minutes.
+fn check_time(until: Option<Instant>) -> Result<(), String> {
+    if until.is_some_and(|until| Instant::now() >= until) { Err("the check has no time left".into()) } else { Ok(()) }
+}
+
 struct TestedResolver<'a> {
     resolver: &'a Resolver,
     values: &'a [Vec<u8>],
+    until: Option<Instant>,
     warm: RefCell<Option<resolver::Instance>>,
     sampler: RefCell<Option<resolver::Instance>>,
 }
 
 impl<'a> TestedResolver<'a> {
     fn new(resolver: &'a Resolver, values: &'a [Vec<u8>]) -> Self {
-        Self { resolver, values, warm: RefCell::default(), sampler: RefCell::default() }
+        Self { resolver, values, until: None, warm: RefCell::default(), sampler: RefCell::default() }
     }
 
     fn with_instance<T>(
@@ -232,6 +292,7 @@ impl<'a> TestedResolver<'a> {
         life: Life,
         call: impl FnOnce(&mut resolver::Instance) -> Result<T, ResolveError>,
     ) -> Result<T, String> {
+        check_time(self.until)?;
         let new = || self.resolver.instantiate().map_err(ResolveError::from);
         with_instance(life, &self.warm, new, call).map_err(|error| error.to_string())
     }
@@ -266,10 +327,10 @@ impl mks_laws::Resolver for TestedResolver<'_> {
         }
         let outcome = self.with_instance(life, |instance| self.resolver.by_value_in(instance, &columns, values));
         Some(outcome.map(|outcome| match outcome {
-            Outcome::Keep(kept) => Answer::Keep(row(kept)),
-            Outcome::KeepSome(kept) => Answer::KeepSome(kept.into_iter().map(row).collect()),
-            Outcome::KeepAll => Answer::KeepAll,
-            Outcome::Merged(value) => Answer::Merged(value),
+            resolver::Outcome::Keep(kept) => Answer::Keep(row(kept)),
+            resolver::Outcome::KeepSome(kept) => Answer::KeepSome(kept.into_iter().map(row).collect()),
+            resolver::Outcome::KeepAll => Answer::KeepAll,
+            resolver::Outcome::Merged(value) => Answer::Merged(value),
         }))
     }
 
@@ -281,7 +342,12 @@ impl mks_laws::Resolver for TestedResolver<'_> {
         self.resolver.moment() == Moment::AtRead
     }
 
+    fn discard_warm_instance(&self) {
+        self.warm.take();
+    }
+
     fn sample(&self, seed: u64) -> Result<Option<Vec<u8>>, String> {
+        check_time(self.until)?;
         if let Some(value) = one_of(self.values, seed) {
             return Ok(Some(value));
         }
@@ -293,16 +359,22 @@ impl mks_laws::Resolver for TestedResolver<'_> {
 struct TestedDataType<'a> {
     data_type: &'a DataType,
     operations: &'a [Vec<u8>],
+    until: Option<Instant>,
     warm: RefCell<Option<data_type::Instance>>,
     sampler: RefCell<Option<data_type::Instance>>,
 }
 
-impl TestedDataType<'_> {
+impl<'a> TestedDataType<'a> {
+    fn new(data_type: &'a DataType, operations: &'a [Vec<u8>]) -> Self {
+        Self { data_type, operations, until: None, warm: RefCell::default(), sampler: RefCell::default() }
+    }
+
     fn with_instance<T>(
         &self,
         life: Life,
         call: impl FnOnce(&mut data_type::Instance) -> Result<T, DataTypeError>,
     ) -> Result<Result<T, String>, String> {
+        check_time(self.until)?;
         let new = || self.data_type.instantiate().map_err(DataTypeError::from);
         // A plugin that rejects its input has not failed, so its instance can be reused.
         let call = |instance: &mut data_type::Instance| match call(instance) {
@@ -315,11 +387,12 @@ impl TestedDataType<'_> {
 }
 
 impl mks_laws::DataType for TestedDataType<'_> {
-    fn update(&self, life: Life, update: &Update<'_>) -> Result<Result<mks_laws::Effect, String>, String> {
+    fn update(&self, _: Life, update: &Update<'_>) -> Result<Result<mks_laws::Effect, String>, String> {
         let Update { node, incarnation, counter, now, state, op } = *update;
         let dot = Dot { node: NodeId(node), incarnation: Incarnation(incarnation), counter };
+        // A library seeds its random numbers once, from the dot of the first update. So no instance gets a second one.
         let effect =
-            self.with_instance(life, |instance| self.data_type.update_in(instance, dot, Hlc(now), state, op))?;
+            self.with_instance(Life::Fresh, |instance| self.data_type.update_in(instance, dot, Hlc(now), state, op))?;
         Ok(effect.map(|Effect { state, delta, reply }| mks_laws::Effect { state, delta, reply }))
     }
 
@@ -335,7 +408,12 @@ impl mks_laws::DataType for TestedDataType<'_> {
         self.with_instance(life, |instance| self.data_type.validate_in(instance, state))
     }
 
+    fn discard_warm_instance(&self) {
+        self.warm.take();
+    }
+
     fn sample(&self, seed: u64) -> Result<Option<Vec<u8>>, String> {
+        check_time(self.until)?;
         if let Some(operation) = one_of(self.operations, seed) {
             return Ok(Some(operation));
         }
@@ -344,6 +422,16 @@ impl mks_laws::DataType for TestedDataType<'_> {
             self.data_type.sample_in(instance, seed).map_err(|error| error.to_string())
         };
         with_instance(Life::Warm, &self.sampler, new, call)
+    }
+
+    fn meaning(&self, state: &[u8]) -> Option<Result<Result<Vec<u8>, String>, String>> {
+        self.data_type
+            .has_meaning()
+            .then(|| self.with_instance(Life::Fresh, |instance| self.data_type.meaning_in(instance, state)))
+    }
+
+    fn has_fresh_instances(&self) -> bool {
+        true
     }
 
     fn diff(&self, life: Life, ours: &[u8], theirs: &[u8]) -> Option<Result<Result<Option<Vec<u8>>, String>, String>> {

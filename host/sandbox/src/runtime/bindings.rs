@@ -29,6 +29,16 @@ pub(crate) mod datatype {
     pub(crate) use exports::my_key_store::datatype::{crdt, crdt_delta};
 }
 
+/// Bindings for the optional export with which a data type says what its states mean.
+pub(crate) mod meanings {
+    wasmtime::component::bindgen!({
+        path: "../../proto/plugin/meaning.wit",
+        world: "my-key-store:meaning/meanings@0.1.0",
+    });
+
+    pub(crate) use exports::my_key_store::meaning::meaning;
+}
+
 /// Bindings for storage adapter plugins. An adapter that does not transform values implements only a part of the WIT
 /// world `value-adapter`.
 pub(crate) mod storage_adapter {

@@ -135,7 +135,8 @@ impl KeyspaceRestore<'_> {
         for (stored, is_needed) in plan.plugins.clone() {
             let install = async {
                 let component = self.repository.plugin(stored).await?;
-                plugin::check_usable(&plugin::upload(&self.nodes.any, &component, self.patience).await?)
+                let upload = plugin::upload(&self.nodes.any, &component, plugin::Origin::Backup, self.patience);
+                plugin::check_usable(&upload.await?)
             };
             let name = stored.info.full_name();
             match install.await {
