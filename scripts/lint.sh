@@ -73,7 +73,10 @@ lint_go() (
   # With the target and the flag of `mks plugin build`, the tests reuse the compiled standard library.
   export GOOS=wasip1 GOARCH=wasm GOFLAGS=-trimpath
   go vet ./...
-  go vet "$templates"/datatype/*.go
+  # The probe of the tests extends the template, and the files of a package must share a folder.
+  mkdir -p "$tools/go-vet"
+  cp "$templates"/datatype/*.go "$root/tests/cluster/tests/languages/sources/probe.go" "$tools/go-vet"
+  go vet "$tools"/go-vet/*.go
   go vet "$templates"/value-resolver/*.go
   go vet "$root/examples/json-merge/plugin.go"
 )

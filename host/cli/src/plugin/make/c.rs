@@ -2,7 +2,7 @@
 //!
 //! There is no libc. guest-sdk/c has the few functions that the bindings need, so the plugin imports no system calls.
 
-use super::AUTHOR;
+use super::world;
 use anyhow::{Context as _, Result, bail, ensure};
 use std::env;
 use std::ffi::OsString;
@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use wit_bindgen_core::Files;
 use wit_bindgen_core::wit_parser::{Resolve, WorldId};
-use wit_component::{StringEncoding, embed_component_metadata};
 
 /// The subdirectory of a plugin that holds its WIT files.
 const CONTRACTS: &str = "wit";
@@ -133,10 +132,7 @@ pub(super) fn module(directory: &Path) -> Result<Vec<u8>> {
     ensure!(status.success(), "the plugin does not compile ({status}); see the compiler's errors above");
     let mut module = std::fs::read(output.path()).context("can't read the output of the compiler")?;
     // The generated bindings declare their own imports. `mks_print` is in the library, so declare its import here.
-    let mut contract = Resolve::default();
-    let package = contract.push_str("author.wit", AUTHOR)?;
-    let world = contract.select_world(&[package], None)?;
-    embed_component_metadata(&mut module, &contract, world, StringEncoding::UTF8)?;
+    world::embed(&mut module, world::AUTHOR)?;
     Ok(module)
 }
 

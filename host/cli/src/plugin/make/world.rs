@@ -5,8 +5,8 @@ use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
 use std::collections::BTreeMap;
 use wasmparser::ValType;
-use wit_bindgen_core::wit_parser::abi::{AbiVariant, WasmType};
-use wit_bindgen_core::wit_parser::{Resolve, WorldId, WorldItem};
+use wit_bindgen_core::wit_parser::abi::WasmType;
+use wit_bindgen_core::wit_parser::{LiftLowerAbi, Resolve, WorldId, WorldItem};
 use wit_component::{StringEncoding, embed_component_metadata};
 
 /// The contracts, each after those that it uses.
@@ -109,7 +109,7 @@ fn exports(name: &str) -> Result<BTreeMap<String, Signature>> {
     for (key, item) in &contracts.worlds[world].exports {
         let WorldItem::Interface { id, .. } = item else { continue };
         for (name, function) in &contracts.interfaces[*id].functions {
-            let core = contracts.wasm_signature(AbiVariant::GuestExport, function);
+            let core = contracts.wasm_signature(LiftLowerAbi::Sync.export_variant(), function);
             let signature = Signature { parameters: core_types(&core.params), results: core_types(&core.results) };
             exports.insert(format!("{}#{name}", contracts.name_world_key(key)), signature);
         }

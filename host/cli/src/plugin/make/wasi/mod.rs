@@ -34,8 +34,8 @@ fn check_storage(module: &Module) -> Result<()> {
     if let Some(name) = repeating.filter(|_| module.exports_any("my-key-store:storage-")) {
         bail!(
             "a storage plugin can't import WASI's `{name}`: its results repeat in each instance, and a repeated nonce \
-             breaks encryption. Nothing was built. An adapter gets real random bytes by setting `random-bytes`. In Rust, \
-             remove `metadata.mks.target` from Cargo.toml, so that HashMap needs no random numbers"
+             breaks encryption. Nothing was built. An adapter gets real random bytes by setting `random-bytes`. In \
+             Rust, remove `metadata.mks.target` from Cargo.toml, so that HashMap needs no random numbers"
         );
     }
     Ok(())
