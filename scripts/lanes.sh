@@ -42,6 +42,7 @@ need_lane_tools() {
       ;;
     languages)
       need_programs clang wasm-ld:lld npm
+      [ "$(id -u)" != 0 ] || need_programs ip:iproute2 nft:nftables
       find_go || true
       need_python
       ;;

@@ -15,7 +15,7 @@ const FOLDERS: [&str; 7] = ["host/", "proto/", "guest-sdk/", "plugins/", "tests/
 fn markdown(directory: &Path, into: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         let path = entry.path();
-        if path.is_dir() {
+        if path.is_dir() && !path.ends_with("node_modules") {
             markdown(&path, into);
         } else if path.extension().is_some_and(|extension| extension == "md") {
             into.push(path);

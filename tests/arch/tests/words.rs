@@ -63,7 +63,7 @@ pub(crate) fn written(directory: &Path, into: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
         if path.is_dir() {
-            let foreign = name.starts_with('.') || name == "target" || is_generated(&path);
+            let foreign = name.starts_with('.') || name == "target" || name == "node_modules" || is_generated(&path);
             if !foreign {
                 written(&path, into);
             }
