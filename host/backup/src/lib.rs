@@ -29,7 +29,7 @@ pub use delete::retention::Retention;
 pub use error::{Error, ErrorKind};
 pub use format::catalog::{Catalog, Definition, PluginInfo, StoredDurability, StoredKind, StoredRole};
 pub use format::codec::FORMAT;
-pub use format::layout::{LATEST, ObjectId};
+pub use format::layout::{Hold, LATEST, ObjectId};
 pub use format::manifest::{
     Lacking, Manifest, Object, Patched, Patching, Piece, StoredKeyspace, StoredPlugin, StoredRun, Summary, Totals,
 };

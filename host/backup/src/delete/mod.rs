@@ -2,6 +2,7 @@
 
 pub(crate) mod lease;
 mod readers;
+mod holds;
 pub(crate) mod retention;
 
 use crate::error::{Error, ErrorKind, Result};
@@ -33,6 +34,8 @@ impl Repository {
     /// Deletes a finished or unfinished backup, and all objects that no other backup needs. Other backups may be
     /// created meanwhile. After an interruption, the same call goes on.
     ///
+    /// The [holds](Self::holds) on the backup are removed with it. The caller decides whether they still count.
+    ///
     /// # Errors
     /// If there is no such backup, another process reads it, or the store fails.
     pub async fn delete(&self, name: &str) -> Result<Deleted> {
@@ -57,7 +60,9 @@ impl Repository {
     }
 
     /// Deletes the backups that `schedule` created of `cluster`, unless `retention` keeps them, a process reads them,
-    /// or they are `needed`. Also deletes the unfinished backups of that schedule that a finished one has replaced.
+    /// or a restore needs them. Also deletes the unfinished backups of that schedule that a finished one has replaced.
+    ///
+    /// `needed` has the backups of the cluster's own restores. It replaces the cluster's holds, which an abort leaves.
     ///
     /// # Errors
     /// If the store fails. The next call goes on.
@@ -69,6 +74,8 @@ impl Repository {
         let kept = retention.kept(&finished);
         let mut names: Vec<String> = finished.iter().map(|backup| backup.name.clone()).collect();
         names.retain(|name| !kept.contains(name.as_str()) && !needed.contains(&name.as_str()));
+        let holds = self.holds().await?;
+        names.retain(|name| !holds.iter().any(|hold| hold.backup == *name && hold.holder != cluster));
         let newest = finished.last().map(|backup| (backup.sequence, backup.began_ms));
         let is_replaced = |attempt: Attempt| {
             is_ours(attempt.cluster, attempt.schedule.as_deref())
@@ -117,6 +124,7 @@ impl Repository {
         if self.is_being_read(name).await? {
             return self.files.remove(&deleted_path(name)).await.map(|()| false);
         }
+        self.release(|hold| hold.backup == name).await?;
         self.files.remove(&manifest_path(name)).await?;
         self.files.remove_parts(name).await.map(|()| true)
     }

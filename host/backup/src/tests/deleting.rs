@@ -5,7 +5,7 @@ use super::stores::{Failing, Memory, Stepped, assert_is_tidy, failure, in_memory
 use crate::delete::lease::{Lease, wait_for_deletes};
 use crate::error::Result;
 use crate::format::layout::Part;
-use crate::{CreateOptions, Created, Deleted, ErrorKind, Repository, Retention};
+use crate::{CreateOptions, Created, Deleted, ErrorKind, Hold, Repository, Retention};
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use std::sync::Arc;
@@ -279,4 +279,21 @@ async fn retention_deletes_only_old_backups_of_its_cluster_and_schedule() {
     assert_eq!(listing.backups.iter().map(|it| &it.name[..]).collect::<Vec<_>>(), ["manual", "w", "x"]);
     assert_eq!(listing.unfinished.iter().map(|it| &it.name[..]).collect::<Vec<_>>(), ["failed-now", "failed-too"]);
     assert!(repository.files.parts().await.unwrap()["failed-now"].contains(&Part::Attempt));
+}
+
+#[tokio::test]
+async fn retention_spares_a_held_backup_unless_its_own_cluster_has_ended_the_restore() {
+    let (repository, cluster) = (in_memory(), Cluster::new(1, 5));
+    for name in ["aborted", "held.1", "newest"] {
+        let options = CreateOptions { schedule: Some("daily".to_owned()), ..named(name) };
+        cluster.back_up_with(&repository, &options).await.unwrap();
+    }
+    assert!(repository.hold(&Hold { backup: "aborted".to_owned(), holder: CLUSTER }).await.unwrap());
+    repository.files.put("held/held.1.000000000000000000000000000abcde", "".into()).await.unwrap();
+    let keep_one = Retention { latest: 1, ..Retention::default() };
+    assert_eq!(repository.prune(CLUSTER, "daily", keep_one, &[]).await.unwrap().backups, ["aborted"]);
+    assert_eq!(repository.holds().await.unwrap(), [Hold { backup: "held.1".to_owned(), holder: 0xabcde }]);
+    repository.release(|_| true).await.unwrap();
+    assert_eq!(repository.prune(CLUSTER, "daily", keep_one, &[]).await.unwrap().backups, ["held.1"]);
+    assert_is_tidy(&repository).await;
 }

@@ -5,22 +5,24 @@ use crate::ui::output::{Output, progress, table};
 use crate::ui::units::{bytes, counted, moment, span};
 use mks_backup::{Affected, Damage, Lacking, Listing, Manifest, Repository, StoredKeyspace, Summary, Totals, Verified};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub(super) async fn list(repository: &Repository, output: &Output) -> Result<(), Failure> {
     let listing = repository.list().await?;
+    let held: BTreeSet<String> = repository.holds().await?.into_iter().map(|hold| hold.backup).collect();
     let unfinished = listing.unfinished.iter();
     let unfinished =
         unfinished.map(|one| json!({ "name": one.name, "began_ms": one.began_ms, "schedule": one.schedule }));
     let unreadable = listing.unreadable.iter().map(|(name, error)| json!({ "name": name, "error": error.to_string() }));
     let json = json!({
         "backups": listing.backups.iter().map(summary_json).collect::<Vec<_>>(),
-        "unfinished": unfinished.collect::<Vec<_>>(), "unreadable": unreadable.collect::<Vec<_>>(),
+        "unfinished": unfinished.collect::<Vec<_>>(), "unreadable": unreadable.collect::<Vec<_>>(), "held": held,
     });
-    output.result(&json, |_| list_text(&listing))
+    output.result(&json, |_| list_text(&listing, &held))
 }
 
-fn list_text(Listing { backups, unreadable, unfinished }: &Listing) -> String {
+fn list_text(Listing { backups, unreadable, unfinished }: &Listing, held: &BTreeSet<String>) -> String {
     let mut rows = table(&["backup", "began (UTC)", "keyspaces", "keys", "size", "sent", "schedule"]);
     for backup in backups {
         rows.add_row([
@@ -39,6 +41,7 @@ fn list_text(Listing { backups, unreadable, unfinished }: &Listing) -> String {
     lines.extend(backups.iter().filter_map(lacks));
     let advice = "is running or was interrupted. Repeat its `mks backup create`, or delete it";
     lines.extend(unfinished.iter().map(|one| format!("not finished: {} {advice}", one.name)));
+    lines.extend(held.iter().map(|name| format!("held: a restore of {name} is running or was interrupted")));
     lines.extend(unreadable.iter().map(|(name, error)| format!("UNREADABLE: {name}: {error}")));
     lines.join("\n")
 }

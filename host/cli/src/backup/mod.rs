@@ -4,6 +4,7 @@ mod place;
 mod nodes;
 mod state;
 mod schedule;
+mod holds;
 mod inspect;
 mod create;
 mod items;
@@ -53,6 +54,9 @@ pub(super) enum BackupCommand {
     Delete {
         /// Name of the backup
         name: String,
+        /// Delete it even if an interrupted restore needs it
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         from: FromArgs,
     },
@@ -67,7 +71,13 @@ pub(super) async fn backup(client: &Client, command: &BackupCommand, output: &Ou
         BackupCommand::Show { name, from } => inspect::show(&from.open().await?, name, output).await,
         BackupCommand::History(args) => history::history(args, output).await,
         BackupCommand::Verify { name, deep, from } => inspect::verify(&from.open().await?, name, *deep, output).await,
-        BackupCommand::Delete { name, from } => inspect::delete(&from.open().await?, name, output).await,
+        BackupCommand::Delete { name, force, from } => {
+            let repository = from.open().await?;
+            if !force {
+                holds::check_none(&repository, name, client).await?;
+            }
+            inspect::delete(&repository, name, output).await
+        }
         BackupCommand::Schedule(args) => schedule::schedule(client, args, output).await,
     }
 }

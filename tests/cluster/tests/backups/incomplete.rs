@@ -64,6 +64,23 @@ async fn a_backup_cannot_be_deleted_while_it_is_restored() {
     let (shell, cluster) = backed_up(1).await;
     let _slow = shell.start("restore monday $REPO --keyspace orders --as copy --rate 1");
     cluster.eventually("the restore has begun", async |_| shell.json("restore --status") != json!([])).await;
-    shell.fails("mks backup delete monday $REPO", 1, &["is reading the backup", "Nothing was deleted"]);
+    shell.fails("mks backup delete monday $REPO --force", 1, &["is reading the backup", "Nothing was deleted"]);
     shell.succeeds("mks backup verify --deep $REPO");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_backup_of_an_unfinished_restore_is_deleted_only_by_force_or_after_an_abort() {
+    let (shell, cluster) = backed_up(1).await;
+    shell.succeeds("mks restore monday $REPO --keyspace default --as whole; mks backup create tuesday $REPO");
+    assert_eq!(shell.json("backup list $REPO")["held"], json!([]));
+    shell.flip_byte(&format!("repo/{}", shell.last_object("orders").0));
+    for backup in ["monday", "tuesday"] {
+        shell.incomplete(&format!("restore {backup} $REPO --keyspace orders --as {backup}"));
+        shell.fails(&format!("mks backup delete {backup} $REPO"), 1, &["Nothing was deleted", "--force"]);
+    }
+    shell.succeeds("mks restore --abort --keyspace monday; mks backup delete monday $REPO");
+    drop(cluster);
+    shell.fails("mks backup delete tuesday $REPO", 1, &["Nothing was deleted"]);
+    shell.succeeds("mks backup delete tuesday $REPO --force");
+    assert_eq!(shell.json("backup list $REPO")["held"], json!([]));
 }

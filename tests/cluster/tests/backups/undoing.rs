@@ -37,7 +37,6 @@ async fn a_deleted_prefix_comes_back_beside_a_writing_client_and_a_newer_value_s
     }
     running.assert_succeeds(&cluster).await;
     assert_eq!(counts(&shell.json(&undo)), [0, 0, 10, 1]);
-    assert!(shell.run(&format!("mks {undo}")).stderr.contains("repeat it as `mks restore monday"));
     assert_eq!(shell.succeeds("mks get k195 --keyspace orders; mks del other --keyspace orders >&2"), "newer");
     assert_eq!(counts(&shell.json("restore monday $REPO --keyspace orders --key k195")), [0, 1, 0, 0]);
     assert_eq!(shell.export("--keyspace orders"), old);
@@ -76,4 +75,26 @@ async fn an_undo_restores_siblings_data_types_linearizable_keys_and_sort_keys() 
     shell
         .succeeds("mks del k --sort 2025-12; mks del k --sort 2026-01; mks restore monday $REPO --key k --prefix 2026");
     assert_eq!(shell.export(""), [r#"{"key":"k","sort":"2026-01","value":"b"}"#]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeat_of_an_interrupted_undo_takes_no_newer_backup() {
+    let (shell, cluster) = backed_up(1).await;
+    let old = shell.export("--keyspace orders");
+    shell.succeeds("for key in k19 k19{0..9}; do mks del $key --keyspace orders; done");
+    let keys = "$REPO --keyspace orders --prefix k19 --missing";
+    let held = || shell.json("backup list $REPO")["held"].take();
+    let slow = shell.start(&format!("restore latest {keys} --rate 1"));
+    cluster.eventually("the undo has begun", async |_| held() == json!(["monday"])).await;
+    drop(slow);
+
+    shell.succeeds("mks backup create tuesday $REPO; mks restore latest $REPO --key greeting");
+    for newer in ["latest", "--at now", "latest --plan"] {
+        let refused = shell.run(&format!("mks restore {newer} {keys}"));
+        assert!(refused.status == 1 && refused.stderr.contains("`mks restore monday"), "{}", refused.stderr);
+    }
+    shell.fails("mks backup delete monday $REPO", 1, &["Nothing was deleted"]);
+    shell.succeeds(&format!("mks restore monday {keys}"));
+    assert_eq!(shell.export("--keyspace orders"), old);
+    assert_eq!(held(), json!([]));
 }

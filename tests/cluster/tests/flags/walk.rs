@@ -35,8 +35,9 @@ const WRONG_VALUES: [(&str, &str); 24] = [
     ("--allow-http", "`allow_http`"),
     ("--if-absent", "linearizable"),
 ];
-/// With one node and no plugin or backup target, these commands fail for another reason first.
-const CHECKED_ONLY_IN_SOURCES: [&str; 5] = [
+/// With one node and no plugin or backup target, these commands fail for another reason first, or ask no node.
+const CHECKED_ONLY_IN_SOURCES: [&str; 6] = [
+    "backup delete --addr",
     "backup schedule --keyspace",
     "plugin shadow --keyspace",
     "node accept --planned-in",

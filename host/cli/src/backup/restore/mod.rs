@@ -13,7 +13,7 @@ mod undo;
 
 use super::nodes::ReachableNodes;
 use super::place::{HEADING, PLACE_HELP, TargetArgs};
-use super::state;
+use super::{holds, state};
 use crate::ui::failure::Failure;
 use crate::ui::output::Output;
 use crate::ui::units;
@@ -89,17 +89,13 @@ pub(crate) async fn restore(client: &Client, args: &RestoreArgs, output: &Output
         if !args.keys.chooses_keys() {
             return restore_keyspaces(repository, manifest, nodes, args, output).await;
         }
-        // An undo leaves no mark in the cluster, by which a repeat could find its backup again.
-        if !args.plan && args.name.as_ref() != Some(&manifest.name) {
-            let name = &manifest.name;
-            output.remark(&format!(
-                "if this is interrupted, repeat it as `mks restore {name} ...`: a newer backup has the mistake"
-            ));
-        }
+        let is_named = args.name.as_ref() == Some(&manifest.name);
         let sender = RecordSender::new(nodes, args.wait, args.rate, args.plan);
         let client = &nodes.any;
         let choices = &args.choices;
-        KeyRestore { repository, manifest, client, sender, choices, is_plan: args.plan, output }.run(&args.keys).await
+        KeyRestore { repository, manifest, is_named, client, sender, choices, is_plan: args.plan, output }
+            .run(&args.keys)
+            .await
     };
     repository.while_reading(manifest, restoring).await?
 }
@@ -167,9 +163,12 @@ async fn restore_keyspaces(
     let patience = args.wait;
     let allows_incomplete = args.allow_incomplete;
     let sender = RecordSender::new(nodes, patience, args.rate, false);
-    KeyspaceRestore { repository, manifest, nodes, sender, patience, allows_incomplete, output }
-        .run(plan, missing)
-        .await
+    holds::take(repository, &manifest.name, holds::cluster_id(&nodes.any.status().await?)?, output).await?;
+    let restore = KeyspaceRestore { repository, manifest, nodes, sender, patience, allows_incomplete, output };
+    let restored = restore.run(plan, missing).await;
+    // If the hold stays, a delete asks the cluster again.
+    let _ = holds::release_if_ended(repository, &manifest.name, &nodes.any).await;
+    restored
 }
 
 /// Says which keyspaces of the previous backup this one lacks. The latest backup may be one of chosen keyspaces only.

@@ -5,16 +5,17 @@ use super::missing::MissingData;
 use super::plan::{Choices, existing_keyspace};
 use crate::backup::items::{keyspace_in, pieces_of};
 use crate::backup::nodes::Backup;
-use crate::backup::state;
+use crate::backup::{holds, state};
 use crate::rpc::author::with_author;
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, progress, table};
 use crate::ui::terminal::{excerpt, readable, shortened};
 use crate::ui::units;
+use anyhow::anyhow;
 use bytes::Bytes;
 use clap::Args;
 use futures_util::stream::{self, StreamExt as _};
-use mks_backup::{Manifest, Piece, Repository};
+use mks_backup::{Hold, Manifest, Piece, Repository, StoredKeyspace};
 use mks_client::{Client, Error, Retry};
 use mks_logic::cluster::{DEFAULT_KEYSPACE, UNDO_LEVEL};
 use mks_logic::model::id::Key;
@@ -82,6 +83,18 @@ impl KeySelection {
         }
         self.keys.contains(&key.partition_key) && key.sort_key.starts_with(&self.prefix)
     }
+
+    /// Identifies every undo of these keys, from any backup and on any machine.
+    fn holder(&self, cluster: u128, keyspace: &str) -> u128 {
+        let mut hasher = blake3::Hasher::new_derive_key("mks undo holder");
+        hasher.update(&cluster.to_be_bytes());
+        for part in [keyspace.as_bytes(), &self.prefix].into_iter().chain(self.keys.iter().map(Bytes::as_ref)) {
+            hasher.update(&(part.len() as u64).to_be_bytes()).update(part);
+        }
+        let mut holder = [0; 16];
+        hasher.finalize_xof().fill(&mut holder);
+        u128::from_be_bytes(holder)
+    }
 }
 
 /// What the nodes have answered so far.
@@ -119,6 +132,8 @@ impl KeyRestoreReport {
 pub(super) struct KeyRestore<'a> {
     pub(super) repository: &'a Repository,
     pub(super) manifest: &'a Manifest,
+    /// Whether the operator has named the backup, and not given `latest` or a time.
+    pub(super) is_named: bool,
     pub(super) client: &'a Client,
     pub(super) sender: RecordSender<'a>,
     pub(super) choices: &'a Choices,
@@ -136,11 +151,47 @@ impl KeyRestore<'_> {
             keys: args.key.iter().map(bytes).collect(),
             prefix: args.prefix.as_ref().map(bytes).unwrap_or_default(),
         };
+        let holder = selection.holder(holds::cluster_id(&self.client.status().await?)?, &keyspace.name);
+        let is_repeat = self.is_repeat(holder).await?;
+        if self.is_plan {
+            return self.conclude(&keyspace.name, self.send_all(stored, &keyspace, &selection).await?);
+        }
+        holds::take(self.repository, &self.manifest.name, holder, self.output).await?;
+        let report = self.send_all(stored, &keyspace, &selection).await;
+        let has_ended = report.as_ref().err().is_none_or(|failure| is_denied(failure) && !is_repeat);
+        if has_ended && let Err(error) = self.repository.release(|hold| hold.holder == holder).await {
+            self.output.remark(&format!("the backup stays held until this command is repeated: {error}"));
+        }
+        self.conclude(&keyspace.name, report?)
+    }
+
+    /// Whether an undo of the same keys is unfinished.
+    ///
+    /// # Errors
+    /// If that undo has another backup. By now, `latest` or an age may stand for one that has the mistake.
+    async fn is_repeat(&self, holder: u128) -> Result<bool, Failure> {
+        let mut holds = self.repository.holds().await?;
+        holds.retain(|hold| hold.holder == holder);
+        let chosen = &self.manifest.name;
+        match holds.iter().find(|hold| hold.backup != *chosen) {
+            Some(Hold { backup, .. }) if !self.is_named => Err(Failure::Local(anyhow!(
+                "an undo of these keys from backup {backup} is unfinished, but this command chooses {chosen}. Nothing \
+                 was changed; finish it with `mks restore {backup} ...`, or name another backup"
+            ))),
+            _ => Ok(!holds.is_empty()),
+        }
+    }
+
+    async fn send_all(
+        &self,
+        stored: &StoredKeyspace,
+        keyspace: &KeyspaceDefinition,
+        selection: &KeySelection,
+    ) -> Result<KeyRestoreReport, Failure> {
         let mut report = KeyRestoreReport { unseen: selection.keys.clone(), ..KeyRestoreReport::default() };
         let pieces = pieces_of(self.manifest, stored, &selection.keys);
         let bar = progress("objects", Some(pieces.len() as u64));
-        let sends =
-            stream::iter(&pieces).map(|piece| async { (&*piece, self.send(&keyspace, &selection, piece).await) });
+        let sends = stream::iter(&pieces).map(|piece| async { (&*piece, self.send(keyspace, selection, piece).await) });
         let mut sends = sends.buffered(self.sender.pieces_in_flight());
         while let Some((piece, answers)) = sends.next().await {
             match answers {
@@ -163,7 +214,7 @@ impl KeyRestore<'_> {
             bar.inc(1);
         }
         bar.finish_and_clear();
-        self.conclude(&keyspace.name, report)
+        Ok(report)
     }
 
     async fn send(
