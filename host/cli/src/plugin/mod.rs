@@ -170,8 +170,8 @@ pub(crate) fn sandbox() -> Result<(TempDir, Arc<Sandbox>), Failure> {
     sandbox_with(SandboxOptions::default())
 }
 
-/// Creates a sandbox that keeps the native code of a large `component` in the user's cache, if that is usable. Otherwise
-/// it has a temporary directory.
+/// Creates a sandbox that keeps the native code of a large `component` in the user's cache, if that is usable.
+/// Otherwise it has a temporary directory.
 fn sandbox_for(component: &[u8]) -> Result<(Option<TempDir>, Arc<Sandbox>), Failure> {
     let directory = make::user_cache().and_then(|cache| native_code::directory(&cache, component));
     match directory.and_then(|directory| Sandbox::new(SandboxOptions { directory, ..SandboxOptions::default() }).ok()) {

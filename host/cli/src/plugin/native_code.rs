@@ -1,6 +1,6 @@
 //! Keeps the native code of the large components that a user has worked with last.
 //!
-//! A plugin in Python compiles for a quarter of a minute. After `build`, commands such as `check` and `play` start at once.
+//! A plugin in Python compiles for a quarter of a minute. After `build`, `check`, `bench` and `play` start at once.
 
 use std::cmp::Reverse;
 use std::fs::{self, DirBuilder, File};
@@ -14,8 +14,8 @@ const BYTES_MIN: usize = 1 << 20;
 /// The number of components whose code is kept. That of a plugin in Python has about 35 MB.
 const KEPT_MAX: usize = 8;
 
-/// The directory in the user's `cache` for a sandbox that loads `component`. Returns `None` if the component is small, or
-/// the cache is unusable.
+/// The directory in the user's `cache` for a sandbox that loads `component`. Returns `None` if the component is small,
+/// or the cache is unusable.
 pub(super) fn directory(cache: &Path, component: &[u8]) -> Option<PathBuf> {
     if component.len() < BYTES_MIN {
         return None;

@@ -2,12 +2,13 @@
 
 use super::project::{Component, Project};
 use super::scripts::cluster_with_code_of;
-use crate::plugin_lifecycle::{ask, done, install, shown, wait_resolver};
+use crate::plugin_lifecycle::{ask, done, shown, wait_resolver};
 use mks_client::{Client, delete_request, get_request, key, put_request};
 use mks_proto::v1::{DeleteRequest, Key, WriteOptions};
-use mks_tests_cluster::skipped;
+use mks_tests_cluster::{Node, Output, mks_slow, skipped};
 use serde_json::{Map, Value, json};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::thread;
 
 /// The conflicts between objects. Each of [`NO_OBJECTS`] adds one more.
 const CONFLICTS: usize = 1_000;
@@ -15,7 +16,6 @@ const NO_OBJECTS: [&[u8]; 6] = [b"[1]", b"null", b"7", b"{\"cut\":", b"{\"a\":Na
 const NAMES: [&str; 8] = ["name", "Name", "größe", "🛒", "", "10", "__proto__", "a\"<b>\n"];
 const REQUESTS_AT_ONCE: usize = 8;
 
-/// Python is last, so that other builds don't evict its native code from the cache before the nodes get it.
 const SOURCES: [(&str, &str); 4] = [
     ("rust", include_str!("../../../../examples/json-merge/lib.rs")),
     ("go", include_str!("../../../../examples/json-merge/plugin.go")),
@@ -37,6 +37,11 @@ fn build((lang, source): (&str, &str)) -> Result<Component, String> {
         project.change("Cargo.toml", "[dependencies]\n", "[dependencies]\nserde_json = \"1\"\n");
     }
     project.build()
+}
+
+fn start_install(node: &Node, component: &Component) -> thread::JoinHandle<Output> {
+    let (address, file) = (node.client_address().to_string(), component.file.display().to_string());
+    thread::spawn(move || mks_slow(&["--addr", &address, "--json", "plugin", "install", &file, "--wait", "15m"]))
 }
 
 fn key_of(conflict: usize) -> Key {
@@ -110,18 +115,23 @@ where
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_json_merge_gives_the_same_fields_in_rust_go_javascript_and_python() {
-    let components = match SOURCES.into_iter().map(build).collect::<Result<Vec<_>, _>>() {
+    let builds = SOURCES.map(|source| thread::spawn(move || build(source))).map(|build| build.join().unwrap());
+    let components = match builds.into_iter().collect::<Result<Vec<_>, _>>() {
         Ok(components) => components,
         Err(reason) => return skipped("one_json_merge_gives_the_same_fields", &reason),
     };
-    let cluster = &cluster_with_code_of(components.last().unwrap());
+    let python = components.last().unwrap();
+    let cluster = &cluster_with_code_of(python);
+    // The law check of a slow language runs until its time is up. So different nodes run these checks at once.
+    let installs: Vec<_> =
+        components.iter().zip([1, 2, 1, 3]).map(|(built, id)| start_install(cluster.node(id), built)).collect();
     done(&ask(cluster, 1, &["keyspace", "create", "documents", "--resolver", "keep-siblings"]));
     cluster.wait_same_epoch().await;
     let clients = &[1, 2, 3].map(|id| cluster.node(id).client());
     let model = for_each_conflict(clients, write_conflict).await;
 
-    for component in &components {
-        let installed = done(&install(cluster, 1, &component.file));
+    for install in installs {
+        let installed = done(&install.join().unwrap());
         let plugin = installed["plugin"].as_str().unwrap();
         done(&ask(cluster, 1, &["keyspace", "alter", "documents", "--resolver", plugin]));
         wait_resolver(cluster, "documents", plugin).await;

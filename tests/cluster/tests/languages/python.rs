@@ -1,4 +1,4 @@
-//! Plugins in Python. Each build takes most of a minute, so the tests of the templates run only in the nightly workflow.
+//! Plugins in Python. Each build takes most of a minute, so these tests run nightly. `json_merge` always runs.
 
 use super::project::Project;
 use super::scripts::{assert_keeps_the_laws, assert_ordinary_code_works, cluster_with_code_of};
@@ -6,6 +6,7 @@ use crate::plugins::checked_with;
 use mks_tests_cluster::skipped;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "it builds a plugin in Python"]
 async fn ordinary_python_with_a_dependency_works_in_a_data_type() {
     let project = Project::new("python", "ids", "datatype");
     project.write_source(include_str!("sources/ids.py"));

@@ -40,8 +40,8 @@ pub(super) fn write(directory: &Path, files: &[(&str, &str)]) -> Result<()> {
     Ok(())
 }
 
-/// Runs a tool. Its stderr is passed through, and its stdout is captured to keep the stdout of `mks` clean. `step` names
-/// the call in errors, and `needs` says what to install.
+/// Runs a tool. Its stderr is passed through, and its stdout is captured to keep the stdout of `mks` clean.
+/// `step` names the call in errors, and `needs` says what to install.
 pub(super) fn run(tool: &mut Command, step: &str, needs: &str) -> Result<()> {
     let output = match tool.stderr(Stdio::inherit()).output() {
         Ok(output) => output,
