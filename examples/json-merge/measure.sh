@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Prints the table of costs in docs/plugins/languages.md. It needs jq, and the toolchain of each language.
 # Usage: measure.sh [LANGUAGE...], with `mks` on the PATH. With MKS_ADDR, it also installs each plugin on that cluster.
+# The build includes the download of jco or componentize-py. It uses the caches in ~/.cache, also that of native code.
 set -euo pipefail
 
 here=$(dirname "$(readlink -f "$0")")
@@ -14,7 +15,7 @@ for first in 0 5; do
   jq -nc "[range($first; $first + 10) | {key: \"field-\(.)\", value: \"text \(.)\"}] | from_entries" >"$work/values/$first"
 done
 
-echo "| language | component | first build | compilation | install | one merge | memory |"
+echo "| language | component | build | compilation | install | one merge | memory |"
 echo "|---|---|---|---|---|---|---|"
 for lang; do
   plugin="$work/$lang" component="$work/$lang.wasm" install=null
