@@ -8,11 +8,11 @@ use std::sync::OnceLock;
 
 /// Versions of one data type, built from the plugin template.
 pub(crate) struct Built {
-    pub words: PathBuf,
+    pub(crate) words: PathBuf,
     /// Version 0.2.0: its view separates the words with commas.
     listed: PathBuf,
     /// Version 0.3.0: prints each operation, and traps on `add boom`.
-    pub fragile: PathBuf,
+    pub(crate) fragile: PathBuf,
     /// Version 0.4.0: its merge concatenates the texts, which breaks a law.
     lawless: PathBuf,
     /// Version 0.5.0: writes and reads only a new state format.

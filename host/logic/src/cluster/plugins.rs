@@ -92,7 +92,7 @@ impl State {
     ///
     /// # Errors
     /// If the plugins would be too many, or too large together.
-    pub fn check_room_for_plugin(&self, bytes: u64) -> Result<(), Refusal> {
+    pub fn check_space_for_plugin(&self, bytes: u64) -> Result<(), Refusal> {
         let used = self.plugins.values().map(|plugin| plugin.bytes).fold(0, u64::saturating_add);
         let problem = if self.plugins.len() >= PLUGINS_MAX {
             format!("the cluster has {PLUGINS_MAX} plugins, which is the limit")
@@ -142,7 +142,7 @@ impl State {
         if let Some((other, known)) = self.plugins.iter().find(|(_, p)| p.name == name && p.version == version) {
             return Err(Refusal::PluginExists { plugin: known.full_name(), hash: *other });
         }
-        self.check_room_for_plugin(bytes)?;
+        self.check_space_for_plugin(bytes)?;
         let plugin = Plugin {
             name: name.to_string(),
             version: version.to_string(),

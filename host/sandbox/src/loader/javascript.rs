@@ -3,6 +3,8 @@
 //! `componentize-qjs` before 0.5 passes 64-bit integers to JavaScript as doubles. Real timestamps are so large that 16
 //! adjacent values round to the same double. A resolver may then keep the earlier of two writes.
 
+use std::io::BufRead as _;
+
 /// A source path that appears in the JavaScript engine's error messages. The engine's minor version follows it.
 const LIBRARY: &[u8] = b"/rquickjs-core-0.";
 /// The first minor version of `rquickjs-core` that keeps 64-bit integers exact.
@@ -12,9 +14,15 @@ const EXACT: u32 = 14;
 /// newer engine.
 #[must_use]
 pub fn rounds_numbers(component: &[u8]) -> bool {
-    let Some(at) = component.windows(LIBRARY.len()).position(|bytes| bytes == LIBRARY) else { return false };
-    let digits = component[at + LIBRARY.len()..].iter().take_while(|byte| byte.is_ascii_digit());
-    digits.take(4).fold(0, |number, digit| number * 10 + u32::from(digit - b'0')) < EXACT
+    let mut rest = component;
+    // `skip_until` uses `memchr`, which matters for 32 MiB.
+    while rest.skip_until(LIBRARY[0]).is_ok_and(|skipped| skipped > 0) {
+        if let Some(version) = rest.strip_prefix(&LIBRARY[1..]) {
+            let digits = version.iter().take_while(|byte| byte.is_ascii_digit());
+            return digits.take(4).fold(0, |number, digit| number * 10 + u32::from(digit - b'0')) < EXACT;
+        }
+    }
+    false
 }
 
 #[cfg(test)]

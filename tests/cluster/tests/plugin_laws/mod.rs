@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::Duration;
 
-struct Built {
+pub(crate) struct Built {
     /// A JSON merge that passes only the basic check.
     fields: PathBuf,
     /// The data type `bytes@0.1.0`, without samples.
@@ -20,10 +20,10 @@ struct Built {
     /// `bytes@0.2.0`, with samples that show its bug.
     exposed: PathBuf,
     /// `bytes@0.2.0`, with samples that don't.
-    sampled: PathBuf,
+    pub(crate) sampled: PathBuf,
 }
 
-static BUILT: LazyLock<Result<Built, String>> = LazyLock::new(built);
+pub(crate) static BUILT: LazyLock<Result<Built, String>> = LazyLock::new(built);
 
 fn built() -> Result<Built, String> {
     let (folder, keep) = folder("sampled", "target");

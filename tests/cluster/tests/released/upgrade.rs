@@ -8,8 +8,9 @@ use super::make::{
     ASKED, ASKED_FROM_LEVEL_5, FIRST, FROM_LEVEL_5, LAST, agreed, commands, perform, wait_same_epoch, without_plugin,
 };
 use super::{CASES, Case};
+use crate::plugin_lifecycle::{done, install, refusal};
 use mks_client::{Client, if_absent, key, put_if_request};
-use mks_logic::cluster::{BACKUP_LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL};
+use mks_logic::cluster::{BACKUP_LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL, MEANING_LEVEL};
 use mks_proto::v1::Durability;
 use mks_tests_cluster::{
     Cluster, Load, LwwWorkload, Node, NodeSetup, TextClient as _, curl, metric_sum, mks_at, mks_binary, mks_json, run,
@@ -235,4 +236,23 @@ async fn a_cluster_of_a_release_is_upgraded_from_its_founder_on_and_clients_noti
 #[ignore = "needs the binary of a release: ./dev test-upgrade"]
 async fn a_cluster_of_a_release_is_upgraded_with_its_founder_last_and_clients_notice_nothing() {
     assert_upgrades([3, 2, 1]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binary of a release: ./dev test-upgrade"]
+async fn a_cluster_of_a_release_is_upgraded_before_a_data_type_may_export_meaning() {
+    let old = PathBuf::from(std::env::var_os(OLD).expect("MKS_OLD_BIN names the binary of a release"));
+    let component = &crate::plugin_laws::BUILT.as_ref().expect("this machine builds plugins").sampled;
+    let mut cluster = Cluster::empty();
+    cluster.add(1, &NodeSetup::founder(2)).set_binary(Some(&old));
+    cluster.add(2, &NodeSetup::joiner(&[1]));
+    cluster.nodes().for_each(Node::start);
+    cluster.wait_ready();
+    let early = install(&cluster, 2, component);
+    if level(&cluster) < MEANING_LEVEL {
+        assert_eq!(refusal(&early).0, "NOT_UPGRADED");
+    }
+    restart(&mut cluster, 1).await;
+    cluster.eventually("the level has risen", async |cluster| level(cluster) >= MEANING_LEVEL).await;
+    done(&install(&cluster, 1, component));
 }

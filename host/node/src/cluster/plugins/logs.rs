@@ -51,7 +51,7 @@ impl Logs {
             }
         }
         self.sources.lock().retain(|plugin, sources| {
-            // Rights follow names. Whoever gets the name of a dropped keyspace must not see its values.
+            // Rights follow names. Users of a new keyspace must not see the values of a dropped one with its name.
             if sources.existing.extract_if(.., |id| !state.keyspaces.contains_key(id)).count() > 0 {
                 self.sandbox.clear_log(*plugin);
             }

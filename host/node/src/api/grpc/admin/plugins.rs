@@ -60,10 +60,10 @@ impl AdminService {
         if component.len() > SMALL_COMPONENT_BYTES_MAX {
             self.handle.check_level(&state, LARGE_PLUGINS_LEVEL, "that takes plugins of more than 4 MiB")?;
         }
-        // An installed plugin of the same size may be the same plugin, which needs no room. The epoch log decides that.
+        // An installed plugin of the same size may be this one, which needs no more space. The epoch log decides that.
         let bytes = component.len() as u64;
         if state.plugins.values().all(|plugin| plugin.bytes != bytes) {
-            state.check_room_for_plugin(bytes)?;
+            state.check_space_for_plugin(bytes)?;
         }
         Ok(())
     }
