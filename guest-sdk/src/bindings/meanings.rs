@@ -100,7 +100,7 @@ pub mod exports {
                     /// Returns bytes that are equal for two states exactly if no operation, merge or query can tell the states apart.
                     ///
                     /// Include what queries don't show, such as tombstones and changes that wait for an earlier change. The check
-                    /// fails if two states have the same meaning but different values.
+                    /// can't find a mistake in a part of the state that the meaning omits.
                     #[allow(async_fn_in_trait)]
                     fn of(state: _rt::Vec<u8>) -> Result<_rt::Vec<u8>, _rt::String>;
                 }

@@ -53,7 +53,7 @@ const COPIES_MIN: usize = 4;
 pub struct Effect {
     /// The CRDT state after the operation.
     pub state: Vec<u8>,
-    /// The operation's effect as a CRDT delta, for sending to other replicas. Set only if the delta is smaller than the
+    /// The operation's effect as a CRDT delta, if the plugin returns one. Only the law check uses it: nodes send the
     /// full state.
     pub delta: Option<Vec<u8>>,
     /// The data type's reply to the client that sent the operation.
@@ -167,8 +167,8 @@ impl DataType {
         self.hash
     }
 
-    /// Whether the data type can compute a compact summary of a CRDT state. Replicas can then compare summaries instead
-    /// of whole states.
+    /// Whether the data type can compute a compact summary of a CRDT state. Only the law check uses summaries: nodes
+    /// send whole states.
     #[must_use]
     pub fn has_summaries(&self) -> bool {
         self.delta.is_some()

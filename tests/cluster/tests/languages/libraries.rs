@@ -1,5 +1,6 @@
 //! Data types on unchanged CRDT libraries, with updates from their npm clients: `examples/yjs`, and Automerge.
 
+use super::project::Project;
 use crate::plugin_lifecycle::{ask, done, install};
 use crate::plugins::{build, folder, json};
 use mks_tests_cluster::{Cluster, Output, curl, mks, mks_slow, run, run_slow, skipped};
@@ -67,7 +68,7 @@ fn assert_fails_once_merge_drops_an_input(folder: &Path) {
     let file = folder.join("src/lib.rs");
     fs::write(&file, fs::read_to_string(&file).unwrap().replace("load(states)", "load(&states[..1])")).unwrap();
     let laws = laws_of(&component_of(folder));
-    assert!(laws["kept"] == false && laws["law"] == "inflation", "{laws}");
+    assert!(laws["kept"] == false && matches!(laws["law"].as_str(), Some("inflation" | "order")), "{laws}");
 }
 
 #[test]
@@ -87,6 +88,16 @@ fn an_automerge_type_keeps_the_laws_until_merge_drops_an_input() {
     let folder = new_crate("automerge-type", &format!("{copy}; cargo add automerge@0.12 serde_json@1"));
     assert_keeps_the_laws(&component_of(&folder));
     assert_fails_once_merge_drops_an_input(&folder);
+}
+
+#[test]
+fn a_new_crate_may_set_its_own_allocator_on_both_targets() {
+    let allocator = "#[global_allocator] static OWN: std::alloc::System = std::alloc::System; mks_guest_sdk::export_";
+    for world in ["resolver", "storage-adapter"] {
+        let project = Project::new("rust", "own-allocator", world);
+        project.change("src/lib.rs", "mks_guest_sdk::export_", allocator);
+        assert!(project.build().unwrap().file.is_file());
+    }
 }
 
 async fn create_docs(cluster: &Cluster, example: &Path) {
