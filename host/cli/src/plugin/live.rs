@@ -4,7 +4,7 @@ use super::report::{full_name, installed_text, list_json, list_text, node_list, 
 use super::{file, logs, make, shadow};
 use crate::rpc::author::with_author;
 use crate::ui::failure::Failure;
-use crate::ui::output::{Output, spinner};
+use crate::ui::output::{Output, remark, spinner};
 use crate::ui::units;
 use anyhow::anyhow;
 use bytes::Bytes;
@@ -163,6 +163,11 @@ pub(crate) async fn upload(client: &Client, bytes: &[u8], origin: Origin, wait: 
             "the node stopped reporting progress. The installation may continue; check it with `mks plugin list`"
         )));
     };
+    // `mks plugin install` has the warning in its result, but a restore prints nothing else about a plugin.
+    let laws = plugin.here.as_ref().and_then(|here| here.laws.as_ref());
+    if let Some(laws) = laws.filter(|laws| restored && !laws.warning.is_empty()) {
+        remark(&format!("{}: {}", full_name(&plugin), laws.warning));
+    }
     Ok(plugin)
 }
 

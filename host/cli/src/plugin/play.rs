@@ -227,9 +227,16 @@ impl Step {
 fn view_text(view: &View) -> String {
     match view.as_deref() {
         Ok([]) => "nothing".to_owned(),
+        Ok([value]) => unquoted_json(value).map_or_else(|| abbreviated(value, SHOWN_BYTES_MAX), str::to_owned),
         Ok(values) => values.iter().map(|value| abbreviated(value, SHOWN_BYTES_MAX)).collect::<Vec<_>>().join(", "),
         Err(reason) => format!("no answer, as the question is refused: {reason}"),
     }
+}
+
+/// Returns a short line of JSON as it is, because escaped quotes are hard to read. A script accepts that form too.
+fn unquoted_json(value: &[u8]) -> Option<&str> {
+    let text = std::str::from_utf8(value).ok().filter(|text| text.len() <= SHOWN_BYTES_MAX)?;
+    (text.starts_with(['{', '[']) && text.ends_with(['}', ']']) && !text.contains(char::is_control)).then_some(text)
 }
 
 fn view_json(view: &View) -> Value {

@@ -119,7 +119,7 @@ fn for_component(path: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
     let values = of_path(path)?;
     samples::check_size(&values).with_context(|| {
         let bytes: usize = values.iter().map(Vec::len).sum();
-        format!("nothing was written, as the {} values in {} have {bytes} bytes", values.len(), path.display())
+        format!("nothing was written, as the values in {} have {bytes} bytes", path.display())
     })?;
     Ok(values)
 }
