@@ -65,6 +65,8 @@ async fn from_start_to_stop(seen: &mut Seen) {
     seen.everywhere(&node, &[Code::StoreOpening]).await;
     open_store(&node.handle, u64::MAX);
     seen.everywhere(&node, &[Code::DigestsLoading]).await;
+    node.handle.lifecycle.has_digests.store(true, std::sync::atomic::Ordering::Relaxed);
+    seen.everywhere(&node, &[Code::PluginsLoading]).await;
     node.handle.lifecycle.set_running();
     seen.everywhere(&node, &[Code::NotAdmitted]).await;
     edit_view(&node, |view| (view.incarnation, view.hears_clocks) = (Incarnation(1), false));
