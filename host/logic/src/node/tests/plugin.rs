@@ -188,6 +188,21 @@ fn a_restarted_owner_refuses_a_request_for_its_previous_incarnation() {
 }
 
 #[test]
+fn an_operation_that_gets_no_plugin_time_is_busy_and_can_be_sent_again() {
+    let mut solo = solo();
+    for _ in 0..2 {
+        let out = solo.submit(apply("a"));
+        let out = read(&mut solo, &out);
+        let job = out.iter().find_map(|e| if let Effect::Disk(Job::Write(job)) = e { Some(job) } else { None });
+        let Some(WriteJob { job, apply: Some(apply), .. }) = job else { panic!("{out:?}") };
+        assert!(apply.until.is_some() && apply.action == ApplyAction::Operate("a".into()), "{apply:?}");
+        let refusal = WriteOutcome::NotApplied(TypeError::NoSpace("too many wait".into()));
+        let out = solo.feed(done(*job, Outcome::Written(refusal)));
+        assert!(matches!(reply(&out), Some(Err(OpError::Busy { .. }))) && writes(&out).is_empty(), "{out:?}");
+    }
+}
+
+#[test]
 fn the_data_type_answers_a_view_from_all_states_of_a_quorum() {
     let mut solo = solo();
     let out = solo.submit(view());

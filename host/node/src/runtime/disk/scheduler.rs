@@ -1,7 +1,7 @@
 //! Fair scheduling of writes between keyspaces, so that a slow plugin can't monopolize the writer thread.
 //!
-//! One thread commits the writes of all keyspaces. A keyspace whose writes call a plugin gets its own queue, which keeps
-//! them in order.
+//! One thread commits the writes of all keyspaces. A keyspace whose writes call a plugin gets its own queue, which
+//! keeps them in order.
 //!
 //! - Calls that are expected to be slow are made in a *dry run* on a plugin thread. Meanwhile the writer serves other
 //!   keyspaces. The commit then reuses the results.
@@ -41,7 +41,7 @@ const DRY_RUN_WRITES_MAX: usize = 64;
 /// No more writes of a keyspace join a dry run or a commit once their inputs reach this total size.
 const TURN_BYTES_MAX: usize = 1 << 20;
 
-/// Whether the commit of a write may call a plugin. An owner stores another owner's state of a data type without a call.
+/// Whether the commit of a write may call a plugin. A replicated state of a data type is stored without a call.
 pub(super) fn may_call_plugin(job: &WriteJob) -> bool {
     match &job.apply {
         Some(apply) => !matches!(apply.action, ApplyAction::Delete | ApplyAction::Dedup),
