@@ -2,10 +2,10 @@
 
 use super::project::{Component, Project};
 use super::scripts::cluster_with_code_of;
-use crate::plugin_lifecycle::{ask, done, shown, wait_resolver};
+use crate::plugin_lifecycle::{ask, done, install, shown, wait_resolver};
 use mks_client::{Client, delete_request, get_request, key, put_request};
 use mks_proto::v1::{DeleteRequest, Key, WriteOptions};
-use mks_tests_cluster::{Node, Output, mks_slow, skipped};
+use mks_tests_cluster::skipped;
 use serde_json::{Map, Value, json};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::thread;
@@ -37,11 +37,6 @@ fn build((lang, source): (&str, &str)) -> Result<Component, String> {
         project.change("Cargo.toml", "[dependencies]\n", "[dependencies]\nserde_json = \"1\"\n");
     }
     project.build()
-}
-
-fn start_install(node: &Node, component: &Component) -> thread::JoinHandle<Output> {
-    let (address, file) = (node.client_address().to_string(), component.file.display().to_string());
-    thread::spawn(move || mks_slow(&["--addr", &address, "--json", "plugin", "install", &file, "--wait", "15m"]))
 }
 
 fn key_of(conflict: usize) -> Key {
@@ -122,16 +117,13 @@ async fn one_json_merge_gives_the_same_fields_in_rust_go_javascript_and_python()
     };
     let python = components.last().unwrap();
     let cluster = &cluster_with_code_of(python);
-    // The law check of a slow language runs until its time is up. So different nodes run these checks at once.
-    let installs: Vec<_> =
-        components.iter().zip([1, 2, 1, 3]).map(|(built, id)| start_install(cluster.node(id), built)).collect();
     done(&ask(cluster, 1, &["keyspace", "create", "documents", "--resolver", "keep-siblings"]));
     cluster.wait_same_epoch().await;
     let clients = &[1, 2, 3].map(|id| cluster.node(id).client());
     let model = for_each_conflict(clients, write_conflict).await;
 
-    for install in installs {
-        let installed = done(&install.join().unwrap());
+    for component in &components {
+        let installed = done(&install(cluster, 1, &component.file));
         let plugin = installed["plugin"].as_str().unwrap();
         done(&ask(cluster, 1, &["keyspace", "alter", "documents", "--resolver", plugin]));
         wait_resolver(cluster, "documents", plugin).await;
