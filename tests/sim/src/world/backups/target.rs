@@ -111,6 +111,12 @@ impl TargetCluster {
         self.world.sim.machine(node).now(self.world.sim.now_us).wall_ms
     }
 
+    /// Whether a restore or clocks that were set back have left the node's timestamps ahead of all wall clocks.
+    fn has_timestamps_ahead(&self, node: NodeId) -> bool {
+        let running = self.world.sim.machine(node).node.as_ref();
+        running.is_some_and(|running| running.clock().ms() > self.wall_ms(node) + 2 * SKEW_MS)
+    }
+
     pub(super) fn request_id(&mut self, node: NodeId) -> u128 {
         uuid_v7(self.wall_ms(node), self.rng.draw().into())
     }
@@ -149,6 +155,9 @@ impl TargetCluster {
             }
             // A dead owner can never say whether it has applied an operation, so only a new request id gets through.
             request.request_id.take_if(|_| matches!(reply, Some(Err(OpError::EarlierAttempt { .. }))));
+            // While timestamps are ahead of the clocks, no trail can prove that a retry is not among the purged writes.
+            let is_forgotten = matches!(reply, Some(Err(OpError::Forgotten)));
+            request.request_id.take_if(|_| is_forgotten && node.is_some_and(|node| self.has_timestamps_ahead(node)));
             request.retried = request.request_id.is_some();
             // Only an owner reports that a retry waits for a dead node. A node that forwards it just times out.
             node.take_if(|_| matches!(request.operation, Operation::Apply { .. }));
