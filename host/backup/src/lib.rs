@@ -25,11 +25,12 @@ mod tests;
 pub use create::Created;
 pub use create::source::{BackupSource, CreateOptions, OnProgress, Progress, SourceError};
 pub use delete::Deleted;
+pub use delete::holds::{Hold, Holder};
 pub use delete::retention::Retention;
 pub use error::{Error, ErrorKind};
 pub use format::catalog::{Catalog, Definition, PluginInfo, StoredDurability, StoredKind, StoredRole};
 pub use format::codec::FORMAT;
-pub use format::layout::{Hold, LATEST, ObjectId};
+pub use format::layout::{LATEST, ObjectId};
 pub use format::manifest::{
     Lacking, Manifest, Object, Patched, Patching, Piece, StoredKeyspace, StoredPlugin, StoredRun, Summary, Totals,
 };

@@ -2,7 +2,7 @@
 
 pub(crate) mod lease;
 mod readers;
-mod holds;
+pub(crate) mod holds;
 pub(crate) mod retention;
 
 use crate::error::{Error, ErrorKind, Result};
@@ -62,7 +62,7 @@ impl Repository {
     /// Deletes the backups that `schedule` created of `cluster`, unless `retention` keeps them, a process reads them,
     /// or a restore needs them. Also deletes the unfinished backups of that schedule that a finished one has replaced.
     ///
-    /// `needed` has the backups of the cluster's own restores. It replaces the cluster's holds, which an abort leaves.
+    /// `needed` has the backups of the cluster's own restores.
     ///
     /// # Errors
     /// If the store fails. The next call goes on.
@@ -75,7 +75,7 @@ impl Repository {
         let mut names: Vec<String> = finished.iter().map(|backup| backup.name.clone()).collect();
         names.retain(|name| !kept.contains(name.as_str()) && !needed.contains(&name.as_str()));
         let holds = self.holds().await?;
-        names.retain(|name| !holds.iter().any(|hold| hold.backup == *name && hold.holder != cluster));
+        names.retain(|name| !holds.iter().any(|hold| hold.backup == *name && hold.binds_schedules_of(cluster)));
         let newest = finished.last().map(|backup| (backup.sequence, backup.began_ms));
         let is_replaced = |attempt: Attempt| {
             is_ours(attempt.cluster, attempt.schedule.as_deref())

@@ -21,7 +21,7 @@ pub(crate) const DELETED: &str = "deleted";
 pub(crate) const DELETING: &str = "deleting";
 /// One empty file for each process that reads a backup.
 pub(crate) const READING: &str = "reading";
-/// One empty file for each [`Hold`].
+/// One empty file for each keyspace of an unfinished restore, and for each unfinished undo.
 pub(crate) const HELD: &str = "held";
 /// One empty file for each object that a verification found damaged.
 pub(crate) const DAMAGED: &str = "damaged";
@@ -99,28 +99,6 @@ pub(crate) fn deleted_path(name: &str) -> String {
 /// Parses 32 hex digits in lower case.
 pub(crate) fn parse_id(hex: &str) -> Option<u128> {
     u128::from_str_radix(hex, 16).ok().filter(|id| format!("{id:032x}") == hex)
-}
-
-/// The mark of an unfinished restore on its backup. Unlike the file of a reader, it outlives its process.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Hold {
-    pub backup: String,
-    /// For a restore of whole keyspaces, the id of the cluster that it writes to. For an undo, a hash of that id and
-    /// of the chosen keys.
-    pub holder: u128,
-}
-
-impl Hold {
-    pub(crate) fn path(&self) -> Result<String> {
-        check_name("backup", &self.backup)?;
-        Ok(format!("{HELD}/{}.{:032x}", self.backup, self.holder))
-    }
-
-    /// Parses a path below [`HELD`].
-    pub(crate) fn of_listed(name: &str) -> Option<Self> {
-        let (backup, holder) = name.rsplit_once('.').filter(|(backup, _)| is_name(backup))?;
-        Some(Self { backup: backup.to_owned(), holder: parse_id(holder)? })
-    }
 }
 
 /// One file of an unfinished backup. The files are removed in this order.

@@ -2,12 +2,12 @@
 
 use super::{LISTED_MAX, ListedFile, Store, too_large, too_many};
 use crate::error::{Error, ErrorKind, Result, shown};
-use crate::format::layout::{DAMAGED, DELETED, DELETING, HEADER, OBJECTS, READING};
+use crate::format::layout::{DAMAGED, DELETED, DELETING, HEADER, HELD, OBJECTS, READING};
 use crate::system::{blocking, random_id};
 use bytes::Bytes;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind as Io, Read as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, lchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -146,7 +146,7 @@ fn write(root: &Path, path: &Path, content: &[u8], publish: fn(&Path, &Path) -> 
         check_root(root)?;
     }
     for inner in [Path::new(TEMPORARY), path.parent().unwrap_or(path)] {
-        make_folder(&root.join(inner))?;
+        make_inner_folder(root, inner)?;
         if inner.ancestors().any(|folder| folder.file_name().is_some() && root.join(folder).is_symlink()) {
             return Err(io::Error::other("a folder of the repository is a symbolic link"));
         }
@@ -183,6 +183,22 @@ fn link(from: &Path, to: &Path) -> io::Result<bool> {
     }
 }
 
+/// Creates a folder of the repository. One at the top gets the repository's owner, whom a restore or a delete by root
+/// would otherwise lock out.
+fn make_inner_folder(root: &Path, inner: &Path) -> io::Result<()> {
+    let folder = root.join(inner);
+    if folder.is_dir() {
+        return Ok(());
+    }
+    make_folder(&folder)?;
+    if inner.components().count() == 1 {
+        let owner = fs::metadata(root)?;
+        // Only root may give a folder away.
+        let _ = lchown(&folder, Some(owner.uid()), Some(owner.gid()));
+    }
+    Ok(())
+}
+
 /// Creates a folder and its parents durably.
 fn make_folder(folder: &Path) -> io::Result<()> {
     if folder.is_dir() {
@@ -212,7 +228,9 @@ fn sync_folder(folder: &Path) -> io::Result<()> {
 fn flush(root: &Path, objects: &Path) -> io::Result<()> {
     // On a full disk, a process can create empty files, but not their folders.
     check_root(root)?;
-    [DELETED, DELETING, READING, DAMAGED].into_iter().try_for_each(|folder| make_folder(&root.join(folder)))?;
+    [DELETED, DELETING, READING, HELD, DAMAGED]
+        .into_iter()
+        .try_for_each(|folder| make_inner_folder(root, folder.as_ref()))?;
     for entry in entries(&root.join(objects))? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {

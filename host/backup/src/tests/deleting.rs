@@ -1,13 +1,14 @@
 //! Deletes and retention, alone and beside a create.
 
 use super::cluster::{CLUSTER, Cluster, KEY, named, scheduled};
-use super::stores::{Failing, Memory, Stepped, assert_is_tidy, failure, in_memory};
+use super::stores::{Failing, Memory, Stepped, assert_is_tidy, failure, in_folder, in_memory, scratch, skipped};
 use crate::delete::lease::{Lease, wait_for_deletes};
 use crate::error::Result;
 use crate::format::layout::Part;
-use crate::{CreateOptions, Created, Deleted, ErrorKind, Hold, Repository, Retention};
+use crate::{CreateOptions, Created, Deleted, ErrorKind, Holder, Repository, Retention};
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
+use std::os::unix::fs::{MetadataExt as _, chown};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -282,18 +283,41 @@ async fn retention_deletes_only_old_backups_of_its_cluster_and_schedule() {
 }
 
 #[tokio::test]
-async fn retention_spares_a_held_backup_unless_its_own_cluster_has_ended_the_restore() {
+async fn retention_spares_held_backups_unless_their_restores_have_ended_or_are_abandoned() {
     let (repository, cluster) = (in_memory(), Cluster::new(1, 5));
-    for name in ["aborted", "held.1", "newest"] {
+    let holders = [
+        ("abandoned.1", None),
+        ("aborted", Some(Holder::of_restore(CLUSTER, "orders"))),
+        ("elsewhere", Some(Holder::of_restore(CLUSTER + 1, "orders"))),
+        ("undone", Some(Holder::of_undo(CLUSTER, "orders", [&b"key"[..]].into_iter()))),
+        ("newest", None),
+    ];
+    for (name, holder) in holders {
         let options = CreateOptions { schedule: Some("daily".to_owned()), ..named(name) };
         cluster.back_up_with(&repository, &options).await.unwrap();
+        assert!(repository.hold(&repository.manifest(name).await.unwrap(), holder.as_slice()).await.unwrap());
     }
-    assert!(repository.hold(&Hold { backup: "aborted".to_owned(), holder: CLUSTER }).await.unwrap());
-    repository.files.put("held/held.1.000000000000000000000000000abcde", "".into()).await.unwrap();
+    let old = "held/abandoned.1.undo-000000000000000000000000000abcde-0123456789abcdef0123456789abcdef-1700000000000";
+    repository.files.put(old, "".into()).await.unwrap();
+    assert_eq!(repository.holds().await.unwrap().len(), 4);
     let keep_one = Retention { latest: 1, ..Retention::default() };
-    assert_eq!(repository.prune(CLUSTER, "daily", keep_one, &[]).await.unwrap().backups, ["aborted"]);
-    assert_eq!(repository.holds().await.unwrap(), [Hold { backup: "held.1".to_owned(), holder: 0xabcde }]);
+    assert_eq!(repository.prune(CLUSTER, "daily", keep_one, &[]).await.unwrap().backups, ["abandoned.1", "aborted"]);
+    assert_eq!(repository.holds().await.unwrap().len(), 2);
     repository.release(|_| true).await.unwrap();
-    assert_eq!(repository.prune(CLUSTER, "daily", keep_one, &[]).await.unwrap().backups, ["held.1"]);
+    assert_eq!(repository.prune(CLUSTER, "daily", keep_one, &[]).await.unwrap().backups, ["elsewhere", "undone"]);
     assert_is_tidy(&repository).await;
+}
+
+#[tokio::test]
+async fn a_folder_that_root_adds_belongs_to_the_owner_of_the_repository() {
+    let folder = scratch();
+    let repository = in_folder(folder.path(), None).await;
+    Cluster::new(1, 5).back_up(&repository, "a").await.unwrap();
+    if chown(folder.path(), Some(65_534), None).is_err() {
+        return skipped("only root can give a folder away");
+    }
+    let held = folder.path().join("held");
+    std::fs::remove_dir(&held).unwrap();
+    repository.hold(&repository.manifest("a").await.unwrap(), &[Holder::of_restore(CLUSTER, "orders")]).await.unwrap();
+    assert_eq!(held.metadata().unwrap().uid(), 65_534);
 }

@@ -1,52 +1,88 @@
-//! Takes and releases the holds by which a repository knows of unfinished restores.
+//! Takes, releases and checks the holds by which a repository knows of unfinished restores.
 
-use super::nodes::one_line;
 use crate::ui::failure::Failure;
 use crate::ui::output::Output;
+use crate::ui::units::moment;
 use anyhow::{Context as _, anyhow};
-use mks_backup::{Hold, Repository};
+use mks::format::warning::Code;
+use mks_backup::{Hold, Holder, Manifest, Repository};
 use mks_client::Client;
-use mks_proto::v1::StatusResponse;
+use std::io::{IsTerminal as _, stdin};
 
-pub(super) fn cluster_id(status: &StatusResponse) -> Result<u128, Failure> {
-    Ok(u128::from_str_radix(&status.cluster, 16).context("the node names no cluster. Nothing was changed")?)
+/// What a cluster says about its unfinished restores.
+pub(super) struct ClusterRestores {
+    pub(super) cluster: u128,
+    /// The name of each one's backup, with its holder.
+    unfinished: Vec<(String, Holder)>,
+    /// A caller without the right `observe` sees only the restores of its own keyspaces.
+    shows_all: bool,
 }
 
-pub(super) async fn take(repository: &Repository, backup: &str, holder: u128, output: &Output) -> Result<(), Failure> {
-    if !repository.hold(&Hold { backup: backup.to_owned(), holder }).await? {
+impl ClusterRestores {
+    pub(super) async fn fetch(client: &Client) -> Result<Self, Failure> {
+        let status = client.status().await?;
+        let cluster = u128::from_str_radix(&status.cluster, 16).context("the node names no cluster")?;
+        let restores = status.backups.unwrap_or_default().restores.into_iter();
+        let unfinished = restores.map(|one| (one.backup, Holder::of_restore(cluster, &one.keyspace))).collect();
+        let shows_all = status.warning_details.iter().all(|warning| warning.code != Code::Hidden.word());
+        Ok(Self { cluster, unfinished, shows_all })
+    }
+
+    pub(super) fn lists(&self, hold: &Hold) -> bool {
+        self.unfinished.iter().any(|(backup, holder)| *backup == hold.backup && *holder == hold.holder)
+    }
+}
+
+pub(super) async fn take(
+    repository: &Repository,
+    manifest: &Manifest,
+    holders: &[Holder],
+    output: &Output,
+) -> Result<(), Failure> {
+    if !repository.hold(manifest, holders).await? {
         output.remark(&format!(
             "the repository can't be written, so it won't know of this restore. If that is interrupted, keep the \
-             backup, and repeat it as `mks restore {backup} ...`"
+             backup, and repeat it as `mks restore {} ...`",
+            manifest.name
         ));
     }
     Ok(())
 }
 
-/// Releases the cluster's hold on a backup, unless the cluster has an unfinished restore of it.
-pub(super) async fn release_if_ended(repository: &Repository, backup: &str, client: &Client) -> Result<(), Failure> {
-    let status = client.status().await?;
-    let own = Hold { backup: backup.to_owned(), holder: cluster_id(&status)? };
-    if status.backups.is_some_and(|backups| backups.restores.iter().all(|restore| restore.backup != backup)) {
-        repository.release(|hold| *hold == own).await?;
-    }
-    Ok(())
+pub(super) fn hold_text(Hold { backup, holder, since_ms }: &Hold) -> String {
+    let since = moment(*since_ms);
+    format!("backup {backup} is held by the {} of {since} UTC in cluster {:032x}", holder.kind(), holder.cluster)
 }
 
-/// Fails if a restore holds the backup. Only then is the cluster asked, as `mks restore --abort` leaves its hold.
-pub(super) async fn check_none(repository: &Repository, backup: &str, client: &Client) -> Result<(), Failure> {
-    let is_held = async || repository.holds().await.map(|holds| holds.iter().any(|hold| hold.backup == backup));
-    if !is_held().await? {
+/// Fails if an unfinished restore needs the backup. `mks restore --abort` leaves its holds, so the cluster is asked.
+pub(super) async fn check_delete(
+    repository: &Repository,
+    backup: &str,
+    client: &Client,
+    output: &Output,
+) -> Result<(), Failure> {
+    let mut holds = repository.holds().await?;
+    holds.retain(|hold| hold.backup == backup);
+    if holds.is_empty() {
         return Ok(());
     }
-    let refusal = format!(
-        "a restore of backup {backup} is running or was interrupted. Nothing was deleted; finish that restore, or add \
-         --force"
-    );
-    match release_if_ended(repository, backup, client).await {
-        Ok(()) if is_held().await? => Err(anyhow!(refusal).into()),
-        Err(Failure::Request(error)) => {
-            Err(anyhow!("{refusal}. No cluster said that it has ended: {}", one_line(&error)).into())
+    let refuse =
+        |hold, remedy| Err(anyhow!("{}. Nothing was deleted; {remedy}, or add --force", hold_text(hold)).into());
+    let restores = ClusterRestores::fetch(client).await.ok();
+    let mut unknown = None;
+    for hold in &holds {
+        match restores.as_ref().filter(|restores| restores.cluster == hold.holder.cluster) {
+            _ if hold.holder.is_undo => return refuse(hold, "repeat that `mks restore` to finish it"),
+            Some(restores) if restores.lists(hold) => return refuse(hold, "finish or abort that restore"),
+            Some(restores) if restores.shows_all => {}
+            Some(_) => return refuse(hold, "delete it as a user with the right `observe`, who sees if that has ended"),
+            None if stdin().is_terminal() => return refuse(hold, "name a node of that cluster with --addr"),
+            // Released scripts abort a restore, end its cluster, and then delete the backup.
+            None => unknown = Some(hold),
         }
-        result => result,
     }
+    if let Some(hold) = unknown {
+        output.remark(&format!("{}. That cluster was not reached, so the delete goes on", hold_text(hold)));
+    }
+    Ok(())
 }

@@ -1,16 +1,22 @@
 //! `mks backup list`, `show`, `verify` and `delete`, which need only the repository.
 
+use super::holds::hold_text;
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, progress, table};
 use crate::ui::units::{bytes, counted, moment, span};
-use mks_backup::{Affected, Damage, Lacking, Listing, Manifest, Repository, StoredKeyspace, Summary, Totals, Verified};
+use mks_backup::{
+    Affected, Damage, Hold, Lacking, Listing, Manifest, Repository, StoredKeyspace, Summary, Totals, Verified,
+};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub(super) async fn list(repository: &Repository, output: &Output) -> Result<(), Failure> {
     let listing = repository.list().await?;
-    let held: BTreeSet<String> = repository.holds().await?.into_iter().map(|hold| hold.backup).collect();
+    let mut holds = repository.holds().await?;
+    // An earlier release deletes a backup without its holds.
+    holds.retain(|hold| listing.backups.iter().any(|backup| backup.name == hold.backup));
+    let held: BTreeSet<&str> = holds.iter().map(|hold| hold.backup.as_str()).collect();
     let unfinished = listing.unfinished.iter();
     let unfinished =
         unfinished.map(|one| json!({ "name": one.name, "began_ms": one.began_ms, "schedule": one.schedule }));
@@ -19,10 +25,10 @@ pub(super) async fn list(repository: &Repository, output: &Output) -> Result<(),
         "backups": listing.backups.iter().map(summary_json).collect::<Vec<_>>(),
         "unfinished": unfinished.collect::<Vec<_>>(), "unreadable": unreadable.collect::<Vec<_>>(), "held": held,
     });
-    output.result(&json, |_| list_text(&listing, &held))
+    output.result(&json, |_| list_text(&listing, &holds))
 }
 
-fn list_text(Listing { backups, unreadable, unfinished }: &Listing, held: &BTreeSet<String>) -> String {
+fn list_text(Listing { backups, unreadable, unfinished }: &Listing, holds: &[Hold]) -> String {
     let mut rows = table(&["backup", "began (UTC)", "keyspaces", "keys", "size", "sent", "schedule"]);
     for backup in backups {
         rows.add_row([
@@ -41,7 +47,7 @@ fn list_text(Listing { backups, unreadable, unfinished }: &Listing, held: &BTree
     lines.extend(backups.iter().filter_map(lacks));
     let advice = "is running or was interrupted. Repeat its `mks backup create`, or delete it";
     lines.extend(unfinished.iter().map(|one| format!("not finished: {} {advice}", one.name)));
-    lines.extend(held.iter().map(|name| format!("held: a restore of {name} is running or was interrupted")));
+    lines.extend(holds.iter().map(hold_text).collect::<BTreeSet<_>>());
     lines.extend(unreadable.iter().map(|(name, error)| format!("UNREADABLE: {name}: {error}")));
     lines.join("\n")
 }

@@ -74,7 +74,7 @@ pub(super) async fn backup(client: &Client, command: &BackupCommand, output: &Ou
         BackupCommand::Delete { name, force, from } => {
             let repository = from.open().await?;
             if !force {
-                holds::check_none(&repository, name, client).await?;
+                holds::check_delete(&repository, name, client, output).await?;
             }
             inspect::delete(&repository, name, output).await
         }

@@ -69,18 +69,21 @@ async fn a_backup_cannot_be_deleted_while_it_is_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_backup_of_an_unfinished_restore_is_deleted_only_by_force_or_after_an_abort() {
+async fn a_delete_asks_the_cluster_whether_a_restore_still_needs_its_backup() {
     let (shell, cluster) = backed_up(1).await;
-    shell.succeeds("mks restore monday $REPO --keyspace default --as whole; mks backup create tuesday $REPO");
+    shell.succeeds("mks restore monday $REPO --keyspace default --as whole");
+    shell.succeeds("mks backup create tuesday $REPO; mks backup create friday $REPO");
     assert_eq!(shell.json("backup list $REPO")["held"], json!([]));
     shell.flip_byte(&format!("repo/{}", shell.last_object("orders").0));
-    for backup in ["monday", "tuesday"] {
+    for backup in ["monday", "tuesday", "friday"] {
         shell.incomplete(&format!("restore {backup} $REPO --keyspace orders --as {backup}"));
         shell.fails(&format!("mks backup delete {backup} $REPO"), 1, &["Nothing was deleted", "--force"]);
     }
     shell.succeeds("mks restore --abort --keyspace monday; mks backup delete monday $REPO");
+    shell.succeeds("mks backup delete tuesday $REPO --force; mks restore --abort");
     drop(cluster);
-    shell.fails("mks backup delete tuesday $REPO", 1, &["Nothing was deleted"]);
-    shell.succeeds("mks backup delete tuesday $REPO --force");
-    assert_eq!(shell.json("backup list $REPO")["held"], json!([]));
+    let typed = shell.succeeds(r#"script --quiet --command "'$MKS' backup delete friday $REPO" /dev/null"#);
+    assert!(typed.contains("Nothing was deleted"), "{typed}");
+    assert!(shell.succeeds("mks backup delete friday $REPO 2>&1").contains("was not reached"));
+    assert_eq!(shell.succeeds("ls repo/held"), "");
 }

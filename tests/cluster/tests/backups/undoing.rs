@@ -93,8 +93,11 @@ async fn a_repeat_of_an_interrupted_undo_takes_no_newer_backup() {
         let refused = shell.run(&format!("mks restore {newer} {keys}"));
         assert!(refused.status == 1 && refused.stderr.contains("`mks restore monday"), "{}", refused.stderr);
     }
+    shell.succeeds(&format!("mv repo/objects away; ! mks restore monday {keys}; mv away repo/objects"));
+    assert_eq!(held(), json!(["monday"]), "an incomplete undo keeps its hold");
     shell.fails("mks backup delete monday $REPO", 1, &["Nothing was deleted"]);
     shell.succeeds(&format!("mks restore monday {keys}"));
     assert_eq!(shell.export("--keyspace orders"), old);
     assert_eq!(held(), json!([]));
+    shell.fails("mks restore latest $REPO --keyspace orders --prefix k --missing", 3, &["before the mistake"]);
 }

@@ -11,9 +11,10 @@ mod closing;
 mod keyspaces;
 mod undo;
 
+use super::holds::{self, ClusterRestores};
 use super::nodes::ReachableNodes;
 use super::place::{HEADING, PLACE_HELP, TargetArgs};
-use super::{holds, state};
+use super::state;
 use crate::ui::failure::Failure;
 use crate::ui::output::Output;
 use crate::ui::units;
@@ -21,7 +22,7 @@ use clap::Args;
 use keyspaces::KeyspaceRestore;
 use load::RecordSender;
 use missing::MissingData;
-use mks_backup::{LATEST, Manifest, Repository, Summary};
+use mks_backup::{Holder, LATEST, Manifest, Repository, Summary};
 use mks_client::Client;
 use plan::{Choices, RestorePlan};
 use preview::preview;
@@ -163,11 +164,15 @@ async fn restore_keyspaces(
     let patience = args.wait;
     let allows_incomplete = args.allow_incomplete;
     let sender = RecordSender::new(nodes, patience, args.rate, false);
-    holds::take(repository, &manifest.name, holds::cluster_id(&nodes.any.status().await?)?, output).await?;
+    let cluster = ClusterRestores::fetch(&nodes.any).await?.cluster;
+    let holders: Vec<_> = plan.steps.iter().map(|step| Holder::of_restore(cluster, &step.definition.name)).collect();
+    holds::take(repository, manifest, &holders, output).await?;
     let restore = KeyspaceRestore { repository, manifest, nodes, sender, patience, allows_incomplete, output };
     let restored = restore.run(plan, missing).await;
-    // If the hold stays, a delete asks the cluster again.
-    let _ = holds::release_if_ended(repository, &manifest.name, &nodes.any).await;
+    // If a hold stays, a delete asks the cluster again.
+    if let Ok(restores) = ClusterRestores::fetch(&nodes.any).await {
+        let _ = repository.release(|hold| holders.contains(&hold.holder) && !restores.lists(hold)).await;
+    }
     restored
 }
 

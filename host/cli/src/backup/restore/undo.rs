@@ -3,9 +3,10 @@
 use super::load::{RecordSender, RecordsCall};
 use super::missing::MissingData;
 use super::plan::{Choices, existing_keyspace};
+use crate::backup::holds::{self, ClusterRestores};
 use crate::backup::items::{keyspace_in, pieces_of};
 use crate::backup::nodes::Backup;
-use crate::backup::{holds, state};
+use crate::backup::state;
 use crate::rpc::author::with_author;
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, progress, table};
@@ -15,7 +16,7 @@ use anyhow::anyhow;
 use bytes::Bytes;
 use clap::Args;
 use futures_util::stream::{self, StreamExt as _};
-use mks_backup::{Hold, Manifest, Piece, Repository, StoredKeyspace};
+use mks_backup::{Hold, Holder, Manifest, Piece, Repository, StoredKeyspace};
 use mks_client::{Client, Error, Retry};
 use mks_logic::cluster::{DEFAULT_KEYSPACE, UNDO_LEVEL};
 use mks_logic::model::id::Key;
@@ -84,16 +85,8 @@ impl KeySelection {
         self.keys.contains(&key.partition_key) && key.sort_key.starts_with(&self.prefix)
     }
 
-    /// Identifies every undo of these keys, from any backup and on any machine.
-    fn holder(&self, cluster: u128, keyspace: &str) -> u128 {
-        let mut hasher = blake3::Hasher::new_derive_key("mks undo holder");
-        hasher.update(&cluster.to_be_bytes());
-        for part in [keyspace.as_bytes(), &self.prefix].into_iter().chain(self.keys.iter().map(Bytes::as_ref)) {
-            hasher.update(&(part.len() as u64).to_be_bytes()).update(part);
-        }
-        let mut holder = [0; 16];
-        hasher.finalize_xof().fill(&mut holder);
-        u128::from_be_bytes(holder)
+    fn holder(&self, cluster: u128, keyspace: &str) -> Holder {
+        Holder::of_undo(cluster, keyspace, std::iter::once(&self.prefix).chain(&self.keys).map(Bytes::as_ref))
     }
 }
 
@@ -126,6 +119,12 @@ impl KeyRestoreReport {
     fn count(&self, kind: Kind) -> u64 {
         self.counts.get(&kind).copied().unwrap_or(0)
     }
+
+    /// Whether the undo has written nothing, and the backup looks like one from after a delete.
+    fn has_only_found_deletes(&self) -> bool {
+        let is_left_alone = |kind: &Kind| matches!(kind, Kind::Absent | Kind::Unchanged | Kind::Kept);
+        self.missing.is_empty() && self.count(Kind::Absent) > 0 && self.counts.keys().all(is_left_alone)
+    }
 }
 
 /// One run of the command.
@@ -151,25 +150,44 @@ impl KeyRestore<'_> {
             keys: args.key.iter().map(bytes).collect(),
             prefix: args.prefix.as_ref().map(bytes).unwrap_or_default(),
         };
-        let holder = selection.holder(holds::cluster_id(&self.client.status().await?)?, &keyspace.name);
+        let holder = selection.holder(ClusterRestores::fetch(self.client).await?.cluster, &keyspace.name);
         let is_repeat = self.is_repeat(holder).await?;
         if self.is_plan {
             return self.conclude(&keyspace.name, self.send_all(stored, &keyspace, &selection).await?);
         }
-        holds::take(self.repository, &self.manifest.name, holder, self.output).await?;
+        holds::take(self.repository, self.manifest, &[holder], self.output).await?;
         let report = self.send_all(stored, &keyspace, &selection).await;
-        let has_ended = report.as_ref().err().is_none_or(|failure| is_denied(failure) && !is_repeat);
-        if has_ended && let Err(error) = self.repository.release(|hold| hold.holder == holder).await {
+        let needs_repeat =
+            report.as_ref().map_or_else(|failure| !is_denied(failure), |report| !report.missing.is_empty());
+        let concluded = report.and_then(|report| {
+            if !self.is_named && !is_repeat && report.has_only_found_deletes() {
+                return Err(self.too_new(report.count(Kind::Absent)));
+            }
+            self.conclude(&keyspace.name, report)
+        });
+        // Only a success replaces an unfinished undo from another backup.
+        let has_ended = |hold: &Hold| hold.holder == holder && (concluded.is_ok() || hold.backup == self.manifest.name);
+        let keeps_hold = needs_repeat || is_repeat && concluded.as_ref().is_err_and(is_denied);
+        if !keeps_hold && let Err(error) = self.repository.release(has_ended).await {
             self.output.remark(&format!("the backup stays held until this command is repeated: {error}"));
         }
-        self.conclude(&keyspace.name, report?)
+        concluded
+    }
+
+    fn too_new(&self, absent: u64) -> Failure {
+        let text = format!(
+            "Backup {} has nothing to bring back, and in it {absent} of these keys are deleted or expired already. \
+             Nothing was changed; name a backup from before the mistake, which `mks backup history` shows",
+            self.manifest.name
+        );
+        Failure::Interrupted(Box::new(Failure::NotFound), text)
     }
 
     /// Whether an undo of the same keys is unfinished.
     ///
     /// # Errors
     /// If that undo has another backup. By now, `latest` or an age may stand for one that has the mistake.
-    async fn is_repeat(&self, holder: u128) -> Result<bool, Failure> {
+    async fn is_repeat(&self, holder: Holder) -> Result<bool, Failure> {
         let mut holds = self.repository.holds().await?;
         holds.retain(|hold| hold.holder == holder);
         let chosen = &self.manifest.name;
