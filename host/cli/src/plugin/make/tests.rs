@@ -110,6 +110,9 @@ fn the_clock_starts_at_the_time_of_the_update_and_jumps_to_the_earliest_timer() 
         (drop (call $poll (local.get $op) (i32.const 32) (i32.const 2) (i32.const 24)))
         (call $read_clock (i32.const 0) (i32.const 8))
         (call $read_clock (i32.const 1) (i32.const 16))";
+    let monotonic = probe("", "(call $read_clock (i32.const 1) (i32.const 0))");
+    let start = update(&monotonic, CONTEXT, b"").expect("a state")[0];
+    assert!(start > 1 << 40, "generators take their seed from this clock, so it starts at a random time");
     let probe = probe("", body);
     let hour = 3_600_000_000_000;
     let in_an_hour = [1, 0, 1, hour, 0, 0];
@@ -123,7 +126,7 @@ fn the_clock_starts_at_the_time_of_the_update_and_jumps_to_the_earliest_timer() 
     ] {
         let subscriptions: Vec<u8> = in_an_hour.into_iter().chain(other).flat_map(u64::to_le_bytes).collect();
         let seen = update(&probe, CONTEXT, &subscriptions).expect("a state");
-        assert_eq!(seen, [NOW_NS, NOW_NS + 1_000 + slept, 1_000_000_000 + slept, 1, id, kind << 16, 0, 0]);
+        assert_eq!(seen, [NOW_NS, NOW_NS + 1_000 + slept, start + slept, 1, id, kind << 16, 0, 0]);
     }
 }
 

@@ -25,6 +25,7 @@
   (global.set $counter (local.get $counter))
   (global.set $now (local.get $now))
   (global.set $draws (i64.const 0))
+  (if (i64.ne (i64.or (local.get $node) (local.get $now)) (i64.const 0)) (then (call $scatter_monotonic_clock)))
   ;; The upper 48 bits of a timestamp are Unix milliseconds.
   (global.set $wall_ns (i64.mul (i64.shr_u (local.get $now) (i64.const 16)) (i64.const 1_000_000))))
 
@@ -77,6 +78,11 @@
 (global $wall_ns (mut i64) (i64.const 0))
 ;; All other clocks. Go's runtime does not start if this is zero.
 (global $monotonic_ns (mut i64) (i64.const 1_000_000_000))
+
+;; Some generators take their seed from this clock. So it jumps to a random time of 60 bits, but never back.
+(func $scatter_monotonic_clock (local $time i64)
+  (local.set $time (i64.shr_u (call $draw) (i64.const 4)))
+  (if (i64.gt_u (local.get $time) (global.get $monotonic_ns)) (then (global.set $monotonic_ns (local.get $time)))))
 
 (func $time (param $clock i32) (result i64)
   (select (global.get $monotonic_ns) (global.get $wall_ns) (local.get $clock)))
