@@ -80,7 +80,8 @@ impl fmt::Display for Gap {
         };
         write!(
             f,
-            "{cause}, so no law was checked. {remedy}: export a `sample`, or use `mks plugin build --values PATH`"
+            "{cause}, so no law was checked. {remedy}: export a `sample` that works, or use \
+             `mks plugin build --values PATH`"
         )
     }
 }

@@ -75,7 +75,8 @@ impl<'a> Script<'a> {
         let mut parser =
             Parser { script: self, replicas: 1, messages: 0, writes: Vec::new(), other_keys: BTreeMap::new() };
         let mut lines = Vec::new();
-        let numbered = (1..).zip(self.text.trim_start_matches('\u{feff}').lines().map(str::trim));
+        let text = self.text.trim_start_matches('\u{feff}');
+        let numbered = (1..).zip(text.lines().flat_map(|line| line.split('\r')).map(str::trim));
         for (count, (number, text)) in numbered.filter(|(_, text)| !uncommented(text).is_empty()).enumerate() {
             let error = |reason| ScriptError { line: number, reason };
             if count == STEPS_MAX {
@@ -102,6 +103,9 @@ impl<'a> Script<'a> {
         }
         if uncommented(text).is_empty() {
             return Err("a value is missing; write \"\" for an empty one".into());
+        }
+        if text.starts_with(':') {
+            return Err("it is unclear whether `:` belongs to the value; remove it, or put the value in quotes".into());
         }
         if let Some(sign) = [" #", "\t#", "(dot ", "(clock ", " later)"].iter().find(|sign| text.contains(**sign)) {
             return Err(format!(

@@ -321,8 +321,10 @@ impl<D: DataType> Checker<'_, D> {
 
     fn check_valid(&self, what: &str, state: &[u8]) -> Result<(), Violation> {
         let accepted = self.data_type.validate(Life::Fresh, state).map_err(failed)?;
-        let refusal = accepted.err().unwrap_or_default();
-        ensure(refusal.is_empty(), Law::Validity, || format!("validate refuses {what} {}: {refusal}", show(state)))
+        accepted.map_err(|refusal| Violation {
+            law: Law::Validity,
+            reason: format!("validate refuses {what} {}: {refusal}", show(state)),
+        })
     }
 
     /// Checks that the data type's optional `diff` function returns everything that a peer's state lacks. The argument

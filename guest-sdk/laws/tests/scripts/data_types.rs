@@ -24,6 +24,7 @@ enum Bug {
     EmptyDiff,
     Bloats,
     Unreadable,
+    InvalidWithoutReason,
     RefusesAll,
     ConstantMeaning,
 }
@@ -97,6 +98,9 @@ impl DataType for Set {
     }
 
     fn validate(&self, _: Life, state: &[u8]) -> Called<()> {
+        if self.has(Bug::InvalidWithoutReason) {
+            return Ok(Err(String::new()));
+        }
         Ok(if self.has_meaning || self.union(&[state]) == state { Ok(()) } else { Err("no set".into()) })
     }
 
@@ -145,6 +149,7 @@ fn each_bug_is_caught_and_its_script_shows_the_same_failure() {
         (false, Bug::ShufflesWhenWarm, &[Law::Memory]),
         (false, Bug::Unsorted, &[Law::Order]),
         (false, Bug::Unreadable, &[Law::Validity]),
+        (false, Bug::InvalidWithoutReason, &[Law::Validity]),
         (true, Bug::ShufflesAlways, &[Law::Function]),
         (true, Bug::KeepsFirst, &[Law::Inflation, Law::Order]),
         (true, Bug::KeepsLast, &[Law::Order, Law::Grouping]),
@@ -180,4 +185,10 @@ fn a_script_shows_each_replica_after_each_step() {
     assert_eq!(steps[0].views, [('A', Ok(vec![b"ab".to_vec()])), ('B', Ok(Vec::new()))]);
     assert_eq!(steps[0].outcome, Outcome::Replied(b"2".to_vec()));
     assert_eq!(steps[3].outcome, Outcome::Refused("add what?".into()));
+}
+
+#[test]
+fn a_carriage_return_ends_a_line_and_a_colon_is_not_taken_for_a_part_of_the_value() {
+    let refused = play_data_type(&Set::default(), &script("A applies a\rA applies: b"), drop).expect_err("a colon");
+    assert_eq!(refused.line, 2);
 }
