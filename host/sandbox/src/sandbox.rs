@@ -49,6 +49,21 @@ pub enum Plugin {
     Engine(Arc<StorageEngine>),
 }
 
+impl Plugin {
+    /// Calls `sample` with a few seeds, and returns its first failure. The law check does without such a sample.
+    #[must_use]
+    pub fn sample_failure(&self) -> Option<String> {
+        let mut random = mks_laws::Random::new(1);
+        (0..16).map(|_| random.bits()).find_map(|seed| match self {
+            Self::Resolver(resolver) => resolver.sample_in(&mut resolver.instantiate().ok()?, seed).err(),
+            Self::DataType(data_type) => {
+                data_type.sample_in(&mut data_type.instantiate().ok()?, seed).err().map(|error| error.to_string())
+            }
+            Self::Adapter(_) | Self::Engine(_) => None,
+        })
+    }
+}
+
 /// Runs plugins. A process has one sandbox, and all methods can be called from any thread.
 pub struct Sandbox {
     engine: SharedEngine,

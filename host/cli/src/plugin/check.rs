@@ -5,6 +5,7 @@ use super::samples::Samples;
 use super::{make, play, read, sandbox_for};
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, progress};
+use crate::ui::terminal::readable;
 use anyhow::{Context as _, anyhow};
 use clap::Args;
 use mks_logic::port::Adapt as _;
@@ -126,14 +127,21 @@ impl PluginUnderTest {
 
 pub(super) fn check(args: &CheckArgs, output: &Output) -> Result<(), Failure> {
     let (source, bytes) = read(&args.file)?;
-    let (_home, sandbox) = sandbox_for(&bytes)?;
+    let code = check::samples::stripped(&bytes);
+    let (_home, sandbox) = sandbox_for(code)?;
     let begin = Instant::now();
-    let plugin = sandbox.inspect(&source, &bytes).map_err(anyhow::Error::from)?;
+    let plugin = sandbox.inspect(&source, code).map_err(anyhow::Error::from)?;
     let compiled = begin.elapsed();
-    let imports = sandbox.imports(&source, &bytes).map_err(anyhow::Error::from)?;
+    let imports = sandbox.imports(&source, code).map_err(anyhow::Error::from)?;
     let about = PluginIdentity::of(&plugin, &bytes);
     let subject =
         PluginUnderTest::new(&sandbox, plugin, (&source, &bytes), &args.given, args.samples.or_embedded(&bytes)?)?;
+    if let Some(failure) = subject.plugin.sample_failure() {
+        output.remark(&format!(
+            "warning: the plugin's `sample` fails, so the check does without it: {}",
+            readable(failure.as_bytes())
+        ));
+    }
     let begin = Instant::now();
     let laws = check_laws(&subject, args, output)?;
     let took = begin.elapsed();
@@ -175,8 +183,9 @@ pub(super) fn check(args: &CheckArgs, output: &Output) -> Result<(), Failure> {
 
 pub(super) fn bench(args: &BenchArgs, output: &Output) -> Result<(), Failure> {
     let (source, bytes) = read(&args.file)?;
-    let (_home, sandbox) = sandbox_for(&bytes)?;
-    let plugin = sandbox.inspect(&source, &bytes).map_err(anyhow::Error::from)?;
+    let code = check::samples::stripped(&bytes);
+    let (_home, sandbox) = sandbox_for(code)?;
+    let plugin = sandbox.inspect(&source, code).map_err(anyhow::Error::from)?;
     let about = PluginIdentity::of(&plugin, &bytes);
     let subject =
         PluginUnderTest::new(&sandbox, plugin, (&source, &bytes), &args.given, args.samples.or_embedded(&bytes)?)?;
@@ -308,7 +317,7 @@ impl CheckReport {
             None => Value::Null,
             Some(Ok(coverage @ Coverage { passed: Passed { cases, refused, writes }, .. })) => json!({
                 "kept": true, "cases": cases, "writes": writes, "refused": refused, "ms": ms(*took),
-                "warning": coverage.gap().map(|gap| gap.to_string()),
+                "checked": coverage.gap().is_none(), "warning": coverage.gap().map(|gap| gap.to_string()),
             }),
             Some(Err(broken)) => json!({
                 "kept": false, "law": broken.law.name(), "says": broken.law.says(), "seed": broken.seed, "cases": broken.cases,

@@ -128,7 +128,8 @@ fn build(args: &BuildArgs, output: &Output) -> Result<(), Failure> {
     let plugin = inspected.map_err(anyhow::Error::from)?;
     let default_file = args.default_file(&check::PluginIdentity::of(&plugin, &bytes).name);
     let file = args.output.clone().unwrap_or_else(|| default_file.clone());
-    let samples = samples::embed(&plugin, &mut bytes, given, &args.source, [&file, &default_file])?;
+    let directory = args.source.parent().filter(|_| args.source.is_file()).unwrap_or(&args.source);
+    let samples = samples::embed(&plugin, &mut bytes, given, directory, [&file, &default_file])?;
     let about = check::PluginIdentity::of(&plugin, &bytes);
     std::fs::write(&file, &bytes).with_context(|| format!("can't write {}", file.display()))?;
     let took = begin.elapsed();

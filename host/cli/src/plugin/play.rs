@@ -67,8 +67,9 @@ pub(super) fn play(args: &PlayArgs, output: &Output) -> Result<(), Failure> {
         read_file(&path).map_err(|error| format!("{} can't be read: {error}", path.display()))
     };
     let (source, bytes) = read(&args.file)?;
-    let (_home, sandbox) = sandbox_for(&bytes)?;
-    let plugin = sandbox.inspect(&source, &bytes).map_err(anyhow::Error::from)?;
+    let code = check::samples::stripped(&bytes);
+    let (_home, sandbox) = sandbox_for(code)?;
+    let plugin = sandbox.inspect(&source, code).map_err(anyhow::Error::from)?;
     take_prints();
     let mut report =
         Report { output, steps: Vec::new(), exchange: Vec::new(), unexpected: Vec::new(), printed: Ok(()) };

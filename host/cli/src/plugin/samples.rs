@@ -210,6 +210,8 @@ mod tests {
         assert_eq!(samples(&file).expect("values"), ["grün".as_bytes(), &[0, 1, 2]]);
         std::fs::write(&file, "{\"value\": \"a\"}\n{\"value\": ").expect("writable");
         assert!(samples(&file).expect_err("not JSON").to_string().contains("values.jsonl can't be used: line 2: "));
+        std::fs::write(&file, r#"{"valeu": "a"}"#).expect("writable");
+        assert!(samples(&file).expect_err("mistyped").to_string().contains("line 1: it has no value"));
         std::fs::write(&file, "\n").expect("writable");
         assert!(samples(&file).expect_err("empty").to_string().contains("has no values"));
     }

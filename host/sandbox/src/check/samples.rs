@@ -65,6 +65,14 @@ pub fn embedded(component: &[u8]) -> Result<Vec<Vec<u8>>, SamplesError> {
     check_size(&samples).map(|()| samples)
 }
 
+/// Returns a component as it was before [`embed`]. Its native code is the same with any samples.
+#[must_use]
+pub fn stripped(component: &[u8]) -> &[u8] {
+    let mut section = Vec::new();
+    let is_encoded = embedded(component).and_then(|samples| embed(&mut section, &samples)).is_ok();
+    component.strip_suffix(&section[..]).filter(|_| is_encoded).unwrap_or(component)
+}
+
 /// Checks that a component can hold `samples`.
 ///
 /// # Errors
@@ -110,6 +118,7 @@ mod tests {
         assert!(embed(&mut component, &[vec![0; BYTES_MAX + 1]]).is_err());
         assert!(embed(&mut component, &vec![Vec::new(); COUNT_MAX + 1]).is_err());
         assert!(embedded(&component).unwrap() == most);
+        assert_eq!(stripped(&component), FIXTURE);
     }
 
     #[test]
