@@ -17,8 +17,11 @@ use wasmtime::{Store, StoreLimits, StoreLimitsBuilder, Trap, UpdateDeadline};
 /// The interval between wasmtime epoch ticks. A shorter interval gives finer deadlines, but wakes an idle node more
 /// often.
 const TICK: Duration = Duration::from_millis(5);
-/// The stack limit of a plugin, in bytes. Host threads have a stack of 2 MiB.
-const STACK_BYTES_MAX: usize = 256 << 10;
+/// The stack limit of a plugin, in bytes. Failures on inputs of up to 1 KiB can quarantine a plugin, so a parser needs
+/// room for 1,024 levels of nesting. JSON in Python takes about 400 bytes a level.
+///
+/// A plugin runs on the stack of the calling thread, which has 2 MiB. The rest must hold the frames of the host.
+const STACK_BYTES_MAX: usize = 1 << 20;
 /// The size of the unmapped guard region after each WebAssembly memory. An access in this region traps, so small
 /// offsets need no bounds check.
 const GUARD_BYTES: u64 = 64 << 10;
