@@ -88,11 +88,66 @@ function shown(value) {
   }
 }
 
+let indent = "";
+/** @type {Map<string, number>} */
+const counts = new Map();
+/** @type {Map<string, number>} */
+const startTimes = new Map();
+
 /** @param {unknown[]} values */
 function log(...values) {
   if (building) return;
-  for (const line of values.map(shown).join(" ").toWellFormed().split("\n")) print(line);
+  for (const line of values.map(shown).join(" ").toWellFormed().split("\n")) print(indent + line);
 }
+
+/** @param {unknown[]} values */
+function group(...values) {
+  if (values.length > 0) log(...values);
+  indent += "  ";
+}
+
+/** @param {unknown[]} values */
+function timeLog(label = "default", ...values) {
+  const start = startTimes.get(label);
+  log(`${label}:`, start === undefined ? "no such timer" : `${(elapsedMs() - start).toFixed(3)} ms`, ...values);
+}
+
+/** @type {Console} */
+const console = {
+  assert(condition, ...values) {
+    if (!condition) log(values.length > 0 ? "Assertion failed:" : "Assertion failed", ...values);
+  },
+  clear() {},
+  count(label = "default") {
+    counts.set(label, (counts.get(label) ?? 0) + 1);
+    log(`${label}:`, counts.get(label));
+  },
+  countReset: (label = "default") => void counts.delete(label),
+  debug: log,
+  dir: (value) => log(value),
+  dirxml: log,
+  error: log,
+  group,
+  groupCollapsed: group,
+  groupEnd() {
+    indent = indent.slice(2);
+  },
+  info: log,
+  log,
+  table: (rows) => log(rows),
+  time: (label = "default") => void startTimes.set(label, elapsedMs()),
+  timeEnd(label = "default") {
+    timeLog(label);
+    startTimes.delete(label);
+  },
+  timeLog,
+  timeStamp() {},
+  trace(...values) {
+    log("Trace:", ...values);
+    log(new Error().stack?.trimEnd().split("\n").slice(1).join("\n"));
+  },
+  warn: log,
+};
 
 /** @param {ArrayBufferView | ArrayBuffer} data */
 function bytesOf(data) {
@@ -108,6 +163,20 @@ class TextEncoder {
   encode(text = "") {
     const binary = unescape(encodeURIComponent(String(text).toWellFormed()));
     return Uint8Array.fromBase64(btoa(binary));
+  }
+
+  /**
+   * @param {string} text
+   * @param {Uint8Array} target
+   */
+  encodeInto(text, target) {
+    const bytes = this.encode(String(text).slice(0, target.length));
+    let written = Math.min(bytes.length, target.length);
+    // Leave out a character that fits only in part.
+    while (written < bytes.length && (bytes[written] & 0xc0) === 0x80) written--;
+    const fitting = bytes.subarray(0, written);
+    target.set(fitting);
+    return { read: new TextDecoder("utf-8", { ignoreBOM: true }).decode(fitting).length, written };
   }
 }
 
@@ -161,7 +230,7 @@ Date.now = () => startMs + Math.floor(elapsedMs());
 Object.assign(globalThis, {
   clearInterval() {},
   clearTimeout() {},
-  console: { log, debug: log, info: log, warn: log, error: log },
+  console,
   crypto,
   Date: new Proxy(Date, {
     apply: () => new Date().toString(),

@@ -6,10 +6,13 @@ imported. Imports run during the build, and each call on a node starts from a sn
 
 import _io
 import builtins
+import codecs
+import encodings.aliases
 import gc
 import importlib
 import io
 import os
+import pkgutil
 import random
 import sys
 import time
@@ -24,6 +27,7 @@ from wit_world.imports import debug
 # Modules that the standard library imports at their first use, which is too late in a call.
 LAZY_MODULES = ["_strptime", "copy", "hashlib", "heapq", "warnings"]
 ENCODINGS = ["ascii", "latin-1", "utf-8-sig", "utf-16", "utf-16-be", "utf-16-le", "utf-32", "utf-32-be", "utf-32-le"]
+ENCODING_MODULES = {module.name for module in pkgutil.iter_modules(encodings.__path__)}
 
 building = True
 now_ns = 0
@@ -56,6 +60,14 @@ class LateImports:
     def find_spec(self, name: str, path: object, target: object = None) -> None:
         if not building:
             raise ModuleNotFoundError(f"a call can't load modules: add `import {name}` to the top of plugin.py")
+
+
+def explain_late_encoding(name: str) -> None:
+    """The standard search for an encoding hides the error of `LateImports`. This one runs after all others."""
+    name = encodings.normalize_encoding(name)
+    module = encodings.aliases.aliases.get(name, name)
+    if module in ENCODING_MODULES:
+        raise LookupError(f"a call can't load encodings: add `import encodings.{module}` to the top of plugin.py")
 
 
 @contextmanager
@@ -137,6 +149,8 @@ def replace_clocks() -> None:
     replace(time, "strftime", with_default(time.strftime, 1, time.gmtime))
     # The C version of `datetime` reads the system's clock. Its Python version asks `time`.
     sys.modules["_datetime"] = None  # type: ignore[assignment]
+    # The C version of `zoneinfo` needs that of `datetime`.
+    sys.modules["_zoneinfo"] = None  # type: ignore[assignment]
 
 
 def replace_entropy() -> None:
@@ -168,6 +182,7 @@ def load(*required: str) -> Any:
     plugin = importlib.import_module("plugin")
     if missing := [name for name in required if not hasattr(plugin, name)]:
         raise ImportError(f"plugin.py lacks {', '.join(missing)}. Add that, or correct the world in pyproject.toml")
+    codecs.register(explain_late_encoding)
     # Otherwise a garbage collection in a call visits all objects of the snapshot, and the node must copy their pages.
     gc.collect()
     gc.freeze()

@@ -24,6 +24,12 @@ function useLibraries() {
   if (decoded !== "é\ufffd%\ufffd\ufffd\ufffd") return decoded;
   const encoded = new TextEncoder().encode("𝄞\ud800").join();
   if (encoded !== "240,157,132,158,239,191,189") return encoded;
+  const target = new Uint8Array(6);
+  const { read, written } = new TextEncoder().encodeInto("𝄞aé", target);
+  if (read !== 3 || written !== 5 || target.join() !== "240,157,132,158,97,0") return `${read} ${written} ${target}`;
+  console.assert(false, "a failed assertion does not throw");
+  console.trace("nor does a trace");
+  if (JSON.parse("[".repeat(1024) + "]".repeat(1024)).length !== 1) return "deep JSON";
   return new Date(5) instanceof Date && Date().includes("1970") && performance.now() < 1 ? "fine" : Date();
 }
 

@@ -1,5 +1,6 @@
 """A set of random ids. Its states keep the order of arrival, so it passes the law check only by `meaning`."""
 
+import encodings.cp437
 import gc
 import importlib
 import json
@@ -9,9 +10,10 @@ import secrets
 import time
 import uuid
 from collections import Counter
-from datetime import datetime, timezone
+from datetime import datetime, timezone, tzinfo
 from pathlib import Path
 from typing import Any
+from zoneinfo import ZoneInfo
 
 from mks_plugin import Context, Effect
 from packaging.version import Version
@@ -68,11 +70,19 @@ def use_libraries() -> None:
     assert Counter("abb").most_common(1) == [("b", 2)]
     assert json.loads("[1]".encode("utf-16")) == [1]
     assert uuid.uuid5(uuid.NAMESPACE_DNS, "name").version == 5
+    assert issubclass(ZoneInfo, tzinfo)
+    assert "é".encode("IBM437") == encodings.cp437.Codec().encode("é")[0]
+    assert len(json.loads("[" * 1024 + "]" * 1024)) == 1
     gc.collect()
-    for attempt, advice in [(importlib.import_module, "add `import wave`"), (open, "no files")]:
+    for attempt, name, advice in [
+        (importlib.import_module, "wave", "add `import wave`"),
+        (open, "wave", "no files"),
+        ("é".encode, "Windows-1252", "add `import encodings.cp1252`"),
+        ("é".encode, "wave", "unknown encoding"),
+    ]:
         try:
-            attempt("wave")  # type: ignore[operator]
-        except (ImportError, OSError) as error:
+            attempt(name)  # type: ignore[operator]
+        except (ImportError, LookupError, OSError) as error:
             logging.exception("as expected")
             assert advice in str(error), error
         else:
