@@ -37,6 +37,8 @@ async fn readers_of_its_keyspaces_see_what_a_plugin_prints_on_all_nodes() {
     assert_eq!(["refusals", "failures"].map(metric), [1.0, 1.0]);
     assert!(metric("calls") >= 2.0 && metric("cpu_seconds") > 0.0, "{metrics}");
 
+    fails(&cluster, "mks plugin logs or-set", "is built in, and has no log");
+
     cluster.node_mut(3).kill();
     let text = succeeds(&cluster, "mks plugin logs words");
     assert!(text.contains("node 2  print    add boom") && text.contains("lines of node 3 are missing"), "{text}");

@@ -18,7 +18,7 @@ use mks_proto::v1::{
     AlterPluginRequest, InstallPluginProgress, InstallPluginRequest, ListPluginsRequest, ListPluginsResponse, Plugin,
     PluginQuarantine, RemovePluginRequest,
 };
-use mks_sandbox::SMALL_COMPONENT_BYTES_MAX;
+use mks_sandbox::{SMALL_COMPONENT_BYTES_MAX, SandboxOptions};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -117,7 +117,8 @@ async fn install(client: &Client, args: &InstallArgs, output: &Output) -> Result
     if let Some(expected) = args.blake3 {
         file::check_hash(&args.file, &bytes, expected)?;
     }
-    if bytes.len() > SMALL_COMPONENT_BYTES_MAX && !output.is_json() {
+    let is_allowed = bytes.len() <= SandboxOptions::default().component_bytes_max;
+    if is_allowed && bytes.len() > SMALL_COMPONENT_BYTES_MAX && !output.is_json() {
         let size = units::bytes(bytes.len() as u64);
         output.remark(&format!("each node has to compile {size}, which can take minutes"));
     }

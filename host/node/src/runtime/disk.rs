@@ -83,9 +83,8 @@ impl Disk {
         let (writes, write_queue) = channel();
         let (reads, read_queue) = channel();
         let (syncer, sync_queue) = plan.syncs_apart.then(channel).unzip();
-        let limit = QueueLimit::of(limits);
-        let plugins = Arc::new(PluginPool::new(limit));
-        let writer = Writer::new(limit, Arc::clone(&plugins), writes.clone(), syncer);
+        let plugins = Arc::new(PluginPool::new(QueueLimit::of(limits)));
+        let writer = Writer::new(limits, Arc::clone(&plugins), writes.clone(), syncer);
         let mut threads = vec![spawn("mks-writer", parts, move |parts| writer.run(parts, &write_queue))?];
         if let Some(queue) = sync_queue {
             threads.push(spawn("mks-syncer", parts, move |parts| sync_commits(parts, &queue))?);

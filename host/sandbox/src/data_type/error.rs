@@ -21,6 +21,12 @@ pub enum DataTypeError {
     /// The operation would make a CRDT value so large that its replicas could not be merged later.
     #[error("the value would get too large: {reason}. Remove something from it, or use several keys")]
     Full { reason: String },
+    /// The operation would grow a CRDT value whose calls already need much of their time.
+    #[error(
+        "the data type is too slow to let this value grow: {what} takes {ms} ms, and the limit is {ms_max}. \
+         Remove something if the value is large, or else make the plugin faster"
+    )]
+    TooSlow { what: &'static str, ms: u64, ms_max: u64 },
     /// The component trapped, or ran out of time or memory.
     #[error("the data type failed: {0}")]
     Failed(String),
@@ -43,9 +49,10 @@ impl From<DataTypeError> for TypeError {
         match error {
             // An oversized input or value is the client's fault, so it counts as a rejection and not as a plugin
             // failure.
-            DataTypeError::Refused(_) | DataTypeError::TooLarge { .. } | DataTypeError::Full { .. } => {
-                Self::Refused(error.to_string())
-            }
+            DataTypeError::Refused(_)
+            | DataTypeError::TooLarge { .. }
+            | DataTypeError::Full { .. }
+            | DataTypeError::TooSlow { .. } => Self::Refused(error.to_string()),
             DataTypeError::Failed(reason) => Self::Failed(reason),
             DataTypeError::NoSpace(reason) => Self::NoSpace(reason),
         }

@@ -40,7 +40,8 @@ impl CallLimits {
     fn check_usage(&self, what: &'static str, usage: Usage, memory_bytes_max: usize) -> Result<(), DataTypeError> {
         check(what, usage.memory_bytes, memory_bytes_max, "bytes of memory")?;
         let time_max = self.budget.deadline(usage.input_bytes).duration() / HEADROOM;
-        check(what, usage.cpu_time.as_millis() as usize, time_max.as_millis() as usize, "ms")
+        let [ms, ms_max] = [usage.cpu_time, time_max].map(|time| time.as_millis() as u64);
+        if ms <= ms_max { Ok(()) } else { Err(DataTypeError::TooSlow { what, ms, ms_max }) }
     }
 }
 
@@ -65,7 +66,7 @@ mod tests {
         let usage = |ms| Usage { input_bytes: 100 << 10, memory_bytes: 0, cpu_time: Duration::from_millis(ms) };
         assert_eq!(limits.check_growth(1, usage(450)), Ok(()));
         for refused in [limits.check_growth(1, usage(451)), limits.check_trial_merge(usage(451))] {
-            assert!(refused.unwrap_err().to_string().contains("takes 451 ms, and the limit is 450"));
+            assert!(matches!(refused, Err(DataTypeError::TooSlow { ms: 451, ms_max: 450, .. })), "{refused:?}");
         }
     }
 }

@@ -282,16 +282,16 @@ impl Node {
         self.finish(step, tag, reply);
     }
 
-    /// Handles a plugin call that missed the deadline.
+    /// Handles a plugin call that missed the deadline. That is no failure of the plugin: the call may not have started.
     pub(crate) fn plugin_timed_out(&mut self, step: &mut Step<'_>, tag: Tag) {
         let by_owners = self.plugin_policy(tag).is_some_and(|policy| policy.role == Role::WriteMerger);
         let Some(Op { kind: OpKind::Plugin(op), .. }) = self.ops.get_mut(&tag) else { return impossible() };
-        let reply = match op.pending.take() {
-            Some(PendingCall::Merge { .. }) if by_owners => return self.reject_busy(step, tag),
-            Some(PendingCall::Merge { versions, context }) => Ok(found_answer(versions, context)),
-            _ => Err(OpError::Type { error: TypeError::Failed("it did not answer before the deadline".into()) }),
-        };
-        self.finish(step, tag, reply);
+        match op.pending.take() {
+            Some(PendingCall::Merge { versions, context }) if !by_owners => {
+                self.finish(step, tag, Ok(found_answer(versions, context)));
+            }
+            _ => self.reject_busy(step, tag),
+        }
     }
 
     /// Returns an "outcome unknown" error if this node has seen an earlier attempt of the CRDT operation.

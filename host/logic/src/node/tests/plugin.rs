@@ -225,10 +225,7 @@ fn the_data_type_answers_a_view_from_all_states_of_a_quorum() {
     let out = solo.submit(Request { deadline_ms: Some(100), ..view() });
     read(&mut solo, &out);
     let out = solo.after(200);
-    assert!(
-        matches!(reply(&out), Some(Err(OpError::Type { error: TypeError::Failed(_) }))),
-        "the plugin times out: {out:?}"
-    );
+    assert!(matches!(reply(&out), Some(Err(OpError::Busy { .. }))), "the call may still be queued: {out:?}");
 }
 
 #[test]

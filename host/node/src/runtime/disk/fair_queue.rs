@@ -1,16 +1,20 @@
 //! Decides which keyspace a free plugin thread serves next (start-time fair queuing).
 //!
 //! A call can't be paused, so a fair order alone would make others wait for one whole call. Therefore a keyspace holds
-//! at most one thread, and slow keyspaces together leave one thread to the quick ones.
+//! at most one thread, and slow keyspaces together leave one thread to the quick ones. The slow keyspaces of one
+//! plugin leave another thread to those of other plugins.
 
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::model::limits::Limits;
+use mks_logic::port::ResolverHash;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The number of plugin threads. It does not follow the cores: the kernel shares few cores in short slices.
 pub(super) const THREADS: usize = 4;
+const SLOW_THREADS_MAX: usize = THREADS - 1;
+const SLOW_THREADS_PER_PLUGIN_MAX: usize = SLOW_THREADS_MAX - 1;
 /// Plugin work that takes this long is slow.
 pub(super) const SLOW_THRESHOLD: Duration = Duration::from_millis(1);
 /// A call with a larger input is expected to be slow.
@@ -68,6 +72,7 @@ pub(super) fn start_by(now: Instant, deadline: Instant) -> Instant {
 
 struct Waiting<T> {
     task: T,
+    plugin: ResolverHash,
     input_bytes: usize,
 }
 
@@ -75,7 +80,7 @@ struct Waiting<T> {
 enum Running {
     Nothing,
     Quick,
-    Slow,
+    Slow(ResolverHash),
 }
 
 struct KeyspaceTasks<T> {
@@ -104,13 +109,13 @@ impl<T> FairQueue<T> {
         self.keyspaces.get(&keyspace).is_some_and(|own| self.limit.is_reached(own.waiting.len(), own.waiting_bytes))
     }
 
-    pub(super) fn push_back(&mut self, keyspace: KeyspaceId, input_bytes: usize, task: T) {
-        self.admit(keyspace, input_bytes).push_back(Waiting { task, input_bytes });
+    pub(super) fn push_back(&mut self, keyspace: KeyspaceId, plugin: ResolverHash, input_bytes: usize, task: T) {
+        self.admit(keyspace, input_bytes).push_back(Waiting { task, plugin, input_bytes });
     }
 
     /// Queues a task ahead of the others of its keyspace.
-    pub(super) fn push_front(&mut self, keyspace: KeyspaceId, input_bytes: usize, task: T) {
-        self.admit(keyspace, input_bytes).push_front(Waiting { task, input_bytes });
+    pub(super) fn push_front(&mut self, keyspace: KeyspaceId, plugin: ResolverHash, input_bytes: usize, task: T) {
+        self.admit(keyspace, input_bytes).push_front(Waiting { task, plugin, input_bytes });
     }
 
     fn admit(&mut self, keyspace: KeyspaceId, input_bytes: usize) -> &mut VecDeque<Waiting<T>> {
@@ -127,10 +132,15 @@ impl<T> FairQueue<T> {
 
     /// Among the keyspaces whose next task may start, the one that has used the least time.
     pub(super) fn next_keyspace(&self, now: Instant) -> Option<KeyspaceId> {
-        let slow_tasks = self.keyspaces.values().filter(|own| own.running == Running::Slow).count();
+        let running = self.keyspaces.values().map(|own| own.running);
+        let slow_tasks: Vec<Running> = running.filter(|task| matches!(task, Running::Slow(_))).collect();
+        let has_slow_thread = |plugin| {
+            let held = slow_tasks.iter().filter(|task| **task == Running::Slow(plugin)).count();
+            slow_tasks.len() < SLOW_THREADS_MAX && held < SLOW_THREADS_PER_PLUGIN_MAX
+        };
         let may_start = |own: &KeyspaceTasks<T>| {
             let has_thread =
-                |next: &Waiting<T>| slow_tasks < THREADS - 1 || !own.slowness.is_slow(now, next.input_bytes);
+                |next: &Waiting<T>| has_slow_thread(next.plugin) || !own.slowness.is_slow(now, next.input_bytes);
             own.running == Running::Nothing && own.waiting.front().is_some_and(has_thread)
         };
         self.keyspaces.iter().filter(|(_, own)| may_start(own)).min_by_key(|(_, own)| own.used).map(|(id, _)| *id)
@@ -140,9 +150,9 @@ impl<T> FairQueue<T> {
     pub(super) fn start(&mut self, now: Instant) -> Option<(KeyspaceId, T)> {
         let keyspace = self.next_keyspace(now)?;
         let own = self.keyspaces.get_mut(&keyspace)?;
-        let Waiting { task, input_bytes } = own.waiting.pop_front()?;
+        let Waiting { task, plugin, input_bytes } = own.waiting.pop_front()?;
         own.waiting_bytes -= input_bytes;
-        own.running = if own.slowness.is_slow(now, input_bytes) { Running::Slow } else { Running::Quick };
+        own.running = if own.slowness.is_slow(now, input_bytes) { Running::Slow(plugin) } else { Running::Quick };
         own.used = own.used.max(self.virtual_time);
         self.virtual_time = own.used;
         Some((keyspace, task))
@@ -171,6 +181,10 @@ mod tests {
         FairQueue::new(QueueLimit { jobs: 3, bytes: 100 })
     }
 
+    const fn plugin(number: u32) -> ResolverHash {
+        ResolverHash([number as u8; 32])
+    }
+
     fn start_all(queue: &mut FairQueue<()>, now: Instant) -> Vec<u32> {
         std::iter::from_fn(|| queue.start(now)).map(|(keyspace, ())| keyspace.0).collect()
     }
@@ -179,10 +193,10 @@ mod tests {
     fn a_keyspace_holds_one_thread_and_slow_ones_leave_the_last_thread_free() {
         let (mut queue, now) = (queue(), Instant::now());
         for keyspace in [1, 1, 2, 2, 3, 4] {
-            queue.push_back(KeyspaceId(keyspace), LARGE, ());
+            queue.push_back(KeyspaceId(keyspace), plugin(keyspace), LARGE, ());
         }
         assert_eq!(start_all(&mut queue, now), [1, 2, 3]);
-        (0..2).for_each(|_| queue.push_back(KeyspaceId(9), 10, ()));
+        (0..2).for_each(|_| queue.push_back(KeyspaceId(9), plugin(9), 10, ()));
         assert_eq!(start_all(&mut queue, now), [9]);
         queue.finish(now, KeyspaceId(9), Duration::from_millis(5));
         assert_eq!(queue.next_keyspace(now), None, "its small input was slow");
@@ -192,12 +206,23 @@ mod tests {
     }
 
     #[test]
+    fn one_plugin_leaves_a_thread_to_the_slow_calls_of_others() {
+        let (mut queue, now) = (queue(), Instant::now());
+        for (keyspace, number, bytes) in [(1, 1, LARGE), (2, 1, LARGE), (3, 1, LARGE), (4, 2, LARGE), (5, 1, 10)] {
+            queue.push_back(KeyspaceId(keyspace), plugin(number), bytes, ());
+        }
+        assert_eq!(start_all(&mut queue, now), [1, 2, 4, 5]);
+        queue.finish(now, KeyspaceId(1), SLOW_THRESHOLD);
+        assert_eq!(start_all(&mut queue, now), [3]);
+    }
+
+    #[test]
     fn keyspaces_get_equal_time_whatever_their_calls_cost_and_however_late_they_come() {
         let (mut queue, now) = (queue(), Instant::now());
         let cost_ms = [100, 10, 2];
         let mut used_ms = [0_u64; 3];
         for newcomer in 0..3 {
-            (0..5_000).for_each(|_| queue.push_back(KeyspaceId(newcomer), 0, ()));
+            (0..5_000).for_each(|_| queue.push_back(KeyspaceId(newcomer), plugin(newcomer), 0, ()));
             used_ms = [0; 3];
             while used_ms.iter().sum::<u64>() < 6_000 {
                 let (keyspace, ()) = queue.start(now).unwrap();
@@ -212,7 +237,7 @@ mod tests {
     fn a_flood_fills_only_the_queue_of_its_keyspace() {
         let mut queue = queue();
         for (keyspace, bytes) in [(1, 0), (1, 0), (1, 0), (2, 100), (3, 99)] {
-            queue.push_back(KeyspaceId(keyspace), bytes, ());
+            queue.push_back(KeyspaceId(keyspace), plugin(keyspace), bytes, ());
         }
         let full = |queue: &FairQueue<()>| [1, 2, 3, 4].map(|keyspace| queue.is_full(KeyspaceId(keyspace)));
         assert_eq!(full(&queue), [true, true, false, false]);

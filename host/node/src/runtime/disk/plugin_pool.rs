@@ -7,18 +7,23 @@ use crate::observe::traffic::PluginWork;
 use crate::os::clock::thread_cpu_time;
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::model::version::Version;
+use mks_logic::port::ResolverHash;
 use mks_logic::protocol::job::{Action, Done, Draft, Job, Outcome, PluginJob, PluginOutput, WriteJob};
 use mks_logic::replica;
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
 type Task = Box<dyn FnOnce(&DiskParts) + Send>;
 
+/// The writes of a dry run. The writer may replace them until a plugin thread takes them.
+pub(super) type DryRunWrites = Arc<Mutex<Option<Vec<WriteJob>>>>;
+
 /// The next writes of one keyspace, whose plugin calls are to be made ahead of their commit.
 pub(super) struct DryRun {
     pub(super) keyspace: KeyspaceId,
-    pub(super) writes: Vec<WriteJob>,
+    pub(super) writes: DryRunWrites,
     pub(super) input_bytes: usize,
 }
 
@@ -47,9 +52,9 @@ impl PluginPool {
 
     /// Queues a job that calls a plugin. If its keyspace's queue is full, returns its refusal instead.
     pub(super) fn submit(&self, parts: &DiskParts, job: Job) -> Option<Done> {
-        let (keyspace, input_bytes, until) = match &job {
-            Job::Plugin(read) => (read.key.keyspace, read.input.bytes(), read.until),
-            Job::Decide(round) => (round.keyspace, draft_bytes(&round.draft), round.until),
+        let (keyspace, plugin, input_bytes, until) = match &job {
+            Job::Plugin(read) => (read.key.keyspace, read.plugin, read.input.bytes(), read.until),
+            Job::Decide(round) => (round.keyspace, round.plugin, draft_bytes(&round.draft), round.until),
             _ => unreachable!("`Job::queue` gives no other job to the plugin threads"),
         };
         let now = Instant::now();
@@ -65,7 +70,7 @@ impl PluginPool {
             let may_finish = matches!(job, Job::Plugin(_)) && Instant::now() < start_by;
             run_job(parts, keyspace, job, if may_finish { deadline } else { start_by });
         };
-        tasks.queue.push_back(keyspace, input_bytes, Box::new(task));
+        tasks.queue.push_back(keyspace, plugin, input_bytes, Box::new(task));
         self.wake_if_due(&tasks);
         None
     }
@@ -74,16 +79,18 @@ impl PluginPool {
     /// keyspace's reads. They get their turn during the commit.
     pub(super) fn submit_dry_run(&self, dry_run: DryRun, report: impl FnOnce(DryRunDone) + Send + 'static) {
         let DryRun { keyspace, writes, input_bytes } = dry_run;
+        let plugin = writes.lock().iter().flatten().next().map_or(ResolverHash::NONE, |write| write.policy.resolver);
         let task = move |parts: &DiskParts| {
             let begun = thread_cpu_time();
             let calls = PluginCalls::new(parts, Purpose::DryRun);
+            let writes = writes.lock().take().unwrap_or_default();
             replica::dry_run(calls.ports(), &writes);
             let log = calls.into_log();
             parts.metrics.traffic.plugin(keyspace, PluginWork { conflicts: 0, time: log.took.values().sum() });
             report(DryRunDone { keyspace, cpu_time: thread_cpu_time().saturating_sub(begun), memos: log.memos });
         };
         let mut tasks = self.tasks.lock();
-        tasks.queue.push_front(keyspace, input_bytes, Box::new(task));
+        tasks.queue.push_front(keyspace, plugin, input_bytes, Box::new(task));
         self.wake_if_due(&tasks);
     }
 

@@ -6,14 +6,17 @@
 //! - Calls that are expected to be slow are made in a *dry run* on a plugin thread. Meanwhile the writer serves other
 //!   keyspaces. The commit then reuses the results.
 //! - The writer makes the other calls itself, in time slices. A queue pauses after its slice if others write too.
+//! - Writes that wait too long for a dry run are *shed*: a put is stored as a sibling, and an operation is refused.
 
 use super::fair_queue::{QueueLimit, SLOW_THRESHOLD, Slowness};
 use super::plugin_calls::PluginTimes;
-use super::plugin_pool::DryRun;
+use super::plugin_pool::{DryRun, DryRunWrites};
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{ResolverHash, Role};
 use mks_logic::protocol::job::{ApplyAction, WriteJob};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem::take;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -40,6 +43,12 @@ const WRITES_MAX: usize = 512;
 const DRY_RUN_WRITES_MAX: usize = 64;
 /// No more writes of a keyspace join a dry run or a commit once their inputs reach this total size.
 const TURN_BYTES_MAX: usize = 1 << 20;
+/// The same limit for a keyspace's first dry run, and the lowest for any other.
+const TURN_BYTES_MIN: usize = 64 << 10;
+/// How often the writes that wait for a dry run are checked for lateness.
+const SHED_INTERVAL: Duration = Duration::from_millis(10);
+/// An owner does not know the deadline of a put. So a put waits for its merge for the default deadline divided by this.
+const MERGE_WAIT_DIVISOR: u32 = 20;
 
 /// Whether the commit of a write may call a plugin. A replicated state of a data type is stored without a call.
 pub(super) fn may_call_plugin(job: &WriteJob) -> bool {
@@ -58,7 +67,8 @@ pub(super) struct QueuedWrite {
     pub(super) own_bytes: usize,
     /// The size of the key's stored values, if the cache knows it.
     pub(super) stored_bytes: Option<usize>,
-    /// A slow write is refused if it still waits at this time.
+    pub(super) queued_at: Instant,
+    /// An operation on a data type is refused if it still waits for a dry run at this time.
     pub(super) start_by: Option<Instant>,
 }
 
@@ -66,6 +76,15 @@ impl QueuedWrite {
     /// Estimates the size of the plugin's input.
     fn input_bytes(&self) -> usize {
         self.own_bytes.max(self.stored_bytes.unwrap_or(0))
+    }
+
+    /// Whether a resolver merges this write's value with the stored ones.
+    fn is_merged(&self) -> bool {
+        self.job.policy.role == Role::WriteMerger
+    }
+
+    fn is_late(&self, now: Instant) -> bool {
+        may_call_plugin(&self.job) && self.start_by.is_some_and(|start_by| now >= start_by)
     }
 
     fn needs_dry_run(&self, now: Instant, slowness: Slowness) -> bool {
@@ -91,6 +110,9 @@ struct KeyspaceQueue {
     waiting: VecDeque<QueuedWrite>,
     waiting_bytes: usize,
     stage: Stage,
+    dry_run_writes: DryRunWrites,
+    /// The size limit of a dry run. It is twice the input of the last one, as `cost` says little about larger inputs.
+    turn_bytes: usize,
     slowness: Slowness,
     /// The estimated time that the keyspace's plugin runs for one write.
     cost: Duration,
@@ -104,6 +126,8 @@ impl KeyspaceQueue {
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             stage: Stage::NoDryRun,
+            dry_run_writes: DryRunWrites::default(),
+            turn_bytes: TURN_BYTES_MIN,
             slowness: Slowness::default(),
             cost: Duration::ZERO,
             paused_until: now,
@@ -138,29 +162,61 @@ impl KeyspaceQueue {
     fn start_dry_run(&mut self, now: Instant, refused: &mut Vec<WriteJob>) -> Option<DryRun> {
         let slowness = self.slowness;
         let is_slow = |write: &QueuedWrite| write.needs_dry_run(now, slowness);
-        let is_late = |write: &QueuedWrite| is_slow(write) && write.start_by.is_some_and(|start_by| now >= start_by);
+        let is_late = |write: &QueuedWrite| is_slow(write) && write.is_late(now);
         while self.waiting.front().is_some_and(is_late) {
             refused.extend(self.pop());
         }
         let keyspace = self.waiting.front().filter(|first| is_slow(first))?.job.key.keyspace;
-        let mut dry_run = DryRun { keyspace, writes: Vec::new(), input_bytes: 0 };
-        let mut cost = Duration::ZERO;
+        let (writes, input_bytes) = self.next_turn(now);
+        self.stage = Stage::Running { writes: writes.len() };
+        *self.dry_run_writes.lock() = Some(writes);
+        Some(DryRun { keyspace, writes: Arc::clone(&self.dry_run_writes), input_bytes })
+    }
+
+    /// Returns the writes for the next dry run, and the size of their input.
+    fn next_turn(&self, now: Instant) -> (Vec<WriteJob>, usize) {
+        let (mut writes, mut bytes, mut cost) = (Vec::<WriteJob>::new(), 0, Duration::ZERO);
         for write in self.waiting.iter().take(DRY_RUN_WRITES_MAX) {
-            if is_late(write) || cost >= SLICE_ALONE || dry_run.input_bytes >= TURN_BYTES_MAX {
+            // One call merges all puts of a key.
+            let shares_call = write.is_merged() && writes.iter().any(|earlier| earlier.key == write.job.key);
+            if write.is_late(now) || (cost >= SLICE_ALONE && !shares_call) || bytes >= self.turn_bytes {
                 break;
             }
             cost += self.cost_of(write);
-            dry_run.input_bytes += write.input_bytes();
-            dry_run.writes.push(write.job.clone());
+            bytes += write.input_bytes();
+            writes.push(write.job.clone());
         }
-        self.stage = Stage::Running { writes: dry_run.writes.len() };
-        Some(dry_run)
+        (writes, bytes)
+    }
+
+    /// Takes back the writes of a dry run that still waits for a thread. Returns how many writes stay in the dry run.
+    fn withdraw_dry_run(&mut self) -> usize {
+        if let Some(writes) = &mut *self.dry_run_writes.lock() {
+            writes.clear();
+            self.stage = Stage::Running { writes: 0 };
+        }
+        match self.stage {
+            Stage::NoDryRun => 0,
+            Stage::Running { writes } | Stage::Done { writes } => writes,
+        }
+    }
+
+    /// Gives the next writes to a withdrawn dry run, which has kept its place in the queue of the plugin threads.
+    fn refill_dry_run(&mut self, now: Instant) {
+        if self.stage == (Stage::Running { writes: 0 })
+            && let Some(writes) = &mut *self.dry_run_writes.lock()
+        {
+            (*writes, _) = self.next_turn(now);
+            self.stage = Stage::Running { writes: writes.len() };
+        }
     }
 }
 
 /// Schedules writes into commits, and throttles the keyspaces whose plugins are slow.
 pub(super) struct WriteScheduler {
     limit: QueueLimit,
+    default_deadline: Duration,
+    shed_at: Instant,
     /// The writes that found their queue full, or have waited too long.
     refused: Vec<WriteJob>,
     queues: BTreeMap<KeyspaceId, KeyspaceQueue>,
@@ -171,8 +227,16 @@ pub(super) struct WriteScheduler {
 }
 
 impl WriteScheduler {
-    pub(super) const fn new(limit: QueueLimit) -> Self {
-        Self { limit, refused: Vec::new(), queues: BTreeMap::new(), latest: [None; 2], is_draining: false }
+    pub(super) fn new(limit: QueueLimit, default_deadline: Duration) -> Self {
+        Self {
+            limit,
+            default_deadline,
+            shed_at: Instant::now(),
+            refused: Vec::new(),
+            queues: BTreeMap::new(),
+            latest: [None; 2],
+            is_draining: false,
+        }
     }
 
     /// Queues a write, or gives it back to be committed at once. It is given back if it runs no plugin and its keyspace
@@ -207,6 +271,7 @@ impl WriteScheduler {
 
     /// Returns the dry runs to start. They read the store, so all writes from [`Self::due`] must be committed.
     pub(super) fn dry_runs(&mut self, now: Instant) -> Vec<DryRun> {
+        self.queues.values_mut().for_each(|queue| queue.refill_dry_run(now));
         let idle = self.queues.values_mut().filter(|queue| queue.stage == Stage::NoDryRun && !self.is_draining);
         idle.filter_map(|queue| queue.start_dry_run(now, &mut self.refused)).collect()
     }
@@ -215,20 +280,66 @@ impl WriteScheduler {
     pub(super) fn dry_run_done(&mut self, now: Instant, keyspace: KeyspaceId, took: Duration) {
         let Some(queue) = self.queues.get_mut(&keyspace) else { return };
         let Stage::Running { writes } = queue.stage else { return };
+        if writes == 0 {
+            queue.stage = Stage::NoDryRun;
+            return;
+        }
         queue.stage = Stage::Done { writes };
+        let bytes: usize = queue.waiting.iter().take(writes).map(QueuedWrite::input_bytes).sum();
+        queue.turn_bytes = (2 * bytes).clamp(TURN_BYTES_MIN, TURN_BYTES_MAX);
         let callers = queue.waiting.iter().take(writes).filter(|write| may_call_plugin(&write.job)).count();
         queue.note_cost(now, took / callers.max(1) as u32);
     }
 
     /// Removes and returns the writes that must be refused as busy.
     pub(super) fn take_refused(&mut self) -> Vec<WriteJob> {
-        std::mem::take(&mut self.refused)
+        take(&mut self.refused)
     }
 
-    /// Makes all writes due, without pauses and dry runs, because the node is stopping.
-    pub(super) fn drain(&mut self) {
+    /// Ends all pauses and dry runs, because the node is stopping. From now on, slow writes are shed at once.
+    pub(super) fn drain(&mut self, now: Instant) {
         self.is_draining = true;
-        self.queues.values_mut().for_each(|queue| queue.stage = Stage::NoDryRun);
+        for queue in self.queues.values_mut().filter(|queue| matches!(queue.stage, Stage::Running { .. })) {
+            *queue.dry_run_writes.lock() = None;
+            queue.stage = Stage::NoDryRun;
+            // The cost of the unfinished calls is unknown, so the writer must not repeat them.
+            queue.note_cost(now, COST_INITIAL);
+        }
+    }
+
+    /// Removes the writes that have waited too long for a dry run. Returns the puts to commit without their resolver,
+    /// and refuses the rest. `has_space` says whether a put's record can take it as a sibling.
+    pub(super) fn shed(&mut self, now: Instant, has_space: impl Fn(&WriteJob) -> bool) -> Vec<WriteJob> {
+        let mut unmerged = Vec::new();
+        if now < self.shed_at && !self.is_draining {
+            return unmerged;
+        }
+        self.shed_at = now + SHED_INTERVAL;
+        for queue in self.queues.values_mut().filter(|queue| queue.stage != Stage::NoDryRun || self.is_draining) {
+            let started = queue.withdraw_dry_run();
+            let rest = queue.waiting.split_off(started);
+            // A put never overtakes a write of its key. That could also change the input of the running call.
+            let mut keys: BTreeSet<_> = queue.waiting.iter().map(|write| write.job.key.clone()).collect();
+            let mut bytes = 0;
+            for mut write in rest {
+                let must_go = self.is_draining && write.needs_dry_run(now, queue.slowness);
+                let has_waited = |time| write.is_merged() && (must_go || now >= write.queued_at + time);
+                let is_first = keys.insert(write.job.key.clone());
+                let skips_merge =
+                    is_first && has_waited(self.default_deadline / MERGE_WAIT_DIVISOR) && has_space(&write.job);
+                if skips_merge && bytes < TURN_BYTES_MAX && unmerged.len() < WRITES_MAX {
+                    bytes += write.input_bytes();
+                    write.job.policy.resolver = ResolverHash::NONE;
+                    unmerged.push(write.job);
+                } else if !skips_merge && (must_go || write.is_late(now) || has_waited(self.default_deadline / 2)) {
+                    self.refused.push(write.job);
+                } else {
+                    queue.waiting.push_back(write);
+                }
+            }
+            queue.waiting_bytes = queue.waiting.iter().map(|write| write.own_bytes).sum();
+        }
+        unmerged
     }
 
     /// Whether any keyspace other than `keyspace` has received a write within the last [`BUSY_WINDOW`].
@@ -260,7 +371,7 @@ impl WriteScheduler {
             while let Some(write) = queue.waiting.front() {
                 let cost = queue.cost_of(write);
                 let has_time = spent.is_zero() || spent + cost <= slice;
-                let is_slow = !self.is_draining && write.needs_dry_run(now, queue.slowness);
+                let is_slow = write.needs_dry_run(now, queue.slowness);
                 if is_slow || !has_time || due.len() >= WRITES_MAX || bytes >= TURN_BYTES_MAX {
                     break;
                 }
@@ -275,6 +386,11 @@ impl WriteScheduler {
     /// The earliest time at which a queued write is due. `None` if no write waits for the writer.
     pub(super) fn next_wake(&self) -> Option<Instant> {
         self.queues.values().filter(|queue| queue.waits_for_writer()).map(|queue| queue.paused_until).min()
+    }
+
+    /// When [`Self::shed`] must run next. `None` if no write waits for a plugin thread.
+    pub(super) fn next_shed(&self) -> Option<Instant> {
+        self.queues.values().any(|queue| !queue.waiting.is_empty() && !queue.waits_for_writer()).then_some(self.shed_at)
     }
 
     /// The sequence number of the oldest queued write. Writes are numbered in order of arrival.
@@ -312,134 +428,11 @@ impl WriteScheduler {
         }
         let dry_runs = self.queues.values_mut().filter(|queue| matches!(queue.stage, Stage::Done { .. }));
         dry_runs.for_each(|queue| queue.stage = Stage::NoDryRun);
-        self.queues.retain(|_, queue| !queue.waiting.is_empty() || now < queue.last_used + IDLE_TIMEOUT);
+        self.queues.retain(|_, queue| {
+            !queue.waiting.is_empty() || queue.stage != Stage::NoDryRun || now < queue.last_used + IDLE_TIMEOUT
+        });
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use mks_logic::model::context::Context;
-    use mks_logic::model::id::{Dot, Epoch, Key};
-    use mks_logic::model::time::Hlc;
-    use mks_logic::model::version::{Lineage, Version};
-    use mks_logic::port::{Durability, Policy};
-    use mks_logic::protocol::job::JobId;
-
-    const SLOW: (KeyspaceId, ResolverHash) = (KeyspaceId(1), ResolverHash([1; 32]));
-    const PLAIN: (KeyspaceId, ResolverHash) = (KeyspaceId(2), ResolverHash([2; 32]));
-
-    fn scheduler() -> WriteScheduler {
-        WriteScheduler::new(QueueLimit { jobs: usize::MAX, bytes: usize::MAX })
-    }
-
-    fn write(arrival: u64, of: (KeyspaceId, ResolverHash), role: Role) -> QueuedWrite {
-        QueuedWrite { job: job(of, role), arrival, own_bytes: 0, stored_bytes: Some(0), start_by: None }
-    }
-
-    fn job((keyspace, resolver): (KeyspaceId, ResolverHash), role: Role) -> WriteJob {
-        let (dot, epoch) = (Dot::default(), Epoch(1));
-        WriteJob {
-            job: JobId(1),
-            key: Key { keyspace, partition_key: "k".into(), sort_key: "".into() },
-            version: Version {
-                dot,
-                written: Hlc(1),
-                epoch,
-                expires_ms: 0,
-                digest: 0,
-                value: None,
-                lineage: Lineage::NONE,
-                trail: None,
-            },
-            superseded: Context::default(),
-            allocate_dot: None,
-            fresh: true,
-            durability: Durability::Os,
-            policy: Policy { resolver, causal: false, role },
-            replaces: false,
-            restores: false,
-            required_dots: Vec::new(),
-            apply: None,
-            receipt: None,
-        }
-    }
-
-    /// Simulates one second with a backlog of writes that each take `cost` on the writer. Returns the number of
-    /// writes committed, and the longest plugin time of one commit.
-    fn served(cost: Duration, with_others: bool) -> (usize, Duration) {
-        let begin = Instant::now();
-        let (mut scheduler, mut now, mut served, mut longest) = (scheduler(), begin, 0, Duration::ZERO);
-        scheduler.committed(now, &[SLOW], &PluginTimes::from([(SLOW.1, SLOW_THRESHOLD)]));
-        while now < begin + Duration::from_secs(1) {
-            for arrival in 0..20 {
-                assert!(scheduler.submit(now, write(arrival, SLOW, Role::Resolver)).is_none());
-            }
-            if with_others {
-                assert!(
-                    scheduler.submit(now, write(0, PLAIN, Role::Resolver)).is_some(),
-                    "a plain write is not queued"
-                );
-            }
-            let due = scheduler.due(now).len();
-            let took = cost * due as u32;
-            (now, served, longest) = (now + took + Duration::from_micros(500), served + due, longest.max(took));
-            scheduler.committed(now, &vec![SLOW; due], &PluginTimes::from([(SLOW.1, took)]));
-        }
-        (served, longest)
-    }
-
-    #[test]
-    fn a_slow_plugin_gets_a_fifth_of_the_time_while_other_keyspaces_write() {
-        let (served, longest) = served(Duration::from_micros(500), true);
-        assert!((350..=450).contains(&served) && longest <= SLICE, "{served} writes, {longest:?}");
-        let (served, longest) = self::served(Duration::from_millis(10), true);
-        assert!((15..=25).contains(&served) && longest <= Duration::from_millis(10), "{served} writes, {longest:?}");
-    }
-
-    #[test]
-    fn a_slow_plugin_gets_all_the_time_if_no_other_keyspace_writes() {
-        let (served, longest) = served(Duration::from_micros(500), false);
-        assert!(served > 1_800 && longest <= SLICE_ALONE, "{served} writes, {longest:?}");
-    }
-
-    #[test]
-    fn only_calls_that_are_known_to_be_quick_run_on_the_writer() {
-        let (mut scheduler, mut now) = (scheduler(), Instant::now());
-        let mut gets_dry_run = |after_s, stored_bytes, took_us| {
-            now += Duration::from_secs(after_s);
-            let took = Duration::from_micros(took_us);
-            scheduler.submit(now, QueuedWrite { stored_bytes, ..write(1, SLOW, Role::WriteMerger) });
-            let is_held = scheduler.due(now).is_empty();
-            if is_held {
-                assert_eq!(scheduler.dry_runs(now).len(), 1);
-                assert_eq!((scheduler.next_wake(), scheduler.due(now).len(), scheduler.oldest()), (None, 0, Some(1)));
-                scheduler.dry_run_done(now, SLOW.0, took);
-                assert_eq!(scheduler.due(now).len(), 1);
-            }
-            scheduler.committed(now, &[SLOW], &PluginTimes::from_iter((!is_held).then_some((SLOW.1, took))));
-            is_held
-        };
-        assert!(gets_dry_run(0, Some(10), 20), "the plugin is unknown");
-        assert!(!gets_dry_run(5, Some(10), 20));
-        assert!(gets_dry_run(0, Some(100_000), 20), "the input is large");
-        assert!(gets_dry_run(0, None, 20), "the input may be large");
-        assert!(!gets_dry_run(0, Some(10), 100_000));
-        assert!(gets_dry_run(19, Some(10), 20), "a recent call was slow");
-        assert!(!gets_dry_run(1, Some(10), 20));
-    }
-
-    #[test]
-    fn the_oldest_write_is_tracked_and_draining_skips_the_pause() {
-        let (mut scheduler, now) = (scheduler(), Instant::now());
-        assert!(scheduler.submit(now, write(0, PLAIN, Role::Resolver)).is_some());
-        scheduler.submit(now, write(7, SLOW, Role::DataType));
-        scheduler.committed(now, &[SLOW], &PluginTimes::from([(SLOW.1, Duration::from_secs(5))]));
-        assert_eq!(
-            (scheduler.oldest(), scheduler.next_wake(), scheduler.due(now).len()),
-            (Some(7), Some(now + PAUSE_MAX), 0)
-        );
-        scheduler.drain();
-        assert_eq!((scheduler.due(now).len(), scheduler.oldest(), scheduler.next_wake()), (1, None, None));
-    }
-}
+mod tests;

@@ -100,8 +100,8 @@ impl Rig {
             clock: NodeClock::new(0),
             events: sender,
         };
-        let disk =
-            Disk::start(&parts, Threads::new(1, 0), &Limits { operations_max: 12, ..Limits::default() }).unwrap();
+        let limits = Limits { operations_max: 12, deadline_default_ms: IN_A_DAY / 1_000, ..Limits::default() };
+        let disk = Disk::start(&parts, Threads::new(1, 0), &limits).unwrap();
         Self { disk, plugins, gate: Some(gate), events, outcomes: BTreeMap::new() }
     }
 
@@ -214,15 +214,15 @@ async fn a_flood_of_slow_reads_delays_and_refuses_only_its_own_keyspace() {
 #[tokio::test]
 async fn slow_operations_leave_the_writer_free_and_run_once_in_their_order() {
     let mut rig = Rig::start();
-    for (job, until) in [(1, IN_A_DAY), (2, 0), (3, IN_A_DAY), (4, IN_A_DAY)] {
-        rig.submit(operation(job, STUCK, until));
-    }
+    rig.submit(operation(1, STUCK, IN_A_DAY));
     rig.wait_until_stuck().await;
-    assert_eq!(rig.value(4).await, None, "the queue is full");
-    rig.serve_others_and_release().await;
+    rig.submit(operation(2, STUCK, 0));
     assert_eq!(rig.value(2).await, None, "its deadline has passed");
-    assert_eq!(rig.value(3).await, Some([large(1), large(3)].concat().into()));
-    assert_eq!(rig.stop(), 2);
+    (3..=5).for_each(|job| rig.submit(operation(job, STUCK, IN_A_DAY)));
+    assert_eq!(rig.value(5).await, None, "the queue is full");
+    rig.serve_others_and_release().await;
+    assert_eq!(rig.value(4).await, Some([large(1), large(3), large(4)].concat().into()));
+    assert_eq!(rig.stop(), 3);
 }
 
 #[tokio::test]

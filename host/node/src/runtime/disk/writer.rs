@@ -7,6 +7,7 @@ use super::plugin_pool::{DryRunDone, PluginPool};
 use super::scheduler::{QueuedWrite, WriteScheduler, may_call_plugin};
 use super::shares;
 use super::syncer::CommittedGroup;
+use mks_logic::model::limits::Limits;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::Version;
 use mks_logic::port::{Role, TypeError};
@@ -30,15 +31,19 @@ const MAINTENANCE_SLICE: Duration = Duration::from_millis(2);
 /// While clients are writing, each batch of maintenance jobs is followed by a pause this many times as long as the
 /// batch.
 const MAINTENANCE_PAUSE_FACTOR: u32 = 3;
+/// A put skips its merge only if its record then has at most this many versions.
+const UNMERGED_VERSIONS_MAX: usize = 8;
+/// The same limit for their total size. It is well below the largest input of a resolver.
+const UNMERGED_BYTES_MAX: usize = 1 << 20;
 
-/// The number of siblings that were kept because a resolver failed, since the start of the process.
+/// The number of siblings that were kept because a resolver failed or was too slow, since the start of the process.
 static UNRESOLVED: AtomicU64 = AtomicU64::new(0);
 
 /// What the writer thread receives.
 pub(super) enum WriterInput {
     Jobs(Vec<Job>),
     DryRun(DryRunDone),
-    /// The node is stopping. The writer finishes its jobs without throttling, and makes their plugin calls itself.
+    /// The node is stopping. The writer finishes its jobs without throttling, and makes no slow plugin call.
     Stop,
 }
 
@@ -61,13 +66,13 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn new(
-        limit: QueueLimit,
+        limits: &Limits,
         plugins: Arc<PluginPool>,
         inputs: Sender<WriterInput>,
         syncer: Option<Sender<CommittedGroup>>,
     ) -> Self {
         Self {
-            scheduler: WriteScheduler::new(limit),
+            scheduler: WriteScheduler::new(QueueLimit::of(limits), Duration::from_millis(limits.deadline_default_ms)),
             plugins,
             inputs,
             syncer,
@@ -107,7 +112,14 @@ impl Writer {
     fn receive(&mut self, queue: &Receiver<WriterInput>) -> bool {
         let may_do = |(arrived, _): &(u64, Job)| self.scheduler.oldest().is_none_or(|oldest| *arrived < oldest);
         let maintenance_at = self.maintenance.front().is_some_and(may_do).then_some(self.maintenance_at);
-        let first = match self.scheduler.next_wake().into_iter().chain(maintenance_at).min() {
+        let first = match self
+            .scheduler
+            .next_wake()
+            .into_iter()
+            .chain(self.scheduler.next_shed())
+            .chain(maintenance_at)
+            .min()
+        {
             _ if !self.waiting.is_empty() => None,
             next if self.scheduler.is_draining => return next.is_some(),
             Some(at) => queue.recv_timeout(at.saturating_duration_since(Instant::now())).ok(),
@@ -120,7 +132,7 @@ impl Writer {
                     self.scheduler.dry_run_done(Instant::now(), keyspace, cpu_time);
                     self.memos.extend(memos);
                 }
-                WriterInput::Stop => self.scheduler.drain(),
+                WriterInput::Stop => self.scheduler.drain(Instant::now()),
             }
         }
         true
@@ -143,7 +155,8 @@ impl Writer {
                 Job::Write(job) => {
                     let deadline = job.apply.as_ref().and_then(|apply| apply.until);
                     let start_by = deadline.map(|deadline| start_by(now, parts.clock.instant(deadline)));
-                    let write = QueuedWrite { job, arrival: self.arrived, own_bytes, stored_bytes, start_by };
+                    let write =
+                        QueuedWrite { job, arrival: self.arrived, own_bytes, stored_bytes, queued_at: now, start_by };
                     writes.extend(self.scheduler.submit(now, write));
                 }
                 Job::Hint(job) => hints.push(job),
@@ -152,6 +165,7 @@ impl Writer {
                 job => self.maintenance.push_back((self.arrived, job)),
             }
         }
+        writes.extend(self.scheduler.shed(now, |job| has_space_for_sibling(parts, job)));
         writes.extend(self.scheduler.due(now));
         (writes, hints)
     }
@@ -165,6 +179,14 @@ impl Writer {
         let refused = self.scheduler.take_refused();
         refused.is_empty() || parts.report(refused.into_iter().map(refuse_as_busy).collect())
     }
+}
+
+/// Whether one call can still merge the record later, if this put becomes a sibling. A record that the cache does not
+/// know counts as empty. The commit adds it to the cache.
+fn has_space_for_sibling(parts: &DiskParts, job: &WriteJob) -> bool {
+    let known = parts.meta_cache.get(&job.key.engine_key(parts.partition_bits));
+    let sizes = || known.iter().flat_map(|known| known.rows.iter()).map(|row| row.size as usize);
+    sizes().count() < UNMERGED_VERSIONS_MAX && sizes().sum::<usize>() + job.version.value_bytes() <= UNMERGED_BYTES_MAX
 }
 
 fn refuse_as_busy(job: WriteJob) -> Done {
@@ -249,7 +271,7 @@ fn commit(
     }
     parts.metrics.commit(group.len() as u64);
     if let Some(siblings_kept) = total_if_doubled(&UNRESOLVED, stats.unresolved) {
-        tracing::warn!(siblings_kept, "a resolver failed: all versions were kept, and reads return them as siblings");
+        tracing::warn!(siblings_kept, "a resolver failed or was too slow: all versions were kept as siblings");
     }
     let committed = CommittedGroup { jobs: group, outcomes };
     let keep_running = match syncer {

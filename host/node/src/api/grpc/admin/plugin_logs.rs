@@ -2,7 +2,7 @@
 
 use super::AdminService;
 use super::plugins::find_plugin;
-use crate::format::fault::Fault;
+use crate::format::fault::{Fault, Reason};
 use crate::security::{Action, Caller};
 use futures_util::future::join_all;
 use mks_logic::cluster::PLUGIN_LOGS_LEVEL;
@@ -17,6 +17,10 @@ const LINES_MAX: usize = 3_000;
 impl AdminService {
     pub(super) async fn logs_of(&self, plugin: &str, caller: &Caller) -> Result<PluginLogsResponse, Fault> {
         let state = self.state();
+        if state.plugin(plugin).is_none() && self.handle.builtin.iter().any(|(name, ..)| name == plugin) {
+            let message = format!("{plugin} is built in, and has no log; `mks plugin list` shows the uploaded plugins");
+            return Err(Fault::new(Reason::UnknownPlugin, message));
+        }
         let (hash, plugin) = find_plugin(&state, plugin)?;
         let mut reports = Vec::new();
         for (&node, member) in state.members.iter().filter(|(node, _)| state.has_living(**node)) {

@@ -10,6 +10,7 @@ use crate::api::http::params::Params;
 use crate::api::http::{CallerExtension, content, origin};
 use crate::format::fault::Fault;
 use crate::format::items;
+use crate::net::Unread;
 use crate::service::convert::{self, Checker, check};
 use crate::service::handle::Handle;
 use axum::body::Body;
@@ -22,6 +23,7 @@ use bytes::Bytes;
 use mks_proto::v1::{
     ApplyRequest, ApplyResponse, Key, PutStateRequest, ReadOptions, ViewRequest, WriteOptions, WriteResponse,
 };
+use std::sync::Arc;
 
 /// The data types whose operations end in a number, and so may end in the line break that `echo` adds. In a set or a
 /// map, a line break is data.
@@ -32,6 +34,7 @@ const NUMERIC_TYPES: [&str; 4] = ["g-counter", "pn-counter", "max", "stock"];
 pub(in crate::api::http) async fn apply(
     State(handle): State<Handle>,
     Extension(caller): CallerExtension,
+    Extension(unread): Extension<Arc<Unread>>,
     uri: Uri,
     headers: HeaderMap,
     body: Body,
@@ -50,7 +53,8 @@ pub(in crate::api::http) async fn apply(
                 operation = operation.slice_ref(operation.trim_ascii_end());
             }
         }
-        let request = check(&handle, &caller, |checker| apply(checker, operation))?;
+        let mut request = check(&handle, &caller, |checker| apply(checker, operation))?;
+        request.connection = unread.connection(handle.node);
         Ok(applied_json(convert::applied(handle.call(request).await)?))
     };
     answer(&handle, applied.await)
