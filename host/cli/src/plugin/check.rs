@@ -18,10 +18,6 @@ use std::time::{Duration, Instant};
 
 /// The number of cases between two updates of the progress bar.
 const STEP: u32 = 250;
-/// The number of cases without `--cases`.
-const CASES: u32 = 10_000;
-/// The time limit for a resolver or a data type without `--cases`. All cases would take many minutes in Python.
-const TIME_MAX: Duration = Duration::from_secs(30);
 /// How long `check` measures each call.
 const QUICK: Duration = Duration::from_millis(100);
 
@@ -30,9 +26,12 @@ const QUICK: Duration = Duration::from_millis(100);
 pub(crate) struct CheckArgs {
     /// File of the component; - for stdin
     file: PathBuf,
-    /// Number of random histories to test [default: 10000; of a resolver or a data type, as many as fit into 30 s]
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
-    cases: Option<u32>,
+    /// Number of random histories to test
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
+    cases: u32,
+    /// Stop after this many seconds. In Go, Python and JavaScript, all histories take many minutes [default: no limit]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    seconds: Option<u64>,
     /// Seed of the first history; a counterexample names the seed that reproduces it with --cases 1
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -206,8 +205,8 @@ fn check_laws(
     args: &CheckArgs,
     output: &Output,
 ) -> Result<Option<Result<Coverage, Box<Broken>>>, Failure> {
-    let wanted = args.cases.unwrap_or(CASES);
-    let until = (args.cases.is_none() && subject.opened.is_none()).then(|| Instant::now() + TIME_MAX);
+    let wanted = args.cases;
+    let until = args.seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds));
     let bar = progress("checking the laws", Some(wanted.into()));
     bar.enable_steady_tick(Duration::from_millis(250));
     let mut all = Coverage::default();
@@ -241,7 +240,7 @@ fn check_laws(
     bar.finish_and_clear();
     let Passed { cases, refused, writes } = all.passed;
     if cases < wanted {
-        output.remark(&format!("stopped after {} s and {cases} histories; for more, add --cases", TIME_MAX.as_secs()));
+        output.remark(&format!("the time was over after {cases} of {wanted} histories; for more, raise --seconds"));
     }
     // The other gaps are no errors: a correct resolver may keep all versions, and one history may have no conflict.
     if let Some(gap @ (Gap::AllRefused | Gap::OneMeaning)) = all.gap() {

@@ -139,8 +139,10 @@ fn build(args: &BuildArgs, output: &Output) -> Result<(), Failure> {
     });
     output.result(&result, |_| {
         let samples = if samples > 0 { format!(" with {samples} samples") } else { String::new() };
+        // A component of this size brings a runtime, which makes each call slow.
+        let limit = if bytes.len() >= native_code::BYTES_MIN { " --seconds 30" } else { "" };
         format!(
-            "{}: {} {} {}, {} bytes{samples}, in {:.1} s\nnext: mks plugin check {}",
+            "{}: {} {} {}, {} bytes{samples}, in {:.1} s\nnext: mks plugin check {}{limit}",
             file.display(),
             about.kind,
             about.name,

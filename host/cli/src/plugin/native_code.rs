@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 /// Smaller components compile within about a second.
-const BYTES_MIN: usize = 1 << 20;
+pub(super) const BYTES_MIN: usize = 1 << 20;
 /// The number of components whose code is kept. That of a plugin in Python has about 35 MB.
 const KEPT_MAX: usize = 8;
 
