@@ -50,11 +50,11 @@ pub(super) fn plugin_json(plugin: &Plugin) -> Value {
             "node": quarantine.node, "reason": quarantine.reason, "since_epoch": quarantine.since_epoch, "ends": quarantine.ends,
         })),
         "keyspaces": plugin.keyspaces, "shadows": plugin.shadows.iter().map(shadow_report::json).collect::<Vec<_>>(),
-        "laws": here.laws.as_ref().map(|PluginLaws { kept, cases, writes, refused, samples, warning }| json!({
-            "kept": kept, "cases": cases, "writes": writes, "refused": refused, "samples": samples,
-            "warning": Some(warning).filter(|warning| !warning.is_empty()),
-        })),
         "here": {
+            "laws": here.laws.as_ref().map(|PluginLaws { kept, cases, writes, refused, samples, warning }| json!({
+                "kept": kept, "cases": cases, "writes": writes, "refused": refused, "samples": samples,
+                "warning": Some(warning).filter(|warning| !warning.is_empty()),
+            })),
             "ready": here.ready, "fetched_bytes": here.fetched_bytes,
             "missing": if here.missing.is_empty() { None } else { Some(here.missing) },
             "calls": here.calls, "conflicts": here.conflicts, "failures": here.failures,

@@ -127,8 +127,8 @@ async fn every_node_reports_its_check_and_only_new_uploads_are_refused() {
     for component in [&built.exposed, &built.fields] {
         assert_eq!(refusal(&install(&cluster, 1, component)).0, "LAWLESS");
     }
-    assert_eq!(done(&install(&cluster, 1, &built.sampled))["laws"]["kept"], true);
-    let unchecked = &done(&install(&cluster, 1, &built.bare))["laws"];
+    assert_eq!(done(&install(&cluster, 1, &built.sampled))["here"]["laws"]["kept"], true);
+    let unchecked = &done(&install(&cluster, 1, &built.bare))["here"]["laws"];
     assert!(
         unchecked["kept"] == false && unchecked["warning"].to_string().contains("no law was checked"),
         "{unchecked}"
@@ -149,6 +149,6 @@ async fn every_node_reports_its_check_and_only_new_uploads_are_refused() {
             assert!(details.contains(expected) && details.contains("armed"), "node {id}: {details}");
         }
     }
-    let laws = &shown(&cluster, 2, "bytes@0.2.0").unwrap()["laws"];
+    let laws = &shown(&cluster, 2, "bytes@0.2.0").unwrap()["here"]["laws"];
     assert!(laws["kept"] == true && laws["samples"] == 4 && laws["refused"] == 0, "{laws}");
 }
