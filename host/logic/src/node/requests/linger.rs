@@ -61,9 +61,9 @@ impl Node {
         let bytes = bytes.unwrap_or(op.bytes);
         let full = self.ops.lingering() >= self.view.limits.lingering_max
             || self.ops.lingering_bytes() + bytes > self.view.limits.lingering_bytes_max;
-        // Always keep a CRDT operation that the local store is still applying, even if too many operations are kept
-        // already. If the node forgot the operation, a retry would apply it a second time.
-        let must = matches!(&op.kind, OpKind::Write { op, .. } if op.is_allocating_dot() && op.apply.is_some());
+        // Always keep a write whose dot the local store is still allocating; the limit on disk jobs bounds those.
+        // Without the dot, a retry would apply an operation twice, or store a second sibling.
+        let must = matches!(&op.kind, OpKind::Write { op, .. } if op.is_allocating_dot());
         self.read_repair(step, tag, ending);
         if must || stays && !full {
             self.ops.start_lingering(tag, step.now.mono_us + stay_ms * 1_000, bytes);

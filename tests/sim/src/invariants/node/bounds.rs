@@ -29,7 +29,7 @@ impl Invariant for Bounds {
         let fits = load.operations <= operations
             && load.jobs <= limits.disk_jobs_max + SIBLINGS_MAX
             && load.early <= limits.early_messages_max;
-        // A CRDT operation lingers beyond the limit for as long as its disk job runs.
+        // A write lingers beyond the limit for as long as its disk job allocates its dot.
         let fits = fits && load.lingering <= limits.lingering_max + load.jobs;
         let fits = fits && load.hint_jobs <= limits.disk_jobs_max + 64;
         let fits = fits && load.repairs <= limits.repairs_max + SIBLINGS_MAX;
