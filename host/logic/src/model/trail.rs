@@ -119,6 +119,14 @@ impl Trail {
         listed.fold(self.forgotten.latest_ms(), u64::max)
     }
 
+    /// Whether the delayed first attempt of a repeated write could still pass for a new request at `now_ms`. Only this
+    /// trail can refuse it until its id is [`CLIENT_CLOCK_ERROR_MS`] old.
+    #[must_use]
+    pub fn awaits_first_attempt(&self, now_ms: u64) -> bool {
+        let has_repeats = self.forgotten.has_repeats() || self.entries.iter().any(|e| e.attempt != Attempt::First);
+        has_repeats && now_ms < self.latest_made_ms().saturating_add(CLIENT_CLOCK_ERROR_MS)
+    }
+
     /// Adds the latest write. Drops the writes that are too old, and the oldest one of its kind beyond `writes_max`.
     pub fn push(&mut self, entry: TrailEntry, writes_max: usize) {
         if entry.is_applied {
@@ -235,6 +243,16 @@ mod tests {
         (2..9).for_each(|id| trail.push(entry(id, id), 2));
         assert_eq!((trail.find(1), trail.entries.len()), (Some(retry), 3));
         assert_eq!([7, 8].map(|id| trail.revision_before(entry(id, id))), [None, Some(Hlc::from_ms(7))]);
+    }
+
+    #[test]
+    fn a_repeated_write_awaits_its_first_attempt_until_its_id_is_old() {
+        for attempt in Attempt::ALL {
+            let mut trail = Trail::default();
+            trail.push(TrailEntry { attempt, ahead_ms: 5, ..entry(1, 100) }, TRAIL_MAX);
+            let awaits = [104, 105].map(|ms| trail.awaits_first_attempt(ms + CLIENT_CLOCK_ERROR_MS));
+            assert_eq!(awaits, [attempt != Attempt::First, false]);
+        }
     }
 
     #[test]

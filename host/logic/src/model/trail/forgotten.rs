@@ -121,9 +121,14 @@ impl Forgotten {
         }
     }
 
+    /// Whether a take-over or a retry was forgotten.
+    pub(super) fn has_repeats(&self) -> bool {
+        self.arrived_ms[1..] != [0, 0]
+    }
+
     /// Whether the summary needs more than the revision and the time of first attempts.
     pub(super) fn has_attempts(&self) -> bool {
-        self.arrived_ms[1..] != [0, 0] || !self.ahead.is_empty()
+        self.has_repeats() || !self.ahead.is_empty()
     }
 
     pub(super) fn encode_attempts(&self, out: &mut Vec<u8>) {

@@ -5,6 +5,7 @@ use super::probe::yields_to_later_writes;
 use crate::cluster::{Horizon, PurgeRule, Watermark};
 use crate::model::record::Record;
 use crate::model::time::Hlc;
+use crate::model::trail::Trail;
 use crate::model::version::Version;
 use crate::port::{Resolve, ResolverHash};
 use crate::protocol::job::Purge;
@@ -61,11 +62,14 @@ impl<'a> PurgeRules<'a> {
     /// An expired value hides all earlier versions, just as a tombstone does. So an expired value is also purged only
     /// after the GC watermark has passed it.
     fn by_latest(&self, latest: &Version) -> Verdict {
-        if latest.is_absent(self.horizon.map_or(0, |horizon| horizon.expired_ms)) {
+        let horizon_ms = self.horizon.map_or(0, |horizon| horizon.expired_ms);
+        if latest.is_absent(horizon_ms) {
             // In a linearizable keyspace, a purge also erases the ids of the key's writes. A coordinator assumes that
-            // all those writes were created before the GC watermark.
-            let made = Hlc::from_ms(latest.trail.as_ref().map_or(0, |trail| trail.latest_made_ms()));
-            Verdict::purge_if(self.is_covered(latest) && made <= self.watermark.clock)
+            // all those writes were created before the GC watermark, and that no recent first attempt repeats one.
+            let may_forget = |trail: &Trail| {
+                Hlc::from_ms(trail.latest_made_ms()) <= self.watermark.clock && !trail.awaits_first_attempt(horizon_ms)
+            };
+            Verdict::purge_if(self.is_covered(latest) && latest.trail.as_deref().is_none_or(may_forget))
         } else if latest.expires_ms == 0 {
             Verdict::Keep
         } else {

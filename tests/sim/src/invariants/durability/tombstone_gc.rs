@@ -50,7 +50,8 @@ fn is_purgeable(sim: &SimState, key: &Key, record: &Record) -> bool {
         let is_lww = state.keyspaces[&key.keyspace].is_last_write_wins();
         let made = Hlc::from_ms(last.trail.as_ref().map_or(0, |trail| trail.latest_made_ms()));
         let is_covered = watermark.covers(last.epoch, last.written.max(made));
-        return (is_lww || last.trail.is_some()) && last.is_absent(horizon.expired_ms) && is_covered;
+        let is_needless = last.trail.as_ref().map_or(is_lww, |trail| !trail.awaits_first_attempt(horizon.expired_ms));
+        return is_needless && last.is_absent(horizon.expired_ms) && is_covered;
     }
     let causal = Watermark { epoch: horizon.causal, ..watermark };
     let is_covered = |version: &Version| causal.covers(version.epoch, version.written.max(version.lineage.cutoff));
