@@ -134,7 +134,7 @@ impl KeyRestore {
         let is_new = closed.is_some_and(|restore| restore.is_new);
         let only_missing = mode == RestoreMode::Missing;
         let needs_absence = match writes.conflicts {
-            // A replacement that failed could take effect much later, and remove the operations of clients.
+            // A replacement would remove concurrent values.
             ConflictMode::Joined => (is_new || only_missing) && state.level >= UNDO_LEVEL,
             ConflictMode::Paxos => is_undo && only_missing,
             ConflictMode::LastWriteWins | ConflictMode::Resolved | ConflictMode::Siblings => false,

@@ -54,8 +54,7 @@ pub(crate) async fn load(handle: &Handle, load: RestoreBatch) -> Result<Vec<KeyO
     let skew_ms = handle.limits.clock_offset_max_ms;
     let attempt = Attempt {
         undo,
-        // A restore leaves expired values out. So the clock may be only a little later than when it was last checked.
-        wall_ms: wall_ms().min(handle.view.load().expired_ms + CHECK_AGE_MS),
+        wall_ms: checked_wall_ms(handle),
         repeats_since_ms: repeats_after_ms.map(|after_ms| wall_ms().saturating_sub(after_ms).saturating_sub(skew_ms)),
     };
     let plugins = Arc::clone(&handle.plugins);
@@ -181,6 +180,12 @@ fn request_id() -> Result<u128, Fault> {
     let drawn = rand::rngs::SysRng.try_fill_bytes(&mut random);
     drawn.map_err(|error| Fault::new(Reason::Internal, format!("the system gives no random numbers: {error}")))?;
     Ok(uuid_v7(wall_ms(), u128::from_le_bytes(random)))
+}
+
+/// The wall time, but at most a little later than at its last check. With a clock that has jumped ahead, a restore
+/// would leave out living values, and give data types a cutoff in the future.
+pub(crate) fn checked_wall_ms(handle: &Handle) -> u64 {
+    wall_ms().min(handle.view.load().expired_ms + CHECK_AGE_MS)
 }
 
 /// Adds the start of the partition key to an error, because the caller has sent many keys.

@@ -211,11 +211,13 @@ impl Node {
     /// Builds the request that tells the local store to apply a CRDT operation. The key's current CRDT states, read
     /// from a quorum, are added to this request later.
     fn new_apply(&self, now: CheckedTime, request: &Request, keyspace: &Keyspace, action: ApplyAction) -> Apply {
+        let restore = request.operation.key().and_then(|key| self.view.state.backups.restores.get(&key.keyspace));
         Apply {
             connection: request.connection,
             wall_ms: now.unix_ms(),
             keeps_expiry: request.ttl_ms.or(request.expires_ms).is_none() && keyspace.ttl_ms == 0,
             with_lineage: self.view.state.level >= PURGE_LEVEL,
+            closed_at: restore.map(|restore| Hlc::from_ms(restore.since_ms)),
             ..Apply::new(action)
         }
     }

@@ -4,7 +4,7 @@ use super::JobId;
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
 use crate::model::id::{Dot, Key};
-use crate::model::time::MonoUs;
+use crate::model::time::{Hlc, MonoUs};
 use crate::model::version::Version;
 use crate::port::{Durability, Policy};
 use crate::protocol::exchange::Work;
@@ -70,6 +70,9 @@ pub struct Apply {
     /// Whether a new CRDT value stores its creation time, which lets a delete also remove concurrent states. True once
     /// all members can read that format.
     pub with_lineage: bool,
+    /// When a restore has closed the keyspace. All its attempts to replace a value share this cutoff. So an attempt
+    /// that has failed, and spreads later, removes no operation that followed the restore.
+    pub closed_at: Option<Hlc>,
     /// The deadline of the client's request. The write may be refused as busy if it can't be applied by then.
     pub until: Option<MonoUs>,
 }
@@ -85,6 +88,7 @@ impl Apply {
             wall_ms: 0,
             keeps_expiry: false,
             with_lineage: false,
+            closed_at: None,
             until: None,
         }
     }

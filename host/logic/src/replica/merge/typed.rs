@@ -184,7 +184,8 @@ impl WorkingCopy {
             }
             ApplyAction::Delete => Ok(NewContent::tombstone(cutoff_all)),
             ApplyAction::Replace(state) => {
-                let lineage = Lineage { born: cutoff_all, cutoff: cutoff_all };
+                let cutoff = apply.closed_at.map_or(cutoff_all, |closed_at| closed_at.max(lineage.cutoff));
+                let lineage = Lineage { born: cutoff_all.max(cutoff), cutoff };
                 Ok(NewContent::state(validated(state)?, lineage, job.version.expires_ms))
             }
             ApplyAction::Fill(state) if states.is_empty() => {

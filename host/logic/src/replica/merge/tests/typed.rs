@@ -274,3 +274,21 @@ fn an_imported_state_replaces_the_value_unless_the_plugin_can_not_read_it() {
     write(&disk, 40, add("b"), None);
     assert_eq!(value(&disk, 40), ["b", "x"]);
 }
+
+#[test]
+fn a_failed_attempt_of_a_restore_removes_no_later_operation() {
+    let restore_at = |at| {
+        let mut job = write_at(at, ApplyAction::Replace("7/7/7 x".into()), None, &Record::default());
+        job.apply.as_mut().unwrap().closed_at = Some(Hlc::from_ms(20));
+        job
+    };
+    let (here, there) = (Disk::default(), Disk::default());
+    let mut failed = restore_at(90);
+    failed.version.dot.node = NodeId(2);
+    let outcome = commit_group(&there, std::slice::from_ref(&failed)).remove(0);
+    write(&here, 10, add("a"), None);
+    commit_group(&here, &[restore_at(30)]);
+    write(&here, 40, add("b"), None);
+    commit_group(&here, &[replicated(&failed, &outcome)]);
+    assert_eq!(value(&here, 100), ["b", "x"]);
+}

@@ -113,7 +113,8 @@ impl AdminService {
         let id = restore_id(&id)?;
         let name = keyspace.name.clone();
         let mode = restore_mode(only_missing);
-        let begin = BeginRestore { keyspace, backup, id, mode, total, clock: Hlc(clock), at_ms: wall_ms() };
+        let at_ms = restore::checked_wall_ms(&self.handle);
+        let begin = BeginRestore { keyspace, backup, id, mode, total, clock: Hlc(clock), at_ms };
         let entry = self.backup_entry(BackupChange::BeginRestore(begin), sign)?;
         let Applied::Keyspace(closed) = self.propose_with_free_name(&name, entry).await? else {
             return Err(Fault::wrong_answer());
