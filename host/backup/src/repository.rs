@@ -233,7 +233,7 @@ impl Repository {
     /// If there is no such finished backup, or its manifest is unreadable. For [`LATEST`], all must be readable.
     pub async fn manifest(&self, name: &str) -> Result<Manifest> {
         check_name("backup", name)?;
-        let name = if name == LATEST { self.latest().await? } else { name.to_owned() };
+        let name = if name == LATEST { self.latest(&self.list().await?)?.name.clone() } else { name.to_owned() };
         if let Some(manifest) = self.read_manifest(&name).await? {
             return Ok(manifest);
         }
@@ -244,15 +244,18 @@ impl Repository {
         Err(self.no_backup(&name))
     }
 
-    async fn latest(&self) -> Result<String> {
-        let mut listing = self.list().await?;
-        if let Some((_, error)) = listing.unreadable.pop() {
+    /// The newest finished backup in a `listing` of this repository.
+    ///
+    /// # Errors
+    /// If there is none, or if any manifest is unreadable.
+    pub fn latest<'a>(&self, listing: &'a Listing) -> Result<&'a Summary> {
+        if let Some((_, error)) = listing.unreadable.last() {
             let problem = format!("the latest backup is unknown, as one can't be read: {}", error.problem);
             return Err(Error::new(error.kind(), problem, "Name a backup that `mks backup list` shows"));
         }
         let problem = format!("there is no finished backup in {}", self.url);
         let none = Error::new(ErrorKind::NoBackup, problem, "Create one with `mks backup create`");
-        listing.backups.pop().map(|backup| backup.name).ok_or(none)
+        listing.backups.last().ok_or(none)
     }
 
     pub(crate) fn no_backup(&self, name: &str) -> Error {

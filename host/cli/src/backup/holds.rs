@@ -1,9 +1,10 @@
-//! Takes, releases and checks the holds by which a repository knows of unfinished restores.
+//! Takes and checks the holds by which a repository knows of unfinished restores.
 
+use super::state;
 use crate::ui::failure::Failure;
 use crate::ui::output::Output;
 use crate::ui::units::moment;
-use anyhow::{Context as _, anyhow};
+use anyhow::anyhow;
 use mks::format::warning::Code;
 use mks_backup::{Hold, Holder, Manifest, Repository};
 use mks_client::Client;
@@ -11,7 +12,7 @@ use std::io::{IsTerminal as _, stdin};
 
 /// What a cluster says about its unfinished restores.
 pub(super) struct ClusterRestores {
-    pub(super) cluster: u128,
+    cluster: u128,
     /// The name of each one's backup, with its holder.
     unfinished: Vec<(String, Holder)>,
     /// A caller without the right `observe` sees only the restores of its own keyspaces.
@@ -21,7 +22,7 @@ pub(super) struct ClusterRestores {
 impl ClusterRestores {
     pub(super) async fn fetch(client: &Client) -> Result<Self, Failure> {
         let status = client.status().await?;
-        let cluster = u128::from_str_radix(&status.cluster, 16).context("the node names no cluster")?;
+        let cluster = state::cluster_id(&status)?;
         let restores = status.backups.unwrap_or_default().restores.into_iter();
         let unfinished = restores.map(|one| (one.backup, Holder::of_restore(cluster, &one.keyspace))).collect();
         let shows_all = status.warning_details.iter().all(|warning| warning.code != Code::Hidden.word());

@@ -22,7 +22,7 @@ use clap::Args;
 use keyspaces::KeyspaceRestore;
 use load::RecordSender;
 use missing::MissingData;
-use mks_backup::{Holder, LATEST, Manifest, Repository, Summary};
+use mks_backup::{Holder, LATEST, Listing, Manifest, Repository, Summary};
 use mks_client::Client;
 use plan::{Choices, RestorePlan};
 use preview::preview;
@@ -84,11 +84,12 @@ pub(crate) async fn restore(client: &Client, args: &RestoreArgs, output: &Output
         false => args.choices.keyspace.clone(),
     };
     let repository = &args.target.open(place).await?;
-    let manifest = &choose_backup(repository, client, args, &keyspaces, output).await?;
+    let backup = &choose_backup(repository, client, args, &keyspaces, output).await?;
+    let manifest = &backup.manifest;
     let nodes = &ReachableNodes::find(client).await?;
     let restoring = async {
         if !args.keys.chooses_keys() {
-            return restore_keyspaces(repository, manifest, nodes, args, output).await;
+            return restore_keyspaces(repository, backup, nodes, args, output).await;
         }
         let is_named = args.name.as_ref() == Some(&manifest.name);
         let sender = RecordSender::new(nodes, args.wait, args.rate, args.plan);
@@ -101,16 +102,22 @@ pub(crate) async fn restore(client: &Client, args: &RestoreArgs, output: &Output
     repository.while_reading(manifest, restoring).await?
 }
 
-/// Reads the manifest of the named backup, or of the last one before `--at` that has all of `keyspaces`.
+struct ChosenBackup {
+    manifest: Manifest,
+    /// The backup before it, if `latest` or a time has chosen it.
+    previous: Option<Summary>,
+}
+
+/// Reads the manifest of the backup to restore. A listing reads all manifests, so a named backup does without one.
 async fn choose_backup(
     repository: &Repository,
     client: &Client,
     args: &RestoreArgs,
     keyspaces: &[String],
     output: &Output,
-) -> Result<Manifest, Failure> {
+) -> Result<ChosenBackup, Failure> {
     if let Some(name) = args.name.as_deref().filter(|name| *name != LATEST) {
-        return Ok(repository.manifest(name).await?);
+        return Ok(ChosenBackup { manifest: repository.manifest(name).await?, previous: None });
     }
     let listing = repository.list().await?;
     let mut repeated = None;
@@ -118,13 +125,28 @@ async fn choose_backup(
         let chosen = ChosenKeyspaces { names: keyspaces, new_name: args.choices.new_name.as_ref() };
         repeated = unfinished::repeated(&listing.backups, &state::fetch(client).await?, chosen)?;
     }
-    let Some(at_ms) = args.at else {
-        let Some(Summary { name, .. }) = repeated else { return Ok(repository.manifest(LATEST).await?) };
-        output.remark(&format!("the unfinished restore goes on with its backup, {name}"));
-        return Ok(repository.manifest(name).await?);
+    let backup = match (args.at, repeated) {
+        (Some(at_ms), _) => backup_at(&listing, at_ms, keyspaces, repeated, output)?,
+        (None, Some(repeated)) => {
+            output.remark(&format!("the unfinished restore goes on with its backup, {}", repeated.name));
+            repeated
+        }
+        (None, None) => repository.latest(&listing)?,
     };
+    let previous = listing.backups.iter().take_while(|earlier| earlier.id != backup.id).last().cloned();
+    Ok(ChosenBackup { manifest: repository.manifest(&backup.name).await?, previous })
+}
+
+/// The last backup before `at_ms` that has all of `keyspaces`. Fails if a `repeated` restore has begun with another.
+fn backup_at<'a>(
+    listing: &'a Listing,
+    at_ms: u64,
+    keyspaces: &[String],
+    repeated: Option<&Summary>,
+    output: &Output,
+) -> Result<&'a Summary, Failure> {
     listing.unreadable.iter().for_each(|(name, error)| output.remark(&format!("backup {name} is left out: {error}")));
-    let backup = moment::last_before(&listing, at_ms, keyspaces)?;
+    let backup = moment::last_before(listing, at_ms, keyspaces)?;
     if let Some(other) = repeated.filter(|repeated| repeated.id != backup.id) {
         return Err(unfinished::refusal(&other.name));
     }
@@ -133,12 +155,12 @@ async fn choose_backup(
         "the last backup before {at} UTC is {}: it began at {began}, and ended at {ended}",
         backup.name
     ));
-    Ok(repository.manifest(&backup.name).await?)
+    Ok(backup)
 }
 
 async fn restore_keyspaces(
     repository: &Repository,
-    manifest: &Manifest,
+    ChosenBackup { manifest, previous }: &ChosenBackup,
     nodes: &ReachableNodes,
     args: &RestoreArgs,
     output: &Output,
@@ -153,8 +175,10 @@ async fn restore_keyspaces(
         for lacking in &manifest.lacking {
             missing.add_keyspace(&lacking.keyspace, &format!("the backup could not read it: {}", lacking.reason));
         }
-        if missing.is_empty() && args.name.as_deref().is_none_or(|name| name == LATEST) {
-            plan.remarks.extend(lacking_keyspaces(repository, manifest).await?);
+        if missing.is_empty()
+            && let Some(previous) = previous
+        {
+            plan.remarks.extend(lacking_keyspaces(manifest, previous));
         }
     }
     plan.remarks.iter().for_each(|remark| output.remark(remark));
@@ -164,7 +188,7 @@ async fn restore_keyspaces(
     let patience = args.wait;
     let allows_incomplete = args.allow_incomplete;
     let sender = RecordSender::new(nodes, patience, args.rate, false);
-    let cluster = ClusterRestores::fetch(&nodes.any).await?.cluster;
+    let cluster = state::cluster_id(&nodes.any.status().await?)?;
     let holders: Vec<_> = plan.steps.iter().map(|step| Holder::of_restore(cluster, &step.definition.name)).collect();
     holds::take(repository, manifest, &holders, output).await?;
     let restore = KeyspaceRestore { repository, manifest, nodes, sender, patience, allows_incomplete, output };
@@ -177,12 +201,10 @@ async fn restore_keyspaces(
 }
 
 /// Says which keyspaces of the previous backup this one lacks. The latest backup may be one of chosen keyspaces only.
-async fn lacking_keyspaces(repository: &Repository, manifest: &Manifest) -> Result<Option<String>, Failure> {
-    let earlier = repository.list().await?.backups.into_iter().take_while(|backup| backup.id != manifest.id);
-    let Some(previous) = earlier.last() else { return Ok(None) };
+fn lacking_keyspaces(manifest: &Manifest, previous: &Summary) -> Option<String> {
     let names = previous.keyspaces.iter().map(|keyspace| keyspace.name.as_str());
     let lacking = names.filter(|name| manifest.keyspace(name).is_none()).collect::<Vec<_>>().join(", ");
     let latest = &manifest.name;
     let previous = &previous.name;
-    Ok((!lacking.is_empty()).then(|| format!("the latest backup, {latest}, lacks keyspaces of {previous}: {lacking}")))
+    (!lacking.is_empty()).then(|| format!("the latest backup, {latest}, lacks keyspaces of {previous}: {lacking}"))
 }

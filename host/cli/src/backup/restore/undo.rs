@@ -3,7 +3,7 @@
 use super::load::{RecordSender, RecordsCall};
 use super::missing::MissingData;
 use super::plan::{Choices, existing_keyspace};
-use crate::backup::holds::{self, ClusterRestores};
+use crate::backup::holds;
 use crate::backup::items::{keyspace_in, pieces_of};
 use crate::backup::nodes::Backup;
 use crate::backup::state;
@@ -143,35 +143,40 @@ pub(super) struct KeyRestore<'a> {
 impl KeyRestore<'_> {
     pub(super) async fn run(&self, args: &KeyArgs) -> Result<(), Failure> {
         let stored = keyspace_in(self.manifest, &args.keyspace(self.choices)?)?;
-        state::check_level(&state::fetch(self.client).await?, UNDO_LEVEL, "restores only whole keyspaces")?;
+        let status = self.client.status().await?;
+        state::check_level(state::of_status(&status)?, UNDO_LEVEL, "restores only whole keyspaces")?;
         let keyspace = existing_keyspace(self.client, stored, self.choices).await?;
         let bytes = |text: &OsString| Bytes::copy_from_slice(text.as_encoded_bytes());
         let selection = KeySelection {
             keys: args.key.iter().map(bytes).collect(),
             prefix: args.prefix.as_ref().map(bytes).unwrap_or_default(),
         };
-        let holder = selection.holder(ClusterRestores::fetch(self.client).await?.cluster, &keyspace.name);
+        let holder = selection.holder(state::cluster_id(&status)?, &keyspace.name);
         let is_repeat = self.is_repeat(holder).await?;
         if self.is_plan {
             return self.conclude(&keyspace.name, self.send_all(stored, &keyspace, &selection).await?);
         }
         holds::take(self.repository, self.manifest, &[holder], self.output).await?;
         let report = self.send_all(stored, &keyspace, &selection).await;
-        let needs_repeat =
-            report.as_ref().map_or_else(|failure| !is_denied(failure), |report| !report.missing.is_empty());
+        let keeps_hold = needs_repeat(&report, is_repeat);
         let concluded = report.and_then(|report| {
             if !self.is_named && !is_repeat && report.has_only_found_deletes() {
                 return Err(self.too_new(report.count(Kind::Absent)));
             }
             self.conclude(&keyspace.name, report)
         });
-        // Only a success replaces an unfinished undo from another backup.
-        let has_ended = |hold: &Hold| hold.holder == holder && (concluded.is_ok() || hold.backup == self.manifest.name);
-        let keeps_hold = needs_repeat || is_repeat && concluded.as_ref().is_err_and(is_denied);
-        if !keeps_hold && let Err(error) = self.repository.release(has_ended).await {
-            self.output.remark(&format!("the backup stays held until this command is repeated: {error}"));
+        if !keeps_hold {
+            self.release_holds(holder, concluded.is_ok()).await;
         }
         concluded
+    }
+
+    /// Releases this undo's backup. A success also replaces the unfinished undos of these keys from other backups.
+    async fn release_holds(&self, holder: Holder, has_succeeded: bool) {
+        let has_ended = |hold: &Hold| hold.holder == holder && (has_succeeded || hold.backup == self.manifest.name);
+        if let Err(error) = self.repository.release(has_ended).await {
+            self.output.remark(&format!("the backup stays held until this command is repeated: {error}"));
+        }
     }
 
     fn too_new(&self, absent: u64) -> Failure {
@@ -306,6 +311,16 @@ impl KeyRestore<'_> {
         }
         lines.push(format!("keys of {backup} would be: {counts}. Nothing was changed"));
         lines.join("\n")
+    }
+}
+
+/// Whether an undo is unfinished after a run with this result.
+fn needs_repeat(report: &Result<KeyRestoreReport, Failure>, is_repeat: bool) -> bool {
+    match report {
+        Ok(report) => !report.missing.is_empty(),
+        // This run has written nothing, but an earlier one may have.
+        Err(failure) if is_denied(failure) => is_repeat,
+        Err(_) => true,
     }
 }
 
