@@ -20,6 +20,8 @@ use std::time::{Duration, Instant};
 const STEP: u32 = 250;
 /// How long `check` measures each call.
 const QUICK: Duration = Duration::from_millis(100);
+/// What hints append to `mks plugin check FILE` for a plugin that includes the runtime of its language.
+pub(super) const ADVISED_LIMIT: &str = " --seconds 30";
 
 /// `mks plugin check`
 #[derive(Clone, Debug, Args)]
@@ -29,7 +31,7 @@ pub(crate) struct CheckArgs {
     /// Number of random histories to test
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
     cases: u32,
-    /// Stop after this many seconds. In Go, Python and JavaScript, all histories take many minutes [default: no limit]
+    /// Test for at most this many seconds. In Go, Python and JavaScript, all histories take minutes [default: no limit]
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: Option<u64>,
     /// Seed of the first history; a counterexample names the seed that reproduces it with --cases 1

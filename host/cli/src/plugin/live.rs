@@ -18,6 +18,7 @@ use mks_proto::v1::{
     AlterPluginRequest, InstallPluginProgress, InstallPluginRequest, ListPluginsRequest, ListPluginsResponse, Plugin,
     PluginQuarantine, RemovePluginRequest,
 };
+use mks_sandbox::check::Rigor;
 use mks_sandbox::{SMALL_COMPONENT_BYTES_MAX, SandboxOptions};
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -69,6 +70,9 @@ pub(crate) struct InstallArgs {
     /// Install the component only if it has this hash
     #[arg(long, value_parser = file::parse_hash, value_name = "HASH")]
     blake3: Option<blake3::Hash>,
+    /// For a plugin that an earlier release has accepted: only warn if it fails the law checks that were added since
+    #[arg(long)]
+    accepted_earlier: bool,
     /// Longest time to wait until all nodes have it, beyond the time to compile it; they fetch it even if this
     /// command ends
     #[arg(long, value_parser = mks_client::duration, value_name = "TIME", default_value = "30s")]
@@ -126,7 +130,11 @@ async fn install(client: &Client, args: &InstallArgs, output: &Output) -> Result
         output.remark(&error.to_string());
     }
     let begin = Instant::now();
-    let plugin = upload(client, &bytes, Origin::File, args.wait).await?;
+    let plugin = if args.accepted_earlier {
+        upload(client, &bytes, Rigor::Basic, args.wait).await?
+    } else {
+        upload(client, &bytes, Rigor::Full, args.wait).await.map_err(with_law_remedy)?
+    };
     let took_ms = u64::try_from(begin.elapsed().as_millis()).unwrap_or(u64::MAX);
     let mut result = plugin_json(&plugin);
     result["ms"] = json!(took_ms);
@@ -134,18 +142,32 @@ async fn install(client: &Client, args: &InstallArgs, output: &Output) -> Result
     check_usable(&plugin)
 }
 
-/// Where a component comes from. One from a backup was in use, so nodes don't refuse it for a check that is newer.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Origin {
-    File,
-    Backup,
+/// Adds what to do next to the refusal of a plugin that breaks a law.
+fn with_law_remedy(failure: Failure) -> Failure {
+    if !matches!(&failure, Failure::Request(error) if error.reason() == "LAWLESS") {
+        return failure;
+    }
+    let remedy = "Nothing was installed.\nCorrect what `mks plugin check` finds. If an earlier release has accepted this \
+                  plugin, and you need it as it is, add --accepted-earlier";
+    Failure::Interrupted(Box::new(failure), remedy.to_owned())
 }
 
-/// Installs a component, and waits up to `wait` until it is armed. Returns the plugin's last reported state.
-pub(crate) async fn upload(client: &Client, bytes: &[u8], origin: Origin, wait: Duration) -> Result<Plugin, Failure> {
+/// Installs a component of a backup, and waits until keyspaces may use it. It was in use, so a newer check only warns.
+pub(crate) async fn install_from_backup(client: &Client, bytes: &[u8], wait: Duration) -> Result<(), Failure> {
+    let plugin = upload(client, bytes, Rigor::Basic, wait).await?;
+    let laws = plugin.here.as_ref().and_then(|here| here.laws.as_ref());
+    if let Some(laws) = laws.filter(|laws| !laws.warning.is_empty()) {
+        remark(&format!("{}: {}", full_name(&plugin), laws.warning));
+    }
+    check_usable(&plugin)
+}
+
+/// Installs a component if it passes the `required` check, and waits until it is armed. Returns the plugin's last
+/// reported state.
+async fn upload(client: &Client, bytes: &[u8], required: Rigor, wait: Duration) -> Result<Plugin, Failure> {
     let pieces: Vec<Bytes> = bytes.chunks(PIECE_BYTES).map(Bytes::copy_from_slice).collect();
     let begin = Instant::now();
-    let restored = origin == Origin::Backup;
+    let restored = required == Rigor::Basic;
     let total_bytes = bytes.len() as u64;
     let bar = spinner("the first node compiles and checks it");
     let ask = |mut admin: Admin| {
@@ -164,16 +186,11 @@ pub(crate) async fn upload(client: &Client, bytes: &[u8], origin: Origin, wait: 
             "the node stopped reporting progress. The installation may continue; check it with `mks plugin list`"
         )));
     };
-    // `mks plugin install` has the warning in its result, but a restore prints nothing else about a plugin.
-    let laws = plugin.here.as_ref().and_then(|here| here.laws.as_ref());
-    if let Some(laws) = laws.filter(|laws| restored && !laws.warning.is_empty()) {
-        remark(&format!("{}: {}", full_name(&plugin), laws.warning));
-    }
     Ok(plugin)
 }
 
 /// Fails unless keyspaces can use the plugin.
-pub(crate) fn check_usable(plugin: &Plugin) -> Result<(), Failure> {
+fn check_usable(plugin: &Plugin) -> Result<(), Failure> {
     if let Some(PluginQuarantine { node, reason, .. }) = &plugin.quarantine {
         return Err(Failure::Local(anyhow!("{} is in quarantine; node {node} reported: {reason}", full_name(plugin))));
     }

@@ -15,10 +15,10 @@ mod shadow;
 mod logs;
 mod live;
 
-pub(super) use live::{Origin, check_usable, run_live, upload};
+pub(super) use live::{install_from_backup, run_live};
 
 use crate::ui::failure::Failure;
-use crate::ui::output::{Output, progress, remark};
+use crate::ui::output::{Output, remark, spinner};
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use mks_sandbox::{Sandbox, SandboxOptions};
@@ -26,7 +26,7 @@ use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tempfile::TempDir;
 
 /// `mks plugin`
@@ -121,8 +121,7 @@ fn build(args: &BuildArgs, output: &Output) -> Result<(), Failure> {
     let mut bytes = args.component()?;
     let (_home, sandbox) = sandbox_for(&bytes)?;
     // Validate the component as a node would, so that the author sees problems before the upload.
-    let bar = progress("compiling to native code", None);
-    bar.enable_steady_tick(Duration::from_millis(200));
+    let bar = spinner("compiling to native code");
     let inspected = sandbox.inspect("this plugin", &bytes);
     bar.finish_and_clear();
     let plugin = inspected.map_err(anyhow::Error::from)?;
@@ -140,7 +139,7 @@ fn build(args: &BuildArgs, output: &Output) -> Result<(), Failure> {
     output.result(&result, |_| {
         let samples = if samples > 0 { format!(" with {samples} samples") } else { String::new() };
         // A component of this size brings a runtime, which makes each call slow.
-        let limit = if bytes.len() >= native_code::BYTES_MIN { " --seconds 30" } else { "" };
+        let limit = if bytes.len() >= native_code::BYTES_MIN { check::ADVISED_LIMIT } else { "" };
         format!(
             "{}: {} {} {}, {} bytes{samples}, in {:.1} s\nnext: mks plugin check {}{limit}",
             file.display(),

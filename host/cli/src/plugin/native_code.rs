@@ -1,6 +1,6 @@
 //! Keeps the native code of the large components that a user has worked with last.
 //!
-//! A plugin in Python compiles for a quarter of a minute. After `build`, `check`, `bench` and `play` start at once.
+//! A plugin in Python compiles for half a minute. With the code that `build` has left, `check` starts at once.
 
 use std::cmp::Reverse;
 use std::fs::{self, DirBuilder, File};
@@ -29,9 +29,12 @@ pub(super) fn directory(cache: &Path, component: &[u8]) -> Option<PathBuf> {
     let directory = all.join(blake3::hash(component).to_hex().as_str());
     DirBuilder::new().recursive(true).mode(0o700).create(&directory).ok()?;
     let others_can_write = fs::metadata(&all).ok()?.mode() & 0o022 != 0;
+    if others_can_write {
+        return None;
+    }
     File::open(&directory).and_then(|opened| opened.set_modified(SystemTime::now())).ok()?;
     evict(&all).ok()?;
-    (!others_can_write).then_some(directory)
+    Some(directory)
 }
 
 /// Deletes the least recently used directories.

@@ -16,8 +16,9 @@ use std::path::{Path, PathBuf};
 const BYTES_MAX: usize = 256 << 20;
 /// The number of values that `--size` generates.
 const GENERATED_COUNT: u64 = 8;
-/// Where `mks plugin build` looks for samples in a plugin's directory.
-const DEFAULT_PATHS: [&str; 2] = ["samples", "samples.jsonl"];
+/// Where `mks plugin build` looks for samples in a plugin's directory. All nodes and backups get these files, so
+/// their names are none that a project might use for something else.
+const DEFAULT_PATHS: [&str; 2] = ["mks-samples", "mks-samples.jsonl"];
 
 /// The source of the sample values. With neither option, the check uses those in the component, or generates some.
 #[derive(Clone, Debug, Args)]
@@ -57,7 +58,7 @@ impl Samples {
 #[derive(Clone, Debug, Args)]
 pub(super) struct BuildSamples {
     /// Values or operations to store in the component, for the law check of every node; up to 256 KiB. JSON lines as
-    /// for `mks batch`, or a folder with one in each file [default: samples/ or samples.jsonl in the plugin's
+    /// for `mks batch`, or a folder with one in each file [default: mks-samples/ or mks-samples.jsonl in the plugin's
     /// directory, or else those of the previous build]
     #[arg(long, value_name = "PATH")]
     values: Option<PathBuf>,
@@ -99,7 +100,7 @@ fn of_directory(directory: &Path) -> anyhow::Result<Option<Vec<Vec<u8>>>> {
     let Some(path) = found.next() else { return Ok(None) };
     ensure!(
         found.next().is_none(),
-        "the plugin has both samples/ and samples.jsonl. Nothing was written; choose one with --values"
+        "the plugin has both mks-samples/ and mks-samples.jsonl. Nothing was written; choose one with --values"
     );
     remark(&format!("taking samples from {}", path.display()));
     for_component(&path).map(Some)
@@ -162,6 +163,8 @@ fn of_lines(file: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
     let mut values = Vec::new();
     let mut remaining = BYTES_MAX;
     let mut text = String::new();
+    let mut skipped = 0_u64;
+    let mut first_skipped = None;
     for line in 1_u64.. {
         text.clear();
         let at = || format!("line {line}");
@@ -169,16 +172,24 @@ fn of_lines(file: &Path) -> anyhow::Result<Vec<Vec<u8>>> {
             break;
         }
         let text = text.trim_start_matches('\u{feff}').trim();
-        // A delete has no value.
-        let value = if text.is_empty() {
-            None
-        } else {
-            json_lines::value(text).map_err(|error| anyhow!(error)).with_context(at)?
-        };
-        if let Some(value) = value {
+        if text.is_empty() {
+            continue;
+        }
+        if let Some(value) = json_lines::value(text).map_err(|error| anyhow!(error)).with_context(at)? {
             remaining = remaining_after(remaining, value.len())?;
             values.push(value.into());
+        } else {
+            skipped += 1;
+            first_skipped.get_or_insert(line);
         }
+    }
+    // Such a line may be a delete for `mks batch`, or a mistake.
+    if let Some(first) = first_skipped {
+        remark(&format!(
+            r#"{}: skipped {} without a value, first line {first}. Write a sample as {{"value": "TEXT"}}"#,
+            file.display(),
+            units::counted(skipped, "line")
+        ));
     }
     Ok(values)
 }
@@ -210,8 +221,6 @@ mod tests {
         assert_eq!(samples(&file).expect("values"), ["grün".as_bytes(), &[0, 1, 2]]);
         std::fs::write(&file, "{\"value\": \"a\"}\n{\"value\": ").expect("writable");
         assert!(samples(&file).expect_err("not JSON").to_string().contains("values.jsonl can't be used: line 2: "));
-        std::fs::write(&file, r#"{"valeu": "a"}"#).expect("writable");
-        assert!(samples(&file).expect_err("mistyped").to_string().contains("line 1: it has no value"));
         std::fs::write(&file, "\n").expect("writable");
         assert!(samples(&file).expect_err("empty").to_string().contains("has no values"));
     }

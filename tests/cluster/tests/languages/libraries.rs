@@ -43,7 +43,7 @@ fn yjs() -> &'static Path {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     BUILT.get_or_init(|| {
         let folder = yjs_crate("yjs");
-        let (samples, component) = (folder.join("samples"), folder.join("yjs.wasm"));
+        let (samples, component) = (folder.join("mks-samples"), folder.join("yjs.wasm"));
         let (samples, component) = (samples.to_string_lossy(), component.to_string_lossy());
         let example = format!("{REPOSITORY}/examples/yjs");
         assert_ok(&mks_slow(&["plugin", "build", &example, "--values", &samples, "--output", &component]));

@@ -2,15 +2,11 @@
 
 use crate::plugin_lifecycle::{done, install, refusal, shown};
 use crate::plugins::{build, build_as, folder, json};
-use mks_client::{Channel, Retry};
-use mks_proto::v1::InstallPluginRequest;
-use mks_proto::v1::admin_client::AdminClient;
 use mks_tests_cluster::{Cluster, NodeSetup, Output, mks, mks_at, mks_slow, skipped};
 use serde_json::json;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
-use std::time::Duration;
 
 pub(crate) struct Built {
     /// A JSON merge that passes only the basic check.
@@ -30,9 +26,13 @@ fn built() -> Result<Built, String> {
     let place = text(&folder);
     done(&mks(&["plugin", "new", "sampled", "--world", "datatype", "--directory", place, "--json"]));
     keep();
+    // These files of the project are not meant for the component, and would not fit into it.
+    fs::create_dir(folder.join("samples")).unwrap();
+    fs::write(folder.join("samples/photo"), vec![0; 1 << 20]).unwrap();
+    fs::write(folder.join("samples.jsonl"), r#"{"value": "private"}"#).unwrap();
     let fields = build_as(&folder, "merge.wasm", ("fields", "0.1.0"), include_str!("fields.rs.txt"))?;
     let bare = build_as(&folder, "bare.wasm", ("bytes", "0.1.0"), include_str!("bytes.rs.txt"))?;
-    let by_default = write_samples(&folder.join("samples"), b"ab!");
+    let by_default = write_samples(&folder.join("mks-samples"), b"ab!");
     let exposed = build_as(&folder, "exposed.wasm", ("bytes", "0.2.0"), include_str!("bytes.rs.txt"))?;
     let given = write_samples(&folder.join("my operations"), b"abcd");
     let first = done(&mks_slow(&["plugin", "build", place, "--values", text(&given), "--json"]));
@@ -82,6 +82,30 @@ fn a_check_uses_samples_and_writes_a_script_that_fails_alike() {
 }
 
 #[test]
+fn a_check_skips_lines_without_a_value_and_says_so() {
+    let built = match &*BUILT {
+        Ok(built) => built,
+        Err(reason) => return skipped("a_check_skips_lines_without_a_value_and_says_so", reason),
+    };
+    let home = tempfile::tempdir().unwrap();
+    let file = home.path().join("values.jsonl");
+    let lines = [r#"{"value_base64": "/wBhZGRh"}"#, "", r#"{"valeu": "a"}"#, "{}", r#"{"value_base64": "/wBhZGRi"}"#];
+    fs::write(&file, lines.join("\n")).unwrap();
+    let checked = check(&built.bare, &["--values", text(&file)]);
+    assert_eq!(done(&checked)["samples"], 2);
+    assert!(checked.stderr.contains("skipped 2 lines without a value, first line 3"), "{checked:?}");
+}
+
+#[test]
+fn a_check_passes_when_its_time_is_over() {
+    let checked = match &*BUILT {
+        Ok(built) => mks_slow(&["plugin", "check", text(&built.sampled), "--cases=100000000", "--seconds=1"]),
+        Err(reason) => return skipped("a_check_passes_when_its_time_is_over", reason),
+    };
+    assert!(checked.status == 0 && checked.stderr.contains("the time was over"), "{checked:?}");
+}
+
+#[test]
 fn play_shows_views_and_prints_and_sets_the_exit_code() {
     let built = match &*BUILT {
         Ok(built) => built,
@@ -104,19 +128,6 @@ fn play_shows_views_and_prints_and_sets_the_exit_code() {
     assert!(unknown.status == 2 && unknown.stdout.is_empty() && unknown.stderr.contains("line 4: "), "{unknown:?}");
 }
 
-/// Uploads a component as `mks restore` does, and waits until it is armed.
-async fn restore(cluster: &Cluster, component: &Path) {
-    let bytes = fs::read(component).unwrap();
-    let request = InstallPluginRequest { total_bytes: bytes.len() as u64, piece: bytes.into(), restored: true };
-    let upload = |mut admin: AdminClient<Channel>| {
-        let pieces = tokio_stream::iter([request.clone()]);
-        async move { admin.install_plugin(pieces).await }
-    };
-    let client = cluster.node(1).client();
-    let mut progress = client.admin_within(Retry::Read, Some(Duration::from_secs(300)), upload).await.unwrap();
-    while progress.message().await.unwrap().is_some() {}
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_reports_its_check_and_only_new_uploads_are_refused() {
     let built = match &*BUILT {
@@ -125,7 +136,8 @@ async fn every_node_reports_its_check_and_only_new_uploads_are_refused() {
     };
     let mut cluster = Cluster::of(3);
     for component in [&built.exposed, &built.fields] {
-        assert_eq!(refusal(&install(&cluster, 1, component)).0, "LAWLESS");
+        let (reason, message) = refusal(&install(&cluster, 1, component));
+        assert!(reason == "LAWLESS" && message.contains("--accepted-earlier"), "{reason}: {message}");
     }
     assert_eq!(done(&install(&cluster, 1, &built.sampled))["here"]["laws"]["kept"], true);
     let unchecked = &done(&install(&cluster, 1, &built.bare))["here"]["laws"];
@@ -133,7 +145,11 @@ async fn every_node_reports_its_check_and_only_new_uploads_are_refused() {
         unchecked["kept"] == false && unchecked["warning"].to_string().contains("no law was checked"),
         "{unchecked}"
     );
-    restore(&cluster, &built.fields).await;
+    assert_eq!(unchecked["samples"], 0, "the build has embedded unrelated files");
+    let address = cluster.node(1).client_address().to_string();
+    let install_old = ["--addr", &address, "--json", "plugin", "install", "--accepted-earlier", "--wait=120s"];
+    let warned = done(&mks_slow(&[&install_old[..], &[text(&built.fields)]].concat()));
+    assert!(warned["here"]["laws"]["warning"].to_string().contains("breaks the law"), "{warned}");
     cluster.node_mut(2).kill();
     cluster.node_mut(2).start();
     cluster.add(4, &NodeSetup::joiner(&[1])).start();

@@ -135,8 +135,7 @@ impl KeyspaceRestore<'_> {
         for (stored, is_needed) in plan.plugins.clone() {
             let install = async {
                 let component = self.repository.plugin(stored).await?;
-                let upload = plugin::upload(&self.nodes.any, &component, plugin::Origin::Backup, self.patience);
-                plugin::check_usable(&upload.await?)
+                plugin::install_from_backup(&self.nodes.any, &component, self.patience).await
             };
             let name = stored.info.full_name();
             match install.await {

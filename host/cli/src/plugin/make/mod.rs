@@ -37,12 +37,12 @@ pub(crate) fn component(directory: &Path) -> Result<Vec<u8>> {
         javascript::component(&canonical()?)
     } else if is_there("Cargo.toml") {
         rust::component(&canonical()?)
+    } else if is_there("plugin.c") {
+        wasi::component(&Module::parse(c::module(&canonical()?)?)?)
     } else if is_there("go.mod") {
         go::component(&canonical()?)
     } else if is_there("plugin.py") {
         python::component(&canonical()?)
-    } else if is_there("plugin.c") {
-        wasi::component(&Module::parse(c::module(&canonical()?)?)?)
     } else {
         bail!(
             "{shown} has no Cargo.toml, go.mod, package.json, plugin.py or plugin.c. Name the directory of a plugin, or \

@@ -11,6 +11,7 @@ mod javascript;
 mod python;
 mod rust;
 
+use super::check::ADVISED_LIMIT;
 use super::make::{self, World};
 use crate::ui::failure::Failure;
 use crate::ui::output::Output;
@@ -77,7 +78,11 @@ pub(super) fn new(args: &NewArgs, output: &Output) -> Result<(), Failure> {
             Lang::Go => "\n  go test",
             Lang::Js | Lang::C | Lang::Python => "",
         };
-        format!("created {shown}. Next:\n  cd {shown}{test}\n  mks plugin build\n  mks plugin check {name}.wasm")
+        let limit = match args.lang {
+            Lang::Rust | Lang::C => "",
+            Lang::Go | Lang::Js | Lang::Python => ADVISED_LIMIT,
+        };
+        format!("created {shown}. Next:\n  cd {shown}{test}\n  mks plugin build\n  mks plugin check {name}.wasm{limit}")
     })
 }
 

@@ -1,11 +1,11 @@
-// Writes the changes of three Automerge clients into samples/. Some are concurrent, and some build on others.
+// Writes the changes of three Automerge clients into mks-samples/. Some are concurrent, and some build on others.
 
 import { mkdirSync, writeFileSync } from "node:fs";
 import * as Automerge from "@automerge/automerge";
 
 /** @type {Automerge.Doc<{ title?: string, shape?: { x: number, tags: string[] } }>[]} */
 const docs = ["aa", "bb", "cc"].map((actor) => Automerge.init({ actor }));
-const folder = new URL("samples/", import.meta.url);
+const folder = new URL("mks-samples/", import.meta.url);
 mkdirSync(folder, { recursive: true });
 
 for (let step = 0; step < 9; step++) {
