@@ -73,5 +73,5 @@ async fn ordinary_javascript_with_yjs_works_in_a_data_type() {
         Err(reason) => return skipped("ordinary_javascript_with_yjs_works_in_a_data_type", &reason),
     };
     drop(project);
-    assert_ordinary_code_works(&cluster_with_code_of(&component), &component, &["TypeError", "plugin.js:"]).await;
+    assert_ordinary_code_works(&cluster_with_code_of([&component]), &component, &["TypeError", "plugin.js:"]).await;
 }

@@ -115,8 +115,7 @@ async fn one_json_merge_gives_the_same_fields_in_rust_go_javascript_and_python()
         Ok(components) => components,
         Err(reason) => return skipped("one_json_merge_gives_the_same_fields", &reason),
     };
-    let python = components.last().unwrap();
-    let cluster = &cluster_with_code_of(python);
+    let cluster = &cluster_with_code_of(&components);
     done(&ask(cluster, 1, &["keyspace", "create", "documents", "--resolver", "keep-siblings"]));
     cluster.wait_same_epoch().await;
     let clients = &[1, 2, 3].map(|id| cluster.node(id).client());

@@ -16,7 +16,7 @@ async fn ordinary_python_with_a_dependency_works_in_a_data_type() {
         Err(reason) => return skipped("ordinary_python_with_a_dependency_works_in_a_data_type", &reason),
     };
     drop(project);
-    let cluster = cluster_with_code_of(&component);
+    let cluster = cluster_with_code_of([&component]);
     assert_ordinary_code_works(&cluster, &component, &["IndexError", "plugin.py:"]).await;
 }
 

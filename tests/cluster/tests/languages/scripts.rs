@@ -7,25 +7,38 @@ use mks_proto::v1::{ApplyRequest, ViewRequest};
 use mks_tests_cluster::{Cluster, NodeSetup, mks, mks_binary, mks_slow, run};
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 use std::{env, fs};
 
-/// Three nodes that have the native code that `mks plugin build` has cached for `component`, if it is still there.
-/// Each node would take half a minute to compile a plugin in Python.
-pub(super) fn cluster_with_code_of(component: &Component) -> Cluster {
+/// Three nodes that have the native code that `mks plugin build` has cached for `components`, if it is still there.
+/// Each node would take half a minute to compile a plugin in Python, and many seconds for one in Go.
+pub(super) fn cluster_with_code_of<'a>(components: impl IntoIterator<Item = &'a Component>) -> Cluster {
     let cache = env::var_os("XDG_CACHE_HOME").map_or_else(|| env::home_dir().unwrap().join(".cache"), PathBuf::from);
-    let code = cache.join("mks/native-code").join(&component.hash);
+    let caches: Vec<_> = components.into_iter().map(|built| cache.join("mks/native-code").join(&built.hash)).collect();
     let mut cluster = Cluster::empty();
     for id in 1..=3 {
         let setup = if id == 1 { NodeSetup::founder(3) } else { NodeSetup::joiner(&[1]) };
         let node = cluster.add(id, &setup);
-        fs::create_dir_all(node.data_dir()).unwrap();
-        drop(run("cp", &["-a", code.to_str().unwrap(), node.data_dir().join("plugins").to_str().unwrap()], b""));
+        merge_caches(&caches, &node.data_dir().join("plugins"));
         node.start();
     }
     cluster.wait_ready();
     cluster
+}
+
+/// Copies caches of native code into one. A node keeps the files that the fingerprint lists, and corrects its root.
+fn merge_caches(caches: &[PathBuf], merged: &Path) {
+    const HEADER_LINES: usize = 2;
+    fs::create_dir_all(merged).unwrap();
+    let mut fingerprint = String::new();
+    for cache in caches {
+        let Ok(text) = fs::read_to_string(cache.join("fingerprint")) else { continue };
+        let known_lines = if fingerprint.is_empty() { 0 } else { HEADER_LINES };
+        fingerprint.extend(text.split_inclusive('\n').skip(known_lines));
+        drop(run("cp", &["-a", cache.join("native").to_str().unwrap(), merged.to_str().unwrap()], b""));
+    }
+    fs::write(merged.join("fingerprint"), fingerprint).unwrap();
 }
 
 pub(super) fn assert_keeps_the_laws(component: &Component) {
@@ -78,7 +91,8 @@ fn a_missing_toolchain_is_named() {
     let home = tempfile::tempdir().unwrap();
     for (lang, advice) in [("js", "apt install nodejs npm"), ("python", "apt install python3-venv")] {
         let folder = home.path().join(lang).display().to_string();
-        assert_eq!(mks(&["plugin", "new", "lines", "--lang", lang, "--directory", &folder]).status, 0);
+        let made = mks(&["plugin", "new", "lines", "--lang", lang, "--directory", &folder]);
+        assert!(made.status == 0 && made.text().contains("check lines.wasm --seconds"), "{made:?}");
         let path = format!("PATH={folder}");
         let built = run("env", &[&path, mks_binary().to_str().unwrap(), "plugin", "build", &folder], b"");
         assert!(built.status == 1 && built.stderr.contains(advice), "{built:?}");
