@@ -321,6 +321,7 @@ impl WriteScheduler {
             // A put never overtakes a write of its key. That could also change the input of the running call.
             let mut keys: BTreeSet<_> = queue.waiting.iter().map(|write| write.job.key.clone()).collect();
             let mut bytes = 0;
+            let unmerged_before = unmerged.len();
             for mut write in rest {
                 let must_go = self.is_draining && write.needs_dry_run(now, queue.slowness);
                 let has_waited = |time| write.is_merged() && (must_go || now >= write.queued_at + time);
@@ -338,6 +339,11 @@ impl WriteScheduler {
                 }
             }
             queue.waiting_bytes = queue.waiting.iter().map(|write| write.own_bytes).sum();
+            // A dry run that stayed empty during each commit would never run beside a busy writer. It must wait only
+            // if the commit changes its records.
+            if unmerged.len() == unmerged_before {
+                queue.refill_dry_run(now);
+            }
         }
         unmerged
     }

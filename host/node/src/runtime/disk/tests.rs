@@ -14,8 +14,10 @@ use mks_logic::port::{
     Columns, DataTypes, Durability, Merged, NewState, Policy, Resolve, ResolveError, ResolverHash, Role, Siblings,
     TypeError, Verdict,
 };
-use mks_logic::protocol::job::{Apply, ApplyAction, BoundJob, JobId, PluginInput, PluginJob, PluginOutput, WriteJob};
-use mks_logic::protocol::message::WriteOutcome;
+use mks_logic::protocol::job::{
+    Apply, ApplyAction, BoundJob, JobId, MoveJob, MoveOutcome, MoveWork, PluginInput, PluginJob, PluginOutput, WriteJob,
+};
+use mks_logic::protocol::message::{Refused, WriteOutcome};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc};
@@ -81,6 +83,10 @@ struct Rig {
 impl Rig {
     /// Starts disk threads on which three jobs of a keyspace may wait.
     fn start() -> Self {
+        Self::with_deadline(IN_A_DAY / 1_000)
+    }
+
+    fn with_deadline(deadline_default_ms: u64) -> Self {
         let options = mks_store::Options { engine: mks_store::Engine::Memory, ..mks_store::Options::default() };
         let store = mks_store::open(&options).unwrap();
         let digests = DigestTable::open(&*store, [STUCK, OTHER].map(|keyspace| (key(keyspace).keyspace, 1))).unwrap();
@@ -100,7 +106,7 @@ impl Rig {
             clock: NodeClock::new(0),
             events: sender,
         };
-        let limits = Limits { operations_max: 12, deadline_default_ms: IN_A_DAY / 1_000, ..Limits::default() };
+        let limits = Limits { operations_max: 12, deadline_default_ms, ..Limits::default() };
         let disk = Disk::start(&parts, Threads::new(1, 0), &limits).unwrap();
         Self { disk, plugins, gate: Some(gate), events, outcomes: BTreeMap::new() }
     }
@@ -233,6 +239,44 @@ async fn a_slow_merge_at_write_leaves_the_writer_free_and_runs_once() {
     rig.serve_others_and_release().await;
     assert_eq!(rig.outcome(2).await, Outcome::Written(WriteOutcome::Stored));
     assert_eq!(rig.stop(), 1);
+}
+
+#[tokio::test]
+async fn a_replica_stores_late_puts_as_siblings_until_the_record_is_full_and_merges_them_later() {
+    let mut rig = Rig::with_deadline(100);
+    // The read holds the keyspace's plugin thread, so no dry run starts.
+    rig.submit(view(100, STUCK, IN_A_DAY));
+    rig.wait_until_stuck().await;
+    for job in 1..=9 {
+        rig.submit(Job::Write(put(job, STUCK, Role::WriteMerger)));
+        let expected = if job <= 8 { WriteOutcome::Stored } else { WriteOutcome::Refused(Refused::Busy) };
+        assert_eq!(rig.outcome(job).await, Outcome::Written(expected), "put {job}");
+    }
+    let parts = rig.disk.parts.clone();
+    let sizes = || -> Vec<_> {
+        let record = parts.meta_cache.get(&key(STUCK).engine_key(parts.partition_bits)).unwrap();
+        record.rows.iter().map(|row| row.size).collect()
+    };
+    assert_eq!(sizes(), [5_000; 8]);
+    rig.gate = None;
+    assert_eq!(rig.stop(), 1, "only the read has called the plugin");
+    replica::merge_writes(parts.ports(), &[put(10, STUCK, Role::WriteMerger)]);
+    assert_eq!(sizes(), [9 * 5_000]);
+}
+
+#[tokio::test]
+async fn the_fsync_of_a_drop_overtakes_a_slow_write_and_the_deletion_of_records_does_not() {
+    let mut rig = Rig::start();
+    rig.submit(operation(1, STUCK, IN_A_DAY));
+    rig.wait_until_stuck().await;
+    for (job, work) in [(2, MoveWork::Sweep { next: KeyspaceId(3), from: Bytes::new() }), (3, MoveWork::Flush)] {
+        rig.submit(Job::Move(MoveJob { job: JobId(job), work }));
+    }
+    assert_eq!(rig.outcome(3).await, Outcome::Moved(MoveOutcome::Flushed));
+    assert_eq!(rig.outcomes.len(), 1);
+    rig.gate = None;
+    assert_eq!(rig.value(1).await, Some(large(1)));
+    assert!(matches!(rig.outcome(2).await, Outcome::Moved(MoveOutcome::Swept { .. })));
 }
 
 #[tokio::test]

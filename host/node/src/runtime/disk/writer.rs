@@ -11,7 +11,7 @@ use mks_logic::model::limits::Limits;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::Version;
 use mks_logic::port::{Role, TypeError};
-use mks_logic::protocol::job::{Done, HintJob, HintWork, Job, Outcome, WriteJob};
+use mks_logic::protocol::job::{Done, HintJob, HintWork, Job, MoveJob, MoveWork, Outcome, WriteJob};
 use mks_logic::protocol::message::{Refused, WriteOutcome};
 use mks_logic::replica::{self, Fsync, hint};
 use std::collections::VecDeque;
@@ -47,6 +47,20 @@ pub(super) enum WriterInput {
     Stop,
 }
 
+/// A job that runs between two group commits.
+struct Maintenance {
+    job: Job,
+    /// The job waits for the writes up to this arrival number. `None` if it may overtake them.
+    after: Option<u64>,
+}
+
+impl Maintenance {
+    /// `oldest` is the arrival number of the oldest uncommitted write.
+    fn may_run(&self, oldest: Option<u64>) -> bool {
+        self.after.zip(oldest).is_none_or(|(after, oldest)| after < oldest)
+    }
+}
+
 /// The state of the writer thread.
 pub(super) struct Writer {
     scheduler: WriteScheduler,
@@ -60,7 +74,7 @@ pub(super) struct Writer {
     arrived: u64,
     /// The results of the dry runs whose writes go into the next commit.
     memos: Memos,
-    maintenance: VecDeque<(u64, Job)>,
+    maintenance: VecDeque<Maintenance>,
     maintenance_at: Instant,
 }
 
@@ -110,16 +124,10 @@ impl Writer {
 
     /// Waits until there is work, and takes all input. Returns false if the node is stopping and no work is left.
     fn receive(&mut self, queue: &Receiver<WriterInput>) -> bool {
-        let may_do = |(arrived, _): &(u64, Job)| self.scheduler.oldest().is_none_or(|oldest| *arrived < oldest);
-        let maintenance_at = self.maintenance.front().is_some_and(may_do).then_some(self.maintenance_at);
-        let first = match self
-            .scheduler
-            .next_wake()
-            .into_iter()
-            .chain(self.scheduler.next_shed())
-            .chain(maintenance_at)
-            .min()
-        {
+        let oldest = self.scheduler.oldest();
+        let maintenance_at = self.maintenance.iter().any(|job| job.may_run(oldest)).then_some(self.maintenance_at);
+        let wake_times = [self.scheduler.next_wake(), self.scheduler.next_shed(), maintenance_at];
+        let first = match wake_times.into_iter().flatten().min() {
             _ if !self.waiting.is_empty() => None,
             next if self.scheduler.is_draining => return next.is_some(),
             Some(at) => queue.recv_timeout(at.saturating_duration_since(Instant::now())).ok(),
@@ -161,8 +169,14 @@ impl Writer {
                 }
                 Job::Hint(job) => hints.push(job),
                 // All linearizable keyspaces wait for the bound, so it must not wait for the writes of a slow one.
-                Job::Bound(job) if job.raise_to > Hlc::ZERO => self.maintenance.push_front((0, Job::Bound(job))),
-                job => self.maintenance.push_back((self.arrived, job)),
+                Job::Bound(job) if job.raise_to > Hlc::ZERO => {
+                    self.maintenance.push_front(Maintenance { job: Job::Bound(job), after: None })
+                }
+                // Dropping a keyspace waits for this fsync. It is for the epoch log, and for writes that have ended.
+                job @ Job::Move(MoveJob { work: MoveWork::Flush, .. }) => {
+                    self.maintenance.push_back(Maintenance { job, after: None })
+                }
+                job => self.maintenance.push_back(Maintenance { job, after: Some(self.arrived) }),
             }
         }
         writes.extend(self.scheduler.shed(now, |job| has_space_for_sibling(parts, job)));
@@ -200,11 +214,12 @@ fn refuse_as_busy(job: WriteJob) -> Done {
 /// Runs queued maintenance jobs for one time slice, so that a long queue can't stall writes. Returns false if the
 /// writer thread must stop.
 ///
-/// A job never overtakes an earlier write, or a flush could miss that write. `oldest` is the arrival number of the
-/// oldest uncommitted write.
-fn run_maintenance(parts: &DiskParts, maintenance: &mut VecDeque<(u64, Job)>, oldest: Option<u64>) -> bool {
+/// `oldest` is the arrival number of the oldest uncommitted write.
+fn run_maintenance(parts: &DiskParts, maintenance: &mut VecDeque<Maintenance>, oldest: Option<u64>) -> bool {
     let until = Instant::now() + MAINTENANCE_SLICE;
-    while let Some((_, job)) = maintenance.pop_front_if(|(arrived, _)| oldest.is_none_or(|oldest| *arrived < oldest)) {
+    while let Some(next) = maintenance.iter().position(|job| job.may_run(oldest))
+        && let Some(Maintenance { job, .. }) = maintenance.remove(next)
+    {
         if !parts.run(job) {
             return false;
         }

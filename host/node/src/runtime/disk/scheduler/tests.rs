@@ -188,6 +188,15 @@ fn an_operation_that_waits_for_a_thread_is_refused_and_the_next_takes_its_place(
 }
 
 #[test]
+fn a_dry_run_that_starts_during_the_commit_of_another_keyspace_has_its_writes() {
+    let (mut scheduler, now) = (scheduler(), Instant::now());
+    scheduler.submit(now, operation(1, now + DEADLINE));
+    let dry_runs = scheduler.dry_runs(now);
+    assert_eq!(shed(&mut scheduler, now), (vec![], vec![]));
+    assert_eq!(start(&dry_runs[0]), [1]);
+}
+
+#[test]
 fn a_stopping_node_makes_no_slow_call_and_keeps_replicated_states() {
     let (mut scheduler, now) = (scheduler(), Instant::now());
     for write in [operation(2, now + 2 * DEADLINE), put(3, "a", now), write(4, SLOW, Role::DataType)] {
