@@ -40,6 +40,7 @@ pub use data_type::{DataType, DataTypeError, Effect, STATES_MAX};
 pub use error::SandboxError;
 pub use loader::cache::CacheState;
 pub use loader::debug_output::show_prints;
+pub use loader::earlier_limits::beyond_earlier_limits;
 pub use loader::javascript::rounds_numbers;
 pub use options::{SMALL_COMPONENT_BYTES_MAX, SandboxOptions};
 pub use resolver::{Moment, Outcome, Resolver};

@@ -271,11 +271,17 @@ impl Sandbox {
         all.filter_map(|(hash, circuit_breaker)| Some((hash, circuit_breaker.reason()?))).collect()
     }
 
-    /// The number of plugin calls that failed because the node had no memory, or the pool of plugin instances was full.
+    /// The number of plugin calls that failed because the node had no memory or no free instance, or was stopping.
     /// A test of a plugin is inconclusive if this counter rises during the test.
     #[must_use]
     pub fn shortages(&self) -> u64 {
         self.engine.shortages()
+    }
+
+    /// Ends the running and future slow calls of data types and of resolvers by value, because the node is stopping.
+    /// They return `NoSpace`, and count as no failure of their plugin.
+    pub fn interrupt_slow_calls(&self) {
+        self.engine.interrupt_slow_calls();
     }
 
     /// Resumes a suspended plugin and clears its failure history.

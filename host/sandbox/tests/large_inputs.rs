@@ -6,7 +6,7 @@ use crate::{conflicts, default_options, sandbox, sandbox_with};
 use bytes::Bytes;
 use mks_logic::model::id::Dot;
 use mks_logic::model::time::Hlc;
-use mks_logic::port::{DataTypes, Merged, Resolve, Siblings, TypeError};
+use mks_logic::port::{DataTypes, Merged, Resolve, ResolveError, Siblings, TypeError};
 
 const ENDLESS: &str = "(loop (br 0)) (unreachable)";
 const HOG: &str = "(loop (drop (memory.grow (i32.const 16))) (br 0)) (unreachable)";
@@ -47,6 +47,39 @@ fn the_deadline_counts_the_state_and_the_operation() {
     let endless = sandbox.install_data_type("by-hand.wasm", &data_type(ENDLESS)).expect("a data type");
     let error = endless.update(Dot::default(), Hlc(1), Some(&[0; 1_024]), &[0; 2_048]).expect_err("it never ends");
     assert!(error.to_string().contains("within 248 ms"), "{error}");
+}
+
+#[test]
+fn a_stop_interrupts_running_and_later_calls_and_blames_no_plugin() {
+    let (_home, sandbox) = sandbox();
+    let resolver = sandbox.install_resolver("by-hand.wasm", &value_resolver(ENDLESS)).expect("a resolver");
+    let endless = sandbox.install_data_type("by-hand.wasm", &data_type(ENDLESS)).expect("a data type");
+    std::thread::scope(|scope| {
+        let call = scope.spawn(|| sandbox.apply(endless.hash(), (Dot::default(), Hlc(1)), &[], &"x".into()));
+        while endless.counters().calls == 0 && !call.is_finished() {
+            std::thread::yield_now();
+        }
+        sandbox.interrupt_slow_calls();
+        assert_eq!(call.join().expect("no panic").err(), Some(TypeError::NoSpace("the node is stopping".into())));
+    });
+    for key in 0..10 {
+        assert!(matches!(sandbox.merge(resolver, &siblings(key, 1)), Err(ResolveError::NoSpace(_))));
+    }
+    assert!(sandbox.suspended().is_empty());
+    assert_eq!(sandbox.counters().plugins.iter().map(|plugin| plugin.calls.failures).max(), Some(0));
+    assert_eq!(sandbox.shortages(), 11, "an interrupted law check must be inconclusive");
+}
+
+#[test]
+fn large_tables_and_memories_are_beyond_the_limits_of_earlier_releases() {
+    for (items, excess) in [
+        ("(table 10000 20000 funcref) (memory 256)", None),
+        ("(table 1 funcref) (table 10001 funcref)", Some("more than 10,000 entries in a table")),
+        ("(memory 257)", Some("more than 16 MiB of initial memory")),
+    ] {
+        let component = wat::parse_str(format!("(component (core module) (core module {items}))")).expect("valid");
+        assert_eq!(mks_sandbox::beyond_earlier_limits(&component), excess);
+    }
 }
 
 #[test]

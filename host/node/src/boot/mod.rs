@@ -488,6 +488,7 @@ impl BootedNode {
         tracing::info!("stopping: finishing the requests in progress, accepting no new ones");
         front.close().await;
         let _ = event_loop_stop.send(true);
+        self.basics.sandbox.interrupt_slow_calls();
         if !loop_task.is_finished() {
             drop(loop_task.await);
         }

@@ -403,7 +403,7 @@ impl DataType {
 
     fn instantiate_within(&self, deadline: Deadline) -> Result<Instance, CallError> {
         let explain = |error: wasmtime::Error| self.engine.start_error(deadline, &error);
-        let mut store = self.engine.store(deadline);
+        let mut store = self.engine.interruptible_store(deadline);
         let exports = self.component.instantiate(&mut store).map_err(explain)?;
         let crdt = self.crdt.load(&mut store, &exports).map_err(explain)?;
         let delta = self.delta.as_ref().map(|delta| delta.load(&mut store, &exports));

@@ -2,6 +2,7 @@
 
 pub(crate) mod cache;
 pub(crate) mod debug_output;
+pub(crate) mod earlier_limits;
 mod expansion;
 pub(crate) mod javascript;
 

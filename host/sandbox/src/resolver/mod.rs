@@ -381,7 +381,8 @@ impl Resolver {
 
     fn instantiate_within(&self, deadline: Deadline) -> Result<Instance, CallError> {
         let explain = |error: wasmtime::Error| self.engine.start_error(deadline, &error);
-        let mut store = self.engine.store(deadline);
+        let mut store =
+            if self.sees_values() { self.engine.interruptible_store(deadline) } else { self.engine.store(deadline) };
         let exports = self.component.instantiate(&mut store).map_err(explain)?;
         let resolve = self.resolve.load(&mut store, &exports).map_err(explain)?;
         let settle = self.settle.as_ref().map(|settle| settle.load(&mut store, &exports));

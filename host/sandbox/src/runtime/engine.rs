@@ -8,7 +8,7 @@ use cpu_time::ThreadTime;
 use mks_logic::port::Files;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use wasmtime::{AsContext, Config, Enabled, InstanceAllocationStrategy, PoolingAllocationConfig};
 use wasmtime::{OutOfMemory, PoolConcurrencyLimitError, ResourceLimiter};
@@ -134,7 +134,8 @@ impl ResourceLimiter for HostState {
 pub(crate) enum CallError {
     /// The plugin trapped, timed out or exceeded a resource limit.
     Failed(String),
-    /// The node ran out of memory, or its pool of plugin instances was full. The plugin is not at fault.
+    /// The node ran out of memory, or its pool of plugin instances was full, or it is stopping. The plugin is not at
+    /// fault.
     NoSpace(String),
 }
 
@@ -169,11 +170,17 @@ fn is_shortage(error: &wasmtime::Error) -> bool {
     !error.is::<Trap>() && error.chain().any(|cause| cause.to_string().contains("(os error "))
 }
 
+/// The error with which [`Engine::interrupt_slow_calls`] ends a call.
+#[derive(Debug, thiserror::Error)]
+#[error("the node is stopping")]
+struct Stopping;
+
 /// The wasmtime engine, with the resource limits of its plugin instances.
 pub(crate) struct Engine {
     engine: wasmtime::Engine,
-    /// The number of plugin calls that failed because the node had no memory, or the pool of plugin instances was full.
+    /// The number of plugin calls that have ended with [`CallError::NoSpace`].
     shortages: AtomicU64,
+    is_stopping: Arc<AtomicBool>,
     answer_bytes_max: usize,
     instance_bytes_max: usize,
 }
@@ -190,7 +197,13 @@ impl Engine {
             engine.or_else(|_| wasmtime::Engine::new(&config(options, slot_bytes(options) as u64))).map_err(broken)?;
         start_clock(&engine).map_err(|error| SandboxError::Engine(error.to_string()))?;
         let SandboxOptions { answer_bytes_max, instance_bytes_max, .. } = *options;
-        Ok(Self { engine, shortages: AtomicU64::new(0), answer_bytes_max, instance_bytes_max })
+        Ok(Self {
+            engine,
+            shortages: AtomicU64::new(0),
+            is_stopping: Arc::default(),
+            answer_bytes_max,
+            instance_bytes_max,
+        })
     }
 
     pub(crate) fn inner(&self) -> &wasmtime::Engine {
@@ -209,19 +222,20 @@ impl Engine {
 
     /// Distinguishes plugin failures from resource shortages of the node. Counts and logs the shortages.
     fn classify(&self, reason: String, error: &wasmtime::Error) -> CallError {
-        if !is_shortage(error) {
+        let is_interrupted = error.is::<Stopping>();
+        if !is_interrupted && !is_shortage(error) {
             return CallError::Failed(reason);
         }
         let shortages = self.shortages.fetch_add(1, Relaxed) + 1;
         // Log only the 1st, 2nd, 4th, 8th, ... resource shortage. Otherwise the log would flood, because every plugin
         // call may fail until resources are freed.
-        if shortages.is_power_of_two() {
+        if shortages.is_power_of_two() && !is_interrupted {
             tracing::warn!(shortages, reason, "no capacity to run a plugin; requests that need it are refused as busy");
         }
         CallError::NoSpace(reason)
     }
 
-    /// The number of plugin calls that failed because the node had no memory, or the pool of plugin instances was full.
+    /// The number of plugin calls that have ended with [`CallError::NoSpace`].
     pub(crate) fn shortages(&self) -> u64 {
         self.shortages.load(Relaxed)
     }
@@ -254,6 +268,19 @@ impl Engine {
         store.epoch_deadline_callback(|mut store| Ok(store.data_mut().timer.check(ThreadTime::now().as_duration())));
         deadline.start(&mut store);
         store
+    }
+
+    /// Creates a `Store` whose calls [`Self::interrupt_slow_calls`] can end. Storage plugins must finish their calls.
+    pub(crate) fn interruptible_store(&self, deadline: Deadline) -> Store<HostState> {
+        let mut store = self.store(deadline);
+        let is_stopping = Arc::clone(&self.is_stopping);
+        store.epoch_deadline_callback(move |mut store| store.data_mut().timer.on_tick(is_stopping.load(Relaxed)));
+        store
+    }
+
+    /// From now on, a call in an interruptible store ends once it has run for a whole tick.
+    pub(crate) fn interrupt_slow_calls(&self) {
+        self.is_stopping.store(true, Relaxed);
     }
 }
 
@@ -320,11 +347,29 @@ struct CallTimer {
     /// The thread's CPU time at the first tick of the call.
     since: Option<Duration>,
     checks: u32,
+    /// For an interruptible call, the ticks until the next check of its CPU time.
+    ticks_left: u64,
 }
 
 impl CallTimer {
     const fn of(deadline: Deadline) -> Self {
-        Self { deadline, since: None, checks: 0 }
+        Self { deadline, since: None, checks: 0, ticks_left: 0 }
+    }
+
+    /// Decides on every tick whether an interruptible call goes on.
+    fn on_tick(&mut self, is_stopping: bool) -> wasmtime::Result<UpdateDeadline> {
+        // The first tick may come at once, so it does not show that the call is slow.
+        if is_stopping && self.since.is_some() {
+            return Err(Stopping.into());
+        }
+        self.ticks_left = self.ticks_left.saturating_sub(1);
+        if self.ticks_left == 0 {
+            match self.check(ThreadTime::now().as_duration()) {
+                UpdateDeadline::Continue(ticks) => self.ticks_left = ticks,
+                timeout => return Ok(timeout),
+            }
+        }
+        Ok(UpdateDeadline::Continue(1))
     }
 
     /// Decides whether to interrupt a running plugin call or to give it more time. `worked` is the CPU time that the
