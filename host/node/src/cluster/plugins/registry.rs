@@ -1,5 +1,9 @@
 //! The plugins of this node: checks them, stores them on disk, and loads them into the sandbox.
 
+mod upload;
+
+pub use upload::Upload;
+
 use super::compiler::Compiler;
 use super::hex;
 use super::laws::{self, Arrival, LawReport, LawReports};
@@ -18,11 +22,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
-
-/// A node handles one plugin upload at a time. This bounds memory, and keeps a failed upload from deleting the file of
-/// a concurrent upload of the same plugin.
-const UPLOADS_MAX: usize = 1;
+use tokio::sync::Notify;
+use upload::Uploads;
 
 /// Why a plugin was rejected. Nothing of the plugin is kept.
 #[derive(Debug, thiserror::Error)]
@@ -128,9 +129,7 @@ pub struct Plugins {
     local: Mutex<BTreeMap<ResolverHash, LocalStatus>>,
     /// Plugins built with an old JavaScript engine that rounds 64-bit timestamps ([`rounds_numbers`]).
     rounding: Mutex<BTreeSet<ResolverHash>>,
-    /// Plugins that are being uploaded. They must not be deleted, although the epoch log does not list them yet.
-    uploading: Mutex<BTreeSet<ResolverHash>>,
-    uploads: Arc<Semaphore>,
+    uploads: Uploads,
     /// Held while a built-in plugin is loaded, so that concurrent callers wait instead of compiling it again.
     loading: Mutex<()>,
     shadows: Arc<Shadows>,
@@ -163,8 +162,7 @@ impl Plugins {
             components: Arc::new(components),
             local: Mutex::default(),
             rounding: Mutex::default(),
-            uploading: Mutex::default(),
-            uploads: Arc::new(Semaphore::new(UPLOADS_MAX)),
+            uploads: Uploads::new(),
             loading: Mutex::default(),
             wakeup: Notify::new(),
             bytes_fetched: AtomicU64::new(0),
@@ -376,53 +374,6 @@ impl Plugins {
         Ok(())
     }
 
-    /// Waits until the limit on concurrent plugin uploads allows one more upload.
-    pub async fn upload_permit(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.uploads).acquire_owned().await.ok()
-    }
-
-    /// Checks, loads and stores a plugin that a client has uploaded.
-    ///
-    /// # Errors
-    /// [`PluginError`]. Nothing of the plugin is kept.
-    pub async fn receive(
-        self: &Arc<Self>,
-        permit: OwnedSemaphorePermit,
-        bytes: Vec<u8>,
-        arrival: Arrival,
-        seed: u64,
-    ) -> Result<Upload, PluginError> {
-        let plugins = Arc::clone(self);
-        let taken = self.compiler.run(move || {
-            let hash = hash_of(&bytes);
-            if plugins.components.is_builtin(hash) {
-                return Err(PluginError::BuiltinElsewhere);
-            }
-            let arrival = if plugins.local.lock().contains_key(&hash) { Arrival::Restored } else { arrival };
-            let info =
-                plugins.examine("the upload", &bytes, arrival, seed).inspect_err(|_| plugins.evict_rejected(&bytes))?;
-            let known = plugins.local.lock().contains_key(&hash);
-            // The epoch log does not list this plugin yet. Mark the upload as in progress, so that the reconciliation
-            // task does not delete the plugin.
-            plugins.uploading.lock().insert(hash);
-            let upload = Upload { plugins: Arc::clone(&plugins), info, keeps: known, _permit: permit };
-            plugins.law_reports.insert(hash, upload.info.laws.clone());
-            plugins.components.write(&bytes)?;
-            plugins.install(&upload.info.name, upload.info.role, &bytes)?;
-            plugins.set_status(hash, LocalStatus::Ready);
-            Ok(upload)
-        });
-        taken.await.ok_or(PluginError::Panicked)?
-    }
-
-    /// Frees the compiled code of a rejected plugin upload. The code is kept if this node already has the same plugin.
-    fn evict_rejected(&self, bytes: &[u8]) {
-        let hash = hash_of(bytes);
-        if !self.local.lock().contains_key(&hash) {
-            self.sandbox.evict(hash);
-        }
-    }
-
     fn examine(&self, source: &str, bytes: &[u8], arrival: Arrival, seed: u64) -> Result<PluginInfo, PluginError> {
         let hash = hash_of(bytes);
         if let Some((name, ..)) = Sandbox::builtin_plugins().into_iter().find(|(_, builtin, _)| *builtin == hash) {
@@ -473,18 +424,24 @@ impl Plugins {
         Ok(PluginInfo { hash, name, version, bytes: bytes.len() as u64, role, has_meaning, laws })
     }
 
-    /// Deletes a plugin that was removed from the cluster state: its file, its instances in the sandbox, and its
+    /// Deletes a plugin that the cluster state does not refer to: its file, its instances in the sandbox, and its
     /// compiled code.
     pub(super) fn discard(&self, hash: ResolverHash) {
-        if self.uploading.lock().contains(&hash) {
+        // The lock is held to the end, so that no upload relies on a plugin that is half deleted.
+        let pinned = self.uploads.pinned.lock();
+        if pinned.contains(&hash) {
             return;
         }
+        let is_builtin = self.components.is_builtin(hash) || Sandbox::builtin_component(hash).is_some();
         self.sandbox.uninstall(hash);
         self.law_reports.remove(hash);
         self.local.lock().remove(&hash);
         match self.components.remove(hash) {
+            Ok(()) if is_builtin => {
+                tracing::debug!(plugin = hex(hash), "deleted the copy of an unused built-in plugin")
+            }
             Ok(()) => tracing::info!(plugin = hex(hash), "deleted a plugin that was removed"),
-            Err(error) => tracing::warn!(plugin = hex(hash), %error, "can't delete a plugin that was removed"),
+            Err(error) => tracing::warn!(plugin = hex(hash), %error, "can't delete the file of an unused plugin"),
         }
     }
 
@@ -506,32 +463,4 @@ impl Plugins {
 
 fn hash_of(component: &[u8]) -> ResolverHash {
     ResolverHash(*blake3::hash(component).as_bytes())
-}
-
-/// An uploaded plugin that passed its checks, but is not in the epoch log yet. Dropping this guard deletes the plugin,
-/// unless [`Self::keep`] was called.
-#[expect(missing_debug_implementations, reason = "the sandbox has none")]
-pub struct Upload {
-    plugins: Arc<Plugins>,
-    pub info: PluginInfo,
-    keeps: bool,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl Upload {
-    /// Stops this guard from deleting the uploaded plugin on drop. Call this if the epoch log lists the plugin, or may
-    /// still come to list it.
-    pub fn keep(mut self) {
-        self.keeps = true;
-    }
-}
-
-impl Drop for Upload {
-    fn drop(&mut self) {
-        self.plugins.uploading.lock().remove(&self.info.hash);
-        if !self.keeps {
-            self.plugins.discard(self.info.hash);
-        }
-        self.plugins.wakeup.notify_one();
-    }
 }

@@ -13,7 +13,7 @@ use mks_proto::v1::{
     self, AlterPluginRequest, AlterPluginResponse, InstallPluginProgress, InstallPluginRequest, ListPluginsResponse,
     PluginHere, PluginLaws, PluginQuarantine, RemovePluginRequest, RemovePluginResponse,
 };
-use mks_sandbox::{SMALL_COMPONENT_BYTES_MAX, SandboxError};
+use mks_sandbox::{SandboxError, beyond_earlier_limits};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Status, Streaming};
@@ -36,8 +36,8 @@ impl AdminService {
     ) -> Result<ResolverHash, Fault> {
         super::ring(&self.state())?;
         let plugins = &self.handle.plugins;
-        let turn = tokio::time::timeout(TURN_WAIT, plugins.upload_permit()).await.ok().flatten();
-        let turn = turn.ok_or_else(|| {
+        let permit = tokio::time::timeout(TURN_WAIT, plugins.upload_permit()).await.ok().flatten();
+        let permit = permit.ok_or_else(|| {
             Fault::new(Reason::Busy, "this node is busy with other uploads; nothing was kept, try again")
         })?;
         let (bytes, arrival) = receive_upload(&mut pieces, plugins.bytes_max()).await?;
@@ -46,7 +46,8 @@ impl AdminService {
         // large plugin. And the only copy of the file could be discarded, although the Raft entry still commits.
         let admin = self.clone();
         let installed = tokio::spawn(async move {
-            let upload = admin.handle.plugins.receive(turn, bytes, arrival, u64::from(std::process::id())).await?;
+            let seed = u64::from(std::process::id());
+            let upload = admin.handle.plugins.receive(permit, admin.latest(), bytes, arrival, seed).await?;
             admin.announce(upload, sign).await
         });
         installed.await.map_err(|_| {
@@ -57,8 +58,10 @@ impl AdminService {
     /// Refuses a component that is too large for the cluster, before the node spends a minute on compiling it.
     fn check_size(&self, component: &[u8]) -> Result<(), Fault> {
         let state = self.latest();
-        if component.len() > SMALL_COMPONENT_BYTES_MAX {
-            self.handle.check_level(&state, LARGE_PLUGINS_LEVEL, "that takes plugins of more than 4 MiB")?;
+        if state.level < LARGE_PLUGINS_LEVEL
+            && let Some(excess) = beyond_earlier_limits(component)
+        {
+            self.handle.check_level(&state, LARGE_PLUGINS_LEVEL, &format!("that takes plugins with {excess}"))?;
         }
         // An installed plugin of the same size may be this one, which needs no more space. The epoch log decides that.
         let bytes = component.len() as u64;
