@@ -96,6 +96,8 @@ impl OwnerProgress {
 #[derive(Clone, Debug)]
 pub struct ReadOp {
     pub key: Key,
+    /// How long the read waits before it asks all owners, in microseconds.
+    pub hedge_after_us: u64,
     policy: Policy,
     needed: u8,
     owners: Vec<OwnerProgress>,
@@ -153,6 +155,7 @@ impl ReadOp {
         let began = (0, Epoch(0));
         Self {
             key,
+            hedge_after_us: 0,
             policy,
             needed,
             owners,

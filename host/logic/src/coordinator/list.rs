@@ -63,6 +63,8 @@ pub enum Watched {
 /// The coordinator's state of one page read in progress.
 #[derive(Clone, Debug)]
 pub struct ListOp {
+    /// How long the read waits before it asks another owner, in microseconds.
+    pub hedge_after_us: u64,
     listing: Listing,
     watched: Option<Watched>,
     policy: Policy,
@@ -120,6 +122,7 @@ impl ListOp {
             lost: false,
         };
         Self {
+            hedge_after_us: 0,
             listing,
             watched: None,
             policy,

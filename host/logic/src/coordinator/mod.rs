@@ -4,7 +4,6 @@
 //! both.
 
 pub mod quorum;
-pub mod latency;
 pub mod retry;
 pub mod put;
 pub mod votes;

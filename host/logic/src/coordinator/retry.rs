@@ -211,8 +211,10 @@ impl ForwardedOps {
     /// Forgets a forwarded request, so that a retry may go to any owner. Call this only if no owner applied the
     /// request.
     pub fn forget(&mut self, request: RequestId) {
-        if self.known.remove(&request).is_some() {
-            self.order.retain(|known| *known != request);
+        if self.known.remove(&request).is_some()
+            && let Some(at) = self.order.iter().rposition(|known| *known == request)
+        {
+            self.order.remove(at);
         }
     }
 

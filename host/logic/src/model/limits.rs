@@ -22,7 +22,7 @@ pub struct Limits {
     /// Maximum deadline of a request, in milliseconds.
     pub deadline_max_ms: u64,
     /// Maximum time that a read waits for its quorum before it queries all owners (hedging), in milliseconds. The
-    /// actual delay is the 99th percentile of recent reads, or this maximum until there are enough samples.
+    /// actual delay is twice that of the fastest quorum. On long links it is at least two round trips.
     pub hedge_after_ms: u64,
     /// Minimum time that a read waits before it queries all owners (hedging), in milliseconds.
     pub hedge_after_min_ms: u64,

@@ -44,11 +44,10 @@ use crate::cluster::State;
 use crate::cluster::gossip::{GossipSettings, Membership};
 use crate::coordinator::batch::BatchOp;
 use crate::coordinator::get::ReadOp;
-use crate::coordinator::latency::Latencies;
 use crate::coordinator::list::ListOp;
 use crate::coordinator::put::WriteOp;
 use crate::coordinator::retry::{ForwardedOps, RequestId, RetryCache};
-use crate::model::id::{Dot, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
+use crate::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use crate::model::limits::Limits;
 use crate::model::time::{Clock, Hlc, MonoUs, Now};
 use crate::port::Resolve;
@@ -67,6 +66,8 @@ use requests::plugin::PluginOp;
 use requests::read_repair::Repairs;
 use requests::watch::Watches;
 use shared::clocks::ClockReading;
+use shared::delays::OwnSpeed;
+pub use shared::delays::PeerDelay;
 use shared::jobs::Jobs;
 use shared::pace::Pace;
 use shared::ring_digests::RingDigests;
@@ -199,12 +200,12 @@ pub struct Node {
     ops: OpTable,
     /// The counter of the last dot that this node allocated for a keyspace that is not causal.
     dot_counter: u64,
-    /// The latencies of recent reads. They set the delay before a read is hedged.
-    latencies: Latencies,
     /// The request ids of recent writes and their outcomes, to deduplicate retries.
     request_ids: RetryCache,
     /// The owner that each recent CRDT operation was forwarded to, so that this node can recognize and route retries.
     forwarded_ops: ForwardedOps,
+    /// The same for other writes. They have their own table, so that they don't push out the operations.
+    forwarded_puts: ForwardedOps,
     /// Keeps an operation on a data type from being applied twice when it is retried through another node.
     claims: Claims,
     repairs: Repairs,
@@ -241,6 +242,7 @@ impl Node {
     pub fn new(options: NodeOptions) -> Self {
         let request_ids = RetryCache::new(options.limits.request_ids_max);
         let forwarded_ops = ForwardedOps::new(options.limits.request_ids_max);
+        let forwarded_puts = ForwardedOps::new(options.limits.request_ids_max);
         let claims = Claims::new(options.limits.request_ids_max);
         let view = NodeView {
             me: options.me,
@@ -250,10 +252,12 @@ impl Node {
             gossip: options.gossip,
             seed: options.seed,
             state: Arc::default(),
+            epoch_of_peers: Epoch(0),
             ring_digests: RingDigests::default(),
             peers: BTreeMap::new(),
             membership: None,
             pace: Pace::default(),
+            own_speed: OwnSpeed::default(),
         };
         Self {
             view,
@@ -264,9 +268,9 @@ impl Node {
             stats: Stats::default(),
             ops: OpTable::default(),
             dot_counter: 0,
-            latencies: Latencies::default(),
             request_ids,
             forwarded_ops,
+            forwarded_puts,
             claims,
             repairs: Repairs::default(),
             watches: Watches::default(),
@@ -292,7 +296,11 @@ impl Node {
             Input::Clock { from, clock } if self.view.state.has_living(from) => {
                 self.view.observe_clock(&mut self.clock, step.now, from, clock)
             }
-            Input::Clock { .. } => {}
+            Input::Timing { from, timing } if self.view.state.has_living(from) => {
+                self.view.peers.entry(from).or_default().speed.observe(now.mono_us, timing)
+            }
+            Input::Clock { .. } | Input::Timing { .. } => {}
+            Input::DiskDelay(disk) => self.view.observe_disk(now.mono_us, disk),
             Input::Link { peer, up } => self.on_link_change(step, peer, up),
             Input::Arrived { peer } => self.on_peer_stream(step, peer),
             Input::Datagram { from, incarnation, data } => self.on_gossip(step, from, incarnation, &data),

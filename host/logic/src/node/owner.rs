@@ -40,6 +40,7 @@ impl Node {
         };
         // The coordinator is in a later epoch than this node. Queue the message until this node catches up.
         if epoch > self.view.state.epoch {
+            self.view.epoch_of_peers = epoch;
             self.defer_message(step, from, message);
             return;
         }

@@ -18,7 +18,7 @@ impl Node {
     pub fn peers(&self) -> impl Iterator<Item = (NodeId, bool, bool, i64)> + '_ {
         self.view.state.members.keys().filter(|id| **id != self.view.me).map(|id| {
             let peer = self.view.peers.get(id).copied().unwrap_or_default();
-            (*id, self.view.is_alive(*id), peer.linked, peer.clock_offset_ms)
+            (*id, self.view.is_alive(*id), peer.linked, peer.without_delay(peer.clock_offset_ms))
         })
     }
 

@@ -7,6 +7,7 @@
 //! the digest of the sender's ring. So the first request to or from a diverged node exposes that node,
 //! and no quorum combines answers from different rings.
 
+use super::shared::ranking::Work;
 use super::{Node, Op, OpKind, Step};
 use crate::cluster::Nodes;
 use crate::coordinator::get::ReadOp;
@@ -14,7 +15,7 @@ use crate::coordinator::put::ReplicaSet;
 use crate::coordinator::quorum::Spread;
 use crate::model::id::{Key, KeyspaceId, NodeId, PartitionId};
 use crate::model::impossible::impossible;
-use crate::model::time::Hlc;
+use crate::model::time::{Hlc, MonoUs};
 use crate::protocol::error::OpError;
 use crate::protocol::message::Tag;
 use crate::protocol::request::Request;
@@ -36,6 +37,18 @@ impl QuorumOptions {
     }
 }
 
+/// The owners that serve a read.
+#[derive(Debug)]
+pub(crate) struct Readers {
+    /// The owners in the order in which to ask them.
+    pub(crate) owners: Nodes,
+    /// The read quorum R.
+    pub(crate) needed: u8,
+    pub(crate) spread: Spread,
+    /// When the read of a single key asks all owners.
+    pub(crate) hedge_after_us: u64,
+}
+
 impl Node {
     /// Records that `peer` has a different ring in the same epoch.
     pub(crate) fn record_fork(&mut self, peer: NodeId) {
@@ -49,34 +62,37 @@ impl Node {
     }
 
     /// Creates a quorum read of `key` from its current owners.
-    pub(crate) fn read_op(&self, key: Key, options: QuorumOptions) -> Result<ReadOp, OpError> {
+    pub(crate) fn read_op(&self, now_us: MonoUs, key: Key, options: QuorumOptions) -> Result<ReadOp, OpError> {
         let policy = self.view.keyspace(key.keyspace)?.policy();
-        let (owners, needed, spread) = self.readers(self.view.place_of(&key), options)?;
-        Ok(ReadOp::new(key, owners, needed, policy).spread(spread).with_quorum(options.quorum))
+        let Readers { owners, needed, spread, hedge_after_us } =
+            self.readers(now_us, self.view.place_of(&key), options)?;
+        let mut op = ReadOp::new(key, owners, needed, policy).spread(spread).with_quorum(options.quorum);
+        op.hedge_after_us = hedge_after_us;
+        Ok(op)
     }
 
-    /// The owners that serve reads of a partition, in order of preference. Also returns R, and how many zones the
-    /// quorum must span.
+    /// Chooses the owners for a read of a partition.
     pub(crate) fn readers(
         &self,
+        now_us: MonoUs,
         (keyspace, partition): (KeyspaceId, PartitionId),
         QuorumOptions { quorum, zones_min }: QuorumOptions,
-    ) -> Result<(Nodes, u8, Spread), OpError> {
+    ) -> Result<Readers, OpError> {
         let me = self.view.me;
         let assigned = self.view.state.owners_of(partition, keyspace);
         let owners = assigned.read;
         let needed = quorum.unwrap_or(assigned.r).min(owners.len().max(1) as u8);
-        // Ask this node first, so that the full record comes from the local store. The reachable owners follow in
-        // round-robin order.
+        // Equally fast owners take turns.
         let mut others: Nodes = owners.iter().copied().filter(|o| *o != me).collect();
         let rotation = self.serial.last() as usize % others.len().max(1);
         others.rotate_left(rotation);
-        others.sort_by_key(|o| (!self.view.is_linked(*o), !self.view.is_alive(*o)));
-        if owners.contains(&me) {
-            others.insert(0, me);
-        }
-        let (spread, _) = self.spread(&others, &[], zones_min)?;
-        Ok((others, needed, spread))
+        let ranking = self.view.rank(now_us, others.into_iter().chain(owners.contains(&me).then_some(me)), Work::Read);
+        let hedge_after_us = ranking.hedge_after_us(needed);
+        let mut owners: Nodes = ranking.best_first().collect();
+        // Ask this node first, so that the full record comes from the local store. A watch relies on that.
+        owners.sort_by_key(|owner| *owner != me);
+        let (spread, _) = self.spread(&owners, &[], zones_min)?;
+        Ok(Readers { owners, needed, spread, hedge_after_us })
     }
 
     /// Restarts a read with the current owners. Late answers to the earlier attempt are ignored.
@@ -87,7 +103,7 @@ impl Node {
         let (began_us, _) = op.begun();
         let includes_deletes = op.includes_deletes();
         let timestamp_min = self.above_watermark(&op.key, op.timestamp_min());
-        match self.read_op(op.key.clone(), options).map(|op| op.at_least(timestamp_min)) {
+        match self.read_op(step.now.mono_us, op.key.clone(), options).map(|op| op.at_least(timestamp_min)) {
             Ok(op) => {
                 let Some(Op { waiter, deadline, .. }) = self.ops.remove(tag) else { return impossible() };
                 let kind = OpKind::Read(op.began((began_us, self.view.state.epoch)).with_deletes(includes_deletes));
@@ -130,6 +146,7 @@ impl Node {
     /// The replicas for a write of `key` in the current ring. For a sloppy write this includes the fallback nodes.
     pub(crate) fn replica_set(
         &self,
+        now_us: MonoUs,
         key: &Key,
         sloppy: bool,
         QuorumOptions { quorum, zones_min }: QuorumOptions,
@@ -137,7 +154,7 @@ impl Node {
         self.view.keyspace(key.keyspace)?;
         let assigned = self.view.state.owners_of(key.place(self.view.state.partition_bits).partition, key.keyspace);
         let replicas = ReplicaSet::of(assigned, quorum);
-        let fallbacks = if sloppy { self.fallback_nodes(&replicas.owners) } else { Vec::new() };
+        let fallbacks = if sloppy { self.fallback_nodes(now_us, &replicas.owners) } else { Vec::new() };
         let (spread, zones) = self.spread(&replicas.owners, &fallbacks, zones_min)?;
         Ok(ReplicaSet { spread, fallbacks: fallbacks.into_iter().zip(zones).collect(), ..replicas })
     }

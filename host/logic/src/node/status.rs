@@ -1,6 +1,7 @@
 //! What a node reports about its subsystems and its clock, for status pages and metrics.
 
 use super::Node;
+use super::shared::delays::PeerDelay;
 use super::subsystems::anti_entropy::SyncStats;
 use super::subsystems::hints::NeedsSync;
 use super::subsystems::scrub::{DiskFault, ScrubStats};
@@ -8,6 +9,7 @@ use super::subsystems::tombstone_gc::GcProgress;
 use crate::model::id::{Key, NodeId};
 use crate::model::time::{MonoUs, Now};
 use crate::protocol::job::HintCount;
+use crate::protocol::timing::SpeedReport;
 use crate::replica::moves::Moving;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -89,6 +91,18 @@ impl Node {
     #[must_use]
     pub fn level_of(&self, node: NodeId) -> Option<u32> {
         self.view.level_of(node)
+    }
+
+    /// How fast a member answers this node.
+    #[must_use]
+    pub fn delay_of(&self, now: MonoUs, node: NodeId) -> PeerDelay {
+        self.view.delay_of(now, node)
+    }
+
+    /// What this node's frames must say about its speed. It changes only with [`super::Input::DiskDelay`].
+    #[must_use]
+    pub const fn speed_report(&self) -> SpeedReport {
+        self.view.own_speed.report()
     }
 
     /// The partitions that are moving to or from this node.

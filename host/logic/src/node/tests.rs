@@ -20,5 +20,6 @@ mod repair;
 mod restores;
 mod retries;
 mod sloppy;
+mod slow_nodes;
 mod solo;
 mod watch;

@@ -7,6 +7,7 @@ use crate::protocol::answer::Reply;
 use crate::protocol::job::{Done, Job};
 use crate::protocol::message::Message;
 use crate::protocol::request::Request;
+use crate::protocol::timing::{DiskDelay, FrameTiming};
 use alloc::sync::Arc;
 use bytes::Bytes;
 
@@ -23,6 +24,10 @@ pub enum Input {
     Peer { from: NodeId, clock: Clocks, message: Message },
     /// The readings of a peer's clocks. A peer sends them periodically when it has no other message to send.
     Clock { from: NodeId, clock: Clocks },
+    /// A frame has arrived from a peer. Its messages, or its [`Self::Clock`], follow.
+    Timing { from: NodeId, timing: FrameTiming },
+    /// The longest calls of this node's store since the previous such input. It comes at least once in each heartbeat.
+    DiskDelay(DiskDelay),
     /// The feature level that a peer's release supports. See [`crate::cluster::LEVEL`].
     Supports { peer: NodeId, level: u32 },
     /// This node's stream to a peer came up or broke. Requests that were in flight on the stream are lost.

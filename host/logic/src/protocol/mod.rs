@@ -12,4 +12,5 @@ pub mod error;
 pub mod answer;
 pub mod message;
 pub mod job;
+pub mod timing;
 pub mod event;

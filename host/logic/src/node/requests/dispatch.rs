@@ -1,6 +1,8 @@
 //! The entry point of every client request: the node checks it, and then coordinates it or forwards it to an owner.
 
-use super::plugin::{EarlierAttempt, PluginCall};
+mod routing;
+
+use super::plugin::PluginCall;
 use super::write::Update;
 use crate::coordinator::batch::BatchOp;
 use crate::coordinator::retry::item_id;
@@ -12,8 +14,7 @@ use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::port::Role;
 use crate::protocol::error::OpError;
 use crate::protocol::job::ApplyAction;
-use crate::protocol::operation::{Item, Operation, Target};
-use crate::protocol::page::Span;
+use crate::protocol::operation::{Item, Operation};
 use crate::protocol::request::Request;
 use alloc::collections::BTreeSet;
 
@@ -81,49 +82,6 @@ impl Node {
                 Ok(())
             }
         }
-    }
-
-    /// Chooses the coordinator of a request. A request is forwarded at most once.
-    fn route(&self, step: &Step<'_>, waiter: Waiter, request: &Request) -> Result<Route, OpError> {
-        let is_forwarded = matches!(waiter, Waiter::Peer { .. });
-        match (request.operation.target(), &request.operation) {
-            (Target::Key(key, _), _) => self.route_key(request, key, is_forwarded),
-            (Target::Span(_), Operation::Watch(poll)) => self.route_watch(step, poll, is_forwarded),
-            (Target::Span(span), _) => Ok(self.route_span(span, is_forwarded)),
-            // A batch as a whole is never forwarded. This node splits it, and then routes each item on its own.
-            (Target::Items(_), _) => Ok(Route::Local),
-        }
-    }
-
-    /// Routes a request for one key. An owner coordinates the request itself, and any other node normally forwards it.
-    fn route_key(&self, request: &Request, key: &Key, is_forwarded: bool) -> Result<Route, OpError> {
-        let is_causal = self.view.keyspace(key.keyspace)?.policy().causal;
-        let reads = request.operation.reads();
-        let place @ (keyspace, partition) = self.view.place_of(key);
-        let is_owner = self.view.state.holds(self.view.me, partition, self.view.state.copies_max(keyspace));
-        match self.earlier_attempt(request, is_owner) {
-            Some(EarlierAttempt::Forwarded) if !is_forwarded => return Ok(Route::Forward(place)),
-            Some(_) => return Err(self.unknown_outcome(request)),
-            None => {}
-        }
-        // In a causal keyspace only an owner can allocate the dot of a write.
-        let needs_owner = is_causal && !reads;
-        if is_forwarded {
-            // Never forward a request twice. If this node is not an owner, the sender's ring differs from this node's,
-            // and another hop would not help.
-            return if is_owner || !needs_owner { Ok(Route::Local) } else { Err(OpError::NoOwner) };
-        }
-        let reaches_owner =
-            || self.view.state.owners_of(partition, keyspace).all().iter().any(|owner| self.view.is_reachable(*owner));
-        // If no owner is reachable, a non-owner may coordinate a sloppy write, because fallback nodes can store the
-        // write.
-        let is_local = is_owner || request.sloppy && !reads && !needs_owner && !reaches_owner();
-        Ok(if is_local { Route::Local } else { Route::Forward(place) })
-    }
-
-    fn route_span(&self, span: &Span, is_forwarded: bool) -> Route {
-        let is_owner = self.view.state.holds(self.view.me, span.partition, self.view.state.copies_max(span.keyspace));
-        if is_owner || is_forwarded { Route::Local } else { Route::Forward(span.place()) }
     }
 
     /// The latest timestamp that the client's session has seen for `key`. Zero if the request has no session token.

@@ -2,6 +2,8 @@
 
 use crate::model::id::{Incarnation, KeyspaceId, NodeId, PartitionId};
 use crate::model::impossible::impossible;
+use crate::model::time::MonoUs;
+use crate::node::shared::ranking::Work;
 use crate::node::{Client, Node, Op, OpKind, Step};
 use crate::protocol::answer::Reply;
 use crate::protocol::error::OpError;
@@ -26,7 +28,7 @@ pub(super) const fn is_local_failure(error: &OpError) -> bool {
 }
 
 impl Node {
-    /// Forwards a request to an owner of its partition. Prefers a live owner, and skips the owners in `tried`.
+    /// Forwards a request to an owner of its partition. Prefers a fast owner, and skips the owners in `tried`.
     ///
     /// The owner must be known to support all features that the request uses ([`Request::level`]).
     pub(crate) fn forward(
@@ -39,25 +41,11 @@ impl Node {
     ) -> Result<(), OpError> {
         self.view.keyspace(keyspace)?;
         let owners = self.view.state.owners_of(partition, keyspace).read;
-        // Spread requests over the owners. A request id selects a fixed owner, which can then deduplicate retries.
-        let rotation = request.request_id.unwrap_or(u128::from(self.serial.last())) % owners.len().max(1) as u128;
-        let rotation = rotation as usize;
-        let (before, after) = owners.split_at(rotation);
         let level = request.level();
         if level > 0 && owners.iter().all(|owner| self.view.is_below(*owner, level)) {
             return Err(OpError::NotUpgraded { nodes: owners.to_vec() });
         }
-        let fit = |owner: &&NodeId| {
-            self.view.is_linked(**owner) && !tried.contains(owner) && self.view.supports(**owner, level)
-        };
-        // Send a watch request to the owner that served the client's previous watch request. Any other owner would have
-        // to rescan the watched keys.
-        let followed = match &request.operation {
-            Operation::Watch(poll) => poll.cursor.source.map(|source| source.node),
-            _ => None,
-        };
-        let rank = |owner: &&NodeId| (self.view.is_alive(**owner), Some(**owner) == followed);
-        let to = after.iter().chain(before).filter(fit).max_by_key(rank).copied();
+        let to = self.choose_coordinator(step.now.mono_us, &request, owners, &tried);
         let typed = self.is_typed_write(&request);
         let id = request.request_id.filter(|_| typed);
         let mut before = id.and_then(|id| self.forwarded_ops.owner_of(id));
@@ -75,6 +63,9 @@ impl Node {
             }
         };
         id.into_iter().for_each(|id| self.forwarded_ops.insert(id, (to, incarnation)));
+        if let Some(id) = request.request_id.filter(|_| !typed) {
+            self.forwarded_puts.insert(id, (to, incarnation));
+        }
         tried.insert(to);
         self.send_forward(
             step,
@@ -83,6 +74,39 @@ impl Node {
             incarnation,
         );
         Ok(())
+    }
+
+    fn choose_coordinator(
+        &self,
+        now_us: MonoUs,
+        request: &Request,
+        owners: &[NodeId],
+        tried: &BTreeSet<NodeId>,
+    ) -> Option<NodeId> {
+        let view = &self.view;
+        let is_fit = |owner: &NodeId| {
+            let is_connected = view.is_linked(*owner) && !view.is_away(now_us, *owner);
+            is_connected && !tried.contains(owner) && view.supports(*owner, request.level())
+        };
+        // Any other owner would have to rescan the watched keys, or would not recognize the retry.
+        let earlier = match &request.operation {
+            Operation::Watch(poll) => poll.cursor.source.map(|source| source.node),
+            _ => self.earlier_coordinator(request),
+        };
+        // Among equally fast owners, a request id selects the same one on all nodes and in all releases.
+        let rotation = request.request_id.unwrap_or(u128::from(self.serial.last())) % owners.len().max(1) as u128;
+        let (before, after) = owners.split_at(rotation as usize);
+        let in_turn = after.iter().chain(before).rev().copied().filter(is_fit);
+        let work = if request.operation.reads() { Work::Read } else { Work::Write };
+        earlier
+            .filter(|owner| owners.contains(owner) && is_fit(owner) && view.is_alive(*owner))
+            .or_else(|| view.rank(now_us, in_turn, work).best_first().next())
+    }
+
+    /// The owner to which this node has forwarded an earlier attempt of a put or a delete, if it is still reachable.
+    pub(super) fn earlier_coordinator(&self, request: &Request) -> Option<NodeId> {
+        let (owner, _) = self.forwarded_puts.owner_of(request.request_id?)?;
+        self.view.is_reachable(owner).then_some(owner)
     }
 
     /// Registers a [`OpKind::Forward`] operation, and sends its request. Returns the operation's tag.

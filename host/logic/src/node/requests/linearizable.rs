@@ -1,8 +1,8 @@
 //! Routes the requests for single keys of linearizable keyspaces, and serves reads in one round trip.
 //!
 //! Any node could run a Paxos round, but two that do so for the same key abort each other's rounds. So requests go to
-//! the key's first reachable owner, which acts as the proposer. That choice affects only speed: if the owner fails
-//! or is slow, the next one takes over at once.
+//! the key's first owner that is reachable and not slow, which acts as the proposer. That choice affects only speed:
+//! if the owner fails or does not answer, the next one takes over at once.
 //!
 //! A read first *peeks* at the owners. If a majority has accepted the same version, that version is the answer.
 //! Otherwise the read joins a round.
@@ -11,12 +11,13 @@ mod attempts;
 mod queue;
 
 use super::forward::is_local_failure;
-use crate::cluster::Keyspace;
+use crate::cluster::{Keyspace, Owners};
 use crate::coordinator::quorum::Verdict;
 use crate::coordinator::votes::Votes;
 use crate::model::id::{Incarnation, Key, NodeId};
 use crate::model::impossible::impossible;
 use crate::node::op_table::prefer_unknown;
+use crate::node::shared::ranking::Work;
 use crate::node::subsystems::acceptor::VoteRecipient;
 use crate::node::subsystems::proposer::{PaxosTarget, found};
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
@@ -31,6 +32,10 @@ use alloc::collections::BTreeSet;
 
 /// The longest wait for the owner that a request was forwarded to, in microseconds. Then the next owner takes over.
 const TAKE_OVER_US: u64 = 1_000_000;
+/// A read is passed on after this many times `limits.hedge_after_ms`. It may have had to wait for a round.
+const READ_TAKE_OVER_FACTOR: u64 = 5;
+/// The round trips that a forwarded request may need on top: its own, and two for each of two rounds.
+const TAKE_OVER_ROUND_TRIPS: u64 = 5;
 
 /// A linearizable read that waits for the owners to report their versions.
 #[derive(Debug)]
@@ -70,7 +75,7 @@ impl Node {
         self.route_linearizable(step, client, request, key, BTreeSet::new(), false)
     }
 
-    /// Forwards a request to the first reachable owner of `key` that is not in `tried`, or coordinates it here.
+    /// Forwards a request to the first fit owner of `key` that is not in `tried`, or coordinates it here.
     /// `is_retry` is true if an owner in `tried` may have applied the request.
     fn route_linearizable(
         &mut self,
@@ -82,13 +87,11 @@ impl Node {
         is_retry: bool,
     ) -> Result<(), OpError> {
         let place @ (keyspace, partition) = self.view.place_of(&key);
-        let owners = self.view.state.owners_of(partition, keyspace).read;
-        let is_fit = |owner: &NodeId| match *owner == self.view.me {
-            true => self.check_coordinates(step.now).is_ok(),
-            false => self.view.is_reachable(*owner) && !tried.contains(owner),
-        };
+        let Owners { read: owners, r: majority, .. } = self.view.state.owners_of(partition, keyspace);
         let may_forward = matches!(waiter, Waiter::Client(_) | Waiter::Item { .. });
-        let Some(to) = owners.iter().copied().find(is_fit).filter(|owner| may_forward && *owner != self.view.me) else {
+        let proposer = may_forward.then(|| self.choose_proposer(step, owners, majority, &tried)).flatten();
+        let Some(to) = proposer.filter(|owner| *owner != self.view.me) else {
+            self.view.check_quorum(step.now.mono_us, owners, majority)?;
             if !owners.iter().any(|owner| *owner == self.view.me || self.view.is_linked(*owner)) {
                 return Err(OpError::NoOwner);
             }
@@ -101,12 +104,47 @@ impl Node {
                 _ => self.join_round(step, client, &request, key),
             };
         };
+        let wait_us =
+            self.take_over_us(step, &request, owners, majority, to).min(deadline.saturating_sub(step.now.mono_us) / 2);
         tried.insert(to);
         let forward = OpKind::Forward { to, request, place, tried, is_retry };
         let tag = self.send_forward(step, client, forward, Incarnation(0));
-        let wait_us = (deadline.saturating_sub(step.now.mono_us) / 2).min(TAKE_OVER_US);
         self.ops.hedges.insert((step.now.mono_us + wait_us, tag));
         Ok(())
+    }
+
+    fn choose_proposer(
+        &self,
+        step: &Step<'_>,
+        owners: &[NodeId],
+        majority: u8,
+        tried: &BTreeSet<NodeId>,
+    ) -> Option<NodeId> {
+        let is_fit = |owner: &NodeId| match *owner == self.view.me {
+            true => self.check_coordinates(step.now).is_ok(),
+            false => self.view.is_reachable(*owner) && !tried.contains(owner),
+        };
+        let ranking = self.view.rank(step.now.mono_us, owners.iter().copied(), Work::Propose);
+        owners.iter().copied().filter(is_fit).find(|owner| !ranking.is_slow(*owner, majority))
+    }
+
+    /// How long to wait for `proposer`, in microseconds.
+    fn take_over_us(
+        &self,
+        step: &Step<'_>,
+        request: &Request,
+        owners: &[NodeId],
+        majority: u8,
+        proposer: NodeId,
+    ) -> u64 {
+        let now_us = step.now.mono_us;
+        let to_majority_us = self.view.rank(now_us, owners.iter().copied(), Work::Write).round_trip_us(majority);
+        let round_trip_us = self.view.delay_of(now_us, proposer).round_trip_us.unwrap_or(0).max(to_majority_us);
+        let working_us = match request.operation {
+            Operation::Get { .. } => READ_TAKE_OVER_FACTOR * self.view.limits.hedge_after_ms * 1_000,
+            _ => TAKE_OVER_US,
+        };
+        working_us.min(TAKE_OVER_US) + TAKE_OVER_ROUND_TRIPS * round_trip_us
     }
 
     /// Whether the operation is a linearizable request that this node has forwarded to an owner.
@@ -220,7 +258,9 @@ impl Node {
             self.stats.paxos.fast_reads += 1;
             return self.finish(step, tag, Ok(answer));
         }
-        let is_due = |owner: NodeId| owner == self.view.me || self.view.is_linked(owner);
+        let is_due = |owner: NodeId| {
+            owner == self.view.me || self.view.is_linked(owner) && !self.view.is_away(step.now.mono_us, owner)
+        };
         let is_quorate = votes.verdict() == Verdict::Won && !votes.unanswered().any(|owner| owner == self.view.me);
         let waits =
             votes.unanswered().any(is_due) && !(peek.is_overdue && (is_quorate || votes.refusers().count() > 0));

@@ -8,8 +8,9 @@ use crate::model::id::{Key, NodeId};
 use crate::model::impossible::impossible;
 use crate::model::lineage;
 use crate::model::record::Record;
+use crate::model::time::MonoUs;
 use crate::model::version::{Version, value_digest};
-use crate::node::placement::QuorumOptions;
+use crate::node::placement::{QuorumOptions, Readers};
 use crate::node::shared::jobs::JobFor;
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::port::{Policy, ResolveError, ResolverHash, Role, TypeError};
@@ -25,8 +26,8 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// A range or scan waits this many times longer than a single-key read before it hedges by asking another owner.
-const HEDGE_FACTOR: u64 = 10;
+/// A scan reads at a low priority, so it waits this many times longer than a range before it asks another owner.
+const SCAN_HEDGE_FACTOR: u64 = 10;
 
 impl Node {
     /// Starts the quorum read of one page of a range or a scan.
@@ -41,16 +42,18 @@ impl Node {
             self.reply(step, waiter, Ok(Answer::Listed { found: Vec::new(), count: 0, rest: None, read_bytes: 0 }));
             return Ok(());
         }
-        let op = self.list_op(listing.clone(), QuorumOptions::of(request))?;
+        let op = self.list_op(step.now.mono_us, listing.clone(), QuorumOptions::of(request))?;
         let op = op.began((step.now.mono_us, self.view.state.epoch));
         self.begin_list(step, Op { waiter, deadline, bytes: 0, kind: OpKind::List(Box::new(op)) });
         Ok(())
     }
 
     /// Creates the quorum read of one page of a range or a scan, from the current owners.
-    pub(crate) fn list_op(&self, listing: Listing, options: QuorumOptions) -> Result<ListOp, OpError> {
+    pub(crate) fn list_op(&self, now_us: MonoUs, listing: Listing, options: QuorumOptions) -> Result<ListOp, OpError> {
         let policy = self.view.keyspace(listing.span.keyspace)?.policy();
-        let (mut owners, needed, _) = self.readers((listing.span.keyspace, listing.span.partition), options)?;
+        let Readers { mut owners, needed, hedge_after_us, .. } = self.readers(now_us, listing.span.place(), options)?;
+        // A page takes longer than a key, and its owners are asked in two steps.
+        let reading_us = self.view.limits.hedge_after_ms * 1_000 * if listing.scans { SCAN_HEDGE_FACTOR } else { 1 };
         let old: Vec<NodeId> =
             owners.iter().copied().filter(|owner| self.view.is_below(*owner, QUERIES_LEVEL)).collect();
         if owners.len() < usize::from(needed) + old.len() {
@@ -59,18 +62,30 @@ impl Node {
         // Skip owners whose release has no range reads. The remaining owners suffice for the quorum.
         owners.sort_by_key(|owner| old.contains(owner));
         let (spread, _) = self.spread(&owners, &[], options.zones_min)?;
-        let op =
+        let mut op =
             ListOp::new(listing, owners.into_vec(), (needed, spread), policy).with_quorum(options.quorum).without(&old);
+        op.hedge_after_us = reading_us.max(2 * hedge_after_us);
         Ok(op.within(self.view.limits.page_bytes_max, self.view.limits.page_records_max))
     }
 
     pub(crate) fn begin_list(&mut self, step: &mut Step<'_>, op: Op) {
         let OpKind::List(list) = &op.kind else { return impossible() };
         let asks = list.unanswered();
+        let hedge_at = step.now.mono_us + list.hedge_after_us;
         let tag = self.next_tag();
         self.ops.insert(tag, op);
-        self.ops.hedges.insert((step.now.mono_us + HEDGE_FACTOR * self.view.limits.hedge_after_ms * 1_000, tag));
+        self.ops.hedges.insert((hedge_at, tag));
         self.list_from(step, tag, asks);
+    }
+
+    /// Asks one more owner for a page that is late. That owner may be slow too, so the timer starts again.
+    pub(crate) fn hedge_list(&mut self, step: &mut Step<'_>, tag: Tag) {
+        let Some(Op { kind: OpKind::List(op), .. }) = self.ops.get_mut(&tag) else { return impossible() };
+        let again_at = step.now.mono_us + op.hedge_after_us;
+        if let ListStep::Ask(asks) = op.hedge() {
+            self.ops.hedges.insert((again_at, tag));
+            self.list_from(step, tag, asks);
+        }
     }
 
     pub(crate) fn list_from(&mut self, step: &mut Step<'_>, tag: Tag, asks: Vec<(NodeId, PageAsk)>) {
@@ -234,7 +249,8 @@ impl Node {
         let Some(Op { kind: OpKind::List(op), .. }) = self.ops.get(&tag) else { return };
         let (quorum, zones_min) = op.requirements();
         let (began_us, _) = op.begun();
-        match self.list_op(op.listing().clone(), QuorumOptions { quorum, zones_min: Some(zones_min) }) {
+        match self.list_op(step.now.mono_us, op.listing().clone(), QuorumOptions { quorum, zones_min: Some(zones_min) })
+        {
             Ok(next) => {
                 let Some(Op { waiter, deadline, kind: OpKind::List(op), .. }) = self.ops.remove(tag) else {
                     return impossible();

@@ -102,10 +102,7 @@ impl Node {
             let waited_for = self.ops.get_mut(&tag).filter(|op| op.waiter != Waiter::Replied);
             match waited_for.map(|op| &mut op.kind) {
                 Some(OpKind::Read(_)) => self.hedge_read(step, tag),
-                Some(OpKind::List(op)) if !op.awaits_plugin() => {
-                    let next = op.hedge();
-                    self.advance_list(step, tag, next);
-                }
+                Some(OpKind::List(op)) if !op.awaits_plugin() => self.hedge_list(step, tag),
                 Some(OpKind::Write { op, .. }) => {
                     op.mark_owners_overdue();
                     self.call_fallbacks(step, tag);

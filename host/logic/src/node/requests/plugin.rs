@@ -107,8 +107,10 @@ impl Node {
         let quorum = if request.operation.reads() { QuorumOptions::of(&request) } else { QuorumOptions::default() };
         let is_linearizable = self.linearizable_key(&request).is_some();
         let merges = matches!(call, PluginCall::Merge);
-        let read =
-            self.read_op(key.clone(), quorum)?.began((step.now.mono_us, self.view.state.epoch)).with_deletes(merges);
+        let read = self
+            .read_op(step.now.mono_us, key.clone(), quorum)?
+            .began((step.now.mono_us, self.view.state.epoch))
+            .with_deletes(merges);
         let tag = self.next_tag();
         let bytes = request.bytes();
         let began = if let PluginCall::Apply(_, Some(dedup)) = &call { dedup.began } else { self.view.state.epoch };

@@ -24,7 +24,10 @@ impl Node {
         timestamp_min: Hlc,
     ) -> Result<(), OpError> {
         let timestamp_min = self.above_watermark(&key, timestamp_min);
-        let op = self.read_op(key, quorum)?.at_least(timestamp_min).began((step.now.mono_us, self.view.state.epoch));
+        let op = self
+            .read_op(step.now.mono_us, key, quorum)?
+            .at_least(timestamp_min)
+            .began((step.now.mono_us, self.view.state.epoch));
         self.begin_read(step, Op { waiter, deadline, bytes: 0, kind: OpKind::Read(op) });
         Ok(())
     }
@@ -62,24 +65,13 @@ impl Node {
         let OpKind::Read(read) = &op.kind else { return impossible() };
         let (key, asks): (Key, SmallVec<[_; 4]>) = (read.key.clone(), read.unanswered().collect());
         let is_repeated = read.timestamp_min() > Hlc::ZERO && read.begun().0 < step.now.mono_us;
-        let hedge_after_us = if is_repeated { RETRY_INTERVAL_US } else { self.hedge_after_us() };
+        let hedge_after_us = if is_repeated { RETRY_INTERVAL_US } else { read.hedge_after_us };
         let tag = self.next_tag();
         self.ops.insert(tag, op);
         self.ops.hedges.insert((step.now.mono_us + hedge_after_us, tag));
         for (owner, want) in asks {
             self.read_from(step, tag, owner, key.clone(), want);
         }
-    }
-
-    /// How long a read waits before it asks all owners, in microseconds: the p99 latency of recent reads, within
-    /// limits.
-    ///
-    /// Hedged reads count with their full latency. So an owner that is always slow raises the delay to the upper limit.
-    #[must_use]
-    pub fn hedge_after_us(&self) -> u64 {
-        let least = self.view.limits.hedge_after_min_ms * 1_000;
-        let most = self.view.limits.hedge_after_ms * 1_000;
-        self.latencies.p99_us().map_or(most, |p99| p99.max(least).min(most))
     }
 
     pub(crate) fn read_from(&mut self, step: &mut Step<'_>, tag: Tag, owner: NodeId, key: Key, want: Want) {
@@ -137,12 +129,7 @@ impl Node {
             get::ReadStep::Wait => {}
             // The key's owners changed during the read, so the answers may be from former owners. Restart the read.
             get::ReadStep::Done(_) if self.is_outdated(tag) => self.reread(step, tag),
-            get::ReadStep::Done(reply) => {
-                if let (true, Some(Op { kind: OpKind::Read(op), .. })) = (reply.is_ok(), self.ops.get(&tag)) {
-                    self.latencies.record(step.now.mono_us.saturating_sub(op.begun().0));
-                }
-                self.finish(step, tag, reply);
-            }
+            get::ReadStep::Done(reply) => self.finish(step, tag, reply),
             get::ReadStep::Ask(asks) => {
                 let Some(Op { kind: OpKind::Read(op), .. }) = self.ops.get(&tag) else { return impossible() };
                 let key = op.key.clone();

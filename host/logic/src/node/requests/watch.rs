@@ -110,7 +110,9 @@ impl Node {
             (true, false) => {
                 let (listing, watched) = self.next_page(&mut op);
                 let quorum = matches!(watched, Watched::Keys(_)).then_some(1);
-                let list = self.list_op(listing, QuorumOptions { quorum, zones_min: None })?.watching(watched);
+                let list = self
+                    .list_op(step.now.mono_us, listing, QuorumOptions { quorum, zones_min: None })?
+                    .watching(watched);
                 let kind = OpKind::List(Box::new(list.began((step.now.mono_us, self.view.state.epoch))));
                 let tag = self.next_tag();
                 self.ops.insert(tag, Op { waiter, deadline, bytes: 0, kind: OpKind::Watch(Box::new(op)) });

@@ -115,7 +115,7 @@ impl Node {
         let keyspace = self.view.keyspace(key.keyspace)?;
         let policy = keyspace.policy();
         let durability = request.durability.unwrap_or(keyspace.durability);
-        let replicas = self.replica_set(key, request.sloppy, QuorumOptions::of(request))?;
+        let replicas = self.replica_set(step.now.mono_us, key, request.sloppy, QuorumOptions::of(request))?;
         if matches!(update, Update::Apply(..)) && !replicas.owners.contains(&self.view.me) {
             return Err(self.lost_partition(request));
         }
@@ -420,8 +420,12 @@ impl Node {
             // With a later timestamp, it could replace a client's write.
             return self.finish(step, tag, Err(op.timed_out()));
         }
-        let replicas =
-            self.replica_set(&op.key, op.sloppy, QuorumOptions { quorum: op.quorum, zones_min: Some(op.zones_min()) });
+        let replicas = self.replica_set(
+            step.now.mono_us,
+            &op.key,
+            op.sloppy,
+            QuorumOptions { quorum: op.quorum, zones_min: Some(op.zones_min()) },
+        );
         // Only an owner can allocate a dot. So a write that still needs its dot requires this node to be an owner.
         let can_proceed = |replicas: &ReplicaSet| !op.lacks_dot() || replicas.owners.contains(&self.view.me);
         let replicas = match replicas {

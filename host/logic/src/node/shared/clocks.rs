@@ -18,6 +18,8 @@ const NODE_SLOTS: u64 = 16;
 /// The number of distinct timestamps that one node can issue within a millisecond. A timestamp's 16-bit counter is
 /// shared among `NODE_SLOTS` nodes.
 const PER_MS: u64 = (1 << 16) / NODE_SLOTS;
+/// Delay explains a clock offset of at most this many milliseconds.
+const TRAVEL_MS_MAX: u64 = 60_000;
 
 /// The clocks of this node at one step, with the wall clock hidden.
 #[derive(Clone, Copy, Debug)]
@@ -51,6 +53,13 @@ impl Peer {
     /// jump of the local clock shows at once.
     fn clock_offset_now(&self, now: ClockReading) -> Option<i64> {
         self.clock_base_ms.map(|ours| self.clock_offset_ms - (clock_base_ms(now) - ours))
+    }
+
+    /// The part of a clock offset that delay can't explain. A frame that has travelled for long makes the clock of
+    /// its sender seem behind.
+    pub(crate) fn without_delay(&self, offset_ms: i64) -> i64 {
+        let travelled_ms = (self.speed.travelled_us() / 1_000).min(TRAVEL_MS_MAX).cast_signed();
+        offset_ms.max(offset_ms.saturating_add(travelled_ms).min(0))
     }
 }
 
@@ -108,7 +117,7 @@ impl NodeView {
         };
         let of = |linked: bool| {
             let peers = self.peers.values().filter(|peer| peer.linked || !linked);
-            peers.filter_map(|peer| peer.clock_offset_now(now)).fold((0, 0, 0), tally)
+            peers.filter_map(|peer| Some(peer.without_delay(peer.clock_offset_now(now)?))).fold((0, 0, 0), tally)
         };
         // If no peer is connected, estimate this node's clock skew from the last wall-clock reading of each peer.
         let (known, off, worst) = Some(of(true)).filter(|(known, ..)| *known > 0).unwrap_or_else(|| of(false));

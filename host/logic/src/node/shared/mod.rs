@@ -7,6 +7,8 @@ pub(crate) mod stats;
 pub(crate) mod pace;
 pub(crate) mod jobs;
 pub(crate) mod ring_digests;
+pub(crate) mod delays;
 pub(crate) mod view;
+pub(crate) mod ranking;
 pub(crate) mod clocks;
 pub(crate) mod context;

@@ -1,5 +1,6 @@
 //! What a node knows about itself, the cluster and its peers.
 
+use super::delays::{OwnSpeed, PeerDelay, PeerSpeed};
 use super::pace::Pace;
 use super::ring_digests::RingDigests;
 use crate::cluster::gossip::{GossipSettings, Membership};
@@ -8,18 +9,23 @@ use crate::coordinator::put::ReplicaSet;
 use crate::coordinator::votes::Votes;
 use crate::model::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use crate::model::limits::Limits;
-use crate::model::time::Hlc;
+use crate::model::time::{Hlc, MonoUs};
 use crate::model::version::Version;
 use crate::protocol::error::OpError;
 use crate::protocol::job::HintId;
 use crate::protocol::message::Message;
+use crate::protocol::timing::{DiskDelay, HEARTBEAT_US, STALLED_US};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 
-/// What this node knows about a peer: its connection state, its clock and its release.
+/// A peer that gossip has declared dead is away if it has also sent no frame for this many microseconds.
+const AWAY_AFTER_US: u64 = 3 * HEARTBEAT_US;
+
+/// What this node knows about a peer: its connection state, its speed, its clock and its release.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Peer {
     pub(crate) linked: bool,
+    pub(crate) speed: PeerSpeed,
     /// The peer's wall clock minus this node's, in milliseconds, as of the peer's last message.
     pub(crate) clock_offset_ms: i64,
     /// This node's wall clock minus its monotonic clock at the peer's last message, if any, in milliseconds. Used to
@@ -49,6 +55,8 @@ pub(crate) struct NodeView {
     pub(crate) seed: u64,
     /// The latest cluster state from the epoch log: members, keyspaces and the ring.
     pub(crate) state: Arc<State>,
+    /// The epoch of the latest request that was ahead of `state`.
+    pub(crate) epoch_of_peers: Epoch,
     /// Digests of the current and the previous ring, to detect a peer with a different ring.
     pub(crate) ring_digests: RingDigests,
     /// The connection state, the clock offset and the feature level of each peer.
@@ -56,6 +64,7 @@ pub(crate) struct NodeView {
     /// The failure detector (SWIM gossip). `None` after startup, until this node has registered with the cluster.
     pub(crate) membership: Option<Membership>,
     pub(crate) pace: Pace,
+    pub(crate) own_speed: OwnSpeed,
 }
 
 impl NodeView {
@@ -86,6 +95,41 @@ impl NodeView {
     /// Whether `node` is this node, or is connected and alive according to gossip.
     pub(crate) fn is_reachable(&self, node: NodeId) -> bool {
         node == self.me || self.is_linked(node) && self.is_alive(node)
+    }
+
+    /// Whether gossip has declared `node` dead, and its stream agrees. No request waits for such a node.
+    pub(crate) fn is_away(&self, now_us: MonoUs, node: NodeId) -> bool {
+        let is_silent =
+            |peer: &Peer| peer.speed.heard_us().map_or(!peer.linked, |at_us| now_us > at_us + AWAY_AFTER_US);
+        self.membership.as_ref().is_some_and(|gossip| !gossip.is_alive(node))
+            && self.peers.get(&node).is_none_or(is_silent)
+    }
+
+    pub(crate) const fn is_disk_stalled(&self) -> bool {
+        self.own_speed.report().disk.write_us >= STALLED_US
+    }
+
+    /// Fails if so many of `owners` are away that the others are fewer than `quorum`. Also fails if they refuse this
+    /// node's epoch, and its disk can't store a later one.
+    pub(crate) fn check_quorum(&self, now_us: MonoUs, owners: &[NodeId], quorum: u8) -> Result<(), OpError> {
+        let away = owners.iter().filter(|owner| self.is_away(now_us, **owner)).count();
+        let is_left_behind = self.is_disk_stalled() && self.epoch_of_peers.0 > self.state.epoch.0 + 1;
+        if is_left_behind || away > owners.len().saturating_sub(quorum.into()) { Err(OpError::NoOwner) } else { Ok(()) }
+    }
+
+    /// How fast a member answers this node. `node` may be this node.
+    pub(crate) fn delay_of(&self, now_us: MonoUs, node: NodeId) -> PeerDelay {
+        if node == self.me {
+            return PeerDelay { round_trip_us: Some(0), peak_us: 0, report: self.own_speed.report() };
+        }
+        self.peers.get(&node).map(|peer| peer.speed.delay(now_us)).unwrap_or_default()
+    }
+
+    /// Updates what this node reports about its own speed. A peer of an older release counts as near.
+    pub(crate) fn observe_disk(&mut self, now_us: MonoUs, disk: DiskDelay) {
+        let linked = self.peers.values().filter(|peer| peer.linked);
+        let nearest_us = linked.map(|peer| peer.speed.delay(now_us).peak_us).min().unwrap_or(0);
+        self.own_speed.observe(now_us, disk, nearest_us);
     }
 
     pub(crate) fn keyspace(&self, id: KeyspaceId) -> Result<&Keyspace, OpError> {

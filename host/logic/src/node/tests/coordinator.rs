@@ -117,7 +117,7 @@ fn a_request_is_forwarded_at_most_once() {
 #[test]
 fn a_lost_link_forwards_a_read_again_and_leaves_a_write_unknown() {
     let state = formed(4, (3, 2, 2));
-    let mut solo = Solo::member(non_owner(&state, &key("k")).0, &state);
+    let mut solo = Solo::joining(non_owner(&state, &key("k")), &state);
     let first = sends(&solo.submit(get()))[0].0;
     let out = solo.link(first, false);
     let [(second, Message::Forward { .. })] = &sends(&out)[..] else { panic!("{out:?}") };

@@ -15,7 +15,7 @@ fn non_owner() -> (Solo, NodeId, Request) {
     let state = formed(2, (1, 1, 1));
     let owners = |key: &crate::model::id::Key| state.owners_of(key.place(PARTITION_BITS).partition, key.keyspace).all();
     let key = (0..).map(|number| key(&number.to_string())).find(|key| owners(key)[..] == [NodeId(2)]).unwrap();
-    (Solo::member(1, &state), NodeId(2), Request::new(Operation::Get { key }))
+    (Solo::joining(NodeId(1), &state), NodeId(2), Request::new(Operation::Get { key }))
 }
 
 #[test]

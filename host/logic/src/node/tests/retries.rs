@@ -51,7 +51,7 @@ fn a_write_is_forwarded_to_the_next_owner_if_the_first_cannot_coordinate() {
 #[test]
 fn a_read_is_forwarded_again_when_the_owner_reconnects() {
     let state = formed(5, (3, 2, 2));
-    let mut solo = Solo::member(non_owner(&state, &key("k")).0, &state);
+    let mut solo = Solo::joining(non_owner(&state, &key("k")), &state);
     let asked = sends(&solo.submit(Request::new(Operation::Get { key: key("k") }))).remove(0);
     let again = sends(&solo.link(asked.0, true));
     let ([(to, Message::Forward { tag: second, .. })], Message::Forward { tag: first, .. }) = (&again[..], &asked.1)

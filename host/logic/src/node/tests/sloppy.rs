@@ -1,19 +1,18 @@
 //! Tests of sloppy quorums, and of quorums that must span zones.
 
-use super::solo::{Solo, own_read, reply, sends, tag};
+use super::solo::{Solo, reply, sends, tag};
 use crate::cluster::ring::{Candidate, Ring};
 use crate::cluster::{MemberState, RingDigest, State};
 use crate::model::context::Context;
 use crate::model::id::{Key, NodeId};
 use crate::model::limits::Limits;
-use crate::model::record::Record;
 use crate::model::version::Version;
 use crate::port::Durability;
 use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::OpError;
 use crate::protocol::event::Effect;
 use crate::protocol::job::{HintJob, HintOutcome, HintWork, Job, Outcome};
-use crate::protocol::message::{Message, ReadOutcome, Refused, Tag, WriteOutcome};
+use crate::protocol::message::{Message, Refused, Tag, WriteOutcome};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
 use crate::testing::{PARTITION_BITS, done, formed, key, owners};
@@ -344,22 +343,4 @@ fn a_read_asks_owners_in_enough_zones() {
     assert_eq!(to, [owners[2]], "the owner in the other zone");
     let answer: Option<Reply> = reply(&out);
     assert_eq!(answer, None);
-}
-
-#[test]
-fn the_hedge_delay_follows_the_latency_of_recent_reads() {
-    let mut solo = Solo::member(1, &formed(3, (3, 1, 2)));
-    let most = Limits::default().hedge_after_ms * 1_000;
-    assert_eq!(solo.node.hedge_after_us(), most);
-    for _ in 0..400 {
-        let out = solo.submit(Request::new(Operation::Get { key: key("k") }));
-        solo.now.mono_us += 3_000;
-        let (job, outcome) = (own_read(&out), ReadOutcome::Record(Record::default()));
-        solo.feed(done(job, Outcome::Found(outcome)));
-    }
-    let after = solo.node.hedge_after_us();
-    assert!((3_000..4_000).contains(&after), "{after}");
-    let out = solo.submit(Request::new(Operation::Get { key: key("k") }));
-    assert_eq!(sends(&out).len(), 0, "R = 1: the local store is enough");
-    assert_eq!(sends(&solo.after(5)).len(), 2, "the slow read is hedged");
 }

@@ -1,7 +1,7 @@
 //! A test harness for a single node. The test plays its clients, its peers and its disk.
 
 use crate::cluster::gossip::GossipSettings;
-use crate::cluster::{RingDigest, State};
+use crate::cluster::{MemberState, RingDigest, State};
 use crate::model::id::{Key, NodeId};
 use crate::model::limits::Limits;
 use crate::model::time::{Hlc, Now};
@@ -40,6 +40,13 @@ impl Solo {
     /// Creates a member of a formed cluster. It is connected to all other members, and their clocks agree with its own.
     pub(super) fn member(me: u64, state: &State) -> Self {
         Self::bounded(me, state, Limits::default())
+    }
+
+    /// Creates a connected member that is still joining, so that it forwards reads too.
+    pub(super) fn joining(me: NodeId, state: &State) -> Self {
+        let mut state = state.clone();
+        state.members.get_mut(&me).unwrap().state = MemberState::Joining;
+        Self::member(me.0, &state)
     }
 
     /// Creates a connected member of a formed cluster, with custom limits.

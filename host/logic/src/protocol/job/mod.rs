@@ -68,7 +68,8 @@ pub enum Queue {
     /// operations run in the order in which they were queued.
     Commit,
     /// The queue for disk operations that run on the writer thread, between two group commits. Record writes and hint
-    /// operations that were queued earlier finish first. Only a job that raises the Paxos bound may overtake them.
+    /// operations that were queued earlier finish first. Only [`MoveWork::Flush`] and a job that raises the Paxos bound
+    /// may overtake them.
     Maintenance,
     /// The queue for store reads that a client waits for. They run on a reader thread.
     Read,

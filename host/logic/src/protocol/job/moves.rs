@@ -16,7 +16,7 @@ pub struct MoveJob {
 /// The kinds of disk work for moving partitions and dropped keyspaces.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MoveWork {
-    /// Make all earlier writes durable (fsync).
+    /// Make all writes that have ended durable (fsync).
     Flush,
     /// List the partitions of which this node stores records.
     Survey,

@@ -9,8 +9,10 @@ use crate::cluster::MemberState;
 use crate::coordinator::quorum::{OWNERS_MAX, Spread};
 use crate::model::id::{Key, NodeId};
 use crate::model::impossible::impossible;
+use crate::model::time::MonoUs;
 use crate::model::version::{Version, value_digest};
 use crate::node::shared::context::context;
+use crate::node::shared::ranking::Work;
 use crate::node::subsystems::hints::HintWaiter;
 use crate::node::{Node, Op, OpKind, Step, Waiter};
 use crate::protocol::error::OpError;
@@ -26,17 +28,15 @@ impl Node {
         self.view.state.members.get(&node).is_some_and(|member| member.state != MemberState::Leaving)
     }
 
-    /// The reachable non-owners that could store hints for a sloppy write. This node comes first, as it needs no
-    /// network hop. The other candidates follow in round-robin order.
-    pub(crate) fn fallback_nodes(&self, owners: &[NodeId]) -> Vec<NodeId> {
+    /// The reachable non-owners that could store hints for a sloppy write. The fastest come first, and equal ones
+    /// take turns.
+    pub(crate) fn fallback_nodes(&self, now_us: MonoUs, owners: &[NodeId]) -> Vec<NodeId> {
         let may =
             |node: &NodeId| !owners.contains(node) && self.can_be_fallback(*node) && self.view.is_reachable(*node);
         let mut all: Vec<NodeId> = self.view.state.members.keys().copied().filter(may).collect();
         let rotation = self.serial.last() as usize % all.len().max(1);
         all.rotate_left(rotation);
-        all.sort_by_key(|node| *node != self.view.me);
-        all.truncate(OWNERS_MAX);
-        all
+        self.view.rank(now_us, all, Work::Write).best_first().take(OWNERS_MAX).collect()
     }
 
     /// Prepares a quorum that must span `zones_min` zones: gives each owner and fallback node the index of its zone. A
