@@ -139,7 +139,7 @@ impl Clients {
     /// Returns a client's next request and the node to send it to. Returns `None` if no node is running or the load has
     /// ended.
     pub fn next(&mut self, client: usize, sim: &mut SimState) -> Option<(NodeId, Ticket, Request)> {
-        let alive: Vec<NodeId> = sim.machines.iter().filter(|m| m.node.is_some()).map(|m| m.id).collect();
+        let alive = sim.serving();
         if sim.phase != Phase::Safety || alive.is_empty() || self.sent >= sim.plan.operations {
             return None;
         }

@@ -1,6 +1,8 @@
 //! The classes of faults that the simulator injects. Each run's plan sets their rate, and `world::faults`
 //! implements them.
 
+use mks_logic::model::id::NodeId;
+
 macro_rules! faults {
     ($($(#[$doc:meta])* $fault:ident, $name:literal;)*) => {
         /// A class of faults. Each seed enables some of the classes.
@@ -98,12 +100,46 @@ faults! {
     RoundJump, "round-jump";
     /// Eleven minutes pass at once, so that linearizable keys forget the writes that clients still retry.
     LateRetry, "late-retry";
+    /// One node has an [`Illness`] until the load ends.
+    IllNode, "ill-node";
+    /// Some messages count as large, and travel on a slower stream. Active for the whole run.
+    BulkStream, "bulk-stream";
+}
+
+/// A way in which a node is slow, and not dead.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Illness {
+    /// All its links are long.
+    Far,
+    /// Its frames travel for longer than clocks may differ.
+    FullLink,
+    /// Its process runs for a tenth of the time.
+    Starved,
+    /// Its process is suspended.
+    Frozen,
+    SlowDisk,
+    /// No commit ends.
+    HungDisk,
+}
+
+impl Illness {
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Far, Self::FullLink, Self::Starved, Self::Frozen, Self::SlowDisk, Self::HungDisk];
+}
+
+/// The node that [`Fault::IllNode`] has struck.
+#[derive(Clone, Copy, Debug)]
+pub struct IllNode {
+    pub node: NodeId,
+    pub illness: Illness,
+    pub since_us: u64,
+    pub until_us: u64,
 }
 
 impl Fault {
     /// The fault classes that [`crate::plan`] skips when it randomly switches off faults for a membership test.
     /// Including them would draw extra random numbers, and so change what the regression seeds replay.
-    pub(crate) const LATER: [Self; 13] = [
+    pub(crate) const LATER: [Self; 15] = [
         Self::Quarantine,
         Self::Late,
         Self::Copies,
@@ -117,6 +153,8 @@ impl Fault {
         Self::OwnerPause,
         Self::RoundJump,
         Self::LateRetry,
+        Self::IllNode,
+        Self::BulkStream,
     ];
 
     /// Whether a dedicated random number generator decides if this fault class is enabled in a simulation run. A

@@ -223,4 +223,10 @@ mutations! {
     CutOffOwnerSkipped, "cut-off-owner-skipped";
     /// Injected bug: a node serves from an old copy of its disk, although a peer has seen it store later writes.
     OldDiskServes, "old-disk-serves";
+    /// Injected bug: nodes don't measure their round trips.
+    LinksUntimed, "links-untimed";
+    /// Injected bug: a node does not notice that its disk is slow.
+    DiskUntimed, "disk-untimed";
+    /// Injected bug: a node does not tell its peers that it is far from all of them, so it stays a proposer.
+    DistanceUnreported, "distance-unreported";
 }

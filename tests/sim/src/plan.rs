@@ -6,6 +6,7 @@ mod variants;
 mod paxos;
 mod backups;
 mod special;
+mod illness;
 mod directed;
 
 pub use directed::{Scenario, Script};
@@ -87,6 +88,8 @@ pub struct Plan {
     pub paxos: Option<PaxosPlan>,
     /// Whether a client takes backups, one of which is then restored into a second cluster.
     pub backups: bool,
+    /// Whether one ill node is the only thing that can delay a request.
+    pub is_only_ill: bool,
     /// The cluster has 2^`partition_bits` partitions. Most invariants work only with `PARTITION_BITS`.
     pub partition_bits: u8,
     /// Unix time at the start of the run, in milliseconds. Most invariants work only with `START_MS`.

@@ -56,14 +56,15 @@ pub fn run(plan: &Plan, keep: Retention) -> Outcome {
 /// The time limit for completing pending moves and restoring corrupt records after the faults end.
 const MOVES_MS_MAX: u64 = 60_000;
 
-/// Runs the load phase, until the clients have sent all planned requests or the time is up.
+/// Runs the load phase, until the clients have sent all planned requests or the time is up. An illness lasts
+/// for all that time.
 fn load(world: &mut World) {
     let ran_us = |world: &World| world.sim.now_us - world.sim.skipped_us;
     let end = world.sim.plan.load_us;
     if let Some(script) = world.sim.plan.script {
         world.run_script(script);
     }
-    while ran_us(world) < end && world.violation.is_none() && !world.is_exhausted() {
+    while ran_us(world) < end && world.violation.is_none() && (!world.is_exhausted() || world.sim.ill.is_some()) {
         let step = (end - ran_us(world)).min(100 * MS);
         world.advance(step);
     }

@@ -2,6 +2,7 @@
 
 pub mod expiry;
 
+use crate::fault::{IllNode, Illness};
 use crate::history::History;
 use crate::history::backups::Backup;
 use crate::mocks::log::Log;
@@ -63,6 +64,7 @@ pub struct SimState {
     pub purged: BTreeMap<usize, Hlc>,
     /// The run does not end until tombstone GC has reached this epoch in every partition.
     pub gc_goal: Option<Epoch>,
+    pub ill: Option<IllNode>,
     pub clock_errors: ClockErrors,
     /// The time at which faults ended; `u64::MAX` until then.
     pub healed_us: u64,
@@ -78,6 +80,19 @@ impl SimState {
     pub fn owners(&self, key: &Key) -> Vec<NodeId> {
         let state = &self.log.state;
         state.owners_of(key.place(state.partition_bits).partition, key.keyspace).all().into_vec()
+    }
+
+    /// The illness that `node` has now.
+    #[must_use]
+    pub fn illness_of(&self, node: NodeId) -> Option<Illness> {
+        self.ill.filter(|ill| ill.node == node && self.now_us < ill.until_us).map(|ill| ill.illness)
+    }
+
+    /// The nodes to which clients send requests. A frozen one would soon hold up all clients.
+    #[must_use]
+    pub fn serving(&self) -> Vec<NodeId> {
+        let running = self.machines.iter().filter(|machine| machine.node.is_some()).map(|machine| machine.id);
+        running.filter(|node| self.illness_of(*node) != Some(Illness::Frozen)).collect()
     }
 
     /// Whether a purged tombstone supersedes the write with timestamp `written`. `key` is an index into `keys`.

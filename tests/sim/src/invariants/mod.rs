@@ -146,6 +146,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<durability::tombstone_gc::TombstoneGc>::default(),
         Box::<consistency::sessions::Sessions>::default(),
         Box::<consistency::siblings::Siblings>::default(),
+        Box::<node::steady::Steady>::default(),
         Box::<consistency::timestamps::Timestamps>::default(),
         Box::<node::digests::Digests>::default(),
         Box::<consistency::visibility::Visibility>::default(),

@@ -57,6 +57,9 @@ pub struct Machine {
     pub purged_early: Epoch,
     /// Whether the node's next group commit is already in the simulator's event queue.
     pub committing: bool,
+    pub commit_began_us: u64,
+    /// The duration of the longest commit since the node last timed its disk.
+    pub longest_commit_us: u64,
     /// The node is about to crash, and sends no more messages.
     pub dying: bool,
     /// The factor by which the disk is slower than normal.
@@ -105,6 +108,8 @@ impl Machine {
             operations: Vec::new(),
             purged_early: Epoch(0),
             committing: false,
+            commit_began_us: 0,
+            longest_commit_us: 0,
             dying: false,
             slow: 1,
             paused_until: 0,

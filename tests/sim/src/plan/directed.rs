@@ -99,6 +99,9 @@ static DIRECTED: &[Scenario] = &[
     scenario("jump-in-round", jump_in_round, &[Bug::RoundClockUnchecked]),
     scenario("lone-owners", lone_owners, &[Bug::CutOffOwnerSkipped]),
     scenario("old-disk", old_disk, &[Bug::OldDiskServes]),
+    scenario("ill-node", Plan::ill, &[]),
+    scenario("ill-owner", |seed| Plan::only_ill(seed, false), &[Bug::LinksUntimed, Bug::DiskUntimed]),
+    scenario("ill-proposer", |seed| Plan::only_ill(seed, true), &[Bug::DistanceUnreported]),
 ];
 
 impl Scenario {

@@ -37,6 +37,7 @@ impl Plan {
             rests: false,
             paxos: None,
             backups: false,
+            is_only_ill: false,
             partition_bits: PARTITION_BITS,
             start_ms: START_MS,
             keys: 4,

@@ -61,12 +61,7 @@ impl World {
             Event::Deliver { node, upto } => self.deliver(node, upto),
             Event::Propose(entry) => self.append(*entry),
             Event::Lead => self.propose_due(),
-            Event::Idle => {
-                for (from, to) in self.net.pairs() {
-                    self.send(from, to, Frame::Clock);
-                }
-                self.schedule(self.sim.plan.idle_us, Event::Idle);
-            }
+            Event::Idle => self.send_heartbeats(),
             Event::Client(client) if self.sim.plan.paxos.is_some() => self.register_client(client),
             Event::Client(client) => self.client(client),
             Event::Poll(ticket) => self.poll(ticket),

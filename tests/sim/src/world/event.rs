@@ -8,6 +8,7 @@ use mks_logic::model::time::Clocks;
 use mks_logic::protocol::event::{Input, Ticket};
 use mks_logic::protocol::job::{ListJob, MoveJob, ReadJob, WriteJob};
 use mks_logic::protocol::message::{Message, WriteOutcome};
+use mks_logic::protocol::timing::FrameTiming;
 use std::cmp::Reverse;
 
 /// A scheduled event of the simulation.
@@ -147,6 +148,9 @@ pub(crate) enum Frame {
 pub(crate) struct FrameHeader {
     pub(super) clock: Clocks,
     pub(super) mark: DiskMark,
+    /// The sender's monotonic clock.
+    pub(super) sent_us: u64,
+    pub(super) timing: FrameTiming,
 }
 
 pub(crate) struct ScheduledEvent {

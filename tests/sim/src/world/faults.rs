@@ -6,6 +6,7 @@ mod lone_owners;
 mod releases;
 mod drops;
 mod access;
+mod illness;
 mod mutations;
 
 use super::World;
@@ -69,6 +70,11 @@ impl World {
         self.schedule(lasts, Event::FaultEnd(FaultEnd::Quarantine));
     }
 
+    fn jump_clock(&mut self, node: NodeId, number: u64) {
+        let reach = if number.is_multiple_of(3) { JUMP_MS } else { 2 * self.sim.plan.skew_ms };
+        self.machine(node).skew_ms = self.fault_rngs[Fault::Jump as usize].around(reach);
+    }
+
     fn inject(&mut self, fault: Fault, a: NodeId, b: NodeId, lasts: u64, number: u64) {
         let now_us = self.sim.now_us;
         match fault {
@@ -111,11 +117,7 @@ impl World {
             // until the previous corrupt record is restored, and anti-entropy has checked it.
             Fault::BitFlip if self.sim.present().any(|machine| !machine.disk.is_intact()) => {}
             Fault::BitFlip => drop(self.machine(a).disk.flip(number)),
-            Fault::Jump => {
-                let reach = if number.is_multiple_of(3) { JUMP_MS } else { 2 * self.sim.plan.skew_ms };
-                let skew_ms = self.fault_rngs[fault as usize].around(reach);
-                self.machine(a).skew_ms = skew_ms;
-            }
+            Fault::Jump => self.jump_clock(a, number),
             Fault::LogLag => self.machine(a).log_lag_until = now_us + lasts,
             Fault::Epoch => self.propose(Entry::Advance),
             Fault::Resolver => {
@@ -140,8 +142,9 @@ impl World {
             Fault::OwnerPause => self.pause_first_owner(number),
             Fault::RoundJump => self.next_round_jump_us = Some(lasts),
             Fault::LateRetry => self.outlast_trail(),
+            Fault::IllNode => self.make_ill(a, number),
             // These faults need no start event, because they are active for the whole run.
-            Fault::Datagrams | Fault::Skew | Fault::Drift | Fault::Late => {}
+            Fault::Datagrams | Fault::Skew | Fault::Drift | Fault::Late | Fault::BulkStream => {}
         }
     }
 

@@ -80,17 +80,21 @@ impl World {
 
     pub(crate) fn commit_soon(&mut self, id: NodeId) {
         let delay = self.rng.between(50, 3 * MS);
+        let (now_us, ill_us) = (self.sim.now_us, self.ill_commit_us(id));
         let machine = self.machine(id);
         if !machine.committing && !machine.waiting.is_empty() {
             machine.committing = true;
-            let delay = delay * machine.slow;
+            machine.commit_began_us = now_us;
+            let delay = delay * machine.slow + ill_us;
             self.schedule_local(id, delay, ProcessEvent::Commit);
         }
     }
 
     pub(crate) fn commit(&mut self, id: NodeId) {
         let mutation = self.sim.plan.mutation;
+        let now_us = self.sim.now_us;
         let machine = self.machine(id);
+        machine.longest_commit_us = machine.longest_commit_us.max(now_us - machine.commit_began_us);
         let group: Vec<WriteJob> = std::mem::take(&mut machine.waiting);
         machine.committing = false;
         let shadows = machine.state.shadowed();

@@ -1,6 +1,6 @@
 //! The simulated network: one-way streams between nodes, and datagrams for gossip.
 //!
-//! A stream delivers frames in order. If a stream breaks, its frames in flight are lost, and only the sender is
+//! A stream delivers small frames in order. If a stream breaks, its frames in flight are lost, and only the sender is
 //! notified. A cut link buffers frames until the cut ends or the stream breaks.
 
 use super::World;
@@ -20,6 +20,7 @@ use mks_logic::node::Node;
 use mks_logic::protocol::event::Input;
 use mks_logic::protocol::exchange::{SyncAnswer, SyncAsk};
 use mks_logic::protocol::message::{Message, WriteOutcome};
+use mks_logic::protocol::timing::{Echo, FrameTiming};
 
 /// A simulated node retries a failed connection to a peer after the heartbeat interval divided by this number.
 const RECONNECT_DIVISOR: u64 = 25;
@@ -31,6 +32,11 @@ const LATE_PERCENT: u64 = 2;
 /// The chance that a coordinator crashes just after sending a client's write to a replica. Applies only to runs that
 /// test tombstone GC and enable [`Fault::Kill`].
 const DIES_PERCENT: u64 = 1;
+
+/// The share of messages that count as large under [`Fault::BulkStream`].
+const BULK_PERCENT: u64 = 20;
+/// Large messages take up to this many times the usual delay.
+const BULK_DELAY_FACTOR: u64 = 30;
 
 /// The one-way connection from one node to another.
 #[derive(Clone, Debug, Default)]
@@ -44,6 +50,10 @@ pub(crate) struct Stream {
     pub connection: u32,
     /// When the most recently sent message arrives. Later messages never arrive earlier, which keeps them in order.
     pub last_arrival: u64,
+    /// The same for large messages, which others overtake.
+    pub last_bulk_arrival: u64,
+    /// What the sender has heard from the receiver.
+    pub echo: Echo,
     /// The number of active faults that cut this link.
     pub cuts: u32,
     /// The extra delay of each message while a fault slows this network link, in microseconds.
@@ -106,12 +116,36 @@ impl World {
         }
     }
 
+    /// Lets each running node time its disk, and send a frame to each peer.
+    pub(crate) fn send_heartbeats(&mut self) {
+        self.time_disks();
+        for (from, to) in self.net.pairs() {
+            if self.machine(from).paused_until <= self.sim.now_us {
+                self.send(from, to, Frame::Clock);
+            }
+        }
+        self.starve();
+        self.schedule(self.sim.plan.idle_us, Event::Idle);
+    }
+
     pub(crate) fn send(&mut self, from: NodeId, to: NodeId, frame: Frame) {
         let now_us = self.sim.now_us;
         let machine = self.sim.machine(from);
         let Some(node) = machine.node.as_ref().filter(|_| !machine.dying) else { return };
-        let header = FrameHeader { clock: self.sim.clocks(node, machine.now(now_us).wall_ms), mark: machine.mark() };
+        let now = machine.now(now_us);
+        let is_bulk = matches!(frame, Frame::Message(_))
+            && self.sim.phase == Phase::Safety
+            && self.sim.plan.faults.has(Fault::BulkStream)
+            && self.fault_rngs[Fault::BulkStream as usize].chance(BULK_PERCENT);
         let stream = self.net.stream(from, to);
+        let echo_us = if is_bulk { stream.echo.of_latest(now.mono_us) } else { stream.echo.take(now.mono_us) };
+        let timing = FrameTiming { echo_us, report: node.speed_report(), is_bulk };
+        let header = FrameHeader {
+            clock: self.sim.clocks(node, now.wall_ms),
+            mark: machine.mark(),
+            sent_us: now.mono_us,
+            timing: if machine.level > 0 { timing } else { FrameTiming::default() },
+        };
         if stream.connected && stream.cuts > 0 {
             stream.held.push((header, frame));
         } else {
@@ -129,13 +163,16 @@ impl World {
             self.break_stream(from, to);
             return;
         }
-        let delay = self.rng.between(100, longest);
+        let is_bulk = header.timing.is_bulk;
+        let longest = if is_bulk { BULK_DELAY_FACTOR * usual } else { longest };
+        let delay = self.rng.between(100, longest) + self.ill_link_us(from, to);
         self.may_die_at(from, &frame);
         let boot_id = self.machine(to).boot_id;
         let stream = self.net.stream(from, to);
         if stream.connected {
-            stream.last_arrival = stream.last_arrival.max(now_us + delay + stream.slow_us);
-            let after = stream.last_arrival - now_us;
+            let last = if is_bulk { &mut stream.last_bulk_arrival } else { &mut stream.last_arrival };
+            *last = (now_us + delay + stream.slow_us).max(*last);
+            let after = *last - now_us;
             let connection = stream.connection;
             self.schedule(after, Event::Arrive { from, to, connection, boot_id, header, frame });
         }
@@ -156,6 +193,7 @@ impl World {
             return;
         }
         self.observe_mark(from, to, header.mark);
+        self.time_frame(from, to, header.sent_us, header.timing);
         let clock = self.received_clocks(to, header.clock);
         match frame {
             Frame::Opened => {

@@ -82,6 +82,7 @@ impl World {
             skipped_us: 0,
             purged: BTreeMap::new(),
             gc_goal: None,
+            ill: None,
             clock_errors: ClockErrors::default(),
             healed_us: u64::MAX,
             final_reads_us: u64::MAX,
@@ -153,7 +154,7 @@ impl World {
         }
         for fault in plan.faults.iter() {
             let first = self.fault_rngs[fault as usize].between(30 * MS, plan.every_us + 60 * MS);
-            let rate = matches!(fault, Fault::Datagrams | Fault::Skew | Fault::Drift | Fault::Late);
+            let rate = matches!(fault, Fault::Datagrams | Fault::Skew | Fault::Drift | Fault::Late | Fault::BulkStream);
             if rate {
                 self.report.count(fault);
             } else {

@@ -2,6 +2,7 @@
 
 pub(super) mod replies;
 pub(super) mod liveness;
+pub(super) mod steady;
 pub(super) mod bounds;
 pub(super) mod leftovers;
 pub(super) mod future;

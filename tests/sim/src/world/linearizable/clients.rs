@@ -83,7 +83,7 @@ const fn did_nothing(error: &OpError) -> bool {
 impl World {
     /// Sends a client's next request, or the retry of its previous one.
     pub(crate) fn register_client(&mut self, client: usize) {
-        let alive: Vec<NodeId> = self.sim.machines.iter().filter(|m| m.node.is_some()).map(|m| m.id).collect();
+        let alive = self.sim.serving();
         if self.sim.phase != Phase::Safety || self.registers.sent >= 3 * self.sim.plan.operations / 2 {
             return;
         }
