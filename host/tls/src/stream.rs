@@ -64,6 +64,15 @@ impl Stream {
         if let Transport::Plain(socket) = &self.transport { Some(socket) } else { None }
     }
 
+    /// The socket with or without TLS, for setting its options.
+    #[must_use]
+    pub fn tcp(&self) -> &TcpStream {
+        match &self.transport {
+            Transport::Plain(socket) => socket,
+            Transport::Tls(stream) => stream.get_ref().0.get_ref(),
+        }
+    }
+
     /// The verified certificate of the other side, if it has sent one.
     #[must_use]
     pub fn certificate(&self) -> Option<Certificate> {

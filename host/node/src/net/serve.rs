@@ -58,6 +58,9 @@ const HEADER_LIST_BYTES_MAX: u32 = 16 << 10;
 /// The flow control window: the bytes that a client may send on a connection before the node has consumed them.
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+/// Both windows of the peer port. A link carries at most one window in each round trip, so this one exceeds TCP's send
+/// buffer. A caller without the cluster key is refused at its headers, and its data is discarded.
+const PEER_WINDOW_BYTES: u32 = 16 << 20;
 /// A connection that is idle for this long gets a ping.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// A connection is closed if it does not answer a ping within this time.
@@ -154,7 +157,7 @@ impl Server {
         let io = TokioIo::new(Rewound::new(head, CorkedStream::new(stream), move |bytes: &mut [u8]| {
             authorities.pass(bytes)
         }));
-        let connection = protocol().serve_connection(io, service);
+        let connection = protocol(port).serve_connection(io, service);
         tokio::pin!(connection);
         let ended = tokio::select! {
             ended = &mut connection => ended,
@@ -283,7 +286,7 @@ impl ServedConnection {
     }
 }
 
-fn protocol() -> http2::Builder<TokioExecutor> {
+fn protocol(port: Port) -> http2::Builder<TokioExecutor> {
     let mut protocol = http2::Builder::new(TokioExecutor::new());
     protocol
         .timer(TokioTimer::new())
@@ -296,6 +299,9 @@ fn protocol() -> http2::Builder<TokioExecutor> {
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT);
+    if port == Port::Peer {
+        protocol.initial_connection_window_size(PEER_WINDOW_BYTES).initial_stream_window_size(PEER_WINDOW_BYTES);
+    }
     protocol
 }
 
@@ -433,7 +439,7 @@ mod tests {
             }
         };
         tokio::select! {
-            ended = protocol().serve_connection(io, service) => Err(format!("{ended:?}")),
+            ended = protocol(Port::Client).serve_connection(io, service) => Err(format!("{ended:?}")),
             all = timeout(Duration::from_secs(180), all) => all.map_err(|_| "a call did not reach the service".into()),
         }
     }

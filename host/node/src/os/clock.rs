@@ -25,8 +25,17 @@ impl NodeClock {
     /// The current monotonic and wall-clock time.
     #[must_use]
     pub fn now(&self) -> Now {
-        let wall_ms = wall_ms().saturating_add_signed(self.offset_ms);
-        Now { mono_us: self.began.elapsed().as_micros() as u64, wall_ms }
+        Now { wall_ms: self.wall_ms(), mono_us: self.mono_us() }
+    }
+
+    /// The current monotonic time.
+    #[must_use]
+    pub fn mono_us(&self) -> u64 {
+        self.began.elapsed().as_micros() as u64
+    }
+
+    fn wall_ms(&self) -> u64 {
+        wall_ms().saturating_add_signed(self.offset_ms)
     }
 
     /// Converts a monotonic time, as the node's state machine uses it, to an [`Instant`].
@@ -44,7 +53,7 @@ impl NodeClock {
     /// hybrid reading is never behind the wall clock.
     #[must_use]
     pub fn frame(&self) -> Clocks {
-        let wall_ms = self.now().wall_ms;
+        let wall_ms = self.wall_ms();
         Clocks { hybrid: Hlc(self.latest.load(Ordering::Relaxed)).max(Hlc::from_ms(wall_ms)), wall_ms }
     }
 }

@@ -2,16 +2,30 @@
 
 use crate::observe::trace::Parent;
 use mks_logic::model::id::NodeId;
-use mks_logic::model::time::Clocks;
+use mks_logic::model::time::{Clocks, MonoUs};
 use mks_logic::protocol::job::Done;
 use mks_logic::protocol::message::{Message, Tag};
+use mks_logic::protocol::timing::FrameTiming;
+
+/// A decoded frame from a peer.
+#[derive(Debug)]
+pub struct PeerFrame {
+    pub from: NodeId,
+    pub clock: Clocks,
+    pub timing: FrameTiming,
+    /// The time on the peer's monotonic clock that this node must echo. `None` for bulk frames and older releases.
+    pub sent_us: Option<MonoUs>,
+    /// The feature level that the peer supports.
+    pub level: u32,
+    pub messages: Vec<Message>,
+    /// The trace contexts of the traced requests.
+    pub traces: Vec<(Tag, Parent)>,
+}
 
 /// An input of the event loop that comes from one of this node's own threads or tasks.
 #[derive(Debug)]
 pub enum Event {
-    /// A frame from a peer, with the feature level that the peer supports and the trace contexts of its traced
-    /// requests.
-    Frame { from: NodeId, clock: Clocks, level: u32, messages: Vec<Message>, traces: Vec<(Tag, Parent)> },
+    Frame(PeerFrame),
     /// This node's outgoing stream to a peer has come up, or has broken.
     Link { peer: NodeId, up: bool },
     /// A peer opened its stream to this node.

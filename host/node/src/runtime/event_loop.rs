@@ -13,7 +13,7 @@ use crate::cluster::plugins::{Logs, Shadows};
 use crate::observe::metrics::Metrics;
 use crate::observe::trace::{Parent, Steps, Tracer};
 use crate::runtime::disk::{Disk, SharedDigests};
-use crate::runtime::event::Event;
+use crate::runtime::event::{Event, PeerFrame};
 use crate::runtime::peer::{Link, LinkParts};
 use crate::service::call::{Call, OperatorCall, RepairCall, ScrubCall, Waiter};
 use crate::service::status;
@@ -273,18 +273,7 @@ impl EventLoop {
 
     fn event(&mut self, event: Event) {
         match event {
-            Event::Frame { from, clock, level, messages, traces } => {
-                if self.levels.insert(from, level) != Some(level) {
-                    self.step(Input::Supports { peer: from, level });
-                }
-                if messages.is_empty() {
-                    self.step(Input::Clock { from, clock });
-                }
-                for message in messages {
-                    let trace = traces.iter().find(|(tag, _)| *tag == message.tag()).map(|(_, parent)| parent.clone());
-                    self.step_traced(Input::Peer { from, clock, message }, trace);
-                }
-            }
+            Event::Frame(frame) => self.frame(frame),
             Event::Link { peer, up } => {
                 if up && let Some(link) = self.links.get(&peer) {
                     // Resolve the peer's name again, because the peer may have restarted with another IP address.
@@ -295,6 +284,23 @@ impl EventLoop {
             Event::Arrived { peer } => self.step(Input::Arrived { peer }),
             Event::Done(jobs) => jobs.into_iter().for_each(|done| self.step(Input::Done(done))),
             Event::StoreBroken(reason) => self.exit = Some(ExitReason::StoreBroken(reason)),
+        }
+    }
+
+    fn frame(&mut self, PeerFrame { from, clock, timing, sent_us, level, messages, traces }: PeerFrame) {
+        if let (Some(sent_us), Some(link)) = (sent_us, self.links.get(&from)) {
+            link.note_frame(sent_us);
+        }
+        self.step(Input::Timing { from, timing });
+        if self.levels.insert(from, level) != Some(level) {
+            self.step(Input::Supports { peer: from, level });
+        }
+        if messages.is_empty() {
+            self.step(Input::Clock { from, clock });
+        }
+        for message in messages {
+            let trace = traces.iter().find(|(tag, _)| *tag == message.tag()).map(|(_, parent)| parent.clone());
+            self.step_traced(Input::Peer { from, clock, message }, trace);
         }
     }
 
@@ -484,6 +490,7 @@ impl EventLoop {
             gc: Some(node.gc_progress()),
             change: self.change,
         }));
+        self.links.values().for_each(|link| link.set_report(node.speed_report()));
         self.parts.disk.set_background_percent(node.background_percent());
         let stats = self.parts.node.stats();
         self.parts.metrics.logic(self.last_stats, stats);

@@ -17,6 +17,7 @@ mod ignored;
 mod kv;
 mod lists;
 mod openapi;
+mod peer_streams;
 mod plugins;
 mod registers;
 mod rights_table;

@@ -54,6 +54,7 @@ fn assert_nodes_serve(cluster: &Cluster, old: &Path, stage: usize) {
             format!("put {name} value --keyspace {name}"),
             format!("put {name} other --keyspace {name}"),
             format!("put {name} value --w 3"),
+            format!("put {name}-large {} --w 3", "v".repeat(32 << 10)),
             format!("put {name}-gone value --keyspace pairs"),
             format!("del {name}-gone --keyspace pairs"),
             "counter add stages --keyspace hits".to_owned(),

@@ -16,7 +16,7 @@ use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::exchange::{List, Prints, Sketch, SyncAnswer, SyncAsk, SyncRefused};
 use mks_logic::protocol::message::{Message, PaxosAsk, ReadOutcome, Refused, Report, Tag, Vote, Want, WriteOutcome};
 use mks_logic::protocol::operation::Operation;
-use mks_proto::v1::Frame;
+use mks_proto::v1::{Frame, FrameTiming};
 use prost::Message as _;
 
 pub fn run(input: &[u8]) {
@@ -30,7 +30,14 @@ pub fn run(input: &[u8]) {
 
 pub(super) fn encoded(messages: Vec<Message>) -> Vec<u8> {
     let messages = messages.into_iter().map(to_wire).collect();
-    let frame = Frame { clock: (1_800_000_000_000 << 16) | 3, messages, ..Frame::default() };
+    let timing = Some(FrameTiming {
+        sent_us: 1,
+        echo_us: Some(4_999_000),
+        disk_read_us: 200,
+        disk_write_us: 3_000,
+        nearest_us: 500,
+    });
+    let frame = Frame { clock: (1_800_000_000_000 << 16) | 3, messages, timing, ..Frame::default() };
     frame.encode_to_vec()
 }
 

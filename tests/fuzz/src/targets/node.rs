@@ -3,9 +3,9 @@
 
 use super::frame::{encoded, key, lock, messages, paxos};
 use super::{cluster, parts, request_of, script};
-use mks::runtime::peer::clocks;
 use mks::runtime::peer::convert::from_wire;
 use mks::runtime::peer::forward::{decode_request, encode_request};
+use mks::runtime::peer::{clocks, timing};
 use mks_logic::cluster::gossip::GossipSettings;
 use mks_logic::cluster::{RingDigest, State};
 use mks_logic::index::dots::DotAllocator;
@@ -130,7 +130,8 @@ impl Harness {
         }
     }
 
-    fn receive(&mut self, from: NodeId, frame: Frame) {
+    fn receive(&mut self, from: NodeId, frame: Frame, is_bulk: bool) {
+        self.step(Input::Timing { from, timing: timing::from_wire(&frame, is_bulk) });
         let clock = clocks::from_wire(&frame);
         if frame.messages.is_empty() {
             self.step(Input::Clock { from, clock });
@@ -193,7 +194,7 @@ pub fn run(input: &[u8]) {
         match what % 8 {
             kind @ 0..=3 => {
                 if let Ok(frame) = Frame::decode(part) {
-                    harness.receive(NodeId(2 + u64::from(kind % 2)), frame);
+                    harness.receive(NodeId(2 + u64::from(kind % 2)), frame, kind >= 2);
                 }
             }
             4 | 5 => {

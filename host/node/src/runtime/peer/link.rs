@@ -1,35 +1,39 @@
-//! This node's outgoing stream to one peer. The stream reconnects for as long as the peer is a member.
+//! This node's outgoing streams to one peer. They reconnect for as long as the peer is a member.
+//!
+//! The main stream carries small messages and heartbeats. The bulk stream carries large messages, on a TCP connection
+//! of its own. If either breaks, both are closed, so the logic of both nodes sees a single link.
 
 use super::dial::{PeerChannel, reason};
-use super::{MESSAGE_BYTES_MAX, Trust, clocks, convert};
-use crate::cluster::epoch_log::Kind;
+use super::outbox::{LARGE_BYTES, OutboxSize, message_bytes};
+use super::{BULK_HEADER, MESSAGE_BYTES_MAX, Trust, clocks, convert, timing};
 use crate::observe::metrics::Metrics;
 use crate::observe::trace::Parent;
 use crate::os::clock::NodeClock;
 use crate::runtime::event::Event;
 use futures_util::stream::{self, Stream};
 use mks_logic::model::id::NodeId;
+use mks_logic::model::time::MonoUs;
 use mks_logic::protocol::message::Message;
-use mks_logic::protocol::page::Listed;
+use mks_logic::protocol::timing::{Echo, HEARTBEAT_US, SpeedReport};
 use mks_pacing::Backoff;
-use mks_proto::v1::{ControlRequest, Frame, PeerMessage, TracedMessage};
+use mks_proto::v1::{Frame, FrameTiming, PeerMessage, TracedMessage};
+use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, OwnedMutexGuard, mpsc};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use tonic::Status;
 
 /// The most messages in one frame.
 const FRAME_MESSAGES_MAX: usize = 256;
-/// Once a frame (a batch of messages to a peer) reaches this size, no more messages are added to it.
-const FRAME_BYTES: usize = 1 << 20;
-/// The most messages that are queued for one peer. Further messages are dropped, as a network could drop them.
-const OUTBOX_MESSAGES_MAX: usize = 65_536;
-/// How often an idle stream to a peer sends an empty frame. The frame serves as a heartbeat, and carries this node's
-/// current time.
-const IDLE_PERIOD: Duration = Duration::from_millis(500);
+/// Once a frame reaches this size, no more messages are added to it. The peer reads only whole frames, and at 10 Mbit/s
+/// such a frame still arrives within a heartbeat.
+const FRAME_BYTES: usize = 256 << 10;
+/// How often an idle main stream sends an empty frame as a heartbeat. The margin is for a late timer.
+const IDLE_PERIOD: Duration = Duration::from_micros(HEARTBEAT_US * 9 / 10);
 /// How often a link logs why it can't connect, for example because the peer rejects the certificate.
 const FAILURE_LOG_PERIOD: Duration = Duration::from_secs(30);
 const RETRY_FIRST: Duration = Duration::from_millis(50);
@@ -49,26 +53,52 @@ pub struct LinkParts {
     pub outbox_bytes_max: usize,
 }
 
-/// The outbox for one peer, and the task that sends its messages. Dropping the link closes the stream.
+/// The outbox for one peer, and the task that sends its messages. Dropping the link closes its streams.
 #[derive(Debug)]
 pub struct Link {
-    address: String,
-    /// The messages that wait for [`Link::flush`]. `load` includes them.
+    /// The messages that wait for [`Link::flush`]. The size of the outbox includes them.
     buffered: Vec<QueuedMessage>,
-    outbox: mpsc::UnboundedSender<QueuedMessage>,
-    load: Arc<OutboxSize>,
-    bytes_max: usize,
+    sender: Arc<Sender>,
     task: JoinHandle<()>,
 }
 
-/// A message in a peer's outbox, with its tracing span if the message is traced.
-type QueuedMessage = (Message, Option<Parent>);
+#[derive(Debug)]
+struct QueuedMessage {
+    message: Message,
+    bytes: usize,
+    trace: Option<Parent>,
+}
 
-/// The size of the queue of messages to one peer. The size is tracked here because the queue's channel is unbounded.
-#[derive(Debug, Default)]
-struct OutboxSize {
-    messages: AtomicUsize,
-    bytes: AtomicUsize,
+/// The messages that wait for one stream.
+#[derive(Debug)]
+struct Queue {
+    input: mpsc::UnboundedSender<QueuedMessage>,
+    /// The current stream holds this lock, so the stream of an earlier connection can't take a message.
+    output: Arc<tokio::sync::Mutex<mpsc::UnboundedReceiver<QueuedMessage>>>,
+}
+
+type QueueOutput = OwnedMutexGuard<mpsc::UnboundedReceiver<QueuedMessage>>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StreamKind {
+    Main,
+    Bulk,
+}
+
+/// The part of a link that the event loop, the link's task and its streams share.
+#[derive(Debug)]
+struct Sender {
+    peer: NodeId,
+    address: String,
+    parts: LinkParts,
+    size: OutboxSize,
+    main: Queue,
+    bulk: Queue,
+    /// Whether the connected peer accepts a bulk stream. Older releases get all messages in order on the main stream.
+    accepts_bulk: AtomicBool,
+    needs_bulk: Notify,
+    echo: Mutex<Echo>,
+    report: Mutex<SpeedReport>,
 }
 
 impl Drop for Link {
@@ -81,17 +111,37 @@ impl Link {
     /// Starts connecting to `peer` at `address`.
     #[must_use]
     pub fn start(peer: NodeId, address: String, parts: LinkParts) -> Self {
-        let (outbox, queue) = mpsc::unbounded_channel();
-        let load = Arc::new(OutboxSize::default());
-        let bytes_max = parts.outbox_bytes_max;
-        let task = tokio::spawn(stay_connected(peer, address.clone(), parts, queue, Arc::clone(&load)));
-        Self { address, buffered: Vec::new(), outbox, load, bytes_max, task }
+        let sender = Arc::new(Sender {
+            peer,
+            address,
+            parts,
+            size: OutboxSize::default(),
+            main: Queue::new(),
+            bulk: Queue::new(),
+            accepts_bulk: AtomicBool::new(false),
+            needs_bulk: Notify::new(),
+            echo: Mutex::default(),
+            report: Mutex::default(),
+        });
+        let task = tokio::spawn(Arc::clone(&sender).stay_connected());
+        Self { buffered: Vec::new(), sender, task }
     }
 
     /// The peer's address at the time the link was started.
     #[must_use]
     pub fn address(&self) -> &str {
-        &self.address
+        &self.sender.address
+    }
+
+    /// Notes a frame that the peer sent at `sent_us` by its own clock. The next frames to the peer echo that time.
+    pub fn note_frame(&self, sent_us: MonoUs) {
+        let now_us = self.sender.parts.clock.mono_us();
+        self.sender.echo.lock().note(sent_us, now_us);
+    }
+
+    /// Sets what the next frames say about this node's speed.
+    pub fn set_report(&self, report: SpeedReport) {
+        *self.sender.report.lock() = report;
     }
 
     /// Buffers a message until [`Link::flush`]. Drops it and returns false if the outbox is full, or if the message
@@ -100,25 +150,19 @@ impl Link {
     pub fn send(&mut self, message: Message, trace: Option<Parent>) -> bool {
         let bytes = message_bytes(&message);
         if bytes > MESSAGE_BYTES_MAX {
-            // Drop an oversized message. All messages to this peer share one stream, and every attempt to send this
-            // message would break that stream.
+            // Every attempt to send this message would break the link.
             tracing::warn!(
-                address = self.address,
+                address = self.address(),
                 bytes,
                 "dropped a message to another node: the versions of its key are too large"
             );
             return false;
         }
-        let waiting = self.load.messages.load(Ordering::Relaxed);
-        let full = waiting >= OUTBOX_MESSAGES_MAX
-            || (waiting > 0 && self.load.bytes.load(Ordering::Relaxed) + bytes > self.bytes_max);
-        if full {
+        if self.task.is_finished() || !self.sender.size.try_add(bytes, self.sender.parts.outbox_bytes_max) {
             return false;
         }
-        self.load.messages.fetch_add(1, Ordering::Relaxed);
-        self.load.bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.buffered.push((message, trace));
-        !self.outbox.is_closed()
+        self.buffered.push(QueuedMessage { message, bytes, trace });
+        true
     }
 
     /// The number of messages that wait for [`Link::flush`].
@@ -127,154 +171,174 @@ impl Link {
         self.buffered.len()
     }
 
-    /// Passes the buffered messages to the task that sends them.
+    /// Passes the buffered messages to their streams.
     pub fn flush(&mut self) {
-        self.buffered.drain(..).for_each(|queued| drop(self.outbox.send(queued)));
-    }
-}
-
-impl OutboxSize {
-    fn subtract(&self, message: &Message) {
-        self.messages.fetch_sub(1, Ordering::Relaxed);
-        self.bytes.fetch_sub(message_bytes(message), Ordering::Relaxed);
-    }
-}
-
-fn message_bytes(message: &Message) -> usize {
-    use mks_logic::protocol::answer::Answer;
-    use mks_logic::protocol::error::OpError;
-    use mks_logic::protocol::message::{PageOutcome, ReadOutcome, WriteOutcome};
-    let value = |version: &mks_logic::model::version::Version| version.value.as_ref().map_or(0, bytes::Bytes::len);
-    64 + match message {
-        Message::Write { version, superseded, .. } | Message::StoreHint { version, superseded, .. } => {
-            value(version) + superseded.bytes()
-        }
-        Message::Found { outcome: ReadOutcome::Record(record), .. }
-        | Message::Written { outcome: WriteOutcome::DedupAnswer(Some((_, record))), .. } => {
-            record.versions().iter().map(value).sum::<usize>() + record.superseded().bytes()
-        }
-        Message::Forward { request, .. } => request.bytes(),
-        Message::Sync { ask, .. } => ask.bytes(),
-        Message::Synced { answer, .. } => answer.bytes(),
-        Message::Paxos { ask, .. } => ask.bytes(),
-        Message::Voted { vote, .. } => vote.bytes(),
-        Message::Forwarded { reply: Err(OpError::ConditionFailed { current: Some(current) }), .. } => value(current),
-        Message::Forwarded { reply: Ok(Answer::Found { versions, .. }), .. } => versions.iter().map(value).sum(),
-        Message::Forwarded { reply: Ok(Answer::Viewed { answer: Some(answer) }), .. } => answer.len(),
-        Message::Forwarded { reply: Ok(Answer::Listed { found, .. }), .. } => found.iter().map(Listed::bytes).sum(),
-        Message::Forwarded { reply: Ok(Answer::Polled(polled)), .. } => polled.changes.iter().map(Listed::bytes).sum(),
-        Message::Listed { outcome: PageOutcome::Page(page), .. } => page.bytes(),
-        Message::Dedup { .. }
-        | Message::Written { .. }
-        | Message::Read { .. }
-        | Message::Found { .. }
-        | Message::List { .. }
-        | Message::Listed { .. }
-        | Message::Forwarded { .. } => 0,
-    }
-}
-
-/// Connects to the peer and reconnects after each failure, with exponential backoff.
-async fn stay_connected(
-    peer: NodeId,
-    address: String,
-    parts: LinkParts,
-    queue: mpsc::UnboundedReceiver<QueuedMessage>,
-    load: Arc<OutboxSize>,
-) {
-    let queue = Arc::new(tokio::sync::Mutex::new(queue));
-    let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
-    // The shortest pause is only for a connection that has lasted.
-    backoff.next_pause();
-    let mut failure_logged = None::<Instant>;
-    loop {
-        let began = Instant::now();
-        let channel = match PeerChannel::new(&address, parts.trust.clone()) {
-            Ok(channel) => channel,
-            Err(error) => {
-                return tracing::error!(%peer, address, %error, "can't connect to a member: its peer address is invalid");
+        for queued in self.buffered.drain(..) {
+            if queued.bytes >= LARGE_BYTES && self.sender.accepts_bulk.load(Ordering::Relaxed) {
+                self.sender.bulk.push(queued);
+                self.sender.needs_bulk.notify_one();
+            } else {
+                self.sender.main.push(queued);
             }
+        }
+    }
+}
+
+impl Queue {
+    fn new() -> Self {
+        let (input, output) = mpsc::unbounded_channel();
+        Self { input, output: Arc::new(output.into()) }
+    }
+
+    fn push(&self, queued: QueuedMessage) {
+        self.input.send(queued).expect("the queue owns its receiver");
+    }
+
+    /// Discards the messages that were queued for the previous connection. After a reconnect, both nodes resend all
+    /// requests that are still unanswered.
+    async fn restart(&self, size: &OutboxSize) -> QueueOutput {
+        let mut output = Arc::clone(&self.output).lock_owned().await;
+        while let Ok(queued) = output.try_recv() {
+            size.subtract(queued.bytes);
+        }
+        output
+    }
+}
+
+impl Sender {
+    /// Connects to the peer and reconnects after each failure, with exponential backoff.
+    async fn stay_connected(self: Arc<Self>) {
+        let Self { peer, address, parts, .. } = &*self;
+        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
+        // The shortest pause is only for a connection that has lasted.
+        backoff.next_pause();
+        let mut failure_logged = None::<Instant>;
+        loop {
+            let began = Instant::now();
+            let channel = match PeerChannel::new(address, parts.trust.clone()) {
+                Ok(channel) => channel,
+                Err(error) => {
+                    tracing::error!(%peer, address, %error, "can't connect to a member: its peer address is invalid");
+                    return;
+                }
+            };
+            match channel.authenticate().await {
+                Ok(()) => {
+                    failure_logged = None;
+                    if let Err(status) = self.serve(channel).await {
+                        tracing::debug!(%peer, %status, "the connection to another node ended");
+                    }
+                }
+                Err(status) if failure_logged.is_none_or(|at| at.elapsed() >= FAILURE_LOG_PERIOD) => {
+                    failure_logged = Some(began);
+                    tracing::info!(%peer, address, "can't connect to another node: {}", reason(&status));
+                }
+                Err(status) => tracing::debug!(%peer, address, %status, "can't connect to another node"),
+            }
+            if began.elapsed() > RETRY_MAX {
+                backoff.reset();
+            }
+            sleep(backoff.next_pause()).await;
+        }
+    }
+
+    /// Sends frames until one of the streams breaks.
+    async fn serve(self: &Arc<Self>, mut channel: PeerChannel) -> Result<(), Status> {
+        let peer = self.peer;
+        let main = self.main.restart(&self.size).await;
+        let bulk = self.bulk.restart(&self.size).await;
+        let request = channel.signed(Arc::clone(self).frames(main, StreamKind::Main));
+        let mut response = channel.client.stream(request).await?;
+        let accepts_bulk = response.metadata().contains_key(BULK_HEADER);
+        self.accepts_bulk.store(accepts_bulk, Ordering::Relaxed);
+        tracing::info!(%peer, "connected to another node");
+        if self.parts.events.send(Event::Link { peer, up: true }).await.is_err() {
+            return Ok(());
+        }
+        let ended = tokio::select! {
+            ended = response.get_mut().message() => ended.map(drop),
+            ended = self.serve_bulk(bulk), if accepts_bulk => ended,
         };
-        // Make a small unary call first, to get the peer's authentication challenge. A peer sends the challenge by
-        // rejecting a call, and a rejected streaming call can't be retried.
-        let status = ControlRequest { kind: Kind::Status as u32, ..ControlRequest::default() };
-        match channel.call(status, |mut client, request| async move { client.control(request).await }).await {
-            Ok(_) => {
-                failure_logged = None;
-                if let Err(status) = serve(peer, channel, &parts, &queue, &load).await {
-                    tracing::debug!(%peer, %status, "the connection to another node ended");
+        self.accepts_bulk.store(false, Ordering::Relaxed);
+        tracing::info!(%peer, "lost the connection to another node");
+        drop(self.parts.events.send(Event::Link { peer, up: false }).await);
+        ended
+    }
+
+    /// Opens the bulk stream for the first large message, and sends frames until that stream breaks.
+    async fn serve_bulk(self: &Arc<Self>, mut queue: QueueOutput) -> Result<(), Status> {
+        while queue.is_empty() {
+            self.needs_bulk.notified().await;
+        }
+        let mut channel = self.connect_bulk(&mut queue).await;
+        let mut request = channel.signed(Arc::clone(self).frames(queue, StreamKind::Bulk));
+        request.metadata_mut().insert(BULK_HEADER, 1.into());
+        let mut response = channel.client.stream(request).await?;
+        response.get_mut().message().await.map(drop)
+    }
+
+    /// Makes the connection for the bulk stream. From the first failure until then, large messages use the main stream.
+    /// So a link keeps working while the peer accepts no new connection.
+    async fn connect_bulk(&self, queue: &mut QueueOutput) -> PeerChannel {
+        let Self { peer, address, parts, .. } = self;
+        let connect = || PeerChannel::connect_bulk(address, parts.trust.clone());
+        match connect().await {
+            Ok(channel) => return channel,
+            Err(why) => {
+                tracing::info!(%peer, address, "can't connect for large messages, so they delay small ones: {why}");
+            }
+        }
+        let mut retries = std::pin::pin!(async {
+            loop {
+                sleep(RETRY_MAX).await;
+                if let Ok(channel) = connect().await {
+                    return channel;
                 }
             }
-            Err(status) if failure_logged.is_none_or(|at| at.elapsed() >= FAILURE_LOG_PERIOD) => {
-                failure_logged = Some(began);
-                tracing::info!(%peer, address, "can't connect to another node: {}", reason(&status));
-            }
-            Err(status) => tracing::debug!(%peer, address, %status, "can't connect to another node"),
-        }
-        if began.elapsed() > RETRY_MAX {
-            backoff.reset();
-        }
-        sleep(backoff.next_pause()).await;
-    }
-}
-
-/// Sends frames over one connection until it breaks.
-async fn serve(
-    peer: NodeId,
-    mut channel: PeerChannel,
-    parts: &LinkParts,
-    queue: &Arc<tokio::sync::Mutex<mpsc::UnboundedReceiver<QueuedMessage>>>,
-    load: &Arc<OutboxSize>,
-) -> Result<(), tonic::Status> {
-    let mut queue = Arc::clone(queue).lock_owned().await;
-    // Discard the messages that were queued for the previous connection. After the reconnect, this node resends all
-    // requests that are still unanswered.
-    while let Ok((message, _)) = queue.try_recv() {
-        load.subtract(&message);
-    }
-    let frames = frames(queue, Arc::clone(load), parts.clone());
-    let request = channel.signed(frames);
-    let mut inbound = channel.client.stream(request).await?.into_inner();
-    tracing::info!(%peer, "connected to another node");
-    if parts.events.send(Event::Link { peer, up: true }).await.is_err() {
-        return Ok(());
-    }
-    let ended = inbound.message().await;
-    tracing::info!(%peer, "lost the connection to another node");
-    drop(parts.events.send(Event::Link { peer, up: false }).await);
-    ended.map(drop)
-}
-
-/// Batches the queued messages into frames. Yields an empty frame as a heartbeat while the queue is empty.
-fn frames(
-    mut queue: tokio::sync::OwnedMutexGuard<mpsc::UnboundedReceiver<QueuedMessage>>,
-    load: Arc<OutboxSize>,
-    LinkParts { metrics, clock, trust, .. }: LinkParts,
-) -> impl Stream<Item = Frame> + Send + 'static {
-    let mut idle: Interval = interval(IDLE_PERIOD);
-    idle.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    stream::poll_fn(move |cx| {
-        let mut messages: Vec<PeerMessage> = Vec::with_capacity(queue.len().min(FRAME_MESSAGES_MAX));
-        let mut bytes = 0;
-        let mut traces = Vec::new();
-        while messages.len() < FRAME_MESSAGES_MAX && bytes < FRAME_BYTES {
-            match queue.poll_recv(cx) {
-                Poll::Ready(Some((message, trace))) => {
-                    traces.extend(trace.map(|span| TracedMessage { tag: message.tag().0, traceparent: span.header() }));
-                    load.subtract(&message);
-                    bytes += message_bytes(&message);
-                    messages.push(convert::to_wire(message));
-                }
-                Poll::Ready(None) => return Poll::Ready(None),
-                Poll::Pending => break,
+        });
+        loop {
+            tokio::select! {
+                channel = &mut retries => return channel,
+                Some(queued) = queue.recv() => self.main.push(queued),
             }
         }
-        if messages.is_empty() && idle.poll_tick(cx).is_pending() {
-            return Poll::Pending;
-        }
-        metrics.peer_sent(messages.len() as u64);
-        Poll::Ready(Some(Frame { traces, disk_mark: trust.marks.synced(), ..clocks::to_wire(clock.frame(), messages) }))
-    })
+    }
+
+    /// Batches the queued messages into frames. The main stream yields heartbeats while its queue is empty.
+    fn frames(self: Arc<Self>, mut queue: QueueOutput, kind: StreamKind) -> impl Stream<Item = Frame> + Send + 'static {
+        let mut idle = interval(IDLE_PERIOD);
+        idle.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        stream::poll_fn(move |cx| {
+            let mut messages: Vec<PeerMessage> = Vec::with_capacity(queue.len().min(FRAME_MESSAGES_MAX));
+            let mut frame_bytes = 0;
+            let mut traces = Vec::new();
+            while messages.len() < FRAME_MESSAGES_MAX && frame_bytes < FRAME_BYTES {
+                let Poll::Ready(Some(QueuedMessage { message, bytes, trace })) = queue.poll_recv(cx) else { break };
+                traces.extend(trace.map(|span| TracedMessage { tag: message.tag().0, traceparent: span.header() }));
+                self.size.subtract(bytes);
+                frame_bytes += bytes;
+                messages.push(convert::to_wire(message));
+            }
+            if messages.is_empty() && (kind == StreamKind::Bulk || idle.poll_tick(cx).is_pending()) {
+                return Poll::Pending;
+            }
+            self.parts.metrics.peer_sent(messages.len() as u64);
+            // The timing is read before the wall clock, so that a pause between the two counts as delay.
+            let timing = Some(self.timing(kind));
+            let frame = clocks::to_wire(self.parts.clock.frame(), messages);
+            Poll::Ready(Some(Frame { traces, timing, disk_mark: self.parts.trust.marks.synced(), ..frame }))
+        })
+    }
+
+    /// The timing of a frame that leaves now.
+    fn timing(&self, kind: StreamKind) -> FrameTiming {
+        let now_us = self.parts.clock.mono_us();
+        let echo_us = match kind {
+            StreamKind::Main => self.echo.lock().take(now_us),
+            StreamKind::Bulk => self.echo.lock().of_latest(now_us),
+        };
+        timing::to_wire(now_us, echo_us, *self.report.lock())
+    }
 }
 
 #[cfg(test)]
@@ -336,6 +400,7 @@ mod tests {
             level: u32::MAX,
             traces: Vec::new(),
             disk_mark: u64::MAX,
+            timing: Some(timing::to_wire(u64::MAX, Some(u64::MAX), SpeedReport::default())),
         }
         .encoded_len();
         assert!(bytes < FRAME_BYTES_LIMIT, "{bytes}");

@@ -2,12 +2,12 @@
 //! control calls, such as votes and join requests, to the Raft layer.
 
 use super::trust::challenge_of;
-use super::{FRAME_BYTES_LIMIT, Trust, clocks, convert};
+use super::{BULK_HEADER, FRAME_BYTES_LIMIT, Trust, clocks, convert, timing};
 use crate::cluster::marks::Marks;
 use crate::net::{BufferBudget, CallLimits, PortOptions, Stopping, serve_routes};
 use crate::observe::metrics::{Metrics, Surface};
 use crate::observe::trace::Parent;
-use crate::runtime::event::Event;
+use crate::runtime::event::{Event, PeerFrame};
 use crate::security::Connection;
 use crate::service::handle::Handle;
 use crate::service::status;
@@ -132,6 +132,7 @@ impl Peer for PeerService {
                 marks.observe(&state.load(), from, DiskMark { boot_id, batches });
             }
         };
+        let is_bulk = request.metadata().contains_key(BULK_HEADER);
         let mut frames = request.into_inner();
         let mut runs = self.runs.clone();
         // The response stream carries no data. This node ends it to tell the peer that it has stopped reading the
@@ -141,7 +142,7 @@ impl Peer for PeerService {
                 // Do not read the peer's frames until the event loop runs. Otherwise the frames would pile up on this
                 // node.
                 let runs = runs.wait_for(|runs| *runs).await.is_ok();
-                if runs { receive_frames(from, &mut frames, observe, &metrics, &events).await } else { Ok(()) }
+                if runs { receive_frames(from, is_bulk, &mut frames, observe, &metrics, &events).await } else { Ok(()) }
             };
             let taken = tokio::select! {
                 () = stopping.wait() => Ok(()),
@@ -149,7 +150,9 @@ impl Peer for PeerService {
             };
             taken.err()
         });
-        Ok(Response::new(ended.filter_map(|end| async { end.map(Err) }).boxed()))
+        let mut response = Response::new(ended.filter_map(|end| async { end.map(Err) }).boxed());
+        response.metadata_mut().insert(BULK_HEADER, 1.into());
+        Ok(response)
     }
 
     async fn control(&self, request: Request<ControlRequest>) -> Result<Response<ControlResponse>, Status> {
@@ -186,17 +189,21 @@ impl Peer for PeerService {
 
 async fn receive_frames(
     from: NodeId,
+    is_bulk: bool,
     frames: &mut Streaming<Frame>,
     observe_mark: impl Fn(u64),
     metrics: &Metrics,
     events: &mpsc::Sender<Event>,
 ) -> Result<(), Status> {
-    if events.send(Event::Arrived { peer: from }).await.is_err() {
+    // A new bulk stream follows no loss. After a loss, the peer opens its main stream again.
+    if !is_bulk && events.send(Event::Arrived { peer: from }).await.is_err() {
         return Ok(());
     }
     while let Some(frame) = frames.message().await? {
         observe_mark(frame.disk_mark);
         let clock = clocks::from_wire(&frame);
+        let timing = timing::from_wire(&frame, is_bulk);
+        let sent_us = frame.timing.filter(|_| !is_bulk).map(|timing| timing.sent_us);
         let level = frame.level;
         let messages = frame.messages;
         metrics.peer_received(messages.len() as u64);
@@ -211,8 +218,8 @@ async fn receive_frames(
             }
         }
         let traces = frame.traces.iter().filter_map(|one| Some((Tag(one.tag), Parent::parse(&one.traceparent)?)));
-        let frame = Event::Frame { from, clock, level, messages: good, traces: traces.collect() };
-        if events.send(frame).await.is_err() {
+        let frame = PeerFrame { from, clock, timing, sent_us, level, messages: good, traces: traces.collect() };
+        if events.send(Event::Frame(frame)).await.is_err() {
             break;
         }
     }

@@ -21,9 +21,11 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tonic::Code;
 
-/// The timeout for fetching one piece of a plugin component.
-const PIECE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout for fetching another node's diagnostic report.
+/// The timeout for fetching one piece of a plugin component. At a round trip of 500 ms, the handshakes and TCP's slow
+/// start take 5 seconds. Pings detect a dead peer sooner than this.
+const PIECE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The timeout for fetching another node's diagnostic report. A new connection has as long again for its handshakes and
+/// its challenge.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of cached gRPC channels, one per peer address. The limit is far above the size of any cluster.
 const CHANNELS_MAX: usize = 1_024;
@@ -125,8 +127,8 @@ impl Reports for PeerWire {
     fn report<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<NodeReport, String>> {
         Box::pin(async move {
             let channel = self.channel(address).map_err(|error| error.to_string())?;
-            let answer =
-                channel.call(DiagnoseRequest {}, |mut client, request| async move { client.report(request).await });
+            let answer = channel
+                .call(DiagnoseRequest {}, |mut client, request| async move { in_time(client.report(request)).await });
             await_report(answer, "it runs an older release; ask it with `mks status`").await
         })
     }
@@ -134,7 +136,8 @@ impl Reports for PeerWire {
     fn load<'a>(&'a self, address: &'a str, request: LoadReportRequest) -> BoxFuture<'a, Result<LoadReport, String>> {
         Box::pin(async move {
             let channel = self.channel(address).map_err(|error| error.to_string())?;
-            let answer = channel.call(request, |mut client, request| async move { client.load(request).await });
+            let answer =
+                channel.call(request, |mut client, request| async move { in_time(client.load(request)).await });
             await_report(answer, "it runs an older release, which keeps no history").await
         })
     }
@@ -147,16 +150,22 @@ impl Reports for PeerWire {
         Box::pin(async move {
             let channel = self.channel(address).map_err(|error| error.to_string())?;
             let request = PluginLogRequest { hash: plugin.0.to_vec().into() };
-            let answer = channel.call(request, |mut client, request| async move { client.plugin_log(request).await });
+            let answer =
+                channel.call(request, |mut client, request| async move { in_time(client.plugin_log(request)).await });
             await_report(answer, "it runs an older release").await
         })
     }
 }
 
+/// Limits one attempt to fetch a report to [`REPORT_TIMEOUT`].
+async fn in_time<R>(attempt: impl Future<Output = Result<R, tonic::Status>>) -> Result<R, tonic::Status> {
+    let answer = tokio::time::timeout(REPORT_TIMEOUT, attempt).await;
+    answer.map_err(|_| tonic::Status::deadline_exceeded("it did not answer in time"))?
+}
+
 /// Waits for another node's report. On failure, returns the reason: `unknown` if the node lacks the call.
 async fn await_report<R>(answer: impl Future<Output = Result<R, tonic::Status>>, unknown: &str) -> Result<R, String> {
-    let answer = tokio::time::timeout(REPORT_TIMEOUT, answer).await;
-    answer.map_err(|_| "it did not answer in time".to_owned())?.map_err(|status| match status.code() {
+    answer.await.map_err(|status| match status.code() {
         Code::Unimplemented => unknown.to_owned(),
         _ => reason(&status),
     })
