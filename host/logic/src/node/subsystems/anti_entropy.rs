@@ -3,6 +3,8 @@
 //! [`crate::replica::sync`] has the protocol of one comparison. This module schedules comparisons, limits their number
 //! and bandwidth, and connects them to peers and the disk.
 
+mod window;
+mod slots;
 mod demands;
 mod disputes;
 mod missing;
@@ -39,6 +41,7 @@ use demands::Demands;
 use disputes::Disputes;
 use missing::MissedWrites;
 use serve::ServedRequest;
+use window::Window;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Maximum number of retries of an on-demand anti-entropy comparison. A comparison is retried after a transient
@@ -87,6 +90,10 @@ struct Comparison {
     waits: WaitingFor,
     /// When the anti-entropy comparison times out if the disk or the other owner has not responded.
     deadline: MonoUs,
+    /// When the comparison got its latest answer, or began.
+    answered_us: MonoUs,
+    /// Whether the other owner's answer is so late that the owner may hang.
+    is_late: bool,
 }
 
 /// The remaining work of comparing one partition with a peer. Anti-entropy compares up to three groups of records in
@@ -144,6 +151,7 @@ pub(crate) struct AntiEntropy {
     running: BTreeMap<Tag, Comparison>,
     served: BTreeMap<Tag, ServedRequest>,
     budget: Budget,
+    window: Window,
     /// When each partition last received a client write.
     last_write: BTreeMap<PartitionId, MonoUs>,
     stats: SyncStats,
@@ -209,13 +217,8 @@ fn lacks_plugin(keyspace: &Keyspace, resolve: &dyn Resolve) -> bool {
 }
 
 impl FullComparisons for AntiEntropy {
-    /// Whether a partition move or tombstone GC may start another anti-entropy comparison. They must leave one of the
-    /// `sync_sessions_max` sessions free for ordinary anti-entropy, unless that limit is 1.
     fn has_capacity(&self, view: &NodeView) -> bool {
-        let running = &self.running;
-        let max = view.limits.sync_sessions_max;
-        let with_purpose = running.values().filter(|running| running.purpose.is_some()).count();
-        running.len() < max && with_purpose < max.saturating_sub(1).max(1)
+        self.slots(view).has_free_for_full()
     }
 
     fn start_full(
@@ -233,7 +236,7 @@ impl FullComparisons for AntiEntropy {
             SyncPurpose::HandOver(copies) => (Some(copies), Some(Epoch(0)), Epoch(0)),
             SyncPurpose::Gc(closed) => (shared, comparable, closed),
         };
-        let may = copies_min.zip(purged).filter(|_| !self.is_running(pair) && self.has_capacity(cx.view));
+        let may = copies_min.zip(purged).filter(|_| !self.is_running(pair) && self.slots(cx.view).admits_full(pair.1));
         let Some((copies_min, purged)) = may else { return false };
         let epoch = cx.view.state.epoch;
         let age = Age::Any;
@@ -253,6 +256,7 @@ impl Subsystem for AntiEntropy {
 
     /// Runs all anti-entropy tasks that are due.
     fn tick(&mut self, cx: &mut NodeContext<'_>, neighbors: &mut Self::Neighbors<'_>) {
+        self.window.close_if_idle(cx.now.mono_us);
         self.schedule_missed_writes(cx.view, neighbors, cx.now.mono_us);
         while let Some(task) = self.next_due(cx.view, neighbors.gc, cx.now.mono_us) {
             self.run_task(cx, neighbors, task);

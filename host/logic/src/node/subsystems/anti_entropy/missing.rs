@@ -71,15 +71,15 @@ impl AntiEntropy {
     }
 
     /// Returns the next comparison that repairs missed writes: its due time, its partition and the other owner. Skips
-    /// unreachable owners.
-    pub(super) fn next_missed_write(&self, view: &NodeView) -> Option<(MonoUs, Pair)> {
+    /// owners that are not available.
+    pub(super) fn next_missed_write(&self, is_available: impl Fn(NodeId) -> bool) -> Option<(MonoUs, Pair)> {
         let running = |pair: Pair| self.running.values().any(|running| running.pair == pair);
         let of = |(owner, due): (&NodeId, &BTreeSet<(MonoUs, PartitionId)>)| {
             let mut waits = due.iter().filter(|(at, _)| *at != IN_PROGRESS);
             let next = waits.find(|(_, partition)| !running((*partition, *owner)));
             next.map(|(at, partition)| (*at, (*partition, *owner)))
         };
-        self.missing.due.iter().filter(|(owner, _)| view.is_linked(**owner)).filter_map(of).min()
+        self.missing.due.iter().filter(|(owner, _)| is_available(**owner)).filter_map(of).min()
     }
 
     /// Handles the end of a comparison that was started to repair missed writes. A failed comparison is retried after a

@@ -9,10 +9,15 @@ use crate::node::subsystems::comparison::Pair;
 use crate::node::subsystems::tombstone_gc::TombstoneGc;
 use crate::protocol::message::Tag;
 
+/// An answer is late after this many microseconds.
+const LATE_US: u64 = 1_000_000;
+
 #[derive(Debug)]
 pub(super) enum Task {
     /// Send a request that the rate limit has delayed.
     SendRequest(Tag),
+    /// Note that the answer to a request is late.
+    MarkLate(Tag),
     /// Abort an anti-entropy comparison that has timed out.
     GiveUp(Tag),
     /// The task of running anti-entropy on a partition with a peer, after this node or the peer missed writes.
@@ -28,26 +33,31 @@ impl AntiEntropy {
     /// All pending anti-entropy tasks. Of those that are due, the first in the list runs first.
     pub(super) fn agenda(&self, view: &NodeView, gc: &TombstoneGc) -> impl Iterator<Item = Due<Task>> {
         let within_budget = self.budget.ready_at(view.limits.sync_bytes_per_second);
+        let late_before_deadline_us = (view.limits.sync_answer_ms * 1_000).saturating_sub(LATE_US);
         let running = self.running.iter().map(move |(tag, running)| match running.waits {
             WaitingFor::Budget(_) => Due { at: within_budget, task: Task::SendRequest(*tag) },
+            WaitingFor::Answer(_) if !running.is_late => {
+                Due { at: running.deadline.saturating_sub(late_before_deadline_us), task: Task::MarkLate(*tag) }
+            }
             WaitingFor::Disk(_) | WaitingFor::Answer(_) => Due { at: running.deadline, task: Task::GiveUp(*tag) },
         });
         running.chain(self.next_comparisons(view, gc).into_iter().flatten())
     }
 
-    /// Returns the scheduled tasks that each start an anti-entropy comparison. Returns `None` if `sync_sessions_max`
-    /// comparisons are already running.
+    /// Returns the scheduled tasks that each start an anti-entropy comparison. Returns `None` if no slot is free.
     fn next_comparisons(&self, view: &NodeView, gc: &TombstoneGc) -> Option<impl Iterator<Item = Due<Task>>> {
-        if self.running.len() >= view.limits.sync_sessions_max {
+        let slots = self.slots(view);
+        if !slots.admits_any() {
             return None;
         }
-        let missing = self.next_missed_write(view).map(|(at, pair)| Due { at, task: Task::CompareMissing(pair) });
-        let demands = self.demands.ready(|pair| self.is_ready(view, gc, pair));
-        let demanded = demands.map(|(index, at)| Due { at, task: Task::CompareDemanded(index) });
-        let periodic = self.due.first().map(|(at, pair)| {
+        let missing = self.next_missed_write(|owner| view.is_linked(owner) && slots.admits(owner));
+        let missing = missing.map(|(at, pair)| Due { at, task: Task::CompareMissing(pair) });
+        let periodic = self.due.iter().find(|(_, pair)| slots.admits(pair.1)).map(|(at, pair)| {
             let task = Task::ComparePeriodic { due: *at, pair: *pair };
             Due { at: *at, task }
         });
+        let demands = self.demands.ready(move |pair| slots.admits(pair.1) && self.is_ready(view, gc, pair));
+        let demanded = demands.map(|(index, at)| Due { at, task: Task::CompareDemanded(index) });
         Some(missing.into_iter().chain(demanded).chain(periodic))
     }
 
@@ -63,6 +73,9 @@ impl AntiEntropy {
                 if let Some(WaitingFor::Budget(ask)) = waits {
                     self.send_request(cx, tag, ask);
                 }
+            }
+            Task::MarkLate(tag) => {
+                self.running.entry(tag).and_modify(|running| running.is_late = true);
             }
             Task::GiveUp(tag) => self.fail(cx, neighbors, tag),
             Task::CompareMissing(pair) => {

@@ -1,5 +1,6 @@
 //! Runs the comparisons that this node initiates: connects each session to the other owner and to the disk.
 
+use super::window::{Exchange, long_round_trip_us};
 use super::{AntiEntropy, Comparison, RemainingWork, SyncNeighbors, WaitingFor, lacks_plugin};
 use crate::index::digest::{Age, Range};
 use crate::model::id::{Epoch, NodeId};
@@ -69,10 +70,18 @@ impl AntiEntropy {
         let bits = cx.view.state.partition_bits;
         let (session, turn) = Session::new(range, plugins_hash, nonce, cx.view.limits.sync_steps_max, bits);
         let session = if matches!(purpose, Some(SyncPurpose::HandOver(_))) { session.push_only() } else { session };
-        let deadline = cx.now.mono_us + cx.view.limits.sync_answer_ms * 1_000;
-        let missed = 0;
-        let waits = WaitingFor::Disk(0);
-        self.running.insert(tag, Comparison { pair, remaining, purpose, session, missed, waits, deadline });
+        let comparison = Comparison {
+            pair,
+            remaining,
+            purpose,
+            session,
+            missed: 0,
+            waits: WaitingFor::Disk(0),
+            deadline: cx.now.mono_us + cx.view.limits.sync_answer_ms * 1_000,
+            answered_us: cx.now.mono_us,
+            is_late: false,
+        };
+        self.running.insert(tag, comparison);
         // Every session begins by reading the local digests.
         let SyncAction::Work(work) = turn else { return impossible() };
         Self::start_read(cx, tag, work);
@@ -136,6 +145,7 @@ impl AntiEntropy {
         tag: Tag,
         answer: SyncAnswer,
     ) {
+        let comparisons = self.running.len();
         let Some(running) = self.running.get_mut(&tag).filter(|running| running.pair.1 == from) else {
             return;
         };
@@ -147,6 +157,16 @@ impl AntiEntropy {
         };
         let rate = cx.view.pace.rate(cx.view.limits.sync_bytes_per_second, cx.view.limits.background_percent_min);
         self.budget.spend(cx.now.mono_us, answer.bytes(), rate);
+        let took_us = cx.now.mono_us.saturating_sub(running.answered_us);
+        running.answered_us = cx.now.mono_us;
+        running.is_late = false;
+        // Other answers are refusals, or announce records whose size is not known yet.
+        if matches!(answer, SyncAnswer::Same | SyncAnswer::Records { .. })
+            && let Some(round_trip_us) = long_round_trip_us(cx.view, from)
+        {
+            let exchange = Exchange { round_trip_us, took_us, bytes: ask.bytes() + answer.bytes() };
+            self.window.observe(cx.now.mono_us, &cx.view.limits, comparisons, exchange);
+        }
         let turn = running.session.answered(&ask, answer);
         self.retag(cx, neighbors, tag, turn);
     }

@@ -112,23 +112,23 @@ impl Moves {
     ) {
         let now = cx.now.mono_us;
         let way = if purpose == SyncPurpose::Fetch { MoveDirection::In } else { MoveDirection::Out };
-        let there = nodes.iter().copied().find(|node| cx.view.is_linked(*node));
-        let Some(node) = there else {
+        if !nodes.iter().any(|node| cx.view.is_linked(*node)) {
             let error = nodes.first().map(|node| MoveError::Unreachable(*node));
             self.postpone(cx.view, now, partition, way, error);
             return;
-        };
-        self.set_phase(way, partition, Phase::Comparing(node));
+        }
         if let Some(progress) = self.progress(way, partition) {
             // This node has found a reachable owner, so clear any `Unreachable` error from the move's status.
             progress.error = progress.error.filter(|error| !matches!(error, MoveError::Unreachable(_)));
         }
-        if !neighbors.start_comparison(cx, (partition, node), purpose) {
-            // The partition's transfer can't start yet, so retry later. For example, anti-entropy may be comparing this
-            // partition with the same owner.
-            self.set_phase(way, partition, Phase::Waiting);
-            self.postpone(cx.view, now, partition, way, None);
+        for node in nodes {
+            if cx.view.is_linked(node) && neighbors.start_comparison(cx, (partition, node), purpose) {
+                return self.set_phase(way, partition, Phase::Comparing(node));
+            }
         }
+        // The partition's transfer can't start yet, so retry later. For example, anti-entropy may be comparing this
+        // partition with the same owner.
+        self.postpone(cx.view, now, partition, way, None);
     }
 
     /// Handles the end of an anti-entropy comparison that transferred the records of a moving partition. `end` is
