@@ -111,10 +111,17 @@ impl Unread {
         }
     }
 
-    /// Reserves memory to prefetch a page of scan or watch results. Returns `None` if the reservation would fill more
+    /// Reserves memory to prefetch a page of watch results. Returns `None` if the reservation would fill more
     /// than half of the memory pool.
     pub(crate) fn reserve_spare_page(self: &Arc<Self>) -> Option<Reservation> {
         self.try_reserve(self.budget.bytes_max / 2)
+    }
+
+    /// Reserves `bytes` for a page that a scan reads ahead. Returns `None` if that would fill more than `1 / PARTS` of
+    /// the memory pool.
+    pub(crate) fn reserve_read_ahead(self: &Arc<Self>, bytes: usize) -> Option<Reservation> {
+        let fits = self.used(Pool::Streams).1 + bytes <= self.budget.bytes_max / PARTS;
+        fits.then(|| Reservation::new(Arc::clone(self), Pool::Streams, bytes))
     }
 
     /// Records that the HTTP library has taken a chunk of a response. The chunk counts as unwritten until the returned

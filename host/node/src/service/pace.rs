@@ -10,6 +10,8 @@ use tokio::time::{Instant, sleep_until};
 
 /// The burst allowance of the read rate limiter. A scan may run ahead of its rate by this much time without pausing.
 const BURST: Duration = Duration::from_millis(100);
+/// Pages that are read ahead get at most this fraction of each of the node's limits on operations.
+const READ_AHEAD_DIVISOR: usize = 4;
 
 /// The limits that all scans and watches of a node share.
 #[derive(Debug)]
@@ -17,6 +19,7 @@ pub struct StreamLimits {
     slots: Slots,
     slots_max: usize,
     watched: Slots,
+    read_ahead: Slots,
     throttle: Throttle,
 }
 
@@ -57,7 +60,9 @@ impl StreamLimits {
         let rate = Some(limits.scan_bytes_per_second).filter(|rate| *rate > 0);
         let slots = Slots::new(limits.scans_max);
         let watched = Slots::new(limits.watched_partitions_max);
-        Arc::new(Self { slots, slots_max: limits.scans_max, watched, throttle: Throttle::new(rate) })
+        let pages = limits.operations_bytes_max / limits.page_bytes_max.max(1);
+        let read_ahead = Slots::new(pages.min(limits.operations_max).min(limits.disk_jobs_max) / READ_AHEAD_DIVISOR);
+        Arc::new(Self { slots, slots_max: limits.scans_max, watched, read_ahead, throttle: Throttle::new(rate) })
     }
 
     /// Reserves one of the node's slots for concurrent scans.
@@ -72,6 +77,11 @@ impl StreamLimits {
     #[must_use]
     pub fn watch(&self, partitions: u32) -> Option<Slot> {
         self.watched.take(partitions)
+    }
+
+    /// Admits the early read of one page. `None` if the node's scans read enough pages ahead already.
+    pub(crate) fn read_ahead(&self) -> Option<Slot> {
+        self.read_ahead.take(1)
     }
 
     /// The read rate limiter that is shared by all scans, and by all watches that reread their keys to catch up.

@@ -1,5 +1,7 @@
 //! Tests of range reads, scans, watches and session tokens, over gRPC and HTTP.
 
+mod read_ahead;
+
 use super::fake::{CARTS, FakeNode};
 use super::http::{ask, ask_with};
 use mks_logic::model::limits::Limits;

@@ -1,10 +1,11 @@
 //! Serves the scan of a keyspace page by page, throttled so that it does not starve other clients.
 //!
-//! The node holds only one or two pages of a scan in memory, whatever the size of the keyspace. It retries a page while
+//! The node holds only a few megabytes of a scan in memory, whatever the size of the keyspace. It retries a page while
 //! owners are unreachable or partitions are moving. If a page fails for too long, the scan ends. The client can then
 //! continue from the last token.
 
 use super::delivery::{ResponseStream, RetryLimit, StreamClient, call_with_retries, deliver, read_into};
+use super::read_ahead::{Page, ReadAhead};
 use crate::format::fault::{Fault, Reason};
 use crate::format::token::TokenSigner;
 use crate::net::{Reservation, Unread};
@@ -13,7 +14,6 @@ use crate::service::pace::Throttle;
 use bytes::Bytes;
 use futures_util::stream::try_unfold;
 use mks_logic::model::id::{KeyspaceId, PartitionId};
-use mks_logic::protocol::answer::Answer;
 use mks_logic::protocol::operation::{Operation, OperationKind};
 use mks_logic::protocol::page::{Listed, Show, Span};
 use mks_logic::protocol::request::Request;
@@ -105,7 +105,8 @@ pub(crate) fn start(
     })?;
     let StreamClient { caller, unread, stopping } = reader;
     let keyspace = plan.keyspace;
-    let scan = Scan { handle: handle.clone(), throttle: Throttle::new(plan.bytes_per_second), plan, unread };
+    let ahead = ReadAhead::new(handle, Arc::clone(&unread), plan.partitions.end, plan.bytes_per_second);
+    let scan = Scan { handle: handle.clone(), throttle: Throttle::new(plan.bytes_per_second), plan, unread, ahead };
     let chunks = try_unfold(Some(scan), |scan| async {
         let Some(mut scan) = scan else { return Ok(None) };
         let chunk = scan.next().await?;
@@ -121,6 +122,7 @@ struct Scan {
     plan: ScanPlan,
     throttle: Throttle,
     unread: Arc<Unread>,
+    ahead: ReadAhead,
 }
 
 impl Scan {
@@ -143,13 +145,12 @@ impl Scan {
         let mut bytes = 0;
         let signer = self.handle.signer(&self.plan.request);
         loop {
-            let answer = self.page(CHUNK_KEYS - chunk.found.len()).await?;
-            let Answer::Listed { mut found, mut count, mut rest, read_bytes } = answer else {
-                return Err(Fault::wrong_answer());
-            };
+            let mut page = self.page(CHUNK_KEYS - chunk.found.len()).await?;
             if let Some(filter) = &self.plan.filter {
-                count = filter.apply(&mut found, &mut rest, self.plan.limit);
+                page.count = filter.apply(&mut page.found, &mut page.rest, self.plan.limit);
             }
+            self.ahead.note(&page);
+            let Page { found, count, rest, read_bytes } = page;
             self.handle.scans.throttle().read(read_bytes).await;
             self.throttle.read(read_bytes).await;
             bytes += found.iter().map(Listed::bytes).sum::<usize>();
@@ -181,13 +182,18 @@ impl Scan {
         }
     }
 
-    async fn page(&mut self, keys_max: usize) -> Result<Answer, Fault> {
-        if let Operation::List(listing) = &mut self.plan.request.operation {
-            // Most keys may fail a filter, so the scan's limit must not shrink the pages.
-            let wanted = if self.plan.filter.is_some() { u64::MAX } else { self.plan.limit };
-            listing.limit = wanted.min(keys_max as u64).max(1) as u32;
-        }
+    async fn page(&mut self, keys_max: usize) -> Result<Page, Fault> {
         let deadline = self.plan.request.deadline_ms.map(|ms| Instant::now() + Duration::from_millis(ms));
-        call_with_retries(&self.handle, &self.plan.request, deadline.map_or(RETRY_LIMIT, RetryLimit::Until)).await
+        // Most keys may fail a filter, so the scan's limit must not shrink the pages.
+        let wanted = if self.plan.filter.is_some() { u64::MAX } else { self.plan.limit };
+        let limit = |keys_max: usize| wanted.min(keys_max as u64).max(1) as u32;
+        self.ahead.fill(&self.plan.request, limit(CHUNK_KEYS), self.plan.limit);
+        let Operation::List(listing) = &mut self.plan.request.operation else { return Err(Fault::wrong_answer()) };
+        listing.limit = limit(keys_max);
+        if let Some(page) = self.ahead.take(listing).await {
+            return Ok(page);
+        }
+        let retries = deadline.map_or(RETRY_LIMIT, RetryLimit::Until);
+        Page::of(call_with_retries(&self.handle, &self.plan.request, retries).await?)
     }
 }
