@@ -27,3 +27,6 @@ pub const METHOD_PATHS: &[&str] = include!(concat!(env!("OUT_DIR"), "/method_pat
 
 /// The session token that a client sends in `ReadOptions.session` to start a new read-your-writes session.
 pub const NEW_SESSION: &[u8] = &[1];
+
+/// The response header of a health check that has the node's round trip to its nearest peer, in microseconds.
+pub const PEER_DELAY_HEADER: &str = "mks-peer-delay-us";

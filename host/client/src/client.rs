@@ -4,16 +4,19 @@
 use crate::error::{Attempt, Change, Error, NO_LEADER, TIMEOUT_PREFIX, allows_failover, detail_of};
 use crate::fairness::UpdatePauses;
 use crate::transport::connect::{
-    ANSWER_BYTES_MAX, CachedConnection, NodeSearch, addresses, is_connection_lost, is_unsent, kv_client, root_cause,
+    ANSWER_BYTES_MAX, CachedConnection, NodeSearch, addresses, is_connection_lost, is_unsent, root_cause,
 };
 use crate::transport::credentials::{Channel, Credentials};
-use crate::transport::routes::{MemberLink, Routes};
+use crate::transport::hedge::Hedging;
+use crate::transport::link::Link;
+use crate::transport::routes::Routes;
+use crate::transport::seeds::Seeds;
+use crate::transport::sent_ids::SentIds;
 use bytes::Bytes;
 use mks_proto::NEW_SESSION;
 use mks_proto::v1::access_client::AccessClient;
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::backup_client::BackupClient;
-use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::{
     CreateKeyspaceRequest, ErrorDetail, KeyspaceDefinition, KeyspaceResponse, MemberStatus, MembersRequest,
     StatusRequest, StatusResponse,
@@ -57,6 +60,9 @@ pub struct Client {
     credentials: Arc<Credentials>,
     pub(crate) deadline_ms: Option<u64>,
     pub(crate) cached: Arc<CachedConnection>,
+    pub(crate) seeds: Arc<Seeds>,
+    pub(crate) hedging: Arc<Hedging>,
+    pub(crate) sent_ids: Arc<SentIds>,
     /// The keyspaces in which a write has returned no revision. A client without routes knows only by this set that a
     /// keyspace is not linearizable.
     pub(crate) plain_keyspaces: Arc<RwLock<HashSet<String>>>,
@@ -71,8 +77,8 @@ pub struct Client {
 
 impl Client {
     /// Creates a client of the nodes at these addresses, `HOST:PORT` each. The client connects on first use, and tries
-    /// the addresses in order. It stays with the node that answered last, until that node fails or the client is idle
-    /// for 5 s.
+    /// the addresses in order. Reads and writes go to the first node that is neither slow nor in another zone. Other
+    /// calls stay with the node that answered last, until that node fails or the client is idle for 5 s.
     ///
     /// # Errors
     /// When no address is given, or an address is invalid.
@@ -82,6 +88,9 @@ impl Client {
             credentials: Arc::default(),
             deadline_ms: None,
             cached: Arc::default(),
+            seeds: Arc::default(),
+            hedging: Arc::default(),
+            sent_ids: Arc::default(),
             plain_keyspaces: Arc::default(),
             update_pauses: Arc::default(),
             leases: watch::Sender::new(()),
@@ -94,7 +103,7 @@ impl Client {
     /// routes by the ring only after [`Self::discover`].
     #[must_use]
     pub fn with_credentials(self, credentials: Credentials) -> Self {
-        Self { credentials: Arc::new(credentials), cached: Arc::default(), routes: None, ..self }
+        Self { credentials: Arc::new(credentials), cached: Arc::default(), seeds: Arc::default(), routes: None, ..self }
     }
 
     /// The client's TLS settings and token.
@@ -178,22 +187,6 @@ impl Client {
         self.admin(Retry::Write, ask).await
     }
 
-    /// Sends any request to the service `Kv` of the first node that can serve it.
-    ///
-    /// # Errors
-    /// When a node rejects the request, or no node answers. For a change, check [`Error::may_have_happened`].
-    pub async fn kv<T, F>(
-        &self,
-        retry: Retry,
-        deadline: Option<Duration>,
-        ask: impl Fn(KvClient<Channel>) -> F,
-    ) -> Result<T, Error>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
-        self.dispatch(retry, Change::Data, deadline, &[], |_, channel| ask(kv_client(channel))).await
-    }
-
     /// Sends any request to the service `Admin` of the first node that can serve it.
     ///
     /// # Errors
@@ -248,14 +241,14 @@ impl Client {
         self.dispatch(retry, Change::Configuration, None, &[], |_, channel| ask(backup(channel))).await
     }
 
-    /// Sends a request with failover: to `owners` first, then to the node that answered last, then to all other
+    /// Sends a request with failover: to `links` first, then to the node that answered last, then to all other
     /// addresses. It asks each node once and never pauses, so callers decide whether to try again later.
     pub(crate) async fn dispatch<T, F>(
         &self,
         retry: Retry,
         change: Change,
         deadline: Option<Duration>,
-        owners: &[&MemberLink],
+        links: &[&Link],
         ask: impl Fn(&str, Channel) -> F,
     ) -> Result<T, Error>
     where
@@ -264,14 +257,17 @@ impl Client {
         let waited = timeout_of(deadline);
         let routes = self.routes();
         let cached = self.cached.get();
-        let owners = owners.iter().map(|owner| (owner.address.as_str(), &owner.channel));
-        let open = owners.chain(cached.as_ref().map(|(address, channel)| (address.as_str(), channel)));
+        let open = links.iter().map(|link| (link.address.as_str(), &link.channel));
+        let open = open.chain(cached.as_ref().map(|(address, channel)| (address.as_str(), channel)));
         let mut search = NodeSearch::new(routes.as_ref().map_or(&self.addresses, |routes| &routes.addresses), open);
         let mut ambiguous = None;
         while let Some((address, channel)) = search.next(&self.credentials).await {
             let status = match tokio::time::timeout(waited, ask(address, channel.clone())).await {
                 Ok(Ok(response)) => {
                     self.cached.set(address, channel);
+                    if change == Change::Configuration && retry != Retry::Read {
+                        self.seeds.note_change();
+                    }
                     return Ok(response.into_inner());
                 }
                 Ok(Err(status)) => Some(status),

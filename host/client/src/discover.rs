@@ -1,14 +1,18 @@
 //! Cluster discovery: polls the members and the ring, and keeps a connection to each member.
 
+use crate::choice::Needs;
 use crate::client::{Client, Retry};
 use crate::error::Error;
 use crate::transport::connect::connect;
+use crate::transport::link::Link;
 use crate::transport::pipeline::Pipeline;
-use crate::transport::routes::{KeyspaceKind, MemberLink, Placement, Routes};
+use crate::transport::routes::{KeyspaceKind, Placement, Routes};
 use futures_util::future::join_all;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{KeyspaceResponse, ListKeyspacesRequest, MemberStatus, RingRequest, StatusRequest};
-use std::collections::HashMap;
+use std::collections::HashSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -20,6 +24,8 @@ const REFRESH_PERIOD: Duration = Duration::from_secs(3);
 const REFRESH_GAP: Duration = Duration::from_millis(100);
 /// A member that takes longer to connect is left out until the next refresh.
 const LINK_TIMEOUT: Duration = Duration::from_secs(2);
+/// A refresh that takes longer starts again, because its node may have frozen.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Client {
     /// Connects to the cluster of these nodes, `HOST:PORT` each. The client sends requests to the owners of their keys,
@@ -39,8 +45,17 @@ impl Client {
     /// When no node answers or accepts the credentials, or the cluster is still forming.
     pub async fn discover(self) -> Result<Self, Error> {
         let mut client = self;
+        client.turn_to_fastest().await;
+        // The members get links of their own, so those of the seeds may close.
+        client.seeds = Arc::default();
         let discovery = Discovery { cluster: client.status().await?.cluster, seeds: client.clone() };
-        let (sender, receiver) = watch::channel(Arc::new(discovery.routes(&client, &Routes::default()).await?));
+        let Fetched { mut routes, members } = discovery.fetch(&client, &Routes::default()).await?;
+        for (node, link) in join_all(members.into_iter().map(|member| discovery.link(member))).await {
+            if let Some(link) = link {
+                routes.add(node, link);
+            }
+        }
+        let (sender, receiver) = watch::channel(Arc::new(routes));
         tokio::spawn(async move {
             tokio::select! {
                 () = sender.closed() => {}
@@ -50,6 +65,22 @@ impl Client {
         client.routes = Some(receiver);
         Ok(client)
     }
+
+    /// Makes the fastest node the one that gets the next call of the service `Admin`.
+    async fn turn_to_fastest(&self) {
+        let routes = self.routes();
+        if let Some(best) = self.choose(routes.as_deref(), Needs::default()).await.first() {
+            self.cached.set(&best.address, best.channel.clone());
+        }
+    }
+}
+
+/// The cluster as one node has described it.
+struct Fetched {
+    /// The routes, without any link.
+    routes: Routes,
+    /// The members that should have a link.
+    members: Vec<MemberStatus>,
 }
 
 struct Discovery {
@@ -61,21 +92,55 @@ struct Discovery {
 }
 
 impl Discovery {
+    /// Refreshes the routes, and connects to members meanwhile. So no refresh waits for a slow member.
     async fn follow(&self, sender: &watch::Sender<Arc<Routes>>) {
+        let mut refresh = pin!(self.refresh(sender));
+        let mut links = FuturesUnordered::new();
+        let mut connecting = HashSet::new();
         loop {
-            sleep(REFRESH_GAP).await;
-            let before = Arc::clone(&sender.borrow());
-            let mut client = self.seeds.clone();
-            let _ = timeout(REFRESH_PERIOD.saturating_sub(REFRESH_GAP), before.outdated.notified()).await;
-            // Use the discovered nodes too, because all seed nodes may have left the cluster.
-            client.routes = Some(watch::channel(Arc::clone(&before)).1);
-            if let Ok(routes) = self.routes(&client, &before).await {
-                sender.send_replace(Arc::new(routes));
+            tokio::select! {
+                unlinked = &mut refresh => {
+                    let new = unlinked.into_iter().filter(|member| connecting.insert(member.node));
+                    links.extend(new.map(|member| self.link(member)));
+                    refresh.set(self.refresh(sender));
+                }
+                Some((node, link)) = links.next() => {
+                    connecting.remove(&node);
+                    if let Some(link) = link {
+                        sender.send_modify(|routes| Arc::make_mut(routes).add(node, link));
+                    }
+                }
             }
         }
     }
 
-    async fn routes(&self, client: &Client, before: &Routes) -> Result<Routes, Error> {
+    /// Waits until a refresh is due, and publishes new routes. Returns the members that have no link.
+    async fn refresh(&self, sender: &watch::Sender<Arc<Routes>>) -> Vec<MemberStatus> {
+        let latest = || Arc::clone(&sender.borrow());
+        sleep(REFRESH_GAP).await;
+        let _ = timeout(REFRESH_PERIOD.saturating_sub(REFRESH_GAP), latest().outdated.notified()).await;
+        let mut client = self.seeds.clone();
+        // Use the discovered nodes too, because all seed nodes may have left the cluster.
+        client.routes = Some(watch::channel(latest()).1);
+        // The user's requests must not lead the refresh to a slow node.
+        client.cached = Arc::default();
+        client.turn_to_fastest().await;
+        let Ok(Ok(fetched)) = timeout(REFRESH_TIMEOUT, self.fetch(&client, &latest())).await else { return Vec::new() };
+        let Fetched { mut routes, members } = fetched;
+        let before = latest();
+        let mut unlinked = Vec::new();
+        for member in members {
+            match before.links.get(&member.node).filter(|link| link.address == member.client_address && link.is_open())
+            {
+                Some(link) => routes.add(member.node, link.clone()),
+                None => unlinked.push(member),
+            }
+        }
+        sender.send_replace(Arc::new(routes));
+        unlinked
+    }
+
+    async fn fetch(&self, client: &Client, before: &Routes) -> Result<Fetched, Error> {
         let list = |mut admin: AdminClient<_>| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await };
         let keyspaces = client.admin(Retry::Read, list).await?.keyspaces;
         let ring =
@@ -84,25 +149,19 @@ impl Discovery {
             } else {
                 client.admin(Retry::Read, |mut admin| async move { admin.ring(RingRequest::default()).await }).await?
             };
-        let members = client.members().await?;
+        let mut members = client.members().await?;
         // Skip members that gossip reports as down, unless the reporting node is itself in a minority partition.
         let is_majority = 2 * members.iter().filter(|member| member.alive).count() > members.len();
-        let usable = members.iter().filter(|member| member.alive || !is_majority);
-        let links = join_all(usable.map(|member| self.link(member, before))).await;
-        let links: HashMap<u64, MemberLink> = links.into_iter().flatten().collect();
-        let seeds = self.seeds.addresses();
-        let learned = links.values().map(|link| &link.address).filter(|address| !seeds.contains(address));
-        let addresses = seeds.iter().chain(learned).cloned().collect();
+        members.retain(|member| member.alive || !is_majority);
+        let addresses = self.seeds.addresses().to_vec();
         let keyspaces = keyspaces.into_iter().filter_map(placement).collect();
-        Ok(Routes { addresses, ring, keyspaces, links, outdated: Arc::clone(&before.outdated) })
+        let routes = Routes { addresses, ring, keyspaces, outdated: Arc::clone(&before.outdated), ..Routes::default() };
+        Ok(Fetched { routes, members })
     }
 
-    async fn link(&self, member: &MemberStatus, before: &Routes) -> Option<(u64, MemberLink)> {
-        let address = member.client_address.clone();
-        let is_usable = |link: &&MemberLink| link.address == address && link.pipeline.is_open();
-        if let Some(link) = before.links.get(&member.node).filter(is_usable) {
-            return Some((member.node, link.clone()));
-        }
+    /// Connects to a member. Returns its id, and its link if it has answered in time.
+    async fn link(&self, member: MemberStatus) -> (u64, Option<Link>) {
+        let address = member.client_address;
         let open = async {
             let channel = connect(&address, self.seeds.credentials()).await.ok()?;
             // Behind a tunnel or NAT, the advertised address may lead to a node of another cluster.
@@ -111,9 +170,9 @@ impl Discovery {
                 return None;
             }
             let pipeline = Pipeline::open(channel.clone()).await.ok()?;
-            Some((member.node, MemberLink { address, channel, pipeline }))
+            Some(Link::new(address, channel, Some(pipeline)))
         };
-        timeout(LINK_TIMEOUT, open).await.ok()?
+        (member.node, timeout(LINK_TIMEOUT, open).await.ok().flatten())
     }
 }
 

@@ -1,13 +1,16 @@
 //! Key-value reads and writes. Each is sent through the `Kv.Session` pipeline of an owner, or as a unary call.
 
+use crate::choice::{Needs, Plan};
 use crate::client::{Client, Retry};
 use crate::error::{Change, Error};
 use crate::message::request::Siblings;
 use crate::message::request_id::request_id;
 use crate::resend::has_unfinished_item;
+use crate::transport::connect::kv_client;
 use crate::transport::credentials::Channel;
-use crate::transport::operation::{fill_options, keys_of, mismatch, send, write_options};
-use crate::transport::routes::{KeyspaceKind, MemberLink};
+use crate::transport::link::{link_to, send_over};
+use crate::transport::operation::{fill_options, keys_of, mismatch, write_options};
+use crate::transport::routes::KeyspaceKind;
 use bytes::Bytes;
 use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::session_operation::Operation;
@@ -17,6 +20,7 @@ use mks_proto::v1::{
     DeleteRangeResponse, DeleteRequest, GetManyRequest, GetRequest, GetResponse, GetResult, PutIfRequest, PutRequest,
     PutStateRequest, RangeRequest, RangeResponse, ViewRequest, ViewResponse, WriteResponse,
 };
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -74,11 +78,13 @@ impl Client {
         }
         // The deadline applies once to the listing, and once to the deletes.
         let deadline = options.deadline_ms.map(|ms| Duration::from_millis(ms.saturating_mul(2)));
-        let ask = |mut kv: KvClient<Channel>| {
+        let ask = |_: &str, channel| {
             let request = request.clone();
-            async move { kv.delete_range(request).await }
+            async move { kv_client(channel).delete_range(request).await }
         };
-        let page = self.kv(Retry::Write, deadline, ask).await?;
+        let routes = self.routes();
+        let links = self.choose(routes.as_deref(), Needs::default()).await;
+        let page = self.dispatch(Retry::Write, Change::Data, deadline, &links, ask).await?;
         if let Some(token) = session.as_mut().filter(|_| !page.session.is_empty()) {
             **token = Bytes::copy_from_slice(&page.session);
         }
@@ -174,11 +180,7 @@ impl Client {
     /// # Errors
     /// When the operation is rejected or not acknowledged. [`Error::may_have_happened`] shows whether it may still be
     /// stored.
-    pub async fn apply(&self, mut request: ApplyRequest) -> Result<ApplyResponse, Error> {
-        let options = request.options.get_or_insert_default();
-        if options.request_id.is_empty() {
-            options.request_id = request_id();
-        }
+    pub async fn apply(&self, request: ApplyRequest) -> Result<ApplyResponse, Error> {
         match self.call(Retry::Once, Operation::Apply(request)).await? {
             Answer::Applied(applied) => Ok(applied),
             _ => Err(mismatch().into()),
@@ -196,15 +198,19 @@ impl Client {
         if options.request_id.is_empty() {
             options.request_id = request_id();
         }
+        let id = options.request_id.clone();
         options.deadline_ms = options.deadline_ms.or(self.deadline_ms);
         let deadline = options.deadline_ms.map(Duration::from_millis);
         let was_sent = AtomicBool::new(false);
-        let ask = |mut kv: KvClient<Channel>| {
+        let ask = |address: &str, channel| {
+            self.sent_ids.record(Some(&id), address);
             let mut request = request.clone();
             request.options.get_or_insert_default().retried |= was_sent.swap(true, Ordering::Relaxed);
-            async move { kv.put_state(request).await }
+            async move { kv_client(channel).put_state(request).await }
         };
-        self.kv(Retry::Once, deadline, ask).await
+        let routes = self.routes();
+        let links = self.choose(routes.as_deref(), Needs { caller_id: Some(&id), ..Needs::default() }).await;
+        self.dispatch(Retry::Once, Change::Data, deadline, &links, ask).await
     }
 
     /// Runs a read-only query of the value's data type. Returns `None` if the key is absent.
@@ -234,22 +240,34 @@ impl Client {
         let mut session = self.lock_session().await;
         let deadline = fill_options(&mut operation, self.deadline_ms, session.as_deref());
         let routes = self.routes();
-        let first = keys_of(&operation).next();
-        let owners = routes.as_ref().zip(first).map(|(routes, key)| routes.owners(key)).unwrap_or_default();
         let kind = self.kind_of(&operation, routes.as_deref());
-        // The id must be on the first attempt, so a write also gets one if its keyspace may be linearizable.
-        if let Some(options) = write_options(&mut operation)
-            && kind != Some(KeyspaceKind::Plain)
-            && options.request_id.is_empty()
-        {
-            options.request_id = request_id();
-        }
-        let answer = match kind {
-            Some(KeyspaceKind::Plain) => self.call_plain(retry, &operation, deadline, &owners).await?,
-            Some(KeyspaceKind::Linearizable) => {
-                Box::pin(self.call_linearizable(&operation, deadline, &owners, None)).await?
+        let mut caller_id = None;
+        if let Some(options) = write_options(&mut operation) {
+            if !options.request_id.is_empty() {
+                caller_id = Some(options.request_id.clone());
+            } else if retry == Retry::Once || kind != Some(KeyspaceKind::Plain) {
+                // The id must be on the first attempt, so a write also gets one if its keyspace may be linearizable.
+                options.request_id = request_id();
             }
-            None => Box::pin(self.call_unknown(retry, &operation, deadline, &owners)).await?,
+        }
+        let needs = Needs {
+            key: keys_of(&operation).next(),
+            caller_id: caller_id.as_deref(),
+            is_linearizable: kind == Some(KeyspaceKind::Linearizable),
+            is_hedged: retry == Retry::Read,
+        };
+        let links = self.choose(routes.as_deref(), needs).await;
+        let plan = Plan { operation: &operation, deadline, links: &links, caller_id: needs.caller_id };
+        let attempts = pin!(async {
+            match kind {
+                Some(KeyspaceKind::Plain) => self.call_plain(retry, plan).await,
+                Some(KeyspaceKind::Linearizable) => Box::pin(self.call_linearizable(plan, None)).await,
+                None => Box::pin(self.call_unknown(retry, plan)).await,
+            }
+        });
+        let answer = match links.first_chunk().filter(|_| needs.is_hedged) {
+            Some(pair) => self.hedging.read(&operation, *pair, attempts).await?,
+            None => attempts.await?,
         };
         if let Some(token) = &mut session
             && let Answer::Written(WriteResponse { session, .. })
@@ -263,47 +281,35 @@ impl Client {
     }
 
     /// Sends an operation to one node after the other, as far as `retry` allows.
-    async fn call_plain(
-        &self,
-        retry: Retry,
-        operation: &Operation,
-        deadline: Option<Duration>,
-        owners: &[&MemberLink],
-    ) -> Result<Answer, Error> {
+    async fn call_plain(&self, retry: Retry, plan: Plan<'_>) -> Result<Answer, Error> {
         let was_sent = AtomicBool::new(false);
         let attempt = |address: &str, channel| {
-            let mut operation = operation.clone();
+            let mut operation = plan.operation.clone();
             if let Operation::Apply(ApplyRequest { options: Some(options), .. })
             | Operation::Delete(DeleteRequest { options: Some(options), .. })
             | Operation::Batch(BatchRequest { options: Some(options), .. }) = &mut operation
             {
                 options.retried |= was_sent.swap(true, Ordering::Relaxed);
             }
-            let pipeline = owners.iter().find(|owner| owner.address == address).map(|owner| &owner.pipeline);
-            send(operation, pipeline, channel)
+            self.sent_ids.record(plan.caller_id, address);
+            send_over(link_to(plan.links, address), operation, channel)
         };
-        self.dispatch(retry, Change::Data, deadline, owners, attempt).await
+        self.dispatch(retry, Change::Data, plan.deadline, plan.links, attempt).await
     }
 
     /// Sends an operation without knowing whether its keyspaces are linearizable. Asks the cluster for that only if
     /// the outcome of a write is unknown, because the answer decides whether a retry is safe.
-    async fn call_unknown(
-        &self,
-        retry: Retry,
-        operation: &Operation,
-        deadline: Option<Duration>,
-        owners: &[&MemberLink],
-    ) -> Result<Answer, Error> {
-        let first = self.call_plain(retry, operation, deadline, owners).await;
+    async fn call_unknown(&self, retry: Retry, plan: Plan<'_>) -> Result<Answer, Error> {
+        let first = self.call_plain(retry, plan).await;
         if let Ok(answer) = &first {
-            self.learn_kinds(operation, answer);
+            self.learn_kinds(plan.operation, answer);
         }
         let is_unknown = match &first {
             Ok(answer) => has_unfinished_item(answer),
             Err(error) => retry != Retry::Read && error.is_transient() && error.may_have_happened(),
         };
-        if is_unknown && self.is_linearizable(operation).await {
-            return self.call_linearizable(operation, deadline, owners, Some(first)).await;
+        if is_unknown && self.is_linearizable(plan.operation).await {
+            return self.call_linearizable(plan, Some(first)).await;
         }
         first
     }

@@ -2,6 +2,7 @@
 //!
 //! [`Client::connect`] fetches the ring. The client then sends each request to an owner of its key (token-aware
 //! routing), over one pipelined stream per node. It fails over to the next node if that can't apply a change twice.
+//! It prefers fast nodes, and sends a late read to a second one.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), mks_client::Error> {
@@ -66,6 +67,7 @@ mod transport;
 
 mod fairness;
 mod client;
+mod choice;
 mod discover;
 mod keyspace_kind;
 mod resend;
@@ -73,6 +75,8 @@ mod kv;
 mod update;
 mod lock;
 mod streams;
+#[cfg(test)]
+mod tests;
 
 pub use client::{Client, Retry};
 pub use error::{Attempt, Change, Error};

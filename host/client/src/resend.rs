@@ -6,11 +6,12 @@
 //! A success is always final. A rejection is final only if no other attempt can still take effect. Nodes ensure that
 //! when they reject an attempt that is marked as `retried`, because they record that rejection with the key.
 
+use crate::choice::Plan;
 use crate::client::{Client, failover_attempt, no_node, timeout_of, unanswered};
 use crate::error::{Attempt, CONDITION_FAILED, Change, Error, is_unfinished, may_have_happened};
 use crate::transport::connect::{NodeSearch, is_connection_lost};
-use crate::transport::operation::{send, write_options};
-use crate::transport::routes::MemberLink;
+use crate::transport::link::{error_of, link_to, send_over};
+use crate::transport::operation::write_options;
 use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
 use mks_proto::v1::batch_result::Result as ItemResult;
 use mks_proto::v1::session_operation::Operation;
@@ -151,13 +152,6 @@ fn is_recorded(detail: &ErrorDetail) -> bool {
     matches!(detail.reason.as_str(), CONDITION_FAILED | "OPERATION_REFUSED")
 }
 
-fn error_of(item: &BatchResult) -> Option<&ErrorDetail> {
-    match &item.result {
-        Some(ItemResult::Error(detail)) => Some(detail),
-        _ => None,
-    }
-}
-
 fn is_unfinished_item(item: &BatchResult) -> bool {
     error_of(item).is_some_and(is_unfinished)
 }
@@ -168,15 +162,13 @@ pub(crate) fn has_unfinished_item(answer: &Answer) -> bool {
 }
 
 impl Client {
-    /// Sends an operation to `owners` in their order, and then to other nodes, until its outcome is known. A write must
+    /// Sends an operation to the nodes of its plan, and then to other nodes, until its outcome is known. A write must
     /// have a request id. `earlier` is the result of an attempt that the caller has already made.
     ///
     /// This can't use [`Self::dispatch`], which ends one attempt before it begins the next.
     pub(crate) async fn call_linearizable(
         &self,
-        operation: &Operation,
-        deadline: Option<Duration>,
-        owners: &[&MemberLink],
+        Plan { operation, deadline, links, caller_id }: Plan<'_>,
         earlier: Option<Result<Answer, Error>>,
     ) -> Result<Answer, Error> {
         let is_write = !matches!(operation, Operation::Get(_) | Operation::View(_) | Operation::Range(_));
@@ -188,7 +180,7 @@ impl Client {
         let waited = timeout_of(deadline);
         let routes = self.routes();
         let cached = self.cached.get();
-        let open = owners.iter().map(|owner| (owner.address.as_str(), &owner.channel));
+        let open = links.iter().map(|link| (link.address.as_str(), &link.channel));
         let open = open.chain(cached.as_ref().map(|(address, channel)| (address.as_str(), channel)));
         let search = NodeSearch::new(routes.as_ref().map_or(self.addresses(), |routes| &routes.addresses), open);
         // As a stream, the search keeps its progress when an answer interrupts it.
@@ -236,9 +228,10 @@ impl Client {
                     if let Some(options) = write_options(&mut operation) {
                         options.retried |= is_retry;
                     }
-                    let pipeline = owners.iter().find(|owner| owner.address == address).map(|owner| &owner.pipeline);
+                    self.sent_ids.record(caller_id, address);
+                    let attempt = send_over(link_to(links, address), operation, channel.clone());
                     running.push(async move {
-                        let result = timeout(waited, send(operation, pipeline, channel.clone())).await.ok();
+                        let result = timeout(waited, attempt).await.ok();
                         (address, channel, is_retry, result.map(|result| result.map(tonic::Response::into_inner)))
                     });
                     outcomes.sent += 1;

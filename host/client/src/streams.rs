@@ -1,5 +1,6 @@
 //! Paged ranges, scans and watches. Each response has a continuation token, so another node can resume after a failure.
 
+use crate::choice::Needs;
 use crate::client::{Client, Retry};
 use crate::error::{Attempt, Change, Error, is_unfinished};
 use crate::transport::connect::{kv_client, root_cause};
@@ -195,7 +196,9 @@ impl<T> ResumingStream<T> {
                 }
             }
         };
-        let asked = self.client.dispatch(Retry::Read, Change::Data, None, &[], attempt).await;
+        let routes = self.client.routes();
+        let links = self.client.choose(routes.as_deref(), Needs::default()).await;
+        let asked = self.client.dispatch(Retry::Read, Change::Data, None, &links, attempt).await;
         let (first, open) = match (asked, missed_quorum.into_inner()) {
             (Err(Error::Unreachable(_)), Some(status)) => return Err(status.into()),
             (asked, _) => asked?,

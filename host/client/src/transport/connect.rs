@@ -22,7 +22,7 @@ use tonic_health::pb::health_client::HealthClient;
 /// How long one node may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node may take to accept a connection and answer the health check.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// If a node has not answered after this time, the client tries the next address in parallel.
 const NEXT_AFTER: Duration = Duration::from_secs(1);
 /// The client sends an HTTP/2 ping after this time without data, while a request is open.
@@ -61,15 +61,7 @@ pub(crate) fn addresses<T: AsRef<str>>(texts: impl IntoIterator<Item = T>) -> Re
 /// Returns the reason as text. The node has received no request other than the health check.
 pub async fn connect(address: &str, credentials: &Credentials) -> Result<Channel, String> {
     let answered = async {
-        let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| root_cause(&error))?;
-        let endpoint = endpoint.http2_keep_alive_interval(KEEP_ALIVE_INTERVAL).keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
-        let target = (address.to_owned(), credentials.clone());
-        let connector = tower::service_fn(move |_| {
-            let (address, credentials) = target.clone();
-            async move { credentials.open(&address).await.map(TokioIo::new) }
-        });
-        let channel = endpoint.connect_timeout(CONNECT_TIMEOUT).connect_with_connector_lazy(connector);
-        let channel = Channel::new(channel, credentials.bearer.clone());
+        let channel = lazy_channel(address, credentials)?;
         match HealthClient::new(channel.clone()).check(HealthCheckRequest::default()).await {
             Err(status) if is_connection_lost(&status) => Err(root_cause(&status)),
             // Any response proves that the node is alive. A node that is not ready reports the reason on the real
@@ -81,6 +73,19 @@ pub async fn connect(address: &str, credentials: &Credentials) -> Result<Channel
         let seconds = ANSWER_TIMEOUT.as_secs();
         Err(format!("no answer within {seconds} s; its machine may be paused, overloaded, or behind a firewall"))
     })
+}
+
+/// A channel that connects on its first call, and again after its connection has broken.
+pub(crate) fn lazy_channel(address: &str, credentials: &Credentials) -> Result<Channel, String> {
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| root_cause(&error))?;
+    let endpoint = endpoint.http2_keep_alive_interval(KEEP_ALIVE_INTERVAL).keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
+    let target = (address.to_owned(), credentials.clone());
+    let connector = tower::service_fn(move |_| {
+        let (address, credentials) = target.clone();
+        async move { credentials.open(&address).await.map(TokioIo::new) }
+    });
+    let channel = endpoint.connect_timeout(CONNECT_TIMEOUT).connect_with_connector_lazy(connector);
+    Ok(Channel::new(channel, credentials.bearer.clone()))
 }
 
 /// A client of the service `Kv` that accepts responses of up to 1 GiB.

@@ -1,8 +1,7 @@
 //! Token-aware routing: maps a key to its owners and their connections. Any node serves any key, so a stale route only
 //! costs one hop.
 
-use super::credentials::Channel;
-use super::pipeline::Pipeline;
+use super::link::Link;
 use mks_proto::v1::{Key, RingResponse};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,14 +9,14 @@ use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// A snapshot of the ring, the keyspaces and the connections to the members.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Routes {
     /// The seed addresses, followed by those of all other connected members.
     pub(crate) addresses: Vec<String>,
     pub(crate) ring: RingResponse,
     pub(crate) keyspaces: HashMap<String, Placement>,
     /// The open connections, by node id.
-    pub(crate) links: HashMap<u64, MemberLink>,
+    pub(crate) links: HashMap<u64, Link>,
     /// Asks the discovery task for an early refresh.
     pub(crate) outdated: Arc<Notify>,
 }
@@ -43,19 +42,25 @@ pub(crate) fn keyspace_of(key: &Key) -> &str {
     if key.keyspace.is_empty() { "default" } else { &key.keyspace }
 }
 
-/// A connection to a member.
-#[derive(Clone, Debug)]
-pub(crate) struct MemberLink {
-    pub(crate) address: String,
-    pub(crate) channel: Channel,
-    pub(crate) pipeline: Pipeline,
-}
-
 impl Routes {
-    /// The connected owners of a key. Their order is fixed, so a retry reaches the node that has seen its request id.
-    pub(crate) fn owners(&self, key: &Key) -> Vec<&MemberLink> {
+    /// The connected owners of a key, in the order of the ring.
+    pub(crate) fn owners(&self, key: &Key) -> Vec<&Link> {
         let links = self.owner_ids(key).into_iter().flatten().filter_map(|owner| self.links.get(owner));
-        links.filter(|link| link.pipeline.is_open()).collect()
+        links.filter(|link| link.is_open()).collect()
+    }
+
+    /// All connected members, in the order of their addresses.
+    pub(crate) fn members(&self) -> Vec<&Link> {
+        let mut links: Vec<_> = self.links.values().filter(|link| link.is_open()).collect();
+        links.sort_by_cached_key(|link| self.addresses.iter().position(|address| *address == link.address));
+        links
+    }
+
+    pub(crate) fn add(&mut self, node: u64, link: Link) {
+        if !self.addresses.contains(&link.address) {
+            self.addresses.push(link.address.clone());
+        }
+        self.links.insert(node, link);
     }
 
     fn owner_ids(&self, key: &Key) -> Option<&[u64]> {

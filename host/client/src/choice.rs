@@ -1,0 +1,134 @@
+//! Chooses the nodes that a request asks first. Any node serves any request, so the choice affects only speed, and
+//! whether the retry of a put is recognized.
+
+use crate::client::{Client, Retry};
+use crate::error::{Change, Error};
+use crate::transport::connect::kv_client;
+use crate::transport::credentials::Channel;
+use crate::transport::link::Link;
+use crate::transport::ranking::{Prefer, rank, rank_confirmed};
+use crate::transport::routes::Routes;
+use crate::transport::speed::State;
+use mks_proto::v1::Key;
+use mks_proto::v1::kv_client::KvClient;
+use mks_proto::v1::session_operation::Operation;
+use std::time::Duration;
+use tokio::time::timeout_at;
+use tonic::{Response, Status};
+
+/// What the choice of nodes depends on.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Needs<'a> {
+    pub(crate) key: Option<&'a Key>,
+    /// A request id that the caller has chosen, and may have sent before.
+    pub(crate) caller_id: Option<&'a [u8]>,
+    pub(crate) is_linearizable: bool,
+    /// A hedged read can risk a node that may have frozen.
+    pub(crate) is_hedged: bool,
+}
+
+impl Needs<'_> {
+    const fn prefer(&self) -> Prefer {
+        // Nodes forward a linearizable request to its first owner. Another process may repeat a caller's id.
+        if self.is_linearizable || self.caller_id.is_some() { Prefer::First } else { Prefer::Near }
+    }
+}
+
+/// An operation with the nodes that were chosen for it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Plan<'a> {
+    pub(crate) operation: &'a Operation,
+    pub(crate) deadline: Option<Duration>,
+    pub(crate) links: &'a [&'a Link],
+    /// The request id, if the caller has chosen it.
+    pub(crate) caller_id: Option<&'a [u8]>,
+}
+
+impl Client {
+    /// Sends any request to the service `Kv` of the first node that can serve it.
+    ///
+    /// # Errors
+    /// When a node rejects the request, or no node answers. For a change, check [`Error::may_have_happened`].
+    pub async fn kv<T, F>(
+        &self,
+        retry: Retry,
+        deadline: Option<Duration>,
+        ask: impl Fn(KvClient<Channel>) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let routes = self.routes();
+        // The client can't see whether a write repeats a request id. So it goes to the node that answered last.
+        let links =
+            if retry == Retry::Read { self.choose(routes.as_deref(), Needs::default()).await } else { Vec::new() };
+        self.dispatch(retry, Change::Data, deadline, &links, |_, channel| ask(kv_client(channel))).await
+    }
+
+    /// The nodes to ask first, the best one first. [`Self::dispatch`] finds further nodes, also if this list is empty.
+    pub(crate) async fn choose<'a>(&'a self, routes: Option<&'a Routes>, needs: Needs<'_>) -> Vec<&'a Link> {
+        match routes {
+            Some(routes) => self.choose_members(routes, needs).await,
+            None if self.addresses().len() > 1 => Box::pin(self.choose_seeds(needs)).await,
+            None => Vec::new(),
+        }
+    }
+
+    async fn choose_members<'a>(&self, routes: &'a Routes, needs: Needs<'_>) -> Vec<&'a Link> {
+        let owners = needs.key.map(|key| routes.owners(key)).filter(|owners| !owners.is_empty());
+        let mut links = owners.unwrap_or_else(|| routes.members());
+        if links.len() < 2 {
+            return links;
+        }
+        let receiver = self.receiver(needs, &links);
+        let ranked =
+            if needs.is_hedged { rank(&links, needs.prefer()) } else { rank_confirmed(&links, needs.prefer()).await };
+        links.clear();
+        links.extend(ranked.into_iter().map(|(link, _)| link));
+        with_first(receiver, links)
+    }
+
+    /// Leaves out the nodes that may have frozen. They must pass a health check before they get a request.
+    async fn choose_seeds(&self, needs: Needs<'_>) -> Vec<&Link> {
+        let links = self.seeds.links(self.addresses(), self.credentials());
+        let receiver = first_alive(self.receiver(needs, &links).as_slice()).await;
+        if let Some(until) = self.seeds.unranked_until() {
+            // A caller's id may come from an earlier `mks` command, so the first address gets its full time.
+            if needs.caller_id.is_some() || self.cached.get().is_some() {
+                return Vec::from_iter(receiver);
+            }
+            if let Ok(first) = timeout_at(until, first_alive(&links)).await {
+                return Vec::from_iter(first);
+            }
+        }
+        // The first address is not the first owner, so a linearizable request gains nothing by it.
+        let prefer = Needs { is_linearizable: false, ..needs }.prefer();
+        let ranked = rank_confirmed(&links, prefer).await.into_iter();
+        let alive = ranked.filter(|(_, one)| one.state != State::Down && (needs.is_hedged || !one.is_in_doubt));
+        with_first(receiver, alive.map(|(link, _)| link).collect())
+    }
+
+    /// The node that got an earlier attempt of the request.
+    fn receiver<'a>(&self, needs: Needs<'_>, links: &[&'a Link]) -> Option<&'a Link> {
+        self.sent_ids.receiver(needs.caller_id?, links)
+    }
+}
+
+/// The first of `links` whose node answers probes, however slowly.
+async fn first_alive<'a>(links: &[&'a Link]) -> Option<&'a Link> {
+    for link in links {
+        let (_, estimate) = rank_confirmed(&[link], Prefer::First).await.pop()?;
+        if estimate.state != State::Down {
+            return Some(link);
+        }
+    }
+    None
+}
+
+fn with_first<'a>(first: Option<&'a Link>, mut links: Vec<&'a Link>) -> Vec<&'a Link> {
+    if let Some(first) = first {
+        links.retain(|link| link.address != first.address);
+        links.insert(0, first);
+    }
+    links
+}

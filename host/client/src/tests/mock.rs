@@ -1,0 +1,131 @@
+//! A node that answers requests and health checks as a test tells it to.
+
+use futures_util::stream::BoxStream;
+use mks_proto::PEER_DELAY_HEADER;
+use mks_proto::v1::kv_server::{Kv, KvServer};
+use mks_proto::v1::{self, ErrorDetail};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tonic::transport::Server;
+use tonic::transport::server::TcpIncoming;
+use tonic::{Code, Request, Response, Status, Streaming};
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_server::{Health, HealthServer};
+use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
+
+type Reply<T> = Result<Response<T>, Status>;
+type Messages<T> = BoxStream<'static, Result<T, Status>>;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Mode {
+    Healthy,
+    /// Answers nothing.
+    Frozen,
+    /// Answers only health checks.
+    HoldsRequests,
+    /// Serves requests, but says that it is not ready.
+    NotReady,
+    FarFromPeers,
+    Refuses(&'static str),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct MockNode {
+    pub(super) address: String,
+    mode: watch::Sender<Mode>,
+    requests: Arc<AtomicUsize>,
+}
+
+impl MockNode {
+    pub(super) async fn start(mode: Mode) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let node = Self { address, mode: watch::Sender::new(mode), requests: Arc::default() };
+        let server =
+            Server::builder().add_service(KvServer::new(node.clone())).add_service(HealthServer::new(node.clone()));
+        tokio::spawn(server.serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true))));
+        node
+    }
+
+    pub(super) fn set(&self, mode: Mode) {
+        self.mode.send_replace(mode);
+    }
+
+    /// The number of requests that have arrived, without health checks.
+    pub(super) fn requests(&self) -> usize {
+        self.requests.load(Ordering::Relaxed)
+    }
+
+    async fn mode_after(&self, waits: &[Mode]) -> Mode {
+        *self.mode.subscribe().wait_for(|mode| !waits.contains(mode)).await.unwrap()
+    }
+
+    async fn serve<T: Default>(&self) -> Reply<T> {
+        self.requests.fetch_add(1, Ordering::Relaxed);
+        let Mode::Refuses(reason) = self.mode_after(&[Mode::Frozen, Mode::HoldsRequests]).await else {
+            return Ok(Response::new(T::default()));
+        };
+        let code = Code::Unavailable as u32;
+        Err(mks_proto::status_of(&ErrorDetail { code, reason: reason.into(), ..ErrorDetail::default() }))
+    }
+}
+
+#[tonic::async_trait]
+impl Health for MockNode {
+    type WatchStream = Messages<HealthCheckResponse>;
+
+    async fn check(&self, _: Request<HealthCheckRequest>) -> Reply<HealthCheckResponse> {
+        let mode = self.mode_after(&[Mode::Frozen]).await;
+        let status = if mode == Mode::NotReady { ServingStatus::NotServing } else { ServingStatus::Serving };
+        let mut response = Response::new(HealthCheckResponse { status: status.into() });
+        if mode == Mode::FarFromPeers {
+            response.metadata_mut().insert(PEER_DELAY_HEADER, 500_000.into());
+        }
+        Ok(response)
+    }
+
+    async fn watch(&self, _: Request<HealthCheckRequest>) -> Reply<Self::WatchStream> {
+        Err(Status::unimplemented("watch"))
+    }
+}
+
+macro_rules! impl_kv {
+    (served: $($name:ident($request:ty) -> $response:ty),*; refused: $($other:ident($input:ty) -> $output:ty),*) => {
+        #[tonic::async_trait]
+        impl Kv for MockNode {
+            type ScanStream = Messages<v1::ScanResponse>;
+            type WatchStream = Messages<v1::WatchResponse>;
+            type SessionStream = Messages<v1::SessionResponse>;
+
+            $(async fn $name(&self, _: Request<$request>) -> Reply<$response> {
+                self.serve().await
+            })*
+            $(async fn $other(&self, _: Request<$input>) -> Reply<$output> {
+                Err(Status::unimplemented(stringify!($other)))
+            })*
+        }
+    };
+}
+
+impl_kv! {
+    served:
+        get(v1::GetRequest) -> v1::GetResponse,
+        get_many(v1::GetManyRequest) -> v1::GetManyResponse,
+        view(v1::ViewRequest) -> v1::ViewResponse,
+        range(v1::RangeRequest) -> v1::RangeResponse,
+        put(v1::PutRequest) -> v1::WriteResponse,
+        put_if(v1::PutIfRequest) -> v1::WriteResponse,
+        put_state(v1::PutStateRequest) -> v1::WriteResponse,
+        delete(v1::DeleteRequest) -> v1::WriteResponse,
+        delete_if(v1::DeleteIfRequest) -> v1::WriteResponse,
+        delete_range(v1::DeleteRangeRequest) -> v1::DeleteRangeResponse,
+        batch(v1::BatchRequest) -> v1::BatchResponse,
+        batch_if(v1::BatchIfRequest) -> v1::BatchResponse,
+        apply(v1::ApplyRequest) -> v1::ApplyResponse;
+    refused:
+        scan(v1::ScanRequest) -> Messages<v1::ScanResponse>,
+        watch(v1::WatchRequest) -> Messages<v1::WatchResponse>,
+        session(Streaming<v1::SessionRequest>) -> Messages<v1::SessionResponse>
+}

@@ -1,0 +1,135 @@
+//! Clients beside a slow node. A slow mock never answers, so no test measures a time.
+
+mod mock;
+
+use crate::choice::Needs;
+use crate::transport::connect::lazy_channel;
+use crate::transport::link::Link;
+use crate::transport::routes::{KeyspaceKind, Placement, Routes};
+use crate::{Client, get_request, if_absent, key, put_if_request, put_request, request_id};
+use mks_proto::v1::{PutRequest, RangeRequest, RingRange, RingResponse, ViewRequest, WriteOptions};
+use mock::{MockNode, Mode};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+/// No busy machine reaches this time.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// Runs `test` with two nodes in these modes: once with a client that routes by the ring, and once without.
+async fn with_both_clients(modes: [Mode; 2], test: impl AsyncFn(Client, [MockNode; 2])) {
+    let run = async |has_ring: bool| {
+        let nodes = [MockNode::start(modes[0]).await, MockNode::start(modes[1]).await];
+        let mut client = Client::new(nodes.iter().map(|node| &node.address)).unwrap().with_deadline(2 * WAIT_MAX);
+        client.routes = has_ring.then(|| watch::channel(Arc::new(routes_of(&client))).1);
+        assert!(timeout(WAIT_MAX, test(client, nodes)).await.is_ok(), "the test hangs; has_ring: {has_ring}");
+    };
+    tokio::join!(run(false), run(true));
+}
+
+/// A ring in which both nodes own all keys.
+fn routes_of(client: &Client) -> Routes {
+    let link =
+        |address: &String| Link::new(address.clone(), lazy_channel(address, client.credentials()).unwrap(), None);
+    let ranges = vec![RingRange { owners: vec![1, 2], ..RingRange::default() }];
+    Routes {
+        addresses: client.addresses().to_vec(),
+        ring: RingResponse { partitions: 1, ranges, ..RingResponse::default() },
+        keyspaces: [("default".to_owned(), Placement { id: 1, copies: 2, kind: KeyspaceKind::Plain })].into(),
+        links: (1..).zip(client.addresses().iter().map(link)).collect(),
+        ..Routes::default()
+    }
+}
+
+async fn until(holds: impl AsyncFn() -> bool) {
+    while !holds().await {
+        sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Waits until the client ranks both nodes, and `node` first.
+async fn until_first(client: &Client, node: &MockNode) {
+    let routes = client.routes();
+    let needs = Needs { caller_id: Some(b"unsent"), ..Needs::default() };
+    until(
+        async || matches!(client.choose(routes.as_deref(), needs).await[..], [best, _] if best.address == node.address),
+    )
+    .await;
+}
+
+fn put() -> PutRequest {
+    put_request(key("", "k"), "v")
+}
+
+#[tokio::test]
+async fn a_node_that_is_far_from_its_peers_loses_its_place() {
+    with_both_clients([Mode::FarFromPeers, Mode::Healthy], async |client, [_, near]| until_first(&client, &near).await)
+        .await;
+}
+
+#[tokio::test]
+async fn a_node_that_is_ready_again_gets_its_place_back_without_a_request() {
+    with_both_clients([Mode::NotReady, Mode::Healthy], async |client, [first, second]| {
+        until_first(&client, &second).await;
+        first.set(Mode::Healthy);
+        until_first(&client, &first).await;
+        assert_eq!(first.requests(), 0);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn requests_move_on_from_a_node_that_is_cut_off() {
+    with_both_clients([Mode::Refuses("NO_OWNER"), Mode::Healthy], async |client, [_, healthy]| {
+        client.put(put()).await.unwrap();
+        client.put_if(put_if_request(key("", "k"), "v", if_absent())).await.unwrap();
+        assert_eq!(healthy.requests(), 2);
+        client.get(get_request(key("", "k"))).await.unwrap();
+    })
+    .await;
+}
+
+/// A node that answers no probe within 1 s is down.
+mod real_time {
+    use super::*;
+
+    #[tokio::test]
+    async fn no_write_goes_to_a_frozen_node() {
+        with_both_clients([Mode::Frozen, Mode::Healthy], async |client, [frozen, healthy]| {
+            for _ in 0..3 {
+                client.put(put()).await.unwrap();
+            }
+            assert_eq!([frozen.requests(), healthy.requests()], [0, 3]);
+        })
+        .await;
+    }
+
+    #[tokio::test]
+    async fn a_late_read_is_answered_by_the_second_node() {
+        with_both_clients([Mode::HoldsRequests, Mode::NotReady], async |client, [first, second]| {
+            until_first(&client, &first).await;
+            client.get(get_request(key("", "k"))).await.unwrap();
+            client.view(ViewRequest { key: Some(key("", "k")), ..ViewRequest::default() }).await.unwrap();
+            client.range(RangeRequest { key: Some(key("", "k")), ..RangeRequest::default() }).await.unwrap();
+            assert_eq!(second.requests(), 3);
+        })
+        .await;
+    }
+
+    #[tokio::test]
+    async fn a_retry_goes_to_the_node_that_saw_its_id() {
+        with_both_clients([Mode::NotReady, Mode::Healthy], async |client, [first, second]| {
+            let options = Some(WriteOptions { request_id: request_id(), ..WriteOptions::default() });
+            let request = PutRequest { options, ..put() };
+            until_first(&client, &second).await;
+            client.put(request.clone()).await.unwrap();
+            first.set(Mode::Healthy);
+            second.set(Mode::NotReady);
+            until_first(&client, &first).await;
+            client.put(request).await.unwrap();
+            assert_eq!([first.requests(), second.requests()], [0, 2]);
+        })
+        .await;
+    }
+}
