@@ -6,7 +6,7 @@ from google.protobuf.message import Message
 
 from mks_client import Client, Put, Written, errors
 from mks_client._proto import admin, kv
-from mks_client._runtime import Failure, Threads
+from mks_client._runtime import Failure, Threads, finish
 
 TRANSPORT = {
     "lost": Failure(grpc.StatusCode.UNAVAILABLE, "Socket closed"),
@@ -45,7 +45,14 @@ def scripted(monkeypatch):
             refusal = Failure(grpc.StatusCode.ABORTED, "", kv.ErrorDetail(reason=answer))
             return b"" if answer == "ok" else TRANSPORT.get(answer, refusal)
 
+        def begin(runtime, address, path, request, timeout, ended):
+            ended(finish(call(runtime, address, path, request, timeout)), {})
+            return lambda: None
+
         monkeypatch.setattr(Threads, "call", call)
+        monkeypatch.setattr(Threads, "begin", begin)
+        # With a clock that stands still, all nodes are equally fast.
+        monkeypatch.setattr("mks_client._nodes.now", lambda: 0.0)
         return Client("a.invalid,b.invalid,c.invalid", keyspace=keyspace, timeout=120), attempts
 
     return script

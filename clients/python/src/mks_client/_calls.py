@@ -14,6 +14,7 @@ from google.protobuf.message import Message
 
 from . import errors
 from ._arguments import Key, checked, new_request_id, to_key
+from ._hedge import HedgedRead
 from ._nodes import Nodes, Search
 from ._proto import admin, kv
 from ._records import Record, record_of
@@ -26,6 +27,7 @@ _WRITE_TIMEOUT_MAX = 300.0
 # A node gets less time than the client waits, because the node's own error says more than a timeout of the client.
 _ANSWER_MARGIN_MAX = 0.5
 _LOOKUP_TIMEOUT = 3.0
+_HEDGED = {KV + "Get", KV + "View", KV + "Range"}
 
 
 class Repeat(Enum):
@@ -132,7 +134,11 @@ class Call:
         self._scope, self._path, self._request, self._options = scope, path, request, options
         self._repeat, self._key = repeat, key
         self._is_write = repeat is not Repeat.READ
-        self._search = Search(scope.nodes, min(scope.timeout, _WRITE_TIMEOUT_MAX) if self._is_write else scope.timeout)
+        # Only the node that saw its id recognizes the retry of a plain write.
+        self._plain_write = options if isinstance(options, kv.WriteOptions) and repeat is not Repeat.ONCE else None
+        receiver = scope.nodes.receivers.get(self._plain_write.request_id) if self._plain_write else None
+        timeout = min(scope.timeout, _WRITE_TIMEOUT_MAX) if self._is_write else scope.timeout
+        self._search = Search(scope.nodes, timeout, receiver)
         self._definition: admin.KeyspaceDefinition | None = None
         self._address = ""
         self.unknown: errors.Error | None = None
@@ -156,6 +162,10 @@ class Call:
             final = error if await self._is_final(error) else self.unknown or error
             final.request_id = self.request_id
             raise final from None
+        finally:
+            # `retried` is set if the caller knows the id: it is their own, or that of an unknown outcome.
+            if self._plain_write and self._plain_write.retried and self._address:
+                self._scope.nodes.remember(self._plain_write.request_id, self._address)
         return answer
 
     @property
@@ -183,9 +193,14 @@ class Call:
         wait = max(0.001, min(self._scope.attempt_timeout, self._search.remaining))
         if self._options is not None:
             self._options.deadline_ms = max(1, int((wait - min(wait / 5, _ANSWER_MARGIN_MAX)) * 1000 / self.stages))
-        answer = await nodes.runtime.call(address, self._path, self._request.SerializeToString(), wait)
+        request, second = self._request.SerializeToString(), self._search.second
+        if second and self._path in _HEDGED and nodes.runtime.can_begin:
+            address, answer = await HedgedRead(nodes, self._path, request, wait).send(address, second)
+        else:
+            nodes.sent(address, request)
+            answer = await nodes.runtime.call(address, self._path, request, wait)
         if not isinstance(answer, Failure):
-            nodes.answered(address)
+            nodes.answered(address, answer)
             self.effective_attempts += 1
             return answer
         self.absence = answer.detail or self.absence

@@ -7,10 +7,11 @@ instead of suspending. So with them a coroutine ends in its first step, and `fin
 import asyncio
 import contextlib
 import os
+import sys
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
 
@@ -72,6 +73,10 @@ def _failure(error: Any) -> Failure:
     return Failure(error.code(), error.details() or error.code().name, detail)
 
 
+Ended = Callable[[bytes | Failure, dict[str, str]], None]
+"""Takes the answer to a call, and the headers of a success."""
+
+
 class Stream(Protocol):
     """The answers of a streaming call."""
 
@@ -107,6 +112,11 @@ class Runtime(ABC):
         """Whether another process has opened the first connection, and then forked."""
         return self._process not in (None, os.getpid())
 
+    @property
+    def can_begin(self) -> bool:
+        """Whether calls can run in the background."""
+        return True
+
     def _channel(self, address: str) -> Any:
         with self._guard:
             if self.is_closed:
@@ -122,11 +132,13 @@ class Runtime(ABC):
                 )
             return self._channels[address]
 
-    def _start(self, kind: str, address: str, path: str, request: bytes, timeout: float | None) -> Any:
+    def _start(
+        self, kind: str, address: str, path: str, request: bytes, timeout: float | None, as_future: bool = False
+    ) -> Any:
         """Makes a call of the gRPC kind `kind`. Returns a `Failure` if another thread has closed the client."""
         try:
             method = getattr(self._channel(address), kind)(path)
-            return method(request, timeout=timeout, metadata=self.settings.metadata)
+            return (method.future if as_future else method)(request, timeout=timeout, metadata=self.settings.metadata)
         except ValueError:
             if self.is_closed:
                 return _CANCELLED
@@ -140,6 +152,10 @@ class Runtime(ABC):
 
     @abstractmethod
     async def call(self, address: str, path: str, request: bytes, timeout: float) -> bytes | Failure: ...
+    @abstractmethod
+    def begin(self, address: str, path: str, request: bytes, timeout: float, ended: Ended) -> Callable[[], object]:
+        """Starts a call in the background, and returns what cancels it. Another thread may call `ended`."""
+
     @abstractmethod
     def stream(self, address: str, path: str, request: bytes) -> Stream: ...
     @abstractmethod
@@ -197,9 +213,9 @@ class Threads(Runtime):
     def __init__(self, settings: Settings) -> None:
         super().__init__(settings, grpc)
 
-    async def call(self, address: str, path: str, request: bytes, timeout: float) -> bytes | Failure:
+    def _start_unary(self, address: str, path: str, request: bytes, timeout: float, *, as_future: bool) -> Any:
         try:
-            answer: bytes | Failure = self._start("unary_unary", address, path, request, timeout)
+            return self._start("unary_unary", address, path, request, timeout, as_future)
         except grpc.RpcError as error:
             return _failure(error)
         except (KeyboardInterrupt, SystemExit):
@@ -207,7 +223,30 @@ class Threads(Runtime):
             with self._guard:
                 self._channels.pop(address, None)
             raise
+
+    async def call(self, address: str, path: str, request: bytes, timeout: float) -> bytes | Failure:
+        answer: bytes | Failure = self._start_unary(address, path, request, timeout, as_future=False)
         return answer
+
+    @property
+    def can_begin(self) -> bool:
+        # Python 3.12 starts no thread after the main one has ended, as in an `atexit` handler.
+        return sys.version_info[:2] != (3, 12) or threading.main_thread().is_alive()
+
+    def begin(self, address: str, path: str, request: bytes, timeout: float, ended: Ended) -> Callable[[], object]:
+        def on_done(call: Any) -> None:
+            if call.code() == grpc.StatusCode.OK:
+                ended(call.result(), dict(call.initial_metadata() or ()))
+            else:
+                ended(_failure(call), {})
+
+        # A thread of grpcio waits for a future. Unlike a thread of ours, grpcio stops it during a fork.
+        call = self._start_unary(address, path, request, timeout, as_future=True)
+        if isinstance(call, Failure):
+            ended(call, {})
+            return lambda: None
+        call.add_done_callback(on_done)
+        return lambda: call.cancel()
 
     def stream(self, address: str, path: str, request: bytes) -> Stream:
         return _ThreadStream(self._start("unary_stream", address, path, request, None))
@@ -264,16 +303,18 @@ class _TaskStream:
 
 
 class _TaskFlag:
+    """Does without `asyncio.wait_for`, which can swallow a cancellation before Python 3.12."""
+
     def __init__(self) -> None:
-        self._event = asyncio.Event()
+        self._set: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def set(self) -> None:
-        self._event.set()
+        if not self._set.done():
+            self._set.set_result(None)
 
     async def wait(self, timeout: float) -> bool:
-        with contextlib.suppress(asyncio.TimeoutError):
-            await asyncio.wait_for(self._event.wait(), timeout)
-        return self._event.is_set()
+        await asyncio.wait([self._set], timeout=timeout)
+        return self._set.done()
 
 
 class Tasks(Runtime):
@@ -282,7 +323,7 @@ class Tasks(Runtime):
     def __init__(self, settings: Settings) -> None:
         super().__init__(settings, grpc.aio)
         # An event loop keeps only weak references to its tasks.
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Task[Any]] = set()
         self._loop: asyncio.AbstractEventLoop | None = None
 
     def _channel(self, address: str) -> Any:
@@ -298,6 +339,21 @@ class Tasks(Runtime):
             return _failure(error)
         return answer
 
+    def begin(self, address: str, path: str, request: bytes, timeout: float, ended: Ended) -> Callable[[], object]:
+        async def wait() -> tuple[bytes | Failure, dict[str, str]]:
+            try:
+                return await call, dict(iter(await call.initial_metadata() or ()))
+            except grpc.RpcError as error:
+                return _failure(error), {}
+
+        call = self._start("unary_unary", address, path, request, timeout)
+        if isinstance(call, Failure):
+            ended(call, {})
+            return lambda: None
+        task = self._keep(asyncio.create_task(wait()))
+        task.add_done_callback(lambda done: ended(_CANCELLED, {}) if done.cancelled() else ended(*done.result()))
+        return lambda: call.cancel()
+
     def stream(self, address: str, path: str, request: bytes) -> Stream:
         return _TaskStream(self._start("unary_stream", address, path, request, None))
 
@@ -305,9 +361,12 @@ class Tasks(Runtime):
         await asyncio.sleep(seconds)
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.create_task(work)
+        self._keep(asyncio.create_task(work))
+
+    def _keep(self, task: asyncio.Task[T]) -> asyncio.Task[T]:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        return task
 
     def flag(self) -> Flag:
         return _TaskFlag()

@@ -1,0 +1,63 @@
+"""Sends a late read to a second node, within a budget."""
+
+from collections.abc import Callable
+
+import grpc
+
+from ._nodes import Nodes
+from ._runtime import Failure, now
+from ._speed import DOWN_AFTER, State
+
+_SILENT = Failure(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")
+
+
+def _is_served(answer: bytes | Failure) -> bool:
+    return not isinstance(answer, Failure) or (answer.detail is not None and answer.detail.reason == "NOT_FOUND")
+
+
+class HedgedRead:
+    """One attempt of a read. Only a success of the second node counts, so a hedge never fails a read."""
+
+    def __init__(self, nodes: Nodes, path: str, request: bytes, timeout: float) -> None:
+        self._nodes, self._path, self._request = nodes, path, request
+        self._began = now()
+        self._end = self._began + timeout
+        self._answers: list[tuple[str, bytes | Failure]] = []
+        self._answered = nodes.runtime.flag()
+        self._cancels: list[Callable[[], object]] = []
+
+    async def send(self, first: str, second: str) -> tuple[str, bytes | Failure]:
+        """Returns the node whose answer counts, and that answer."""
+        nodes = self._nodes
+        try:
+            self._ask(first, is_hedge=False)
+            wait = nodes.hedges.late_after(nodes.speeds[second].estimate(self._began).delay)
+            while not await self._answered.wait(wait) and now() < self._end:
+                if len(self._cancels) == 1 and self._may_hedge(first, second):
+                    self._ask(second, is_hedge=True)
+                wait = DOWN_AFTER
+            nodes.hedges.record_read(now() - self._began)
+            return self._answers[0] if self._answers else (first, _SILENT)
+        finally:
+            # This also ends the cycle of references through the calls, which would keep large answers in memory.
+            while self._cancels:
+                self._cancels.pop()()
+
+    def _may_hedge(self, first: str, second: str) -> bool:
+        nodes, time = self._nodes, now()
+        is_in_doubt = nodes.speeds[first].is_in_doubt(time)
+        if is_in_doubt:
+            nodes.probe(first, 0)
+        # Leaving a node that answers nothing at all is a failover, and needs no budget.
+        is_frozen = is_in_doubt and nodes.speeds[first].estimate(time).state is State.DOWN
+        return nodes.speeds[second].estimate(time).state is not State.DOWN and (is_frozen or nodes.hedges.take())
+
+    def _ask(self, address: str, *, is_hedge: bool) -> None:
+        def ended(answer: bytes | Failure, _headers: object) -> None:
+            if not is_hedge or _is_served(answer):
+                self._answers.append((address, answer))
+                self._answered.set()
+
+        self._nodes.sent(address, self._request)
+        timeout = max(0.001, self._end - now())
+        self._cancels.append(self._nodes.runtime.begin(address, self._path, self._request, timeout, ended))
