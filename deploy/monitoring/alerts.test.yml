@@ -128,6 +128,42 @@ tests:
         eval_time: 40m
         exp_samples: []
 
+  - name: MksDiskStalled fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_disk_stalled', values: 1x60}
+      - {series: 'mks_warnings{code="DISK_STALLED", severity="critical"}', values: 1x60}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples: [{labels: '{alertname="MksDiskStalled"}', value: 1}]
+  - name: MksDiskStalled is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_disk_stalled', values: 0x60}
+      - {series: 'mks_warnings{code="DISK_STALLED", severity="critical"}', values: 1x60}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples: []
+
+  - name: MksNodeSlow fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_warnings{code="NODE_SLOW", severity="warning"}', values: 1x18 0 1x10}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 21m
+        exp_samples: [{labels: '{alertname="MksNodeSlow"}', value: 1}]
+  - name: MksNodeSlow is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_warnings{code="NODE_SLOW", severity="warning"}', values: 0x18 1 1 0x10}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 24m
+        exp_samples: []
+
   - name: MksRequestsFail fires
     interval: 1m
     input_series:

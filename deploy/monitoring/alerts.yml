@@ -59,6 +59,23 @@ groups:
           summary: "{{ $labels.instance }} refuses writes, because its disk is full."
           command: df -h /var/lib/mks
 
+      - alert: MksDiskStalled
+        expr: mks_disk_stalled > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is stalled."
+          command: dmesg -l err,warn
+
+      # Lost packets and pauses come and go, so short breaks don't reset this alert.
+      - alert: MksNodeSlow
+        expr: avg_over_time(mks_warnings{code="NODE_SLOW"}[5m]) > 0.5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is much slower than the other nodes."
+          command: mks doctor
+
       - alert: MksRequestsFail
         expr: |
           sum by (job) (rate(mks_operations_total{outcome=~"timeout|quorum_lost|unavailable"}[5m]))
@@ -161,7 +178,7 @@ groups:
       # Excludes warnings that have their own alert. MksNotReady covers a starting node, and gives it more time.
       - alert: MksCritical
         expr: |
-          mks_warnings{severity="critical", code!~"NO_LEADER|DISK_(FULL|CORRUPT)|PLUGIN_QUARANTINED"} > 0
+          mks_warnings{severity="critical", code!~"NO_LEADER|DISK_(FULL|CORRUPT|STALLED)|PLUGIN_QUARANTINED"} > 0
           unless mks_warnings{code=~"NO_CLUSTER|FORMING|NOT_ADMITTED|CLOCK_UNCHECKED"}
         for: 1m
         labels: {severity: critical}
@@ -170,7 +187,7 @@ groups:
           command: mks doctor
 
       - alert: MksWarning
-        expr: mks_warnings{severity="warning", code!~"NODE_DOWN|CLOCK_OFFSET|DISK_LOW|BACKUP_.*|RESTORING"} > 0
+        expr: mks_warnings{severity="warning", code!~"NODE_(DOWN|SLOW)|CLOCK_OFFSET|DISK_LOW|BACKUP_.*|RESTORING"} > 0
         for: 15m
         labels: {severity: warning}
         annotations:

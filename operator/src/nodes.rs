@@ -53,8 +53,8 @@ pub(crate) async fn query_all(
         }
     }
     let stable: Vec<_> = answers.iter().filter(|answer| answer.cluster.is_stable).map(|answer| answer.node).collect();
-    let Some(mut latest) = answers.into_iter().max_by_key(|answer| (answer.applied, answer.cluster.leader.is_some()))
-    else {
+    let rank = |answer: &NodeReport| (answer.applied, answer.cluster.leader.is_some(), answer.cluster.serves);
+    let Some(mut latest) = answers.into_iter().max_by_key(rank) else {
         return reasons.into_iter().next().map_or(Ok(None), Err);
     };
     latest.cluster.is_stable = latest.cluster.members.keys().all(|member| stable.contains(member));
@@ -90,7 +90,7 @@ async fn query(client: Client) -> Result<Option<NodeReport>, Error> {
         id: status.cluster.clone(),
         epoch: status.epoch,
         leader: (log.leader != 0 && !warns("NO_LEADER")).then_some(log.leader),
-        is_stable: status.ready && members.members.iter().all(is_stable),
+        is_stable: status.ready && !warns("DISK_STALLED") && members.members.iter().all(is_stable),
         members: members.members.iter().map(|one| (one.node, member(one))).collect(),
         removed: members.removed.into_iter().collect(),
         moving: moving(&moves),

@@ -63,6 +63,27 @@ function cells(load, report) {
   ];
 }
 
+/**
+ * One row for each member: the delays of its disk, and its round trips to the others.
+ * @param {Member[]} members
+ * @param {AdminApi["diagnosis"]} diagnosis
+ */
+function delays(members, { nodes: reports, findings }) {
+  const time = (/** @type {string} */ us) => latency(Number(us) / 1000);
+  const slow = findings.filter(({ warning }) => warning.code === "NODE_SLOW").flatMap(({ reporters }) => reporters);
+  const rows = members.map(({ node: from }) => {
+    const measured = new Map(reports.find(({ node }) => node === from)?.delays.map((delay) => [delay.node, delay]));
+    const own = measured.get(from);
+    const trips = members.map(({ node: to }) => {
+      const delay = to !== from && measured.get(to);
+      return delay ? h("span", {}, time(delay.round_trip_us), h("small", {}, `up to ${time(delay.peak_us)}`)) : "-";
+    });
+    const disk = [own?.disk_read_us, own?.disk_write_us].map((us) => (us && us !== "0" ? time(us) : "-"));
+    return [slow.includes(from) ? toned("warning", `n${from} slow`) : h("b", {}, `n${from}`), ...disk, ...trips];
+  });
+  return table("Delays", ["node", "#disk read", "#disk write", ...members.map(({ node }) => `#to n${node}`)], rows);
+}
+
 export async function nodes() {
   const [{ members, removed }, diagnosis, moves, history] = await Promise.all([
     admin("members"),
@@ -97,6 +118,9 @@ export async function nodes() {
     h("h1", {}, "Nodes"),
     table("Load", ["node", "state", ...load], loads),
     quiet("Operations are those that the node coordinated in the last 10 seconds."),
+    h("h2", {}, "Delays"),
+    delays(members, diagnosis),
+    quiet("The longest disk calls, and the round trips between nodes, in the last 3 seconds."),
     h("h2", {}, "Members"),
     table("Members", ["node", "epoch log", "zone", "clients", "version", ...numbers], roster),
     quiet(`Clocks are compared with that of n${diagnosis.node}.`, removed.length > 0 && ` Removed: ${names(removed)}.`),

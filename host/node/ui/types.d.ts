@@ -14,6 +14,15 @@ interface NodeReport {
   records_estimate: string;
   resident_bytes: string;
   disk_bytes: string;
+  delays: NodeDelay[];
+}
+
+interface NodeDelay {
+  node: string;
+  round_trip_us: string;
+  peak_us: string;
+  disk_read_us: string;
+  disk_write_us: string;
 }
 
 interface Member {

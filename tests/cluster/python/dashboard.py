@@ -119,6 +119,8 @@ def a_killed_node_is_named_and_the_copied_command_starts_it():
     screenshot("ring-down")
     visit("nodes", "UTC, for")
     assert texts("[aria-label=Load] tr[data-key=n3] td")[1].startswith("downsince 2"), text()
+    wait_until("a round trip from n1 to n2", lambda: "up to" in texts("[aria-label=Delays] tbody td")[4])
+    assert texts("[aria-label=Delays] tr[data-key=n3] td")[1:] == ["-"] * 5, text()
     screenshot("nodes-down")
     visit("health", "2 of 3 nodes report that they serve, 1 problem")
     tab_to("If that does not help")

@@ -1,5 +1,6 @@
 //! `mks doctor`: prints the problems of the whole cluster, and how to fix them.
 
+use super::status::delay_json;
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, table};
 use crate::ui::{units, warning};
@@ -30,6 +31,7 @@ fn diagnosis_json(diagnosis: &DiagnoseResponse, worst: Option<Severity>) -> Valu
             "resident_bytes": report.resident_bytes, "operations": report.operations,
             "records_estimate": report.records_estimate, "disk_bytes": report.disk_bytes,
             "disk_free_bytes": report.disk_free_bytes,
+            "delays": report.delays.iter().map(delay_json).collect::<Vec<_>>(),
         })
     };
     json!({

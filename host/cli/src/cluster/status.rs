@@ -8,7 +8,7 @@ use crate::ui::output::{Output, table};
 use crate::ui::{units, warning};
 use mks::format::warning::Code;
 use mks_client::Client;
-use mks_proto::v1::{MemberStatus, SealStatus, Severity, Standing, StatusResponse};
+use mks_proto::v1::{MemberStatus, NodeDelay, SealStatus, Severity, Standing, StatusResponse};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 
@@ -52,8 +52,15 @@ fn status_json(status: &StatusResponse, members: &[MemberStatus]) -> Value {
             "partitions": member.partitions, "hints": member.hints, "hint_bytes": member.hint_bytes,
             "hints_since_ms": member.hints_since_ms, "hints_counted": member.hints_counted,
             "needs_sync": member.needs_sync, "standing": member_state(member),
-            "partitions_next": member.partitions_next,
+            "partitions_next": member.partitions_next, "delay": member.delay.as_ref().map(delay_json),
         })).collect::<Vec<_>>(),
+    })
+}
+
+pub(super) fn delay_json(delay: &NodeDelay) -> Value {
+    json!({
+        "node": delay.node, "round_trip_us": delay.round_trip_us, "peak_us": delay.peak_us,
+        "disk_read_us": delay.disk_read_us, "disk_write_us": delay.disk_write_us,
     })
 }
 
@@ -141,6 +148,8 @@ fn members_text(members: &[MemberStatus]) -> String {
         "peers",
         "http",
         "clock",
+        "round trip",
+        "disk",
         "pending for it",
     ]);
     for member in members {
@@ -160,10 +169,20 @@ fn members_text(members: &[MemberStatus]) -> String {
             member.peer_address.clone(),
             member.http_address.clone(),
             format!("{:+} ms", member.clock_offset_ms),
+            delay_text(member.delay.map(|delay| delay.peak_us)),
+            delay_text(member.delay.map(|delay| delay.disk_read_us.max(delay.disk_write_us))),
             pending_text(member),
         ]);
     }
     rows.to_string()
+}
+
+fn delay_text(us: Option<u64>) -> String {
+    match us {
+        None | Some(0) => "-".to_owned(),
+        Some(us @ ..1_000_000) => format!("{:.1} ms", us as f64 / 1e3),
+        Some(us) => units::span(us / 1_000),
+    }
 }
 
 /// Describes the hints and anti-entropy work that the queried node has pending for a member.

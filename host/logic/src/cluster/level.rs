@@ -21,8 +21,12 @@ use alloc::format;
 /// - 5: [`LINEARIZABLE_LEVEL`].
 /// - 6: [`BACKUP_LEVEL`]; [`OWN_ACCOUNT_LEVEL`]; [`LOAD_LEVEL`].
 /// - 7: [`ATTEMPTS_LEVEL`]; [`BACKUP_FORMAT_2_LEVEL`]; [`BACKUP_DETAILS_LEVEL`]; [`UNDO_LEVEL`];
-///   [`LARGE_PLUGINS_LEVEL`]; [`MEANING_LEVEL`]; [`PLUGIN_LOGS_LEVEL`].
+///   [`LARGE_PLUGINS_LEVEL`]; [`MEANING_LEVEL`]; [`PLUGIN_LOGS_LEVEL`]; [`CATCH_UP_LEVEL`].
 pub const LEVEL: u32 = 7;
+
+/// From this feature level on, a member that hears no leader stores the later cluster state of another member. An older
+/// release would ignore it, and go back to an earlier epoch.
+pub const CATCH_UP_LEVEL: u32 = 7;
 
 /// From this feature level on, a plugin may have more than 4 MiB.
 pub const LARGE_PLUGINS_LEVEL: u32 = 7;

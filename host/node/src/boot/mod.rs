@@ -31,7 +31,7 @@ use crate::os::clock::{NodeClock, wall_ms};
 use crate::os::lifecycle::{Lifecycle, Opened};
 use crate::os::priority;
 use crate::os::threads::Threads;
-use crate::runtime::disk::{Disk, DiskParts, SharedDigests};
+use crate::runtime::disk::{Disk, DiskParts, SharedDigests, StoreTimers};
 use crate::runtime::event::Event;
 use crate::runtime::event_loop::{self, EventLoopParts, ExitReason};
 use crate::runtime::peer::{self, ControlPlane, LinkParts, PeerWire, Trust};
@@ -187,11 +187,14 @@ async fn start(
     let peer_address = peer.local_addr()?;
     let gossip = UdpSocket::bind(peer_address).map_err(|error| bind_error("gossip (UDP)", peer_address, error))?;
     let addresses = listen.advertised(client_address, peer_address, http_address);
-    lifecycle.opened.get_or_init(|| opened.clone());
+    lifecycle.set_opened(opened.clone());
+    metrics.register_store(Arc::clone(lifecycle));
     supervisor.notify(Notification::Started);
-    let log_store = Arc::new(RetryingStore::new(Arc::clone(&opened.store)));
+    let timers = Arc::<StoreTimers>::default();
+    let log_store = Arc::new(RetryingStore::new(timers.for_writer(&opened.store)));
     let wire = PeerWire::new(trust.clone()).with_own_port(&peer);
-    let options = raft_options(&config, &addresses, Arc::clone(&log_store) as _, wire, Arc::clone(&trust.marks));
+    let options =
+        raft_options(&config, &addresses, Arc::clone(&log_store) as _, &timers, wire, Arc::clone(&trust.marks));
     let log = tokio::select! {
         log = RaftLog::start(options) => log.map_err(start_error)?,
         broke = front.exited() => return broke,
@@ -204,7 +207,8 @@ async fn start(
         node = %config.node.id, client = %addresses.client, peer = %addresses.peer, http = %addresses.http,
         engine = opened.store.stats().engine, adapter = opened.adapter, "the node has started"
     );
-    BootedNode { config, basics, opened, log, log_store, stop, stopped }.serve(peer, gossip, front, queues, tasks).await
+    let node = BootedNode { config, basics, opened, timers, log, log_store, stop, stopped };
+    node.serve(peer, gossip, front, queues, tasks).await
 }
 
 async fn bind(purpose: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
@@ -225,6 +229,7 @@ fn raft_options(
     config: &Config,
     addresses: &Addresses,
     store: Arc<dyn Store>,
+    timers: &Arc<StoreTimers>,
     wire: PeerWire,
     marks: Arc<Marks>,
 ) -> RaftOptions {
@@ -233,9 +238,11 @@ fn raft_options(
             "node.accept_old_copy is on, so no witness refuses this data directory. Turn it off for the next start"
         );
     }
+    let timers = Arc::clone(timers);
     RaftOptions {
         node: config.node.id,
         store,
+        write_wait: Box::new(move || timers.write_wait()),
         wire: Arc::new(wire),
         marks,
         accept_old_copy: config.node.accept_old_copy,
@@ -280,6 +287,7 @@ struct BootedNode {
     config: Config,
     basics: StartupParts,
     opened: Opened,
+    timers: Arc<StoreTimers>,
     log: Arc<RaftLog>,
     log_store: Arc<RetryingStore>,
     stop: watch::Sender<bool>,
@@ -390,6 +398,7 @@ impl BootedNode {
         let clock = NodeClock::new(self.config.node.test_clock_offset_ms);
         let disk = DiskParts {
             store: Arc::clone(&self.opened.store),
+            timers: Arc::clone(&self.timers),
             resolve: Arc::clone(&self.basics.sandbox) as _,
             types: Arc::clone(&self.basics.sandbox) as _,
             partition_bits: state.partition_bits,

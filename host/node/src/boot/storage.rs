@@ -90,7 +90,6 @@ pub(super) async fn open(
             .map_err(anyhow::Error::from)
             .with_context(|| format!("can't open the {engine} store in {}", directory.display()))?,
     };
-    metrics.register_store(Arc::clone(&store));
     if !values.is_empty() {
         metrics.register(Box::new(move || values.iter().flat_map(|adapter| value_samples(adapter)).collect()));
     }

@@ -44,10 +44,12 @@ codes! {
     ClockUnchecked = "CLOCK_UNCHECKED", Critical, Node;
     ClockWrong = "CLOCK_WRONG", Critical, Node;
     Stopping = "STOPPING", Act, Node;
+    DiskStalled = "DISK_STALLED", Critical, Node;
     QuorumMissing = "QUORUM_MISSING", Critical, Node;
     NoLeader = "NO_LEADER", Critical, Node;
     NodeDown = "NODE_DOWN", Act, Node;
     NodeNotConnected = "NODE_NOT_CONNECTED", Act, Node;
+    NodeSlow = "NODE_SLOW", Act, Node;
     NoReport = "NO_REPORT", Act, Node;
     PortFull = "PORT_FULL", Act, Node;
     ClockOffset = "CLOCK_OFFSET", Act, Node;

@@ -1,7 +1,8 @@
 //! Tracks the progress of a node's startup and shutdown.
 
+use super::blocking_cache::BlockingCache;
 use arc_swap::ArcSwapOption;
-use mks_logic::port::Store;
+use mks_logic::port::{Store, StoreStats};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -31,11 +32,32 @@ pub struct Lifecycle {
     /// Whether this node is leaving the cluster and has transferred all its data to other nodes. The node then reports
     /// that it is not ready, and exits after a delay that lets load balancers notice.
     pub has_handed_over: AtomicBool,
+    store_stats: Arc<BlockingCache<StoreStats>>,
     is_running: AtomicBool,
     is_draining: AtomicBool,
 }
 
 impl Lifecycle {
+    /// Publishes the store that has just been opened, with its first statistics. Later calls have no effect.
+    pub fn set_opened(&self, opened: Opened) {
+        self.opened.get_or_init(|| {
+            self.store_stats.set(opened.store.stats());
+            opened
+        });
+    }
+
+    /// The statistics of the latest [`Self::refresh_store_stats`]. A running node refreshes them each second.
+    pub(crate) fn store_stats(&self) -> StoreStats {
+        self.store_stats.latest()
+    }
+
+    /// Reads the store's statistics on another thread, because an engine may hold their lock during an fsync.
+    pub(crate) async fn refresh_store_stats(&self) {
+        if let Some(Opened { store, .. }) = self.opened.get().cloned() {
+            self.store_stats.refresh(move || store.stats()).await;
+        }
+    }
+
     /// Marks the event loop as accepting requests.
     pub fn set_running(&self) {
         self.is_running.store(true, Ordering::Release);

@@ -4,5 +4,6 @@ pub mod clock;
 pub(crate) mod dns;
 pub(crate) mod priority;
 pub mod memory;
+mod blocking_cache;
 pub mod lifecycle;
 pub mod threads;

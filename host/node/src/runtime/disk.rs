@@ -10,6 +10,7 @@
 mod digests;
 mod meta_cache;
 mod scrub;
+mod timing;
 mod parts;
 mod fair_queue;
 mod plugin_calls;
@@ -23,12 +24,14 @@ mod writer;
 pub use digests::SharedDigests;
 pub use meta_cache::{MetaCacheUsage, SharedMetaCache};
 pub use parts::DiskParts;
+pub use timing::StoreTimers;
 
 use crate::os::threads::Threads;
 use crate::runtime::event::Event;
 use fair_queue::QueueLimit;
 use mks_logic::model::limits::Limits;
 use mks_logic::protocol::job::{Done, Job, Outcome, Queue, ReadJob};
+use mks_logic::protocol::timing::DiskDelay;
 use mks_logic::replica;
 use parking_lot::Mutex;
 use plugin_pool::PluginPool;
@@ -85,14 +88,15 @@ impl Disk {
         let (syncer, sync_queue) = plan.syncs_apart.then(channel).unzip();
         let plugins = Arc::new(PluginPool::new(QueueLimit::of(limits)));
         let writer = Writer::new(limits, Arc::clone(&plugins), writes.clone(), syncer);
-        let mut threads = vec![spawn("mks-writer", parts, move |parts| writer.run(parts, &write_queue))?];
+        let mut threads = vec![spawn("mks-writer", &parts.for_writer(), move |parts| writer.run(parts, &write_queue))?];
         if let Some(queue) = sync_queue {
-            threads.push(spawn("mks-syncer", parts, move |parts| sync_commits(parts, &queue))?);
+            threads.push(spawn("mks-syncer", &parts.for_writer(), move |parts| sync_commits(parts, &queue))?);
         }
         let read_queue = Arc::new(Mutex::new(read_queue));
         for i in 0..plan.readers {
             let queue = Arc::clone(&read_queue);
-            threads.push(spawn(&format!("mks-reader-{i}"), parts, move |parts| run_read_jobs(parts, &queue))?);
+            let timed = parts.for_reader();
+            threads.push(spawn(&format!("mks-reader-{i}"), &timed, move |parts| run_read_jobs(parts, &queue))?);
         }
         let (background, background_queue) = channel();
         threads.push(spawn("mks-background", parts, move |parts| run_background_jobs(parts, &background_queue))?);
@@ -140,6 +144,12 @@ impl Disk {
     #[must_use]
     pub const fn buffered(&self) -> usize {
         self.pending_writes.len() + self.pending_reads.len()
+    }
+
+    /// The longest store calls that are running, or have ended since the previous reading.
+    #[must_use]
+    pub fn take_delay(&self) -> DiskDelay {
+        self.parts.timers.take_delay()
     }
 
     /// Slows the store's compactions that free space to `percent` of their rate.

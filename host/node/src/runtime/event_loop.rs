@@ -16,8 +16,8 @@ use crate::runtime::disk::{Disk, SharedDigests};
 use crate::runtime::event::{Event, PeerFrame};
 use crate::runtime::peer::{Link, LinkParts};
 use crate::service::call::{Call, OperatorCall, RepairCall, ScrubCall, Waiter};
-use crate::service::status;
-use crate::service::view::{ChangeView, NodeView, PeerView, ScrubView};
+use crate::service::status::{self, SpeedMonitor};
+use crate::service::view::{ChangeView, NodeView, PeerView, ScrubView, VIEW_PERIOD};
 use arc_swap::ArcSwap;
 use mks_logic::cluster::{Entry, State};
 use mks_logic::model::id::{Epoch, NodeId};
@@ -47,8 +47,6 @@ const GATHER_MISSES_MAX: usize = 2;
 const GATHER_OUTPUT_MAX: usize = 256;
 /// How often the members' gossip addresses are resolved again.
 const LOOKUP_PERIOD: Duration = Duration::from_secs(30);
-/// How often the event loop publishes its [`NodeView`] and updates the metrics.
-const VIEW_PERIOD: Duration = Duration::from_millis(250);
 
 const FORKED: &str = "another node has other partition owners in the same epoch, so neither serves the other: one of \
     them has applied the epoch log wrongly. It is the one that most nodes report with this line. Stop it, and replace \
@@ -145,6 +143,7 @@ struct EventLoop {
     last_sync_stats: SyncStats,
     last_scrub_stats: ScrubStats,
     change: Option<ChangeView>,
+    speed: SpeedMonitor,
     /// Why the event loop must exit after the current iteration. `None` while the loop should keep running.
     exit: Option<ExitReason>,
     traced: Option<Steps>,
@@ -167,6 +166,7 @@ pub async fn run(parts: EventLoopParts, mut stop: watch::Receiver<bool>) -> Exit
         last_sync_stats: SyncStats::default(),
         last_scrub_stats: ScrubStats::default(),
         change: None,
+        speed: SpeedMonitor::default(),
         exit: None,
         traced: parts.tracer.clone().map(Steps::new),
         parts,
@@ -221,7 +221,10 @@ impl EventLoop {
                 }
                 () = self.addresses.update() => {}
                 () = wake.as_mut() => self.step(Input::Tick),
-                _ = view.tick() => self.publish(),
+                due = view.tick() => {
+                    self.publish();
+                    self.speed.observe(self.parts.me, &self.parts.state.load(), &self.parts.view.load(), due.elapsed());
+                }
             }
             self.gather().await;
         }
@@ -436,9 +439,8 @@ impl EventLoop {
         self.publish();
     }
 
-    /// Publishes this node's status ([`NodeView`]), updates the metrics, and logs events such as peers going down.
-    fn publish(&mut self) {
-        self.traced.iter_mut().for_each(Steps::expire);
+    /// Logs what the logic has noticed since the previous call, such as peers going down.
+    fn log_findings(&mut self) {
         for (node, alive) in self.parts.node.take_liveness_changes() {
             if alive {
                 tracing::info!(%node, "a node answers gossip");
@@ -457,6 +459,13 @@ impl EventLoop {
                 tracing::warn!("{warning}");
             }
         }
+    }
+
+    /// Tells the logic how long the disk takes, publishes this node's status ([`NodeView`]), and updates the metrics.
+    fn publish(&mut self) {
+        self.step(Input::DiskDelay(self.parts.disk.take_delay()));
+        self.traced.iter_mut().for_each(Steps::expire);
+        self.log_findings();
         let node = &self.parts.node;
         let now = self.parts.links.clock.now();
         let pending: BTreeMap<NodeId, HintCount> = node.hints().collect();
@@ -470,6 +479,7 @@ impl EventLoop {
                 linked,
                 level: self.parts.node.level_of(node),
                 clock_offset_ms,
+                delay: self.parts.node.delay_of(now.mono_us, node),
                 pending,
                 needs_sync,
             }
@@ -481,6 +491,8 @@ impl EventLoop {
             expired_ms: node.expired_ms(now),
             ahead_ms: node.clock().ms().saturating_sub(now.wall_ms),
             peers: node.peers().map(peer).collect(),
+            own_delay: node.delay_of(now.mono_us, self.parts.me),
+            speed: self.speed.view(),
             operations: node.operations() as u64,
             yielded_percent: 100 - node.background_percent(),
             sync: node.sync_stats(),

@@ -230,12 +230,18 @@ impl Handle {
     /// The store and cluster state from which keyspace sizes are estimated. `None` until the node serves requests.
     pub(crate) fn usage_source(&self) -> Option<SamplingInput> {
         let opened = self.lifecycle.opened.get().filter(|_| self.lifecycle.is_running())?;
-        Some(SamplingInput { node: self.node, store: Arc::clone(&opened.store), state: self.state.load_full() })
+        let batches = self.store_stats().batches;
+        Some(SamplingInput {
+            node: self.node,
+            store: Arc::clone(&opened.store),
+            batches,
+            state: self.state.load_full(),
+        })
     }
 
-    /// The storage engine's statistics. All are zero until the store is open.
+    /// The storage engine's latest statistics. It never waits for the disk. All are zero until the store is open.
     #[must_use]
     pub fn store_stats(&self) -> StoreStats {
-        self.lifecycle.opened.get().map(|opened| opened.store.stats()).unwrap_or_default()
+        self.lifecycle.store_stats()
     }
 }

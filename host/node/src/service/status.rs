@@ -7,6 +7,7 @@ mod nodes;
 mod plugins;
 mod ports;
 mod quorums;
+mod speed;
 mod ready;
 mod waits;
 mod gc;
@@ -21,6 +22,7 @@ pub use gc::gc_waits;
 pub use load::{history, keep_history, traffic};
 pub use plugins::disputed;
 pub use ready::not_ready;
+pub(crate) use speed::{SpeedMonitor, delays};
 pub use waits::waits;
 
 use crate::format::warning::Warning;
@@ -32,11 +34,12 @@ use std::cmp::Reverse;
 #[must_use]
 pub fn warnings(handle: &Handle) -> Vec<Warning> {
     let state = handle.state.load();
-    let why_not_ready = not_ready(handle);
+    let why_not_ready = ready::not_serving(handle);
     let is_ready = why_not_ready.is_none();
     let mut warnings = Vec::from_iter(why_not_ready);
     warnings.extend(quorums::warnings(handle, &state, is_ready));
     warnings.extend(nodes::warnings(handle, &state));
+    warnings.extend(speed::warnings(handle));
     warnings.extend(ports::warnings(handle));
     warnings.extend(handle.security.warnings());
     warnings.extend(plugins::warnings(handle, &state));

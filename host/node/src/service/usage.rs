@@ -28,6 +28,8 @@ const SCRAPE_PERIOD: Duration = Duration::from_secs(60);
 pub struct SamplingInput {
     pub node: NodeId,
     pub store: Arc<dyn Store>,
+    /// The number of batches that the store has applied.
+    pub batches: u64,
     pub state: Arc<State>,
 }
 
@@ -43,7 +45,7 @@ struct CachedSample {
 
 impl SamplingInput {
     fn changes(&self) -> (u64, u64) {
-        (self.store.stats().batches, self.state.epoch.0)
+        (self.batches, self.state.epoch.0)
     }
 }
 

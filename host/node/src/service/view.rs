@@ -1,13 +1,17 @@
 //! A snapshot of the node's state, which the event loop publishes for status pages and metrics.
 
 use mks_logic::model::id::{Incarnation, Key, NodeId};
-use mks_logic::node::{DiskFault, GcProgress, ScrubStats, SyncStats};
+use mks_logic::node::{DiskFault, GcProgress, PeerDelay, ScrubStats, SyncStats};
 use mks_logic::protocol::job::HintCount;
 use mks_logic::replica::moves::Moving;
+use std::time::Duration;
 use tokio::time::Instant;
 
+/// How often the event loop publishes its [`NodeView`] and updates the metrics.
+pub(crate) const VIEW_PERIOD: Duration = Duration::from_millis(250);
+
 /// This node's view of one peer, for status pages.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerView {
     pub node: NodeId,
     /// Whether gossip considers the peer alive.
@@ -18,11 +22,18 @@ pub struct PeerView {
     pub level: Option<u32>,
     /// The peer's wall clock minus this node's, measured when the peer's latest frame arrived.
     pub clock_offset_ms: i64,
+    pub delay: PeerDelay,
     /// The hinted writes that this node has yet to deliver to the peer.
     pub pending: HintCount,
     /// The number of partitions that need anti-entropy with this peer, because a replica missed writes and no hints
     /// were stored for them.
     pub needs_sync: u32,
+}
+
+impl PeerView {
+    pub(crate) const fn is_reachable(&self) -> bool {
+        self.alive && self.linked
+    }
 }
 
 /// A snapshot of the node's status, which the event loop publishes.
@@ -44,6 +55,9 @@ pub struct NodeView {
     pub ahead_ms: u64,
     /// This node's view of each other member of the cluster.
     pub peers: Vec<PeerView>,
+    /// The delay of this node's disk and of its nearest peer. Its round trip is zero.
+    pub own_delay: PeerDelay,
+    pub speed: SpeedView,
     /// The number of operations that this node is coordinating.
     pub operations: u64,
     /// The percentage of its rate that background work gives up, because clients wait.
@@ -78,4 +92,34 @@ pub struct ScrubView {
     pub stats: ScrubStats,
     /// The most recent cases of silent corruption, oldest first.
     pub faults: Vec<DiskFault>,
+}
+
+/// The delays that have lasted long enough for a warning.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SpeedView {
+    /// The nodes whose disks are stalled. This node may be among them.
+    pub stalled: Vec<NodeId>,
+    /// Set if this node is much slower than the others.
+    pub slowness: Option<Slowness>,
+}
+
+/// How a node is slower than the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Slowness {
+    pub cause: SlowCause,
+    pub delay_us: u64,
+    /// The median delay of the other nodes.
+    pub usual_us: u64,
+}
+
+/// The likely reason why a node is slow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SlowCause {
+    /// Round trips are long, and the node's own timers fire late.
+    Paused,
+    /// All round trips are long.
+    Far,
+    /// Some round trips are long.
+    Lossy,
+    Disk,
 }

@@ -173,6 +173,7 @@ async fn a_node_that_missed_more_than_the_log_keeps_gets_a_snapshot() {
         propose_with_retry(log, alter).await;
     }
     cluster.start(3).await;
+    cluster.move_away(&[4], Duration::from_millis(500));
     cluster.start(4).await;
     let state = cluster.converged().await;
     assert!(state.epoch.0 > 1_600 && state.keyspace("k2").is_some());

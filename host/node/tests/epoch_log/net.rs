@@ -1,13 +1,14 @@
-//! An in-memory network that can isolate nodes, and a test cluster of restartable Raft nodes on that network.
+//! An in-memory network that can delay and cut links, and a test cluster of restartable Raft nodes on that network.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mks::cluster::epoch_log::{EpochLog, Kind, Options, ProposeError, RaftLog, StartError, Timing, Wire, WireError};
-use mks_logic::cluster::{Addresses, Entry, Keyspace, KeyspaceKind, LEVEL, State};
+use mks_logic::cluster::{Addresses, Entry, Keyspace, KeyspaceKind, LEVEL, State, VOTERS_MAX};
 use mks_logic::model::id::{Incarnation, NodeId};
 use mks_logic::port::{Durability, ResolverHash, Role, Store};
+use openraft::raft::VoteResponse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
@@ -15,7 +16,7 @@ use tokio::time::{sleep, timeout};
 /// The timeout of every wait. No step of these tests takes nearly as long, even on a busy machine.
 const WAIT_MAX: Duration = Duration::from_secs(180);
 
-const QUICK: Timing = Timing { heartbeat_ms: 100, election_ms: 400, election_window_ms: 200, stagger_ms: 80 };
+const QUICK: Timing = Timing { heartbeat_ms: 100, election_ms: 1_000, election_window_ms: 200, stagger_ms: 80 };
 /// An election timeout that no stall of a busy machine reaches, so that the first leader stays.
 pub(crate) const NO_ELECTION_MS: u64 = 600_000;
 
@@ -24,8 +25,16 @@ pub(crate) const NO_ELECTION_MS: u64 = 600_000;
 pub(crate) struct Net {
     listening: Mutex<BTreeMap<String, Arc<RaftLog>>>,
     cut: Mutex<BTreeSet<String>>,
+    /// The sender and the receiver of each direction in which requests and responses vanish.
+    lossy: Mutex<BTreeSet<(String, String)>>,
+    /// The round trip of all calls to and from an address.
+    round_trips: Mutex<BTreeMap<String, Duration>>,
+    /// Whether responses to probes lack the part that older releases don't send.
+    pub(crate) has_old_voters: AtomicBool,
     /// The caller and the address of each call that found no node.
     missed: Mutex<Vec<(String, String)>>,
+    /// The number of calls, by caller and kind.
+    calls: Mutex<BTreeMap<(String, u32), u64>>,
     /// The number of Raft append requests (entries and heartbeats).
     pub(crate) appends: AtomicU64,
     /// The total size of the Raft append requests, in bytes. Responses are not counted.
@@ -37,6 +46,27 @@ pub(crate) struct Net {
 
 /// A Raft append request above this size, in bytes, carries log entries. A heartbeat is smaller.
 const ENTRY_BYTES: usize = 100;
+
+impl Net {
+    /// Waits until a message has arrived, which a lost one never does.
+    async fn travel(&self, from: &str, to: &str) {
+        if self.lossy.lock().unwrap().contains(&(from.to_owned(), to.to_owned())) {
+            std::future::pending::<()>().await;
+        }
+        let round_trip = |address: &str| self.round_trips.lock().unwrap().get(address).copied();
+        if let Some(round_trip) = round_trip(from).max(round_trip(to)) {
+            sleep(round_trip / 2).await;
+        }
+    }
+
+    fn as_sent(&self, kind: Kind, answer: Bytes) -> Bytes {
+        if kind != Kind::Vote || !self.has_old_voters.load(Ordering::Relaxed) {
+            return answer;
+        }
+        let (_, extension) = postcard::take_from_bytes::<(u8, VoteResponse<u64>)>(&answer).unwrap();
+        answer.slice(..answer.len() - extension.len())
+    }
+}
 
 struct Link {
     net: Arc<Net>,
@@ -52,6 +82,7 @@ impl Wire for Link {
         limit: Duration,
     ) -> BoxFuture<'a, Result<Bytes, WireError>> {
         Box::pin(async move {
+            *self.net.calls.lock().unwrap().entry((self.from.clone(), kind as u32)).or_default() += 1;
             let gone = || WireError::Unreachable { address: address.to_owned(), reason: "cut off".to_owned() };
             let cut = |address: &str| self.net.cut.lock().unwrap().contains(address);
             if cut(address) || cut(&self.from) {
@@ -68,7 +99,13 @@ impl Wire for Link {
                 self.net.missed.lock().unwrap().push((self.from.clone(), address.to_owned()));
                 return Err(gone());
             };
-            let answer = timeout(limit, log.serve(&self.from, kind as u32, body.into())).await;
+            let exchange = async {
+                self.net.travel(&self.from, address).await;
+                let answer = log.serve(&self.from, kind as u32, body.into()).await;
+                self.net.travel(address, &self.from).await;
+                answer.map(|answer| self.net.as_sent(kind, answer))
+            };
+            let answer = timeout(limit, exchange).await;
             if cut(address) || cut(&self.from) {
                 return Err(WireError::Timeout);
             }
@@ -93,9 +130,13 @@ pub(crate) struct Cluster {
     pub(crate) epoch_period: Duration,
     pub(crate) auto_accept: bool,
     pub(crate) timing: Timing,
+    /// If set, all other nodes never doubt their leader. So node 1 stays the leader, however busy the machine is.
+    pub(crate) only_candidate: Option<u64>,
     /// Nodes that run an older release.
     pub(crate) old: BTreeSet<u64>,
-    stores: BTreeMap<u64, Arc<dyn Store>>,
+    /// How long a write of data has been waiting on each node.
+    pub(crate) write_waits: Arc<Mutex<BTreeMap<u64, Duration>>>,
+    pub(crate) stores: BTreeMap<u64, Arc<dyn Store>>,
     pub(crate) logs: BTreeMap<u64, Arc<RaftLog>>,
 }
 
@@ -103,7 +144,31 @@ impl Cluster {
     pub(crate) fn new(expect: u32) -> Self {
         let (net, stores, logs) = (Arc::default(), BTreeMap::new(), BTreeMap::new());
         let (epoch_period, old) = (Duration::from_secs(900), BTreeSet::new());
-        Self { net, expect, epoch_period, auto_accept: false, timing: QUICK, old, stores, logs }
+        Self {
+            net,
+            expect,
+            epoch_period,
+            auto_accept: false,
+            timing: QUICK,
+            only_candidate: None,
+            old,
+            write_waits: Arc::default(),
+            stores,
+            logs,
+        }
+    }
+
+    /// Starts all expected nodes, and waits until they have formed the cluster.
+    pub(crate) async fn formed(mut self) -> Self {
+        for node in 1..=self.expect {
+            self.start(node.into()).await;
+        }
+        self.converged().await;
+        let voters = VOTERS_MAX.min(self.logs.len());
+        let is_complete =
+            |log: &Arc<RaftLog>| log.status().voters.len() == voters && log.watch().borrow().level == LEVEL;
+        wait("the cluster has its voters and its level", || self.logs.values().all(is_complete).then_some(())).await;
+        self
     }
 
     pub(crate) fn store(&mut self, node: u64) -> Arc<dyn Store> {
@@ -114,9 +179,11 @@ impl Cluster {
     /// all nodes.
     pub(crate) fn options(&mut self, node: u64) -> Options {
         let at = |port: u16| format!("node{node}:{port}");
+        let write_waits = Arc::clone(&self.write_waits);
         Options {
             node: NodeId(node),
             store: self.store(node),
+            write_wait: Box::new(move || write_waits.lock().unwrap().get(&node).copied().unwrap_or_default()),
             wire: Arc::new(Link { net: Arc::clone(&self.net), from: address(node) }),
             marks: Arc::default(),
             accept_old_copy: false,
@@ -131,7 +198,10 @@ impl Cluster {
             epoch_period: self.epoch_period,
             auto_accept: self.auto_accept,
             users: false,
-            timing: self.timing,
+            timing: match self.only_candidate {
+                Some(candidate) if candidate != node => Timing { election_ms: NO_ELECTION_MS, ..self.timing },
+                _ => self.timing,
+            },
             level: if self.old.contains(&node) { 0 } else { LEVEL },
         }
     }
@@ -171,6 +241,29 @@ impl Cluster {
         self.net.cut.lock().unwrap().insert(address(node));
     }
 
+    /// Loses all that `senders` send to `receivers`.
+    pub(crate) fn cut_one_way(&self, senders: &[u64], receivers: &[u64]) {
+        for sender in senders {
+            self.net.lossy.lock().unwrap().extend(receivers.iter().map(|to| (address(*sender), address(*to))));
+        }
+    }
+
+    pub(crate) fn split(&self, some: &[u64], others: &[u64]) {
+        self.cut_one_way(some, others);
+        self.cut_one_way(others, some);
+    }
+
+    pub(crate) fn move_away(&self, nodes: &[u64], round_trip: Duration) {
+        self.net.round_trips.lock().unwrap().extend(nodes.iter().map(|node| (address(*node), round_trip)));
+    }
+
+    /// Waits until `caller` has begun `count` more calls of this kind.
+    pub(crate) async fn makes_calls(&self, caller: u64, kind: Kind, count: u64) {
+        let calls = || self.net.calls.lock().unwrap().get(&(address(caller), kind as u32)).copied().unwrap_or(0);
+        let before = calls();
+        wait("the node makes more calls", || (calls() >= before + count).then_some(())).await;
+    }
+
     /// Waits until `caller` has made three more calls to `absent`, which does not run.
     pub(crate) async fn keeps_calling(&self, caller: u64, absent: u64) {
         let call = (address(caller), address(absent));
@@ -179,8 +272,14 @@ impl Cluster {
         wait("the node keeps calling", || (calls() >= before + 3).then_some(())).await;
     }
 
+    /// Ends [`Self::cut`] for `node`. Cuts between pairs of nodes stay.
+    pub(crate) fn reconnect(&self, node: u64) {
+        self.net.cut.lock().unwrap().remove(&address(node));
+    }
+
     pub(crate) fn heal(&self) {
         self.net.cut.lock().unwrap().clear();
+        self.net.lossy.lock().unwrap().clear();
     }
 
     pub(crate) fn state(&self, node: u64) -> Arc<State> {

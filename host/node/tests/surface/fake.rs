@@ -92,10 +92,7 @@ pub(crate) fn own_plugins() -> (tempfile::TempDir, Arc<Plugins>) {
 
 /// Gives the node a stub store, unless it already has a store.
 pub(crate) fn open_store(handle: &Handle, free_bytes: u64) {
-    handle
-        .lifecycle
-        .opened
-        .get_or_init(|| Opened { store: Arc::new(StubStore { free_bytes }), adapter: "fjall".into() });
+    handle.lifecycle.set_opened(Opened { store: Arc::new(StubStore { free_bytes }), adapter: "fjall".into() });
 }
 
 impl FakeNode {
@@ -141,7 +138,7 @@ impl FakeNode {
             level: Some(LEVEL),
             clock_offset_ms,
             pending: HintCount::default(),
-            needs_sync: 0,
+            ..PeerView::default()
         };
         let view = NodeView {
             incarnation: Incarnation(incarnation),

@@ -8,7 +8,7 @@ use mks::format::warning::Code;
 use mks::observe::metrics::Surface;
 use mks::security::settings::{Audit, Policy, Settings, Tls, TlsMode};
 use mks::service::handle::Site;
-use mks::service::view::NodeView;
+use mks::service::view::{NodeView, SlowCause, Slowness};
 use mks_logic::cluster::{Entry, Member, MemberState, Plugin, Quarantine, Restore, RestoreMode, Schedule, Timing};
 use mks_logic::model::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use mks_logic::port::{ResolverHash, Role};
@@ -140,6 +140,11 @@ async fn of_resources(seen: &mut Seen) {
     let node = FakeNode::start_with(|handle| handle.site = site).await;
     node.handle.metrics.connection_refused(Surface::Grpc);
     seen.everywhere(&node, &[Code::PortFull, Code::MemoryOverLimit]).await;
+    edit_view(&node, |view| {
+        view.speed.stalled = vec![NodeId(2)];
+        view.speed.slowness = Some(Slowness { cause: SlowCause::Far, delay_us: 200_000, usual_us: 900 });
+    });
+    seen.everywhere(&node, &[Code::DiskStalled, Code::NodeSlow]).await;
 }
 
 async fn of_backups(seen: &mut Seen) {
@@ -237,4 +242,19 @@ async fn in_a_pod_warnings_suggest_kubectl_instead_of_a_machine() {
     let site = Arc::new(Site { inspect_command: "kubectl describe pod store-{node}-0".into(), ..Site::default() });
     let text = mks(&FakeNode::start_with(|handle| handle.site = site).await, &["status"]).await.text();
     assert!(text.contains("  run: kubectl describe pod store-3-0\n") && !text.contains("on the machine"), "{text}");
+}
+
+#[tokio::test]
+async fn a_node_with_a_stalled_disk_leaves_the_load_balancer_only_if_enough_others_stay() {
+    let node = FakeNode::start().await;
+    let is_ready = async || ask(&node, "GET", "/ready").await.text() == "ready\n";
+    edit_view(&node, |view| view.speed.stalled = vec![NodeId(1)]);
+    assert!(is_ready().await, "node 3 is down");
+    edit_view(&node, |view| (view.peers[1].alive, view.peers[1].linked) = (true, true));
+    assert!(ask(&node, "GET", "/ready").await.text().contains("the disk of n1 is stalled"));
+    assert_eq!(ask(&node, "GET", "/health").await.text(), "ok\n");
+    edit_view(&node, |view| view.peers[0].delay.report.disk.write_us = 2_000_000);
+    assert!(is_ready().await, "the disk of node 2 begins to stall too");
+    edit_view(&node, |view| view.peers.clear());
+    assert!(is_ready().await, "it is the only node");
 }

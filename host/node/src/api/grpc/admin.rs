@@ -104,6 +104,7 @@ impl AdminService {
         let state = self.state();
         let view = self.handle.view.load();
         let log = self.handle.epoch_log.status();
+        let delays = crate::service::status::delays(&self.handle);
         let member = |(node, member): (&NodeId, &mks_logic::cluster::Member)| {
             let is_me = *node == self.handle.node;
             let peer = view.peers.iter().find(|peer| peer.node == *node);
@@ -129,6 +130,7 @@ impl AdminService {
                 needs_sync: peer.map_or(0, |peer| peer.needs_sync),
                 standing: members::member_state(member.state).into(),
                 partitions_next: state.change.as_ref().map(|change| owned(&change.next, *node)),
+                delay: delays.iter().find(|delay| delay.node == node.0).copied(),
             }
         };
         state.members.iter().map(member).collect()
@@ -226,7 +228,7 @@ impl Admin for AdminService {
     }
 
     async fn compact(&self, _: Request<v1::CompactRequest>) -> Result<Response<Self::CompactStream>, Status> {
-        self.answer(self.start_compaction())
+        self.answer(self.start_compaction().await)
     }
 
     async fn usage(&self, request: Request<v1::UsageRequest>) -> Result<Response<v1::UsageResponse>, Status> {
@@ -234,7 +236,7 @@ impl Admin for AdminService {
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        Ok(Response::new(visible_status(&*Caller::of(&request)?, self.status())))
+        Ok(Response::new(visible_status(&*Caller::of(&request)?, self.status().await)))
     }
 
     async fn diagnose(&self, _: Request<v1::DiagnoseRequest>) -> Result<Response<v1::DiagnoseResponse>, Status> {

@@ -31,7 +31,7 @@ impl From<ProposeError> for Fault {
     fn from(error: ProposeError) -> Self {
         let reason = match error {
             ProposeError::Refused(refusal) => return refusal.into(),
-            ProposeError::NoLeader { .. } => Reason::NoLeader,
+            ProposeError::NoLeader { .. } | ProposeError::Stalled(_) => Reason::NoLeader,
             ProposeError::Timeout => Reason::Unconfirmed,
         };
         Self::new(reason, error.to_string())

@@ -253,7 +253,7 @@ async fn ready(State(handle): State<Handle>, Extension(caller): CallerExtension)
 async fn metrics(State(handle): State<Handle>, headers: HeaderMap) -> Response {
     let accept: Vec<_> = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok()).collect();
     let format = Format::accepted(&accept.join(","));
-    let page = format.convert(handle.metrics.encode_with(status::gauges(&handle)));
+    let page = format.convert(handle.metrics.encode_with(status::gauges(&handle).await));
     ([(CONTENT_TYPE, format.content_type()), (VARY, "accept")], page).into_response()
 }
 

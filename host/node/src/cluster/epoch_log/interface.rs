@@ -22,7 +22,7 @@ pub trait EpochLog: Send + Sync {
 /// One node's view of the Raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogStatus {
-    /// The current leader, if this node knows of one.
+    /// The current leader, if this node has heard it lately. A leader that gives way names none.
     pub leader: Option<NodeId>,
     pub term: u64,
     /// The index of the last entry that this node has applied.
@@ -45,6 +45,9 @@ pub enum ProposeError {
          data need no leader"
     )]
     NoLeader { voters: Vec<NodeId> },
+    /// This node can't follow the log, so it has not proposed the entry.
+    #[error("{0} can't store the change, because its disk is stalled or full. Nothing was changed. Ask another node")]
+    Stalled(NodeId),
     /// Raft did not confirm the proposed log entry before the timeout. The entry may still be applied later.
     #[error(
         "the configuration change was not confirmed in time and may still happen; check `mks epoch` before you repeat \

@@ -13,6 +13,7 @@ mod options;
 mod identity;
 mod seeds;
 mod discovered;
+mod leadership;
 mod network;
 mod shared;
 mod propose;

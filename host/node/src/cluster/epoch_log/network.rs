@@ -30,10 +30,10 @@ const UNREACHABLE_BACKOFF_MS: u64 = 200;
 
 /// The heartbeat interval for learners. Heartbeats keep voters from starting an election, but learners never start one,
 /// and there may be hundreds of them.
-const LEARNER_HEARTBEAT: Duration = Duration::from_secs(5);
+pub(super) const LEARNER_HEARTBEAT: Duration = Duration::from_secs(5);
 
-/// The timeout of an AppendEntries call that carries entries.
-const ENTRIES_WAIT: Duration = Duration::from_secs(6);
+/// The timeout of an AppendEntries call.
+const APPEND_WAIT: Duration = Duration::from_secs(6);
 
 /// The most learners that concurrently receive a message above [`LARGE_BYTES`]. Sending to hundreds at once would delay
 /// the heartbeats to the voters.
@@ -74,6 +74,7 @@ pub(super) struct Network {
     metrics: Metrics,
     discovered: Arc<DiscoveredAddresses>,
     last_contact: Arc<LastContact>,
+    gives_way: watch::Receiver<bool>,
     large: Arc<Semaphore>,
 }
 
@@ -85,8 +86,18 @@ impl Network {
         metrics: Metrics,
         discovered: Arc<DiscoveredAddresses>,
         last_contact: Arc<LastContact>,
+        gives_way: watch::Receiver<bool>,
     ) -> Self {
-        Self { wire, cluster, state, metrics, discovered, last_contact, large: Arc::new(Semaphore::new(LARGE_AT_ONCE)) }
+        Self {
+            wire,
+            cluster,
+            state,
+            metrics,
+            discovered,
+            last_contact,
+            gives_way,
+            large: Arc::new(Semaphore::new(LARGE_AT_ONCE)),
+        }
     }
 }
 
@@ -103,9 +114,11 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             metrics: Arc::clone(&self.metrics),
             discovered: Arc::clone(&self.discovered),
             last_contact: Arc::clone(&self.last_contact),
+            gives_way: self.gives_way.clone(),
             large: Arc::clone(&self.large),
             last_heartbeat: None,
-            sending: None,
+            entries_in_flight: None,
+            heartbeat_in_flight: None,
         }
     }
 }
@@ -122,21 +135,37 @@ pub(super) struct Connection {
     metrics: Metrics,
     discovered: Arc<DiscoveredAddresses>,
     last_contact: Arc<LastContact>,
+    gives_way: watch::Receiver<bool>,
     large: Arc<Semaphore>,
     /// The last heartbeat that the peer acknowledged, and when. Used to skip redundant heartbeats to learners. Any
     /// other AppendEntries call clears it.
     last_heartbeat: Option<(Heartbeat, Instant)>,
-    sending: Option<AppendInFlight>,
+    entries_in_flight: Option<AppendInFlight>,
+    heartbeat_in_flight: Option<AppendInFlight>,
 }
 
 /// An AppendEntries call in flight.
 struct AppendInFlight {
+    address: String,
     vote: Vote,
     /// The id of the log entry that precedes the entries of this AppendEntries call.
     after: Option<LogId>,
-    last: LogId,
+    /// The last entry of the call. `None` for a heartbeat.
+    last: Option<LogId>,
+    committed: Option<LogId>,
     /// The task that runs the AppendEntries call. Dropping the `JoinSet` aborts the task.
     answer: JoinSet<Result<Bytes, WireError>>,
+}
+
+impl AppendInFlight {
+    /// Whether the response to this call also answers `rpc`, or its first entries.
+    fn answers(&self, address: &str, rpc: &AppendEntriesRequest<TypeConfig>) -> bool {
+        let has_content = match rpc.entries.last() {
+            Some(entry) => self.last <= Some(entry.log_id),
+            None => self.committed == rpc.leader_commit,
+        };
+        has_content && self.address == address && self.vote == rpc.vote && self.after == rpc.prev_log_id
+    }
 }
 
 /// The content of a Raft heartbeat: (the leader's term and node id, the id of the follower's last log entry, the id of
@@ -146,17 +175,6 @@ type Heartbeat = (Vote, Option<LogId>, Option<LogId>);
 type CallError<E = openraft::error::Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;
 
 impl Connection {
-    async fn call<M, A, E>(&self, kind: Kind, message: M, option: &RPCOption) -> Result<A, CallError<E>>
-    where
-        M: Serialize,
-        A: DeserializeOwned,
-        E: std::error::Error,
-    {
-        let address = self.address();
-        let body = self.wrap(message)?;
-        Ok(decode_response(self.wire.call(&address, kind, body, option.hard_ttl()).await)?)
-    }
-
     fn address(&self) -> String {
         self.discovered.address(&self.state.borrow(), self.target).unwrap_or_else(|| self.first_address.clone())
     }
@@ -166,29 +184,35 @@ impl Connection {
         encode("control message", &Envelope { cluster, to: self.target, message }).map_err(|e| Unreachable::new(&e))
     }
 
-    /// Sends log entries to the peer and waits for the response.
+    /// Sends log entries or a heartbeat to the peer, and waits for the response.
     ///
-    /// openraft cancels and retries this call after one heartbeat interval, which is too short for large entries. So
-    /// the RPC runs in its own task, and a retry waits for that task instead of resending.
-    async fn send(
-        &mut self,
-        rpc: AppendEntriesRequest<TypeConfig>,
-        last: LogId,
-    ) -> Result<AppendEntriesResponse<u64>, CallError> {
-        let vote = rpc.vote;
-        let after = rpc.prev_log_id;
-        let is_same = |sending: &AppendInFlight| (sending.vote, sending.after) == (vote, after) && sending.last <= last;
-        let sending = match self.sending.take().filter(is_same) {
+    /// openraft cancels and retries this call after one heartbeat interval, which is too short for large entries and
+    /// long links. So the RPC runs in its own task, and a retry waits for that task instead of resending.
+    async fn send(&mut self, rpc: AppendEntriesRequest<TypeConfig>) -> Result<AppendEntriesResponse<u64>, CallError> {
+        let last = rpc.entries.last().map(|entry| entry.log_id);
+        // Entries make a heartbeat obsolete. But a heartbeat between two retries must not cancel the entries.
+        let heartbeat = self.heartbeat_in_flight.take();
+        let earlier = if last.is_some() { self.entries_in_flight.take() } else { heartbeat };
+        let address = self.address();
+        let sending = match earlier.filter(|earlier| earlier.answers(&address, &rpc)) {
             Some(sending) => sending,
-            None => AppendInFlight { vote, after, last, answer: self.begin(rpc)? },
+            None => AppendInFlight {
+                address,
+                vote: rpc.vote,
+                after: rpc.prev_log_id,
+                last,
+                committed: rpc.leader_commit,
+                answer: self.begin(rpc)?,
+            },
         };
         let sent = sending.last;
-        let answer = self.sending.insert(sending).answer.join_next().await;
-        self.sending = None;
+        let in_flight = if last.is_some() { &mut self.entries_in_flight } else { &mut self.heartbeat_in_flight };
+        let answer = in_flight.insert(sending).answer.join_next().await;
+        *in_flight = None;
         let answer = decode_response(answer.and_then(Result::ok).unwrap_or(Err(WireError::Timeout)))?;
         self.last_contact.record(self.target);
         match answer {
-            AppendEntriesResponse::Success if sent < last => Ok(AppendEntriesResponse::PartialSuccess(Some(sent))),
+            AppendEntriesResponse::Success if sent < last => Ok(AppendEntriesResponse::PartialSuccess(sent)),
             answer => Ok(answer),
         }
     }
@@ -204,7 +228,7 @@ impl Connection {
                 Some(large) => large.acquire_owned().await.ok(),
                 None => None,
             };
-            let mut call = wire.call(&address, Kind::Append, body, ENTRIES_WAIT);
+            let mut call = wire.call(&address, Kind::Append, body, APPEND_WAIT);
             if let Ok(answer) = timeout(PERMIT_HOLD_MAX, &mut call).await {
                 return answer;
             }
@@ -214,6 +238,11 @@ impl Connection {
             call.await
         });
         Ok(answer)
+    }
+
+    /// Waits while this leader gives way. Each of its messages would keep the peer from voting for another node.
+    async fn hold_back(&mut self) -> Result<(), Unreachable> {
+        self.gives_way.wait_for(|gives_way| !gives_way).await.map(drop).map_err(|e| Unreachable::new(&e))
     }
 
     /// Whether the peer of this connection is a Raft voter. True while Raft's membership is unknown.
@@ -234,11 +263,12 @@ impl RaftNetwork<TypeConfig> for Connection {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, CallError> {
-        if let Some(last) = rpc.entries.last().map(|entry| entry.log_id) {
+        self.hold_back().await?;
+        if !rpc.entries.is_empty() {
             self.last_heartbeat = None;
-            return self.send(rpc, last).await;
+            return self.send(rpc).await;
         }
         let heartbeat = (rpc.vote, rpc.prev_log_id, rpc.leader_commit);
         let known = self
@@ -248,8 +278,7 @@ impl RaftNetwork<TypeConfig> for Connection {
             return Ok(AppendEntriesResponse::Success);
         }
         self.last_heartbeat = None;
-        let answer = self.call(Kind::Append, rpc, &option).await?;
-        self.last_contact.record(self.target);
+        let answer = self.send(rpc).await?;
         if let AppendEntriesResponse::Success = answer {
             self.last_heartbeat = Some((heartbeat, Instant::now()));
         }
@@ -261,6 +290,7 @@ impl RaftNetwork<TypeConfig> for Connection {
         rpc: InstallSnapshotRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, CallError<InstallSnapshotError>> {
+        self.hold_back().await?;
         let piece = |offset| SnapshotSegmentId { id: rpc.meta.snapshot_id.clone(), offset };
         let (expect, got) = (piece(0), piece(rpc.offset));
         let address = self.address();
@@ -279,7 +309,9 @@ impl RaftNetwork<TypeConfig> for Connection {
     }
 
     async fn vote(&mut self, rpc: VoteRequest<u64>, option: RPCOption) -> Result<VoteResponse<u64>, CallError> {
-        self.call(Kind::Vote, rpc, &option).await
+        let address = self.address();
+        let body = self.wrap(rpc)?;
+        Ok(decode_response(self.wire.call(&address, Kind::Vote, body, option.hard_ttl()).await)?)
     }
 
     fn backoff(&self) -> Backoff {
@@ -305,8 +337,15 @@ mod tests {
     async fn a_snapshot_whose_receiver_was_restarted_is_sent_from_the_beginning() {
         let (cluster, state) = (watch::Sender::new(1), watch::Sender::new(Arc::default()));
         let (cluster, state) = (cluster.subscribe(), state.subscribe());
-        let mut network =
-            Network::new(Arc::new(RestartedPeer), cluster, state, Metrics::default(), Arc::default(), Arc::default());
+        let mut network = Network::new(
+            Arc::new(RestartedPeer),
+            cluster,
+            state,
+            Metrics::default(),
+            Arc::default(),
+            Arc::default(),
+            watch::channel(false).1,
+        );
         let mut connection = network.new_client(3, &BasicNode::new("node3:1")).await;
         let meta = openraft::SnapshotMeta { snapshot_id: "1-1-9".to_owned(), ..Default::default() };
         let mut send = async |offset| {

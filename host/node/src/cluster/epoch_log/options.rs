@@ -12,6 +12,8 @@ pub struct Options {
     pub node: NodeId,
     /// The node's local store, which holds the epoch log and the identity of the data directory.
     pub store: Arc<dyn Store>,
+    /// Returns the age of the store's oldest unfinished write. It shows a hung disk while the log itself is idle.
+    pub write_wait: Box<dyn Fn() -> Duration + Send + Sync>,
     /// The transport for calls to other nodes.
     pub wire: Arc<dyn Wire>,
     /// The disk marks, which the transport shows and checks. The epoch log loads them when it starts.
@@ -54,23 +56,24 @@ impl std::fmt::Debug for Options {
     }
 }
 
-/// Raft's heartbeat and election timers. The defaults tolerate two busy cores and a slow disk.
+/// Raft's heartbeat and election timers. The defaults tolerate two busy cores, a slow disk, and round trips of 500 ms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// The heartbeat interval. It is also the timeout of one AppendEntries call.
+    /// The heartbeat interval.
     pub heartbeat_ms: u64,
-    /// The minimum election timeout.
+    /// The minimum election timeout. A voter refuses candidates for this long after it has heard its leader, and a
+    /// candidate waits this long for votes.
     pub election_ms: u64,
     /// The width of the range from which the election timeout is drawn.
     pub election_window_ms: u64,
-    /// Each member adds a multiple of this to its election timeout, depending on its index in the member list. Two
+    /// Each voter adds a multiple of this to its election timeout, depending on its index among the voters. Two
     /// nodes then seldom start an election at once.
     pub stagger_ms: u64,
 }
 
 impl Default for Timing {
     fn default() -> Self {
-        Self { heartbeat_ms: 200, election_ms: 700, election_window_ms: 300, stagger_ms: 100 }
+        Self { heartbeat_ms: 200, election_ms: 1_700, election_window_ms: 300, stagger_ms: 100 }
     }
 }
 

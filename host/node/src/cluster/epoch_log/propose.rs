@@ -7,7 +7,7 @@ use super::wire::{Kind, Propose, Proposed, WireError};
 use mks_logic::cluster::{Applied, Entry, Refusal};
 use mks_logic::model::id::NodeId;
 use openraft::error::{ClientWriteError, RaftError};
-use openraft::{BasicNode, RaftMetrics, ServerState};
+use openraft::{BasicNode, RaftMetrics};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -32,7 +32,8 @@ impl SharedLog {
     /// Commits an entry as the leader. Returns the result of applying it, and its log index.
     pub(super) async fn write(&self, entry: Entry) -> Result<(Result<Applied, Refusal>, u64), WriteError> {
         let metrics = self.metrics();
-        if metrics.state != ServerState::Leader || !has_majority(&metrics) || leaves_too_early(&entry, &metrics) {
+        let leads = self.leader() == Some(self.options.node) && !self.is_stalled();
+        if !leads || !has_majority(&metrics) || leaves_too_early(&entry, &metrics) {
             return Err(WriteError::NotNow);
         }
         match timeout(CONFIRM_WAIT, self.raft.client_write(entry)).await {
@@ -45,7 +46,9 @@ impl SharedLog {
     pub(super) async fn propose(&self, entry: Entry) -> Result<Applied, ProposeError> {
         let deadline = Instant::now() + LEADER_WAIT;
         loop {
-            let proposed = if self.is_leader() {
+            let proposed = if self.is_stalled() || self.leader().is_none() {
+                Proposed::NotNow
+            } else if self.is_leader() {
                 match self.write(entry.clone()).await {
                     Ok((result, index)) => Proposed::Applied { result, index },
                     Err(WriteError::NotNow) => Proposed::NotNow,
@@ -68,7 +71,11 @@ impl SharedLog {
                     return Ok(result?);
                 }
                 Proposed::Unconfirmed => return Err(ProposeError::Timeout),
+                Proposed::NotNow if self.disk_wait() >= LEADER_WAIT => {
+                    return Err(ProposeError::Stalled(self.options.node));
+                }
                 Proposed::NotNow if Instant::now() < deadline => sleep(RETRY).await,
+                Proposed::NotNow if self.is_stalled() => return Err(ProposeError::Stalled(self.options.node)),
                 Proposed::NotNow => {
                     let voters = self.metrics().membership_config.membership().voter_ids().map(NodeId).collect();
                     return Err(ProposeError::NoLeader { voters });

@@ -3,20 +3,21 @@
 use super::discovered::DiscoveredAddresses;
 use super::identity::{Identity, add_boot_id, random_id};
 use super::interface::{EpochLog, Fence, LogStatus, ProposeError};
+use super::leadership::Leadership;
 use super::network::{LastContact, Network};
-use super::options::{Options, StartError};
+use super::options::{Options, StartError, Timing};
 use super::propose::CONFIRM_WAIT;
 use super::seeds;
 use super::serve::SERVED_MAX;
 use super::shared::SharedLog;
 use super::storage::{LogStore, Machine, stored_level};
 use super::tasks::fence::watch_fences;
-use super::tasks::{admission, level, reconcile};
+use super::tasks::{admission, catch_up, election, level, reconcile};
 use super::wire::{Kind, ServeError};
 use crate::cluster::marks::save_history;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use mks_logic::cluster::{Applied, Entry, State, VOTERS_MAX};
+use mks_logic::cluster::{Applied, Entry, State};
 use mks_logic::model::id::NodeId;
 use openraft::{BasicNode, Config, Raft, SnapshotPolicy};
 use parking_lot::Mutex;
@@ -79,19 +80,20 @@ impl RaftLog {
         let boot_ids = add_boot_id(options.store.as_ref(), boot_id, state.borrow().epoch)?;
         let cluster = watch::Sender::new(identity.cluster);
         let metrics = Arc::new(OnceLock::new());
-        let wire = Arc::clone(&options.wire);
+        let leadership = Leadership::default();
         let discovered = Arc::<DiscoveredAddresses>::default();
         let last_contact = Arc::<LastContact>::default();
         let network = Network::new(
-            wire,
+            Arc::clone(&options.wire),
             cluster.subscribe(),
             state.clone(),
             Arc::clone(&metrics),
             Arc::clone(&discovered),
             Arc::clone(&last_contact),
+            leadership.gives_way.subscribe(),
         );
-        let config = config(&options, &state.borrow())?;
-        let raft = Raft::new(options.node.0, Arc::new(config), network, log, machine)
+        let config = config(options.timing)?;
+        let raft = Raft::new(options.node.0, Arc::new(config), network, log, machine.clone())
             .await
             .map_err(|error| StartError::Raft(error.to_string()))?;
         metrics.get_or_init(|| raft.metrics());
@@ -104,6 +106,8 @@ impl RaftLog {
         let core = Arc::new(SharedLog {
             options,
             raft,
+            machine,
+            leadership,
             state,
             identity: Mutex::new(identity),
             cluster,
@@ -115,12 +119,7 @@ impl RaftLog {
             fenced: watch::Sender::new(None),
             served: Semaphore::new(SERVED_MAX),
         });
-        let mut tasks = JoinSet::new();
-        tasks.spawn(admission::join(Arc::clone(&core)));
-        tasks.spawn(reconcile::run(Arc::clone(&core)));
-        tasks.spawn(level::run(Arc::clone(&core)));
-        tasks.spawn(watch_fences(Arc::clone(&core)));
-        Ok(Arc::new(Self { core, tasks: Mutex::new(tasks) }))
+        Ok(Arc::new(Self { tasks: Mutex::new(spawn_tasks(&core)), core }))
     }
 
     /// Serves a call from another node. `from` is the caller's address, for logging.
@@ -177,7 +176,7 @@ impl EpochLog for RaftLog {
         let metrics = self.core.metrics();
         let membership = metrics.membership_config.membership();
         LogStatus {
-            leader: metrics.current_leader.map(NodeId),
+            leader: self.core.leader(),
             term: metrics.current_term,
             applied: metrics.last_applied.map_or(0, |applied| applied.index),
             voters: membership.voter_ids().map(NodeId).collect(),
@@ -186,16 +185,27 @@ impl EpochLog for RaftLog {
     }
 }
 
-fn config(options: &Options, state: &State) -> Result<Config, StartError> {
-    let position = state.members.keys().position(|node| *node == options.node);
-    let rank = position.map_or(options.node.0 as usize, |position| position) % VOTERS_MAX;
-    let timing = options.timing;
-    let election_timeout_min = timing.election_ms + timing.stagger_ms * rank as u64;
+fn spawn_tasks(core: &Arc<SharedLog>) -> JoinSet<()> {
+    let mut tasks = JoinSet::new();
+    tasks.spawn(admission::join(Arc::clone(core)));
+    tasks.spawn(reconcile::run(Arc::clone(core)));
+    tasks.spawn(level::run(Arc::clone(core)));
+    tasks.spawn(watch_fences(Arc::clone(core)));
+    tasks.spawn(election::run(Arc::clone(core)));
+    tasks.spawn(election::ping_raft(Arc::clone(core)));
+    tasks.spawn(catch_up::run(Arc::clone(core)));
+    tasks
+}
+
+fn config(timing: Timing) -> Result<Config, StartError> {
     Config {
         cluster_name: "epoch log".to_owned(),
         heartbeat_interval: timing.heartbeat_ms,
-        election_timeout_min,
-        election_timeout_max: election_timeout_min + timing.election_window_ms,
+        // `election::run` begins elections. openraft still uses the minimum as the timeout of a vote request, and
+        // refuses candidates for the maximum after a heartbeat.
+        enable_elect: false,
+        election_timeout_min: timing.election_ms.saturating_sub(1),
+        election_timeout_max: timing.election_ms,
         install_snapshot_timeout: CONFIRM_WAIT.as_millis() as u64,
         snapshot_max_chunk_size: SNAPSHOT_PIECE_BYTES,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY),

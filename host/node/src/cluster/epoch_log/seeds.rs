@@ -10,6 +10,8 @@ use tracing::info;
 
 /// How long a bootstrap node waits for one response of a seed node.
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
+/// How long a returning node waits for the other members. It delays each start while one of them is silent.
+const RETURN_WAIT: Duration = Duration::from_millis(700);
 /// The pause before the seeds that did not respond are queried again.
 const PAUSE: Duration = Duration::from_millis(300);
 /// While a bootstrap node waits for its seed nodes, it logs the unresponsive seeds at this interval.
@@ -75,11 +77,10 @@ pub(super) async fn check_no_cluster(options: &Options) -> Result<(), StartError
 /// - [`StartError::StillRuns`] or [`StartError::OldCopy`] if the data directory is a copy.
 pub(super) async fn check_return(options: &Options, ours: u128, state: &State) -> Result<(), StartError> {
     let seeds = others(options);
-    let limit = Duration::from_millis(options.timing.election_ms);
     let members = state.members.values().map(|member| member.addresses.peer.clone());
     let members = members.filter(|address| !address.is_empty() && *address != options.addresses.peer);
     let addresses: BTreeSet<String> = members.chain(seeds.clone()).collect();
-    for (address, seed) in query_all(options, &Vec::from_iter(addresses), limit).await {
+    for (address, seed) in query_all(options, &Vec::from_iter(addresses), RETURN_WAIT).await {
         let SeedStatus::Answered(Status { node, cluster: theirs }) = seed else { continue };
         if theirs == ours && node == options.node {
             return Err(StartError::StillRuns { node, address });

@@ -1,16 +1,19 @@
-//! Serves other nodes' Raft RPCs, forwarded proposals, join requests and status requests.
+//! Serves other nodes' Raft RPCs, forwarded proposals, join requests, and requests for its status and state.
 
 use super::codec::{decode, decode_extended, encode, encode_extended};
 use super::propose::WriteError;
-use super::shared::SharedLog;
-use super::storage::TypeConfig;
+use super::shared::{STALLED_AFTER, SharedLog};
+use super::storage::{TypeConfig, Vote};
 use super::tasks::admission;
-use super::wire::{Envelope, Join, Kind, Process, Proposed, Release, ServeError, Status};
+use super::wire::{Envelope, Join, Kind, LogView, Process, Proposed, Release, ServeError, Status, probe_request};
 use bytes::Bytes;
-use openraft::raft::InstallSnapshotRequest;
+use mks_logic::model::id::NodeId;
+use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest, VoteResponse};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
 
 /// The most proposals and joins that a node serves concurrently. It rejects further ones as busy.
 pub(super) const SERVED_MAX: usize = 64;
@@ -19,6 +22,8 @@ pub(super) const SERVED_MAX: usize = 64;
 const BODY_BYTES_MAX: usize = 4 << 20;
 /// The size limit of a received snapshot. The largest state (rings, members and keyspaces at their limits) is 2 MiB.
 const SNAPSHOT_BYTES_MAX: u64 = 16 << 20;
+/// How long a call waits for a stalled disk before it is refused. The leader then sends its entries again.
+const STALLED_PAUSE: Duration = Duration::from_secs(1);
 
 impl SharedLog {
     pub(super) async fn serve(self: &Arc<Self>, kind: Kind, body: Bytes) -> Result<Vec<u8>, ServeError> {
@@ -26,15 +31,21 @@ impl SharedLog {
             return Err(ServeError::TooLarge { bytes: body.len() as u64, max: BODY_BYTES_MAX as u64 });
         }
         match kind {
-            Kind::Append => answer(&self.raft.append_entries(self.open_envelope(&body)?).await.map_err(stopped)?),
-            Kind::Vote => answer(&self.raft.vote(self.open_envelope(&body)?).await.map_err(stopped)?),
+            Kind::Append => {
+                let request: AppendEntriesRequest<TypeConfig> = self.open_envelope(&body)?;
+                self.follow(request.vote, self.raft.append_entries(request)).await
+            }
+            Kind::Vote => match self.open_envelope::<VoteRequest<u64>>(&body)? {
+                request if request == probe_request() => self.serve_probe(),
+                request => self.serve_vote(request).await,
+            },
             Kind::Snapshot => {
                 let piece: InstallSnapshotRequest<TypeConfig> = self.open_envelope(&body)?;
                 let bytes = piece.offset.saturating_add(piece.data.len() as u64);
                 if bytes > SNAPSHOT_BYTES_MAX {
                     return Err(ServeError::TooLarge { bytes, max: SNAPSHOT_BYTES_MAX });
                 }
-                answer(&self.raft.install_snapshot(piece).await.map_err(stopped)?)
+                self.follow(piece.vote, self.raft.install_snapshot(piece)).await
             }
             Kind::Propose => {
                 let _permit = self.served.try_acquire().map_err(|_| ServeError::Busy(SERVED_MAX))?;
@@ -55,7 +66,55 @@ impl SharedLog {
                 let process = Process { release: self.release(), others: self.discovered.all(&self.state.borrow()) };
                 Ok(encode_extended("control answer", &status, &process)?)
             }
+            Kind::Fetch => {
+                let latest = self.machine.latest();
+                let is_member = latest.state.members.contains_key(&self.open_envelope::<NodeId>(&body)?);
+                answer(&is_member.then(|| latest.encode()).transpose()?)
+            }
         }
+    }
+
+    /// Passes the call of a leader with `vote` to Raft. The time that the disk takes is no silence of that leader.
+    async fn follow(
+        &self,
+        vote: Vote,
+        call: impl Future<Output = Result<impl Serialize, impl std::error::Error>>,
+    ) -> Result<Vec<u8>, ServeError> {
+        self.leadership.hear(vote, self.stored_vote());
+        self.check_raft_runs().await?;
+        let response = call.await.map_err(stopped)?;
+        self.leadership.hear(vote, self.stored_vote());
+        answer(&response)
+    }
+
+    async fn serve_vote(&self, request: VoteRequest<u64>) -> Result<Vec<u8>, ServeError> {
+        self.check_raft_runs().await?;
+        let response = self.raft.vote(request).await.map_err(stopped)?;
+        if response.vote_granted {
+            self.leadership.hear(response.vote, self.stored_vote());
+        }
+        answer(&response)
+    }
+
+    /// Refuses a call while the disk blocks Raft's task, because the queue of that task has no limit.
+    async fn check_raft_runs(&self) -> Result<(), ServeError> {
+        let is_blocked = || self.leadership.raft_wait() >= STALLED_AFTER;
+        if is_blocked() {
+            sleep(STALLED_PAUSE).await;
+        }
+        if is_blocked() { Err(ServeError::Stalled) } else { Ok(()) }
+    }
+
+    fn serve_probe(&self) -> Result<Vec<u8>, ServeError> {
+        let is_heard = self.silence() <= Duration::from_millis(self.options.timing.election_ms);
+        let view = LogView {
+            has_leader: is_heard || self.leader() == Some(self.options.node),
+            is_stalled: self.is_stalled(),
+            applied: self.machine.latest().applied,
+        };
+        let last_log_id = self.raft.data_metrics().borrow().last_log;
+        let refusal = VoteResponse { vote: self.stored_vote(), vote_granted: false, last_log_id };
+        Ok(encode_extended("control answer", &refusal, &Some(view))?)
     }
 
     /// Decodes a message from another member. Rejects it if it is from another cluster or for another node.

@@ -1,14 +1,15 @@
 //! The state that the tasks of the epoch log share. Also has the functions with which those
 //! tasks call other nodes.
 
-use super::codec::{CodecError, decode, encode};
+use super::codec::{CodecError, decode, decode_extended, encode};
 use super::discovered::DiscoveredAddresses;
 use super::identity::Identity;
 use super::interface::Fence;
-use super::network::LastContact;
+use super::leadership::Leadership;
+use super::network::{LEARNER_HEARTBEAT, LastContact};
 use super::options::Options;
-use super::storage::{TypeConfig, blocking};
-use super::wire::{Kind, Release, WireError};
+use super::storage::{Machine, Membership, TypeConfig, Vote, blocking};
+use super::wire::{Envelope, Kind, PROBE_WAIT, Probed, Release, WireError, probe_request};
 use mks_logic::cluster::{BootIds, State};
 use mks_logic::model::id::NodeId;
 use mks_logic::port::StoreError;
@@ -22,10 +23,15 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{error, info};
 
+/// A node whose disk has kept a write waiting for this long neither leads nor votes.
+pub(super) const STALLED_AFTER: Duration = Duration::from_secs(3);
+
 /// The state that the epoch log's handle (`RaftLog`) shares with its background tasks.
 pub(super) struct SharedLog {
     pub(super) options: Options,
     pub(super) raft: Raft<TypeConfig>,
+    pub(super) machine: Machine,
+    pub(super) leadership: Leadership,
     pub(super) state: watch::Receiver<Arc<State>>,
     pub(super) identity: Mutex<Identity>,
     /// This node's cluster id, as a channel that tasks can wait on. Zero until the node has joined.
@@ -83,16 +89,73 @@ impl SharedLog {
     }
 
     pub(super) fn is_leader(&self) -> bool {
-        self.metrics().state == ServerState::Leader
+        self.raft.metrics().borrow().state == ServerState::Leader
     }
 
-    /// The id and peer address of the leader. `None` if the leader is this node or unknown.
+    pub(super) fn membership(&self) -> Arc<Membership> {
+        Arc::clone(&self.raft.metrics().borrow().membership_config)
+    }
+
+    pub(super) fn stored_vote(&self) -> Vote {
+        self.raft.metrics().borrow().vote
+    }
+
+    /// How long this node has been waiting for its disk.
+    pub(super) fn disk_wait(&self) -> Duration {
+        self.leadership.raft_wait().max((self.options.write_wait)())
+    }
+
+    pub(super) fn is_stalled(&self) -> bool {
+        self.disk_wait() >= STALLED_AFTER
+    }
+
+    /// The time since this node last heard a leader, or voted in an election that is still open.
+    pub(super) fn silence(&self) -> Duration {
+        let heard = self.leadership.heard().at;
+        let is_candidate = self.raft.metrics().borrow().state == ServerState::Candidate;
+        let since = if is_candidate { heard.max(*self.leadership.campaigned.lock()) } else { heard };
+        since.elapsed()
+    }
+
+    /// The leader, unless it is silent, or is this node and gives way.
+    pub(super) fn leader(&self) -> Option<NodeId> {
+        let me = self.options.node;
+        let heard = self.leadership.heard();
+        let stored = self.stored_vote();
+        let vote = if heard.vote > stored { heard.vote } else { stored };
+        let leader = vote.is_committed().then_some(NodeId(vote.leader_id.node_id))?;
+        if leader == me {
+            return (self.is_leader() && !*self.leadership.gives_way.borrow()).then_some(me);
+        }
+        // The leader sends no heartbeats to a voter that is still storing entries.
+        let timing = self.options.timing;
+        let is_storing = self.leadership.raft_wait() > Duration::from_millis(timing.heartbeat_ms);
+        let expects_heartbeats = !is_storing && self.membership().voter_ids().any(|voter| voter == me.0);
+        let election_ms = timing.election_ms + timing.election_window_ms;
+        let limit = if expects_heartbeats { Duration::from_millis(election_ms) } else { 2 * LEARNER_HEARTBEAT };
+        (heard.at.elapsed() <= limit).then_some(leader)
+    }
+
+    /// The id and peer address of the last known leader. `None` if that is this node.
     pub(super) fn leader_address(&self) -> Option<(NodeId, String)> {
-        let metrics = self.metrics();
-        let leader = metrics.current_leader.filter(|&leader| leader != self.options.node.0)?;
-        let known = self.discovered.address(&self.state.borrow(), NodeId(leader));
-        let first = || metrics.membership_config.membership().get_node(&leader).map(|node| node.addr.clone());
-        known.or_else(first).map(|address| (NodeId(leader), address))
+        let leader = self.leader().or_else(|| self.raft.metrics().borrow().current_leader.map(NodeId));
+        let leader = leader.filter(|leader| *leader != self.options.node)?;
+        Some((leader, self.address_of(leader)?))
+    }
+
+    pub(super) fn address_of(&self, node: NodeId) -> Option<String> {
+        let known = self.discovered.address(&self.state.borrow(), node);
+        known.or_else(|| self.membership().membership().get_node(&node.0).map(|node| node.addr.clone()))
+    }
+
+    /// Asks another node for its view of the log. `None` if it does not answer.
+    pub(super) async fn probe(&self, to: NodeId) -> Option<Probed> {
+        let address = self.address_of(to)?;
+        let request = Envelope { cluster: *self.cluster.borrow(), to, message: probe_request() };
+        let body = encode("control message", &request).ok()?;
+        let answer = self.options.wire.call(&address, Kind::Vote, body, PROBE_WAIT).await.ok()?;
+        let (raft, view) = decode_extended("control answer", &answer).ok()?;
+        Some(Probed { raft, view })
     }
 
     /// Sends an epoch log message to another node and decodes the response.

@@ -9,7 +9,7 @@ mod retrying;
 
 pub use log::LogStore;
 pub use machine::Machine;
-pub(super) use machine::stored_level;
+pub(super) use machine::{AppliedState, stored_level};
 pub use retrying::RetryingStore;
 
 use mks_logic::cluster::{Applied, Entry, Refusal};

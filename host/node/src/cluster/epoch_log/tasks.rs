@@ -1,4 +1,5 @@
-//! The background tasks of the epoch log: joining the cluster, fencing this process, and the leader's duties.
+//! The background tasks of the epoch log: joining the cluster, fencing this process, elections, and the leader's
+//! duties.
 
 pub(super) mod fence;
 mod addresses;
@@ -6,3 +7,5 @@ pub(super) mod admission;
 pub(super) mod contact;
 pub(super) mod reconcile;
 pub(super) mod level;
+pub(super) mod election;
+pub(super) mod catch_up;

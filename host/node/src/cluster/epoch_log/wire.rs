@@ -4,16 +4,19 @@
 //! names its cluster and its recipient.
 
 use super::codec::{CodecError, decode, decode_extended};
-use super::storage::TypeConfig;
+use super::storage::{LogId, TypeConfig, Vote};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mks_logic::cluster::{Addresses, Applied, BootIds, Entry, Refusal};
 use mks_logic::model::id::{Incarnation, NodeId};
-use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, InstallSnapshotRequest, VoteRequest, VoteResponse};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::timeout;
+
+/// The timeout of a probe. The first call to a node takes four round trips: TCP, TLS, the challenge, and the call.
+pub(super) const PROBE_WAIT: Duration = Duration::from_secs(3);
 
 /// The transport for calls to other nodes. Nodes use gRPC, and tests call in memory.
 pub trait Wire: Send + Sync + 'static {
@@ -64,7 +67,7 @@ pub enum WireError {
 pub enum Kind {
     /// Raft's AppendEntries request, which carries log entries or serves as a heartbeat.
     Append = 1,
-    /// Raft: a candidate requests a vote.
+    /// Raft: a candidate requests a vote. With the lowest vote, the call is a probe and changes nothing.
     Vote = 2,
     /// Raft: a chunk of a snapshot.
     Snapshot = 3,
@@ -74,13 +77,15 @@ pub enum Kind {
     Join = 5,
     /// Requests the recipient's node id, cluster id and release.
     Status = 6,
+    /// A member that hears no leader requests the recipient's cluster state.
+    Fetch = 7,
 }
 
 impl TryFrom<u32> for Kind {
     type Error = ServeError;
 
     fn try_from(kind: u32) -> Result<Self, ServeError> {
-        let all = [Self::Append, Self::Vote, Self::Snapshot, Self::Propose, Self::Join, Self::Status];
+        let all = [Self::Append, Self::Vote, Self::Snapshot, Self::Propose, Self::Join, Self::Status, Self::Fetch];
         all.into_iter().find(|known| *known as u32 == kind).ok_or(ServeError::UnknownKind(kind))
     }
 }
@@ -101,6 +106,7 @@ pub fn try_read(kind: Kind, body: &[u8]) -> Result<(), ServeError> {
         Kind::Propose => read::<Propose>(body),
         Kind::Join => Ok(decode_extended::<Join, Release>("join", body).map(drop)?),
         Kind::Status => Ok(()),
+        Kind::Fetch => read::<Fetch>(body),
     }
 }
 
@@ -135,6 +141,8 @@ pub enum ServeError {
     /// This node already serves its maximum of concurrent calls.
     #[error("busy with {0} control calls, try again")]
     Busy(usize),
+    #[error("the epoch log of this node waits for its disk")]
+    Stalled,
     /// Raft has stopped on this node.
     #[error("the epoch log of this node has stopped: {0}")]
     Stopped(String),
@@ -153,6 +161,35 @@ pub(super) struct Envelope<T> {
     pub(super) to: NodeId,
     pub(super) message: T,
 }
+
+/// Asks a node for its view of the log. No candidate has so low a vote, so an older release refuses it, and still
+/// answers with its own vote and its last entry.
+pub(super) fn probe_request() -> VoteRequest<u64> {
+    VoteRequest::new(Vote::default(), None)
+}
+
+/// The response to a [`probe_request`].
+#[derive(Debug)]
+pub(super) struct Probed {
+    pub(super) raft: VoteResponse<u64>,
+    /// `None` from older releases.
+    pub(super) view: Option<LogView>,
+}
+
+/// What a node appends to its response to a probe.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct LogView {
+    /// Whether the node leads, hears a leader, or waits for the outcome of an election.
+    pub(super) has_leader: bool,
+    /// Whether the node's disk keeps it from storing votes and entries.
+    pub(super) is_stalled: bool,
+    /// The last entry that the node's cluster state includes.
+    pub(super) applied: Option<LogId>,
+}
+
+/// A request for the cluster state, with the id of the sender. The response is the encoded state, or `None` if the
+/// sender is no member in it.
+pub(super) type Fetch = Envelope<NodeId>;
 
 /// A log entry that a node forwards to the leader. The recipient never forwards it further; the sender retries instead.
 pub(super) type Propose = Envelope<Entry>;

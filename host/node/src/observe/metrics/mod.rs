@@ -25,13 +25,13 @@ pub use tally::{Latencies, Tally};
 
 use crate::cluster::gossip::DropReason;
 use crate::observe::traffic::Traffic;
+use crate::os::lifecycle::Lifecycle;
 use histogram::Histogram;
 use labels::{Labels, each};
 use mks_logic::cluster::State;
 use mks_logic::cluster::access::Right;
 use mks_logic::cluster::gossip::Dropped;
 use mks_logic::node::{GcProgress, ScrubStats, Stats, SyncStats};
-use mks_logic::port::Store;
 use mks_logic::protocol::answer::Reply;
 use mks_logic::protocol::operation::OperationKind;
 use parking_lot::Mutex;
@@ -305,8 +305,8 @@ impl Metrics {
     }
 
     /// Exports the statistics of the store.
-    pub fn register_store(&self, store: Arc<dyn Store>) {
-        self.register(Box::new(move || store_samples(&store.stats())));
+    pub fn register_store(&self, lifecycle: Arc<Lifecycle>) {
+        self.register(Box::new(move || store_samples(&lifecycle.store_stats())));
     }
 
     /// Encodes all metrics in [`Format::OpenMetrics`].

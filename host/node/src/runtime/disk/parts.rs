@@ -1,6 +1,7 @@
 //! What all disk threads share: the store, the plugins, and the channel to the event loop.
 
 use super::scrub;
+use super::timing::StoreTimers;
 use crate::cluster::plugins::Shadows;
 use crate::observe::metrics::Metrics;
 use crate::os::clock::NodeClock;
@@ -19,6 +20,8 @@ use tokio::sync::mpsc;
 #[expect(missing_debug_implementations, reason = "made of trait objects")]
 pub struct DiskParts {
     pub store: Arc<dyn Store>,
+    /// Times the store calls that clients wait for.
+    pub timers: Arc<StoreTimers>,
     /// Calls the resolver plugins.
     pub resolve: Arc<dyn Resolve>,
     /// Calls the plugins that implement CRDTs (data types).
@@ -42,6 +45,16 @@ pub struct DiskParts {
 }
 
 impl DiskParts {
+    /// A clone whose store calls count as the disk's read delay.
+    pub(super) fn for_reader(&self) -> Self {
+        Self { store: self.timers.for_reader(&self.store), ..self.clone() }
+    }
+
+    /// A clone whose store calls count as the disk's write delay.
+    pub(super) fn for_writer(&self) -> Self {
+        Self { store: self.timers.for_writer(&self.store), ..self.clone() }
+    }
+
     pub(super) fn ports(&self) -> Ports<'_> {
         Ports {
             store: &*self.store,

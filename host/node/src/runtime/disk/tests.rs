@@ -95,6 +95,7 @@ impl Rig {
         let (sender, events) = mpsc::channel(64);
         let parts = DiskParts {
             store,
+            timers: Arc::default(),
             resolve: Arc::clone(&plugins) as _,
             types: Arc::clone(&plugins) as _,
             partition_bits: 4,

@@ -163,7 +163,7 @@ impl Peer for PeerService {
     }
 
     async fn report(&self, _: Request<DiagnoseRequest>) -> Result<Response<NodeReport>, Status> {
-        Ok(Response::new(status::report(&self.handle)))
+        Ok(Response::new(status::report(&self.handle).await))
     }
 
     async fn plugin_log(&self, request: Request<PluginLogRequest>) -> Result<Response<PluginLogReport>, Status> {

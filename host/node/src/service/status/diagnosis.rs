@@ -1,7 +1,7 @@
 //! Diagnoses the cluster by merging the warnings of all nodes into one list.
 
 use super::ready::not_ready;
-use super::{for_site, warnings};
+use super::{for_site, speed, warnings};
 use crate::format::warning::{Code, SHOW_LOG, Scope, Warning};
 use crate::observe::metrics::resident_bytes;
 use crate::service::handle::Handle;
@@ -13,8 +13,8 @@ use std::cmp::Reverse;
 use std::mem::take;
 
 /// Builds this node's status report, which a cluster-wide diagnosis merges with the reports of the other nodes.
-#[must_use]
-pub fn report(handle: &Handle) -> NodeReport {
+pub async fn report(handle: &Handle) -> NodeReport {
+    handle.lifecycle.refresh_store_stats().await;
     let store = handle.store_stats();
     NodeReport {
         node: handle.node.0,
@@ -29,6 +29,7 @@ pub fn report(handle: &Handle) -> NodeReport {
         disk_reserve_bytes: store.disk.map(|disk| disk.reserve_bytes),
         warnings: warnings(handle),
         hints_counted: handle.view.load().peers.iter().map(|peer| peer.pending.counted).sum(),
+        delays: speed::delays(handle),
     }
 }
 
@@ -37,7 +38,7 @@ pub async fn diagnose(handle: &Handle) -> DiagnoseResponse {
     let state = handle.state.load_full();
     let view = handle.view.load_full();
     let me = handle.node.0;
-    let mut nodes = vec![report(handle)];
+    let mut nodes = vec![report(handle).await];
     let mut findings = Vec::new();
     let mut answers = FuturesOrdered::new();
     for peer in view.peers.iter().filter(|peer| peer.alive && state.has_living(peer.node)) {
@@ -88,7 +89,13 @@ fn summary(state: &State, nodes: &[NodeReport], findings: &[Finding]) -> String 
     let problems = warnings().filter(|warning| warning.severity() > Severity::Note).count();
     let state = if warnings().any(|warning| warning.severity() == Severity::Critical) { "CRITICAL" } else { "WARNING" };
     let fails = warnings().any(is_outage) || !nodes.iter().any(|node| node.ready);
-    let requests = if fails { "requests fail" } else { "all partitions have a quorum" };
+    let stalled = warnings().filter(|warning| warning.code == Code::DiskStalled.word()).count();
+    let requests = match (fails, stalled) {
+        (true, _) => "requests fail",
+        (false, 0) => "all partitions have a quorum",
+        (false, 1) => "a disk is stalled",
+        (false, _) => "several disks are stalled",
+    };
     match problems {
         0 => format!("OK: {serving}, no problems"),
         1 => format!("{state}: {requests}; {serving}, 1 problem"),

@@ -1,7 +1,7 @@
 //! Gauges that expose the state of a node and its cluster as metrics.
 
 use super::ready::not_ready;
-use super::{backups, gauge, warnings};
+use super::{backups, gauge, speed, warnings};
 use crate::format::warning::{Code, severity_word};
 use crate::observe::metrics::Sample;
 use crate::service::handle::Handle;
@@ -18,8 +18,8 @@ const MEMBER_STATES: [(MemberState, &str); 4] = [
 ];
 
 /// Returns the current state of the node and its cluster as Prometheus gauges.
-#[must_use]
-pub fn gauges(handle: &Handle) -> Vec<Sample> {
+pub async fn gauges(handle: &Handle) -> Vec<Sample> {
+    handle.lifecycle.refresh_store_stats().await;
     let state = handle.state.load();
     let store = handle.store_stats();
     let owned = state.ring.as_ref().map_or(0, |ring| ring.owned_by(handle.node, RING_WIDTH_MAX) as u64);
@@ -45,6 +45,7 @@ pub fn gauges(handle: &Handle) -> Vec<Sample> {
     samples.extend(members(handle, &state));
     samples.extend(keyspaces(handle, &state));
     samples.extend(peers(handle));
+    samples.extend(speed::gauges(handle));
     samples.extend(backups::gauges(&state));
     samples.extend(by_code(handle));
     samples

@@ -6,7 +6,6 @@ use crate::os::clock::cpu_time;
 use crate::service::handle::Handle;
 use crate::service::history::{Fetch, Member, Reading};
 use crate::service::view::PeerView;
-use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use mks_logic::cluster::LOAD_LEVEL;
 use mks_logic::model::id::NodeId;
@@ -14,7 +13,7 @@ use mks_logic::port::StoreStats;
 use mks_proto::v1::{AbsentPeer, HistoryResponse, KeyspaceTraffic, NodeLoad, TrafficResponse};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::JoinHandle;
 
 /// How often a node copies the seconds of each other member while no client asks. At most these are lost with a member.
 const COPY_PERIOD: Duration = Duration::from_secs(10);
@@ -25,22 +24,14 @@ const WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// Records this node's load each second, and copies that of the other members. Runs until it is dropped.
 pub async fn keep_history(handle: Handle) {
-    // An engine may wait for its disk before it returns statistics. So each reading uses those of the second before.
-    let read_store = || {
-        let lifecycle = Arc::clone(&handle.lifecycle);
-        spawn_blocking(move || lifecycle.opened.get().map(|opened| opened.store.stats()).unwrap_or_default())
-    };
     let cores = std::thread::available_parallelism().map_or(0, |cores| cores.get() as u32);
     handle.history.begin_recording();
-    let mut store = read_store().await.unwrap_or_default();
-    let mut next_store = read_store();
     loop {
+        // The recording must not wait for the disk. So each reading uses the statistics of the second before.
+        let lifecycle = Arc::clone(&handle.lifecycle);
+        tokio::spawn(async move { lifecycle.refresh_store_stats().await });
         handle.history.next_second().await;
-        if let Some(stats) = (&mut next_store).now_or_never() {
-            store = stats.unwrap_or(store);
-            next_store = read_store();
-        }
-        handle.history.record(handle.node, reading(&handle, &store, cores), &members(&handle));
+        handle.history.record(handle.node, reading(&handle, &handle.store_stats(), cores), &members(&handle));
         fetch_reports(&handle, COPY_PERIOD);
     }
 }
@@ -106,7 +97,7 @@ fn fetch_reports(handle: &Handle, age: Duration) -> Vec<JoinHandle<()>> {
     let state = handle.state.load();
     let view = handle.view.load();
     let mut awaited = Vec::new();
-    let answers = |peer: &&PeerView| peer.alive && peer.linked && peer.level >= Some(LOAD_LEVEL);
+    let answers = |peer: &&PeerView| peer.is_reachable() && peer.level >= Some(LOAD_LEVEL);
     for peer in view.peers.iter().filter(answers).filter(|peer| state.has_living(peer.node)) {
         let Some(member) = state.members.get(&peer.node) else { continue };
         let Some(Fetch { request, has_failed }) = handle.history.begin_fetch(peer.node, age) else { continue };

@@ -55,7 +55,7 @@ pub(super) fn partition_counts(handle: &Handle) -> Option<PartitionCounts> {
 /// This node, and the members that it is connected to.
 fn reachable_members(handle: &Handle, state: &State) -> BTreeSet<NodeId> {
     let view = handle.view.load();
-    let peers = view.peers.iter().filter(|peer| peer.alive && peer.linked && state.has_living(peer.node));
+    let peers = view.peers.iter().filter(|peer| peer.is_reachable() && state.has_living(peer.node));
     peers.map(|peer| peer.node).chain([handle.node]).collect()
 }
 

@@ -1,6 +1,7 @@
 //! The readiness check.
 
 use super::nodes::SHOW_CLOCK;
+use super::speed;
 use crate::format::warning::{Code, SHOW_LOG, Warning};
 use crate::service::handle::Handle;
 use mks_logic::cluster::MemberState;
@@ -9,6 +10,11 @@ use std::sync::atomic::Ordering;
 /// Why load balancers should send this node no requests. `None`: it is ready.
 #[must_use]
 pub fn not_ready(handle: &Handle) -> Option<Warning> {
+    not_serving(handle).or_else(|| speed::not_ready(handle))
+}
+
+/// Why this node refuses requests, or soon will.
+pub(super) fn not_serving(handle: &Handle) -> Option<Warning> {
     let state = handle.state.load();
     let view = handle.view.load();
     let lifecycle = &handle.lifecycle;

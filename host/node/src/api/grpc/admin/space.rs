@@ -25,6 +25,7 @@ impl AdminService {
     /// keyspaces.
     pub(super) async fn estimate_usage(&self, caller: &Caller) -> Result<UsageResponse, Fault> {
         let handle = &self.handle;
+        handle.lifecycle.refresh_store_stats().await;
         let source = handle.usage_source().ok_or(OpError::NotAdmitted)?;
         let state = Arc::clone(&source.state);
         let sample = handle.usage.fresh(source).await.map_err(|error| {
@@ -55,15 +56,17 @@ impl AdminService {
 
     /// Starts a compaction, and streams its progress until it has ended or the node stops. If the compaction fails, the
     /// stream ends with an error.
-    pub(super) fn start_compaction(&self) -> Result<BoxStream<'static, Result<CompactProgress, Status>>, Fault> {
+    pub(super) async fn start_compaction(&self) -> Result<BoxStream<'static, Result<CompactProgress, Status>>, Fault> {
         let store = &self.handle.lifecycle.opened.get().ok_or(OpError::NotAdmitted)?.store;
-        let before = store.stats();
+        self.handle.lifecycle.refresh_store_stats().await;
+        let before = self.handle.store_stats();
         let disk_bytes_before = before.disk_bytes;
         let reclaimed_before = before.reclaim.reclaimed_bytes;
         let compactions = store.compact();
         let progress = stream::unfold(Some(self.handle.clone()), move |handle| async move {
             let handle = handle.filter(|handle| !handle.lifecycle.is_draining())?;
             tokio::time::sleep(PROGRESS_PERIOD).await;
+            handle.lifecycle.refresh_store_stats().await;
             let now = handle.store_stats();
             let (processed_bytes, total_bytes) = now.reclaim.running.unwrap_or_default();
             let done = now.reclaim.compactions >= compactions;

@@ -7,12 +7,13 @@ use mks_logic::model::id::NodeId;
 use mks_proto::v1::{LogStatus, NodeReport, SealStatus, StatusResponse};
 
 impl AdminService {
-    pub(super) fn status(&self) -> StatusResponse {
+    pub(super) async fn status(&self) -> StatusResponse {
         let handle = &self.handle;
+        let NodeReport { node, version, uptime_ms, resident_bytes, operations, warnings, .. } =
+            status::report(handle).await;
         let state = self.state();
         let view = handle.view.load_full();
         let not_ready = status::not_ready(handle);
-        let NodeReport { node, version, uptime_ms, resident_bytes, operations, warnings, .. } = status::report(handle);
         StatusResponse {
             node,
             incarnation: view.incarnation.0,
@@ -22,7 +23,7 @@ impl AdminService {
             ready: not_ready.is_none(),
             not_ready: not_ready.map(|warning| warning.text).unwrap_or_default(),
             uptime_ms,
-            store: handle.lifecycle.opened.get().map(|opened| store::status(opened.store.stats(), &opened.adapter)),
+            store: handle.lifecycle.opened.get().map(|opened| store::status(handle.store_stats(), &opened.adapter)),
             log: Some(self.log_status()),
             operations,
             warnings: warnings.iter().map(|warning| warning.text.clone()).collect(),

@@ -1,7 +1,7 @@
 //! Implements openraft's state machine: applies entries to the cluster [`State`], and builds and installs snapshots.
 
 use super::{Failure, LogId, Membership, RaftEntry, SnapshotMeta, TypeConfig, blocking, failure};
-use crate::cluster::epoch_log::codec::{decode, decode_state, encode, encode_state, level_of};
+use crate::cluster::epoch_log::codec::{CodecError, decode, decode_state, encode, encode_state, level_of};
 use bytes::Bytes;
 use mks_logic::cluster::{Applied, Refusal, State};
 use mks_logic::port::{Change, Durability, Store, StoreError, Table};
@@ -14,6 +14,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 const IMAGE: &[u8] = b"m";
+const ADOPTED: &[u8] = b"a";
 const SNAPSHOT: &[u8] = b"s";
 
 /// Raft's state machine, stored in [`Table::Log`]. Cheap to clone; clones share the state.
@@ -21,6 +22,10 @@ const SNAPSHOT: &[u8] = b"s";
 pub struct Machine {
     store: Arc<dyn Store>,
     image: Arc<Mutex<AppliedState>>,
+    /// A later state from another member. Subscribers see it until `image` has caught up. Raft never sees it.
+    adopted: Arc<Mutex<Option<AppliedState>>>,
+    /// Held while `image` or `adopted` is stored and published, so that subscribers never see the state go back.
+    writing: Arc<Mutex<()>>,
     /// The id of the last log entry that the stored Raft snapshot includes. The mutex is held while a new snapshot is
     /// written.
     snapshot: Arc<Mutex<Option<LogId>>>,
@@ -30,10 +35,29 @@ pub struct Machine {
 /// The cluster state, with the last applied entry and Raft's membership. They are written atomically, so they always
 /// match.
 #[derive(Clone, Debug, Default)]
-struct AppliedState {
-    applied: Option<LogId>,
+pub(in crate::cluster::epoch_log) struct AppliedState {
+    pub(in crate::cluster::epoch_log) applied: Option<LogId>,
     membership: Membership,
-    state: Arc<State>,
+    pub(in crate::cluster::epoch_log) state: Arc<State>,
+}
+
+impl AppliedState {
+    pub(in crate::cluster::epoch_log) fn encode(&self) -> Result<Vec<u8>, CodecError> {
+        encode_state(self.state.level, &(&self.applied, &self.membership, self.state.as_ref()))
+    }
+
+    pub(in crate::cluster::epoch_log) fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        let (applied, membership, state) = decode_state(bytes)?;
+        Ok(Self { applied, membership, state: Arc::new(state) })
+    }
+
+    fn read(store: &dyn Store, key: &[u8]) -> Result<Option<Self>, StoreError> {
+        Ok(store.get(Table::Log, key)?.map(|bytes| Self::decode(&bytes)).transpose()?)
+    }
+
+    fn change(&self, key: &'static [u8]) -> Result<Change, StoreError> {
+        Ok(Change::Put { table: Table::Log, key: Bytes::from_static(key), value: self.encode()?.into() })
+    }
 }
 
 /// A stored Raft snapshot: its metadata, such as the last included entry, and the encoded cluster [`State`].
@@ -55,7 +79,7 @@ impl std::fmt::Debug for Machine {
 /// # Errors
 /// If the store can't be read, or its content can't be decoded.
 pub(in crate::cluster::epoch_log) fn stored_level(store: &dyn Store) -> Result<u32, StoreError> {
-    let image = store.get(Table::Log, IMAGE)?;
+    let image = store.get(Table::Log, ADOPTED)?.or(store.get(Table::Log, IMAGE)?);
     Ok(image.map_or(Ok(0), |image| level_of(&image))?)
 }
 
@@ -65,17 +89,21 @@ impl Machine {
     /// # Errors
     /// If the store can't be read, or its content can't be decoded.
     pub async fn open(store: Arc<dyn Store>) -> Result<Self, StoreError> {
-        type Parts = (Option<LogId>, Membership, State);
-        let (stored, snapshot): (Option<Parts>, _) = blocking(&store, |store| {
-            let bytes = store.get(Table::Log, IMAGE)?;
-            Ok((bytes.map(|bytes| decode_state(&bytes)).transpose()?, current(store)?))
+        let (image, adopted, snapshot) = blocking(&store, |store| {
+            Ok((AppliedState::read(store, IMAGE)?, AppliedState::read(store, ADOPTED)?, current(store)?))
         })
         .await?;
-        let (applied, membership, state) = stored.unwrap_or_default();
-        let image = AppliedState { applied, membership, state: Arc::new(state) };
-        let published = watch::Sender::new(Arc::clone(&image.state));
+        let image = image.unwrap_or_default();
+        let published = watch::Sender::new(Arc::clone(&adopted.as_ref().unwrap_or(&image).state));
         let snapshot = Arc::new(Mutex::new(snapshot.and_then(|snapshot| snapshot.meta.last_log_id)));
-        Ok(Self { store, image: Arc::new(Mutex::new(image)), snapshot, published: Arc::new(published) })
+        Ok(Self {
+            store,
+            image: Arc::new(Mutex::new(image)),
+            adopted: Arc::new(Mutex::new(adopted)),
+            writing: Arc::default(),
+            snapshot,
+            published: Arc::new(published),
+        })
     }
 
     /// Subscribes to the cluster state.
@@ -86,6 +114,25 @@ impl Machine {
 
     fn image(&self) -> AppliedState {
         self.image.lock().clone()
+    }
+
+    /// The state that subscribers see.
+    pub(in crate::cluster::epoch_log) fn latest(&self) -> AppliedState {
+        let adopted = self.adopted.lock().clone();
+        adopted.unwrap_or_else(|| self.image())
+    }
+
+    /// Stores and publishes another member's state if it is later than this node's, and returns whether it was. Blocks
+    /// the calling thread.
+    pub(in crate::cluster::epoch_log) fn adopt(&self, other: AppliedState) -> Result<bool, StoreError> {
+        let _writing = self.writing.lock();
+        if other.applied <= self.latest().applied {
+            return Ok(false);
+        }
+        self.store.apply(vec![other.change(ADOPTED)?], Durability::Sync)?;
+        *self.adopted.lock() = Some(other);
+        self.publish();
+        Ok(true)
     }
 
     /// Applies Raft log entries to the cluster state in order, and stores the new state. With thousands of partitions,
@@ -114,19 +161,27 @@ impl Machine {
     /// Writes Raft's state machine to the store, and then publishes the new cluster state to subscribers. Blocks the
     /// calling thread.
     fn put(&self, image: AppliedState, snapshot: Option<Change>, durability: Durability) -> Result<(), StoreError> {
-        let parts = (&image.applied, &image.membership, image.state.as_ref());
-        let value = encode_state(image.state.level, &parts)?.into();
-        let mut batch = vec![Change::Put { table: Table::Log, key: Bytes::from_static(IMAGE), value }];
+        let _writing = self.writing.lock();
+        let has_caught_up = self.adopted.lock().as_ref().is_some_and(|adopted| adopted.applied <= image.applied);
+        let mut batch = vec![image.change(IMAGE)?];
         batch.extend(snapshot);
+        batch.extend(has_caught_up.then(|| Change::Delete { table: Table::Log, key: Bytes::from_static(ADOPTED) }));
         self.store.apply(batch, durability)?;
-        let state = Arc::clone(&image.state);
         *self.image.lock() = image;
+        if has_caught_up {
+            *self.adopted.lock() = None;
+        }
+        self.publish();
+        Ok(())
+    }
+
+    fn publish(&self) {
+        let state = self.latest().state;
         self.published.send_if_modified(|shown| {
             let changed = *shown != state;
             *shown = state;
             changed
         });
-        Ok(())
     }
 
     /// Builds a Raft snapshot of the current cluster state.
@@ -245,6 +300,26 @@ mod tests {
         let last_log_id = Some(LogId::new(CommittedLeaderId::new(1, 1), index));
         let meta = SnapshotMeta { last_log_id, snapshot_id: index.to_string(), ..SnapshotMeta::default() };
         StoredSnapshot { meta, data: encode_state(0, &State::default()).unwrap() }
+    }
+
+    #[tokio::test]
+    async fn an_adopted_state_is_shown_until_raft_has_caught_up() {
+        let options = mks_store::Options { engine: mks_store::Engine::Memory, ..mks_store::Options::default() };
+        let store = mks_store::open(&options).unwrap();
+        // Later releases must still read this: level 7, entry 9 of term 1 and node 1, no voters, and cluster 5.
+        let value = Bytes::from_static(&[8, 7, 1, 1, 1, 9, 0, 0, 0, 5]);
+        store.apply(vec![Change::Put { table: Table::Log, key: "a".into(), value }], Durability::Sync).unwrap();
+        let mut machine = Machine::open(Arc::clone(&store)).await.unwrap();
+        let shown = machine.watch();
+        assert_eq!((shown.borrow().cluster, stored_level(store.as_ref())), (5, Ok(7)));
+
+        machine.install(at(8)).unwrap();
+        assert_eq!(machine.adopt(machine.image()), Ok(false));
+        assert_eq!(shown.borrow().cluster, 5, "an earlier state is not shown");
+        assert_eq!(machine.applied_state().await.unwrap().0, at(8).meta.last_log_id, "Raft sees only its own state");
+
+        machine.install(at(9)).unwrap();
+        assert_eq!((shown.borrow().cluster, store.get(Table::Log, ADOPTED)), (0, Ok(None)));
     }
 
     #[tokio::test]

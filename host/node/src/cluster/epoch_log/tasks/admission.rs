@@ -94,7 +94,8 @@ async fn keep_addresses(core: &Arc<SharedLog>) {
     }
 }
 
-fn is_granted(core: &SharedLog, state: &State) -> bool {
+/// Whether `state` has admitted this process.
+pub(super) fn is_granted(core: &SharedLog, state: &State) -> bool {
     state.members.get(&core.options.node).is_some_and(|member| member.boot_id == core.boot_id)
 }
 

@@ -30,11 +30,12 @@ impl ReachabilityLog {
     pub(super) fn check(&mut self, core: &SharedLog, state: &State, leads: Option<Instant>) {
         let metrics = core.metrics();
         let voters: Vec<u64> = metrics.membership_config.membership().voter_ids().collect();
+        let leader = core.leader().map(|leader| leader.0);
         // A node that has not joined a cluster yet has no voters.
-        if metrics.current_leader.is_some() || voters.is_empty() {
+        if leader.is_some() || voters.is_empty() {
             self.leaderless_since = None;
             if std::mem::take(&mut self.is_leaderless) {
-                info!(leader = metrics.current_leader, "the epoch log has a leader again");
+                info!(leader, "the epoch log has a leader again");
             }
         } else {
             let since = self.leaderless_since.get_or_insert_with(Instant::now);
