@@ -47,7 +47,7 @@ lint_python() {
   "$bin/ruff" check --quiet --no-cache .
   "$bin/ruff" format --quiet --no-cache --diff clients examples scripts
   "$bin/mypy" --config-file clients/python/pyproject.toml --cache-dir "$python_client_venv/mypy" \
-    --exclude examples/json-merge clients/python/src examples scripts
+    --exclude examples/json-merge clients/python/src examples scripts tests/cluster/python/relay.py
 }
 
 # The runtime of plugins in Python is checked against the bindings that componentize-py generates.

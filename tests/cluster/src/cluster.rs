@@ -1,5 +1,6 @@
 //! A test cluster: a few nodes that share a cluster key and have their own loopback network.
 
+use crate::disk::Disk;
 use crate::hosts::Hosts;
 use crate::native_code;
 use crate::node::{Node, WAIT_MAX};
@@ -30,6 +31,8 @@ pub struct NodeSetup {
     pub cores: u32,
     /// The setting `cluster.partition_bits`. `None` leaves it out, which means 256 partitions.
     pub partition_bits: Option<u8>,
+    /// A disk that the test can make slow.
+    pub disk: Option<Disk>,
     /// More TOML, for sections that the harness does not write itself.
     pub more: String,
 }
@@ -43,6 +46,7 @@ impl Default for NodeSetup {
             adapter: "fjall".into(),
             cores: 0,
             partition_bits: Some(PARTITION_BITS),
+            disk: None,
             more: String::new(),
         }
     }
@@ -270,6 +274,7 @@ impl Cluster {
         if let Some(hosts) = &self.hosts {
             node.set_namespace(hosts.namespace(host));
         }
+        node.set_disk(setup.disk.clone());
         node.configure(&self.config(&node, setup));
         node
     }
@@ -283,6 +288,7 @@ impl Cluster {
     pub fn reconfigure(&mut self, id: u64, setup: &NodeSetup) {
         let text = self.config(self.node(id), setup);
         self.node_mut(id).configure(&text);
+        self.node_mut(id).set_disk(setup.disk.clone());
     }
 
     fn config(&self, node: &Node, setup: &NodeSetup) -> String {

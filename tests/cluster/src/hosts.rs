@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 /// A namespace name is this prefix, the process id and a number.
 const PREFIX: &str = "mks-test-";
 /// The last address byte of the test process. Nodes use their ids.
-const OUTSIDE: u8 = 254;
+pub(crate) const OUTSIDE: u8 = 254;
 /// The benchmarking network of RFC 2544, which is not routed. Each [`Hosts`] picks its own third byte.
 const NETWORK: [u8; 2] = [198, 18];
 /// The nftables table in the hub, which filters every packet between two hosts.
@@ -49,12 +49,12 @@ impl Hosts {
         ip(&["netns", "add", &hub])?;
         ip(&["-n", &hub, "link", "add", "hub", "type", "bridge"])?;
         ip(&["-n", &hub, "link", "set", "hub", "up"])?;
-        ip(&["link", "add", &outside, "type", "veth", "peer", "name", "outside", "netns", &hub])?;
-        ip(&["-n", &hub, "link", "set", "outside", "master", "hub", "up"])?;
+        ip(&["link", "add", &outside, "type", "veth", "peer", "name", &Self::port(OUTSIDE), "netns", &hub])?;
+        ip(&["-n", &hub, "link", "set", &Self::port(OUTSIDE), "master", "hub", "up"])?;
         ip(&["address", "add", &format!("{}/24", hosts.address(OUTSIDE)), "dev", &outside])?;
         ip(&["link", "set", &outside, "up"])?;
         for host in 1..=count {
-            let (name, port) = (hosts.namespace(host), format!("port{host}"));
+            let (name, port) = (hosts.namespace(host), Self::port(host));
             ip(&["netns", "add", &name])?;
             ip(&["-n", &hub, "link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", &name])?;
             ip(&["-n", &hub, "link", "set", &port, "master", "hub", "up"])?;
@@ -62,11 +62,21 @@ impl Hosts {
             ip(&["-n", &name, "link", "set", "eth0", "up"])?;
             ip(&["-n", &name, "link", "set", "lo", "up"])?;
         }
-        hosts.rules(RULES)?;
+        nft(&hub, RULES)?;
         Ok(hosts)
     }
 
-    fn hub(&self) -> String {
+    pub(crate) fn all(&self) -> impl Iterator<Item = u8> {
+        1..=self.count
+    }
+
+    /// The device of the hub that leads to a host.
+    pub(crate) fn port(host: u8) -> String {
+        format!("port{host}")
+    }
+
+    /// The namespace of the hub.
+    pub(crate) fn hub(&self) -> String {
         format!("{}hub", self.name)
     }
 
@@ -95,41 +105,41 @@ impl Hosts {
     pub fn cut(&self, from: u8, to: u8) {
         let (from, to) = (self.address(from), self.address(to));
         let rule = format!("add rule bridge cuts forward ip saddr {from} ip daddr {to} drop");
-        self.rules(&rule).expect("nft accepts the rule");
+        nft(&self.hub(), &rule).expect("nft accepts the rule");
     }
 
     /// Cuts a host off from all others, both ways.
     pub fn isolate(&self, host: u8) {
-        for other in (1..=self.count).filter(|other| *other != host) {
+        for other in self.all().filter(|other| *other != host) {
             self.cut(host, other);
             self.cut(other, host);
         }
     }
 
-    /// Restores all links.
+    /// Ends all cuts.
     ///
     /// # Panics
     /// If `nft` fails.
     pub fn heal(&self) {
-        self.rules("flush chain bridge cuts forward").expect("nft flushes the rules");
-    }
-
-    fn rules(&self, text: &str) -> Result<(), String> {
-        let output = run("ip", &["netns", "exec", &self.hub(), "nft", "-f", "-"], text.as_bytes());
-        if output.status == 0 { Ok(()) } else { Err(format!("nft refused a rule: {}", first_line(&output.stderr))) }
+        nft(&self.hub(), "flush chain bridge cuts forward").expect("nft flushes the rules");
     }
 }
 
 impl Drop for Hosts {
     fn drop(&mut self) {
-        let mut names: Vec<String> = (1..=self.count).map(|host| self.namespace(host)).collect();
+        let mut names: Vec<String> = self.all().map(|host| self.namespace(host)).collect();
         names.push(self.hub());
         // Deleting a namespace also deletes both ends of its veth pairs.
         names.iter().for_each(|name| remove(name));
     }
 }
 
-fn ip(arguments: &[&str]) -> Result<(), String> {
+pub(crate) fn nft(namespace: &str, rules: &str) -> Result<(), String> {
+    let output = run("ip", &["netns", "exec", namespace, "nft", "-f", "-"], rules.as_bytes());
+    if output.status == 0 { Ok(()) } else { Err(format!("nft refused a rule: {}", first_line(&output.stderr))) }
+}
+
+pub(crate) fn ip(arguments: &[&str]) -> Result<(), String> {
     let output = run("ip", arguments, b"");
     let line = || {
         arguments.iter().fold(String::from("ip"), |mut line, word| {

@@ -1,5 +1,6 @@
 //! Controls one `mks start` process: its files, its ports, and starting and stopping it.
 
+use crate::disk::Disk;
 use crate::native_code;
 use mks_client::Client;
 use std::fs::{File, OpenOptions};
@@ -54,6 +55,7 @@ pub struct Node {
     binary: Option<PathBuf>,
     /// The node's network namespace; `None`: the namespace of the test process.
     namespace: Option<String>,
+    disk: Option<Disk>,
     child: Option<Child>,
 }
 
@@ -69,6 +71,7 @@ impl Node {
             wrapper: Vec::new(),
             binary: None,
             namespace: None,
+            disk: None,
             child: None,
         }
     }
@@ -149,6 +152,11 @@ impl Node {
         self.namespace = Some(name);
     }
 
+    /// Sets the disk for the next starts.
+    pub(crate) fn set_disk(&mut self, disk: Option<Disk>) {
+        self.disk = disk;
+    }
+
     /// Starts the process and returns at once.
     pub fn start(&mut self) {
         // Only the first start gets the plugin cache. At later starts, a missing data directory simulates a lost disk.
@@ -168,18 +176,29 @@ impl Node {
     pub fn start_logging_to(&mut self, stderr: Stdio) {
         assert!(!self.running(), "node {} is already running", self.id);
         let binary = self.binary.clone().unwrap_or_else(mks_binary);
-        // `env` and `ip` exec the command, so signals reach the node itself.
+        self.child = Some(self.spawn_on_host(|command| {
+            command.args(&self.wrapper).arg(binary);
+            command.arg("start").arg("--config").arg(self.config_path()).args(&self.arguments).stderr(stderr);
+        }));
+    }
+
+    /// Starts a program in this node's network namespace, and on its disk. `add_program` appends the program's name and
+    /// arguments to the command.
+    pub fn spawn_on_host(&self, add_program: impl FnOnce(&mut Command)) -> Child {
+        // `env` and `ip` exec the command, so signals reach the program itself.
         let mut command = Command::new("env");
         command.env_remove("LD_LIBRARY_PATH");
         command.args(self.namespace.iter().flat_map(|name| ["ip", "netns", "exec", name]));
-        command.args(&self.wrapper).arg(binary);
-        command.arg("start").arg("--config").arg(self.config_path()).args(&self.arguments);
         // The developer's own `MKS_` variables must not affect the test.
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("MKS_")) {
             command.env_remove(name);
         }
-        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr).spawn();
-        self.child = Some(child.expect("the mks binary can be run"));
+        add_program(command.stdin(Stdio::null()).stdout(Stdio::null()));
+        let child = match &self.disk {
+            Some(disk) => disk.spawn(&mut command),
+            None => command.spawn(),
+        };
+        child.expect("coreutils' env can be run")
     }
 
     pub fn running(&mut self) -> bool {

@@ -4,17 +4,13 @@
 //! Both stores get the same load through their surviving servers: a put of each key at a fixed interval, whether or not
 //! earlier puts have been answered. The result is the longest time between two acknowledgements of one key.
 
+use crate::etcd::{self, IDS};
 use crate::linearizable::{KEYSPACE, create_keyspace};
 use mks_client::{Channel, Credentials, connect, key, kv_client, put_request};
-use mks_tests_cluster::{Cluster, Node, run, skipped};
-use std::process::{Child, Command, Stdio};
+use mks_tests_cluster::{Cluster, Node, skipped};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
-use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
-use tonic_prost::ProstCodec;
 
-const IDS: [u64; 3] = [1, 2, 3];
 /// Each node of mks is killed twice.
 const KILLS: usize = 6;
 const KEYS: usize = 12;
@@ -103,99 +99,16 @@ async fn measure_mks(cluster: &mut Cluster) -> Vec<Gaps> {
     all
 }
 
-/// etcd's `PutRequest`.
-#[derive(Clone, PartialEq, prost::Message)]
-struct EtcdPut {
-    #[prost(string, tag = "1")]
-    key: String,
-    #[prost(string, tag = "2")]
-    value: String,
-}
-
-/// The fields of etcd's `StatusResponse` that show whether a member is the leader.
-#[derive(Clone, PartialEq, prost::Message)]
-struct EtcdStatus {
-    #[prost(message, required, tag = "1")]
-    header: EtcdHeader,
-    #[prost(uint64, tag = "4")]
-    leader: u64,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct EtcdHeader {
-    #[prost(uint64, tag = "2")]
-    member: u64,
-}
-
-async fn ask_etcd<Q, A>(channel: Channel, method: &'static str, question: Q) -> Option<A>
-where
-    Q: prost::Message + 'static,
-    A: prost::Message + Default + 'static,
-{
-    let mut grpc = Grpc::new(channel);
-    grpc.ready().await.ok()?;
-    let answer = grpc.unary(tonic::Request::new(question), PathAndQuery::from_static(method), ProstCodec::default());
-    answer.await.ok().map(tonic::Response::into_inner)
-}
-
-/// A member of etcd with its default timeouts, on the address of a stopped node. Dropping it kills the process.
-struct EtcdMember(Child);
-
-impl EtcdMember {
-    fn start(cluster: &Cluster, id: u64) -> Self {
-        let peer = |id| format!("http://{}", cluster.node(id).peer_address());
-        let client = format!("http://{}", cluster.node(id).client_address());
-        let mut command = Command::new("etcd");
-        // `ETCD_*` variables could point to the data directory or the members of a real cluster.
-        command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
-        command.args(["--name", &format!("m{id}"), "--data-dir"]).arg(cluster.path(&format!("etcd-{id}")));
-        command.args(["--initial-cluster", &IDS.map(|id| format!("m{id}={}", peer(id))).join(",")]);
-        command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-        command.args(["--listen-peer-urls", &peer(id), "--initial-advertise-peer-urls", &peer(id)]);
-        Self(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
-    }
-}
-
-impl Drop for EtcdMember {
-    fn drop(&mut self) {
-        // Both fail only for a process that has ended.
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
-}
-
-/// The index of etcd's leader and connections to the other members, if all members know a leader.
-async fn etcd_leader(cluster: &Cluster) -> Option<(usize, Vec<Channel>)> {
-    let mut channels = channels(IDS.into_iter().map(|id| cluster.node(id).client_address().to_string())).await?;
-    let mut leader = None;
-    for (index, channel) in channels.iter().enumerate() {
-        let status: EtcdStatus = ask_etcd(channel.clone(), "/etcdserverpb.Maintenance/Status", ()).await?;
-        if status.leader == 0 {
-            return None;
-        }
-        leader = leader.or((status.leader == status.header.member).then_some(index));
-    }
-    channels.remove(leader?);
-    Some((leader?, channels))
-}
-
 async fn measure_etcd(cluster: &Cluster) -> Vec<Gaps> {
-    let mut members = IDS.map(|id| Some(EtcdMember::start(cluster, id)));
-    let put = |channel, key| async move {
-        ask_etcd::<_, ()>(channel, "/etcdserverpb.KV/Put", EtcdPut { key, value: "v".into() }).await.is_some()
-    };
+    let mut members = IDS.map(|id| Some(etcd::Member::start(cluster, id)));
+    let put = |channel, key| async move { etcd::put(channel, key, "v".into()).await.is_ok() };
     let mut all = Vec::new();
     for _ in 0..KILLS {
-        let mut found = None;
-        let has_leader = async |cluster: &Cluster| {
-            found = tokio::time::timeout(PUT_MAX, etcd_leader(cluster)).await.ok().flatten();
-            found.is_some()
-        };
-        cluster.eventually("etcd has a leader", has_leader).await;
-        let (leader, survivors) = found.unwrap();
+        let (leader, mut survivors) = etcd::wait_for_leader(cluster).await;
+        survivors.remove(leader);
         all.push(gaps(&survivors, put, || members[leader].as_mut().unwrap().0.kill().unwrap()).await);
         members[leader] = None;
-        members[leader] = Some(EtcdMember::start(cluster, IDS[leader]));
+        members[leader] = Some(etcd::Member::start(cluster, IDS[leader]));
     }
     all
 }
@@ -206,7 +119,7 @@ async fn how_long_keys_are_unavailable_after_a_kill() {
     let mut cluster = Cluster::with_default_partitions(3, "");
     show("mks, a node is killed (goal: 200 ms)", &measure_mks(&mut cluster).await);
     cluster.nodes().for_each(Node::kill);
-    if run("etcd", &["--version"], b"").status == 0 {
+    if etcd::is_installed() {
         show("etcd, the leader is killed", &measure_etcd(&cluster).await);
     } else {
         skipped("how_long_keys_are_unavailable_after_a_kill", "etcd is not installed, so only mks was measured");
