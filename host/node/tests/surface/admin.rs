@@ -235,6 +235,16 @@ async fn status_warns_of_what_an_operator_should_know() {
 }
 
 #[tokio::test]
+async fn a_health_check_tells_the_delay_to_the_nearest_peer() {
+    let node = FakeNode::start().await;
+    let mut view = (**node.handle.view.load()).clone();
+    view.own_delay.report.nearest_us = 70_000;
+    node.handle.view.store(Arc::new(view));
+    let response = HealthClient::new(node.channel().await).check(HealthCheckRequest::default()).await.unwrap();
+    assert_eq!(response.metadata().get("mks-peer-delay-us").unwrap(), "70000");
+}
+
+#[tokio::test]
 async fn health_follows_readiness() {
     let node = FakeNode::start_forming().await;
     let mut health = HealthClient::new(node.channel().await);

@@ -5,6 +5,7 @@ mod session;
 mod kv;
 mod access;
 mod admin;
+mod health;
 
 pub(crate) use access::AccessService;
 pub(crate) use admin::AdminService;
@@ -43,7 +44,7 @@ const ACCESS_BYTES_MAX: usize = 64 << 10;
 pub async fn serve(listener: TcpListener, handle: Handle, shutdown: impl Future<Output = ()>) -> anyhow::Result<()> {
     let (stop, receiver) = watch::channel(false);
     let stopping = Stopping::new(receiver);
-    let (reporter, health) = tonic_health::server::health_reporter();
+    let reporter = HealthReporter::new();
     report(&reporter, ServingStatus::NotServing).await;
 
     let limits = CallLimits::new(&handle.limits);
@@ -54,7 +55,7 @@ pub async fn serve(listener: TcpListener, handle: Handle, shutdown: impl Future<
         .add_service(admin.max_decoding_message_size(limits.message_bytes_max))
         .add_service(backup.max_decoding_message_size(RESTORE_BYTES_MAX))
         .add_service(AccessServer::new(AccessService::new(handle.clone())).max_decoding_message_size(ACCESS_BYTES_MAX))
-        .add_service(health)
+        .add_service(health::server(handle.clone(), reporter.clone()))
         .add_service(reflection().build_v1().context("descriptors for reflection")?)
         .add_service(reflection().build_v1alpha().context("descriptors for reflection")?);
     let services = Services::from(routes).with_busiest(kv.max_decoding_message_size(limits.message_bytes_max));

@@ -1,0 +1,35 @@
+//! The standard gRPC health service. Its checks also tell how far the node is from its peers, which clients can't
+//! measure.
+
+use crate::service::handle::Handle;
+use mks_proto::PEER_DELAY_HEADER;
+use tonic::{Request, Response, Status};
+use tonic_health::pb::health_server::{Health, HealthServer};
+use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
+use tonic_health::server::{HealthReporter, HealthService};
+
+/// A health service that shows the statuses of `reporter`.
+pub(super) fn server(handle: Handle, reporter: HealthReporter) -> HealthServer<impl Health> {
+    HealthServer::new(NodeHealth { handle, standard: HealthService::from_health_reporter(reporter) })
+}
+
+struct NodeHealth {
+    handle: Handle,
+    standard: HealthService,
+}
+
+#[tonic::async_trait]
+impl Health for NodeHealth {
+    type WatchStream = <HealthService as Health>::WatchStream;
+
+    async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
+        let mut response = self.standard.check(request).await?;
+        let delay_us = self.handle.view.load().own_delay.report.nearest_us;
+        response.metadata_mut().insert(PEER_DELAY_HEADER, delay_us.into());
+        Ok(response)
+    }
+
+    async fn watch(&self, request: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        self.standard.watch(request).await
+    }
+}
