@@ -29,6 +29,11 @@ fn doctor_shows(cluster: &Cluster, code: &str, id: u64) -> bool {
     diagnosis["warnings"].as_array().unwrap().iter().any(|warning| warning["code"] == code && names_node(warning))
 }
 
+/// Whether a node answers `request` with `TIMEOUT` before `limit` has passed.
+async fn times_out_within<T>(limit: Duration, request: impl Future<Output = Result<T, Error>>) -> bool {
+    matches!(tokio::time::timeout(limit, request).await, Ok(Err(error)) if error.reason() == "TIMEOUT")
+}
+
 /// Sends a causal put and an increment for each of [`KEYS`] new keys through each of four nodes.
 async fn write_through_all(cluster: &Cluster, round: usize) -> Result<(), Error> {
     for client in (1..=4).map(|id| cluster.node(id).client()) {
@@ -148,25 +153,25 @@ async fn keyspaces_are_created_when_all_nodes_are_500_ms_apart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cut_off_node_refuses_requests_instead_of_timing_out() {
+async fn a_cut_off_node_fails_requests_before_their_deadline() {
     let cluster = match Cluster::on_hosts(3, |setup| setup) {
         Ok(cluster) => cluster,
-        Err(reason) => return skipped("a_cut_off_node_refuses_requests_instead_of_timing_out", &reason),
+        Err(reason) => return skipped("a_cut_off_node_fails_requests_before_their_deadline", &reason),
     };
     let client = cluster.node(3).client();
     cluster.wait_back(3).await;
     cluster.hosts().isolate(3);
-    let impatient = client.clone().with_deadline(SHORT_DEADLINE);
-    let is_refused = async |_: &Cluster| impatient.get_text("k").await.is_err_and(|error| error.reason() == "NO_OWNER");
-    cluster.eventually("node 3 refuses a get", is_refused).await;
+    let deadline = Duration::from_secs(60);
+    let patient = client.clone().with_deadline(deadline);
+    let get_fails = async |_: &Cluster| times_out_within(SHORT_DEADLINE, patient.get_text("k")).await;
+    cluster.eventually("node 3 gives up on a get", get_fails).await;
 
-    let refused = client.put_text("k", "refused").await.unwrap_err();
-    assert_eq!((refused.reason(), refused.may_have_happened()), ("NO_OWNER", false), "{refused}");
+    assert!(times_out_within(deadline / 2, patient.put_text("k", "alone")).await);
     let range = RangeRequest { key: Some(key("", "k")), ..RangeRequest::default() };
-    assert_eq!(client.range(range).await.unwrap_err().reason(), "NO_OWNER");
+    assert!(times_out_within(deadline / 2, patient.range(range)).await);
     let options = Some(ReadOptions { r: Some(1), ..ReadOptions::default() });
     let own_copy = client.get(GetRequest { key: Some(key("", "k")), options }).await.unwrap();
-    assert_eq!(own_copy.version, None, "the refused put has stored nothing");
+    assert_eq!(own_copy.version.unwrap().value, "alone", "a smaller quorum is still served");
 
     cluster.hosts().heal();
     cluster.eventually("node 3 serves again", async |_| client.put_text("k", "served").await.is_ok()).await;

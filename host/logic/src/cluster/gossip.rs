@@ -40,6 +40,9 @@ const EXTRA_PROBERS: usize = 2;
 /// Maximum number of apparently dead members that this node tries to contact per round. The next round tries the rest.
 const ANNOUNCES_MAX: usize = 16;
 
+/// Long links make the failure detector at most this many times slower.
+const SLOWDOWN_MAX: u64 = 10;
+
 /// Timing of the failure detector. The defaults suit one data centre: a dead node is detected within about two seconds.
 /// A node that hangs for less than a second is not declared down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Deserialize)]
@@ -176,9 +179,10 @@ pub struct Membership {
     /// The round-robin cursor for contacting members that seem dead: the last one that this node tried.
     announced: NodeId,
     announce_us: u64,
-    /// If a timer fires more than this many microseconds late, the failure detector assumes that this process was
-    /// paused.
-    pause_min_us: u64,
+    /// The configured period. If a timer is later than that, the failure detector assumes that this process was paused.
+    probe_period_us: u64,
+    /// The factor by which probes and suspicions take longer than configured.
+    slowdown: u64,
     /// Total time that this process was paused. The failure detector excludes this time when it measures timeouts.
     paused_us: u64,
     scratch: Vec<u8>,
@@ -213,7 +217,8 @@ impl Membership {
             reported: BTreeSet::new(),
             announced: me,
             announce_us: settings.announce_period_ms.saturating_mul(1_000),
-            pause_min_us: settings.probe_period_ms.saturating_mul(1_000),
+            probe_period_us: settings.probe_period_ms.saturating_mul(1_000),
+            slowdown: 1,
             paused_us: 0,
             scratch: Vec::new(),
         }
@@ -292,6 +297,12 @@ impl Membership {
         self.scratch = checked;
         self.resume_probing(now, out);
         if taken { Ok(()) } else { Err(Dropped::Malformed) }
+    }
+
+    /// Stretches probes and suspicions until a probe period holds the longest round trip. Otherwise all probes of a far
+    /// member would fail.
+    pub fn allow_for(&mut self, round_trip_us: u64) {
+        self.slowdown = (round_trip_us + round_trip_us / 4).div_ceil(self.probe_period_us).clamp(1, SLOWDOWN_MAX);
     }
 
     /// Fires all timers that are due.
@@ -447,7 +458,7 @@ impl Membership {
     fn running_time(&mut self, now: MonoUs) -> MonoUs {
         let seen = now.saturating_sub(self.paused_us);
         match self.timers.next() {
-            Some(due) if seen.saturating_sub(due) > self.pause_min_us => {
+            Some(due) if seen.saturating_sub(due) > self.probe_period_us => {
                 self.paused_us += seen - due;
                 due
             }
@@ -462,8 +473,14 @@ impl Membership {
         out: &mut Datagrams,
         call: impl FnOnce(&mut Swim, &mut FocaRuntime<'_>) -> Result<(), foca::Error>,
     ) -> Option<()> {
-        let mut runtime =
-            FocaRuntime { now, roster: &self.roster, timers: &mut self.timers, alive: &mut self.alive, out };
+        let mut runtime = FocaRuntime {
+            now,
+            slowdown: self.slowdown,
+            roster: &self.roster,
+            timers: &mut self.timers,
+            alive: &mut self.alive,
+            out,
+        };
         call(&mut self.swim, &mut runtime).ok()
     }
 }
@@ -477,6 +494,7 @@ fn is_current(roster: &BTreeMap<NodeId, Incarnation>, id: &Identity) -> bool {
 /// Receives the datagrams, timers and notifications that one call of the SWIM library (foca) produces.
 struct FocaRuntime<'a> {
     now: MonoUs,
+    slowdown: u64,
     roster: &'a BTreeMap<NodeId, Incarnation>,
     timers: &'a mut Timers,
     alive: &'a mut BTreeSet<NodeId>,
@@ -503,7 +521,8 @@ impl foca::Runtime<Identity> for FocaRuntime<'_> {
     }
 
     fn submit_after(&mut self, timer: Timer<Identity>, after: Duration) {
-        let after_us = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
+        let slowdown = if matches!(timer, Timer::PeriodicGossip(_)) { 1 } else { self.slowdown };
+        let after_us = u64::try_from(after.as_micros()).unwrap_or(u64::MAX).saturating_mul(slowdown);
         self.timers.set(self.now.saturating_add(after_us), TimerAction::Swim(timer));
     }
 }

@@ -263,6 +263,11 @@ impl ReadOp {
         self.owners.iter().filter_map(|o| o.asked.filter(|want| o.is_pending(*want)).map(|want| (o.node, want)))
     }
 
+    /// The owners that may still answer, whether they were asked yet or not.
+    pub fn outstanding(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.owners.iter().filter(|o| o.asked.is_none_or(|want| o.is_pending(want))).map(|o| o.node)
+    }
+
     /// Handles an owner's answer, and returns the next step.
     pub fn answered(&mut self, node: NodeId, outcome: ReadOutcome, resolve: &dyn Resolve, wall_ms: u64) -> ReadStep {
         if self.record_answer(node, outcome) { self.next_step(resolve, wall_ms) } else { ReadStep::Wait }

@@ -232,6 +232,11 @@ impl ListOp {
         self.owners.iter().filter(is_pending).map(|owner| (owner.node, self.request_for(owner))).collect()
     }
 
+    /// The owners that may still answer, whether they were asked yet or not.
+    pub fn outstanding(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.owners.iter().filter(|owner| matches!(owner.response, OwnerResponse::Nothing)).map(|owner| owner.node)
+    }
+
     fn lead_page(&self) -> Option<&Page> {
         self.lead.and_then(|lead| match &self.owners[lead].response {
             OwnerResponse::Page(page) => Some(page),

@@ -300,7 +300,7 @@ impl Node {
                 self.view.peers.entry(from).or_default().speed.observe(now.mono_us, timing)
             }
             Input::Clock { .. } | Input::Timing { .. } => {}
-            Input::DiskDelay(disk) => self.view.observe_disk(now.mono_us, disk),
+            Input::DiskDelay(disk) => self.view.update_speed(now.mono_us, disk),
             Input::Link { peer, up } => self.on_link_change(step, peer, up),
             Input::Arrived { peer } => self.on_peer_stream(step, peer),
             Input::Datagram { from, incarnation, data } => self.on_gossip(step, from, incarnation, &data),

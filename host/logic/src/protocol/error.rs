@@ -74,8 +74,8 @@ pub enum OpError {
          the version. Nothing was written; send the write to another node"
     )]
     NoDot { refused: String },
-    /// This node reaches too few owners of the key for the quorum.
-    #[error("this node can't reach enough owners of the key; nothing was done. Send the request to another node")]
+    /// No owner of the key can be reached from this node.
+    #[error("this node can't reach any owner of the key; nothing was done. Send the request to another node")]
     NoOwner,
     /// A request with the same id is still running on this node.
     #[error(

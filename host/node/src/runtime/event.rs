@@ -27,9 +27,14 @@ pub struct PeerFrame {
 pub enum Event {
     Frame(PeerFrame),
     /// This node's outgoing stream to a peer has come up, or has broken.
-    Link { peer: NodeId, up: bool },
+    Link {
+        peer: NodeId,
+        up: bool,
+    },
     /// A peer opened its stream to this node.
-    Arrived { peer: NodeId },
+    Arrived {
+        peer: NodeId,
+    },
     /// The results of completed disk jobs. A disk thread sends several results together, so that the event loop wakes
     /// up less often.
     Done(Vec<Done>),

@@ -25,6 +25,7 @@ struct Net {
     wire: BTreeMap<(MonoUs, u64), (NodeId, Incarnation, NodeId, Bytes)>,
     sent: u64,
     loss_percent: u64,
+    delay_us: u64,
     random: u64,
     trace: DefaultHasher,
 }
@@ -41,6 +42,7 @@ impl Net {
             wire: BTreeMap::new(),
             sent: 0,
             loss_percent: 0,
+            delay_us: 500,
             random: seed,
             trace: DefaultHasher::new(),
         };
@@ -109,7 +111,7 @@ impl Net {
             assert_ne!(to, from);
             assert!(data.len() <= DATAGRAM_BYTES_MAX);
             (self.now, from, to, &data).hash(&mut self.trace);
-            let (delay, roll) = (500 + self.draw() % 4_500, self.draw() % 100);
+            let (delay, roll) = (self.delay_us + self.draw() % 4_500, self.draw() % 100);
             if roll >= self.loss_percent {
                 self.sent += 1;
                 self.wire.insert((self.now + delay, self.sent), (from, incarnation, to, data));
@@ -198,6 +200,20 @@ fn a_healthy_cluster_sees_all_members_alive() {
             assert!(net.is_true_view());
         }
     }
+}
+
+#[test]
+fn on_long_links_only_a_dead_node_is_declared_down() {
+    let mut net = Net::new(3, 1);
+    net.nodes.values_mut().for_each(|node| node.allow_for(SECOND));
+    net.run(SECOND);
+    net.delay_us = SECOND / 2;
+    for _ in 0..300 {
+        net.run(SECOND / 5);
+        assert!(net.is_true_view());
+    }
+    net.dead.insert(NodeId(2));
+    net.run_until(5 * NOTICED_WITHIN, "all nodes see n2 as dead", Net::is_true_view);
 }
 
 #[test]

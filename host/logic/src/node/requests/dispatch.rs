@@ -39,6 +39,9 @@ impl Node {
     /// Starts a client request that has passed validation. If this returns `Ok`, the caller must not reply to the
     /// client. Either the reply was already sent, or a running operation will send it.
     fn start_request(&mut self, step: &mut Step<'_>, waiter: Waiter, mut request: Request) -> Result<(), OpError> {
+        if self.view.is_left_behind() {
+            return Err(OpError::NoOwner);
+        }
         let deadline_ms = request.deadline_ms.unwrap_or(self.view.limits.deadline_default_ms);
         let deadline = step.now.mono_us + deadline_ms.min(self.view.limits.deadline_max_ms) * 1_000;
         if let Some(session) = request.session.as_ref().filter(|_| request.operation.reads())

@@ -91,9 +91,12 @@ impl Node {
         let may_forward = matches!(waiter, Waiter::Client(_) | Waiter::Item { .. });
         let proposer = may_forward.then(|| self.choose_proposer(step, owners, majority, &tried)).flatten();
         let Some(to) = proposer.filter(|owner| *owner != self.view.me) else {
-            self.view.check_quorum(step.now.mono_us, owners, majority)?;
             if !owners.iter().any(|owner| *owner == self.view.me || self.view.is_linked(*owner)) {
                 return Err(OpError::NoOwner);
+            }
+            let away = owners.iter().filter(|owner| self.view.is_away(step.now.mono_us, **owner)).count();
+            if away > owners.len().saturating_sub(majority.into()) {
+                return Err(self.unknown_outcome(&request));
             }
             return match &request.operation {
                 Operation::View { query, .. } => {

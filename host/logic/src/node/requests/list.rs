@@ -128,6 +128,7 @@ impl Node {
         let held = op.held_bytes();
         if self.reserve_bytes(tag, held) || matches!(next, ListStep::Lost(_)) {
             self.advance_list(step, tag, next);
+            self.end_if_hopeless(step, tag);
         } else {
             self.reject_busy(step, tag);
         }

@@ -94,6 +94,22 @@ impl Node {
         self.finish(step, tag, Err(error));
     }
 
+    /// Times an operation out at once if it waits only for owners that are away.
+    pub(crate) fn end_if_hopeless(&mut self, step: &mut Step<'_>, tag: Tag) {
+        let Some(op) = self.ops.get(&tag).filter(|op| op.waiter != Waiter::Replied) else { return };
+        let now_us = step.now.mono_us;
+        let is_hopeless = match &op.kind {
+            OpKind::Write { op, .. } => self.view.are_away(now_us, op.unanswered()) && !op.is_sloppy(),
+            // A read that is behind its session asks the same owners again.
+            OpKind::Read(op) => self.view.are_away(now_us, op.outstanding()) && !op.is_behind(),
+            OpKind::List(op) => self.view.are_away(now_us, op.outstanding()) && !op.awaits_plugin(),
+            _ => false,
+        };
+        if is_hopeless && !self.ops.awaiting_epoch.contains_key(&tag) {
+            self.timed_out(step, op.deadline, tag);
+        }
+    }
+
     /// Runs the hedge timers that are due. A slow read asks all owners, and a slow sloppy write turns to fallback
     /// nodes.
     pub(crate) fn hedge(&mut self, step: &mut Step<'_>) {

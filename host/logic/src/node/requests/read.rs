@@ -118,6 +118,7 @@ impl Node {
         let held = op.bytes();
         if self.reserve_bytes(tag, held) || matches!(next, get::ReadStep::Done(_)) {
             self.advance_read(step, tag, next);
+            self.end_if_hopeless(step, tag);
         } else {
             self.reject_busy(step, tag);
         }

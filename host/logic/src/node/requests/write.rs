@@ -391,7 +391,10 @@ impl Node {
             self.send_write(step, tag, None);
         }
         match next {
-            put::WriteStep::Wait => self.call_fallbacks(step, tag),
+            put::WriteStep::Wait => {
+                self.call_fallbacks(step, tag);
+                self.end_if_hopeless(step, tag);
+            }
             put::WriteStep::Merge => self.send_write(step, tag, Some(owner)),
             put::WriteStep::Retimestamp { above } => self.retimestamp(step, tag, above),
             put::WriteStep::AwaitEpoch { epoch } if epoch > self.view.state.epoch => {

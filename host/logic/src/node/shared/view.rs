@@ -105,16 +105,19 @@ impl NodeView {
             && self.peers.get(&node).is_none_or(is_silent)
     }
 
+    /// Whether there are `nodes`, and all of them are away.
+    pub(crate) fn are_away(&self, now_us: MonoUs, nodes: impl Iterator<Item = NodeId>) -> bool {
+        let mut nodes = nodes.peekable();
+        nodes.peek().is_some() && nodes.all(|node| self.is_away(now_us, node))
+    }
+
     pub(crate) const fn is_disk_stalled(&self) -> bool {
         self.own_speed.report().disk.write_us >= STALLED_US
     }
 
-    /// Fails if so many of `owners` are away that the others are fewer than `quorum`. Also fails if they refuse this
-    /// node's epoch, and its disk can't store a later one.
-    pub(crate) fn check_quorum(&self, now_us: MonoUs, owners: &[NodeId], quorum: u8) -> Result<(), OpError> {
-        let away = owners.iter().filter(|owner| self.is_away(now_us, **owner)).count();
-        let is_left_behind = self.is_disk_stalled() && self.epoch_of_peers.0 > self.state.epoch.0 + 1;
-        if is_left_behind || away > owners.len().saturating_sub(quorum.into()) { Err(OpError::NoOwner) } else { Ok(()) }
+    /// Whether the other owners refuse this node's epoch, while its disk can't store a later one.
+    pub(crate) fn is_left_behind(&self) -> bool {
+        self.is_disk_stalled() && self.epoch_of_peers.0 > self.state.epoch.0 + 1
     }
 
     /// How fast a member answers this node. `node` may be this node.
@@ -125,11 +128,14 @@ impl NodeView {
         self.peers.get(&node).map(|peer| peer.speed.delay(now_us)).unwrap_or_default()
     }
 
-    /// Updates what this node reports about its own speed. A peer of an older release counts as near.
-    pub(crate) fn observe_disk(&mut self, now_us: MonoUs, disk: DiskDelay) {
-        let linked = self.peers.values().filter(|peer| peer.linked);
-        let nearest_us = linked.map(|peer| peer.speed.delay(now_us).peak_us).min().unwrap_or(0);
-        self.own_speed.observe(now_us, disk, nearest_us);
+    /// Updates what this node reports about its own speed, and adapts gossip to the longest link. A peer of an older
+    /// release counts as near.
+    pub(crate) fn update_speed(&mut self, now_us: MonoUs, disk: DiskDelay) {
+        let delays = self.peers.values().filter(|peer| peer.linked).map(|peer| peer.speed.delay(now_us));
+        self.own_speed.observe(now_us, disk, delays.clone().map(|delay| delay.peak_us).min().unwrap_or(0));
+        if let Some(membership) = &mut self.membership {
+            membership.allow_for(delays.filter_map(|delay| delay.round_trip_us).max().unwrap_or(0));
+        }
     }
 
     pub(crate) fn keyspace(&self, id: KeyspaceId) -> Result<&Keyspace, OpError> {

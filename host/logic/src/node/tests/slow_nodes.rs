@@ -1,15 +1,17 @@
 //! Tests of how a node ranks slow owners, and of what it refuses when too many are away.
 
-use super::solo::{START_MS, Solo, own_write, reply, sends};
+use super::solo::{START_MS, Solo, own_read, own_write, reply, sends};
 use crate::model::id::{Epoch, Incarnation, Key, NodeId};
+use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::protocol::error::OpError;
 use crate::protocol::event::{Effect, Input};
-use crate::protocol::message::{Message, Tag, Want};
+use crate::protocol::job::Outcome;
+use crate::protocol::message::{Message, ReadOutcome, Tag, Want};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
 use crate::protocol::timing::{DiskDelay, FrameTiming};
-use crate::testing::{CARTS, formed, key, non_owner, owners};
+use crate::testing::{CARTS, done, formed, key, non_owner, owners};
 use std::collections::BTreeSet;
 
 /// Node 1 of three. It has measured these round trips to the nodes 2 and 3.
@@ -152,10 +154,14 @@ fn a_request_without_a_quorum_fails_at_once_until_a_peer_is_heard_again() {
     while solo.node.peers().any(|(_, is_alive, ..)| is_alive) {
         solo.after(500);
     }
-    for request in [get(), causal_put(1)] {
-        assert_eq!(solo.refusal(request.clone()), Err(OpError::NoOwner));
-        assert_eq!(reply(&solo.submit(Request { quorum: Some(1), ..request })), None);
-    }
+    let replies = |solo: &mut Solo| {
+        let job = own_read(&solo.submit(get()));
+        let read = solo.feed(done(job, Outcome::Found(ReadOutcome::Record(Record::default()))));
+        let begun = solo.submit(Request::new(Operation::Delete { key: key("k") }));
+        [reply(&read), reply(&solo.store_local(&begun))]
+    };
+    let timeout = |write| Some(Err(OpError::Timeout { write, acks: 1, needed: 2, owners: 3, hints: 0 }));
+    assert_eq!(replies(&mut solo), [false, true].map(timeout));
     measure(&mut solo, [(NodeId(2), 1)]);
-    assert_eq!(asked(&solo.submit(get())), [2]);
+    assert_eq!(replies(&mut solo), [None, None]);
 }

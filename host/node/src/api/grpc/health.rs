@@ -2,15 +2,24 @@
 //! measure.
 
 use crate::service::handle::Handle;
+use crate::service::view::NodeView;
 use mks_proto::PEER_DELAY_HEADER;
 use tonic::{Request, Response, Status};
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tonic_health::server::{HealthReporter, HealthService};
 
+/// The delay that a node reports while most members seem dead to it. Clients then prefer any other node.
+const CUT_OFF_US: u64 = 10_000_000;
+
 /// A health service that shows the statuses of `reporter`.
 pub(super) fn server(handle: Handle, reporter: HealthReporter) -> HealthServer<impl Health> {
     HealthServer::new(NodeHealth { handle, standard: HealthService::from_health_reporter(reporter) })
+}
+
+fn peer_delay_us(view: &NodeView) -> u64 {
+    let dead = view.peers.iter().filter(|peer| !peer.alive).count();
+    if 2 * dead > view.peers.len() + 1 { CUT_OFF_US } else { view.own_delay.report.nearest_us }
 }
 
 struct NodeHealth {
@@ -24,7 +33,7 @@ impl Health for NodeHealth {
 
     async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
         let mut response = self.standard.check(request).await?;
-        let delay_us = self.handle.view.load().own_delay.report.nearest_us;
+        let delay_us = peer_delay_us(&self.handle.view.load());
         response.metadata_mut().insert(PEER_DELAY_HEADER, delay_us.into());
         Ok(response)
     }

@@ -121,7 +121,7 @@ reasons! {
     /// Too many owners of the key refused.
     QuorumLost = "QUORUM_LOST", DeadlineExceeded, GATEWAY_TIMEOUT, SameId,
         "Remove the cause that the message names.", from(OpError::QuorumLost { .. } | OpError::NotPacked(_));
-    /// This node reaches too few owners of the key.
+    /// This node reaches no owner of the key.
     NoOwner = "NO_OWNER", Unavailable, SERVICE_UNAVAILABLE, Elsewhere,
         "If all nodes say so, start the owners.", from(OpError::NoOwner);
     /// The node has too much to do or too many connections, holds too many unread answers, or stops.

@@ -1,7 +1,7 @@
-//! Chooses the node that coordinates a request, and refuses a request whose quorum is out of reach.
+//! Chooses the node that coordinates a request.
 
 use super::Route;
-use crate::cluster::{MemberState, Owners};
+use crate::cluster::MemberState;
 use crate::model::id::{Key, KeyspaceId, PartitionId};
 use crate::node::requests::plugin::EarlierAttempt;
 use crate::node::{Node, Step, Waiter};
@@ -18,11 +18,11 @@ impl Node {
         let is_forwarded = matches!(waiter, Waiter::Peer { .. });
         match (request.operation.target(), &request.operation) {
             (Target::Key(key, _), operation) if operation.reads() => {
-                self.route_read(step, request, self.view.place_of(key), is_forwarded)
+                Ok(self.route_read(request, self.view.place_of(key), is_forwarded))
             }
             (Target::Key(key, _), _) => self.route_write(step, request, key, is_forwarded),
             (Target::Span(_), Operation::Watch(poll)) => self.route_watch(step, poll, is_forwarded),
-            (Target::Span(span), Operation::List(_)) => self.route_read(step, request, span.place(), is_forwarded),
+            (Target::Span(span), Operation::List(_)) => Ok(self.route_read(request, span.place(), is_forwarded)),
             (Target::Span(span), _) if is_forwarded || self.owns(span.place()) => Ok(Route::Local),
             (Target::Span(span), _) => Ok(Route::Forward(span.place())),
             // A batch as a whole is never forwarded. This node splits it, and then routes each item on its own.
@@ -35,22 +35,16 @@ impl Node {
     }
 
     /// A node also reads keys that it does not own. That saves a hop, and no single owner can delay the read.
-    fn route_read(
-        &self,
-        step: &Step<'_>,
-        request: &Request,
-        place: Place,
-        is_forwarded: bool,
-    ) -> Result<Route, OpError> {
+    fn route_read(&self, request: &Request, place: Place, is_forwarded: bool) -> Route {
+        if is_forwarded || self.owns(place) {
+            return Route::Local;
+        }
         let owners = self.view.state.owners_of(place.1, place.0);
         let needed = request.quorum.unwrap_or(owners.r);
-        if is_forwarded || self.owns(place) {
-            return self.view.check_quorum(step.now.mono_us, owners.read, needed).map(|()| Route::Local);
-        }
         // An owner may reach nodes that this one can't. And a joining node may still lack the keyspace's plugin.
         let reachable = owners.read.iter().filter(|owner| self.view.is_reachable(**owner)).count();
         let is_up = self.view.state.members.get(&self.view.me).is_some_and(|me| me.state == MemberState::Up);
-        Ok(if is_up && reachable >= usize::from(needed) { Route::Local } else { Route::Forward(place) })
+        if is_up && reachable >= usize::from(needed) { Route::Local } else { Route::Forward(place) }
     }
 
     /// An owner coordinates a write itself, and any other node normally forwards it.
@@ -64,17 +58,19 @@ impl Node {
             Some(_) => return Err(self.unknown_outcome(request)),
             None => {}
         }
-        let owners = self.view.state.owners_of(place.1, place.0);
+        let owners = || self.view.state.owners_of(place.1, place.0).all();
         // Fallback nodes can store a sloppy write if no owner is reachable.
-        let is_last_resort = || request.sloppy && !owners.all().iter().any(|owner| self.view.is_reachable(*owner));
+        let is_last_resort = || request.sloppy && !owners().iter().any(|owner| self.view.is_reachable(*owner));
         if !is_owner && (needs_owner || !is_forwarded && !is_last_resort()) {
             return if is_forwarded { Err(OpError::NoOwner) } else { Ok(Route::Forward(place)) };
         }
-        let route = if needs_owner { self.route_causal(step, request, place, is_forwarded) } else { Ok(Route::Local) };
-        let route = route.and_then(|route| self.check_write_quorum(step, request, owners).map(|()| route));
         // Only this node knows the outcome of an earlier attempt that it has coordinated.
         let has_begun = || request.request_id.is_some_and(|id| self.request_ids.contains(id));
-        if matches!(route, Ok(Route::Local)) || has_begun() { Ok(Route::Local) } else { route }
+        if needs_owner && !has_begun() {
+            self.route_causal(step, request, place, is_forwarded)
+        } else {
+            Ok(Route::Local)
+        }
     }
 
     /// A causal write waits for its coordinator's own disk. So an owner with a slow disk hands it to another one.
@@ -94,15 +90,5 @@ impl Node {
         } else {
             Ok(Route::Local)
         }
-    }
-
-    fn check_write_quorum(&self, step: &Step<'_>, request: &Request, owners: Owners<'_>) -> Result<(), OpError> {
-        let now_us = step.now.mono_us;
-        // An operation on a data type begins with a read.
-        if self.is_typed_write(request) {
-            self.view.check_quorum(now_us, owners.read, owners.r)?;
-        }
-        let rings = [Some(owners.old), owners.next].into_iter().flatten().filter(|_| !request.sloppy);
-        rings.zip(owners.w).try_for_each(|(ring, w)| self.view.check_quorum(now_us, ring, request.quorum.unwrap_or(w)))
     }
 }
