@@ -461,6 +461,13 @@ impl EventLoop {
         }
     }
 
+    fn update_links(&self, now_us: u64) {
+        for (peer, link) in &self.links {
+            link.set_report(self.parts.node.speed_report());
+            link.set_round_trip(self.parts.node.delay_of(now_us, *peer).round_trip_us.unwrap_or(0));
+        }
+    }
+
     /// Tells the logic how long the disk takes, publishes this node's status ([`NodeView`]), and updates the metrics.
     fn publish(&mut self) {
         self.step(Input::DiskDelay(self.parts.disk.take_delay()));
@@ -502,7 +509,7 @@ impl EventLoop {
             gc: Some(node.gc_progress()),
             change: self.change,
         }));
-        self.links.values().for_each(|link| link.set_report(node.speed_report()));
+        self.update_links(now.mono_us);
         self.parts.disk.set_background_percent(node.background_percent());
         let stats = self.parts.node.stats();
         self.parts.metrics.logic(self.last_stats, stats);

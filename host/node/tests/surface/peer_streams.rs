@@ -187,6 +187,15 @@ mod real_time {
     }
 
     #[tokio::test]
+    async fn a_longer_route_gets_a_new_bulk_stream_without_a_loss() {
+        let (mut pair, _main) = Pair::start().await;
+        let _first = pair.open_bulk().await;
+        pair.link.set_round_trip(150_000);
+        let _second = pair.open_bulk().await;
+        assert!(pair.sender_events.is_empty(), "the link has stayed up");
+    }
+
+    #[tokio::test]
     async fn a_bulk_frame_is_not_echoed_and_leaves_the_slowest_echo_to_the_main_stream() {
         let (mut pair, _main) = Pair::start().await;
         let _bulk = pair.open_bulk().await;

@@ -10,7 +10,7 @@ use crate::observe::metrics::Metrics;
 use crate::observe::trace::Parent;
 use crate::os::clock::NodeClock;
 use crate::runtime::event::Event;
-use futures_util::stream::{self, Stream};
+use futures_util::stream::{self, Stream, StreamExt as _};
 use mks_logic::model::id::NodeId;
 use mks_logic::model::time::MonoUs;
 use mks_logic::protocol::message::Message;
@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
-use tokio::sync::{Notify, OwnedMutexGuard, mpsc};
+use tokio::sync::{Notify, OwnedMutexGuard, mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tonic::Status;
@@ -36,6 +36,9 @@ const FRAME_BYTES: usize = 256 << 10;
 const IDLE_PERIOD: Duration = Duration::from_micros(HEARTBEAT_US * 9 / 10);
 /// How often a link logs why it can't connect, for example because the peer rejects the certificate.
 const FAILURE_LOG_PERIOD: Duration = Duration::from_secs(30);
+/// A bulk stream is replaced once the round trip has doubled, and grown by this many microseconds more. TCP's BBR would
+/// keep a window for the earlier route for ten seconds.
+const LONGER_ROUTE_US: u64 = 20_000;
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
@@ -99,6 +102,7 @@ struct Sender {
     needs_bulk: Notify,
     echo: Mutex<Echo>,
     report: Mutex<SpeedReport>,
+    round_trip_us: watch::Sender<u64>,
 }
 
 impl Drop for Link {
@@ -122,6 +126,7 @@ impl Link {
             needs_bulk: Notify::new(),
             echo: Mutex::default(),
             report: Mutex::default(),
+            round_trip_us: watch::Sender::new(0),
         });
         let task = tokio::spawn(Arc::clone(&sender).stay_connected());
         Self { buffered: Vec::new(), sender, task }
@@ -142,6 +147,11 @@ impl Link {
     /// Sets what the next frames say about this node's speed.
     pub fn set_report(&self, report: SpeedReport) {
         *self.sender.report.lock() = report;
+    }
+
+    /// Sets the lowest recent round trip to the peer.
+    pub fn set_round_trip(&self, round_trip_us: u64) {
+        self.sender.round_trip_us.send_replace(round_trip_us);
     }
 
     /// Buffers a message until [`Link::flush`]. Drops it and returns false if the outbox is full, or if the message
@@ -265,16 +275,34 @@ impl Sender {
         ended
     }
 
-    /// Opens the bulk stream for the first large message, and sends frames until that stream breaks.
+    /// Opens the bulk stream for the first large message, and sends frames until one such stream breaks.
     async fn serve_bulk(self: &Arc<Self>, mut queue: QueueOutput) -> Result<(), Status> {
-        while queue.is_empty() {
-            self.needs_bulk.notified().await;
+        loop {
+            while queue.is_empty() {
+                self.needs_bulk.notified().await;
+            }
+            let mut channel = self.connect_bulk(&mut queue).await;
+            let is_outdated = Arc::new(AtomicBool::new(false));
+            let frames = Arc::clone(self).frames(queue, StreamKind::Bulk);
+            let mut request = channel.signed(frames.take_until(self.route_is_longer(Arc::clone(&is_outdated))));
+            request.metadata_mut().insert(BULK_HEADER, 1.into());
+            // The peer ends its response when it has read all frames.
+            channel.client.stream(request).await?.get_mut().message().await?;
+            if !is_outdated.load(Ordering::Relaxed) {
+                return Ok(());
+            }
+            queue = Arc::clone(&self.bulk.output).lock_owned().await;
         }
-        let mut channel = self.connect_bulk(&mut queue).await;
-        let mut request = channel.signed(Arc::clone(self).frames(queue, StreamKind::Bulk));
-        request.metadata_mut().insert(BULK_HEADER, 1.into());
-        let mut response = channel.client.stream(request).await?;
-        response.get_mut().message().await.map(drop)
+    }
+
+    /// Ends, and sets `has_ended`, once the round trip is much longer than now.
+    fn route_is_longer(&self, has_ended: Arc<AtomicBool>) -> impl Future<Output = ()> + use<> {
+        let mut round_trips = self.round_trip_us.subscribe();
+        let limit_us = 2 * *round_trips.borrow() + LONGER_ROUTE_US;
+        async move {
+            drop(round_trips.wait_for(|round_trip_us| *round_trip_us > limit_us).await);
+            has_ended.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Makes the connection for the bulk stream. From the first failure until then, large messages use the main stream.
