@@ -455,6 +455,7 @@ impl Node {
         self.notify(step, Signal::Tick, SubsystemId::FOREGROUND);
         self.repairs.expire(step.now.mono_us);
         self.watch_tick(step.now.mono_us);
+        self.end_stalled_watches(step);
         self.notify(step, Signal::Tick, SubsystemId::BACKGROUND);
         while let Some((at, tag)) = self.ops.deadlines().first().copied() {
             if at > step.now.mono_us {

@@ -52,13 +52,19 @@ impl Node {
         if self.owners_dedup() && before.take().is_some() {
             request.retried = true;
         }
-        let (to, incarnation, is_retry) = match (before, to) {
+        let is_handover = !typed && !request.operation.reads() && self.owns(place);
+        let (to, incarnation, is_retry) = match (before.or_else(|| self.handed_over_to(&request)), to) {
             (Some((node, incarnation)), _) if self.view.is_linked(node) => (node, incarnation, true),
             (Some(_), _) => return Err(self.unknown_outcome(&request)),
             (None, to) => {
                 let to = to.ok_or(OpError::NoOwner)?;
-                let incarnation =
-                    self.view.state.members.get(&to).filter(|_| id.is_some()).map(|member| member.incarnation);
+                let incarnation = self
+                    .view
+                    .state
+                    .members
+                    .get(&to)
+                    .filter(|_| id.is_some() || is_handover)
+                    .map(|member| member.incarnation);
                 (to, incarnation.unwrap_or(Incarnation(0)), false)
             }
         };
@@ -104,9 +110,15 @@ impl Node {
     }
 
     /// The owner to which this node has forwarded an earlier attempt of a put or a delete, if it is still reachable.
-    pub(super) fn earlier_coordinator(&self, request: &Request) -> Option<NodeId> {
+    fn earlier_coordinator(&self, request: &Request) -> Option<NodeId> {
         let (owner, _) = self.forwarded_puts.owner_of(request.request_id?)?;
         self.view.is_reachable(owner).then_some(owner)
+    }
+
+    /// The process to which this node, as an owner, has handed over an earlier attempt of a put or a delete. A retry
+    /// through an owner must leave no second sibling, so no other process may get it.
+    pub(super) fn handed_over_to(&self, request: &Request) -> Option<(NodeId, Incarnation)> {
+        self.forwarded_puts.owner_of(request.request_id?).filter(|(_, incarnation)| incarnation.0 != 0)
     }
 
     /// Registers a [`OpKind::Forward`] operation, and sends its request. Returns the operation's tag.
@@ -144,7 +156,10 @@ impl Node {
             }
             // Nothing was written, so try another owner.
             Err(error) if is_local_failure(&error) => {
-                request.request_id.into_iter().for_each(|id| self.forwarded_ops.forget(id));
+                if let Some(id) = request.request_id {
+                    self.forwarded_ops.forget(id);
+                    self.forwarded_puts.forget(id);
+                }
                 self.forward_to_next(step, tag, true, error);
             }
             reply => self.finish(step, tag, reply),

@@ -97,8 +97,12 @@ impl Node {
             Ok(progress) => progress,
             Err(error) => return self.pack_elsewhere(step, tag, error),
         };
-        let reachable: Vec<NodeId> =
-            progress.open.iter().copied().filter(|owner| self.view.is_linked(*owner)).collect();
+        // A comparison with a stalled disk on either side would not end.
+        let can_compare = |owner: &NodeId| {
+            self.view.is_linked(*owner)
+                && ![self.view.me, *owner].iter().any(|side| self.view.misses_writes(*side, place))
+        };
+        let reachable: Vec<NodeId> = progress.open.iter().copied().filter(can_compare).collect();
         if progress.done + reachable.len() < progress.needed {
             return self.pack_elsewhere(step, tag, self.uncompared(partition, &progress));
         }

@@ -72,7 +72,10 @@ impl Node {
     /// Routes a watch request to the owner that the watcher last polled, as long as that owner is reachable.
     pub(crate) fn route_watch(&self, step: &Step<'_>, poll: &Poll, is_forwarded: bool) -> Result<Route, OpError> {
         let owners = self.view.state.owners_of(poll.span.partition, poll.span.keyspace).read;
-        let is_other = |node: NodeId| node != self.view.me && owners.contains(&node) && self.view.is_reachable(node);
+        let is_other = |node: NodeId| {
+            let is_owner = node != self.view.me && owners.contains(&node);
+            is_owner && self.view.is_reachable(node) && !self.view.misses_writes(node, poll.span.place())
+        };
         let follows_other = poll.cursor.source.is_some_and(|source| is_other(source.node));
         match (self.serves_watch(step, &poll.span), is_forwarded) {
             (true, _) if is_forwarded || !follows_other => Ok(Route::Local),
@@ -128,8 +131,25 @@ impl Node {
         let reached = assigned.read.iter().filter(|owner| self.view.is_reachable(**owner)).count();
         let is_admitted =
             self.view.incarnation.0 != 0 && self.gc.knows_purged() && self.view.state.has_living(self.view.me);
-        let store_works = step.now.mono_us >= self.watches.paused_until && !self.span_may_lack_writes(span);
+        let store_works = step.now.mono_us >= self.watches.paused_until
+            && !self.span_may_lack_writes(span)
+            && !self.view.misses_writes(self.view.me, span.place());
         is_admitted && store_works && assigned.read.contains(&self.view.me) && reached >= usize::from(assigned.r)
+    }
+
+    /// Answers the watchers that wait for a stalled disk. Their next request goes to another owner.
+    pub(crate) fn end_stalled_watches(&mut self, step: &mut Step<'_>) {
+        if !self.view.is_disk_stalled() || self.watches.log.waiting() == 0 {
+            return;
+        }
+        let waits_in_vain = |op: &Op| match &op.kind {
+            OpKind::Watch(op) => op.poll.waits && self.view.misses_writes(self.view.me, op.poll.span.place()),
+            _ => false,
+        };
+        let tags: Vec<Tag> = self.ops.iter().filter(|(_, op)| waits_in_vain(op)).map(|(tag, _)| *tag).collect();
+        for tag in tags {
+            self.watch_timed_out(step, tag);
+        }
     }
 
     /// The sequence number up to which a watcher has read this node's change log. `None` if the watcher's cursor is

@@ -88,6 +88,10 @@ impl PeerSpeed {
         }
     }
 
+    pub(crate) const fn report(&self) -> SpeedReport {
+        self.report
+    }
+
     pub(crate) const fn heard_us(&self) -> Option<MonoUs> {
         self.heard_us
     }

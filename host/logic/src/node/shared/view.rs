@@ -115,6 +115,17 @@ impl NodeView {
         self.own_speed.report().disk.write_us >= STALLED_US
     }
 
+    /// Whether the disk of `owner` is stalled, while a quorum of the other owners goes on storing writes.
+    pub(crate) fn misses_writes(&self, owner: NodeId, (keyspace, partition): (KeyspaceId, PartitionId)) -> bool {
+        let is_stalled = |node| match node == self.me {
+            true => self.is_disk_stalled(),
+            false => self.peers.get(&node).is_some_and(|peer| peer.speed.report().disk.write_us >= STALLED_US),
+        };
+        let owners = self.state.owners_of(partition, keyspace);
+        let storing = owners.read.iter().filter(|node| self.is_reachable(**node) && !is_stalled(**node));
+        is_stalled(owner) && storing.count() >= usize::from(owners.w[0])
+    }
+
     /// Whether the other owners refuse this node's epoch, while its disk can't store a later one.
     pub(crate) fn is_left_behind(&self) -> bool {
         self.is_disk_stalled() && self.epoch_of_peers.0 > self.state.epoch.0 + 1

@@ -12,6 +12,7 @@ use crate::protocol::event::{Input, Ticket};
 use crate::protocol::operation::Operation;
 use crate::protocol::pack::{Pack, Packed};
 use crate::protocol::request::Request;
+use crate::protocol::timing::{DiskDelay, FrameTiming, SpeedReport};
 use crate::testing::{LWW, PARTITION_BITS, key};
 
 pub(super) fn cluster(limits: &Limits) -> TestCluster {
@@ -61,6 +62,22 @@ fn an_owner_fetches_the_writes_that_it_missed_once_for_each_backup() {
     assert_eq!(timestamps(&pack(&mut cluster, records(1)).unwrap()), [5]);
     assert_eq!(cluster.delivered, delivered, "a further request of the same backup sends no message");
     assert_eq!(timestamps(&pack(&mut cluster, records(2)).unwrap()), [6]);
+}
+
+#[test]
+fn an_owner_with_a_stalled_disk_takes_no_part_in_a_backup() {
+    let mut cluster = cluster(&Limits::default());
+    let disk = DiskDelay { read_us: 0, write_us: 2_000_000 };
+    let timing = FrameTiming { report: SpeedReport { disk, nearest_us: 0 }, ..FrameTiming::default() };
+    cluster.feed(NodeId(1), Input::DiskDelay(disk));
+    for owner in [2, 3] {
+        cluster.feed(NodeId(owner), Input::Timing { from: NodeId(1), timing });
+        cluster.write(owner, "k", 5);
+    }
+    for attempt in 1..9 {
+        assert_eq!(timestamps(&pack(&mut cluster, records(attempt)).unwrap()), [5]);
+    }
+    assert!(cluster.disk(1).record(&key("k")).is_empty(), "a comparison would have stored the record");
 }
 
 #[test]

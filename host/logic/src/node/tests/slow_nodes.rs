@@ -104,6 +104,8 @@ fn a_stalled_owner_hands_over_a_causal_put_and_its_retries() {
     }
     assert_eq!(asked(&solo.submit(causal_put(1))), [2], "only that owner knows the request id");
     own_write(&solo.submit(causal_put(2)));
+    solo.link(NodeId(2), false);
+    assert!(matches!(solo.refusal(causal_put(1)), Err(OpError::Timeout { .. })), "it must not be written twice");
 }
 
 #[test]
@@ -115,12 +117,12 @@ fn a_stalled_owner_keeps_a_put_that_it_has_begun() {
 }
 
 #[test]
-fn a_stalled_owner_refuses_a_forwarded_causal_put() {
+fn a_stalled_owner_refuses_a_forwarded_causal_put_unless_it_may_be_retried() {
     let mut solo = measured([1, 1]);
     stall_disk(&mut solo);
-    let forward =
-        Message::Forward { tag: Tag(1), request: causal_put(1), remaining_ms: 9, incarnation: Incarnation(0) };
-    let sent = sends(&solo.receive(NodeId(2), forward));
+    let forward = |request| Message::Forward { tag: Tag(1), request, remaining_ms: 9, incarnation: Incarnation(0) };
+    own_write(&solo.receive(NodeId(2), forward(causal_put(1))));
+    let sent = sends(&solo.receive(NodeId(2), forward(Request { request_id: None, ..causal_put(2) })));
     assert!(matches!(sent[..], [(_, Message::Forwarded { reply: Err(OpError::NoDot { .. }), .. })]), "{sent:?}");
 }
 

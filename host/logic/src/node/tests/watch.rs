@@ -10,6 +10,7 @@ use crate::protocol::event::{Input, Ticket};
 use crate::protocol::operation::Operation;
 use crate::protocol::page::Show;
 use crate::protocol::request::Request;
+use crate::protocol::timing::DiskDelay;
 use crate::protocol::watch::{Cursor, Poll, Polled};
 use crate::testing::{LWW, key};
 
@@ -71,6 +72,19 @@ fn a_new_watch_gets_each_later_change_once_through_any_node() {
     assert_eq!(read(&mut cluster, 2, &mut cursor), ["a=2", "b=3"]);
     submit(&mut cluster, 1, Ticket(1), Operation::Delete { key: note(LWW, "a") });
     assert_eq!(read(&mut cluster, 3, &mut cursor), ["a="]);
+}
+
+#[test]
+fn a_watcher_leaves_an_owner_whose_disk_is_stalled() {
+    let (mut cluster, mut cursor) = (TestCluster::new(&Limits::default()), Cursor::new(false));
+    read(&mut cluster, 1, &mut cursor);
+    poll(&mut cluster, 1, &cursor, true);
+    cluster.feed(NodeId(1), Input::DiskDelay(DiskDelay { read_us: 0, write_us: 2_000_000 }));
+    cluster.feed(NodeId(1), Input::Tick);
+    cursor = polled(&mut cluster).cursor;
+    put(&mut cluster, "a", "1");
+    assert_eq!(read(&mut cluster, 1, &mut cursor), ["a=1"]);
+    assert_ne!(cursor.source.unwrap().node, NodeId(1));
 }
 
 #[test]

@@ -30,7 +30,7 @@ impl Node {
         }
     }
 
-    fn owns(&self, (keyspace, partition): Place) -> bool {
+    pub(crate) fn owns(&self, (keyspace, partition): Place) -> bool {
         self.view.state.holds(self.view.me, partition, self.view.state.copies_max(keyspace))
     }
 
@@ -83,9 +83,11 @@ impl Node {
     ) -> Result<Route, OpError> {
         let owners = self.view.state.owners_of(place.1, place.0);
         let is_slow = self.view.has_slow_disk(step.now.mono_us, owners.read, request.quorum.unwrap_or(owners.w[0]));
-        if !is_forwarded && (is_slow || self.earlier_coordinator(request).is_some()) {
+        // A node of an older release would try the next owner, and send the retry of a put to this one again.
+        let may_refuse = request.request_id.is_none() || self.is_typed_write(request);
+        if !is_forwarded && (is_slow || self.handed_over_to(request).is_some()) {
             Ok(Route::Forward(place))
-        } else if is_slow && self.view.is_disk_stalled() {
+        } else if is_slow && may_refuse && self.view.is_disk_stalled() {
             Err(OpError::NoDot { refused: "its disk is stalled".into() })
         } else {
             Ok(Route::Local)
