@@ -142,7 +142,10 @@ impl SpeedMonitor {
     /// such nodes still are. Nodes without a zone count as one site.
     fn is_remote_site(&self, me: NodeId, state: &State, peers: &[&PeerView], least_us: u64) -> bool {
         let zone = |node| state.members.get(&node).map(|member| &member.zone);
-        let is_alone = |node| peers.iter().all(|peer| peer.node == node || zone(peer.node) != zone(node));
+        // A peer that is even farther from all others is the slow one, and no neighbor to compare with.
+        let is_farther = |peer: &PeerView| peer.delay.report.nearest_us > least_us + LINK_MARGIN_US;
+        let is_alone =
+            |node| peers.iter().all(|peer| peer.node == node || zone(peer.node) != zone(node) || is_farther(peer));
         let earlier_us = peers.iter().map(|peer| self.shortest_us[&peer.node]).min();
         let others_us = || usual_nearest_us(peers.iter().filter(|peer| is_alone(peer.node)));
         let exceeds = |usual_us: Option<u64>| usual_us.is_some_and(|us| stands_out(least_us, us, LINK_MARGIN_US));

@@ -96,6 +96,14 @@ fn only_the_slow_node_warns_and_only_while_its_fault_lasts() {
 }
 
 #[test]
+fn the_only_neighbor_of_a_far_node_is_not_blamed() {
+    let mut cluster = Cluster::new("aabbcc", 70);
+    assert_eq!(cluster.run(1), []);
+    cluster.machines[1].distance = 200;
+    assert_eq!(cluster.run(30), [(1, SlowCause::Far)]);
+}
+
+#[test]
 fn a_delay_that_all_nodes_share_is_no_fault_of_one() {
     for (fault, _) in faults() {
         let mut cluster = Cluster::new("aaa", 0);
