@@ -11,7 +11,7 @@ use mks_client::{Client, Error, request_id};
 use mks_proto::v1::batch_result::Result as ItemResult;
 use mks_proto::v1::{BatchItem, BatchRequest, BatchResult, Key, PutStateRequest, WriteOptions};
 use std::collections::HashMap;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 /// A batch is sent once it has `ITEMS` items or `BYTES` bytes. Up to `REQUESTS` batches are in flight.
 const ITEMS: usize = 500;
@@ -19,8 +19,10 @@ const BYTES: usize = 1 << 20;
 const REQUESTS: usize = 4;
 /// A batch can't hold states of data types. Instead of each batch, up to this number of single writes are in flight.
 const STATE_REQUESTS: usize = 16;
-/// The maximum number of attempts for a batch.
+/// A batch gets this number of attempts.
 const TRIES: u32 = 12;
+/// A batch that lacks a quorum gets further attempts for this time, because nodes can answer each at once.
+const QUORUM_WAIT: Duration = Duration::from_secs(75);
 /// The pause after the first failed attempt. It grows linearly with each attempt.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// A value that expires within this time may have expired by the clock of a node.
@@ -229,12 +231,13 @@ async fn write_batch(client: &Client, puts: &[Put], options: &WriteOptions) -> R
 ///
 /// Unlike those of a `Backoff`, they grow linearly, so that all [`TRIES`] attempts fit into about 13 s.
 fn write_pauses() -> impl FnMut(&Error) -> Option<Duration> {
-    let mut failures = 0;
+    let (mut failures, began) = (0, Instant::now());
     move |error| {
         if error.is_rate_limited() {
             return Some(RETRY_DELAY);
         }
         failures += 1;
-        (error.is_transient() && failures < TRIES).then(|| RETRY_DELAY * failures)
+        let awaits_quorum = error.reason() == "TIMEOUT" && began.elapsed() < QUORUM_WAIT;
+        (error.is_transient() && failures < TRIES || awaits_quorum).then(|| RETRY_DELAY * failures.min(TRIES))
     }
 }
