@@ -30,3 +30,6 @@ pub const NEW_SESSION: &[u8] = &[1];
 
 /// The response header of a health check that has the node's round trip to its nearest peer, in microseconds.
 pub const PEER_DELAY_HEADER: &str = "mks-peer-delay-us";
+
+/// The delay that a node reports in [`PEER_DELAY_HEADER`] while most members seem dead to it.
+pub const CUT_OFF_DELAY: std::time::Duration = std::time::Duration::from_secs(10);

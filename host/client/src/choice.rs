@@ -9,12 +9,17 @@ use crate::transport::link::Link;
 use crate::transport::ranking::{Prefer, rank, rank_confirmed};
 use crate::transport::routes::Routes;
 use crate::transport::speed::State;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use mks_proto::v1::Key;
 use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::session_operation::Operation;
+use std::future::ready;
 use std::time::Duration;
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Response, Status};
+
+/// TCP, TLS and a probe take three round trips.
+const HANDSHAKES_WAIT: Duration = Duration::from_secs(2);
 
 /// What the choice of nodes depends on.
 #[derive(Clone, Copy, Debug, Default)]
@@ -91,15 +96,16 @@ impl Client {
     /// Leaves out the nodes that may have frozen. They must pass a health check before they get a request.
     async fn choose_seeds(&self, needs: Needs<'_>) -> Vec<&Link> {
         let links = self.seeds.links(self.addresses(), self.credentials());
-        let receiver = first_alive(self.receiver(needs, &links).as_slice()).await;
+        let receiver = first_in_state(self.receiver(needs, &links).as_slice(), State::Failing).await;
         if let Some(until) = self.seeds.unranked_until() {
             // A caller's id may come from an earlier `mks` command, so the first address gets its full time.
             if needs.caller_id.is_some() || self.cached.get().is_some() {
                 return Vec::from_iter(receiver);
             }
-            if let Ok(first) = timeout_at(until, first_alive(&links)).await {
-                return Vec::from_iter(first);
+            if let Ok(Some(first)) = timeout_at(until, first_in_state(&links, State::Connecting)).await {
+                return vec![first];
             }
+            await_handshakes(&links).await;
         }
         // The first address is not the first owner, so a linearizable request gains nothing by it.
         let prefer = Needs { is_linearizable: false, ..needs }.prefer();
@@ -114,15 +120,28 @@ impl Client {
     }
 }
 
-/// The first of `links` whose node answers probes, however slowly.
-async fn first_alive<'a>(links: &[&'a Link]) -> Option<&'a Link> {
+/// The first of `links` whose node is in the state `worst` or a better one, however slowly it answers probes.
+async fn first_in_state<'a>(links: &[&'a Link], worst: State) -> Option<&'a Link> {
     for link in links {
         let (_, estimate) = rank_confirmed(&[link], Prefer::First).await.pop()?;
-        if estimate.state != State::Down {
+        if estimate.state <= worst {
             return Some(link);
         }
     }
     None
+}
+
+/// Waits until one of `links` has connected, or all have failed. On a long link, that takes longer than a probe may.
+async fn await_handshakes(links: &[&Link]) {
+    let probes = FuturesUnordered::new();
+    for link in links {
+        link.probe(Instant::now());
+        probes.push(async move {
+            link.probed().await;
+            link.estimate(Instant::now()).state != State::Down
+        });
+    }
+    let _ = timeout(HANDSHAKES_WAIT, probes.any(ready)).await;
 }
 
 fn with_first<'a>(first: Option<&'a Link>, mut links: Vec<&'a Link>) -> Vec<&'a Link> {

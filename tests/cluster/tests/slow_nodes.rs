@@ -172,6 +172,9 @@ async fn a_cut_off_node_fails_requests_before_their_deadline() {
     let options = Some(ReadOptions { r: Some(1), ..ReadOptions::default() });
     let own_copy = client.get(GetRequest { key: Some(key("", "k")), options }).await.unwrap();
     assert_eq!(own_copy.version.unwrap().value, "alone", "a smaller quorum is still served");
+    let addresses = [3, 1].map(|id| cluster.node(id).client_address().to_string()).join(",");
+    let is_served = async |_: &Cluster| mks_at(&addresses, &["put", "other", "v"]).status == 0;
+    cluster.eventually("a command passes over its first address", is_served).await;
 
     cluster.hosts().heal();
     cluster.eventually("node 3 serves again", async |_| client.put_text("k", "served").await.is_ok()).await;

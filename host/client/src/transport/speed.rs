@@ -3,6 +3,7 @@
 //! The latency of requests is no input, because it depends on their keys, values and plugins. The Python client has the
 //! same rules in `_speed.py`.
 
+use mks_proto::CUT_OFF_DELAY;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -42,7 +43,7 @@ pub(crate) enum State {
     Up,
     /// The node's first probe is late.
     Connecting,
-    /// The node is not ready, or could not serve a recent request.
+    /// The node is not ready, is cut off, or could not serve a recent request.
     Failing,
     Down,
 }
@@ -147,7 +148,7 @@ impl Speed {
             _ if waited >= DOWN_AFTER => State::Down,
             None if self.probe_ended.is_some() => State::Down,
             None if waited > JITTER => State::Connecting,
-            Some(answer) if !answer.is_ready => State::Failing,
+            Some(answer) if !answer.is_ready || answer.peer_delay >= CUT_OFF_DELAY => State::Failing,
             _ if self.failing_until.is_some_and(|until| now < until) => State::Failing,
             _ => State::Up,
         }

@@ -3,14 +3,11 @@
 
 use crate::service::handle::Handle;
 use crate::service::view::NodeView;
-use mks_proto::PEER_DELAY_HEADER;
+use mks_proto::{CUT_OFF_DELAY, PEER_DELAY_HEADER};
 use tonic::{Request, Response, Status};
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tonic_health::server::{HealthReporter, HealthService};
-
-/// The delay that a node reports while most members seem dead to it. Clients then prefer any other node.
-const CUT_OFF_US: u64 = 10_000_000;
 
 /// A health service that shows the statuses of `reporter`.
 pub(super) fn server(handle: Handle, reporter: HealthReporter) -> HealthServer<impl Health> {
@@ -19,7 +16,7 @@ pub(super) fn server(handle: Handle, reporter: HealthReporter) -> HealthServer<i
 
 fn peer_delay_us(view: &NodeView) -> u64 {
     let dead = view.peers.iter().filter(|peer| !peer.alive).count();
-    if 2 * dead > view.peers.len() + 1 { CUT_OFF_US } else { view.own_delay.report.nearest_us }
+    if 2 * dead > view.peers.len() + 1 { CUT_OFF_DELAY.as_micros() as u64 } else { view.own_delay.report.nearest_us }
 }
 
 struct NodeHealth {
