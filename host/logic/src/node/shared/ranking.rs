@@ -121,7 +121,9 @@ impl Ranking<'_> {
         let Some(Candidate { round_trip_us: Some(round_trip_us), expected_us, .. }) = self.last_of(quorum) else {
             return most_us;
         };
-        expected_us.saturating_mul(2).max(least_us).min(most_us).max(2 * round_trip_us)
+        // The first round trip after a suspension of the machine can be hours long.
+        let link_us = (2 * round_trip_us).min(self.view.limits.deadline_default_ms * 1_000 / 2);
+        expected_us.saturating_mul(2).max(least_us).min(most_us).max(link_us)
     }
 
     /// The slowest node of the fastest quorum. `None` if too few nodes are reachable.
