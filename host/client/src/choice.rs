@@ -8,7 +8,7 @@ use crate::transport::credentials::Channel;
 use crate::transport::link::Link;
 use crate::transport::ranking::{Prefer, rank, rank_confirmed};
 use crate::transport::routes::Routes;
-use crate::transport::speed::State;
+use crate::transport::speed::{Estimate, State};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use mks_proto::v1::Key;
 use mks_proto::v1::kv_client::KvClient;
@@ -96,13 +96,14 @@ impl Client {
     /// Leaves out the nodes that may have frozen. They must pass a health check before they get a request.
     async fn choose_seeds(&self, needs: Needs<'_>) -> Vec<&Link> {
         let links = self.seeds.links(self.addresses(), self.credentials());
-        let receiver = first_in_state(self.receiver(needs, &links).as_slice(), State::Failing).await;
+        let receiver = first_where(self.receiver(needs, &links).as_slice(), |node| node.state != State::Down).await;
         if let Some(until) = self.seeds.unranked_until() {
             // A caller's id may come from an earlier `mks` command, so the first address gets its full time.
             if needs.caller_id.is_some() || self.cached.get().is_some() {
                 return Vec::from_iter(receiver);
             }
-            if let Ok(Some(first)) = timeout_at(until, first_in_state(&links, State::Connecting)).await {
+            let serves = |node: Estimate| node.state < State::Failing && !node.is_cut_off;
+            if let Ok(Some(first)) = timeout_at(until, first_where(&links, serves)).await {
                 return vec![first];
             }
             await_handshakes(&links).await;
@@ -120,11 +121,11 @@ impl Client {
     }
 }
 
-/// The first of `links` whose node is in the state `worst` or a better one, however slowly it answers probes.
-async fn first_in_state<'a>(links: &[&'a Link], worst: State) -> Option<&'a Link> {
+/// The first of `links` whose node is fit, however slowly it answers probes.
+async fn first_where<'a>(links: &[&'a Link], is_fit: fn(Estimate) -> bool) -> Option<&'a Link> {
     for link in links {
         let (_, estimate) = rank_confirmed(&[link], Prefer::First).await.pop()?;
-        if estimate.state <= worst {
+        if is_fit(estimate) {
             return Some(link);
         }
     }

@@ -43,7 +43,7 @@ pub(crate) enum State {
     Up,
     /// The node's first probe is late.
     Connecting,
-    /// The node is not ready, is cut off, or could not serve a recent request.
+    /// The node is not ready, or could not serve a recent request.
     Failing,
     Down,
 }
@@ -60,6 +60,8 @@ pub(crate) struct Estimate {
     pub(crate) distance: Option<Duration>,
     /// Whether the node may have frozen: it has answered no recent probe, or nothing since a call that is now late.
     pub(crate) is_in_doubt: bool,
+    /// Whether the node says that it reaches few other nodes.
+    pub(crate) is_cut_off: bool,
     /// The time since the last probe ended. `None` while a probe runs.
     pub(crate) unprobed_for: Option<Duration>,
 }
@@ -139,6 +141,7 @@ impl Speed {
             peak: self.peak,
             distance: (self.answered_probes >= DISTANCE_PROBES).then_some(self.least),
             is_in_doubt: is_silent || age > STALE_AFTER,
+            is_cut_off: self.answer.is_some_and(|answer| answer.peer_delay >= CUT_OFF_DELAY),
             unprobed_for: self.probe_began.is_none().then_some(age),
         }
     }
@@ -148,7 +151,7 @@ impl Speed {
             _ if waited >= DOWN_AFTER => State::Down,
             None if self.probe_ended.is_some() => State::Down,
             None if waited > JITTER => State::Connecting,
-            Some(answer) if !answer.is_ready || answer.peer_delay >= CUT_OFF_DELAY => State::Failing,
+            Some(answer) if !answer.is_ready => State::Failing,
             _ if self.failing_until.is_some_and(|until| now < until) => State::Failing,
             _ => State::Up,
         }
