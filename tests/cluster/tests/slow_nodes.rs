@@ -3,8 +3,10 @@
 //! No test here limits a latency; `slow_node_latency` measures those. A busy machine can make any node seem slow for a
 //! while. So the tests repeat a round of requests until a whole round has the expected result.
 
-use mks_client::v1::{ApplyRequest, GetRequest, KeyspaceDefinition, RangeRequest, ReadOptions, ViewRequest};
-use mks_client::{Error, key, put_request};
+use mks_client::v1::{
+    ApplyRequest, GetRequest, KeyspaceDefinition, RangeRequest, ReadOptions, ViewRequest, WriteOptions,
+};
+use mks_client::{Error, key, put_request, request_id};
 use mks_tests_cluster::{
     Cluster, Disk, Link, NodeSetup, SHORT_DEADLINE, SlowLinks, TextClient as _, definition, metric_sum, mks_at, skipped,
 };
@@ -73,6 +75,15 @@ async fn a_hung_disk_is_reported_and_fails_no_causal_write() {
         write_through_all(cluster, round).await.inspect_err(|error| eprintln!("round {round}: {error}")).is_ok()
     };
     cluster.eventually("causal writes succeed through all nodes", all_succeed).await;
+    for number in 0..KEYS {
+        let options = Some(WriteOptions { request_id: request_id(), retried: true, ..WriteOptions::default() });
+        let add = ApplyRequest { key: Some(key("hits", number.to_string())), operation: "add 1".into(), options };
+        cluster
+            .eventually("a retry needs no commit of node 4", async |_| client.apply(add.clone()).await.is_ok())
+            .await;
+    }
+    let unknown = cluster.node(4).client().put(put_request(key("new", "k"), "v")).await.unwrap_err();
+    assert_eq!(unknown.reason(), "NO_OWNER", "node 4 can't know whether the keyspace exists");
 
     disk.heal();
     let has_recovered =

@@ -42,7 +42,7 @@ mod tests;
 
 use crate::cluster::State;
 use crate::cluster::gossip::{GossipSettings, Membership};
-use crate::coordinator::batch::BatchOp;
+use crate::coordinator::batch::{BatchOp, TimedOutBatches};
 use crate::coordinator::get::ReadOp;
 use crate::coordinator::list::ListOp;
 use crate::coordinator::put::WriteOp;
@@ -206,6 +206,7 @@ pub struct Node {
     forwarded_ops: ForwardedOps,
     /// The same for other writes. They have their own table, so that they don't push out the operations.
     forwarded_puts: ForwardedOps,
+    timed_out_batches: TimedOutBatches,
     /// Keeps an operation on a data type from being applied twice when it is retried through another node.
     claims: Claims,
     repairs: Repairs,
@@ -271,6 +272,7 @@ impl Node {
             request_ids,
             forwarded_ops,
             forwarded_puts,
+            timed_out_batches: TimedOutBatches::default(),
             claims,
             repairs: Repairs::default(),
             watches: Watches::default(),

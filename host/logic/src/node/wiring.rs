@@ -197,6 +197,7 @@ impl Node {
             RoundAction::Ask { to, ask } => self.ask_owners(step, to, |_| ask.clone()),
             RoundAction::Finish { tag, reply } => self.finish(step, tag, reply),
             RoundAction::RejectBusy(tag) => self.reject_busy(step, tag),
+            RoundAction::GiveWayIfSlow { key, requests } => self.give_way_if_slow(step, &key, requests),
             RoundAction::Start { key, above } => {
                 self.with_proposer(step, |proposer, cx, neighbors| proposer.start_round(cx, neighbors, key, above))
             }

@@ -18,6 +18,13 @@ pub struct DiskDelay {
     pub write_us: u64,
 }
 
+impl DiskDelay {
+    #[must_use]
+    pub const fn stalls_writes(self) -> bool {
+        self.write_us >= STALLED_US
+    }
+}
+
 /// What a node says about its own speed in each frame. All zero from older releases.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SpeedReport {

@@ -1,10 +1,11 @@
 //! Reads one record, or its digest, from this node's store.
 
 use super::ports::{MetaCache, Ports};
+use crate::index::receipt::{self, ReceiptId};
 use crate::model::id::Key;
 use crate::model::record::{DecodeError, Record};
 use crate::port::{Store, StoreError, Table};
-use crate::protocol::message::{ReadOutcome, Refused, Want};
+use crate::protocol::message::{ReadOutcome, Refused, Want, WriteOutcome};
 use bytes::Bytes;
 
 /// Converts a store error into the refusal that is sent to the coordinator.
@@ -36,6 +37,16 @@ pub fn find(ports: Ports<'_>, key: &Key, want: Want) -> ReadOutcome {
             (Err(refused), _) => ReadOutcome::Refused(refused),
         }
     })
+}
+
+/// Answers that the operation `id` was not applied here, if it has no receipt. Only the writer may report a receipt,
+/// because the record must be durable first.
+pub(super) fn rule_out_receipt(store: &dyn Store, id: ReceiptId) -> WriteOutcome {
+    match receipt::find(store, id) {
+        Ok(None) => WriteOutcome::DedupAnswer(None),
+        Ok(Some(_)) => WriteOutcome::Refused(Refused::Busy),
+        Err(error) => WriteOutcome::Refused(refusal(&error)),
+    }
 }
 
 pub(super) fn read(store: &dyn Store, key: &[u8]) -> Result<Record, Refused> {

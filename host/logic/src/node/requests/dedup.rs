@@ -12,7 +12,7 @@
 //!
 //! The check skips a replica that gossip declared dead before the operation was created (a UUIDv7 request id gives that
 //! time). That replica may only be paused or cut off, and may still run the first attempt later. So after a pause or a
-//! reconnect, a node checks for receipts before it applies any waiting operation. If the replicas that are away are
+//! reconnect, a node checks for receipts before it applies any waiting operation. If the replicas that are absent are
 //! enough for a read quorum, they can apply an operation among themselves, and the check skips none of them.
 //!
 //! Receipts don't move with their partition. So after a ring change the coordinator asks all members, until the old
@@ -34,7 +34,8 @@ use crate::node::subsystems::local_store::OwnerWrite;
 use crate::node::{Client, Node, Op, OpKind, Step};
 use crate::port::Durability;
 use crate::protocol::error::OpError;
-use crate::protocol::job::{Apply, ApplyAction};
+use crate::protocol::event::Effect;
+use crate::protocol::job::{Apply, ApplyAction, Job, ReceiptJob};
 use crate::protocol::message::{Message, Refused, Tag, WriteOutcome};
 use crate::protocol::request::Request;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -98,7 +99,7 @@ pub(crate) struct Claims {
     /// the ring may have changed just before the start.
     ring: (RingDigest, MonoUs),
     /// Members that are unreachable or were removed recently, and since when.
-    away: BTreeMap<NodeId, MonoUs>,
+    absent: BTreeMap<NodeId, MonoUs>,
     /// The time of the last timer tick, to detect a pause of this process.
     last_tick: MonoUs,
     /// Until this time, the node checks every CRDT operation for duplicates. It is set after this process was paused,
@@ -114,9 +115,19 @@ impl Claims {
     pub(crate) fn new(max: usize) -> Self {
         let latest = BTreeMap::new();
         let order = VecDeque::new();
-        let away = BTreeMap::new();
+        let absent = BTreeMap::new();
         let ring = (RingDigest::default(), 0);
-        Self { max: max.max(1), latest, order, evicted: Hlc::ZERO, ring, away, last_tick: 0, dedup_until: 0, linked: 0 }
+        Self {
+            max: max.max(1),
+            latest,
+            order,
+            evicted: Hlc::ZERO,
+            ring,
+            absent,
+            last_tick: 0,
+            dedup_until: 0,
+            linked: 0,
+        }
     }
 
     /// Records `claim` as the timestamp of the latest attempt of the CRDT operation `id`. Attempts with earlier
@@ -167,7 +178,7 @@ impl Node {
         let is_old = |node| self.view.state.left_by_ms(node).is_some_and(|left| now_ms.saturating_sub(left) > KEPT_MS);
         let gone = self.view.state.removed.keys().filter(|node| !before.removed.contains_key(node));
         for node in gone.filter(|node| !starts || !is_old(**node)) {
-            self.claims.away.entry(*node).or_insert(now.mono_us);
+            self.claims.absent.entry(*node).or_insert(now.mono_us);
         }
         let ring_digest = self.view.ring_digests.of(self.view.state.epoch);
         if self.claims.ring.0 != ring_digest {
@@ -183,13 +194,13 @@ impl Node {
         if last_tick != 0 && now > last_tick + PAUSE_US {
             self.claims.dedup_until = now + AFTER_PAUSE_US;
         }
-        let is_away =
+        let is_absent =
             |node: &NodeId| *node != self.view.me && !self.view.is_alive(*node) && !self.view.is_linked(*node);
-        let away: BTreeSet<NodeId> = self.view.state.members.keys().copied().filter(is_away).collect();
+        let absent: BTreeSet<NodeId> = self.view.state.members.keys().copied().filter(is_absent).collect();
         let left = |node: &NodeId| !self.view.state.members.contains_key(node);
-        self.claims.away.retain(|node, since| away.contains(node) || left(node) && now < *since + KEPT_MS * 1_000);
-        for node in away {
-            self.claims.away.entry(node).or_insert(now);
+        self.claims.absent.retain(|node, since| absent.contains(node) || left(node) && now < *since + KEPT_MS * 1_000);
+        for node in absent {
+            self.claims.absent.entry(node).or_insert(now);
         }
     }
 
@@ -213,21 +224,21 @@ impl Node {
         if step.now.mono_us < self.claims.ring.1 + KEPT_MS * 1_000 {
             nodes.extend(self.view.state.members.keys());
         }
-        nodes.extend(self.claims.away.keys().filter(|node| !self.view.state.members.contains_key(node)));
+        nodes.extend(self.claims.absent.keys().filter(|node| !self.view.state.members.contains_key(node)));
         // A replica that failed before the client created the operation can't have applied it. Allow for clock skew
         // twice: between nodes, and between node and client.
         let now_ms = self.view.cluster_time(step.now).unix_ms();
         let margin_ms = 2 * self.view.limits.clock_offset_max_ms;
         let made_ms = request.and_then(made_ms).filter(|made_ms| *made_ms <= now_ms + margin_ms);
-        let away_ms = |since: &MonoUs| (step.now.mono_us - since) / 1_000;
-        let was_away = |node: &NodeId| {
-            let since_ms = self.claims.away.get(node).map(|since| now_ms.saturating_sub(away_ms(since)));
+        let absent_ms = |since: &MonoUs| (step.now.mono_us - since) / 1_000;
+        let was_absent = |node: &NodeId| {
+            let since_ms = self.claims.absent.get(node).map(|since| now_ms.saturating_sub(absent_ms(since)));
             since_ms.zip(made_ms).is_some_and(|(since_ms, made_ms)| since_ms + margin_ms < made_ms)
         };
         // An operation begins with a read quorum. Owners that are only cut off may have one among themselves.
-        let is_cut_off = |node: &NodeId| self.claims.away.contains_key(node) && self.view.state.has_living(*node);
+        let is_cut_off = |node: &NodeId| self.claims.absent.contains_key(node) && self.view.state.has_living(*node);
         let have_quorum = owners.all().into_iter().filter(is_cut_off).count() >= usize::from(owners.r);
-        nodes.retain(|node| !was_away(node) || have_quorum && is_cut_off(node));
+        nodes.retain(|node| !was_absent(node) || have_quorum && is_cut_off(node));
         nodes
     }
 
@@ -337,6 +348,7 @@ impl Node {
         claim: Hlc,
     ) -> Result<(), WriteOutcome> {
         self.claims.claim(id, claim).map_err(|latest| WriteOutcome::StaleTimestamp { latest })?;
+        self.bypass_slow_commits(step, origin, id);
         if self.disk_is_busy() {
             return Err(WriteOutcome::Refused(Refused::Busy));
         }
@@ -352,6 +364,16 @@ impl Node {
         let write = OwnerWrite::plain(key, version, Context::default(), false, Durability::Os);
         self.write_local(step, origin, OwnerWrite { apply, receipt: Some(id), ..write }, policy);
         Ok(())
+    }
+
+    /// Looks for a receipt beside a slow write queue. That is safe if no queued write has the receipt, because the claim
+    /// keeps earlier attempts out of the queue from now on.
+    fn bypass_slow_commits(&mut self, step: &mut Step<'_>, origin: JobFor, id: ReceiptId) {
+        let has_room = self.jobs.for_clients() < self.view.limits.disk_jobs_max + ReceiptJob::RESERVE;
+        if self.view.has_slow_commits() && has_room && !self.jobs.may_store_receipt(id) {
+            let job = self.new_job(origin);
+            step.out.push(Effect::Disk(Job::Receipt(ReceiptJob { job, id })));
+        }
     }
 
     /// Handles a replica's answer on whether it already applied a retried CRDT operation. Returns false if `tag` does

@@ -136,7 +136,8 @@ impl Node {
         let deadline_ms = Some(((deadline - step.now.mono_us) / 1_000).max(1));
         let tag = self.next_tag();
         let now_ms = self.view.cluster_time(step.now).unix_ms();
-        self.ops.insert(tag, Op { waiter, deadline, bytes: 0, kind: OpKind::Batch(BatchOp::new(items.len())) });
+        let kind = OpKind::Batch(BatchOp::new(items.len(), batch.request_id));
+        self.ops.insert(tag, Op { waiter, deadline, bytes: 0, kind });
         for (Item { key, value, context, expires_ms, condition }, item) in items.iter().cloned().zip(0..) {
             let operation = match value {
                 Some(value) => Operation::Put { key, value },

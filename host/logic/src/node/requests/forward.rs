@@ -97,7 +97,7 @@ impl Node {
         // Any other owner would have to rescan the watched keys, or would not recognize the retry.
         let earlier = match &request.operation {
             Operation::Watch(poll) => poll.cursor.source.map(|source| source.node),
-            _ => self.earlier_coordinator(request),
+            _ => request.request_id.and_then(|id| self.forwarded_puts.owner_of(id)).map(|(owner, _)| owner),
         };
         // Among equally fast owners, a request id selects the same one on all nodes and in all releases.
         let rotation = request.request_id.unwrap_or(u128::from(self.serial.last())) % owners.len().max(1) as u128;
@@ -107,12 +107,6 @@ impl Node {
         earlier
             .filter(|owner| owners.contains(owner) && is_fit(owner) && view.is_alive(*owner))
             .or_else(|| view.rank(now_us, in_turn, work).best_first().next())
-    }
-
-    /// The owner to which this node has forwarded an earlier attempt of a put or a delete, if it is still reachable.
-    fn earlier_coordinator(&self, request: &Request) -> Option<NodeId> {
-        let (owner, _) = self.forwarded_puts.owner_of(request.request_id?)?;
-        self.view.is_reachable(owner).then_some(owner)
     }
 
     /// The process to which this node, as an owner, has handed over an earlier attempt of a put or a delete. A retry

@@ -29,6 +29,7 @@ use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
 
 /// The longest wait for the owner that a request was forwarded to, in microseconds. Then the next owner takes over.
 const TAKE_OVER_US: u64 = 1_000_000;
@@ -45,6 +46,10 @@ pub(crate) struct Peek {
     pub(super) votes: Votes,
     /// Whether the read has stopped waiting for slow owners.
     is_overdue: bool,
+}
+
+const fn may_forward(waiter: Waiter) -> bool {
+    matches!(waiter, Waiter::Client(_) | Waiter::Item { .. })
 }
 
 impl Node {
@@ -88,14 +93,13 @@ impl Node {
     ) -> Result<(), OpError> {
         let place @ (keyspace, partition) = self.view.place_of(&key);
         let Owners { read: owners, r: majority, .. } = self.view.state.owners_of(partition, keyspace);
-        let may_forward = matches!(waiter, Waiter::Client(_) | Waiter::Item { .. });
-        let proposer = may_forward.then(|| self.choose_proposer(step, owners, majority, &tried)).flatten();
+        let proposer = may_forward(waiter).then(|| self.choose_proposer(step, owners, majority, &tried)).flatten();
         let Some(to) = proposer.filter(|owner| *owner != self.view.me) else {
             if !owners.iter().any(|owner| *owner == self.view.me || self.view.is_linked(*owner)) {
                 return Err(OpError::NoOwner);
             }
             let away = owners.iter().filter(|owner| self.view.is_away(step.now.mono_us, **owner)).count();
-            if away > owners.len().saturating_sub(majority.into()) {
+            if away > owners.len().saturating_sub(majority.into()) && !self.waits_for_quorum(waiter) {
                 return Err(self.unknown_outcome(&request));
             }
             return match &request.operation {
@@ -104,7 +108,7 @@ impl Node {
                     self.check_capacity(1)?;
                     self.start_view_of(step, client, request.clone(), key, query.clone())
                 }
-                _ => self.join_round(step, client, &request, key),
+                _ => self.join_round(step, client, request, key),
             };
         };
         let wait_us =
@@ -172,13 +176,49 @@ impl Node {
     /// Gives up on the owner that a linearizable request was forwarded to, and passes the request to the next owner.
     /// `may_have_run` is false if the first owner has reported that it did nothing.
     pub(crate) fn take_over(&mut self, step: &mut Step<'_>, tag: Tag, may_have_run: bool) {
-        let Some(Op { waiter, deadline, kind: OpKind::Forward { mut request, tried, is_retry, .. }, .. }) =
+        let Some(Op { waiter, deadline, kind: OpKind::Forward { request, tried, is_retry, .. }, .. }) =
             self.ops.remove(tag)
         else {
             return impossible();
         };
+        self.route_again(step, (waiter, deadline), request, tried, is_retry || may_have_run);
+    }
+
+    /// Passes the requests of a failed round to a faster proposer. On a busy key, that one would abort all further
+    /// rounds of this node. A request from a peer stays, because the peer takes it over.
+    pub(crate) fn give_way_if_slow(&mut self, step: &mut Step<'_>, key: &Key, requests: Vec<Tag>) {
+        let (keyspace, partition) = self.view.place_of(key);
+        let Owners { read: owners, r: majority, .. } = self.view.state.owners_of(partition, keyspace);
+        if !self.view.rank(step.now.mono_us, owners.iter().copied(), Work::Propose).is_slow(self.view.me, majority) {
+            return;
+        }
+        for tag in requests {
+            // The read of a query belongs to an operation of its own, which has the client's request.
+            let waiter = self.ops.get(&tag).map(|op| op.waiter);
+            let outer = if let Some(Waiter::Plugin(query)) = waiter { query } else { tag };
+            let Some(op) = self.ops.get(&outer).filter(|op| may_forward(op.waiter)) else { continue };
+            let request = match &op.kind {
+                OpKind::Queued(queued) => queued.request.clone(),
+                OpKind::Plugin(query) => query.request().clone(),
+                _ => return impossible(),
+            };
+            let client = (op.waiter, op.deadline);
+            self.ops.remove(tag);
+            self.ops.remove(outer);
+            self.route_again(step, client, request, BTreeSet::new(), true);
+        }
+    }
+
+    fn route_again(
+        &mut self,
+        step: &mut Step<'_>,
+        (waiter, deadline): Client,
+        mut request: Request,
+        tried: BTreeSet<NodeId>,
+        may_have_run: bool,
+    ) {
         let Some(key) = request.operation.key().cloned() else { return impossible() };
-        let is_retry = is_retry || may_have_run && !request.operation.reads();
+        let is_retry = may_have_run && !request.operation.reads();
         request.retried |= is_retry;
         let unknown = is_retry.then(|| self.unknown_outcome(&request));
         if let Err(error) = self.route_linearizable(step, (waiter, deadline), request, key, tried, is_retry) {

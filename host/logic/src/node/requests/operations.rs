@@ -105,9 +105,15 @@ impl Node {
             OpKind::List(op) => self.view.are_away(now_us, op.outstanding()) && !op.awaits_plugin(),
             _ => false,
         };
-        if is_hopeless && !self.ops.awaiting_epoch.contains_key(&tag) {
+        if is_hopeless && !self.ops.awaiting_epoch.contains_key(&tag) && !self.waits_for_quorum(op.waiter) {
             self.timed_out(step, op.deadline, tag);
         }
+    }
+
+    /// Whether a request waits until its deadline even for owners that are away.
+    pub(crate) fn waits_for_quorum(&self, waiter: Waiter) -> bool {
+        let Waiter::Item { batch, .. } = waiter else { return false };
+        matches!(self.ops.get(&batch), Some(Op { kind: OpKind::Batch(op), .. }) if self.timed_out_batches.contains(op))
     }
 
     /// Runs the hedge timers that are due. A slow read asks all owners, and a slow sloppy write turns to fallback
@@ -166,6 +172,7 @@ impl Node {
             Waiter::Item { batch, item } => {
                 let Some(Op { kind: OpKind::Batch(op), .. }) = self.ops.get_mut(&batch) else { return };
                 if let Some(reply) = op.replied(item, reply) {
+                    self.timed_out_batches.note(op, &reply);
                     self.finish(step, batch, reply);
                 }
             }

@@ -1,9 +1,10 @@
 //! Tracks this node's unfinished disk jobs.
 
+use crate::index::receipt::ReceiptId;
 use crate::model::id::NodeId;
 use crate::protocol::job::JobId;
 use crate::protocol::message::Tag;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 
 /// Only values above this size count towards the memory limit of disk jobs. Smaller values need no accounting, because
 /// the number of jobs is limited.
@@ -53,6 +54,9 @@ pub(crate) struct Jobs {
     /// The value size in bytes of each running write job whose value is larger than [`LARGE_BYTES`].
     large: BTreeMap<JobId, usize>,
     large_bytes: usize,
+    /// The receipt that each running write may store, and the same pairs ordered by receipt.
+    receipts: BTreeMap<JobId, ReceiptId>,
+    by_receipt: BTreeSet<(ReceiptId, JobId)>,
 }
 
 impl Jobs {
@@ -71,11 +75,24 @@ impl Jobs {
         }
     }
 
+    pub(crate) fn note_receipt(&mut self, job: JobId, id: ReceiptId) {
+        self.receipts.insert(job, id);
+        self.by_receipt.insert((id, job));
+    }
+
+    /// Whether a running write may still store the receipt `id`.
+    pub(crate) fn may_store_receipt(&self, id: ReceiptId) -> bool {
+        self.by_receipt.range((id, JobId(0))..).next().is_some_and(|(first, _)| *first == id)
+    }
+
     pub(crate) fn remove(&mut self, job: JobId) -> Option<JobFor> {
         let origin = self.running.remove(&job)?;
         self.in_background -= usize::from(origin.is_background());
         self.for_peers -= usize::from(origin.is_for_peer());
         self.large_bytes -= self.large.remove(&job).unwrap_or(0);
+        if let Some(id) = self.receipts.remove(&job) {
+            self.by_receipt.remove(&(id, job));
+        }
         Some(origin)
     }
 

@@ -28,7 +28,7 @@ impl Work {
         let slower_us = disk.read_us.max(disk.write_us);
         match self {
             // A stalled disk lacks the latest writes, which would cost a read a second round trip.
-            Self::Read if disk.write_us < STALLED_US => peak_us.saturating_add(disk.read_us),
+            Self::Read if !disk.stalls_writes() => peak_us.saturating_add(disk.read_us),
             Self::Read | Self::Write => peak_us.saturating_add(slower_us),
             // The length of this node's own link is left out, because it differs from site to site.
             Self::Propose => (peak_us - round_trip_us.unwrap_or(0)).max(report.nearest_us).saturating_add(slower_us),
@@ -77,6 +77,11 @@ impl NodeView {
     pub(crate) fn has_slow_disk(&self, now_us: MonoUs, owners: &[NodeId], quorum: u8) -> bool {
         Work::Write.expected_us(self.delay_of(now_us, self.me)) > SLOW_MARGIN_US
             && self.rank(now_us, owners.iter().copied(), Work::Write).is_slow(self.me, quorum)
+    }
+
+    /// Whether this node's commits are slow, whatever those of other nodes are.
+    pub(crate) const fn has_slow_commits(&self) -> bool {
+        self.own_speed.report().disk.write_us > SLOW_MARGIN_US
     }
 
     fn is_in_own_zone(&self, node: NodeId) -> bool {

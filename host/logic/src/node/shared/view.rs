@@ -14,7 +14,7 @@ use crate::model::version::Version;
 use crate::protocol::error::OpError;
 use crate::protocol::job::HintId;
 use crate::protocol::message::Message;
-use crate::protocol::timing::{DiskDelay, HEARTBEAT_US, STALLED_US};
+use crate::protocol::timing::{DiskDelay, HEARTBEAT_US};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 
@@ -112,14 +112,14 @@ impl NodeView {
     }
 
     pub(crate) const fn is_disk_stalled(&self) -> bool {
-        self.own_speed.report().disk.write_us >= STALLED_US
+        self.own_speed.report().disk.stalls_writes()
     }
 
     /// Whether the disk of `owner` is stalled, while a quorum of the other owners goes on storing writes.
     pub(crate) fn misses_writes(&self, owner: NodeId, (keyspace, partition): (KeyspaceId, PartitionId)) -> bool {
         let is_stalled = |node| match node == self.me {
             true => self.is_disk_stalled(),
-            false => self.peers.get(&node).is_some_and(|peer| peer.speed.report().disk.write_us >= STALLED_US),
+            false => self.peers.get(&node).is_some_and(|peer| peer.speed.report().disk.stalls_writes()),
         };
         let owners = self.state.owners_of(partition, keyspace);
         let storing = owners.read.iter().filter(|node| self.is_reachable(**node) && !is_stalled(**node));

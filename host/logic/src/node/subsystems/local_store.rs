@@ -10,7 +10,7 @@ use crate::node::shared::context::NodeContext;
 use crate::node::shared::jobs::JobFor;
 use crate::port::{Durability, Policy};
 use crate::protocol::event::Effect;
-use crate::protocol::job::{Apply, Job, WriteJob};
+use crate::protocol::job::{Apply, ApplyAction, Job, WriteJob};
 use crate::protocol::message::Refused;
 use alloc::vec::Vec;
 
@@ -115,6 +115,9 @@ pub(crate) fn submit_write(
     let allocate_dot = (fresh && version.dot.counter == 0).then(|| cx.clock.latest().0);
     let job = cx.new_job(origin);
     cx.jobs.note_value(job, version.value_bytes());
+    if let Some(id) = receipt.filter(|_| apply.as_ref().is_none_or(|apply| apply.action != ApplyAction::Dedup)) {
+        cx.jobs.note_receipt(job, id);
+    }
     // A stored version of a linearizable key counts as a Paxos vote, so even a repair must be fsynced.
     let durability = if version.trail.is_some() { Durability::Sync } else { durability };
     if version.trail.is_some() {

@@ -32,6 +32,7 @@ use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::event::Effect;
 use crate::protocol::job::{Action, Command, DecideJob, Decided, Decision, Draft, Job};
 use crate::protocol::message::{PaxosAsk, Purged, Tag, Vote};
+use crate::protocol::request::Request;
 use crate::replica;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -51,6 +52,8 @@ const DOUBLINGS_MAX: u8 = 6;
 pub(crate) struct QueuedCommand {
     pub(crate) key: Key,
     pub(crate) command: Command,
+    /// The request behind the command, in case another owner takes it over.
+    pub(crate) request: Request,
 }
 
 /// The requests for one key, and the round that runs for that key.
@@ -114,6 +117,8 @@ pub(crate) enum RoundAction {
     Finish { tag: Tag, reply: Reply },
     /// Fail a request as `Busy`, with the number of operations that are still running then.
     RejectBusy(Tag),
+    /// Pass these requests to another owner, if this node has become too slow to be the key's proposer.
+    GiveWayIfSlow { key: Key, requests: Vec<Tag> },
     /// Call [`Proposer::start_round`].
     Start { key: Key, above: Hlc },
     /// Call [`Proposer::retry_round`].

@@ -8,11 +8,12 @@ use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::protocol::answer::Answer;
 use crate::protocol::error::OpError;
-use crate::protocol::event::Effect;
+use crate::protocol::event::{Effect, Input};
 use crate::protocol::job::{ApplyAction, Job, Outcome};
 use crate::protocol::message::{Message, ReadOutcome, Tag, WriteOutcome};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
+use crate::protocol::timing::DiskDelay;
 use crate::testing::{TALLIES, done, formed, key, version};
 
 const N2: NodeId = NodeId(2);
@@ -213,4 +214,18 @@ fn a_removed_member_blocks_only_retries_that_are_older_than_its_removal() {
         let mut restarted = Solo::member(1, &removed(left_ms));
         assert_eq!(retry(&mut restarted, 0), error, "{left_ms}");
     }
+}
+
+#[test]
+fn a_stalled_owner_looks_for_a_receipt_at_once_unless_a_queued_write_has_it() {
+    let mut solo = solo();
+    let first = solo.submit(add(false));
+    assert!(applied(&mut solo, &first, &Record::default()).is_some());
+    solo.feed(Input::DiskDelay(DiskDelay { read_us: 0, write_us: 2_000_000 }));
+    let claim = Hlc::from_ms(solo.now.wall_ms);
+    let looks = [id(), ReceiptId(1), ReceiptId(1)].map(|id| {
+        let out = solo.receive(N2, Message::Dedup { tag: Tag(5), key: tally(), id, claim });
+        out.iter().any(|effect| matches!(effect, Effect::Disk(Job::Receipt(_))))
+    });
+    assert_eq!(looks, [false, true, true]);
 }

@@ -13,6 +13,7 @@ use crate::protocol::event::{Input, Ticket};
 use crate::protocol::message::Message;
 use crate::protocol::operation::{Condition, Operation};
 use crate::protocol::request::Request;
+use crate::protocol::timing::DiskDelay;
 use crate::testing::{LWW, formed, key, owners};
 
 fn definition() -> Keyspace {
@@ -128,6 +129,21 @@ fn the_next_owner_takes_over_without_applying_the_write_twice() {
     register.cluster.deliver();
     let reply = register.cluster.replies.pop().expect("the next owner answers at once").1;
     assert!(matches!(reply, Ok(Answer::Written { revision, .. }) if revision == applied), "{reply:?}");
+}
+
+#[test]
+fn a_proposer_that_has_become_slow_gives_way_after_a_lost_round() {
+    let mut register = Register::new();
+    register.submit(0, register.put("late", None));
+    let delayed = core::mem::take(&mut register.cluster.wire);
+    register.cluster.feed(register.owners[0], Input::DiskDelay(DiskDelay { read_us: 0, write_us: 2_000_000 }));
+    register.cluster.now.wall_ms += 10;
+    let overtaking = register.write(0, "through the second owner", None);
+    register.cluster.wire = delayed;
+    register.cluster.deliver();
+    let reply = register.cluster.replies.pop().expect("the late put is answered").1;
+    assert!(matches!(reply, Ok(Answer::Written { revision, .. }) if revision > Some(overtaking)), "{reply:?}");
+    assert_eq!([0, 1].map(|owner| register.costs(owner)), [[1, 0, 0], [1, 2, 0]]);
 }
 
 #[test]

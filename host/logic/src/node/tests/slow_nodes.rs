@@ -8,7 +8,7 @@ use crate::protocol::error::OpError;
 use crate::protocol::event::{Effect, Input};
 use crate::protocol::job::Outcome;
 use crate::protocol::message::{Message, ReadOutcome, Tag, Want};
-use crate::protocol::operation::Operation;
+use crate::protocol::operation::{Item, Operation};
 use crate::protocol::request::Request;
 use crate::protocol::timing::{DiskDelay, FrameTiming};
 use crate::testing::{CARTS, done, formed, key, non_owner, owners};
@@ -28,6 +28,14 @@ fn measure(solo: &mut Solo, round_trips_ms: impl IntoIterator<Item = (NodeId, u6
         let echo_us = Some(solo.now.mono_us - round_trip_ms * 1_000);
         solo.feed(Input::Timing { from, timing: FrameTiming { echo_us, ..FrameTiming::default() } });
     }
+}
+
+fn cut_off() -> Solo {
+    let mut solo = measured([1, 1]);
+    while solo.node.peers().any(|(_, is_alive, ..)| is_alive) {
+        solo.after(500);
+    }
+    solo
 }
 
 fn get() -> Request {
@@ -152,10 +160,7 @@ fn delay_explains_only_a_clock_that_is_behind_by_no_more_than_the_round_trip() {
 
 #[test]
 fn a_request_without_a_quorum_fails_at_once_until_a_peer_is_heard_again() {
-    let mut solo = measured([1, 1]);
-    while solo.node.peers().any(|(_, is_alive, ..)| is_alive) {
-        solo.after(500);
-    }
+    let mut solo = cut_off();
     let replies = |solo: &mut Solo| {
         let job = own_read(&solo.submit(get()));
         let read = solo.feed(done(job, Outcome::Found(ReadOutcome::Record(Record::default()))));
@@ -166,4 +171,17 @@ fn a_request_without_a_quorum_fails_at_once_until_a_peer_is_heard_again() {
     assert_eq!(replies(&mut solo), [false, true].map(timeout));
     measure(&mut solo, [(NodeId(2), 1)]);
     assert_eq!(replies(&mut solo), [None, None]);
+}
+
+#[test]
+fn the_retry_of_a_batch_without_a_quorum_waits_for_its_deadline() {
+    let mut solo = cut_off();
+    let item = Item { key: key("k"), value: None, context: None, expires_ms: None, condition: None };
+    let batch = Request::new(Operation::Batch { items: vec![item] });
+    let is_answered = [1, 2, 1].map(|id| {
+        let begun = solo.submit(Request { request_id: Some(id << 32), ..batch.clone() });
+        reply(&solo.store_local(&begun)).is_some()
+    });
+    assert_eq!(is_answered, [true, true, false]);
+    assert!(reply(&solo.after(5_000)).is_some());
 }

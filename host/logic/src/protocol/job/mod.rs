@@ -18,7 +18,7 @@ pub use moves::{KeyspaceFilter, MoveJob, MoveOutcome, MoveWork};
 pub use pack::{PackJob, PackOutcome};
 pub use paxos::{Action, BoundJob, Command, DecideJob, Decided, Decision, Draft};
 pub use plugin::{PluginInput, PluginJob, PluginOutput};
-pub use record::{Apply, ApplyAction, CompareJob, ListJob, ReadJob, WriteJob};
+pub use record::{Apply, ApplyAction, CompareJob, ListJob, ReadJob, ReceiptJob, WriteJob};
 pub use scrub::{Checked, Scanned, ScrubJob, ScrubOutcome, ScrubWork};
 
 use crate::model::id::Key;
@@ -38,6 +38,8 @@ pub enum Job {
     Write(WriteJob),
     /// Reads a record or its digest.
     Read(ReadJob),
+    /// Confirms that an operation has left no receipt. It answers like a write with [`ApplyAction::Dedup`].
+    Receipt(ReceiptJob),
     /// Reads one page of records for a range or a scan.
     List(ListJob),
     /// A job that runs a keyspace's plugin to answer a client's read: it merges siblings, or queries a CRDT.
@@ -118,6 +120,7 @@ impl Job {
         match self {
             Self::Write(WriteJob { job, .. })
             | Self::Read(ReadJob { job, .. })
+            | Self::Receipt(ReceiptJob { job, .. })
             | Self::List(ListJob { job, .. })
             | Self::Plugin(PluginJob { job, .. })
             | Self::Hint(HintJob { job, .. })
@@ -136,7 +139,7 @@ impl Job {
         match self {
             Self::Write(_) | Self::Hint(_) => Queue::Commit,
             Self::List(job) if job.ask.scans => Queue::Background,
-            Self::Read(_) | Self::List(_) => Queue::Read,
+            Self::Read(_) | Self::Receipt(_) | Self::List(_) => Queue::Read,
             Self::Plugin(_) | Self::Decide(_) => Queue::Plugin,
             Self::Compare(_) => Queue::Background,
             Self::Pack(job) if job.is_exclusive => Queue::Maintenance,
@@ -194,7 +197,7 @@ impl Job {
                 GcWork::Watermarks | GcWork::Drain { .. } | GcWork::Flush | GcWork::Receipts { .. } => None,
             },
             Self::Read(_) | Self::List(_) | Self::Plugin(_) | Self::Hint(_) | Self::Compare(_) => None,
-            Self::Bound(_) | Self::Decide(_) | Self::Pack(_) => None,
+            Self::Receipt(_) | Self::Bound(_) | Self::Decide(_) | Self::Pack(_) => None,
         }
     }
 }

@@ -134,6 +134,18 @@ pub struct ReadJob {
     pub want: Want,
 }
 
+/// Looks for the receipt of an operation without waiting for the queued writes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ReceiptJob {
+    pub job: JobId,
+    pub id: ReceiptId,
+}
+
+impl ReceiptJob {
+    /// This many lookups may exceed the limit on disk jobs, which the writes to a stalled disk use up.
+    pub const RESERVE: usize = 64;
+}
+
 /// Reads one page of records for a range or a scan from this node's store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListJob {

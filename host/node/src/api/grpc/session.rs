@@ -150,7 +150,7 @@ impl<I> Session<I> {
         while self.has_capacity() {
             let checker = Checker::new(&self.handle.limits, &state, &self.handle.tokens, Some(&permit));
             let Some(SessionOperation { id, operation }) = self.waiting.next() else { break };
-            match checker.session(operation) {
+            match checker.session(operation).map_err(|fault| convert::allow_for_stall(&self.handle, fault)) {
                 Ok(mut request) => {
                     self.in_flight += 1;
                     request.connection = self.unread.connection(self.handle.node);

@@ -42,6 +42,17 @@ pub(crate) fn check<T>(
 ) -> Result<T, Fault> {
     let latest = caller.state();
     make(Checker::new(&handle.limits, &handle.state.load(), &handle.tokens, Some(&caller.permit(&latest))))
+        .map_err(|fault| allow_for_stall(handle, fault))
+}
+
+/// A node with a stalled disk learns of no new keyspace. So it sends the client on, and does not deny that one exists.
+pub(crate) fn allow_for_stall(handle: &Handle, fault: Fault) -> Fault {
+    if fault.reason != Reason::UnknownKeyspace || !handle.view.load().speed.stalled.contains(&handle.node) {
+        return fault;
+    }
+    let message = "this node does not know the keyspace, and learns of no new one while its disk is stalled; nothing was \
+                   done; ask another node";
+    Fault::new(Reason::NoOwner, message)
 }
 
 impl<'a> Checker<'a> {

@@ -5,6 +5,7 @@ use crate::sim_state::SimState;
 use crate::workloads::Workload;
 use mks_logic::model::id::NodeId;
 use mks_logic::protocol::event::Effect;
+use mks_logic::protocol::job::ReceiptJob;
 use mks_logic::replica::SIBLINGS_MAX;
 
 #[derive(Debug, Default)]
@@ -27,7 +28,7 @@ impl Invariant for Bounds {
         let items = if matches!(sim.plan.workload, Workload::Batches | Workload::Sets) { sim.keys.len() } else { 1 };
         let operations = limits.operations_max.max(items) + 1;
         let fits = load.operations <= operations
-            && load.jobs <= limits.disk_jobs_max + SIBLINGS_MAX
+            && load.jobs <= limits.disk_jobs_max + SIBLINGS_MAX + ReceiptJob::RESERVE
             && load.early <= limits.early_messages_max;
         // A write lingers beyond the limit for as long as its disk job allocates its dot.
         let fits = fits && load.lingering <= limits.lingering_max + load.jobs;

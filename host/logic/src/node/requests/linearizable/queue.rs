@@ -38,7 +38,7 @@ impl Node {
         &mut self,
         step: &mut Step<'_>,
         (waiter, deadline): Client,
-        request: &Request,
+        request: Request,
         key: Key,
     ) -> Result<(), OpError> {
         let now = self.check_coordinates(step.now)?;
@@ -60,16 +60,18 @@ impl Node {
         let sets_expiry = request.ttl_ms.or(request.expires_ms).is_some() || keyspace.ttl_ms != 0;
         let command = Command {
             condition: request.condition,
-            expires_ms: (sets_expiry || !matches!(action, Action::Apply(_))).then(|| expiry_ms(request, keyspace, now)),
-            id: write_id(request, &key, &action),
-            arrival: self.arrival_of(request, now),
+            expires_ms: (sets_expiry || !matches!(action, Action::Apply(_)))
+                .then(|| expiry_ms(&request, keyspace, now)),
+            id: write_id(&request, &key, &action),
+            arrival: self.arrival_of(&request, now),
             proposed: None,
             connection: request.connection,
             action,
         };
         let tag = self.next_tag();
-        let kind = OpKind::Queued(Box::new(QueuedCommand { key: key.clone(), command }));
-        self.ops.insert(tag, Op { waiter, deadline, bytes: request.bytes(), kind });
+        let bytes = request.bytes();
+        let kind = OpKind::Queued(Box::new(QueuedCommand { key: key.clone(), command, request }));
+        self.ops.insert(tag, Op { waiter, deadline, bytes, kind });
         self.with_proposer(step, |proposer, cx, neighbors| proposer.enqueue(cx, neighbors, key, tag));
         Ok(())
     }

@@ -103,9 +103,11 @@ impl Proposer {
         let Some(round) = self.running.remove(&tag) else { return };
         if let Some(queue) = self.queues.get_mut(&round.key) {
             queue.failures = queue.failures.saturating_add(1);
+            let requests = queue.requests.iter().copied().collect();
+            neighbors.actions.push(RoundAction::GiveWayIfSlow { key: round.key.clone(), requests });
         }
         cx.stats.paxos.retries += 1;
-        self.start_round(cx, neighbors, round.key, round.outbid.max(round.ballot));
+        neighbors.actions.push(RoundAction::Start { key: round.key, above: round.outbid.max(round.ballot) });
     }
 
     /// Handles the deadline of a request that waits for a round. Abandons the round if it has no requests left.
