@@ -10,7 +10,9 @@ import pytest
 from cluster import PATIENT, WAIT_MAX, Cluster, eventually
 from mks_client import AsyncClient, Client, _locks, errors
 from mks_client._proto import kv
-from mks_client._runtime import Failure, Tasks, Threads, now
+from mks_client._transport.runtime import Failure, now
+from mks_client._transport.tasks import Tasks
+from mks_client._transport.threads import Threads
 
 HOUR = 3600
 LOST_ANSWER = Failure(grpc.StatusCode.UNAVAILABLE, "Socket closed")

@@ -15,9 +15,9 @@ import mks_client
 from cluster import REPOSITORY
 from mks_client import NEVER, Client, Tls, errors, new_request_id
 from mks_client._arguments import ttl_ms
-from mks_client._failures import error_of
 from mks_client._proto import kv
-from mks_client._settings import parse_addresses
+from mks_client._transport.failures import error_of
+from mks_client._transport.settings import parse_addresses
 
 
 def test_each_reason_of_the_manual_has_its_class():

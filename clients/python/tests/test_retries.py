@@ -6,7 +6,8 @@ from google.protobuf.message import Message
 
 from mks_client import Client, Put, Written, errors
 from mks_client._proto import admin, kv
-from mks_client._runtime import Failure, Threads, finish
+from mks_client._transport.runtime import Failure, finish
+from mks_client._transport.threads import Threads
 
 TRANSPORT = {
     "lost": Failure(grpc.StatusCode.UNAVAILABLE, "Socket closed"),
@@ -52,7 +53,7 @@ def scripted(monkeypatch):
         monkeypatch.setattr(Threads, "call", call)
         monkeypatch.setattr(Threads, "begin", begin)
         # With a clock that stands still, all nodes are equally fast.
-        monkeypatch.setattr("mks_client._nodes.now", lambda: 0.0)
+        monkeypatch.setattr("mks_client._transport.nodes.now", lambda: 0.0)
         return Client("a.invalid,b.invalid,c.invalid", keyspace=keyspace, timeout=120), attempts
 
     return script

@@ -20,8 +20,9 @@ import pytest
 from cluster import PATIENT, WAIT_MAX
 from mks_client import AsyncClient, Client, errors
 from mks_client._proto import kv
-from mks_client._runtime import Failure, Threads
-from mks_client._speed import DOWN_AFTER
+from mks_client._transport.runtime import Failure
+from mks_client._transport.speed import DOWN_AFTER
+from mks_client._transport.threads import Threads
 
 HOSTS = ["127.0.0.1", "127.0.0.2"]
 SERVING = b"\x08\x01"
@@ -111,9 +112,9 @@ def world(monkeypatch):
     world = World()
     for name in ("call", "begin", "sleep"):
         monkeypatch.setattr(Threads, name, getattr(world, name))
-    monkeypatch.setattr("mks_client._runtime._ThreadFlag.wait", wait)
-    for module in ("_nodes", "_hedge"):
-        monkeypatch.setattr(f"mks_client.{module}.now", lambda: world.time)
+    monkeypatch.setattr("mks_client._transport.threads._ThreadFlag.wait", wait)
+    for module in ("nodes", "hedge"):
+        monkeypatch.setattr(f"mks_client._transport.{module}.now", lambda: world.time)
     assert world.run(put, 10)[0] == {"a": 10}
     return world
 
@@ -238,8 +239,8 @@ def assert_hedged_and_probed(nodes):
 
 
 def test_both_clients_hedge_and_probe_over_grpc(server, monkeypatch):
-    for limit in ("_nodes.PROBE_TIMEOUT", "_nodes.DOWN_AFTER", "_speed.DOWN_AFTER"):
-        monkeypatch.setattr(f"mks_client.{limit}", WAIT_MAX)
+    for limit in ("nodes.PROBE_TIMEOUT", "nodes.DOWN_AFTER", "speed.DOWN_AFTER"):
+        monkeypatch.setattr(f"mks_client._transport.{limit}", WAIT_MAX)
     with Client(server, **PATIENT) as client:
         assert not client.get("k")
         assert_hedged_and_probed(client._inner._scope.nodes)

@@ -8,7 +8,8 @@ import pytest
 from cluster import PATIENT
 from mks_client import Client, _type_check, errors, new_request_id
 from mks_client._proto import admin, kv
-from mks_client._runtime import Failure, Threads
+from mks_client._transport.runtime import Failure
+from mks_client._transport.threads import Threads
 
 
 @pytest.fixture

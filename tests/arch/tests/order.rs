@@ -148,13 +148,18 @@ fn python_imports(code: &str) -> Vec<String> {
 
 #[test]
 fn the_modules_of_the_python_client_import_each_other_in_no_circle() {
-    let files = std::fs::read_dir(root().join("clients/python/src/mks_client")).expect("the folder exists");
+    assert_no_circle("clients/python/src/mks_client");
+    assert_no_circle("clients/python/src/mks_client/_transport");
+}
+
+fn assert_no_circle(package: &str) {
+    let files = std::fs::read_dir(root().join(package)).expect("the folder exists");
     let module = |file: std::fs::DirEntry| {
         let name = file.file_name().to_str()?.strip_suffix(".py")?.to_owned();
         Some((name, python_imports(&read(&file.path()))))
     };
     let mut left: BTreeMap<_, _> = files.flatten().filter_map(module).collect();
-    assert!(left["_client"].len() > 3, "the imports were not found");
+    assert!(left.values().any(|imports| imports.len() > 3), "the imports were not found");
     while let Some((leaf, _)) = left.iter().find(|(_, imports)| imports.iter().all(|name| !left.contains_key(name))) {
         left.remove(&leaf.clone());
     }

@@ -8,8 +8,8 @@ from ._client import AsyncClient
 from ._data_types import AsyncCounter, AsyncHyperLogLog, AsyncMap, AsyncMaximum, AsyncSet, AsyncStock
 from ._locks import AsyncLock
 from ._records import Context, Record, Version, Written
-from ._settings import Tls
 from ._streams import AsyncCursor, Change, Event, Live, Reset
+from ._transport.settings import Tls
 from .errors import Error
 
 __version__ = "0.3.0"

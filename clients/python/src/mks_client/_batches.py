@@ -9,11 +9,11 @@ from datetime import datetime
 from . import errors
 from ._arguments import Data, Key, expires_ms, to_bytes, to_condition
 from ._calls import KV, Call, Repeat, Scope, get
-from ._failures import error_of
-from ._nodes import Backoff
 from ._proto import kv
 from ._records import Context, Record, Written, context_bytes, record_of, written_of
-from ._runtime import now
+from ._transport.failures import error_of
+from ._transport.nodes import Backoff
+from ._transport.runtime import now
 
 # By default, a node takes 1,000 items and 16 MiB in one request.
 _ITEMS_MAX = 1000

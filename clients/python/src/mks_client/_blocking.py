@@ -9,9 +9,10 @@ from ._arguments import Duration
 from ._client import ATTEMPT_TIMEOUT, TIMEOUT, AsyncClient
 from ._data_types import AsyncCounter, AsyncHyperLogLog, AsyncMap, AsyncMaximum, AsyncSet, AsyncStock
 from ._locks import AsyncLock
-from ._runtime import Threads, finish
-from ._settings import Tls
 from ._streams import AsyncCursor
+from ._transport.runtime import finish
+from ._transport.settings import Tls
+from ._transport.threads import Threads
 
 Inner = TypeVar("Inner")
 P = ParamSpec("P")

@@ -14,11 +14,11 @@ from google.protobuf.message import Message
 
 from . import errors
 from ._arguments import Key, checked, new_request_id, to_key
-from ._hedge import HedgedRead
-from ._nodes import Nodes, Search
 from ._proto import admin, kv
 from ._records import Record, record_of
-from ._runtime import Failure, Mutex
+from ._transport.hedge import HedgedRead
+from ._transport.nodes import Nodes, Search
+from ._transport.runtime import Failure, Mutex
 
 KV = "/mks.v1.Kv/"
 NEW_SESSION = b"\x01"

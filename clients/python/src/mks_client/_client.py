@@ -28,12 +28,13 @@ from ._batches import Delete, Put
 from ._calls import NEW_SESSION, Scope, Session
 from ._data_types import AsyncCounter, AsyncHyperLogLog, AsyncMap, AsyncMaximum, AsyncSet, AsyncStock
 from ._locks import AsyncLock
-from ._nodes import Nodes
 from ._proto import kv
 from ._records import Context, Record, Written, context_bytes
-from ._runtime import Runtime, Tasks
-from ._settings import Settings, Tls, settings_of
 from ._streams import AsyncCursor, Event
+from ._transport.nodes import Nodes
+from ._transport.runtime import Runtime
+from ._transport.settings import Settings, Tls, settings_of
+from ._transport.tasks import Tasks
 
 TIMEOUT = 20.0
 ATTEMPT_TIMEOUT = 5.0

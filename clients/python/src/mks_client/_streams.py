@@ -9,10 +9,10 @@ from google.protobuf.message import Message
 
 from . import errors
 from ._calls import KV, Call, Repeat, Scope
-from ._nodes import Search
 from ._proto import kv
 from ._records import Record, record_of
-from ._runtime import Failure, Stream
+from ._transport.nodes import Search
+from ._transport.runtime import Failure, Stream
 
 T = TypeVar("T")
 _Self = TypeVar("_Self", bound="AsyncCursor[object]")

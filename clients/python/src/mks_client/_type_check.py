@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from . import errors
 from ._calls import Scope
-from ._runtime import now
+from ._transport.runtime import now
 
 # The client's methods for each built-in type. An uploaded type may have the operations of any of them.
 _METHODS = {

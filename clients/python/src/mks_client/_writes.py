@@ -10,7 +10,7 @@ from ._arguments import Data, to_bytes, to_condition
 from ._calls import KV, Call, Repeat, Scope, get
 from ._proto import kv
 from ._records import Record, Written, written_of
-from ._runtime import now
+from ._transport.runtime import now
 
 # The winner of a contested update pauses for the time of this many attempts, so that other clients get a turn.
 _ATTEMPTS_SKIPPED = 16

@@ -13,12 +13,12 @@ from collections import OrderedDict, deque
 
 import grpc
 
-from . import errors
-from ._failures import error_of
-from ._proto import kv
-from ._records import printable
-from ._runtime import Failure, Flag, Runtime, now
-from ._speed import DOWN_AFTER, PROBE_TIMEOUT, HedgeBudget, ProbeAnswer, Speed, State, best_first
+from .. import errors
+from .._proto import kv
+from .._records import printable
+from .failures import error_of
+from .runtime import Failure, Flag, Runtime, now
+from .speed import DOWN_AFTER, PROBE_TIMEOUT, HedgeBudget, ProbeAnswer, Speed, State, best_first
 
 _HEALTH_CHECK = "/grpc.health.v1.Health/Check"
 # The encoded answer to a health check with the status SERVING.

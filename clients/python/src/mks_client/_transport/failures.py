@@ -1,8 +1,8 @@
 """Converts the error details of nodes to exceptions."""
 
-from . import errors
-from ._proto import kv
-from ._records import printable, record_of
+from .. import errors
+from .._proto import kv
+from .._records import printable, record_of
 
 
 def error_of(detail: kv.ErrorDetail, key: kv.Key | None, *, is_write: bool) -> errors.Error:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import grpc
 
-from ._arguments import checked
+from .._arguments import checked
 
 CLIENT_PORT = 7400
 _ADDRESS = re.compile(r"(?:(?:http|grpc|tcp)://)?(\[[0-9a-fA-F:.]+\]|[\w.-]+)(?::(\d{1,5}))?/?", re.ASCII)

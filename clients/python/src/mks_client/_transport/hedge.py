@@ -4,9 +4,9 @@ from collections.abc import Callable
 
 import grpc
 
-from ._nodes import Nodes
-from ._runtime import Failure, now
-from ._speed import DOWN_AFTER, State
+from .nodes import Nodes
+from .runtime import Failure, now
+from .speed import DOWN_AFTER, State
 
 _SILENT = Failure(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")
 
