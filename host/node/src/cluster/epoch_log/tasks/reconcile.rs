@@ -199,11 +199,13 @@ fn next_change(
         let learner = BTreeMap::from([(node.0, BasicNode::new(&member.addresses.peer))]);
         return Some((ChangeMembers::AddNodes(learner), format!("{node} follows the epoch log")));
     }
+    // A new cluster serves only when it has all voters. So it does not wait for answers that it already has.
+    let answers = |node: NodeId| node == core.options.node || core.last_contact.is_recent(node);
+    let forms_with_all = state.ring.is_none() && state.members.keys().copied().all(answers);
     let voters = match &membership.get_joint_config()[..] {
-        [voting] if seen.knows_who_answers(voting.len()) => {
+        [voting] if forms_with_all || seen.knows_who_answers(voting.len()) => {
             let last = metrics.last_log_index.unwrap_or(0);
             let follows = |node: NodeId| matched_index(metrics, node.0).is_some_and(|log| log + VOTER_LAG_MAX >= last);
-            let answers = |node: NodeId| node == core.options.node || core.last_contact.is_recent(node);
             let voting = voting.iter().copied().map(NodeId).collect();
             let voters = state.next_voters(&voting, follows, answers);
             voters.map(|voters| voters.into_iter().map(|node| node.0).collect::<BTreeSet<u64>>())
