@@ -6,7 +6,6 @@ use crate::shell::{Error, Shell};
 use crate::window;
 use crate::workers::Target;
 use anyhow::anyhow;
-use tokio::signal::unix::{SignalKind, signal};
 
 /// Returns each requested store once, with its version. Fails if a store is not installed, before anything is measured.
 pub(super) fn installed(args: &BenchArgs) -> anyhow::Result<Vec<(OtherStore, String)>> {
@@ -16,24 +15,18 @@ pub(super) fn installed(args: &BenchArgs) -> anyhow::Result<Vec<(OtherStore, Str
     stores.into_iter().map(|store| Ok((store, store.version()?))).collect()
 }
 
-/// Measures one store after the other. SIGINT and SIGTERM stop their servers and remove their data.
+/// Measures one store after the other. `stop` ends their servers and removes their data.
 pub(super) async fn measure(
     stores: Vec<(OtherStore, String)>,
     args: &BenchArgs,
     shell: Shell,
+    mut stop: impl Future + Unpin,
 ) -> Result<Vec<Comparison>, Error> {
     let mut comparisons = Vec::new();
-    if stores.is_empty() {
-        return Ok(comparisons);
-    }
-    let listen = |kind| signal(kind).map_err(anyhow::Error::from);
-    let mut interrupt = listen(SignalKind::interrupt())?;
-    let mut terminate = listen(SignalKind::terminate())?;
     for (store, version) in stores {
         let measured = tokio::select! {
             measured = measure_store(store, version, args, shell) => Some(measured?),
-            _ = interrupt.recv() => None,
-            _ = terminate.recv() => None,
+            _ = &mut stop => None,
         };
         let stopped = || anyhow!("interrupted; the servers of {} were stopped, and their data removed", store.name());
         comparisons.push(measured.ok_or_else(stopped)?);

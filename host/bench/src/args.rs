@@ -1,14 +1,18 @@
 //! The command-line options of `mks bench`.
 
+use crate::keys::OwnKeys;
 use anyhow::Context as _;
 use clap::{ArgGroup, Args, ValueEnum};
 use mks_client::{Durability, duration};
 use serde::Serialize;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 
 const NOTES: &str = "\
+A run deletes its keys at the end, also after Ctrl-C. But --fill and --reads 0 load data for later runs: their keys \
+stay, and later runs use them. --clean turns that off.
 Every operation is a put or get of one key. With --rate, latency counts from the moment when an operation was due, not
 from when it was sent. So a stalled node shows in the latencies although the client waits for it.
 --limits also measures the network alone (three processes of this binary that store nothing) and the raw storage engine.
@@ -58,9 +62,15 @@ pub struct BenchArgs {
     /// Longest time that a node may take for one operation
     #[arg(long, value_parser = duration, value_name = "TIME")]
     pub(super) deadline: Option<Duration>,
-    /// Put every key once before the warm-up
+    /// Put every key once before the warm-up. The keys stay for later runs, unless you add --clean
     #[arg(long)]
     pub(super) fill: bool,
+    /// Use new keys and delete them at the end, even with --fill or --reads 0, or beside the keys of an earlier run
+    #[arg(long)]
+    pub(super) clean: bool,
+    /// `None` if the run uses the shared keys.
+    #[arg(skip)]
+    pub(super) own_keys: Option<Arc<OwnKeys>>,
     /// Make each put conditional on the last revision that was seen of its key. Implies --fill, and needs a
     /// linearizable keyspace
     #[arg(long, conflicts_with = "limits")]
@@ -85,16 +95,15 @@ pub struct BenchArgs {
     /// Keyspace
     #[arg(long, value_name = "NAME", default_value = "default")]
     pub keyspace: String,
-    /// Seed of the random keys: the same seed gives the same keys in the same order
+    /// Seed of the random keys: the same seed gives the same sequence of operations
     #[arg(long, default_value_t = 1)]
     pub(super) seed: u64,
 }
 
 impl BenchArgs {
-    /// Whether the run starts the servers of other stores. It then handles SIGINT and SIGTERM, to remove them.
-    #[must_use]
-    pub fn starts_other_stores(&self) -> bool {
-        !self.against.is_empty()
+    /// Whether the run begins with a put of every key.
+    pub(super) const fn fills(&self) -> bool {
+        self.fill || self.conditional
     }
 
     /// Rejects invalid values and combinations that clap can't detect.

@@ -2,7 +2,8 @@
 
 use crate::args::BenchArgs;
 use crate::cpu::CpuSample;
-use crate::load::workload::{KeyPicker, key_of};
+use crate::keys::key_of;
+use crate::load::workload::KeyPicker;
 use crate::shell::OpenEngine;
 use anyhow::anyhow;
 use bytes::Bytes;

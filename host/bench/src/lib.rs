@@ -6,6 +6,7 @@
 //! The modules are listed in dependency order: each imports only modules above it, and a test checks that.
 
 mod shell;
+mod keys;
 mod args;
 mod cpu;
 mod load;
@@ -25,38 +26,105 @@ pub use baseline::{BaselineArgs, baseline_node};
 pub use report::Report;
 pub use shell::{Error, NewTable, OpenEngine, Shell};
 
-use args::ServerPids;
+use args::{OtherStore, ServerPids};
 use cpu::Process;
 use futures_util::future::join_all;
+use keys::OwnKeys;
+use load::cleanup;
 use mks_client::{Attempt, Client, Retry, connect};
 use mks_proto::v1::ListKeyspacesRequest;
 use mks_proto::v1::admin_client::AdminClient;
+use std::pin::pin;
+use std::sync::Arc;
 use workers::Target;
 
-/// Runs the benchmark.
-///
-/// # Errors
-/// Fails if the arguments conflict, no node is reachable, or a local measurement fails.
-pub async fn run(client: &Client, args: &BenchArgs, shell: Shell) -> Result<Report, Error> {
-    args.check().map_err(Error::Usage)?;
-    let others = against::installed(args)?;
-    let client = &client.at(reachable(client, shell).await?)?;
-    let target = Target::Nodes(client);
-    let linearizable = is_linearizable(client, &args.keyspace).await;
-    args.check_keyspace(linearizable).map_err(Error::Usage)?;
-    let revisions = window::fill(target, args, shell).await?;
-    let servers = match &args.pids {
-        ServerPids::None => Vec::new(),
-        ServerPids::These(pids) => pids.iter().map(|pid| Process { pid: *pid, address: String::new() }).collect(),
-        ServerPids::Auto => cpu::listeners(client.addresses()),
-    };
-    let mut report = window::measure(target, &servers, args, revisions, (shell.progress)("measuring", None)).await?;
-    report.linearizable = linearizable == Some(true);
-    if args.limits {
-        report.limits = Some(limits::measure(&report, args, shell).await?);
+/// One run of the benchmark.
+#[derive(Debug)]
+pub struct Bench {
+    client: Client,
+    args: BenchArgs,
+    shell: Shell,
+    others: Vec<(OtherStore, String)>,
+    is_linearizable: bool,
+    own_keys: Option<Arc<OwnKeys>>,
+}
+
+impl Bench {
+    /// Checks the arguments against the cluster, and writes nothing.
+    ///
+    /// # Errors
+    /// Fails if the arguments conflict, or no node is reachable.
+    pub async fn prepare(client: &Client, args: &BenchArgs, shell: Shell) -> Result<Self, Error> {
+        args.check().map_err(Error::Usage)?;
+        let others = against::installed(args)?;
+        let client = client.at(reachable(client, shell).await?)?;
+        let linearizable = is_linearizable(&client, &args.keyspace).await;
+        args.check_keyspace(linearizable).map_err(Error::Usage)?;
+        let own_keys = (!cleanup::shares_keys(&client, args).await).then(|| Arc::new(OwnKeys::new()));
+        Ok(Self { client, args: args.clone(), shell, others, is_linearizable: linearizable == Some(true), own_keys })
     }
-    report.against = against::measure(others, args, shell).await?;
-    Ok(report)
+
+    /// Runs all measurements, unless `signal` returns the number of a signal first. Call [`Self::clean_up`] afterwards.
+    ///
+    /// # Errors
+    /// Fails if it is interrupted, or a local measurement fails.
+    pub async fn measure(&self, signal: impl Future<Output = i32>) -> Result<Report, Error> {
+        let mut signal = pin!(signal);
+        let mut load = Box::pin(self.measure_nodes());
+        let mut report = tokio::select! {
+            report = &mut load => report?,
+            number = &mut signal => {
+                if let Some(own) = &self.own_keys {
+                    // A put that is still in flight could arrive after the delete of its key.
+                    own.close();
+                    drop(load.await);
+                }
+                return Err(Error::Signalled(number));
+            }
+        };
+        if self.args.limits {
+            report.limits = tokio::select! {
+                limits = limits::measure(&report, &self.args, self.shell) => Some(limits?),
+                number = &mut signal => return Err(Error::Signalled(number)),
+            };
+        }
+        report.against = against::measure(self.others.clone(), &self.args, self.shell, signal).await?;
+        Ok(report)
+    }
+
+    async fn measure_nodes(&self) -> Result<Report, Error> {
+        let args = &BenchArgs { own_keys: self.own_keys.clone(), ..self.args.clone() };
+        let target = Target::Nodes(&self.client);
+        let revisions = window::fill(target, args, self.shell).await?;
+        let servers = match &args.pids {
+            ServerPids::None => Vec::new(),
+            ServerPids::These(pids) => pids.iter().map(|pid| Process { pid: *pid, address: String::new() }).collect(),
+            ServerPids::Auto => cpu::listeners(self.client.addresses()),
+        };
+        let report =
+            window::measure(target, &servers, args, revisions, (self.shell.progress)("measuring", None)).await?;
+        Ok(Report { linearizable: self.is_linearizable, ..report })
+    }
+
+    /// Deletes the keys of this run, until `give_up` returns. Returns a note for the user if keys stay.
+    pub async fn clean_up(&self, give_up: impl Future<Output = ()>) -> Option<String> {
+        let keyspace = &self.args.keyspace;
+        let Some(own) = &self.own_keys else {
+            let note = format!(
+                "note: the keys that begin with key- stay in the keyspace {keyspace}, for later runs. A run with \
+                 --clean adds none"
+            );
+            return (self.args.fills() || self.args.reads < 1.0).then_some(note);
+        };
+        let cause = tokio::select! {
+            deleted = cleanup::delete(&self.client, keyspace, own, self.shell) => deleted.err()?.to_string(),
+            () = give_up => "interrupted".to_owned(),
+        };
+        let prefix = &own.prefix;
+        Some(format!(
+            "note: can't delete the keys of this run: {cause}. See `mks list --prefix {prefix} -k {keyspace}`"
+        ))
+    }
 }
 
 /// Whether the keyspace is linearizable. `None` if the nodes don't list it; the errors of the load then show why.

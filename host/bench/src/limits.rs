@@ -38,9 +38,11 @@ pub(super) async fn measure(report: &Report, args: &BenchArgs, shell: Shell) -> 
         (shell.remark)("note: the nodes do not report their storage engine; measuring fjall");
         "fjall"
     });
-    let bar = (shell.progress)("engine", None);
-    let engine = engine::measure(name, args, &bar, shell.open_engine)?;
-    bar.finish_and_clear();
+    let name = name.to_owned();
+    let args = args.clone();
+    // This thread must stay free to receive signals.
+    let measure = move || engine::measure(&name, &args, &(shell.progress)("engine", None), shell.open_engine);
+    let engine = tokio::task::spawn_blocking(measure).await.map_err(anyhow::Error::from)??;
     combine(report, &baseline, engine)
 }
 

@@ -28,6 +28,9 @@ pub enum Error {
     /// The arguments contradict each other.
     #[error("{0}")]
     Usage(String),
+    /// This signal has ended the run.
+    #[error("interrupted by signal {0}")]
+    Signalled(i32),
     /// No node answers.
     #[error(transparent)]
     Request(#[from] mks_client::Error),

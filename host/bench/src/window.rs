@@ -25,7 +25,7 @@ const STUCK: Duration = Duration::from_secs(30);
 
 /// Puts every key once, if the arguments ask for that. For `--conditional`, returns the revisions of the keys.
 pub(super) async fn fill(target: Target<'_>, args: &BenchArgs, shell: Shell) -> Result<Revisions, Error> {
-    if !args.fill && !args.conditional {
+    if !args.fills() {
         return Ok(Revisions::default());
     }
     let load = Load::new(args, WorkloadPlan::Fill, Revisions::default());
@@ -113,7 +113,7 @@ async fn engines(target: Target<'_>) -> EngineCounters {
 
 async fn show_progress(load: &Load, bar: &ProgressBar, duration: Duration) {
     let end = tokio::time::Instant::now() + duration;
-    while tokio::time::Instant::now() < end {
+    while tokio::time::Instant::now() < end && !load.is_over() {
         let step = tokio::time::Instant::now() + PROGRESS_INTERVAL;
         tokio::time::sleep_until(step.min(end)).await;
         bar.set_position(load.completed());

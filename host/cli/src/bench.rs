@@ -1,10 +1,11 @@
 //! `mks bench`: runs the load generator, and supplies it with terminal output and storage engines.
 
+use crate::os::signals::{STOP_SIGNALS, Signals};
 use crate::ui::failure::Failure;
 use crate::ui::output::{self, Output};
 use anyhow::{Context as _, anyhow};
 use mks::boot::adapters;
-use mks_bench::{BenchArgs, Shell};
+use mks_bench::{Bench, BenchArgs, Shell};
 use mks_client::Client;
 use mks_logic::port::Store;
 use mks_sandbox::{AdapterConfig, AdapterSource, Sandbox, SandboxOptions};
@@ -16,13 +17,28 @@ const SHELL: Shell = Shell { remark: output::remark, progress: output::progress,
 
 /// `mks bench`
 pub(super) async fn bench(client: &Client, args: &BenchArgs, output: &Output) -> Result<(), Failure> {
-    let report = mks_bench::run(client, args, SHELL).await?;
-    output.result(&report, |report| report.text(output::table))?;
-    if report.operations == 0 {
+    let mut signals = Signals::listen(STOP_SIGNALS).context("can't handle signals")?;
+    let bench = tokio::select! {
+        bench = Bench::prepare(client, args, SHELL) => bench?,
+        signal = signals.next() => return Err(Failure::Signalled(signal)),
+    };
+    let measured = bench.measure(signals.next()).await.map_err(Failure::from);
+    let printed =
+        measured.and_then(|report| output.result(&report, |report| report.text(output::table)).map(|()| report));
+    let mut late_signal = None;
+    let give_up = async {
+        late_signal = Some(signals.next().await);
+        output.remark("deleting the keys of this run; another Ctrl-C leaves the rest");
+        signals.next().await;
+    };
+    let note = bench.clean_up(give_up).await;
+    if let Some(report) = printed.as_ref().ok().filter(|report| report.operations == 0) {
         let errors = report.errors.keys().cloned().collect::<Vec<_>>().join(", ");
         return Err(anyhow!("no operation succeeded in the keyspace {} ({errors})", args.keyspace).into());
     }
-    Ok(())
+    note.inspect(|note| output.remark(note));
+    printed?;
+    late_signal.map_or(Ok(()), |signal| Err(Failure::Signalled(signal)))
 }
 
 /// Opens a store in an empty directory. `name` is a native engine, or `bitcask`, which runs in a sandbox.

@@ -17,19 +17,20 @@ mod export;
 mod import;
 mod cluster;
 mod bench;
-mod start;
+mod server;
 
 pub use ui::failure::Failure;
 
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use cluster::{compact, doctor, epoch, keygen, keyspace, moves, node, repair, ring, scrub, status, storage};
-use data::{batch, delete, list, lock, put_get, typed, watch};
+use data::{batch, delete, list, lock, put_get, touch, typed, watch};
 use flags::Invocation;
 use mks_client::Client;
 use mks_proto::NEW_SESSION;
 use mks_proto::address::CLIENT_PORT;
 use os::{process_group, signals, state_file};
 use rpc::credentials;
+use server::{demo, start};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -56,12 +57,12 @@ Exit codes:
  10  `mks lock`: the lock was lost before its release
  11  a backup or a restore has done what it could, and lists what it lacks
 
-Environment: MKS_ADDR is the default of --addr; MKS_TOKEN has an API token or a login token;
+Environment: MKS_TOKEN has an API token or a login token.
 MKS_CONFIG and MKS_SECTION__FIELD configure `mks start`.";
 
 /// A leaderless, replicated key-value store. Conflict resolvers and storage adapters are WebAssembly plugins
 #[derive(Debug, Parser)]
-#[command(name = "mks", version, about, after_help = EXIT_CODES, max_term_width = 100, arg_required_else_help = true)]
+#[command(name = "mks", version, about, after_help = EXIT_CODES, arg_required_else_help = true)]
 struct Cli {
     #[command(flatten)]
     common: Common,
@@ -105,6 +106,8 @@ fn default_address() -> String {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Run a temporary cluster of three nodes with sample data, until Ctrl-C
+    Demo(demo::DemoArgs),
     /// Run a node until SIGTERM or SIGINT
     Start(Box<start::StartArgs>),
     /// Store a value
@@ -113,6 +116,8 @@ enum Command {
     Get(put_get::GetArgs),
     /// Delete a key, or many sort keys of a partition key; an absent key is no error
     Del(delete::DeleteArgs),
+    /// Change the lifetime of a value
+    Touch(touch::TouchArgs),
     /// Run a command while holding a lock
     Lock(lock::LockArgs),
     /// Show the sort keys under a partition key, with their values
@@ -159,7 +164,7 @@ enum Command {
     Repair(repair::RepairArgs),
     /// Check all records on a node's disk now, and repair damaged ones
     Scrub(scrub::ScrubArgs),
-    /// Create, list, alter and drop keyspaces
+    /// Create, list, show, alter and drop keyspaces
     #[command(subcommand)]
     Keyspace(keyspace::KeyspaceCommand),
     #[command(flatten)]
@@ -190,11 +195,18 @@ enum Command {
         /// Directory for the pages; it is created if it is missing
         directory: PathBuf,
     },
+}
+
+/// The commands that `mks` runs as its own child processes. Outside [`Command`], no tip or completion offers them.
+#[derive(Debug, Parser)]
+#[command(name = "mks")]
+enum Helper {
+    /// Run a node of `mks demo`
+    DemoNode(Box<start::StartArgs>),
     /// Run a baseline server that exchanges quorum messages but stores nothing (used by `bench --limits`)
-    #[command(hide = true)]
     BenchFloorNode(mks_bench::BaselineArgs),
     /// End the command of `mks lock` if that process dies or hangs
-    #[command(hide = true, name = process_group::GUARD_COMMAND)]
+    #[command(name = process_group::GUARD_COMMAND)]
     LockGuard,
 }
 
@@ -207,11 +219,26 @@ pub fn command_tree() -> clap::Command {
 /// Parses the command line, runs the command, and returns the exit code.
 #[must_use]
 pub fn main() -> ExitCode {
-    let mut tree = command_tree();
-    let matches = tree.get_matches_mut();
+    if std::env::args_os().nth(1).is_some_and(|word| word.to_str().is_some_and(Helper::has_subcommand)) {
+        return report(run_helper(Helper::parse()), &Output::new(false));
+    }
+    let (tree, matches) = flags::parse(command_tree);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let output = Output::new(cli.common.json);
-    match check_and_run(cli, &Invocation::new(&tree, &matches), &output) {
+    report(check_and_run(cli, &Invocation::new(&tree, &matches), &output), &output)
+}
+
+fn run_helper(helper: Helper) -> Result<(), Failure> {
+    match helper {
+        Helper::DemoNode(args) => demo::node(&args),
+        Helper::BenchFloorNode(args) => Ok(mks_bench::baseline_node(&args)?),
+        Helper::LockGuard => Ok(process_group::guard()?),
+    }
+}
+
+/// Prints the error of a command, and returns its exit code.
+fn report(result: Result<(), Failure>, output: &Output) -> ExitCode {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         // The reader of the output has closed it, as in `mks status | head -1`.
         Err(Failure::Local(error)) if is_broken_pipe(&error) => ExitCode::SUCCESS,
@@ -242,11 +269,11 @@ fn check_and_run(mut cli: Cli, invocation: &Invocation<'_>, output: &Output) -> 
 fn run(common: &Common, command: Command, output: &Output) -> Result<(), Failure> {
     match &command {
         // These commands have their own handlers.
-        Command::Start(_) | Command::Lock(_) => {}
-        Command::Bench(args) if args.starts_other_stores() => {}
+        Command::Demo(_) | Command::Start(_) | Command::Lock(_) | Command::Bench(_) => {}
         _ => signals::allow_stop_as_first_process().map_err(anyhow::Error::from)?,
     }
     match command {
+        Command::Demo(args) => return demo::demo(args, output),
         Command::Start(args) => return start::start(&args),
         Command::Config(command) => return start::config(&command, output),
         Command::Keygen(args) => return keygen::keygen(&args, output),
@@ -257,8 +284,6 @@ fn run(common: &Common, command: Command, output: &Output) -> Result<(), Failure
             return manuals::completions(flags::for_completion(Cli::command()), shell, output);
         }
         Command::Man { directory } => return manuals::man_pages(command_tree(), &directory),
-        Command::BenchFloorNode(args) => return Ok(mks_bench::baseline_node(&args)?),
-        Command::LockGuard => return Ok(process_group::guard()?),
         _ => {}
     }
     let client = common.credentials.client(&common.addr)?;
@@ -284,6 +309,7 @@ async fn run_remote(client: &Client, command: Command, output: &Output) -> Resul
         Command::Put(args) => put_get::put(client, &args, output).await,
         Command::Get(args) => put_get::get(client, &args, output).await,
         Command::Del(args) => delete::delete(client, &args, output).await,
+        Command::Touch(args) => touch::touch(client, &args, output).await,
         Command::Lock(args) => lock::lock(client, &args, output).await,
         Command::Range(args) => list::range(client, &args, output).await,
         Command::List(args) => list::list(client, &args, output).await,
@@ -311,16 +337,15 @@ async fn run_remote(client: &Client, command: Command, output: &Output) -> Resul
         Command::Plugin(plugin::PluginCommand::Live(command)) => plugin::run_live(client, &command, output).await,
         Command::Access(command) => access::run(client, command, output).await,
         Command::Cert(cert::CertCommand::Revoke(args)) => cert::revoke(client, &args, output).await,
-        Command::Start(_)
+        Command::Demo(_)
+        | Command::Start(_)
         | Command::Cert(_)
         | Command::Config(_)
         | Command::Keygen(_)
         | Command::Storage(_)
         | Command::Plugin(_)
         | Command::Completions { .. }
-        | Command::Man { .. }
-        | Command::LockGuard
-        | Command::BenchFloorNode(_) => Ok(()),
+        | Command::Man { .. } => Ok(()),
     }
 }
 

@@ -17,10 +17,7 @@ use mks_proto::NEW_SESSION;
 use mks_proto::v1::access_client::AccessClient;
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::backup_client::BackupClient;
-use mks_proto::v1::{
-    CreateKeyspaceRequest, ErrorDetail, KeyspaceDefinition, KeyspaceResponse, MemberStatus, MembersRequest,
-    StatusRequest, StatusResponse,
-};
+use mks_proto::v1::{ErrorDetail, MemberStatus, MembersRequest, StatusRequest, StatusResponse};
 use parking_lot::RwLock;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -35,7 +32,7 @@ const DEADLINE_SLACK: Duration = Duration::from_secs(2);
 /// one minute, which can be configured up to an hour.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(67);
 /// The deadline for reads of the `Admin` and `Access` services, which nodes answer quickly.
-const ADMIN_READ_DEADLINE: Duration = Duration::from_secs(20);
+pub(crate) const ADMIN_READ_DEADLINE: Duration = Duration::from_secs(20);
 
 /// What the client does if the connection breaks or times out after a request was sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,6 +56,8 @@ pub struct Client {
     addresses: Vec<String>,
     credentials: Arc<Credentials>,
     pub(crate) deadline_ms: Option<u64>,
+    /// Whether the caller has declared that a repeated write is harmless.
+    pub(crate) is_idempotent: bool,
     pub(crate) cached: Arc<CachedConnection>,
     pub(crate) seeds: Arc<Seeds>,
     pub(crate) hedging: Arc<Hedging>,
@@ -66,6 +65,8 @@ pub struct Client {
     /// The keyspaces in which a write has returned no revision. A client without routes knows only by this set that a
     /// keyspace is not linearizable.
     pub(crate) plain_keyspaces: Arc<RwLock<HashSet<String>>>,
+    /// The keyspaces whose data type was checked for [`Client::add_and_get`].
+    pub(crate) counter_keyspaces: Arc<RwLock<HashSet<String>>>,
     pub(crate) update_pauses: Arc<UpdatePauses>,
     /// Each acquisition of a lock has a receiver of this channel, until its release has ended.
     pub(crate) leases: watch::Sender<()>,
@@ -87,11 +88,13 @@ impl Client {
             addresses: addresses(nodes)?,
             credentials: Arc::default(),
             deadline_ms: None,
+            is_idempotent: false,
             cached: Arc::default(),
             seeds: Arc::default(),
             hedging: Arc::default(),
             sent_ids: Arc::default(),
             plain_keyspaces: Arc::default(),
+            counter_keyspaces: Arc::default(),
             update_pauses: Arc::default(),
             leases: watch::Sender::new(()),
             routes: None,
@@ -126,6 +129,16 @@ impl Client {
     pub fn with_deadline(mut self, deadline: Duration) -> Self {
         self.deadline_ms = Some(u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX));
         self
+    }
+
+    /// Returns a clone for puts, deletes, touches and batches whose repetition is harmless. If the outcome of one is
+    /// unknown, or its node is silent for 1 s, the clone sends it to another node. It asks up to three nodes.
+    ///
+    /// Such a write may take effect more than once, and even after the call has returned. It can then replace a later
+    /// write of its key, or leave a second sibling. Linearizable keyspaces need no such clone.
+    #[must_use]
+    pub fn idempotent(&self) -> Self {
+        Self { is_idempotent: true, ..self.clone() }
     }
 
     /// Returns a clone with read-your-writes and monotonic reads. The clone continues the session of `token`, or starts
@@ -171,20 +184,6 @@ impl Client {
     pub async fn members(&self) -> Result<Vec<MemberStatus>, Error> {
         let ask = |mut admin: AdminClient<Channel>| async move { admin.members(MembersRequest {}).await };
         Ok(self.admin(Retry::Read, ask).await?.members)
-    }
-
-    /// Creates a keyspace. The change may take a moment to reach other nodes.
-    ///
-    /// A node of an earlier release ignores `linearizable`. The response shows the keyspace as it was created.
-    ///
-    /// # Errors
-    /// When the keyspace exists, the definition is invalid, or no majority of the voters answers.
-    pub async fn create_keyspace(&self, definition: KeyspaceDefinition) -> Result<KeyspaceResponse, Error> {
-        let ask = |mut admin: AdminClient<Channel>| {
-            let request = CreateKeyspaceRequest { keyspace: Some(definition.clone()) };
-            async move { admin.create_keyspace(request).await }
-        };
-        self.admin(Retry::Write, ask).await
     }
 
     /// Sends any request to the service `Admin` of the first node that can serve it.
@@ -459,6 +458,7 @@ mod tests {
         is_send(client.get_siblings(get_request(key("", "k"))));
         is_send(client.apply(ApplyRequest::default()));
         is_send(client.members());
+        is_send(client.add_and_get(key("", "k"), 1));
         is_send(client.update(key("", "k"), |_| "v"));
         is_send(client.lock(key("", "k"), Duration::MAX));
     }

@@ -10,7 +10,7 @@ use crate::transport::routes::{KeyspaceKind, Placement, Routes};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use mks_proto::v1::admin_client::AdminClient;
-use mks_proto::v1::{KeyspaceResponse, ListKeyspacesRequest, MemberStatus, RingRequest, StatusRequest};
+use mks_proto::v1::{KeyspaceResponse, MemberStatus, RingRequest, StatusRequest};
 use std::collections::HashSet;
 use std::pin::pin;
 use std::sync::Arc;
@@ -67,7 +67,7 @@ impl Client {
     }
 
     /// Makes the fastest node the one that gets the next call of the service `Admin`.
-    async fn turn_to_fastest(&self) {
+    pub(crate) async fn turn_to_fastest(&self) {
         let routes = self.routes();
         if let Some(best) = self.choose(routes.as_deref(), Needs::default()).await.first() {
             self.cached.set(&best.address, best.channel.clone());
@@ -141,8 +141,7 @@ impl Discovery {
     }
 
     async fn fetch(&self, client: &Client, before: &Routes) -> Result<Fetched, Error> {
-        let list = |mut admin: AdminClient<_>| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await };
-        let keyspaces = client.admin(Retry::Read, list).await?.keyspaces;
+        let keyspaces = client.list_keyspaces().await?;
         let ring =
             if keyspaces.iter().any(|keyspace| keyspace.epoch == before.ring.epoch) && before.ring.change.is_none() {
                 before.ring.clone()

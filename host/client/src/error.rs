@@ -193,6 +193,13 @@ pub(crate) fn detail_of(status: &Status) -> ErrorDetail {
     })
 }
 
+/// An error that the client creates in the form of a node's error.
+pub(crate) fn refusal(code: Code, reason: &str, message: &str) -> Status {
+    let detail =
+        ErrorDetail { code: code as u32, reason: reason.into(), message: message.into(), ..Default::default() };
+    mks_proto::status_of(&detail)
+}
+
 /// Whether the error guarantees that the node did nothing, so the client may try another node.
 pub(crate) fn allows_failover(detail: &ErrorDetail) -> bool {
     let reason = detail.reason.as_str();

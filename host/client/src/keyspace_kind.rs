@@ -1,12 +1,11 @@
 //! Finds out whether the keyspaces of an operation are linearizable. That decides whether a write may be retried.
 
-use crate::client::{Client, Retry};
+use crate::client::Client;
 use crate::transport::operation::keys_of;
 use crate::transport::routes::{KeyspaceKind, Routes, keyspace_of};
-use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
-use mks_proto::v1::{BatchResult, ListKeyspacesRequest, batch_result};
+use mks_proto::v1::{BatchResult, PutKeepingTtlRequest, TouchRequest, batch_result};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -20,7 +19,10 @@ impl Client {
         match operation {
             Operation::Range(_) => Some(KeyspaceKind::Plain),
             // Other keyspaces reject conditions, so a retry is safe in any keyspace.
-            Operation::PutIf(_) | Operation::DeleteIf(_) => {
+            Operation::PutIf(_)
+            | Operation::DeleteIf(_)
+            | Operation::Touch(TouchRequest { condition: Some(_), .. })
+            | Operation::PutKeepingTtl(PutKeepingTtlRequest { condition: Some(_), .. }) => {
                 if let Some(routes) = routes.filter(|_| self.known_kind(operation, routes).is_none()) {
                     routes.outdated.notify_one();
                 }
@@ -68,9 +70,8 @@ impl Client {
 
     /// Asks the cluster whether all keyspaces of an operation are linearizable. False if no node answers.
     pub(crate) async fn is_linearizable(&self, operation: &Operation) -> bool {
-        let list = |mut admin: AdminClient<_>| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await };
-        let Ok(Ok(list)) = timeout(LOOKUP_TIMEOUT, self.admin(Retry::Read, list)).await else { return false };
-        let definitions = || list.keyspaces.iter().filter_map(|keyspace| keyspace.keyspace.as_ref());
+        let Ok(Ok(list)) = timeout(LOOKUP_TIMEOUT, self.list_keyspaces()).await else { return false };
+        let definitions = || list.iter().filter_map(|keyspace| keyspace.keyspace.as_ref());
         keys_of(operation).all(|key| definitions().any(|one| one.name == keyspace_of(key) && one.linearizable()))
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::choice::{Needs, Plan};
 use crate::client::{Client, Retry};
-use crate::error::{Change, Error};
+use crate::error::{Change, Error, refusal};
 use crate::message::request::Siblings;
 use crate::message::request_id::request_id;
 use crate::resend::has_unfinished_item;
@@ -16,13 +16,15 @@ use mks_proto::v1::kv_client::KvClient;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{
-    ApplyRequest, ApplyResponse, BatchIfRequest, BatchRequest, BatchResponse, DeleteIfRequest, DeleteRangeRequest,
-    DeleteRangeResponse, DeleteRequest, GetManyRequest, GetRequest, GetResponse, GetResult, PutIfRequest, PutRequest,
-    PutStateRequest, RangeRequest, RangeResponse, ViewRequest, ViewResponse, WriteResponse,
+    ApplyAndViewRequest, ApplyRequest, ApplyResponse, BatchIfRequest, BatchRequest, BatchResponse, Condition,
+    DeleteIfRequest, DeleteRangeRequest, DeleteRangeResponse, DeleteRequest, GetManyRequest, GetRequest, GetResponse,
+    GetResult, PutIfRequest, PutKeepingTtlRequest, PutRequest, PutStateRequest, RangeRequest, RangeResponse,
+    TouchRequest, ViewRequest, ViewResponse, WriteResponse,
 };
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tonic::Code;
 
 impl Client {
     /// Stores a value.
@@ -61,6 +63,29 @@ impl Client {
     /// As for [`Self::put_if`].
     pub async fn delete_if(&self, request: DeleteIfRequest) -> Result<WriteResponse, Error> {
         self.write(Operation::DeleteIf(request)).await
+    }
+
+    /// Stores a value that expires when the value that it replaces would have. The lifetime in the put's options, or
+    /// else the keyspace's, applies only to an absent key. That is atomic only in a linearizable keyspace, which a
+    /// `condition` needs too.
+    ///
+    /// # Errors
+    /// As for [`Self::put_if`].
+    pub async fn put_keeping_ttl(&self, put: PutRequest, condition: Option<Condition>) -> Result<WriteResponse, Error> {
+        self.write(Operation::PutKeepingTtl(PutKeepingTtlRequest { put: Some(put), condition })).await
+    }
+
+    /// Changes the lifetime of a value. Returns `None` if the key is absent. It never brings back a value that was
+    /// replaced or deleted.
+    ///
+    /// # Errors
+    /// When the keyspace is neither linearizable nor last-write-wins. Otherwise as for [`Self::put_if`].
+    pub async fn touch(&self, request: TouchRequest) -> Result<Option<WriteResponse>, Error> {
+        match self.call(Retry::Write, Operation::Touch(request)).await? {
+            Answer::Written(written) => Ok(Some(written)),
+            Answer::Found(GetResponse { version: None, .. }) => Ok(None),
+            _ => Err(mismatch().into()),
+        }
     }
 
     /// Deletes one page of the keys that share a partition key. Repeat the call with the response's `next` until that
@@ -181,8 +206,28 @@ impl Client {
     /// When the operation is rejected or not acknowledged. [`Error::may_have_happened`] shows whether it may still be
     /// stored.
     pub async fn apply(&self, request: ApplyRequest) -> Result<ApplyResponse, Error> {
-        match self.call(Retry::Once, Operation::Apply(request)).await? {
+        self.call_typed(Operation::Apply(request)).await
+    }
+
+    /// Applies an operation like [`Self::apply`], and answers a question about the value right after it. In a
+    /// linearizable keyspace the response's `answer` is exact, also after a retry. Elsewhere it may lack concurrent
+    /// operations.
+    ///
+    /// # Errors
+    /// As for [`Self::apply`]. Nothing is written if the question is rejected.
+    pub async fn apply_and_view(&self, request: ApplyAndViewRequest) -> Result<ApplyResponse, Error> {
+        self.call_typed(Operation::ApplyAndView(request)).await
+    }
+
+    async fn call_typed(&self, operation: Operation) -> Result<ApplyResponse, Error> {
+        match self.call(Retry::Once, operation).await? {
             Answer::Applied(applied) => Ok(applied),
+            // With NOT_FOUND, `may_have_happened` would deny the operation.
+            Answer::Found(GetResponse { version: None, .. }) => {
+                let message = "an earlier attempt applied the operation, but its answer is unknown: the value has \
+                               since been deleted or has expired";
+                Err(refusal(Code::Aborted, "OUTCOME_UNKNOWN", message).into())
+            }
             _ => Err(mismatch().into()),
         }
     }
@@ -241,11 +286,12 @@ impl Client {
         let deadline = fill_options(&mut operation, self.deadline_ms, session.as_deref());
         let routes = self.routes();
         let kind = self.kind_of(&operation, routes.as_deref());
+        let may_repeat = self.is_idempotent && retry == Retry::Write;
         let mut caller_id = None;
         if let Some(options) = write_options(&mut operation) {
             if !options.request_id.is_empty() {
                 caller_id = Some(options.request_id.clone());
-            } else if retry == Retry::Once || kind != Some(KeyspaceKind::Plain) {
+            } else if retry == Retry::Once || may_repeat || kind != Some(KeyspaceKind::Plain) {
                 // The id must be on the first attempt, so a write also gets one if its keyspace may be linearizable.
                 options.request_id = request_id();
             }
@@ -260,9 +306,9 @@ impl Client {
         let plan = Plan { operation: &operation, deadline, links: &links, caller_id: needs.caller_id };
         let attempts = pin!(async {
             match kind {
-                Some(KeyspaceKind::Plain) => self.call_plain(retry, plan).await,
-                Some(KeyspaceKind::Linearizable) => Box::pin(self.call_linearizable(plan, None)).await,
-                None => Box::pin(self.call_unknown(retry, plan)).await,
+                Some(KeyspaceKind::Plain) if !may_repeat => self.call_plain(retry, plan).await,
+                None if !may_repeat => Box::pin(self.call_unknown(retry, plan)).await,
+                _ => Box::pin(self.call_resending(plan, None)).await,
             }
         });
         let answer = match links.first_chunk().filter(|_| needs.is_hedged) {
@@ -286,6 +332,10 @@ impl Client {
         let attempt = |address: &str, channel| {
             let mut operation = plan.operation.clone();
             if let Operation::Apply(ApplyRequest { options: Some(options), .. })
+            | Operation::ApplyAndView(ApplyAndViewRequest {
+                apply: Some(ApplyRequest { options: Some(options), .. }),
+                ..
+            })
             | Operation::Delete(DeleteRequest { options: Some(options), .. })
             | Operation::Batch(BatchRequest { options: Some(options), .. }) = &mut operation
             {
@@ -309,7 +359,7 @@ impl Client {
             Err(error) => retry != Retry::Read && error.is_transient() && error.may_have_happened(),
         };
         if is_unknown && self.is_linearizable(plan.operation).await {
-            return self.call_linearizable(plan, Some(first)).await;
+            return self.call_resending(plan, Some(first)).await;
         }
         first
     }

@@ -68,10 +68,12 @@ mod transport;
 mod fairness;
 mod client;
 mod choice;
+mod keyspaces;
 mod discover;
 mod keyspace_kind;
 mod resend;
 mod kv;
+mod counter;
 mod update;
 mod lock;
 mod streams;
@@ -85,7 +87,7 @@ pub use message::durability::{Durability, durability};
 pub use message::duration::duration;
 pub use message::request::{
     Siblings, delete_if_request, delete_request, get_request, if_absent, if_present, if_revision, key, put_if_request,
-    put_request,
+    put_request, touch_request,
 };
 pub use message::request_id::request_id;
 /// The request and response messages of the gRPC API.

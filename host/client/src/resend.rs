@@ -5,6 +5,8 @@
 //!
 //! A success is always final. A rejection is final only if no other attempt can still take effect. Nodes ensure that
 //! when they reject an attempt that is marked as `retried`, because they record that rejection with the key.
+//!
+//! The writes of [`Client::idempotent`] take this path in any keyspace. They may take effect more than once.
 
 use crate::choice::Plan;
 use crate::client::{Client, failover_attempt, no_node, timeout_of, unanswered};
@@ -166,7 +168,7 @@ impl Client {
     /// have a request id. `earlier` is the result of an attempt that the caller has already made.
     ///
     /// This can't use [`Self::dispatch`], which ends one attempt before it begins the next.
-    pub(crate) async fn call_linearizable(
+    pub(crate) async fn call_resending(
         &self,
         Plan { operation, deadline, links, caller_id }: Plan<'_>,
         earlier: Option<Result<Answer, Error>>,

@@ -2,16 +2,24 @@
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::message::request::{get_request, if_absent, if_revision, put_if_request};
+use crate::message::request::{get_request, if_absent, if_revision, put_request};
 use bytes::Bytes;
-use mks_proto::v1::{Key, WriteResponse};
+use mks_proto::v1::{Key, PutIfRequest, WriteResponse};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
+
+/// The lifetime of an updated value.
+#[derive(Clone, Copy, Debug)]
+enum UpdatedTtl {
+    OfKeyspace,
+    Kept,
+}
 
 impl Client {
     /// Replaces a key's value atomically. `change` gets the current value, or `None` if the key is absent, and returns
     /// the new value. If another client writes the key meanwhile, `change` is called again with that client's value.
     /// Only the result of the last call is stored. As with a put, the new value gets the keyspace's default lifetime.
+    /// [`Self::update_keeping_ttl`] keeps the value's own.
     ///
     /// After an update that met a conflict, this client's next update of the key pauses briefly, so that other clients
     /// get their turn.
@@ -42,6 +50,41 @@ impl Client {
     pub async fn try_update<V: Into<Bytes>, E: From<Error>>(
         &self,
         key: Key,
+        change: impl FnMut(Option<Bytes>) -> Result<V, E>,
+    ) -> Result<WriteResponse, E> {
+        self.compare_and_set(key, UpdatedTtl::OfKeyspace, change).await
+    }
+
+    /// Like [`Self::update`], but the new value expires when the old one would have. A key that was absent gets the
+    /// keyspace's default lifetime.
+    ///
+    /// # Errors
+    /// As for [`Self::update`].
+    pub async fn update_keeping_ttl<V: Into<Bytes>>(
+        &self,
+        key: Key,
+        mut change: impl FnMut(Option<Bytes>) -> V,
+    ) -> Result<WriteResponse, Error> {
+        self.try_update_keeping_ttl(key, |current| Ok(change(current))).await
+    }
+
+    /// Like [`Self::update_keeping_ttl`], but `change` can end the update with an error. That leaves the key unchanged,
+    /// so a session that has expired can stay absent.
+    ///
+    /// # Errors
+    /// The error of `change`, or those of [`Self::update`].
+    pub async fn try_update_keeping_ttl<V: Into<Bytes>, E: From<Error>>(
+        &self,
+        key: Key,
+        change: impl FnMut(Option<Bytes>) -> Result<V, E>,
+    ) -> Result<WriteResponse, E> {
+        self.compare_and_set(key, UpdatedTtl::Kept, change).await
+    }
+
+    async fn compare_and_set<V: Into<Bytes>, E: From<Error>>(
+        &self,
+        key: Key,
+        ttl: UpdatedTtl,
         mut change: impl FnMut(Option<Bytes>) -> Result<V, E>,
     ) -> Result<WriteResponse, E> {
         if let Some(turn) = self.update_pauses.paused_until(&key) {
@@ -54,9 +97,13 @@ impl Client {
             // Values in other keyspaces have no revision. Any valid condition makes the node explain that.
             let revision = current.as_ref().map(|version| version.revision).filter(|revision| *revision != 0);
             let value: Bytes = change(current.map(|version| version.value))?.into();
-            let request = put_if_request(key.clone(), value, revision.map_or_else(if_absent, if_revision));
+            let put = put_request(key.clone(), value);
+            let condition = Some(revision.map_or_else(if_absent, if_revision));
             let sent = Instant::now();
-            let result = self.put_if(request).await;
+            let result = match ttl {
+                UpdatedTtl::OfKeyspace => self.put_if(PutIfRequest { put: Some(put), condition }).await,
+                UpdatedTtl::Kept => self.put_keeping_ttl(put, condition).await,
+            };
             attempts = attempts.saturating_add(1);
             spent += sent.elapsed();
             // Retry at once. A node serves a key's requests in their order of arrival, so a client that paused would

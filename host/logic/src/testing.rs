@@ -409,7 +409,7 @@ pub(crate) const fn allocated(counter: u64) -> WriteOutcome {
 pub(crate) fn applied(job: &WriteJob, counter: u64, state: &'static str, superseded: Context) -> WriteOutcome {
     let (dot, digest) = (Dot { counter, ..job.version.dot }, value_digest(Some(state.as_bytes())));
     let version = Box::new(Version { dot, digest, value: Some(state.into()), ..job.version.clone() });
-    WriteOutcome::Applied { version, superseded, reply: None }
+    WriteOutcome::Applied { version, superseded, reply: None, answer: None }
 }
 
 /// Builds a test write for the local store: a client's write with last-write-wins resolution and `Sync` durability.
@@ -429,6 +429,7 @@ pub(crate) fn job(key: &Key, version: Version) -> WriteJob {
         replaces: false,
         restores: false,
         required_dots: Vec::new(),
+        needs_original: false,
         apply: None,
         receipt: None,
     }

@@ -58,26 +58,3 @@ export function answers(timeoutMs) {
 export async function admin(name, query = "") {
   return (await request(`admin/${name}${query}`)).json();
 }
-
-/**
- * Yields the parsed lines of a JSON Lines response. Leaving the loop cancels the request.
- * @param {string} path
- * @returns {AsyncGenerator<Item | {next: string | null}>}
- */
-export async function* lines(path) {
-  const reader = (await request(path)).body?.pipeThrough(new TextDecoderStream()).getReader();
-  if (!reader) return;
-  try {
-    let rest = "";
-    for (let piece = await reader.read(); !piece.done; piece = await reader.read()) {
-      const complete = (rest + piece.value).split("\n");
-      rest = complete.pop() ?? "";
-      for (const line of complete.map((text) => JSON.parse(text))) {
-        if (line.error) throw new ApiError(line.error);
-        yield line;
-      }
-    }
-  } finally {
-    await reader.cancel();
-  }
-}

@@ -1,49 +1,61 @@
-// The keyspaces, and a search for keys by prefix.
+// A search for keys, and the settings of the keyspaces.
 
-import { admin, lines } from "./api.js";
-import { address, field, h, quiet, table } from "./dom.js";
-import { bytesOf, count, shown, span } from "./format.js";
+import { admin } from "./api.js";
+import { address, field, h, quiet, table, toned } from "./dom.js";
+import { bytesOf, count, moment, shown, size, span, textOf } from "./format.js";
 
-/** A search stops at the next continuation token after this number of matches, or after this time. */
-const MATCHES = 100;
-const SEARCH_MS = 3000;
+/** Characters of a key that its row shows. */
+const KEY_MAX = 120;
 
-/**
- * Partition keys are hashed, so a search by prefix scans the keyspace.
- * @param {string} keyspace
- * @param {string} prefix
- * @param {string} from the token of an earlier search
- */
-async function search(keyspace, prefix, from) {
-  const query = new URLSearchParams({ show: "partition-keys", ...(from && { next: from }) });
-  const [wanted, end] = [bytesOf(prefix, null), Date.now() + SEARCH_MS];
-  /** @type {Item[]} */
-  const matches = [];
-  let read = 0;
-  for await (const line of lines(`keyspaces/${encodeURIComponent(keyspace)}/scan?${query}`)) {
-    if ("next" in line) {
-      if (!line.next || matches.length >= MATCHES || Date.now() > end) return { matches, read, next: line.next };
-    } else {
-      const key = bytesOf(line.key, line.key_base64);
-      read += 1;
-      if (wanted.every((byte, at) => key[at] === byte)) matches.push(line);
-    }
-  }
-  throw new Error("the scan ended early");
+/** @type {(keyspace: string, found: FoundKey, nowMs: number, opensSortKey: boolean) => import("./dom.js").Child[]} */
+function row(keyspace, found, nowMs, opensSortKey) {
+  const { key = "", key_base64, sort, sort_base64, values, expires_ms, truncated } = found;
+  /** @type {Record<string, string> | null} */
+  const start = sort_base64 ? { prefix_base64: sort_base64 } : sort ? { prefix: sort } : null;
+  const href = address("key", { keyspace, ...(key_base64 ? { key_base64 } : { key }), ...(opensSortKey && start) });
+  const link = h("a", { href }, shown(bytesOf(key, key_base64), KEY_MAX));
+  const preview = textOf(bytesOf(found.preview, found.preview_base64));
+  const lacking = h("span", { class: "quiet" }, truncated === undefined ? "(no preview)" : "(empty)");
+  return [
+    h("span", { class: "name" }, link, start && h("small", {}, "/ ", shown(bytesOf(sort, sort_base64), KEY_MAX))),
+    h(
+      "span",
+      { class: "preview" },
+      values > 1 && toned("note", `${values} siblings`),
+      preview ? h("code", {}, preview, truncated && "…") : lacking,
+    ),
+    size(found.value_bytes),
+    expires_ms
+      ? h("span", { title: `${moment(expires_ms)} UTC` }, `in ${span(Math.max(0, expires_ms - nowMs))}`)
+      : "never",
+  ];
 }
 
-/** @type {(keyspace: string, prefix: string, from: string) => Promise<import("./dom.js").Child[]>} */
-async function results(keyspace, prefix, from) {
-  const { matches, read, next } = await search(keyspace, prefix, from);
-  matches.sort((one, other) => (one.key ?? "").localeCompare(other.key ?? ""));
-  const link = (/** @type {Item} */ { key = "", key_base64 }) => {
-    const href = address("key", key_base64 ? { keyspace, key_base64 } : { keyspace, key });
-    return [h("a", { href }, shown(bytesOf(key, key_base64)))];
-  };
-  const more = next ? h("a", { href: address("data", { keyspace, prefix, next }) }, "Search more") : "That is the end.";
+/** @type {(keyspace: string, query: URLSearchParams) => Promise<import("./dom.js").Child[]>} */
+async function results(keyspace, query) {
+  const options = [...query].filter(([name]) => ["prefix", "siblings", "next"].includes(name));
+  const search = { keyspace, ...Object.fromEntries(options) };
+  const answer = await admin("keys", `?${new URLSearchParams(search)}`);
+  const { keys, next, now_ms, partitions, partitions_done, partitions_missing } = answer;
+  const siblings = query.get("siblings") === "true";
+  keys.sort((one, other) => (one.key ?? "").localeCompare(other.key ?? "", "en", { numeric: true }));
+  const rows = keys.map((found) => row(keyspace, found, now_ms, siblings));
+  const number = `${count(keys.length)}${query.has("next") ? " more" : ""} ${keys.length === 1 ? "key" : "keys"}`;
+  const gap = `Keys may be missing: no owner delivered ${partitions_missing} of ${partitions} partitions.`;
   return [
-    quiet(`${count(matches.length)} of ${count(read)} keys match. `, more),
-    matches.length > 0 && table("Keys", ["key"], matches.map(link)),
+    h(
+      "p",
+      { id: "found" },
+      `Found ${number}${siblings ? " with siblings" : ""}. `,
+      next ? `${partitions_done} of ${partitions} partitions are searched. ` : "That is the end.",
+      next && h("a", { href: address("data", { ...search, next }) }, "Search more"),
+    ),
+    partitions_missing > 0 && h("p", {}, toned("warning", gap)),
+    rows.length > 0 && table("Keys", ["key", "value", "#size", "expires"], rows),
+    quiet(
+      "Each key is read from one owner, which may lack the latest writes. ",
+      !siblings && "A key with several sort keys shows the first.",
+    ),
   ];
 }
 
@@ -53,7 +65,7 @@ async function results(keyspace, prefix, from) {
  */
 export async function data(query, { readable }) {
   const all = (await admin("keyspaces")).keyspaces.map(({ keyspace }) => keyspace);
-  const [chosen, prefix] = [query.get("keyspace"), query.get("prefix") ?? ""];
+  const chosen = query.get("keyspace");
   const header = ["keyspace", "kind", "N / R / W", "durability", "values expire", "resolver or data type"];
   const rows = all.map(({ name, n, r, w, durability, ttl_ms, resolver, data_type, causal, linearizable }) => [
     readable.includes(name) ? h("a", { href: address("data", { keyspace: name }) }, name) : name,
@@ -63,19 +75,23 @@ export async function data(query, { readable }) {
     Number(ttl_ms) ? span(ttl_ms) : "never",
     resolver ?? data_type,
   ]);
-  /** @type {(page: string, input: HTMLElement, action: string) => HTMLElement} */
-  const form = (page, input, action) => {
+  /** @type {(page: string, action: string, ...inputs: HTMLElement[]) => HTMLElement} */
+  const form = (page, action, ...inputs) => {
     const options = readable.map((name) => h("option", { selected: name === chosen }, name));
     const select = h("label", {}, "Keyspace", h("select", { name: "keyspace" }, ...options));
-    return h("form", { "data-page": page }, select, input, h("button", {}, action));
+    return h("form", { "data-page": page }, select, ...inputs, h("button", {}, action));
   };
+  const prefix = field("Keys that begin with", { name: "prefix", value: query.get("prefix") ?? "" });
+  const box = { type: "checkbox", name: "siblings", value: "true", checked: query.get("siblings") === "true" };
+  const forms = [
+    form("data", "Search", prefix, h("label", { class: "choice" }, h("input", box), "Only with siblings")),
+    form("key", "Open", field("Key", { name: "key", required: true })),
+  ];
   return [
     h("h1", {}, "Data"),
+    readable.length > 0 ? h("div", { class: "forms" }, ...forms) : quiet("Your user may read no keyspace."),
+    ...(chosen === null ? [] : await results(chosen, query)),
+    h("h2", {}, "Keyspaces"),
     table("Keyspaces", header, rows),
-    h("h2", {}, "Keys"),
-    readable.length === 0 && quiet("Your user may read no keyspace."),
-    readable.length > 0 && form("key", field("Key", { name: "key", required: true }), "Open"),
-    readable.length > 0 && form("data", field("Keys that begin with", { name: "prefix", value: prefix }), "Search"),
-    ...(chosen === null ? [] : await results(chosen, prefix, query.get("next") ?? "")),
   ];
 }

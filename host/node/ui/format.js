@@ -4,8 +4,6 @@ import { h } from "./dom.js";
 
 /** Characters of a key that a page shows. */
 const SHOWN_MAX = 2000;
-/** Characters of a value that a page shows until the user opens it. */
-const FOLDED_MAX = 300;
 
 /** @param {string | number} value */
 export const count = (value) => Number(value).toLocaleString("en");
@@ -65,7 +63,7 @@ export const hex = (bytes, prefix = "") =>
   Array.from(bytes, (byte) => prefix + byte.toString(16).padStart(2, "0")).join("");
 
 /** Bytes as text if they are UTF-8, and in hexadecimal if not. @param {Uint8Array} bytes */
-function textOf(bytes) {
+export function textOf(bytes) {
   try {
     return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
   } catch {
@@ -80,14 +78,4 @@ export function shown(bytes, characters = SHOWN_MAX) {
   // A cut between the halves of a surrogate pair would show a character that is not there.
   const head = text.slice(0, characters).replace(/[\ud800-\udbff]$/, "");
   return h("code", {}, head, head !== text && `… (${size(bytes.length)} in all)`);
-}
-
-/** A value. A long one shows its beginning, and opens to its whole length. @param {Uint8Array} bytes */
-export function whole(bytes) {
-  const text = textOf(bytes);
-  if (text.length <= FOLDED_MAX) return shown(bytes);
-  const summary = h("summary", {}, "The whole value", shown(bytes, FOLDED_MAX));
-  const all = h("pre", { role: "region", "aria-label": "Value", tabindex: 0 }, text);
-  // The key keeps a value from opening because another one was open in this row.
-  return h("details", { class: "value", "data-key": `${bytes.length} ${text.slice(0, FOLDED_MAX)}` }, summary, all);
 }

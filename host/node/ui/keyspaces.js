@@ -1,6 +1,7 @@
-// The size and the traffic of each keyspace, and its busiest keys.
+// The size and the traffic of each keyspace, its conflicts and its busiest keys.
 
 import { admin } from "./api.js";
+import { latestConflicts } from "./conflicts.js";
 import { address, h, icon, meter, quiet, table } from "./dom.js";
 import { count, fromBase64, latency, names, rate, shown, size } from "./format.js";
 
@@ -17,19 +18,32 @@ async function sizes() {
   return usage.keyspaces;
 }
 
-/** @type {(traffic: KeyspaceTraffic, usage: KeyspaceUsage | undefined) => import("./dom.js").Child[]} */
-function row(traffic, usage) {
+/** @type {(traffic: KeyspaceTraffic, keyspace: Keyspace | undefined) => HTMLElement} */
+function conflicts({ concurrent_writes, concurrent_writes_per_second }, keyspace) {
+  if (keyspace?.linearizable) return h("span", { class: "quiet" }, "none: ordered");
+  if (keyspace?.data_type) return h("span", { class: "quiet" }, "none: merged");
+  if (!keyspace?.causal) return h("span", { class: "quiet" }, "not known");
+  return h("span", {}, rate(concurrent_writes_per_second), h("small", {}, `${count(concurrent_writes)} in all`));
+}
+
+/** @type {(traffic: KeyspaceTraffic, usage?: KeyspaceUsage, keyspace?: Keyspace) => import("./dom.js").Child[]} */
+function row(traffic, usage, keyspace) {
   const { name, keys_hidden } = traffic;
   const about = usage?.lower_bound ? "at least " : usage?.exact ? "" : "about ";
+  // Other keyspaces have siblings only after their resolver has failed, or has kept them.
+  const mayHaveSiblings = (keyspace?.causal && !keyspace.data_type) || Number(usage?.keys_with_siblings) > 0;
+  const siblings = usage ? about + count(usage.keys_with_siblings) : "not known";
+  const href = address("data", { keyspace: name, siblings: "true" });
+  const link = h("a", { href, "aria-label": `Keys with siblings in ${name}: ${siblings}` }, siblings);
   return [
     keys_hidden ? name : h("a", { href: address("data", { keyspace: name }) }, name),
     usage ? about + count(usage.keys) : "-",
     usage ? about + size(usage.bytes) : "-",
     rate(traffic.reads_per_second),
     rate(traffic.writes_per_second),
-    rate(traffic.conflicts_per_second),
+    conflicts(traffic, keyspace),
+    mayHaveSiblings ? (keys_hidden ? siblings : link) : "-",
     `${latency(traffic.plugin_ms_per_second)}/s`,
-    count(traffic.conflicts),
     latency(traffic.plugin_ms),
   ];
 }
@@ -66,26 +80,34 @@ function busiest({ name, busiest, keys_hidden, reads_per_second, writes_per_seco
  */
 export async function keyspaces(_query, { observes }) {
   const why = h("a", { href: "#nodes" }, "See why.");
-  const [traffic, used] = await Promise.all([admin("traffic"), sizes()]);
+  const [traffic, used, settings, latest] = await Promise.all([
+    admin("traffic"),
+    sizes(),
+    admin("keyspaces"),
+    observes ? latestConflicts() : [],
+  ]);
   const rows = traffic.keyspaces.map((keyspace) =>
     row(
       keyspace,
       used.find(({ id }) => id === keyspace.id),
+      settings.keyspaces.find((one) => one.keyspace.name === keyspace.name)?.keyspace,
     ),
   );
-  const header = ["keyspace", "#keys", "#size", "#reads", "#writes", "#conflicts", "#in plugin"];
+  const header = ["keyspace", "#keys", "#size", "#reads", "#writes", "#conflicts", "#keys with siblings"];
   const busy = traffic.keyspaces.map(busiest).filter(Boolean);
   return [
     h("h1", {}, "Keyspaces"),
-    table("Keyspaces", [...header, "#all conflicts", "#all plugin time"], rows),
+    table("Keyspaces", [...header, "#in plugin", "#all plugin time"], rows),
     quiet(
-      "Rates are those of the last 10 seconds. The last two columns count since the nodes started. ",
-      "A write that replaces a value is a conflict on each owner.",
+      "Rates are those of the last 10 seconds, and totals count since the nodes started. ",
+      "A conflict is a write that did not know an earlier value, and became its sibling. ",
+      "A plain keyspace can't tell a concurrent write from an overwrite, so its conflicts are not known.",
     ),
     traffic.missing.length > 0 &&
       h("p", { class: "notes" }, icon("note"), `The rates lack ${names(traffic.missing)}. `, observes && why),
     h("h2", {}, "Busiest keys"),
     quiet(busy.length > 0 ? "Estimated from a sample of the requests." : "No keyspace has requests now."),
     h("div", { class: "tiles", "data-key": "busiest" }, ...busy),
+    ...latest,
   ];
 }

@@ -5,7 +5,7 @@ import { backups } from "./backups.js";
 import { data } from "./data.js";
 import { address, h, toned, update } from "./dom.js";
 import { clock } from "./format.js";
-import { clusterName, forgetIdentity, identify } from "./header.js";
+import { clusterName, forgetIdentity, forgetTrouble, identify } from "./header.js";
 import { health } from "./health.js";
 import { history } from "./history.js";
 import { key } from "./key.js";
@@ -76,6 +76,7 @@ function reportError(error) {
   });
   const age =
     outcome && !outcome.error ? `What you see below is from ${clock(outcome.at)} UTC, and is not current. ` : "";
+  forgetTrouble();
   document.title = "No answer · my-key-store";
   report(
     h("h2", {}, toned("critical", "This node does not answer")),
@@ -124,7 +125,7 @@ async function load(identity) {
       update(main, h("main", {}, ...children));
       outcome = { at: Date.now() };
     }
-    const headline = main.querySelector(".verdict h1")?.textContent;
+    const headline = (main.querySelector(".verdict h1") ?? document.querySelector("#outage .tone"))?.textContent;
     document.title = [headline, clusterName(identity), "my-key-store"].filter(Boolean).join(" · ");
     if (outcome?.error) reportError(outcome.error);
     else report();
@@ -238,6 +239,9 @@ addEventListener("hashchange", async ({ oldURL }) => {
   // What was typed into the fields of one page must not appear in those of the next.
   if (pageOf(oldURL) !== pageOf(location.href)) main.replaceChildren();
   await show(false);
+  // Fields that the user has changed would otherwise not follow a link or the browser's history.
+  for (const form of main.querySelectorAll("form")) form.reset();
+  if (!main.contains(document.activeElement) || document.activeElement?.matches(".table a, #found a")) scrollTo(0, 0);
   if (document.activeElement === document.body) main.focus({ preventScroll: true });
 });
 

@@ -79,7 +79,8 @@ interface Conflict {
   at_ms: string;
   partition_key: string;
   sort_key: string;
-  versions: { node: string; written: string; size: number; tombstone: boolean; kept: boolean }[];
+  versions: { node: string; written: string; size: number; tombstone: boolean }[];
+  versions_all: number;
   value?: { head: string };
 }
 
@@ -156,9 +157,9 @@ interface Rates {
 interface KeyspaceTraffic extends Rates {
   id: number;
   name: string;
-  conflicts_per_second: number;
+  concurrent_writes_per_second: number;
   plugin_ms_per_second: number;
-  conflicts: string;
+  concurrent_writes: string;
   plugin_ms: number;
   keys_hidden: boolean;
   busiest: (Rates & { partition_key: string; sort_key: string; truncated: boolean })[];
@@ -167,6 +168,7 @@ interface KeyspaceTraffic extends Rates {
 interface KeyspaceUsage {
   id: number;
   keys: string;
+  keys_with_siblings: string;
   bytes: string;
   exact: boolean;
   lower_bound: boolean;
@@ -181,6 +183,8 @@ interface AdminApi {
     enforced: boolean;
     observes: boolean;
     readable: string[];
+    partitions?: Partitions;
+    ready: boolean;
   };
   history: {
     run: string;
@@ -199,23 +203,55 @@ interface AdminApi {
   ring: { partitions: number; ranges: RingRange[]; partition?: number };
   moves: { change?: { id: string; partitions: number; left: number }; waits: string[] };
   keyspaces: { keyspaces: { keyspace: Keyspace }[] };
-  plugins: { plugins: InstalledPlugin[] };
+  plugins: { plugins: InstalledPlugin[]; builtin: { name: string; role: string; keyspaces: string[] }[] };
+  keys: {
+    keys: FoundKey[];
+    next: string | null;
+    now_ms: number;
+    partitions: number;
+    partitions_done: number;
+    partitions_missing: number;
+  };
+  versions: { partition: number; causal: boolean; owners: Owner[]; items: StoredItem[]; next: string | null };
   conflicts: { conflicts: Conflict[] };
   epochs: { events: { epoch: string; at_ms: string; who: string; what: string; times: number }[] };
 }
 
-interface Version {
-  revision?: string;
-  value?: string;
-  value_base64?: string;
-  written: string;
-  expires_ms?: number;
-}
-
-interface Item extends Version {
+interface FoundKey {
   key?: string;
   key_base64?: string;
   sort?: string;
   sort_base64?: string;
-  siblings?: Version[];
+  values: number;
+  value_bytes: number;
+  expires_ms: number;
+  preview?: string;
+  preview_base64?: string;
+  truncated?: boolean;
+}
+
+interface Owner {
+  node: string;
+  failure: string | null;
+}
+
+interface WithValue {
+  value?: string;
+  value_base64?: string;
+}
+
+interface StoredVersion extends WithValue {
+  state: "live" | "replaced" | "deleted" | "expired";
+  owners: string[];
+  written: string;
+  revision?: string;
+  expires_ms: number;
+  value_bytes: number;
+}
+
+interface StoredItem extends WithValue {
+  sort?: string;
+  sort_base64?: string;
+  versions: StoredVersion[];
+  failure?: string;
 }

@@ -187,6 +187,7 @@ fn write(n: u64) -> WriteJob {
         replaces: false,
         restores: false,
         required_dots: Vec::new(),
+        needs_original: false,
         apply: None,
         receipt: None,
     }

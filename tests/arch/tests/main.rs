@@ -92,7 +92,8 @@ fn crates() -> Vec<String> {
 
 /// Whether a file or folder is the output of a generator. Rules for code and prose do not apply to it.
 fn is_generated(path: &Path) -> bool {
-    path.starts_with(root().join("guest-sdk/src/bindings"))
+    let folders = ["guest-sdk/src/bindings", "clients/typescript/src/generated", "clients/typescript/dist"];
+    folders.iter().any(|folder| path.starts_with(root().join(folder)))
 }
 
 /// All Rust files below a directory, but for generated ones.

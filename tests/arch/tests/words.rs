@@ -52,7 +52,7 @@ const NAMES: [Banned; 10] = [
 const MARKS: [&str; 3] = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X")];
 
 /// Kinds of files that people wrote.
-const WRITTEN: [&str; 10] = ["rs", "toml", "md", "proto", "wit", "py", "js", "sh", "c", "h"];
+const WRITTEN: [&str; 11] = ["rs", "toml", "md", "proto", "wit", "py", "js", "ts", "sh", "c", "h"];
 
 pub(crate) fn is_one_of(path: &Path, kinds: &[&str]) -> bool {
     path.extension().is_some_and(|kind| kinds.iter().any(|known| kind == *known))

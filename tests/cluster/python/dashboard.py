@@ -9,6 +9,7 @@ import subprocess
 import time
 from pathlib import Path
 
+import dashboard_data
 import dashboard_load
 from dashboard_page import (
     DIRECTORY,
@@ -25,6 +26,7 @@ from dashboard_page import (
     text,
     texts,
     visit,
+    wait_for_data,
     wait_for_text,
     wait_for_texts,
     wait_until,
@@ -38,9 +40,9 @@ PAGES = {
     "ring": "Partition 0 belongs to",
     "nodes": "No data moves",
     "keyspaces": "Busiest keys",
-    "data?keyspace=carts": "1 of 1 keys match",
+    "data?keyspace=carts": "Found 1 key.",
     "key?keyspace=carts&key=cart": "2 of 2",
-    "plugins": "dropped",
+    "plugins": "keep-siblings",
     "backups": "This cluster knows of no backup",
     "history": "carts",
 }
@@ -81,10 +83,10 @@ def a_key_is_found_by_keyboard_and_its_markup_stays_text():
     wait_for_text("Keys that begin with")
     tab_to("Keys that begin with")
     press("<img", Keys.ENTER)
-    wait_for_text("1 of 3 keys match")
+    wait_for_data("Found 1 key.")
     tab_to("<img")
     press(Keys.ENTER)
-    wait_for_text("Replicas")
+    wait_for_data("All owners agree.")
     assert text().count(MARKUP) == 2 and not browser.find_elements("tag name", "img"), text()
     assert browser.get_log("browser") == []
 
@@ -114,6 +116,7 @@ def a_killed_node_is_named_and_the_copied_command_starts_it():
     wait_for_text("The graphs lack n3")
     screenshot("down")
     visit("ring", "n3 is down")
+    wait_for_text("Degraded. 8 of 8 partitions are short of a copy.")
     # Neighbouring partitions with equal owners are one slice.
     wait_until("a red part in each slice", lambda: red_parts_of_the_ring() == len(texts(".ring > svg a")) > 0)
     screenshot("ring-down")
@@ -166,7 +169,7 @@ def the_login_of_the_cluster_applies():
     assert texts("#identity b") == ["shop", "ann"]
     visit("key?keyspace=carts&key=cart", "[FORBIDDEN]")
     log_in_as("admin")
-    wait_for_text("2 of 2")
+    wait_for_data("2 of 2")
 
 
 def log_in_as(user):
@@ -197,10 +200,12 @@ def an_outage_has_its_verdict():
     screenshot("outage")
 
 
-def a_page_that_waits_for_dead_nodes_does_not_blame_its_own():
+def a_page_whose_data_is_late_does_not_blame_its_node():
+    script("""const real = fetch;
+        window.fetch = (url, init) => url.includes("admin/keys?") ? new Promise(() => {}) : real(url, init)""")
     visit("data?keyspace=carts", "This node answers, but")
     assert not texts("#problem a"), text()
-    visit("health", "Outage: requests fail")
+    visit("health", "without a quorum")
 
 
 def a_page_whose_node_is_frozen_shows_nothing_as_current():
@@ -220,8 +225,9 @@ def fill():
     for value in ["milk", "eggs"]:
         mks("put", "cart", value, "--keyspace", "carts", "--w", "3")
         mks("put", "greeting", value, "--w", "3")
-    mks("put", MARKUP, MARKUP)
-    mks("put", "long", LONG)
+    mks("put", MARKUP, MARKUP, "--w", "3")
+    mks("put", "long", LONG, "--w", "3")
+    dashboard_data.fill()
 
 
 with browser:
@@ -230,6 +236,11 @@ with browser:
     all_pages_fit_and_load_nothing_from_other_hosts()
     a_key_is_found_by_keyboard_and_its_markup_stays_text()
     a_long_value_is_seen_whole()
+    dashboard_data.the_list_has_sizes_lifetimes_and_previews()
+    dashboard_data.json_is_indented_and_keeps_its_digits()
+    dashboard_data.a_binary_value_is_downloaded()
+    dashboard_data.only_concurrent_writes_are_conflicts_and_lead_to_their_siblings()
+    dashboard_data.owners_that_differ_are_named()
     dashboard_load.a_load_appears_within_five_seconds()
     dashboard_load.the_latencies_and_the_disk_use_agree_with_the_metrics()
     dashboard_load.the_graphs_are_read_by_keyboard_pointer_and_table()
@@ -240,5 +251,6 @@ with browser:
     the_login_of_the_cluster_applies()
     a_user_who_may_only_read_lands_on_the_data()
     an_outage_has_its_verdict()
-    a_page_that_waits_for_dead_nodes_does_not_blame_its_own()
+    dashboard_data.every_page_shows_the_outage_and_the_data_of_the_last_owner()
+    a_page_whose_data_is_late_does_not_blame_its_node()
     a_page_whose_node_is_frozen_shows_nothing_as_current()

@@ -44,9 +44,26 @@ def wait_for_texts(selector, expected):
     wait_until(f"{expected} in {selector}", lambda: texts(selector) == expected)
 
 
+def wait_for_data(expected):
+    """Repeats a read of data that has ended without the text. On a busy machine, an owner may have been too late."""
+
+    def is_shown():
+        if expected in text():
+            return True
+        script(
+            """if (document.querySelector("main:not([aria-busy]) :is(#found, #agreement)")
+                      && !document.body.innerText.includes(arguments[0]))
+                    dispatchEvent(new HashChangeEvent("hashchange", { oldURL: location.href }))""",
+            expected,
+        )
+        return False
+
+    wait_until(repr(expected), is_shown)
+
+
 def visit(page, expected):
     browser.get(f"{URL}/ui/#{page}")
-    wait_for_text(expected)
+    wait_for_data(expected)
 
 
 def press(*keys):

@@ -107,6 +107,15 @@ def a_state_is_copied():
     assert json.load(call("view", "tags", "copy").payload) == ["red"]
 
 
+def a_counter_lives_in_a_new_keyspace():
+    settings = models.KeyspaceSettings(data_type="pn-counter", linearizable=True)
+    for existed in [False, True]:
+        assert call("create_keyspace", "ids", body=settings, if_not_exists=True).existed == existed
+    assert call("apply", "ids", "order", body=raw(b"add 2"), view=True).answer == "2"
+    call("touch", "ids", "order", ttl_ms=3_600_000)
+    call("drop_keyspace", "ids")
+
+
 def an_account_is_managed_and_a_watch_ends_with_its_token():
     ada = connect(call("login", body=models.LoginBody("ada", "the old one")).token)
     made = call("create_token", client=ada, body=models.CreateTokenBody(3_600_000))
@@ -121,6 +130,7 @@ def the_node_describes_itself():
     cluster = ["status", "diagnosis", "members", "ring", "moves", "epochs", "identity"]
     for name in [*cluster, "keyspaces", "usage", "plugins", "conflicts", "history", "traffic"]:
         assert call(name).to_dict(), name
+    assert "keys" in call("browse_keys") and call("browse_versions", key="text")["owners"]
     assert (call("health"), call("ready")) == ("ok\n", "ready\n")
     assert "mks_" in call("metrics")
     assert call("openapi").to_dict() == DESCRIPTION
@@ -133,6 +143,7 @@ siblings_are_listed()
 conditions_hold_or_fail()
 lists_have_their_keys()
 a_state_is_copied()
+a_counter_lives_in_a_new_keyspace()
 an_account_is_managed_and_a_watch_ends_with_its_token()
 the_node_describes_itself()
 uncalled = {module.name for module in pkgutil.iter_modules(operations.__path__)} - called

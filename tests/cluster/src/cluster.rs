@@ -33,6 +33,8 @@ pub struct NodeSetup {
     pub partition_bits: Option<u8>,
     /// A disk that the test can make slow.
     pub disk: Option<Disk>,
+    /// The port that the node advertises to clients instead of its own, such as that of a relay.
+    pub advertised_client_port: Option<u16>,
     /// More TOML, for sections that the harness does not write itself.
     pub more: String,
 }
@@ -47,6 +49,7 @@ impl Default for NodeSetup {
             cores: 0,
             partition_bits: Some(PARTITION_BITS),
             disk: None,
+            advertised_client_port: None,
             more: String::new(),
         }
     }
@@ -301,9 +304,11 @@ impl Cluster {
         let adapter = if is_list { setup.adapter.clone() } else { format!("{:?}", setup.adapter) };
         let cores = if setup.cores > 0 { format!("cores = {}\n", setup.cores) } else { String::new() };
         let partitions = setup.partition_bits.map(|bits| format!("partition_bits = {bits}\n")).unwrap_or_default();
+        let advertise = |port| format!("advertise_client = \"{}:{port}\"\n", node.client_address().ip());
+        let advertised = setup.advertised_client_port.map(advertise).unwrap_or_default();
         format!(
             "[node]\nid = {}\ndata_dir = {:?}\n{cores}\
-             [listen]\nclient = \"{}\"\npeer = \"{}\"\nhttp = \"{}\"\n\
+             [listen]\nclient = \"{}\"\npeer = \"{}\"\nhttp = \"{}\"\n{advertised}\
              [cluster]\nkey_file = {:?}\nbootstrap = {}\njoin = [{}]\nexpect = {}\n{partitions}\
              [storage]\nadapter = {}\n{}",
             node.id(),

@@ -1,7 +1,8 @@
-//! `mks bench --against` with real servers of etcd and Redis.
+//! `mks bench`: which keys it leaves, and `--against` with real servers of etcd and Redis.
 
-use mks_tests_cluster::{Cluster, WAIT_MAX, mks_at, mks_binary, mks_slow, run, skipped};
+use mks_tests_cluster::{Cluster, WAIT_MAX, mks_at, mks_binary, mks_json, mks_slow, run, skipped};
 use serde_json::Value;
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -28,6 +29,37 @@ fn a_missing_store_is_reported_before_the_benchmark_starts() {
 fn engine_dir_is_refused_without_the_limits_flag() {
     let output = mks_slow(&["bench", "--engine-dir", "/tmp"]);
     assert!(output.status == 2 && output.stderr.contains("--limits"), "{output:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_run_deletes_only_its_own_keys_and_a_fill_stays() {
+    let cluster = Cluster::of(1);
+    let address = cluster.addresses();
+    let mks = |line: &str| mks_json(&address, &line.split(' ').collect::<Vec<_>>());
+    let count = |keyspace: &str| mks(&format!("list --count -k {keyspace}"))["count"].as_u64().unwrap();
+    let bench = |more: &str| {
+        let mut bench = Command::new(mks_binary());
+        let line = format!("--addr {address} bench --keys 150 --concurrency 4 --warmup 0s {more}");
+        bench.args(line.split(' ')).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap()
+    };
+    mks("keyspace create causal --resolver keep-siblings");
+    mks("keyspace create strong --linearizable");
+    for keyspace in ["default", "causal", "strong"] {
+        mks(&format!("put key-000000000001 mine -k {keyspace}"));
+        let running = bench(&format!("--duration 5m -k {keyspace}"));
+        cluster.eventually("the benchmark has written keys", async |_| count(keyspace) > 20).await;
+        assert_eq!(run("kill", &["-TERM", &running.id().to_string()], b"").status, 0);
+        let ended = running.wait_with_output().unwrap();
+        assert_eq!((ended.status.signal(), count(keyspace)), (Some(libc::SIGTERM), 1), "{ended:?}");
+        assert_eq!(mks(&format!("get key-000000000001 -k {keyspace}"))["value"], "mine");
+    }
+    for (more, keys) in [("--fill --clean", 1), ("--fill", 150), ("--seed 2 --json", 150), ("--reads 0 --clean", 150)] {
+        // On a busy machine, so short a run may fail for lack of operations.
+        let ended = bench(&format!("--duration 100ms -k default {more}")).wait_with_output().unwrap();
+        assert_eq!(count("default"), keys, "{more}: {ended:?}");
+        let has_note = String::from_utf8_lossy(&ended.stderr).contains("stay in the keyspace default");
+        assert_eq!(has_note, ended.status.success() && !more.contains("--clean"), "{more}: {ended:?}");
+    }
 }
 
 /// These tests need requests within the seconds that a benchmark lasts.

@@ -21,7 +21,7 @@ const NOT_FOUND: i32 = 3;
 const CONDITION_FAILED: i32 = 6;
 
 /// Waits until all nodes know a keyspace.
-async fn wait_known(cluster: &Cluster, name: &str) {
+pub(crate) async fn wait_known(cluster: &Cluster, name: &str) {
     for id in (1..).take(cluster.addresses().split(',').count()) {
         let knows = async |cluster: &Cluster| {
             !cluster

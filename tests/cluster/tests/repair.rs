@@ -1,5 +1,6 @@
 //! A node that was down catches up through hinted handoff, read repair and anti-entropy.
 
+use crate::browsing::{search, versions};
 use crate::session::{burst, operation};
 use mks_client::{Channel, Client, Retry, get_request, key};
 use mks_proto::v1::admin_client::AdminClient;
@@ -146,6 +147,24 @@ async fn dropped_hints_trigger_anti_entropy_and_show_in_the_status() {
     assert_eq!(held(&cluster.node(3).client(), keys, "new").await, keys);
     let metrics = cluster.node(1).metrics();
     assert!(metric(&metrics, "mks_repairs_total", &["cause=\"sync\""]) >= keys as f64 * 0.9, "node 1 sent them");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn browsing_the_owners_repairs_nothing_and_needs_no_quorum() {
+    let mut cluster = behind("hint_bytes_per_owner_max = 0\nsync_period_ms = 86400000", 1).await;
+    forget_what_needs_sync(&mut cluster);
+    bring_back(&mut cluster);
+    // On a busy machine, node 3 may have been killed before it stored the old value.
+    let before = versions(cluster.node(3), &name(0), 3);
+    assert!(before == ["live new on 1 2", "replaced old on 3"] || before == ["live new on 1 2"], "{before:?}");
+    for id in [3, 1, 2] {
+        search(cluster.node(id), "prefix=missed");
+        assert_eq!(versions(cluster.node(id), &name(0), 3), before);
+    }
+    cluster.node_mut(3).kill();
+    cluster.node(2).signal("STOP");
+    assert_eq!(versions(cluster.node(1), &name(0), 1), ["live new on 1"]);
+    assert_eq!(search(cluster.node(1), "prefix=missed")[0]["preview"], "new");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -43,6 +43,27 @@ pub(crate) fn operation(id: u64, operation: Operation) -> SessionOperation {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_session_has_the_messages_that_clients_match() {
+    let rules = include_str!("../../../docs/clients/rules.md");
+    let assert_has = |message: &str, text: &str| assert!(message.contains(text) && rules.contains(text), "{message}");
+    let cluster = Cluster::of(1);
+    let (sender, receiver) = mpsc::channel(1);
+    let mut kv = kv(&cluster.node(1).client()).await;
+    let mut responses = kv.session(ReceiverStream::new(receiver)).await.unwrap().into_inner();
+    assert!(responses.message().await.unwrap().unwrap().welcome.is_some());
+
+    // A node decodes the operation of a later release as none.
+    sender.send(SessionRequest { operations: vec![SessionOperation { id: 1, operation: None }] }).await.unwrap();
+    let result = responses.message().await.unwrap().unwrap().results.remove(0).result;
+    let Some(Outcome::Error(error)) = result else { panic!("{result:?}") };
+    assert_has(&error.message, "the operation is not put, get, ");
+    assert_has(&error.message, "may be newer than this node");
+
+    cluster.node(1).signal("TERM");
+    assert_has(responses.message().await.unwrap_err().message(), "this node is stopping; ask another node");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_answers_every_operation_once_under_the_clients_id() {
     const COUNT: u64 = 2_000;
     let cluster = Cluster::of(3);

@@ -3,6 +3,7 @@
 //! A page's `console` blocks contain commands, which begin with `$ `, and their output, in which `...` is a wildcard. A
 //! command without output must succeed. The test emulates `./dev` with the nodes of the harness.
 
+use crate::demo::Demo;
 use mks_tests_cluster::{Cluster, Node, NodeSetup, mks_binary, mks_slow, run};
 use std::path::Path;
 
@@ -80,7 +81,7 @@ fn shell(cluster: &mut Cluster, command: &str) -> (i32, String) {
     (output.status, printed)
 }
 
-/// Parses a node id or a node count.
+/// Parses a node count.
 fn number(word: &str) -> u64 {
     word.parse().expect("the page has a number here")
 }
@@ -121,12 +122,6 @@ async fn follow(cluster: &mut Cluster, command: &str) -> (i32, String) {
                 assert!(node.terminate().success(), "node {} stops", node.id());
             }
         }
-        ["./dev", "kill", id] => cluster.node_mut(number(id)).kill(),
-        ["./dev", "start", id] => {
-            let node = cluster.node_mut(number(id));
-            node.start();
-            node.wait_ready();
-        }
         ["./dev", "scale", count] => scale(cluster, number(count)).await,
         _ => return shell(cluster, command),
     }
@@ -144,7 +139,10 @@ pub(crate) fn assert_as_shown(command: &str, shown: &str, status: i32, printed: 
 
 /// Runs and checks all commands of a page of `docs/`.
 async fn run_page(cluster: &mut Cluster, page: &str) {
-    let examples = examples(page);
+    run_examples(cluster, page, examples(page)).await;
+}
+
+async fn run_examples(cluster: &mut Cluster, page: &str, examples: Vec<(String, String)>) {
     assert!(!examples.is_empty(), "{page} has commands");
     let mut before = String::new();
     for (command, shown) in examples {
@@ -156,14 +154,49 @@ async fn run_page(cluster: &mut Cluster, page: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_tutorial_works_as_written() {
-    run_page(&mut Cluster::with_default_partitions(3, ""), "tutorial.md").await;
+    let mut examples = examples("tutorial.md");
+    let in_clone = examples.split_off(examples.iter().position(|(command, _)| command == "./dev up").unwrap());
+    run_on_demo(&examples);
+    run_examples(&mut Cluster::with_default_partitions(3, ""), "tutorial.md", in_clone).await;
+}
+
+/// Runs examples of which the first is `mks demo`. The real addresses and process ids replace those that it shows.
+fn run_on_demo(examples: &[(String, String)]) {
+    fn words_of_nodes(welcome: &str) -> impl Iterator<Item = &str> {
+        welcome.lines().filter(|line| line.starts_with("  node ")).flat_map(str::split_whitespace)
+    }
+    let ((command, shown), examples) = examples.split_first().unwrap();
+    assert_eq!(command, "mks demo");
+    let mut demo = Demo::spawn(&[]);
+    let welcome = demo.read_through("Ctrl-C");
+    let pairs: Vec<_> = words_of_nodes(shown).zip(words_of_nodes(&welcome)).filter(|(a, b)| a != b).collect();
+    let real_word = |word: &str| {
+        let replaced = pairs.iter().find_map(|(shown, real)| Some(format!("{real}{}", word.strip_prefix(shown)?)));
+        replaced.unwrap_or_else(|| word.to_owned())
+    };
+    let real = |text: &str| text.split_inclusive([' ', ',', '=', '\'']).map(real_word).collect::<String>();
+    assert_as_shown(command, &real(shown), 0, &welcome);
+    let mut setup = format!("mks() {{ '{}' \"$@\"; }}", mks_binary().display());
+    let mut before = String::new();
+    for (command, shown) in examples {
+        let command = real(&completed(command, &before));
+        if command.starts_with("export ") {
+            setup = format!("{setup}\n{command}");
+        }
+        if command.starts_with("kill ") {
+            assert!(pairs.iter().any(|(_, real)| command.ends_with(&format!(" {real}"))), "{command} names no node");
+        }
+        let output = run("bash", &["-c", &format!("{setup}\n{command} 2>&1")], b"");
+        assert_as_shown(&command, shown, output.status, &output.text());
+        before = format!("{before}\n{}", output.text());
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_examples_for_clients_work_as_written() {
     let mut cluster = Cluster::of(3);
-    for page in ["consistency.md", "conflicts.md", "data-types.md", "conditional-writes.md", "keyspaces.md"] {
-        run_page(&mut cluster, page).await;
+    for page in ["consistency", "conflicts", "data-types", "conditional-writes", "keyspaces", "lifetimes"] {
+        run_page(&mut cluster, &format!("{page}.md")).await;
     }
 }
 

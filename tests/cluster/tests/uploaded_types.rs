@@ -206,6 +206,9 @@ async fn an_incompatible_version_is_refused_and_a_shadow_compares_views() {
     }
     done(&ask(&cluster, 1, &["keyspace", "create", "notes", "--datatype", "words@0.1.0"]));
     typed_by(&cluster, "words@0.1.0").await;
+    let ensure = |name| ask(&cluster, 1, &["keyspace", "create", "notes", "--if-not-exists", "--datatype", name]);
+    done(&ensure("words"));
+    assert_eq!(refusal(&ensure("words@0.2.0")).0, "EXISTS");
     let alter = || ask(&cluster, 2, &["keyspace", "alter", "notes", "--datatype", "words@0.5.0"]);
     done(&apply(&cluster, 1, "add milk"));
     let (reason, message) = refusal(&alter());

@@ -194,6 +194,8 @@ impl Clients {
             deadline_ms: self.rng.pick(if hasty { &DEADLINES_SHORT_MS } else { &DEADLINES_MS }),
             ttl_ms: None,
             expires_ms: None,
+            keeps_ttl: false,
+            question: None,
             request_id: writes.then(|| id(self.rng.draw(), sim)),
             retried: false,
             first_arrived_ms: None,
@@ -455,6 +457,7 @@ pub fn parts(request: &Request) -> Vec<(&Key, Action)> {
         // These operations name no individual keys. For range reads and scans, `lists::parts` finds the keys.
         Operation::List(_) | Operation::Watch(_) | Operation::Pack(_) => Vec::new(),
         Operation::PutState { .. } => unreachable!("no workload imports states"),
+        Operation::Touch { .. } => unreachable!("touches have their own history"),
     }
 }
 

@@ -50,6 +50,8 @@ pub struct RegisterEvent {
     pub revision: Option<Hlc>,
     /// When the written value expires, in Unix milliseconds. Zero: never.
     pub expires_ms: u64,
+    /// The numbers in the answer to the question of an acknowledged increment.
+    pub answer: Option<Vec<u64>>,
     /// What a read or a failed condition returned.
     pub seen: Option<ShownState>,
     /// Whether the request ended with an error which promises that nothing was changed.
@@ -59,12 +61,26 @@ pub struct RegisterEvent {
 /// The state of a key that a reply showed.
 #[derive(Clone, Debug)]
 pub enum ShownState {
-    /// A value and its revision, with the Paxos ballot under which they were read.
-    Value { value: Value, revision: Option<Hlc>, ballot: Hlc },
+    /// A value, its revision and its expiry, with the Paxos ballot under which they were read.
+    Value { value: Value, revision: Option<Hlc>, expires_ms: u64, ballot: Hlc },
     /// The key had a value, which the reply leaves out.
     Omitted,
     /// The increments of a counter, in the order in which they were applied.
     List(Vec<u64>),
+}
+
+/// A touch sets the expiry to this Unix time in milliseconds plus its own number. So a read identifies the touch that
+/// it observed. No clock of a run reaches this time.
+pub const TOUCHED_MS: u64 = 4_000_000_000_000;
+
+/// One touch under last-write-wins.
+#[derive(Clone, Debug)]
+pub struct Touch {
+    /// The index of the key in the list of the run's keys.
+    pub key: usize,
+    pub began: TimeUs,
+    /// When the touch was acknowledged, and the timestamp of the value that it has touched.
+    pub acked: Option<(TimeUs, Hlc)>,
 }
 
 /// All operations of the clients in a run.
@@ -78,6 +94,8 @@ pub struct History {
     pub expiries: BTreeMap<usize, u64>,
     /// The requests of a run with a linearizable keyspace. Its `events` are only those of watching clients.
     pub registers: Vec<RegisterEvent>,
+    /// The touches of a run under last-write-wins. The index of each is its number.
+    pub touches: Vec<Touch>,
 }
 
 impl History {

@@ -229,4 +229,12 @@ mutations! {
     DiskUntimed, "disk-untimed";
     /// Injected bug: a node does not tell its peers that it is far from all of them, so it stays a proposer.
     DistanceUnreported, "distance-unreported";
+    /// Injected bug: a touch writes its value with a new timestamp, so it wins against a concurrent put or delete.
+    TouchByClock, "touch-by-clock";
+    /// Injected bug: a touch loses the tie against its original, so the lifetime stays as it was.
+    TouchLost, "touch-lost";
+    /// Injected bug: a put that should keep the lifetime removes it.
+    LifetimeNotKept, "lifetime-not-kept";
+    /// Injected bug: the retry of a linearizable operation gets its answer from the key's current state.
+    AnswerFromLaterState, "answer-from-later-state";
 }

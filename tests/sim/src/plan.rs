@@ -82,6 +82,8 @@ pub struct Plan {
     pub deletes_types: bool,
     /// The longest lifetime that clients give a value, or 0 if no value expires.
     pub ttl_ms: u64,
+    /// Whether clients also touch keys. In a linearizable keyspace, some puts then keep the lifetime.
+    pub touches: bool,
     /// All clients pause together from time to time, for long enough that records are purged.
     pub rests: bool,
     /// Set if the workload's keyspace is linearizable. It then has its own clients, and `workload` only selects faults.

@@ -20,6 +20,8 @@ const LINEARIZABLE_DIVISOR: u64 = 4;
 const BACKUPS_DIVISOR: u64 = 16;
 /// The number of runs with an ill node is that of the other runs, divided by this number.
 const ILLNESS_DIVISOR: u64 = 10;
+/// The number of runs with touches is that of the other runs, divided by this number.
+const TOUCHES_DIVISOR: u64 = 12;
 /// A deliberate bug counts as missed if this number of seeds does not catch it. If a change lowers a bug's catch rate
 /// to one in ten, the chance of a miss is still below one in a billion.
 const MUTANT_SEEDS_MAX: u64 = 200;
@@ -101,6 +103,11 @@ fn fixed_seeds_with_an_ill_node_hold() {
 }
 
 #[test]
+fn fixed_seeds_with_touches_hold() {
+    all_hold(Plan::touching, 0, number("SIM_FIXED_SEEDS").unwrap_or(FIXED) / TOUCHES_DIVISOR);
+}
+
+#[test]
 fn fixed_seeds_with_backups_hold() {
     let total = all_hold(Plan::backups, 0, number("SIM_FIXED_SEEDS").unwrap_or(FIXED) / BACKUPS_DIVISOR);
     let count = |what: &str| total.backups.get(what).copied().unwrap_or(0);
@@ -129,6 +136,7 @@ fn fresh_seeds_hold() {
     all_hold(Plan::linearizable, from, count / LINEARIZABLE_DIVISOR);
     all_hold(Plan::backups, from, count / BACKUPS_DIVISOR);
     all_hold(Plan::ill, from, count / ILLNESS_DIVISOR);
+    all_hold(Plan::touching, from, count / TOUCHES_DIVISOR);
 }
 
 #[test]

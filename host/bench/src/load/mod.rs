@@ -2,6 +2,7 @@
 
 pub(crate) mod workload;
 pub(crate) mod revisions;
+pub(crate) mod cleanup;
 
 use crate::args::BenchArgs;
 use bytes::Bytes;
@@ -110,7 +111,7 @@ impl Load {
 
     /// Whether the run has stopped sending operations.
     pub(super) fn is_over(&self) -> bool {
-        self.0.exhausted.get() || self.0.phase.get() == Phase::Drain
+        self.0.exhausted.get() || self.0.phase.get() == Phase::Drain || self.0.workload.borrow().is_closed()
     }
 
     /// Whether this run is the initial `--fill`.

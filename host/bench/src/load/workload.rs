@@ -1,6 +1,7 @@
 //! Generates a deterministic sequence of operations and keys from a seed.
 
 use crate::args::{BenchArgs, Distribution};
+use crate::keys::{OwnKeys, key_of};
 use bytes::Bytes;
 use mks_client::durability;
 use mks_proto::v1::condition::When;
@@ -8,6 +9,7 @@ use mks_proto::v1::{GetRequest, Key, PutIfRequest, PutRequest, ReadOptions, Writ
 use rand::{Rng as _, RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use rand_distr::{Distribution as _, Zipf};
+use std::sync::Arc;
 
 /// Values are slices of a pool of random bytes, at this number of different offsets, so that no engine can compress
 /// them away.
@@ -88,6 +90,7 @@ pub(crate) struct Workload {
     picker: KeyPicker,
     reads: f64,
     keyspace: String,
+    own_keys: Option<Arc<OwnKeys>>,
     write: WriteOptions,
     read: ReadOptions,
     pool: Bytes,
@@ -110,6 +113,7 @@ impl Workload {
             picker: KeyPicker::new(args.keys, args.distribution, args.skew),
             reads: args.reads,
             keyspace,
+            own_keys: args.own_keys.clone(),
             write: WriteOptions { durability, deadline_ms, ..WriteOptions::default() },
             read: ReadOptions { deadline_ms, ..ReadOptions::default() },
             pool: pool.into(),
@@ -127,6 +131,11 @@ impl Workload {
         self.plan == WorkloadPlan::Fill
     }
 
+    /// Whether the run was interrupted.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.own_keys.as_deref().is_some_and(OwnKeys::is_closed)
+    }
+
     /// The next operation; `None` when a fill is complete. `index` counts operations from 0.
     pub(crate) fn next(&mut self, index: u64) -> Option<Op> {
         let (number, is_read) = match self.plan {
@@ -134,7 +143,12 @@ impl Workload {
             WorkloadPlan::Fill => (index, false),
             WorkloadPlan::Mixed => (self.picker.pick(&mut self.rng), self.rng.random_bool(self.reads)),
         };
-        let key = Some(Key { keyspace: self.keyspace.clone(), partition_key: key_of(number), sort_key: Bytes::new() });
+        let partition_key = match &self.own_keys {
+            None => key_of(number),
+            Some(own) if is_read => own.key(number),
+            Some(own) => own.key_for_put(number),
+        };
+        let key = Some(Key { keyspace: self.keyspace.clone(), partition_key, sort_key: Bytes::new() });
         if is_read {
             return Some(Op::Get(GetRequest { key, options: Some(self.read.clone()) }));
         }
@@ -142,11 +156,6 @@ impl Workload {
         let value = self.pool.slice(start..start + self.value_size);
         Some(Op::Put(PutRequest { key, value, options: Some(self.write.clone()) }))
     }
-}
-
-/// The key with this number. All keys have 16 bytes, so that runs with different key counts are comparable.
-pub(crate) fn key_of(number: u64) -> Bytes {
-    format!("key-{number:012}").into()
 }
 
 /// Draws numbers below `keys`.

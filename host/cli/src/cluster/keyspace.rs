@@ -1,6 +1,6 @@
-//! `keyspace`: create, list and alter keyspaces.
+//! `keyspace`: create, list, show and alter keyspaces.
 
-use super::keyspace_drop::{DropArgs, drop_keyspace};
+use super::keyspace_drop::{DropArgs, drop_keyspace, find};
 use super::moves::{self, AwaitedChanges};
 use super::node::{PlanArgs, plan_json, plan_text};
 use crate::rpc::author::with_author;
@@ -9,6 +9,7 @@ use crate::ui::failure::Failure;
 use crate::ui::output::{Output, table};
 use crate::ui::units;
 use clap::{Args, Subcommand};
+use comfy_table::{Row, Table};
 use mks_client::{Channel, Client, Durability, Retry, durability};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{
@@ -35,11 +36,20 @@ pub(crate) enum KeyspaceCommand {
         /// always returns the latest value. It can't be changed later
         #[arg(long)]
         linearizable: bool,
+        /// Also succeed if the keyspace exists with these settings. --n, --r, --w and --durability are compared only if
+        /// you give them
+        #[arg(long)]
+        if_not_exists: bool,
         #[command(flatten)]
         definition: DefinitionArgs,
     },
     /// Show all keyspaces, with estimates of their keys and bytes
     List,
+    /// Show the settings and the size of one keyspace
+    Show {
+        /// Name of the keyspace
+        name: String,
+    },
     /// Change a keyspace; options that you leave out keep their value
     Alter {
         /// Name of the keyspace
@@ -101,47 +111,83 @@ impl DefinitionArgs {
 
 pub(crate) async fn keyspace(client: &Client, command: &KeyspaceCommand, output: &Output) -> Result<(), Failure> {
     match command {
-        KeyspaceCommand::Create { name, n, linearizable, definition } => {
+        KeyspaceCommand::Create { name, n, linearizable, if_not_exists, definition } => {
             let wanted =
                 KeyspaceDefinition { linearizable: linearizable.then_some(true), ..definition.definition(name, *n) };
-            let ask = |mut admin: Admin| {
-                let request = with_author(CreateKeyspaceRequest { keyspace: Some(wanted.clone()) });
-                async move { admin.create_keyspace(request).await }
-            };
-            let made = client.admin(Retry::Write, ask).await?;
-            if *linearizable && !made.keyspace.as_ref().is_some_and(KeyspaceDefinition::linearizable) {
-                return Err(Failure::Local(anyhow::anyhow!(
-                    "the keyspace {name} was created, but it is not linearizable, because the node runs an earlier \
-                     release. Drop it with `mks keyspace drop {name}`, upgrade all nodes, and create it again"
-                )));
-            }
-            output.result(&keyspace_json(&made), |_| keyspaces_text(std::slice::from_ref(&made)))
+            create(client, wanted, *if_not_exists, output).await
         }
         KeyspaceCommand::Alter { name, n, definition, how } => {
             alter(client, definition.definition(name, *n), *how, output).await
         }
         KeyspaceCommand::Drop(args) => drop_keyspace(client, args, output).await,
         KeyspaceCommand::List => list(client, output).await,
+        KeyspaceCommand::Show { name } => show(client, name, output).await,
     }
+}
+
+async fn create(
+    client: &Client,
+    wanted: KeyspaceDefinition,
+    if_not_exists: bool,
+    output: &Output,
+) -> Result<(), Failure> {
+    let name = &wanted.name;
+    let ask = |mut admin: Admin| {
+        let request = with_author(CreateKeyspaceRequest { keyspace: Some(wanted.clone()), if_not_exists });
+        async move { admin.create_keyspace(request).await }
+    };
+    let made = client.admin(if if_not_exists { Retry::Once } else { Retry::Write }, ask).await?;
+    if wanted.linearizable() && !made.keyspace.as_ref().is_some_and(KeyspaceDefinition::linearizable) {
+        return Err(Failure::Local(anyhow::anyhow!(
+            "the keyspace {name} was created, but it is not linearizable, because the node runs an earlier release. \
+             Drop it with `mks keyspace drop {name}`, upgrade all nodes, and create it again"
+        )));
+    }
+    if made.existed && !output.is_json() {
+        output.remark(&format!("note: the keyspace {name} exists already"));
+    }
+    let mut json = keyspace_json(&made);
+    if if_not_exists {
+        json["existed"] = made.existed.into();
+    }
+    output.result(&json, |_| keyspaces_text(std::slice::from_ref(&made)))
 }
 
 async fn list(client: &Client, output: &Output) -> Result<(), Failure> {
     let ask = |mut admin: Admin| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await };
     let all = client.admin(Retry::Read, ask).await?.keyspaces;
+    let usage = usage(client, output).await;
+    let json: Vec<_> = all.iter().map(|one| json_with_usage(one, &usage)).collect();
+    output.result(&json, |_| list_text(&all, &usage))
+}
+
+async fn show(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
+    let found = find(client, name).await?;
+    let mut usage = usage(client, output).await;
+    usage.retain(|usage| usage.id == found.id);
+    output.result(&json_with_usage(&found, &usage), |_| {
+        let (table, remarks) = table_and_remarks(std::slice::from_ref(&found), &usage);
+        let names = table.header().into_iter().flat_map(Row::cell_iter);
+        let cells = names.zip(table.row_iter().flat_map(Row::cell_iter));
+        let lines: Vec<_> = cells.map(|(name, value)| format!("{:<18}{}", name.content(), value.content())).collect();
+        lines.join("\n") + &remarks
+    })
+}
+
+async fn usage(client: &Client, output: &Output) -> Vec<KeyspaceUsage> {
     let ask = |mut admin: Admin| async move { if_supported(admin.usage(UsageRequest {}).await) };
     // The definitions are useful without the sizes.
     let usage = client.admin(Retry::Read, ask).await.unwrap_or_else(|error| {
         output.remark(&format!("the sizes of the keyspaces are unknown: {error}"));
         None
     });
-    let usage = usage.unwrap_or_default().keyspaces;
-    let with_usage = |response: &KeyspaceResponse| {
-        let mut json = keyspace_json(response);
-        json["usage"] = usage.iter().find(|usage| usage.id == response.id).map_or(Value::Null, usage_json);
-        json
-    };
-    let json: Vec<_> = all.iter().map(with_usage).collect();
-    output.result(&json, |_| list_text(&all, &usage))
+    usage.unwrap_or_default().keyspaces
+}
+
+fn json_with_usage(response: &KeyspaceResponse, usage: &[KeyspaceUsage]) -> Value {
+    let mut json = keyspace_json(response);
+    json["usage"] = usage.iter().find(|usage| usage.id == response.id).map_or(Value::Null, usage_json);
+    json
 }
 
 fn usage_json(usage: &KeyspaceUsage) -> Value {
@@ -221,9 +267,14 @@ fn keyspaces_text(keyspaces: &[KeyspaceResponse]) -> String {
     list_text(keyspaces, &[])
 }
 
+fn list_text(keyspaces: &[KeyspaceResponse], usage: &[KeyspaceUsage]) -> String {
+    let (table, remarks) = table_and_remarks(keyspaces, usage);
+    format!("{table}{remarks}")
+}
+
 /// A table of keyspaces, and remarks on it. The columns for sizes are omitted if `usage` is empty, and the column
 /// "linearizable" if no keyspace is.
-fn list_text(keyspaces: &[KeyspaceResponse], usage: &[KeyspaceUsage]) -> String {
+fn table_and_remarks(keyspaces: &[KeyspaceResponse], usage: &[KeyspaceUsage]) -> (Table, String) {
     let settings =
         ["keyspace", "id", "n", "r", "w", "durability", "ttl", "resolver or type", "causal", "resolver hash"];
     let sizes: &[&str] = if usage.is_empty() { &[] } else { &["keys", "bytes", "reclaimable"] };
@@ -263,7 +314,7 @@ fn list_text(keyspaces: &[KeyspaceResponse], usage: &[KeyspaceUsage]) -> String 
             let _ = write!(remarks, "\nthe tombstones of {} stay on disk: {tombstones_stay}", definition.name);
         }
     }
-    format!("{rows}{remarks}")
+    (rows, remarks)
 }
 
 #[cfg(test)]

@@ -57,7 +57,7 @@ pub(super) async fn drop_keyspace(client: &Client, args: &DropArgs, output: &Out
     output.result(&response_json(&dropped, "dropped", true), |_| dropped_text(&dropped))
 }
 
-async fn find(client: &Client, name: &str) -> Result<KeyspaceResponse, Failure> {
+pub(super) async fn find(client: &Client, name: &str) -> Result<KeyspaceResponse, Failure> {
     let ask = |mut admin: Admin| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await };
     let all = client.admin(Retry::Read, ask).await?.keyspaces;
     let names = || all.iter().map(|one| definition(one).name).collect::<Vec<_>>().join(", ");

@@ -1,10 +1,12 @@
 //! The options that the data commands share.
 
+use crate::flags::KEYSPACE_VARIABLE;
 use crate::os::sent_ids;
+use crate::ui::terminal::shell_word;
 use crate::ui::units;
 use bytes::Bytes;
 use clap::Args;
-use mks_client::{Durability, durability, duration, if_absent, if_present, if_revision};
+use mks_client::{Client, Durability, durability, duration, if_absent, if_present, if_revision};
 use mks_proto::v1::{Condition, Key, ReadOptions, WriteOptions};
 use std::time::Duration;
 
@@ -24,9 +26,9 @@ pub(crate) struct KeyArgs {
 impl KeyArgs {
     /// The partition key and the keyspace, as a user types them in a shell.
     pub(super) fn arguments(&self) -> String {
-        let is_plain = self.key.chars().all(|one| one.is_alphanumeric() || "_-.:/@".contains(one));
-        let key = if is_plain { self.key.clone() } else { format!("'{}'", self.key.replace('\'', r"'\''")) };
-        if self.keyspace == "default" { key } else { format!("{key} --keyspace {}", self.keyspace) }
+        let key = shell_word(&self.key);
+        let is_implied = self.keyspace == "default" && std::env::var_os(KEYSPACE_VARIABLE).is_none();
+        if is_implied { key } else { format!("{key} --keyspace {}", self.keyspace) }
     }
 
     pub(super) fn key(&self) -> Key {
@@ -74,6 +76,21 @@ pub(super) struct ContextArgs {
     /// returned
     #[arg(long, value_parser = units::context, value_name = "TOKEN")]
     pub(super) context: Option<Bytes>,
+}
+
+/// The option that allows retries of plain writes.
+#[derive(Clone, Debug, Args)]
+pub(super) struct RepeatArgs {
+    /// A repeat of the write is harmless: send it to the next address if its outcome is unknown, or after 1s without an
+    /// answer. A late attempt may replace a newer value
+    #[arg(long)]
+    idempotent: bool,
+}
+
+impl RepeatArgs {
+    pub(super) fn client(&self, client: &Client) -> Client {
+        if self.idempotent { client.idempotent() } else { client.clone() }
+    }
 }
 
 /// The condition of a single-key write.

@@ -1,6 +1,6 @@
 //! `mks batch`: reads puts and deletes from JSON lines or a JSON array, and sends them in batch requests.
 
-use super::args::WriteArgs;
+use super::args::{RepeatArgs, WriteArgs};
 use crate::format::json_lines::Splitter;
 use crate::ui::failure::{Failure, detail_json};
 use crate::ui::output::{Output, progress};
@@ -53,6 +53,8 @@ pub(crate) struct BatchArgs {
     items: u32,
     #[command(flatten)]
     write: WriteArgs,
+    #[command(flatten)]
+    repeat: RepeatArgs,
 }
 
 /// Where an item is in the input.
@@ -170,6 +172,7 @@ impl WriteCounts {
 }
 
 pub(crate) async fn batch(client: &Client, args: &BatchArgs, output: &Output) -> Result<(), Failure> {
+    let client = args.repeat.client(client);
     let input: Box<dyn Read> = if args.file.as_os_str() == "-" {
         Box::new(std::io::stdin())
     } else {

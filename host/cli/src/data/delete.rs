@@ -1,6 +1,6 @@
 //! `mks del`: deletes one key, or a range of the sort keys under a partition key.
 
-use super::args::{ConditionArgs, ContextArgs, KeyArgs, WriteArgs};
+use super::args::{ConditionArgs, ContextArgs, KeyArgs, RepeatArgs, WriteArgs};
 use super::put_get::{mention_sort_keys, report_write};
 use crate::rpc::retry::retry;
 use crate::ui::failure::Failure;
@@ -28,13 +28,15 @@ pub(crate) struct DeleteArgs {
     #[command(flatten)]
     write: WriteArgs,
     #[command(flatten)]
+    repeat: RepeatArgs,
+    #[command(flatten)]
     many: ManyArgs,
 }
 
 /// The options that select many sort keys.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Delete many keys (not atomic; run the command again to continue)")]
-#[group(conflicts_with_all = ["sort", "context", "request_id", "if_absent", "if_present", "if_revision"])]
+#[group(conflicts_with_all = ["sort", "context", "request_id", "idempotent", "if_absent", "if_present", "if_revision"])]
 struct ManyArgs {
     /// Delete the key and all its sort keys
     #[arg(long, conflicts_with_all = ["prefix", "start", "end"])]
@@ -67,6 +69,7 @@ pub(crate) async fn delete(client: &Client, args: &DeleteArgs, output: &Output) 
         return delete_many(client, request, output).await;
     }
     let request = DeleteRequest { key, options };
+    let client = &args.repeat.client(client);
     let deleted = match args.condition.condition() {
         None => client.delete(request).await?,
         condition => client.delete_if(DeleteIfRequest { delete: Some(request), condition }).await?,

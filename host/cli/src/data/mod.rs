@@ -3,6 +3,7 @@
 pub(crate) mod args;
 pub(crate) mod put_get;
 pub(crate) mod delete;
+pub(crate) mod touch;
 pub(crate) mod lock;
 pub(crate) mod typed;
 pub(crate) mod batch;

@@ -1,6 +1,6 @@
 //! The single-key commands `put` and `get`.
 
-use super::args::{ConditionArgs, ContextArgs, KeyArgs, ReadArgs, WriteArgs};
+use super::args::{ConditionArgs, ContextArgs, KeyArgs, ReadArgs, RepeatArgs, WriteArgs};
 use crate::ui::failure::Failure;
 use crate::ui::output::Output;
 use crate::ui::units::{self, VALUE_BYTES_MAX};
@@ -36,12 +36,17 @@ pub(crate) struct PutArgs {
     /// Lifetime of the value: 30s, 7d, or `never`
     #[arg(long, value_parser = units::time_to_live, value_name = "TIME")]
     ttl: Option<Duration>,
+    /// Keep the expiry of the value that is replaced. --ttl then applies only if the key is absent
+    #[arg(long)]
+    keep_ttl: bool,
     #[command(flatten)]
     condition: ConditionArgs,
     #[command(flatten)]
     context: ContextArgs,
     #[command(flatten)]
     write: WriteArgs,
+    #[command(flatten)]
+    repeat: RepeatArgs,
 }
 
 impl PutArgs {
@@ -71,7 +76,9 @@ impl PutArgs {
 pub(crate) async fn put(client: &Client, args: &PutArgs, output: &Output) -> Result<(), Failure> {
     let options = Some(args.write.deduplicated(args.ttl, args.context.context.as_ref()));
     let request = PutRequest { key: Some(args.key.key()), value: args.value()?, options };
+    let client = args.repeat.client(client);
     let written = match args.condition.condition() {
+        condition if args.keep_ttl => client.put_keeping_ttl(request, condition).await?,
         None => client.put(request).await?,
         condition => client.put_if(PutIfRequest { put: Some(request), condition }).await?,
     };

@@ -13,7 +13,8 @@ use clap::{Args, Subcommand};
 use mks_client::{Channel, Client, Error};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{
-    ApplyRequest, ApplyResponse, ListKeyspacesRequest, ListKeyspacesResponse, ViewRequest, ViewResponse,
+    ApplyAndViewRequest, ApplyRequest, ApplyResponse, ListKeyspacesRequest, ListKeyspacesResponse, ViewRequest,
+    ViewResponse,
 };
 use mks_sandbox::Sandbox;
 use serde_json::{Value, json};
@@ -84,6 +85,11 @@ pub(crate) struct ApplyArgs {
     /// Operation of the data type, such as `add 3`
     #[arg(required = true, allow_negative_numbers = true)]
     operation: Vec<String>,
+    /// Print the value after the operation, or the answer to a question about it. That is exact only in a linearizable
+    /// keyspace
+    #[arg(long, value_name = "QUESTION")]
+    #[allow(clippy::option_option, reason = "this is how clap declares a flag with an optional value")]
+    view: Option<Option<String>>,
     #[command(flatten)]
     write: OperationArgs,
 }
@@ -109,6 +115,9 @@ pub(crate) enum CounterCommand {
         /// Amount to add
         #[arg(default_value = "1", allow_negative_numbers = true)]
         amount: i128,
+        /// Print the value after the addition. It is exact, and can serve as an id, only in a linearizable keyspace
+        #[arg(long)]
+        get: bool,
         #[command(flatten)]
         write: OperationArgs,
     },
@@ -150,39 +159,58 @@ pub(crate) struct ItemsArgs {
 
 pub(crate) async fn apply(client: &Client, args: &ApplyArgs, output: &Output) -> Result<(), Failure> {
     let operation = args.operation.join(" ");
-    report(&apply_operation(client, &args.key, &args.write, operation).await?, output)
+    let request = apply_request(&args.key, &args.write, operation);
+    let Some(question) = args.view.clone() else { return report(&client.apply(request).await?, output) };
+    let question = question.unwrap_or_default().into();
+    let applied = client.apply_and_view(ApplyAndViewRequest { apply: Some(request), question }).await?;
+    print_answer(&applied.answer, applied_json(&applied), output)
 }
 
 pub(crate) async fn view(client: &Client, args: &ViewArgs, output: &Output) -> Result<(), Failure> {
     let answer = query(client, &args.key, &args.read, args.question.join(" ")).await?.ok_or(Failure::NotFound)?;
+    print_answer(&answer, json!({}), output)
+}
+
+/// Prints the answer of a data type as it is, or as a part of `json`.
+fn print_answer(answer: &[u8], mut json: Value, output: &Output) -> Result<(), Failure> {
     if output.is_json() {
-        let text = std::str::from_utf8(&answer).ok();
-        let shown = json!({ "answer": text, "answer_base64": STANDARD.encode(&answer) });
-        return output.result(&shown, |_| String::new());
+        json["answer"] = std::str::from_utf8(answer).ok().into();
+        json["answer_base64"] = STANDARD.encode(answer).into();
+        return output.result(&json, |_| String::new());
     }
-    output.raw(&answer)?;
+    output.raw(answer)?;
     let unfinished = !answer.ends_with(b"\n") && std::io::stdout().is_terminal();
     if unfinished { output.raw(b"\n") } else { Ok(()) }
 }
 
 pub(crate) async fn counter(client: &Client, command: &CounterCommand, output: &Output) -> Result<(), Failure> {
     match command {
-        CounterCommand::Add { key, amount, write } => {
+        CounterCommand::Add { key, amount, get, write } => {
             COUNTER.check(client, key, write.common.deadline).await?;
             let word = if *amount < 0 { "sub" } else { "add" };
-            let operation = format!("{word} {}", amount.unsigned_abs());
-            report(&apply_operation(client, key, write, operation).await?, output)
+            let request = apply_request(key, write, format!("{word} {}", amount.unsigned_abs()));
+            if !get {
+                return report(&client.apply(request).await?, output);
+            }
+            let request = ApplyAndViewRequest { apply: Some(request), question: Bytes::new() };
+            let applied = client.apply_and_view(request).await?;
+            print_count(&applied.answer, applied_json(&applied), output)
         }
         CounterCommand::Get { key, read } => {
             COUNTER.check(client, key, read.deadline).await?;
             let answer = query(client, key, read, String::new()).await?;
-            let text = answer.as_ref().map_or("0".into(), |answer| String::from_utf8_lossy(answer));
-            let number = text.parse::<i64>().map_or_else(|_| Value::from(&*text), Value::from);
-            // JavaScript rounds large numbers.
-            let json = json!({ "value": number, "value_text": text, "found": answer.is_some() });
-            output.result(&json, |_| text.clone().into_owned())
+            print_count(answer.as_deref().unwrap_or(b"0"), json!({ "found": answer.is_some() }), output)
         }
     }
+}
+
+/// Prints the value of a counter as a line, or as a part of `json`.
+fn print_count(answer: &[u8], mut json: Value, output: &Output) -> Result<(), Failure> {
+    let text = String::from_utf8_lossy(answer);
+    json["value"] = text.parse::<i64>().map_or_else(|_| Value::from(&*text), Value::from);
+    // JavaScript rounds large numbers.
+    json["value_text"] = Value::from(&*text);
+    output.result(&json, |_| text.clone().into_owned())
 }
 
 pub(crate) async fn set(client: &Client, command: &SetCommand, output: &Output) -> Result<(), Failure> {
@@ -207,7 +235,7 @@ pub(crate) async fn set(client: &Client, command: &SetCommand, output: &Output) 
     SET.check(client, &args.key, args.write.common.deadline).await?;
     let mut done = Vec::with_capacity(args.items.len());
     for item in &args.items {
-        done.push(apply_operation(client, &args.key, &args.write, format!("{word} {item}")).await?);
+        done.push(client.apply(apply_request(&args.key, &args.write, format!("{word} {item}"))).await?);
     }
     if let [only] = &done[..] {
         return report(only, output);
@@ -217,15 +245,9 @@ pub(crate) async fn set(client: &Client, command: &SetCommand, output: &Output) 
     output.result(&all, |_| format!("OK, {} items, each on {acks} owners at least", done.len()))
 }
 
-async fn apply_operation(
-    client: &Client,
-    key: &KeyArgs,
-    write: &OperationArgs,
-    operation: String,
-) -> Result<ApplyResponse, Failure> {
+fn apply_request(key: &KeyArgs, write: &OperationArgs, operation: String) -> ApplyRequest {
     let options = write.common.deduplicated(write.ttl, None);
-    let request = ApplyRequest { key: Some(key.key()), operation: operation.into(), options: Some(options) };
-    Ok(client.apply(request).await?)
+    ApplyRequest { key: Some(key.key()), operation: operation.into(), options: Some(options) }
 }
 
 /// Sends a query to the data type. Returns `None` if the key is absent.

@@ -9,19 +9,22 @@ use std::ffi::OsStr;
 pub(crate) struct Invocation<'a> {
     /// The full name of the command, such as `backup list`.
     pub(super) name: String,
-    command: &'a Command,
-    matches: &'a ArgMatches,
+    pub(super) command: &'a Command,
+    pub(super) matches: &'a ArgMatches,
+    /// The arguments before the command.
+    pub(super) root: &'a ArgMatches,
 }
 
 impl<'a> Invocation<'a> {
-    pub(crate) fn new(mut command: &'a Command, mut matches: &'a ArgMatches) -> Self {
+    pub(crate) fn new(mut command: &'a Command, root: &'a ArgMatches) -> Self {
+        let mut matches = root;
         let mut words = Vec::new();
         while let Some((word, inner)) = matches.subcommand() {
             command = command.find_subcommand(word).expect("clap has matched it");
             matches = inner;
             words.push(word);
         }
-        Self { name: words.join(" "), command, matches }
+        Self { name: words.join(" "), command, matches, root }
     }
 
     /// The arguments on the command line. Defaults and environment variables do not count.

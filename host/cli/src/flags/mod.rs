@@ -3,24 +3,48 @@
 mod given;
 mod empty;
 mod unread;
+mod keyspace;
+mod help;
 
 pub(crate) use given::Invocation;
+pub(crate) use keyspace::VARIABLE as KEYSPACE_VARIABLE;
 
 use crate::ui::failure::Failure;
 use clap::builder::{PathBufValueParser, TypedValueParser as _, ValueParser};
-use clap::{Arg, Command};
+use clap::{Arg, ArgMatches, Command};
+use keyspace::DefaultKeyspace;
 use std::path::PathBuf;
 
 /// The tree of commands that parses the command line. Each command's help shows only the flags that it reads.
 pub(crate) fn for_parsing(root: Command) -> Command {
     // Earlier releases took the global flags after every command, so they still parse there.
-    copy_global_flags(root, |flag| Some(flag.hide(true)))
+    let root = with_other_names(copy_global_flags(root, |flag| Some(flag.hide(true))));
+    help::groups::add(map_commands(root, "", &help::examples::add))
+}
+
+/// Parses the arguments of this process with the tree that `tree` builds. Exits after an error or the help.
+pub(crate) fn parse(tree: fn() -> Command) -> (Command, ArgMatches) {
+    let parse_with = |mut root: Command| match root.try_get_matches_from_mut(std::env::args_os()) {
+        Ok(matches) => (root, matches),
+        Err(error) => help::tips::add(error).exit(),
+    };
+    let (root, matches) = parse_with(tree());
+    match DefaultKeyspace::of(&matches).map(DefaultKeyspace::into_setter) {
+        Some(set_default) => parse_with(map_commands(tree(), "", &|command, _| command.mut_args(&set_default))),
+        None => (root, matches),
+    }
 }
 
 /// The tree of commands for completion scripts, whose generators would offer hidden flags too.
 pub(crate) fn for_completion(root: Command) -> Command {
     let with_local_flags = |command: Command| command.mut_args(|flag| flag.global(false));
-    map_commands(copy_global_flags(root, |_| None), "", &|command, _| with_local_flags(command))
+    with_other_names(map_commands(copy_global_flags(root, |_| None), "", &|command, _| with_local_flags(command)))
+}
+
+/// Adds the aliases, and the other ways to name a keyspace.
+fn with_other_names(root: Command) -> Command {
+    let add = |command, name: &str| help::aliases::add(command, name).mut_args(keyspace::with_short_name);
+    keyspace::with_leading_flag(map_commands(root, "", &add))
 }
 
 /// Copies the global flags to each command. `if_unread` decides about those that the command does not read.
@@ -64,6 +88,13 @@ impl Invocation<'_> {
     /// effect.
     pub(crate) fn check(&self) -> Result<Vec<String>, Failure> {
         empty::check(self)?;
-        unread::check(self)
+        let mut remarks = unread::check(self)?;
+        if let Some(keyspace) = DefaultKeyspace::of(self.root) {
+            remarks.extend(keyspace.check(self)?);
+        }
+        if self.name == "del" && self.matches.get_one::<String>("key").is_some_and(|key| key.contains('*')) {
+            remarks.push("mks: * is part of the key, and no wildcard; `mks list --prefix TEXT` finds keys".to_owned());
+        }
+        Ok(remarks)
     }
 }

@@ -7,7 +7,8 @@ use super::given::{Invocation, label};
 use crate::ui::failure::Failure;
 
 /// The commands that call no node. In these lists, a name includes its subcommands.
-const OFFLINE: [&str; 26] = [
+const OFFLINE: [&str; 25] = [
+    "demo",
     "start",
     "config",
     "keygen",
@@ -32,12 +33,10 @@ const OFFLINE: [&str; 26] = [
     "storage migrate",
     "storage verify",
     "storage promote",
-    "bench-floor-node",
-    crate::os::process_group::GUARD_COMMAND,
 ];
 /// The commands whose requests carry a session token.
-const WITH_SESSION: [&str; 12] =
-    ["put", "get", "del", "range", "list", "export", "import", "batch", "apply", "view", "counter", "set"];
+const WITH_SESSION: [&str; 13] =
+    ["put", "get", "del", "touch", "range", "list", "export", "import", "batch", "apply", "view", "counter", "set"];
 /// The commands whose output has a format of its own.
 const WITHOUT_JSON: [&str; 4] = ["start", "config example", "completions", "man"];
 /// The commands that make a request id for each of their writes. They refuse the user's.
@@ -106,6 +105,12 @@ pub(super) fn check(invocation: &Invocation<'_>) -> Result<Vec<String>, Failure>
         {
             return Err(Failure::Usage(format!(
                 "{label} is a flag of clients, and does not configure a node. No node was started; use {for_node}"
+            )));
+        }
+        if command == "demo" && is_for_connection(flag) {
+            return Err(Failure::Usage(format!(
+                "{label} is a flag of clients. The demo picks free ports, and has no TLS. Nothing was started; leave \
+                 the flag out"
             )));
         }
         if !is_read(command, flag) {

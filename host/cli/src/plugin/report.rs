@@ -76,7 +76,7 @@ fn keyspaces_text(plugin: &Plugin) -> String {
 }
 
 pub(super) fn list_text(all: &ListPluginsResponse) -> String {
-    let ListPluginsResponse { plugins, fingerprint, node } = all;
+    let ListPluginsResponse { plugins, fingerprint, node, .. } = all;
     if plugins.is_empty() {
         return "no plugins are installed; `mks plugin install FILE` adds one".to_owned();
     }
@@ -199,7 +199,8 @@ mod tests {
     fn a_quarantine_appears_in_the_list_and_in_the_details() {
         let quarantine = PluginQuarantine { node: 2, reason: "it trapped".into(), since_epoch: 12, ends: true };
         let bad = Plugin { quarantine: Some(quarantine), armed: Some(9), keyspaces: vec!["seats".into()], ..plugin() };
-        let all = ListPluginsResponse { plugins: vec![bad.clone()], fingerprint: "f0".into(), node: 1 };
+        let all =
+            ListPluginsResponse { plugins: vec![bad.clone()], fingerprint: "f0".into(), node: 1, builtin: Vec::new() };
         for text in [list_text(&all), show_text(&bad, 1)] {
             assert!(text.contains("QUARANTINE") && text.contains("node 2 reported: it trapped"), "{text}");
             assert!(text.contains("seats"), "{text}");

@@ -38,7 +38,7 @@ pub enum Failure {
     /// `mks lock` lost its lock. The text says what has become of the command.
     #[error("the lock was lost, because {0}. {1}")]
     LockLost(LockLost, String),
-    /// `mks lock` got this signal before it had started its command.
+    /// This signal has ended `mks bench`, or `mks lock` before it had started its command.
     #[error("the command was not run, because signal {0} arrived")]
     Signalled(i32),
     /// `mks lock` could not start this program.
@@ -74,6 +74,7 @@ impl From<mks_bench::Error> for Failure {
     fn from(error: mks_bench::Error) -> Self {
         match error {
             mks_bench::Error::Usage(text) => Self::Usage(text),
+            mks_bench::Error::Signalled(signal) => Self::Signalled(signal),
             mks_bench::Error::Request(error) => error.into(),
             mks_bench::Error::Local(error) => Self::Local(error),
         }
@@ -84,7 +85,9 @@ impl From<mks_bench::Error> for Failure {
 fn remedy(error: &Error) -> &'static str {
     match error {
         Error::Unreachable(attempts) if attempts.iter().any(Attempt::has_found_node) => "",
-        Error::Unreachable(_) => "\nStart a node, or name other addresses with --addr HOST:PORT[,HOST:PORT]",
+        Error::Unreachable(_) => {
+            "\nStart a node, or name other addresses with --addr HOST:PORT[,HOST:PORT] or MKS_ADDR"
+        }
         _ => "",
     }
 }

@@ -59,6 +59,12 @@ pub(crate) fn harmless(output: &[u8]) -> Cow<'_, str> {
     shown.into()
 }
 
+/// Quotes `text` where a shell would not read it as one word.
+pub(crate) fn shell_word(text: &str) -> String {
+    let is_plain = text.chars().all(|one| one.is_alphanumeric() || "_-.:/@".contains(one));
+    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

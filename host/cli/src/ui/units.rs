@@ -128,6 +128,16 @@ mod tests {
     }
 
     #[test]
+    fn a_duration_may_have_several_units_with_the_largest_first() {
+        for (text, ms) in [("1h30m", 5_400_000), ("1h 30m", 5_400_000), ("1w1d", 691_200_000), ("1m5ms", 60_005)] {
+            assert_eq!(duration(text), Ok(Duration::from_millis(ms)));
+        }
+        for text in ["1h30", "30m1h", "1h1h", "1hm", "1h-5m", "1M", "1h5µs", "1s18446744073709551615ms"] {
+            assert!(duration(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
     fn a_request_id_is_sixteen_bytes() {
         let id = request_id("00112233-4455-6677-8899-aabbccddeeff").unwrap();
         assert_eq!((id[0], id[15]), (0x00, 0xff));

@@ -2,17 +2,31 @@
 
 use std::time::Duration;
 
-const UNITS: [(&str, u64); 5] = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
+/// The units in milliseconds, the largest first.
+const UNITS: [(&str, u64); 6] =
+    [("w", 604_800_000), ("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
-/// Parses a duration with its unit: `250ms`, `2s`, `5m`, `1h`, `7d`.
+/// Parses a duration: `250ms`, `2s`, `1h30m`, `1h 30m`, `7d`, `2w`.
 ///
 /// # Errors
-/// When `text` is not a whole number with a unit. The message lists the accepted forms.
+/// When `text` is not whole numbers with units, the largest unit first. The message lists the accepted forms.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("{text:?} is not a duration; use a whole number with a unit: 250ms, 2s, 5m, 1h, 7d");
-    let digits = text.find(|c: char| !c.is_ascii_digit()).ok_or_else(wrong)?;
-    let (number, unit) = text.split_at(digits);
-    let number: u64 = number.parse().map_err(|_| wrong())?;
-    let (_, factor) = UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(wrong)?;
-    number.checked_mul(*factor).map(Duration::from_millis).ok_or_else(wrong)
+    milliseconds(text).map(Duration::from_millis).ok_or_else(|| {
+        format!("{text:?} is not a duration; use whole numbers with units, the largest first: 250ms, 2s, 1h30m, 7d, 2w")
+    })
+}
+
+fn milliseconds(mut text: &str) -> Option<u64> {
+    let mut smaller_units = UNITS.iter();
+    let mut sum = 0_u64;
+    loop {
+        let (number, rest) = text.split_at(text.find(|c: char| !c.is_ascii_digit())?);
+        let (unit, rest) = rest.split_at(rest.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(rest.len()));
+        let (_, factor) = smaller_units.find(|(name, _)| *name == unit)?;
+        sum = sum.checked_add(factor.checked_mul(number.parse().ok()?)?)?;
+        text = rest.trim_start();
+        if text.is_empty() {
+            return Some(sum);
+        }
+    }
 }

@@ -3,8 +3,10 @@
 use bytes::Bytes;
 use mks_proto::v1::condition::When;
 use mks_proto::v1::{
-    Condition, DeleteIfRequest, DeleteRequest, GetRequest, GetResponse, Key, PutIfRequest, PutRequest, Version,
+    Condition, DeleteIfRequest, DeleteRequest, GetRequest, GetResponse, Key, PutIfRequest, PutRequest, TouchRequest,
+    Version, WriteOptions,
 };
+use std::time::Duration;
 
 /// Builds a key without a sort key. An empty `keyspace` means the keyspace `default`.
 #[must_use]
@@ -28,6 +30,15 @@ pub fn get_request(key: Key) -> GetRequest {
 #[must_use]
 pub fn delete_request(key: Key) -> DeleteRequest {
     DeleteRequest { key: Some(key), options: None }
+}
+
+/// A touch that lets the value expire after `ttl`. `None` removes the lifetime.
+#[must_use]
+pub fn touch_request(key: Key, ttl: Option<Duration>) -> TouchRequest {
+    // A node reads zero as "never", so a lifetime that has run out must not be rounded to it.
+    let ttl_ms = ttl.map_or(0, |ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1));
+    let options = Some(WriteOptions { ttl_ms: Some(ttl_ms), ..WriteOptions::default() });
+    TouchRequest { key: Some(key), options, condition: None }
 }
 
 /// The condition that the key has no value.
@@ -79,6 +90,12 @@ impl From<GetResponse> for Siblings {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_touch_with_no_time_left_does_not_remove_the_lifetime() {
+        let sent = |ttl| touch_request(key("", "k"), ttl).options.unwrap().ttl_ms;
+        assert_eq!([sent(Some(Duration::ZERO)), sent(None)], [Some(1), Some(0)]);
+    }
 
     #[test]
     fn siblings_are_all_versions_with_their_context() {

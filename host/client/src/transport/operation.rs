@@ -3,16 +3,16 @@
 use super::connect::kv_client;
 use super::credentials::Channel;
 use super::pipeline::{OPERATION_BYTES_MAX, Pipeline};
-use crate::error::{detail_of, is_absence};
+use crate::error::{detail_of, is_absence, refusal};
 use bytes::Bytes;
 use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{
     ApplyRequest, BatchIfRequest, BatchRequest, DeleteRequest, GetRequest, GetResponse, Key, PutRequest, RangeRequest,
-    SessionResult, ViewRequest, WriteOptions,
+    SessionResult, TouchRequest, ViewRequest, WriteOptions,
 };
 use std::time::Duration;
-use tonic::{Response, Status};
+use tonic::{Code, Response, Status};
 
 /// Sends an operation to one node. An absent key is a [`GetResponse`] without a version.
 pub(crate) async fn send(
@@ -20,6 +20,8 @@ pub(crate) async fn send(
     pipeline: Option<&Pipeline>,
     channel: Channel,
 ) -> Result<Response<Answer>, Status> {
+    let is_recent = matches!(operation, Operation::ApplyAndView(_) | Operation::Touch(_) | Operation::PutKeepingTtl(_));
+    let explain = |status| if is_recent && is_unknown_call(&status) { not_upgraded() } else { status };
     let absent =
         |context, session| Response::new(Answer::Found(GetResponse { context, session, ..GetResponse::default() }));
     if let Some(pipeline) = pipeline.filter(|_| operation.encoded_len() <= OPERATION_BYTES_MAX)
@@ -28,15 +30,32 @@ pub(crate) async fn send(
         let SessionResult { result, context, session, .. } = result?;
         return match result.ok_or_else(mismatch)? {
             Answer::NotFound(_) => Ok(absent(context, session)),
-            Answer::Error(detail) => Err(mks_proto::status_of(&detail)),
+            Answer::Error(detail) => Err(explain(mks_proto::status_of(&detail))),
             answer => Ok(Response::new(answer)),
         };
     }
-    let reads_key = matches!(operation, Operation::Get(_) | Operation::View(_));
+    let reads_key =
+        matches!(operation, Operation::Get(_) | Operation::View(_) | Operation::Touch(_) | Operation::ApplyAndView(_));
     Box::pin(unary(operation, channel)).await.or_else(|status| {
         let detail = detail_of(&status);
-        if reads_key && is_absence(&detail) { Ok(absent(detail.context, detail.session)) } else { Err(status) }
+        if reads_key && is_absence(&detail) { Ok(absent(detail.context, detail.session)) } else { Err(explain(status)) }
     })
+}
+
+/// Whether a node of an earlier release has refused a call that it does not know. In a session and under access
+/// control, only the message shows that.
+fn is_unknown_call(status: &Status) -> bool {
+    match status.code() {
+        Code::Unimplemented => status.message().is_empty(),
+        Code::InvalidArgument => status.message().contains("may be newer than this node"),
+        Code::PermissionDenied => status.message().contains("does not know the method"),
+        _ => false,
+    }
+}
+
+fn not_upgraded() -> Status {
+    let message = "the node runs an earlier release, which lacks this call. Nothing was written; upgrade all nodes";
+    refusal(Code::FailedPrecondition, "NOT_UPGRADED", message)
 }
 
 async fn unary(operation: Operation, channel: Channel) -> Result<Response<Answer>, Status> {
@@ -52,6 +71,9 @@ async fn unary(operation: Operation, channel: Channel) -> Result<Response<Answer
         Operation::PutIf(request) => kv.put_if(request).await?.map(Answer::Written),
         Operation::DeleteIf(request) => kv.delete_if(request).await?.map(Answer::Written),
         Operation::BatchIf(request) => kv.batch_if(request).await?.map(Answer::Batch),
+        Operation::ApplyAndView(request) => kv.apply_and_view(request).await?.map(Answer::Applied),
+        Operation::Touch(request) => kv.touch(request).await?.map(Answer::Written),
+        Operation::PutKeepingTtl(request) => kv.put_keeping_ttl(request).await?.map(Answer::Written),
     })
 }
 
@@ -66,10 +88,13 @@ pub(crate) fn keys_of(operation: &Operation) -> impl Iterator<Item = &Key> {
         | Operation::Get(GetRequest { key, .. })
         | Operation::Delete(DeleteRequest { key, .. })
         | Operation::Apply(ApplyRequest { key, .. })
+        | Operation::Touch(TouchRequest { key, .. })
         | Operation::View(ViewRequest { key, .. })
         | Operation::Range(RangeRequest { key, .. }) => (key.as_ref(), &[], &[]),
         Operation::PutIf(request) => (request.put.as_ref().and_then(|put| put.key.as_ref()), &[], &[]),
         Operation::DeleteIf(request) => (request.delete.as_ref().and_then(|delete| delete.key.as_ref()), &[], &[]),
+        Operation::PutKeepingTtl(request) => (request.put.as_ref().and_then(|put| put.key.as_ref()), &[], &[]),
+        Operation::ApplyAndView(request) => (request.apply.as_ref().and_then(|apply| apply.key.as_ref()), &[], &[]),
         Operation::Batch(batch) => (None, &batch.items, &[]),
         Operation::BatchIf(batch) => (None, &[], &batch.items),
     };
@@ -84,7 +109,10 @@ pub(crate) fn write_options(operation: &mut Operation) -> Option<&mut WriteOptio
         | Operation::Delete(DeleteRequest { options, .. })
         | Operation::Batch(BatchRequest { options, .. })
         | Operation::BatchIf(BatchIfRequest { options, .. })
+        | Operation::Touch(TouchRequest { options, .. })
         | Operation::Apply(ApplyRequest { options, .. }) => options,
+        Operation::ApplyAndView(request) => &mut request.apply.get_or_insert_default().options,
+        Operation::PutKeepingTtl(request) => &mut request.put.get_or_insert_default().options,
         Operation::PutIf(request) => &mut request.put.get_or_insert_default().options,
         Operation::DeleteIf(request) => &mut request.delete.get_or_insert_default().options,
         Operation::Get(_) | Operation::View(_) | Operation::Range(_) => return None,

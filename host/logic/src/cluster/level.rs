@@ -21,8 +21,15 @@ use alloc::format;
 /// - 5: [`LINEARIZABLE_LEVEL`].
 /// - 6: [`BACKUP_LEVEL`]; [`OWN_ACCOUNT_LEVEL`]; [`LOAD_LEVEL`].
 /// - 7: [`ATTEMPTS_LEVEL`]; [`BACKUP_FORMAT_2_LEVEL`]; [`BACKUP_DETAILS_LEVEL`]; [`UNDO_LEVEL`];
-///   [`LARGE_PLUGINS_LEVEL`]; [`MEANING_LEVEL`]; [`PLUGIN_LOGS_LEVEL`]; [`CATCH_UP_LEVEL`].
+///   [`LARGE_PLUGINS_LEVEL`]; [`MEANING_LEVEL`]; [`PLUGIN_LOGS_LEVEL`]; [`CATCH_UP_LEVEL`]; [`TOUCH_LEVEL`];
+///   [`ANSWERS_LEVEL`].
 pub const LEVEL: u32 = 7;
+
+/// From this feature level on, clients can change the lifetime of a value, and a put can keep it.
+pub const TOUCH_LEVEL: u32 = 7;
+
+/// From this feature level on, an operation of a data type may have a question. A linearizable key stores the answer.
+pub const ANSWERS_LEVEL: u32 = 7;
 
 /// From this feature level on, a member that hears no leader stores the later cluster state of another member. An older
 /// release would ignore it, and go back to an earlier epoch.

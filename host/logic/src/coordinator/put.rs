@@ -120,6 +120,10 @@ pub struct WriteOp {
     owners_overdue: bool,
     /// The result of the CRDT operation, which the plugin produced for the client.
     plugin_reply: Option<Bytes>,
+    /// The answer to the client's question about the new state.
+    plugin_answer: Option<Bytes>,
+    /// Whether the client has asked such a question.
+    pub has_question: bool,
 }
 
 /// What the coordinator must do after a node has answered a write.
@@ -178,6 +182,8 @@ impl WriteOp {
             spread: Spread::default(),
             owners_overdue: false,
             plugin_reply: None,
+            plugin_answer: None,
+            has_question: false,
         };
         op.set_replicas(replicas);
         op
@@ -320,11 +326,12 @@ impl WriteOp {
                 self.supersede_skipped(*skipped);
                 self.tally.ack(i);
             }
-            WriteOutcome::Applied { version, superseded, reply } => {
+            WriteOutcome::Applied { version, superseded, reply, answer } => {
                 self.version = Version::clone(version);
                 self.stage = WriteStage::Replicating;
                 self.superseded = superseded.clone();
                 self.plugin_reply = reply.clone();
+                self.plugin_answer = answer.clone();
                 self.apply = None;
                 self.tally.ack(i);
             }
@@ -379,7 +386,8 @@ impl WriteOp {
     /// Starts a new attempt of the write, which sends `version` to the key's current owners. Answers to the previous
     /// attempt no longer count.
     pub fn restart(&mut self, version: Version, replicas: ReplicaSet) {
-        self.resume(version, false);
+        let is_final = version.is_touched();
+        self.resume(version, is_final);
         self.set_replicas(replicas);
         self.refusals.clear();
         self.refused_permanently = 0;

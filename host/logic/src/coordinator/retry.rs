@@ -176,9 +176,13 @@ impl RetryCache {
     pub fn end(&mut self, request: RequestId, identity: WriteIdentity, reply: &Reply) {
         let Some((_, outcome)) = self.known.get_mut(&request) else { return };
         *outcome = match reply.clone() {
-            Ok(Answer::Applied { written, revision, acks, hints, reply }) => {
+            // The retry replicates the state again, and computes a new answer.
+            Ok(Answer::Applied { answer: Some(answer), .. }) if answer.len() > REPLY_BYTES_MAX => {
+                RememberedOutcome::Unknown(identity)
+            }
+            Ok(Answer::Applied { written, revision, acks, hints, reply, answer }) => {
                 let reply = reply.filter(|output| output.len() <= REPLY_BYTES_MAX);
-                RememberedOutcome::Done(Ok(Answer::Applied { written, revision, acks, hints, reply }))
+                RememberedOutcome::Done(Ok(Answer::Applied { written, revision, acks, hints, reply, answer }))
             }
             reply @ Ok(_) => RememberedOutcome::Done(reply),
             Err(_) => RememberedOutcome::Unknown(identity),
@@ -258,7 +262,8 @@ mod tests {
     #[test]
     fn long_replies_are_not_cached() {
         let mut cache = RetryCache::new(10);
-        let applied = |reply| Ok(Answer::Applied { written: Hlc(1), revision: None, acks: 2, hints: 0, reply });
+        let applied =
+            |reply| Ok(Answer::Applied { written: Hlc(1), revision: None, acks: 2, hints: 0, reply, answer: None });
         for (id, bytes, kept) in [(1, REPLY_BYTES_MAX, true), (2, REPLY_BYTES_MAX + 1, false)] {
             let output = Some(Bytes::from(alloc::vec![7; bytes]));
             cache.begin(id, 1);

@@ -6,7 +6,8 @@
 //! meta = varint count, then per version, ordered by dot:
 //!        varint node, incarnation, counter | u64 written | varint epoch, expires_ms | u8 flags | u64 digest |
 //!        varint size | if the flags have `FLAG_LINEAGE`: u64 born | varint cutoff |
-//!        if the flags have `FLAG_TRAIL`: an encoded `Trail`, with its attempts if they have `FLAG_ATTEMPTS`
+//!        if the flags have `FLAG_TRAIL`: an encoded `Trail`, with its attempts if they have `FLAG_ATTEMPTS`,
+//!        and with its answers if they have `FLAG_ANSWERS`
 //!        and then the superseded dots, if there are any, as an encoded `Context`
 //! ```
 //!
@@ -46,8 +47,10 @@ pub const FORMAT_LINEAGE: u8 = 3;
 pub const FORMAT_TRAIL: u8 = 4;
 /// The format byte of a record whose [`Trail`] tells first attempts, take-overs and retries apart.
 pub const FORMAT_ATTEMPTS: u8 = 5;
+/// The format byte of a record whose [`Trail`] keeps answers for retries.
+pub const FORMAT_ANSWERS: u8 = 6;
 
-const FORMATS: [u8; 5] = [FORMAT, FORMAT_CAUSAL, FORMAT_LINEAGE, FORMAT_TRAIL, FORMAT_ATTEMPTS];
+const FORMATS: [u8; 6] = [FORMAT, FORMAT_CAUSAL, FORMAT_LINEAGE, FORMAT_TRAIL, FORMAT_ATTEMPTS, FORMAT_ANSWERS];
 
 /// The longest metadata of a version without a trail: seven varints, three words and the flags.
 const VERSION_BYTES_MAX: usize = 7 * 10 + 3 * 8 + 1;
@@ -56,6 +59,7 @@ const FLAG_TOMBSTONE: u8 = 1;
 const FLAG_LINEAGE: u8 = 2;
 const FLAG_TRAIL: u8 = 4;
 const FLAG_ATTEMPTS: u8 = 8;
+const FLAG_ANSWERS: u8 = 16;
 
 /// All versions of a key that are not superseded. There is usually one, and none if the key was never written.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -166,7 +170,9 @@ impl Record {
 
     /// The earliest storage format that can hold the record.
     fn format(&self) -> u8 {
-        if self.versions.iter().any(has_attempts) {
+        if self.versions.iter().any(has_answers) {
+            FORMAT_ANSWERS
+        } else if self.versions.iter().any(has_attempts) {
             FORMAT_ATTEMPTS
         } else if self.versions.iter().any(|version| version.trail.is_some()) {
             FORMAT_TRAIL
@@ -317,6 +323,10 @@ impl Record {
     }
 }
 
+fn has_answers(version: &Version) -> bool {
+    version.trail.as_deref().is_some_and(Trail::has_answers)
+}
+
 fn has_attempts(version: &Version) -> bool {
     version.trail.as_deref().is_some_and(Trail::has_attempts)
 }
@@ -336,6 +346,7 @@ fn encode_version(version: &Version, out: &mut impl BufMut) {
         (has_lineage, FLAG_LINEAGE),
         (has_trail, FLAG_TRAIL),
         (has_attempts(version), FLAG_ATTEMPTS),
+        (has_answers(version), FLAG_ANSWERS),
     ];
     out.put_u8(flags.into_iter().map(|(is_set, flag)| u8::from(is_set) * flag).sum());
     out.put_u64_le(version.digest);
@@ -359,12 +370,13 @@ fn decode_version(meta: &mut Bytes, values: &mut Bytes) -> Result<Version, Decod
     let digest = get_u64(meta)?;
     let size = usize::try_from(get_varint(meta)?).map_err(|_| DecodeError::Malformed)?;
     let lineage = if flags & FLAG_LINEAGE == 0 { Lineage::NONE } else { decode_lineage(meta)? };
-    let trail = match (flags & FLAG_TRAIL != 0, flags & FLAG_ATTEMPTS != 0) {
-        (true, has_attempts) => Some(Arc::new(Trail::decode(meta, has_attempts)?)),
-        (false, false) => None,
-        (false, true) => return Err(DecodeError::Malformed),
+    let trail = match (flags & FLAG_TRAIL != 0, flags & FLAG_ATTEMPTS != 0, flags & FLAG_ANSWERS != 0) {
+        (true, has_attempts, false) => Some(Arc::new(Trail::decode(meta, has_attempts)?)),
+        (true, has_attempts, true) => Some(Arc::new(Trail::decode(meta, has_attempts)?.decode_answers(meta)?)),
+        (false, false, false) => None,
+        (false, ..) => return Err(DecodeError::Malformed),
     };
-    let value = match flags & !(FLAG_LINEAGE | FLAG_TRAIL | FLAG_ATTEMPTS) {
+    let value = match flags & !(FLAG_LINEAGE | FLAG_TRAIL | FLAG_ATTEMPTS | FLAG_ANSWERS) {
         0 if size <= values.remaining() => Some(values.split_to(size)),
         FLAG_TOMBSTONE if size == 0 => None,
         _ => return Err(DecodeError::Malformed),

@@ -10,6 +10,8 @@
 //! and then, if the trail has attempts:
 //! varint forgotten time of take-overs, of retries | varint count, then per range of ids: varint start, length |
 //! per entry: u8 attempt | varint time of the id minus the arrival
+//!
+//! and then, if the trail has answers, per entry: varint length plus one, or zero for no answer | the answer
 //! ```
 
 mod forgotten;
@@ -18,12 +20,14 @@ pub use forgotten::{Arrival, Attempt, CLIENT_CLOCK_ERROR_MS, Forgotten};
 
 use crate::model::context::{MalformedContext, get_varint, put_varint};
 use crate::model::time::Hlc;
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use bytes::{Buf, BufMut, Bytes};
 
 /// The most writes of each kind that a trail lists. Each takes about 15 bytes.
 pub const TRAIL_MAX: usize = 256;
+/// The longest answer that a trail keeps for a retry. Every write of the key stores all kept answers again.
+pub const ANSWER_BYTES_MAX: usize = 64;
 /// A trail keeps this many writes regardless of their age, so that a jump of the clock can't empty it.
 const TRAIL_MIN: usize = 16;
 /// A client may retry a write for this many milliseconds. Older writes leave the trail.
@@ -36,6 +40,8 @@ pub struct Trail {
     pub revision: Hlc,
     pub forgotten: Forgotten,
     entries: VecDeque<TrailEntry>,
+    /// The answers of the listed writes that had a question, by the id of the write.
+    answers: BTreeMap<u64, Bytes>,
 }
 
 /// The outcome of one write, kept so that a retry of the write gets the same outcome.
@@ -90,7 +96,21 @@ impl Trail {
     /// The memory that the listed writes take.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.entries.capacity() * size_of::<TrailEntry>()
+        let answers = self.answers.len() * (size_of::<(u64, Bytes)>() + ANSWER_BYTES_MAX);
+        self.entries.capacity() * size_of::<TrailEntry>() + answers
+    }
+
+    /// The answer that the listed write `id` has got to its question.
+    #[must_use]
+    pub fn answer(&self, id: u64) -> Option<Bytes> {
+        self.answers.get(&id).cloned()
+    }
+
+    /// Keeps the answer of the write `id` for as long as that write is listed.
+    pub fn keep_answer(&mut self, id: u64, answer: Bytes) {
+        if self.find(id).is_some() {
+            self.answers.insert(id, answer);
+        }
     }
 
     #[must_use]
@@ -145,7 +165,8 @@ impl Trail {
     }
 
     fn forget(&mut self, at: usize) {
-        if let Some(TrailEntry { revision, attempt, arrived_ms, ahead_ms, .. }) = self.entries.remove(at) {
+        if let Some(TrailEntry { id, revision, attempt, arrived_ms, ahead_ms, .. }) = self.entries.remove(at) {
+            self.answers.remove(&id);
             self.forgotten.add(revision, attempt, arrived_ms, ahead_ms);
         }
     }
@@ -154,6 +175,10 @@ impl Trail {
     pub(super) fn has_attempts(&self) -> bool {
         let is_plain = |entry: &TrailEntry| entry.attempt == Attempt::First && entry.ahead_ms == 0;
         self.forgotten.has_attempts() || !self.entries.iter().all(is_plain)
+    }
+
+    pub(super) fn has_answers(&self) -> bool {
+        !self.answers.is_empty()
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
@@ -177,6 +202,24 @@ impl Trail {
                 put_varint(out, entry.ahead_ms);
             }
         }
+        if self.has_answers() {
+            for answer in self.entries.iter().map(|entry| self.answers.get(&entry.id)) {
+                put_varint(out, answer.map_or(0, |answer| answer.len() as u64 + 1));
+                out.put_slice(answer.map_or(&[], |answer| answer));
+            }
+        }
+    }
+
+    /// Decodes the answers that follow on what [`Self::decode`] has read.
+    pub(super) fn decode_answers(mut self, bytes: &mut Bytes) -> Result<Self, MalformedContext> {
+        for entry in &self.entries {
+            let Some(length) = get_varint(bytes)?.checked_sub(1) else { continue };
+            if length > bytes.len().min(ANSWER_BYTES_MAX) as u64 {
+                return Err(MalformedContext);
+            }
+            self.answers.insert(entry.id, bytes.split_to(length as usize));
+        }
+        if self.has_answers() { Ok(self) } else { Err(MalformedContext) }
     }
 
     /// Decodes a trail. `has_attempts` is what [`Self::has_attempts`] has returned for it.
@@ -184,7 +227,7 @@ impl Trail {
         let latest = Hlc(get_varint(bytes)?);
         let mut revision = Hlc(get_varint(bytes)?);
         let forgotten = Forgotten::of_first_attempts(revision, get_varint(bytes)?);
-        let mut trail = Self { revision: latest, forgotten, entries: VecDeque::new() };
+        let mut trail = Self { revision: latest, forgotten, ..Self::default() };
         for _ in 0..get_varint(bytes)? {
             let id = bytes.try_get_u64_le().map_err(|_| MalformedContext)?;
             revision = Hlc(revision.0.wrapping_add(get_varint(bytes)?));
@@ -266,6 +309,16 @@ mod tests {
         let mut trail = written(1, 5);
         trail.push(TrailEntry { is_applied: false, ..entry(9, 6) }, TRAIL_MAX);
         assert_eq!(trail.revision, Hlc::from_ms(5));
+    }
+
+    #[test]
+    fn an_answer_leaves_the_trail_with_its_write() {
+        let mut trail = written(1, 1);
+        trail.keep_answer(1, "7".into());
+        trail.push(entry(2, 2), 2);
+        assert_eq!([1, 2].map(|id| trail.answer(id)), [Some("7".into()), None]);
+        trail.push(entry(3, 3), 2);
+        assert!(!trail.has_answers());
     }
 
     proptest! {

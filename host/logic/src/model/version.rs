@@ -85,6 +85,9 @@ impl Version {
 
     const BACKDATED_DOT: Dot = Dot { node: NodeId(0), incarnation: Incarnation(1), counter: 0 };
 
+    /// Marks the incarnation in the dot of a touched version. The other bits are the timestamp of the touch.
+    const TOUCHED_BIT: u64 = 1 << 63;
+
     /// The revision of the value. `None` outside linearizable keyspaces.
     #[must_use]
     pub fn revision(&self) -> Option<Hlc> {
@@ -127,10 +130,35 @@ impl Version {
     /// id 0. Its dot is a hash, so that a repeat is the same version. The incarnation 1 tells it from a merged one.
     #[must_use]
     pub fn backdated(self, key: &Key, after: Hlc) -> Self {
-        let written = after.next();
-        let numbers = [written.0, self.epoch.0, self.expires_ms, self.digest].map(u64::to_le_bytes);
+        Self { dot: Self::BACKDATED_DOT, written: after.next(), ..self }.with_hashed_counter(key)
+    }
+
+    /// Returns this version of `key` with the dot of a touch at the timestamp `at`.
+    ///
+    /// It keeps its [`Self::timestamp`], so it wins and loses against the same writes as before. Last-write-wins breaks
+    /// a full tie by the higher dot. So it replaces only its original, and the earlier touches of that.
+    #[must_use]
+    pub fn touched(self, key: &Key, at: Hlc) -> Self {
+        let dot = Dot { incarnation: Incarnation(Self::TOUCHED_BIT | at.0), ..self.dot };
+        Self { dot, ..self }.with_hashed_counter(key)
+    }
+
+    /// The timestamp of the touch, if this is a result of [`Self::touched`].
+    #[must_use]
+    pub fn touched_at(&self) -> Option<Hlc> {
+        self.dot.incarnation.0.checked_sub(Self::TOUCHED_BIT).map(Hlc)
+    }
+
+    /// Whether this is a result of [`Self::touched`].
+    #[must_use]
+    pub fn is_touched(&self) -> bool {
+        self.touched_at().is_some()
+    }
+
+    fn with_hashed_counter(self, key: &Key) -> Self {
+        let numbers = [self.written.0, self.epoch.0, self.expires_ms, self.digest].map(u64::to_le_bytes);
         let counter = xxh3_64(&[numbers.as_flattened(), &key.engine_key(1)].concat()).max(1);
-        Self { dot: Dot { counter, ..Self::BACKDATED_DOT }, written, ..self }
+        Self { dot: Dot { counter, ..self.dot }, ..self }
     }
 
     /// Whether this is a result of [`Self::backdated`].

@@ -215,7 +215,9 @@ impl Node {
     }
 
     /// Starts a write job on the local store. The caller has already checked the write.
-    pub(crate) fn write_local(&mut self, step: &mut Step<'_>, origin: JobFor, write: OwnerWrite, policy: Policy) {
+    pub(crate) fn write_local(&mut self, step: &mut Step<'_>, origin: JobFor, mut write: OwnerWrite, policy: Policy) {
+        write.needs_original = write.version.is_touched()
+            && write.version.written <= self.gc.timestamp_lower_bound(&self.view, self.view.place_of(&write.key).1);
         if write.fresh {
             self.anti_entropy.note_write(step.now.mono_us, self.view.place_of(&write.key).1);
         }

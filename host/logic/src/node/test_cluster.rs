@@ -13,6 +13,7 @@ use crate::protocol::event::{Effect, Input, Ticket};
 use crate::protocol::exchange::Work;
 use crate::protocol::job::{Done, Job, MoveJob, MoveWork, WriteJob};
 use crate::protocol::message::{Message, WriteOutcome};
+use crate::protocol::request::Request;
 use crate::replica::merge_writes;
 use crate::testing::{Disk, FakeResolver, PARTITION_BITS, formed, job, key, version};
 use std::collections::{BTreeMap, VecDeque};
@@ -165,6 +166,13 @@ impl TestCluster {
                 }
             }
         }
+    }
+
+    /// Sends a client's request to a node, and returns the reply that it gets without any timer.
+    pub(super) fn run(&mut self, id: u64, request: Request) -> Reply {
+        self.feed(NodeId(id), Input::Client { ticket: Ticket(1), request });
+        self.deliver();
+        self.replies.pop().expect("a reply without a timer").1
     }
 
     pub(super) fn deliver(&mut self) {

@@ -17,7 +17,7 @@ pub type Reply = Result<Answer, OpError>;
 /// The answer to a request that succeeded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// A put or a delete succeeded on a write quorum of owners and, for a sloppy quorum, fallback nodes.
+    /// A put, delete or touch succeeded on a write quorum of owners and, for a sloppy quorum, fallback nodes.
     Written {
         /// The timestamp of the write.
         written: Hlc,
@@ -54,6 +54,8 @@ pub enum Answer {
         /// The result that the data type plugin returned for the operation. `None` if the plugin returned nothing, or
         /// if a retry could not recover the original result.
         reply: Option<Bytes>,
+        /// The answer to the request's question, if it had one.
+        answer: Option<Bytes>,
     },
     /// The result of a query on a data type.
     Viewed {
@@ -89,7 +91,7 @@ impl Answer {
     pub fn read_bytes(&self) -> usize {
         match self {
             Self::Found { versions, .. } => versions.iter().map(Version::value_bytes).sum(),
-            Self::Viewed { answer: Some(answer) } => answer.len(),
+            Self::Viewed { answer: Some(answer) } | Self::Applied { answer: Some(answer), .. } => answer.len(),
             Self::Listed { found, .. } => found.iter().map(Listed::bytes).sum(),
             Self::Packed(packed) => packed.bytes(),
             _ => 0,

@@ -196,6 +196,8 @@ pub enum WriteOutcome {
         superseded: Context,
         /// The data type's reply to the client.
         reply: Option<Bytes>,
+        /// The answer to the client's question about the new state.
+        answer: Option<Bytes>,
     },
     /// The answer to [`Message::Dedup`]. If the owner remembers applying the operation, holds the dot of a version that
     /// includes it, and the whole record.

@@ -5,7 +5,7 @@
 //! its properties are defined.
 
 use crate::cluster::access::Right;
-use crate::cluster::{BACKUP_LEVEL, PURGE_LEVEL, QUERIES_LEVEL};
+use crate::cluster::{BACKUP_LEVEL, PURGE_LEVEL, QUERIES_LEVEL, TOUCH_LEVEL};
 use crate::model::context::Context;
 use crate::model::id::{Key, KeyspaceId, PartitionId};
 use crate::model::time::Hlc;
@@ -25,6 +25,8 @@ pub enum Operation {
     Get { key: Key },
     /// Removes a value.
     Delete { key: Key },
+    /// Gives a value the lifetime of the request. An absent key gets the answer of a get.
+    Touch { key: Key },
     /// Several puts and deletes. Items are independent: there is no atomicity across keys.
     Batch { items: Vec<Item> },
     /// Changes a value by an operation of the keyspace's data type.
@@ -41,7 +43,7 @@ pub enum Operation {
     Pack(Box<Pack>),
 }
 
-/// What must be true of a key for a put or a delete to be applied. Only linearizable keyspaces accept conditions.
+/// What must be true of a key for a write to be applied. Only linearizable keyspaces accept conditions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Condition {
     /// The key has no value: it was never written, was deleted, or has expired.
@@ -122,6 +124,7 @@ kinds! {
     Watch: "watch", Read, QUERIES_LEVEL;
     PutState: "put_state", Write, PURGE_LEVEL;
     Pack: "pack", Read, BACKUP_LEVEL;
+    Touch: "touch", Write, TOUCH_LEVEL;
 }
 
 /// The keys that an operation reads or writes.
@@ -162,6 +165,7 @@ impl Operation {
             Self::Put { .. } => OperationKind::Put,
             Self::Get { .. } => OperationKind::Get,
             Self::Delete { .. } => OperationKind::Delete,
+            Self::Touch { .. } => OperationKind::Touch,
             Self::Batch { .. } => OperationKind::Batch,
             Self::Apply { .. } => OperationKind::Apply,
             Self::View { .. } => OperationKind::View,
@@ -182,7 +186,7 @@ impl Operation {
     #[must_use]
     pub fn target(&self) -> Target<'_> {
         match self {
-            Self::Get { key } | Self::Delete { key } => Target::Key(key, None),
+            Self::Get { key } | Self::Delete { key } | Self::Touch { key } => Target::Key(key, None),
             Self::Put { key, value } => Target::Key(key, Some(value)),
             Self::Apply { key, operation } => Target::Key(key, Some(operation)),
             Self::View { key, query } => Target::Key(key, Some(query)),
@@ -252,10 +256,12 @@ impl Operation {
         matches!(self.kind().right(), Right::Read)
     }
 
-    /// Whether the operation is a long poll, whose duration must not be measured as latency.
+    /// Whether metrics count the operation. The wait of a long poll is no latency. And if one owner does not show what
+    /// it stores, no client's request has failed.
     #[must_use]
-    pub fn is_long_poll(&self) -> bool {
-        matches!(self, Self::Watch(poll) if poll.waits)
+    pub fn is_measured(&self) -> bool {
+        let is_long_poll = matches!(self, Self::Watch(poll) if poll.waits);
+        !is_long_poll && !matches!(self, Self::List(listing) if listing.show.is_stored())
     }
 }
 

@@ -5,7 +5,7 @@
 //! They return only the records that differ.
 
 use crate::model::context::Context;
-use crate::model::id::{Key, KeyspaceId, PartitionId};
+use crate::model::id::{Key, KeyspaceId, NodeId, PartitionId};
 use crate::model::record::Record;
 use crate::model::version::Version;
 use alloc::vec::Vec;
@@ -132,12 +132,20 @@ pub enum Show {
     ///
     /// [`Operation::PutState`]: crate::protocol::operation::Operation::PutState
     States,
+    /// The versions as one owner stores them, with tombstones and expired values. The read calls no plugin, repairs
+    /// nothing, and is never forwarded. Without an `owner`, it takes the first one that answers.
+    Stored { owner: Option<NodeId> },
 }
 
 impl Show {
     #[must_use]
     pub const fn has_values(self) -> bool {
-        matches!(self, Self::Values | Self::States)
+        matches!(self, Self::Values | Self::States | Self::Stored { .. })
+    }
+
+    #[must_use]
+    pub const fn is_stored(self) -> bool {
+        matches!(self, Self::Stored { .. })
     }
 }
 

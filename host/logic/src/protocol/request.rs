@@ -1,12 +1,13 @@
 //! A client request: an operation with its options.
 
-use crate::cluster::{BACKUP_LEVEL, LINEARIZABLE_LEVEL, QUERIES_LEVEL, UNDO_LEVEL};
+use crate::cluster::{ANSWERS_LEVEL, BACKUP_LEVEL, LINEARIZABLE_LEVEL, QUERIES_LEVEL, TOUCH_LEVEL, UNDO_LEVEL};
 use crate::model::context::Context;
 use crate::model::time::Hlc;
 use crate::port::Durability;
 use crate::protocol::operation::{Condition, Operation};
 use crate::protocol::session::Session;
 use alloc::boxed::Box;
+use bytes::Bytes;
 
 /// What has sent a request. The limits on sizes and siblings apply only to clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,6 +41,10 @@ pub struct Request {
     pub ttl_ms: Option<u64>,
     /// When the value of a put expires, in Unix milliseconds. It overrides `ttl_ms`. Zero: the value does not expire.
     pub expires_ms: Option<u64>,
+    /// A put keeps the expiry of the value that it replaces. Its own lifetime applies only if the key is absent.
+    pub keeps_ttl: bool,
+    /// For an operation of a data type: a query to answer on the state right after it.
+    pub question: Option<Bytes>,
     /// An idempotency key that the client chooses. If the client retries a write on the same node, the write is applied
     /// only once.
     pub request_id: Option<u128>,
@@ -61,7 +66,7 @@ pub struct Request {
     pub connection: u64,
     /// What the client has read and written before, if it wants session guarantees.
     pub session: Option<Box<Session>>,
-    /// For a put or a delete in a linearizable keyspace: apply the write only if this holds. Items of a batch have
+    /// For a put, delete or touch in a linearizable keyspace: apply it only if this holds. Items of a batch have
     /// their own conditions. A restore may also put the state of a data type only if its key is absent.
     pub condition: Option<Condition>,
     pub origin: Origin,
@@ -80,6 +85,8 @@ impl Request {
             deadline_ms: None,
             ttl_ms: None,
             expires_ms: None,
+            keeps_ttl: false,
+            question: None,
             request_id: None,
             retried: false,
             first_arrived_ms: None,
@@ -97,7 +104,9 @@ impl Request {
     /// The size of all keys, values and contexts of the request.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.operation.bytes() + self.context.as_ref().map_or(0, Context::bytes)
+        self.operation.bytes()
+            + self.context.as_ref().map_or(0, Context::bytes)
+            + self.question.as_ref().map_or(0, Bytes::len)
     }
 
     /// The lowest feature level that supports all options of the request.
@@ -111,6 +120,8 @@ impl Request {
             session,
             condition,
             origin,
+            keeps_ttl,
+            question,
             // Only an undo has it.
             backdated_after: _,
             // Every software release supports the following options, so they don't raise the feature level that the
@@ -140,6 +151,8 @@ impl Request {
             (condition.is_some(), LINEARIZABLE_LEVEL),
             (*origin == Origin::Restore, BACKUP_LEVEL),
             (*origin == Origin::Undo, UNDO_LEVEL),
+            (*keeps_ttl, TOUCH_LEVEL),
+            (question.is_some(), ANSWERS_LEVEL),
         ];
         needs.into_iter().filter_map(|(is_used, level)| is_used.then_some(level)).fold(operation.level(), u32::max)
     }

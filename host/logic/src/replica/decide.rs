@@ -5,7 +5,7 @@
 
 use crate::model::id::{Dot, Incarnation};
 use crate::model::time::Hlc;
-use crate::model::trail::{Arrival, Attempt, RETRY_WINDOW_MS, Trail, TrailEntry};
+use crate::model::trail::{ANSWER_BYTES_MAX, Arrival, Attempt, RETRY_WINDOW_MS, Trail, TrailEntry};
 use crate::model::version::{Lineage, Version, value_digest};
 use crate::port::{DataTypes, NewState, ResolverHash, TypeError};
 use crate::protocol::job::{Action, Command, Decided, Decision, Draft};
@@ -26,6 +26,13 @@ struct Register<'a> {
     expires_ms: u64,
     trail: Trail,
     is_change: bool,
+}
+
+/// What a write would store, and what its client would get.
+struct Evaluated {
+    value: Option<Bytes>,
+    reply: Option<Bytes>,
+    answer: Option<Bytes>,
 }
 
 /// Applies the requests of `draft` in order. Returns the version to propose, and the result of each request.
@@ -104,6 +111,9 @@ impl<'a> Register<'a> {
         if is_applied || is_rejected && may_have_copy {
             let entry = TrailEntry { id: command.id, revision, is_applied, ..self.times_of(command.arrival) };
             self.trail.push(entry, self.draft.trail_writes_max);
+            if let Decided::Applied { answer: Some(answer), .. } = &result {
+                self.trail.keep_answer(command.id, answer.clone());
+            }
             self.is_change = true;
         }
         result
@@ -122,7 +132,7 @@ impl<'a> Register<'a> {
     /// Gives a retry the outcome of its earlier attempt.
     fn repeat_outcome(&self, command: &Command, earlier: TrailEntry) -> Decided {
         if earlier.is_applied {
-            return Decided::Applied { revision: earlier.revision, reply: None };
+            return Decided::Applied { revision: earlier.revision, reply: None, answer: self.trail.answer(earlier.id) };
         }
         match command.condition {
             Some(condition) if !condition.holds(self.revision()) => Decided::ConditionFailed(self.current()),
@@ -134,7 +144,7 @@ impl<'a> Register<'a> {
             Some(Condition::Present) => Decided::ConditionFailed(None),
             Some(Condition::Revision(_)) => Decided::Forgotten,
             // The trail does not store the text of a refusal. So ask the plugin again, and discard any new state.
-            None => Decided::NotApplied(match self.next_value(command, earlier.revision) {
+            None => Decided::NotApplied(match self.evaluate(command, earlier.revision) {
                 Err(refusal @ TypeError::Refused(_)) => refusal,
                 _ => TypeError::Refused("the data type refused an earlier attempt of this request".into()),
             }),
@@ -158,24 +168,44 @@ impl<'a> Register<'a> {
         if command.condition.is_some_and(|condition| !condition.holds(self.revision())) {
             return Decided::ConditionFailed(self.current());
         }
-        match self.next_value(command, revision) {
-            Ok((value, reply)) => {
-                self.expires_ms = if value.is_some() { command.expires_ms.unwrap_or(self.expires_ms) } else { 0 };
+        match self.evaluate(command, revision) {
+            Ok(Evaluated { value, reply, answer }) => {
+                self.expires_ms = match (&self.value, &value) {
+                    (_, None) => 0,
+                    (Some(_), _) if command.keeps_expiry => self.expires_ms,
+                    _ => command.expires_ms,
+                };
                 self.digest = value_digest(value.as_deref());
                 self.value = value;
                 // A write that has waited for long may bring a value that has already expired.
                 self.expire();
-                Decided::Applied { revision, reply }
+                Decided::Applied { revision, reply, answer }
             }
             Err(error) => Decided::NotApplied(error),
         }
+    }
+
+    /// Computes a write, and answers its question.
+    fn evaluate(&self, command: &Command, revision: Hlc) -> Result<Evaluated, TypeError> {
+        let (value, reply) = self.next_value(command, revision)?;
+        let asked = self.data_type.zip(command.question.as_ref());
+        let answer =
+            asked.map(|((types, plugin), question)| types.view(plugin, value.as_slice(), question)).transpose()?;
+        let bytes = answer.as_ref().map_or(0, Bytes::len);
+        if bytes > ANSWER_BYTES_MAX {
+            return Err(TypeError::Refused(format!(
+                "the answer has {bytes} bytes, but a linearizable key keeps at most {ANSWER_BYTES_MAX} for a retry. \
+                 Ask for less, or apply the operation and view the value in two requests"
+            )));
+        }
+        Ok(Evaluated { value, reply, answer })
     }
 
     /// Returns the value after a write, and the data type's reply to the client.
     fn next_value(&self, command: &Command, revision: Hlc) -> Result<(Option<Bytes>, Option<Bytes>), TypeError> {
         let data_type = || self.data_type.ok_or(TypeError::Unknown(ResolverHash::NONE));
         match &command.action {
-            Action::Read => Ok((self.value.clone(), None)),
+            Action::Read | Action::Touch => Ok((self.value.clone(), None)),
             Action::Put(value) => Ok((Some(value.clone()), None)),
             Action::Delete => Ok((None, None)),
             Action::Apply(operation) => {

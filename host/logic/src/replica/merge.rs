@@ -27,8 +27,10 @@ mod working_copy;
 mod resolve;
 mod typed;
 mod valued;
+mod concurrent;
 
 pub use commit::{Fsync, needs_fsync, sync_writes};
+pub use concurrent::ConcurrentWrites;
 pub use resolve::{merge, resolved, siblings};
 
 /// The maximum number of siblings that client writes may create for one key.
@@ -42,14 +44,15 @@ pub const SIBLINGS_MAX: usize = 64;
 const DIGEST_CHANGES: usize = 4;
 
 /// Counters of one group commit, for metrics.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct MergeStats {
-    /// Keys that had concurrent versions to resolve.
+    /// Keys that had several versions to resolve. Outside causal keyspaces, that includes overwrites.
     pub conflicts: u64,
     /// Conflicts for which the resolver gave no valid verdict, so that all siblings were kept.
     pub unresolved: u64,
     /// The number of records that the commit wrote.
     pub written: u64,
+    pub concurrent: Vec<ConcurrentWrites>,
 }
 
 impl core::ops::AddAssign for MergeStats {
@@ -57,6 +60,7 @@ impl core::ops::AddAssign for MergeStats {
         self.conflicts += other.conflicts;
         self.unresolved += other.unresolved;
         self.written += other.written;
+        self.concurrent.extend(other.concurrent);
     }
 }
 
@@ -159,6 +163,7 @@ fn merge_group(
                 let value = record.encode();
                 batch.push(Change::Put { table: Table::Records, key: key.clone(), value });
                 stats.written += 1;
+                stats.concurrent.extend(ConcurrentWrites::find(&jobs[copy.first], &copy.before, record.versions()));
                 let meta = copy.meta(&key, &record, &mut deltas);
                 copy.index(&key, &record, &mut batch);
                 garbage += copy.deleted_bytes(&record);
@@ -177,6 +182,7 @@ fn merge_group(
     ports.digests.finish(committed);
     if !committed {
         stats.written = 0;
+        stats.concurrent.clear();
     } else if garbage > 0 {
         ports.store.note_garbage(garbage);
     }

@@ -21,8 +21,8 @@ mod run;
 
 pub use decide::decide;
 pub use merge::{
-    Fsync, MergeStats, SIBLINGS_MAX, dry_run, merge, merge_writes, merge_writes_shadowed, needs_fsync, resolved,
-    siblings, sync_writes,
+    ConcurrentWrites, Fsync, MergeStats, SIBLINGS_MAX, dry_run, merge, merge_writes, merge_writes_shadowed,
+    needs_fsync, resolved, siblings, sync_writes,
 };
 pub use page::read_page;
 pub use ports::{MetaCache, Ports, ReadRecord};

@@ -62,7 +62,7 @@ pub struct Findings {
     pub failure: Option<ResolveError>,
 }
 
-/// An example of a conflict that the keyspace's active resolver and a shadow resolver resolve differently.
+/// An example of a conflict, with the results of the keyspace's active resolver and of its shadow, if it has one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sample {
     pub key: Key,
@@ -205,21 +205,6 @@ impl Replay {
         }
     }
 
-    /// Returns the last recorded conflict, with the active resolver's verdict. Returns `None` in a test of a data type
-    /// plugin.
-    #[must_use]
-    pub fn last_conflict(&self) -> Option<Sample> {
-        match &self.resolved {
-            RecordedWork::Metadata { keys, conflicts, verdicts } => {
-                let key = keys.last()?;
-                let verdict = *verdicts.last()?;
-                Some(Sample::new(key, conflicts, keys.len() - 1, |row| (verdict_keeps(verdict, row), false)))
-            }
-            RecordedWork::Values { key, siblings, merged } => Some(Sample::of_merges(key, siblings, merged, merged)),
-            RecordedWork::DataType { .. } => None,
-        }
-    }
-
     /// Runs the shadow plugin on the recorded conflicts, and compares its results with those of the active plugin.
     #[must_use]
     pub fn run(&self, resolve: &dyn Resolve, types: &dyn DataTypes) -> Findings {
@@ -297,7 +282,7 @@ fn shown<'a>(siblings: &'a Siblings, merged: &'a Merged) -> Vec<&'a Bytes> {
 impl Sample {
     /// Builds an example conflict for the test report of a shadow resolver. The callback `kept(i)` returns two flags:
     /// whether the active resolver keeps version `i`, and whether the shadow does.
-    fn new(key: &Key, columns: &Columns, conflict: usize, kept: impl Fn(usize) -> (bool, bool)) -> Self {
+    pub(super) fn new(key: &Key, columns: &Columns, conflict: usize, kept: impl Fn(usize) -> (bool, bool)) -> Self {
         let rows = columns.rows(conflict);
         let version = |(i, row): (usize, usize)| {
             let (active, shadow) = kept(i);
@@ -339,7 +324,8 @@ impl Sample {
 }
 
 impl SampleValue {
-    fn new(value: &Bytes) -> Self {
+    #[must_use]
+    pub fn new(value: &Bytes) -> Self {
         Self { bytes: value.len(), head: Bytes::copy_from_slice(&value[..value.len().min(SAMPLE_BYTES_MAX)]) }
     }
 }

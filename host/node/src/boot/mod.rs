@@ -397,6 +397,7 @@ impl BootedNode {
         let digests = Arc::new(digests);
         let clock = NodeClock::new(self.config.node.test_clock_offset_ms);
         let disk = DiskParts {
+            me,
             store: Arc::clone(&self.opened.store),
             timers: Arc::clone(&self.timers),
             resolve: Arc::clone(&self.basics.sandbox) as _,

@@ -85,13 +85,18 @@ impl Unread {
     pub(crate) fn hold(self: Arc<Self>, reply: &mut Reply) -> Result<Reservation, Fault> {
         let read_bytes = reply.as_ref().map_or(0, Answer::read_bytes);
         let mut held = Reservation::new(self, Pool::Answers, read_bytes + current_bytes(reply));
-        if read_bytes > 0 {
+        if read_bytes > 0 && !matches!(reply, Ok(Answer::Applied { .. })) {
             held.check()?;
         } else if held.bytes > 0 && held.check().is_err() {
             current_values(reply).for_each(|(_, value)| *value = None);
-            held.resize(0);
+            held.resize(read_bytes);
         }
         Ok(held)
+    }
+
+    /// Checks that an answer of this size fits into the memory for unread answers now.
+    pub(crate) fn check_fits(self: Arc<Self>, bytes: usize) -> Result<(), Fault> {
+        Reservation::new(self, Pool::Answers, bytes).check()
     }
 
     fn try_reserve(self: &Arc<Self>, limit: usize) -> Option<Reservation> {

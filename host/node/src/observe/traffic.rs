@@ -2,13 +2,16 @@
 //!
 //! Nothing of this appears in `/metrics`: a user who may see the metrics may lack the right to read the keys.
 
+mod conflicts;
 mod keys;
 
+pub use conflicts::Conflicts;
 pub use keys::{KeySample, busiest, estimate_rates};
 
 use mks_logic::cluster::access::Right;
-use mks_logic::model::id::KeyspaceId;
+use mks_logic::model::id::{KeyspaceId, NodeId};
 use mks_logic::protocol::operation::Operation;
+use mks_logic::replica::ConcurrentWrites;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -32,13 +35,17 @@ pub struct Requests {
 /// The work of one keyspace's resolver or data type on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PluginWork {
+    /// The decisions of the resolver, including those about overwrites.
     pub conflicts: u64,
+    /// The writes of this coordinator that became siblings.
+    pub concurrent_writes: u64,
     pub time: Duration,
 }
 
 impl std::ops::AddAssign for PluginWork {
     fn add_assign(&mut self, other: Self) {
         self.conflicts += other.conflicts;
+        self.concurrent_writes += other.concurrent_writes;
         self.time += other.time;
     }
 }
@@ -56,6 +63,7 @@ pub struct Traffic {
     /// The requests, and the state of the random number generator that samples them.
     requests: Mutex<(BTreeMap<KeyspaceId, Requests>, u64)>,
     plugins: Mutex<BTreeMap<KeyspaceId, PluginWork>>,
+    pub conflicts: Conflicts,
 }
 
 impl Traffic {
@@ -79,6 +87,13 @@ impl Traffic {
     /// Counts calls of a keyspace's resolver or data type.
     pub fn plugin(&self, keyspace: KeyspaceId, work: PluginWork) {
         *self.plugins.lock().entry(keyspace).or_default() += work;
+    }
+
+    /// Keeps a conflict as an example, and counts those of its writes that this node, `me`, has coordinated.
+    pub fn conflict(&self, me: NodeId, ConcurrentWrites { coordinators, sample }: ConcurrentWrites) {
+        let concurrent_writes = coordinators.iter().filter(|node| **node == me).count() as u64;
+        self.plugin(sample.key.keyspace, PluginWork { concurrent_writes, ..PluginWork::default() });
+        self.conflicts.record(sample);
     }
 
     /// Ends the current period, and returns its traffic.

@@ -112,8 +112,7 @@ pub struct EventLoopParts {
 /// A client request that the node's state machine has not answered yet.
 struct PendingRequest {
     waiter: Waiter,
-    /// The operation kind under which metrics count this request. `None` for a watch's long poll, because metrics
-    /// ignore long polls.
+    /// The operation kind under which metrics count this request. `None` if they ignore it.
     kind: Option<OperationKind>,
     since: Instant,
 }
@@ -310,7 +309,7 @@ impl EventLoop {
     fn call(&mut self, Call { request, waiter, trace }: Call, since: Instant) {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
-        let kind = (!request.operation.is_long_poll()).then(|| request.operation.kind());
+        let kind = request.operation.is_measured().then(|| request.operation.kind());
         if kind.is_some() {
             self.parts.metrics.traffic.request(&request.operation);
         }
@@ -425,6 +424,7 @@ impl EventLoop {
         self.parts.digests.learn(state.all_copies_max());
         self.parts.plugin_logs.update(&state);
         self.parts.shadows.update(&state);
+        self.parts.metrics.traffic.conflicts.retain(|keyspace| state.keyspaces.contains_key(keyspace));
         self.change = state.change.as_ref().map(|change| match self.change {
             Some(known) if known.id == change.id => known,
             _ => ChangeView { id: change.id, since: Instant::now(), left_then: change.waits.len() as u32 },

@@ -156,12 +156,17 @@ impl Handle {
     /// request to this node sees the change.
     pub(crate) async fn propose(&self, entry: Entry) -> Result<Applied, ProposeError> {
         let applied = self.epoch_log.propose(entry).await?;
+        self.catch_up().await;
+        Ok(applied)
+    }
+
+    /// Waits until the event loop has the latest epoch that this node has applied.
+    pub(crate) async fn catch_up(&self) {
         let epoch = self.epoch_log.watch().borrow().epoch;
         let begun = Instant::now();
         while self.state.load().epoch < epoch && begun.elapsed() < EVENT_LOOP_WAIT {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        Ok(applied)
     }
 
     /// Sends a request to the event loop and waits for the reply, which arrives within the request's deadline.

@@ -163,6 +163,8 @@ fn add_traffic(sum: &mut KeyspaceTraffic, more: &KeyspaceTraffic) {
     sum.conflicts_per_second += more.conflicts_per_second;
     sum.plugin_ms_per_second += more.plugin_ms_per_second;
     sum.conflicts = sum.conflicts.saturating_add(more.conflicts);
+    sum.concurrent_writes_per_second += more.concurrent_writes_per_second;
+    sum.concurrent_writes = sum.concurrent_writes.saturating_add(more.concurrent_writes);
     sum.plugin_ms += more.plugin_ms;
     if !sum.keys_hidden {
         sum.busiest.extend_from_slice(&more.busiest);

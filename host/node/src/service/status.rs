@@ -21,6 +21,7 @@ pub use gauges::gauges;
 pub use gc::gc_waits;
 pub use load::{history, keep_history, traffic};
 pub use plugins::disputed;
+pub(crate) use quorums::partition_counts;
 pub use ready::not_ready;
 pub(crate) use speed::{SpeedMonitor, delays};
 pub use waits::waits;

@@ -28,7 +28,7 @@ fn named(name: &str) -> KeyspaceDefinition {
 }
 
 fn create(keyspace: KeyspaceDefinition) -> CreateKeyspaceRequest {
-    CreateKeyspaceRequest { keyspace: Some(keyspace) }
+    CreateKeyspaceRequest { keyspace: Some(keyspace), if_not_exists: false }
 }
 
 fn reason(status: &Status) -> (Code, String) {
@@ -145,7 +145,7 @@ async fn an_invalid_keyspace_definition_is_refused() {
         let status = admin.create_keyspace(create(definition)).await.unwrap_err();
         assert_eq!(reason(&status), (Code::InvalidArgument, "INVALID".into()), "{what}");
     }
-    let status = admin.create_keyspace(CreateKeyspaceRequest { keyspace: None }).await.unwrap_err();
+    let status = admin.create_keyspace(CreateKeyspaceRequest::default()).await.unwrap_err();
     assert_eq!(status.code(), Code::InvalidArgument);
     let status = admin.create_keyspace(create(named("default"))).await.unwrap_err();
     assert_eq!(reason(&status), (Code::AlreadyExists, "EXISTS".into()));

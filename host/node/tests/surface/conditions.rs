@@ -231,7 +231,8 @@ fn linearizable(name: &str) -> KeyspaceDefinition {
 }
 
 async fn create(node: &FakeNode, keyspace: KeyspaceDefinition) -> Result<KeyspaceDefinition, Status> {
-    let created = node.admin().await.create_keyspace(CreateKeyspaceRequest { keyspace: Some(keyspace) }).await?;
+    let request = CreateKeyspaceRequest { keyspace: Some(keyspace), if_not_exists: false };
+    let created = node.admin().await.create_keyspace(request).await?;
     Ok(created.into_inner().keyspace.unwrap())
 }
 

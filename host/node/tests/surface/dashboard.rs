@@ -3,13 +3,13 @@
 use super::access::Guarded;
 use super::fake::FakeNode;
 use super::http::{ask, ask_with};
+use mks::observe::traffic::Conflicts;
 use mks::service::history::Reading;
 use mks::service::view::NodeView;
-use mks_logic::cluster::Shadow;
 use mks_logic::model::id::{Dot, Incarnation, Key, KeyspaceId, NodeId};
-use mks_logic::port::{Columns, Merged, ResolverHash, Siblings};
+use mks_logic::port::Columns;
 use mks_logic::protocol::operation::Operation;
-use mks_logic::replica::shadow::Replay;
+use mks_logic::replica::shadow::{Sample, SampleVersion};
 use serde_json::{Value, json};
 
 #[tokio::test]
@@ -48,25 +48,32 @@ async fn a_cross_site_login_is_refused_and_errors_never_quote_the_password() {
     assert_eq!((script.status, &*script.headers["www-authenticate"]), (401, "Bearer"));
 }
 
-/// Builds a sample conflict for trying out a new resolver: the current resolver merged the siblings "a" and "b" into
-/// "ab".
-fn merged(key: &'static str) -> Replay {
-    let (keyspace, active) = (KeyspaceId(2), ResolverHash([1; 32]));
-    let mut versions = Columns::default();
+/// Records a conflict of the key "k", whose two siblings a read then merges into "ab".
+fn record_merged(conflicts: &Conflicts) {
+    let key = Key { keyspace: KeyspaceId(2), partition_key: "k".into(), sort_key: "".into() };
+    let (mut columns, mut versions) = (Columns::default(), Vec::new());
     for n in 1..=2 {
-        versions.row(Dot { node: NodeId(n), incarnation: Incarnation(1), counter: 1 }, n, 1, false, n);
+        let dot = Dot { node: NodeId(n), incarnation: Incarnation(1), counter: 1 };
+        columns.row(dot, n, 1, false, n);
+        versions.push(SampleVersion {
+            dot,
+            written: n,
+            size: 1,
+            tombstone: false,
+            digest: n,
+            active: true,
+            shadow: false,
+        });
     }
-    versions.close();
-    let siblings = Siblings { key: key.into(), versions, values: vec!["a".into(), "b".into()] };
-    let settings = [(keyspace, Shadow { active, plugin: active, runs: true })].into();
-    let key = Key { keyspace, partition_key: key.into(), sort_key: "".into() };
-    Replay::by_value(&settings, active, &key, &siblings, &Merged::Value("ab".into())).unwrap()
+    columns.close();
+    conflicts.record(Sample { key: key.clone(), versions, versions_all: 2, active: None, shadow: None, at_ms: 0 });
+    conflicts.note_merge(&key, &columns, &"ab".into());
 }
 
 #[tokio::test]
 async fn a_conflict_is_shown_only_to_users_who_may_read_its_keyspace() {
     let guarded = Guarded::start().await;
-    guarded.node.handle.plugins.shadows().offer(vec![merged("k")]);
+    record_merged(&guarded.node.handle.metrics.traffic.conflicts);
     let seen_by = async |user, grants| {
         let header = format!("authorization: Bearer {}\r\n", guarded.user(user, grants).await);
         ask_with(&guarded.node, "GET", "/v1/admin/conflicts", &header, b"").await.json()["conflicts"].clone()

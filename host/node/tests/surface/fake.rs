@@ -351,6 +351,7 @@ impl FakeEventLoop {
                 context: context(key, 7),
                 latest: Hlc(self.timestamp),
             }),
+            Operation::Touch { .. } => Ok(Answer::Found { versions: Vec::new(), context: None, latest: Hlc::ZERO }),
             Operation::Watch(_) | Operation::Pack(_) => Err(OpError::NoOwner),
             Operation::Apply { .. } => {
                 self.timestamp += 1;
@@ -360,6 +361,7 @@ impl FakeEventLoop {
                     acks: 2,
                     hints: 0,
                     reply: Some("done".into()),
+                    answer: request.question.clone(),
                 })
             }
             Operation::List(listing) => Ok(self.page(listing)),

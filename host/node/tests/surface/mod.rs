@@ -14,6 +14,7 @@ mod stubs;
 mod hostile;
 mod http;
 mod ignored;
+mod keyspaces;
 mod kv;
 mod lists;
 mod openapi;

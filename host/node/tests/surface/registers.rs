@@ -54,6 +54,7 @@ impl Registers {
                 self.write(key, Some(value.clone()), request.condition)
             }
             Operation::Delete { key } => self.write(key, None, request.condition),
+            Operation::Touch { .. } => return None,
             Operation::Batch { items } => {
                 let write = |item: &Item| self.write(&item.key, item.value.clone(), item.condition);
                 Ok(Answer::Batch { replies: items.iter().map(write).collect() })
@@ -64,7 +65,14 @@ impl Registers {
             }
             Operation::Apply { .. } => {
                 let written = self.next_revision();
-                Ok(Answer::Applied { written, revision: Some(written), acks: 2, hints: 0, reply: None })
+                Ok(Answer::Applied {
+                    written,
+                    revision: Some(written),
+                    acks: 2,
+                    hints: 0,
+                    reply: None,
+                    answer: request.question.clone(),
+                })
             }
             // A listing returns all keys in one page, whatever its bounds are.
             Operation::List(_) => {

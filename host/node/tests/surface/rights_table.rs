@@ -16,18 +16,18 @@ use tonic_prost::ProstCodec;
 
 /// Which clients may call which methods. `SRWOA` stands for stranger (no credentials), reader, writer, operator and
 /// admin. For example, `-R--A` allows only the reader and the admin.
-const TABLE: [(&str, &str); 29] = [
+const TABLE: &[(&str, &str)] = &[
     ("SRWOA", "Health/Check, Health/Watch, Access/Login, GET /health, GET /ready"),
     ("-RWOA", "Kv/Session, Access/Whoami, ServerReflection/ServerReflectionInfo, GET /openapi.json"),
     ("-RWOA", "Admin/Status, Admin/Members, Admin/Ring, Admin/ListKeyspaces, Admin/Usage, GET /v1/admin/usage"),
     ("-R--A", "Kv/Get, Kv/View, Kv/Range, Kv/Scan, Kv/Watch"),
-    ("-R--A", "GET /get, GET /keys/k, GET /range/k, GET /scan, GET /watch"),
+    ("-R--A", "GET /get, GET /keys/k, GET /range/k, GET /scan, GET /watch, GET /v1/admin/keys, GET /v1/admin/versions"),
     ("-R--A", "Kv/GetMany, POST /get-many, GET /view/k"),
-    ("--W-A", "POST /batch, POST /apply/k, PUT /state/k"),
+    ("--W-A", "POST /batch, POST /apply/k, PUT /state/k, POST /touch/k"),
     ("-RWOA", "Access/Account, Access/ChangePassword, Access/CreateToken, Access/RevokeToken, GET /v1/account"),
     ("-RWOA", "POST /v1/account/password, POST /v1/account/tokens, DELETE /v1/account/tokens/1"),
     ("--W-A", "Kv/Put, Kv/Delete, Kv/Batch, Kv/Apply, Kv/PutState"),
-    ("--W-A", "Kv/PutIf, Kv/DeleteIf, Kv/BatchIf"),
+    ("--W-A", "Kv/PutIf, Kv/DeleteIf, Kv/BatchIf, Kv/Touch, Kv/PutKeepingTtl"),
     ("--W-A", "GET /set, POST /set, PUT /keys/k, DELETE /keys/k"),
     ("---OA", "Admin/Moves, Admin/Epochs, Admin/ListPlugins, GET /metrics"),
     ("SRWOA", "POST /v1/login, GET /ui, GET /ui/, GET /ui/main.js"),
@@ -40,11 +40,12 @@ const TABLE: [(&str, &str); 29] = [
     ("---OA", "Admin/PlanChange, Admin/ChangeMembers, Admin/Repair, Admin/Scrub, Admin/Compact"),
     ("----A", "Admin/CreateKeyspace, Admin/AlterKeyspace, Admin/PlanKeyspace, Admin/DropKeyspace"),
     ("----A", "Admin/InstallPlugin, Admin/RemovePlugin, Admin/AlterPlugin"),
-    ("----A", "Access/Change, Access/List, Kv/DeleteRange, DELETE /range/k"),
+    ("----A", "Access/Change, Access/List, Kv/DeleteRange, Kv/ApplyAndView, DELETE /range/k"),
     ("---OA", "Backup/Schedule"),
     ("----A", "Backup/Describe, Backup/ReadPlugin, Backup/Pack, Backup/Report"),
     ("----A", "Backup/BeginRestore, Backup/Load, Backup/EndRestore, Backup/RestoreUsers"),
     ("----A", "Backup/RestoreKeys, Backup/Capacity"),
+    ("----A", "PUT /v1/admin/keyspaces/default, DELETE /v1/admin/keyspaces/default"),
     ("-----", "Kv/Unlisted, Peer/Control"),
 ];
 
@@ -87,8 +88,8 @@ async fn serves_grpc(node: &FakeNode, token: &str, path: &str) -> bool {
             let items = vec![BatchIfItem { item, condition: None }];
             call(node, token, path, BatchIfRequest { items, options: None }).await
         }
-        // A `DeleteIfRequest` with only a key is also a valid `PutIfRequest`.
-        Some("PutIf" | "DeleteIf") => {
+        // A `DeleteIfRequest` with only a key is valid for each method whose field 1 is a write.
+        Some("PutIf" | "DeleteIf" | "PutKeepingTtl" | "ApplyAndView") => {
             let delete = Some(DeleteRequest { key: key("k"), options: None });
             call(node, token, path, DeleteIfRequest { delete, condition: None }).await
         }
@@ -97,6 +98,10 @@ async fn serves_grpc(node: &FakeNode, token: &str, path: &str) -> bool {
         Some(_) => call(node, token, path, GetRequest { key: key("k"), options: None }).await,
     };
     let Some(status) = status.filter(|status| !status.message().contains("wrong user name")) else { return true };
+    if path.ends_with("/Unlisted") && reason(&status) == "FORBIDDEN" {
+        // Clients recognize a node of an earlier release by this text.
+        assert!(status.message().starts_with("permission denied: this node does not know the method"), "{status}");
+    }
     assert_ne!(reason(&status), if token.is_empty() { "FORBIDDEN" } else { "UNAUTHENTICATED" }, "{path}");
     !matches!(&*reason(&status), "FORBIDDEN" | "UNAUTHENTICATED")
 }

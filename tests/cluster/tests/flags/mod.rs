@@ -1,5 +1,6 @@
 //! `mks` honours each argument, refuses it, or says that it has no effect.
 
+mod shortcuts;
 mod walk;
 
 use mks_tests_cluster::{Cluster, Output, mks_binary, run};
@@ -24,15 +25,17 @@ impl Shell {
         std::fs::write(self.0.path(file), text).unwrap();
     }
 
-    /// Runs `mks` with the words of `line`. The word `""` is an empty argument.
+    /// Runs `mks` with the words of `line`. The word `""` is an empty argument, and leading words may set
+    /// variables.
     fn mks(&self, line: &str) -> Output {
         let prefix = [
             format!("--chdir={}", self.0.path("").display()),
             format!("HOME={}", self.0.path("home").display()),
             format!("MKS_ADDR={}", self.0.addresses()),
-            mks_binary().display().to_string(),
         ];
-        let words = line.split_whitespace().map(|word| if word == "\"\"" { "" } else { word });
+        let binary = mks_binary();
+        let mut words: Vec<_> = line.split_whitespace().map(|word| if word == "\"\"" { "" } else { word }).collect();
+        words.insert(words.iter().take_while(|word| word.starts_with("MKS_")).count(), binary.to_str().unwrap());
         run("env", &prefix.iter().map(String::as_str).chain(words).collect::<Vec<_>>(), b"a password\n")
     }
 

@@ -51,6 +51,7 @@ fn arguments(command: &str, is_repository_flag: bool) -> Option<String> {
     let arguments = match command {
         "start" | "config check" => "--id 1 --data-dir data --bootstrap",
         "put" => "key value",
+        "touch" => "key --ttl 1h",
         "lock" => "key -- true",
         "watch" | "ring" => "key",
         "import" => "import.jsonl",
@@ -92,14 +93,18 @@ fn with_wrong_value(arguments: &str, flag: &str, wrong: &str) -> String {
 /// The help of every command without subcommands, from `command` down.
 fn helps(shell: &Shell, command: &str) -> Vec<(String, String)> {
     let help = shell.succeeds(&format!("{command} -h")).text();
-    let Some((_, list)) = help.split_once("\nCommands:\n") else { return vec![(command.trim().to_owned(), help)] };
-    let names = list.lines().map_while(|line| line.strip_prefix("  ")?.split(' ').next());
+    // `mks --help` has several lists of commands, and any other help at most one.
+    let start = if command.is_empty() { "<COMMAND>\n" } else { "\nCommands:\n" };
+    let Some((_, rest)) = help.split_once(start) else { return vec![(command.trim().to_owned(), help)] };
+    let list = rest.lines().take_while(|line| *line != "Options:");
+    let names = list.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
     let names = names.filter(|name| !["", "help"].contains(name));
     names.flat_map(|name| helps(shell, &format!("{command} {name}"))).collect()
 }
 
 fn shown_flags(help: &str) -> impl Iterator<Item = &str> {
-    let flags = help.lines().filter(|line| line.starts_with("  ")).filter_map(|line| line.get(6..)?.split(' ').next());
+    let flags =
+        help.lines().filter(|line| line.starts_with("  ")).filter_map(|line| line.get(6..)?.split([' ', '[']).next());
     flags.filter(|flag| flag.starts_with("--") && *flag != "--help")
 }
 

@@ -1,6 +1,7 @@
 //! Plugins and clients in other languages than Rust. These tests are the lane `languages`.
 
 mod c;
+mod generated_clients;
 mod go;
 mod javascript;
 mod json_merge;

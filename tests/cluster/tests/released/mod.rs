@@ -8,6 +8,7 @@ mod answers;
 mod archive;
 mod backups;
 mod clients;
+mod everyday;
 mod increments;
 mod linearizable;
 mod make;

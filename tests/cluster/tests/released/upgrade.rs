@@ -7,10 +7,11 @@ use super::increments::Increments;
 use super::make::{
     ASKED, ASKED_FROM_LEVEL_5, FIRST, FROM_LEVEL_5, LAST, agreed, commands, perform, wait_same_epoch, without_plugin,
 };
-use super::{CASES, Case};
+use super::{CASES, Case, everyday};
+use crate::browsing::versions;
 use crate::plugin_lifecycle::{done, install, refusal};
 use mks_client::{Client, if_absent, key, put_if_request};
-use mks_logic::cluster::{BACKUP_LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL, MEANING_LEVEL};
+use mks_logic::cluster::{BACKUP_LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL, MEANING_LEVEL, QUERIES_LEVEL, TOUCH_LEVEL};
 use mks_proto::v1::Durability;
 use mks_tests_cluster::{
     Cluster, Load, LwwWorkload, Node, NodeSetup, TextClient as _, curl, metric_sum, mks_at, mks_binary, mks_json, run,
@@ -194,11 +195,20 @@ async fn assert_upgrades(order: [u64; 3]) {
         load.writes(WRITES_PER_STAGE).await;
         workload.writes(WRITES_PER_STAGE).await;
         assert_nodes_serve(&cluster, &old, stage);
+        if let Some(&id) = upgraded.last().filter(|_| level >= QUERIES_LEVEL) {
+            assert_eq!(versions(cluster.node(id), &format!("stage-{stage}-1"), 3), ["live value on 1 2 3"]);
+        }
         wait_same_epoch(&cluster, &IDS).await;
         match &increments {
             Some(increments) => increments.go_on(&cluster).await,
             None if old_nodes.is_empty() => assert_conditions_work(&cluster).await,
             None => assert_conditions_are_refused(&cluster, old_nodes).await,
+        }
+        if old_nodes.is_empty() {
+            everyday::assert_served(&cluster).await;
+        } else if level < TOUCH_LEVEL && stage == 1 {
+            everyday::assert_refused(&cluster, upgraded[0], true).await;
+            everyday::assert_refused(&cluster, old_nodes[0], false).await;
         }
         if level >= BACKUP_LEVEL {
             assert_backups_work(&cluster, &old, stage);

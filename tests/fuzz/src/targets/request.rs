@@ -78,7 +78,7 @@ fn assert_within_limits(request: &Request) {
             assert!((1..=LIMITS.batch_items_max).contains(&items.len()), "{} items", items.len());
             items.iter().for_each(|item| fits(&item.key, item.value.as_ref()));
         }
-        Operation::Get { key } | Operation::Delete { key } => fits(key, None),
+        Operation::Get { key } | Operation::Delete { key } | Operation::Touch { key } => fits(key, None),
         Operation::PutState { key, state } => fits(key, Some(state)),
         Operation::Apply { key, operation: text } | Operation::View { key, query: text } => fits(key, Some(text)),
         Operation::Watch(poll) => panic!("a session has no watches: {poll:?}"),

@@ -128,6 +128,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<cluster::forks::SameRing>::default(),
         Box::<node::future::ClockBound>::default(),
         Box::<durability::handover::Handover>::default(),
+        Box::<consistency::ids::Ids>::default(),
         Box::<consistency::joins::Joins>::default(),
         Box::<node::leftovers::Leftovers>::default(),
         Box::<cluster::levels::Levels>::default(),

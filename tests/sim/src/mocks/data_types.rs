@@ -15,6 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub const COUNTER_PLUGIN: ResolverHash = ResolverHash([3; 32]);
 pub const SET_PLUGIN: ResolverHash = ResolverHash([4; 32]);
+/// The query that [`id`] answers.
+pub const ID_QUERY: Bytes = Bytes::from_static(b"id");
 
 /// A CRDT actor: a node id and that node's incarnation (start number).
 type Actor = (u64, u64);
@@ -76,6 +78,16 @@ pub fn view(plugin: ResolverHash, states: &[Bytes]) -> Result<Bytes, TypeError> 
         Set::join(states)?.elements.into_iter().map(|(element, ..)| element).collect()
     };
     Ok(shown.into_iter().flat_map(u64::to_be_bytes).collect::<Vec<u8>>().into())
+}
+
+/// Returns three numbers about the increments of a linearizable counter: the first, their count, and the last.
+///
+/// # Errors
+/// If a state is malformed, or has no increment.
+pub fn id(states: &[Bytes]) -> Result<Bytes, TypeError> {
+    let all = numbers(&view(COUNTER_PLUGIN, states)?)?;
+    let (first, last) = all.first().zip(all.last()).ok_or_else(malformed)?;
+    Ok(encode([*first, all.len() as u64, *last].into_iter()))
 }
 
 impl Counter {

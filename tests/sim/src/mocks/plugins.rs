@@ -161,7 +161,14 @@ impl DataTypes for MockPlugins {
         if self.is_shadow(data_type)? { Ok(SHADOW_OUTPUT) } else { data_types::join(first_version(data_type), states) }
     }
 
-    fn view(&self, data_type: ResolverHash, states: &[Bytes], _: &Bytes) -> Result<Bytes, TypeError> {
-        if self.is_shadow(data_type)? { Ok(SHADOW_OUTPUT) } else { data_types::view(first_version(data_type), states) }
+    fn view(&self, data_type: ResolverHash, states: &[Bytes], query: &Bytes) -> Result<Bytes, TypeError> {
+        if self.is_shadow(data_type)? {
+            return Ok(SHADOW_OUTPUT);
+        }
+        if *query == data_types::ID_QUERY {
+            data_types::id(states)
+        } else {
+            data_types::view(first_version(data_type), states)
+        }
     }
 }

@@ -99,6 +99,15 @@ static DIRECTED: &[Scenario] = &[
     scenario("jump-in-round", jump_in_round, &[Bug::RoundClockUnchecked]),
     scenario("lone-owners", lone_owners, &[Bug::CutOffOwnerSkipped]),
     scenario("old-disk", old_disk, &[Bug::OldDiskServes]),
+    scenario("touches", Plan::touching, &[]),
+    scenario(
+        "stale-touches",
+        |seed| Plan { touches: true, ..stale_owners(seed) },
+        &[Bug::TouchByClock, Bug::TouchLost],
+    ),
+    scenario("purged-touches", |seed| Plan { touches: true, ..late_writes(seed) }, &[]),
+    scenario("leases", |seed| Plan { touches: true, ..rival_proposers(seed) }, &[Bug::LifetimeNotKept]),
+    scenario("ids", ids, &[Bug::AnswerFromLaterState]),
     scenario("ill-node", Plan::ill, &[]),
     scenario("ill-owner", |seed| Plan::only_ill(seed, false), &[Bug::LinksUntimed, Bug::DiskUntimed]),
     scenario("ill-proposer", |seed| Plan::only_ill(seed, true), &[Bug::DistanceUnreported]),
@@ -336,6 +345,11 @@ fn restored_revisions(seed: u64) -> Plan {
 fn rival_proposers(seed: u64) -> Plan {
     let paxos = Some(PaxosPlan { lost_percent: 20, ..REGISTERS });
     Plan { paxos, keys: 2, ..busy(seed, Workload::Registers, &[Fault::Cut]) }
+}
+
+/// Clients draw ids from one counter, and must often retry.
+fn ids(seed: u64) -> Plan {
+    Plan { paxos: Some(PaxosPlan { typed: true, lost_percent: 20, ..REGISTERS }), ..counters(seed) }
 }
 
 fn moving_registers(seed: u64) -> Plan {

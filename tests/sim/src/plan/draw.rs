@@ -78,6 +78,20 @@ fn gossip(rng: &mut Rng) -> GossipSettings {
 }
 
 impl Plan {
+    /// Derives an ordinary run under last-write-wins, or one with linearizable registers, and adds touches.
+    #[must_use]
+    pub fn touching(seed: u64) -> Self {
+        let mut rng = Rng::new(seed, part::TOUCHES);
+        let plan_of = if rng.chance(25) { Self::linearizable } else { Self::draw };
+        loop {
+            let plan = plan_of(rng.draw());
+            if plan.last_write_wins() && !plan.is_typed() {
+                let watched = plan.watched && plan.paxos.is_none();
+                return Self { seed, scenario: Some("touches"), touches: true, watched, ..plan };
+            }
+        }
+    }
+
     /// Derives all parameters of a simulation run from its seed.
     #[must_use]
     pub fn draw(seed: u64) -> Self {

@@ -35,6 +35,7 @@ impl Plan {
             deletes_types: false,
             ttl_ms: 0,
             rests: false,
+            touches: false,
             paxos: None,
             backups: false,
             is_only_ill: false,

@@ -1,6 +1,7 @@
 //! Routes the requests of simulated clients to nodes, and each reply back to the client that waits for it.
 
 mod lists;
+mod touches;
 pub(super) mod sessions;
 pub(super) mod watchers;
 
@@ -38,6 +39,7 @@ impl World {
                 let writes = !request.operation.reads();
                 request.sloppy |= writes && self.sim.plan.mutation == Some(Mutation::HintsCount);
                 request.session = self.sessions.token(client).filter(|_| self.sim.machine(node).level > 0);
+                self.may_touch(&request);
                 self.submit(node, ticket, request);
             }
             None => self.schedule(10 * MS, Event::Client(client)),
@@ -50,6 +52,9 @@ impl World {
         }
         if linearizable::TICKETS.contains(&ticket.0) {
             return self.register_replied(id, ticket, reply);
+        }
+        if touches::TICKETS.contains(&ticket.0) {
+            return self.touch_replied(ticket, reply);
         }
         if backups::TICKETS.contains(&ticket.0) {
             return self.backup_replied(ticket, reply);

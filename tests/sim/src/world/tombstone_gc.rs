@@ -138,6 +138,7 @@ impl World {
             replaces: false,
             restores: false,
             required_dots: Vec::new(),
+            needs_original: false,
             apply: None,
             receipt: None,
         };

@@ -69,6 +69,12 @@ impl ListOp {
         {
             return None;
         }
+        if self.listing.show.is_stored() {
+            let key = Key::from_engine_key(engine_key)?;
+            let context = self.policy.causal.then(|| record.context());
+            let listed = Listed { key, versions: record.versions().to_vec(), context, value_bytes: 0 };
+            return Some(Found { engine_key: engine_key.clone(), listed });
+        }
         let resolved;
         let record = if record.versions().len() > 1 && self.policy.role == Role::Resolver {
             resolved = replica::merge(resolve, self.policy, [record.clone()]);

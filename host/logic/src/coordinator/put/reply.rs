@@ -16,6 +16,10 @@ impl WriteOp {
             context
         });
         let (acks, hints) = (self.tally.acks(), self.tally.hints());
+        // A retry has found that the value was deleted after the operation.
+        if self.has_question && self.version.is_tombstone() {
+            return Answer::Viewed { answer: None };
+        }
         if self.is_operation {
             return Answer::Applied {
                 written: self.version.written,
@@ -23,6 +27,7 @@ impl WriteOp {
                 acks,
                 hints,
                 reply: self.plugin_reply.clone(),
+                answer: self.plugin_answer.clone(),
             };
         }
         Answer::Written { written: self.version.written, revision: None, acks, hints, context }

@@ -213,6 +213,19 @@ fn format_5_stays_compatible() {
     assert_eq!(Record::decode(&Bytes::from_static(V5)), Ok(Record::of(version)));
 }
 
+/// The record of [`V5`] in format 6. Two of its writes have answers, of which one is empty.
+const V6: &[u8] = include_bytes!("../../../fixtures/record_v6.bin");
+
+#[test]
+fn format_6_stays_compatible() {
+    let mut version = Record::decode(&Bytes::from_static(V5)).unwrap().versions.remove(0);
+    let trail = Arc::make_mut(version.trail.as_mut().unwrap());
+    trail.keep_answer(7, "-42".into());
+    trail.keep_answer(9, Bytes::new());
+    assert_eq!(Record::of(version.clone()).encode(), V6);
+    assert_eq!(Record::decode(&Bytes::from_static(V6)), Ok(Record::of(version)));
+}
+
 #[test]
 fn a_record_that_supersedes_its_own_version_is_malformed() {
     let mut record = v1();
@@ -231,5 +244,5 @@ fn of_two_versions_with_one_dot_the_later_timestamp_wins() {
 
 #[test]
 fn an_unknown_format_is_reported_as_a_future_format() {
-    assert_eq!(Record::decode(&Bytes::from_static(&[6, 0])), Err(DecodeError::FutureFormat(6)));
+    assert_eq!(Record::decode(&Bytes::from_static(&[7, 0])), Err(DecodeError::FutureFormat(7)));
 }

@@ -1,7 +1,7 @@
 //! Validates a request before it starts: its arguments, the rules of its keyspace, and the node's limits.
 
 use super::plugin::check_quarantine;
-use crate::cluster::{BACKUP_LEVEL, Keyspace, PURGE_LEVEL};
+use crate::cluster::{ANSWERS_LEVEL, BACKUP_LEVEL, Keyspace, PURGE_LEVEL, TOUCH_LEVEL};
 use crate::model::context::Context;
 use crate::model::id::{Key, KeyspaceId, NodeId};
 use crate::node::Node;
@@ -39,12 +39,17 @@ impl Node {
         if let Some(key) = request.operation.key() {
             self.check_ordering(request, key, condition)?;
         }
-        if condition.is_some() && !matches!(request.operation, Operation::Put { .. } | Operation::Delete { .. }) {
-            return Err(OpError::Invalid("only a put or a delete takes a condition; nothing was done".into()));
+        let takes_condition =
+            matches!(request.operation, Operation::Put { .. } | Operation::Delete { .. } | Operation::Touch { .. });
+        if condition.is_some() && !takes_condition {
+            return Err(OpError::Invalid("only a put, a delete or a touch takes a condition; nothing was done".into()));
         }
+        self.check_question(request)?;
+        self.check_kept_ttl(request)?;
         match &request.operation {
             Operation::Put { key, value } => self.check_write(request, key, Some(value), request.context.as_ref()),
             Operation::Delete { key } => self.check_write(request, key, None, request.context.as_ref()),
+            Operation::Touch { key } => self.check_touch(request, key),
             Operation::Get { key } => self.check_plain(key).and_then(|()| self.check_key(request, key)),
             Operation::Batch { items } => self.check_batch(request, items, bytes),
             Operation::Apply { key, operation } => self.check_typed(request, key, "the operation", operation),
@@ -107,6 +112,51 @@ impl Node {
             return Err(no_context());
         }
         self.check_lifetime(key, request.ttl_ms.max(request.expires_ms))
+    }
+
+    fn check_question(&self, request: &Request) -> Result<(), OpError> {
+        let Some(question) = &request.question else { return Ok(()) };
+        if !matches!(request.operation, Operation::Apply { .. }) {
+            return Err(OpError::Invalid("only an operation of a data type takes a question; nothing was done".into()));
+        }
+        too_large("the question", question.len(), self.view.limits.value_bytes_max)?;
+        self.check_level(ANSWERS_LEVEL)
+    }
+
+    fn check_kept_ttl(&self, request: &Request) -> Result<(), OpError> {
+        match request.operation {
+            _ if !request.keeps_ttl => Ok(()),
+            Operation::Put { .. } if request.sloppy => Err(not_sloppy("a put that keeps the lifetime")),
+            Operation::Put { .. } => self.check_level(TOUCH_LEVEL),
+            _ => Err(OpError::Invalid("only a put can keep a lifetime; nothing was done".into())),
+        }
+    }
+
+    pub(super) fn check_touch(&self, request: &Request, key: &Key) -> Result<(), OpError> {
+        self.check_key(request, key)?;
+        let keyspace @ Keyspace { name, resolver, .. } = self.view.keyspace(key.keyspace)?;
+        let invalid =
+            |problem: &str, remedy: &str| Err(OpError::Invalid(format!("{problem}. Nothing was written; {remedy}")));
+        if !keyspace.takes_lifetimes() {
+            let problem = format!("keyspace {name:?} has the resolver {resolver}, so its values have no lifetimes");
+            return invalid(&problem, "use a keyspace with the resolver lww, or a linearizable one");
+        }
+        if keyspace.is_causal() {
+            let problem =
+                format!("keyspace {name:?} is causal, but a touch needs last-write-wins or a linearizable one");
+            return match keyspace.typed() {
+                true => invalid(&problem, "send the lifetime with an operation"),
+                false => invalid(&problem, "read the key, and put it with that context and the lifetime"),
+            };
+        }
+        if request.ttl_ms.or(request.expires_ms).is_none() && keyspace.ttl_ms == 0 {
+            let problem = format!("the touch has no lifetime, and keyspace {name:?} has no default");
+            return invalid(&problem, "give a lifetime, or 0 to remove it");
+        }
+        if request.condition == Some(Condition::Absent) {
+            return invalid("an absent key can't be touched", "leave out the condition `absent`");
+        }
+        if request.sloppy { Err(not_sloppy("a touch")) } else { self.check_level(TOUCH_LEVEL) }
     }
 
     /// Checks that the cluster has reached a feature level, because the request stores data in a newer format.
@@ -234,7 +284,8 @@ impl Node {
             )));
         }
         self.check_quorum(request, span.keyspace)?;
-        if show.has_values() { check_quarantine(self.view.keyspace(span.keyspace)?) } else { Ok(()) }
+        let needs_plugin = show.has_values() && !show.is_stored();
+        if needs_plugin { check_quarantine(self.view.keyspace(span.keyspace)?) } else { Ok(()) }
     }
 
     fn check_quorum(&self, request: &Request, keyspace: KeyspaceId) -> Result<(), OpError> {
@@ -253,6 +304,10 @@ impl Node {
             _ => Ok(()),
         }
     }
+}
+
+fn not_sloppy(what: &str) -> OpError {
+    OpError::Invalid(format!("{what} must read from the owners. Nothing was written; send it without `sloppy`"))
 }
 
 fn no_context() -> OpError {

@@ -58,6 +58,12 @@ impl Node {
         let client = (waiter, deadline);
         let request = &request;
         match &request.operation {
+            Operation::Put { key, value } if request.keeps_ttl => {
+                self.start_plugin_op(step, client, request.clone(), key.clone(), PluginCall::KeepTtl(value.clone()))
+            }
+            Operation::Touch { key } => {
+                self.start_plugin_op(step, client, request.clone(), key.clone(), PluginCall::Touch)
+            }
             Operation::Put { key, value } => self.start_write(step, client, request, key, Update::Put(value.clone())),
             Operation::Delete { key } if self.is_typed_write(request) => {
                 self.start_apply(step, client, request, key, ApplyAction::Delete)
@@ -159,6 +165,7 @@ impl Node {
                 expires_ms,
                 session,
                 condition,
+                question: None,
                 ..*batch
             };
             let waiter = Waiter::Item { batch: tag, item };

@@ -51,6 +51,7 @@ impl Node {
     /// Creates the quorum read of one page of a range or a scan, from the current owners.
     pub(crate) fn list_op(&self, now_us: MonoUs, listing: Listing, options: QuorumOptions) -> Result<ListOp, OpError> {
         let policy = self.view.keyspace(listing.span.keyspace)?.policy();
+        let options = if listing.show.is_stored() { QuorumOptions { quorum: Some(1), ..options } } else { options };
         let Readers { mut owners, needed, hedge_after_us, .. } = self.readers(now_us, listing.span.place(), options)?;
         // A page takes longer than a key, and its owners are asked in two steps.
         let reading_us = self.view.limits.hedge_after_ms * 1_000 * if listing.scans { SCAN_HEDGE_FACTOR } else { 1 };
@@ -60,10 +61,15 @@ impl Node {
             return Err(OpError::NotUpgraded { nodes: old });
         }
         // Skip owners whose release has no range reads. The remaining owners suffice for the quorum.
-        owners.sort_by_key(|owner| old.contains(owner));
+        let mut skipped = old;
+        if let Show::Stored { owner: Some(only) } = listing.show {
+            skipped.extend(owners.iter().filter(|owner| **owner != only));
+        }
+        owners.sort_by_key(|owner| skipped.contains(owner));
         let (spread, _) = self.spread(&owners, &[], options.zones_min)?;
-        let mut op =
-            ListOp::new(listing, owners.into_vec(), (needed, spread), policy).with_quorum(options.quorum).without(&old);
+        let mut op = ListOp::new(listing, owners.into_vec(), (needed, spread), policy)
+            .with_quorum(options.quorum)
+            .without(&skipped);
         op.hedge_after_us = reading_us.max(2 * hedge_after_us);
         Ok(op.within(self.view.limits.page_bytes_max, self.view.limits.page_records_max))
     }
@@ -268,7 +274,7 @@ impl Node {
 /// Builds the plugin's input for one key in the results of a range or a scan. `None` if the key needs no plugin call,
 /// and its versions go to the client unchanged.
 fn plugin_input(policy: Policy, show: Show, key: &Key, versions: &[Version]) -> Option<PluginInput> {
-    if versions.iter().all(Version::is_tombstone) {
+    if show.is_stored() || versions.iter().all(Version::is_tombstone) {
         return None;
     }
     if policy.typed() {
@@ -276,7 +282,7 @@ fn plugin_input(policy: Policy, show: Show, key: &Key, versions: &[Version]) -> 
         return match show {
             Show::Values => Some(PluginInput::View { states, text: Bytes::new() }),
             Show::States => (versions.len() > 1).then_some(PluginInput::Join(states)),
-            Show::Keys | Show::PartitionKeys | Show::Count => None,
+            Show::Keys | Show::PartitionKeys | Show::Count | Show::Stored { .. } => None,
         };
     }
     let merges = policy.role.sees_values() && policy.resolver != ResolverHash::NONE;

@@ -1,5 +1,5 @@
 //! Coordinates requests that need the keyspace's plugin: CRDT operations, CRDT queries (views), and reads whose
-//! siblings a resolver merges.
+//! siblings a resolver merges. Touches and puts that keep a lifetime share their first step.
 //!
 //! Each request starts with a read of R owners. So removing an element from a set works whichever node added it. A CRDT
 //! operation also merges in the local record, which has all operations that this node applied earlier.
@@ -11,6 +11,8 @@
 //! - Merge-on-read: the client gets the unmerged siblings.
 //! - Merge-on-write: a timeout or overload fails the read. These clients expect one value, and the siblings could
 //!   include a deleted one.
+
+mod lifetimes;
 
 use super::dedup::DedupResult;
 use super::write::{ApplyInput, Update};
@@ -61,6 +63,10 @@ pub(crate) enum PluginCall {
     /// A request to apply a CRDT operation. For a retry, the `DedupResult` says whether a replica has already applied
     /// it.
     Apply(ApplyAction, Option<DedupResult>),
+    /// No call: the value that was read gets a new lifetime.
+    Touch,
+    /// No call: this value is put with the expiry that was read.
+    KeepTtl(Bytes),
 }
 
 /// The running plugin call that a client's read waits for.
@@ -104,12 +110,17 @@ impl Node {
     ) -> Result<(), OpError> {
         let keyspace = self.view.keyspace(key.keyspace)?;
         check_quarantine(keyspace)?;
-        let quorum = if request.operation.reads() { QuorumOptions::of(&request) } else { QuorumOptions::default() };
+        let (quorum, timestamp_min) = match call {
+            PluginCall::Merge | PluginCall::View(_) => (QuorumOptions::of(&request), Hlc::ZERO),
+            PluginCall::Apply(..) => (QuorumOptions::default(), Hlc::ZERO),
+            PluginCall::Touch | PluginCall::KeepTtl(_) => self.read_in_session(&request, &key),
+        };
         let is_linearizable = self.linearizable_key(&request).is_some();
         let merges = matches!(call, PluginCall::Merge);
         let read = self
             .read_op(step.now.mono_us, key.clone(), quorum)?
             .began((step.now.mono_us, self.view.state.epoch))
+            .at_least(timestamp_min)
             .with_deletes(merges);
         let tag = self.next_tag();
         let bytes = request.bytes();
@@ -158,15 +169,18 @@ impl Node {
     pub(crate) fn on_plugin_read(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
         let Some(Op { kind: OpKind::Plugin(op), .. }) = self.ops.get(&tag) else { return };
         // The plugin may have been stopped for repeated failures (quarantined) during the read.
-        let (versions, context) = match self.view.keyspace(op.key.keyspace).and_then(check_quarantine).and(reply) {
-            Ok(Answer::Found { versions, context, .. }) => (versions, context),
-            // A successful quorum read always answers `Found`.
-            Ok(_) => return impossible(),
-            Err(error) => return self.finish(step, tag, Err(error)),
-        };
+        let (versions, context, latest) =
+            match self.view.keyspace(op.key.keyspace).and_then(check_quarantine).and(reply) {
+                Ok(Answer::Found { versions, context, latest }) => (versions, context, latest),
+                // A successful quorum read always answers `Found`.
+                Ok(_) => return impossible(),
+                Err(error) => return self.finish(step, tag, Err(error)),
+            };
         match &op.call {
             PluginCall::View(text) => self.start_view(step, tag, &versions, text.clone()),
             PluginCall::Merge => self.start_merge(step, tag, versions, context),
+            PluginCall::Touch => self.touch(step, tag, versions, latest),
+            PluginCall::KeepTtl(value) => self.put_keeping_ttl(step, tag, &versions, value.clone()),
             PluginCall::Apply(action, dedup) => {
                 let context = context.unwrap_or_default();
                 let input = ApplyInput { versions, context, dedup: dedup.clone(), began: op.began };

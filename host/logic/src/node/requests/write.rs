@@ -31,11 +31,14 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::iter::repeat_n;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// The change that a client's write makes to its key.
 pub(crate) enum Update {
     Put(Bytes),
     Delete,
+    /// Gives this version, as read from a quorum, the lifetime of the request.
+    Touch(Version),
     /// A CRDT operation and its input: the key's current state, as read from a quorum.
     Apply(ApplyAction, ApplyInput),
 }
@@ -76,7 +79,7 @@ impl ApplyInput {
 
 /// The parts of a write that depend on the kind of its [`Update`].
 struct PreparedWrite {
-    /// `None` for a delete, and for a CRDT operation, whose value the local store computes.
+    /// `None` for a delete or a touch, and for a CRDT operation, whose value the local store computes.
     value: Option<Bytes>,
     expires_ms: u64,
     superseded: Context,
@@ -116,9 +119,11 @@ impl Node {
         let policy = keyspace.policy();
         let durability = request.durability.unwrap_or(keyspace.durability);
         let replicas = self.replica_set(step.now.mono_us, key, request.sloppy, QuorumOptions::of(request))?;
-        if matches!(update, Update::Apply(..)) && !replicas.owners.contains(&self.view.me) {
+        let needs_own_store = matches!(update, Update::Apply(..)) || policy.causal && request.keeps_ttl;
+        if needs_own_store && !replicas.owners.contains(&self.view.me) {
             return Err(self.lost_partition(request));
         }
+        let original = if let Update::Touch(original) = &update { Some(original.clone()) } else { None };
         let PreparedWrite { value, expires_ms, superseded, apply, receipt, claim, began, write_hash } =
             self.prepare_write(now, request, keyspace, key, update);
         let version = self.new_version(step, value, expires_ms, policy, self.session_timestamp(request, key));
@@ -127,16 +132,21 @@ impl Node {
         if let Some(after) = request.backdated_after {
             self.backdate(&mut op, after)?;
         }
+        if let Some(original) = original {
+            let at = self.timestamp(step.now, original.touched_at().unwrap_or_default());
+            op.resume(Version { expires_ms, epoch: began, ..original }.touched(key, at), true);
+        }
         op.sloppy = request.sloppy;
         op.quorum = request.quorum;
         op.apply = apply.map(|apply| Apply { until: Some(deadline), ..apply });
         op.receipt = receipt.map(|id| (id, claim.unwrap_or(Hlc::ZERO)));
         op.began = began;
         op.is_operation = matches!(request.operation, Operation::Apply { .. });
+        op.has_question = request.question.is_some();
         // Mark the request id as in progress only after all checks have passed. Otherwise a rejected request would
         // leave its id marked.
-        // A backdated write needs no id: each attempt has the same timestamp.
-        let request_id = request.request_id.filter(|_| request.backdated_after.is_none());
+        // A backdated write and a touch need no id: each attempt has the same timestamp.
+        let request_id = request.request_id.filter(|_| request.backdated_after.is_none() && !op.version.is_touched());
         if let Some(id) = request_id {
             match if claim.is_some() {
                 self.request_ids.resume(id, write_hash)
@@ -184,9 +194,11 @@ impl Node {
         match update {
             Update::Put(value) => plain(Some(value), expiry_ms(request, keyspace, now)),
             Update::Delete => plain(None, 0),
+            Update::Touch(_) => plain(None, expiry_ms(request, keyspace, now)),
             Update::Apply(action, input) => {
                 let receipt = request.request_id.map(|id| ReceiptId::of(id, key, &action.input()));
-                let write_hash = fingerprint(key, Some(&action.input()));
+                let write_hash =
+                    fingerprint(key, Some(&action.input())) ^ request.question.as_deref().map_or(0, xxh3_64);
                 let expires_ms = expiry_ms(request, keyspace, now);
                 let began = input.began;
                 let (apply, superseded, claim) = input.apply(self.new_apply(now, request, keyspace, action));
@@ -213,6 +225,7 @@ impl Node {
     fn new_apply(&self, now: CheckedTime, request: &Request, keyspace: &Keyspace, action: ApplyAction) -> Apply {
         let restore = request.operation.key().and_then(|key| self.view.state.backups.restores.get(&key.keyspace));
         Apply {
+            question: request.question.clone(),
             connection: request.connection,
             wall_ms: now.unix_ms(),
             keeps_expiry: request.ttl_ms.or(request.expires_ms).is_none() && keyspace.ttl_ms == 0,
@@ -222,8 +235,8 @@ impl Node {
         }
     }
 
-    /// Builds the error for a CRDT operation that can't continue, because this node stopped owning the key during the
-    /// operation's quorum read.
+    /// Builds the error for a causal write that can't continue, because this node stopped owning the key during the
+    /// write's quorum read.
     fn lost_partition(&self, request: &Request) -> OpError {
         if request.request_id.is_some_and(|id| self.request_ids.contains(id)) {
             return self.unknown_outcome(request);
@@ -446,15 +459,20 @@ impl Node {
         };
         let Some(mut taken) = self.ops.remove(tag) else { return impossible() };
         let OpKind::Write { op, .. } = &mut taken.kind else { return impossible() };
-        let Version { value, expires_ms, .. } = op.version.clone();
-        // The new timestamp must also exceed the previous attempt's timestamp. That timestamp may be ahead of this
-        // node's clock.
-        let mut version = self.new_version(step, value, expires_ms, op.policy, above.max(op.version.written));
-        if op.policy.causal {
-            version.dot = op.version.dot;
-            version.lineage = op.version.lineage;
+        if let Some(at) = op.version.touched_at() {
+            // With a later timestamp, a touch could bring back a replaced value.
+            op.restart(Version { epoch: self.view.state.epoch, ..op.version.clone() }.touched(&op.key, at), replicas);
+        } else {
+            let Version { value, expires_ms, .. } = op.version.clone();
+            // The new timestamp must also exceed the previous attempt's timestamp. That timestamp may be ahead of
+            // this node's clock.
+            let mut version = self.new_version(step, value, expires_ms, op.policy, above.max(op.version.written));
+            if op.policy.causal {
+                version.dot = op.version.dot;
+                version.lineage = op.version.lineage;
+            }
+            op.restart(version, replicas);
         }
-        op.restart(version, replicas);
         self.stats.retimestamps += 1;
         let tag = self.next_tag();
         self.ops.insert(tag, taken);

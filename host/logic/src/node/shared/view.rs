@@ -165,7 +165,9 @@ impl NodeView {
     /// The id of the hint that stores `version` for `owner`.
     pub(crate) fn hint_id(&self, owner: NodeId, key: &Key, version: &Version) -> HintId {
         let partition = key.place(self.state.partition_bits).partition;
-        HintId { owner, partition, epoch: version.epoch, written: version.written, dot: version.dot }
+        // The old timestamp of a touched value would hold back tombstone GC, and make the hint look overdue.
+        let written = version.touched_at().unwrap_or(version.written);
+        HintId { owner, partition, epoch: version.epoch, written, dot: version.dot }
     }
 
     /// Whether `votes` counts the answers of exactly the nodes that own `key` now.

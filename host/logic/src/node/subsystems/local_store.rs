@@ -36,6 +36,8 @@ pub(crate) struct OwnerWrite {
     /// The store applies this write only if it already has the versions with these dots ([`WriteJob::required_dots`]).
     /// Never sent to other nodes.
     pub(crate) required_dots: Vec<Dot>,
+    /// Whether the write may only replace an old version ([`WriteJob::needs_original`]). Each owner decides that.
+    pub(crate) needs_original: bool,
     /// A CRDT update, from which the store computes the value to write ([`WriteJob::apply`]). Local writes only.
     pub(crate) apply: Option<Apply>,
     /// Identifies the CRDT operation that produced the version, to deduplicate retries.
@@ -55,6 +57,7 @@ impl OwnerWrite {
             durability,
             replaces: false,
             required_dots: Vec::new(),
+            needs_original: false,
             apply: None,
             receipt: None,
         }
@@ -107,6 +110,7 @@ pub(crate) fn submit_write(
         durability,
         replaces,
         required_dots,
+        needs_original,
         apply,
         receipt,
     } = write;
@@ -136,6 +140,7 @@ pub(crate) fn submit_write(
         policy,
         replaces,
         required_dots,
+        needs_original,
         apply,
         receipt,
     };

@@ -267,11 +267,13 @@ impl TombstoneGc {
     /// so if:
     /// - its epoch is at or below the GC watermark's, or
     /// - the keyspace is not causal, and its timestamp is at or below the watermark's, as after a clock was set back.
+    ///   A touch keeps the timestamp of its value, so the store checks it against the record instead.
     pub(crate) fn is_closed(&self, view: &NodeView, partition: PartitionId, version: &Version, causal: bool) -> bool {
         let watermarks = [view.state.closed(), self.purged(partition)];
+        let is_timed = !causal && !version.is_touched();
         watermarks
             .iter()
-            .any(|watermark| version.epoch <= watermark.epoch || !causal && version.written <= watermark.clock)
+            .any(|watermark| version.epoch <= watermark.epoch || is_timed && version.written <= watermark.clock)
     }
 
     /// Returns the timestamp that a new write to the partition must exceed. The write is then newer than all purged

@@ -235,3 +235,22 @@ fn an_item_with_an_expiry_time_is_refused_if_the_keyspace_has_no_ttls() {
     cluster.feed(NodeId(1), Input::Client { ticket: Ticket(1), request });
     assert!(matches!(cluster.replies.pop(), Some((_, Err(OpError::Invalid(text)))) if text.contains("lifetime")));
 }
+
+#[test]
+fn the_stored_versions_of_each_owner_are_read_without_a_repair_or_a_plugin() {
+    for keyspace in [LWW, CARTS, UNIONS, TALLIES] {
+        let mut cluster = TestCluster::new(&Limits::default());
+        write(&cluster, &[1], &note(keyspace, "a"), (1, Some("old")));
+        write(&cluster, &[2], &note(keyspace, "a"), (2, None));
+        let old = vec![version(1, 1, Hlc(1), Some("old"))];
+        let deleted = vec![version(2, 2, Hlc(2), None)];
+        for (owner, expected) in [(None, old.clone()), (Some(2), deleted), (Some(3), Vec::new()), (Some(1), old)] {
+            let listing = Listing { show: Show::Stored { owner: owner.map(NodeId) }, ..all(keyspace) };
+            let request = Request::new(Operation::List(listing));
+            cluster.feed(NodeId(1), Input::Client { ticket: Ticket(1), request });
+            cluster.deliver();
+            let Some((_, Ok(Answer::Listed { found, .. }))) = cluster.replies.pop() else { panic!("{owner:?}") };
+            assert_eq!(found.into_iter().flat_map(|listed| listed.versions).collect::<Vec<_>>(), expected);
+        }
+    }
+}

@@ -62,8 +62,12 @@ impl Draft {
 pub struct Command {
     pub action: Action,
     pub condition: Option<Condition>,
-    /// When the new value expires, in Unix milliseconds. Zero: never. `None`: the value keeps its current expiry.
-    pub expires_ms: Option<u64>,
+    /// When the new value expires, in Unix milliseconds. Zero: never.
+    pub expires_ms: u64,
+    /// Whether `expires_ms` applies only if the key is absent.
+    pub keeps_expiry: bool,
+    /// A query to answer on the state right after the write.
+    pub question: Option<Bytes>,
     /// Identifies the write across its attempts: a hash of the request id and the content.
     pub id: u64,
     pub arrival: Arrival,
@@ -79,6 +83,8 @@ pub enum Action {
     Read,
     Put(Bytes),
     Delete,
+    /// Writes the current value again. The command needs a condition that no absent key meets.
+    Touch,
     /// Applies this operation of the keyspace's data type.
     Apply(Bytes),
     /// Replaces the value by this exported state of the keyspace's data type.
@@ -106,6 +112,8 @@ pub enum Decided {
         revision: Hlc,
         /// The data type's reply. `None` if there is none, or if an earlier attempt got it.
         reply: Option<Bytes>,
+        /// The answer to the command's question, from the attempt that was applied.
+        answer: Option<Bytes>,
     },
     /// The condition does not hold. The field is the key's value, or `None` if the key is absent.
     ConditionFailed(Option<Version>),

@@ -39,6 +39,9 @@ pub struct WriteJob {
     /// The dots of siblings that must be stored before this write. Otherwise the write could delete older versions
     /// before all their replacements have arrived. Empty if this write alone replaces them.
     pub required_dots: Vec<Dot>,
+    /// The version is a touch of a value so old that tombstone GC may have purged its delete. So it is stored only in
+    /// place of a version that is at least as old.
+    pub needs_original: bool,
     /// A data type operation that computes the version's value from the stored versions.
     pub apply: Option<Apply>,
     /// Identifies the CRDT operation behind the version. The id is stored with the version, to deduplicate retries.
@@ -61,6 +64,8 @@ pub struct Apply {
     /// everything in the causal context of that read.
     pub seen: Vec<Version>,
     pub action: ApplyAction,
+    /// A query to answer on the new state. If it fails, nothing is written.
+    pub question: Option<Bytes>,
     /// The client connection that sent the operation. A plugin failure is attributed to this connection.
     pub connection: u64,
     /// The coordinator's wall clock in Unix milliseconds, which decides whether the value has expired.
@@ -84,6 +89,7 @@ impl Apply {
         Self {
             seen: Vec::new(),
             action,
+            question: None,
             connection: 0,
             wall_ms: 0,
             keeps_expiry: false,

@@ -56,7 +56,17 @@ impl History {
 
 fn command(id: u64, action: Action) -> Command {
     let arrival = Arrival { attempt: Attempt::First, at_ms: NOW_MS, id_ms: Some(NOW_MS) };
-    Command { action, condition: None, expires_ms: Some(0), id, arrival, proposed: None, connection: 0 }
+    Command {
+        action,
+        condition: None,
+        expires_ms: 0,
+        keeps_expiry: false,
+        question: None,
+        id,
+        arrival,
+        proposed: None,
+        connection: 0,
+    }
 }
 
 fn put(id: u64, condition: Option<Condition>) -> Command {
@@ -169,7 +179,7 @@ fn a_retry_from_before_a_purge_is_not_applied() {
 #[test]
 fn an_expired_value_becomes_a_tombstone_even_in_a_read() {
     let mut history = History::new();
-    history.run(Command { expires_ms: Some(NOW_MS + 3), ..put(1, None) });
+    history.run(Command { expires_ms: NOW_MS + 3, ..put(1, None) });
     assert!(matches!(history.run(command(0, Action::Read)), Decided::Read(Some(_))));
     let Decision { version, is_change, results } = history.round([command(0, Action::Read)]);
     assert_eq!((version.value, is_change, results), (None, true, vec![Decided::Read(None)]));
@@ -177,18 +187,21 @@ fn an_expired_value_becomes_a_tombstone_even_in_a_read() {
 
 #[test]
 fn a_read_does_not_return_an_expired_value_from_its_own_round() {
-    let late = Command { expires_ms: Some(NOW_MS), ..put(1, None) };
+    let late = Command { expires_ms: NOW_MS, ..put(1, None) };
     assert_eq!(History::new().round([late, command(0, Action::Read)]).results[1], Decided::Read(None));
 }
 
 #[test]
 fn a_data_type_sees_the_latest_state_and_may_refuse() {
     let mut history = History::new();
-    let apply = |id, text: &'static str| Command { expires_ms: None, ..command(id, Action::Apply(text.into())) };
-    history.run(Command { expires_ms: Some(NOW_MS + 99), ..apply(1, "a") });
+    let apply = |id, text: &'static str| Command { keeps_expiry: true, ..command(id, Action::Apply(text.into())) };
+    history.run(Command { expires_ms: NOW_MS + 99, ..apply(1, "a") });
     let Decision { version, results, .. } = history.round([apply(2, "refuse"), apply(3, "b"), apply(1, "a")]);
     assert!(matches!(results[0], Decided::NotApplied(TypeError::Refused(_))));
-    assert_eq!(results[1], Decided::Applied { revision: version.revision().unwrap(), reply: Some("done".into()) });
+    assert_eq!(
+        results[1],
+        Decided::Applied { revision: version.revision().unwrap(), reply: Some("done".into()), answer: None }
+    );
     assert_eq!(version.expires_ms, NOW_MS + 99);
     assert_eq!(String::from_utf8_lossy(&version.value.unwrap()).lines().count(), 2);
 }
@@ -201,4 +214,26 @@ fn operations_on_two_keys_get_different_dots_at_the_same_revision() {
     });
     assert_eq!(first.results, second.results);
     assert_ne!(first.version.value, second.version.value, "the mock's state lists the dots");
+}
+
+fn asking(id: u64, operation: &str) -> Command {
+    Command { question: Some(Bytes::new()), ..command(id, Action::Apply(format!("+{operation}").into())) }
+}
+
+#[test]
+fn a_retry_gets_the_answer_of_the_attempt_that_was_applied() {
+    let mut history = History::new();
+    let first = history.round([asking(1, "a")]);
+    let (revision, answer) = (revision(&first.results[0]), first.version.value);
+    assert_eq!(first.results, [Decided::Applied { revision, reply: Some("done".into()), answer: answer.clone() }]);
+    let deleted = history.round([command(2, Action::Delete)]).version;
+    history.0.base = Record::decode(&Record::of(deleted).encode()).unwrap().into_versions().pop();
+    assert_eq!(history.run(retry(asking(1, "a"))), Decided::Applied { revision, reply: None, answer });
+}
+
+#[test]
+fn an_operation_whose_answer_is_too_long_to_keep_is_not_applied() {
+    let decision = History::new().round([asking(1, &"a".repeat(ANSWER_BYTES_MAX))]);
+    assert!(matches!(&decision.results[0], Decided::NotApplied(TypeError::Refused(why)) if why.contains("at most 64")));
+    assert!(!decision.is_change && decision.version.is_tombstone());
 }

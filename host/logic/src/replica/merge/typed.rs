@@ -5,6 +5,7 @@ use super::working_copy::WorkingCopy;
 use crate::index::digest;
 use crate::index::dots::Allocated;
 use crate::index::receipt::{self, Receipt};
+use crate::model::context::Context;
 use crate::model::id::Dot;
 use crate::model::lineage;
 use crate::model::record::Record;
@@ -75,6 +76,29 @@ impl NewContent {
     }
 }
 
+/// Turns the retry of a write that is `known` to be applied into a rewrite of the current state.
+fn action_to_take(
+    action: &ApplyAction,
+    known: Option<Receipt>,
+    superseded: &Context,
+    base: &CurrentValue,
+) -> Result<ApplyAction, Refused> {
+    match (action, known) {
+        // This node applied the retried write earlier, but the write is missing from the stored record. So the
+        // local disk has lost data.
+        (ApplyAction::Rewrite(dot), _)
+            if !superseded.covers(*dot) || base.states.is_empty() && base.lineage.cutoff == Hlc::ZERO =>
+        {
+            Err(Refused::DamagedRecord)
+        }
+        (action @ ApplyAction::Rewrite(_), _) | (action, None) => Ok(action.clone()),
+        (_, Some(known)) if superseded.covers(known.dot) => Ok(ApplyAction::Rewrite(known.dot)),
+        // This replica remembers applying the write, but the record no longer includes it: the record was dropped,
+        // purged or lost.
+        (_, Some(_)) => Err(Refused::Store),
+    }
+}
+
 impl WorkingCopy {
     /// Applies a write to the join of the local CRDT states and those from the quorum read. One new version supersedes
     /// them all. If the plugin fails, the record is unchanged.
@@ -119,19 +143,9 @@ impl WorkingCopy {
             return WriteOutcome::Refused(Refused::Damaged);
         };
         let dot = Dot { node, incarnation, counter };
-        let action = match (&apply.action, known) {
-            // This node applied the retried write earlier, but the write is missing from the stored record. So the
-            // local disk has lost data.
-            (ApplyAction::Rewrite(dot), _)
-                if !superseded.covers(*dot) || base.states.is_empty() && base.lineage.cutoff == Hlc::ZERO =>
-            {
-                return WriteOutcome::Refused(Refused::DamagedRecord);
-            }
-            (action @ ApplyAction::Rewrite(_), _) | (action, None) => action,
-            (_, Some(known)) if superseded.covers(known.dot) => &ApplyAction::Rewrite(known.dot),
-            // This replica remembers applying the write, but the record no longer includes it: the record was dropped,
-            // purged or lost.
-            (_, Some(_)) => return WriteOutcome::Refused(Refused::Store),
+        let action = &match action_to_take(&apply.action, known, &superseded, &base) {
+            Ok(action) => action,
+            Err(refused) => return WriteOutcome::Refused(refused),
         };
         let state_bytes = base.states.iter().map(Bytes::len).sum();
         let content = self.content(TypedWrite { job, apply, action }, base, dot, ports, collector);
@@ -143,6 +157,11 @@ impl WorkingCopy {
                 return WriteOutcome::NotApplied(error);
             }
         };
+        let view = |question| ports.types.view(self.policy.resolver, state.as_slice(), question);
+        let answer = match apply.question.as_ref().filter(|_| state.is_some()).map(view).transpose() {
+            Ok(answer) => answer,
+            Err(error) => return WriteOutcome::NotApplied(error),
+        };
         let digest = value_digest(state.as_deref());
         let version = Version { dot, digest, value: state, lineage, expires_ms, trail: None, ..job.version };
         let receipt = |id| Receipt { id, dot, written: version.written };
@@ -151,7 +170,7 @@ impl WorkingCopy {
         self.supersede(&superseded);
         self.put(version.clone(), false);
         self.jobs.push(i);
-        WriteOutcome::Applied { version: Box::new(version), superseded, reply }
+        WriteOutcome::Applied { version: Box::new(version), superseded, reply, answer }
     }
 
     /// Computes the content of the new version for a CRDT write. Calls the data type plugin, unless the new version is

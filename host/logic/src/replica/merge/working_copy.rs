@@ -126,9 +126,13 @@ impl WorkingCopy {
         if !job.required_dots.iter().all(is_here) {
             return WriteOutcome::Refused(Refused::Busy);
         }
+        let lacks_original = job.needs_original && self.live.iter().all(|c| c.row.written > job.version.written);
+        if lacks_original && self.live.is_empty() {
+            return WriteOutcome::Refused(self.failed.unwrap_or(Refused::Closed));
+        }
         // A later write has already superseded the incoming version. Acknowledge the version without checking whether
         // its timestamp is stale.
-        if job.allocate_dot.is_none() && self.superseded.covers(job.version.dot) {
+        if lacks_original || job.allocate_dot.is_none() && self.superseded.covers(job.version.dot) {
             self.supersede(&job.superseded);
             self.jobs.push(i);
             return WriteOutcome::Stored;

@@ -4,7 +4,7 @@ mod rights;
 mod keyspaces;
 mod members;
 mod moves;
-mod drop;
+mod lifecycle;
 mod copies;
 mod shadows;
 mod plugins;
@@ -24,8 +24,6 @@ use crate::service::handle::Handle;
 use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use keyspaces::keyspace_response;
-use keyspaces::named;
-use keyspaces::new_keyspace;
 use mks_logic::cluster::ring::{RING_WIDTH_MAX, Ring};
 use mks_logic::cluster::{Applied, Copies, DEFAULT_KEYSPACE, Entry, Keyspace, Owners, State};
 use mks_logic::model::id::{KeyspaceId, NodeId, PartitionId};
@@ -80,19 +78,6 @@ impl AdminService {
 
     async fn propose(&self, entry: Entry) -> Result<Applied, Fault> {
         self.handle.propose(entry).await.map_err(Fault::from)
-    }
-
-    async fn create(&self, request: Request<CreateKeyspaceRequest>) -> Result<KeyspaceResponse, Fault> {
-        let (sign, request) = signer_and_message(request);
-        let keyspace = new_keyspace(&self.handle, named(request.keyspace)?)?;
-        let entry = sign(Entry::CreateKeyspace { keyspace: keyspace.clone() })?;
-        match self.propose_with_free_name(&keyspace.name, entry).await? {
-            Applied::Keyspace(id) => {
-                self.handle.plugins.prepare(&keyspace).await;
-                Ok(self.with_tombstones(self.keyspace_response(id, &keyspace, keyspace.copies())).await)
-            }
-            Applied::Done | Applied::Opened(_) => Err(Fault::wrong_answer()),
-        }
     }
 
     fn keyspace_response(&self, id: KeyspaceId, keyspace: &Keyspace, wanted: Copies) -> KeyspaceResponse {
@@ -361,7 +346,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ListConflictsRequest>,
     ) -> Result<Response<v1::ListConflictsResponse>, Status> {
-        Ok(Response::new(shadows::conflicts(self.handle.plugins.shadows(), &*Caller::of(&request)?)))
+        Ok(Response::new(shadows::conflicts(&self.handle.metrics.traffic.conflicts, &*Caller::of(&request)?)))
     }
 
     async fn remove_plugin(

@@ -21,10 +21,10 @@ use mks_logic::protocol::answer::Reply;
 use mks_logic::protocol::request;
 use mks_proto::v1::kv_server::Kv;
 use mks_proto::v1::{
-    ApplyRequest, ApplyResponse, BatchIfRequest, BatchRequest, BatchResponse, DeleteIfRequest, DeleteRangeRequest,
-    DeleteRangeResponse, DeleteRequest, GetManyRequest, GetManyResponse, GetRequest, GetResponse, PutIfRequest,
-    PutRequest, PutStateRequest, RangeRequest, RangeResponse, ScanRequest, ScanResponse, SessionRequest, ViewRequest,
-    ViewResponse, WatchRequest, WatchResponse, WriteResponse,
+    ApplyAndViewRequest, ApplyRequest, ApplyResponse, BatchIfRequest, BatchRequest, BatchResponse, DeleteIfRequest,
+    DeleteRangeRequest, DeleteRangeResponse, DeleteRequest, GetManyRequest, GetManyResponse, GetRequest, GetResponse,
+    PutIfRequest, PutKeepingTtlRequest, PutRequest, PutStateRequest, RangeRequest, RangeResponse, ScanRequest,
+    ScanResponse, SessionRequest, TouchRequest, ViewRequest, ViewResponse, WatchRequest, WatchResponse, WriteResponse,
 };
 use mks_proto::{CONTEXT_BYTES_MAX, STATUS_BYTES_MAX};
 use std::sync::Arc;
@@ -169,8 +169,23 @@ impl Kv for KvService {
         Ok(Response::new(convert::batch(reply, &signer)?))
     }
 
+    async fn touch(&self, request: Request<TouchRequest>) -> Result<Response<WriteResponse>, Status> {
+        let (reply, signer) = self.execute(request, |checker, message| checker.touch(message)).await?;
+        Ok(Response::new(convert::written(reply, &signer)?))
+    }
+
+    async fn put_keeping_ttl(&self, request: Request<PutKeepingTtlRequest>) -> Result<Response<WriteResponse>, Status> {
+        let (reply, signer) = self.execute(request, |checker, message| checker.put_keeping_ttl(message)).await?;
+        Ok(Response::new(convert::written(reply, &signer)?))
+    }
+
     async fn apply(&self, request: Request<ApplyRequest>) -> Result<Response<ApplyResponse>, Status> {
         let (reply, _) = self.execute(request, |checker, message| checker.apply(message)).await?;
+        Ok(Response::new(convert::applied(reply)?))
+    }
+
+    async fn apply_and_view(&self, request: Request<ApplyAndViewRequest>) -> Result<Response<ApplyResponse>, Status> {
+        let (reply, _) = self.execute(request, |checker, message| checker.apply_and_view(message)).await?;
         Ok(Response::new(convert::applied(reply)?))
     }
 

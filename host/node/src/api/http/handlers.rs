@@ -6,6 +6,8 @@ pub(super) mod typed;
 pub(super) mod batches;
 pub(super) mod lists;
 mod calls;
+mod browse;
 pub(super) mod admin;
+pub(super) mod keyspaces;
 pub(super) mod account;
 pub(super) mod ui;

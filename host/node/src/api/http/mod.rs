@@ -31,7 +31,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, any, get, post, put};
 use axum::{Extension, Router};
 use events::WATCH_ROUTE;
-use handlers::{account, admin, batches, keys, lists, screen, typed, ui};
+use handlers::{account, admin, batches, keys, keyspaces, lists, screen, typed, ui};
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -152,6 +152,7 @@ pub fn routes() -> Vec<(&'static str, MethodRouter<Handle>)> {
         ("/get", get(keys::get_text)),
         ("/set", get(keys::set_text).post(keys::set_text)),
         (keys::KEY_ROUTE, get(keys::get).put(keys::put).delete(keys::delete)),
+        (keys::TOUCH_ROUTE, post(keys::touch)),
         ("/v1/keyspaces/{keyspace}/range/{key}", get(lists::range).delete(lists::delete_range)),
         ("/v1/keyspaces/{keyspace}/scan", get(lists::scan)),
         ("/v1/keyspaces/{keyspace}/get", post(batches::get)),
@@ -160,6 +161,7 @@ pub fn routes() -> Vec<(&'static str, MethodRouter<Handle>)> {
         ("/v1/keyspaces/{keyspace}/view/{key}", get(typed::view)),
         ("/v1/keyspaces/{keyspace}/state/{key}", put(typed::put_state)),
         (WATCH_ROUTE, get(lists::watch)),
+        (keyspaces::ROUTE, put(keyspaces::create).delete(keyspaces::drop_keyspace)),
         ("/openapi.json", get(([(CONTENT_TYPE, "application/json")], OPENAPI))),
     ];
     own.into_iter().chain(admin::routes()).chain(account::routes()).chain(ui::routes()).collect()
@@ -270,8 +272,10 @@ async fn wrong_method(route: &str, State(handle): State<Handle>, method: Method,
         "/set" => "GET, HEAD, POST",
         "keys/{key}" => "GET, HEAD, PUT, DELETE",
         "range/{key}" => "GET, HEAD, DELETE",
-        "get" | "batch" | "apply/{key}" | "/v1/login" | "/v1/account/password" | "/v1/account/tokens" => "POST",
+        "get" | "batch" | "apply/{key}" | "touch/{key}" => "POST",
+        "/v1/login" | "/v1/account/password" | "/v1/account/tokens" => "POST",
         "state/{key}" => "PUT",
+        keyspaces::ROUTE => "PUT, DELETE",
         "/v1/account/tokens/{id}" => "DELETE",
         _ => "GET, HEAD",
     };

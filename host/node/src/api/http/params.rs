@@ -68,7 +68,7 @@ impl Params {
     }
 
     /// A bare name means true. An empty value, as from `sloppy=$UNSET`, is an error.
-    fn flag(&mut self, name: &str) -> Result<bool, Fault> {
+    pub(super) fn flag(&mut self, name: &str) -> Result<bool, Fault> {
         let is_bare = !self.has_value(name);
         match self.take(name).as_deref() {
             None | Some(b"false") => Ok(false),
@@ -239,7 +239,7 @@ impl Params {
         }
     }
 
-    fn token(&mut self, name: &str) -> Result<Bytes, Fault> {
+    pub(super) fn token(&mut self, name: &str) -> Result<Bytes, Fault> {
         self.take(name).map_or(Ok(Bytes::new()), |text| token_of(name, &text))
     }
 

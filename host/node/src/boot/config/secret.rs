@@ -35,7 +35,7 @@ pub enum KeyError {
     /// Neither the configuration nor the data directory has a cluster key.
     #[error(
         "no cluster key. Set cluster.key_file to a copy of the key file of the cluster; for a new cluster, create one \
-         with `mks keygen FILE`"
+         with `mks keygen FILE`. A single node needs only --bootstrap"
     )]
     Missing,
     /// Users other than the owner and the group have access to the file.

@@ -15,7 +15,6 @@
 mod compiler;
 mod laws;
 mod logs;
-mod conflicts;
 mod shadows;
 mod registry;
 mod states;

@@ -3,7 +3,6 @@
 //! A bad shadow must not slow down clients. So shadows run on their own thread, which uses at most half a core
 //! and calls a failing shadow only once a second.
 
-use super::conflicts::Conflicts;
 use crate::os::clock::wall_ms;
 use arc_swap::ArcSwap;
 use mks_logic::cluster::{Shadows as Settings, State};
@@ -41,8 +40,6 @@ pub struct Shadows {
     /// The queue to the thread that runs shadow plugins. `None` while no keyspace is testing a shadow.
     queue: Mutex<Option<SyncSender<Replay>>>,
     shared: Arc<ReplayState>,
-    /// A small collection of recent write conflicts from each keyspace, which the dashboard shows as examples.
-    pub conflicts: Conflicts,
 }
 
 /// The state that is shared with the thread that runs shadow plugins on real conflicts.
@@ -56,13 +53,7 @@ impl Shadows {
     /// `runner` calls the shadow plugins. A failure of such a call must not quarantine the plugin.
     #[must_use]
     pub fn new(runner: Arc<dyn ShadowRunner>) -> Self {
-        Self {
-            runner,
-            settings: ArcSwap::default(),
-            queue: Mutex::default(),
-            shared: Arc::default(),
-            conflicts: Conflicts::default(),
-        }
+        Self { runner, settings: ArcSwap::default(), queue: Mutex::default(), shared: Arc::default() }
     }
 
     /// Returns a way to call resolvers as shadows. Such calls don't appear in a resolver's statistics, and their
@@ -74,7 +65,6 @@ impl Shadows {
     /// Reads from the cluster state which shadow plugins operators are testing. Starts or stops the thread that
     /// runs those plugins.
     pub fn update(&self, state: &State) {
-        self.conflicts.retain(|keyspace| state.keyspaces.contains_key(keyspace));
         let settings = state.shadowed();
         if settings == **self.settings.load() {
             return;
@@ -92,23 +82,15 @@ impl Shadows {
 
     /// Returns the keyspaces whose plugin calls the next commit or read must record, each with the shadow plugin to
     /// replay them on.
-    ///
-    /// If only the dashboard wants the calls, as example conflicts, the shadow is the active plugin itself.
     #[must_use]
-    pub fn settings(&self, resolvers: impl Iterator<Item = (KeyspaceId, ResolverHash)>) -> Arc<Settings> {
-        let mut settings = self.settings.load_full();
-        self.conflicts.request_samples(&mut settings, resolvers);
-        settings
+    pub fn settings(&self) -> Arc<Settings> {
+        self.settings.load_full()
     }
 
     /// Queues plugin calls for replay on shadow plugins. Calls that don't fit into the queue are
     /// counted as dropped.
     pub fn offer(&self, replays: Vec<Replay>) {
         for replay in replays {
-            self.conflicts.record(&replay);
-            if replay.shadow.plugin == replay.shadow.active {
-                continue;
-            }
             if let Some(replay) = self.try_enqueue(replay) {
                 self.shared.results.lock().record_dropped(&replay);
             }

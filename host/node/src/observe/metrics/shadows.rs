@@ -18,7 +18,7 @@ const COUNTERS: [CounterSpec; 4] = [
 /// Returns the counters of each keyspace's shadow plugin, which runs beside the active plugin.
 pub(crate) fn shadow_samples(shadows: &Shadows, state: &State) -> Vec<Sample> {
     let mut samples = Vec::new();
-    for (keyspace, shadow) in shadows.settings(std::iter::empty()).iter() {
+    for (keyspace, shadow) in shadows.settings().iter() {
         let (Some(page), Some(named)) = (shadows.report(*keyspace), state.keyspaces.get(keyspace)) else { continue };
         let plugin = state.plugins.get(&shadow.plugin).map_or_else(String::new, mks_logic::cluster::Plugin::full_name);
         samples.extend(COUNTERS.map(|(name, help, of)| Sample {

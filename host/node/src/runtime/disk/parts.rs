@@ -8,6 +8,7 @@ use crate::os::clock::NodeClock;
 use crate::runtime::event::Event;
 use mks_logic::index::digest::Digests;
 use mks_logic::index::dots::DotAllocator;
+use mks_logic::model::id::NodeId;
 use mks_logic::port::{DataTypes, Resolve, Store, StoreError, Table};
 use mks_logic::protocol::job::{Done, Job, Outcome};
 use mks_logic::replica::{MetaCache, Ports};
@@ -19,6 +20,7 @@ use tokio::sync::mpsc;
 #[derive(Clone)]
 #[expect(missing_debug_implementations, reason = "made of trait objects")]
 pub struct DiskParts {
+    pub me: NodeId,
     pub store: Arc<dyn Store>,
     /// Times the store calls that clients wait for.
     pub timers: Arc<StoreTimers>,

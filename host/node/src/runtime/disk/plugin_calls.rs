@@ -23,6 +23,7 @@ pub(super) type PluginTimes = BTreeMap<ResolverHash, Duration>;
 enum Memo {
     Apply { at: (Dot, Hlc), states: Vec<Bytes>, operation: Bytes, result: Result<NewState, TypeError> },
     Join { states: Vec<Bytes>, result: Result<Bytes, TypeError> },
+    View { states: Vec<Bytes>, question: Bytes, result: Result<Bytes, TypeError> },
     Merge { siblings: Box<Siblings>, result: Result<Merged, ResolveError> },
 }
 
@@ -168,7 +169,13 @@ impl DataTypes for PluginCalls<'_> {
 
     fn view(&self, data_type: ResolverHash, states: &[Bytes], question: &Bytes) -> Result<Bytes, TypeError> {
         self.check_time().map_err(TypeError::NoSpace)?;
-        self.timed(data_type, || self.parts.types.view(data_type, states, question))
+        let input = (question, states);
+        let find = |memo: &Memo| match memo {
+            Memo::View { states, question, result } if (question, &states[..]) == input => Some(result.clone()),
+            _ => None,
+        };
+        let memo = |result| Memo::View { states: states.to_vec(), question: question.clone(), result };
+        self.memoized(data_type, find, || self.parts.types.view(data_type, states, question), memo)
     }
 
     fn blame(&self, data_type: ResolverHash, key: u64, connection: u64, input_bytes: usize, reason: &str) {

@@ -7,8 +7,8 @@ use crate::observe::traffic::PluginWork;
 use crate::os::clock::thread_cpu_time;
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::model::version::Version;
-use mks_logic::port::ResolverHash;
-use mks_logic::protocol::job::{Action, Done, Draft, Job, Outcome, PluginJob, PluginOutput, WriteJob};
+use mks_logic::port::{Merged, ResolverHash};
+use mks_logic::protocol::job::{Action, Done, Draft, Job, Outcome, PluginInput, PluginJob, PluginOutput, WriteJob};
 use mks_logic::replica;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::sync::Arc;
@@ -86,7 +86,10 @@ impl PluginPool {
             let writes = writes.lock().take().unwrap_or_default();
             replica::dry_run(calls.ports(), &writes);
             let log = calls.into_log();
-            parts.metrics.traffic.plugin(keyspace, PluginWork { conflicts: 0, time: log.took.values().sum() });
+            parts
+                .metrics
+                .traffic
+                .plugin(keyspace, PluginWork { time: log.took.values().sum(), ..PluginWork::default() });
             report(DryRunDone { keyspace, cpu_time: thread_cpu_time().saturating_sub(begun), memos: log.memos });
         };
         let mut tasks = self.tasks.lock();
@@ -128,7 +131,7 @@ impl PluginPool {
 fn draft_bytes(draft: &Draft) -> usize {
     let inputs = draft.commands.iter().map(|command| match &command.action {
         Action::Put(input) | Action::Apply(input) | Action::PutState(input) => input.len(),
-        Action::Read | Action::Delete => 0,
+        Action::Read | Action::Delete | Action::Touch => 0,
     });
     inputs.chain(draft.base.as_ref().map(Version::value_bytes)).sum()
 }
@@ -145,17 +148,22 @@ fn run_job(parts: &DiskParts, keyspace: KeyspaceId, job: Job, until: Instant) {
     };
     let log = calls.into_log();
     let conflicts = log.conflicts.values().map(|keys| keys.len() as u64).sum();
-    parts.metrics.traffic.plugin(keyspace, PluginWork { conflicts, time: log.took.values().sum() });
+    parts
+        .metrics
+        .traffic
+        .plugin(keyspace, PluginWork { conflicts, concurrent_writes: 0, time: log.took.values().sum() });
     parts.report(vec![done]);
 }
 
-/// Logs a failed merge, and offers the call to the keyspace's shadow.
+/// Logs a failed merge, and offers the call to the examples of conflicts and to the keyspace's shadow.
 fn observe_read(parts: &DiskParts, read: &PluginJob, output: &PluginOutput) {
     if let PluginOutput::Merge(Err(error)) = output {
         tracing::debug!(code = ?read.plugin, %error, "a read-time resolver failed; the reader gets all siblings");
     }
-    let resolver = matches!(output, PluginOutput::Merge(_)).then_some((read.key.keyspace, read.plugin));
-    let settings = parts.shadows.settings(resolver.into_iter());
+    if let (PluginInput::Merge(siblings), PluginOutput::Merge(Ok(Merged::Value(value)))) = (&read.input, output) {
+        parts.metrics.traffic.conflicts.note_merge(&read.key, &siblings.versions, value);
+    }
+    let settings = parts.shadows.settings();
     if settings.contains_key(&read.key.keyspace) {
         parts.shadows.offer_read(&settings, read, output);
     }

@@ -21,7 +21,7 @@ pub(super) fn divide<'a>(
     let mut keyspaces = writes.clone().map(|(key, _)| key.keyspace);
     let Some(first) = keyspaces.next() else { return Vec::new() };
     if keyspaces.all(|keyspace| keyspace == first) {
-        return vec![(first, PluginWork { conflicts: conflicts.len() as u64, time })];
+        return vec![(first, PluginWork { conflicts: conflicts.len() as u64, concurrent_writes: 0, time })];
     }
     let mut weights: BTreeMap<KeyspaceId, u32> = BTreeMap::new();
     let mut count = |keyspace| *weights.entry(keyspace).or_default() += 1;
@@ -38,6 +38,7 @@ pub(super) fn divide<'a>(
     let all: u32 = weights.values().sum();
     let work = |weight: u32| PluginWork {
         conflicts: if conflicts.is_empty() { 0 } else { weight.into() },
+        concurrent_writes: 0,
         time: time * weight / all,
     };
     weights.into_iter().map(|(keyspace, weight)| (keyspace, work(weight))).collect()

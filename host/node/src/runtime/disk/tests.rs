@@ -94,6 +94,7 @@ impl Rig {
         let plugins = Arc::new(Concat { gate: Mutex::new(closed), stuck_calls: Semaphore::new(0) });
         let (sender, events) = mpsc::channel(64);
         let parts = DiskParts {
+            me: mks_logic::model::id::NodeId(1),
             store,
             timers: Arc::default(),
             resolve: Arc::clone(&plugins) as _,
@@ -193,6 +194,7 @@ fn put(job: u64, keyspace: u8, role: Role) -> WriteJob {
         replaces: false,
         restores: false,
         required_dots: Vec::new(),
+        needs_original: false,
         apply: None,
         receipt: None,
     }

@@ -268,8 +268,7 @@ fn commit(
         return true;
     }
     let ports = calls.ports();
-    let resolved = group.iter().filter(|job| job.policy.role != Role::DataType);
-    let shadows = parts.shadows.settings(resolved.map(|job| (job.key.keyspace, job.policy.resolver)));
+    let shadows = parts.shadows.settings();
     // Even without a sync thread the fsync comes last, so that the indexes are updated while the CPU caches have them.
     let (outcomes, stats, replays) = replica::merge_writes_shadowed(ports, &group, &shadows, Fsync::Later);
     let callers = group.iter().filter(|job| may_call_plugin(job));
@@ -284,6 +283,7 @@ fn commit(
             parts.metrics.traffic.plugin(keyspace, work);
         }
     }
+    stats.concurrent.into_iter().for_each(|writes| parts.metrics.traffic.conflict(parts.me, writes));
     parts.metrics.commit(group.len() as u64);
     if let Some(siblings_kept) = total_if_doubled(&UNRESOLVED, stats.unresolved) {
         tracing::warn!(siblings_kept, "a resolver failed or was too slow: all versions were kept as siblings");

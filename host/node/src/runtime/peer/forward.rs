@@ -40,6 +40,7 @@ pub fn encode_request(request: &Request) -> Bytes {
         Operation::Put { key, value } => WireOperation::Put(ForwardedPut { key: wire_key(key), value: value.clone() }),
         Operation::Get { key } => WireOperation::Get(wire_key_of(key)),
         Operation::Delete { key } => WireOperation::Delete(wire_key_of(key)),
+        Operation::Touch { key } => WireOperation::Touch(wire_key_of(key)),
         // A batch request should never be forwarded whole, because its items are forwarded one by one. If it happens,
         // encode an empty request, which the receiving node rejects.
         Operation::Batch { .. } => return Bytes::new(),
@@ -81,6 +82,8 @@ pub fn encode_request(request: &Request) -> Bytes {
         backdated_after: request.backdated_after.map(|after| after.0),
         connection: request.connection,
         expires_ms: request.expires_ms,
+        keeps_ttl: request.keeps_ttl,
+        question: request.question.clone(),
         session: request.session.as_ref().map(|session| session.to_bytes().into()),
         condition: request.condition.map(|condition| match condition {
             Condition::Absent => WireCondition::IfAbsent(true),
@@ -102,6 +105,7 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, Malformed> {
             WireOperation::Put(put) => Operation::Put { key: key(put.key)?, value: put.value },
             WireOperation::Get(wire) => Operation::Get { key: key(Some(wire))? },
             WireOperation::Delete(wire) => Operation::Delete { key: key(Some(wire))? },
+            WireOperation::Touch(wire) => Operation::Touch { key: key(Some(wire))? },
             WireOperation::Apply(wire) => Operation::Apply { key: key(wire.key)?, operation: wire.text },
             WireOperation::View(wire) => Operation::View { key: key(wire.key)?, query: wire.text },
             WireOperation::PutState(wire) => Operation::PutState { key: key(wire.key)?, state: wire.text },
@@ -150,6 +154,8 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, Malformed> {
         },
         backdated_after: wire.backdated_after.map(Hlc),
         connection: wire.connection,
+        keeps_ttl: wire.keeps_ttl,
+        question: wire.question,
         expires_ms: wire.expires_ms,
         session: wire.session.as_deref().map(session).transpose()?,
         condition: wire.condition.map(|condition| match condition {
@@ -188,11 +194,12 @@ fn wire_reply(reply: &Reply) -> ForwardedReply {
             let versions = versions.iter().map(wire_version).collect();
             WireReply::Found(ForwardedFound { versions, context, latest: latest.0 })
         }
-        Ok(Answer::Applied { written, revision, acks, hints, reply }) => {
+        Ok(Answer::Applied { written, revision, acks, hints, reply, answer }) => {
             let acks = (*acks).into();
             let hints = (*hints).into();
             let revision = revision.map(|revision| revision.0);
-            WireReply::Applied(ForwardedApplied { written: written.0, revision, acks, hints, reply: reply.clone() })
+            let (reply, answer) = (reply.clone(), answer.clone());
+            WireReply::Applied(ForwardedApplied { written: written.0, revision, acks, hints, reply, answer })
         }
         Ok(Answer::Viewed { answer }) => WireReply::Viewed(ForwardedViewed { answer: answer.clone() }),
         Ok(Answer::Listed { found, count, rest, read_bytes }) => WireReply::Listed(ForwardedListed {
@@ -242,6 +249,7 @@ fn reply(wire: ForwardedReply) -> Result<Reply, Malformed> {
                 acks,
                 hints,
                 reply: wire.reply,
+                answer: wire.answer,
             }))
         }
         WireReply::Viewed(wire) => Ok(Ok(Answer::Viewed { answer: wire.answer })),

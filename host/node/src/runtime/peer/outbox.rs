@@ -70,7 +70,9 @@ pub(super) fn message_bytes(message: &Message) -> usize {
         Message::Forwarded { reply: Ok(Answer::Viewed { answer: Some(answer) }), .. } => answer.len(),
         Message::Forwarded { reply: Ok(Answer::Listed { found, .. }), .. } => found.iter().map(Listed::bytes).sum(),
         Message::Forwarded { reply: Ok(Answer::Polled(polled)), .. } => polled.changes.iter().map(Listed::bytes).sum(),
-        Message::Forwarded { reply: Ok(Answer::Applied { reply: Some(reply), .. }), .. } => reply.len(),
+        Message::Forwarded { reply: Ok(Answer::Applied { reply, answer, .. }), .. } => {
+            reply.iter().chain(answer).map(Bytes::len).sum()
+        }
         // A page of a backup is never refused as oversized, because its record may fill a whole frame.
         Message::Forwarded { reply: Ok(Answer::Packed(page)), .. } => {
             page.records.iter().map(|(key, record)| key.len() + record.len()).sum::<usize>().min(VALUE_BYTES_MAX)

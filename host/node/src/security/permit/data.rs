@@ -92,11 +92,15 @@ impl Permit<'_> {
 impl Caller {
     /// Counts the bytes of a reply towards the user's rate limit.
     pub(crate) fn charge(&self, reply: &Reply) {
+        self.charge_bytes(|| reply.as_ref().map_or(0, Answer::read_bytes) + current_bytes(reply));
+    }
+
+    /// Counts bytes towards the user's rate limit. Calls `bytes` only if the user has a limit.
+    pub(crate) fn charge_bytes(&self, bytes: impl FnOnce() -> usize) {
         if self.is_limited.load(Ordering::Relaxed)
             && let Ok(proof) = &self.proof
         {
-            let bytes = reply.as_ref().map_or(0, Answer::read_bytes) + current_bytes(reply);
-            self.security().rates.charge(&proof.user, bytes);
+            self.security().rates.charge(&proof.user, bytes());
         }
     }
 

@@ -1,6 +1,7 @@
 //! Validates client requests against this node's limits, the current cluster state and the caller's rights.
 
 mod condition;
+mod lifetime;
 mod list;
 mod delete_range;
 mod watch;
@@ -177,6 +178,17 @@ impl<'a> Checker<'a> {
         self.typed_write(Operation::Apply { key, operation: request.operation }, request.options, keyspace)
     }
 
+    /// Validates and authorizes an operation on a CRDT value, with a query of its result.
+    ///
+    /// # Errors
+    /// Fails if the request is invalid or not permitted.
+    pub fn apply_and_view(self, request: v1::ApplyAndViewRequest) -> Result<Request, Fault> {
+        let apply = request.apply.ok_or_else(|| Fault::invalid("the field `apply` is missing; set it to the write"))?;
+        self.key(OperationKind::View, apply.key.clone())?;
+        size("the question", request.question.len(), self.limits.value_bytes_max)?;
+        Ok(Request { question: Some(request.question), ..self.apply(apply)? })
+    }
+
     /// Validates and authorizes a request that replaces a CRDT value with a state that the client supplies.
     ///
     /// # Errors
@@ -211,6 +223,8 @@ impl<'a> Checker<'a> {
             deadline_ms: self.deadline_ms(options.deadline_ms)?,
             ttl_ms: None,
             expires_ms: None,
+            keeps_ttl: false,
+            question: None,
             request_id: None,
             retried: false,
             first_arrived_ms: None,
@@ -282,9 +296,12 @@ impl<'a> Checker<'a> {
             Some(session_operation::Operation::PutIf(request)) => self.put_if(request),
             Some(session_operation::Operation::DeleteIf(request)) => self.delete_if(request),
             Some(session_operation::Operation::BatchIf(request)) => self.batch_if(request),
+            Some(session_operation::Operation::ApplyAndView(request)) => self.apply_and_view(request),
+            Some(session_operation::Operation::Touch(request)) => self.touch(request),
+            Some(session_operation::Operation::PutKeepingTtl(request)) => self.put_keeping_ttl(request),
             None => Err(Fault::invalid(
-                "the operation is not put, get, delete, batch, apply, view, range, put_if, delete_if or batch_if; it \
-                 may be newer than this node",
+                "the operation is not put, get, delete, batch, apply, view, range, put_if, delete_if, batch_if, \
+                 apply_and_view, touch or put_keeping_ttl; it may be newer than this node",
             )),
         }
     }
@@ -377,6 +394,8 @@ impl<'a> Checker<'a> {
             deadline_ms: self.deadline_ms(options.deadline_ms)?,
             ttl_ms: self.ttl_ms(options.ttl_ms, options.expires_ms)?,
             expires_ms: options.expires_ms,
+            keeps_ttl: false,
+            question: None,
             request_id: request_id(&options.request_id)?,
             retried: options.retried,
             first_arrived_ms: None,

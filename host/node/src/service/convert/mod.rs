@@ -24,12 +24,16 @@ use mks_proto::v1::{
     batch_result, get_result, session_result,
 };
 
-/// Builds the response to a put or a delete.
+/// Builds the response to a put, a delete or a touch.
 ///
 /// # Errors
-/// If the reply is an error.
+/// If the reply is an error. The touch of an absent key gives [`Reason::NotFound`].
 pub fn written(reply: Reply, signer: &TokenSigner) -> Result<WriteResponse, Fault> {
-    Ok(WriteResponse { session: signer.sign_session(&reply), ..written_part(reply, signer, 0)? })
+    let session = signer.sign_session(&reply);
+    if matches!(&reply, Ok(Answer::Found { versions, .. }) if versions.is_empty()) {
+        return Err(Fault { session, ..Fault::new(Reason::NotFound, "the key is absent") });
+    }
+    Ok(WriteResponse { session, ..written_part(reply, signer, 0)? })
 }
 
 fn written_part(reply: Reply, signer: &TokenSigner, part: usize) -> Result<WriteResponse, Fault> {
@@ -88,9 +92,18 @@ pub fn batch(reply: Reply, signer: &TokenSigner) -> Result<BatchResponse, Fault>
 /// Passes on the error of the operation.
 pub fn applied(reply: Reply) -> Result<ApplyResponse, Fault> {
     match reply? {
-        Answer::Applied { written, revision, acks, hints, reply } => {
-            Ok(apply_response(written, revision, acks, hints, reply))
-        }
+        Answer::Applied { written, revision, acks, hints, reply, answer } => Ok(ApplyResponse {
+            written: written.0,
+            revision: revision_number(revision),
+            acks: acks.into(),
+            hints: hints.into(),
+            reply,
+            answer: answer.unwrap_or_default(),
+        }),
+        Answer::Viewed { answer: None } => Err(Fault::new(
+            Reason::NotFound,
+            "the operation was applied, but the value has since been deleted or has expired",
+        )),
         _ => Err(Fault::wrong_answer()),
     }
 }
@@ -105,11 +118,6 @@ pub fn viewed(reply: Reply) -> Result<ViewResponse, Fault> {
         Answer::Viewed { answer: None } => Err(Fault::new(Reason::NotFound, "the key is absent")),
         _ => Err(Fault::wrong_answer()),
     }
-}
-
-fn apply_response(written: Hlc, revision: Option<Hlc>, acks: u8, hints: u8, reply: Option<Bytes>) -> ApplyResponse {
-    let revision = revision_number(revision);
-    ApplyResponse { written: written.0, revision, acks: acks.into(), hints: hints.into(), reply }
 }
 
 /// Builds the result of a session operation. `id` is the client's id for the operation.
@@ -127,9 +135,7 @@ pub fn session_result(id: u64, signer: &TokenSigner, reply: Reply, limits: &Limi
             Ok(found) => Result::Found(GetResponse { session, ..found }),
             Err(context) => return SessionResult { id, context, session, result: Some(Result::NotFound(true)) },
         },
-        Ok(Answer::Applied { written, revision, acks, hints, reply }) => {
-            Result::Applied(apply_response(written, revision, acks, hints, reply))
-        }
+        Ok(Answer::Applied { .. }) => applied(reply).map_or_else(|fault| Result::Error(fault.into()), Result::Applied),
         Ok(Answer::Viewed { answer: Some(answer) }) => Result::Viewed(ViewResponse { answer }),
         Ok(Answer::Viewed { answer: None }) => Result::NotFound(true),
         Ok(Answer::Listed { found, count, rest, .. }) => {

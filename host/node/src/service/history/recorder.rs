@@ -154,6 +154,8 @@ impl Recorder {
             conflicts_per_second: work.conflicts as f64 / window,
             plugin_ms_per_second: work.time.as_secs_f64() * 1e3 / window,
             conflicts: total.conflicts,
+            concurrent_writes_per_second: work.concurrent_writes as f64 / window,
+            concurrent_writes: total.concurrent_writes,
             plugin_ms: total.time.as_secs_f64() * 1e3,
             busiest: busiest(estimate_rates(requests().map(|requests| &requests.keys), window), REPORTED_KEYS_MAX),
             ..KeyspaceTraffic::default()

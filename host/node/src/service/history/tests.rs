@@ -150,7 +150,7 @@ fn rates_and_busy_keys_cover_ten_seconds_and_totals_stay_until_the_keyspace_is_d
     let (mut one, traffic, keyspace) = (Node::start(1, 0, 0), Traffic::default(), KeyspaceId(1));
     let key = Key { keyspace, partition_key: "cart".into(), sort_key: Default::default() };
     (0..20).for_each(|_| traffic.request(&Operation::Get { key: key.clone() }));
-    traffic.plugin(keyspace, PluginWork { conflicts: 5, time: Duration::from_millis(250) });
+    traffic.plugin(keyspace, PluginWork { conflicts: 5, concurrent_writes: 2, time: Duration::from_millis(250) });
     let mut report = |second, keyspaces: &[KeyspaceId]| {
         let keyspaces = keyspaces.iter().copied().collect();
         one.record(second, 0, Reading { traffic: traffic.take(), keyspaces, ..Reading::default() });
@@ -161,7 +161,10 @@ fn rates_and_busy_keys_cover_ten_seconds_and_totals_stay_until_the_keyspace_is_d
     let tenth = &reports[9];
     assert_eq!((tenth.reads_per_second, tenth.conflicts_per_second, tenth.plugin_ms_per_second), (2.0, 0.5, 25.0));
     assert_eq!((&tenth.busiest[0].partition_key, tenth.busiest[0].reads_per_second), (&key.partition_key, 2.0));
-    assert_eq!(reports[10], KeyspaceTraffic { id: 1, conflicts: 5, plugin_ms: 250.0, ..KeyspaceTraffic::default() });
+    assert_eq!(
+        reports[10],
+        KeyspaceTraffic { id: 1, conflicts: 5, concurrent_writes: 2, plugin_ms: 250.0, ..KeyspaceTraffic::default() }
+    );
     assert_eq!(report(12, &[]), []);
 }
 

@@ -30,6 +30,7 @@ pub async fn report(handle: &Handle) -> NodeReport {
         warnings: warnings(handle),
         hints_counted: handle.view.load().peers.iter().map(|peer| peer.pending.counted).sum(),
         delays: speed::delays(handle),
+        epoch: Some(handle.state.load().epoch.0),
     }
 }
 

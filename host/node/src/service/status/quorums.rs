@@ -29,7 +29,7 @@ pub(super) fn warnings(handle: &Handle, state: &State, is_ready: bool) -> Vec<Wa
 }
 
 /// Counts the partitions by how many of their owners this node reaches. `None` until this node serves requests.
-pub(super) fn partition_counts(handle: &Handle) -> Option<PartitionCounts> {
+pub(crate) fn partition_counts(handle: &Handle) -> Option<PartitionCounts> {
     let state = handle.state.load();
     if state.ring.is_none() || !handle.lifecycle.is_running() {
         return None;

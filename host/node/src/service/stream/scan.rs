@@ -10,7 +10,7 @@ use crate::format::fault::{Fault, Reason};
 use crate::format::token::TokenSigner;
 use crate::net::{Reservation, Unread};
 use crate::service::handle::Handle;
-use crate::service::pace::Throttle;
+use crate::service::pace::{Slot, Throttle};
 use bytes::Bytes;
 use futures_util::stream::try_unfold;
 use mks_logic::model::id::{KeyspaceId, PartitionId};
@@ -96,13 +96,7 @@ pub(crate) fn start(
     reader: StreamClient,
     plan: ScanPlan,
 ) -> Result<ResponseStream<(ScanChunk, TokenSigner)>, Fault> {
-    let slot = handle.scans.enter().map_err(|slots| {
-        let message = format!(
-            "this node serves {slots} scans already, its limit (limits.scans_max); nothing was read. Try again \
-             later, or ask another node"
-        );
-        Fault::new(Reason::Busy, message)
-    })?;
+    let slot = enter(handle)?;
     let StreamClient { caller, unread, stopping } = reader;
     let keyspace = plan.keyspace;
     let ahead = ReadAhead::new(handle, Arc::clone(&unread), plan.partitions.end, plan.bytes_per_second);
@@ -115,6 +109,17 @@ pub(crate) fn start(
         Ok(Some(((chunk, signer), has_more.then_some(scan))))
     });
     Ok(caller.guard(OperationKind::Scan.into(), keyspace, deliver(chunks, slot, stopping), |(chunk, _)| &chunk.found))
+}
+
+/// Takes one of the node's slots for scans.
+pub(crate) fn enter(handle: &Handle) -> Result<Slot, Fault> {
+    handle.scans.enter().map_err(|slots| {
+        let message = format!(
+            "this node serves {slots} scans already, its limit (limits.scans_max); nothing was read. Try again \
+             later, or ask another node"
+        );
+        Fault::new(Reason::Busy, message)
+    })
 }
 
 struct Scan {

@@ -48,6 +48,8 @@ impl Cost {
 pub struct Totals {
     /// The number of keys that have a value. Each pair of partition key and sort key counts as one key.
     pub keys: u64,
+    /// The number of keys that have several values, or several states of a data type.
+    pub keys_with_siblings: u64,
     /// The total bytes of the records that are neither deleted nor expired.
     pub live_bytes: u64,
     /// The size of the records that are deleted or have expired.
@@ -58,6 +60,7 @@ impl Totals {
     const fn plus(self, other: Self) -> Self {
         Self {
             keys: self.keys + other.keys,
+            keys_with_siblings: self.keys_with_siblings + other.keys_with_siblings,
             live_bytes: self.live_bytes + other.live_bytes,
             dead_bytes: self.dead_bytes + other.dead_bytes,
         }
@@ -65,7 +68,12 @@ impl Totals {
 
     fn scaled(self, to: u64, from: u64) -> Self {
         let scale = |count| scale(count, to, from);
-        Self { keys: scale(self.keys), live_bytes: scale(self.live_bytes), dead_bytes: scale(self.dead_bytes) }
+        Self {
+            keys: scale(self.keys),
+            keys_with_siblings: scale(self.keys_with_siblings),
+            live_bytes: scale(self.live_bytes),
+            dead_bytes: scale(self.dead_bytes),
+        }
     }
 }
 
@@ -221,6 +229,8 @@ impl Scan {
             totals.dead_bytes += bytes;
         } else {
             totals.keys += 1;
+            let values = record.versions().iter().filter(|version| !version.is_absent(self.wall_ms));
+            totals.keys_with_siblings += u64::from(values.count() > 1);
             totals.live_bytes += bytes;
         }
         let expiries = record.versions().iter().map(|version| version.expires_ms);

@@ -1,18 +1,67 @@
-//! Checks that no read returns a value after it has expired by the clocks of all nodes.
+//! Checks the lifetimes that reads show.
+//!
+//! - No read returns a value after it has expired by the clocks of all nodes.
+//! - After a touch was acknowledged, its value never shows a lifetime from before that touch.
+//! - In a linearizable keyspace, each value has exactly the expiry that its write has set or kept.
 //!
 //! The invariants `visibility`, `siblings` and `data-types` check that no value disappears before it expires.
 
-use crate::history::Action;
-use crate::invariants::{Invariant, Verdict};
+use crate::clients::number;
+use crate::fault::Fault;
+use crate::history::{Action, RegisterEvent, ShownState, TOUCHED_MS, Touch};
+use crate::invariants::{Invariant, Replied, Verdict};
 use crate::sim_state::SimState;
 use crate::sim_state::expiry::by_value;
+use mks_logic::model::id::NodeId;
+use mks_logic::protocol::answer::Answer;
+use mks_logic::protocol::job::WriteJob;
+use std::collections::BTreeSet;
 
 #[derive(Debug, Default)]
-pub(crate) struct Expiry;
+pub(crate) struct Expiry {
+    /// The values whose lifetime a touch may have extended.
+    touched: BTreeSet<u64>,
+}
 
 impl Invariant for Expiry {
     fn name(&self) -> &'static str {
         "expiry"
+    }
+
+    fn committed(&mut self, _sim: &SimState, _node: NodeId, group: &[WriteJob]) -> Verdict {
+        let touched = group.iter().filter(|job| job.version.is_touched());
+        self.touched.extend(touched.filter_map(|job| job.version.value.as_deref()).map(number));
+        Ok(())
+    }
+
+    fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
+        // While the resolver fails, a read also shows the replaced values of stale owners.
+        if sim.plan.faults.has(Fault::Resolver) {
+            return Ok(());
+        }
+        let touches = &sim.history.touches;
+        for (at, key, reply) in &replied.parts {
+            let Ok(Answer::Found { versions, .. }) = reply else { continue };
+            let Some(version) = versions.iter().max_by_key(|version| version.timestamp()) else { continue };
+            let shown = version.expires_ms.checked_sub(TOUCHED_MS).map(|number| &touches[number as usize]);
+            let began = sim.history.events[*at].began;
+            let is_missed = |touch: &&Touch| {
+                touch.key == *key
+                    && touch.acked.is_some_and(|(ended, written)| ended < began && written == version.written)
+                    && shown.is_none_or(|shown| shown.acked.is_some_and(|(ended, _)| ended < touch.began))
+            };
+            if let Some(touch) = touches.iter().find(is_missed) {
+                return Err(format!("{} shows {version:?} after {touch:?}", replied.node));
+            }
+        }
+        Ok(())
+    }
+
+    fn register_replied(&mut self, sim: &SimState, event: &RegisterEvent) -> Verdict {
+        let Some(ShownState::Value { value: value @ Some(_), expires_ms, .. }) = event.seen else { return Ok(()) };
+        let differs = |write: &&RegisterEvent| write.call.writes == Some(value) && write.expires_ms != expires_ms;
+        let write = sim.history.registers.iter().find(differs);
+        write.map_or(Ok(()), |write| Err(format!("{event:?} shows another expiry than {write:?}")))
     }
 
     fn ended(&mut self, sim: &SimState) -> Verdict {
@@ -21,7 +70,8 @@ impl Invariant for Expiry {
         if sim.plan.workload.is_typed() {
             return Ok(());
         }
-        let expiries = by_value(&sim.history.events, &sim.expiries());
+        let mut expiries = by_value(&sim.history.events, &sim.expiries());
+        expiries.retain(|value, _| !self.touched.contains(value));
         for read in &sim.history.events {
             let Action::Read(shown) = &read.action else { continue };
             let has_expired = |value: &&u64| expiries.get(value).is_some_and(|expiry| expiry.latest < read.began);

@@ -13,3 +13,4 @@ pub(super) mod expiry;
 pub(super) mod phantoms;
 pub(super) mod ranges;
 pub(super) mod watched;
+pub(super) mod ids;

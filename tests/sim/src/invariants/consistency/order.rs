@@ -3,6 +3,7 @@
 //!
 //! The check skips:
 //! - Causal keyspaces, where timestamps do not order writes.
+//! - Touches, which repeat the value of another write.
 //! - Writes during a partition move or an epoch change, which are resent with a new timestamp.
 
 use crate::clients::{number, parts};
@@ -51,6 +52,9 @@ impl Order {
         let (Some(value), Some(at)) = (&version.value, sim.keys.iter().position(|known| known == key)) else {
             return Ok(());
         };
+        if version.is_touched() {
+            return Ok(());
+        }
         let write = (node, sim.machine(node).boot_id, at, number(value));
         let Version { written, epoch, .. } = *version;
         self.count += 1;

@@ -347,6 +347,7 @@ impl Restore {
                 replaces: false,
                 restores: false,
                 required_dots: Vec::new(),
+                needs_original: false,
                 apply: None,
                 receipt: None,
             });

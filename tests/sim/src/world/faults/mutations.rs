@@ -112,6 +112,14 @@ impl World {
         if self.sim.plan.mutation == Some(Mutation::CutoffLost) && job.version.is_tombstone() {
             job.version.lineage = Lineage::NONE;
         }
+        match (self.sim.plan.mutation, job.version.touched_at()) {
+            (Some(Mutation::TouchByClock), Some(at)) => {
+                job.version.written = at;
+                job.version.dot.node = NodeId(0);
+            }
+            (Some(Mutation::TouchLost), Some(_)) => job.version.dot.incarnation.0 = 0,
+            _ => {}
+        }
         let Some(apply) = &mut job.apply else { return };
         match self.sim.plan.mutation {
             Some(Mutation::ApplyTwice) => {

@@ -1,13 +1,17 @@
 //! Injects the deliberate bugs of Paxos, by changing the messages of nodes and the results of their disk jobs.
 
+use crate::mocks::data_types;
 use crate::mutation::Mutation;
+use crate::plan::PARTITION_BITS;
 use crate::world::World;
 use crate::world::event::{Frame, ProcessEvent};
+use bytes::Bytes;
 use mks_logic::model::id::{Key, NodeId};
 use mks_logic::model::time::{Clocks, Hlc};
 use mks_logic::protocol::event::Input;
 use mks_logic::protocol::job::{Done, Outcome};
 use mks_logic::protocol::message::{Message, PaxosAsk, Tag, Vote};
+use mks_logic::protocol::request::Request;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -105,6 +109,13 @@ impl World {
             _ => {}
         }
         true
+    }
+
+    /// For [`Mutation::AnswerFromLaterState`]: the answer that a retry gets from the record of `node`.
+    pub(super) fn forged_answer(&self, node: NodeId, request: &Request) -> Option<Bytes> {
+        let is_forged = request.retried && self.sim.plan.mutation == Some(Mutation::AnswerFromLaterState);
+        let key = request.operation.key().filter(|_| is_forged)?.engine_key(PARTITION_BITS);
+        data_types::id(self.sim.machine(node).disk.record(&key).last_write()?.value.as_slice()).ok()
     }
 
     /// Sends a vote in the name of `owner`.

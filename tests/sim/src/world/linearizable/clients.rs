@@ -5,7 +5,8 @@ use super::TICKETS;
 use super::copies::ABANDONED;
 use crate::clients::{lists, number, numbers};
 use crate::history::register::{Call, Expect, Value};
-use crate::history::{RegisterEvent, ShownState};
+use crate::history::{RegisterEvent, ShownState, TOUCHED_MS};
+use crate::mocks::data_types::ID_QUERY;
 use crate::mutation::Mutation;
 use crate::plan::{DEADLINE_MS, MS, Plan, START_MS, part};
 use crate::rng::Rng;
@@ -145,7 +146,8 @@ impl World {
         let key = sim.keys[at].clone();
         let typed = sim.plan.paxos.is_some_and(|paxos| paxos.typed);
         let call = Call { began: sim.now_us, ended: None, expect: Expect::Any, writes: None };
-        let mut event = RegisterEvent { key: at, call, revision: None, expires_ms: 0, seen: None, is_void: false };
+        let mut event =
+            RegisterEvent { key: at, call, revision: None, expires_ms: 0, answer: None, seen: None, is_void: false };
         if !writes {
             let read = if typed { Operation::View { key, query: Bytes::new() } } else { Operation::Get { key } };
             return (Request::new(read), event);
@@ -172,7 +174,30 @@ impl World {
         }
         event.call = Call { expect, writes: Some((!deletes).then_some(number)), ..call };
         let request_id = sim.plan.paxos.map(|paxos| paxos.request_id(client, now_ms, rng.draw()));
-        (Request { condition, request_id, expires_ms: Some(event.expires_ms), ..Request::new(operation) }, event)
+        let question = (typed && !deletes).then_some(ID_QUERY);
+        let mut request =
+            Request { condition, request_id, question, expires_ms: Some(event.expires_ms), ..Request::new(operation) };
+        self.vary_lifetime(&mut request, &mut event);
+        (request, event)
+    }
+
+    /// Turns some puts that expect a revision into touches, and lets others keep the lifetime. In the history, a touch
+    /// writes its number. That number is above the one of the value that it touches.
+    fn vary_lifetime(&mut self, request: &mut Request, event: &mut RegisterEvent) {
+        let (true, Expect::Is(before @ Some(_)), Some(Some(number))) =
+            (self.sim.plan.touches, event.call.expect, event.call.writes)
+        else {
+            return;
+        };
+        if self.registers.rng.chance(40) {
+            event.expires_ms = TOUCHED_MS + number;
+            request.expires_ms = Some(event.expires_ms);
+            request.operation = Operation::Touch { key: self.sim.keys[event.key].clone() };
+        } else if self.registers.rng.chance(70) {
+            let replaced = self.sim.history.registers.iter().find(|earlier| earlier.call.writes == Some(before));
+            event.expires_ms = replaced.map_or(0, |replaced| replaced.expires_ms);
+            request.keeps_ttl = self.sim.plan.mutation != Some(Mutation::LifetimeNotKept);
+        }
     }
 
     fn send_request(&mut self, pending: PendingCall) {
@@ -228,14 +253,21 @@ impl World {
     }
 
     fn record(&mut self, pending: &PendingCall, at: usize, reply: &Reply) {
+        let forged = self.forged_answer(pending.node, &pending.request);
         let event = &mut self.sim.history.registers[at];
         let now_us = self.sim.now_us;
         let shown = |version: Option<&Version>, ballot: Hlc| {
             let value = version.and_then(|version| version.value.as_deref()).map(number);
-            ShownState::Value { value, revision: version.and_then(Version::revision), ballot }
+            let expires_ms = version.map_or(0, |version| version.expires_ms);
+            let value = value.max(expires_ms.checked_sub(TOUCHED_MS));
+            ShownState::Value { value, revision: version.and_then(Version::revision), expires_ms, ballot }
         };
         match reply {
-            Ok(Answer::Written { revision, .. } | Answer::Applied { revision, .. }) => event.revision = *revision,
+            Ok(Answer::Written { revision, .. }) => event.revision = *revision,
+            Ok(Answer::Applied { revision, answer, .. }) => {
+                event.revision = *revision;
+                event.answer = Some(numbers(forged.as_deref().or(answer.as_deref()).unwrap_or_default()).collect());
+            }
             Ok(Answer::Found { versions, latest, .. }) => event.seen = Some(shown(versions.first(), *latest)),
             Ok(Answer::Viewed { answer }) => {
                 event.seen = Some(ShownState::List(numbers(answer.as_deref().unwrap_or_default()).collect()))

@@ -22,6 +22,7 @@ impl Node {
             }
             (Target::Key(key, _), _) => self.route_write(step, request, key, is_forwarded),
             (Target::Span(_), Operation::Watch(poll)) => self.route_watch(step, poll, is_forwarded),
+            (Target::Span(_), Operation::List(listing)) if listing.show.is_stored() => Ok(Route::Local),
             (Target::Span(span), Operation::List(_)) => Ok(self.route_read(request, span.place(), is_forwarded)),
             (Target::Span(span), _) if is_forwarded || self.owns(span.place()) => Ok(Route::Local),
             (Target::Span(span), _) => Ok(Route::Forward(span.place())),

@@ -21,6 +21,7 @@ fn write_id(request: &Request, key: &Key, action: &Action) -> u64 {
         Action::Delete => (1, &[]),
         Action::Apply(operation) => (2, operation),
         Action::PutState(state) => (3, state),
+        Action::Touch => (4, &[]),
     };
     let (condition, revision) = match request.condition {
         None => (0, 0),
@@ -29,6 +30,7 @@ fn write_id(request: &Request, key: &Key, action: &Action) -> u64 {
         Some(Condition::Revision(revision)) => (3, revision.0),
     };
     let ReceiptId(id) = ReceiptId::of(request.request_id.unwrap_or_default(), key, content);
+    let id = request.question.as_ref().map_or(id, |question| xxh3_64_with_seed(question, id));
     xxh3_64_with_seed(&[kind, condition], id ^ revision)
 }
 
@@ -46,6 +48,7 @@ impl Node {
         let action = match &request.operation {
             Operation::Put { value, .. } => Action::Put(value.clone()),
             Operation::Delete { .. } => Action::Delete,
+            Operation::Touch { .. } => Action::Touch,
             Operation::Apply { operation, .. } => {
                 check_quarantine(keyspace).map(|()| Action::Apply(operation.clone()))?
             }
@@ -59,9 +62,10 @@ impl Node {
         };
         let sets_expiry = request.ttl_ms.or(request.expires_ms).is_some() || keyspace.ttl_ms != 0;
         let command = Command {
-            condition: request.condition,
-            expires_ms: (sets_expiry || !matches!(action, Action::Apply(_)))
-                .then(|| expiry_ms(&request, keyspace, now)),
+            condition: request.condition.or((action == Action::Touch).then_some(Condition::Present)),
+            expires_ms: expiry_ms(&request, keyspace, now),
+            keeps_expiry: request.keeps_ttl || !sets_expiry && matches!(action, Action::Apply(_)),
+            question: request.question.clone(),
             id: write_id(&request, &key, &action),
             arrival: self.arrival_of(&request, now),
             proposed: None,

@@ -63,10 +63,11 @@ impl Proposer {
         let is_typed = view.keyspace(round.key.keyspace).is_ok_and(|keyspace| keyspace.typed());
         match result {
             Decided::Read(value) => Ok(found(value.map(|value| Version { written: latest, ..value }), latest)),
-            Decided::Applied { revision: written, reply } => Ok(match (&command.action, Some(written)) {
-                (Action::Apply(_), revision) => Answer::Applied { written, revision, acks, hints: 0, reply },
+            Decided::Applied { revision: written, reply, answer } => Ok(match (&command.action, Some(written)) {
+                (Action::Apply(_), revision) => Answer::Applied { written, revision, acks, hints: 0, reply, answer },
                 (_, revision) => Answer::Written { written, revision, acks, hints: 0, context: None },
             }),
+            Decided::ConditionFailed(None) if command.action == Action::Touch => Ok(found(None, latest)),
             Decided::ConditionFailed(current) => {
                 // The stored state of a data type means nothing to a client, so return only its revision.
                 let shown = |version: Version| {

@@ -278,3 +278,31 @@ fn superseded_dots_apply_only_after_all_their_successors_are_stored() {
     assert_eq!(read(&there), read(&here));
     assert_eq!(read(&there).0, ["eggs", "bread"]);
 }
+
+/// Commits a version, and returns the coordinators of the concurrent writes that the commit finds.
+fn concurrent(disk: &Disk, version: Version, superseded: Context) -> Vec<u64> {
+    let write = WriteJob { fresh: false, superseded, policy: policy(), ..job(&cart(), version) };
+    let found = merge_writes(disk.ports(&FakeResolver::Work), &[write]).1.concurrent;
+    found.iter().flat_map(|writes| &writes.coordinators).map(|node| node.0).collect()
+}
+
+#[test]
+fn each_concurrent_write_is_found_once_in_any_order_of_arrival() {
+    for order in [[1, 2, 3, 2], [3, 2, 1, 3], [2, 3, 3, 1], [3, 1, 2, 1]] {
+        let disk = Disk::default();
+        let write = |node| concurrent(&disk, version(node, 1, Hlc(node), Some("v")), Context::default());
+        let mut found = order.map(write).concat();
+        found.sort_unstable();
+        assert_eq!(found, [2, 3], "{order:?}");
+        assert!(concurrent(&disk, version(1, 2, Hlc(9), Some("merged")), read(&disk).1).is_empty());
+    }
+}
+
+#[test]
+fn a_write_beside_a_deleted_or_expired_value_is_not_concurrent() {
+    for gone in [version(1, 1, Hlc(1), None), Version { expires_ms: 5, ..version(1, 1, Hlc(1), Some("v")) }] {
+        let disk = Disk::default();
+        concurrent(&disk, gone, Context::default());
+        assert!(concurrent(&disk, version(2, 1, Hlc::from_ms(6), Some("v")), Context::default()).is_empty());
+    }
+}

@@ -61,6 +61,50 @@ pub(super) fn new_keyspace(handle: &Handle, wanted: KeyspaceDefinition) -> Resul
     Ok(keyspace)
 }
 
+/// Completes a plugin's bare name with the version that `known` uses. Other installed versions would make the name
+/// ambiguous.
+pub(super) fn with_version_of(known: &Keyspace, mut asked: KeyspaceDefinition) -> KeyspaceDefinition {
+    for name in asked.resolver.iter_mut().chain(&mut asked.data_type) {
+        if known.resolver.split_once('@').is_some_and(|(bare, _)| bare == name) {
+            name.clone_from(&known.resolver);
+        }
+    }
+    asked
+}
+
+/// Refuses an existing keyspace whose settings differ from `wanted`, which is `asked` with its defaults.
+///
+/// Operators tune copies, quorums and durability. That must not stop a program that has left them out.
+pub(super) fn check_same(asked: &KeyspaceDefinition, wanted: &Keyspace, found: &Keyspace) -> Result<(), Fault> {
+    let settings = |keyspace: &Keyspace| {
+        let durability = if keyspace.durability == Durability::Os { "os" } else { "sync" };
+        let role = if keyspace.typed() { "data type" } else { "resolver" };
+        [
+            asked.n.map(|_| format!("n = {}", keyspace.n)),
+            asked.r.map(|_| format!("r = {}", keyspace.r)),
+            asked.w.map(|_| format!("w = {}", keyspace.w)),
+            (asked.durability() != v1::Durability::Unspecified).then(|| format!("durability = {durability}")),
+            Some(if keyspace.ttl_ms == 0 { "no ttl".to_owned() } else { format!("ttl = {} ms", keyspace.ttl_ms) }),
+            Some(format!("the {role} {}", keyspace.resolver)),
+            Some(format!("linearizable = {}", keyspace.is_linearizable())),
+        ]
+        .into_iter()
+        .flatten()
+    };
+    let differing = settings(found).zip(settings(wanted)).filter(|(found, wanted)| found != wanted);
+    let differences: Vec<_> = differing.map(|(found, wanted)| format!("{found} instead of {wanted}")).collect();
+    if differences.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "keyspace {:?} exists with other settings: {}. Nothing was changed; ask for those settings, alter the keyspace, \
+         or choose another name",
+        found.name,
+        differences.join(", ")
+    );
+    Err(Fault::new(Reason::Exists, message))
+}
+
 /// Applies `changes` to a keyspace. Omitted settings keep their values, except that omitted quorums become majorities
 /// if N changes.
 pub(super) fn changed_keyspace(
@@ -205,5 +249,6 @@ pub(super) fn keyspace_response(id: KeyspaceId, keyspace: &Keyspace, wanted: Cop
         plan: None,
         waits: Vec::new(),
         tombstones_stay: String::new(),
+        existed: false,
     }
 }

@@ -49,6 +49,8 @@ impl AdminService {
             enforced: permit.enforces(),
             observes: permit.shows(Right::Observe, ""),
             readable: names.filter(|name| permit.shows(Right::Read, name)).cloned().collect(),
+            partitions: status::partition_counts(&self.handle),
+            ready: status::not_ready(&self.handle).is_none(),
         }
     }
 }

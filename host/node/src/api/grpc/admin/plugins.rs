@@ -10,8 +10,8 @@ use mks_logic::cluster::{Entry, LARGE_PLUGINS_LEVEL, MEANING_LEVEL, Plugin, Stat
 use mks_logic::port::ResolverHash;
 use mks_proto::v1::alter_plugin_request::Change;
 use mks_proto::v1::{
-    self, AlterPluginRequest, AlterPluginResponse, InstallPluginProgress, InstallPluginRequest, ListPluginsResponse,
-    PluginHere, PluginLaws, PluginQuarantine, RemovePluginRequest, RemovePluginResponse,
+    self, AlterPluginRequest, AlterPluginResponse, BuiltinPlugin, InstallPluginProgress, InstallPluginRequest,
+    ListPluginsResponse, PluginHere, PluginLaws, PluginQuarantine, RemovePluginRequest, RemovePluginResponse,
 };
 use mks_sandbox::{SandboxError, beyond_earlier_limits};
 use std::sync::Arc;
@@ -100,7 +100,17 @@ impl AdminService {
         // Computing the Merkle root of the plugin directory reads all plugins, so it runs on a blocking thread.
         let fingerprint = tokio::task::spawn_blocking(move || reader.fingerprint()).await.unwrap_or_default();
         let all = state.plugins.iter().map(|(hash, plugin)| plugin_to_wire(plugins, &state, *hash, plugin));
-        ListPluginsResponse { plugins: all.collect(), fingerprint, node: self.handle.node.0 }
+        let builtin = self.handle.builtin.iter().map(|(name, _, role)| {
+            let users = state.keyspaces.values().filter(|keyspace| keyspace.resolver == *name);
+            let keyspaces = users.map(|keyspace| keyspace.name.clone()).collect();
+            BuiltinPlugin { name: name.clone(), role: role.name().to_owned(), keyspaces }
+        });
+        ListPluginsResponse {
+            plugins: all.collect(),
+            builtin: builtin.collect(),
+            fingerprint,
+            node: self.handle.node.0,
+        }
     }
 
     pub(super) async fn remove(

@@ -1,7 +1,8 @@
-//! Reports example conflicts: those that this node resolved most recently, and those on which a shadow resolver
+//! Reports example conflicts: those that this node has seen most recently, and those on which a shadow resolver
 //! under test disagrees with the active resolver.
 
 use crate::cluster::plugins::Shadows;
+use crate::observe::traffic::Conflicts;
 use crate::security::Caller;
 use mks_logic::cluster::State;
 use mks_logic::cluster::access::Right;
@@ -35,19 +36,19 @@ pub(super) fn shadow_reports(shadows: &Shadows, state: &State, plugin: ResolverH
 
 /// This node's recent conflicts. They contain keys and values, so the caller gets only those of keyspaces that it may
 /// read.
-pub(super) fn conflicts(shadows: &Shadows, caller: &Caller) -> ListConflictsResponse {
+pub(super) fn conflicts(conflicts: &Conflicts, caller: &Caller) -> ListConflictsResponse {
     let state = caller.state();
     let permit = caller.permit(&state);
-    let conflict = |(resolver, found): (ResolverHash, Sample)| {
+    let conflict = |found: Sample| {
         let keyspace = state.keyspaces.get(&found.key.keyspace)?;
         let ShadowSample { at_ms, partition_key, sort_key, versions, versions_all, value, .. } = sample(found);
-        (keyspace.resolver_hash == resolver && permit.shows(Right::Read, &keyspace.name)).then(|| {
+        permit.shows(Right::Read, &keyspace.name).then(|| {
             let resolver = keyspace.resolver.clone();
             let keyspace = keyspace.name.clone();
             Conflict { keyspace, resolver, at_ms, partition_key, sort_key, versions, versions_all, value }
         })
     };
-    ListConflictsResponse { conflicts: shadows.conflicts.latest().into_iter().filter_map(conflict).collect() }
+    ListConflictsResponse { conflicts: conflicts.latest().into_iter().filter_map(conflict).collect() }
 }
 
 fn sample(sample: Sample) -> ShadowSample {

@@ -45,6 +45,7 @@ impl AdminService {
                 id: id.0,
                 name: keyspace.name.clone(),
                 keys: totals.keys,
+                keys_with_siblings: if keyspace.typed() { 0 } else { totals.keys_with_siblings },
                 bytes: totals.live_bytes + totals.dead_bytes,
                 reclaimable_bytes: if is_purged { totals.dead_bytes } else { 0 },
                 exact: estimate.is_exact,

@@ -1,6 +1,6 @@
 //! The HTTP handlers for a user's own account: the login, the password and API tokens.
 
-use super::calls::{request, respond};
+use super::calls::{audited, request, respond};
 use super::screen::NoParams;
 use crate::api::grpc::AccessService;
 use crate::api::http::answer::Refusal;
@@ -8,7 +8,6 @@ use crate::api::http::body::read_text;
 use crate::api::http::{CallerExtension, origin};
 use crate::format::fault::Fault;
 use crate::format::input::{self, Whole};
-use crate::security::Caller;
 use crate::service::handle::Handle;
 use axum::Extension;
 use axum::body::Body;
@@ -17,9 +16,7 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use axum::routing::{MethodRouter, delete, get, post};
 use mks_proto::v1::access_server::Access;
-use mks_proto::v1::{
-    AccountRequest, ChangeAccessResponse, ChangePasswordRequest, CreateTokenRequest, RevokeTokenRequest,
-};
+use mks_proto::v1::{AccountRequest, ChangePasswordRequest, CreateTokenRequest, RevokeTokenRequest};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
@@ -80,7 +77,7 @@ async fn change_password(
         old_password: String,
         new_password: String,
     }
-    audited(&caller, async {
+    audited(&caller, "ChangeAccessResponse", async {
         let form = r#"{"old_password": "OLD", "new_password": "NEW"}"#;
         let Passwords { old_password, new_password } =
             read_json(&handle, &headers, body, CHANGE_BYTES_MAX, form).await?;
@@ -105,7 +102,7 @@ async fn create_token(
         #[serde(default)]
         roles: Vec<String>,
     }
-    audited(&caller, async {
+    audited(&caller, "ChangeAccessResponse", async {
         let form = r#"{"lifetime_ms": 86400000}, with an optional list "roles""#;
         let Settings { lifetime_ms: Whole(lifetime_ms), roles } =
             read_json(&handle, &headers, body, CHANGE_BYTES_MAX, form).await?;
@@ -123,25 +120,12 @@ async fn revoke_token(
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
-    audited(&caller, async {
+    audited(&caller, "ChangeAccessResponse", async {
         origin::check(&headers, &handle.http_origins)?;
         let id = uri.path().rsplit('/').next().unwrap_or_default().to_owned();
         Ok(AccessService::new(handle).revoke_token(request(Arc::clone(&caller), RevokeTokenRequest { id })).await?)
     })
     .await
-}
-
-/// Runs a change of an account, and records its outcome in the audit log.
-async fn audited(
-    caller: &Arc<Caller>,
-    change: impl Future<Output = Result<tonic::Response<ChangeAccessResponse>, Refusal>>,
-) -> Response {
-    let record = caller.change_record();
-    let answer = change.await;
-    if let Some(mut record) = record {
-        answer.as_ref().map_or_else(|refusal| refusal.reason, |_| "OK").clone_into(&mut record.outcome);
-    }
-    respond("ChangeAccessResponse", answer)
 }
 
 /// Reads a body with a JSON object. `form` is an example of that object.

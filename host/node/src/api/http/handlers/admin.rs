@@ -1,5 +1,6 @@
 //! The read-only calls of `mks.v1.Admin`, in protobuf's JSON mapping.
 
+use super::browse;
 use super::calls::{request, respond};
 use super::keys::query;
 use crate::api::grpc::AdminService;
@@ -16,7 +17,7 @@ use axum::routing::{MethodRouter, get};
 use mks_proto::v1::admin_server::Admin;
 use mks_proto::v1::{HistoryRequest, Key, RingRequest};
 
-pub(in crate::api::http) fn routes() -> [(&'static str, MethodRouter<Handle>); 13] {
+pub(in crate::api::http) fn routes() -> [(&'static str, MethodRouter<Handle>); 15] {
     /// Builds the HTTP GET handler for an `Admin` gRPC method that is called with an empty request.
     macro_rules! call {
         ($method:ident, $response:literal) => {
@@ -40,6 +41,8 @@ pub(in crate::api::http) fn routes() -> [(&'static str, MethodRouter<Handle>); 1
         ("/v1/admin/identity", call!(identity, "IdentityResponse")),
         ("/v1/admin/history", get(history)),
         ("/v1/admin/ring", get(ring)),
+        ("/v1/admin/keys", get(browse::keys)),
+        ("/v1/admin/versions", get(browse::versions)),
     ]
 }
 

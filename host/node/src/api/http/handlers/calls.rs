@@ -31,6 +31,20 @@ pub(super) fn respond(
     }
 }
 
+/// Runs a change of the cluster, and records its outcome in the audit log. `name` is the message type of its result.
+pub(super) async fn audited<M: prost::Message>(
+    caller: &Arc<Caller>,
+    name: &str,
+    change: impl Future<Output = Result<tonic::Response<M>, Refusal>>,
+) -> Response {
+    let record = caller.change_record();
+    let answer = change.await;
+    if let Some(mut record) = record {
+        answer.as_ref().map_or_else(|refusal| refusal.reason, |_| "OK").clone_into(&mut record.outcome);
+    }
+    respond(name, answer)
+}
+
 fn json(name: &str, message: &impl prost::Message) -> Option<Value> {
     let descriptor = CONTRACTS.get_message_by_name(&format!("mks.v1.{name}"))?;
     let message = DynamicMessage::decode(descriptor, message.encode_to_vec().as_slice()).ok()?;

@@ -26,8 +26,8 @@ use mks_logic::protocol::request;
 use mks_proto::context_text;
 use mks_proto::v1::condition::When;
 use mks_proto::v1::{
-    Condition, DeleteIfRequest, DeleteRequest, GetRequest, GetResponse, Key, PutIfRequest, PutRequest, ReadOptions,
-    Version, WriteOptions, WriteResponse,
+    Condition, DeleteIfRequest, DeleteRequest, GetRequest, GetResponse, Key, PutIfRequest, PutKeepingTtlRequest,
+    PutRequest, ReadOptions, TouchRequest, Version, WriteOptions, WriteResponse,
 };
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -41,8 +41,9 @@ const SIBLINGS: HeaderName = HeaderName::from_static("mks-siblings");
 /// Stops browsers from interpreting a stored value as a web page of this node.
 pub(super) const NO_SNIFFING: (HeaderName, HeaderValue) = (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
 
-/// The only route whose writes take conditions.
+/// Only the writes of this route and of [`TOUCH_ROUTE`] take conditions.
 pub(in crate::api::http) const KEY_ROUTE: &str = "/v1/keyspaces/{keyspace}/keys/{key}";
+pub(in crate::api::http) const TOUCH_ROUTE: &str = "/v1/keyspaces/{keyspace}/touch/{key}";
 /// How often a write with several conditions is tried while other clients change the key.
 const ATTEMPTS_MAX: usize = 8;
 
@@ -66,7 +67,7 @@ pub(in crate::api::http) async fn get(
     answer(&handle, found.await.and_then(|found| raw_if(found, &headers, "application/octet-stream")))
 }
 
-/// Handles `PUT /v1/keyspaces/{keyspace}/keys/{key}?sort=&ttl_ms=&expires_ms=`. The body is the value to write. The
+/// Handles `PUT /v1/keyspaces/{keyspace}/keys/{key}?sort=&ttl_ms=&expires_ms=&keep_ttl=`. The body is the value. The
 /// query may also have the parameters in [`WRITE_PARAMS`]. `If-Match` or `If-None-Match` sets a condition.
 pub(in crate::api::http) async fn put(
     State(handle): State<Handle>,
@@ -77,14 +78,16 @@ pub(in crate::api::http) async fn put(
 ) -> Response {
     let written = async {
         origin::check(&headers, &handle.http_origins)?;
-        let known = [&["sort", "ttl_ms", "expires_ms"][..], &WRITE_PARAMS].concat();
+        let known = [&["sort", "ttl_ms", "expires_ms", "keep_ttl"][..], &WRITE_PARAMS].concat();
         let mut params = Params::parse(query(&uri), &known)?;
         let key = key_of(&uri, "keys", &mut params)?;
         let options = write_options(&mut params, &headers)?;
         let conditions = Conditions::of_write(&headers)?;
+        let keeps_ttl = params.flag("keep_ttl")?;
         let put = |checker: Checker<'_>, value, condition: Option<Condition>| {
             let put = PutRequest { key: Some(key.clone()), value, options: Some(options.clone()) };
             match condition {
+                _ if keeps_ttl => checker.put_keeping_ttl(PutKeepingTtlRequest { put: Some(put), condition }),
                 Some(_) => checker.put_if(PutIfRequest { put: Some(put), condition }),
                 None => checker.put(put),
             }
@@ -120,6 +123,32 @@ pub(in crate::api::http) async fn delete(
             }
         };
         Ok(write_if(&handle, &caller, conditions, &options, delete).await?)
+    };
+    answer(&handle, written.await.map(written_json))
+}
+
+/// `POST /v1/keyspaces/{keyspace}/touch/{key}?sort=&ttl_ms=&expires_ms=`, with the other options and the conditions of
+/// a put.
+pub(in crate::api::http) async fn touch(
+    State(handle): State<Handle>,
+    Extension(caller): CallerExtension,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Body,
+) -> Response {
+    let written = async {
+        origin::check(&headers, &handle.http_origins)?;
+        let mut known = [&["sort", "ttl_ms", "expires_ms"][..], &WRITE_PARAMS].concat();
+        known.retain(|name| *name != "sloppy");
+        let mut params = Params::parse(query(&uri), &known)?;
+        let key = key_of(&uri, "touch", &mut params)?;
+        let options = write_options(&mut params, &headers)?;
+        let conditions = Conditions::of_write(&headers)?;
+        expect_no_body(&handle, body).await?;
+        let touch = |checker: Checker<'_>, condition| {
+            checker.touch(TouchRequest { key: Some(key.clone()), options: Some(options.clone()), condition })
+        };
+        Ok(write_if(&handle, &caller, conditions, &options, touch).await?)
     };
     answer(&handle, written.await.map(written_json))
 }
@@ -222,7 +251,7 @@ pub(super) async fn write(
     convert::written(reply, &signer)
 }
 
-/// Runs a put or a delete if its `conditions` hold.
+/// Runs a write of one key if its `conditions` hold.
 ///
 /// The store checks only one condition. For several, a failed write reports the key's revision. If the conditions hold
 /// for that revision, the next attempt requires it. So the check and the write are still one atomic step.

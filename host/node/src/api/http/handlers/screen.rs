@@ -2,7 +2,7 @@
 //!
 //! Other unknown headers pass, because proxies and libraries add their own.
 
-use super::keys::{KEY_ROUTE, not_modified, query};
+use super::keys::{KEY_ROUTE, TOUCH_ROUTE, not_modified, query};
 use crate::api::http::answer::{CONTEXT, Refusal, SESSION};
 use crate::api::http::body::expect_no_body;
 use crate::api::http::conditions::{ConditionVerdict, Conditions};
@@ -59,9 +59,10 @@ fn check_repeats(headers: &HeaderMap) -> Result<(), Fault> {
 
 fn check_headers(request: &Request<Body>, route: &str, is_read: bool) -> Result<(), Fault> {
     let method = request.method().as_str().as_bytes();
+    let takes_conditions = is_read || [KEY_ROUTE, TOUCH_ROUTE].contains(&route);
     for (name, value) in request.headers() {
         let remedy = match name.as_str() {
-            "if-match" | "if-none-match" | "if-unmodified-since" if !is_read && route != KEY_ROUTE => {
+            "if-match" | "if-none-match" | "if-unmodified-since" if !takes_conditions => {
                 "send a conditional PUT or DELETE to /v1/keyspaces/KEYSPACE/keys/KEY, in a linearizable keyspace"
             }
             "content-range" if !is_read => "send the whole value in one request",
@@ -101,7 +102,7 @@ fn judge_untagged(conditions: &Conditions, response: Response) -> Result<Respons
 
 /// An argument of handlers that change something, and read no query parameters.
 /// It refuses a request that has some.
-pub(super) struct NoParams;
+pub(in crate::api::http) struct NoParams;
 
 impl FromRequestParts<Handle> for NoParams {
     type Rejection = Response;

@@ -21,7 +21,8 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use bytes::Bytes;
 use mks_proto::v1::{
-    ApplyRequest, ApplyResponse, Key, PutStateRequest, ReadOptions, ViewRequest, WriteOptions, WriteResponse,
+    ApplyAndViewRequest, ApplyRequest, ApplyResponse, PutStateRequest, ReadOptions, ViewRequest, WriteOptions,
+    WriteResponse,
 };
 use std::sync::Arc;
 
@@ -29,8 +30,8 @@ use std::sync::Arc;
 /// map, a line break is data.
 const NUMERIC_TYPES: [&str; 4] = ["g-counter", "pn-counter", "max", "stock"];
 
-/// `POST /v1/keyspaces/{keyspace}/apply/{key}?sort=&ttl_ms=&expires_ms=` and [`WRITE_PARAMS`]. The body is the
-/// operation.
+/// `POST /v1/keyspaces/{keyspace}/apply/{key}?sort=&ttl_ms=&expires_ms=&view=&question=` and [`WRITE_PARAMS`]. The body
+/// is the operation.
 pub(in crate::api::http) async fn apply(
     State(handle): State<Handle>,
     Extension(caller): CallerExtension,
@@ -40,10 +41,17 @@ pub(in crate::api::http) async fn apply(
     body: Body,
 ) -> Response {
     let applied = async {
-        let (key, options) = write_target(&handle, &uri, "apply", &headers)?;
+        let mut params = write_params(&handle, &uri, &headers, &["view", "question"])?;
+        let key = key_of(&uri, "apply", &mut params)?;
+        let options = write_options(&mut params, &headers)?;
+        let question = question_of(&mut params)?;
         check_idempotency_key(&headers, &options)?;
         let apply = |checker: Checker<'_>, operation| {
-            checker.apply(ApplyRequest { key: Some(key.clone()), operation, options: Some(options.clone()) })
+            let apply = ApplyRequest { key: Some(key.clone()), operation, options: Some(options.clone()) };
+            match question.clone() {
+                Some(question) => checker.apply_and_view(ApplyAndViewRequest { apply: Some(apply), question }),
+                None => checker.apply(apply),
+            }
         };
         check(&handle, &caller, |checker| apply(checker.preview(), Bytes::new()))?;
         let mut operation = read_body(&handle, &headers, body, "the operation", handle.limits.value_bytes_max).await?;
@@ -55,9 +63,20 @@ pub(in crate::api::http) async fn apply(
         }
         let mut request = check(&handle, &caller, |checker| apply(checker, operation))?;
         request.connection = unread.connection(handle.node);
-        Ok(applied_json(convert::applied(handle.call(request).await)?))
+        let reply = handle.call(request).await;
+        caller.charge(&reply);
+        Ok(applied_json(convert::applied(reply)?, question.is_some()))
     };
     answer(&handle, applied.await)
+}
+
+/// The question to answer after an operation. An empty one asks for the whole value.
+fn question_of(params: &mut Params) -> Result<Option<Bytes>, Fault> {
+    match (params.flag("view")?, params.take("question")) {
+        (true, question) => Ok(Some(question.unwrap_or_default())),
+        (false, None) => Ok(None),
+        (false, Some(_)) => Err(Fault::invalid("question has no effect alone. Nothing was written; add view=true")),
+    }
 }
 
 /// The data type of a keyspace, if it is built in. Its operations are then text; others may be any bytes.
@@ -110,7 +129,9 @@ pub(in crate::api::http) async fn put_state(
     body: Body,
 ) -> Response {
     let written = async {
-        let (key, options) = write_target(&handle, &uri, "state", &headers)?;
+        let mut params = write_params(&handle, &uri, &headers, &[])?;
+        let key = key_of(&uri, "state", &mut params)?;
+        let options = write_options(&mut params, &headers)?;
         let put = |checker: Checker<'_>, state| {
             checker.put_state(PutStateRequest { key: Some(key.clone()), state, options: Some(options.clone()) })
         };
@@ -121,18 +142,21 @@ pub(in crate::api::http) async fn put_state(
     answer(&handle, written.await.map(written_json))
 }
 
-/// Parses the key and the options of a write to the route `what`.
-fn write_target(handle: &Handle, uri: &Uri, what: &str, headers: &HeaderMap) -> Result<(Key, WriteOptions), Refusal> {
+/// Checks the origin of a write, and parses its parameters. `own` are those that only its route takes.
+fn write_params(handle: &Handle, uri: &Uri, headers: &HeaderMap, own: &[&str]) -> Result<Params, Refusal> {
     origin::check(headers, &handle.http_origins)?;
-    let mut params = Params::parse(query(uri), &[&["sort", "ttl_ms", "expires_ms"][..], &WRITE_PARAMS].concat())?;
-    Ok((key_of(uri, what, &mut params)?, write_options(&mut params, headers)?))
+    Ok(Params::parse(query(uri), &[&["sort", "ttl_ms", "expires_ms"][..], own, &WRITE_PARAMS].concat())?)
 }
 
-fn applied_json(ApplyResponse { written, acks, hints, reply, revision }: ApplyResponse) -> Response {
+fn applied_json(applied: ApplyResponse, has_answer: bool) -> Response {
+    let ApplyResponse { written, acks, hints, reply, revision, answer } = applied;
     let written = WriteResponse { written, acks, hints, revision, ..WriteResponse::default() };
     let mut json = written_fields(&written);
     if let (Some(fields), Some(reply)) = (json.as_object_mut(), reply) {
         items::put(fields, "reply", &reply);
+    }
+    if has_answer && let Some(fields) = json.as_object_mut() {
+        items::put(fields, "answer", &answer);
     }
     with_tokens(&written, Json(json))
 }

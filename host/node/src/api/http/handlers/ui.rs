@@ -39,6 +39,8 @@ static FILES: &[(&str, &str)] = files![
     "nodes.js",
     "data.js",
     "key.js",
+    "value.js",
+    "conflicts.js",
     "plugins.js",
     "history.js"
 ];

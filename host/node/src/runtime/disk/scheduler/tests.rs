@@ -50,6 +50,7 @@ fn job((keyspace, resolver): (KeyspaceId, ResolverHash), role: Role) -> WriteJob
         replaces: false,
         restores: false,
         required_dots: Vec::new(),
+        needs_original: false,
         apply: None,
         receipt: None,
     }

@@ -18,6 +18,7 @@ fn requests() -> Vec<Request> {
         Operation::Apply { key: some_key(), operation: "add 3".into() },
         Operation::View { key: some_key(), query: Bytes::new() },
         Operation::Delete { key: some_key() },
+        Operation::Touch { key: some_key() },
         Operation::List(Listing {
             span: Span { reverse: true, ..Span::of_sort_keys(&some_key(), 8, b"a", None) },
             show: Show::PartitionKeys,
@@ -41,6 +42,8 @@ fn requests() -> Vec<Request> {
         sloppy: number > 0,
         node_confirms: Some(number),
         retried: number > 0,
+        keeps_ttl: number > 0,
+        question: Some(vec![b'?'; number.into()].into()),
         first_arrived_ms: Some(number.into()),
         session: Some(Box::default()),
         expires_ms: Some(number.into()),
@@ -66,8 +69,15 @@ fn replies() -> Vec<Reply> {
     let refused = "2 disks are full".to_owned();
     let mut replies = vec![
         Ok(Answer::Written { written: Hlc(9), revision: None, acks: 2, hints: 1, context: None }),
-        Ok(Answer::Applied { written: Hlc(9), revision: None, acks: 2, hints: 1, reply: None }),
-        Ok(Answer::Applied { written: Hlc(9), revision: None, acks: 2, hints: 0, reply: Some("true".into()) }),
+        Ok(Answer::Applied { written: Hlc(9), revision: None, acks: 2, hints: 1, reply: None, answer: None }),
+        Ok(Answer::Applied {
+            written: Hlc(9),
+            revision: None,
+            acks: 2,
+            hints: 0,
+            reply: Some("true".into()),
+            answer: Some("".into()),
+        }),
         Ok(Answer::Viewed { answer: None }),
         Ok(Answer::Listed { found: Vec::new(), count: 7, rest: None, read_bytes: 0 }),
         Ok(Answer::Listed {

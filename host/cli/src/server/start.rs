@@ -21,7 +21,7 @@ enum LogFormatArg {
 
 /// `mks start`. Every setting of the configuration file can also be a flag, and flags take precedence.
 #[derive(Clone, Debug, Default, Args)]
-pub(super) struct StartArgs {
+pub(crate) struct StartArgs {
     /// Configuration file; `mks config example` prints one with every setting
     #[arg(long, env = "MKS_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
@@ -89,7 +89,7 @@ fn setting(text: &str) -> Result<(String, String), String> {
 
 /// `mks config`
 #[derive(Clone, Debug, Subcommand)]
-pub(super) enum ConfigCommand {
+pub(crate) enum ConfigCommand {
     /// Print a configuration file with every setting, its default and its purpose
     Example,
     /// Check file, environment and flags like `mks start`, without starting a node
@@ -137,7 +137,7 @@ impl StartArgs {
     }
 }
 
-pub(super) fn start(args: &StartArgs) -> Result<(), Failure> {
+pub(crate) fn start(args: &StartArgs) -> Result<(), Failure> {
     let sources = args.sources();
     let config = Config::load(&sources).map_err(|error| Failure::Usage(error.to_string()))?;
     // Dropped last, because the drop flushes the remaining log lines.
@@ -151,7 +151,7 @@ pub(super) fn start(args: &StartArgs) -> Result<(), Failure> {
     })
 }
 
-pub(super) fn config(command: &ConfigCommand, output: &Output) -> Result<(), Failure> {
+pub(crate) fn config(command: &ConfigCommand, output: &Output) -> Result<(), Failure> {
     match command {
         ConfigCommand::Example => output.raw(EXAMPLE.as_bytes()),
         ConfigCommand::Check(args) => {

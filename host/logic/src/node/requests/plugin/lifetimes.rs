@@ -1,0 +1,54 @@
+//! Changes or keeps the lifetime of a value outside linearizable keyspaces, by a write that follows a quorum read.
+
+use super::PluginOp;
+use crate::model::id::Key;
+use crate::model::impossible::impossible;
+use crate::model::lineage;
+use crate::model::time::Hlc;
+use crate::model::version::Version;
+use crate::node::placement::QuorumOptions;
+use crate::node::requests::write::Update;
+use crate::node::{Node, Op, OpKind, Step};
+use crate::protocol::answer::Answer;
+use crate::protocol::message::Tag;
+use crate::protocol::request::Request;
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+impl Node {
+    /// The quorum and the lowest timestamp with which the read before a write finds what its session has seen.
+    pub(super) fn read_in_session(&self, request: &Request, key: &Key) -> (QuorumOptions, Hlc) {
+        let place = self.view.place_of(key);
+        let quorum =
+            request.session.as_ref().and_then(|session| session.read_quorum(&self.view.state, place, Some(key), None));
+        (QuorumOptions { quorum, zones_min: None }, self.above_watermark(key, self.session_timestamp(request, key)))
+    }
+
+    /// Writes the value that a read has found again, with the lifetime of the request.
+    pub(super) fn touch(&mut self, step: &mut Step<'_>, tag: Tag, found: Vec<Version>, latest: Hlc) {
+        // While the resolver fails, a read also returns values that a later write or delete has replaced.
+        match found.into_iter().filter(|version| version.written == latest).max_by_key(Version::timestamp) {
+            Some(version) => self.write_after_read(step, tag, Update::Touch(version), None),
+            None => self.finish(step, tag, Ok(Answer::Found { versions: Vec::new(), context: None, latest })),
+        }
+    }
+
+    /// Puts `value` with the latest expiry among the siblings that a read has found.
+    pub(super) fn put_keeping_ttl(&mut self, step: &mut Step<'_>, tag: Tag, found: &[Version], value: Bytes) {
+        let kept_ms = (!found.is_empty()).then(|| lineage::expires_ms(found.iter()));
+        self.write_after_read(step, tag, Update::Put(value), kept_ms);
+    }
+
+    fn write_after_read(&mut self, step: &mut Step<'_>, tag: Tag, update: Update, kept_ms: Option<u64>) {
+        let Some(Op { waiter, deadline, kind: OpKind::Plugin(op), .. }) = self.ops.remove(tag) else {
+            return impossible();
+        };
+        let PluginOp { mut request, key, .. } = op;
+        // The keyspace may have got another resolver during the read.
+        let checked = if matches!(update, Update::Touch(_)) { self.check_touch(&request, &key) } else { Ok(()) };
+        request.expires_ms = kept_ms.or(request.expires_ms);
+        if let Err(error) = checked.and_then(|()| self.start_write(step, (waiter, deadline), &request, &key, update)) {
+            self.reply(step, waiter, Err(error));
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! Tests touches, and puts that keep a lifetime, in a cluster of three nodes.
+
+use crate::cluster::{Entry, Keyspace, KeyspaceKind, LEVEL, TOUCH_LEVEL};
+use crate::model::id::{Epoch, Key, KeyspaceId, NodeId};
+use crate::model::limits::Limits;
+use crate::model::record::Record;
+use crate::model::version::Version;
+use crate::node::test_cluster::TestCluster;
+use crate::protocol::answer::Answer;
+use crate::protocol::error::OpError;
+use crate::protocol::event::{Input, Ticket};
+use crate::protocol::job::WriteJob;
+use crate::protocol::message::Message;
+use crate::protocol::operation::Operation;
+use crate::protocol::request::Request;
+use crate::replica::merge_writes;
+use crate::testing::{CARTS, FIRST, FakeResolver, LWW, TALLIES, job, key, version};
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// Returns a cluster, and its linearizable keyspace.
+fn cluster() -> (TestCluster, KeyspaceId) {
+    let mut cluster = TestCluster::new(&Limits { sync_period_ms: 1 << 40, ..Limits::default() });
+    cluster.state.level = LEVEL;
+    let keyspace =
+        Keyspace { name: "locks".into(), kind: KeyspaceKind::Linearizable, ..cluster.state.keyspaces[&LWW].clone() };
+    cluster.apply(&Entry::CreateKeyspace { keyspace });
+    let locks = cluster.state.keyspace("locks").expect("it was created").0;
+    (cluster, locks)
+}
+
+fn key_in(keyspace: KeyspaceId) -> Key {
+    Key { keyspace, ..key("k") }
+}
+
+fn put(keyspace: KeyspaceId, ttl_ms: u64) -> Request {
+    Request { ttl_ms: Some(ttl_ms), ..Request::new(Operation::Put { key: key_in(keyspace), value: "v".into() }) }
+}
+
+fn touch(keyspace: KeyspaceId, ttl_ms: u64) -> Request {
+    Request { ttl_ms: Some(ttl_ms), ..Request::new(Operation::Touch { key: key_in(keyspace) }) }
+}
+
+fn get(cluster: &mut TestCluster, keyspace: KeyspaceId) -> Vec<Version> {
+    let reply = cluster.run(3, Request::new(Operation::Get { key: key_in(keyspace) }));
+    let Ok(Answer::Found { versions, .. }) = reply else { panic!("{reply:?}") };
+    versions
+}
+
+fn epochs(cluster: &mut TestCluster, count: u64) {
+    for _ in 0..count {
+        cluster.apply(&Entry::Advance);
+        cluster.advance(5_000);
+    }
+}
+
+/// Stores a write of the previous epoch that has reached only one owner.
+fn store_only_on(cluster: &TestCluster, id: u64, version: Version) {
+    let epoch = Epoch(cluster.state.epoch.0 - 1);
+    let write = WriteJob { fresh: false, ..job(&key("k"), Version { epoch, ..version }) };
+    assert!(merge_writes(cluster.disk(id).ports(&FakeResolver::Work), &[write]).0[0].is_stored());
+}
+
+#[test]
+fn a_touch_extends_removes_and_shortens_a_lifetime_until_it_has_ended() {
+    let (mut cluster, locks) = cluster();
+    for keyspace in [LWW, locks] {
+        cluster.run(1, put(keyspace, 500)).unwrap();
+        let now_ms = cluster.now.wall_ms;
+        for (node, ttl_ms, expires_ms) in [(3, HOUR_MS, now_ms + HOUR_MS), (2, 0, 0), (1, 100, now_ms + 100)] {
+            let before = get(&mut cluster, keyspace).remove(0);
+            cluster.run(node, touch(keyspace, ttl_ms)).unwrap();
+            let after = get(&mut cluster, keyspace).remove(0);
+            assert_eq!((&after.value, after.expires_ms), (&before.value, expires_ms));
+            assert_eq!(after.revision() > before.revision(), keyspace == locks);
+        }
+        cluster.advance(200);
+        let reply = cluster.run(2, touch(keyspace, HOUR_MS));
+        assert!(matches!(&reply, Ok(Answer::Found { versions, .. }) if versions.is_empty()), "{reply:?}");
+        assert_eq!(get(&mut cluster, keyspace), []);
+    }
+}
+
+#[test]
+fn touches_lose_against_a_write_that_they_have_not_seen_even_if_it_only_wins_a_tie() {
+    for value in [None, Some("new")] {
+        let (mut cluster, _) = cluster();
+        cluster.run(1, put(LWW, HOUR_MS)).unwrap();
+        let written = get(&mut cluster, LWW)[0].written;
+        store_only_on(&cluster, 3, version(2, 1, written, value));
+        cluster.feed(NodeId(1), Input::Link { peer: NodeId(3), up: false });
+        for _ in 0..3 {
+            assert!(matches!(cluster.run(1, touch(LWW, 0)), Ok(Answer::Written { .. })));
+        }
+        assert_eq!(get(&mut cluster, LWW).pop().and_then(|version| version.value), value.map(Into::into));
+    }
+}
+
+#[test]
+fn a_value_below_the_gc_watermark_can_be_touched_and_is_purged_after_its_new_lifetime() {
+    let (mut cluster, _) = cluster();
+    cluster.run(1, put(LWW, HOUR_MS)).unwrap();
+    epochs(&mut cluster, 4);
+    assert!(get(&mut cluster, LWW)[0].written <= cluster.state.closed().clock);
+    cluster.run(2, Request { quorum: Some(3), ..touch(LWW, 100) }).unwrap();
+    epochs(&mut cluster, 4);
+    assert_eq!(cluster.disk(1).record(&key("k")), Record::default());
+}
+
+#[test]
+fn a_delayed_touch_does_not_bring_back_a_value_whose_delete_was_purged() {
+    let (mut cluster, _) = cluster();
+    cluster.run(1, put(LWW, HOUR_MS)).unwrap();
+    epochs(&mut cluster, 4);
+    // The delete has reached only node 3, and the touch reads from the others.
+    let written = get(&mut cluster, LWW)[0].written;
+    store_only_on(&cluster, 3, version(3, 1, written.next(), None));
+    cluster.feed(NodeId(1), Input::Link { peer: NodeId(3), up: false });
+    cluster.feed(NodeId(1), Input::Client { ticket: Ticket(1), request: touch(LWW, 0) });
+    let late = loop {
+        match cluster.wire.pop_front().expect("the touch finds the value") {
+            write @ (_, _, Message::Write { .. }) => break write,
+            (from, to, message) => cluster.feed(to, Input::Peer { from, clock: cluster.clocks(from), message }),
+        }
+    };
+    cluster.feed(NodeId(1), Input::Link { peer: NodeId(3), up: true });
+    epochs(&mut cluster, 1);
+    let holders = |cluster: &TestCluster| (1..=3).filter(|id| !cluster.disk(*id).record(&key("k")).is_empty()).count();
+    assert_eq!(holders(&cluster), 0, "the delete is purged");
+    cluster.wire.push_back(late);
+    cluster.deliver();
+    assert_eq!(holders(&cluster), 0);
+}
+
+#[test]
+fn a_put_that_keeps_the_lifetime_uses_its_own_only_for_an_absent_key() {
+    let (mut cluster, locks) = cluster();
+    for keyspace in [LWW, CARTS, locks] {
+        let start_ms = cluster.now.wall_ms;
+        // Each put comes 100 ms after the previous one.
+        for (ttl_ms, expires_ms) in [(150, start_ms + 150), (0, start_ms + 150), (0, 0), (HOUR_MS, 0)] {
+            cluster.run(2, Request { keeps_ttl: true, ..put(keyspace, ttl_ms) }).unwrap();
+            assert_eq!(get(&mut cluster, keyspace).last().unwrap().expires_ms, expires_ms, "{keyspace}");
+            cluster.advance(100);
+        }
+    }
+}
+
+#[test]
+fn a_refusal_says_what_to_do_instead() {
+    let (mut cluster, _) = cluster();
+    for (request, remedy) in [
+        (touch(CARTS, 1), "put it with that context"),
+        (touch(TALLIES, 1), "with an operation"),
+        (touch(FIRST, 0), "the resolver lww"),
+        (Request { ttl_ms: None, ..touch(LWW, 1) }, "0 to remove it"),
+        (Request { sloppy: true, ..touch(LWW, 1) }, "without `sloppy`"),
+        (Request { sloppy: true, keeps_ttl: true, ..put(LWW, 1) }, "without `sloppy`"),
+    ] {
+        let reply = cluster.run(1, request);
+        assert!(matches!(&reply, Err(OpError::Invalid(text)) if text.contains(remedy)), "{reply:?}");
+    }
+}
+
+#[test]
+fn a_cluster_with_an_older_node_refuses_what_that_node_would_ignore() {
+    let mut cluster = TestCluster::new(&Limits::default());
+    cluster.feed(NodeId(1), Input::Supports { peer: NodeId(2), level: TOUCH_LEVEL - 1 });
+    let apply = Request::new(Operation::Apply { key: key_in(TALLIES), operation: "a".into() });
+    for request in
+        [touch(LWW, 1), Request { keeps_ttl: true, ..put(LWW, 1) }, Request { question: Some("".into()), ..apply }]
+    {
+        assert_eq!(cluster.run(1, request), Err(OpError::NotUpgraded { nodes: vec![NodeId(2)] }));
+    }
+}

@@ -1,0 +1,105 @@
+//! Creates and drops keyspaces, and waits until the other members have learned of it.
+
+use super::AdminService;
+use super::keyspaces::{check_same, keyspace_response, named, new_keyspace, with_version_of};
+use super::rights::signer_and_message;
+use crate::format::fault::{Fault, Reason};
+use futures_util::future::join_all;
+use mks_logic::cluster::{Applied, Entry, Keyspace, Refusal};
+use mks_logic::model::id::Epoch;
+use mks_pacing::Backoff;
+use mks_proto::v1::{CreateKeyspaceRequest, DropKeyspaceRequest, KeyspaceDefinition, KeyspaceResponse};
+use std::time::Duration;
+use tonic::Request;
+
+/// How long a call waits for all members to apply the removal of a keyspace.
+const DROP_WAIT: Duration = Duration::from_secs(5);
+/// How long a call waits for the reachable members to serve a new keyspace.
+const CREATE_WAIT: Duration = Duration::from_secs(2);
+/// The first and the longest pause before a member is asked for its epoch again.
+const POLL_FIRST: Duration = Duration::from_millis(5);
+const POLL_MAX: Duration = Duration::from_millis(200);
+
+impl AdminService {
+    pub(super) async fn create(&self, request: Request<CreateKeyspaceRequest>) -> Result<KeyspaceResponse, Fault> {
+        let (sign, CreateKeyspaceRequest { keyspace, if_not_exists }) = signer_and_message(request);
+        let mut asked = named(keyspace)?;
+        if if_not_exists && let Some((_, known)) = self.committed_state().keyspace(&asked.name) {
+            asked = with_version_of(known, asked);
+        }
+        let keyspace = new_keyspace(&self.handle, asked.clone())?;
+        // The log decides even if this node knows the keyspace, because the node may not have heard of a drop.
+        let entry = sign(Entry::CreateKeyspace { keyspace: keyspace.clone() })?;
+        let response = match self.propose_with_free_name(&keyspace.name, entry).await {
+            Ok(Applied::Keyspace(id)) => self.keyspace_response(id, &keyspace, keyspace.copies()),
+            Ok(Applied::Done | Applied::Opened(_)) => return Err(Fault::wrong_answer()),
+            Err(fault) if if_not_exists && fault.reason == Reason::Exists => self.existing(&asked, &keyspace).await?,
+            Err(fault) => return Err(fault),
+        };
+        self.handle.plugins.prepare(&keyspace).await;
+        self.wait_for_peers(response.epoch).await;
+        Ok(self.with_tombstones(response).await)
+    }
+
+    /// Describes the keyspace that has taken the name of `wanted`, if it has the settings that were `asked` for.
+    async fn existing(&self, asked: &KeyspaceDefinition, wanted: &Keyspace) -> Result<KeyspaceResponse, Fault> {
+        self.handle.catch_up().await;
+        let state = self.committed_state();
+        let (id, found) = state.keyspace(&wanted.name).ok_or_else(|| {
+            let message = format!("keyspace {:?} was dropped just now. Nothing was created; try again", wanted.name);
+            Fault::new(Reason::Busy, message)
+        })?;
+        let copies = state.copies_wanted(id).unwrap_or(found.copies());
+        check_same(asked, wanted, &Keyspace { n: copies.n, r: copies.r, w: copies.w, ..found.clone() })?;
+        Ok(KeyspaceResponse { existed: true, ..keyspace_response(id, found, copies, state.epoch.0) })
+    }
+
+    /// Waits until the reachable members serve `epoch`. A program uses its new keyspace at once, and through any node.
+    async fn wait_for_peers(&self, epoch: u64) {
+        let state = self.committed_state();
+        let view = self.handle.view.load_full();
+        let peers = view.peers.iter().filter(|peer| peer.is_reachable() && !view.speed.stalled.contains(&peer.node));
+        let members = peers.filter_map(|peer| state.members.get(&peer.node));
+        let waits = join_all(members.map(|member| self.wait_for_peer(&member.addresses.peer, epoch)));
+        drop(tokio::time::timeout(CREATE_WAIT, waits).await);
+    }
+
+    async fn wait_for_peer(&self, address: &str, epoch: u64) {
+        let mut backoff = Backoff::new(POLL_FIRST, POLL_MAX);
+        while let Ok(report) = self.handle.reports.report(address).await
+            && report.epoch.is_some_and(|served| served < epoch)
+        {
+            tokio::time::sleep(backoff.next_pause()).await;
+        }
+    }
+
+    pub(super) async fn drop_one(&self, request: Request<DropKeyspaceRequest>) -> Result<KeyspaceResponse, Fault> {
+        let (sign, DropKeyspaceRequest { keyspace: name, planned_in }) = signer_and_message(request);
+        let state = self.committed_state();
+        let known = state.keyspace(&name);
+        let (id, keyspace) = known.ok_or_else(|| Fault::from(Refusal::KeyspaceUnknown(name.clone())))?;
+        self.propose(sign(Entry::DropKeyspace { keyspace: name.clone(), seen: planned_in.map(Epoch) })?).await?;
+        let dropped = keyspace_response(id, keyspace, keyspace.copies(), self.committed_state().epoch.0);
+        Ok(KeyspaceResponse { waits: self.wait_for_name(&name).await, ..dropped })
+    }
+
+    /// Proposes the creation of a keyspace through Raft. If the name is still reserved by a dropped keyspace, waits for
+    /// the name to become free and retries once.
+    pub(super) async fn propose_with_free_name(&self, name: &str, create: Entry) -> Result<Applied, Fault> {
+        match self.propose(create.clone()).await {
+            Err(fault) if fault.reason == Reason::NameHeld => {
+                self.wait_for_name(name).await;
+                self.propose(create).await
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Waits until a dropped keyspace's name is free. Returns the members that have not applied the drop in time.
+    async fn wait_for_name(&self, name: &str) -> Vec<u64> {
+        let mut states = self.handle.epoch_log.watch();
+        let free = async { states.wait_for(|state| !state.held_names.contains_key(name)).await.map(drop) };
+        drop(tokio::time::timeout(DROP_WAIT, free).await);
+        self.committed_state().held_names.get(name).iter().flat_map(|held| &held.waits).map(|node| node.0).collect()
+    }
+}

@@ -1,0 +1,57 @@
+//! One suite for all client libraries. These tests are in the lane `clients`.
+//!
+//! Each scenario is written once, and talks to a library through its driver. `docs/clients/suite.md` has the protocol.
+//! All drivers run a scenario at the same time, so they share each cluster and each fault.
+
+mod relay;
+mod rust;
+mod driver;
+mod suite;
+mod everyday;
+mod locks;
+mod lost_answers;
+mod routing;
+mod faults;
+
+use mks_tests_cluster::DEADLINE;
+use std::time::Duration;
+use suite::Suite;
+
+#[test]
+fn all_clients_give_the_same_results_also_when_answers_get_lost() {
+    // No node is silent here, so no attempt has to time out.
+    let suite = Suite::start(DEADLINE);
+    suite.each(everyday::keyspaces_are_created_listed_and_dropped);
+    suite.each(everyday::values_are_stored_listed_and_deleted);
+    suite.each(everyday::siblings_are_shown_and_merged);
+    suite.each(everyday::conditions_and_updates_are_atomic);
+    suite.each(everyday::lifetimes_are_changed_and_kept);
+    suite.each(everyday::counters_return_their_values);
+    locks::all_clients_share_one_lock(&suite);
+    suite.each(locks::a_release_reports_a_loss_and_spares_the_next_holder);
+    suite.each(routing::requests_go_to_owners);
+    // Each lost answer costs a connection. After two, the clients must restore theirs, so that a retry finds one.
+    suite.each(lost_answers::a_plain_put_is_not_repeated);
+    suite.each(lost_answers::an_idempotent_put_is_repeated);
+    suite.each(routing::all_nodes_are_used);
+    suite.each(lost_answers::an_addition_counts_once);
+    suite.each(lost_answers::an_id_is_that_of_the_first_attempt);
+    suite.each(routing::all_nodes_are_used);
+    suite.each(lost_answers::a_conditional_put_learns_that_it_has_won);
+    suite.each(lost_answers::a_read_is_repeated);
+    suite.each(routing::all_nodes_are_used);
+    suite.each(lost_answers::a_lock_is_acquired_and_released);
+}
+
+#[test]
+fn all_clients_continue_beside_slow_frozen_and_killed_nodes() {
+    let mut suite = Suite::start(Duration::from_secs(5));
+    suite.each(routing::all_nodes_are_used);
+    let locks = suite.each(locks::acquire_two_and_lose_one);
+    faults::a_node_freezes(&suite);
+    faults::the_only_seed_is_killed(&mut suite);
+    suite.each(routing::all_nodes_are_used);
+    for (driver, locks) in suite.drivers.iter().zip(locks) {
+        locks.assert_renewed_and_lost(&suite, driver);
+    }
+}

@@ -1,0 +1,195 @@
+//! The driver of the Rust client.
+
+use bytes::Bytes;
+use mks_client::v1::{
+    ApplyRequest, GetResponse, Key, KeyspaceDefinition, PutIfRequest, PutRequest, RangeRequest, Scope, ViewRequest,
+    WatchRequest, WriteOptions,
+};
+use mks_client::{
+    Client, Error, Lock, Watch, delete_request, get_request, if_absent, if_revision, put_request, touch_request,
+};
+use mks_tests_cluster::{text, texts};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use std::collections::HashMap;
+use std::io::{BufRead as _, BufReader, PipeReader, PipeWriter, Write as _};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::runtime::Builder;
+
+/// Answers requests until the input ends.
+pub(super) fn serve(input: PipeReader, output: PipeWriter) {
+    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let output = Arc::new(Mutex::new(output));
+    let state = Arc::<State>::default();
+    for line in BufReader::new(input).lines() {
+        let request = Request(serde_json::from_str(&line.unwrap()).unwrap());
+        let (state, output) = (Arc::clone(&state), Arc::clone(&output));
+        runtime.spawn(async move {
+            let answer = match Box::pin(state.run(&request)).await {
+                Ok(result) => json!({"id": request.0["id"], "ok": result}),
+                Err(error) => json!({"id": request.0["id"], "error": describe(&error)}),
+            };
+            output.lock().write_all(format!("{answer}\n").as_bytes())
+        });
+    }
+}
+
+fn describe(error: &Error) -> Value {
+    json!({"reason": error.reason(), "may_have_happened": error.may_have_happened(), "message": error.to_string()})
+}
+
+struct Request(Value);
+
+impl Request {
+    fn text(&self, field: &str) -> String {
+        self.0[field].as_str().unwrap_or_default().to_owned()
+    }
+
+    fn is(&self, field: &str) -> bool {
+        self.0[field] == true
+    }
+
+    fn time(&self, field: &str) -> Option<Duration> {
+        self.0[field].as_u64().map(Duration::from_millis)
+    }
+
+    fn key(&self) -> Key {
+        Key { sort_key: self.text("sort_key").into(), ..mks_client::key(&self.text("keyspace"), self.text("key")) }
+    }
+}
+
+#[derive(Default)]
+struct State {
+    client: OnceLock<Client>,
+    locks: Mutex<HashMap<String, Lock>>,
+    watches: Mutex<HashMap<String, Watch>>,
+}
+
+impl State {
+    async fn run(&self, request: &Request) -> Result<Value, Error> {
+        let Some(client) = self.client.get() else { return self.connect(request).await };
+        let name = request.text("key");
+        Ok(match request.text("op").as_str() {
+            "lock" => {
+                let ttl = request.time("ttl_ms").unwrap();
+                let lock = if request.is("wait") {
+                    Some(client.lock(request.key(), ttl).await?)
+                } else {
+                    client.try_lock(request.key(), ttl).await?
+                };
+                let Some(lock) = lock else { return Ok(Value::Null) };
+                let token = lock.fencing_token();
+                self.locks.lock().insert(name, lock);
+                token.to_string().into()
+            }
+            "held" => (!self.locks.lock()[&name].remaining().is_zero()).into(),
+            "unlock" => {
+                let lock = self.locks.lock().remove(&name).unwrap();
+                lock.release().await?.into()
+            }
+            "watch" => {
+                let scope = Scope::PartitionKey.into();
+                let mut watch = client.watch(WatchRequest { key: Some(request.key()), scope, ..Default::default() });
+                while !watch.next().await?.live {}
+                self.watches.lock().insert(name, watch);
+                Value::Null
+            }
+            "next_change" => {
+                let mut watch = self.watches.lock().remove(&name).unwrap();
+                let change = loop {
+                    if let Some(change) = watch.next().await?.changes.pop() {
+                        break change;
+                    }
+                };
+                self.watches.lock().insert(name, watch);
+                change.item.and_then(|item| item.record).and_then(text).into()
+            }
+            _ => Box::pin(call(client, request)).await?,
+        })
+    }
+
+    async fn connect(&self, request: &Request) -> Result<Value, Error> {
+        let client = Client::new([request.text("address")])?.with_deadline(request.time("timeout_ms").unwrap());
+        // Only the suite's observer does not route.
+        let client = if request.0["route"] == false { client } else { client.discover().await? };
+        self.client.set(client).unwrap();
+        Ok(Value::Null)
+    }
+}
+
+/// Runs a request that leaves nothing open.
+async fn call(client: &Client, request: &Request) -> Result<Value, Error> {
+    let key = request.key();
+    Ok(match request.text("op").as_str() {
+        "get" => record(client.get(get_request(key)).await?),
+        "put" => put(client, request).await?.to_string().into(),
+        "delete" => client.delete(delete_request(key)).await.map(drop)?.into(),
+        "touch" => client.touch(touch_request(key, request.time("ttl_ms"))).await?.is_some().into(),
+        "append" => {
+            let append = |old: Option<Bytes>| [&old.unwrap_or_default()[..], request.text("value").as_bytes()].concat();
+            if request.is("keep_ttl") {
+                client.update_keeping_ttl(key, append).await?;
+            } else {
+                client.update(key, append).await?;
+            }
+            Value::Null
+        }
+        "range" => {
+            let mut pages = client.pages(RangeRequest { key: Some(key), ..Default::default() });
+            let mut values = Vec::new();
+            while let Some(page) = pages.next().await? {
+                values.extend(page.items.into_iter().map(|item| item.record.and_then(text)));
+            }
+            values.into()
+        }
+        "add" => {
+            let operation = format!("add {}", request.text("amount")).replace("add -", "sub ").into();
+            client.apply(ApplyRequest { key: Some(key), operation, options: None }).await.map(drop)?.into()
+        }
+        "add_and_get" => client.add_and_get(key, request.text("amount").parse().unwrap()).await?.to_string().into(),
+        "count" => {
+            let viewed = client.view(ViewRequest { key: Some(key), ..Default::default() }).await?;
+            viewed.as_ref().map_or("0", |viewed| str::from_utf8(&viewed.answer).unwrap()).into()
+        }
+        "create_keyspace" => {
+            let linearizable = Some(request.is("linearizable"));
+            let definition = KeyspaceDefinition { name: key.keyspace, linearizable, ..Default::default() };
+            let keyspace = if request.is("if_not_exists") {
+                client.create_keyspace_if_not_exists(definition).await?
+            } else {
+                client.create_keyspace(definition).await?
+            };
+            (!keyspace.existed).into()
+        }
+        "list_keyspaces" => client.list_keyspaces().await?.into_iter().map(|one| one.keyspace.unwrap().name).collect(),
+        "drop_keyspace" => client.drop_keyspace(&key.keyspace).await.map(drop)?.into(),
+        op => panic!("the driver has no operation {op}"),
+    })
+}
+
+fn record(found: GetResponse) -> Value {
+    let first = found.version.clone().unwrap_or_default();
+    json!({
+        "values": texts(found.version.into_iter().chain(found.siblings).collect()),
+        "revision": first.revision.to_string(),
+        "expires_ms": (first.expires_ms != 0).then_some(first.expires_ms),
+        "context": found.context.to_vec(),
+    })
+}
+
+/// Returns the revision.
+async fn put(client: &Client, request: &Request) -> Result<u64, Error> {
+    let client = if request.is("idempotent") { client.idempotent() } else { client.clone() };
+    let context: Vec<u8> = serde_json::from_value(request.0["context"].clone()).unwrap_or_default();
+    let options = WriteOptions { ttl_ms: request.0["ttl_ms"].as_u64(), context: context.into(), ..Default::default() };
+    let put = PutRequest { options: Some(options), ..put_request(request.key(), request.text("value")) };
+    let revision = request.text("if_revision").parse().ok();
+    let condition = revision.map(if_revision).or(request.is("if_absent").then(if_absent));
+    let written = match condition {
+        _ if request.is("keep_ttl") => client.put_keeping_ttl(put, condition).await?,
+        Some(_) => client.put_if(PutIfRequest { put: Some(put), condition }).await?,
+        None => client.put(put).await?,
+    };
+    Ok(written.revision)
+}
