@@ -61,7 +61,7 @@ jobs:
       - name: The Python client works with the lowest versions that it allows
         run: |
           pins=()
-          for package in grpcio grpcio-tools protobuf; do
+          for package in grpcio grpcio-tools protobuf xxhash; do
             lowest=$(grep -oP "\"$package>=\K[0-9.]+" clients/python/pyproject.toml)
             pins+=("$package==$lowest")
             sed -i "s/^$package==.*/$package==$lowest/" clients/python/requirements-dev.txt

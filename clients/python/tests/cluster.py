@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 
-from mks_client import Client, errors
+from mks_client import AsyncClient, Client, errors
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 WAIT_MAX = 120
@@ -33,6 +33,14 @@ def eventually(what: str, holds: Callable[[], object]) -> None:
     while not holds():
         assert time.monotonic() < end, f"waited in vain until {what}"
         time.sleep(0.05)
+
+
+async def open_stream(client: AsyncClient) -> None:
+    """Sends reads until the next request of a client with one address travels on `Kv.Session`."""
+    pipelines, end = client._scope.nodes.runtime._pipelines, time.monotonic() + WAIT_MAX
+    while not any(one._current and one._current.is_open(time.monotonic()) for one in pipelines.values()):
+        assert time.monotonic() < end, "no stream has opened"
+        await client.get("absent")
 
 
 def environment(**more: str) -> dict[str, str]:

@@ -7,7 +7,7 @@ import gc
 import grpc
 import pytest
 
-from cluster import PATIENT, WAIT_MAX
+from cluster import PATIENT, WAIT_MAX, open_stream
 from mks_client import AsyncClient, Change, Live, errors
 
 
@@ -33,6 +33,33 @@ def test_tasks_share_a_client_and_a_session(run):
             await client.put(("p", "0"), "v", if_absent=True)
 
     run(test)
+
+
+def test_a_stream_gives_the_results_and_errors_of_calls(cluster):
+    async def main(names, lists, ids):
+        async with AsyncClient(cluster.nodes[0].address, keyspace=names, route=False, **PATIENT) as client:
+            await open_stream(client)
+            assert not await client.touch("k", 3600)
+            await client.put("k", "first", if_absent=True)
+            with pytest.raises(errors.ConditionFailed) as failed:
+                await client.delete("k", if_revision=1)
+            assert failed.value.current.text == "first"
+            assert await client.touch("k", 3600)
+            await client.put("k", "second", keep_ttl=True)
+            assert [(one.text, bool(one.expires)) async for one in client.range("k")] == [("second", True)]
+            with pytest.raises(errors.UnknownKeyspace):
+                await client.keyspace("missing").delete("k")
+            # This needs the context of an absent key.
+            await client.keyspace(lists).update("k", lambda _: "v")
+            counter = client.keyspace(ids).counter("k")
+            assert await counter.value() == 0
+            await counter.add()
+            assert sorted(await asyncio.gather(*(counter.add_and_get() for _ in range(5)))) == [2, 3, 4, 5, 6]
+            await client.put("large", bytes(1 << 20))
+            assert (await client.get("large")).value == bytes(1 << 20)
+
+    kinds = ["--linearizable", "--resolver keep-siblings", "--linearizable --datatype pn-counter"]
+    asyncio.run(main(*(cluster.keyspace(*kind.split()) for kind in kinds)))
 
 
 def test_a_watch_survives_a_cancelled_wait_and_ends_when_it_is_closed(run):

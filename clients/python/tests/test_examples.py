@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from cluster import REPOSITORY, environment, eventually, mks
+from cluster import REPOSITORY, Cluster, environment, eventually, mks
 
 EXAMPLES = REPOSITORY / "examples"
 
@@ -76,12 +76,24 @@ def test_another_process_leads_when_the_leader_hangs(cluster, client):
         assert first < second < wait_for_report("ada")
 
 
-def test_the_code_of_the_manual_prints_what_its_comments_say(cluster, python):
-    page = (REPOSITORY / "docs/clients/python.md").read_text()
-    for name, options in re.findall(r"^\$ \./dev mks keyspace create (\S+)(.*)$", page, re.MULTILINE):
-        cluster.keyspace(*options.split(), name=name)
-    code = "".join(re.findall(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL))
+def assert_prints_its_comments(code, cluster, python):
     code = code.replace("127.0.0.1:7411,127.0.0.1:7421,127.0.0.1:7431", cluster.addresses)
     expected = re.findall(r"# prints: (.*)", code)
     assert "127.0.0.1" not in code and len(expected) > 10
     assert python("-c", code).splitlines() == expected
+
+
+def test_the_code_of_the_manual_prints_what_its_comments_say(python, tmp_path):
+    page = (REPOSITORY / "docs/clients/python.md").read_text()
+    code = "".join(re.findall(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL))
+    # The released program uses the same keys in the shared cluster.
+    with Cluster(tmp_path / "cluster", 1) as cluster:
+        assert_prints_its_comments(code, cluster, python)
+
+
+def test_the_code_of_a_released_manual_prints_what_it_did(cluster, python):
+    cluster.keyspace("--resolver", "keep-siblings", name="lists")
+    cluster.keyspace("--linearizable", name="names")
+    cluster.keyspace("--datatype", "pn-counter", name="hits")
+    code = (REPOSITORY / "clients/python/tests/manual-483b965.txt").read_text()
+    assert_prints_its_comments(code, cluster, python)

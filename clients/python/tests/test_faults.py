@@ -170,7 +170,7 @@ def test_additions_count_once_and_watchers_end_with_the_final_state(faulty, requ
         print(f"{faults} faults, {sum(added)} additions, {updated} updates; writes and unknown: {writer.result()}")
         print(
             "failed attempts:",
-            dict(Counter(record.args[1] for record in caplog.records if record.name == "mks_client")),
+            dict(Counter(record.args[1] for record in caplog.records if record.msg.startswith("an attempt"))),
         )
         expected = [sum(len(range(number, count, 3)) for count in added) for number in range(3)]
         assert [counters.counter(f"counter {number}").value() for number in range(3)] == expected

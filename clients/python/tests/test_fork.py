@@ -59,3 +59,30 @@ reader.join()
 def test_a_watch_of_the_parent_survives_forks(cluster):
     command = [sys.executable, "-c", BESIDE_A_WATCH, cluster.addresses]
     assert subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout == "True\n"
+
+
+BESIDE_A_STREAM = f"""
+import asyncio, os, signal, sys
+from cluster import open_stream
+from mks_client import AsyncClient, Client
+
+async def main():
+    client = AsyncClient(sys.argv[1], route=False, **{PATIENT})
+    await open_stream(client)
+    if os.fork() == 0:
+        signal.alarm({WAIT_MAX})
+        Client(sys.argv[1], **{PATIENT}).put("beside a stream", "child")
+        os._exit(0)
+    assert os.wait()[1] == 0
+    await client.put("beside a stream", (await client.get("beside a stream")).text + " and parent")
+    print((await client.get("beside a stream")).text)
+
+signal.alarm({WAIT_MAX})
+asyncio.run(main())
+"""
+
+
+def test_a_process_forks_and_exits_beside_an_open_stream(cluster, request):
+    command = [sys.executable, "-c", BESIDE_A_STREAM, cluster.nodes[0].address]
+    done = subprocess.run(command, cwd=request.path.parent, stdout=subprocess.PIPE, text=True, check=True)
+    assert done.stdout == "child and parent\n"

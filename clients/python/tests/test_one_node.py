@@ -1,9 +1,11 @@
 """Data types and long lists. They run on one node, because each node compiles each type and stores each key."""
 
+from datetime import datetime, timedelta, timezone
+
 import pytest
 
 from cluster import Cluster
-from mks_client import errors
+from mks_client import NEVER, errors, new_request_id
 
 
 @pytest.fixture(scope="module")
@@ -68,6 +70,52 @@ def test_a_method_refuses_another_type_until_the_keyspace_is_created_with_its_ow
     client.set("k").add("red")
     with pytest.raises(errors.Invalid, match="Use set"):
         client.counter("k").add(5)
+
+
+def test_a_keyspace_is_created_listed_and_dropped(client):
+    assert client.create_keyspace("logins", ttl=3600, durability="os")
+    assert not client.create_keyspace("logins", ttl=timedelta(hours=1), if_not_exists=True)
+    for settings in ({"ttl": 3600}, {"ttl": 60, "if_not_exists": True}, {"if_not_exists": True}):
+        with pytest.raises(errors.Exists):
+            client.create_keyspace("logins", **settings)
+    with pytest.raises(errors.UnknownResolver):
+        client.create_keyspace("other", data_type="typo")
+    [made] = [one for one in client.list_keyspaces() if one.name == "logins"]
+    assert (made.ttl, made.durability, made.resolver, made.data_type) == (timedelta(hours=1), "os", "lww", None)
+    assert client.drop_keyspace("logins") and not client.drop_keyspace("logins", if_exists=True)
+    with pytest.raises(errors.UnknownKeyspace):
+        client.drop_keyspace("logins")
+
+
+@pytest.mark.parametrize("options", [[], ["--linearizable"]])
+def test_a_lifetime_is_changed_and_kept(keyspace, options):
+    client, end = keyspace(*options), datetime.now(timezone.utc).replace(microsecond=0) + timedelta(days=1)
+    assert not client.touch("k", 3600) and not client.get("k")
+    client.put("k", "first", ttl=3600, keep_ttl=True)
+    assert client.get("k").expires < end
+    assert client.touch("k", expires=end)
+    client.put("k", "second", ttl=3600, keep_ttl=True)
+    assert client.get("k").expires == end
+    assert client.touch("k", NEVER)
+    assert (client.get("k").text, client.get("k").expires) == ("second", None)
+
+
+@pytest.mark.parametrize("options", [["--resolver", "keep-siblings"], ["--linearizable"]])
+def test_an_update_keeps_the_lifetime_only_if_asked(keyspace, options):
+    client = keyspace(*options)
+    client.update("k", lambda _: "a", ttl=3600, keep_ttl=True)
+    end = client.get("k").expires
+    client.update("k", lambda old: old + b"b", keep_ttl=True)
+    assert end and (client.get("k").text, client.get("k").expires) == ("ab", end)
+    client.update("k", lambda old: old)
+    assert client.get("k").expires is None
+
+
+def test_a_counter_returns_its_value_also_to_a_retry(keyspace):
+    counter, request_id = keyspace("--datatype", "pn-counter", "--linearizable").counter("k"), new_request_id()
+    assert (counter.add_and_get(request_id=request_id), counter.add_and_get(-3)) == (1, -2)
+    assert (counter.add_and_get(request_id=request_id), counter.value()) == (1, -2)
+    assert keyspace("--datatype", "or-set").apply_and_view("k", "add red", "count") == b"1"
 
 
 def test_sets_and_maps(keyspace):

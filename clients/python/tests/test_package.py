@@ -26,7 +26,8 @@ def test_each_reason_of_the_manual_has_its_class():
     comment = (REPOSITORY / "proto/mks/v1/kv.proto").read_text().partition("The additional reasons of the Admin")[2]
     of_kv = {reason: retry for reason, retry in retries.items() if f"//   {reason} " not in comment}
     classes = {kind.reason: kind for kind in errors.Error.__subclasses__() if kind.reason}
-    assert len(of_kv) > 25 and {reason: kind.retry for reason, kind in classes.items()} == of_kv
+    assert len(of_kv) > 25
+    assert of_kv.items() <= {reason: kind.retry for reason, kind in classes.items()}.items() <= retries.items()
     for reason, kind in classes.items():
         assert kind.__name__ == reason.title().replace("_", "")
         is_open = kind.retry in ("same id", "look first") or reason in ("TOO_MANY_SIBLINGS", "OUTCOME_UNKNOWN")
@@ -64,6 +65,10 @@ own = descriptor_pb2.FileDescriptorProto(name="mks/v1/kv.proto", package="mks.v1
 descriptor_pool.Default().AddSerializedFile(own.SerializeToString())
 """
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_the_package_does_not_need_pytest():
+    subprocess.run([sys.executable, "-c", "import sys, mks_client; assert 'pytest' not in sys.modules"], check=True)
 
 
 def test_addresses_are_normalized():
@@ -109,6 +114,10 @@ def test_wrong_arguments_are_refused_before_anything_is_sent():
         (ValueError, lambda: client.watch("k", segment=1, segments=2)),
         (ValueError, lambda: client.keyspace("")),
         (TypeError, lambda: client.keyspace(7)),
+        (ValueError, lambda: client.drop_keyspace("")),
+        (TypeError, lambda: client.create_keyspace(None)),
+        (TypeError, lambda: client.options(idempotent="no")),
+        (ValueError, lambda: client.touch("k", 0)),
         (ValueError, lambda: Client("127.254.0.1", keyspace="")),
         (TypeError, lambda: client.get_many(("partition", "sort"))),
         (TypeError, lambda: client.delete_many(("partition", b"sort"))),

@@ -12,11 +12,18 @@ from mks_client._transport.threads import Threads
 TRANSPORT = {
     "lost": Failure(grpc.StatusCode.UNAVAILABLE, "Socket closed"),
     "silent": Failure(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded"),
-    "unsent": Failure(grpc.StatusCode.UNAVAILABLE, "failed to connect to all addresses; last error: refused"),
+    "unsent": Failure(
+        grpc.StatusCode.UNAVAILABLE, "failed to connect to all addresses; last error: refused", is_unsent=True
+    ),
     "old": Failure(grpc.StatusCode.UNIMPLEMENTED, ""),
+    "unlisted": Failure(
+        grpc.StatusCode.PERMISSION_DENIED,
+        "",
+        kv.ErrorDetail(reason="FORBIDDEN", message="permission denied: this node does not know the method or path"),
+    ),
 }
 KEYSPACES = [
-    {"name": "plain"},
+    {"name": "plain", "resolver": "lww", "n": 3},
     {"name": "counters", "data_type": "pn-counter"},
     {"name": "linearizable", "linearizable": True},
 ]
@@ -36,7 +43,9 @@ def scripted(monkeypatch):
             if method == "ListKeyspaces":
                 listed = admin.ListKeyspacesResponse(keyspaces=[{"keyspace": one} for one in KEYSPACES])
                 return listed.SerializeToString()
-            attempts.append((address, getattr(kv, f"{method}Request").FromString(request)))
+            attempts.append(
+                (address, getattr(admin if "Admin" in path else kv, f"{method}Request").FromString(request))
+            )
             answer = answers.pop(0)
             if isinstance(answer, Message):
                 return answer.SerializeToString()
@@ -66,6 +75,16 @@ CALLS = {
     "delete": lambda client: client.delete("k"),
     "apply": lambda client: client.apply("k", "add"),
     "delete_range": lambda client: client.delete_range("k", all=True),
+    "idempotent put": lambda client: client.options(idempotent=True).put("k", "v"),
+    "idempotent delete": lambda client: client.options(idempotent=True).delete("k"),
+    "idempotent delete_range": lambda client: client.options(idempotent=True).delete_range("k", all=True),
+    "keep_ttl": lambda client: client.put("k", "v", keep_ttl=True),
+    "touch": lambda client: client.touch("k", 60),
+    "apply_and_view": lambda client: client.apply_and_view("k", "add"),
+    "create": lambda client: client.create_keyspace("plain"),
+    "ensure": lambda client: client.create_keyspace("plain", if_not_exists=True),
+    "ensure another": lambda client: client.create_keyspace("plain", n=2, if_not_exists=True),
+    "drop": lambda client: client.drop_keyspace("plain"),
 }
 
 
@@ -90,6 +109,22 @@ CALLS = {
         ("linearizable", "put_if", "lost CONDITION_FAILED", "ConditionFailed"),
         ("linearizable", "put_if", "lost OUTCOME_UNKNOWN", "OutcomeUnknown maybe"),
         ("linearizable", "delete_range", "lost", "NoAnswer maybe"),
+        ("plain", "idempotent put", "lost TIMEOUT silent ok", "ok"),
+        ("plain", "idempotent put", "lost FORBIDDEN", "NoAnswer maybe"),
+        ("plain", "idempotent delete", "lost ok", "ok"),
+        ("plain", "idempotent delete_range", "lost", "NoAnswer maybe"),
+        ("plain", "keep_ttl", "lost", "NoAnswer maybe"),
+        ("linearizable", "keep_ttl", "old lost ok", "ok"),
+        ("plain", "touch", "lost NOT_FOUND", "ok"),
+        ("plain", "touch", "old unlisted old", "NotUpgraded"),
+        ("counters", "apply_and_view", "lost ok", "ok"),
+        ("counters", "apply_and_view", "lost NOT_FOUND", "NoAnswer maybe"),
+        ("plain", "create", "NO_LEADER UNCONFIRMED", "Unconfirmed maybe"),
+        ("plain", "create", "EXISTS", "Exists"),
+        ("plain", "ensure", "lost UNCONFIRMED ok", "ok"),
+        ("plain", "ensure", "lost EXISTS", "ok"),
+        ("plain", "ensure another", "EXISTS", "Exists"),
+        ("plain", "drop", "lost", "NoAnswer maybe"),
     ],
 )
 def test_a_request_is_sent_again_only_if_that_is_safe(scripted, keyspace, call, answers, outcome):
@@ -110,6 +145,12 @@ def test_retries_keep_their_id_and_are_marked_once_an_attempt_may_have_happened(
     assert {request.options.request_id for _, request in attempts} == {failed.value.request_id.bytes}
     assert [request.options.retried for _, request in attempts] == [False, False, True, True]
     assert len({address for address, _ in attempts}) == 3
+
+
+def test_an_update_does_not_make_a_value_permanent_that_expires_before_its_write(scripted):
+    client, attempts = scripted("plain", [kv.GetResponse(version={"expires_ms": 1}, context=b"causal"), "ok"])
+    client.update("k", lambda _: "v", keep_ttl=True)
+    assert attempts[1][1].put.options.ttl_ms == 1
 
 
 def test_a_client_above_its_rate_limit_stays_with_its_node(scripted):

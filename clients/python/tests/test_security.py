@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from cluster import PATIENT, Cluster, mks
+from cluster import PATIENT, Cluster, mks, open_stream
 from mks_client import AsyncClient, Client, Live, Tls, errors
 
 
@@ -30,6 +30,21 @@ def test_a_certificate_and_a_token_have_the_rights_of_their_users(secure, token)
             assert Live() in watch
         with pytest.raises(errors.Forbidden):
             reader.delete("k")
+
+
+def test_an_open_stream_follows_the_rights_and_the_end_of_its_token(secure, token):
+    async def main(own):
+        async with AsyncClient(secure.addresses, tls=Tls(secure.directory / "ca.crt"), token=own, **PATIENT) as client:
+            await open_stream(client)
+            with pytest.raises(errors.Forbidden):
+                await client.put("k", "v")
+            await asyncio.to_thread(secure.mks, "user", "remove", "leaver")
+            with pytest.raises(errors.Unauthenticated) as failed:
+                await client.put("k", "v")
+            assert not failed.value.may_have_happened
+
+    secure.mks("user", "add", "leaver", "--role", "reader")
+    asyncio.run(main(secure.mks("token", "create", "leaver")))
 
 
 def test_the_data_type_is_checked_for_a_user_who_may_only_write(secure):

@@ -50,7 +50,7 @@ class World:
         self.time, self.events, self.serials = 0.0, [], itertools.count()
         self.nodes = {name: Node() for name in "abc"}
         self.requests, self.probes = Counter(), 0
-        self.client = Client("a.invalid,b.invalid,c.invalid")
+        self.client = Client("a.invalid,b.invalid,c.invalid", route=False)
 
     async def sleep(self, seconds):
         self.advance(seconds)
@@ -173,7 +173,7 @@ def test_probes_do_not_grow_with_the_load(world):
 @pytest.mark.parametrize("far", [0.003, 0.07])
 def test_requests_stay_in_their_zone_or_site(world, far):
     world.nodes = {"a": Node(far, far), "b": Node(far, far), "c": Node(0.001, far)}
-    world.client = Client("a.invalid,b.invalid,c.invalid")
+    world.client = Client("a.invalid,b.invalid,c.invalid", route=False)
     world.run(get, 100)
     assert world.run(get, 100)[0] == {"c": 100}
 

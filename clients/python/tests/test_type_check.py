@@ -33,7 +33,7 @@ def node(monkeypatch):
 
 @pytest.fixture
 def client(node):
-    return Client("a.invalid", **PATIENT)
+    return Client("a.invalid", route=False, **PATIENT)
 
 
 def test_one_lookup_serves_all_operations_for_ten_seconds(node, client):

@@ -6,6 +6,7 @@ from ._batches import Delete, Put
 from ._blocking import Client, Counter, Cursor, HyperLogLog, Lock, Map, Maximum, Set, Stock
 from ._client import AsyncClient
 from ._data_types import AsyncCounter, AsyncHyperLogLog, AsyncMap, AsyncMaximum, AsyncSet, AsyncStock
+from ._keyspaces import Keyspace
 from ._locks import AsyncLock
 from ._records import Context, Record, Version, Written
 from ._streams import AsyncCursor, Change, Event, Live, Reset
@@ -36,6 +37,7 @@ __all__ = [
     "Event",
     "HyperLogLog",
     "Key",
+    "Keyspace",
     "Live",
     "Lock",
     "Map",

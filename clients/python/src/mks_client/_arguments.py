@@ -1,12 +1,12 @@
 """Checks what callers pass, and converts it to the forms of the gRPC API."""
 
 import math
-import secrets
+import os
 import time
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from datetime import datetime, timedelta
-from typing import TypeAlias, TypeVar
+from typing import Literal, TypeAlias, TypeVar
 from uuid import UUID
 
 from ._proto import kv
@@ -19,6 +19,11 @@ Key: TypeAlias = Data | tuple[Data, Data]
 """A partition key, or a partition key and a sort key."""
 Duration: TypeAlias = float | timedelta
 """Seconds, or a timedelta."""
+Durability: TypeAlias = Literal["os", "sync"]
+"""Whether a write survives only the crash of a process, or also a power cut."""
+
+_BYTES = (bytes, bytearray, memoryview)
+_DURABILITIES = {"os": kv.DURABILITY_OS, "sync": kv.DURABILITY_SYNC}
 
 NEVER = math.inf
 """As a `ttl`: the value does not expire, even if its keyspace has a default lifetime."""
@@ -27,7 +32,7 @@ NEVER = math.inf
 def to_bytes(data: Data, name: str) -> bytes:
     if isinstance(data, str):
         return data.encode()
-    if isinstance(data, bytes | bytearray | memoryview):
+    if isinstance(data, _BYTES):
         return bytes(data)
     raise TypeError(f"{name} must be str or bytes, not {type(data).__name__}")
 
@@ -64,6 +69,12 @@ def to_pair(item: tuple[Key, Data]) -> tuple[Key, Data]:
     return item
 
 
+def to_durability(durability: Durability | None) -> "kv.Durability | None":
+    if durability is not None and durability not in _DURABILITIES:
+        raise ValueError(f'durability must be "os" or "sync", not {durability!r}')
+    return _DURABILITIES.get(durability or "")
+
+
 def to_limit(limit: int | None) -> int | None:
     if limit is not None and checked(limit, int, "limit") < 0:
         raise ValueError(f"limit must not be negative, but is {limit}; pass None for no limit")
@@ -75,7 +86,9 @@ def optional_bytes(data: Data | None, name: str) -> bytes | None:
 
 
 def to_key(keyspace: str, key: Key) -> kv.Key:
-    partition, sort = key if isinstance(key, tuple) and len(key) == 2 else (key, b"")
+    if not isinstance(key, tuple):
+        return kv.Key(keyspace=keyspace, partition_key=to_bytes(key, "a key"))
+    partition, sort = key if len(key) == 2 else (key, b"")
     return kv.Key(keyspace=keyspace, partition_key=to_bytes(partition, "a key"), sort_key=to_bytes(sort, "a sort key"))
 
 
@@ -122,5 +135,11 @@ def to_condition(if_absent: bool, if_present: bool, if_revision: int | None) -> 
 
 def new_request_id() -> UUID:
     """Returns a UUIDv7 (RFC 9562). Its creation time tells a node whether it could have seen the request before."""
-    milliseconds = time.time_ns() // 1_000_000
-    return UUID(int=milliseconds << 80 | 7 << 76 | secrets.randbits(12) << 64 | 2 << 62 | secrets.randbits(62))
+    return UUID(bytes=new_request_id_bytes())
+
+
+def new_request_id_bytes() -> bytes:
+    made = bytearray((time.time_ns() // 1_000_000).to_bytes(6, "big") + os.urandom(10))
+    made[6] = 0x70 | made[6] & 0x0F
+    made[8] = 0x80 | made[8] & 0x3F
+    return bytes(made)

@@ -8,12 +8,12 @@ from datetime import datetime
 
 from . import errors
 from ._arguments import Data, Key, expires_ms, to_bytes, to_condition
-from ._calls import KV, Call, Repeat, Scope, get
+from ._calls import Call, Repeat, Scope, get
 from ._proto import kv
 from ._records import Context, Record, Written, context_bytes, record_of, written_of
 from ._transport.failures import error_of
 from ._transport.nodes import Backoff
-from ._transport.runtime import now
+from ._transport.runtime import KV, now
 
 # By default, a node takes 1,000 items and 16 MiB in one request.
 _ITEMS_MAX = 1000
@@ -230,7 +230,7 @@ async def delete_range(scope: Scope, request: kv.DeleteRangeRequest) -> int:
     while True:
         try:
             async with scope.turn(request.options):
-                call = Call(scope, KV + "DeleteRange", request, request.options, Repeat.NEVER)
+                call = Call(scope, KV + "DeleteRange", request, request.options, Repeat.NEVER, request.key)
                 call.stages = 2
                 page = kv.DeleteRangeResponse.FromString(await call.send())
                 scope.keep_token(page.session)

@@ -124,6 +124,7 @@ class Counter(_Wrapper[AsyncCounter]):
     """A counter in a keyspace of the type `pn-counter` or `g-counter`."""
 
     add = _blocking(AsyncCounter.add)
+    add_and_get = _blocking(AsyncCounter.add_and_get)
     value = _blocking(AsyncCounter.value)
 
 
@@ -190,6 +191,9 @@ class Client(_Wrapper[AsyncClient]):
         token: An API token or a login token.
         timeout: The time for one request with all its retries.
         attempt_timeout: The time that one node gets to answer, at most 60 seconds.
+        idempotent: Also retry plain puts, deletes and batches after an unknown outcome. Such a retry may overwrite a
+            later write, or become a second sibling.
+        route: Find the other members, and send requests to the owners of their keys. False: use only `addresses`.
         grpc_options: Channel arguments of gRPC, which replace the client's own.
     """
 
@@ -202,6 +206,8 @@ class Client(_Wrapper[AsyncClient]):
         token: str | None = None,
         timeout: Duration = TIMEOUT,
         attempt_timeout: Duration = ATTEMPT_TIMEOUT,
+        idempotent: bool = False,
+        route: bool = True,
         grpc_options: Mapping[str, int | str] | None = None,
     ) -> None:
         self._inner = _ThreadedClient(
@@ -211,6 +217,8 @@ class Client(_Wrapper[AsyncClient]):
             token=token,
             timeout=timeout,
             attempt_timeout=attempt_timeout,
+            idempotent=idempotent,
+            route=route,
             grpc_options=grpc_options,
         )
 
@@ -225,7 +233,7 @@ class Client(_Wrapper[AsyncClient]):
 
     @property
     def address(self) -> str:
-        """The address of the node that gets the next request."""
+        """The address of the node that gets the next request, unless that goes to an owner of its key."""
         return self._inner.address
 
     @property
@@ -238,9 +246,14 @@ class Client(_Wrapper[AsyncClient]):
     options = _returning(_client, AsyncClient.options)
     session = _returning(_client, AsyncClient.session)
 
+    create_keyspace = _blocking(AsyncClient.create_keyspace)
+    list_keyspaces = _blocking(AsyncClient.list_keyspaces)
+    drop_keyspace = _blocking(AsyncClient.drop_keyspace)
+
     get = _blocking(AsyncClient.get)
     put = _blocking(AsyncClient.put)
     delete = _blocking(AsyncClient.delete)
+    touch = _blocking(AsyncClient.touch)
     update = _blocking(AsyncClient.update)
     lock = _returning(Lock, AsyncClient.lock)
 
@@ -255,6 +268,7 @@ class Client(_Wrapper[AsyncClient]):
     watch = _cursor(AsyncClient.watch)
 
     apply = _blocking(AsyncClient.apply)
+    apply_and_view = _blocking(AsyncClient.apply_and_view)
     view = _blocking(AsyncClient.view)
     counter = _returning(Counter, AsyncClient.counter)
     set = _returning(Set, AsyncClient.set)

@@ -1,26 +1,27 @@
 """Sends a request, and sends it again for as long as that is safe.
 
 All attempts of a write have the same request id. After an attempt whose outcome is unknown, the write is repeated only
-if nodes recognize that id through any node: in linearizable keyspaces, and for data types.
+if nodes recognize that id through any node: in linearizable keyspaces, and for data types. The caller can allow
+further retries with `idempotent`.
 """
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
+from functools import lru_cache
 from uuid import UUID
 
 from google.protobuf.message import Message
 
 from . import errors
-from ._arguments import Key, checked, new_request_id, to_key
+from ._arguments import Key, checked, new_request_id_bytes, to_key
 from ._proto import admin, kv
 from ._records import Record, record_of
 from ._transport.hedge import HedgedRead
 from ._transport.nodes import Nodes, Search
-from ._transport.runtime import Failure, Mutex
+from ._transport.runtime import ADMIN, KV, Failure, Mutex
 
-KV = "/mks.v1.Kv/"
 NEW_SESSION = b"\x01"
 # Owners remember a request id for ten minutes. A later retry could count twice, so a write gives up well before.
 _WRITE_TIMEOUT_MAX = 300.0
@@ -28,6 +29,10 @@ _WRITE_TIMEOUT_MAX = 300.0
 _ANSWER_MARGIN_MAX = 0.5
 _LOOKUP_TIMEOUT = 3.0
 _HEDGED = {KV + "Get", KV + "View", KV + "Range"}
+# The methods for which nodes of an earlier release cause `NotUpgraded`.
+_RECENT = {KV + "ApplyAndView", KV + "Touch", KV + "PutKeepingTtl"}
+_NO_TURN = nullcontext()
+_NO_DETAIL = kv.ErrorDetail()
 
 
 class Repeat(Enum):
@@ -36,7 +41,7 @@ class Repeat(Enum):
     READ = auto()
     """Always, because it changes nothing."""
     ONCE = auto()
-    """Always, because nodes recognize its id."""
+    """Always, because nodes recognize its id, or because a repeat changes nothing more."""
     IF_LINEARIZABLE = auto()
     IF_LINEARIZABLE_OR_DATA_TYPE = auto()
     NEVER = auto()
@@ -48,6 +53,15 @@ class Session:
 
     token: bytes
     mutex: Mutex
+
+    @asynccontextmanager
+    async def turn(self, options: kv.ReadOptions | kv.WriteOptions) -> AsyncIterator[None]:
+        await self.mutex.acquire()
+        try:
+            options.session = self.token
+            yield
+        finally:
+            self.mutex.release()
 
 
 @dataclass(frozen=True)
@@ -64,6 +78,7 @@ class Scope:
     durability: "kv.Durability | None" = None
     sloppy: bool = False
     node_confirms: int = 0
+    idempotent: bool = False
     data_types: dict[str, tuple[str, float]] = field(default_factory=dict)
     """The data type of each keyspace, and until when it is trusted. Derived scopes share this table."""
 
@@ -86,7 +101,7 @@ class Scope:
             durability=self.durability,
             sloppy=self.sloppy,
             node_confirms=self.node_confirms,
-            request_id=checked(new_request_id() if request_id is None else request_id, UUID, "request_id").bytes,
+            request_id=new_request_id_bytes() if request_id is None else checked(request_id, UUID, "request_id").bytes,
             # The client can't know whether the caller has sent this id before.
             retried=request_id is not None,
             ttl_ms=ttl_ms,
@@ -94,29 +109,27 @@ class Scope:
             context=context,
         )
 
-    @asynccontextmanager
-    async def turn(self, options: kv.ReadOptions | kv.WriteOptions) -> AsyncIterator[None]:
+    def turn(self, options: kv.ReadOptions | kv.WriteOptions) -> AbstractAsyncContextManager[None]:
         """Waits for the session's running request, and puts the latest token into `options`."""
-        if self.session is None:
-            yield
-            return
-        await self.session.mutex.acquire()
-        try:
-            options.session = self.session.token
-            yield
-        finally:
-            self.session.mutex.release()
+        return self.session.turn(options) if self.session else _NO_TURN
 
     def keep_token(self, token: bytes) -> None:
         if self.session and token:
             self.session.token = token
 
+    async def definitions(self) -> list[admin.KeyspaceDefinition]:
+        call = Call(self, ADMIN + "ListKeyspaces", admin.ListKeyspacesRequest(), None, Repeat.READ)
+        return [one.keyspace for one in admin.ListKeyspacesResponse.FromString(await call.send()).keyspaces]
+
     async def definition(self) -> admin.KeyspaceDefinition:
         """Asks for the keyspace's settings. They are not cached, as a keyspace can be dropped and created again."""
-        call = Call(self, "/mks.v1.Admin/ListKeyspaces", admin.ListKeyspacesRequest(), None, Repeat.READ)
-        listed = admin.ListKeyspacesResponse.FromString(await call.send()).keyspaces
-        definitions = (one.keyspace for one in listed if one.keyspace.name == self.keyspace)
+        definitions = (one for one in await self.definitions() if one.name == self.keyspace)
         return next(definitions, admin.KeyspaceDefinition())
+
+
+@lru_cache(maxsize=16)
+def _deadline_ms(wait: float, stages: int) -> int:
+    return max(1, int((wait - min(wait / 5, _ANSWER_MARGIN_MAX)) * 1000 / stages))
 
 
 class Call:
@@ -136,16 +149,18 @@ class Call:
         self._is_write = repeat is not Repeat.READ
         # Only the node that saw its id recognizes the retry of a plain write.
         self._plain_write = options if isinstance(options, kv.WriteOptions) and repeat is not Repeat.ONCE else None
-        receiver = scope.nodes.receivers.get(self._plain_write.request_id) if self._plain_write else None
         timeout = min(scope.timeout, _WRITE_TIMEOUT_MAX) if self._is_write else scope.timeout
-        self._search = Search(scope.nodes, timeout, receiver)
+        if self._plain_write and self._plain_write.retried:
+            self._search = Search(scope.nodes, timeout, scope.nodes.receiver(self._plain_write.request_id))
+        else:
+            self._search = Search(scope.nodes, timeout, None, key)
         self._definition: admin.KeyspaceDefinition | None = None
         self._address = ""
         self.unknown: errors.Error | None = None
         """The error of the latest attempt that may have taken effect."""
         self.effective_attempts = 0
         """The number of attempts that a node has answered, or that may have taken effect."""
-        self.absence = kv.ErrorDetail()
+        self.absence = _NO_DETAIL
         """After `NotFound`: the node's details, with the context and the session token."""
         self.stages = 1
         """How many times a node applies the deadline within this request."""
@@ -155,11 +170,15 @@ class Call:
     async def send(self) -> bytes:
         """Returns the encoded response."""
         try:
-            while isinstance(answer := await self._attempt(await self._search.next()), errors.Error):
+            address = self._search.first_at_once() or await self._search.next()
+            while isinstance(answer := await self._attempt(address), errors.Error):
                 if not await self.try_again(answer):
                     raise answer
+                address = await self._search.next()
         except errors.Error as error:
             final = error if await self._is_final(error) else self.unknown or error
+            if isinstance(final, errors.Unsupported) and self._path in _RECENT:
+                final = errors.NotUpgraded(*final.args)
             final.request_id = self.request_id
             raise final from None
         finally:
@@ -178,7 +197,10 @@ class Call:
         if isinstance(error, errors.Unsupported):
             if self.has_fallback:
                 return False
-        elif not error.is_transient:
+        elif isinstance(error, errors.UnknownKeyspace):
+            # An owner may not have heard of a new keyspace yet.
+            return self._search.leave_route()
+        elif not (error.is_transient or isinstance(error, errors.Unconfirmed)):
             return False
         self._search.failed(self._address, error)
         if not error.may_have_happened:
@@ -190,9 +212,11 @@ class Call:
 
     async def _attempt(self, address: str) -> bytes | errors.Error:
         nodes, self._address = self._scope.nodes, address
-        wait = max(0.001, min(self._scope.attempt_timeout, self._search.remaining))
+        wait = self._scope.attempt_timeout
+        if (remaining := self._search.remaining) < wait:
+            wait = max(0.001, remaining)
         if self._options is not None:
-            self._options.deadline_ms = max(1, int((wait - min(wait / 5, _ANSWER_MARGIN_MAX)) * 1000 / self.stages))
+            self._options.deadline_ms = _deadline_ms(wait, self.stages)
         request, second = self._request.SerializeToString(), self._search.second
         if second and self._path in _HEDGED and nodes.runtime.can_begin:
             address, answer = await HedgedRead(nodes, self._path, request, wait).send(address, second)
@@ -211,6 +235,8 @@ class Call:
     async def _may_repeat(self) -> bool:
         if self._repeat in (Repeat.ONCE, Repeat.NEVER):
             return self._repeat is Repeat.ONCE
+        if self._scope.idempotent:
+            return True
         keyspace = await self._keyspace()
         return keyspace.linearizable or (
             self._repeat is Repeat.IF_LINEARIZABLE_OR_DATA_TYPE and keyspace.data_type != ""
@@ -221,8 +247,10 @@ class Call:
 
         A linearizable keyspace records that it has rejected a retry, so no other attempt can succeed afterwards.
         """
-        if self.unknown is None or error.may_have_happened or isinstance(error, errors.ConditionFailed):
+        if self.unknown is None or error.may_have_happened or isinstance(error, errors.ConditionFailed | errors.Exists):
             return True
+        if isinstance(error, errors.NotFound):
+            return self._path == KV + "Touch"
         return isinstance(error, errors.OperationRefused) and (await self._keyspace()).linearizable
 
     async def _keyspace(self) -> admin.KeyspaceDefinition:
@@ -237,12 +265,21 @@ class Call:
 
 
 async def get(scope: Scope, key: kv.Key) -> Record:
-    request = kv.GetRequest(key=key, options=scope.read_options())
+    # Gets are the most frequent requests, so they skip the options and the session that they don't have.
+    request = kv.GetRequest(key=key)
+    if scope.r is not None or scope.node_confirms:
+        request.options.CopyFrom(scope.read_options())
+    if scope.session is None:
+        return record_of(key, await _get(scope, request, key))
     async with scope.turn(request.options):
-        call = Call(scope, KV + "Get", request, request.options, Repeat.READ)
-        try:
-            found = kv.GetResponse.FromString(await call.send())
-        except errors.NotFound:
-            found = kv.GetResponse(context=call.absence.context, session=call.absence.session)
+        found = await _get(scope, request, key)
         scope.keep_token(found.session)
     return record_of(key, found)
+
+
+async def _get(scope: Scope, request: kv.GetRequest, key: kv.Key) -> kv.GetResponse:
+    call = Call(scope, KV + "Get", request, request.options, Repeat.READ, key)
+    try:
+        return kv.GetResponse.FromString(await call.send())
+    except errors.NotFound:
+        return kv.GetResponse(context=call.absence.context, session=call.absence.session)

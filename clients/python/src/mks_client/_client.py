@@ -4,12 +4,13 @@ import copy
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from datetime import datetime
-from typing import Any, Literal
+from typing import Any
 from uuid import UUID
 
-from . import _batches, _calls, _data_types, _streams, _writes, errors
+from . import _batches, _calls, _data_types, _keyspaces, _streams, _writes, errors
 from ._arguments import (
     Data,
+    Durability,
     Duration,
     Key,
     checked,
@@ -19,6 +20,7 @@ from ._arguments import (
     several_keys,
     to_bytes,
     to_condition,
+    to_durability,
     to_keyspace,
     to_limit,
     to_pair,
@@ -27,8 +29,9 @@ from ._arguments import (
 from ._batches import Delete, Put
 from ._calls import NEW_SESSION, Scope, Session
 from ._data_types import AsyncCounter, AsyncHyperLogLog, AsyncMap, AsyncMaximum, AsyncSet, AsyncStock
+from ._keyspaces import Keyspace
 from ._locks import AsyncLock
-from ._proto import kv
+from ._proto import admin, kv
 from ._records import Context, Record, Written, context_bytes
 from ._streams import AsyncCursor, Event
 from ._transport.nodes import Nodes
@@ -40,7 +43,6 @@ TIMEOUT = 20.0
 ATTEMPT_TIMEOUT = 5.0
 # By default, nodes refuse a request with a longer deadline.
 _ATTEMPT_TIMEOUT_MAX = 60.0
-_DURABILITIES = {"os": kv.DURABILITY_OS, "sync": kv.DURABILITY_SYNC}
 
 
 class AsyncClient:
@@ -54,6 +56,9 @@ class AsyncClient:
         token: An API token or a login token.
         timeout: The time for one request with all its retries.
         attempt_timeout: The time that one node gets to answer, at most 60 seconds.
+        idempotent: Also retry plain puts, deletes and batches after an unknown outcome. Such a retry may overwrite a
+            later write, or become a second sibling.
+        route: Find the other members, and send requests to the owners of their keys. False: use only `addresses`.
         grpc_options: Channel arguments of gRPC, which replace the client's own.
     """
 
@@ -68,11 +73,19 @@ class AsyncClient:
         token: str | None = None,
         timeout: Duration = TIMEOUT,
         attempt_timeout: Duration = ATTEMPT_TIMEOUT,
+        idempotent: bool = False,
+        route: bool = True,
         grpc_options: Mapping[str, int | str] | None = None,
     ) -> None:
         attempt = min(positive_seconds(attempt_timeout, "attempt_timeout"), _ATTEMPT_TIMEOUT_MAX)
-        nodes = Nodes(type(self)._runtime(settings_of(addresses, tls, token, attempt, grpc_options or {})))
-        self._scope = Scope(nodes, to_keyspace(keyspace), positive_seconds(timeout, "timeout"), attempt)
+        runtime = type(self)._runtime(settings_of(addresses, tls, token, attempt, grpc_options or {}))
+        self._scope = Scope(
+            Nodes(runtime, route=checked(route, bool, "route")),
+            to_keyspace(keyspace),
+            positive_seconds(timeout, "timeout"),
+            attempt,
+            idempotent=checked(idempotent, bool, "idempotent"),
+        )
         self._turns = _writes.Turns()
         self._is_derived = False
 
@@ -95,7 +108,7 @@ class AsyncClient:
 
     @property
     def address(self) -> str:
-        """The address of the node that gets the next request."""
+        """The address of the node that gets the next request, unless that goes to an owner of its key."""
         return self._scope.nodes.current
 
     @property
@@ -118,21 +131,21 @@ class AsyncClient:
         *,
         r: int | None = None,
         w: int | None = None,
-        durability: Literal["os", "sync"] | None = None,
+        durability: Durability | None = None,
         sloppy: bool | None = None,
         node_confirms: int | None = None,
         timeout: Duration | None = None,
+        idempotent: bool | None = None,
     ) -> "AsyncClient":
-        """Returns a client with other quorums or another timeout, which shares the connections."""
-        if durability is not None and durability not in _DURABILITIES:
-            raise ValueError(f'durability must be "os" or "sync", not {durability!r}')
+        """Returns a client with other quorums, another timeout or other retries, which shares the connections."""
         return self._with(
             r=r,
             w=w,
-            durability=_DURABILITIES.get(durability or ""),
+            durability=to_durability(durability),
             sloppy=sloppy,
             node_confirms=node_confirms,
             timeout=None if timeout is None else positive_seconds(timeout, "timeout"),
+            idempotent=None if idempotent is None else checked(idempotent, bool, "idempotent"),
         )
 
     def session(self, token: bytes | None = None) -> "AsyncClient":
@@ -143,6 +156,51 @@ class AsyncClient:
         return self._with(
             session=Session(checked(token or NEW_SESSION, bytes, "token"), self._scope.nodes.runtime.mutex())
         )
+
+    async def create_keyspace(
+        self,
+        name: str,
+        *,
+        data_type: str | None = None,
+        resolver: str | None = None,
+        linearizable: bool = False,
+        ttl: Duration | None = None,
+        n: int | None = None,
+        r: int | None = None,
+        w: int | None = None,
+        durability: Durability | None = None,
+        if_not_exists: bool = False,
+    ) -> bool:
+        """Creates a keyspace. Returns false if it was there already, which only `if_not_exists` allows.
+
+        Args:
+            data_type: Such as `pn-counter` or `or-set`, instead of a resolver.
+            resolver: The rule for conflicts, such as `keep-siblings`. None: the last write wins.
+            linearizable: A majority agrees on each write. That allows conditions, locks and exact counters.
+            ttl: The lifetime of values whose write has none.
+            n: The number of copies. `r` and `w` are the quorums, by default majorities.
+            if_not_exists: Accept a keyspace that has these settings. One with other settings still raises `Exists`.
+        """
+        wanted = admin.KeyspaceDefinition(
+            name=to_keyspace(checked(name, str, "name")),
+            data_type=data_type,
+            resolver=resolver,
+            linearizable=checked(linearizable, bool, "linearizable") or None,
+            ttl_ms=ttl_ms(ttl),
+            n=n,
+            r=r,
+            w=w,
+            durability=to_durability(durability),
+        )
+        return await _keyspaces.create(self._scope, wanted, if_not_exists=if_not_exists)
+
+    async def list_keyspaces(self) -> list[Keyspace]:
+        """The keyspaces that the user may see."""
+        return list(map(_keyspaces.keyspace_of, await self._scope.definitions()))
+
+    async def drop_keyspace(self, name: str, *, if_exists: bool = False) -> bool:
+        """Drops a keyspace with all its data. Returns false if there was none, which only `if_exists` allows."""
+        return await _keyspaces.drop(self._scope, to_keyspace(checked(name, str, "name")), if_exists=if_exists)
 
     async def get(self, key: Key) -> Record:
         """Reads a key. The record of an absent key is false, and its `value` is None."""
@@ -155,6 +213,7 @@ class AsyncClient:
         *,
         ttl: Duration | None = None,
         expires: datetime | None = None,
+        keep_ttl: bool = False,
         context: Context | None = None,
         if_absent: bool = False,
         if_present: bool = False,
@@ -166,6 +225,7 @@ class AsyncClient:
         Args:
             ttl: The lifetime of the value, or `NEVER`. None: the keyspace's default.
             expires: The end of the lifetime, instead of `ttl`.
+            keep_ttl: Expire when the replaced value would have. `ttl` and `expires` then apply only to an absent key.
             context: In a causal keyspace: the record whose versions this write replaces.
             if_absent: In a linearizable keyspace: write only if the key has no value.
             if_present: In a linearizable keyspace: write only if the key has a value.
@@ -174,7 +234,8 @@ class AsyncClient:
         """
         scope, condition = self._scope, to_condition(if_absent, if_present, if_revision)
         options = scope.write_options(request_id, ttl_ms(ttl), expires_ms(expires), context_bytes(context))
-        return await _writes.put(scope, scope.key(key), to_bytes(value, "a value"), options, condition)
+        write = _writes.put_keeping_ttl if keep_ttl else _writes.put
+        return await write(scope, scope.key(key), to_bytes(value, "a value"), options, condition)
 
     async def delete(
         self,
@@ -190,6 +251,17 @@ class AsyncClient:
         condition = to_condition(False, if_present, if_revision)
         return await _writes.delete(self._scope, self._scope.key(key), options, condition)
 
+    async def touch(
+        self, key: Key, ttl: Duration | None = None, *, expires: datetime | None = None, request_id: UUID | None = None
+    ) -> bool:
+        """Gives a value a new lifetime, or none with `NEVER`. Returns false if the key is absent.
+
+        Without `ttl` and `expires`, the keyspace's default applies. The keyspace must be linearizable, or let the last
+        write win.
+        """
+        options = self._scope.write_options(request_id, ttl_ms(ttl), expires_ms(expires))
+        return await _writes.touch(self._scope, self._scope.key(key), options)
+
     async def update(
         self,
         key: Key,
@@ -197,14 +269,18 @@ class AsyncClient:
         *,
         merge: Callable[[list[bytes]], Data] | None = None,
         ttl: Duration | None = None,
+        keep_ttl: bool = False,
     ) -> Written:
         """Replaces a value by `change(value)`, and loses no concurrent write. An absent key has the value None.
 
         In a linearizable keyspace, `change` is called again if another client was faster. In a causal keyspace, a
         concurrent write becomes a sibling, and `merge` makes one value of siblings. Other keyspaces raise `Invalid`.
-        The new value has the lifetime `ttl`, or else the keyspace's default.
+        The new value has the lifetime `ttl`, or else the keyspace's default. With `keep_ttl`, that applies only to an
+        absent key, and any other expires when it would have.
         """
-        return await _writes.update(self._scope, self._turns, self._scope.key(key), change, merge, ttl_ms(ttl))
+        return await _writes.update(
+            self._scope, self._turns, self._scope.key(key), change, merge, ttl_ms(ttl), keep_ttl=keep_ttl
+        )
 
     async def get_many(self, keys: Iterable[Key]) -> list[Record]:
         """Reads any number of keys, and returns their records in the same order. They are not a snapshot."""
@@ -355,6 +431,22 @@ class AsyncClient:
     ) -> Written:
         """Applies an operation of the keyspace's data type, such as `add 3`. It counts once, also if it is retried."""
         return await _data_types.apply(self._scope, self._scope.key(key), operation, ttl, request_id)
+
+    async def apply_and_view(
+        self,
+        key: Key,
+        operation: Data,
+        question: Data = b"",
+        *,
+        ttl: Duration | None = None,
+        request_id: UUID | None = None,
+    ) -> bytes:
+        """Applies an operation, and answers a question about the value right after it, by default for all of it.
+
+        In a linearizable keyspace the answer is exact, and may have up to 64 bytes. Elsewhere it may lack concurrent
+        operations.
+        """
+        return await _data_types.apply_and_view(self._scope, self._scope.key(key), operation, question, ttl, request_id)
 
     async def view(self, key: Key, question: Data = b"") -> bytes | None:
         """Asks the keyspace's data type about a value, by default for all of it. None: the key is absent."""

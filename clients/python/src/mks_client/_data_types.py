@@ -9,9 +9,10 @@ from uuid import UUID
 
 from . import _type_check, errors
 from ._arguments import Data, Duration, checked, to_bytes, ttl_ms
-from ._calls import KV, Call, Repeat, Scope
+from ._calls import Call, Repeat, Scope
 from ._proto import kv
 from ._records import Written
+from ._transport.runtime import KV
 
 
 async def apply(scope: Scope, key: kv.Key, operation: Data, ttl: Duration | None, request_id: UUID | None) -> Written:
@@ -19,17 +20,28 @@ async def apply(scope: Scope, key: kv.Key, operation: Data, ttl: Duration | None
     request = kv.ApplyRequest(key=key, operation=to_bytes(operation, "an operation"), options=options)
     async with scope.turn(request.options):
         done = kv.ApplyResponse.FromString(
-            await Call(scope, KV + "Apply", request, request.options, Repeat.ONCE).send()
+            await Call(scope, KV + "Apply", request, request.options, Repeat.ONCE, key).send()
         )
     reply = done.reply if done.HasField("reply") else None
     return Written(done.written, done.acks, done.hints, done.revision, reply=reply)
+
+
+async def apply_and_view(
+    scope: Scope, key: kv.Key, operation: Data, question: Data, ttl: Duration | None, request_id: UUID | None
+) -> bytes:
+    options = scope.write_options(request_id, ttl_ms(ttl))
+    change = kv.ApplyRequest(key=key, operation=to_bytes(operation, "an operation"), options=options)
+    request = kv.ApplyAndViewRequest(apply=change, question=to_bytes(question, "a question"))
+    async with scope.turn(request.apply.options):
+        done = await Call(scope, KV + "ApplyAndView", request, request.apply.options, Repeat.ONCE, key).send()
+    return kv.ApplyResponse.FromString(done).answer
 
 
 async def view(scope: Scope, key: kv.Key, question: Data) -> bytes | None:
     request = kv.ViewRequest(key=key, question=to_bytes(question, "a question"), options=scope.read_options())
     async with scope.turn(request.options):
         try:
-            answer = await Call(scope, KV + "View", request, request.options, Repeat.READ).send()
+            answer = await Call(scope, KV + "View", request, request.options, Repeat.READ, key).send()
         except errors.NotFound:
             return None
     return kv.ViewResponse.FromString(answer).answer
@@ -64,6 +76,11 @@ class _Value:
             return await view(scope, self._key, question)
 
 
+def _addition(amount: int) -> str:
+    amount = operator.index(amount)
+    return f"add {amount:d}" if amount >= 0 else f"sub {-amount:d}"
+
+
 class AsyncCounter(_Value):
     """A counter in a keyspace of the type `pn-counter` or `g-counter`."""
 
@@ -71,8 +88,16 @@ class AsyncCounter(_Value):
 
     async def add(self, amount: int = 1, *, ttl: Duration | None = None, request_id: UUID | None = None) -> None:
         """Adds to the counter. A `pn-counter` also takes a negative amount."""
-        amount = operator.index(amount)
-        await self._apply(f"add {amount:d}" if amount >= 0 else f"sub {-amount:d}", ttl, request_id)
+        await self._apply(_addition(amount), ttl, request_id)
+
+    async def add_and_get(self, amount: int = 1, *, ttl: Duration | None = None, request_id: UUID | None = None) -> int:
+        """Adds to the counter, and returns its value right after that.
+
+        In a linearizable keyspace the value is exact, so it can be an id. Elsewhere two callers may get the same one.
+        """
+        operation = _addition(amount)
+        async with self._checked(request_id) as scope:
+            return int(await apply_and_view(scope, self._key, operation, b"", ttl, request_id))
 
     async def value(self) -> int:
         """The sum of all additions. Zero if the key is absent."""

@@ -18,8 +18,8 @@ from ._arguments import Duration, to_seconds, ttl_ms
 from ._calls import Scope, get
 from ._proto import kv
 from ._records import printable
-from ._transport.nodes import Backoff, log
-from ._transport.runtime import Flag, now
+from ._transport.nodes import Backoff
+from ._transport.runtime import Flag, log, now
 
 # The margin with the default clock limit, and with nodes that report none. A lower limit does not shorten it, because
 # a holder also needs time to stop.

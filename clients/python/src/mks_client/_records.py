@@ -102,8 +102,10 @@ def _version(version: kv.Version) -> Version:
 
 
 def record_of(key: kv.Key | kv.Item, found: kv.GetResponse) -> Record:
-    versions = [found.version, *found.siblings] if found.HasField("version") else []
-    return Record(key.partition_key, key.sort_key, tuple(map(_version, versions)), found.context)
+    versions: tuple[Version, ...] = (_version(found.version),) if found.HasField("version") else ()
+    if siblings := found.siblings:
+        versions += tuple(map(_version, siblings))
+    return Record(key.partition_key, key.sort_key, versions, found.context)
 
 
 def written_of(response: kv.WriteResponse) -> Written:
@@ -112,4 +114,6 @@ def written_of(response: kv.WriteResponse) -> Written:
 
 def printable(text: str) -> str:
     """Escapes control characters. A message can quote what users wrote, and ends up in terminals and logs."""
+    if text.isprintable():
+        return text
     return "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)

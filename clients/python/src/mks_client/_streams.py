@@ -8,11 +8,11 @@ from typing import Generic, TypeAlias, TypeVar
 from google.protobuf.message import Message
 
 from . import errors
-from ._calls import KV, Call, Repeat, Scope
+from ._calls import Call, Repeat, Scope
 from ._proto import kv
 from ._records import Record, record_of
 from ._transport.nodes import Search
-from ._transport.runtime import Failure, Stream
+from ._transport.runtime import KV, Failure, Stream
 
 T = TypeVar("T")
 _Self = TypeVar("_Self", bound="AsyncCursor[object]")
@@ -122,7 +122,7 @@ class Range(AsyncCursor[Record]):
         if self._left is not None:
             request.limit = min(self._left, PAGE_ITEMS_MAX)
         async with self._scope.turn(request.options):
-            call = Call(self._scope, KV + "Range", request, request.options, Repeat.READ)
+            call = Call(self._scope, KV + "Range", request, request.options, Repeat.READ, request.key)
             page = kv.RangeResponse.FromString(await call.send())
         request.next = page.next
         if self._left is not None:

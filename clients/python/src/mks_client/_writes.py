@@ -1,16 +1,18 @@
-"""Writes of one key: put, delete, and read-modify-write."""
+"""Writes of one key: put, delete, touch, and read-modify-write."""
 
+import math
 import threading
+import time
 from collections.abc import Callable
 
 from google.protobuf.message import Message
 
 from . import errors
 from ._arguments import Data, to_bytes, to_condition
-from ._calls import KV, Call, Repeat, Scope, get
+from ._calls import Call, Repeat, Scope, get
 from ._proto import kv
 from ._records import Record, Written, written_of
-from ._transport.runtime import now
+from ._transport.runtime import KV, now
 
 # The winner of a contested update pauses for the time of this many attempts, so that other clients get a turn.
 _ATTEMPTS_SKIPPED = 16
@@ -35,6 +37,23 @@ async def send_put(
     return await _write(scope, "PutIf", conditional, conditional.put, Repeat.ONCE)
 
 
+async def put_keeping_ttl(
+    scope: Scope, key: kv.Key, value: bytes, options: kv.WriteOptions, condition: kv.Condition | None
+) -> Written:
+    request = kv.PutKeepingTtlRequest(put=kv.PutRequest(key=key, value=value, options=options), condition=condition)
+    repeat = Repeat.IF_LINEARIZABLE if condition is None else Repeat.ONCE
+    return written_of(await _write(scope, "PutKeepingTtl", request, request.put, repeat))
+
+
+async def touch(scope: Scope, key: kv.Key, options: kv.WriteOptions) -> bool:
+    request = kv.TouchRequest(key=key, options=options)
+    try:
+        await _write(scope, "Touch", request, request, Repeat.ONCE)
+    except errors.NotFound:
+        return False
+    return True
+
+
 async def delete(scope: Scope, key: kv.Key, options: kv.WriteOptions, condition: kv.Condition | None) -> Written:
     request = kv.DeleteRequest(key=key, options=options)
     if condition is None:
@@ -44,7 +63,11 @@ async def delete(scope: Scope, key: kv.Key, options: kv.WriteOptions, condition:
 
 
 async def _write(
-    scope: Scope, method: str, request: Message, write: kv.PutRequest | kv.DeleteRequest, repeat: Repeat
+    scope: Scope,
+    method: str,
+    request: Message,
+    write: kv.PutRequest | kv.DeleteRequest | kv.TouchRequest,
+    repeat: Repeat,
 ) -> kv.WriteResponse:
     async with scope.turn(write.options):
         call = Call(scope, KV + method, request, write.options, repeat, write.key)
@@ -90,7 +113,10 @@ async def update(
     change: Callable[[bytes | None], Data],
     merge: Callable[[list[bytes]], Data] | None,
     ttl_ms: int | None,
+    *,
+    keep_ttl: bool,
 ) -> Written:
+    write = put_keeping_ttl if keep_ttl else put
     if (pause := turns.pause(key)) > 0:
         await scope.nodes.runtime.sleep(pause)
     record = await get(scope, key)
@@ -102,11 +128,14 @@ async def update(
             value = record.value
         value = to_bytes(change(value), "the result of `change`")
         if record.context:
-            return await put(scope, key, value, scope.write_options(ttl_ms=ttl_ms, context=record.context), None)
+            if keep_ttl and record.expires:
+                # The value may expire before the write, which must not make it permanent.
+                ttl_ms = max(1, math.ceil((record.expires.timestamp() - time.time()) * 1000))
+            return await write(scope, key, value, scope.write_options(ttl_ms=ttl_ms, context=record.context), None)
         attempts, sent = attempts + 1, now()
         try:
             # In a keyspace that is neither causal nor linearizable, the node refuses the condition and explains why.
-            written = await put(scope, key, value, scope.write_options(ttl_ms=ttl_ms), unchanged(record.revision))
+            written = await write(scope, key, value, scope.write_options(ttl_ms=ttl_ms), unchanged(record.revision))
         except errors.ConditionFailed as failed:
             # No pause: a node serves a key's requests in their order of arrival, so a late one is always outdated.
             spent += now() - sent

@@ -252,6 +252,48 @@ class Internal(Error):
     may_have_happened = True
 
 
+# Errors that nodes report when a keyspace is created or dropped.
+
+
+class Exists(Error):
+    """A keyspace of that name exists. With `if_not_exists`: it has other settings."""
+
+    reason = "EXISTS"
+
+
+class NameHeld(Error):
+    """A keyspace of that name was dropped, and some members have not applied the drop."""
+
+    reason = "NAME_HELD"
+
+
+class UnknownResolver(Error):
+    """No resolver or data type has that name."""
+
+    reason = "UNKNOWN_RESOLVER"
+
+
+class NotArmed(Error):
+    """Some members do not have the keyspace's plugin yet."""
+
+    reason = "NOT_ARMED"
+
+
+class NoLeader(Error):
+    """No majority of the voters is up, so keyspaces can't change."""
+
+    reason = "NO_LEADER"
+    retry = "yes"
+
+
+class Unconfirmed(Error):
+    """The change was not confirmed in time. `list_keyspaces` shows whether it has happened."""
+
+    reason = "UNCONFIRMED"
+    retry = "look first"
+    may_have_happened = True
+
+
 _BY_REASON = {kind.reason: kind for kind in Error.__subclasses__() if kind.reason}
 
 

@@ -11,6 +11,8 @@ def error_of(detail: kv.ErrorDetail, key: kv.Key | None, *, is_write: bool) -> e
     if kind is errors.TlsRequired:
         # The node's own message advises flags of `mks`.
         message = "the node requires TLS, and nothing was changed; pass tls=Tls(CA_FILE) to the client"
+    elif kind is errors.ContextNeeded:
+        message = "a delete in a causal keyspace needs a context, and nothing was changed; pass context=client.get(key)"
     error = kind(printable(f"{message} [{detail.reason}]" if detail.reason else message))
     error.reason, error.acks, error.needed, error.owners = detail.reason, detail.acks, detail.needed, detail.owners
     # An unknown reason promises nothing, and neither does a proxy that may have forwarded the request.

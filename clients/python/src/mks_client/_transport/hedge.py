@@ -1,14 +1,11 @@
 """Sends a late read to a second node, within a budget."""
 
 from collections.abc import Callable
-
-import grpc
+from functools import partial
 
 from .nodes import Nodes
-from .runtime import Failure, now
+from .runtime import SILENT, Failure, now
 from .speed import DOWN_AFTER, State
-
-_SILENT = Failure(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")
 
 
 def _is_served(answer: bytes | Failure) -> bool:
@@ -30,14 +27,14 @@ class HedgedRead:
         """Returns the node whose answer counts, and that answer."""
         nodes = self._nodes
         try:
-            self._ask(first, is_hedge=False)
-            wait = nodes.hedges.late_after(nodes.speeds[second].estimate(self._began).delay)
-            while not await self._answered.wait(wait) and now() < self._end:
+            self._ask(first, self._began, self._take)
+            wait = nodes.hedges.late_after(nodes.speeds[second].delay)
+            while not await self._answered.wait(wait) and not self._answers and now() < self._end:
                 if len(self._cancels) == 1 and self._may_hedge(first, second):
-                    self._ask(second, is_hedge=True)
+                    self._ask(second, now(), self._take_success)
                 wait = DOWN_AFTER
             nodes.hedges.record_read(now() - self._began)
-            return self._answers[0] if self._answers else (first, _SILENT)
+            return self._answers[0] if self._answers else (first, SILENT)
         finally:
             # This also ends the cycle of references through the calls, which would keep large answers in memory.
             while self._cancels:
@@ -50,14 +47,17 @@ class HedgedRead:
             nodes.probe(first, 0)
         # Leaving a node that answers nothing at all is a failover, and needs no budget.
         is_frozen = is_in_doubt and nodes.speeds[first].estimate(time).state is State.DOWN
-        return nodes.speeds[second].estimate(time).state is not State.DOWN and (is_frozen or nodes.hedges.take())
+        return nodes.is_reachable(second, time) and (is_frozen or nodes.hedges.take())
 
-    def _ask(self, address: str, *, is_hedge: bool) -> None:
-        def ended(answer: bytes | Failure, _headers: object) -> None:
-            if not is_hedge or _is_served(answer):
-                self._answers.append((address, answer))
-                self._answered.set()
+    def _ask(self, address: str, time: float, take: Callable[[str, bytes | Failure, object], None]) -> None:
+        self._nodes.speeds[address].sent(time, self._request)
+        ended = partial(take, address)
+        self._cancels.append(self._nodes.runtime.begin(address, self._path, self._request, self._end - time, ended))
 
-        self._nodes.sent(address, self._request)
-        timeout = max(0.001, self._end - now())
-        self._cancels.append(self._nodes.runtime.begin(address, self._path, self._request, timeout, ended))
+    def _take(self, address: str, answer: bytes | Failure, _headers: object) -> None:
+        self._answers.append((address, answer))
+        self._answered.set()
+
+    def _take_success(self, address: str, answer: bytes | Failure, headers: object) -> None:
+        if _is_served(answer):
+            self._take(address, answer, headers)

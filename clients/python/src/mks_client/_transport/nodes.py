@@ -6,21 +6,22 @@ must pass a health check before it gets a request. Until then, the client can sa
 Health checks are also the probes by which nodes are ranked. Requests start them, so an idle client sends none.
 """
 
-import logging
 import math
 import random
-from collections import OrderedDict, deque
+from collections import OrderedDict, defaultdict
 
 import grpc
 
 from .. import errors
 from .._proto import kv
 from .._records import printable
+from .discovery import Discovery
 from .failures import error_of
-from .runtime import Failure, Flag, Runtime, now
-from .speed import DOWN_AFTER, PROBE_TIMEOUT, HedgeBudget, ProbeAnswer, Speed, State, best_first
+from .routes import Route
+from .runtime import ADMIN, HEALTH, Failure, Flag, Runtime, log, now
+from .speed import DOWN_AFTER, PROBE_TIMEOUT, HedgeBudget, Place, ProbeAnswer, Speed, State, places
 
-_HEALTH_CHECK = "/grpc.health.v1.Health/Check"
+_HEALTH_CHECK = HEALTH + "Check"
 # The encoded answer to a health check with the status SERVING.
 _SERVING = b"\x08\x01"
 _PEER_DELAY_HEADER = "mks-peer-delay-us"
@@ -40,18 +41,6 @@ _FIRST_CHECK_TIMEOUT = 1.0
 _ATTEMPT_MIN = 0.1
 _PAUSE_MIN = 0.02
 _PAUSE_MAX = 0.5
-# The codes with which gRPC reports a broken or silent connection.
-_BROKEN = {
-    grpc.StatusCode.UNAVAILABLE,
-    grpc.StatusCode.DEADLINE_EXCEEDED,
-    grpc.StatusCode.CANCELLED,
-    grpc.StatusCode.INTERNAL,
-    grpc.StatusCode.UNKNOWN,
-}
-# How gRPC's message begins if a call found no connection, and so was never sent.
-_UNSENT = "failed to connect to all addresses"
-
-log = logging.getLogger("mks_client")
 
 
 class Backoff:
@@ -65,51 +54,92 @@ class Backoff:
         return random.uniform(pause / 2, pause)
 
 
-def _is_broken(failure: Failure) -> bool:
-    return failure.detail is None and failure.code in _BROKEN
+def _best_first(nodes: dict[str, Place], route: Route) -> list[str]:
+    """Equal nodes keep the client's order, and not the ring's. So requests share fewer and fuller messages."""
+    preferred = {address: at * route.is_ordered for at, address in enumerate(route.addresses)}
+    return sorted(nodes, key=lambda one: (nodes[one].slowness, preferred.get(one, math.inf), nodes[one].is_far))
 
 
 class Nodes:
-    """The nodes of a client. It uses its home node unless that is slow. The home is random, to spread the load."""
+    """The nodes of a client. Its home comes first among equals. The home is random, to spread the load."""
 
-    def __init__(self, runtime: Runtime) -> None:
+    def __init__(self, runtime: Runtime, *, route: bool) -> None:
         self.runtime = runtime
         self.addresses = runtime.settings.addresses
+        """The addresses that the caller has given."""
+        self.given = Route(tuple(self.addresses))
+        self.discovery = Discovery(runtime, is_on=route)
         self.has_connected = False
-        self.speeds = {address: Speed() for address in self.addresses}
+        self.speeds: defaultdict[str, Speed] = defaultdict(Speed)
         self.hedges = HedgeBudget()
         self.receivers: OrderedDict[bytes, str] = OrderedDict()
         """The node that got each request id which the caller may send again."""
         self._home = random.choice(self.addresses)
         self._answered: dict[str, float] = {}
         self._probed: dict[str, Flag] = {}
-        self._ranking, self._ranked_until = self.addresses, -math.inf
+        self._places = self._compare(now())
+        self._rankings: dict[Route, list[str]] = {}
+        self._ranked_at = -math.inf
 
     @property
     def current(self) -> str:
-        return self._best_first(now())[0]
+        return _best_first(self._compare(now()), self.given)[0]
 
-    def _best_first(self, time: float) -> list[str]:
+    def is_reachable(self, address: str, time: float) -> bool:
+        return self.speeds[address].estimate(time).state < State.DOWN and self.discovery.is_confirmed(address, time)
+
+    def _best_reachable(self) -> str | None:
+        time = now()
+        return next((one for one in _best_first(self._compare(time), self.given) if self.is_reachable(one, time)), None)
+
+    def _compare(self, time: float) -> dict[str, Place]:
         at = self.addresses.index(self._home)
-        return best_first({one: self.speeds[one].estimate(time) for one in self.addresses[at:] + self.addresses[:at]})
+        addresses = self.addresses[at:] + self.addresses[:at] + self.discovery.found
+        return places({one: self.speeds[one].estimate(time) for one in addresses})
 
-    async def ranked(self, timeout: float) -> list[str]:
-        """All addresses, the best one first. If that may have frozen, waits until it answers or loses its place."""
-        began, ranking = now(), self._ranking
-        if len(ranking) == 1 or (began < self._ranked_until and not self.speeds[ranking[0]].is_in_doubt(began)):
-            return ranking
+    def _refresh(self, time: float) -> None:
+        if self.has_connected:
+            self.discovery.advance(time, self._best_reachable)
+        self._places, self._rankings, self._ranked_at = self._compare(time), {}, time
+        for gone in set(self.speeds).difference(self._places):
+            for table in (self.speeds, self._answered, self._probed):
+                table.pop(gone, None)
+        if len(self._places) > 1:
+            for address in self._places:
+                self.probe(address, _PROBE_PERIOD * len(self._places))
+
+    def _ranking(self, route: Route, time: float, age_max: float) -> list[str]:
         if not self.runtime.can_begin:
-            return self._best_first(began)
+            return _best_first(self._compare(time), route)
+        if time - self._ranked_at >= age_max:
+            self._refresh(time)
+        if (ranking := self._rankings.get(route)) is None:
+            ranking = self._rankings[route] = _best_first(self._places, route)
+            if len(ranking) > 1:
+                self.probe(ranking[0], _PROBE_PERIOD)
+        return ranking
+
+    def ready(self, route: Route, time: float) -> list[str] | None:
+        """The latest ranking, if it still holds and its best node needs no check."""
+        ranking = self._rankings.get(route)
+        if ranking is None or time - self._ranked_at >= _RANKED_FOR or not self.is_trusted(ranking[0], time):
+            return None
+        return None if len(ranking) > 1 and self.speeds[ranking[0]].is_in_doubt(time) else ranking
+
+    async def ranked(self, route: Route, timeout: float) -> list[str]:
+        """All addresses, the best one first. If that may have frozen, waits until it answers or loses its place."""
+        began = now()
+        ranking = self._ranking(route, began, _RANKED_FOR)
+        if len(ranking) == 1 or not self.speeds[ranking[0]].is_in_doubt(began) or not self.runtime.can_begin:
+            return ranking
         while True:
             time = now()
-            best, *others = ranking = self._best_first(time)
+            ranking = self._ranking(route, time, _RANK_AGAIN_AFTER / 2)
+            best = ranking[0]
             is_in_doubt = self.speeds[best].is_in_doubt(time) and self.speeds[best].estimate(time).state < State.DOWN
-            self.probe(best, 0 if is_in_doubt else _PROBE_PERIOD)
-            for other in others:
-                self.probe(other, _PROBE_PERIOD * len(ranking))
             if not is_in_doubt or time - began > min(timeout, DOWN_AFTER) or self.runtime.is_closed:
-                self._ranking, self._ranked_until = ranking, time + _RANKED_FOR
                 return ranking
+            self.probe(best, 0)
             probed = self._probed.get(best) or self.runtime.flag()
             await probed.wait(max(_RANK_AGAIN_AFTER, (time - began) / 8))
 
@@ -121,32 +151,32 @@ class Nodes:
         probed = self._probed[address] = self.runtime.flag()
 
         def ended(answer: bytes | Failure, headers: dict[str, str]) -> None:
-            if isinstance(answer, Failure) and _is_broken(answer):
+            if isinstance(answer, Failure) and answer.is_broken:
                 self._distrust(address)
+                self.discovery.lost(address)
                 speed.end_probe(began, now(), None)
             else:
                 self.answered(address)
                 delay_us = headers.get(_PEER_DELAY_HEADER, "")
                 peer_delay = float(delay_us) / 1e6 if delay_us.isdecimal() else 0.0
                 speed.end_probe(began, now(), ProbeAnswer(answer == _SERVING, peer_delay))
-            self._ranked_until = -math.inf
+            self._ranked_at = -math.inf
             probed.set()
 
         self.runtime.begin(address, _HEALTH_CHECK, b"", PROBE_TIMEOUT, ended)
 
     def sent(self, address: str, request: bytes) -> None:
-        """Notes a call, which counts against its node for as long as that is silent."""
-        speed, time = self.speeds[address], now()
-        speed.sent(time)
-        speed.carries(time, request)
+        self.speeds[address].sent(now(), request)
 
-    def is_trusted(self, address: str) -> bool:
-        return now() - self._answered.get(address, -math.inf) < _TRUSTED_FOR
+    def is_trusted(self, address: str, time: float) -> bool:
+        is_awake = time - self._answered.get(address, -math.inf) < _TRUSTED_FOR
+        return is_awake and self.discovery.is_confirmed(address, time)
 
     def answered(self, address: str, answer: bytes = b"") -> None:
-        self._answered[address], self.has_connected = now(), True
-        self.speeds[address].answered()
-        self.speeds[address].carries(now(), answer)
+        speed, time = self.speeds[address], now()
+        self._answered[address], self.has_connected = time, True
+        self.discovery.heard(address, time)
+        speed.answered(time, answer)
 
     def _distrust(self, address: str) -> None:
         self._answered.pop(address, None)
@@ -154,9 +184,13 @@ class Nodes:
     def leave(self, address: str) -> None:
         self._distrust(address)
         self.speeds[address].failed(now())
-        self._ranked_until = -math.inf
+        self._ranked_at = -math.inf
         if self._home == address:
             self._home = self.addresses[(self.addresses.index(address) + 1) % len(self.addresses)]
+
+    def receiver(self, request_id: bytes) -> str | None:
+        """The node that may know a request id. Another process with the same single address may have sent it."""
+        return self.receivers.get(request_id, self.addresses[0] if len(self.addresses) == 1 else None)
 
     def remember(self, request_id: bytes, address: str) -> None:
         self.receivers[request_id] = address
@@ -165,19 +199,18 @@ class Nodes:
 
     def error(self, address: str, failure: Failure, key: kv.Key | None, *, is_write: bool) -> errors.Error:
         """The exception for a failed attempt."""
+        if failure.is_unknown_method:
+            return errors.Unsupported(f"{address} does not serve this call; check the port, or upgrade the node")
         if failure.detail is not None:
             self.answered(address)
             return error_of(failure.detail, key, is_write=is_write)
         message = printable(f"{address}: {failure.message}")
         if self.runtime.is_inherited:
             message += " (this client was used before a fork; create a new one in each process)"
-        if failure.code == grpc.StatusCode.UNIMPLEMENTED:
-            return errors.Unsupported(f"{address} does not serve this call; check the port, or upgrade the node")
-        if failure.code == grpc.StatusCode.UNAVAILABLE and failure.message.startswith(_UNSENT):
-            return errors.Unreachable(message)
-        if failure.code not in _BROKEN:
+        if not failure.is_broken:
             return error_of(kv.ErrorDetail(message=message), key, is_write=is_write)
-        if not is_write:
+        self.discovery.lost(address)
+        if failure.is_unsent or not is_write:
             return errors.Unreachable(message)
         return errors.NoAnswer(f"no answer from {message}; the write may have happened. Read the key to find out")
 
@@ -185,41 +218,72 @@ class Nodes:
 class Search:
     """Goes round the nodes for one request, until its time is over. It begins with `first`, or the best node."""
 
-    def __init__(self, nodes: Nodes, timeout: float, first: str | None = None) -> None:
+    _has_begun = _was_silent = False
+    _check_timeout = _FIRST_CHECK_TIMEOUT
+    _refusal: errors.Error | None = None
+    _backoff: Backoff | None = None
+
+    def __init__(self, nodes: Nodes, timeout: float, first: str | None = None, key: kv.Key | None = None) -> None:
         self._nodes, self._first = nodes, first
-        self._end = now() + timeout
-        self._attempt_min = min(_ATTEMPT_MIN, timeout / 2)
-        self._round: deque[str] = deque()
-        self._has_begun = False
-        self._check_timeout = _FIRST_CHECK_TIMEOUT
-        self._backoff = Backoff()
-        self._was_silent = False
+        self._route = None if key is None else nodes.discovery.routes.of(key)
+        self._began, self._timeout = now(), timeout
+        self._end = self._began + timeout
+        self._round: list[str] = []
         self._failures: dict[str, errors.Error] = {}
-        self._refusal: errors.Error | None = None
 
     @property
     def remaining(self) -> float:
         return self._end - now()
 
+    @property
+    def _attempt_min(self) -> float:
+        return min(_ATTEMPT_MIN, self._timeout / 2)
+
+    def first_at_once(self) -> str | None:
+        """A shortcut for `next` that nearly all requests take: the address of a first attempt that need not wait."""
+        nodes = self._nodes
+        if self._has_begun or self._first or self._timeout < _ATTEMPT_MIN or nodes.runtime.is_closed:
+            return None
+        nodes.runtime.enter()
+        if (ranking := nodes.ready(self._route or nodes.given, self._began)) is None:
+            return None
+        self._has_begun, self._round = True, ranking[1:]
+        return ranking[0]
+
     async def next(self) -> str:
         """The address for the next attempt. Raises the most telling error so far if there is no further attempt."""
         nodes = self._nodes
         while not nodes.runtime.is_closed:
-            if self.remaining < self._attempt_min:
+            nodes.runtime.enter()
+            time = now()
+            if self._end - time < self._attempt_min:
                 raise self._error()
             if not self._round:
                 await self._next_round()
                 continue
-            address = self._round.popleft()
-            if nodes.is_trusted(address) or await self._passes_check(address):
-                if self.remaining >= self._attempt_min and not nodes.runtime.is_closed:
-                    return address
+            address = self._round.pop(0)
+            if nodes.is_trusted(address, time):
+                return address
+            if (
+                await self._passes_check(address)
+                and self.remaining >= self._attempt_min
+                and not nodes.runtime.is_closed
+            ):
+                return address
         raise errors.Closed("the client is closed; create a new one")
 
     @property
     def second(self) -> str | None:
         """The address that follows in this round."""
         return self._round[0] if self._round else None
+
+    def leave_route(self) -> bool:
+        """Turns from the owners of the key to the given addresses. Returns false if the request had no route."""
+        if self._route is None:
+            return False
+        self._route = None
+        self._round.clear()
+        return True
 
     def failed(self, address: str, error: errors.Error) -> None:
         """Notes an attempt after which another one may succeed."""
@@ -236,10 +300,18 @@ class Search:
     async def _passes_check(self, address: str) -> bool:
         # The other nodes of this round must get their share of a short timeout.
         timeout = min(self._check_timeout, self.remaining / (2 if self._round else 1))
-        answer = await self._nodes.runtime.call(address, _HEALTH_CHECK, b"", timeout)
-        if isinstance(answer, Failure) and _is_broken(answer):
-            self._was_silent |= answer.code == grpc.StatusCode.DEADLINE_EXCEEDED
-            self.failed(address, self._nodes.error(address, answer, None, is_write=False))
+        discovery = self._nodes.discovery
+        is_confirmed = discovery.is_confirmed(address, now())
+        answer = await self._nodes.runtime.call(
+            address, _HEALTH_CHECK if is_confirmed else ADMIN + "Status", b"", timeout
+        )
+        if isinstance(answer, Failure):
+            if answer.is_broken or not is_confirmed:
+                self._was_silent |= answer.code == grpc.StatusCode.DEADLINE_EXCEEDED
+                self.failed(address, self._nodes.error(address, answer, None, is_write=False))
+                return False
+        elif not is_confirmed and not discovery.confirm(address, answer, now()):
+            self.failed(address, errors.Unreachable(f"{address} no longer leads to a member of the cluster"))
             return False
         self._nodes.answered(address)
         return True
@@ -248,16 +320,17 @@ class Search:
         if self._has_begun:
             await self._pause()
         self._has_begun = True
-        self._round.extend(await self._nodes.ranked(self.remaining / 4))
-        if self._first:
+        self._round.extend(await self._nodes.ranked(self._route or self._nodes.given, self.remaining / 4))
+        if self._first and self._first in self._round:
             self._round.remove(self._first)
-            self._round.appendleft(self._first)
+            self._round.insert(0, self._first)
 
     async def _pause(self) -> None:
         # If no connection has ever worked, the likely cause is a wrong address or certificate. Waiting won't help.
         is_misconfigured = not self._nodes.has_connected and not self._was_silent
         if is_misconfigured or self._is_unsupported():
             raise self._error()
+        self._backoff = self._backoff or Backoff()
         await self._nodes.runtime.sleep(max(0, min(self._backoff.next(), self.remaining)))
         self._check_timeout = min(2 * self._check_timeout, 4 * _FIRST_CHECK_TIMEOUT)
 

@@ -5,12 +5,14 @@ instead of suspending. So with them a coroutine ends in its first step, and `fin
 """
 
 import contextlib
+import logging
 import os
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Protocol, TypeVar
 
 import grpc
@@ -22,17 +24,37 @@ from .settings import Settings
 
 T = TypeVar("T")
 
+KV = "/mks.v1.Kv/"
+ADMIN = "/mks.v1.Admin/"
+HEALTH = "/grpc.health.v1.Health/"
 # The number of the field `details` in google.rpc.Status.
 _STATUS_DETAILS = 3
+# How gRPC's message begins if a call found no connection.
+_UNSENT = "failed to connect to all addresses"
+# The codes with which gRPC reports a broken or silent connection.
+_BROKEN = {
+    grpc.StatusCode.UNAVAILABLE,
+    grpc.StatusCode.DEADLINE_EXCEEDED,
+    grpc.StatusCode.CANCELLED,
+    grpc.StatusCode.INTERNAL,
+    grpc.StatusCode.UNKNOWN,
+}
+# How a node refuses a method that it does not know: under access control, and on a stream.
+_UNKNOWN_METHOD = {
+    "FORBIDDEN": "permission denied: this node does not know the method",
+    "INVALID": "the operation is not put, get, ",
+}
 
+log = logging.getLogger("mks_client")
 
-def now() -> float:
-    """Monotonic seconds. On Linux they include the time that the machine was suspended, as a lock's lifetime does."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic()
+now: Callable[[], float] = (
+    partial(time.clock_gettime, time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic
+)
+"""Monotonic seconds. On Linux they include the time that the machine was suspended, as a lock's lifetime does."""
 
 
 def finish(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Runs a coroutine that awaits only `Threads`."""
+    """Runs a coroutine that never suspends, such as one that awaits only `Threads`."""
     try:
         coroutine.send(None)
     except StopIteration as stop:
@@ -49,9 +71,27 @@ class Failure:
     code: grpc.StatusCode
     message: str
     detail: kv.ErrorDetail | None = None
+    is_unsent: bool = False
+    """Whether the request has certainly not begun on the node."""
+
+    @property
+    def is_broken(self) -> bool:
+        return self.detail is None and self.code in _BROKEN
+
+    @property
+    def is_unknown_method(self) -> bool:
+        if self.detail is None:
+            return self.code == grpc.StatusCode.UNIMPLEMENTED
+        return self.detail.message.startswith(_UNKNOWN_METHOD.get(self.detail.reason, ()))
+
+    @property
+    def is_denied(self) -> bool:
+        """Whether a node or a proxy does not offer the method to this client."""
+        return self.code in (grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.PERMISSION_DENIED)
 
 
 ENDED = Failure(grpc.StatusCode.UNAVAILABLE, "the stream ended before its last message")
+SILENT = Failure(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")
 CANCELLED = Failure(grpc.StatusCode.CANCELLED, "the client was closed")
 
 
@@ -67,7 +107,8 @@ def failure_of(error: Any) -> Failure:
                 packed = any_pb2.Any.FromString(part.data)
                 if packed.type_url.endswith("/mks.v1.ErrorDetail"):
                     detail = kv.ErrorDetail.FromString(packed.value)
-    return Failure(error.code(), error.details() or error.code().name, detail)
+    code, message = error.code(), error.details() or error.code().name
+    return Failure(code, message, detail, code == grpc.StatusCode.UNAVAILABLE and message.startswith(_UNSENT))
 
 
 Ended = Callable[[bytes | Failure, dict[str, str]], None]
@@ -85,7 +126,7 @@ class Flag(Protocol):
     """An event that stays set."""
 
     def set(self) -> None: ...
-    async def wait(self, timeout: float) -> bool: ...
+    def wait(self, timeout: float) -> Awaitable[bool]: ...
 
 
 class Mutex(Protocol):
@@ -114,6 +155,9 @@ class Runtime(ABC):
         """Whether calls can run in the background."""
         return True
 
+    def enter(self) -> None:  # noqa: B027
+        """Raises an error if the calling thread must not use the connections."""
+
     def _channel(self, address: str) -> Any:
         with self._guard:
             if self.is_closed:
@@ -130,7 +174,7 @@ class Runtime(ABC):
             return self._channels[address]
 
     def _start(
-        self, kind: str, address: str, path: str, request: bytes, timeout: float | None, as_future: bool = False
+        self, kind: str, address: str, path: str, request: bytes | None, timeout: float | None, as_future: bool = False
     ) -> Any:
         """Makes a call of the gRPC kind `kind`. Returns a `Failure` if another thread has closed the client."""
         try:
@@ -140,6 +184,11 @@ class Runtime(ABC):
             if self.is_closed:
                 return CANCELLED
             raise
+
+    def disconnect(self, address: str) -> None:
+        """Gives up a connection. It closes after its running calls."""
+        with self._guard:
+            self._channels.pop(address, None)
 
     def _take_channels(self) -> list[Any]:
         with self._guard:

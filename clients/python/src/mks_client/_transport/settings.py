@@ -13,6 +13,8 @@ from .._arguments import checked
 
 CLIENT_PORT = 7400
 _ADDRESS = re.compile(r"(?:(?:http|grpc|tcp)://)?(\[[0-9a-fA-F:.]+\]|[\w.-]+)(?::(\d{1,5}))?/?", re.ASCII)
+# These options are meant for one request. On a stream they would miss it, or fail all requests beside it.
+_OPTIONS_OF_CALLS = {"grpc.max_send_message_length", "grpc.max_receive_message_length", "grpc.service_config"}
 
 
 @dataclass(frozen=True)
@@ -40,6 +42,12 @@ class Settings:
     options: list[tuple[str, int | str]]
     credentials: grpc.ChannelCredentials | None
     metadata: tuple[tuple[str, str], ...] = field(repr=False)
+    may_pipeline: bool
+
+    def allows(self, address: str) -> bool:
+        """Whether the client may connect to an address that a member has advertised."""
+        exposes_token = bool(self.metadata) and self.credentials is None and not _is_loopback(address)
+        return _ADDRESS.fullmatch(address) is not None and not exposes_token
 
 
 def settings_of(
@@ -60,7 +68,8 @@ def settings_of(
         raise ValueError("a token must not travel to another machine in plain text; pass tls=Tls(CA_FILE)")
     options = list({**_options(attempt_timeout), **grpc_options}.items())
     metadata = () if token is None else (("authorization", _bearer(token)),)
-    return Settings(parsed, options, None if tls is None else _credentials(checked(tls, Tls, "tls")), metadata)
+    credentials = None if tls is None else _credentials(checked(tls, Tls, "tls"))
+    return Settings(parsed, options, credentials, metadata, _OPTIONS_OF_CALLS.isdisjoint(grpc_options))
 
 
 def parse_addresses(addresses: str | Iterable[str]) -> list[str]:

@@ -24,8 +24,8 @@ _PEAK_HALF_LIFE = 2.0
 # How long a node is avoided after it could not serve a request.
 _FAILING_FOR = 2.0
 # For a time after a large message, probes are taken to wait behind such messages.
-_BULK_BYTES = 64 << 10
-_BULK_FOR = 1.0
+BULK_BYTES = 64 << 10
+BULK_FOR = 1.0
 # The lowest round trip of this many probes is the length of the link.
 _DISTANCE_PROBES = 8
 # A link that is this much longer than the shortest one, and a quarter more, leads to another zone.
@@ -79,23 +79,27 @@ class Speed:
         self._answer: ProbeAnswer | None = None
         self._answered_probes = 0
         self._round_trip = self._peer_delay = self._peak = 0.0
+        self.delay = 0.0
+        """The delay that the last answered probe has shown."""
         self._least = math.inf
         # When the first call or probe after the node's last answer was sent.
         self._silent_since = math.inf
         self._failing_until = self._bulk_until = -math.inf
 
-    def sent(self, now: float) -> None:
-        self._silent_since = min(self._silent_since, now)
+    def sent(self, now: float, message: bytes = b"") -> None:
+        """Notes a call, which counts against its node for as long as that is silent."""
+        if len(message) > BULK_BYTES:
+            self._bulk_until = now + BULK_FOR
+        if now < self._silent_since:
+            self._silent_since = now
 
-    def answered(self) -> None:
+    def answered(self, now: float, message: bytes = b"") -> None:
+        if len(message) > BULK_BYTES:
+            self._bulk_until = now + BULK_FOR
         self._silent_since = math.inf
 
     def failed(self, now: float) -> None:
         self._failing_until = now + _FAILING_FOR
-
-    def carries(self, now: float, message: bytes) -> None:
-        if len(message) > _BULK_BYTES:
-            self._bulk_until = now + _BULK_FOR
 
     def begin_probe(self, now: float, period: float) -> bool:
         """Returns false if a probe is running, or has ended within `period`."""
@@ -114,12 +118,13 @@ class Speed:
             took = now - began
             self._round_trip = min(took, self._round_trip) if self._answer and now < self._bulk_until else took
             self._peer_delay = min(answer.peer_delay, _PEER_DELAY_MAX)
+            self.delay = self._round_trip + self._peer_delay
             self._least = min(self._least, took)
             self._answered_probes += 1
             # The first probe of a connection includes its handshakes.
             if self._answer:
-                self._peak = min(max(self._peak, self._round_trip + self._peer_delay), DOWN_AFTER)
-            self.answered()
+                self._peak = min(max(self._peak, self.delay), DOWN_AFTER)
+            self.answered(now)
         self._answer, self._probe_ended, self._probe_began = answer, now, math.inf
 
     def is_in_doubt(self, now: float) -> bool:
@@ -141,8 +146,14 @@ class Speed:
         return Estimate(state, round_trip + self._peer_delay, self._peak, distance)
 
 
-def best_first(estimates: dict[str, Estimate]) -> list[str]:
-    """Sorts addresses by their estimates. Equal nodes keep their order."""
+class Place(NamedTuple):
+    """How a node compares with the others. Nodes that are about as fast have the same place."""
+
+    slowness: tuple[State, float, float]
+    is_far: bool
+
+
+def places(estimates: dict[str, Estimate]) -> dict[str, Place]:
     best_state = min(one.state for one in estimates.values())
     usable = [one for one in estimates.values() if one.state is best_state]
     delay_max = _tolerated(min(one.delay for one in usable))
@@ -150,11 +161,11 @@ def best_first(estimates: dict[str, Estimate]) -> list[str]:
     peak_max = _tolerated(min(max(one.peak, one.delay) for one in fast))
     nearest = min((one.distance for one in fast if one.peak <= peak_max and one.distance), default=math.inf)
 
-    def place(address: str) -> tuple[State, float, float, bool]:
-        state, delay, peak, distance = estimates[address]
-        return state, max(delay, delay_max), max(peak, peak_max), (distance or 0) > 1.25 * nearest + _ZONE_MARGIN
+    def place(one: Estimate) -> Place:
+        slowness = (one.state, max(one.delay, delay_max), max(one.peak, peak_max))
+        return Place(slowness, (one.distance or 0) > 1.25 * nearest + _ZONE_MARGIN)
 
-    return sorted(estimates, key=place)
+    return {address: place(one) for address, one in estimates.items()}
 
 
 class HedgeBudget:
@@ -166,14 +177,17 @@ class HedgeBudget:
         # The number of reads that have yet to pay for past hedges.
         self._spent = 0
 
-    def late_after(self, second_delay: float = 0.0) -> float:
+    def late_after(self, second_delay: float) -> float:
         """A hedge to another site can't win before its own round trip, `second_delay`, has passed."""
-        return max(2 * self._usual, min(second_delay, DOWN_AFTER)) + _LATE_MARGIN
+        late = 2 * self._usual
+        return (late if second_delay <= late else max(late, min(second_delay, DOWN_AFTER))) + _LATE_MARGIN
 
     def record_read(self, took: float) -> None:
         # The limit keeps a few very late reads from delaying the next hedges.
-        self._usual += (min(took, self.late_after()) - self._usual) / 16
-        self._spent = max(0, self._spent - 1)
+        limit = 2 * self._usual + _LATE_MARGIN
+        self._usual += ((took if took < limit else limit) - self._usual) / 16
+        if self._spent > 0:
+            self._spent -= 1
 
     def take(self) -> bool:
         if self._spent + _READS_PER_HEDGE > _HEDGE_BURST * _READS_PER_HEDGE:

@@ -1,5 +1,6 @@
 """The runtime of the blocking client."""
 
+import math
 import sys
 import threading
 import time
@@ -8,8 +9,12 @@ from typing import Any
 
 import grpc
 
-from .runtime import ENDED, Ended, Failure, Flag, Mutex, Runtime, Stream, failure_of, finish
+from .runtime import ENDED, HEALTH, KV, Ended, Failure, Flag, Mutex, Runtime, Stream, failure_of, finish, now
 from .settings import Settings
+
+# If requests follow each other within this many seconds, grpcio's thread is kept alive for `_THREAD_KEPT_FOR`.
+_GAP_MAX = 0.1
+_THREAD_KEPT_FOR = 1.0
 
 
 class _ThreadStream:
@@ -54,17 +59,35 @@ class Threads(Runtime):
 
     def __init__(self, settings: Settings) -> None:
         super().__init__(settings, grpc)
+        self._began = -math.inf
+        self._keepers: dict[str, tuple[float, object]] = {}
 
     def _start_unary(self, address: str, path: str, request: bytes, timeout: float, *, as_future: bool) -> Any:
         try:
+            if as_future and path.startswith(KV):
+                self._keep_thread(address)
             return self._start("unary_unary", address, path, request, timeout, as_future)
         except grpc.RpcError as error:
             return failure_of(error)
         except (KeyboardInterrupt, SystemExit):
             # An interrupt inside grpcio can leave the channel's mutex taken. Every later call on it would hang.
-            with self._guard:
-                self._channels.pop(address, None)
+            self.disconnect(address)
             raise
+
+    def _keep_thread(self, address: str) -> None:
+        """grpcio's thread for futures ends with the last call of its channel, and a new one doubles the CPU of a read.
+
+        A watch of the node's health is a call that lasts, and costs next to nothing. It ends by its timeout.
+        """
+        previous, self._began = self._began, now()
+        until, _ = self._keepers.get(address, (-math.inf, None))
+        if until < self._began < previous + _GAP_MAX:
+            watch = self._start("unary_stream", address, HEALTH + "Watch", b"", _THREAD_KEPT_FOR)
+            self._keepers[address] = (self._began + _THREAD_KEPT_FOR, watch)
+
+    def disconnect(self, address: str) -> None:
+        super().disconnect(address)
+        self._keepers.pop(address, None)
 
     async def call(self, address: str, path: str, request: bytes, timeout: float) -> bytes | Failure:
         answer: bytes | Failure = self._start_unary(address, path, request, timeout, as_future=False)

@@ -1,0 +1,99 @@
+"""Creates, lists and drops keyspaces."""
+
+from dataclasses import dataclass, replace
+from datetime import timedelta
+
+from . import errors
+from ._arguments import Durability
+from ._calls import Call, Repeat, Scope
+from ._proto import admin, kv
+from ._transport.runtime import ADMIN
+
+_TTL_MS_MAX = timedelta.max // timedelta(milliseconds=1)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Keyspace:
+    """The settings of a keyspace. They mean what the arguments of `create_keyspace` mean."""
+
+    name: str
+    data_type: str | None
+    resolver: str | None
+    linearizable: bool
+    causal: bool
+    """Whether writes take the context of a read."""
+    ttl: timedelta | None
+    n: int
+    r: int
+    w: int
+    durability: Durability
+
+
+def keyspace_of(definition: admin.KeyspaceDefinition) -> Keyspace:
+    return Keyspace(
+        name=definition.name,
+        data_type=definition.data_type or None,
+        resolver=None if definition.data_type else definition.resolver,
+        linearizable=definition.linearizable,
+        causal=definition.causal,
+        ttl=timedelta(milliseconds=min(definition.ttl_ms, _TTL_MS_MAX)) or None,
+        n=definition.n,
+        r=definition.r,
+        w=definition.w,
+        durability="os" if definition.durability == kv.DURABILITY_OS else "sync",
+    )
+
+
+async def create(scope: Scope, wanted: admin.KeyspaceDefinition, *, if_not_exists: bool) -> bool:
+    request = admin.CreateKeyspaceRequest(keyspace=wanted, if_not_exists=if_not_exists)
+    try:
+        created = await _change(scope, "CreateKeyspace", request, Repeat.ONCE if if_not_exists else Repeat.NEVER)
+    except errors.Exists:
+        # A node of an earlier release ignores `if_not_exists`.
+        if if_not_exists and _fits(wanted, await replace(scope, keyspace=wanted.name).definition()):
+            return False
+        raise
+    if wanted.linearizable and not created.keyspace.linearizable:
+        error = errors.NotUpgraded(
+            f"the keyspace {wanted.name!r} was created, but is not linearizable, because the node runs an earlier "
+            "release. Drop it, upgrade all nodes, and create it again"
+        )
+        error.may_have_happened = True
+        raise error
+    scope.data_types.pop(wanted.name, None)
+    return not created.existed
+
+
+async def drop(scope: Scope, name: str, *, if_exists: bool) -> bool:
+    scope.data_types.pop(name, None)
+    try:
+        # A retry could drop a keyspace that another client has created meanwhile.
+        await _change(scope, "DropKeyspace", admin.DropKeyspaceRequest(keyspace=name), Repeat.NEVER)
+    except errors.UnknownKeyspace:
+        if if_exists:
+            return False
+        raise
+    return True
+
+
+async def _change(
+    scope: Scope, method: str, request: admin.CreateKeyspaceRequest | admin.DropKeyspaceRequest, repeat: Repeat
+) -> admin.KeyspaceResponse:
+    # A node may wait for an election or for slow members, so an attempt gets more time than that of a put.
+    patient = replace(scope, attempt_timeout=scope.timeout / (2 if repeat is Repeat.ONCE else 1))
+    try:
+        return admin.KeyspaceResponse.FromString(await Call(patient, ADMIN + method, request, None, repeat).send())
+    except errors.NoAnswer as error:
+        error.args = (str(error).replace("Read the key", "Call list_keyspaces()"),)
+        raise
+
+
+def _fits(wanted: admin.KeyspaceDefinition, found: admin.KeyspaceDefinition) -> bool:
+    """The rule of `CreateKeyspaceRequest.if_not_exists`."""
+    plugin = found.data_type or found.resolver
+    return (
+        (wanted.data_type or wanted.resolver or "lww") in (plugin, plugin.partition("@")[0])
+        and bool(wanted.data_type) == bool(found.data_type)
+        and (wanted.linearizable, wanted.ttl_ms) == (found.linearizable, found.ttl_ms)
+        and all(getattr(wanted, name) in (0, getattr(found, name)) for name in ("n", "r", "w", "durability"))
+    )

@@ -1,0 +1,174 @@
+"""Follows the members, the keyspaces and the ring of the cluster.
+
+Requests start the calls for that, and later requests take in their answers. So no request waits, an idle client sends
+nothing, and a fork meets no thread of this module.
+"""
+
+import contextlib
+import math
+import random
+import threading
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+
+from google.protobuf.message import DecodeError
+
+from .._proto import admin
+from .routes import Routes
+from .runtime import ADMIN, Failure, Runtime, log
+
+# A program that ends sooner would gain nothing from further connections.
+_FIRST_REFRESH_AFTER = 1.0
+_REFRESH_PERIOD = 3.0
+_TIMEOUT = 5.0
+# The longest pause before the client tries again what was refused, or an address that has not led to its member.
+_PAUSE_MAX = 300.0
+# After a silence of this many seconds, an address may lead to another node.
+_CONFIRMED_FOR = 10.0
+_NO_ROUTES = Routes(admin.RingResponse(), [], {})
+
+
+@dataclass
+class _Member:
+    node: int
+    is_linked: bool = False
+    """Whether its address has led to it. Behind a tunnel or NAT, that may lead to a node of another cluster."""
+    confirmed_until: float = -math.inf
+    next_try: float = -math.inf
+    pause: float = _REFRESH_PERIOD / 2
+
+
+class Discovery:
+    def __init__(self, runtime: Runtime, *, is_on: bool) -> None:
+        self.routes = _NO_ROUTES
+        self.found: list[str] = []
+        """The addresses of the linked members that the caller has not given. Each client has its own order."""
+        self._runtime, self._given = runtime, runtime.settings.addresses
+        self._due = None if is_on else math.inf
+        self._time = -math.inf
+        self._steps: deque[Callable[[], object]] = deque()
+        self._guard = threading.Lock()
+        self._salt = random.random()
+        self._cluster = ""
+        self._members: dict[str, _Member] = {}
+        self._keyspaces = admin.ListKeyspacesResponse()
+        self._ring = admin.RingResponse()
+
+    def advance(self, time: float, source: Callable[[], str | None]) -> None:
+        """Takes in the answers that have arrived. If a refresh is due, asks the node that `source` names."""
+        if not self._guard.acquire(blocking=False):
+            return
+        try:
+            self._time = time
+            while self._steps:
+                with contextlib.suppress(DecodeError):
+                    self._steps.popleft()()
+            if self._due is None:
+                self._due = time + _FIRST_REFRESH_AFTER
+            if time >= self._due and (address := source()):
+                self._due = time + _REFRESH_PERIOD
+                self._fetch(address, "ListKeyspaces", partial(self._take_keyspaces, address))
+                self._fetch(address, "Members", partial(self._take_members, address))
+        finally:
+            self._guard.release()
+
+    def is_confirmed(self, address: str, time: float) -> bool:
+        """Whether the address may get a request without telling first which node it leads to."""
+        return address in self._given or (
+            (member := self._members.get(address)) is not None and time < member.confirmed_until
+        )
+
+    def confirm(self, address: str, status: bytes, time: float) -> bool:
+        """Returns whether `status` is that of the member which has advertised the address."""
+        member, told = self._members.get(address), admin.StatusResponse.FromString(status)
+        if member is None:
+            return False
+        is_member = (told.cluster, told.node) == (self._cluster, member.node)
+        if is_member:
+            member.confirmed_until, member.pause = time + _CONFIRMED_FOR, _Member.pause
+        if member.is_linked != is_member:
+            member.is_linked = is_member
+            self._steps.append(self._publish)
+        return is_member
+
+    def heard(self, address: str, time: float) -> None:
+        if (member := self._members.get(address)) and time < member.confirmed_until:
+            member.confirmed_until = time + _CONFIRMED_FOR
+
+    def lost(self, address: str) -> None:
+        """Notes a broken connection. gRPC opens the next one to whichever node has the address then."""
+        if member := self._members.get(address):
+            member.confirmed_until = -math.inf
+
+    def _ask(self, address: str, method: str, take: Callable[[bytes | Failure], None]) -> None:
+        self._runtime.begin(
+            address, ADMIN + method, b"", _TIMEOUT, lambda answer, _: self._steps.append(partial(take, answer))
+        )
+
+    def _fetch(self, address: str, method: str, take: Callable[[bytes], None]) -> None:
+        def ended(answer: bytes | Failure) -> None:
+            if not isinstance(answer, Failure):
+                take(answer)
+            elif answer.is_denied:
+                log.debug("%s denies the call %s, so the routes stay as they are", address, method)
+                self._due = self._time + _PAUSE_MAX
+
+        if self.is_confirmed(address, self._time):
+            self._ask(address, method, ended)
+
+    def _take_keyspaces(self, source: str, answer: bytes) -> None:
+        listed = admin.ListKeyspacesResponse.FromString(answer)
+        if self._ring.HasField("change") or any(one.epoch != self._ring.epoch for one in listed.keyspaces):
+            self._fetch(source, "Ring", self._take_ring)
+        if listed != self._keyspaces:
+            self._keyspaces = listed
+            self._publish()
+
+    def _take_ring(self, answer: bytes) -> None:
+        self._ring = admin.RingResponse.FromString(answer)
+        self._publish()
+
+    def _take_members(self, source: str, answer: bytes) -> None:
+        members = admin.MembersResponse.FromString(answer).members
+        # A node may have the address of the dead one that it replaces.
+        listed = {one.client_address: one for one in sorted(members, key=lambda one: one.alive)}
+        for address, member in list(self._members.items()):
+            if address not in listed or listed[address].node != member.node:
+                del self._members[address]
+                self._disconnect(address)
+                self._publish()
+        # A node that is cut off takes most members for dead.
+        is_majority = 2 * sum(one.alive for one in members) > len(members)
+        due = []
+        for address, one in listed.items():
+            if (one.alive or not is_majority) and self._runtime.settings.allows(address):
+                member = self._members.setdefault(address, _Member(one.node))
+                if self._time >= max(member.confirmed_until, member.next_try):
+                    member.next_try, member.pause = self._time + member.pause, min(2 * member.pause, _PAUSE_MAX)
+                    due.append(address)
+        if due:
+            self._fetch(source, "Status", partial(self._link, due))
+
+    def _link(self, addresses: list[str], status_of_source: bytes) -> None:
+        self._cluster = admin.StatusResponse.FromString(status_of_source).cluster
+        for address in addresses:
+            self._ask(address, "Status", partial(self._take_status, address, self._time))
+
+    def _take_status(self, address: str, asked: float, answer: bytes | Failure) -> None:
+        if not isinstance(answer, Failure):
+            self.confirm(address, answer, asked)
+        if not ((member := self._members.get(address)) and member.is_linked):
+            why = answer.message if isinstance(answer, Failure) else "another node answers there"
+            log.debug("the client does without the member at %s: %r", address, why)
+            self._disconnect(address)
+
+    def _disconnect(self, address: str) -> None:
+        if address not in self._given:
+            self._runtime.disconnect(address)
+
+    def _publish(self) -> None:
+        linked = {member.node: address for address, member in self._members.items() if member.is_linked}
+        self.found = sorted(set(linked.values()) - set(self._given), key=lambda address: hash(f"{self._salt}{address}"))
+        self.routes = Routes(self._ring, self._keyspaces.keyspaces, linked)
