@@ -45,9 +45,9 @@ lint_python() {
   install_python_client "$python_client_venv"
   step "ruff and mypy"
   "$bin/ruff" check --quiet --no-cache .
-  "$bin/ruff" format --quiet --no-cache --diff clients examples scripts
+  "$bin/ruff" format --quiet --no-cache --diff clients examples scripts tests/clients
   "$bin/mypy" --config-file clients/python/pyproject.toml --cache-dir "$python_client_venv/mypy" \
-    --exclude examples/json-merge clients/python/src examples scripts tests/cluster/python/relay.py
+    --exclude examples/json-merge clients/python/src examples scripts tests/clients tests/cluster/python/relay.py
 }
 
 # The runtime of plugins in Python is checked against the bindings that componentize-py generates.
@@ -95,8 +95,9 @@ cmd_lint() {
   step "actionlint"
   run_actionlint
   cmd_docs
-  step "JavaScript"
+  step "JavaScript and TypeScript"
   tests/lint/run
+  install_typescript_client
   lint_python
   lint_python_plugins
   lint_go

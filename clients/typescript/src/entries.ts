@@ -1,0 +1,124 @@
+// The results of reads and writes.
+
+import { Conflict } from "./errors.js";
+import type * as kv from "./generated/mks/v1/kv.js";
+
+export const EMPTY: Buffer = Buffer.alloc(0);
+/** The latest time that a `Date` can hold. */
+const LATEST_MS = 8.64e15;
+const UTF8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+
+/** What one write stored. */
+export interface Version {
+  readonly value: Buffer;
+  /** The timestamp of the write: Unix milliseconds * 65536 + a counter. */
+  readonly written: bigint;
+  readonly expires: Date | undefined;
+  readonly revision: bigint;
+}
+
+/** A key as a read found it. Check `exists` to learn whether it has a value. */
+export type Entry = PresentEntry | AbsentEntry;
+
+export interface PresentEntry extends AnyEntry {
+  readonly exists: true;
+  /** The value. Throws `Conflict` if the key has siblings. */
+  readonly value: Buffer;
+  /** The value as text. Throws `Conflict` if the key has siblings, and `TypeError` if the value is not UTF-8. */
+  readonly text: string;
+}
+
+export interface AbsentEntry extends AnyEntry {
+  readonly exists: false;
+  readonly value: undefined;
+  readonly text: undefined;
+}
+
+class AnyEntry {
+  readonly exists: boolean;
+
+  constructor(
+    /** The partition key. */
+    readonly key: Buffer,
+    readonly sortKey: Buffer,
+    /** Empty if the key is absent. Several versions are siblings. */
+    readonly versions: readonly Version[],
+    /** In a causal keyspace: a write with this context replaces these versions. */
+    readonly context: Buffer,
+  ) {
+    this.exists = versions.length > 0;
+  }
+
+  /** The values of all siblings. */
+  get values(): Buffer[] {
+    return this.versions.map((version) => version.value);
+  }
+
+  get value(): Buffer | undefined {
+    if (this.versions.length > 1) {
+      throw new Conflict(
+        `the key ${quoted(this.key)} has ${this.versions.length} siblings, so it has no single value. ` +
+          "Read them from `values`, or pass `merge` to `update`",
+      );
+    }
+    return this.versions[0]?.value;
+  }
+
+  get text(): string | undefined {
+    return this.value && UTF8.decode(this.value);
+  }
+
+  /** In a linearizable keyspace: the revision, for `ifRevision`. Zero if the key is absent. */
+  get revision(): bigint {
+    return this.versions[0]?.revision ?? 0n;
+  }
+
+  /** When the last version expires. Undefined if the key is absent, or does not expire. */
+  get expires(): Date | undefined {
+    const latest = Math.max(...this.versions.map((version) => version.expires?.getTime() ?? Infinity));
+    return Number.isFinite(latest) ? new Date(latest) : undefined;
+  }
+}
+
+/** An acknowledged write. */
+export interface Written {
+  /** The timestamp of the write: Unix milliseconds * 65536 + a counter. */
+  readonly written: bigint;
+  /** The number of owners that acknowledged the write. */
+  readonly acks: number;
+  /** For a sloppy write: the number of fallback nodes that acknowledged it. */
+  readonly hints: number;
+  /** In a linearizable keyspace: the key's revision after the write. */
+  readonly revision: bigint;
+  /** In a causal keyspace: the context for the next write of the key. */
+  readonly context: Buffer;
+}
+
+/** An acknowledged operation of a data type. */
+export interface Applied extends Omit<Written, "context"> {
+  /** What the data type answered. A retry may get no reply. */
+  readonly reply: Buffer | undefined;
+}
+
+function versionOf({ value, written, expiresMs, revision }: kv.Version): Version {
+  const expires = expiresMs ? new Date(Math.min(Number(expiresMs), LATEST_MS)) : undefined;
+  return { value, written, expires, revision };
+}
+
+export function entryOf(key: kv.Key | kv.Item, found: Partial<kv.GetResponse> = {}): Entry {
+  const versions = found.version ? [found.version, ...(found.siblings ?? [])] : [];
+  return new AnyEntry(key.partitionKey, key.sortKey, versions.map(versionOf), found.context ?? EMPTY) as Entry;
+}
+
+export function writtenOf({ written, acks, hints, revision, context }: kv.WriteResponse): Written {
+  return { written, acks, hints, revision, context };
+}
+
+/** Escapes control characters. A message can quote what users wrote, and ends up in terminals and logs. */
+export function printable(text: string): string {
+  return text.replace(/[\p{C}\p{Zl}\p{Zp}]/gu, (character) => `\\u{${character.codePointAt(0)?.toString(16)}}`);
+}
+
+export function quoted(text: string | Buffer): string {
+  return `"${printable(text.toString())}"`;
+}

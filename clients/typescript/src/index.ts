@@ -1,0 +1,19 @@
+/// <reference types="node" preserve="true" />
+
+// The package is CommonJS, which `import` loads too. So a program has one copy of each error class.
+
+export type { Data, Key } from "./arguments.js";
+export { Client, type ClientOptions } from "./client.js";
+export type { AbsentEntry, Applied, Entry, PresentEntry, Version, Written } from "./entries.js";
+export * as errors from "./errors.js";
+export type { CallOptions, RequestDefaults } from "./options.js";
+export type { BatchDelete, BatchOptions, BatchPut, DeleteRangeOptions } from "./requests/batches.js";
+export type { Cursor } from "./requests/cursor.js";
+export type { Counter, HyperLogLog, LwwMap, Maximum, OrSet, Stock } from "./requests/data-types.js";
+export type { DeleteOptions, PutOptions, TouchOptions } from "./requests/keys.js";
+export type { CreateKeyspaceOptions, DropKeyspaceOptions, Keyspace, KeyspaceSettings } from "./requests/keyspaces.js";
+export type { Change, Live, RangeOptions, Reset, ScanOptions, WatchEvent, WatchOptions } from "./requests/listings.js";
+export type { Lock, LockOptions } from "./requests/lock.js";
+export type { OperationOptions } from "./requests/operations.js";
+export type { UpdateOptions, Updater } from "./requests/update.js";
+export type { Tls } from "./transport/settings.js";

@@ -1,0 +1,188 @@
+// Sends a request, and sends it again for as long as that is safe.
+//
+// All attempts of a write have the same request id. After an attempt whose outcome is unknown, the write is repeated
+// only if nodes recognize that id through any node, or if the caller has allowed it.
+
+import * as errors from "../errors.js";
+import type { KeyspaceDefinition } from "../generated/mks/v1/admin.js";
+import type * as kv from "../generated/mks/v1/kv.js";
+import { Failure } from "../transport/failures.js";
+import type { Link } from "../transport/link.js";
+import { Admin, type Method } from "../transport/methods.js";
+import { Search } from "../transport/search.js";
+import { inTurn, ownError, type Scope, uuidText } from "./scope.js";
+
+/** Owners remember a request id for ten minutes. A later retry could count twice, so a write gives up well before. */
+const WRITE_TIMEOUT_MAX = 300_000;
+/** A node gets less time than the client waits, because the node's own error says more than a timeout of the client. */
+const ANSWER_MARGIN_MAX = 500;
+const LOOKUP_TIMEOUT = 3_000;
+
+/**
+ * When a request may be sent again after an attempt with an unknown outcome.
+ *
+ * - `read`: always, because it changes nothing.
+ * - `deduplicated`: always, because it takes effect once.
+ * - `plain write`: in a linearizable keyspace, or with the option `idempotent`.
+ * - `plain delete`: also in the keyspace of a data type.
+ */
+export type Repeat = "read" | "deduplicated" | "plain write" | "plain delete" | "never";
+
+export interface Plan<Request, Response> {
+  method: Method<Request, Response>;
+  request: NoInfer<Request>;
+  repeat: Repeat;
+  /** The options within `request`. Each attempt changes them. */
+  options?: kv.ReadOptions | kv.WriteOptions;
+  /** The key whose owners get the request. */
+  key?: kv.Key;
+  /** How many times a node applies the deadline within this request. */
+  stages?: number;
+  /** True: throw `Unsupported` at the first node that does not know the method. */
+  hasFallback?: boolean;
+  /** Makes the response for an absent key, instead of the error `NotFound`. */
+  absent?: (detail: kv.ErrorDetail) => Response;
+}
+
+/** Sends a request when it has its turn. */
+export function send<Request, Response>(scope: Scope, plan: Plan<Request, Response>): Promise<Response> {
+  return inTurn(scope, () => new Call(scope, plan).send());
+}
+
+/** Asks for the settings of the scope's keyspace. They are not cached, as it can be dropped and created again. */
+export async function definitionOf(scope: Scope): Promise<KeyspaceDefinition | undefined> {
+  const { keyspaces } = await new Call(scope, { method: Admin.listKeyspaces, request: {}, repeat: "read" }).send();
+  return keyspaces.find(({ keyspace }) => keyspace?.name === scope.keyspace)?.keyspace;
+}
+
+/** One request with all its attempts. */
+export class Call<Request, Response> {
+  /** The number of attempts that a node has answered, or that may have taken effect. */
+  effectiveAttempts = 0;
+  readonly #scope: Scope;
+  readonly #plan: Plan<Request, Response>;
+  readonly #write: kv.WriteOptions | undefined;
+  readonly #search: Search;
+  #link: Link | undefined;
+  /** The error of the latest attempt that may have taken effect. */
+  #unknown: errors.MksError | undefined;
+  #definition: Promise<KeyspaceDefinition | undefined> | undefined;
+
+  constructor(scope: Scope, plan: Plan<Request, Response>) {
+    const { nodes, timeoutMs, signal } = scope;
+    this.#scope = scope;
+    this.#plan = plan;
+    this.#write = plan.options && "requestId" in plan.options ? plan.options : undefined;
+    const timeout = plan.repeat === "read" ? timeoutMs : Math.min(timeoutMs, WRITE_TIMEOUT_MAX);
+    const id = this.#idToRemember();
+    this.#search = new Search(nodes, {
+      timeout,
+      signal,
+      key: plan.key,
+      first: id ? nodes.receivers.get(id) : undefined,
+    });
+  }
+
+  async send(): Promise<Response> {
+    try {
+      for (;;) {
+        const answer = await this.#attempt(await this.#search.next());
+        if (!(answer instanceof errors.MksError)) return answer;
+        if (!(await this.tryAgain(answer))) throw answer;
+      }
+    } catch (caught) {
+      const error = await this.#outcomeAfter(ownError(this.#scope, caught));
+      if (this.#write?.requestId.length) error.requestId = uuidText(this.#write.requestId);
+      throw error;
+    } finally {
+      const id = this.#idToRemember();
+      if (id && this.#link) this.#scope.nodes.receivers.set(id, this.#link);
+    }
+  }
+
+  /** Notes the error of the last attempt. Returns true if another attempt is safe, and may help. */
+  async tryAgain(error: errors.MksError): Promise<boolean> {
+    const { nodes, keyspace, idempotent } = this.#scope;
+    const { repeat, hasFallback } = this.#plan;
+    if (!nodes.mayServeAfter(error, keyspace) || (hasFallback && error instanceof errors.Unsupported)) return false;
+    if (this.#link) this.#search.failed(this.#link, error);
+    if (!error.mayHaveHappened) return true;
+    this.#unknown = error;
+    if (this.#write) this.#write.retried = true;
+    if (repeat === "never") return false;
+    if (repeat === "deduplicated" || idempotent) return true;
+    const definition = await this.#lookUpKeyspace();
+    return Boolean(definition?.linearizable || (repeat === "plain delete" && definition?.dataType));
+  }
+
+  /** Makes the next requests avoid the node of the last attempt. */
+  leaveNode(): void {
+    if (this.#link) this.#scope.nodes.leave(this.#link);
+  }
+
+  /** The id of a plain write, if the caller knows it. Only the node that saw that id recognizes a retry. */
+  #idToRemember(): string | undefined {
+    return this.#write?.retried && this.#plan.repeat !== "deduplicated" ? uuidText(this.#write.requestId) : undefined;
+  }
+
+  /**
+   * A write that can't be repeated stays out of `Kv.Session`. A node that stops ends that stream with an error, and
+   * grpc-js then drops the last results. So every rolling restart would leave writes with unknown outcomes.
+   */
+  #method(): Method<Request, Response> {
+    const { method, repeat } = this.#plan;
+    const isRepeatable = repeat === "read" || repeat === "deduplicated" || this.#scope.idempotent;
+    return isRepeatable ? method : { ...method, session: undefined };
+  }
+
+  async #attempt(link: Link): Promise<Response | errors.MksError> {
+    const { nodes, attemptTimeoutMs, session, signal } = this.#scope;
+    const { request, options, key, repeat, stages = 1, absent } = this.#plan;
+    const method = this.#method();
+    const { second, remaining } = this.#search;
+    const wait = Math.min(attemptTimeoutMs, remaining);
+    if (options) {
+      const deadline = (wait - Math.min(wait / 5, ANSWER_MARGIN_MAX)) / stages;
+      options.deadlineMs = BigInt(Math.max(1, Math.trunc(deadline)));
+      if (session) options.session = session.token;
+    }
+    this.#link = link;
+    let answer: Response | Failure = await (second && method.isHedged
+      ? nodes.hedges.read([link, second], method, request, wait, signal)
+      : link.call(method, request, wait, signal));
+    if (absent && answer instanceof Failure && answer.detail?.reason === "NOT_FOUND") answer = absent(answer.detail);
+    if (answer instanceof Failure) {
+      const error = answer.toError(link.address, { key, isWrite: repeat !== "read" });
+      if (error.mayHaveHappened) this.effectiveAttempts++;
+      return error;
+    }
+    this.effectiveAttempts++;
+    const token = (answer as { session?: Buffer } | undefined)?.session;
+    if (session && token?.length) session.token = token;
+    return answer;
+  }
+
+  /** The error of the whole request. It says "nothing was changed" only if no earlier attempt can still succeed. */
+  async #outcomeAfter(last: errors.MksError): Promise<errors.MksError> {
+    if (!this.#unknown) {
+      return last instanceof errors.Unsupported && this.#plan.method.isNew
+        ? new errors.NotUpgraded(last.message)
+        : last;
+    }
+    // A linearizable keyspace records that it has rejected a retry, so no other attempt can succeed afterwards.
+    const isRecorded =
+      last instanceof errors.ConditionFailed ||
+      (last instanceof errors.OperationRefused && (await this.#lookUpKeyspace())?.linearizable);
+    return last.mayHaveHappened || isRecorded ? last : this.#unknown;
+  }
+
+  /** Undefined if no node tells the settings. A retry then counts as unsafe. */
+  #lookUpKeyspace(): Promise<KeyspaceDefinition | undefined> {
+    const timeoutMs = Math.min(this.#search.remaining, LOOKUP_TIMEOUT + this.#scope.attemptTimeoutMs);
+    this.#definition ??= definitionOf({ ...this.#scope, timeoutMs }).catch((caught) => {
+      ownError(this.#scope, caught);
+      return undefined;
+    });
+    return this.#definition;
+  }
+}

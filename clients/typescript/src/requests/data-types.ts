@@ -1,0 +1,158 @@
+// A class for each built-in data type.
+
+import { check } from "../arguments.js";
+import { quoted } from "../entries.js";
+import type { CallOptions } from "../options.js";
+import type { OperationOptions, TypedValue } from "./operations.js";
+
+abstract class BuiltIn {
+  constructor(protected readonly typed: TypedValue) {}
+
+  protected async ask(question: string, options: CallOptions | undefined): Promise<string | undefined> {
+    return (await this.typed.view(question, options))?.toString() || undefined;
+  }
+}
+
+/** A counter in a keyspace of the type `pn-counter` or `g-counter`. */
+export class Counter extends BuiltIn {
+  /** Adds to the counter. A `pn-counter` also takes a negative amount. */
+  async add(amount: number | bigint = 1, options?: OperationOptions): Promise<void> {
+    await this.typed.apply(addition(amount), options);
+  }
+
+  /**
+   * Adds to the counter, and returns its new value. In a linearizable keyspace that is exact, also after a retry.
+   * Elsewhere two callers can get the same value.
+   */
+  async addAndGet(amount: number | bigint = 1, options?: OperationOptions): Promise<bigint> {
+    return BigInt((await this.typed.applyAndView(addition(amount), "", options)).toString());
+  }
+
+  /** The sum of all additions. Zero if the key is absent. */
+  async value(options?: CallOptions): Promise<bigint> {
+    return BigInt((await this.ask("", options)) ?? 0);
+  }
+}
+
+/** A set of texts in a keyspace of the type `or-set`. */
+export class OrSet extends BuiltIn {
+  /** Adds an item. It stays if another client removes it at the same time. */
+  async add(item: string, options?: OperationOptions): Promise<void> {
+    await this.typed.apply(`add ${toText(item, "an item")}`, options);
+  }
+
+  /** Removes an item, if the set has it. */
+  async remove(item: string, options?: OperationOptions): Promise<void> {
+    await this.typed.apply(`remove ${toText(item, "an item")}`, options);
+  }
+
+  /** Removes all items. */
+  async clear(options?: OperationOptions): Promise<void> {
+    await this.typed.apply("clear", options);
+  }
+
+  /** Whether the set has the item. */
+  async contains(item: string, options?: CallOptions): Promise<boolean> {
+    return (await this.ask(`contains ${toText(item, "an item")}`, options)) === "true";
+  }
+
+  /** The number of items. */
+  async count(options?: CallOptions): Promise<number> {
+    return Number((await this.ask("count", options)) ?? 0);
+  }
+
+  /** All items. Empty if the key is absent. */
+  async value(options?: CallOptions): Promise<Set<string>> {
+    return new Set(JSON.parse((await this.ask("", options)) ?? "[]"));
+  }
+}
+
+/** A map of texts in a keyspace of the type `lww-map`. The name of a field has no spaces. */
+export class LwwMap extends BuiltIn {
+  /** Sets a field. Of concurrent writes of one field, the last one stays. */
+  async set(name: string, text: string, options?: OperationOptions): Promise<void> {
+    await this.typed.apply(`set ${toField(name)} ${toText(text, "the text of a field")}`, options);
+  }
+
+  /** Removes a field, if the map has it. */
+  async remove(name: string, options?: OperationOptions): Promise<void> {
+    await this.typed.apply(`remove ${toField(name)}`, options);
+  }
+
+  /** The text of a field, if the map has it. */
+  async get(name: string, options?: CallOptions): Promise<string | undefined> {
+    return JSON.parse((await this.ask(`get ${toField(name)}`, options)) ?? "null") ?? undefined;
+  }
+
+  /** All fields. Empty if the key is absent. */
+  async value(options?: CallOptions): Promise<Map<string, string>> {
+    return new Map(Object.entries(JSON.parse((await this.ask("", options)) ?? "{}")));
+  }
+}
+
+/** The largest number that was offered, in a keyspace of the type `max`. */
+export class Maximum extends BuiltIn {
+  /** Raises the maximum to `number`, unless it is higher already. */
+  async offer(number: number | bigint, options?: OperationOptions): Promise<void> {
+    await this.typed.apply(`offer ${toInteger(number)}`, options);
+  }
+
+  /** The maximum. Undefined if the key is absent. */
+  async value(options?: CallOptions): Promise<bigint | undefined> {
+    const answer = await this.ask("", options);
+    return answer === undefined ? undefined : BigInt(answer);
+  }
+}
+
+/** An estimate of the number of different items, in a keyspace of the type `hyperloglog`. */
+export class HyperLogLog extends BuiltIn {
+  /** Counts an item, unless it was counted before. */
+  async add(item: string, options?: OperationOptions): Promise<void> {
+    await this.typed.apply(`add ${toText(item, "an item")}`, options);
+  }
+
+  /** The estimate, with a standard error of 1.6 %. Zero if the key is absent. */
+  async value(options?: CallOptions): Promise<number> {
+    return Number((await this.ask("", options)) ?? 0);
+  }
+}
+
+/** A number of items in a keyspace of the type `stock`. In a linearizable keyspace it never falls below zero. */
+export class Stock extends BuiltIn {
+  /** Adds items. */
+  async add(count: number | bigint = 1, options?: OperationOptions): Promise<void> {
+    await this.typed.apply(`add ${toInteger(count)}`, options);
+  }
+
+  /** Takes items. Throws `OperationRefused` if too few are left. */
+  async take(count: number | bigint = 1, options?: OperationOptions): Promise<void> {
+    await this.typed.apply(`take ${toInteger(count)}`, options);
+  }
+
+  /** The number of items that are left. Zero if the key is absent. */
+  async value(options?: CallOptions): Promise<bigint> {
+    return BigInt((await this.ask("", options)) ?? 0);
+  }
+}
+
+function toInteger(number: number | bigint): bigint {
+  check.integer(number, "the number");
+  return BigInt(number);
+}
+
+function addition(amount: number | bigint): string {
+  const integer = toInteger(amount);
+  return integer < 0n ? `sub ${-integer}` : `add ${integer}`;
+}
+
+function toText(text: string, name: string): string {
+  check.text(text, name);
+  return text;
+}
+
+/** The data type would read the rest of a name with a space as a part of the text. */
+function toField(name: string): string {
+  check.text(name, "the name of a field");
+  if (name.includes(" ")) throw new TypeError(`the name of a field can't have a space: ${quoted(name)}`);
+  return name;
+}

@@ -1,0 +1,59 @@
+// Reads of many keys.
+
+import { type Entry, entryOf } from "../entries.js";
+import { type MksError, Unsupported } from "../errors.js";
+import type * as kv from "../generated/mks/v1/kv.js";
+import { errorOf } from "../transport/failures.js";
+import { Kv } from "../transport/methods.js";
+import { ITEMS_MAX } from "./batches.js";
+import { Call } from "./call.js";
+import { get } from "./keys.js";
+import { inTurn, readOptions, type Scope } from "./scope.js";
+
+export async function getMany(scope: Scope, keys: kv.Key[]): Promise<Entry[]> {
+  const found = new Map<kv.Key, Entry>();
+  const waiting = [...keys];
+  let size = ITEMS_MAX;
+  while (waiting.length > 0) {
+    const part = waiting.splice(-size);
+    try {
+      await inTurn(scope, () => getSome(scope, part, found));
+    } catch (error) {
+      if (!(error instanceof Unsupported)) throw error;
+      for (const key of part) found.set(key, await get(scope, key));
+    }
+    const unread = part.filter((key) => !found.has(key));
+    waiting.push(...unread);
+    // A response holds few large values, and a rate limit counts every key that was asked for.
+    size = Math.min(2 * (part.length - unread.length), ITEMS_MAX);
+  }
+  return keys.map((key) => found.get(key) as Entry);
+}
+
+/** Reads at least one of the keys, and as many as fit into a response. Keys that fail are asked for again. */
+async function getSome(scope: Scope, keys: kv.Key[], found: Map<kv.Key, Entry>): Promise<void> {
+  const options = readOptions(scope);
+  const request = { keys, options };
+  const call = new Call(scope, {
+    method: Kv.getMany,
+    request,
+    repeat: "read",
+    key: keys[0],
+    options,
+    hasFallback: true,
+  });
+  for (;;) {
+    const { results } = await call.send();
+    const failed = new Map<kv.Key, MksError>();
+    for (const [at, key] of request.keys.entries()) {
+      const result = results[at];
+      if (result?.found) found.set(key, entryOf(key, result.found));
+      else if (result) failed.set(key, errorOf(result.error, { key }));
+    }
+    const errors = [...failed.values()];
+    const worst = errors.find((error) => !error.isTransient) ?? errors[0];
+    if (!worst) return;
+    if (!(await call.tryAgain(worst))) throw worst;
+    request.keys = [...failed.keys()];
+  }
+}

@@ -1,0 +1,97 @@
+// Creates, lists and drops keyspaces.
+
+import { type Checks, check } from "../arguments.js";
+import { UnknownKeyspace } from "../errors.js";
+import type { KeyspaceDefinition } from "../generated/mks/v1/admin.js";
+import { Durability } from "../generated/mks/v1/kv.js";
+import { CALL, type CallOptions, QUORUMS, type Quorums, TTL, toDurability, toTtl } from "../options.js";
+import { Admin } from "../transport/methods.js";
+import { now } from "../waiting.js";
+import { send } from "./call.js";
+import type { Scope } from "./scope.js";
+
+export interface KeyspaceSettings extends Quorums {
+  /** The number of copies of each key. */
+  n?: number | undefined;
+  /** The default lifetime of values, in milliseconds. */
+  ttlMs?: number | undefined;
+  /** What decides conflicts, such as `keep-siblings`. Default: `lww`, the last write wins. */
+  resolver?: string | undefined;
+  /** The data type of all values, such as `pn-counter`, instead of a resolver. */
+  dataType?: string | undefined;
+  /** Whether a majority agrees on each write. Conditions and locks need that. */
+  linearizable?: boolean | undefined;
+}
+
+export interface Keyspace extends KeyspaceSettings {
+  name: string;
+  n: number;
+  r: number;
+  w: number;
+  durability: "os" | "sync";
+  linearizable: boolean;
+  /** Whether reads return a context for the next write. */
+  causal: boolean;
+}
+
+export interface CreateKeyspaceOptions extends KeyspaceSettings, CallOptions {
+  /** Accepts a keyspace that exists with these settings. Other settings still throw `Exists`. */
+  ifNotExists?: boolean | undefined;
+}
+
+export interface DropKeyspaceOptions extends CallOptions {
+  /** Accepts that no keyspace has the name. */
+  ifExists?: boolean | undefined;
+}
+
+export const CREATE: Checks<CreateKeyspaceOptions> = {
+  resolver: check.name,
+  dataType: check.name,
+  linearizable: check.boolean,
+  n: check.count,
+  ...QUORUMS,
+  ...TTL,
+  ifNotExists: check.boolean,
+  ...CALL,
+};
+export const DROP: Checks<DropKeyspaceOptions> = { ifExists: check.boolean, ...CALL };
+
+/** A node waits some seconds for a leader and for other members. So a change that is not repeated gets all the time. */
+const patient = (scope: Scope): Scope => ({ ...scope, attemptTimeoutMs: scope.timeoutMs });
+
+export async function create(scope: Scope, given: CreateKeyspaceOptions): Promise<boolean> {
+  const { n, r, w, resolver, dataType, linearizable, ifNotExists = false } = given;
+  const settings = { n, r, w, resolver, dataType, linearizable, durability: toDurability(given), ttlMs: toTtl(given) };
+  const { existed } = await send(ifNotExists ? scope : patient(scope), {
+    method: Admin.createKeyspace,
+    request: { keyspace: { name: scope.keyspace, ...settings }, ifNotExists },
+    repeat: ifNotExists ? "deduplicated" : "never",
+  });
+  scope.nodes.created.set(scope.keyspace, now());
+  return !existed;
+}
+
+export async function drop(scope: Scope, { ifExists }: DropKeyspaceOptions): Promise<boolean> {
+  const { nodes, keyspace } = scope;
+  try {
+    await send(patient(scope), { method: Admin.dropKeyspace, request: { keyspace }, repeat: "never" });
+    return true;
+  } catch (error) {
+    if (ifExists && error instanceof UnknownKeyspace) return false;
+    throw error;
+  } finally {
+    nodes.created.delete(keyspace);
+  }
+}
+
+export async function list(scope: Scope): Promise<Keyspace[]> {
+  const { keyspaces } = await send(scope, { method: Admin.listKeyspaces, request: {}, repeat: "read" });
+  return keyspaces.flatMap(({ keyspace }) => (keyspace ? [keyspaceOf(keyspace)] : []));
+}
+
+function keyspaceOf(definition: KeyspaceDefinition): Keyspace {
+  const { name, n = 0, r = 0, w = 0, resolver, dataType, linearizable = false, causal = false } = definition;
+  const durability = definition.durability === Durability.DURABILITY_OS ? "os" : "sync";
+  const ttlMs = definition.ttlMs ? Number(definition.ttlMs) : undefined;
+  return { name, n, r, w, durability, ttlMs, resolver, dataType, linearizable, causal };
+}

@@ -1,0 +1,75 @@
+// Operations and questions of any data type.
+
+import { type Checks, checkOptions, type Data, toBytes } from "../arguments.js";
+import type { Applied } from "../entries.js";
+import { Forbidden, Restoring, UnknownKeyspace } from "../errors.js";
+import type * as kv from "../generated/mks/v1/kv.js";
+import { CALL, type CallOptions, TTL, type Ttl, WRITE, type WriteOptions } from "../options.js";
+import { Kv } from "../transport/methods.js";
+import { type Plan, send } from "./call.js";
+import { ownError, readOptions, type Scope, withSignal, writeOptions } from "./scope.js";
+import type { TypeCheck } from "./type-check.js";
+
+/** A lifetime applies to the whole value. */
+export interface OperationOptions extends WriteOptions, Ttl {}
+
+const OPERATION: Checks<OperationOptions> = { ...TTL, ...WRITE };
+
+/** The value of one key in the keyspace of a data type. */
+export class TypedValue {
+  readonly #scope: Scope;
+  readonly #key: kv.Key;
+  readonly #types: TypeCheck;
+  readonly #method: string | undefined;
+
+  /** With the name of a client's `method`, requests are refused in the keyspaces of other built-in types. */
+  constructor(scope: Scope, key: kv.Key, types: TypeCheck, method?: string) {
+    this.#scope = scope;
+    this.#key = key;
+    this.#types = types;
+    this.#method = method;
+  }
+
+  async apply(operation: Data, given: OperationOptions = {}): Promise<Applied> {
+    const request = this.#operation(operation, given);
+    const plan = { method: Kv.apply, request, repeat: "deduplicated", options: request.options } as const;
+    const { written, acks, hints, revision, reply } = await this.#send(plan, given);
+    return { written, acks, hints, revision, reply };
+  }
+
+  async applyAndView(operation: Data, question: Data, given: OperationOptions = {}): Promise<Buffer> {
+    const apply = this.#operation(operation, given);
+    const request = { apply, question: toBytes(question, "a question") };
+    const plan = { method: Kv.applyAndView, request, repeat: "deduplicated", options: apply.options } as const;
+    return (await this.#send(plan, given)).answer;
+  }
+
+  async view(question: Data, given: CallOptions = {}): Promise<Buffer | undefined> {
+    checkOptions(given, CALL);
+    const options = readOptions(this.#scope);
+    const request = { key: this.#key, question: toBytes(question, "a question"), options };
+    const plan = { method: Kv.view, request, repeat: "read", options, absent: () => undefined } as const;
+    return (await this.#send(plan, given))?.answer;
+  }
+
+  #operation(operation: Data, given: OperationOptions): kv.ApplyRequest {
+    checkOptions(given, OPERATION);
+    return { key: this.#key, operation: toBytes(operation, "an operation"), options: writeOptions(this.#scope, given) };
+  }
+
+  async #send<Request, Response>(plan: Plan<Request, Response>, given: WriteOptions): Promise<Response> {
+    const scope = withSignal(this.#scope, given);
+    try {
+      const checked = this.#method ? await this.#types.check(scope, this.#method) : scope;
+      return await send(checked, { ...plan, key: this.#key });
+    } catch (caught) {
+      const error = ownError(scope, caught);
+      if (error instanceof UnknownKeyspace || error instanceof Forbidden || error instanceof Restoring) {
+        this.#types.forget(scope.keyspace);
+      }
+      // A caller that retries with the error's id must not lose that id to a failed check.
+      error.requestId ??= given.requestId;
+      throw error;
+    }
+  }
+}

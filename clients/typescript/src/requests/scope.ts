@@ -1,0 +1,88 @@
+// The keyspace and the options with which a client sends requests.
+
+import { randomUUID } from "node:crypto";
+import { EMPTY } from "../entries.js";
+import { Busy, MksError } from "../errors.js";
+import type * as kv from "../generated/mks/v1/kv.js";
+import {
+  type Basis,
+  type CallOptions,
+  type Expiry,
+  type RequestDefaults,
+  type Ttl,
+  toContext,
+  toDurability,
+  toExpiry,
+  toTtl,
+  type WriteOptions,
+} from "../options.js";
+import type { Nodes } from "../transport/nodes.js";
+import type { Semaphore } from "../waiting.js";
+
+export interface Scope extends Readonly<RequestDefaults & CallOptions> {
+  readonly nodes: Nodes;
+  readonly keyspace: string;
+  readonly timeoutMs: number;
+  readonly attemptTimeoutMs: number;
+  /** Limits the requests that run at once. That of a session admits one, so each has the token of the last one. */
+  readonly turns?: Semaphore;
+  readonly session?: { token: Buffer };
+}
+
+export function withSignal(scope: Scope, { signal }: CallOptions): Scope {
+  return signal ? { ...scope, signal } : scope;
+}
+
+/** Returns a caught error of a request. Throws anything else again, also the signal's reason, such as `LockLost`. */
+export function ownError({ signal }: Scope, caught: unknown): MksError {
+  if (caught instanceof MksError && caught !== signal?.reason) return caught;
+  throw caught;
+}
+
+export async function inTurn<T>({ turns, timeoutMs, signal }: Scope, request: () => Promise<T>): Promise<T> {
+  if (turns && !(await turns.acquire(timeoutMs, signal))) {
+    throw new Busy("the request waited too long behind others of this client, and was not sent; send fewer at once");
+  }
+  try {
+    return await request();
+  } finally {
+    turns?.release();
+  }
+}
+
+export function readOptions({ r, nodeConfirms = 0 }: Scope): kv.ReadOptions {
+  return { r, nodeConfirms, deadlineMs: undefined, session: EMPTY };
+}
+
+export function writeOptions(scope: Scope, options: WriteOptions & Ttl & Expiry & Basis): kv.WriteOptions {
+  return {
+    w: scope.w,
+    durability: toDurability(scope),
+    sloppy: scope.sloppy ?? false,
+    nodeConfirms: scope.nodeConfirms ?? 0,
+    requestId: options.requestId ? uuidBytes(options.requestId) : newRequestId(),
+    // The client can't know whether the caller has sent this id before.
+    retried: options.requestId !== undefined,
+    ttlMs: toTtl(options),
+    expiresMs: toExpiry(options),
+    context: toContext(options),
+    deadlineMs: undefined,
+    session: EMPTY,
+  };
+}
+
+/** Returns a UUIDv7 (RFC 9562). Its creation time tells a node whether it could have seen the request before. */
+function newRequestId(): Buffer {
+  const id = uuidBytes(randomUUID());
+  id.writeUIntBE(Date.now(), 0, 6);
+  id.writeUInt8(0x70 | (id.readUInt8(6) & 0x0f), 6);
+  return id;
+}
+
+function uuidBytes(uuid: string): Buffer {
+  return Buffer.from(uuid.replaceAll("-", ""), "hex");
+}
+
+export function uuidText(id: Buffer): string {
+  return id.toString("hex").replace(/(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-");
+}

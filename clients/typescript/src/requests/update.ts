@@ -1,0 +1,64 @@
+// Read-modify-write of one key.
+
+import { type Checks, check, type Data, keyId, toBytes } from "../arguments.js";
+import { ConditionFailed } from "../errors.js";
+import type * as kv from "../generated/mks/v1/kv.js";
+import { CALL, type CallOptions } from "../options.js";
+import { Recent } from "../recent.js";
+import { now } from "../waiting.js";
+import { currentAfter, get, KEEP_TTL, type KeepTtl, put } from "./keys.js";
+import type { Scope } from "./scope.js";
+
+/** The winner of a contested update pauses for the time of this many attempts. */
+const ATTEMPTS_SKIPPED = 16;
+const PAUSE_MAX = 1_000;
+const PAUSED_KEYS_MAX = 64;
+
+/** Makes the new value from the old one, which is undefined if the key is absent. */
+export type Updater = (value: Buffer | undefined) => Data | Promise<Data>;
+
+export interface UpdateOptions extends CallOptions, KeepTtl {
+  /** Makes one value of siblings. Without it, siblings throw `Conflict`. */
+  merge?: ((siblings: Buffer[]) => Data | Promise<Data>) | undefined;
+}
+
+export const UPDATE: Checks<UpdateOptions> = { merge: check.function, ...KEEP_TTL, ...CALL };
+
+/**
+ * After a conflict, the client that is closest to the key's coordinator wins the next round, and could starve all
+ * others. A pause would only outdate a loser's value, so the winner pauses before it updates that key again.
+ */
+export class Updates {
+  readonly #pausedUntil = new Recent<string, number>(PAUSED_KEYS_MAX);
+
+  async run(scope: Scope, key: kv.Key, change: Updater, options: UpdateOptions): Promise<kv.WriteResponse> {
+    const { merge, ttlMs, keepTtl } = options;
+    const pause = (this.#pausedUntil.get(keyId(key)) ?? 0) - now();
+    if (pause > 0) await scope.nodes.sleep(pause, scope.signal);
+    let entry = await get(scope, key);
+    let spent = 0;
+    for (let attempts = 1; ; attempts++) {
+      const needsMerge = merge && entry.versions.length > 1;
+      const old = needsMerge ? toBytes(await merge(entry.values), "the result of merge") : entry.value;
+      const value = toBytes(await change(old), "the new value");
+      if (entry.context.length > 0) {
+        // If the value expires before the put, the new one must not live on. This lifetime applies only then.
+        const left = keepTtl && entry.expires ? Math.max(1, entry.expires.getTime() - Date.now()) : undefined;
+        return put(scope, key, value, { ttlMs: left ?? ttlMs, keepTtl, context: entry });
+      }
+      const sent = now();
+      try {
+        // In a keyspace that is neither causal nor linearizable, the node refuses the condition and explains why.
+        const written = await put(scope, key, value, { ttlMs, keepTtl, ifRevision: entry.revision });
+        const usual = (spent + now() - sent) / attempts;
+        if (attempts > 1) this.#pausedUntil.set(keyId(key), now() + Math.min(usual * ATTEMPTS_SKIPPED, PAUSE_MAX));
+        return written;
+      } catch (error) {
+        scope.signal?.throwIfAborted();
+        if (!(error instanceof ConditionFailed)) throw error;
+        spent += now() - sent;
+        entry = await currentAfter(scope, key, error);
+      }
+    }
+  }
+}

@@ -1,0 +1,153 @@
+// Follows the members, the ring and the keyspaces. Any node serves any key, so a stale route only costs one hop.
+// Requests start each refresh, and never wait for it. So an idle client sends nothing.
+
+import type { KeyspaceResponse, MemberStatus, RingResponse } from "../generated/mks/v1/admin.js";
+import type { Key } from "../generated/mks/v1/kv.js";
+import { now } from "../waiting.js";
+import { Failure } from "./failures.js";
+import { Link, PROBE_TIMEOUT } from "./link.js";
+import { Admin, type Method } from "./methods.js";
+import { ownersByPartition, partitionOf } from "./ring.js";
+import { parseAddress, type Settings } from "./settings.js";
+import { bestFirst, type Prefer } from "./speed.js";
+
+const REFRESH_PERIOD = 3_000;
+/** The time between refreshes while requests fail, or name a keyspace that the client does not know. */
+const EARLY_REFRESH_PERIOD = 500;
+
+/** Nodes that could get a request. */
+export interface Candidates {
+  links: Link[];
+  prefer: Prefer;
+}
+
+export class Discovery {
+  readonly #settings: Settings;
+  readonly #seeds: readonly Link[];
+  #cluster = "";
+  #ring: RingResponse | undefined;
+  #owners: bigint[][] = [];
+  #keyspaces = new Map<string | undefined, KeyspaceResponse>();
+  #members = new Map<bigint, Link>();
+  /** The links besides the seeds, by their addresses. That of a former member stays until its calls have ended. */
+  readonly #found = new Map<string, Link>();
+  /** For each link, the number of its lost connections when it last led to the right node. */
+  #confirmed = new WeakMap<Link, number>();
+  readonly #confirming = new Set<Link>();
+  #refreshed = -Infinity;
+  #isRefreshing = false;
+  #isOn: boolean;
+
+  constructor(settings: Settings, seeds: readonly Link[]) {
+    this.#settings = settings;
+    this.#seeds = seeds;
+    this.#isOn = settings.routes;
+  }
+
+  /** The seeds, followed by the other members that may get requests. */
+  get links(): Link[] {
+    return [...new Set([...this.#seeds, ...this.#members.values()])].filter((link) => this.isUsable(link));
+  }
+
+  /** Behind a tunnel or NAT, or after a restart, an advertised address may lead to a node of another cluster. */
+  isUsable(link: Link): boolean {
+    return this.#seeds.includes(link) || this.#confirmed.get(link) === link.connection.sockets.losses;
+  }
+
+  async owners(key: Key): Promise<Candidates | undefined> {
+    const { id = 0, keyspace } = this.#keyspaces.get(key.keyspace) ?? {};
+    if (!keyspace) {
+      this.refresh("early");
+      return undefined;
+    }
+    const partition = await partitionOf(key.partitionKey, id, this.#owners.length);
+    const links = (this.#owners[partition] ?? [])
+      .slice(0, keyspace.n)
+      .map((node) => this.#members.get(node))
+      .filter((link): link is Link => link !== undefined && this.isUsable(link));
+    // Nodes forward a linearizable request to its first owner.
+    return { links, prefer: keyspace.linearizable ? "first" : "near" };
+  }
+
+  /** Starts a refresh in the background if one is due. */
+  refresh(when: "early" | "regular"): void {
+    const period = when === "early" ? EARLY_REFRESH_PERIOD : REFRESH_PERIOD;
+    if (!this.#isOn || now() - this.#refreshed < period || !this.#seeds.some((seed) => seed.hasAnswered)) return;
+    this.#refreshed = now();
+    // This must not depend on the fetch, because all seeds may have left the cluster.
+    this.#confirmMembers();
+    const [best] = bestFirst(this.links, now(), "near");
+    if (!best || this.#isRefreshing) return;
+    this.#isRefreshing = true;
+    void this.#fetch(best).finally(() => {
+      this.#isRefreshing = false;
+    });
+  }
+
+  close(): void {
+    this.#isOn = false;
+    for (const link of this.#found.values()) link.connection.close();
+  }
+
+  async #fetch(link: Link): Promise<void> {
+    // Requests may never probe this node, and the next refresh must avoid it if it has failed.
+    link.probe();
+    const [identity, listed, members] = await Promise.all([
+      ask(link, Admin.identity, {}),
+      ask(link, Admin.listKeyspaces, {}),
+      ask(link, Admin.members, {}),
+    ]);
+    if (!identity?.cluster || !listed || !members) return;
+    const isSameCluster = identity.cluster === this.#cluster;
+    const known = isSameCluster && this.#ring?.change === undefined ? this.#ring : undefined;
+    const isCurrent = listed.keyspaces.some(({ epoch }) => epoch === known?.epoch);
+    const ring = isCurrent ? known : await ask(link, Admin.ring, { key: undefined });
+    if (!ring || !this.#isOn) return;
+    if (!isSameCluster) this.#confirmed = new WeakMap();
+    this.#cluster = identity.cluster;
+    this.#ring = ring;
+    this.#owners = ownersByPartition(ring);
+    this.#keyspaces = new Map(listed.keyspaces.map((one) => [one.keyspace?.name, one]));
+    this.#setMembers(members.members);
+    this.#confirmMembers();
+  }
+
+  #setMembers(members: MemberStatus[]): void {
+    this.#members = new Map();
+    for (const { node, clientAddress } of members) {
+      const address = parseAddress(clientAddress);
+      if (!address || !this.#settings.allows(address)) continue;
+      const seed = this.#seeds.find((link) => link.address === address.text);
+      const link = seed ?? this.#found.get(address.text) ?? new Link(address, this.#settings);
+      if (!seed) this.#found.set(address.text, link);
+      this.#members.set(node, link);
+    }
+    const current = new Set(this.#members.values());
+    for (const link of this.#found.values()) {
+      if (current.has(link) || !link.connection.isIdle) continue;
+      link.connection.close();
+      this.#found.delete(link.address);
+    }
+  }
+
+  #confirmMembers(): void {
+    for (const link of this.#members.values()) {
+      if (!this.isUsable(link) && !this.#confirming.has(link)) void this.#confirm(link);
+    }
+  }
+
+  async #confirm(link: Link): Promise<void> {
+    this.#confirming.add(link);
+    const { losses } = link.connection.sockets;
+    const identity = await ask(link, Admin.identity, {});
+    if (identity?.cluster === this.#cluster && this.#members.get(identity.node) === link) {
+      this.#confirmed.set(link, losses);
+    }
+    this.#confirming.delete(link);
+  }
+}
+
+async function ask<Request, Response>(link: Link, method: Method<Request, Response>, request: Request) {
+  const answer = await link.call(method, request, PROBE_TIMEOUT);
+  return answer instanceof Failure ? undefined : answer;
+}

@@ -1,0 +1,75 @@
+// Sends a late read to a second node, within a budget.
+
+import { type Cancel, Flag, now } from "../waiting.js";
+import { Failure, SILENT } from "./failures.js";
+import type { Link } from "./link.js";
+import type { Method } from "./methods.js";
+import { DOWN_AFTER, State } from "./speed.js";
+
+/** A read is late after twice the usual time plus this margin. */
+const LATE_MARGIN = 10;
+const READS_PER_HEDGE = 20;
+/** The number of hedges that a client may send before reads have paid for them. */
+const HEDGE_BURST = 10;
+
+export class Hedges {
+  /** The moving average of the latency of reads. */
+  #usual = 0;
+  /** The number of reads that have yet to pay for earlier hedges. */
+  #spent = 0;
+
+  /** One attempt of a read. Only a success of the second node counts, so a hedge never fails a read. */
+  async read<Request, Response>(
+    [first, second]: [Link, Link],
+    method: Method<Request, Response>,
+    request: Request,
+    timeout: number,
+    signal: AbortSignal | undefined,
+  ): Promise<Response | Failure> {
+    const began = now();
+    const remaining = () => began + timeout - now();
+    const encoded = method.encode(request);
+    const answered = new Flag();
+    let outcome: Response | Failure = SILENT;
+    const ask = (link: Link) =>
+      link.begin(method, encoded, (answer) => {
+        const isServed = !(answer instanceof Failure) || answer.detail?.reason === "NOT_FOUND";
+        if (answered.isSet || (link === second && !isServed)) return;
+        outcome = answer;
+        answered.set();
+      });
+    const cancelFirst = ask(first);
+    let cancelSecond: Cancel | undefined;
+    try {
+      let wait = this.#lateAfter(second.speed.delay(began));
+      while (!(await answered.wait(Math.min(wait, remaining()), signal)) && remaining() > 0) {
+        if (!cancelSecond && this.#mayHedge(first, second)) cancelSecond = ask(second);
+        wait = DOWN_AFTER;
+      }
+      // The limit keeps a few very late reads from delaying the next hedges.
+      this.#usual += (Math.min(now() - began, this.#lateAfter(0)) - this.#usual) / 16;
+      this.#spent = Math.max(0, this.#spent - 1);
+      return outcome;
+    } finally {
+      cancelFirst();
+      cancelSecond?.();
+    }
+  }
+
+  /** A hedge to another site can't win before its own round trip, `secondDelay`, has passed. */
+  #lateAfter(secondDelay: number): number {
+    return Math.max(2 * this.#usual, Math.min(secondDelay, DOWN_AFTER)) + LATE_MARGIN;
+  }
+
+  #mayHedge(first: Link, second: Link): boolean {
+    const time = now();
+    const isInDoubt = first.speed.isInDoubt(time);
+    if (isInDoubt) first.probe();
+    if (second.speed.state(time) === State.Down) return false;
+    // Leaving a node that answers nothing at all is a failover, and needs no budget.
+    if (isInDoubt && first.speed.state(time) === State.Down) return true;
+    if (this.#spent + READS_PER_HEDGE > HEDGE_BURST * READS_PER_HEDGE) return false;
+    this.#spent += READS_PER_HEDGE;
+    return true;
+  }
+}

@@ -1,0 +1,84 @@
+// The gRPC methods that the client calls.
+
+import * as admin from "../generated/mks/v1/admin.js";
+import * as kv from "../generated/mks/v1/kv.js";
+
+interface Traits {
+  /** In `Kv.Session`: the number of the request's field in an operation, and the response's field in a result. */
+  readonly session?: Slot;
+  /** Whether a late call may also go to a second node. */
+  readonly isHedged?: boolean;
+  /** Whether nodes of release 0.2 lack the method. */
+  readonly isNew?: boolean;
+}
+
+export type Slot = readonly [operation: number, result: keyof kv.SessionResult];
+
+export interface Method<Request, Response> extends Traits {
+  readonly path: string;
+  encode(request: Request): Uint8Array;
+  decode(response: Buffer): Response;
+}
+
+function service(name: string) {
+  return <Request, Response>(
+    method: string,
+    request: kv.MessageFns<Request>,
+    response: kv.MessageFns<Response>,
+    traits?: Traits,
+  ): Method<Request, Response> => ({
+    path: `/mks.v1.${name}/${method}`,
+    encode: (message) => request.encode(message).finish(),
+    decode: (message) => response.decode(message),
+    ...traits,
+  });
+}
+
+const ofKv = service("Kv");
+const ofAdmin = service("Admin");
+
+export const Kv = {
+  put: ofKv("Put", kv.PutRequest, kv.WriteResponse, { session: [2, "written"] }),
+  get: ofKv("Get", kv.GetRequest, kv.GetResponse, { session: [3, "found"], isHedged: true }),
+  delete: ofKv("Delete", kv.DeleteRequest, kv.WriteResponse, { session: [4, "written"] }),
+  batch: ofKv("Batch", kv.BatchRequest, kv.BatchResponse, { session: [5, "batch"] }),
+  apply: ofKv("Apply", kv.ApplyRequest, kv.ApplyResponse, { session: [6, "applied"] }),
+  view: ofKv("View", kv.ViewRequest, kv.ViewResponse, { session: [7, "viewed"], isHedged: true }),
+  putIf: ofKv("PutIf", kv.PutIfRequest, kv.WriteResponse, { session: [9, "written"] }),
+  deleteIf: ofKv("DeleteIf", kv.DeleteIfRequest, kv.WriteResponse, { session: [10, "written"] }),
+  batchIf: ofKv("BatchIf", kv.BatchIfRequest, kv.BatchResponse, { session: [11, "batch"] }),
+  applyAndView: ofKv("ApplyAndView", kv.ApplyAndViewRequest, kv.ApplyResponse, {
+    session: [12, "applied"],
+    isNew: true,
+  }),
+  touch: ofKv("Touch", kv.TouchRequest, kv.WriteResponse, { session: [13, "written"], isNew: true }),
+  putKeepingTtl: ofKv("PutKeepingTtl", kv.PutKeepingTtlRequest, kv.WriteResponse, {
+    session: [14, "written"],
+    isNew: true,
+  }),
+  // A page can have megabytes, which would delay the other results of a `Kv.Session`.
+  range: ofKv("Range", kv.RangeRequest, kv.RangeResponse, { isHedged: true }),
+  getMany: ofKv("GetMany", kv.GetManyRequest, kv.GetManyResponse),
+  deleteRange: ofKv("DeleteRange", kv.DeleteRangeRequest, kv.DeleteRangeResponse),
+  scan: ofKv("Scan", kv.ScanRequest, kv.ScanResponse),
+  watch: ofKv("Watch", kv.WatchRequest, kv.WatchResponse),
+  session: ofKv("Session", kv.SessionRequest, kv.SessionResponse),
+};
+
+export const Admin = {
+  createKeyspace: ofAdmin("CreateKeyspace", admin.CreateKeyspaceRequest, admin.KeyspaceResponse),
+  dropKeyspace: ofAdmin("DropKeyspace", admin.DropKeyspaceRequest, admin.KeyspaceResponse),
+  identity: ofAdmin("Identity", admin.IdentityRequest, admin.IdentityResponse),
+  listKeyspaces: ofAdmin("ListKeyspaces", admin.ListKeyspacesRequest, admin.ListKeyspacesResponse),
+  members: ofAdmin("Members", admin.MembersRequest, admin.MembersResponse),
+  ring: ofAdmin("Ring", admin.RingRequest, admin.RingResponse),
+};
+
+/** The encoded answer to a health check with the status SERVING. */
+const SERVING = Buffer.of(8, 1);
+
+export const HEALTH_CHECK: Method<void, { isReady: boolean }> = {
+  path: "/grpc.health.v1.Health/Check",
+  encode: () => new Uint8Array(),
+  decode: (response) => ({ isReady: response.equals(SERVING) }),
+};

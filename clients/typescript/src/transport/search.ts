@@ -1,0 +1,124 @@
+// Chooses the node for each attempt of a request.
+//
+// A paused machine still accepts connections, and may run a request much later. So a node that has not answered
+// recently must pass a health check before it gets a request. Until then, the client can safely try another node.
+
+import { debuglog } from "node:util";
+import * as errors from "../errors.js";
+import type { Key } from "../generated/mks/v1/kv.js";
+import { Backoff, now } from "../waiting.js";
+import { type Link, PROBE_TIMEOUT } from "./link.js";
+import type { Nodes } from "./nodes.js";
+
+/** The time for a health check. It doubles with each round over all nodes, so that a slow link works too. */
+const FIRST_CHECK_TIMEOUT = 1_000;
+/** An attempt with less time than this would only turn a clear error into an unknown outcome. */
+const ATTEMPT_MIN = 100;
+
+const debug = debuglog("mks-client");
+
+interface Needs {
+  timeout: number;
+  signal: AbortSignal | undefined;
+  /** The first round goes to the owners of this key. */
+  key?: Key;
+  /** Each round begins with this node. */
+  first?: Link;
+}
+
+/** Goes round the nodes for one request, until its time is over. */
+export class Search {
+  readonly #nodes: Nodes;
+  readonly #needs: Needs;
+  readonly #end: number;
+  readonly #backoff = new Backoff();
+  readonly #failures = new Map<Link, errors.MksError>();
+  #round: Link[] | undefined;
+  #checkTimeout = FIRST_CHECK_TIMEOUT;
+  #wasSilent = false;
+  #refusal: errors.MksError | undefined;
+
+  constructor(nodes: Nodes, needs: Needs) {
+    this.#nodes = nodes;
+    this.#needs = needs;
+    this.#end = now() + needs.timeout;
+  }
+
+  get remaining(): number {
+    return this.#end - now();
+  }
+
+  /** The node that follows in this round. */
+  get second(): Link | undefined {
+    return this.#round?.[0];
+  }
+
+  /** The node for the next attempt. Throws the most telling error so far if there is no further attempt. */
+  async next(): Promise<Link> {
+    const { discovery } = this.#nodes;
+    for (;;) {
+      this.#throwIfOver();
+      const link = this.#round?.shift();
+      if (!link) {
+        this.#round = await this.#nextRound();
+      } else if ((link.isTrusted || (await this.#passesCheck(link))) && discovery.isUsable(link)) {
+        this.#throwIfOver();
+        discovery.refresh("regular");
+        return link;
+      }
+    }
+  }
+
+  /** Notes an attempt after which another one may succeed. */
+  failed(link: Link, error: errors.MksError): void {
+    debug("an attempt through %s failed with %s: %s", link.address, error.name, error.message);
+    this.#failures.set(link, error);
+    if (error.reason) this.#refusal = error;
+    // A client above its rate limit must slow down, and not try every node. A restore closes all nodes alike.
+    if (error instanceof errors.RateLimited || error instanceof errors.Restoring) this.#round = [];
+    else this.#nodes.leave(link);
+  }
+
+  #throwIfOver(): void {
+    this.#needs.signal?.throwIfAborted();
+    this.#nodes.throwIfClosed();
+    if (this.remaining <= Math.max(0, Math.min(ATTEMPT_MIN, this.#needs.timeout / 2))) throw this.#error();
+  }
+
+  async #passesCheck(link: Link): Promise<boolean> {
+    // The other nodes of this round must get their share of a short timeout.
+    const timeout = Math.min(this.#checkTimeout, this.remaining / (this.second ? 2 : 1));
+    const failure = await link.check(timeout, this.#needs.signal);
+    if (!failure) return true;
+    this.#wasSilent ||= failure.kind === "silent";
+    this.failed(link, failure.toError(link.address));
+    return false;
+  }
+
+  async #nextRound(): Promise<Link[]> {
+    const { key, first, signal } = this.#needs;
+    if (this.#round) await this.#pause();
+    const ranking = await this.#nodes.ranked(this.#round ? undefined : key, this.remaining / 4, signal);
+    return first ? [first, ...ranking.filter((link) => link !== first)] : ranking;
+  }
+
+  async #pause(): Promise<void> {
+    // If no connection has ever worked, the likely cause is a wrong address or certificate. Waiting won't help.
+    const isMisconfigured = !this.#nodes.hasConnected && !this.#wasSilent;
+    if (isMisconfigured || this.#isUnsupported()) throw this.#error();
+    if (!this.#refusal) this.#nodes.discovery.refresh("early");
+    await this.#nodes.sleep(Math.min(this.#backoff.next(), this.remaining), this.#needs.signal);
+    this.#checkTimeout = Math.min(2 * this.#checkTimeout, PROBE_TIMEOUT);
+  }
+
+  #isUnsupported(): boolean {
+    return this.#nodes.discovery.links.every((link) => this.#failures.get(link) instanceof errors.Unsupported);
+  }
+
+  #error(): errors.MksError {
+    if (this.#refusal) return this.#refusal;
+    const causes = [...this.#failures.values()].map((error) => error.message).join("; ") || "the timeout is too short";
+    const Class = this.#isUnsupported() ? errors.Unsupported : errors.Unreachable;
+    return new Class(`no node could serve the request, and nothing was changed: ${causes}`);
+  }
+}

@@ -1,0 +1,52 @@
+import assert from "node:assert/strict";
+import { errors } from "mks-client";
+import { newKeyspace, test } from "./cluster.js";
+
+test("a counter loses no digit, and gives each caller its own value", async () => {
+  using client = await newKeyspace({ dataType: "pn-counter", linearizable: true });
+  const counter = client.counter("k");
+  const start = 2n ** 62n + 1n;
+  assert.equal(await counter.value(), 0n);
+  await counter.add(start);
+  const ids = await Promise.all([1, 2, 3].map(() => counter.addAndGet()));
+  assert.deepEqual(ids.sort(), [start + 1n, start + 2n, start + 3n]);
+  assert.equal(await counter.addAndGet(-3), start);
+  assert.equal(`${await client.applyAndView("other", "add 2")}`, "2");
+  await assert.rejects(client.set("k").add("5"), { name: "Invalid", message: /Use counter\(\)/ });
+  assert.equal(await counter.value(), start);
+});
+
+test("sets and maps keep any text", async () => {
+  const text = 'a "b"\nü';
+  using sets = await newKeyspace({ dataType: "or-set" });
+  const set = sets.set("k");
+  for (const item of [text, "gone"]) await set.add(item);
+  await set.remove("gone");
+  assert.deepEqual([await set.value(), await set.contains(text), await set.count()], [new Set([text]), true, 1]);
+  await set.clear();
+  assert.equal(await set.contains(text), false);
+
+  using maps = await newKeyspace({ dataType: "lww-map" });
+  const map = maps.map("k");
+  for (const name of ["__proto__", "gone"]) await map.set(name, text);
+  await map.remove("gone");
+  assert.deepEqual(await map.value(), new Map([["__proto__", text]]));
+  assert.deepEqual([await map.get("__proto__"), await map.get("gone")], [text, undefined]);
+});
+
+test("maximums, estimates and stocks count", async () => {
+  using maximums = await newKeyspace({ dataType: "max" });
+  assert.equal(await maximums.maximum("k").value(), undefined);
+  for (const number of [2n ** 63n - 1n, 5]) await maximums.maximum("k").offer(number);
+  assert.equal(await maximums.maximum("k").value(), 2n ** 63n - 1n);
+
+  using estimates = await newKeyspace({ dataType: "hyperloglog" });
+  for (const item of "aba") await estimates.hyperloglog("k").add(item);
+  assert.equal(await estimates.hyperloglog("k").value(), 2);
+
+  using stocks = await newKeyspace({ dataType: "stock", linearizable: true });
+  await stocks.stock("k").add(3);
+  await stocks.stock("k").take(2);
+  await assert.rejects(stocks.stock("k").take(2), errors.OperationRefused);
+  assert.equal(await stocks.stock("k").value(), 1n);
+});

@@ -1,0 +1,11 @@
+// All tests run in one process, so that they share a cluster. They use the installed package, as a user's program does.
+
+import "./arguments.test.js";
+import "./retries.test.js";
+import "./routing.test.js";
+import "./keys.test.js";
+import "./cursors.test.js";
+import "./data-types.test.js";
+import "./locks.test.js";
+import "./package.test.js";
+import "./security.test.js";

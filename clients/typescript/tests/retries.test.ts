@@ -1,0 +1,108 @@
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { Client, errors } from "mks-client";
+import { eventually, PATIENT, test } from "./cluster.js";
+import { BROKEN, encoded, FakeNode, kv, refusal } from "./fake-node.js";
+
+const WRITTEN = encoded(kv.WriteResponse, { acks: 2 });
+
+test("each reason of a read or a write has a class that agrees with the manual", async () => {
+  const table = readFileSync("../../docs/errors.md", "utf8").split("| `EXISTS`")[0];
+  const rows = [...table.matchAll(/^\| `(\w+)` \| \w+ \| \d+ \| ([a-z ]+) \|/gm)];
+  const known = Object.values(errors).map((Class) => new Class());
+  assert.ok(rows.length > 20);
+  for (const [, reason, retry] of rows) {
+    const isTransient = ["yes", "other node", "same id"].includes(retry);
+    assert.equal(known.find((error) => error.reason === reason)?.isTransient, isTransient, reason);
+  }
+});
+
+test("a plain put with an unknown outcome is repeated only if the caller allows it", async () => {
+  using node = await FakeNode.start();
+  using client = new Client(node.address, PATIENT);
+  const requests = node.answer("Kv/Put", refusal("BUSY"), BROKEN, BROKEN, WRITTEN);
+  const error = await client.put("k", "v").catch((error) => error);
+  assert.ok(error instanceof errors.NoAnswer && error.mayHaveHappened);
+  assert.match(error.requestId ?? "", /^\w{8}-\w{4}-7\w{3}-[89ab]\w{3}-\w{12}$/);
+  await client.options({ idempotent: true }).put("k", "v", { requestId: error.requestId });
+  const sent = requests.map((request) => kv.PutRequest.decode(request).options);
+  assert.equal(sent.map((options) => options?.retried).join(), "false,false,true,true");
+  assert.equal(new Set(sent.map((options) => options?.requestId.toString("hex"))).size, 1);
+});
+
+test("a refused retry does not hide an unknown outcome", async () => {
+  using node = await FakeNode.start({ linearizable: true });
+  using client = new Client(node.address, PATIENT);
+  const requests = node.answer("Kv/Put", BROKEN, refusal("FORBIDDEN"));
+  await assert.rejects(client.put("k", "v"), { name: "NoAnswer", mayHaveHappened: true });
+  assert.equal(requests.length, 2);
+  node.answer("Kv/PutIf", BROKEN, refusal("CONDITION_FAILED"));
+  await assert.rejects(client.put("k", "v", { ifAbsent: true }), { name: "ConditionFailed", mayHaveHappened: false });
+  node.answer("Kv/Put", refusal("NEWER", "\x1b[2J"));
+  await assert.rejects(client.put("k", "v"), { reason: "NEWER", mayHaveHappened: true, message: "\\u{1b}[2J [NEWER]" });
+});
+
+test("a batch keeps its successes, and sends only the last postponed item of a key again", async () => {
+  using node = await FakeNode.start({ linearizable: true });
+  using client = new Client(node.address, PATIENT);
+  const results = (...reasons: string[]) =>
+    encoded(kv.BatchResponse, { results: reasons.map((reason) => (reason ? { error: { reason } } : { written: {} })) });
+  const outcomes = async (...keys: string[]) => {
+    const results = await client.batch(keys.map((put) => ({ put, value: "v" })));
+    return results.map((result) => (result instanceof errors.MksError ? result.name : "written"));
+  };
+  node.answer("Kv/Batch", results("", "TIMEOUT", "TIMEOUT"), results("BUSY", "", "BUSY"));
+  assert.deepEqual(await outcomes("a", "b", "c"), ["written", "written", "NoAnswer"]);
+  node.answer("Kv/Batch", results("BUSY", "", "BUSY"), results(""));
+  assert.deepEqual(await outcomes("a", "a", "b"), ["Busy", "written", "written"]);
+  node.answer("Kv/Batch", results("", "TOO_LARGE"));
+  await assert.rejects(client.deleteMany(["a", "b"]), { name: "BatchIncomplete", mayHaveHappened: true });
+});
+
+test("a node of an earlier release serves getMany, and refuses new calls as not upgraded", async () => {
+  using node = await FakeNode.start();
+  using client = new Client(node.address, { ...PATIENT, idempotent: true });
+  node.answer("Kv/Get", refusal("NOT_FOUND"));
+  assert.equal((await client.getMany(["a"]))[0].exists, false);
+  node.answer("Kv/ApplyAndView", refusal("FORBIDDEN", "this node does not know the method"));
+  await assert.rejects(client.counter("k").addAndGet(), errors.NotUpgraded);
+  let pipelined = 0;
+  node.handle(
+    "Kv/Session",
+    (request, call) => {
+      const results = kv.SessionRequest.decode(request).operations.map(({ id }) => ({
+        id,
+        error: { reason: "INVALID" },
+      }));
+      pipelined += results.length;
+      call.write(encoded(kv.SessionResponse, { results }));
+    },
+    encoded(kv.SessionResponse, { welcome: {} }),
+  );
+  await eventually("a request has used the stream", async () => {
+    await assert.rejects(client.touch("k"), { name: "NotUpgraded", mayHaveHappened: false });
+    return pipelined > 0;
+  });
+  // A write that can't be repeated stays out of the stream.
+  node.answer("Kv/Put", WRITTEN);
+  assert.equal((await client.options({ idempotent: false }).put("k", "v")).acks, 2);
+});
+
+test("a signal ends running and queued calls, and closing leaves a sent write unknown", async () => {
+  using node = await FakeNode.start();
+  using client = new Client(node.address, PATIENT);
+  let received = 0;
+  node.handle("Kv/Put", () => received++);
+  const session = client.session();
+  const stop = new AbortController();
+  const aborted = ["a", "b"].map((key) => assert.rejects(session.put(key, "v", { signal: stop.signal }), /enough/));
+  await eventually("the first put is sent", () => received === 1);
+  await assert.rejects(session.options({ timeoutMs: 1 }).put("k", "v"), { name: "Busy", mayHaveHappened: false });
+  stop.abort(new Error("enough"));
+  await Promise.all(aborted);
+  const unknown = assert.rejects(session.put("c", "v"), errors.NoAnswer);
+  await eventually("the session goes on", () => received === 2);
+  client.close();
+  await unknown;
+  await assert.rejects(client.get("k"), errors.Closed);
+});
