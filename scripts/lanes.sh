@@ -4,10 +4,11 @@
 
 # A test's full name is its binary and its path in that binary, such as `tests/cluster:cluster kills::a_claim`. Each
 # lane has a pattern for these names. The lane `product` has every test that no other lane has. The lane `python`
-# has no pattern, because pytest runs its tests.
-lanes=(product languages python deploy kubernetes bench deliberate-bugs fresh-seeds)
+# has no pattern, because pytest runs its tests. The lane `clients` also has the tests of clients/typescript.
+lanes=(product languages python clients deploy kubernetes bench deliberate-bugs fresh-seeds)
 declare -A lane_pattern=(
   [languages]='^tests/cluster:cluster languages::'
+  [clients]='^tests/cluster:cluster clients::'
   [deploy]='^tests/cluster:cluster deploy::'
   [kubernetes]='^operator:'
   [bench]='^tests/cluster:cluster bench::'
@@ -30,6 +31,16 @@ need_s3_server() {
   ln -sf "$prefix/bin/minio" "$tools/usr/bin/minio"
 }
 
+# Installs the packages that the manual names for clients in Go and Java. Without apt-get, their tests are skipped.
+need_generated_client_packages() {
+  have apt-get || return 0
+  # shellcheck disable=SC2046
+  need_packages $(sed -n 's/^\$ sudo apt-get install //p' docs/clients/{go,java}.md)
+}
+
+# Whether the lane `clients` tests a library from outside of this repository, and no other.
+has_custom_driver() { [ -n "${MKS_CLIENT_DRIVER:-}" ]; }
+
 # Installs the tools of the lane $1.
 need_lane_tools() {
   case $1 in
@@ -44,9 +55,11 @@ need_lane_tools() {
       need_programs clang wasm-ld:lld npm
       [ "$(id -u)" != 0 ] || need_programs ip:iproute2 nft:nftables
       find_go || true
+      need_generated_client_packages
       need_python
       ;;
     python) need_python ;;
+    clients) has_custom_driver || { need_python; need_programs npm; } ;;
     deploy)
       need_package_tools; need_podman; need_python
       need_programs ps:procps ip:iproute2 strace systemd-analyze:systemd chromium chromedriver:chromium-driver
@@ -97,6 +110,12 @@ run_python_tests() {
   logged "$1/pytest" pytest in_test_binary clients/python:pytest --quiet --tb=short -k "${selection% or }" "${test_options[@]}"
 }
 
+# Runs the suite for all clients, and the tests of the TypeScript client. Logs go to the directory $1.
+run_client_tests() {
+  MKS_PYTHON_CLIENT="$python_client_venv/bin/python" run_tests "$1" "$1/selected"
+  has_custom_driver || run_typescript_tests "$1"
+}
+
 # Runs the examples in doc comments, unless the user has chosen tests. Logs go to the directory $1.
 run_doctests() {
   [ ${#filters[@]} -eq 0 ] || return 0
@@ -114,7 +133,12 @@ prepare_lanes() {
   for lane in "${chosen[@]}"; do need_lane_tools "$lane"; done
   build_workspace_tests
   ! is_chosen kubernetes || build_tests -p mks-operator
-  ! is_chosen python || install_python_client "$python_client_venv"
+  if is_chosen clients && ! has_custom_driver; then
+    install_python_client "$python_client_venv"
+    install_typescript_client
+  elif is_chosen python; then
+    install_python_client "$python_client_venv"
+  fi
   built=$(list_tests)
   for lane in "${chosen[@]}"; do
     rm -rf "${report:?}/$lane"
@@ -138,6 +162,7 @@ run_lane() {
         run_timerless_tests "$logs" "$logs/selected" | run_doctests "$logs"
       ;;
     python) run_python_tests "$logs" ;;
+    clients) run_client_tests "$logs" ;;
     kubernetes) run_kubernetes_tests "$logs" "$logs/selected" ;;
     *) run_tests "$logs" "$logs/selected" ;;
   esac
@@ -176,7 +201,7 @@ run_real_time_tests() {
 run_chosen_lanes() {
   run_lanes product | run_lanes deliberate-bugs fresh-seeds
   # The simulator must have ended before containers start, because its idle priority counts only within one cgroup.
-  run_lanes languages python deploy bench | run_lanes kubernetes
+  run_lanes languages python clients deploy bench | run_lanes kubernetes
   run_real_time_tests languages deploy kubernetes bench
 }
 

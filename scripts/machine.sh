@@ -40,6 +40,13 @@ install_packages() {
 
 has_package() { [ "$(dpkg-query -W -f='${db:Status-Status}' "$1" 2>/dev/null)" = installed ]; }
 
+# Installs those of the given Debian packages that are missing.
+need_packages() {
+  local package missing=()
+  for package; do has_package "$package" || missing+=("$package"); done
+  [ ${#missing[@]} -eq 0 ] || install_packages "${missing[@]}"
+}
+
 # Installs a C compiler and basic tools. Crates such as mimalloc contain C sources.
 need_basics() {
   local tool missing=()
@@ -117,9 +124,7 @@ need_wasm() {
   fi
   # The node itself builds without WASI.
   [ "${targets[*]}" != wasm32-wasip1 ] || can_install || return 0
-  local package missing=()
-  for package in rustc-web cargo-web rust-web-src lld wasi-libc; do has_package "$package" || missing+=("$package"); done
-  [ ${#missing[@]} -eq 0 ] || install_packages "${missing[@]}"
+  need_packages rustc-web cargo-web rust-web-src lld wasi-libc
 }
 
 need_toolchain() { need_basics; need_rust; need_wasm; }
