@@ -366,11 +366,11 @@ impl Node {
         Ok(())
     }
 
-    /// Looks for a receipt beside a slow write queue. That is safe if no queued write has the receipt, because the claim
-    /// keeps earlier attempts out of the queue from now on.
+    /// Looks for a receipt beside a slow write queue. That is safe if no queued write has the receipt, because the
+    /// claim keeps earlier attempts out of the queue from now on.
     fn bypass_slow_commits(&mut self, step: &mut Step<'_>, origin: JobFor, id: ReceiptId) {
-        let has_room = self.jobs.for_clients() < self.view.limits.disk_jobs_max + ReceiptJob::RESERVE;
-        if self.view.has_slow_commits() && has_room && !self.jobs.may_store_receipt(id) {
+        let has_capacity = self.jobs.for_clients() < self.view.limits.disk_jobs_max + ReceiptJob::RESERVE;
+        if self.view.has_slow_commits() && has_capacity && !self.jobs.may_store_receipt(id) {
             let job = self.new_job(origin);
             step.out.push(Effect::Disk(Job::Receipt(ReceiptJob { job, id })));
         }

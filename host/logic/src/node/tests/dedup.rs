@@ -217,15 +217,15 @@ fn a_removed_member_blocks_only_retries_that_are_older_than_its_removal() {
 }
 
 #[test]
-fn a_stalled_owner_looks_for_a_receipt_at_once_unless_a_queued_write_has_it() {
+fn a_stalled_owner_checks_for_a_receipt_at_once_unless_a_queued_write_has_it() {
     let mut solo = solo();
     let first = solo.submit(add(false));
     assert!(applied(&mut solo, &first, &Record::default()).is_some());
     solo.feed(Input::DiskDelay(DiskDelay { read_us: 0, write_us: 2_000_000 }));
     let claim = Hlc::from_ms(solo.now.wall_ms);
-    let looks = [id(), ReceiptId(1), ReceiptId(1)].map(|id| {
+    let has_lookup = [id(), ReceiptId(1), ReceiptId(1)].map(|id| {
         let out = solo.receive(N2, Message::Dedup { tag: Tag(5), key: tally(), id, claim });
         out.iter().any(|effect| matches!(effect, Effect::Disk(Job::Receipt(_))))
     });
-    assert_eq!(looks, [false, true, true]);
+    assert_eq!(has_lookup, [false, true, true]);
 }

@@ -6,8 +6,7 @@ mod list;
 mod timeout;
 
 pub use check::Checker;
-pub(crate) use check::allow_for_stall;
-pub(crate) use check::{check, durability};
+pub(crate) use check::{allow_for_stall, check, durability};
 pub use list::{items, ranged, watched};
 pub use timeout::timeout_of;
 
