@@ -15,7 +15,9 @@ impl World {
         let Machine { state, marks, .. } = self.machine(by);
         marks.witness.observe(state, from, mark);
         if state.members.get(&from).is_some_and(|member| member.boot_id == mark.boot_id) {
-            marks.heard.insert(from, mark.batches);
+            // A frame with a later mark may have overtaken this one.
+            let heard = marks.heard.entry(from).or_default();
+            *heard = mark.batches.max(*heard);
         }
     }
 
