@@ -221,6 +221,29 @@ def test_a_blocked_loop_does_not_time_out_a_request_at_once(run):
     run(test)
 
 
+def test_deadlines_need_only_the_timers_that_uvloop_has(run, monkeypatch):
+    async def test(node, client):
+        assert (await client._scope.nodes.runtime.call(client.address, KV + "Put", b"", 0.01)).is_broken
+
+    monkeypatch.delattr(asyncio.TimerHandle, "when")
+    run(test)
+
+
+def test_a_put_that_has_waited_for_most_of_its_time_gets_a_new_attempt(run, monkeypatch):
+    async def test(node, client):
+        tasks = puts(client, WINDOW + 1)
+        batch = await node.take(WINDOW)
+        waited = 0.51 * client._scope.attempt_timeout
+        monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: time.monotonic() + waited)
+        for held in batch:
+            acknowledge(held)
+        retry = await node.held.get()
+        acknowledge(retry)
+        assert set(await outcomes(tasks)) == {"Written"} and retry.id > batch[-1].id + 1
+
+    run(test)
+
+
 def test_closing_the_client_ends_its_requests(run):
     async def test(node, client):
         tasks = puts(client, WINDOW + 1)
@@ -257,12 +280,13 @@ def test_large_values_travel_in_calls_of_their_own(run):
     run(test)
 
 
-def test_options_for_single_calls_turn_the_streams_off(run):
+@pytest.mark.parametrize(("options", "count"), [({"grpc.service_config": "{}"}, 30), ({}, 10)])
+def test_no_stream_opens_with_options_for_single_calls_or_for_a_few_requests(run, options, count):
     async def test(node, first):
-        async with AsyncClient(first.address, grpc_options={"grpc.service_config": "{}"}, **PATIENT) as client:
-            for _ in range(10):
+        async with AsyncClient(first.address, grpc_options=options, **PATIENT) as client:
+            for _ in range(count):
                 await client.get("absent")
-        assert (len(node.calls), node.streams) == (10, 1)
+        assert (len(node.calls), node.streams) == (count, 1)
 
     run(test)
 

@@ -191,8 +191,8 @@ class Client(_Wrapper[AsyncClient]):
         token: An API token or a login token.
         timeout: The time for one request with all its retries.
         attempt_timeout: The time that one node gets to answer, at most 60 seconds.
-        idempotent: Also retry plain puts, deletes and batches after an unknown outcome. Such a retry may overwrite a
-            later write, or become a second sibling.
+        idempotent: Also retry plain puts, touches, deletes and batches after an unknown outcome. Such a retry may
+            overwrite a later write, or become a second sibling.
         route: Find the other members, and send requests to the owners of their keys. False: use only `addresses`.
         grpc_options: Channel arguments of gRPC, which replace the client's own.
     """

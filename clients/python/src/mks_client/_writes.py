@@ -48,7 +48,8 @@ async def put_keeping_ttl(
 async def touch(scope: Scope, key: kv.Key, options: kv.WriteOptions) -> bool:
     request = kv.TouchRequest(key=key, options=options)
     try:
-        await _write(scope, "Touch", request, request, Repeat.ONCE)
+        # An attempt that was stuck would give its lifetime to a later value.
+        await _write(scope, "Touch", request, request, Repeat.IF_LINEARIZABLE)
     except errors.NotFound:
         return False
     return True

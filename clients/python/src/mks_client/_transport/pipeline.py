@@ -47,6 +47,8 @@ STREAM_TIMEOUT = _STREAM_SECONDS + 65
 """Ends a stream whose node never does. Its last request has timed out before."""
 # A stream pays only if requests follow each other within this many seconds.
 _GAP_MAX = 1.0
+# A stream keeps its connection open, even if the client is dropped. So a client for a few requests gets none.
+_REQUESTS_BEFORE_STREAM = 16
 # A timer that is this late shows that the event loop was blocked. Results that have arrived get this time to be read.
 _BLOCKED = 0.1
 # The seconds for which a stream that has ended waits for its real status.
@@ -59,6 +61,9 @@ _Request, _Response = envelope("SessionRequest"), envelope("SessionResponse")
 
 def _unsent(why: str) -> Failure:
     return Failure(grpc.StatusCode.UNAVAILABLE, why, is_unsent=True)
+
+
+_NOT_TAKEN = _unsent("the stream took no request in time")
 
 
 def _answer(result: Any, field: str) -> bytes | Failure:
@@ -76,10 +81,11 @@ def _answer(result: Any, field: str) -> bytes | Failure:
 
 
 class _Operation:
-    __slots__ = ("field", "request", "deadline", "ended")
+    __slots__ = ("field", "request", "send_by", "deadline", "ended")
 
     def __init__(self, field: str, request: bytes, deadline: float, ended: Ended) -> None:
         self.field, self.request, self.deadline, self.ended = field, request, deadline, ended
+        self.send_by = math.inf
 
 
 class _Stream:
@@ -97,19 +103,23 @@ class _Stream:
         self._is_retired = False
         self.opened = self._loop.time()
         self.bytes = 0
-        # One timer serves all deadlines.
-        self._timer = self._loop.call_at(self.opened + _STREAM_SECONDS, self._expire)
+        # One timer serves all deadlines. In uvloop, a timer that is due at once can't tell its time.
+        self._due = self.opened + _STREAM_SECONDS
+        self._timer = self._loop.call_at(self._due, self._expire)
 
     def is_open(self, time: float) -> bool:
         is_fresh = self.bytes < _STREAM_BYTES and time < self.opened + _STREAM_SECONDS
         return self._window > 0 and is_fresh and not self._is_retired
 
     def begin(self, operation: _Operation) -> Callable[[], object]:
+        if len(self._queued) + len(self._sent) >= self._window:
+            # A write that gets its place just before its deadline would end with an unknown outcome.
+            operation.send_by = (self._loop.time() + operation.deadline) / 2
         number = next(self._ids)
         self._queued[number] = operation
         self.bytes += len(operation.request) + _ENVELOPE_BYTES
         self._has_work.set()
-        if operation.deadline < self._timer.when():
+        if operation.deadline < self._due:
             self._expire_at(operation.deadline)
         return partial(self._cancel, number)
 
@@ -126,17 +136,14 @@ class _Stream:
 
     def _expire_at(self, time: float, *, may_wait: bool = True) -> None:
         self._timer.cancel()
-        self._timer = self._loop.call_at(time, self._expire, may_wait)
+        self._timer, self._due = self._loop.call_at(time, self._expire, may_wait), time
 
     def _expire(self, may_wait: bool = True) -> None:
         time = self._loop.time()
-        if may_wait and time > self._timer.when() + _BLOCKED:
+        if may_wait and time > self._due + _BLOCKED:
             self._expire_at(time + _BLOCKED, may_wait=False)
             return
-        for operations, failure in (
-            (self._queued, _unsent("the stream took no request in time")),
-            (self._sent, SILENT),
-        ):
+        for operations, failure in ((self._queued, _NOT_TAKEN), (self._sent, SILENT)):
             for number in [number for number, one in operations.items() if one.deadline <= time]:
                 operations.pop(number).ended(failure, {})
                 # Behind a load balancer, another stream may lead to another node.
@@ -197,8 +204,9 @@ class _Stream:
             while self._queued or not self._is_retired:
                 count = min(len(self._queued), self._window - len(self._sent), _OPERATIONS_PER_MESSAGE)
                 if count > 0 and not self._call.done():
-                    await self._call.write(self._take_message(count))
-                    await self._linger()
+                    if message := self._take_message(count):
+                        await self._call.write(message)
+                        await self._linger()
                 else:
                     self._has_work.clear()
                     await self._has_work.wait()
@@ -223,10 +231,14 @@ class _Stream:
 
     def _take_message(self, count: int) -> Any:
         message = _Request()
-        add = message.operations.add
+        add, time = message.operations.add, self._loop.time()
         for number in list(itertools.islice(self._queued, count)):
-            operation = self._sent[number] = self._queued.pop(number)
-            setattr(add(id=number), operation.field, operation.request)
+            operation = self._queued.pop(number)
+            if time > operation.send_by:
+                operation.ended(_NOT_TAKEN, {})
+            else:
+                self._sent[number] = operation
+                setattr(add(id=number), operation.field, operation.request)
         return message.SerializeToString()
 
 
@@ -238,6 +250,7 @@ class Pipeline:
         self._current: _Stream | None = None
         self._newest: _Stream | None = None
         self._used = self._bulk_until = -math.inf
+        self._requests = 0
 
     def carries_bulk(self) -> None:
         """Notes a large answer. Further ones would delay all results behind them, also the renewal of a lock."""
@@ -258,7 +271,8 @@ class Pipeline:
                 self._current.retire()
             self._current = newest
         is_due = not newest or time > newest.opened + _STREAM_SECONDS / 2 or newest.bytes > _STREAM_BYTES / 2
-        if is_due and gap < _GAP_MAX:
+        self._requests += 1
+        if is_due and gap < _GAP_MAX and self._requests > _REQUESTS_BEFORE_STREAM:
             self._newest = _Stream(self._connect(), self.carries_bulk)
             self._spawn(self._newest.run())
         return self._current if self._current and self._current.is_open(time) else None
