@@ -97,3 +97,16 @@ test("a keyspace is created once, listed and dropped", async () => {
   assert.equal(await client.dropKeyspace("never", { ifExists: true }), false);
   await assert.rejects(client.dropKeyspace("never"), errors.UnknownKeyspace);
 });
+
+test("concurrent updates of one key take turns after their first attempt", async () => {
+  using client = await newKeyspace({ linearizable: true });
+  let attempts = 0;
+  const count = 16;
+  const increment = (old: Buffer | undefined) => {
+    attempts++;
+    return `${Number(old ?? 0) + 1}`;
+  };
+  await Promise.all(Array.from({ length: count }, () => client.update("k", increment)));
+  assert.equal((await client.get("k")).text, `${count}`);
+  assert.ok(attempts <= 3 * count, `${attempts} attempts`);
+});

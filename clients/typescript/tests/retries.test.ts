@@ -106,3 +106,31 @@ test("a signal ends running and queued calls, and closing leaves a sent write un
   await unknown;
   await assert.rejects(client.get("k"), errors.Closed);
 });
+
+test("the client compares the settings if a node of an earlier release ignores ifNotExists", async () => {
+  using node = await FakeNode.start({ resolver: "own@1.0.0" });
+  using client = new Client(node.address, PATIENT);
+  node.answer("Admin/CreateKeyspace", BROKEN, refusal("EXISTS"));
+  const same = { resolver: "own", ifNotExists: true };
+  assert.equal(await client.createKeyspace("default", same), false);
+  for (const other of [{ n: 2 }, { ttlMs: 1 }, { linearizable: true }, { resolver: "lww" }, { ifNotExists: false }]) {
+    await assert.rejects(client.createKeyspace("default", { ...same, ...other }), errors.Exists);
+  }
+});
+
+test("reads leave the stream after a large answer", async () => {
+  using node = await FakeNode.start();
+  using client = new Client(node.address, PATIENT);
+  const found = { version: { value: Buffer.alloc(100_000) } };
+  node.answer("Kv/Get", refusal("NOT_FOUND"));
+  node.handle(
+    "Kv/Session",
+    (request, call) => {
+      const results = kv.SessionRequest.decode(request).operations.map(({ id }) => ({ id, found }));
+      call.write(encoded(kv.SessionResponse, { results }));
+    },
+    encoded(kv.SessionResponse, { welcome: {} }),
+  );
+  const usesStream = async () => (await client.get("k")).exists;
+  await eventually("a call follows a read on the stream", async () => (await usesStream()) && !(await usesStream()));
+});

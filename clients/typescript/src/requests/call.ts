@@ -173,7 +173,7 @@ export class Call<Request, Response> {
     const isRecorded =
       last instanceof errors.ConditionFailed ||
       (last instanceof errors.OperationRefused && (await this.#lookUpKeyspace())?.linearizable);
-    return last.mayHaveHappened || isRecorded ? last : this.#unknown;
+    return last.mayHaveHappened || isRecorded || last instanceof errors.Exists ? last : this.#unknown;
   }
 
   /** Undefined if no node tells the settings. A retry then counts as unsafe. */

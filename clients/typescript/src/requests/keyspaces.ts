@@ -1,13 +1,13 @@
 // Creates, lists and drops keyspaces.
 
 import { type Checks, check } from "../arguments.js";
-import { UnknownKeyspace } from "../errors.js";
+import { Exists, UnknownKeyspace } from "../errors.js";
 import type { KeyspaceDefinition } from "../generated/mks/v1/admin.js";
 import { Durability } from "../generated/mks/v1/kv.js";
 import { CALL, type CallOptions, QUORUMS, type Quorums, TTL, toDurability, toTtl } from "../options.js";
 import { Admin } from "../transport/methods.js";
 import { now } from "../waiting.js";
-import { send } from "./call.js";
+import { definitionOf, send } from "./call.js";
 import type { Scope } from "./scope.js";
 
 export interface KeyspaceSettings extends Quorums {
@@ -66,9 +66,26 @@ export async function create(scope: Scope, given: CreateKeyspaceOptions): Promis
     method: Admin.createKeyspace,
     request: { keyspace: { name: scope.keyspace, ...settings }, ifNotExists },
     repeat: ifNotExists ? "deduplicated" : "never",
+  }).catch(async (error) => {
+    // A node of an earlier release ignores `ifNotExists`.
+    const found = ifNotExists && error instanceof Exists && (await definitionOf(scope));
+    if (found && fits(settings, found)) return { existed: true };
+    throw error;
   });
   scope.nodes.created.set(scope.keyspace, now());
   return !existed;
+}
+
+/** The rule of `CreateKeyspaceRequest.if_not_exists`. */
+function fits(wanted: Partial<KeyspaceDefinition>, found: KeyspaceDefinition): boolean {
+  const plugin = found.dataType || found.resolver;
+  return (
+    [plugin, plugin?.split("@")[0]].includes(wanted.dataType ?? wanted.resolver ?? "lww") &&
+    Boolean(wanted.dataType) === Boolean(found.dataType) &&
+    Boolean(wanted.linearizable) === Boolean(found.linearizable) &&
+    (wanted.ttlMs ?? 0n) === (found.ttlMs ?? 0n) &&
+    (["n", "r", "w", "durability"] as const).every((name) => !wanted[name] || wanted[name] === found[name])
+  );
 }
 
 export async function drop(scope: Scope, { ifExists }: DropKeyspaceOptions): Promise<boolean> {

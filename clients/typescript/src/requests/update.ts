@@ -5,7 +5,7 @@ import { ConditionFailed } from "../errors.js";
 import type * as kv from "../generated/mks/v1/kv.js";
 import { CALL, type CallOptions } from "../options.js";
 import { Recent } from "../recent.js";
-import { now } from "../waiting.js";
+import { Flag, now } from "../waiting.js";
 import { currentAfter, get, KEEP_TTL, type KeepTtl, put } from "./keys.js";
 import type { Scope } from "./scope.js";
 
@@ -30,35 +30,56 @@ export const UPDATE: Checks<UpdateOptions> = { merge: check.function, ...KEEP_TT
  */
 export class Updates {
   readonly #pausedUntil = new Recent<string, number>(PAUSED_KEYS_MAX);
+  /** For each key, the end of the latest update that has lost its first attempt. */
+  readonly #lastLosers = new Map<string, Flag>();
 
   async run(scope: Scope, key: kv.Key, change: Updater, options: UpdateOptions): Promise<kv.WriteResponse> {
     const { merge, ttlMs, keepTtl } = options;
-    const pause = (this.#pausedUntil.get(keyId(key)) ?? 0) - now();
+    const id = keyId(key);
+    const pause = (this.#pausedUntil.get(id) ?? 0) - now();
     if (pause > 0) await scope.nodes.sleep(pause, scope.signal);
     let entry = await get(scope, key);
     let spent = 0;
-    for (let attempts = 1; ; attempts++) {
-      const needsMerge = merge && entry.versions.length > 1;
-      const old = needsMerge ? toBytes(await merge(entry.values), "the result of merge") : entry.value;
-      const value = toBytes(await change(old), "the new value");
-      if (entry.context.length > 0) {
-        // If the value expires before the put, the new one must not live on. This lifetime applies only then.
-        const left = keepTtl && entry.expires ? Math.max(1, entry.expires.getTime() - Date.now()) : undefined;
-        return put(scope, key, value, { ttlMs: left ?? ttlMs, keepTtl, context: entry });
+    const ended = new Flag();
+    try {
+      for (let attempts = 1; ; attempts++) {
+        const needsMerge = merge && entry.versions.length > 1;
+        const old = needsMerge ? toBytes(await merge(entry.values), "the result of merge") : entry.value;
+        const value = toBytes(await change(old), "the new value");
+        if (entry.context.length > 0) {
+          // If the value expires before the put, the new one must not live on. This lifetime applies only then.
+          const left = keepTtl && entry.expires ? Math.max(1, entry.expires.getTime() - Date.now()) : undefined;
+          return put(scope, key, value, { ttlMs: left ?? ttlMs, keepTtl, context: entry });
+        }
+        const sent = now();
+        try {
+          // In a keyspace that is neither causal nor linearizable, the node refuses the condition and explains why.
+          const written = await put(scope, key, value, { ttlMs, keepTtl, ifRevision: entry.revision });
+          const usual = (spent + now() - sent) / attempts;
+          if (attempts > 1) this.#pausedUntil.set(id, now() + Math.min(usual * ATTEMPTS_SKIPPED, PAUSE_MAX));
+          return written;
+        } catch (error) {
+          scope.signal?.throwIfAborted();
+          if (!(error instanceof ConditionFailed)) throw error;
+          spent += now() - sent;
+          const hasWaited = attempts === 1 && (await this.#waitForEarlierLosers(scope, id, ended));
+          entry = await (hasWaited ? get(scope, key) : currentAfter(scope, key, error));
+        }
       }
-      const sent = now();
-      try {
-        // In a keyspace that is neither causal nor linearizable, the node refuses the condition and explains why.
-        const written = await put(scope, key, value, { ttlMs, keepTtl, ifRevision: entry.revision });
-        const usual = (spent + now() - sent) / attempts;
-        if (attempts > 1) this.#pausedUntil.set(keyId(key), now() + Math.min(usual * ATTEMPTS_SKIPPED, PAUSE_MAX));
-        return written;
-      } catch (error) {
-        scope.signal?.throwIfAborted();
-        if (!(error instanceof ConditionFailed)) throw error;
-        spent += now() - sent;
-        entry = await currentAfter(scope, key, error);
-      }
+    } finally {
+      ended.set();
+      if (this.#lastLosers.get(id) === ended) this.#lastLosers.delete(id);
     }
+  }
+
+  /**
+   * Only one update wins each round, so N of this client would need N * N / 2 attempts if all tried again at once.
+   * The wait is limited, because a caller's function may hang.
+   */
+  async #waitForEarlierLosers({ timeoutMs, signal }: Scope, id: string, ended: Flag): Promise<boolean> {
+    const previous = this.#lastLosers.get(id);
+    this.#lastLosers.set(id, ended);
+    await previous?.wait(timeoutMs, signal);
+    return previous !== undefined;
   }
 }

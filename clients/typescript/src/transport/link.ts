@@ -6,7 +6,7 @@ import { Failure, SILENT } from "./failures.js";
 import { HEALTH_CHECK, Kv, type Method } from "./methods.js";
 import { IDLE_AFTER, OPERATION_BYTES_MAX, Pipeline } from "./pipeline.js";
 import type { Address, Settings } from "./settings.js";
-import { Speed } from "./speed.js";
+import { BULK_BYTES, BULK_FOR, Speed } from "./speed.js";
 
 export const PROBE_TIMEOUT = 4_000;
 /** A node gets a request without a health check for this time after its last answer. */
@@ -24,6 +24,8 @@ export class Link {
   #pipeline: Pipeline | undefined;
   #pipelineOpened = -Infinity;
   #pipelineWanted = -Infinity;
+  /** Large answers would delay all results behind them, also the renewal of a lock. */
+  #pipelineAvoidedUntil = -Infinity;
 
   constructor(address: Address, settings: Settings) {
     this.address = address.text;
@@ -98,6 +100,8 @@ export class Link {
         this.#trustedUntil = now() + TRUSTED_FOR;
         this.speed.answered();
       }
+      const bytes = answer instanceof Failure ? 0 : (method.valueBytes?.(answer) ?? 0);
+      if (bytes > BULK_BYTES) this.#pipelineAvoidedUntil = now() + BULK_FOR;
       done(answer, headers);
     });
     return () => {
@@ -124,8 +128,9 @@ export class Link {
 
   /** The pipeline if it is open. One is opened in the background when requests follow each other closely. */
   #openPipeline(): Pipeline | undefined {
-    if (this.#pipeline?.state === "open") return this.#pipeline;
     const time = now();
+    if (time < this.#pipelineAvoidedUntil) return undefined;
+    if (this.#pipeline?.state === "open") return this.#pipeline;
     const isBusy = time - this.#pipelineWanted < IDLE_AFTER;
     this.#pipelineWanted = time;
     if (isBusy && this.#pipeline?.state !== "connecting" && time - this.#pipelineOpened > IDLE_AFTER) {

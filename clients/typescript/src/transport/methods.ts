@@ -3,9 +3,11 @@
 import * as admin from "../generated/mks/v1/admin.js";
 import * as kv from "../generated/mks/v1/kv.js";
 
-interface Traits {
+interface Traits<Response> {
   /** In `Kv.Session`: the number of the request's field in an operation, and the response's field in a result. */
   readonly session?: Slot;
+  /** The size of the values in a response, if they can be too large for `Kv.Session`. */
+  valueBytes?(response: Response): number;
   /** Whether a late call may also go to a second node. */
   readonly isHedged?: boolean;
   /** Whether nodes of release 0.2 lack the method. */
@@ -14,7 +16,7 @@ interface Traits {
 
 export type Slot = readonly [operation: number, result: keyof kv.SessionResult];
 
-export interface Method<Request, Response> extends Traits {
+export interface Method<Request, Response> extends Traits<Response> {
   readonly path: string;
   encode(request: Request): Uint8Array;
   decode(response: Buffer): Response;
@@ -25,7 +27,7 @@ function service(name: string) {
     method: string,
     request: kv.MessageFns<Request>,
     response: kv.MessageFns<Response>,
-    traits?: Traits,
+    traits?: Traits<Response>,
   ): Method<Request, Response> => ({
     path: `/mks.v1.${name}/${method}`,
     encode: (message) => request.encode(message).finish(),
@@ -39,11 +41,20 @@ const ofAdmin = service("Admin");
 
 export const Kv = {
   put: ofKv("Put", kv.PutRequest, kv.WriteResponse, { session: [2, "written"] }),
-  get: ofKv("Get", kv.GetRequest, kv.GetResponse, { session: [3, "found"], isHedged: true }),
+  get: ofKv("Get", kv.GetRequest, kv.GetResponse, {
+    session: [3, "found"],
+    valueBytes: ({ version, siblings }) =>
+      siblings.reduce((sum, one) => sum + one.value.length, version?.value.length ?? 0),
+    isHedged: true,
+  }),
   delete: ofKv("Delete", kv.DeleteRequest, kv.WriteResponse, { session: [4, "written"] }),
   batch: ofKv("Batch", kv.BatchRequest, kv.BatchResponse, { session: [5, "batch"] }),
   apply: ofKv("Apply", kv.ApplyRequest, kv.ApplyResponse, { session: [6, "applied"] }),
-  view: ofKv("View", kv.ViewRequest, kv.ViewResponse, { session: [7, "viewed"], isHedged: true }),
+  view: ofKv("View", kv.ViewRequest, kv.ViewResponse, {
+    session: [7, "viewed"],
+    valueBytes: ({ answer }) => answer.length,
+    isHedged: true,
+  }),
   putIf: ofKv("PutIf", kv.PutIfRequest, kv.WriteResponse, { session: [9, "written"] }),
   deleteIf: ofKv("DeleteIf", kv.DeleteIfRequest, kv.WriteResponse, { session: [10, "written"] }),
   batchIf: ofKv("BatchIf", kv.BatchIfRequest, kv.BatchResponse, { session: [11, "batch"] }),

@@ -16,8 +16,8 @@ const PEAK_HALF_LIFE = 2_000;
 /** How long a node is avoided after it could not serve a request. */
 const FAILING_FOR = 2_000;
 /** For a time after a message of this size, probes are taken to wait behind such messages. */
-const BULK_BYTES = 64 << 10;
-const BULK_FOR = 1_000;
+export const BULK_BYTES = 64 << 10;
+export const BULK_FOR = 1_000;
 /** The lowest round trip of this many probes is the length of the link. */
 const DISTANCE_PROBES = 8;
 /** A link that is this much longer than the shortest one, and a quarter more, leads to another zone. */
