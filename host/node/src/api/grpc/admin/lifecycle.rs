@@ -20,6 +20,20 @@ const CREATE_WAIT: Duration = Duration::from_secs(2);
 const POLL_FIRST: Duration = Duration::from_millis(5);
 const POLL_MAX: Duration = Duration::from_millis(200);
 
+/// Makes a proposal a second time if its leader has failed. The proposal must be harmless to repeat.
+async fn repeat_if_unconfirmed<F>(mut propose: impl FnMut() -> F) -> Result<Applied, Fault>
+where
+    F: Future<Output = Result<Applied, Fault>>,
+{
+    match propose().await {
+        // Other errors would deny that the first proposal may still be applied.
+        Err(first) if first.reason == Reason::Unconfirmed => {
+            propose().await.map_err(|second| if second.reason == Reason::Exists { second } else { first })
+        }
+        outcome => outcome,
+    }
+}
+
 impl AdminService {
     pub(super) async fn create(&self, request: Request<CreateKeyspaceRequest>) -> Result<KeyspaceResponse, Fault> {
         let (sign, CreateKeyspaceRequest { keyspace, if_not_exists }) = signer_and_message(request);
@@ -30,7 +44,9 @@ impl AdminService {
         let keyspace = new_keyspace(&self.handle, asked.clone())?;
         // The log decides even if this node knows the keyspace, because the node may not have heard of a drop.
         let entry = sign(Entry::CreateKeyspace { keyspace: keyspace.clone() })?;
-        let response = match self.propose_with_free_name(&keyspace.name, entry).await {
+        let propose = || self.propose_with_free_name(&keyspace.name, entry.clone());
+        let proposed = if if_not_exists { repeat_if_unconfirmed(propose).await } else { propose().await };
+        let response = match proposed {
             Ok(Applied::Keyspace(id)) => self.keyspace_response(id, &keyspace, keyspace.copies()),
             Ok(Applied::Done | Applied::Opened(_)) => return Err(Fault::wrong_answer()),
             Err(fault) if if_not_exists && fault.reason == Reason::Exists => self.existing(&asked, &keyspace).await?,
@@ -101,5 +117,28 @@ impl AdminService {
         let free = async { states.wait_for(|state| !state.held_names.contains_key(name)).await.map(drop) };
         drop(tokio::time::timeout(DROP_WAIT, free).await);
         self.committed_state().held_names.get(name).iter().flat_map(|held| &held.waits).map(|node| node.0).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Reason::{Exists, NoLeader, Unconfirmed};
+    use std::future::ready;
+
+    #[tokio::test]
+    async fn an_unconfirmed_proposal_is_repeated_and_never_denied() {
+        for (attempts, expected) in [
+            ([Some(Unconfirmed), None], None),
+            ([Some(Unconfirmed), Some(Exists)], Some(Exists)),
+            ([Some(Unconfirmed), Some(NoLeader)], Some(Unconfirmed)),
+            ([Some(NoLeader), None], Some(NoLeader)),
+        ] {
+            let outcome =
+                |reason: Option<Reason>| reason.map_or(Ok(Applied::Done), |reason| Err(Fault::new(reason, "")));
+            let mut outcomes = attempts.into_iter().map(outcome);
+            let result = repeat_if_unconfirmed(|| ready(outcomes.next().unwrap())).await;
+            assert_eq!(result.err().map(|fault| fault.reason), expected);
+        }
     }
 }
