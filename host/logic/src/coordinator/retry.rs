@@ -110,6 +110,12 @@ pub fn fingerprint(key: &Key, value: Option<&Bytes>) -> u64 {
     xxh3_64_with_seed(&key.partition_key, seed)
 }
 
+/// The fingerprint of a touch of `key`. It differs from that of a delete.
+#[must_use]
+pub fn touch_fingerprint(key: &Key) -> u64 {
+    !fingerprint(key, None)
+}
+
 impl RetryCache {
     /// Creates a cache for up to `max` request ids. A `max` of zero is treated as one.
     #[must_use]
@@ -152,6 +158,15 @@ impl RetryCache {
                 Seen::New
             }
             None => self.begin(request, fingerprint),
+        }
+    }
+
+    /// The reply of this write, if an earlier attempt has succeeded.
+    #[must_use]
+    pub fn reply_of(&self, request: RequestId, fingerprint: u64) -> Option<Reply> {
+        match self.known.get(&request)? {
+            (known, RememberedOutcome::Done(reply)) if *known == fingerprint => Some(reply.clone()),
+            _ => None,
         }
     }
 

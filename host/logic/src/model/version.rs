@@ -87,6 +87,8 @@ impl Version {
 
     /// Marks the incarnation in the dot of a touched version. The other bits are the timestamp of the touch.
     const TOUCHED_BIT: u64 = 1 << 63;
+    /// Marks the counter in the dot of a touched version whose epoch is not later than that of its read.
+    const SAME_EPOCH_BIT: u64 = 1;
 
     /// The revision of the value. `None` outside linearizable keyspaces.
     #[must_use]
@@ -140,7 +142,23 @@ impl Version {
     #[must_use]
     pub fn touched(self, key: &Key, at: Hlc) -> Self {
         let dot = Dot { incarnation: Incarnation(Self::TOUCHED_BIT | at.0), ..self.dot };
-        Self { dot, ..self }.with_hashed_counter(key)
+        let mut touched = Self { dot, ..self }.with_hashed_counter(key);
+        touched.dot.counter |= Self::SAME_EPOCH_BIT;
+        touched
+    }
+
+    /// Returns this touched version of `key` for a new attempt in `epoch`, which does not read the key again.
+    #[must_use]
+    pub fn resent_in(self, key: &Key, epoch: Epoch) -> Self {
+        let mut resent = Self { epoch, ..self }.with_hashed_counter(key);
+        resent.dot.counter = resent.dot.counter.max(2) & !Self::SAME_EPOCH_BIT;
+        resent
+    }
+
+    /// The epoch in which the read of a touch has ended. `None` for other versions, and after [`Self::resent_in`].
+    #[must_use]
+    pub fn read_in(&self) -> Option<Epoch> {
+        (self.is_touched() && self.dot.counter & Self::SAME_EPOCH_BIT != 0).then_some(self.epoch)
     }
 
     /// The timestamp of the touch, if this is a result of [`Self::touched`].

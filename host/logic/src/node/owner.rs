@@ -217,7 +217,7 @@ impl Node {
     /// Starts a write job on the local store. The caller has already checked the write.
     pub(crate) fn write_local(&mut self, step: &mut Step<'_>, origin: JobFor, mut write: OwnerWrite, policy: Policy) {
         write.needs_original = write.version.is_touched()
-            && write.version.written <= self.gc.timestamp_lower_bound(&self.view, self.view.place_of(&write.key).1);
+            && self.gc.may_have_purged_since_read(&self.view, self.view.place_of(&write.key).1, &write.version);
         if write.fresh {
             self.anti_entropy.note_write(step.now.mono_us, self.view.place_of(&write.key).1);
         }

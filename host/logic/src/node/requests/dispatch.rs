@@ -59,11 +59,9 @@ impl Node {
         let request = &request;
         match &request.operation {
             Operation::Put { key, value } if request.keeps_ttl => {
-                self.start_plugin_op(step, client, request.clone(), key.clone(), PluginCall::KeepTtl(value.clone()))
+                self.start_lifetime_write(step, client, request, key, Some(value))
             }
-            Operation::Touch { key } => {
-                self.start_plugin_op(step, client, request.clone(), key.clone(), PluginCall::Touch)
-            }
+            Operation::Touch { key } => self.start_lifetime_write(step, client, request, key, None),
             Operation::Put { key, value } => self.start_write(step, client, request, key, Update::Put(value.clone())),
             Operation::Delete { key } if self.is_typed_write(request) => {
                 self.start_apply(step, client, request, key, ApplyAction::Delete)

@@ -7,7 +7,7 @@ mod sloppy;
 use super::dedup::DedupResult;
 use crate::cluster::{Keyspace, Nodes, PURGE_LEVEL};
 use crate::coordinator::put::{self, ReplicaSet, WriteOp};
-use crate::coordinator::retry::{Seen, WriteIdentity, fingerprint};
+use crate::coordinator::retry::{Seen, WriteIdentity, fingerprint, touch_fingerprint};
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
 use crate::model::id::{Dot, Epoch, Key, NodeId};
@@ -145,8 +145,8 @@ impl Node {
         op.has_question = request.question.is_some();
         // Mark the request id as in progress only after all checks have passed. Otherwise a rejected request would
         // leave its id marked.
-        // A backdated write and a touch need no id: each attempt has the same timestamp.
-        let request_id = request.request_id.filter(|_| request.backdated_after.is_none() && !op.version.is_touched());
+        // A backdated write needs no id: each attempt has the same timestamp.
+        let request_id = request.request_id.filter(|_| request.backdated_after.is_none());
         if let Some(id) = request_id {
             match if claim.is_some() {
                 self.request_ids.resume(id, write_hash)
@@ -194,7 +194,9 @@ impl Node {
         match update {
             Update::Put(value) => plain(Some(value), expiry_ms(request, keyspace, now)),
             Update::Delete => plain(None, 0),
-            Update::Touch(_) => plain(None, expiry_ms(request, keyspace, now)),
+            Update::Touch(_) => {
+                PreparedWrite { write_hash: touch_fingerprint(key), ..plain(None, expiry_ms(request, keyspace, now)) }
+            }
             Update::Apply(action, input) => {
                 let receipt = request.request_id.map(|id| ReceiptId::of(id, key, &action.input()));
                 let write_hash =
@@ -252,6 +254,8 @@ impl Node {
             if let Some(apply) = op.apply.as_mut().filter(|_| dot.counter != 0) {
                 apply.action = ApplyAction::Rewrite(dot);
             }
+        } else if op.version.is_touched() {
+            // The retry has read the key again. That value may be a newer one, so it must keep its own timestamp.
         } else if op.policy.causal && op.superseded.covers(dot) {
             // The client reuses a request id, but its causal context covers the version that this id already wrote. So
             // the client has read that version and now overwrites it. This is a new write, and must not reuse the
@@ -459,9 +463,9 @@ impl Node {
         };
         let Some(mut taken) = self.ops.remove(tag) else { return impossible() };
         let OpKind::Write { op, .. } = &mut taken.kind else { return impossible() };
-        if let Some(at) = op.version.touched_at() {
+        if op.version.is_touched() {
             // With a later timestamp, a touch could bring back a replaced value.
-            op.restart(Version { epoch: self.view.state.epoch, ..op.version.clone() }.touched(&op.key, at), replicas);
+            op.restart(op.version.clone().resent_in(&op.key, self.view.state.epoch), replicas);
         } else {
             let Version { value, expires_ms, .. } = op.version.clone();
             // The new timestamp must also exceed the previous attempt's timestamp. That timestamp may be ahead of

@@ -54,6 +54,14 @@ fn epochs(cluster: &mut TestCluster, count: u64) {
     }
 }
 
+/// Delivers the messages that `passes` accepts, and leaves the others on the wire.
+fn deliver_only(cluster: &mut TestCluster, passes: impl Fn(&Message) -> bool) {
+    while let Some(at) = cluster.wire.iter().position(|(_, _, message)| passes(message)) {
+        let (from, to, message) = cluster.wire.remove(at).expect("it was found");
+        cluster.feed(to, Input::Peer { from, clock: cluster.clocks(from), message });
+    }
+}
+
 /// Stores a write of the previous epoch that has reached only one owner.
 fn store_only_on(cluster: &TestCluster, id: u64, version: Version) {
     let epoch = Epoch(cluster.state.epoch.0 - 1);
@@ -130,6 +138,50 @@ fn a_delayed_touch_does_not_bring_back_a_value_whose_delete_was_purged() {
     cluster.wire.push_back(late);
     cluster.deliver();
     assert_eq!(holders(&cluster), 0);
+}
+
+#[test]
+fn an_owner_that_gains_an_old_value_stores_only_a_touch_that_was_read_during_the_move() {
+    for is_read_before in [false, true] {
+        let (mut cluster, _) = cluster();
+        cluster.run(1, put(LWW, HOUR_MS)).unwrap();
+        epochs(&mut cluster, 4);
+        (4..=9).for_each(|id| cluster.join(id, &Limits::default()));
+        let send = |cluster: &mut TestCluster| {
+            cluster.feed(NodeId(1), Input::Client { ticket: Ticket(1), request: touch(LWW, 0) });
+        };
+        if is_read_before {
+            send(&mut cluster);
+            deliver_only(&mut cluster, |message| !matches!(message, Message::Write { .. }));
+        }
+        let begin = cluster.state.due().unwrap();
+        cluster.state.apply(&begin).unwrap();
+        let sent_before = cluster.wire.len();
+        cluster.publish_state();
+        // The gaining owners fetch nothing, because their first messages are lost.
+        cluster.wire.truncate(sent_before);
+        if !is_read_before {
+            send(&mut cluster);
+        }
+        deliver_only(&mut cluster, |_| true);
+        let (_, reply) = cluster.replies.pop().unwrap();
+        assert!(is_read_before || reply.is_ok(), "{reply:?}");
+        assert_eq!((4..=9).all(|id| cluster.disk(id).record(&key("k")).is_empty()), is_read_before);
+    }
+}
+
+#[test]
+fn the_retry_of_an_acknowledged_write_gets_its_reply_without_a_read() {
+    for request in [touch(LWW, HOUR_MS), Request { keeps_ttl: true, ..put(LWW, 0) }] {
+        let (mut cluster, _) = cluster();
+        let request = Request { request_id: Some(7), ..request };
+        cluster.run(1, put(LWW, 0)).unwrap();
+        let first = cluster.run(1, request.clone()).unwrap();
+        let delete = Request { request_id: Some(7), ..Request::new(Operation::Delete { key: key_in(LWW) }) };
+        assert!(matches!(cluster.run(1, delete), Err(OpError::Invalid(_))));
+        cluster.cut_after = 0;
+        assert_eq!(cluster.run(1, request), Ok(first));
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Changes or keeps the lifetime of a value outside linearizable keyspaces, by a write that follows a quorum read.
 
-use super::PluginOp;
+use super::{PluginCall, PluginOp};
+use crate::coordinator::retry::{fingerprint, touch_fingerprint};
 use crate::model::id::Key;
 use crate::model::impossible::impossible;
 use crate::model::lineage;
@@ -8,14 +9,34 @@ use crate::model::time::Hlc;
 use crate::model::version::Version;
 use crate::node::placement::QuorumOptions;
 use crate::node::requests::write::Update;
-use crate::node::{Node, Op, OpKind, Step};
+use crate::node::{Client, Node, Op, OpKind, Step};
 use crate::protocol::answer::Answer;
+use crate::protocol::error::OpError;
 use crate::protocol::message::Tag;
 use crate::protocol::request::Request;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
 impl Node {
+    /// Starts a put of `value` that keeps the lifetime, or a touch if there is no value.
+    pub(crate) fn start_lifetime_write(
+        &mut self,
+        step: &mut Step<'_>,
+        client @ (waiter, _): Client,
+        request: &Request,
+        key: &Key,
+        value: Option<&Bytes>,
+    ) -> Result<(), OpError> {
+        let write_hash = || if value.is_some() { fingerprint(key, value) } else { touch_fingerprint(key) };
+        // The retry of an acknowledged write must not depend on a new read, which may fail or find nothing.
+        if let Some(reply) = request.request_id.and_then(|id| self.request_ids.reply_of(id, write_hash())) {
+            self.reply(step, waiter, reply);
+            return Ok(());
+        }
+        let call = value.cloned().map_or(PluginCall::Touch, PluginCall::KeepTtl);
+        self.start_plugin_op(step, client, request.clone(), key.clone(), call)
+    }
+
     /// The quorum and the lowest timestamp with which the read before a write finds what its session has seen.
     pub(super) fn read_in_session(&self, request: &Request, key: &Key) -> (QuorumOptions, Hlc) {
         let place = self.view.place_of(key);
