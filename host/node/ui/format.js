@@ -4,6 +4,8 @@ import { h } from "./dom.js";
 
 /** Characters of a key that a page shows. */
 const SHOWN_MAX = 2000;
+/** Control characters that are no white space, and those that reorder the text after them. */
+const UNREADABLE = /(?![\t\n\r])[\p{Cc}\u202a-\u202e\u2066-\u2069]/gu;
 
 /** @param {string | number} value */
 export const count = (value) => Number(value).toLocaleString("en");
@@ -62,10 +64,17 @@ export const bytesOf = (text, base64) => (base64 ? fromBase64(base64) : new Text
 export const hex = (bytes, prefix = "") =>
   Array.from(bytes, (byte) => prefix + byte.toString(16).padStart(2, "0")).join("");
 
-/** Bytes as text if they are UTF-8, and in hexadecimal if not. @param {Uint8Array} bytes */
+/** Characters that a JSON string may contain get JSON's escape, so that it stays valid. @param {string} character */
+function escaped(character) {
+  const code = character.charCodeAt(0).toString(16);
+  return character <= " " ? `\\x${code.padStart(2, "0")}` : `\\u${code.padStart(4, "0")}`;
+}
+
+/** Bytes as visible text if they are UTF-8, and in hexadecimal if not. @param {Uint8Array} bytes */
 export function textOf(bytes) {
   try {
-    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
+    const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
+    return text.replace(text.trim() ? UNREADABLE : /\s/g, escaped);
   } catch {
     return `0x${hex(bytes)}`;
   }

@@ -104,7 +104,7 @@ export async function keyspaces(_query, { observes }) {
       "A plain keyspace can't tell a concurrent write from an overwrite, so its conflicts are not known.",
     ),
     traffic.missing.length > 0 &&
-      h("p", { class: "notes" }, icon("note"), `The rates lack ${names(traffic.missing)}. `, observes && why),
+      h("p", { class: "notes" }, icon("note"), `Rates and totals lack ${names(traffic.missing)}. `, observes && why),
     h("h2", {}, "Busiest keys"),
     quiet(busy.length > 0 ? "Estimated from a sample of the requests." : "No keyspace has requests now."),
     h("div", { class: "tiles", "data-key": "busiest" }, ...busy),

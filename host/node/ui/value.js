@@ -23,7 +23,7 @@ const downloads = [];
 export function indented(text) {
   if (text.length > FORMATTED_MAX || !/^\s*[{[]/.test(text)) return null;
   try {
-    JSON.parse(text);
+    JSON.parse(text.replace(/^\ufeff/, ""));
   } catch {
     return null;
   }

@@ -238,6 +238,7 @@ with browser:
     a_long_value_is_seen_whole()
     dashboard_data.the_list_has_sizes_lifetimes_and_previews()
     dashboard_data.json_is_indented_and_keeps_its_digits()
+    dashboard_data.invisible_characters_are_escaped()
     dashboard_data.a_binary_value_is_downloaded()
     dashboard_data.only_concurrent_writes_are_conflicts_and_lead_to_their_siblings()
     dashboard_data.owners_that_differ_are_named()

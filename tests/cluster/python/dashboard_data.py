@@ -75,6 +75,13 @@ def json_is_indented_and_keeps_its_digits() -> None:
     screenshot("json")
     others = ["{broken", "12", "[" * 1000 + "]" * 1000]
     assert script('return import("./value.js").then((m) => arguments[0].map(m.indented))', others) == [None] * 3
+    assert script(r'return import("./value.js").then((m) => m.indented("\ufeff[1]"))') == "[\n  1\n]"
+
+
+def invisible_characters_are_escaped() -> None:
+    shown = {"\0\1*": r"\x00\x01*", " ": r"\x20", "a\u202eb": r"a\u202eb", "a b\r\n": "a b\r\n"}
+    convert = 'return import("./format.js").then((m) => arguments[0].map((bytes) => m.textOf(Uint8Array.from(bytes))))'
+    assert script(convert, [list(stored.encode()) for stored in shown]) == list(shown.values())
 
 
 def a_binary_value_is_downloaded() -> None:

@@ -4,13 +4,13 @@
 
 use super::resolve::siblings;
 use crate::index::metadata::Row;
-use crate::model::id::NodeId;
+use crate::model::id::{Dot, NodeId};
 use crate::model::version::Version;
 use crate::protocol::job::WriteJob;
 use crate::replica::shadow::Sample;
 use alloc::vec::Vec;
 
-/// The writes of one key that have just become siblings of an earlier value.
+/// The writes of one key that have just become siblings. Of two siblings, one stands for their conflict.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConcurrentWrites {
     /// The coordinator of each write. All owners find the same write, so only its coordinator should count it.
@@ -26,9 +26,7 @@ impl ConcurrentWrites {
         }
         let was_stored = |version: &Version| before.binary_search_by_key(&version.dot, |row| row.dot).is_ok();
         let is_new = |write: &&Version| {
-            let is_rival =
-                |other: &&Version| other.timestamp() < write.timestamp() && !other.is_absent(write.written.ms());
-            let rivals = || after.iter().filter(is_rival);
+            let rivals = || after.iter().filter(|other| rank(other) < rank(write) && are_in_conflict(write, other));
             let was_found = was_stored(write) && rivals().any(was_stored);
             !was_found && rivals().next().is_some()
         };
@@ -39,4 +37,16 @@ impl ConcurrentWrites {
         let sample = Sample::new(&job.key, &siblings(&job.key, after).versions, 0, |_| (true, false));
         Some(Self { coordinators, sample })
     }
+}
+
+/// An order of writes that all owners agree on. Timestamps are none, because a write that loses a race gets a new one.
+/// Counters start at the clock, so a node's first write of a key ranks above the earlier ones.
+const fn rank(version: &Version) -> (u64, Dot) {
+    (version.dot.counter, version.dot)
+}
+
+/// Whether the earlier of two siblings still had a value when the later one was written.
+fn are_in_conflict(one: &Version, other: &Version) -> bool {
+    let (earlier, later) = if one.timestamp() < other.timestamp() { (one, other) } else { (other, one) };
+    !earlier.is_absent(later.written.ms())
 }

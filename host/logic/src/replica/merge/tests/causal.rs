@@ -299,6 +299,15 @@ fn each_concurrent_write_is_found_once_in_any_order_of_arrival() {
 }
 
 #[test]
+fn owners_find_the_same_write_although_one_got_a_new_timestamp() {
+    for arrivals in [[(1, 1), (2, 2), (1, 3)], [(2, 2), (1, 3), (1, 1)]] {
+        let disk = Disk::default();
+        let write = |(node, at)| concurrent(&disk, version(node, 1, Hlc(at), Some("v")), Context::default());
+        assert_eq!(arrivals.map(write).concat(), [2], "{arrivals:?}");
+    }
+}
+
+#[test]
 fn a_write_beside_a_deleted_or_expired_value_is_not_concurrent() {
     for gone in [version(1, 1, Hlc(1), None), Version { expires_ms: 5, ..version(1, 1, Hlc(1), Some("v")) }] {
         let disk = Disk::default();
