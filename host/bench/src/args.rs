@@ -11,15 +11,20 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 const NOTES: &str = "\
-A run deletes its keys at the end, also after Ctrl-C. But --fill and --reads 0 load data for later runs: their keys \
-stay, and later runs use them. --clean turns that off.
-Every operation is a put or get of one key. With --rate, latency counts from the moment when an operation was due, not
+A run deletes its keys at the end, also after Ctrl-C. But --fill, --conditional and --reads 0 load data for later \
+runs: their keys stay, and later runs use them. --clean turns that off.
+
+Every operation is a put or get of one key. With --rate, latency counts from the moment when an operation was due, not \
 from when it was sent. So a stalled node shows in the latencies although the client waits for it.
---limits also measures the network alone (three processes of this binary that store nothing) and the raw storage engine.
-It compares the cluster with their sum: limit = network + 3 engine writes per put, + 2 engine reads per get.
---against starts three processes of each other store on this machine, sends them the same load, and removes them again.
-Redis gets pipelines as deep as the sessions, and etcd one call per operation. With --client unary, no store pipelines.
-To measure linearizable reads, name a linearizable keyspace with --keyspace. There, --conditional measures
+
+--limits also measures the network alone (three processes of this binary that store nothing) and the raw storage \
+engine. It compares the cluster with their sum: limit = network + 3 engine writes per put, + 2 engine reads per get.
+
+--against starts three processes of each other store on this machine, sends them the same load, and removes them \
+again. Redis gets pipelines as deep as the sessions, and etcd one call per operation. With --client unary, no store \
+pipelines.
+
+To measure linearizable reads, name a linearizable keyspace with --keyspace. There, --conditional measures \
 compare-and-set; etcd then gets transactions. A put whose condition fails is a conflict, and not an operation.";
 
 /// `mks bench`

@@ -32,8 +32,8 @@ use futures_util::future::join_all;
 use keys::OwnKeys;
 use load::cleanup;
 use mks_client::{Attempt, Client, Retry, connect};
-use mks_proto::v1::ListKeyspacesRequest;
 use mks_proto::v1::admin_client::AdminClient;
+use mks_proto::v1::{KeyspaceDefinition, ListKeyspacesRequest};
 use std::pin::pin;
 use std::sync::Arc;
 use workers::Target;
@@ -58,8 +58,15 @@ impl Bench {
         args.check().map_err(Error::Usage)?;
         let others = against::installed(args)?;
         let client = client.at(reachable(client, shell).await?)?;
-        let linearizable = is_linearizable(&client, &args.keyspace).await;
+        let definition = definition(&client, &args.keyspace).await;
+        let linearizable = definition.as_ref().map(KeyspaceDefinition::linearizable);
         args.check_keyspace(linearizable).map_err(Error::Usage)?;
+        if definition.is_some_and(|definition| !definition.data_type().is_empty()) {
+            return Err(Error::Local(anyhow::anyhow!(
+                "keyspace {:?} has a data type, so it takes no put or get. Nothing was measured; name another with -k",
+                args.keyspace
+            )));
+        }
         let own_keys = (!cleanup::shares_keys(&client, args).await).then(|| Arc::new(OwnKeys::new()));
         Ok(Self { client, args: args.clone(), shell, others, is_linearizable: linearizable == Some(true), own_keys })
     }
@@ -106,33 +113,39 @@ impl Bench {
         Ok(Report { linearizable: self.is_linearizable, ..report })
     }
 
-    /// Deletes the keys of this run, until `give_up` returns. Returns a note for the user if keys stay.
-    pub async fn clean_up(&self, give_up: impl Future<Output = ()>) -> Option<String> {
+    /// Deletes the keys of this run, unless it uses the shared ones.
+    ///
+    /// # Errors
+    /// Fails if keys may stay.
+    pub async fn clean_up(&self) -> anyhow::Result<()> {
+        let Some(own) = &self.own_keys else { return Ok(()) };
+        cleanup::delete(&self.client, &self.args.keyspace, own, self.shell).await
+    }
+
+    /// Tells the user how to find the keys that [`Self::clean_up`] has left.
+    #[must_use]
+    pub fn note_on_failed_cleanup(&self, cause: &anyhow::Error) -> Option<String> {
+        let list = format!("mks list --prefix {} -k {}", self.own_keys.as_ref()?.prefix, self.args.keyspace);
+        Some(format!("note: can't delete the keys of this run: {cause}. See `{list}`"))
+    }
+
+    /// Tells the user if the run leaves keys on purpose.
+    #[must_use]
+    pub fn note_on_shared_keys(&self) -> Option<String> {
         let keyspace = &self.args.keyspace;
-        let Some(own) = &self.own_keys else {
-            let note = format!(
-                "note: the keys that begin with key- stay in the keyspace {keyspace}, for later runs. A run with \
-                 --clean adds none"
-            );
-            return (self.args.fills() || self.args.reads < 1.0).then_some(note);
-        };
-        let cause = tokio::select! {
-            deleted = cleanup::delete(&self.client, keyspace, own, self.shell) => deleted.err()?.to_string(),
-            () = give_up => "interrupted".to_owned(),
-        };
-        let prefix = &own.prefix;
-        Some(format!(
-            "note: can't delete the keys of this run: {cause}. See `mks list --prefix {prefix} -k {keyspace}`"
-        ))
+        let note = format!(
+            "note: the keys that begin with key- stay in the keyspace {keyspace}, for later runs. A run with --clean \
+             adds none"
+        );
+        (self.own_keys.is_none() && (self.args.fills() || self.args.reads < 1.0)).then_some(note)
     }
 }
 
-/// Whether the keyspace is linearizable. `None` if the nodes don't list it; the errors of the load then show why.
-async fn is_linearizable(client: &Client, keyspace: &str) -> Option<bool> {
+/// The settings of the keyspace. `None` if the nodes don't list it; the errors of the load then show why.
+async fn definition(client: &Client, keyspace: &str) -> Option<KeyspaceDefinition> {
     let list = |mut admin: AdminClient<_>| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await };
     let listed = client.admin(Retry::Read, list).await.ok()?.keyspaces;
-    let definition = listed.into_iter().filter_map(|listed| listed.keyspace).find(|found| found.name == keyspace)?;
-    Some(definition.linearizable())
+    listed.into_iter().filter_map(|listed| listed.keyspace).find(|found| found.name == keyspace)
 }
 
 /// Returns the addresses of the nodes that accept connections. Prints a note for each other node, because its absence

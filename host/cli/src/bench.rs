@@ -12,7 +12,12 @@ use mks_sandbox::{AdapterConfig, AdapterSource, Sandbox, SandboxOptions};
 use mks_store::Options;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
 
+/// Signals within this time count as one. `timeout` sends its signal both to the process and to its group.
+const REPEATED_SIGNAL_TIME: Duration = Duration::from_millis(500);
 const SHELL: Shell = Shell { remark: output::remark, progress: output::progress, open_engine: engine };
 
 /// `mks bench`
@@ -22,23 +27,36 @@ pub(super) async fn bench(client: &Client, args: &BenchArgs, output: &Output) ->
         bench = Bench::prepare(client, args, SHELL) => bench?,
         signal = signals.next() => return Err(Failure::Signalled(signal)),
     };
-    let measured = bench.measure(signals.next()).await.map_err(Failure::from);
-    let printed =
-        measured.and_then(|report| output.result(&report, |report| report.text(output::table)).map(|()| report));
-    let mut late_signal = None;
-    let give_up = async {
-        late_signal = Some(signals.next().await);
-        output.remark("deleting the keys of this run; another Ctrl-C leaves the rest");
-        signals.next().await;
+    let (stop, stopped) = oneshot::channel();
+    let run = async {
+        let measured = bench.measure(async { stopped.await.unwrap_or(libc::SIGTERM) }).await;
+        let printed = measured
+            .map_err(Failure::from)
+            .and_then(|report| output.result(&report, |report| report.text(output::table)).map(|()| report));
+        (printed, bench.clean_up().await)
     };
-    let note = bench.clean_up(give_up).await;
+    let mut first_signal = None;
+    let give_up = async {
+        let _ = stop.send(*first_signal.insert(signals.next().await));
+        let quiet_until = Instant::now() + REPEATED_SIGNAL_TIME;
+        while timeout_at(quiet_until, signals.next()).await.is_ok() {}
+        output.remark("deleting the keys of this run; another Ctrl-C leaves the rest");
+        signals.next().await
+    };
+    let (printed, cleaned) = tokio::select! {
+        ended = run => ended,
+        signal = give_up => (Err(Failure::Signalled(signal)), Err(anyhow!("interrupted"))),
+    };
+    if let Some(note) = cleaned.err().and_then(|cause| bench.note_on_failed_cleanup(&cause)) {
+        output.remark(&note);
+    }
     if let Some(report) = printed.as_ref().ok().filter(|report| report.operations == 0) {
         let errors = report.errors.keys().cloned().collect::<Vec<_>>().join(", ");
         return Err(anyhow!("no operation succeeded in the keyspace {} ({errors})", args.keyspace).into());
     }
-    note.inspect(|note| output.remark(note));
+    bench.note_on_shared_keys().inspect(|note| output.remark(note));
     printed?;
-    late_signal.map_or(Ok(()), |signal| Err(Failure::Signalled(signal)))
+    first_signal.map_or(Ok(()), |signal| Err(Failure::Signalled(signal)))
 }
 
 /// Opens a store in an empty directory. `name` is a native engine, or `bitcask`, which runs in a sandbox.

@@ -2,6 +2,7 @@
 
 use mks_tests_cluster::{Cluster, WAIT_MAX, mks_at, mks_binary, mks_json, mks_slow, run, skipped};
 use serde_json::Value;
+use std::io::{BufRead as _, BufReader};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -60,6 +61,26 @@ async fn a_run_deletes_only_its_own_keys_and_a_fill_stays() {
         let has_note = String::from_utf8_lossy(&ended.stderr).contains("stay in the keyspace default");
         assert_eq!(has_note, ended.status.success() && !more.contains("--clean"), "{more}: {ended:?}");
     }
+    mks("keyspace create typed --datatype pn-counter");
+    let refused = mks_at(&address, &["bench", "-k", "typed"]);
+    assert!(refused.status == 1 && refused.stderr.contains("Nothing was measured"), "{refused:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_signal_ends_a_run_on_a_frozen_node_and_names_its_keys() {
+    let cluster = Cluster::of(1);
+    let address = cluster.addresses();
+    let line = format!("--addr {address} bench --rate 20 --duration 5m");
+    let mut bench = Command::new(mks_binary()).args(line.split(' ')).stderr(Stdio::piped()).spawn().unwrap();
+    let mut remarks = BufReader::new(bench.stderr.take().unwrap()).lines();
+    cluster.eventually("a key is written", async |_| mks_json(&address, &["list", "--count"])["count"] != 0).await;
+    cluster.node(1).signal("STOP");
+    for expected in ["another Ctrl-C", "interrupted. See `mks list --prefix bench"] {
+        assert_eq!(run("kill", &["-TERM", &bench.id().to_string()], b"").status, 0);
+        assert!(remarks.any(|line| line.unwrap().contains(expected)), "{expected}");
+    }
+    assert_eq!(bench.wait().unwrap().signal(), Some(libc::SIGTERM));
+    cluster.node(1).signal("CONT");
 }
 
 /// These tests need requests within the seconds that a benchmark lasts.

@@ -58,6 +58,7 @@ async fn delete_with_retries(client: &Client, keys: Vec<Key>) -> Result<(), Erro
     loop {
         match delete_batch(client, &keys, is_causal).await {
             Err(error) if error.reason() == "CONTEXT_NEEDED" && !is_causal => is_causal = true,
+            Err(error) if error.reason() == "UNKNOWN_KEYSPACE" => return Ok(()),
             Err(error) if error.is_transient() && begun.elapsed() < RETRY_TIME => tokio::time::sleep(RETRY_PAUSE).await,
             done => return done,
         }

@@ -44,6 +44,9 @@ fn tips_and_completions_offer_the_commands_for_users() {
     let shell = Shell::without_node();
     shell.refuses("set a b", "mks put KEY VALUE");
     shell.refuses("INCR visits", "mks counter add");
+    shell.refuses("counter -k visits get home", "put -k NAME at the end");
+    shell.refuses("ks show -k carts", "without a flag");
+    assert!(!shell.mks("node up").stderr.contains("mks demo"));
     shell.refuses("demo --certs secure", "has no TLS");
     assert!(!shell.mks("lock-guar").stderr.contains("lock-guard"));
     let script = shell.succeeds("completions bash").text();
