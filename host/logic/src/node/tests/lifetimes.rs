@@ -4,6 +4,7 @@ use crate::cluster::{Entry, Keyspace, KeyspaceKind, LEVEL, TOUCH_LEVEL};
 use crate::model::id::{Epoch, Key, KeyspaceId, NodeId};
 use crate::model::limits::Limits;
 use crate::model::record::Record;
+use crate::model::time::Hlc;
 use crate::model::version::Version;
 use crate::node::test_cluster::TestCluster;
 use crate::protocol::answer::Answer;
@@ -223,5 +224,14 @@ fn a_cluster_with_an_older_node_refuses_what_that_node_would_ignore() {
         [touch(LWW, 1), Request { keeps_ttl: true, ..put(LWW, 1) }, Request { question: Some("".into()), ..apply }]
     {
         assert_eq!(cluster.run(1, request), Err(OpError::NotUpgraded { nodes: vec![NodeId(2)] }));
+    }
+}
+
+#[test]
+fn the_stored_dot_of_a_touched_version_keeps_its_meaning() {
+    for (counter, is_resent) in [(3, false), (2, true)] {
+        let mut stored = version(1, counter, Hlc(1), Some("v"));
+        stored.dot.incarnation.0 = 0x8000_0000_0000_0007;
+        assert_eq!((stored.touched_at(), stored.read_in().is_none()), (Some(Hlc(7)), is_resent));
     }
 }
