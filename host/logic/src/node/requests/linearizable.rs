@@ -116,7 +116,8 @@ impl Node {
         tried.insert(to);
         let forward = OpKind::Forward { to, request, place, tried, is_retry };
         let tag = self.send_forward(step, client, forward, Incarnation(0));
-        self.ops.hedges.insert((step.now.mono_us + wait_us, tag));
+        // A timer that is due at once could pass the request around without end, within one step.
+        self.ops.hedges.insert((step.now.mono_us + wait_us.max(1), tag));
         Ok(())
     }
 
