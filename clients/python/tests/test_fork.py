@@ -62,19 +62,24 @@ def test_a_watch_of_the_parent_survives_forks(cluster):
 
 
 BESIDE_A_STREAM = f"""
-import asyncio, os, signal, sys
+import asyncio, logging, os, signal, sys
 from cluster import open_stream
 from mks_client import AsyncClient, Client
+
+def print_and_exit(record):
+    print(record.getMessage().split(",")[0], flush=True)
+    os._exit(0)
 
 async def main():
     client = AsyncClient(sys.argv[1], route=False, **{PATIENT})
     await open_stream(client)
     if os.fork() == 0:
         signal.alarm({WAIT_MAX})
+        logging.getLogger("mks_client").addFilter(print_and_exit)
         Client(sys.argv[1], **{PATIENT}).put("beside a stream", "child")
-        os._exit(0)
+        os._exit(1)
     assert os.wait()[1] == 0
-    await client.put("beside a stream", (await client.get("beside a stream")).text + " and parent")
+    await client.put("beside a stream", "parent")
     print((await client.get("beside a stream")).text)
 
 signal.alarm({WAIT_MAX})
@@ -82,7 +87,7 @@ asyncio.run(main())
 """
 
 
-def test_a_process_forks_and_exits_beside_an_open_stream(cluster, request):
+def test_a_fork_beside_an_open_stream_warns_the_child_and_leaves_the_parent_working(cluster, request):
     command = [sys.executable, "-c", BESIDE_A_STREAM, cluster.nodes[0].address]
     done = subprocess.run(command, cwd=request.path.parent, stdout=subprocess.PIPE, text=True, check=True)
-    assert done.stdout == "child and parent\n"
+    assert done.stdout.splitlines() == ["this process was forked beside a connected AsyncClient", "parent"]

@@ -9,6 +9,7 @@ import logging
 import os
 import threading
 import time
+import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass
@@ -16,6 +17,7 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 import grpc
+import grpc.aio
 from google.protobuf import any_pb2, empty_pb2, unknown_fields
 from google.protobuf.message import DecodeError
 
@@ -134,6 +136,19 @@ class Mutex(Protocol):
     def release(self) -> None: ...
 
 
+# The asyncio runtimes that have connections. Their polling thread makes gRPC skip its preparation for a fork.
+_polling: "weakref.WeakKeyDictionary[Runtime, None]" = weakref.WeakKeyDictionary()
+
+
+def _warn_after_unsafe_fork() -> None:
+    # `keyrefs` copies in one step, so other threads need no lock.
+    if any((runtime := reference()) and runtime.is_inherited for reference in _polling.keyrefs()):
+        log.warning(
+            "this process was forked beside a connected AsyncClient, so gRPC may crash or hang in it; "
+            "fork before that client's first request, or use the start method `spawn` of multiprocessing"
+        )
+
+
 class Runtime(ABC):
     """The connections of a client. Each is opened on first use."""
 
@@ -159,11 +174,15 @@ class Runtime(ABC):
         """Raises an error if the calling thread must not use the connections."""
 
     def _channel(self, address: str) -> Any:
+        if self._process is None:
+            _warn_after_unsafe_fork()
         with self._guard:
             if self.is_closed:
                 raise ValueError("the client is closed")
             if address not in self._channels:
                 self._process = self._process or os.getpid()
+                if self._api is grpc.aio:
+                    _polling[self] = None
                 # Without the scheme, a host such as `unix` would be read as one.
                 target, credentials, options = f"dns:///{address}", self.settings.credentials, self.settings.options
                 self._channels[address] = (
@@ -193,6 +212,7 @@ class Runtime(ABC):
     def _take_channels(self) -> list[Any]:
         with self._guard:
             self.is_closed = True
+            _polling.pop(self, None)
             channels, self._channels = self._channels, {}
         return list(channels.values())
 
