@@ -21,7 +21,7 @@ cmd_up() {
   check_count --nodes "$nodes"
   [ ${#ids[@]} -gt 0 ] || mapfile -t ids < <(seq "$nodes")
   [ "$nodes" = ${#ids[@]} ] || die "there is data of ${#ids[@]} nodes already; start them with ./dev up, then run: ./dev scale $nodes"
-  [[ "$adapter" = fjall || "$adapter" = rocksdb ]] || die "--adapter takes fjall or rocksdb, not '$adapter'"
+  [[ "$adapter" =~ ^(fjall|bitcask|rocksdb)$ ]] || die "--adapter takes fjall, bitcask or rocksdb, not '$adapter'"
 
   take_lock
   check_before_up "$adapter"
