@@ -10,7 +10,7 @@ mod keys;
 mod args;
 mod cpu;
 mod load;
-mod probe;
+mod grpc;
 mod other;
 mod workers;
 mod engine;

@@ -1,7 +1,7 @@
 //! The other stores that `--against` measures. Each has three processes on loopback, and a client of its own
 //! protocol.
 //!
-//! The clients are minimal, and use the same runtime and gRPC library as the mks client. Differences in the results
+//! The clients are minimal, and etcd gets its calls from the same gRPC client as mks. Differences in the results
 //! therefore come from the servers.
 
 mod servers;

@@ -1,16 +1,18 @@
 //! Runs the phases of a benchmark: fill, warm-up, measurement and drain.
 
+mod probe;
+
 use crate::args::BenchArgs;
 use crate::cpu::{self, Process};
 use crate::engine_counters::{self, EngineCounters};
 use crate::load::revisions::Revisions;
 use crate::load::workload::WorkloadPlan;
 use crate::load::{Load, Phase};
-use crate::probe::FsyncProbe;
 use crate::report::{Latency, Report};
 use crate::shell::{Error, Shell};
 use crate::workers::{Target, spawn};
 use indicatif::ProgressBar;
+use probe::FsyncProbe;
 use std::time::{Duration, Instant};
 use tokio::task::LocalSet;
 

@@ -18,6 +18,8 @@ mod socket;
 
 mod stream;
 
+mod cork;
+
 mod client;
 
 mod node;
@@ -28,6 +30,7 @@ pub use access::{explain_unreadable, remedy_for_open_key};
 pub use authority::{Authority, Issued, Validity};
 pub use certificate::{Certificate, KeyId, Name};
 pub use client::ClientTls;
+pub use cork::CorkedStream;
 pub use error::{Error, is_tls_unsupported};
 pub use node::{NodeTls, Port};
 pub use pem::{Identity, read_certificates};

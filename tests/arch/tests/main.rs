@@ -27,7 +27,7 @@ const EDGES: [(&str, &[&str]); 15] = [
         &["mks-pacing", "mks-backup", "mks-guest-sdk", "mks-logic", "mks-store", "mks-sandbox", "mks-proto", "mks-tls"],
     ),
     ("host/client", &["mks-pacing", "mks-proto", "mks-tls"]),
-    ("host/bench", &["mks-client", "mks-guest-sdk", "mks-logic", "mks-proto"]),
+    ("host/bench", &["mks-client", "mks-guest-sdk", "mks-logic", "mks-proto", "mks-tls"]),
     (
         "host/cli",
         &[

@@ -1,15 +1,13 @@
 //! etcd: three members, and the calls `Put`, `Range` and `Txn` of its gRPC API.
 
 use super::servers::{Servers, free_ports};
+use crate::grpc;
 use crate::load::Outcome;
 use crate::load::workload::{Op, Operands};
 use bytes::Bytes;
-use mks_client::{Channel, Credentials, connect};
+use mks_client::Credentials;
 use std::process::Command;
-use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
-use tonic::{Request, Status};
-use tonic_prost::ProstCodec;
+use tonic::Status;
 
 pub(super) const PROGRAM: &str = "etcd";
 
@@ -107,19 +105,18 @@ struct RangeResponse {
 
 /// A connection to one member. Clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct Connection(Grpc<Channel>);
+pub(crate) struct Connection(grpc::Connection);
 
 impl Connection {
     pub(crate) async fn open(address: &str) -> Option<Self> {
-        let channel = connect(address, &Credentials::default()).await.ok()?;
-        Some(Self(Grpc::new(channel).max_decoding_message_size(usize::MAX)))
+        grpc::Connection::open(address, &Credentials::default()).await.map(Self)
     }
 
-    pub(crate) async fn call(&mut self, op: Op) -> Result<Outcome, Status> {
+    pub(crate) async fn call(&self, op: Op) -> Result<Outcome, Status> {
         Ok(match op.into_operands() {
             Operands { key, value: Some(value), revision: Some(revision) } => self.put_if(key, value, revision).await?,
             Operands { key, value: Some(value), revision: None } => {
-                let written: KvResponse = self.ask("/etcdserverpb.KV/Put", KvRequest { key, value }).await?;
+                let written: KvResponse = self.0.call("/etcdserverpb.KV/Put", &KvRequest { key, value }).await?;
                 Outcome::Written(written.header.unwrap_or_default().revision)
             }
             Operands { key, value: None, .. } => match self.count(key).await? {
@@ -130,29 +127,19 @@ impl Connection {
     }
 
     /// Puts if the key has this revision, and otherwise reads the key, as a conditional put of mks does.
-    async fn put_if(&mut self, key: Bytes, value: Bytes, mod_revision: u64) -> Result<Outcome, Status> {
+    async fn put_if(&self, key: Bytes, value: Bytes, mod_revision: u64) -> Result<Outcome, Status> {
         let request = TxnRequest {
             compare: Compare { target: TARGET_MOD, key: key.clone(), mod_revision },
             success: PutOp { put: KvRequest { key: key.clone(), value } },
             failure: RangeOp { range: KvRequest { key, value: Bytes::new() } },
         };
-        let TxnResponse { header, succeeded, response } = self.ask("/etcdserverpb.KV/Txn", request).await?;
+        let TxnResponse { header, succeeded, response } = self.0.call("/etcdserverpb.KV/Txn", &request).await?;
         Ok(if succeeded { Outcome::Written(header.revision) } else { Outcome::Conflict(response.range.key.revision) })
     }
 
-    async fn count(&mut self, key: Bytes) -> Result<i64, Status> {
-        let found: KvResponse = self.ask("/etcdserverpb.KV/Range", KvRequest { key, value: Bytes::new() }).await?;
+    async fn count(&self, key: Bytes) -> Result<i64, Status> {
+        let found: KvResponse = self.0.call("/etcdserverpb.KV/Range", &KvRequest { key, value: Bytes::new() }).await?;
         Ok(found.count)
-    }
-
-    async fn ask<Q, A>(&mut self, method: &'static str, question: Q) -> Result<A, Status>
-    where
-        Q: prost::Message + 'static,
-        A: prost::Message + Default + 'static,
-    {
-        self.0.ready().await.map_err(|_| Status::unavailable("the connection to etcd is closed"))?;
-        let answer = self.0.unary(Request::new(question), PathAndQuery::from_static(method), ProstCodec::default());
-        Ok(answer.await?.into_inner())
     }
 }
 
@@ -181,7 +168,7 @@ pub(super) async fn start(mut servers: Servers, syncs: bool) -> anyhow::Result<S
 /// Whether every member serves a linearizable read, which needs a leader and a quorum.
 async fn all_read(addresses: &[String]) -> bool {
     for address in addresses {
-        let Some(mut connection) = Connection::open(address).await else { return false };
+        let Some(connection) = Connection::open(address).await else { return false };
         if connection.count(Bytes::from_static(b"ready")).await.is_err() {
             return false;
         }

@@ -1,11 +1,12 @@
 //! Workers that wait for each answer: to one request, to a call of the client library, or to a pipeline of Redis.
 
 use super::session::{RECONNECT_PAUSE, conflict, reason_of};
+use crate::grpc;
 use crate::load::workload::Op;
 use crate::load::{Load, Outcome, PendingOp, WorkerAction};
 use crate::other::{etcd, redis};
-use mks_client::{Channel, Client, Credentials, connect, kv_client};
-use mks_proto::v1::kv_client::KvClient;
+use mks_client::{Client, Credentials};
+use mks_proto::v1::{GetResponse, WriteResponse};
 use std::time::Instant;
 use tokio::task::JoinSet;
 use tonic::Code;
@@ -13,7 +14,7 @@ use tonic::Code;
 const UNREACHABLE: &str = "UNREACHABLE";
 
 enum Caller {
-    Node(KvClient<Channel>),
+    Node(grpc::Connection),
     Library(Client),
     Etcd(etcd::Connection),
 }
@@ -26,7 +27,7 @@ struct Failed {
 
 /// Keeps `slots` calls in flight at one node until the load is over.
 pub(super) async fn run(load: Load, address: String, credentials: Credentials, slots: u32) {
-    run_slots(load, slots, async || connect(&address, &credentials).await.ok().map(kv_client), Caller::Node).await;
+    run_slots(load, slots, async || grpc::Connection::open(&address, &credentials).await, Caller::Node).await;
 }
 
 /// Keeps `slots` operations in flight until the load is over. The client library routes each to an owner of its key.
@@ -92,9 +93,9 @@ async fn next_due(load: &Load) -> Option<(Op, PendingOp)> {
     }
 }
 
-async fn run_sequentially(load: Load, mut caller: Caller) {
+async fn run_sequentially(load: Load, caller: Caller) {
     while let Some((op, ticket)) = next_due(&load).await {
-        let answer = match &mut caller {
+        let answer = match &caller {
             Caller::Node(client) => call_node(client, op).await,
             Caller::Library(client) => call_library(client, op).await,
             Caller::Etcd(connection) => {
@@ -109,11 +110,12 @@ async fn run_sequentially(load: Load, mut caller: Caller) {
     }
 }
 
-async fn call_node(client: &mut KvClient<Channel>, op: Op) -> Result<Outcome, Failed> {
+async fn call_node(node: &grpc::Connection, op: Op) -> Result<Outcome, Failed> {
+    let written = |written: WriteResponse| Outcome::Written(written.revision);
     let answer = match op {
-        Op::Put(put) => client.put(put).await.map(|written| Outcome::Written(written.get_ref().revision)),
-        Op::PutIf(put) => client.put_if(put).await.map(|written| Outcome::Written(written.get_ref().revision)),
-        Op::Get(get) => client.get(get).await.map(|_| Outcome::Done),
+        Op::Put(put) => node.call("/mks.v1.Kv/Put", &put).await.map(written),
+        Op::PutIf(put) => node.call("/mks.v1.Kv/PutIf", &put).await.map(written),
+        Op::Get(get) => node.call("/mks.v1.Kv/Get", &get).await.map(|_: GetResponse| Outcome::Done),
     };
     match answer {
         Ok(outcome) => Ok(outcome),

@@ -47,7 +47,17 @@ impl Credentials {
         self.tls.is_some()
     }
 
-    pub(crate) async fn open(&self, address: &str) -> io::Result<Stream> {
+    /// The metadata `authorization` of each call, if there is a token.
+    #[must_use]
+    pub const fn authorization(&self) -> Option<&AsciiMetadataValue> {
+        self.bearer.0.as_ref()
+    }
+
+    /// Opens a socket to `HOST:PORT`, with TLS if that is set, for a caller that has its own HTTP/2 client.
+    ///
+    /// # Errors
+    /// When the node is unreachable, or the TLS handshake fails.
+    pub async fn open(&self, address: &str) -> io::Result<Stream> {
         match &self.tls {
             Some(tls) => tls.connect(address).await,
             None => Stream::socket(address).await.map(Stream::from),

@@ -4,7 +4,6 @@
 mod pieces;
 mod files;
 mod authority;
-mod cork;
 mod budget;
 mod unread;
 mod outgoing;

@@ -3,7 +3,6 @@
 use super::authority::AuthorityFilter;
 use super::budget::{BufferBudget, MeteredBody};
 use super::call_limits::{CallLimits, INSTALL_PATH, INSTALL_TIMEOUT, RESTORE_BYTES_MAX, RESTORE_PATHS};
-use super::cork::CorkedStream;
 use super::outgoing::Outgoing;
 use super::oversize::{OversizedMessages, SizeLimitedBody};
 use super::services::Services;
@@ -18,7 +17,7 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use mks_tls::{Port, Stream};
+use mks_tls::{CorkedStream, Port, Stream};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

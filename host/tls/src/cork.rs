@@ -15,7 +15,7 @@ const BUFFER_BYTES: usize = 32 << 10;
 ///
 /// The user must try to read whenever its task runs, as an HTTP/2 connection does, and must end with a shutdown.
 #[derive(Debug)]
-pub(super) struct CorkedStream<S> {
+pub struct CorkedStream<S> {
     stream: S,
     /// The bytes to write. An idle connection has no allocation here.
     buffer: Vec<u8>,
@@ -24,7 +24,8 @@ pub(super) struct CorkedStream<S> {
 }
 
 impl<S: AsyncWrite + Unpin> CorkedStream<S> {
-    pub(super) const fn new(stream: S) -> Self {
+    /// Wraps a stream.
+    pub const fn new(stream: S) -> Self {
         Self { stream, buffer: Vec::new(), written: 0, needs_flush: false }
     }
 
