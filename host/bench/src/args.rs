@@ -1,9 +1,10 @@
 //! The command-line options of `mks bench`.
 
-use crate::keys::OwnKeys;
+use crate::keys::{Groups, Layout, OwnKeys};
 use anyhow::Context as _;
 use clap::{ArgGroup, Args, ValueEnum};
 use mks_client::{Durability, duration};
+use mks_proto::v1::KeyspaceDefinition;
 use serde::Serialize;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,18 +15,23 @@ const NOTES: &str = "\
 A run deletes its keys at the end, also after Ctrl-C. But --fill, --conditional and --reads 0 load data for later \
 runs: their keys stay, and later runs use them. --clean turns that off.
 
-Every operation is a put or get of one key. With --rate, latency counts from the moment when an operation was due, not \
-from when it was sent. So a stalled node shows in the latencies although the client waits for it.
+--workload loads --keys new records, runs a core workload of YCSB on them, and deletes them. A read that misses a \
+record is an error. Without --workload, every operation is a put or get of one key.
+
+With --rate, latency counts from the moment when an operation was due, not from when it was sent. So a stalled node \
+shows in the latencies although the client waits for it.
 
 --limits also measures the network alone (three processes of this binary that store nothing) and the raw storage \
 engine. It compares the cluster with their sum: limit = network + 3 engine writes per put, + 2 engine reads per get.
 
 --against starts three processes of each other store on this machine, sends them the same load, and removes them \
 again. Redis gets pipelines as deep as the sessions, and etcd one call per operation. With --client unary, no store \
-pipelines.
+pipelines. With --windows, the stores take turns. After each window the run waits for the store's background work.
 
 To measure linearizable reads, name a linearizable keyspace with --keyspace. There, --conditional measures \
 compare-and-set; etcd then gets transactions. A put whose condition fails is a conflict, and not an operation.";
+
+const NOT_WITH_WORKLOAD: [&str; 6] = ["reads", "distribution", "skew", "fill", "conditional", "limits"];
 
 /// `mks bench`
 #[derive(Clone, Debug, Args)]
@@ -40,6 +46,9 @@ pub struct BenchArgs {
     /// Number of different keys
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..), value_name = "COUNT")]
     pub(super) keys: u64,
+    /// Run a core workload of YCSB. It sets the operations and their distribution, and loads and deletes its own keys
+    #[arg(long, value_enum, ignore_case = true, value_name = "LETTER", conflicts_with_all = NOT_WITH_WORKLOAD)]
+    pub(super) workload: Option<CoreWorkload>,
     /// Share of reads, 0 to 1
     #[arg(long, default_value_t = 0.5, value_parser = share, value_name = "SHARE")]
     pub(super) reads: f64,
@@ -55,6 +64,9 @@ pub struct BenchArgs {
     /// Time to measure
     #[arg(long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     pub(super) duration: Duration,
+    /// Repeat the warm-up and the measurement, and report each window, their mean and the best one
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000), value_name = "COUNT")]
+    pub(super) windows: u32,
     /// What an acknowledged write survives [default: the keyspace's durability]
     #[arg(long, value_enum)]
     pub(super) durability: Option<Durability>,
@@ -108,7 +120,21 @@ pub struct BenchArgs {
 impl BenchArgs {
     /// Whether the run begins with a put of every key.
     pub(super) const fn fills(&self) -> bool {
-        self.fill || self.conditional
+        self.fill || self.conditional || self.workload.is_some()
+    }
+
+    /// Whether a signal has closed the run's own keys.
+    pub(super) fn is_interrupted(&self) -> bool {
+        self.own_keys.as_deref().is_some_and(OwnKeys::is_closed)
+    }
+
+    /// How the run names its own keys.
+    pub(super) fn layout(&self) -> Layout {
+        match self.workload {
+            None => Layout::Numbered,
+            Some(CoreWorkload::E) => Layout::Grouped(Groups::of(self.keys)),
+            Some(_) => Layout::Hashed,
+        }
     }
 
     /// Rejects invalid values and combinations that clap can't detect.
@@ -128,10 +154,16 @@ impl BenchArgs {
         Ok(())
     }
 
-    /// Rejects options that the keyspace does not support. `linearizable` is `None` if its kind is unknown.
-    pub(super) fn check_keyspace(&self, linearizable: Option<bool>) -> Result<(), String> {
+    /// Rejects options that the keyspace does not support. `definition` is `None` if it is unknown.
+    pub(super) fn check_keyspace(&self, definition: Option<&KeyspaceDefinition>) -> Result<(), String> {
         let name = &self.keyspace;
-        match linearizable {
+        if self.workload.is_some() && definition.is_some_and(KeyspaceDefinition::causal) {
+            return Err(format!(
+                "--workload replaces values without a context, but keyspace {name:?} is causal. Nothing was measured; \
+                 name a plain or linearizable keyspace with -k"
+            ));
+        }
+        match definition.map(KeyspaceDefinition::linearizable) {
             Some(false) if self.conditional => Err(format!(
                 "--conditional needs a linearizable keyspace, and {name:?} is not one. Create one with `mks keyspace \
                  create NAME --linearizable`, and add --keyspace NAME"
@@ -201,6 +233,24 @@ pub(super) enum ClientKind {
     Ring,
 }
 
+/// A core workload of the Yahoo! Cloud Serving Benchmark (YCSB).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum CoreWorkload {
+    /// 50 % reads, 50 % updates
+    A,
+    /// 95 % reads, 5 % updates
+    B,
+    /// Only reads
+    C,
+    /// 95 % reads that prefer the latest records, 5 % inserts
+    D,
+    /// 95 % scans of 1 to 100 records, 5 % inserts
+    E,
+    /// 50 % reads, 50 % read-modify-writes
+    F,
+}
+
 /// A store to compare with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(super) enum OtherStore {
@@ -211,11 +261,38 @@ pub(super) enum OtherStore {
 }
 
 /// The distribution from which keys are drawn.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Distribution {
     /// All keys equally often
     Uniform,
     /// A few keys very often, as in most applications
     Zipfian,
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use clap::Parser;
+    use clap::error::ErrorKind;
+
+    #[derive(Debug, Parser)]
+    struct Line {
+        #[command(flatten)]
+        args: BenchArgs,
+    }
+
+    pub(crate) fn args(line: &str) -> BenchArgs {
+        Line::try_parse_from(line.split(' ')).unwrap().args
+    }
+
+    #[test]
+    fn a_workload_refuses_flags_and_keyspaces_that_contradict_it() {
+        for flag in ["--reads=0.5", "--distribution=uniform", "--skew=2", "--fill", "--conditional", "--limits"] {
+            let error = Line::try_parse_from(["bench", "--workload=a", flag]).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::ArgumentConflict, "{flag}");
+        }
+        let causal = KeyspaceDefinition { causal: Some(true), ..KeyspaceDefinition::default() };
+        assert!(args("bench --workload A --clean").check_keyspace(Some(&causal)).unwrap_err().contains("is causal"));
+        assert_eq!(args("bench").check_keyspace(Some(&causal)), Ok(()));
+    }
 }

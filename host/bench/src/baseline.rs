@@ -415,7 +415,7 @@ impl Baseline {
             let line = others.map(|(_, port)| port.to_string()).collect::<Vec<_>>().join(" ");
             writeln!(child.stdin.as_mut().context("a baseline node has no stdin")?, "{line}")?;
             let address = format!("127.0.0.1:{}", ports[own]);
-            baseline.processes.push(Process { pid: child.id(), address: address.clone() });
+            baseline.processes.push(Process { pid: child.id(), address: address.clone(), forks: false });
             baseline.addresses.push(address);
         }
         for lines in &mut answers {

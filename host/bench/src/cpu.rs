@@ -15,6 +15,8 @@ pub(super) struct Process {
     pub(super) pid: u32,
     /// The listen address by which the process was found. Empty if the process was given by its id.
     pub(super) address: String,
+    /// Whether it may work in child processes, as Redis does to rewrite its log. Finding them reads all of `/proc`.
+    pub(super) forks: bool,
 }
 
 /// The cumulative CPU times at one moment, in microseconds.
@@ -23,14 +25,18 @@ pub(super) struct CpuSample {
     servers: Vec<Option<u64>>,
     own: u64,
     machine: u64,
+    /// Whether a server has a child process.
+    pub(super) has_children: bool,
 }
 
 impl CpuSample {
     /// Reads the current CPU times. A server that can't be read, such as a node that has died, gets `None`.
     pub(super) fn take(servers: &[Process]) -> Self {
+        let children = children_of(servers);
         Self {
-            servers: servers.iter().map(|server| process_us(&server.pid.to_string())).collect(),
-            own: process_us("self").unwrap_or(0),
+            servers: servers.iter().map(|server| family_us(server.pid, &children)).collect(),
+            has_children: !children.is_empty(),
+            own: read("/proc/self/stat").as_deref().and_then(stat_us).unwrap_or(0),
             machine: read("/proc/stat").as_deref().and_then(machine_us).unwrap_or(0),
         }
     }
@@ -42,7 +48,7 @@ impl CpuSample {
         let client = self.own.saturating_sub(earlier.own);
         let ours = client + servers.iter().flatten().sum::<u64>();
         let foreign = self.machine.saturating_sub(earlier.machine).saturating_sub(ours);
-        CpuUsage { servers, client, foreign_cores: foreign as f64 / elapsed.as_micros().max(1) as f64 }
+        CpuUsage { servers, client, foreign, elapsed }
     }
 }
 
@@ -53,11 +59,27 @@ pub(super) struct CpuUsage {
     pub(super) servers: Vec<Option<u64>>,
     /// The CPU time of the load generator.
     pub(super) client: u64,
-    /// The average number of cores that other processes kept busy. Above 0.2, the results are unreliable.
-    pub(super) foreign_cores: f64,
+    /// The CPU time of all other processes.
+    pub(super) foreign: u64,
+    pub(super) elapsed: Duration,
 }
 
 impl CpuUsage {
+    /// The average number of cores that other processes kept busy. Above 0.2, the results are unreliable.
+    pub(super) fn foreign_cores(&self) -> f64 {
+        self.foreign as f64 / self.elapsed.as_micros().max(1) as f64
+    }
+
+    /// Adds another interval of the same servers.
+    pub(super) fn merge(&mut self, other: &Self) {
+        for (total, more) in self.servers.iter_mut().zip(&other.servers) {
+            *total = total.zip(*more).map(|(total, more)| total + more);
+        }
+        self.client += other.client;
+        self.foreign += other.foreign;
+        self.elapsed += other.elapsed;
+    }
+
     /// The total CPU time of all nodes. `None` if there are no nodes, or the time of one is unknown.
     pub(super) fn all_servers(&self) -> Option<u64> {
         if self.servers.is_empty() { None } else { self.servers.iter().copied().sum() }
@@ -73,13 +95,41 @@ pub(super) struct ServerCpu {
     pub(super) resident_bytes: Option<u64>,
 }
 
-/// User and system time of a process with all its threads, and of its children that ended.
-///
-/// Redis rewrites its log in a child.
-fn process_us(pid: &str) -> Option<u64> {
-    stat_us(&read(format!("/proc/{pid}/stat"))?)
+struct Child {
+    pid: u32,
+    parent: u32,
 }
 
+/// The children of the servers that fork. Not every kernel has `/proc/PID/task/PID/children`.
+fn children_of(servers: &[Process]) -> Vec<Child> {
+    let parents: Vec<u32> = servers.iter().filter(|server| server.forks).map(|server| server.pid).collect();
+    if parents.is_empty() {
+        return Vec::new();
+    }
+    let child = |entry: std::fs::DirEntry| {
+        let pid = entry.file_name().to_str()?.parse().ok()?;
+        let parent = stat(pid)?.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()?;
+        parents.contains(&parent).then_some(Child { pid, parent })
+    };
+    std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(child).collect()
+}
+
+/// The CPU time of a process and of its children, whether they run or have ended.
+fn family_us(pid: u32, children: &[Child]) -> Option<u64> {
+    let process_us = |pid| stat_us(&stat(pid)?);
+    let total = || {
+        let running = children.iter().filter(|child| child.parent == pid).filter_map(|child| process_us(child.pid));
+        Some(process_us(pid)? + running.sum::<u64>())
+    };
+    // A child's time moves to its parent when it ends. One reading misses it if that happens between the two files.
+    total().max(total())
+}
+
+fn stat(pid: u32) -> Option<String> {
+    read(format!("/proc/{pid}/stat"))
+}
+
+/// User and system time of a process with all its threads, and of its children that have ended.
 fn stat_us(stat: &str) -> Option<u64> {
     // The process name may contain `)` and spaces, so the fields start after the last `)`.
     let (_, fields) = stat.rsplit_once(')')?;
@@ -172,7 +222,7 @@ fn socket_owners(wanted: &BTreeMap<String, String>) -> Vec<Process> {
             }
         }
     }
-    found.into_iter().map(|(pid, address)| Process { pid, address }).collect()
+    found.into_iter().map(|(pid, address)| Process { pid, address, forks: false }).collect()
 }
 
 #[cfg(test)]
@@ -184,6 +234,22 @@ mod tests {
         let stat = "77 (a) b (c)) S 1 77 77 0 -1 4194304 100 0 0 0 250 50 7 7 20 0 4 0 100 1 1";
         assert_eq!(stat_us(stat), Some(3_140_000));
         assert_eq!(stat_us("77 (mks"), None);
+    }
+
+    #[test]
+    fn a_child_counts_while_it_runs() {
+        use std::io::Read as _;
+        use std::process::{Command, Stdio};
+        // The child works until the kernel has counted 10 ticks, and then waits for the end of its input.
+        let script = r#"(until read -r s </proc/self/stat; set -- $s; [ $((${14} + ${15})) -ge 10 ]; do :; done
+            echo; read -r end); true"#;
+        let mut parent =
+            Command::new("sh").args(["-c", script]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        parent.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        let sample = |forks| CpuSample::take(&[Process { pid: parent.id(), address: String::new(), forks }]);
+        let (alone, family) = (sample(false), sample(true));
+        parent.wait().unwrap();
+        assert!(family.has_children && family.since(&alone, Duration::ZERO).all_servers() >= Some(10 * TICK_US));
     }
 
     #[test]
@@ -209,13 +275,13 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let found = listeners(std::slice::from_ref(&address));
-        assert_eq!(found, [Process { pid: std::process::id(), address }]);
+        assert_eq!(found, [Process { pid: std::process::id(), address, forks: false }]);
         assert!(resident_bytes(std::process::id()).unwrap() > 100 << 10);
     }
 
     #[test]
     fn a_node_that_cannot_be_read_makes_the_sum_unknown() {
-        let spent = |servers| CpuUsage { servers, client: 0, foreign_cores: 0.0 };
+        let spent = |servers| CpuUsage { servers, client: 0, foreign: 0, elapsed: Duration::ZERO };
         assert_eq!(spent(vec![Some(1), Some(2)]).all_servers(), Some(3));
         assert_eq!(spent(vec![Some(1), None]).all_servers(), None);
         assert_eq!(spent(vec![]).all_servers(), None);

@@ -29,6 +29,8 @@ pub(super) struct EngineCounters {
     nodes: BTreeSet<(u64, u64)>,
     /// Whether these are all nodes that are up.
     has_all_nodes: bool,
+    /// The replica writes that belong to `work`, if that is the work of an interval.
+    owner_writes: u64,
 }
 
 /// Queries every address, and sums the engine counters of the nodes. The result is unknown if any does not respond.
@@ -54,7 +56,13 @@ pub(super) async fn fetch(client: &Client) -> EngineCounters {
     names.dedup();
     let name = if names.len() == 1 { names.pop() } else { None };
     let up = client.members().await.map(|members| members.iter().filter(|member| member.alive).count());
-    EngineCounters { name, work: Some(sum), has_all_nodes: up.is_ok_and(|up| up <= nodes.len()), nodes }
+    EngineCounters {
+        name,
+        work: Some(sum),
+        has_all_nodes: up.is_ok_and(|up| up <= nodes.len()),
+        nodes,
+        owner_writes: 0,
+    }
 }
 
 impl EngineCounters {
@@ -66,11 +74,27 @@ impl EngineCounters {
             EngineWork {
                 batches: now.batches.saturating_sub(then.batches),
                 fsyncs,
-                writes_per_fsync: (fsyncs > 0 && self.has_all_nodes).then(|| owner_writes as f64 / fsyncs as f64),
+                writes_per_fsync: self.per_fsync(owner_writes, fsyncs),
                 stall_us: now.stall_us.saturating_sub(then.stall_us),
             }
         });
-        Self { work, ..self }
+        Self { work, owner_writes, ..self }
+    }
+
+    /// Adds the work of another interval.
+    pub(super) fn merge(&mut self, other: Self) {
+        self.owner_writes += other.owner_writes;
+        self.has_all_nodes &= other.has_all_nodes;
+        self.work = self.work.take().zip(other.work).map(|(total, more)| EngineWork {
+            batches: total.batches + more.batches,
+            fsyncs: total.fsyncs + more.fsyncs,
+            writes_per_fsync: self.per_fsync(self.owner_writes, total.fsyncs + more.fsyncs),
+            stall_us: total.stall_us + more.stall_us,
+        });
+    }
+
+    fn per_fsync(&self, owner_writes: u64, fsyncs: u64) -> Option<f64> {
+        (fsyncs > 0 && self.has_all_nodes).then(|| owner_writes as f64 / fsyncs as f64)
     }
 }
 
@@ -81,7 +105,14 @@ mod tests {
     /// The counters of a cluster that has only the node 1.
     fn at(fsyncs: u64) -> EngineCounters {
         let work = Some(EngineWork { fsyncs, ..EngineWork::default() });
-        EngineCounters { name: None, work, nodes: [(1, 1)].into(), has_all_nodes: true }
+        EngineCounters { name: None, work, nodes: [(1, 1)].into(), has_all_nodes: true, owner_writes: 0 }
+    }
+
+    #[test]
+    fn the_work_between_two_windows_does_not_count() {
+        let mut total = at(10).since(&at(0), 100);
+        total.merge(at(80).since(&at(50), 100));
+        assert_eq!(total.work.map(|work| (work.fsyncs, work.writes_per_fsync)), Some((40, Some(5.0))));
     }
 
     #[test]

@@ -26,9 +26,11 @@ pub use baseline::{BaselineArgs, baseline_node};
 pub use report::Report;
 pub use shell::{Error, NewTable, OpenEngine, Shell};
 
+use against::RunningStore;
 use args::{OtherStore, ServerPids};
 use cpu::Process;
 use futures_util::future::join_all;
+use indicatif::ProgressBar;
 use keys::OwnKeys;
 use load::cleanup;
 use mks_client::{Attempt, Client, Retry, connect};
@@ -36,6 +38,7 @@ use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{KeyspaceDefinition, ListKeyspacesRequest};
 use std::pin::pin;
 use std::sync::Arc;
+use window::Series;
 use workers::Target;
 
 /// One run of the benchmark.
@@ -60,14 +63,14 @@ impl Bench {
         let client = client.at(reachable(client, shell).await?)?;
         let definition = definition(&client, &args.keyspace).await;
         let linearizable = definition.as_ref().map(KeyspaceDefinition::linearizable);
-        args.check_keyspace(linearizable).map_err(Error::Usage)?;
+        args.check_keyspace(definition.as_ref()).map_err(Error::Usage)?;
         if definition.is_some_and(|definition| !definition.data_type().is_empty()) {
             return Err(Error::Local(anyhow::anyhow!(
                 "keyspace {:?} has a data type, so it takes no put or get. Nothing was measured; name another with -k",
                 args.keyspace
             )));
         }
-        let own_keys = (!cleanup::shares_keys(&client, args).await).then(|| Arc::new(OwnKeys::new()));
+        let own_keys = (!cleanup::shares_keys(&client, args).await).then(|| Arc::new(OwnKeys::new(args.layout())));
         Ok(Self { client, args: args.clone(), shell, others, is_linearizable: linearizable == Some(true), own_keys })
     }
 
@@ -77,40 +80,90 @@ impl Bench {
     /// Fails if it is interrupted, or a local measurement fails.
     pub async fn measure(&self, signal: impl Future<Output = i32>) -> Result<Report, Error> {
         let mut signal = pin!(signal);
-        let mut load = Box::pin(self.measure_nodes());
-        let mut report = tokio::select! {
-            report = &mut load => report?,
-            number = &mut signal => {
-                if let Some(own) = &self.own_keys {
-                    // A put that is still in flight could arrive after the delete of its key.
-                    own.close();
-                    drop(load.await);
-                }
-                return Err(Error::Signalled(number));
+        let mut nodes = self.until_signal(self.fill_nodes(), &mut signal).await?;
+        let mut running = Vec::new();
+        let mut window = 1;
+        let mut report = loop {
+            let turn = nodes.measure(Target::Nodes(&self.client), self.progress("mks", window));
+            let mut report = self.until_signal(turn, &mut signal).await?;
+            tokio::select! {
+                biased;
+                measured = self.measure_others(&mut running, window, &mut report) => measured?,
+                _ = &mut signal => return Err(self.others_were_stopped()),
             }
+            if window == self.args.windows {
+                break report;
+            }
+            window += 1;
         };
+        drop(running);
+        report.linearizable = self.is_linearizable;
         if self.args.limits {
             report.limits = tokio::select! {
                 limits = limits::measure(&report, &self.args, self.shell) => Some(limits?),
                 number = &mut signal => return Err(Error::Signalled(number)),
             };
         }
-        report.against = against::measure(self.others.clone(), &self.args, self.shell, signal).await?;
         Ok(report)
     }
 
-    async fn measure_nodes(&self) -> Result<Report, Error> {
-        let args = &BenchArgs { own_keys: self.own_keys.clone(), ..self.args.clone() };
-        let target = Target::Nodes(&self.client);
-        let revisions = window::fill(target, args, self.shell).await?;
+    /// Runs a load on the nodes, and ends it early after a signal.
+    async fn until_signal<T>(
+        &self,
+        load: impl Future<Output = Result<T, Error>>,
+        signal: impl Future<Output = i32>,
+    ) -> Result<T, Error> {
+        let mut load = Box::pin(load);
+        let number = tokio::select! {
+            done = &mut load => return done,
+            number = signal => number,
+        };
+        if let Some(own) = &self.own_keys {
+            // A put that is still in flight could arrive after the delete of its key.
+            own.close();
+            drop(load.await);
+        }
+        Err(Error::Signalled(number))
+    }
+
+    async fn fill_nodes(&self) -> Result<Series, Error> {
+        let args = BenchArgs { own_keys: self.own_keys.clone(), ..self.args.clone() };
+        let revisions = window::fill(Target::Nodes(&self.client), &args, self.shell).await?;
         let servers = match &args.pids {
             ServerPids::None => Vec::new(),
-            ServerPids::These(pids) => pids.iter().map(|pid| Process { pid: *pid, address: String::new() }).collect(),
+            ServerPids::These(pids) => {
+                pids.iter().map(|pid| Process { pid: *pid, address: String::new(), forks: false }).collect()
+            }
             ServerPids::Auto => cpu::listeners(self.client.addresses()),
         };
-        let report =
-            window::measure(target, &servers, args, revisions, (self.shell.progress)("measuring", None)).await?;
-        Ok(Report { linearizable: self.is_linearizable, ..report })
+        Ok(Series::new(args, servers, revisions))
+    }
+
+    /// Gives each other store a window, and adds it to the report. Like mks, each is filled right before its first one.
+    async fn measure_others(
+        &self,
+        running: &mut Vec<RunningStore>,
+        window: u32,
+        report: &mut Report,
+    ) -> Result<(), Error> {
+        for (index, (store, version)) in self.others.iter().enumerate() {
+            if window == 1 {
+                running.push(RunningStore::start(*store, &self.args, self.shell).await?);
+            }
+            let other = running[index].measure(self.progress(store.name(), window)).await?;
+            report.compare(*store, version.clone(), &self.args, other);
+        }
+        Ok(())
+    }
+
+    fn others_were_stopped(&self) -> Error {
+        let names: Vec<_> = self.others.iter().map(|(store, _)| store.name()).collect();
+        let names = names.join(" and ");
+        anyhow::anyhow!("interrupted; the servers of {names} were stopped, and their data removed").into()
+    }
+
+    fn progress(&self, store: &str, window: u32) -> ProgressBar {
+        (self.shell.progress)(&format!("{store}, window {window} of {}", self.args.windows), None)
     }
 
     /// Deletes the keys of this run, unless it uses the shared ones.

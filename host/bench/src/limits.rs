@@ -7,7 +7,7 @@ use crate::engine::{self, EngineCost};
 use crate::load::revisions::Revisions;
 use crate::report::{Limits, Report};
 use crate::shell::{Error, Shell};
-use crate::window;
+use crate::window::Series;
 use crate::workers::Target;
 use mks_client::Client;
 use std::time::Duration;
@@ -22,17 +22,17 @@ const BASELINE_DURATION_MAX: Duration = Duration::from_secs(10);
 /// Measures the network baseline with the client, mix and concurrency of `args`, and then the engine that the nodes
 /// use.
 pub(super) async fn measure(report: &Report, args: &BenchArgs, shell: Shell) -> Result<Limits, Error> {
-    let baseline_args =
-        BenchArgs { duration: args.duration.min(BASELINE_DURATION_MAX), rate: None, probe: false, ..args.clone() };
+    let baseline_args = BenchArgs {
+        duration: args.duration.min(BASELINE_DURATION_MAX),
+        rate: None,
+        probe: false,
+        against: Vec::new(),
+        ..args.clone()
+    };
     let nodes = Baseline::start(args.value_size)?;
-    let baseline = window::measure(
-        Target::Nodes(&Client::new(&nodes.addresses)?),
-        &nodes.processes,
-        &baseline_args,
-        Revisions::default(),
-        (shell.progress)("network alone", None),
-    )
-    .await?;
+    let baseline = Series::new(baseline_args, nodes.processes.clone(), Revisions::default())
+        .measure(Target::Nodes(&Client::new(&nodes.addresses)?), (shell.progress)("network alone", None))
+        .await?;
     drop(nodes);
     let name = report.engine.as_deref().unwrap_or_else(|| {
         (shell.remark)("note: the nodes do not report their storage engine; measuring fjall");

@@ -1,19 +1,22 @@
 //! The results of a run, as human-readable text and as JSON.
 
-use crate::args::{BenchArgs, ClientKind, Distribution};
-use crate::cpu::{CpuUsage, Process, ServerCpu, resident_bytes};
+pub(super) mod measurement;
+
+use crate::args::{BenchArgs, ClientKind, CoreWorkload, Distribution, OtherStore};
+use crate::cpu::{Process, ServerCpu, resident_bytes};
 use crate::engine::EngineCost;
-use crate::engine_counters::{EngineCounters, EngineWork};
-use crate::load::LatencyRecorder;
-use crate::shell::{Error, NewTable};
+use crate::engine_counters::EngineWork;
+use crate::load::op::OpKind;
+use crate::shell::NewTable;
 use hdrhistogram::Histogram;
+use measurement::{Measurement, Window};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::time::Duration;
 
 /// If other processes keep more cores busy than this, the report marks the results as noisy.
 const FOREIGN_CORES_MAX: f64 = 0.2;
+const LATENCY_HEADINGS: [&str; 8] = ["", "count", "mean ms", "p50", "p90", "p99", "p99.9", "max"];
 
 /// Latencies in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -51,7 +54,9 @@ pub(super) struct Settings {
     keys: u64,
     reads: f64,
     conditional: bool,
-    distribution: Distribution,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    workload: Option<CoreWorkload>,
+    distribution: &'static str,
     durability: &'static str,
     rate: Option<f64>,
     seed: u64,
@@ -85,11 +90,15 @@ pub(super) struct Comparison {
     pub(super) version: String,
     /// The durability and consistency that the store guarantees.
     pub(super) guarantee: &'static str,
+    /// The mean rate of mks, divided by the mean rate of this store. Null if this store has completed nothing.
+    ratio: Option<f64>,
+    /// The mean rate of mks, divided by the rate of this store's best window.
+    ratio_to_best: Option<f64>,
     #[serde(flatten)]
     pub(super) report: Report,
 }
 
-/// The result of `mks bench`.
+/// The result of `mks bench`, over all windows.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Report {
     pub(super) settings: Settings,
@@ -97,9 +106,19 @@ pub struct Report {
     /// The operations that succeeded during the measurement. The latencies also include responses that arrived later.
     pub operations: u64,
     pub(super) ops_per_s: f64,
+    best_ops_per_s: f64,
+    windows: Vec<Window>,
     pub(super) put: Latency,
     pub(super) get: Latency,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    insert: Option<Latency>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    scan: Option<Latency>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    read_modify_write: Option<Latency>,
     pub(super) all: Latency,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    records_per_scan: Option<f64>,
     /// The number of gets that found no value.
     pub(super) absent: u64,
     /// The number of conditional puts whose key had changed. They don't count as operations.
@@ -111,6 +130,8 @@ pub struct Report {
     pub errors: BTreeMap<String, u64>,
     /// The CPU time per operation of all nodes together. Null if it can't be read.
     pub(super) server_cpu_us_per_op: Option<f64>,
+    /// The CPU time per operation that the servers spent after their windows. It is not in `server_cpu_us_per_op`.
+    background_cpu_us_per_op: Option<f64>,
     pub(super) client_cpu_us_per_op: f64,
     pub(super) foreign_cores: f64,
     pub(super) servers: Vec<ServerCpu>,
@@ -127,54 +148,79 @@ pub struct Report {
 }
 
 impl Report {
-    pub(super) fn new(
-        args: &BenchArgs,
-        recorder: &LatencyRecorder,
-        operations: u64,
-        elapsed: Duration,
-        servers: &[Process],
-        spent: &CpuUsage,
-        engines: EngineCounters,
-    ) -> Result<Self, Error> {
-        let mut all = recorder.puts.clone();
-        all.add(&recorder.gets).map_err(anyhow::Error::from)?;
-        let seconds = elapsed.as_secs_f64();
-        let per_op = |us: u64| us as f64 / operations.max(1) as f64;
+    pub(super) fn new(args: &BenchArgs, servers: &[Process], total: &Measurement, windows: Vec<Window>) -> Self {
+        let Measurement { recorder, operations, spent, engines, probe } = total;
+        let per_op = |us| total.per_op(us);
+        let latency = |kind| recorder.latencies.get(&kind).map(Latency::from);
+        let background: Option<u64> = windows.iter().map(|window| Some(window.background?.cpu_us)).sum();
         let servers = servers.iter().zip(&spent.servers).map(|(process, cpu)| ServerCpu {
             pid: process.pid,
             address: process.address.clone(),
             cpu_us_per_op: cpu.map(per_op),
             resident_bytes: resident_bytes(process.pid),
         });
-        Ok(Self {
+        Self {
             settings: Settings::new(args),
-            seconds,
-            operations,
-            ops_per_s: operations as f64 / seconds,
-            put: Latency::from(&recorder.puts),
-            get: Latency::from(&recorder.gets),
-            all: Latency::from(&all),
+            seconds: spent.elapsed.as_secs_f64(),
+            operations: *operations,
+            ops_per_s: total.ops_per_s(),
+            best_ops_per_s: windows.iter().map(|window| window.ops_per_s).fold(0.0, f64::max),
+            windows,
+            put: latency(OpKind::Put).unwrap_or_default(),
+            get: latency(OpKind::Get).unwrap_or_default(),
+            insert: latency(OpKind::Insert),
+            scan: latency(OpKind::Scan),
+            read_modify_write: latency(OpKind::ReadModifyWrite),
+            all: Latency::from(&recorder.all()),
+            records_per_scan: latency(OpKind::Scan).map(|scans| recorder.scanned as f64 / scans.count as f64),
             absent: recorder.absent,
             conflicts: recorder.conflicts,
             linearizable: false,
             errors: recorder.errors.clone(),
             server_cpu_us_per_op: spent.all_servers().map(per_op),
+            background_cpu_us_per_op: background.map(per_op),
             client_cpu_us_per_op: per_op(spent.client),
-            foreign_cores: spent.foreign_cores,
+            foreign_cores: spent.foreign_cores(),
             servers: servers.collect(),
-            engine: engines.name,
-            engine_work: engines.work,
+            engine: engines.name.clone(),
+            engine_work: engines.work.clone(),
             limits: None,
-            probe: None,
+            probe: probe.as_ref().map(Latency::from),
             against: Vec::new(),
-        })
+        }
+    }
+
+    /// Adds the report of another store.
+    pub(super) fn compare(&mut self, store: OtherStore, version: String, args: &BenchArgs, report: Self) {
+        let over = |rate: f64| (rate > 0.0).then(|| self.ops_per_s / rate);
+        let ratio = over(report.ops_per_s);
+        let ratio_to_best = over(report.best_ops_per_s);
+        let guarantee = store.guarantee(args);
+        self.against.push(Comparison { store: store.name(), version, guarantee, ratio, ratio_to_best, report });
+    }
+
+    /// This report and those of the other stores, with their names.
+    fn stores(&self) -> impl Iterator<Item = (&'static str, &Self)> {
+        [("mks", self)].into_iter().chain(self.against.iter().map(|other| (other.store, &other.report)))
+    }
+
+    /// The kinds of operations that have succeeded, with their names.
+    fn kinds(&self) -> impl Iterator<Item = (&'static str, &Latency)> {
+        let kinds = [
+            ("put", Some(&self.put)),
+            ("get", Some(&self.get)),
+            ("insert", self.insert.as_ref()),
+            ("scan", self.scan.as_ref()),
+            ("read-modify-write", self.read_modify_write.as_ref()),
+        ];
+        kinds.into_iter().filter_map(|(name, latency)| Some((name, latency.filter(|latency| latency.count > 0)?)))
     }
 
     /// The report as tables and lines.
     #[must_use]
     pub fn text(&self, table: NewTable) -> String {
-        let mut rows = table(&["", "count", "mean ms", "p50", "p90", "p99", "p99.9", "max"]);
-        for (name, latency) in [("put", &self.put), ("get", &self.get), ("all", &self.all)] {
+        let mut rows = table(&LATENCY_HEADINGS);
+        for (name, latency) in self.kinds().chain([("all", &self.all)]) {
             if latency.count > 0 {
                 rows.add_row(latency_row(name, latency));
             }
@@ -186,6 +232,12 @@ impl Report {
         // Writing to a String can't fail.
         let _ =
             writeln!(text, "{:.0} operations per second, {} in {:.1} s", self.ops_per_s, self.operations, self.seconds);
+        if let Some(workload) = self.settings.workload {
+            let _ = writeln!(text, "YCSB workload {workload:?}, after a load of {} records", self.settings.keys);
+        }
+        if let Some(records) = self.records_per_scan {
+            let _ = writeln!(text, "a scan returned {records:.1} records on average");
+        }
         if self.linearizable {
             let _ = writeln!(text, "the keyspace is linearizable");
         }
@@ -212,23 +264,57 @@ impl Report {
         if let Some(limits) = &self.limits {
             limits_text(limits, table, &mut text);
         }
+        if self.windows.len() > 1 {
+            self.windows_text(table, &mut text);
+        }
         if !self.against.is_empty() {
             self.against_text(table, &mut text);
         }
         text
     }
 
+    fn windows_text(&self, table: NewTable, text: &mut String) {
+        let mut rows = table(&["window", "ops/s", "us CPU", "p50 ms", "p99", "errors", "other cores", "busy after, s"]);
+        for (store, report) in self.stores() {
+            for (number, window) in (1..).zip(&report.windows) {
+                let is_best = window.operations > 0 && window.ops_per_s == report.best_ops_per_s;
+                rows.add_row([
+                    format!("{store} {number}{}", if is_best { " (best)" } else { "" }),
+                    format!("{:.0}", window.ops_per_s),
+                    tenths(window.server_cpu_us_per_op.filter(|_| window.operations > 0)),
+                    ms(window.p50_us),
+                    ms(window.p99_us),
+                    window.errors.to_string(),
+                    format!("{:.2}", window.foreign_cores),
+                    window.background.map_or_else(String::new, |background| format!("{:.1}", background.seconds)),
+                ]);
+            }
+        }
+        let _ = writeln!(text, "{rows}");
+    }
+
     fn against_text(&self, table: NewTable, text: &mut String) {
-        let mut rows = table(&["store", "ops/s", "us CPU per operation", "p50 ms", "p99", "max", "MiB per process"]);
+        if self.kinds().count() > 1 {
+            let mut rows = table(&LATENCY_HEADINGS);
+            for (store, report) in self.stores() {
+                rows.add_rows(report.kinds().map(|(kind, latency)| latency_row(&format!("{store} {kind}"), latency)));
+            }
+            let _ = writeln!(text, "{rows}");
+        }
+        let mut rows =
+            table(&["store", "ops/s", "us CPU per operation", "and after", "p50 ms", "p99", "max", "MiB per process"]);
         rows.add_row(self.store_row("mks".to_owned()));
         for Comparison { store, version, report, .. } in &self.against {
             rows.add_row(report.store_row(format!("{store} {version}")));
         }
         let _ = writeln!(text, "{rows}");
-        for Comparison { store, guarantee, report, .. } in &self.against {
+        for Comparison { store, guarantee, ratio, ratio_to_best, report, .. } in &self.against {
             let _ = writeln!(text, "{store}: {guarantee}");
-            if report.operations > 0 {
-                let _ = writeln!(text, "  mks has {:.2} x its rate", self.ops_per_s / report.ops_per_s);
+            if let Some(ratio) = ratio {
+                let _ = writeln!(text, "  mks has {ratio:.2} x its rate");
+            }
+            if let Some(ratio) = ratio_to_best.filter(|_| report.windows.len() > 1) {
+                let _ = writeln!(text, "  and {ratio:.2} x that of its best window, {:.0}", report.best_ops_per_s);
             }
             if report.settings.conditional {
                 let _ = writeln!(text, "  {} more puts found their key changed", report.conflicts);
@@ -243,20 +329,26 @@ impl Report {
                 let _ = writeln!(text, "  NOISY: {:.1} cores were busy with other work", report.foreign_cores);
             }
         }
+        for (store, report) in self.stores() {
+            let busy = report.windows.iter().filter(|window| window.background.is_some_and(|work| !work.finished));
+            if let count @ 1.. = busy.count() {
+                let _ = writeln!(text, "NOISY: {store} did not become idle after {count} of its windows");
+            }
+        }
     }
 
-    fn store_row(&self, store: String) -> [String; 7] {
-        let known = |text: Option<String>| text.unwrap_or_else(|| "unknown".to_owned());
-        let cpu = self.server_cpu_us_per_op.filter(|_| self.operations > 0);
+    fn store_row(&self, store: String) -> [String; 8] {
+        let cpu = |us: Option<f64>| tenths(us.filter(|_| self.operations > 0));
         let resident = self.servers.iter().filter_map(|server| server.resident_bytes).max();
         [
             store,
             format!("{:.0}", self.ops_per_s),
-            known(cpu.map(|us| format!("{us:.1}"))),
+            cpu(self.server_cpu_us_per_op),
+            cpu(self.background_cpu_us_per_op),
             ms(self.all.p50_us),
             ms(self.all.p99_us),
             ms(self.all.max_us),
-            known(resident.map(|bytes| (bytes >> 20).to_string())),
+            resident.map_or_else(|| "unknown".to_owned(), |bytes| (bytes >> 20).to_string()),
         ]
     }
 
@@ -285,6 +377,10 @@ impl Report {
             let _ = writeln!(text, "NOISY: {:.1} cores were busy with other work", self.foreign_cores);
         }
     }
+}
+
+fn tenths(number: Option<f64>) -> String {
+    number.map_or_else(|| "unknown".to_owned(), |number| format!("{number:.1}"))
 }
 
 fn ms(us: u64) -> String {
@@ -342,9 +438,15 @@ impl Settings {
             concurrency: args.concurrency,
             value_size: args.value_size,
             keys: args.keys,
-            reads: args.reads,
+            reads: args.workload.map_or(args.reads, |workload| workload.mix().reads),
             conditional: args.conditional,
-            distribution: args.distribution,
+            workload: args.workload,
+            distribution: match (args.workload, args.distribution) {
+                (None, Distribution::Uniform) => "uniform",
+                (None, Distribution::Zipfian) => "zipfian",
+                (Some(CoreWorkload::D), _) => "latest",
+                (Some(_), _) => "scrambled-zipfian",
+            },
             durability: match args.durability {
                 None => "keyspace",
                 Some(Durability::Os) => "os",
@@ -357,95 +459,4 @@ impl Settings {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
-    use super::*;
-    use crate::load::Outcome;
-    use crate::load::workload::OpKind;
-    use clap::Parser;
-
-    #[derive(Parser)]
-    struct Line {
-        #[command(flatten)]
-        args: BenchArgs,
-    }
-
-    pub(crate) fn sample() -> Report {
-        let mut recorder = LatencyRecorder::new();
-        for ms in 1..=100 {
-            recorder.add(OpKind::Put, Duration::from_millis(ms), Outcome::Done);
-        }
-        recorder.add(OpKind::Get, Duration::from_millis(500), Outcome::Absent);
-        recorder.add(OpKind::Get, Duration::ZERO, Outcome::Failed("BUSY".to_owned()));
-        report(&recorder, 101, std::process::id(), Some(2_020))
-    }
-
-    /// A report of a two-second run with one node, which used `cpu_us` of CPU time.
-    fn report(recorder: &LatencyRecorder, operations: u64, pid: u32, cpu_us: Option<u64>) -> Report {
-        let spent = CpuUsage { servers: vec![cpu_us], client: 101, foreign_cores: 0.5 };
-        let servers = [Process { pid, address: "a:1".to_owned() }];
-        let args = Line::parse_from(["bench"]).args;
-        Report::new(&args, recorder, operations, Duration::from_secs(2), &servers, &spent, EngineCounters::default())
-            .unwrap()
-    }
-
-    fn table(header: &[&str]) -> comfy_table::Table {
-        let mut table = comfy_table::Table::new();
-        table.set_header(header.iter().copied());
-        table
-    }
-
-    #[test]
-    fn a_node_that_has_exited_has_no_stats() {
-        // No process has this id, because Linux process ids end at 2^22.
-        let text = report(&LatencyRecorder::new(), 7, u32::MAX, None).text(table);
-        assert!(text.contains("process 4294967295 a:1: unknown, ended early"), "{text}");
-        assert!(text.contains("unknown on the nodes, as one of them has ended"), "{text}");
-        assert!(!text.contains("NaN"), "{text}");
-    }
-
-    #[test]
-    fn a_run_without_operations_reports_no_cost_per_operation() {
-        let report = report(&LatencyRecorder::new(), 0, std::process::id(), Some(2_020));
-        let text = report.text(table);
-        assert!(text.contains("no operation succeeded"), "{text}");
-        assert!(!text.contains("NaN") && !text.contains("CPU per operation:"), "{text}");
-        assert!(serde_json::to_value(report).unwrap()["all"]["mean_us"].is_number());
-    }
-
-    #[test]
-    fn percentiles_are_right_to_three_digits() {
-        let report = sample();
-        let near = |seen: u64, expected: u64| seen.abs_diff(expected) * 1_000 <= expected;
-        assert!(near(report.put.p50_us, 50_000), "{}", report.put.p50_us);
-        assert!(near(report.put.p90_us, 90_000), "{}", report.put.p90_us);
-        assert!(near(report.put.p99_us, 99_000), "{}", report.put.p99_us);
-        assert!(near(report.put.max_us, 100_000), "{}", report.put.max_us);
-        assert!(near(report.all.max_us, 500_000), "{}", report.all.max_us);
-        assert_eq!((report.put.count, report.get.count, report.all.count), (100, 1, 101));
-    }
-
-    #[test]
-    fn the_json_has_the_fields_that_scripts_use() {
-        let json = serde_json::to_value(sample()).unwrap();
-        assert_eq!(json["operations"], 101);
-        assert_eq!(json["ops_per_s"], 50.5);
-        assert_eq!(json["server_cpu_us_per_op"], 20.0);
-        assert_eq!(json["client_cpu_us_per_op"], 1.0);
-        assert_eq!(json["errors"]["BUSY"], 1);
-        assert_eq!(json["settings"]["client"], "session");
-        assert_eq!(json["settings"]["distribution"], "uniform");
-        for field in ["count", "mean_us", "p50_us", "p90_us", "p99_us", "p999_us", "max_us"] {
-            assert!(json["put"][field].is_number(), "{field}");
-        }
-        assert!(json.get("limits").is_none());
-    }
-
-    #[test]
-    fn the_text_reports_errors_and_a_noisy_machine() {
-        let text = sample().text(table);
-        assert!(text.contains("ERRORS: 1 x BUSY"), "{text}");
-        assert!(text.contains("1 gets found no value"), "{text}");
-        assert!(text.contains("NOISY: 0.5 cores"), "{text}");
-        assert!(text.contains("20.0 us on all 1 nodes"), "{text}");
-    }
-}
+pub(super) mod tests;

@@ -1,6 +1,7 @@
 //! Runs the phases of a benchmark: fill, warm-up, measurement and drain.
 
 mod probe;
+mod background;
 
 use crate::args::BenchArgs;
 use crate::cpu::{self, Process};
@@ -8,7 +9,8 @@ use crate::engine_counters::{self, EngineCounters};
 use crate::load::revisions::Revisions;
 use crate::load::workload::WorkloadPlan;
 use crate::load::{Load, Phase};
-use crate::report::{Latency, Report};
+use crate::report::Report;
+use crate::report::measurement::{Measurement, Window};
 use crate::shell::{Error, Shell};
 use crate::workers::{Target, spawn};
 use indicatif::ProgressBar;
@@ -43,11 +45,7 @@ pub(super) async fn fill(target: Target<'_>, args: &BenchArgs, shell: Shell) -> 
                     progressed = Instant::now();
                 }
                 if progressed.elapsed() > STUCK {
-                    return Err(anyhow::anyhow!(
-                        "filling stopped at {} keys: {:?}",
-                        load.completed(),
-                        load.recorder().errors
-                    ));
+                    return Err(incomplete(&load, target, args));
                 }
                 bar.set_position(load.completed());
             }
@@ -56,7 +54,10 @@ pub(super) async fn fill(target: Target<'_>, args: &BenchArgs, shell: Shell) -> 
         .await?;
     bar.finish_and_clear();
     let failed: u64 = load.recorder().errors.values().sum();
-    if failed > 0 {
+    if args.workload.is_some() && load.completed() < args.keys {
+        return Err(incomplete(&load, target, args).into());
+    }
+    if args.workload.is_none() && failed > 0 {
         (shell.remark)(&format!(
             "note: {failed} of {} keys could not be filled: {:?}",
             args.keys,
@@ -66,30 +67,75 @@ pub(super) async fn fill(target: Target<'_>, args: &BenchArgs, shell: Shell) -> 
     Ok(load.take_revisions())
 }
 
-/// Runs the warm-up, the measurement and the drain, and returns the report.
-pub(super) async fn measure(
+fn incomplete(load: &Load, target: Target<'_>, args: &BenchArgs) -> anyhow::Error {
+    let filled = load.completed();
+    anyhow::anyhow!(
+        "filling stopped at {filled} of {} keys, so {} was not measured. Its errors: {:?}",
+        args.keys,
+        target.name(),
+        load.recorder().errors
+    )
+}
+
+/// The windows of one store.
+#[derive(Debug)]
+pub(super) struct Series {
+    args: BenchArgs,
+    servers: Vec<Process>,
+    load: Load,
+    total: Option<Measurement>,
+    windows: Vec<Window>,
+}
+
+impl Series {
+    pub(super) fn new(args: BenchArgs, servers: Vec<Process>, revisions: Revisions) -> Self {
+        let load = Load::new(&args, WorkloadPlan::Mixed, revisions);
+        Self { args, servers, load, total: None, windows: Vec::new() }
+    }
+
+    /// Measures another window, and returns the report of all windows so far.
+    pub(super) async fn measure(&mut self, target: Target<'_>, bar: ProgressBar) -> Result<Report, Error> {
+        let Self { args, servers, load, total, windows } = self;
+        let mut measured = measure(load, target, servers, args, &bar).await?;
+        let background = if args.against.is_empty() {
+            None
+        } else {
+            bar.set_message(format!("{}: waiting for its background work", bar.message()));
+            background::wait(servers, args.duration, || args.is_interrupted()).await
+        };
+        bar.finish_and_clear();
+        windows.push(measured.window(background));
+        if let Some(earlier) = total.take() {
+            measured.merge(earlier);
+        }
+        Ok(Report::new(args, servers, total.insert(measured), windows.clone()))
+    }
+}
+
+/// Runs the warm-up, the measurement and the drain of one window.
+async fn measure(
+    load: &Load,
     target: Target<'_>,
     servers: &[Process],
     args: &BenchArgs,
-    revisions: Revisions,
-    bar: ProgressBar,
-) -> Result<Report, Error> {
-    let load = Load::new(args, WorkloadPlan::Mixed, revisions);
+    bar: &ProgressBar,
+) -> Result<Measurement, Error> {
+    load.resume();
     let local = LocalSet::new();
     local
         .run_until(async {
-            let mut workers = spawn(&load, target, args);
-            show_progress(&load, &bar, args.warmup).await;
+            let mut workers = spawn(load, target, args);
+            show_progress(load, bar, args.warmup).await;
             let engines_before = engines(target).await;
             let probe = args.probe.then(|| FsyncProbe::start(args)).transpose()?;
+            let before = cpu::CpuSample::take(servers);
             load.set_phase(Phase::Measure);
             let started = Instant::now();
-            let before = cpu::CpuSample::take(servers);
-            show_progress(&load, &bar, args.duration).await;
+            show_progress(load, bar, args.duration).await;
             let elapsed = started.elapsed();
             let after = cpu::CpuSample::take(servers);
-            let in_window = load.completed();
-            let puts = load.recorder().puts.len();
+            let operations = load.completed();
+            let puts = load.recorder().writes();
             load.set_phase(Phase::Drain);
             let engines_after = engines(target).await;
             let drained = tokio::time::timeout(DRAIN, async { while workers.join_next().await.is_some() {} }).await;
@@ -99,11 +145,11 @@ pub(super) async fn measure(
             }
             let spent = after.since(&before, elapsed);
             let engines = engines_after.since(&engines_before, puts * OWNERS);
-            let probe = probe.map(FsyncProbe::stop).transpose()?.as_ref().map(Latency::from);
-            Ok(Report { probe, ..Report::new(args, &load.recorder(), in_window, elapsed, servers, &spent, engines)? })
+            let probe = probe.map(FsyncProbe::stop).transpose()?;
+            let recorder = std::mem::take(&mut *load.recorder());
+            Ok(Measurement { recorder, operations, spent, engines, probe })
         })
         .await
-        .inspect(|_| bar.finish_and_clear())
 }
 
 async fn engines(target: Target<'_>) -> EngineCounters {

@@ -22,13 +22,13 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Whether the run uses the shared keys: it loads data for later runs, or works on the data of an earlier one.
 pub(crate) async fn shares_keys(client: &Client, args: &BenchArgs) -> bool {
     let is_mixed = args.reads > 0.0 && args.reads < 1.0;
-    !args.clean && (args.fills() || !is_mixed || has_earlier_keys(client, args).await)
+    !args.clean && args.workload.is_none() && (args.fills() || !is_mixed || has_earlier_keys(client, args).await)
 }
 
 /// Looks at the keys that a fill writes first, and at those that a run with this seed does.
 async fn has_earlier_keys(client: &Client, args: &BenchArgs) -> bool {
     let mut workload = Workload::new(args, WorkloadPlan::Mixed);
-    let drawn = (0..SAMPLE_KEYS).filter_map(|index| Some(workload.next(index)?.key()));
+    let drawn = (0..SAMPLE_KEYS).filter_map(|_| Some(workload.next()?.op.key()));
     let names = (0..SAMPLE_KEYS).map(key_of).chain(drawn);
     let answers = join_all(names.map(|name| client.get(get_request(key(&args.keyspace, name))))).await;
     let mut values = answers.into_iter().filter_map(|answer| Some(answer.ok()?.version?.value));
@@ -38,7 +38,7 @@ async fn has_earlier_keys(client: &Client, args: &BenchArgs) -> bool {
 
 /// Deletes the keys that a run has put.
 pub(crate) async fn delete(client: &Client, keyspace: &str, own: &OwnKeys, shell: Shell) -> anyhow::Result<()> {
-    let keys = || own.written().map(|number| key(keyspace, own.key(number)));
+    let keys = || own.written().map(|number| own.key(keyspace, number));
     let Some(sample) = keys().next().map(get_request) else { return Ok(()) };
     let bar = (shell.progress)("deleting the keys", Some(own.written().count() as u64));
     let batches = stream::iter(keys()).chunks(BATCH_KEYS);

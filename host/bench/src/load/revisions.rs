@@ -1,6 +1,6 @@
 //! `--conditional`: remembers the revision of each key, and makes it the condition of the key's next put.
 
-use super::workload::Op;
+use super::op::Op;
 use bytes::Bytes;
 use mks_proto::v1::condition::When;
 use mks_proto::v1::{Condition, PutIfRequest};
@@ -34,12 +34,14 @@ impl Revisions {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::load::op::Action;
     use mks_client::{get_request, key, put_request};
 
     #[test]
     fn a_put_expects_the_highest_revision_that_was_seen() {
         let expected = |revisions: &Revisions, name: &'static str| {
-            revisions.make_conditional(Op::Put(put_request(key("", name), "v"))).into_operands().revision
+            let put = revisions.make_conditional(Op::Put(put_request(key("", name), "v")));
+            if let Action::PutIf { revision, .. } = put.into_operands().action { Some(revision) } else { None }
         };
         let mut revisions = Revisions::default();
         revisions.learn("a".into(), 9);

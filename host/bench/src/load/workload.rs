@@ -1,85 +1,51 @@
 //! Generates a deterministic sequence of operations and keys from a seed.
 
+use super::op::{Op, OpKind};
+use super::ycsb::{Records, SCAN_RECORDS_MAX};
 use crate::args::{BenchArgs, Distribution};
 use crate::keys::{OwnKeys, key_of};
 use bytes::Bytes;
-use mks_client::durability;
-use mks_proto::v1::condition::When;
-use mks_proto::v1::{GetRequest, Key, PutIfRequest, PutRequest, ReadOptions, WriteOptions};
+use mks_client::{durability, key};
+use mks_proto::v1::{GetRequest, Key, PutRequest, RangeRequest, ReadOptions, WriteOptions};
 use rand::{Rng as _, RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use rand_distr::{Distribution as _, Zipf};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Values are slices of a pool of random bytes, at this number of different offsets, so that no engine can compress
 /// them away.
 const VALUE_OFFSETS: usize = 4_096;
+/// The load of a core workload gives up after this number of failed puts in a row.
+const FILL_FAILURES_MAX: u32 = 1_000;
 
 /// Which operations to generate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WorkloadPlan {
     /// Every key once, in order, puts only.
     Fill,
-    /// An endless mix of puts and gets, as the arguments specify.
+    /// An endless mix of operations, as the arguments specify.
     Mixed,
 }
 
-/// One operation.
-#[derive(Clone, Debug)]
-pub(crate) enum Op {
-    Put(PutRequest),
-    PutIf(PutIfRequest),
-    Get(GetRequest),
-}
-
-impl Op {
-    pub(crate) const fn kind(&self) -> OpKind {
-        match self {
-            Self::Put(_) | Self::PutIf(_) => OpKind::Put,
-            Self::Get(_) => OpKind::Get,
-        }
-    }
-
-    /// The partition key.
-    pub(crate) fn key(&self) -> Bytes {
-        let key = match self {
-            Self::Put(put) => put.key.as_ref(),
-            Self::PutIf(request) => request.put.as_ref().and_then(|put| put.key.as_ref()),
-            Self::Get(get) => get.key.as_ref(),
-        };
-        key.map(|key| key.partition_key.clone()).unwrap_or_default()
-    }
-
-    /// The operation for a store without keyspaces and options.
-    pub(crate) fn into_operands(self) -> Operands {
-        let (put, revision) = match self {
-            Self::Put(put) => (put, None),
-            Self::PutIf(PutIfRequest { put, condition }) => match condition.and_then(|condition| condition.when) {
-                Some(When::Revision(revision)) => (put.unwrap_or_default(), Some(revision)),
-                _ => (put.unwrap_or_default(), Some(0)),
-            },
-            Self::Get(get) => {
-                return Operands { key: get.key.unwrap_or_default().partition_key, value: None, revision: None };
-            }
-        };
-        Operands { key: put.key.unwrap_or_default().partition_key, value: Some(put.value), revision }
-    }
-}
-
-/// A key, and for a put its value.
+/// One operation, which may take several requests.
 #[derive(Debug)]
-pub(crate) struct Operands {
-    pub(crate) key: Bytes,
-    pub(crate) value: Option<Bytes>,
-    /// For a conditional put: the revision that the key must have, or 0 if the key must be absent.
-    pub(crate) revision: Option<u64>,
+pub(crate) struct Task {
+    pub(crate) kind: OpKind,
+    /// The number of its key.
+    pub(crate) number: u64,
+    /// The first request.
+    pub(crate) op: Op,
+    pub(crate) rest: Option<Box<Rest>>,
 }
 
-/// Put or get.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OpKind {
-    Put,
-    Get,
+/// What an operation does after an answer.
+#[derive(Clone, Debug)]
+pub(crate) enum Rest {
+    /// Writes the key that it has read.
+    Put(PutRequest),
+    /// Reads pages until it has the limit of `range`, or the last page. Fewer than `expected` records are an error.
+    Pages { range: RangeRequest, found: u32, expected: u32 },
 }
 
 /// The generator of operations.
@@ -89,6 +55,14 @@ pub(crate) struct Workload {
     plan: WorkloadPlan,
     picker: KeyPicker,
     reads: f64,
+    /// For the mix of a core workload. It then replaces `picker` and `reads`.
+    records: Option<Records>,
+    /// Whether the run is a core workload, in which each record must exist.
+    needs_all_keys: bool,
+    /// The keys that a fill has not yet sent, and those that it must send again.
+    unsent: Range<u64>,
+    failed: Vec<u64>,
+    failures_in_a_row: u32,
     keyspace: String,
     own_keys: Option<Arc<OwnKeys>>,
     write: WriteOptions,
@@ -112,6 +86,11 @@ impl Workload {
             plan,
             picker: KeyPicker::new(args.keys, args.distribution, args.skew),
             reads: args.reads,
+            records: args.workload.filter(|_| plan == WorkloadPlan::Mixed).map(|core| Records::new(core, args.keys)),
+            needs_all_keys: args.workload.is_some(),
+            unsent: 0..args.keys,
+            failed: Vec::new(),
+            failures_in_a_row: 0,
             keyspace,
             own_keys: args.own_keys.clone(),
             write: WriteOptions { durability, deadline_ms, ..WriteOptions::default() },
@@ -131,30 +110,85 @@ impl Workload {
         self.plan == WorkloadPlan::Fill
     }
 
-    /// Whether the run was interrupted.
-    pub(crate) fn is_closed(&self) -> bool {
-        self.own_keys.as_deref().is_some_and(OwnKeys::is_closed)
+    /// Whether a key without a value is an error.
+    pub(crate) const fn needs_all_keys(&self) -> bool {
+        self.needs_all_keys
     }
 
-    /// The next operation; `None` when a fill is complete. `index` counts operations from 0.
-    pub(crate) fn next(&mut self, index: u64) -> Option<Op> {
-        let (number, is_read) = match self.plan {
-            WorkloadPlan::Fill if index >= self.picker.keys => return None,
-            WorkloadPlan::Fill => (index, false),
-            WorkloadPlan::Mixed => (self.picker.pick(&mut self.rng), self.rng.random_bool(self.reads)),
+    /// Whether the run was interrupted, or a fill has nothing to send.
+    pub(crate) fn is_over(&self) -> bool {
+        let is_filled = self.is_fill() && self.unsent.is_empty() && self.failed.is_empty();
+        let is_closed = self.own_keys.as_deref().is_some_and(OwnKeys::is_closed);
+        is_filled || is_closed || self.failures_in_a_row >= FILL_FAILURES_MAX
+    }
+
+    /// The next operation; `None` when a fill has nothing to send.
+    pub(crate) fn next(&mut self) -> Option<Task> {
+        let (kind, number) = match (self.plan, &mut self.records) {
+            (WorkloadPlan::Fill, _) => (OpKind::Put, self.failed.pop().or_else(|| self.unsent.next())?),
+            (WorkloadPlan::Mixed, Some(records)) => records.draw(&mut self.rng),
+            (WorkloadPlan::Mixed, None) => {
+                let number = self.picker.pick(&mut self.rng);
+                (if self.rng.random_bool(self.reads) { OpKind::Get } else { OpKind::Put }, number)
+            }
         };
-        let partition_key = match &self.own_keys {
-            None => key_of(number),
-            Some(own) if is_read => own.key(number),
-            Some(own) => own.key_for_put(number),
+        let (op, rest) = match kind {
+            OpKind::Put | OpKind::Insert => (Op::Put(self.put(number)), None),
+            OpKind::Get => (self.get(number), None),
+            OpKind::ReadModifyWrite => (self.get(number), Some(Rest::Put(self.put(number)))),
+            OpKind::Scan => {
+                let range = self.range(number);
+                let expected = self.records.as_ref().map_or(0, |records| records.count_from(number)).min(range.limit());
+                (Op::Range(range.clone()), Some(Rest::Pages { range, found: 0, expected }))
+            }
         };
-        let key = Some(Key { keyspace: self.keyspace.clone(), partition_key, sort_key: Bytes::new() });
-        if is_read {
-            return Some(Op::Get(GetRequest { key, options: Some(self.read.clone()) }));
+        Some(Task { kind, number, op, rest: rest.map(Box::new) })
+    }
+
+    /// Notes the end of an operation from [`Self::next`].
+    pub(crate) fn end(&mut self, kind: OpKind, number: u64, has_failed: bool) {
+        if let (OpKind::Insert, Some(records)) = (kind, &mut self.records) {
+            records.end_insert(number, !has_failed);
+        } else if has_failed && self.is_fill() && self.needs_all_keys {
+            self.failed.push(number);
+            self.failures_in_a_row += 1;
+        } else {
+            self.failures_in_a_row = 0;
+        }
+    }
+
+    /// Forgets the operations that got no answer.
+    pub(crate) fn abandon(&mut self) {
+        if let Some(records) = &mut self.records {
+            records.abandon_inserts();
+        }
+    }
+
+    fn key(&self, number: u64) -> Key {
+        match &self.own_keys {
+            Some(own) => own.key(&self.keyspace, number),
+            None => key(&self.keyspace, key_of(number)),
+        }
+    }
+
+    fn get(&self, number: u64) -> Op {
+        Op::Get(GetRequest { key: Some(self.key(number)), options: Some(self.read.clone()) })
+    }
+
+    fn put(&mut self, number: u64) -> PutRequest {
+        if let Some(own) = &self.own_keys {
+            own.note_put(number);
         }
         let start = self.rng.random_range(0..VALUE_OFFSETS);
         let value = self.pool.slice(start..start + self.value_size);
-        Some(Op::Put(PutRequest { key, value, options: Some(self.write.clone()) }))
+        PutRequest { key: Some(self.key(number)), value, options: Some(self.write.clone()) }
+    }
+
+    fn range(&mut self, number: u64) -> RangeRequest {
+        let mut key = self.key(number);
+        let start = Some(std::mem::take(&mut key.sort_key));
+        let limit = Some(self.rng.random_range(1..=SCAN_RECORDS_MAX));
+        RangeRequest { key: Some(key), start, limit, options: Some(self.read.clone()), ..RangeRequest::default() }
     }
 }
 
@@ -188,17 +222,7 @@ impl KeyPicker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::Parser;
-
-    #[derive(Parser)]
-    struct Line {
-        #[command(flatten)]
-        args: BenchArgs,
-    }
-
-    fn args(line: &str) -> BenchArgs {
-        Line::try_parse_from(line.split(' ')).unwrap().args
-    }
+    use crate::args::tests::args;
 
     fn counts(distribution: Distribution) -> Vec<u32> {
         let picker = KeyPicker::new(1_000, distribution, 0.99);
@@ -233,18 +257,36 @@ mod tests {
     fn a_fill_puts_every_key_once_and_ends() {
         let mut workload = Workload::new(&args("bench --keys 3 --value-size 10"), WorkloadPlan::Fill);
         for number in 0..3 {
-            let Some(Op::Put(put)) = workload.next(number) else { panic!("a put was due") };
+            let Op::Put(put) = workload.next().unwrap().op else { panic!("a put was due") };
             assert_eq!(put.key.unwrap().partition_key, key_of(number));
             assert_eq!(put.value.len(), 10);
         }
-        assert!(workload.next(3).is_none());
+        assert!(workload.next().is_none());
+    }
+
+    #[test]
+    fn the_load_of_a_core_workload_repeats_failed_puts_up_to_a_limit() {
+        let mut workload = Workload::new(&args("bench --workload a --keys 1"), WorkloadPlan::Fill);
+        for _ in 0..FILL_FAILURES_MAX {
+            assert!(!workload.is_over());
+            assert_eq!(workload.next().unwrap().number, 0);
+            workload.end(OpKind::Put, 0, true);
+        }
+        assert!(workload.is_over());
+    }
+
+    #[test]
+    fn scans_have_each_length_from_1_to_100() {
+        let mut workload = Workload::new(&args("bench --workload e --keys 1"), WorkloadPlan::Mixed);
+        let limits: std::collections::BTreeSet<u32> = (0..2_000).map(|_| workload.range(0).limit()).collect();
+        assert!(limits.into_iter().eq(1..=100));
     }
 
     #[test]
     fn the_same_seed_generates_the_same_operations() {
         let run = |seed: u32| {
             let mut workload = Workload::new(&args(&format!("bench --reads 0.3 --seed {seed}")), WorkloadPlan::Mixed);
-            (0..50).map(|index| format!("{:?}", workload.next(index))).collect::<Vec<_>>()
+            (0..50).map(|_| format!("{:?}", workload.next())).collect::<Vec<_>>()
         };
         assert_eq!(run(1), run(1));
         assert_ne!(run(1), run(2));
@@ -253,7 +295,7 @@ mod tests {
     #[test]
     fn the_share_of_reads_is_kept() {
         let mut workload = Workload::new(&args("bench --reads 0.25"), WorkloadPlan::Mixed);
-        let reads = (0..10_000).filter(|index| matches!(workload.next(*index), Some(Op::Get(_)))).count();
+        let reads = (0..10_000).filter(|_| matches!(workload.next().unwrap().op, Op::Get(_))).count();
         assert!((2_200..2_800).contains(&reads), "{reads}");
     }
 }

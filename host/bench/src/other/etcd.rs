@@ -2,8 +2,7 @@
 
 use super::servers::{Servers, free_ports};
 use crate::grpc;
-use crate::load::Outcome;
-use crate::load::workload::{Op, Operands};
+use crate::load::op::{Action, Op, Operands, Outcome};
 use bytes::Bytes;
 use mks_client::Credentials;
 use std::process::Command;
@@ -31,6 +30,24 @@ struct KvResponse {
     header: Option<Revision>,
     #[prost(int64, tag = "4")]
     count: i64,
+}
+
+/// A `RangeRequest` for several keys.
+#[derive(Clone, PartialEq, prost::Message)]
+struct ScanRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    key: Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    range_end: Bytes,
+    #[prost(uint32, tag = "3")]
+    limit: u32,
+}
+
+/// A `RangeResponse` with several keys.
+#[derive(Clone, PartialEq, prost::Message)]
+struct ScanResponse {
+    #[prost(message, repeated, tag = "2")]
+    keys: Vec<Revision>,
 }
 
 /// Field 3 of `ResponseHeader` or `KeyValue`: the revision of the store, or of the key's last change.
@@ -113,13 +130,24 @@ impl Connection {
     }
 
     pub(crate) async fn call(&self, op: Op) -> Result<Outcome, Status> {
-        Ok(match op.into_operands() {
-            Operands { key, value: Some(value), revision: Some(revision) } => self.put_if(key, value, revision).await?,
-            Operands { key, value: Some(value), revision: None } => {
+        let Operands { partition_key, sort_key, action } = op.into_operands();
+        let key = match &sort_key[..] {
+            [] => partition_key.clone(),
+            sort_key => [&partition_key[..], b"/", sort_key].concat().into(),
+        };
+        Ok(match action {
+            Action::PutIf { value, revision } => self.put_if(key, value, revision).await?,
+            Action::Put(value) => {
                 let written: KvResponse = self.0.call("/etcdserverpb.KV/Put", &KvRequest { key, value }).await?;
                 Outcome::Written(written.header.unwrap_or_default().revision)
             }
-            Operands { key, value: None, .. } => match self.count(key).await? {
+            Action::Scan { limit } => {
+                // "0" is the character after "/".
+                let request = ScanRequest { key, range_end: [&partition_key[..], b"0"].concat().into(), limit };
+                let found: ScanResponse = self.0.call("/etcdserverpb.KV/Range", &request).await?;
+                Outcome::Page { records: found.keys.len() as u32, next: Bytes::new() }
+            }
+            Action::Get => match self.count(key).await? {
                 0 => Outcome::Absent,
                 _ => Outcome::Done,
             },

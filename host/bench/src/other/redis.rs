@@ -1,8 +1,10 @@
-//! Redis: a primary with two replicas, and the commands `SET`, `WAIT` and `GET` of its protocol (RESP).
+//! Redis: a primary with two replicas, and a few commands of its protocol (RESP).
+//!
+//! The keys of Redis have no order. So records with a sort key are members of a sorted set: the sort key, followed by
+//! the value. An insert and a scan then take one command each. No workload updates such a record, or gets it.
 
 use super::servers::{Servers, free_ports};
-use crate::load::Outcome;
-use crate::load::workload::{Op, Operands};
+use crate::load::op::{Action, Operands, Outcome};
 use bytes::Bytes;
 use std::io::{self, ErrorKind, Write as _};
 use std::process::Command;
@@ -13,12 +15,16 @@ pub(super) const PROGRAM: &str = "redis-server";
 
 /// Time that a put waits for its replicas, milliseconds.
 const WAIT_MS: &[u8] = b"5000";
+/// The most bytes that one system call reads. A scan returns 50 KiB on average.
+const READ_BYTES: usize = 64 << 10;
 
 #[derive(Debug, PartialEq, Eq)]
 enum Reply {
     Value,
     Null,
     Number(i64),
+    /// Holds the number of elements, which follow as replies of their own.
+    Array(u32),
     /// Holds the first word of the error, such as `OOM`.
     Error(String),
 }
@@ -34,24 +40,17 @@ impl Connection {
     pub(crate) async fn open(address: &str) -> Option<Self> {
         let stream = TcpStream::connect(address).await.ok()?;
         stream.set_nodelay(true).ok()?;
-        Some(Self { stream: BufReader::new(stream), buffer: Vec::new() })
+        Some(Self { stream: BufReader::with_capacity(READ_BYTES, stream), buffer: Vec::new() })
     }
 
-    /// Sends the operations with one system call, and returns their outcomes in order.
-    pub(crate) async fn pipeline(&mut self, ops: impl IntoIterator<Item = Op>) -> io::Result<Vec<Outcome>> {
-        let operands = ops.into_iter().map(Op::into_operands);
-        self.run(&operands.map(|Operands { key, value, .. }| (key, value)).collect::<Vec<_>>(), 1).await
-    }
-
-    /// Sends a `SET` for each key with a value, and a `GET` for the others. One `WAIT` at the end covers all puts.
-    async fn run(&mut self, commands: &[(Bytes, Option<Bytes>)], replicas: u8) -> io::Result<Vec<Outcome>> {
-        let has_puts = commands.iter().any(|(_, value)| value.is_some());
+    /// Sends the commands with one system call, and returns their outcomes in order. One `WAIT` for this number of
+    /// replicas covers all puts.
+    pub(crate) async fn pipeline(&mut self, commands: &[Operands], replicas: u8) -> io::Result<Vec<Outcome>> {
+        let is_put = |command: &Operands| matches!(command.action, Action::Put(_));
+        let has_puts = commands.iter().any(is_put);
         self.buffer.clear();
         for command in commands {
-            match command {
-                (key, Some(value)) => self.encode(&[b"SET", key, value])?,
-                (key, None) => self.encode(&[b"GET", key])?,
-            }
+            self.encode_command(command)?;
         }
         if has_puts {
             self.encode(&[b"WAIT", &[b'0' + replicas], WAIT_MS])?;
@@ -62,16 +61,37 @@ impl Connection {
             outcomes.push(match self.reply().await? {
                 Reply::Null => Outcome::Absent,
                 Reply::Error(reason) => Outcome::Failed(reason),
+                Reply::Array(elements) => {
+                    let mut records = 0;
+                    for _ in 0..elements {
+                        records += u32::from(self.reply().await? == Reply::Value);
+                    }
+                    Outcome::Page { records, next: Bytes::new() }
+                }
                 Reply::Value | Reply::Number(_) => Outcome::Done,
             });
         }
         if has_puts && !matches!(self.reply().await?, Reply::Number(reached) if reached >= replicas.into()) {
-            let puts = outcomes.iter_mut().zip(commands).filter(|(_, (_, value))| value.is_some());
+            let puts = outcomes.iter_mut().zip(commands).filter(|(_, command)| is_put(command));
             for (outcome, _) in puts.filter(|(outcome, _)| **outcome == Outcome::Done) {
                 *outcome = Outcome::Failed("NOT_REPLICATED".to_owned());
             }
         }
         Ok(outcomes)
+    }
+
+    fn encode_command(&mut self, Operands { partition_key: key, sort_key, action }: &Operands) -> io::Result<()> {
+        match action {
+            Action::Get => self.encode(&[b"GET", key]),
+            Action::Put(value) if sort_key.is_empty() => self.encode(&[b"SET", key, value]),
+            Action::Put(value) => self.encode(&[b"ZADD", key, b"0", &[&sort_key[..], value].concat()]),
+            Action::Scan { limit } => {
+                let start = [&b"["[..], sort_key].concat();
+                self.encode(&[b"ZRANGEBYLEX", key, &start, b"+", b"LIMIT", b"0", limit.to_string().as_bytes()])
+            }
+            // `BenchArgs::check` refuses --conditional with Redis.
+            Action::PutIf { .. } => Err(ErrorKind::Unsupported.into()),
+        }
     }
 
     fn encode(&mut self, command: &[&[u8]]) -> io::Result<()> {
@@ -99,6 +119,7 @@ async fn read_reply(stream: &mut (impl AsyncBufRead + Unpin), buffer: &mut Vec<u
         "+" => Ok(Reply::Value),
         "-" => Ok(Reply::Error(word.to_owned())),
         ":" => word.parse().map(Reply::Number).map_err(|_| invalid()),
+        "*" => word.parse().map(Reply::Array).map_err(|_| invalid()),
         "$" if word == "-1" => Ok(Reply::Null),
         "$" => {
             let bytes: u32 = word.parse().map_err(|_| invalid())?;
@@ -130,7 +151,8 @@ pub(super) async fn start(mut servers: Servers, syncs: bool) -> anyhow::Result<S
 
 async fn both_replicate(addresses: &[String]) -> bool {
     let Some(mut primary) = Connection::open(&addresses[0]).await else { return false };
-    primary.run(&[("ready".into(), Some(Bytes::new()))], 2).await.is_ok_and(|outcomes| outcomes == [Outcome::Done])
+    let put = Operands { partition_key: "ready".into(), sort_key: Bytes::new(), action: Action::Put(Bytes::new()) };
+    primary.pipeline(&[put], 2).await.is_ok_and(|outcomes| outcomes == [Outcome::Done])
 }
 
 #[cfg(test)]

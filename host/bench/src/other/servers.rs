@@ -59,7 +59,8 @@ impl Servers {
     }
 
     pub(crate) fn processes(&self) -> Vec<Process> {
-        let process = |(child, address): (&Child, &String)| Process { pid: child.id(), address: address.clone() };
+        let process =
+            |(child, address): (&Child, &String)| Process { pid: child.id(), address: address.clone(), forks: true };
         self.children.iter().zip(&self.addresses).map(process).collect()
     }
 

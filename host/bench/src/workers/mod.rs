@@ -19,6 +19,15 @@ pub(super) enum Target<'a> {
     Other(OtherStore, &'a [String]),
 }
 
+impl Target<'_> {
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Nodes(_) => "mks",
+            Self::Other(store, _) => store.name(),
+        }
+    }
+}
+
 /// Starts the workers that keep `concurrency` operations in flight, spread evenly over the servers that accept them.
 pub(super) fn spawn(load: &Load, target: Target<'_>, args: &BenchArgs) -> JoinSet<()> {
     let filling = load.is_fill();

@@ -1,7 +1,7 @@
 //! The pipelined client: one `Kv.Session` stream per node, with many operations in flight and out-of-order results.
 
-use crate::load::workload::Op;
-use crate::load::{Load, Outcome, PendingOp, WorkerAction};
+use crate::load::op::{Op, Outcome};
+use crate::load::{Load, PendingOp, WorkerAction};
 use futures_util::stream::{self, Stream};
 use mks_client::{Credentials, connect, kv_client};
 use mks_proto::v1::session_operation::Operation;
@@ -52,20 +52,23 @@ pub(super) async fn run(load: Load, address: String, credentials: Credentials, s
 struct Slots {
     taken: Vec<Option<PendingOp>>,
     free: Vec<usize>,
+    /// The next requests of operations that have had an answer. They get the free slots first.
+    continued: Vec<(Op, PendingOp)>,
     idle_since: Option<Instant>,
 }
 
 impl Slots {
     fn new(count: u32) -> Self {
         let count = count as usize;
-        Self { taken: vec![None; count], free: (0..count).collect(), idle_since: None }
+        Self { taken: vec![None; count], free: (0..count).collect(), continued: Vec::new(), idle_since: None }
     }
 
     /// Queues due operations while slots are free. Returns when to wake up next, or `Ok(None)` if no more operations
     /// will be due.
     fn fill(&mut self, load: &Load, queue: &mpsc::Sender<SessionOperation>) -> Result<Option<WakeUp>, ()> {
         while let Some(slot) = self.free.last().copied() {
-            let (op, ticket) = match load.next(self.idle_since) {
+            let continued = self.continued.pop().map(|(op, ticket)| WorkerAction::Send(op, ticket));
+            let (op, ticket) = match continued.unwrap_or_else(|| load.next(self.idle_since)) {
                 WorkerAction::Send(op, ticket) => (op, ticket),
                 WorkerAction::Wait(until) => {
                     self.idle_since.get_or_insert_with(Instant::now);
@@ -79,6 +82,7 @@ impl Slots {
                 Op::Put(put) => Operation::Put(put),
                 Op::PutIf(put) => Operation::PutIf(put),
                 Op::Get(get) => Operation::Get(get),
+                Op::Range(range) => Operation::Range(range),
             };
             // The queue's capacity equals the number of slots, so the queue is never full.
             queue.try_send(SessionOperation { id: slot as u64, operation: Some(operation) }).map_err(drop)?;
@@ -100,8 +104,9 @@ impl Slots {
 
     /// Records all operations in flight as failed, after the stream has broken.
     fn abandon(&mut self, load: &Load, reason: &str) {
-        for ticket in self.taken.iter_mut().filter_map(Option::take) {
-            load.done(ticket, Outcome::Failed(reason.to_owned()));
+        let continued = self.continued.drain(..).map(|(_, ticket)| ticket);
+        for ticket in self.taken.iter_mut().filter_map(Option::take).chain(continued) {
+            load.fail(ticket, reason);
         }
     }
 }
@@ -158,15 +163,16 @@ fn record_results(load: &Load, slots: &mut Slots, results: Vec<SessionResult>) {
             continue;
         };
         let outcome = match result {
-            Some(Answer::Written(written)) => Outcome::Written(written.revision),
-            Some(Answer::Found(_)) => Outcome::Done,
+            Some(Answer::Written(written)) => written.into(),
+            Some(Answer::Found(found)) => found.into(),
+            Some(Answer::Ranged(page)) => page.into(),
             Some(Answer::NotFound(_)) => Outcome::Absent,
             Some(Answer::Error(detail)) => conflict(&detail).unwrap_or(Outcome::Failed(detail.reason)),
-            Some(Answer::Batch(_) | Answer::Applied(_) | Answer::Viewed(_) | Answer::Ranged(_)) | None => {
+            Some(Answer::Batch(_) | Answer::Applied(_) | Answer::Viewed(_)) | None => {
                 Outcome::Failed("NONSENSE".to_owned())
             }
         };
-        load.done(ticket, outcome);
+        slots.continued.extend(load.answer(ticket, outcome));
     }
 }
 

@@ -2,11 +2,12 @@
 
 use super::session::{RECONNECT_PAUSE, conflict, reason_of};
 use crate::grpc;
-use crate::load::workload::Op;
-use crate::load::{Load, Outcome, PendingOp, WorkerAction};
+use crate::load::op::{Op, Outcome};
+use crate::load::{Load, WorkerAction};
 use crate::other::{etcd, redis};
 use mks_client::{Client, Credentials};
-use mks_proto::v1::{GetResponse, WriteResponse};
+use mks_proto::v1::{GetResponse, RangeResponse, WriteResponse};
+use std::io;
 use std::time::Instant;
 use tokio::task::JoinSet;
 use tonic::Code;
@@ -42,17 +43,38 @@ pub(super) async fn run_etcd(load: Load, address: String, slots: u32) {
 
 /// Sends pipelines of up to `depth` operations to the Redis primary, one after the other, until the load is over.
 pub(super) async fn run_redis(load: Load, address: String, depth: u32) {
-    let Some(mut connection) = connected(&load, async || redis::Connection::open(&address).await).await else { return };
-    while let Some(first) = next_due(&load).await {
-        let more = (1..depth).map_while(|_| {
-            if let WorkerAction::Send(op, ticket) = load.next(None) { Some((op, ticket)) } else { None }
-        });
-        let (ops, tickets): (Vec<_>, Vec<_>) = [first].into_iter().chain(more).unzip();
-        if let Ok(outcomes) = connection.pipeline(ops).await {
-            tickets.into_iter().zip(outcomes).for_each(|(ticket, outcome)| load.done(ticket, outcome));
-        } else {
-            tickets.into_iter().for_each(|ticket| load.done(ticket, Outcome::Failed(UNREACHABLE.into())));
-            tokio::time::sleep(RECONNECT_PAUSE).await;
+    while !load.is_over()
+        && let Some(connection) = connected(&load, async || redis::Connection::open(&address).await).await
+        && send_pipelines(&load, connection, depth as usize).await.is_err()
+    {
+        tokio::time::sleep(RECONNECT_PAUSE).await;
+    }
+}
+
+async fn send_pipelines(load: &Load, mut connection: redis::Connection, depth: usize) -> io::Result<()> {
+    let mut requests = Vec::new();
+    loop {
+        let idle_since = Instant::now();
+        if requests.is_empty() {
+            let Some(first) = load.next_due(idle_since).await else { return Ok(()) };
+            requests.push(first);
+        }
+        while requests.len() < depth
+            && let WorkerAction::Send(op, ticket) = load.next(Some(idle_since))
+        {
+            requests.push((op, ticket));
+        }
+        let (ops, tickets): (Vec<_>, Vec<_>) =
+            requests.drain(..).map(|(op, ticket)| (op.into_operands(), ticket)).unzip();
+        match connection.pipeline(&ops, 1).await {
+            Ok(outcomes) => {
+                let answers = tickets.into_iter().zip(outcomes);
+                requests.extend(answers.filter_map(|(ticket, outcome)| load.answer(ticket, outcome)));
+            }
+            Err(error) => {
+                tickets.into_iter().for_each(|ticket| load.fail(ticket, UNREACHABLE));
+                return Err(error);
+            }
         }
     }
 }
@@ -78,23 +100,9 @@ async fn connected<C>(load: &Load, connect: impl AsyncFn() -> Option<C>) -> Opti
     }
 }
 
-/// Waits until the next operation is due. `None` if the load is over.
-async fn next_due(load: &Load) -> Option<(Op, PendingOp)> {
-    let mut idle_since = None;
-    loop {
-        match load.next(idle_since) {
-            WorkerAction::Send(op, ticket) => return Some((op, ticket)),
-            WorkerAction::Wait(until) => {
-                idle_since.get_or_insert_with(Instant::now);
-                tokio::time::sleep_until(until.into()).await;
-            }
-            WorkerAction::Stop => return None,
-        }
-    }
-}
-
 async fn run_sequentially(load: Load, caller: Caller) {
-    while let Some((op, ticket)) = next_due(&load).await {
+    let mut request = load.next_due(Instant::now()).await;
+    while let Some((op, ticket)) = request {
         let answer = match &caller {
             Caller::Node(client) => call_node(client, op).await,
             Caller::Library(client) => call_library(client, op).await,
@@ -103,19 +111,22 @@ async fn run_sequentially(load: Load, caller: Caller) {
             }
         };
         let pauses = matches!(answer, Err(Failed { code: Code::Unavailable, .. }));
-        load.done(ticket, answer.unwrap_or_else(|failed| Outcome::Failed(failed.reason)));
+        request = load.answer(ticket, answer.unwrap_or_else(|failed| Outcome::Failed(failed.reason)));
         if pauses {
             tokio::time::sleep(RECONNECT_PAUSE).await;
+        }
+        if request.is_none() {
+            request = load.next_due(Instant::now()).await;
         }
     }
 }
 
 async fn call_node(node: &grpc::Connection, op: Op) -> Result<Outcome, Failed> {
-    let written = |written: WriteResponse| Outcome::Written(written.revision);
     let answer = match op {
-        Op::Put(put) => node.call("/mks.v1.Kv/Put", &put).await.map(written),
-        Op::PutIf(put) => node.call("/mks.v1.Kv/PutIf", &put).await.map(written),
-        Op::Get(get) => node.call("/mks.v1.Kv/Get", &get).await.map(|_: GetResponse| Outcome::Done),
+        Op::Put(put) => node.call("/mks.v1.Kv/Put", &put).await.map(WriteResponse::into),
+        Op::PutIf(put) => node.call("/mks.v1.Kv/PutIf", &put).await.map(WriteResponse::into),
+        Op::Get(get) => node.call("/mks.v1.Kv/Get", &get).await.map(GetResponse::into),
+        Op::Range(range) => node.call("/mks.v1.Kv/Range", &range).await.map(RangeResponse::into),
     };
     match answer {
         Ok(outcome) => Ok(outcome),
@@ -131,9 +142,10 @@ async fn call_node(node: &grpc::Connection, op: Op) -> Result<Outcome, Failed> {
 
 async fn call_library(client: &Client, op: Op) -> Result<Outcome, Failed> {
     let answer = match op {
-        Op::Put(put) => client.put(put).await.map(|written| Outcome::Written(written.revision)),
-        Op::PutIf(put) => client.put_if(put).await.map(|written| Outcome::Written(written.revision)),
-        Op::Get(get) => client.get(get).await.map(|found| found.version.map_or(Outcome::Absent, |_| Outcome::Done)),
+        Op::Put(put) => client.put(put).await.map(Outcome::from),
+        Op::PutIf(put) => client.put_if(put).await.map(Outcome::from),
+        Op::Get(get) => client.get(get).await.map(Outcome::from),
+        Op::Range(range) => client.range(range).await.map(Outcome::from),
     };
     answer.or_else(|error| error.detail().and_then(conflict).ok_or(error)).map_err(|error| Failed {
         reason: if error.reason().is_empty() { UNREACHABLE } else { error.reason() }.to_owned(),
