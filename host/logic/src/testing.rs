@@ -4,6 +4,7 @@ use crate::cluster::ring::{Candidate, Ring};
 use crate::cluster::{Addresses, Keyspace, KeyspaceKind, Member, MemberState, State};
 use crate::index::digest::{DigestTable, HoldsDigests, recompute};
 use crate::index::dots::DotAllocator;
+use crate::index::gaps::GapTable;
 use crate::index::metadata::{Fingerprint, META_BYTES, MetaTable, RecordMeta};
 use crate::model::context::Context;
 use crate::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
@@ -68,6 +69,7 @@ struct DiskState {
     stats: StoreStats,
     /// The test disk's cache of record metadata. It has few slots, so that tests exercise eviction. A restart drops it.
     meta_cache: Option<MetaTable>,
+    gaps: Option<GapTable>,
 }
 
 fn fingerprint(key: &[u8]) -> Fingerprint {
@@ -92,6 +94,10 @@ impl MetaCache for Disk {
 
     fn clear(&self) {
         self.state().meta_cache = None;
+    }
+
+    fn gaps(&self, work: &mut dyn FnMut(&mut GapTable)) {
+        work(self.state().gaps.get_or_insert_with(|| GapTable::new(1 << 20, 4)));
     }
 }
 
@@ -148,6 +154,7 @@ impl Disk {
     /// Simulates a restart of the process, which drops the metadata cache and the digest table.
     pub(crate) fn restart(&self) {
         self.state().meta_cache = None;
+        self.state().gaps = None;
         *self.digests.lock().unwrap() = None;
     }
 
@@ -156,6 +163,7 @@ impl Disk {
         let mut state = self.state();
         state.now = state.synced.clone();
         state.meta_cache = None;
+        state.gaps = None;
         drop(state);
         *self.digests.lock().unwrap() = None;
     }

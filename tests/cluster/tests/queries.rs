@@ -2,7 +2,8 @@
 
 use mks_client::{Client, key, put_request};
 use mks_proto::v1::{
-    BatchItem, BatchRequest, GetManyRequest, GetResult, Key, RangeRequest, ScanRequest, WriteOptions, get_result,
+    BatchItem, BatchRequest, GetManyRequest, GetResult, Key, RangeRequest, ReadOptions, ScanRequest, WriteOptions,
+    get_result,
 };
 use mks_tests_cluster::{Cluster, DEADLINE, mks_at, mks_binary, mks_json};
 use std::collections::BTreeMap;
@@ -195,4 +196,30 @@ async fn many_keys_are_read_in_one_call_and_listed_by_their_prefix() {
     assert_eq!(mks_json(&addresses, &["list", "--prefix", "key 1", "--count"])["count"], 11);
     let empty = mks_at(&addresses, &["range", "key 1", "--start", "b", "--end", "a"]);
     assert!(empty.status == 0 && empty.stderr.contains("--start is above --end"), "{empty:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_head_of_a_queue_takes_one_page_and_a_write_among_its_deleted_keys_is_seen() {
+    /// More tombstones than owners would send for one page.
+    const DELETED: usize = 12_000;
+    let cluster = Cluster::of(3);
+    let client = client(&cluster);
+    let job = |number: usize| Key { sort_key: format!("{number:05}").into(), ..key("default", "jobs") };
+    let item = |number: usize| BatchItem {
+        key: Some(job(number)),
+        value: (number == DELETED).then(|| "job".into()),
+        ..BatchItem::default()
+    };
+    for part in Vec::from_iter(0..=DELETED).chunks(500) {
+        client.batch(BatchRequest { items: part.iter().copied().map(item).collect(), options: None }).await.unwrap();
+    }
+    let head = async || {
+        let options = Some(ReadOptions { r: Some(3), ..ReadOptions::default() });
+        let key = Some(key("default", "jobs"));
+        let page = client.range(RangeRequest { key, limit: Some(1), options, ..RangeRequest::default() }).await;
+        page.unwrap().items.pop().map(|item| item.sort_key)
+    };
+    assert_eq!(head().await, Some(job(DELETED).sort_key));
+    client.put(put_request(job(70), "again")).await.unwrap();
+    assert_eq!(head().await, Some(job(70).sort_key));
 }

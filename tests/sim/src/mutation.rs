@@ -159,6 +159,10 @@ mutations! {
     /// Injected bug: in a range read, replicas report that their records match the coordinator's without comparing the
     /// hashes.
     RangeNoDigests, "range-no-digests";
+    /// Injected bug: an owner leaves tombstones out of a page, and does not tell the coordinator.
+    OmissionUnreported, "omission-unreported";
+    /// Injected bug: an owner keeps a cached gap after it has stored a value there.
+    StaleGap, "stale-gap";
     /// Injected bug: a scan skips the keys in some hash buckets of a partition.
     ScanSkipsBucket, "scan-skips-bucket";
     /// Injected bug: a node that does not own a partition answers a scan from its own disk.

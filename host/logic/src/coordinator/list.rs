@@ -5,6 +5,9 @@
 //! of them stops early, the interval is cut at that key. So R owners have read the whole interval, and the result can't
 //! skip a key that one of them has.
 //!
+//! In a range, owners leave out their tombstones. A tombstone only matters if another owner has a value for its key.
+//! The interval is cut before such a key, and the next one is read with tombstones.
+//!
 //! A page is not a snapshot. Each key has a state that a get could have returned while the page was read.
 
 mod interval;
@@ -83,6 +86,8 @@ pub struct ListOp {
     bytes: usize,
     read_bytes: u64,
     rounds: u32,
+    /// Whether the previous interval ended before a value that an omitted tombstone may supersede.
+    needs_tombstones: bool,
     /// The state of a range read that is paused until the keyspace's plugin has processed its values: the keys found,
     /// and the key at which reading stopped. `None` if the read is not paused.
     suspended: Option<(Vec<Found>, Option<Bytes>)>,
@@ -140,6 +145,7 @@ impl ListOp {
             bytes: 0,
             read_bytes: 0,
             rounds: 0,
+            needs_tombstones: false,
             suspended: None,
         }
     }
@@ -189,8 +195,8 @@ impl ListOp {
     /// counters, and covers the rest of the key range.
     #[must_use]
     pub fn continuing(self, before: Self) -> Self {
-        let Self { found, count, bytes, read_bytes, rounds, watched, .. } = before;
-        Self { found, count, bytes, read_bytes, rounds, watched, ..self }
+        let Self { found, count, bytes, read_bytes, rounds, needs_tombstones, watched, .. } = before;
+        Self { found, count, bytes, read_bytes, rounds, needs_tombstones, watched, ..self }
     }
 
     /// The client's request, with its key range narrowed to the keys that are still unread.
@@ -267,6 +273,7 @@ impl ListOp {
             known: lead.map(|page| page.rows.iter().map(|row| row.print).collect()).unwrap_or_default(),
             only: if let Some(Watched::Keys(keys)) = &self.watched { Some(keys.clone()) } else { None },
             scans: *scans,
+            may_omit_tombstones: !(self.needs_tombstones || *scans || show.is_stored() || self.watched.is_some()),
         }
     }
 

@@ -1,7 +1,8 @@
-//! The indexes that an owner maintains next to its records: metadata cache, dots, digests, tombstones, expiry times,
-//! and receipts that deduplicate retried operations.
+//! The indexes that an owner maintains next to its records: metadata cache, gaps, dots, digests, tombstones, expiry
+//! times, and receipts that deduplicate retried operations.
 
 pub mod metadata;
+pub mod gaps;
 pub mod dots;
 pub mod digest;
 pub mod tombstones;

@@ -162,6 +162,12 @@ impl Record {
         self.versions.is_empty() && self.superseded.is_empty()
     }
 
+    /// Whether any version is not a tombstone. That version may have expired.
+    #[must_use]
+    pub fn has_value(&self) -> bool {
+        !self.versions().iter().all(Version::is_tombstone)
+    }
+
     /// Whether the key has no value at `wall_ms`: every version is a tombstone, a deleted CRDT state, or expired.
     #[must_use]
     pub fn is_absent(&self, wall_ms: u64) -> bool {

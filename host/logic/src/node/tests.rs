@@ -18,6 +18,7 @@ mod order;
 mod owner;
 mod dedup;
 mod questions;
+mod queues;
 mod repair;
 mod restores;
 mod retries;

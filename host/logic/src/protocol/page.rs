@@ -72,6 +72,12 @@ impl Span {
         if self.reverse { Bytes::copy_from_slice(engine_key) } else { [engine_key, &[0]].concat().into() }
     }
 
+    /// Returns the bound at which a range read resumes with `engine_key` itself.
+    #[must_use]
+    pub fn before(&self, engine_key: &[u8]) -> Bytes {
+        if self.reverse { [engine_key, &[0]].concat().into() } else { Bytes::copy_from_slice(engine_key) }
+    }
+
     /// Splits the key range at `boundary`. The half that is read first is returned first.
     #[must_use]
     pub fn split(&self, boundary: &Bytes) -> (Self, Self) {
@@ -198,6 +204,8 @@ pub struct PageAsk {
     pub only: Option<Vec<Bytes>>,
     /// Whether the page belongs to a scan, and so is read with low priority.
     pub scans: bool,
+    /// Whether the owner may leave out the records that have no value.
+    pub may_omit_tombstones: bool,
 }
 
 /// A record with its engine key.
@@ -222,6 +230,8 @@ pub struct Page {
     /// The position in the key range at which the owner stopped reading this page. `None`: the owner reached the end of
     /// the range.
     pub stop: Option<Bytes>,
+    /// Whether the owner may have a tombstone for a key that this page lacks.
+    pub omits_tombstones: bool,
 }
 
 impl Page {

@@ -149,6 +149,7 @@ fn merge_group(
     let mut batch = Vec::with_capacity(working_copies.len() + DIGEST_CHANGES);
     let mut metas = Vec::with_capacity(working_copies.len());
     let mut deltas = Vec::with_capacity(2 * working_copies.len());
+    let mut with_values = Vec::with_capacity(working_copies.len());
     let mut receipts = Vec::new();
     let mut garbage = 0;
     for copy in &mut working_copies {
@@ -167,6 +168,7 @@ fn merge_group(
                 let meta = copy.meta(&key, &record, &mut deltas);
                 copy.index(&key, &record, &mut batch);
                 garbage += copy.deleted_bytes(&record);
+                with_values.extend(record.has_value().then(|| key.clone()));
                 metas.push((key, meta));
             }
             Err(refused) => {
@@ -178,7 +180,8 @@ fn merge_group(
     }
     batch.extend(receipt::changes(ports.store, &receipts));
     batch.extend(ports.digests.stage(deltas));
-    let committed = commit::commit(ports.store, jobs, &mut outcomes, batch, fsync);
+    let committed =
+        ports.storing_values(with_values, || commit::commit(ports.store, jobs, &mut outcomes, batch, fsync));
     ports.digests.finish(committed);
     if !committed {
         stats.written = 0;

@@ -1,5 +1,7 @@
 //! Reads one page of a range read or a scan from an owner's store.
 
+mod gaps;
+
 use crate::model::id::{BUCKETS, Key, Place};
 use crate::model::record::{DecodeError, Record};
 use crate::port::{StoreError, Table, Visit};
@@ -38,7 +40,12 @@ pub fn read_page(ports: Ports<'_>, ask: &PageAsk) -> (PageOutcome, Option<Key>) 
         }
         return reading.outcome();
     }
-    match scan_span(ports, span, &mut |engine_key, value| reading.take(engine_key, value)) {
+    let read = if ask.may_omit_tombstones && gaps::is_contiguous(span) {
+        gaps::read_values(ports, &mut reading)
+    } else {
+        scan_span(ports, span, &mut |engine_key, value| reading.take(engine_key, value))
+    };
+    match read {
         Ok(()) => reading.outcome(),
         Err(error) => (PageOutcome::Refused(refusal(&error)), None),
     }
@@ -107,21 +114,30 @@ impl PageBuilder<'_> {
     }
 
     fn take(&mut self, engine_key: &[u8], value: &[u8]) -> ControlFlow<()> {
-        let record = match Record::decode(&self.copy(value)) {
-            Ok(record) => record,
+        let record = self.decode(engine_key, value)?;
+        self.add(engine_key, record, value.len())
+    }
+
+    /// Decodes a stored record. If that fails, so does the page.
+    fn decode(&mut self, engine_key: &[u8], value: &[u8]) -> ControlFlow<(), Record> {
+        match Record::decode(&self.copy(value)) {
+            Ok(record) => ControlFlow::Continue(record),
             Err(error) => {
                 let refused =
                     if matches!(error, DecodeError::FutureFormat(_)) { Refused::Store } else { Refused::DamagedRecord };
                 let key = Key::from_engine_key(engine_key).filter(|_| refused == Refused::DamagedRecord);
                 self.failed = Some((refused, key));
-                return ControlFlow::Break(());
+                ControlFlow::Break(())
             }
-        };
-        self.add(engine_key, record, value.len())
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.read >= READ_BYTES_MAX || self.page.rows.len() >= self.ask.records_max.max(1) as usize
     }
 
     fn add(&mut self, engine_key: &[u8], record: Record, stored_bytes: usize) -> ControlFlow<()> {
-        if self.read >= READ_BYTES_MAX || self.page.rows.len() >= self.ask.records_max.max(1) as usize {
+        if self.is_full() {
             return self.stop();
         }
         let print = fingerprint(engine_key, &record);
@@ -134,11 +150,16 @@ impl PageBuilder<'_> {
             let engine_key = self.copy(engine_key);
             self.page.rows.push(Row { engine_key, print, record });
         }
+        self.pass(engine_key, stored_bytes);
+        ControlFlow::Continue(())
+    }
+
+    /// Extends the key range of the page over a record.
+    fn pass(&mut self, engine_key: &[u8], stored_bytes: usize) {
         self.read += engine_key.len() + stored_bytes;
         let last = self.last.get_or_insert_default();
         last.clear();
         last.extend_from_slice(engine_key);
-        ControlFlow::Continue(())
     }
 
     /// Ends a full page, and sets the position at which the next page starts.

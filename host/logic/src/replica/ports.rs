@@ -2,10 +2,12 @@
 
 use crate::index::digest::Digests;
 use crate::index::dots::DotAllocator;
+use crate::index::gaps::GapTable;
 use crate::index::metadata::RecordMeta;
 use crate::model::record::Record;
 use crate::port::{DataTypes, Resolve, Store};
 use crate::protocol::message::{Refused, Want};
+use alloc::vec::Vec;
 use bytes::Bytes;
 
 /// The store, the indexes and the plugins that a disk job uses.
@@ -27,7 +29,17 @@ pub struct Ports<'a> {
     pub partition_bits: u8,
 }
 
-/// A cache of record metadata and of hot records, shared by the writer thread and the threads that serve reads.
+impl Ports<'_> {
+    /// Runs a `commit` that stores values under the storage keys `keys`, and keeps those keys out of the cached gaps.
+    pub(super) fn storing_values<T>(self, mut keys: Vec<Bytes>, commit: impl FnOnce() -> T) -> T {
+        self.meta_cache.gaps(&mut |gaps| gaps.begin_write(core::mem::take(&mut keys)));
+        let outcome = commit();
+        self.meta_cache.gaps(&mut GapTable::end_write);
+        outcome
+    }
+}
+
+/// A cache of record metadata, hot records and gaps, shared by the writer thread and the threads that serve reads.
 pub trait MetaCache: Send + Sync {
     /// Returns a record's metadata, if it is cached. `key` is the record's storage key.
     fn get(&self, key: &[u8]) -> Option<RecordMeta>;
@@ -58,6 +70,9 @@ pub trait MetaCache: Send + Sync {
     fn load(&self, _key: &[u8], _want: Want, read: ReadRecord<'_>) -> Result<Record, Refused> {
         Ok(read()?.0)
     }
+
+    /// Calls `work` once with the cached gaps, unless this cache keeps none.
+    fn gaps(&self, _work: &mut dyn FnMut(&mut GapTable)) {}
 }
 
 /// A cache that keeps nothing.

@@ -20,6 +20,7 @@
 mod tests;
 
 use crate::index::digest::{self, Contributions, Delta};
+use crate::index::gaps::GapTable;
 use crate::index::metadata::{RecordMeta, Rows};
 use crate::index::purgeable::PurgeEntries;
 use crate::model::id::{BUCKETS, Epoch, Key, KeyspaceId, PartitionId, Place};
@@ -218,6 +219,7 @@ fn check(ports: Ports<'_>, partition: PartitionId, bucket: u16) -> Result<Checke
         done?;
         // Clear the metadata cache, because it may describe records that the disk has lost.
         ports.meta_cache.clear();
+        ports.meta_cache.gaps(&mut GapTable::clear);
     }
     for key in &checked.damaged {
         ports.meta_cache.forget(key);
@@ -257,7 +259,7 @@ fn restore(ports: Ports<'_>, key: &Key, record: &Record) -> Result<(), StoreErro
     batch.extend(PurgeEntries::of(record).puts(&engine_key));
     batch.extend(ports.digests.stage(deltas));
     ports.dots.mark_lost();
-    let done = ports.store.apply(batch, Durability::Sync);
+    let done = ports.storing_values(alloc::vec![engine_key.clone()], || ports.store.apply(batch, Durability::Sync));
     ports.digests.finish(done.is_ok());
     ports.meta_cache.forget(&engine_key);
     done

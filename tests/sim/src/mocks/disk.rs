@@ -1,6 +1,7 @@
 //! A simulated disk in memory, with fault injection. A power cut discards all writes since the last fsync.
 
 use bytes::Bytes;
+use mks_logic::index::gaps::GapTable;
 use mks_logic::index::metadata::{Fingerprint, META_BYTES, MetaTable, RecordMeta};
 use mks_logic::model::record::Record;
 use mks_logic::port::{Batch, Change, Durability, FreeSpace, Read, Store, StoreError, StoreStats, Table, Visit};
@@ -28,6 +29,9 @@ pub enum DiskFault {
     /// take effect despite the error.
     Fsync(bool),
 }
+
+/// The memory for cached gaps. It holds four of them, so that runs reach eviction.
+const GAP_BYTES: usize = 1_500;
 
 type Rows = BTreeMap<Bytes, Bytes>;
 
@@ -59,6 +63,10 @@ struct DiskState {
     caches_records: bool,
     /// Injected bug: the records in this cache stay there when their keys change.
     stale_records: Option<Rows>,
+    /// The cached gaps, which a crash of the node discards.
+    gaps: Option<GapTable>,
+    /// Injected bug: the running job does not reach the cached gaps.
+    hides_gaps: bool,
     fsyncs: u64,
 }
 
@@ -195,6 +203,12 @@ impl Disk {
     /// Discards the in-memory cache of record metadata, as a crash of the node does.
     pub fn drop_cache(&self) {
         self.state().meta_cache = None;
+        self.state().gaps = None;
+    }
+
+    /// Sets whether jobs run as if the node cached no gaps.
+    pub fn hide_gaps(&self, hides: bool) {
+        self.state().hides_gaps = hides;
     }
 
     /// Simulates a power cut: discards all unsynced writes. Does not clear the in-memory cache of record metadata;
@@ -296,6 +310,13 @@ impl MetaCache for Disk {
             records.insert(Bytes::copy_from_slice(key), encoded);
         }
         Ok(record)
+    }
+
+    fn gaps(&self, work: &mut dyn FnMut(&mut GapTable)) {
+        let mut state = self.state();
+        if !state.hides_gaps {
+            work(state.gaps.get_or_insert_with(|| GapTable::new(GAP_BYTES, 1)));
+        }
     }
 }
 

@@ -74,6 +74,7 @@ static DIRECTED: &[Scenario] = &[
         ranges,
         &[Bug::RangeShort, Bug::RangeNoTombstones, Bug::RangeNoDigests, Bug::ScanSkipsBucket, Bug::ScanOldOwner],
     ),
+    scenario("gaps", gaps, &[Bug::OmissionUnreported, Bug::StaleGap]),
     scenario("watches", watches, &[Bug::FollowSkips, Bug::TokenAhead]),
     scenario("watched-deletes", watched_deletes, &[Bug::SinceEarly, Bug::PurgedUnseen]),
     scenario("missed-deletes", missed_deletes, &[Bug::PurgeEarly, Bug::ConfirmUnseen]),
@@ -268,6 +269,11 @@ fn upgrade(seed: u64) -> Plan {
 fn ranges(seed: u64) -> Plan {
     let limits = Limits { page_records_max: 2, ..usual_limits() };
     Plan { nodes: 4, lists: true, keys: 12, limits, ..stale_owners(seed) }
+}
+
+/// Ranges read one partition key, whose owners have missed writes and deletes.
+fn gaps(seed: u64) -> Plan {
+    Plan { lists: true, keys: 5, ..stale_owners(seed) }
 }
 
 /// Clients watch keys that are written about once, so that no later change hides one that they have missed.

@@ -100,7 +100,9 @@ impl World {
         let shadows = machine.state.shadowed();
         let before = self.rows_before(id, &group);
         let fsync = self.fsync();
+        self.machine(id).disk.hide_gaps(mutation == Some(Mutation::StaleGap));
         let (outcomes, _, replays) = replica::merge_writes_shadowed(self.machine(id).ports(), &group, &shadows, fsync);
+        self.machine(id).disk.hide_gaps(false);
         self.add_again(id, before);
         replays.iter().for_each(run_shadow);
         let machine = self.machine(id);

@@ -21,13 +21,21 @@ pub struct Interval {
     pub stop: Option<Bytes>,
     /// The keys on which the owners differ, with each owner's record, for read repair.
     pub differing: Vec<(Key, Vec<(NodeId, Record)>)>,
+    /// Whether the key at `stop` can't be merged without the owners' tombstones.
+    is_undecided_at_stop: bool,
 }
 
 impl ListOp {
     /// Merges the records that the owners returned. Each answer may stop at a different key. The result includes only
-    /// the key range that every answer covers.
+    /// the key range that every answer covers. It ends before a value that an omitted tombstone may supersede.
     #[must_use]
-    pub fn interval(&self, resolve: &dyn Resolve, wall_ms: u64) -> Interval {
+    pub fn interval(&mut self, resolve: &dyn Resolve, wall_ms: u64) -> Interval {
+        let interval = self.merge_pages(resolve, wall_ms);
+        self.needs_tombstones = interval.is_undecided_at_stop;
+        interval
+    }
+
+    fn merge_pages(&self, resolve: &dyn Resolve, wall_ms: u64) -> Interval {
         let Some(lead) = self.lead_page() else { return Interval::default() };
         let pages = self.owners.iter().filter_map(|owner| match &owner.response {
             OwnerResponse::Page(page) => Some((owner.node, page)),
@@ -36,10 +44,25 @@ impl ListOp {
         let pages: Vec<(NodeId, &Page)> = pages.collect();
         let span = &self.listing.span;
         let stop = pages.iter().fold(None, |nearest, (_, page)| span.nearest(nearest, page.stop.clone()));
-        let read = stop.as_ref().map_or_else(|| span.clone(), |stop| span.split(stop).0);
+        let mut read = stop.as_ref().map_or_else(|| span.clone(), |stop| span.split(stop).0);
         let mut interval = Interval { stop, ..Interval::default() };
+        let mut differing = differing_keys(lead, &pages, &read);
+        let may_lack_tombstone = |held: &[(NodeId, Record)]| {
+            held.iter().zip(&pages).any(|((_, record), (_, page))| record.is_empty() && page.omits_tombstones)
+        };
+        let mut undecided = differing
+            .iter()
+            .filter(|(_, held)| may_lack_tombstone(held) && held.iter().any(|(_, record)| record.has_value()));
+        if let Some((engine_key, _)) = if span.reverse { undecided.next_back() } else { undecided.next() } {
+            let stop = span.before(engine_key);
+            read = span.split(&stop).0;
+            interval.stop = Some(stop);
+            interval.is_undecided_at_stop = true;
+        }
+        // An owner of an earlier release sends all its tombstones. Owners that omit theirs need no repair for that.
+        differing.retain(|engine_key, held| read.contains(engine_key) && !may_lack_tombstone(held));
         let mut merged = BTreeMap::new();
-        for (engine_key, held) in differing_keys(lead, &pages, &read) {
+        for (engine_key, held) in differing {
             let records = held.iter().map(|(_, record)| record.clone());
             merged.insert(engine_key, replica::merge(resolve, self.policy, records));
             interval.differing.extend(Key::from_engine_key(engine_key).map(|key| (key, held)));
@@ -111,10 +134,10 @@ pub(super) fn diff_against(lead: &Page, page: Page) -> Page {
     let ours: BTreeSet<u64> = lead.rows.iter().map(|row| row.print).collect();
     let missing = (0..).zip(&lead.rows).filter(|(_, row)| !theirs.contains(&row.print)).map(|(i, _)| i).collect();
     let rows = page.rows.into_iter().filter(|row| !ours.contains(&row.print)).collect();
-    Page { rows, missing, stop: page.stop }
+    Page { rows, missing, ..page }
 }
 
-/// Finds the keys on which the owners differ, and returns each owner's record for those keys.
+/// Finds the keys on which the owners differ, and returns each owner's record for those keys, in the order of `pages`.
 fn differing_keys<'a>(
     lead: &'a Page,
     pages: &[(NodeId, &'a Page)],

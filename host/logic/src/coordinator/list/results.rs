@@ -51,8 +51,7 @@ impl ListOp {
             let counts = self.listing.show == Show::Count;
             if !counts && !self.found.is_empty() && self.bytes + bytes > self.bytes_max {
                 // The next page starts with this key.
-                let key = &engine_key;
-                stop = Some(if self.listing.span.reverse { [&key[..], &[0]].concat().into() } else { key.clone() });
+                stop = Some(self.listing.span.before(&engine_key));
                 full = true;
                 last = None;
                 break;

@@ -156,9 +156,10 @@ impl Node {
     /// Merges the key lists from R owners, and repairs stale owners. Then runs the keyspace's plugin on the values that
     /// need it.
     fn merge_pages(&mut self, step: &mut Step<'_>, tag: Tag) {
-        let Some(Op { kind: OpKind::List(op), waiter, .. }) = self.ops.get(&tag) else { return };
+        let Some(Op { kind: OpKind::List(op), waiter, .. }) = self.ops.get_mut(&tag) else { return };
         let waiter = *waiter;
-        let Interval { found, stop, differing } = op.interval(step.resolve, self.view.time_passed(step.now).unix_ms());
+        let Interval { found, stop, differing, .. } =
+            op.interval(step.resolve, self.view.time_passed(step.now).unix_ms());
         let policy = op.policy();
         let show = op.listing().show;
         for (key, held) in differing {

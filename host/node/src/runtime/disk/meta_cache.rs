@@ -1,6 +1,7 @@
 //! The cache of metadata and hot records, sharded so that the event loop and the disk threads can share it.
 
 use bytes::Bytes;
+use mks_logic::index::gaps::GapTable;
 use mks_logic::index::metadata::{Fingerprint, MetaTable, RecordMeta};
 use mks_logic::model::record::Record;
 use mks_logic::protocol::message::{Refused, Want};
@@ -14,12 +15,18 @@ use std::io;
 /// in that shard.
 const SHARDS: usize = 256;
 
+/// The memory for cached gaps. It holds about 10,000 gaps between short keys.
+const GAP_BYTES_MAX: usize = 4 << 20;
+/// Walking this many tombstones costs about as much as a seek.
+const GAP_TOMBSTONES_MIN: u16 = 32;
+
 /// A thread-safe cache of record metadata. No lock is held across a disk access.
 #[expect(missing_debug_implementations, reason = "it has a secret")]
 pub struct SharedMetaCache {
     /// The cache identifies each record by a keyed hash of the record's key. This is the random secret of that hash.
     secret: [u8; 16],
     shards: Vec<Mutex<Shard>>,
+    gaps: Mutex<GapTable>,
 }
 
 struct Shard {
@@ -53,7 +60,8 @@ impl SharedMetaCache {
         SysRng.try_fill_bytes(&mut secret).map_err(io::Error::other)?;
         let table = || MetaTable::new(shard_bytes_max(bytes_max)).with_records(shard_bytes_max(record_bytes_max));
         let shard = |_| Mutex::new(Shard { table: table(), changes: 0, record_hits: 0 });
-        Ok(Self { secret, shards: (0..SHARDS).map(shard).collect() })
+        let gaps = Mutex::new(GapTable::new(GAP_BYTES_MAX, GAP_TOMBSTONES_MIN));
+        Ok(Self { secret, shards: (0..SHARDS).map(shard).collect(), gaps })
     }
 
     /// Changes the memory limit, and evicts the entries that no longer fit.
@@ -124,6 +132,10 @@ impl MetaCache for SharedMetaCache {
             shard.table.offer(key, &record, (want == Want::Record).then_some(&encoded));
         }
         Ok(record)
+    }
+
+    fn gaps(&self, work: &mut dyn FnMut(&mut GapTable)) {
+        work(&mut self.gaps.lock());
     }
 }
 

@@ -1,4 +1,4 @@
-//! Checks that a node's in-memory cache of metadata and records matches its disk.
+//! Checks that a node's in-memory cache of metadata, records and gaps matches its disk.
 
 use crate::invariants::{Invariant, Verdict};
 use crate::plan::PARTITION_BITS;
@@ -6,7 +6,7 @@ use crate::sim_state::SimState;
 use mks_logic::model::id::{Key, NodeId};
 use mks_logic::protocol::job::WriteJob;
 use mks_logic::protocol::message::{ReadOutcome, Want};
-use mks_logic::replica::find_cached;
+use mks_logic::replica::{MetaCache as _, find_cached};
 
 #[derive(Debug, Default)]
 pub(crate) struct MetaCache;
@@ -18,6 +18,11 @@ fn check_key(sim: &SimState, node: NodeId, key: &Key) -> Verdict {
         return Ok(());
     }
     let stored = || disk.record(&engine_key);
+    let mut is_in_gap = false;
+    disk.gaps(&mut |gaps| is_in_gap = gaps.gap_at(&engine_key).is_some());
+    if is_in_gap && stored().has_value() {
+        return Err(format!("{node} caches a gap at {key:?}, where its disk has a value"));
+    }
     match [Want::Digest, Want::Record].map(|want| find_cached(disk, &engine_key, want)) {
         [Some(ReadOutcome::Digest(digest)), _] if digest != stored().digest() => {
             Err(format!("{node} caches metadata of {key:?} that differs from its disk"))

@@ -25,7 +25,9 @@ impl World {
         }
     }
 
-    pub(crate) fn list(&mut self, id: NodeId, job: ListJob, delay: u64) {
+    pub(crate) fn list(&mut self, id: NodeId, mut job: ListJob, delay: u64) {
+        // In a third of the runs, one node answers like an earlier release, which sends all tombstones.
+        job.ask.may_omit_tombstones &= !(self.sim.plan.seed.is_multiple_of(3) && id == NodeId(2));
         let ask = job.ask.clone();
         let mut done = Job::List(job).run(self.machine(id).ports());
         if let Outcome::Listed(PageOutcome::Page(page)) = &mut done.outcome {
@@ -38,6 +40,7 @@ impl World {
     fn mutate_page(&self, ask: &PageAsk, page: &mut Page) {
         match self.sim.plan.mutation {
             Some(Mutation::RangeShort) => page.stop = None,
+            Some(Mutation::OmissionUnreported) => page.omits_tombstones = false,
             Some(Mutation::RangeNoTombstones) => {
                 page.rows.retain(|row| !row.record.versions().iter().all(Version::is_tombstone));
             }

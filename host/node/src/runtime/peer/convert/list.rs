@@ -10,23 +10,25 @@ use mks_logic::protocol::page::{Page, PageAsk, Row, fingerprint};
 use mks_proto::v1::{self as wire, listed};
 
 pub(super) fn ask_to_wire(epoch: Epoch, ring_digest: RingDigest, ask: PageAsk) -> wire::List {
-    let PageAsk { span, records_max, bytes_max, known, scans, .. } = ask;
+    let PageAsk { span, records_max, bytes_max, known, scans, may_omit_tombstones, .. } = ask;
     let span = Some(span_to_wire(span));
     let epoch = epoch.0;
     let ring_digest = ring_digest.0;
-    wire::List { span, epoch, ring_digest, records_max, bytes_max, known, scans }
+    wire::List { span, epoch, ring_digest, records_max, bytes_max, known, scans, may_omit_tombstones }
 }
 
 pub(super) fn ask_from_wire(ask: wire::List) -> Result<PageAsk, Malformed> {
-    let wire::List { span, records_max, bytes_max, known, scans, .. } = ask;
-    Ok(PageAsk { span: span_from_wire(span).map_err(Malformed)?, records_max, bytes_max, known, only: None, scans })
+    let wire::List { span, records_max, bytes_max, known, scans, may_omit_tombstones, .. } = ask;
+    let span = span_from_wire(span).map_err(Malformed)?;
+    Ok(PageAsk { span, records_max, bytes_max, known, only: None, scans, may_omit_tombstones })
 }
 
 pub(super) fn outcome_to_wire(outcome: PageOutcome) -> wire::Listed {
     let row = |row: Row| wire::Row { engine_key: row.engine_key, record: row.record.encode() };
     let outcome = match outcome {
-        PageOutcome::Page(Page { rows, missing, stop }) => {
-            listed::Outcome::Page(wire::Page { rows: rows.into_iter().map(row).collect(), missing, stop })
+        PageOutcome::Page(Page { rows, missing, stop, omits_tombstones }) => {
+            let rows = rows.into_iter().map(row).collect();
+            listed::Outcome::Page(wire::Page { rows, missing, stop, omits_tombstones })
         }
         PageOutcome::StaleEpoch { current } => listed::Outcome::StaleEpoch(current.0),
         PageOutcome::Refused(refused) => listed::Outcome::Refused(refused_to_wire(refused)),
@@ -40,8 +42,9 @@ pub(super) fn outcome_from_wire(listed: wire::Listed) -> Result<PageOutcome, Mal
         Ok(Row { print: fingerprint(&engine_key, &record), engine_key, record })
     };
     Ok(match listed.outcome.ok_or(Malformed("an answer without an outcome"))? {
-        listed::Outcome::Page(wire::Page { rows, missing, stop }) => {
-            PageOutcome::Page(Page { rows: rows.into_iter().map(row).collect::<Result<_, _>>()?, missing, stop })
+        listed::Outcome::Page(wire::Page { rows, missing, stop, omits_tombstones }) => {
+            let rows = rows.into_iter().map(row).collect::<Result<_, _>>()?;
+            PageOutcome::Page(Page { rows, missing, stop, omits_tombstones })
         }
         listed::Outcome::StaleEpoch(current) => PageOutcome::StaleEpoch { current: Epoch(current) },
         listed::Outcome::Refused(refused) => PageOutcome::Refused(refused_from_wire(refused)?),
@@ -77,9 +80,17 @@ pub(super) fn samples(tag: mks_logic::protocol::message::Tag) -> Vec<mks_logic::
         end: "b".into(),
         reverse: true,
     };
-    let ask = PageAsk { span, records_max: 7, bytes_max: 8, known: vec![9, 10], only: None, scans: true };
+    let ask = PageAsk {
+        span,
+        records_max: 7,
+        bytes_max: 8,
+        known: vec![9, 10],
+        only: None,
+        scans: true,
+        may_omit_tombstones: true,
+    };
     let outcomes = [
-        PageOutcome::Page(Page { rows: vec![row], missing: vec![0, 3], stop: Some("".into()) }),
+        PageOutcome::Page(Page { rows: vec![row], missing: vec![0, 3], stop: Some("".into()), omits_tombstones: true }),
         PageOutcome::Page(Page::default()),
         PageOutcome::StaleEpoch { current: Epoch(9) },
         PageOutcome::Refused(Refused::Busy),
