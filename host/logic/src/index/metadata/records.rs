@@ -1,5 +1,8 @@
 //! The table of cached records, with second-chance (CLOCK) eviction: a record that was read again stays for another
 //! round. So a sweep over many keys does not evict the hot ones.
+//!
+//! A full table admits few records while it has few hits. Most of them would be evicted unread, and copying and
+//! evicting them takes a twentieth of such a get.
 
 use super::fingerprint::Fingerprint;
 use alloc::collections::VecDeque;
@@ -11,6 +14,8 @@ const RECORD_BYTES_MAX: usize = 64 << 10;
 /// The memory of an entry beyond its record: its slots in the table and the queue, spare capacity, and a reference
 /// count.
 const ENTRY_BYTES: usize = 160;
+/// The credit that a new record costs in a full table. A hit earns that much, and a miss earns 1.
+const ADMISSION_CREDIT: u8 = 8;
 
 #[derive(Debug)]
 struct CachedRecord {
@@ -33,6 +38,8 @@ pub(super) struct RecordTable {
     /// The key of each entry, the next one to evict first.
     queue: VecDeque<Fingerprint>,
     bytes: usize,
+    /// See [`ADMISSION_CREDIT`].
+    credit: u8,
 }
 
 impl RecordTable {
@@ -43,14 +50,20 @@ impl RecordTable {
     pub(super) fn get(&mut self, key: Fingerprint) -> Option<Bytes> {
         let entry = self.entries.find_mut(key.0, |entry| entry.key == key)?;
         entry.was_read = true;
+        self.credit = self.credit.saturating_add(ADMISSION_CREDIT);
         entry.encoded.clone()
     }
 
-    /// Caches a record, and evicts others until all fit into `bytes_max`.
+    /// Caches a record, and evicts others until all fit into `bytes_max`. A full table may decline the record.
     pub(super) fn put(&mut self, key: Fingerprint, encoded: &[u8], bytes_max: usize) {
         // One record must not displace most others.
         if encoded.len() > RECORD_BYTES_MAX || ENTRY_BYTES + encoded.len() > bytes_max / 4 {
             return;
+        }
+        if self.bytes + ENTRY_BYTES + encoded.len() > bytes_max {
+            self.credit = self.credit.saturating_add(1);
+            let Some(credit) = self.credit.checked_sub(ADMISSION_CREDIT) else { return };
+            self.credit = credit;
         }
         let entry = self.entries.entry(key.0, |entry| entry.key == key, |entry| entry.key.0).or_insert_with(|| {
             self.queue.push_back(key);
@@ -111,6 +124,19 @@ mod tests {
         assert_eq!((table.bytes(), table.queue.len()), (bytes_max, 8));
         table.shrink_to(0);
         assert_eq!((table.bytes(), table.entries.capacity()), (0, 0));
+    }
+
+    #[test]
+    fn a_full_table_without_hits_admits_few_records_and_still_learns_new_hot_ones() {
+        let (mut table, bytes_max) = (RecordTable::default(), 100 * (ENTRY_BYTES + 3));
+        (0..180).for_each(|number| table.put(key(number), b"one", bytes_max));
+        assert_eq!((100..180).filter(|number| table.queue.contains(&key(*number))).count(), 10);
+        for number in (200..250).cycle().take(5 * 50) {
+            if table.get(key(number)).is_none() {
+                table.put(key(number), b"hot", bytes_max);
+            }
+        }
+        assert!((200..250).all(|number| table.get(key(number)).is_some()));
     }
 
     #[test]

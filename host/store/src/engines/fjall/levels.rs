@@ -68,6 +68,27 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
+    fn a_get_below_level_0_loads_only_a_part_of_the_filter_and_the_index() {
+        let directory = tempfile::tempdir().unwrap();
+        let database = Database::builder(directory.path()).worker_threads_unchecked(0).open().unwrap();
+        let create = || super::super::create_options(&Options::default(), Table::Records);
+        let keyspace = database.keyspace("records", create).unwrap();
+        for run in 0..u32::from(RUNS_RECORDS) {
+            for number in 0..4_000 {
+                keyspace.tree.insert((number * 8 + run).to_be_bytes(), [0; 100], 0);
+            }
+            keyspace.tree.flush_active_memtable(0).unwrap();
+        }
+        keyspace.tree.compact(keyspace.config.compaction_strategy.clone(), 0).unwrap();
+        assert_eq!(keyspace.tree.l0_run_count(), 0);
+        let cache = &keyspace.tree.tree_config().cache;
+        let before = cache.size();
+        assert!(keyspace.tree.get(8_000u32.to_be_bytes(), u64::MAX).unwrap().is_some());
+        let loaded = cache.size() - before + keyspace.tree.pinned_block_index_size() as u64;
+        assert!(loaded < 16 << 10, "{loaded} bytes");
+    }
+
+    #[test]
     fn a_merge_is_due_by_the_strategy_that_the_keyspace_was_created_with() {
         let directory = tempfile::tempdir().unwrap();
         let overdue_after = |flushes: u8, table: Table| {

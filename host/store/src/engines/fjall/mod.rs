@@ -42,7 +42,7 @@ use crate::engine::{self, Engine, OpenMode};
 use crate::files;
 use crate::options::Options;
 use bytes::Bytes;
-use fjall::config::CompressionPolicy;
+use fjall::config::{CompressionPolicy, PartitioningPolicy};
 use fjall::{
     AbstractTree, CompressionType, Database, Keyspace, KeyspaceCreateOptions, LsmError, OwnedWriteBatch, PersistMode,
     Readable, Slice, Snapshot,
@@ -253,7 +253,12 @@ fn create_options(options: &Options, table: Table) -> KeyspaceCreateOptions {
     let compression = if options.compression { CompressionType::Lz4 } else { CompressionType::None };
     // Levels 0 and 1 are rewritten soon, so compressing them would waste CPU.
     let policy = CompressionPolicy::new([CompressionType::None, CompressionType::None, compression]);
+    // A whole filter or index has hundreds of KiB. A few of them overflow a shard of the block cache, and each get then
+    // reads them again. Those of level 0 are pinned in memory.
+    let partitioning = PartitioningPolicy::new([false, true]);
     KeyspaceCreateOptions::default()
+        .filter_block_partitioning_policy(partitioning.clone())
+        .index_block_partitioning_policy(partitioning)
         .max_memtable_size(memtable_bytes(options.memtable(), table))
         .compaction_strategy(Arc::new(levels::strategy(options, table)))
         .data_block_compression_policy(policy)
