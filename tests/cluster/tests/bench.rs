@@ -1,4 +1,4 @@
-//! `mks bench`: which keys it leaves, and `--against` with real servers of etcd and Redis.
+//! `mks bench`: which keys it leaves, the workloads of YCSB, and `--against` with real servers of etcd and Redis.
 
 use mks_tests_cluster::{Cluster, WAIT_MAX, mks_at, mks_binary, mks_json, mks_slow, run, skipped};
 use serde_json::Value;
@@ -122,6 +122,72 @@ mod real_time {
         assert_eq!(text.matches("gets found no value").count(), 2, "only the other stores start empty: {text}");
     }
 
+    /// Checks that a store has found all records. An overloaded machine may cause other errors.
+    fn assert_found_all(report: &Value) {
+        assert!(report["errors"]["NOT_FOUND"].is_null() && report["errors"]["SHORT_SCAN"].is_null(), "{report}");
+    }
+
+    /// Runs a benchmark, with longer windows each time that a paused process has left a store without `kind`.
+    fn report_with(kind: &str, address: &str, more: &str) -> Value {
+        let mut outputs = Vec::new();
+        for duration in ["300ms", "2s", "10s"] {
+            let line =
+                format!("--addr {address} --json bench --concurrency 4 --warmup 0s --duration {duration} {more}");
+            let output = mks_slow(&line.split(' ').collect::<Vec<_>>());
+            let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
+            if stores(&report).all(|store| store["operations"] != 0 && store[kind]["count"].as_u64() > Some(0)) {
+                return report;
+            }
+            outputs.push(output);
+        }
+        panic!("no {kind} has succeeded: {outputs:?}");
+    }
+
+    fn stores(report: &Value) -> impl Iterator<Item = &Value> {
+        [report].into_iter().chain(report["against"].as_array().into_iter().flatten())
+    }
+
+    #[test]
+    fn each_workload_finds_its_records_and_deletes_them() {
+        let cluster = Cluster::of(1);
+        let address = cluster.addresses();
+        mks_json(&address, &["keyspace", "create", "strong", "--linearizable"]);
+        for (kind, more) in [
+            ("put", "a --client unary -k strong"),
+            ("insert", "d --client session"),
+            // These scans need several pages.
+            ("scan", "e --client session --value-size 64KB"),
+            ("scan", "e --client ring -k strong"),
+            ("read_modify_write", "f --client session -k strong"),
+            ("read_modify_write", "f --client unary"),
+        ] {
+            assert_found_all(&report_with(kind, &address, &format!("--keys 50 --workload {more}")));
+        }
+        for keyspace in ["default", "strong"] {
+            assert_eq!(mks_json(&address, &["list", "--count", "-k", keyspace])["count"], 0);
+        }
+        let failed = mks_slow(&["--addr", &address, "bench", "--workload", "c", "-k", "missing"]);
+        assert!(failed.status == 1 && failed.stderr.contains("so mks was not measured"), "{failed:?}");
+    }
+
+    #[test]
+    fn all_stores_scan_their_records_in_each_window() {
+        if !is_installed("all_stores_scan_their_records_in_each_window") {
+            return;
+        }
+        let cluster = Cluster::of(1);
+        let more = "--workload e --keys 150 --client unary --rate 200 --windows 2 --against etcd,redis";
+        let report = report_with("scan", &cluster.addresses(), more);
+        assert_eq!(stores(&report).count(), 3);
+        for store in stores(&report) {
+            assert_found_all(store);
+            let [first, second] = &store["windows"].as_array().unwrap()[..] else { panic!("{store}") };
+            let operations = |part: &Value| part["operations"].as_u64().unwrap();
+            assert_eq!(operations(store), operations(first) + operations(second));
+            assert!(store["background_cpu_us_per_op"].is_number(), "{store}");
+        }
+    }
+
     #[test]
     fn conditional_puts_follow_the_revisions_of_both_stores() {
         if !is_installed("conditional_puts_follow_the_revisions_of_both_stores") {
@@ -145,7 +211,7 @@ mod real_time {
             assert_eq!(output.status, 0, "{output:?}");
             let report: Value = serde_json::from_slice(&output.stdout).unwrap();
             assert_eq!(report["linearizable"], true);
-            for store in [&report].into_iter().chain(report["against"].as_array().into_iter().flatten()) {
+            for store in stores(&report) {
                 assert!(
                     store["put"]["count"].as_u64().unwrap() > 1 && store["errors"] == serde_json::json!({}),
                     "{store}"
