@@ -438,6 +438,7 @@ pub(crate) fn job(key: &Key, version: Version) -> WriteJob {
         restores: false,
         required_dots: Vec::new(),
         needs_original: false,
+        base_ballot: None,
         apply: None,
         receipt: None,
     }

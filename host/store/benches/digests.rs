@@ -188,6 +188,7 @@ fn write(n: u64) -> WriteJob {
         restores: false,
         required_dots: Vec::new(),
         needs_original: false,
+        base_ballot: None,
         apply: None,
         receipt: None,
     }

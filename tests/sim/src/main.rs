@@ -289,9 +289,11 @@ fn summary(total: &Report, cpu: Duration) {
     let faults: Vec<_> =
         Fault::ALL.iter().map(|f| format!("{} {}", total.faults.get(f).unwrap_or(&0), f.name())).collect();
     println!("faults: {}", faults.join(", "));
-    if !total.backups.is_empty() {
-        let counts: Vec<_> = total.backups.iter().map(|(what, count)| format!("{count} {what}")).collect();
-        println!("backups: {}", counts.join(", "));
+    for (name, counts) in [("backups", &total.backups), ("offers", &total.offers)] {
+        let counts: Vec<_> = counts.iter().map(|(what, count)| format!("{count} {what}")).collect();
+        if !counts.is_empty() {
+            println!("{name}: {}", counts.join(", "));
+        }
     }
 }
 

@@ -219,6 +219,18 @@ mutations! {
     NoDoubtAfterMove, "no-doubt-after-move";
     /// Injected bug: while a partition moves, a Paxos round needs a majority in only one of the two rings.
     OneMajority, "one-majority";
+    /// Injected bug: an owner accepts an offer although it has a later version than the one that the offer builds on.
+    OfferOnStaleBase, "offer-on-stale-base";
+    /// Injected bug: a proposer stores its own offer before another owner has accepted it.
+    OfferStoredEarly, "offer-stored-early";
+    /// Injected bug: an owner stores an offer although it has promised a higher ballot.
+    OfferUnpromised, "offer-unpromised";
+    /// Injected bug: an owner accepts an offer although it has purged further than the proposer.
+    OfferAfterPurge, "offer-after-purge";
+    /// Injected bug: an owner accepts an offer whose ballot is above its stored bound of promises.
+    OfferAboveBound, "offer-above-bound";
+    /// Injected bug: a proposer sends offers although two owners are no majority.
+    OfferWithoutMajority, "offer-without-majority";
     /// Injected bug: an owner takes a forwarded write for a new one, however long it has waited.
     DelayUnnoticed, "delay-unnoticed";
     /// Injected bug: a Paxos round lets values expire by its coordinator's clock, without checking that clock again.

@@ -33,6 +33,8 @@ pub struct Report {
     pub faults: BTreeMap<Fault, u64>,
     /// What backups and restores did, and how much of it the invariant `backups` has checked.
     pub backups: BTreeMap<&'static str, u64>,
+    /// How many Paxos offers have reached owners, and what became of them.
+    pub offers: BTreeMap<&'static str, u64>,
 }
 
 impl Report {
@@ -47,6 +49,9 @@ impl Report {
         for (fault, more) in &other.faults {
             *self.faults.entry(*fault).or_default() += more;
         }
+        for (what, more) in &other.offers {
+            *self.offers.entry(what).or_default() += more;
+        }
         for (what, more) in &other.backups {
             *self.backups.entry(what).or_default() += more;
         }
@@ -54,6 +59,10 @@ impl Report {
 
     pub(crate) fn count_backup(&mut self, what: &'static str, more: usize) {
         *self.backups.entry(what).or_default() += more as u64;
+    }
+
+    pub(crate) fn count_offer(&mut self, what: &'static str) {
+        *self.offers.entry(what).or_default() += 1;
     }
 
     pub(crate) fn count(&mut self, fault: Fault) {

@@ -94,7 +94,8 @@ fn fixed_seeds_hold() {
 
 #[test]
 fn fixed_seeds_of_linearizable_keyspaces_hold() {
-    all_hold(Plan::linearizable, 0, number("SIM_FIXED_SEEDS").unwrap_or(FIXED) / LINEARIZABLE_DIVISOR);
+    let total = all_hold(Plan::linearizable, 0, number("SIM_FIXED_SEEDS").unwrap_or(FIXED) / LINEARIZABLE_DIVISOR);
+    assert!(total.offers.get("stored") > Some(&total.runs), "too few offers: {:?}", total.offers);
 }
 
 #[test]

@@ -74,7 +74,7 @@ fn the_recorded_messages_have_each_step_of_paxos() {
         Body::Paxos(request) => Some(match request.ask? {
             paxos::Ask::Peek(_) => "peek",
             paxos::Ask::Prepare(_) => "prepare",
-            paxos::Ask::Accept(_) => "accept",
+            paxos::Ask::Accept(_) | paxos::Ask::Offer(_) => "accept",
         }),
         Body::Vote(response) => match response.vote? {
             vote::Vote::Report(_) => Some("report"),

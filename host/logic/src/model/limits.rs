@@ -32,6 +32,9 @@ pub struct Limits {
     pub request_ids_max: usize,
     /// Maximum number of first attempts that a linearizable key remembers. It is no setting: only tests lower it.
     pub trail_writes_max: usize,
+    /// How long a Paxos proposer may use the promise for a key's next write, in milliseconds. Its ballot becomes the
+    /// timestamp of that write, so it should not be much older. It is no setting: only tests lower it.
+    pub promise_kept_ms: u64,
     /// Maximum offset between the wall clocks of two nodes, in milliseconds. A clock with a larger offset counts as
     /// wrong.
     pub clock_offset_max_ms: u64,
@@ -144,6 +147,7 @@ impl Default for Limits {
             fallback_after_ms: 100,
             request_ids_max: 65_536,
             trail_writes_max: TRAIL_MAX,
+            promise_kept_ms: 10_000,
             clock_offset_max_ms: 500,
             disk_jobs_max: 65_536,
             early_messages_max: 4_096,

@@ -32,6 +32,10 @@ pub const ANSWER_BYTES_MAX: usize = 64;
 const TRAIL_MIN: usize = 16;
 /// A client may retry a write for this many milliseconds. Older writes leave the trail.
 pub const RETRY_WINDOW_MS: u64 = 600_000;
+/// The shortest encoding of an entry.
+const ENTRY_BYTES_MIN: usize = 11;
+/// Enough for the encoding of a typical entry.
+const ENTRY_BYTES_TYPICAL: usize = 18;
 
 /// The revision of a key's value, and the key's latest writes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -182,6 +186,7 @@ impl Trail {
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        out.reserve((2 + self.entries.len()) * ENTRY_BYTES_TYPICAL);
         let mut previous = self.forgotten.revision;
         let first_ms = self.forgotten.arrived_ms[Attempt::First as usize];
         for number in [self.revision.0, previous.0, first_ms, self.entries.len() as u64] {
@@ -228,7 +233,9 @@ impl Trail {
         let mut revision = Hlc(get_varint(bytes)?);
         let forgotten = Forgotten::of_first_attempts(revision, get_varint(bytes)?);
         let mut trail = Self { revision: latest, forgotten, ..Self::default() };
-        for _ in 0..get_varint(bytes)? {
+        let count = get_varint(bytes)?;
+        trail.entries.reserve_exact((bytes.len() / ENTRY_BYTES_MIN).min(count as usize));
+        for _ in 0..count {
             let id = bytes.try_get_u64_le().map_err(|_| MalformedContext)?;
             revision = Hlc(revision.0.wrapping_add(get_varint(bytes)?));
             let zigzag = get_varint(bytes)?;

@@ -2,7 +2,9 @@
 
 use super::shared::context::context;
 use super::shared::jobs::JobFor;
+use super::subsystems::acceptor::HeldOffer;
 use super::{Node, Step};
+use crate::model::time::Hlc;
 use crate::protocol::job::{Done, HintOutcome, JobId, Outcome};
 use crate::protocol::message::{Message, Refused, Vote, WriteOutcome};
 
@@ -66,11 +68,7 @@ impl Node {
                     self.on_packed(step, tag, *outcome);
                 }
             }
-            Outcome::Bound(stored) => {
-                for recipient in self.acceptor.on_bound_stored(&mut context!(self, step), stored) {
-                    self.send_vote(step, recipient, Vote::Refused(Refused::Store));
-                }
-            }
+            Outcome::Bound(stored) => self.bound_stored(step, stored),
             Outcome::Hinted(outcome) => self.on_hint_outcome(step, job, outcome),
             Outcome::Compared(found) => {
                 if let Some(JobFor::Sync(tag)) = origin {
@@ -93,6 +91,15 @@ impl Node {
             Outcome::Gc(outcome) => {
                 self.with_gc(step, |gc, cx, neighbors| gc.on_job_done(cx, neighbors, job, &outcome))
             }
+        }
+    }
+
+    fn bound_stored(&mut self, step: &mut Step<'_>, stored: Option<Hlc>) {
+        for recipient in self.acceptor.on_bound_stored(&mut context!(self, step), stored) {
+            self.send_vote(step, recipient, Vote::Refused(Refused::Store));
+        }
+        for HeldOffer { recipient, key, epoch, ask } in self.acceptor.take_held_offers() {
+            self.serve_paxos(step, recipient, key, epoch, ask);
         }
     }
 

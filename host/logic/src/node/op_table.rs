@@ -25,7 +25,7 @@ pub(crate) struct OpTable {
     /// The deadline of each operation in `by_tag`, earliest first.
     deadlines: BTreeSet<(MonoUs, Tag)>,
     /// The times at which to hedge slow operations: a read then asks all owners, and a sloppy write is sent to fallback
-    /// nodes. An entry stays even if its operation ends first.
+    /// nodes. An entry may stay even if its operation ends first.
     pub(crate) hedges: BTreeSet<(MonoUs, Tag)>,
     /// Operations that an owner refused because it is in a later epoch. Each restarts when this node reaches that
     /// epoch.
@@ -111,6 +111,13 @@ impl OpTable {
         let timers = self.hedges.extract_if(.., |(_, tag)| self.by_tag.get(tag).is_some_and(&is_chosen));
         let timers: Vec<_> = timers.map(|(_, tag)| (now, tag)).collect();
         self.hedges.extend(timers);
+    }
+
+    /// Drops the earliest hedge timers as far as their operations have ended, so that they don't wake the node.
+    pub(crate) fn drop_ended_hedges(&mut self) {
+        while self.hedges.first().is_some_and(|(_, tag)| !self.contains(tag)) {
+            self.hedges.pop_first();
+        }
     }
 
     /// Stops the timer of an operation that goes on after its deadline.

@@ -5,7 +5,7 @@
 use super::shared::context::context;
 use super::shared::jobs::JobFor;
 use super::shared::ring_digests::RingMatch;
-use super::subsystems::acceptor::VoteRecipient;
+use super::subsystems::acceptor::{HeldOffer, VoteRecipient};
 use super::subsystems::local_store::{OwnerWrite, admit_key, admit_partition, submit_write};
 use super::{Node, Step};
 use crate::model::context::Context;
@@ -241,10 +241,21 @@ impl Node {
                 PaxosAsk::Prepare { ballot } => {
                     self.acceptor.prepare(&mut context!(self, step), &self.gc, recipient, key, ballot)?
                 }
-                PaxosAsk::Accept { version, next } => {
-                    let proposal =
-                        self.acceptor.accept(&mut context!(self, step), &self.gc, recipient, &key, &version, next)?;
-                    let write = OwnerWrite::plain(key, version, Context::default(), true, Durability::Sync);
+                PaxosAsk::Accept { ref version, offer: Some(_), .. }
+                    if !self.acceptor.bound_covers(version.written) =>
+                {
+                    let ballot = version.written;
+                    let offer = HeldOffer { recipient, key, epoch, ask };
+                    self.acceptor.hold_offer(&mut context!(self, step), &self.gc, ballot, offer)?
+                }
+                PaxosAsk::Accept { version, next, offer } => {
+                    let cx = &mut context!(self, step);
+                    if let Some(base) = offer {
+                        self.acceptor.promise_offer(cx, &self.gc, recipient.node, &key, version.written, base)?;
+                    }
+                    let proposal = self.acceptor.accept(cx, &self.gc, recipient, &key, &version, next)?;
+                    let plain = OwnerWrite::plain(key, version, Context::default(), true, Durability::Sync);
+                    let write = OwnerWrite { base_ballot: offer.map(|base| base.ballot), ..plain };
                     self.write_local(step, JobFor::Acceptor, write, policy);
                     self.acceptor.vote_after(self.serial.last_job(), proposal);
                 }

@@ -183,8 +183,13 @@ impl Node {
         call: impl FnOnce(&mut Proposer, &mut NodeContext<'_>, &mut ProposerNeighbors<'_>) -> T,
     ) -> T {
         let mut actions = Vec::new();
-        let mut neighbors =
-            ProposerNeighbors { ops: &mut self.ops, gc: &self.gc, hints: &mut self.hints, actions: &mut actions };
+        let mut neighbors = ProposerNeighbors {
+            ops: &mut self.ops,
+            gc: &self.gc,
+            acceptor: &self.acceptor,
+            hints: &mut self.hints,
+            actions: &mut actions,
+        };
         let result = call(&mut self.proposer, &mut context!(self, step), &mut neighbors);
         for action in actions {
             self.execute_round_action(step, action);

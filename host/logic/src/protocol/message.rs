@@ -2,7 +2,7 @@
 
 mod paxos;
 
-pub use paxos::{PaxosAsk, Purged, Report, Vote};
+pub use paxos::{OfferBase, PaxosAsk, Purged, Report, Vote};
 
 use crate::cluster::RingDigest;
 use crate::index::dots::Allocated;

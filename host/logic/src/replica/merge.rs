@@ -162,6 +162,8 @@ fn merge_group(
             Ok(None) => {}
             Ok(Some(record)) => {
                 let value = record.encode();
+                // The proposer of a linearizable key reads the record for its next write.
+                let to_cache = jobs[copy.first].version.trail.is_some().then(|| value.clone());
                 batch.push(Change::Put { table: Table::Records, key: key.clone(), value });
                 stats.written += 1;
                 stats.concurrent.extend(ConcurrentWrites::find(&jobs[copy.first], &copy.before, record.versions()));
@@ -169,7 +171,7 @@ fn merge_group(
                 copy.index(&key, &record, &mut batch);
                 garbage += copy.deleted_bytes(&record);
                 with_values.extend(record.has_value().then(|| key.clone()));
-                metas.push((key, meta));
+                metas.push((key, meta, to_cache));
             }
             Err(refused) => {
                 for &i in &copy.jobs {
@@ -189,10 +191,13 @@ fn merge_group(
     } else if garbage > 0 {
         ports.store.note_garbage(garbage);
     }
-    for (key, meta) in metas {
-        // A failed commit may or may not have changed the record. So evict the record's cached metadata, which forces
-        // the next job to read the store.
-        if committed { ports.meta_cache.put(&key, meta) } else { ports.meta_cache.forget(&key) }
+    for (key, meta, to_cache) in metas {
+        match to_cache {
+            // A failed commit may or may not have changed the record, so the next job must read the store.
+            _ if !committed => ports.meta_cache.forget(&key),
+            Some(encoded) => ports.meta_cache.refresh(&key, meta, &encoded),
+            None => ports.meta_cache.put(&key, meta),
+        }
     }
     let replays = if committed { collector.replays() } else { Vec::new() };
     (outcomes, stats, replays)

@@ -47,6 +47,11 @@ pub trait MetaCache: Send + Sync {
     /// Caches the metadata of a record. The cache may evict other entries.
     fn put(&self, key: &[u8], meta: RecordMeta);
 
+    /// Caches the metadata of a record. If the key's previous record was cached whole, `encoded` may take its place.
+    fn refresh(&self, key: &[u8], meta: RecordMeta, _encoded: &[u8]) {
+        self.put(key, meta);
+    }
+
     /// Removes a record's metadata from the cache. `key` is the record's storage key.
     fn forget(&self, key: &[u8]);
 

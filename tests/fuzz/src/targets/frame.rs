@@ -14,7 +14,9 @@ use mks_logic::port::Durability;
 use mks_logic::protocol::answer::Answer;
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::exchange::{List, Prints, Sketch, SyncAnswer, SyncAsk, SyncRefused};
-use mks_logic::protocol::message::{Message, PaxosAsk, ReadOutcome, Refused, Report, Tag, Vote, Want, WriteOutcome};
+use mks_logic::protocol::message::{
+    Message, OfferBase, PaxosAsk, ReadOutcome, Refused, Report, Tag, Vote, Want, WriteOutcome,
+};
 use mks_logic::protocol::operation::Operation;
 use mks_proto::v1::{Frame, FrameTiming};
 use prost::Message as _;
@@ -58,7 +60,8 @@ pub(super) fn paxos(epoch: Epoch) -> Vec<Message> {
     let asks = [
         PaxosAsk::Peek(Want::Record),
         PaxosAsk::Prepare { ballot },
-        PaxosAsk::Accept { version: version.clone(), next: Hlc(ballot.0 + 64) },
+        PaxosAsk::Accept { version: version.clone(), next: Hlc(ballot.0 + 64), offer: None },
+        PaxosAsk::Accept { version: version.clone(), next: Hlc(ballot.0 + 64), offer: Some(OfferBase::default()) },
     ];
     let votes = [
         Vote::Report(Box::default()),

@@ -136,6 +136,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<node::liveness::Liveness>::default(),
         Box::<consistency::merging::Merging>::default(),
         Box::<durability::moves::Moves>::default(),
+        Box::<durability::offers::Offers>::default(),
         Box::<consistency::order::Order>::default(),
         Box::<node::meta_cache::MetaCache>::default(),
         Box::<consistency::phantoms::Phantoms>::default(),

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use mks_logic::index::gaps::GapTable;
 use mks_logic::index::metadata::{Fingerprint, META_BYTES, MetaTable, RecordMeta};
 use mks_logic::model::record::Record;
+use mks_logic::model::time::Hlc;
 use mks_logic::port::{Batch, Change, Durability, FreeSpace, Read, Store, StoreError, StoreStats, Table, Visit};
 use mks_logic::protocol::job::HintId;
 use mks_logic::protocol::message::{Refused, Want};
@@ -253,6 +254,15 @@ impl Disk {
         decoded(synced.unwrap_or_else(|| state.rows[Table::Records as usize].get(key).cloned()))
     }
 
+    /// Returns the bound of Paxos promises as it would be after a power cut.
+    #[must_use]
+    pub fn synced_bound(&self) -> Hlc {
+        let (state, key) = (self.state(), &b"paxos-bound"[..]);
+        let synced = state.unsynced[Table::Meta as usize].get(key).cloned();
+        let stored = synced.unwrap_or_else(|| state.rows[Table::Meta as usize].get(key).cloned());
+        Hlc(stored.and_then(|bytes| bytes[..].try_into().ok()).map_or(0, u64::from_be_bytes))
+    }
+
     /// Returns the stored hints. With `synced`, returns the hints that would exist after a power cut.
     #[must_use]
     pub fn hints(&self, synced: bool) -> Vec<HintId> {
@@ -282,6 +292,10 @@ impl MetaCache for Disk {
 
     fn put(&self, key: &[u8], meta: RecordMeta) {
         self.state().cache().put(fingerprint(key), meta);
+    }
+
+    fn refresh(&self, key: &[u8], meta: RecordMeta, encoded: &[u8]) {
+        self.state().cache().refresh(fingerprint(key), meta, encoded);
     }
 
     fn forget(&self, key: &[u8]) {

@@ -92,6 +92,10 @@ static DIRECTED: &[Scenario] = &[
     scenario("undo", undo, &[Bug::UndoBlind]),
     scenario("restored-revisions", restored_revisions, &[Bug::RestoreRaw, Bug::RestoreNoClock]),
     scenario("rival-proposers", rival_proposers, &[Bug::PromisesIgnored, Bug::NoTrail, Bug::NoWriteBack]),
+    scenario("offers", offers, &[Bug::OfferOnStaleBase, Bug::OfferStoredEarly]),
+    scenario("rival-offers", rival_offers, &[Bug::OfferUnpromised]),
+    scenario("purged-offers", purged_offers, &[Bug::OfferAfterPurge, Bug::OfferAboveBound]),
+    scenario("five-owners", |seed| Plan { nodes: 5, quorums: (5, 3, 3), ..offers(seed) }, &[Bug::OfferWithoutMajority]),
     scenario("moving-registers", moving_registers, &[Bug::OneMajority]),
     scenario("outbid-repair", outbid_repair, &[Bug::NoDoubt]),
     scenario("outbid-restart", outbid_restart, &[Bug::PromisesForgotten, Bug::NoDoubtAfterRestart]),
@@ -351,6 +355,34 @@ fn restored_revisions(seed: u64) -> Plan {
 fn rival_proposers(seed: u64) -> Plan {
     let paxos = Some(PaxosPlan { lost_percent: 20, ..REGISTERS });
     Plan { paxos, keys: 2, ..busy(seed, Workload::Registers, &[Fault::Cut]) }
+}
+
+/// Proposers remember no promise, so they make offers. Short cuts let them miss the writes of their rivals.
+fn offers(seed: u64) -> Plan {
+    let limits = Limits { promise_kept_ms: 0, ..usual_limits() };
+    let plan = busy(seed, Workload::Registers, &[Fault::Cut, Fault::Break]);
+    Plan { paxos: Some(REGISTERS), operations: 600, every_us: 120 * MS, lasting_us: 30 * MS, limits, ..plan }
+}
+
+/// A node that can't reach the first owner runs its own rounds, while the first owner goes on making offers.
+fn rival_offers(seed: u64) -> Plan {
+    let faults = FaultSet::default().with(Fault::OneWay);
+    Plan { faults, clients: 12, operations: 1_200, every_us: 100 * MS, lasting_us: 80 * MS, ..offers(seed) }
+}
+
+/// Offers reach owners that have learned of a GC watermark before the proposer has.
+fn purged_offers(seed: u64) -> Plan {
+    let plan = purging(seed, Workload::Tombstones, &[]);
+    let limits = Limits { promise_kept_ms: 0, ..plan.limits };
+    Plan {
+        paxos: Some(REGISTERS),
+        operations: 600,
+        think_us: 30 * MS,
+        load_us: 2_500 * MS,
+        lag_us: 20 * MS,
+        limits,
+        ..plan
+    }
 }
 
 /// Clients draw ids from one counter, and must often retry.

@@ -9,6 +9,8 @@ use mks_logic::port::Durability;
 
 /// Share of the linearizable runs without bursts that have a hot key.
 const HOT_PERCENT: u64 = 50;
+/// Share of the linearizable runs whose proposers remember no promise. Their few keys then get offers like cold ones.
+const COLD_PERCENT: u64 = 50;
 
 /// The parameters that only runs with a linearizable keyspace have.
 #[derive(Clone, Copy, Debug)]
@@ -82,6 +84,9 @@ impl Plan {
             if rng.chance(40) {
                 plan = plan.with_only(rng.pick(&[Fault::Kill, Fault::Members]));
             }
+        }
+        if rng.chance(COLD_PERCENT) {
+            plan.limits.promise_kept_ms = 0;
         }
         plan.hot_key().round_jumps()
     }

@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 
 impl World {
     pub(crate) fn submit_job(&mut self, id: NodeId, job: Job) {
+        self.commit_offers_before(id, &job);
         match job {
             Job::Write(job) => self.write_soon(id, job),
             Job::Read(job) => self.read_soon(id, job),
@@ -104,6 +105,7 @@ impl World {
         let (outcomes, _, replays) = replica::merge_writes_shadowed(self.machine(id).ports(), &group, &shadows, fsync);
         self.machine(id).disk.hide_gaps(false);
         self.add_again(id, before);
+        self.count_committed_offers(&group, &outcomes);
         replays.iter().for_each(run_shadow);
         let machine = self.machine(id);
         let stopped = machine.disk.is_stopped();

@@ -242,6 +242,7 @@ impl World {
 
     /// Delivers a message to a node, after applying the deliberate bugs that change messages.
     pub(crate) fn receive(&mut self, from: NodeId, to: NodeId, clock: Clocks, mut message: Message) {
+        self.count_offer(to, &message);
         if self.intercept_list(from, to, &message) || !self.mutate_paxos(from, to, &mut message) {
             return;
         }

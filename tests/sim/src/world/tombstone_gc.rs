@@ -139,6 +139,7 @@ impl World {
             restores: false,
             required_dots: Vec::new(),
             needs_original: false,
+            base_ballot: None,
             apply: None,
             receipt: None,
         };

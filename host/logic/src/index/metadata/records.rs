@@ -54,6 +54,11 @@ impl RecordTable {
         entry.encoded.clone()
     }
 
+    /// Whether `key` has an entry, even one whose record was released.
+    pub(super) fn has_entry(&self, key: Fingerprint) -> bool {
+        self.entries.find(key.0, |entry| entry.key == key).is_some()
+    }
+
     /// Caches a record, and evicts others until all fit into `bytes_max`. A full table may decline the record.
     pub(super) fn put(&mut self, key: Fingerprint, encoded: &[u8], bytes_max: usize) {
         // One record must not displace most others.

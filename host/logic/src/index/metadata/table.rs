@@ -192,6 +192,14 @@ impl MetaTable {
         self.records.evict_to(self.space_for_records());
     }
 
+    /// Caches the metadata of a record. If a reader has cached the key's record before, `encoded` takes its place.
+    pub fn refresh(&mut self, key: Fingerprint, meta: RecordMeta, encoded: &[u8]) {
+        self.put(key, meta);
+        if self.records.has_entry(key) && self.position(key).is_some() {
+            self.records.put(key, encoded, self.space_for_records());
+        }
+    }
+
     fn put_packed(&mut self, key: Fingerprint, meta: PackedMeta) {
         if meta.bytes() > self.bytes_max {
             return self.forget(key);
@@ -374,6 +382,7 @@ mod tests {
                     0 => table.put(key, RecordMeta::of(&record)),
                     1 => table.forget(key),
                     2 => table.resize(number as usize * 500),
+                    3 => table.refresh(key, RecordMeta::of(&record), &record.encode()),
                     _ => table.offer(key, &record, Some(&record.encode())),
                 }
                 for key in (0..12).map(self::key) {
@@ -384,6 +393,14 @@ mod tests {
                 prop_assert!(table.record_bytes() <= 5_000 && table.bytes() + table.record_bytes() <= table.bytes_max);
             }
         }
+    }
+
+    #[test]
+    fn a_write_refreshes_only_a_record_that_was_read() {
+        let mut table = MetaTable::new(6_000).with_records(5_000);
+        table.offer(key(0), &record(1), Some(&record(1).encode()));
+        (0..2).for_each(|number| table.refresh(key(number), RecordMeta::of(&record(2)), &record(2).encode()));
+        assert_eq!([0, 1].map(|number| table.record(key(number))), [Some(record(2).encode()), None]);
     }
 
     #[test]

@@ -172,6 +172,7 @@ impl Node {
             reply @ (Ok(_) | Err(OpError::Type { error: TypeError::Refused(_) })) => self.finish(step, tag, reply),
             Err(error) => self.finish(step, tag, Err(prefer_unknown(unknown, error))),
         }
+        self.ops.drop_ended_hedges();
     }
 
     /// Gives up on the owner that a linearizable request was forwarded to, and passes the request to the next owner.

@@ -38,7 +38,7 @@ impl Node {
                 | None => {}
             }
         }
-        self.with_proposer(step, |proposer, _, neighbors| proposer.resend(neighbors, peer));
+        self.with_proposer(step, |proposer, cx, neighbors| proposer.resend(cx.view, neighbors, peer));
     }
 
     /// Handles a lost connection to a peer: the peer's pending answers will not arrive. Reads and sloppy writes ask

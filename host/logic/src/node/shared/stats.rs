@@ -47,6 +47,8 @@ pub struct PaxosStats {
     pub prepares: u64,
     /// Paxos rounds that proposed a version (phase 2).
     pub accepts: u64,
+    /// Those of the accepts that were offers, and so included phase 1.
+    pub offers: u64,
     /// Paxos rounds that were abandoned, mostly because another node coordinated the same key.
     pub retries: u64,
 }

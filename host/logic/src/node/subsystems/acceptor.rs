@@ -8,6 +8,9 @@
 //! `docs/design/linearizable.md` has the reasoning.
 
 mod promises;
+mod offers;
+
+pub(crate) use offers::HeldOffer;
 
 use super::Subsystem;
 use super::scrub::Scrubber;
@@ -89,6 +92,16 @@ pub(crate) struct Acceptor {
     ballots: BTreeMap<(KeyHash, JobId), Hlc>,
     prepares: BTreeMap<(KeyHash, JobId), Prepare>,
     reads: BTreeMap<JobId, PendingQuery>,
+    held_offers: Vec<HeldOffer>,
+    /// The total size of the values in `held_offers`.
+    held_bytes: usize,
+}
+
+/// How far this node may have purged a partition, and the epoch of that GC watermark.
+fn purged_of(view: &NodeView, gc: &TombstoneGc, partition: PartitionId) -> (Epoch, Purged) {
+    let watermark = view.state.watermark(partition).max(gc.purged(partition));
+    let expired_ms = view.state.horizon(watermark.epoch).map_or(0, |horizon| horizon.expired_ms);
+    (watermark.epoch, Purged { written: watermark.clock, expired_ms })
 }
 
 impl Acceptor {
@@ -104,7 +117,17 @@ impl Acceptor {
 
     /// Whether the promise of a prepare would survive a restart, and the earlier writes of its key are on disk.
     fn is_ready(&self, prepare: &Prepare) -> bool {
-        self.bound >= Some(prepare.ballot) && self.writes_of(prepare.query.hash).all(|(job, _)| job > prepare.after)
+        self.bound_covers(prepare.ballot) && self.writes_of(prepare.query.hash).all(|(job, _)| job > prepare.after)
+    }
+
+    /// Whether a promise of `ballot` would survive a restart.
+    pub(crate) fn bound_covers(&self, ballot: Hlc) -> bool {
+        self.bound >= Some(ballot)
+    }
+
+    /// The lowest ballot that this node may accept for `key`.
+    pub(crate) fn promised(&self, view: &NodeView, key: &Key) -> Hlc {
+        self.promises.ballot(KeyHash::of(key, view))
     }
 
     /// The highest ballot that this node has promised for any key.
@@ -159,7 +182,7 @@ impl Acceptor {
 
     /// Starts to read a key for a coordinator, without a promise.
     pub(crate) fn peek(&mut self, cx: &mut NodeContext<'_>, recipient: VoteRecipient, key: Key, want: Want) {
-        let query = self.query(cx.view, recipient, KeyHash::of(&key, cx.view.state.partition_bits));
+        let query = self.query(cx.view, recipient, KeyHash::of(&key, cx.view));
         self.read_for(cx, query, key, want);
     }
 
@@ -172,7 +195,7 @@ impl Acceptor {
         key: Key,
         ballot: Hlc,
     ) -> Result<(), Vote> {
-        let hash = KeyHash::of(&key, cx.view.state.partition_bits);
+        let hash = KeyHash::of(&key, cx.view);
         // Promise each ballot only once, so that two coordinators can't both get a majority for it.
         self.check_ballot(cx, gc, recipient.node, hash, ballot, self.promises.ballot(hash).next())?;
         let prepare = Prepare { query: self.query(cx.view, recipient, hash), key, ballot, after: cx.serial.job() };
@@ -196,7 +219,7 @@ impl Acceptor {
         version: &Version,
         next: Hlc,
     ) -> Result<AcceptedProposal, Vote> {
-        let hash = KeyHash::of(key, cx.view.state.partition_bits);
+        let hash = KeyHash::of(key, cx.view);
         if version.trail.is_none() || version.dot != Version::REGISTER_DOT {
             cx.stats.invalid_messages += 1;
             return Err(Vote::Refused(Refused::Damaged));
@@ -206,7 +229,7 @@ impl Acceptor {
         }
         self.check_ballot(cx, gc, recipient.node, hash, version.written, self.promises.ballot(hash))?;
         // The promise of the next ballot only saves a round trip. So decline it, rather than wait for the disk.
-        let promises_next = next > version.written && self.bound >= Some(next);
+        let promises_next = next > version.written && self.bound_covers(next);
         if promises_next {
             self.promises.promise(hash, next, cx.view.state.epoch);
         }
@@ -225,7 +248,7 @@ impl Acceptor {
 
     /// Tracks a disk job that stores a version with `ballot` in a linearizable keyspace: a proposal, or a repair.
     pub(crate) fn note_write(&mut self, view: &NodeView, job: JobId, key: &Key, ballot: Hlc, is_repair: bool) {
-        let hash = KeyHash::of(key, view.state.partition_bits);
+        let hash = KeyHash::of(key, view);
         if is_repair && ballot < self.promises.ballot(hash) {
             self.promises.add_doubt(hash, ballot, view.state.epoch);
         }
@@ -237,7 +260,7 @@ impl Acceptor {
     pub(crate) fn note_restored(&mut self, view: &NodeView, key: &Key) {
         if view.keyspace(key.keyspace).is_ok_and(Keyspace::is_linearizable) {
             let promises = &mut self.promises;
-            let hash = KeyHash::of(key, view.state.partition_bits);
+            let hash = KeyHash::of(key, view);
             promises.add_doubt(hash, promises.ballot(hash), view.state.epoch);
         }
     }
@@ -309,10 +332,8 @@ impl Acceptor {
             ReadOutcome::Refused(refused) => return Some((recipient, Vote::Refused(refused))),
         };
         // The read may have seen a write that began meanwhile. Such a write is no vote before its fsync has ended.
-        let watermark = view.state.watermark(hash.partition).max(gc.purged(hash.partition));
-        let doubt = doubt.max(self.promises.doubt(hash, watermark.epoch)).max(self.highest_unsynced(hash));
-        let expired_ms = view.state.horizon(watermark.epoch).map_or(0, |horizon| horizon.expired_ms);
-        let purged = Purged { written: watermark.clock, expired_ms };
+        let (watermark, purged) = purged_of(view, gc, hash.partition);
+        let doubt = doubt.max(self.promises.doubt(hash, watermark)).max(self.highest_unsynced(hash));
         Some((recipient, Vote::Report(Box::new(Report { version, digest, doubt, purged }))))
     }
 
@@ -348,12 +369,12 @@ impl Acceptor {
     }
 
     /// Handles the end of the disk job that loads or raises the bound. `stored` is `None` if the store failed.
-    /// Returns the coordinators whose prepares have failed with it.
+    /// Returns the coordinators whose prepares and offers have failed with it.
     pub(crate) fn on_bound_stored(&mut self, cx: &mut NodeContext<'_>, stored: Option<Hlc>) -> Vec<VoteRecipient> {
         self.is_storing_bound = false;
         let Some(bound) = stored else {
-            let failed = core::mem::take(&mut self.prepares);
-            return failed.into_values().map(|prepare| prepare.query.recipient).collect();
+            let prepares = core::mem::take(&mut self.prepares).into_values().map(|prepare| prepare.query.recipient);
+            return prepares.chain(self.take_held_offers().into_iter().map(|offer| offer.recipient)).collect();
         };
         if self.bound.replace(bound).is_none() {
             self.promises.recover(bound);

@@ -5,6 +5,7 @@ use super::moves::Moves;
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
 use crate::model::id::{Dot, Key, KeyspaceId, PartitionId};
+use crate::model::time::Hlc;
 use crate::model::version::Version;
 use crate::node::shared::context::NodeContext;
 use crate::node::shared::jobs::JobFor;
@@ -38,6 +39,8 @@ pub(crate) struct OwnerWrite {
     pub(crate) required_dots: Vec<Dot>,
     /// Whether the write may only replace an old version ([`WriteJob::needs_original`]). Each owner decides that.
     pub(crate) needs_original: bool,
+    /// The ballot that a Paxos offer builds on ([`WriteJob::base_ballot`]).
+    pub(crate) base_ballot: Option<Hlc>,
     /// A CRDT update, from which the store computes the value to write ([`WriteJob::apply`]). Local writes only.
     pub(crate) apply: Option<Apply>,
     /// Identifies the CRDT operation that produced the version, to deduplicate retries.
@@ -58,6 +61,7 @@ impl OwnerWrite {
             replaces: false,
             required_dots: Vec::new(),
             needs_original: false,
+            base_ballot: None,
             apply: None,
             receipt: None,
         }
@@ -111,6 +115,7 @@ pub(crate) fn submit_write(
         replaces,
         required_dots,
         needs_original,
+        base_ballot,
         apply,
         receipt,
     } = write;
@@ -141,6 +146,7 @@ pub(crate) fn submit_write(
         replaces,
         required_dots,
         needs_original,
+        base_ballot,
         apply,
         receipt,
     };

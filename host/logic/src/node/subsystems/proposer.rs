@@ -8,11 +8,15 @@
 //!
 //! Step 3 also asks for the next promise, so the key's next round can skip step 1. A round that changes nothing skips
 //! step 3, provided that a majority has accepted the version.
+//!
+//! Without such a promise, one of three owners can *offer* its version, which joins steps 1 and 3 in one request.
 
 mod promise_cache;
+mod offers;
 mod endings;
 
 use super::Subsystem;
+use super::acceptor::Acceptor;
 use super::hints::Hints;
 use super::tombstone_gc::TombstoneGc;
 use crate::cluster::{ATTEMPTS_LEVEL, RingDigest};
@@ -31,7 +35,7 @@ use crate::node::{Op, OpKind};
 use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::event::Effect;
 use crate::protocol::job::{Action, Command, DecideJob, Decided, Decision, Draft, Job};
-use crate::protocol::message::{PaxosAsk, Purged, Tag, Vote};
+use crate::protocol::message::{OfferBase, PaxosAsk, Purged, Tag, Vote};
 use crate::protocol::request::Request;
 use crate::replica;
 use alloc::boxed::Box;
@@ -79,10 +83,16 @@ struct Round {
     stage: RoundStage,
     /// The next round of the key must have a higher ballot than this.
     outbid: Hlc,
+    /// Set if only this node had promised the ballot when the round decided.
+    offer: Option<OfferBase>,
 }
 
 #[derive(Debug)]
 enum RoundStage {
+    /// Only this node was asked for its promise, to make an offer. At `until`, the round asks all owners instead.
+    OwnPrepare {
+        until: MonoUs,
+    },
     Prepare,
     /// The requests are being applied. `is_fresh` is false if the round has skipped its prepare.
     Decide {
@@ -94,6 +104,34 @@ enum RoundStage {
         next: Hlc,
         purged: Purged,
     },
+}
+
+impl Round {
+    /// What a vote means for this round. `None` if it does not answer the current stage.
+    fn check_vote(&self, vote: Vote) -> Option<Vote> {
+        let is_prepare = matches!(self.stage, RoundStage::OwnPrepare { .. } | RoundStage::Prepare);
+        match vote {
+            _ if matches!(self.stage, RoundStage::Decide { .. }) => None,
+            Vote::Report(report) if is_prepare => Some(match report.version.as_ref().map(|version| version.written) {
+                // An owner may have a later version without having promised its ballot, if a repair brought it.
+                Some(ballot) if ballot >= self.ballot => Vote::Outbid { ballot },
+                _ => Vote::Report(report),
+            }),
+            Vote::Report(_) => None,
+            Vote::Accepted { .. } if is_prepare => None,
+            vote => Some(vote),
+        }
+    }
+
+    /// The result of the round's prepare, from the owners that have reported.
+    fn promise(&self) -> CachedPromise {
+        let base = self.votes.latest().cloned();
+        CachedPromise { ballot: self.ballot, epoch: self.epoch, base, purged: self.votes.purged() }
+    }
+
+    fn clear_votes(&mut self) {
+        self.votes = Votes::new(self.votes.replicas().clone());
+    }
 }
 
 /// The owners that get a Paxos request, and what identifies that request.
@@ -131,6 +169,7 @@ pub(crate) enum RoundAction {
 pub(crate) struct ProposerNeighbors<'a> {
     pub(crate) ops: &'a mut OpTable,
     pub(crate) gc: &'a TombstoneGc,
+    pub(crate) acceptor: &'a Acceptor,
     pub(crate) hints: &'a mut Hints,
     pub(crate) actions: &'a mut Vec<RoundAction>,
 }
@@ -140,9 +179,11 @@ pub(crate) struct ProposerNeighbors<'a> {
 pub(crate) struct Proposer {
     queues: BTreeMap<Key, KeyQueue>,
     /// The running rounds, by the tag of their current step. Each step has a new tag, so late answers are ignored.
-    running: BTreeMap<Tag, Round>,
+    running: BTreeMap<Tag, Box<Round>>,
     /// When to start each failing round again. A timer is not cancelled if its round succeeds after all.
     retries: BTreeSet<(MonoUs, Tag)>,
+    /// When each round stops waiting for this node's own promise.
+    own_prepares: BTreeSet<(MonoUs, Tag)>,
     promises: PromiseCache,
 }
 
@@ -202,6 +243,7 @@ impl Proposer {
         let Some(queue) = self.queues.get_mut(&key) else { return };
         queue.requests.retain(|tag| neighbors.ops.contains(tag));
         let requests: Vec<Tag> = queue.requests.iter().copied().take(Draft::COMMANDS_MAX).collect();
+        let is_first_try = queue.failures == 0;
         let replicas = match cx.view.voters(&key) {
             Ok(replicas) if !requests.is_empty() => replicas,
             result => {
@@ -212,19 +254,31 @@ impl Proposer {
             }
         };
         let epoch = cx.view.state.epoch;
-        let votes = Votes::new(replicas);
-        let ballot = Hlc::ZERO;
-        let ring_digest = cx.view.ring_digests.of(epoch);
-        let round =
-            Round { key, requests, ballot, epoch, ring_digest, votes, stage: RoundStage::Prepare, outbid: above };
-        match self.promises.take(&round.key, epoch, cx.now.mono_us) {
-            Some(promise) => self.decide(cx, neighbors, Round { ballot: promise.ballot, ..round }, promise, false),
+        // A ballot below a promise of this node's own acceptor would most likely waste a round.
+        let promised = neighbors.acceptor.promised(cx.view, &key);
+        let above = above.max(promised);
+        let promise = self.promises.take(&key, epoch, cx.now.mono_us).filter(|promise| promise.ballot >= promised);
+        let round = Box::new(Round {
+            key,
+            requests,
+            ballot: promise.as_ref().map_or_else(|| Self::ballot(cx, neighbors.gc, above), |promise| promise.ballot),
+            epoch,
+            ring_digest: cx.view.ring_digests.of(epoch),
+            votes: Votes::new(replicas),
+            stage: RoundStage::Prepare,
+            outbid: above,
+            offer: None,
+        });
+        match promise {
+            Some(promise) => self.decide(cx, neighbors, round, promise, false),
+            None if is_first_try && Self::should_offer(cx, neighbors, &round) => self.prepare_own(cx, neighbors, round),
             None => self.prepare_round(cx, neighbors, round),
         }
     }
 
     /// Registers the next step of a round under a new tag.
-    fn enter_step(&mut self, cx: &mut NodeContext<'_>, round: Round) -> Tag {
+    fn enter_step(&mut self, cx: &mut NodeContext<'_>, mut round: Box<Round>, stage: RoundStage) -> Tag {
+        round.stage = stage;
         let tag = cx.serial.tag();
         if let Some(queue) = self.queues.get_mut(&round.key) {
             queue.round = tag;
@@ -233,25 +287,43 @@ impl Proposer {
         tag
     }
 
-    fn prepare_round(&mut self, cx: &mut NodeContext<'_>, neighbors: &mut ProposerNeighbors<'_>, round: Round) {
-        let ballot = Self::ballot(cx, neighbors.gc, round.outbid.max(round.ballot));
-        let votes = Votes::new(round.votes.replicas().clone());
+    fn prepare_round(&mut self, cx: &mut NodeContext<'_>, neighbors: &mut ProposerNeighbors<'_>, round: Box<Round>) {
         cx.stats.paxos.prepares += 1;
-        let tag = self.enter_step(cx, Round { ballot, votes, stage: RoundStage::Prepare, ..round });
-        self.send_round(neighbors, tag, None);
+        let tag = self.enter_step(cx, round, RoundStage::Prepare);
+        self.send_round(cx.view, neighbors, tag, None);
+    }
+
+    /// Prepares a higher ballot for a round that has proposed nothing yet.
+    fn prepare_again(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        neighbors: &mut ProposerNeighbors<'_>,
+        mut round: Box<Round>,
+    ) {
+        round.ballot = Self::ballot(cx, neighbors.gc, round.outbid.max(round.ballot));
+        round.offer = None;
+        round.clear_votes();
+        self.prepare_round(cx, neighbors, round);
     }
 
     /// Sends a round's prepare or accept to the owners that have not answered, or only to the given owner.
-    fn send_round(&mut self, neighbors: &mut ProposerNeighbors<'_>, tag: Tag, only: Option<NodeId>) {
+    fn send_round(&self, view: &NodeView, neighbors: &mut ProposerNeighbors<'_>, tag: Tag, only: Option<NodeId>) {
         let Some(round) = self.running.get(&tag) else { return };
+        // The first owner that accepts an offer proves that its prepare has succeeded.
+        let offer = round.offer.filter(|_| round.votes.acks() == 0);
         let ask = match &round.stage {
-            RoundStage::Prepare => PaxosAsk::Prepare { ballot: round.ballot },
+            RoundStage::OwnPrepare { .. } | RoundStage::Prepare => PaxosAsk::Prepare { ballot: round.ballot },
             RoundStage::Accept { decision, next, .. } => {
-                PaxosAsk::Accept { version: decision.version.clone(), next: *next }
+                PaxosAsk::Accept { version: decision.version.clone(), next: *next, offer }
             }
             RoundStage::Decide { .. } => return,
         };
-        let owners = round.votes.unanswered().filter(|owner| only.is_none_or(|only| only == *owner)).collect();
+        let is_due = |owner: &NodeId| match round.stage {
+            RoundStage::OwnPrepare { .. } => *owner == view.me,
+            _ => *owner != view.me || offer.is_none(),
+        };
+        let owners = round.votes.unanswered().filter(is_due).filter(|owner| only.is_none_or(|only| only == *owner));
+        let owners = owners.collect();
         let to =
             PaxosTarget { tag, key: round.key.clone(), epoch: round.epoch, ring_digest: round.ring_digest, owners };
         neighbors.actions.push(RoundAction::Ask { to, ask });
@@ -267,28 +339,28 @@ impl Proposer {
         vote: Vote,
     ) {
         let Some(round) = self.running.get_mut(&tag) else { return };
-        // An owner may have a later version without having promised its ballot, if a repair brought that version.
-        let vote = match (vote, &round.stage) {
-            (Vote::Report(report), RoundStage::Prepare) => match report.version.as_ref().map(|version| version.written)
-            {
-                Some(ballot) if ballot >= round.ballot => Vote::Outbid { ballot },
-                _ => Vote::Report(report),
-            },
-            (Vote::Report(_), _) | (Vote::Accepted { .. }, RoundStage::Prepare) | (_, RoundStage::Decide { .. }) => {
-                return;
-            }
-            (vote, _) => vote,
-        };
+        let Some(vote) = round.check_vote(vote) else { return };
         let outbid = if let Vote::Outbid { ballot } = vote { Some(ballot) } else { None };
         let is_refusal = !matches!(vote, Vote::Report(_) | Vote::Accepted { .. });
         if !round.votes.count(owner, vote) {
             return;
         }
         round.outbid = round.outbid.max(outbid.unwrap_or_default());
+        if let RoundStage::OwnPrepare { until } = round.stage {
+            self.own_prepares.remove(&(until, tag));
+            return match outbid {
+                Some(_) => self.retry_round(cx, neighbors, tag),
+                None if is_refusal => self.prepare_all(cx, neighbors, tag),
+                None => self.decide_offer(cx, neighbors, tag),
+            };
+        }
         let failures = self.queues.get(&round.key).map_or(0, |queue| queue.failures.min(DOUBLINGS_MAX));
         let wait_us = match round.votes.verdict() {
             Verdict::Won => return self.step_won(cx, neighbors, tag),
             Verdict::Lost if round.votes.is_hopeless() => return self.round_lost(neighbors, tag),
+            _ if !is_refusal && round.offer.is_some() => {
+                return self.send_round(cx.view, neighbors, tag, Some(cx.view.me));
+            }
             _ if !is_refusal => return,
             // The first low ballot usually means only that another node coordinated the key before.
             _ if outbid.is_some() && failures == 0 => return self.retry_round(cx, neighbors, tag),
@@ -305,9 +377,7 @@ impl Proposer {
         let Some(mut round) = self.running.remove(&tag) else { return impossible() };
         let RoundStage::Accept { decision, next, purged } = core::mem::replace(&mut round.stage, RoundStage::Prepare)
         else {
-            let base = round.votes.latest().cloned();
-            let purged = round.votes.purged();
-            let promise = CachedPromise { ballot: round.ballot, epoch: round.epoch, base, purged };
+            let promise = round.promise();
             return self.decide(cx, neighbors, round, promise, true);
         };
         let partition = cx.view.place_of(&round.key).1;
@@ -316,7 +386,7 @@ impl Proposer {
         missed.into_iter().for_each(|owner| neighbors.hints.note_needs_sync(cx.view, (owner, partition, round.epoch)));
         let promise = CachedPromise { ballot: next, epoch: round.epoch, base: Some(decision.version), purged };
         let is_promised = round.votes.has_promised_next();
-        self.end_round(cx, neighbors, round, decision.results, is_promised.then_some(promise));
+        self.end_round(cx, neighbors, *round, decision.results, is_promised.then_some(promise));
     }
 
     /// Applies a round's requests to the key's latest version. A data type plugin does that on its own thread.
@@ -324,7 +394,7 @@ impl Proposer {
         &mut self,
         cx: &mut NodeContext<'_>,
         neighbors: &mut ProposerNeighbors<'_>,
-        mut round: Round,
+        mut round: Box<Round>,
         promise: CachedPromise,
         is_fresh: bool,
     ) {
@@ -351,7 +421,7 @@ impl Proposer {
         let keyspace = round.key.keyspace;
         let deadlines = round.requests.iter().filter_map(|tag| neighbors.ops.get(tag)).map(|op| op.deadline);
         let until = deadlines.max().unwrap_or_default();
-        let tag = self.enter_step(cx, Round { stage: RoundStage::Decide { promise, is_fresh }, ..round });
+        let tag = self.enter_step(cx, round, RoundStage::Decide { promise, is_fresh });
         match plugin.filter(|_| needs_plugin) {
             Some(plugin) => {
                 let job = cx.new_job(JobFor::Own(tag));
@@ -374,11 +444,11 @@ impl Proposer {
             return impossible();
         };
         if !decision.is_change && !is_fresh {
-            // The remembered version may be outdated. A prepare checks that without an fsync.
-            return self.prepare_round(cx, neighbors, round);
+            // The version that this node knows may be outdated. A prepare checks that without an fsync.
+            return self.prepare_again(cx, neighbors, round);
         }
         if !decision.is_change && round.votes.is_chosen() {
-            return self.end_round(cx, neighbors, round, decision.results, Some(promise));
+            return self.end_round(cx, neighbors, *round, decision.results, Some(promise));
         }
         for (request, result) in round.requests.iter().zip(&decision.results) {
             if let Some(Op { kind: OpKind::Queued(queued), .. }) = neighbors.ops.get_mut(request) {
@@ -389,19 +459,19 @@ impl Proposer {
             }
         }
         let next = Self::ballot(cx, neighbors.gc, round.ballot);
-        let votes = Votes::new(round.votes.replicas().clone());
+        // Even an owner whose store refuses the version may promise `next`.
+        round.outbid = round.outbid.max(next);
+        round.clear_votes();
         cx.stats.paxos.accepts += 1;
-        let tag = self.enter_step(
-            cx,
-            Round { votes, stage: RoundStage::Accept { decision, next, purged: promise.purged }, ..round },
-        );
-        self.send_round(neighbors, tag, None);
+        cx.stats.paxos.offers += u64::from(round.offer.is_some());
+        let tag = self.enter_step(cx, round, RoundStage::Accept { decision, next, purged: promise.purged });
+        self.send_round(cx.view, neighbors, tag, None);
     }
 
     /// After a reconnect, resends the prepares and accepts that `peer` has not answered.
-    pub(crate) fn resend(&mut self, neighbors: &mut ProposerNeighbors<'_>, peer: NodeId) {
-        for tag in self.running.keys().copied().collect::<Vec<_>>() {
-            self.send_round(neighbors, tag, Some(peer));
+    pub(crate) fn resend(&self, view: &NodeView, neighbors: &mut ProposerNeighbors<'_>, peer: NodeId) {
+        for tag in self.running.keys().copied() {
+            self.send_round(view, neighbors, tag, Some(peer));
         }
     }
 }
@@ -411,11 +481,13 @@ impl Subsystem for Proposer {
     type Preconditions<'a> = ();
 
     fn next_wake(&self, _: &NodeView, (): Self::Preconditions<'_>) -> Option<MonoUs> {
-        self.retries.first().map(|(at, _)| *at)
+        self.retries.first().into_iter().chain(self.own_prepares.first()).map(|(at, _)| *at).min()
     }
 
-    /// Restarts the failing rounds whose wait has ended.
+    /// Stops waiting for this node's slow reads, and restarts the failing rounds whose wait has ended.
     fn tick(&mut self, cx: &mut NodeContext<'_>, neighbors: &mut Self::Neighbors<'_>) {
+        let overdue: Vec<_> = self.own_prepares.extract_if(..=(cx.now.mono_us, Tag(u64::MAX)), |_| true).collect();
+        overdue.into_iter().for_each(|(_, tag)| self.prepare_all(cx, neighbors, tag));
         let due = self.retries.extract_if(..=(cx.now.mono_us, Tag(u64::MAX)), |_| true);
         neighbors.actions.extend(due.map(|(_, tag)| RoundAction::Retry(tag)));
     }

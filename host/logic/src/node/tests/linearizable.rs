@@ -1,5 +1,7 @@
 //! Tests linearizable keyspaces in a cluster of three nodes: what requests cost, and what they survive.
 
+mod offers;
+
 use crate::cluster::{Entry, Keyspace, KeyspaceKind, LEVEL, LINEARIZABLE_LEVEL, Refusal};
 use crate::model::id::{Key, NodeId};
 use crate::model::limits::Limits;

@@ -42,6 +42,8 @@ pub struct WriteJob {
     /// The version is a touch of a value so old that tombstone GC may have purged its delete. So it is stored only in
     /// place of a version that is at least as old.
     pub needs_original: bool,
+    /// The version is a Paxos offer that builds on this ballot. It is refused if the stored version has a higher one.
+    pub base_ballot: Option<Hlc>,
     /// A data type operation that computes the version's value from the stored versions.
     pub apply: Option<Apply>,
     /// Identifies the CRDT operation behind the version. The id is stored with the version, to deduplicate retries.

@@ -20,7 +20,17 @@ pub enum PaxosAsk {
         version: Version,
         /// Also promise this ballot, so that the coordinator's next write can skip phase 1.
         next: Hlc,
+        /// Set in an *offer*: only the coordinator has promised the ballot, and the owner must complete phase 1 itself.
+        offer: Option<OfferBase>,
     },
+}
+
+/// What the coordinator of an offer has found in its own store. An owner that knows more refuses the offer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct OfferBase {
+    /// The ballot of the version that the offer builds on. Zero if the coordinator has no record.
+    pub ballot: Hlc,
+    pub purged: Purged,
 }
 
 /// An owner's answer to a [`PaxosAsk`].

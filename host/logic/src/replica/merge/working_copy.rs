@@ -145,7 +145,8 @@ impl WorkingCopy {
             return WriteOutcome::StaleTimestamp { latest };
         }
         // A Paxos proposal has the same dot as the stored version, so the check above skipped that version.
-        let is_outbid = |at: &Hlc| job.fresh && job.version.trail.is_some() && *at > job.version.written;
+        let ballot_max = job.base_ballot.unwrap_or(job.version.written);
+        let is_outbid = |at: &Hlc| job.fresh && job.version.trail.is_some() && *at > ballot_max;
         if let Some(latest) = self.live.iter().map(|c| c.row.written).find(is_outbid) {
             return WriteOutcome::StaleTimestamp { latest };
         }

@@ -399,6 +399,8 @@ struct LimitFields {
     request_ids_max: usize,
     #[serde(skip)]
     trail_writes_max: usize,
+    #[serde(skip)]
+    promise_kept_ms: u64,
     clock_offset_max_ms: u64,
     disk_jobs_max: usize,
     #[serde(rename = "future_epoch_messages_max", alias = "early_messages_max")]

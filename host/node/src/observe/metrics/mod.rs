@@ -448,7 +448,7 @@ mod tests {
         );
         metrics.reply(OperationKind::Get, &Err(OpError::NoOwner), 90);
         metrics.reply(OperationKind::Put, &Err(OpError::ConditionFailed { current: None }), 90);
-        let paxos = mks_logic::node::PaxosStats { fast_reads: 1, prepares: 2, accepts: 3, retries: 4 };
+        let paxos = mks_logic::node::PaxosStats { fast_reads: 1, prepares: 2, accepts: 3, offers: 1, retries: 4 };
         metrics.logic(Stats::default(), Stats { paxos, ..Stats::default() });
         metrics.peer_sent(5);
         metrics.commit(3);
@@ -466,6 +466,7 @@ mod tests {
             "mks_paxos_fast_reads_total 1",
             "mks_paxos_prepares_total 2",
             "mks_paxos_accepts_total 3",
+            "mks_paxos_offers_total 1",
             "mks_paxos_retries_total 4",
             "mks_peer_messages_sent_total 5",
             "mks_commit_operations_sum 3.0",

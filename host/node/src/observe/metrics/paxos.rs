@@ -9,6 +9,7 @@ pub(super) struct Counters {
     fast_reads: Counter,
     prepares: Counter,
     accepts: Counter,
+    offers: Counter,
     retries: Counter,
 }
 
@@ -18,6 +19,7 @@ impl Counters {
             fast_reads: counter(r, "paxos_fast_reads", "Linearizable reads answered without a Paxos round"),
             prepares: counter(r, "paxos_prepares", "Paxos rounds that first asked the owners for a promise"),
             accepts: counter(r, "paxos_accepts", "Paxos rounds that proposed a version"),
+            offers: counter(r, "paxos_offers", "Paxos rounds that sent their prepare and accept as one request"),
             retries: counter(r, "paxos_retries", "Paxos rounds that were abandoned and started again"),
         }
     }
@@ -26,6 +28,7 @@ impl Counters {
         self.fast_reads.inc_by(now.fast_reads - before.fast_reads);
         self.prepares.inc_by(now.prepares - before.prepares);
         self.accepts.inc_by(now.accepts - before.accepts);
+        self.offers.inc_by(now.offers - before.offers);
         self.retries.inc_by(now.retries - before.retries);
     }
 }

@@ -102,6 +102,11 @@ impl MetaCache for SharedMetaCache {
         self.shard(key).table_for_update().put(key, meta);
     }
 
+    fn refresh(&self, key: &[u8], meta: RecordMeta, encoded: &[u8]) {
+        let key = Fingerprint::of(&self.secret, key);
+        self.shard(key).table_for_update().refresh(key, meta, encoded);
+    }
+
     fn forget(&self, key: &[u8]) {
         let key = Fingerprint::of(&self.secret, key);
         self.shard(key).table_for_update().forget(key);

@@ -195,6 +195,7 @@ fn put(job: u64, keyspace: u8, role: Role) -> WriteJob {
         restores: false,
         required_dots: Vec::new(),
         needs_original: false,
+        base_ballot: None,
         apply: None,
         receipt: None,
     }

@@ -348,6 +348,7 @@ impl Restore {
                 restores: false,
                 required_dots: Vec::new(),
                 needs_original: false,
+                base_ballot: None,
                 apply: None,
                 receipt: None,
             });

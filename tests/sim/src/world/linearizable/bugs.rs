@@ -10,7 +10,7 @@ use mks_logic::model::id::{Key, NodeId};
 use mks_logic::model::time::{Clocks, Hlc};
 use mks_logic::protocol::event::Input;
 use mks_logic::protocol::job::{Done, Outcome};
-use mks_logic::protocol::message::{Message, PaxosAsk, Tag, Vote};
+use mks_logic::protocol::message::{Message, OfferBase, PaxosAsk, Purged, Tag, Vote};
 use mks_logic::protocol::request::Request;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +32,12 @@ impl World {
     /// Applies the bugs that concern the stored bound of a node's promises.
     pub(crate) fn mutate_bound(&mut self, id: NodeId, done: &mut Done) {
         let (Outcome::Bound(Some(bound)), boot_id) = (&mut done.outcome, self.sim.machine(id).boot_id) else { return };
-        let Entry::Vacant(loaded) = self.bugs.loaded.entry(boot_id) else { return };
+        let Entry::Vacant(loaded) = self.bugs.loaded.entry(boot_id) else {
+            if self.sim.plan.mutation == Some(Mutation::OfferAboveBound) {
+                *bound = Hlc::LAST;
+            }
+            return;
+        };
         let hybrid = *loaded.insert(*bound);
         let mutation = self.sim.plan.mutation;
         if matches!(mutation, Some(Mutation::PromisesForgotten | Mutation::NoDoubtAfterRestart)) {
@@ -54,6 +59,7 @@ impl World {
     /// Applies the bugs that concern a Paxos message on its arrival. Returns false if the message must be dropped.
     pub(crate) fn mutate_paxos(&mut self, from: NodeId, to: NodeId, message: &mut Message) -> bool {
         let Some(mutation) = self.sim.plan.mutation.filter(|_| self.sim.plan.paxos.is_some()) else { return true };
+        self.mutate_offer(mutation, from, to, message);
         match (mutation, &mut *message) {
             (Mutation::NoTrail, Message::Forward { request, .. }) if request.retried => {
                 request.request_id = request.request_id.map(|id| id + 2);
@@ -77,9 +83,10 @@ impl World {
                 self.send(from, to, Frame::Message(Box::new(repair)));
                 self.bugs.keys.insert((from, *tag), key.clone());
             }
-            (Mutation::PromisesIgnored, Message::Voted { tag, vote: vote @ Vote::Outbid { .. } })
-                if self.bugs.keys.contains_key(&(to, *tag)) =>
-            {
+            (
+                Mutation::PromisesIgnored | Mutation::OfferUnpromised,
+                Message::Voted { tag, vote: vote @ Vote::Outbid { .. } },
+            ) if self.bugs.keys.contains_key(&(to, *tag)) => {
                 *vote = Vote::Accepted { promised_next: false };
             }
             (Mutation::NoDoubtAfterRestart, Message::Paxos { tag, ask, .. }) => {
@@ -109,6 +116,25 @@ impl World {
             _ => {}
         }
         true
+    }
+
+    fn mutate_offer(&mut self, mutation: Mutation, from: NodeId, to: NodeId, message: &mut Message) {
+        let Message::Paxos { tag, key, ask: PaxosAsk::Accept { version, offer, .. }, .. } = message else { return };
+        let repair = || Frame::Message(Box::new(super::repair(key.clone(), version.clone())));
+        let stored = || self.sim.machine(to).disk.record(&key.engine_key(PARTITION_BITS)).latest();
+        match (mutation, offer) {
+            (Mutation::OfferOnStaleBase, Some(base)) => base.ballot = Hlc(version.written.0 - 1),
+            (Mutation::OfferAfterPurge, Some(base)) => {
+                base.purged = Purged { written: Hlc::LAST, expired_ms: u64::MAX }
+            }
+            (Mutation::OfferStoredEarly, Some(_)) => self.send(to, from, repair()),
+            (Mutation::OfferUnpromised, Some(base)) if stored() <= Some(base.ballot) => {
+                self.send(from, to, repair());
+                self.bugs.keys.insert((from, *tag), key.clone());
+            }
+            (Mutation::OfferWithoutMajority, offer) => *offer = Some(OfferBase::default()),
+            _ => {}
+        }
     }
 
     /// For [`Mutation::AnswerFromLaterState`]: the answer that a retry gets from the record of `node`.

@@ -6,6 +6,7 @@
 mod bugs;
 mod copies;
 mod clients;
+mod offers;
 pub(crate) mod scripts;
 
 pub(crate) use bugs::PaxosBugState;

@@ -3,13 +3,19 @@
 //! Forgetting a promise would be unsafe, but a broader promise may always replace it. So an evicted promise then covers
 //! its whole partition. After a restart, one promise covers all keys.
 
-use crate::index::digest::key_hash;
 use crate::model::id::{Epoch, Key, PartitionId};
 use crate::model::time::Hlc;
-use alloc::collections::{BTreeMap, VecDeque};
+use crate::node::shared::view::NodeView;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use hashbrown::HashTable;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The most keys that have a promise of their own.
 const KEYS_MAX: usize = 1 << 16;
+/// A promise stays for at least this many changes of the table. The eviction of a recent one would abort the running
+/// rounds of its whole partition.
+const CHANGES_KEPT: u64 = KEYS_MAX as u64 / 2;
 
 /// Identifies a key in the table of promises. Keys with equal hashes share their promises, which is safe.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -19,8 +25,10 @@ pub(super) struct KeyHash {
 }
 
 impl KeyHash {
-    pub(super) fn of(key: &Key, partition_bits: u8) -> Self {
-        Self { partition: key.place(partition_bits).partition, hash: key_hash(&key.engine_key(partition_bits)) }
+    /// The hash depends on the seed of the process, so clients can't choose keys that crowd one place of the table.
+    pub(super) fn of(key: &Key, view: &NodeView) -> Self {
+        let seed = xxh3_64_with_seed(&key.partition_key, view.seed ^ u64::from(key.keyspace.0) << 32);
+        Self { partition: view.place_of(key).1, hash: xxh3_64_with_seed(&key.sort_key, seed) }
     }
 }
 
@@ -48,12 +56,23 @@ impl Promise {
     }
 }
 
+#[derive(Debug)]
+struct KeyPromise {
+    key: KeyHash,
+    promise: Promise,
+    /// The value of [`Promises::changes`] at the latest change of this promise.
+    changed_at: u64,
+}
+
 /// All Paxos promises of one owner.
 #[derive(Debug, Default)]
 pub(super) struct Promises {
-    keys: BTreeMap<KeyHash, Promise>,
-    /// The keys that have a promise, oldest first.
-    order: VecDeque<KeyHash>,
+    keys: Vec<KeyPromise>,
+    /// The position of each key in `keys`.
+    index: HashTable<u32>,
+    /// The position in `keys` at which the next eviction begins to search.
+    hand: usize,
+    changes: u64,
     partitions: BTreeMap<PartitionId, Promise>,
     /// Stands for the promises that this node made before it restarted.
     before_restart: Promise,
@@ -66,8 +85,16 @@ impl Promises {
         self.highest
     }
 
+    fn position(&self, key: KeyHash) -> Option<usize> {
+        self.index.find(key.hash, |at| self.keys[*at as usize].key == key).map(|at| *at as usize)
+    }
+
+    fn of_key(&self, key: KeyHash) -> Option<&Promise> {
+        self.position(key).map(|at| &self.keys[at].promise)
+    }
+
     fn covering(&self, key: KeyHash) -> impl Iterator<Item = &Promise> {
-        [self.keys.get(&key), self.partitions.get(&key.partition), Some(&self.before_restart)].into_iter().flatten()
+        [self.of_key(key), self.partitions.get(&key.partition), Some(&self.before_restart)].into_iter().flatten()
     }
 
     /// The lowest ballot that the owner may accept for a key.
@@ -84,7 +111,7 @@ impl Promises {
 
     /// Whether a round after the epoch `watermark` has asked this owner for a promise on the key.
     pub(super) fn is_contested(&self, key: KeyHash, watermark: Epoch) -> bool {
-        self.keys.get(&key).is_some_and(|promise| promise.epoch > watermark)
+        self.of_key(key).is_some_and(|promise| promise.epoch > watermark)
     }
 
     pub(super) fn promise(&mut self, key: KeyHash, ballot: Hlc, epoch: Epoch) {
@@ -98,17 +125,34 @@ impl Promises {
     }
 
     fn insert(&mut self, key: KeyHash, promise: Promise) {
-        let new = || {
-            self.order.push_back(key);
-            Promise::default()
-        };
-        self.keys.entry(key).or_insert_with(new).include(promise);
-        if self.keys.len() > KEYS_MAX
-            && let Some(oldest) = self.order.pop_front()
-            && let Some(evicted) = self.keys.remove(&oldest)
-        {
-            self.partitions.entry(oldest.partition).or_default().include(evicted);
+        self.changes += 1;
+        if let Some(at) = self.position(key) {
+            self.keys[at].promise.include(promise);
+            self.keys[at].changed_at = self.changes;
+            return;
         }
+        let entry = KeyPromise { key, promise, changed_at: self.changes };
+        let mut at = self.keys.len();
+        if at < KEYS_MAX {
+            self.keys.push(entry);
+        } else {
+            at = self.evict();
+            self.keys[at] = entry;
+        }
+        self.index.insert_unique(key.hash, at as u32, |at| self.keys[*at as usize].key.hash);
+    }
+
+    /// Widens an old promise to its partition, and returns its position for reuse. Half of a full table is old enough.
+    fn evict(&mut self) -> usize {
+        while self.changes - self.keys[self.hand].changed_at < CHANGES_KEPT {
+            self.hand = (self.hand + 1) % KEYS_MAX;
+        }
+        let KeyPromise { key, promise, .. } = self.keys[self.hand];
+        self.partitions.entry(key.partition).or_default().include(promise);
+        if let Ok(entry) = self.index.find_entry(key.hash, |at| *at as usize == self.hand) {
+            entry.remove();
+        }
+        self.hand
     }
 
     /// Takes over the promises up to `ballot` that a previous owner made for a partition.
@@ -134,7 +178,7 @@ mod tests {
     use super::*;
 
     const fn key(partition: u16, hash: u64) -> KeyHash {
-        KeyHash { partition: PartitionId(partition), hash }
+        KeyHash { partition: PartitionId(partition), hash: hash.wrapping_mul(0x9E37_79B9_7F4A_7C15) }
     }
 
     #[test]
@@ -147,6 +191,17 @@ mod tests {
         assert_eq!(promises.keys.len(), KEYS_MAX);
         assert_eq!((promises.ballot(key(1, 7)), promises.doubt(key(1, 7), Epoch(1))), (Hlc(9), Hlc(5)));
         assert_eq!(promises.ballot(key(3, 7)), Hlc::ZERO);
+    }
+
+    #[test]
+    fn the_promise_of_a_busy_key_is_not_evicted() {
+        let mut promises = Promises::default();
+        for number in 1..2 * KEYS_MAX as u64 {
+            promises.promise(key(1, 0), Hlc(number), Epoch(2));
+            promises.promise(key(2, number), Hlc(number), Epoch(2));
+        }
+        assert_eq!((promises.ballot(key(1, 7)), promises.index.len()), (Hlc::ZERO, KEYS_MAX));
+        assert!((1..2 * KEYS_MAX as u64).all(|number| promises.ballot(key(2, number)) >= Hlc(number)));
     }
 
     #[test]

@@ -19,6 +19,10 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+/// After an offer, the next promise is remembered for only this many milliseconds. Most keys are not written again
+/// soon, and another offer costs them as little.
+const KEPT_AFTER_OFFER_MS: u64 = 100;
+
 impl Proposer {
     /// Replies to the requests of a round that has succeeded, and starts the key's next round.
     pub(super) fn end_round(
@@ -34,7 +38,9 @@ impl Proposer {
         let latest =
             promise.as_ref().map_or(Some(round.ballot), |promise| promise.base.as_ref().map(|base| base.written));
         if let Some(promise) = promise {
-            self.promises.insert(round.key.clone(), promise, cx.now.mono_us);
+            let kept_ms = cx.view.limits.promise_kept_ms;
+            let kept_ms = if round.offer.is_some() { kept_ms.min(KEPT_AFTER_OFFER_MS) } else { kept_ms };
+            self.promises.insert(&round.key, promise, cx.now.mono_us, kept_ms * 1_000);
         }
         for (tag, result) in round.requests.iter().zip(results) {
             if let Some(command) = Self::command(neighbors.ops, *tag) {
@@ -130,7 +136,7 @@ impl Proposer {
         round: Tag,
     ) {
         let is_idle = |round: &Round| !round.requests.iter().any(|tag| neighbors.ops.contains(tag));
-        if self.running.get(&round).is_some_and(is_idle) {
+        if self.running.get(&round).is_some_and(|round| is_idle(round)) {
             self.retry_round(cx, neighbors, round);
         }
     }

@@ -6,14 +6,14 @@ use crate::model::time::{Hlc, MonoUs};
 use crate::model::version::Version;
 use crate::protocol::message::Purged;
 use alloc::collections::BTreeMap;
+use bytes::Bytes;
 
-/// A promise is used for this many microseconds at most. Its ballot becomes the timestamp of the next write, which
-/// should not be much older than the write itself.
-const KEPT_US: u64 = 10_000_000;
 /// The most memory for remembered promises and their versions.
 const BYTES_MAX: usize = 16 << 20;
 /// The approximate memory of one remembered promise, apart from its key and version.
 const OVERHEAD_BYTES: usize = 400;
+/// Keys, and values up to this size, are copied. A slice would keep a whole buffer of the network allocated.
+const COPIED_BYTES_MAX: usize = 64 << 10;
 
 /// The result of a successful prepare: a ballot that a majority of a key's owners have promised to this node.
 #[derive(Clone, Debug)]
@@ -25,13 +25,19 @@ pub(super) struct CachedPromise {
     pub(super) purged: Purged,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Expiry {
+    at: MonoUs,
+    /// Tells equal times apart.
+    number: u64,
+}
+
 /// The promises that this node holds, by key.
 #[derive(Debug, Default)]
 pub(super) struct PromiseCache {
-    /// Each promise, with the number under which it is listed in `order`.
-    by_key: BTreeMap<Key, (u64, CachedPromise)>,
-    /// The keys, oldest promise first, each with the time at which its promise is dropped.
-    order: BTreeMap<u64, (Key, MonoUs)>,
+    by_key: BTreeMap<Key, (Expiry, CachedPromise)>,
+    /// The keys, in the order in which their promises are dropped.
+    order: BTreeMap<Expiry, Key>,
     inserted: u64,
     bytes: usize,
 }
@@ -42,12 +48,19 @@ fn bytes_of(key: &Key, promise: &CachedPromise) -> usize {
 }
 
 impl PromiseCache {
-    pub(super) fn insert(&mut self, key: Key, promise: CachedPromise, now: MonoUs) {
-        self.remove(&key);
+    pub(super) fn insert(&mut self, key: &Key, mut promise: CachedPromise, now: MonoUs, kept_us: u64) {
+        self.remove(key);
+        let [partition_key, sort_key] = [&key.partition_key, &key.sort_key].map(|part| Bytes::copy_from_slice(part));
+        let key = Key { keyspace: key.keyspace, partition_key, sort_key };
+        let value = promise.base.as_mut().and_then(|base| base.value.as_mut());
+        if let Some(value) = value.filter(|value| value.len() <= COPIED_BYTES_MAX) {
+            *value = Bytes::copy_from_slice(value);
+        }
         self.inserted += 1;
         self.bytes += bytes_of(&key, &promise);
-        self.order.insert(self.inserted, (key.clone(), now + KEPT_US));
-        self.by_key.insert(key, (self.inserted, promise));
+        let expiry = Expiry { at: now + kept_us, number: self.inserted };
+        self.order.insert(expiry, key.clone());
+        self.by_key.insert(key, (expiry, promise));
         self.evict(now);
     }
 
@@ -58,17 +71,17 @@ impl PromiseCache {
     }
 
     fn remove(&mut self, key: &Key) -> Option<CachedPromise> {
-        let (number, promise) = self.by_key.remove(key)?;
-        self.order.remove(&number);
+        let (expiry, promise) = self.by_key.remove(key)?;
+        self.order.remove(&expiry);
         self.bytes -= bytes_of(key, &promise);
         Some(promise)
     }
 
     fn evict(&mut self, now: MonoUs) {
-        while let Some((key, until)) = self.order.values().next().cloned()
-            && (until <= now || self.bytes > BYTES_MAX)
+        while let Some((expiry, key)) = self.order.first_key_value()
+            && (expiry.at <= now || self.bytes > BYTES_MAX)
         {
-            self.remove(&key);
+            self.remove(&key.clone());
         }
     }
 }

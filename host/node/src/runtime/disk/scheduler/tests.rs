@@ -51,6 +51,7 @@ fn job((keyspace, resolver): (KeyspaceId, ResolverHash), role: Role) -> WriteJob
         restores: false,
         required_dots: Vec::new(),
         needs_original: false,
+        base_ballot: None,
         apply: None,
         receipt: None,
     }

@@ -5,17 +5,23 @@ use mks_logic::cluster::RingDigest;
 use mks_logic::model::id::{Epoch, Key};
 use mks_logic::model::record::Record;
 use mks_logic::model::time::Hlc;
-use mks_logic::protocol::message::{Message, PaxosAsk, Purged, Report, Tag, Vote, Want};
+use mks_logic::protocol::message::{Message, OfferBase, PaxosAsk, Purged, Report, Tag, Vote, Want};
 use mks_proto::v1::paxos::Ask as WireAsk;
 use mks_proto::v1::peer_message::Body;
 use mks_proto::v1::vote::Vote as WireVote;
-use mks_proto::v1::{self as wire, VoteReport};
+use mks_proto::v1::{self as wire, PaxosOffer, VoteReport};
 
 pub(super) fn ask_to_wire(key: Key, epoch: Epoch, ring_digest: RingDigest, ask: PaxosAsk) -> Body {
     let (ask, next) = match ask {
         PaxosAsk::Peek(want) => (WireAsk::Peek(want == Want::Record), 0),
         PaxosAsk::Prepare { ballot } => (WireAsk::Prepare(ballot.0), 0),
-        PaxosAsk::Accept { version, next } => (WireAsk::Accept(Record::of(version).encode()), next.0),
+        PaxosAsk::Accept { version, next, offer: Some(OfferBase { ballot, purged }) } => {
+            let record = Record::of(version).encode();
+            let offer =
+                PaxosOffer { record, base: ballot.0, purged: purged.written.0, purged_expiry_ms: purged.expired_ms };
+            (WireAsk::Offer(offer), next.0)
+        }
+        PaxosAsk::Accept { version, next, offer: None } => (WireAsk::Accept(Record::of(version).encode()), next.0),
     };
     Body::Paxos(wire::Paxos {
         key: Some(key_to_wire(key)),
@@ -27,10 +33,16 @@ pub(super) fn ask_to_wire(key: Key, epoch: Epoch, ring_digest: RingDigest, ask: 
 }
 
 pub(super) fn ask_from_wire(tag: Tag, wire: wire::Paxos) -> Result<Message, Malformed> {
+    let next = Hlc(wire.next);
     let ask = match wire.ask.ok_or(Malformed("a Paxos request of an unknown kind"))? {
         WireAsk::Peek(record) => PaxosAsk::Peek(if record { Want::Record } else { Want::Digest }),
         WireAsk::Prepare(ballot) => PaxosAsk::Prepare { ballot: Hlc(ballot) },
-        WireAsk::Accept(record) => PaxosAsk::Accept { version: single_version(&record)?.0, next: Hlc(wire.next) },
+        WireAsk::Accept(record) => PaxosAsk::Accept { version: single_version(&record)?.0, next, offer: None },
+        WireAsk::Offer(PaxosOffer { record, base, purged, purged_expiry_ms }) => {
+            let purged = Purged { written: Hlc(purged), expired_ms: purged_expiry_ms };
+            let offer = Some(OfferBase { ballot: Hlc(base), purged });
+            PaxosAsk::Accept { version: single_version(&record)?.0, next, offer }
+        }
     };
     let epoch = Epoch(wire.epoch);
     let ring_digest = RingDigest(wire.ring_digest);
@@ -92,13 +104,18 @@ pub(super) fn samples(tag: Tag) -> Vec<Message> {
         lineage: Lineage::NONE,
         trail,
     };
+    let purged = Purged { written: Hlc(3), expired_ms: 4 };
     let asks = [
         PaxosAsk::Peek(Want::Record),
         PaxosAsk::Peek(Want::Digest),
         PaxosAsk::Prepare { ballot: Hlc(64) },
-        PaxosAsk::Accept { version: version.clone(), next: Hlc(128) },
+        PaxosAsk::Accept { version: version.clone(), next: Hlc(128), offer: None },
+        PaxosAsk::Accept {
+            version: version.clone(),
+            next: Hlc(128),
+            offer: Some(OfferBase { ballot: Hlc(2), purged }),
+        },
     ];
-    let purged = Purged { written: Hlc(3), expired_ms: 4 };
     let votes = [
         Vote::Report(Box::default()),
         Vote::Report(Box::new(Report { version: Some(version), digest: 1, doubt: Hlc(2), purged })),
