@@ -128,6 +128,44 @@ tests:
         eval_time: 40m
         exp_samples: []
 
+  - name: MksEngineMemoryLow fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_store_memory_bytes', values: 81x60}
+      - {series: 'mks_store_memory_max_bytes', values: 100x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksEngineMemoryLow", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+  - name: MksEngineMemoryLow is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_store_memory_bytes', values: 79x60}
+      - {series: 'mks_store_memory_max_bytes', values: 100x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksEngineMemoryLow", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
+  - name: MksEngineMemoryFull fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_store_memory_bytes', values: 100x60}
+      - {series: 'mks_store_memory_max_bytes', values: 100x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksEngineMemoryFull", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+  - name: MksEngineMemoryFull is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_store_memory_bytes', values: 99x60}
+      - {series: 'mks_store_memory_max_bytes', values: 100x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksEngineMemoryFull", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
   - name: MksDiskStalled fires
     interval: 1m
     input_series:

@@ -59,6 +59,22 @@ groups:
           summary: "{{ $labels.instance }} refuses writes, because its disk is full."
           command: df -h /var/lib/mks
 
+      - alert: MksEngineMemoryLow
+        expr: mks_store_memory_bytes >= 0.8 * mks_store_memory_max_bytes
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The storage engine of {{ $labels.instance }} has little memory left for new keys."
+          command: mks doctor
+
+      - alert: MksEngineMemoryFull
+        expr: mks_store_memory_bytes >= mks_store_memory_max_bytes
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses new keys, because its storage engine has no memory for them."
+          command: mks doctor
+
       - alert: MksDiskStalled
         expr: mks_disk_stalled > 0
         for: 1m
@@ -179,7 +195,7 @@ groups:
       - alert: MksCritical
         expr: |
           mks_warnings{severity="critical", code!~"NO_LEADER|DISK_(FULL|CORRUPT|STALLED)|PLUGIN_QUARANTINED"} > 0
-          unless mks_warnings{code=~"NO_CLUSTER|FORMING|NOT_ADMITTED|CLOCK_UNCHECKED"}
+          unless mks_warnings{code=~"NO_CLUSTER|FORMING|NOT_ADMITTED|CLOCK_UNCHECKED|ENGINE_MEMORY_FULL"}
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -187,7 +203,9 @@ groups:
           command: mks doctor
 
       - alert: MksWarning
-        expr: mks_warnings{severity="warning", code!~"NODE_(DOWN|SLOW)|CLOCK_OFFSET|DISK_LOW|BACKUP_.*|RESTORING"} > 0
+        expr: |
+          mks_warnings{severity="warning", code!~"NODE_(DOWN|SLOW)|CLOCK_OFFSET|DISK_LOW|BACKUP_.*|RESTORING"} > 0
+          unless mks_warnings{code="ENGINE_MEMORY_LOW"}
         for: 15m
         labels: {severity: warning}
         annotations:

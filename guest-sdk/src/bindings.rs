@@ -33,6 +33,10 @@ pub mod seeing;
 #[rustfmt::skip]
 pub mod storage_engine;
 
+/// The optional interfaces of a storage engine.
+#[rustfmt::skip]
+pub mod engine_extensions;
+
 /// The bindings for a plugin's debug output. They are behind a feature so that built-in plugins do not import them.
 #[cfg(all(target_arch = "wasm32", feature = "panic-text"))]
 #[rustfmt::skip]

@@ -70,6 +70,9 @@
 //! [`assert_engine`](crate::testing::assert_engine) checks an engine natively on generated histories that include
 //! crashes. The example above would fail that check, because it persists nothing.
 
+mod directory;
+mod indexed;
+
 use crate::adapter::{Config, OptionDoc, Refusal, check_names};
 use crate::bindings::storage_engine::exports::my_key_store::storage_engine::engine as wit;
 use crate::bindings::storage_engine::my_key_store::common::types::Info;
@@ -77,41 +80,18 @@ use crate::bindings::storage_engine::my_key_store::storage_engine::files;
 use crate::value_adapter::refusal_message;
 use core::fmt;
 use core::marker::PhantomData;
+use directory::HostFiles;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+pub use directory::Files;
 pub use files::Error as FileError;
+pub use indexed::{IndexedEngine, Location, Locations, MemoryUse};
 pub use wit::{Failure, Figures};
 
 /// Bytes that each entry counts towards the size limit of a scan result, in addition to its key and value. Without this
 /// charge, a result could hold an unlimited number of empty entries.
 const ENTRY_BYTES: usize = 16;
-
-/// The private directory of an engine. The `files` interface in `storage-engine.wit` specifies the guarantees of each
-/// call.
-#[allow(missing_docs, clippy::missing_errors_doc, reason = "documented in storage-engine.wit")]
-pub trait Files {
-    /// Returns the names of all files, sorted.
-    fn names(&self) -> Result<Vec<String>, FileError>;
-    /// Creates an empty file.
-    fn create(&self, name: &str) -> Result<(), FileError>;
-    /// Returns the size of a file in bytes.
-    fn length(&self, name: &str) -> Result<u64, FileError>;
-    /// Reads exactly `length` bytes, starting at `offset`.
-    fn read(&self, name: &str, offset: u64, length: u32) -> Result<Vec<u8>, FileError>;
-    /// Appends bytes to a file. After an error, the file has its previous length.
-    fn append(&self, name: &str, bytes: &[u8]) -> Result<(), FileError>;
-    /// Truncates a file to `length` bytes.
-    fn cut(&self, name: &str, length: u64) -> Result<(), FileError>;
-    /// Renames a file. An existing file named `to` is replaced.
-    fn rename(&self, name: &str, to: &str) -> Result<(), FileError>;
-    /// Deletes a file.
-    fn remove(&self, name: &str) -> Result<(), FileError>;
-    /// Makes the contents of a file durable (fsync).
-    fn sync(&self, name: &str) -> Result<(), FileError>;
-    /// Makes the creation, renaming and removal of files durable (fsync of the directory).
-    fn sync_names(&self) -> Result<(), FileError>;
-}
 
 /// The arguments of [`StorageEngine::open`].
 pub struct Opening {
@@ -194,7 +174,7 @@ pub(crate) fn rows<'a>(column: &'a [u8], ends: &'a [u32]) -> impl Iterator<Item 
     })
 }
 
-/// Returns the length of a buffer as a `u32` offset. It always fits, because a plugin's memory is far below 4 GiB.
+/// Returns the length of a buffer as a `u32` offset. It always fits, because a plugin's memory is below 4 GiB.
 fn end_of(column: &[u8]) -> u32 {
     u32::try_from(column.len()).unwrap_or(u32::MAX)
 }
@@ -384,6 +364,8 @@ impl<E: StorageEngine> Running<E> {
 #[doc(hidden)]
 pub trait Home {
     type Engine: StorageEngine;
+    /// Whether the component has the interfaces of `engine-extensions.wit`.
+    const IS_EXTENDED: bool = false;
 
     /// Calls the closure `work` with the plugin's storage engine. The closure gets `None` if the host has not opened
     /// the engine yet.
@@ -411,7 +393,9 @@ impl<H: Home> wit::Guest for Exported<H> {
     }
 
     fn open(config: wit::Config) -> Result<(), Failure> {
-        let opened = Running::open(config, Rc::new(HostFiles))?;
+        let files: Rc<dyn Files> =
+            if H::IS_EXTENDED { Rc::new(HostFiles::<true>) } else { Rc::new(HostFiles::<false>) };
+        let opened = Running::open(config, files)?;
         H::with(|running| *running = Some(opened));
         Ok(())
     }
@@ -446,51 +430,6 @@ impl<H: Home> wit::Guest for Exported<H> {
     }
 }
 
-/// Implements [`Files`] with the host's `files` import.
-struct HostFiles;
-
-impl Files for HostFiles {
-    fn names(&self) -> Result<Vec<String>, FileError> {
-        files::names()
-    }
-
-    fn create(&self, name: &str) -> Result<(), FileError> {
-        files::create(name)
-    }
-
-    fn length(&self, name: &str) -> Result<u64, FileError> {
-        files::length(name)
-    }
-
-    fn read(&self, name: &str, offset: u64, length: u32) -> Result<Vec<u8>, FileError> {
-        files::read(name, offset, length)
-    }
-
-    fn append(&self, name: &str, bytes: &[u8]) -> Result<(), FileError> {
-        files::append(name, bytes)
-    }
-
-    fn cut(&self, name: &str, length: u64) -> Result<(), FileError> {
-        files::cut(name, length)
-    }
-
-    fn rename(&self, name: &str, to: &str) -> Result<(), FileError> {
-        files::rename(name, to)
-    }
-
-    fn remove(&self, name: &str) -> Result<(), FileError> {
-        files::remove(name)
-    }
-
-    fn sync(&self, name: &str) -> Result<(), FileError> {
-        files::sync(name)
-    }
-
-    fn sync_names(&self) -> Result<(), FileError> {
-        files::sync_names()
-    }
-}
-
 /// Exports a type that implements [`engine::StorageEngine`](crate::engine::StorageEngine) as the component's engine.
 ///
 /// Use it once per crate. On native targets, it only checks that the type implements the trait.
@@ -501,6 +440,15 @@ macro_rules! export_storage_engine {
             const fn fits<E: $crate::engine::StorageEngine>() {}
             fits::<$engine>();
         };
+        $crate::__export_engine!($engine, false, storage_engine);
+    };
+}
+
+/// Exports an engine with the given modules of bindings.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! __export_engine {
+    ($engine:ty, $is_extended:literal, $($bindings:ident),+) => {
         #[cfg(target_arch = "wasm32")]
         mod __mks_export {
             use super::*;
@@ -512,12 +460,13 @@ macro_rules! export_storage_engine {
             struct Home;
             impl $crate::engine::Home for Home {
                 type Engine = $engine;
+                const IS_EXTENDED: bool = $is_extended;
                 fn with<T>(work: impl FnOnce(&mut Option<Running<$engine>>) -> T) -> T {
                     RUNNING.with_borrow_mut(work)
                 }
             }
             type Exported = $crate::engine::Exported<Home>;
-            $crate::bindings::storage_engine::export!(Exported with_types_in $crate::bindings::storage_engine);
+            $($crate::bindings::$bindings::export!(Exported with_types_in $crate::bindings::$bindings);)+
         }
     };
 }

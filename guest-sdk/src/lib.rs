@@ -34,6 +34,7 @@
 //! | storage adapter | [`adapter::StorageAdapter`] | [`export_storage_adapter!`] | `storage-adapter.wit` |
 //! | value adapter | [`value_adapter::ValueAdapter`] | [`export_value_adapter!`] | `storage-adapter.wit` |
 //! | storage engine | [`engine::StorageEngine`] | [`export_storage_engine!`] | `storage-engine.wit` |
+//! | engine with an index | [`engine::IndexedEngine`] | [`export_indexed_engine!`] | also `engine-extensions.wit` |
 //!
 //! Plugins are built for `wasm32-wasip1` or `wasm32-unknown-unknown`. A node gives them no clock, randomness or files,
 //! except the private directory of a storage engine. For WASI, `mks plugin build` links deterministic substitutes into

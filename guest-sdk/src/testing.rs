@@ -28,7 +28,7 @@ use core::fmt;
 use core::marker::PhantomData;
 use mks_laws::{Answer, DataType as TestedType, Effect, Life, Resolver as Tested, Update, Version};
 
-pub use engine::{Opened, assert_engine, check_engine};
+pub use engine::{Opened, assert_engine, assert_indexed_engine, check_engine, check_indexed_engine};
 pub use mks_laws::{Broken, Disk, Law, Options, Passed};
 pub use raw_data_type::{RawReplica, check_raw_data_type};
 

@@ -20,7 +20,7 @@ struct World {
     derives: &'static [&'static str],
 }
 
-const WORLDS: [World; 9] = [
+const WORLDS: [World; 10] = [
     World { name: "resolver", contract: "resolver", derives: &[] },
     World { name: "settling", contract: "resolver", derives: &[] },
     World { name: "datatype", contract: "datatype", derives: &[] },
@@ -29,6 +29,7 @@ const WORLDS: [World; 9] = [
     World { name: "storage-adapter", contract: "storage-adapter", derives: &["PartialEq", "Eq"] },
     World { name: "seeing", contract: "storage-adapter", derives: &[] },
     World { name: "storage-engine", contract: "storage-engine", derives: &["PartialEq"] },
+    World { name: "engine-extensions", contract: "engine-extensions", derives: &["PartialEq", "Eq"] },
     World { name: "author", contract: "author", derives: &[] },
 ];
 

@@ -12,8 +12,8 @@ use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::model::version::{Lineage, Version, value_digest};
 use crate::port::{
-    Batch, Change, Columns, DataTypes, Durability, FreeSpace, Merged, NewState, Policy, Read, Resolve, ResolveError,
-    ResolverHash, Role, Siblings, Store, StoreError, StoreStats, Table, TypeError, Verdict, Visit,
+    Batch, Change, Columns, DataTypes, Durability, EngineMemory, FreeSpace, Merged, NewState, Policy, Read, Resolve,
+    ResolveError, ResolverHash, Role, Siblings, Store, StoreError, StoreStats, Table, TypeError, Verdict, Visit,
 };
 use crate::protocol::event::Input;
 use crate::protocol::job::{Done, HintId, JobId, Outcome, WriteJob};
@@ -151,6 +151,11 @@ impl Disk {
         self.state().takes_no_new_keys = true;
     }
 
+    /// Simulates an engine that uses `percent` of its memory. From 100 on, it takes no record or hint under a new key.
+    pub(crate) fn use_memory(&self, percent: u64) {
+        self.state().stats.memory = Some(EngineMemory { used_bytes: percent, limit_bytes: 100 });
+    }
+
     /// Simulates a restart of the process, which drops the metadata cache and the digest table.
     pub(crate) fn restart(&self) {
         self.state().meta_cache = None;
@@ -243,6 +248,10 @@ impl Store for Disk {
         if state.takes_no_new_keys && batch.iter().any(is_new) {
             return Err(StoreError::Full("no space for another key".into()));
         }
+        if state.stats.memory.is_some_and(|memory| memory.used_bytes >= memory.limit_bytes) && batch.iter().any(is_new)
+        {
+            return Err(StoreError::MemoryFull("no memory for another key".into()));
+        }
         state.stats.batches += 1;
         for change in batch {
             match change {
@@ -263,6 +272,10 @@ impl Store for Disk {
     fn snapshot(&self) -> Box<dyn Read + Send + '_> {
         let now = self.state().now.clone();
         Box::new(Self { state: Mutex::new(DiskState { now, ..DiskState::default() }), ..Self::default() })
+    }
+
+    fn memory(&self) -> Option<EngineMemory> {
+        self.state().stats.memory
     }
 
     fn stats(&self) -> StoreStats {

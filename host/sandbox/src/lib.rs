@@ -49,6 +49,6 @@ pub use runtime::values::Values;
 pub use sandbox::{Plugin, Sandbox};
 pub use shadow::ShadowSandbox;
 pub use storage::adapter::OpenedAdapter;
-pub use storage::engine_plugin::StorageEngine;
+pub use storage::engine_plugin::{ENGINE_MEMORY_BYTES, StorageEngine};
 pub use storage::plan::{AdapterConfig, AdapterInfo, AdapterSource, Compression, StoragePlan, Tuning};
 pub use storage::value_adapter::{ValueAdapter, ValueAdapterCounters};

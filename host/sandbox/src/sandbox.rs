@@ -13,6 +13,7 @@ use crate::runtime::budget::CallBudget;
 use crate::runtime::engine::{Deadline, Engine, SharedEngine, shorten};
 use crate::runtime::values::Values;
 use crate::storage::adapter::{self, OpenedAdapter};
+use crate::storage::engine_files;
 use crate::storage::engine_plugin::{self, EngineRuntime, StorageEngine};
 use crate::storage::plan::{AdapterConfig, AdapterInfo, AdapterSource, StoragePlan};
 use crate::storage::value_adapter::AdapterContext;
@@ -35,7 +36,7 @@ const EVERY_KIND: &str = "my-key-store:resolver/resolve, my-key-store:datatype/c
      my-key-store:storage-engine/engine";
 
 /// The imports that at least one kind of plugin may use.
-const ALLOWED: &[Interface] = &[resolver::SIBLINGS, engine_plugin::FILES];
+const ALLOWED: &[Interface] = &[resolver::SIBLINGS, engine_files::FILES, engine_files::DISK];
 
 /// A plugin that was loaded for inspection, without being installed.
 #[derive(Debug)]

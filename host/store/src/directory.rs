@@ -106,6 +106,7 @@ impl StoreDirectory<'_> {
         match e {
             StoreError::Corrupt(why) => OpenError::Corrupt { directory, why },
             StoreError::Full(why) => OpenError::Io { directory, why: format!("the disk is full: {why}") },
+            StoreError::MemoryFull(why) => OpenError::NoMemory { directory, why },
             StoreError::Fatal(why) | StoreError::Io(why) => OpenError::Io { directory, why },
         }
     }

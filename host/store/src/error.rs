@@ -69,6 +69,10 @@ pub enum OpenError {
         /// Free space on the disk, bytes.
         free: u64,
     },
+    /// An engine that keeps its keys in memory can't open the store, or can't take a copy of it.
+    #[error("the storage engine has too little memory for the keys in {}: {why}. The data is unchanged. Raise \
+        node.memory_bytes_max or the limit of the container", directory.display())]
+    NoMemory { directory: PathBuf, why: String },
     /// The migration of the store to another engine was interrupted.
     #[error("the copy of {} from {found} to {asked} was interrupted; {found} still has all data",
         directory.display())]

@@ -1,4 +1,4 @@
-//! File system helpers: durable creation of directories, disk usage, and the lock file of a store.
+//! File system helpers: durable creation of directories, write-back, disk usage, and the lock file of a store.
 
 use parking_lot::Mutex;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -145,4 +145,28 @@ impl DirectoryLock {
             Err(TryLockError::Error(e)) => Err(e),
         }
     }
+}
+
+/// Writes a range of `file` from the page cache to the disk, and waits for that. It does not make the range durable.
+///
+/// # Errors
+/// If a write has failed. A later fsync of this descriptor does not report that again.
+#[cfg(target_os = "linux")]
+#[expect(unsafe_code, reason = "neither the standard library nor rustix has this call")]
+pub(crate) fn write_back_range(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
+    use std::os::fd::AsRawFd as _;
+    let flags = libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+    // SAFETY: the call takes no pointers, and the descriptor is open.
+    if unsafe { libc::sync_file_range(file.as_raw_fd(), offset.cast_signed(), bytes.cast_signed(), flags) } == 0 {
+        return Ok(());
+    }
+    let error = io::Error::last_os_error();
+    // Some container runtimes lack the call, or forbid it.
+    if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) { Ok(()) } else { Err(error) }
+}
+
+/// Does nothing, because only Linux has `sync_file_range`.
+#[cfg(not(target_os = "linux"))]
+pub(crate) const fn write_back_range(_: &File, _: u64, _: u64) -> io::Result<()> {
+    Ok(())
 }

@@ -10,7 +10,7 @@ use crate::shadow::{Shadow, ShadowSetup};
 use crate::space::{SpaceClass, SpaceMonitor};
 use bytes::Bytes;
 use mks_logic::port::{
-    Batch, Change, Durability, FreeSpace, Read, ReclaimStats, Store, StoreError, StoreStats, Table, Visit,
+    Batch, Change, Durability, EngineMemory, FreeSpace, Read, ReclaimStats, Store, StoreError, StoreStats, Table, Visit,
 };
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -331,6 +331,18 @@ impl Store for GuardedStore {
         Box::new(GuardedView { health: &self.health, view: self.engine.view() })
     }
 
+    fn memory(&self) -> Option<EngineMemory> {
+        self.engine.memory()
+    }
+
+    fn upgrade_format(&self) -> Result<(), StoreError> {
+        self.health.check_write(self.disk.as_ref())?;
+        if let Some(shadow) = &self.shadow {
+            shadow.allow_upgrade();
+        }
+        self.engine.upgrade_format()
+    }
+
     fn stats(&self) -> StoreStats {
         let reclaim = self.reclaimer.stats();
         let disk_bytes = self.disk.as_ref().map_or(0, |disk| disk.size.bytes(reclaim.compactions));
@@ -340,6 +352,7 @@ impl Store for GuardedStore {
             disk_bytes,
             free: self.disk.as_ref().map_or(FreeSpace::Enough, |disk| disk.space.level()),
             disk: self.disk.as_ref().and_then(|disk| disk.space.disk_space()),
+            memory: self.engine.memory(),
             batches: self.written.load(Ordering::Relaxed),
             fsyncs: self.fsyncs.load(Ordering::Relaxed),
             stall_us: self.stall_us.load(Ordering::Relaxed),

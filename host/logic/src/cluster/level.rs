@@ -22,7 +22,7 @@ use alloc::format;
 /// - 6: [`BACKUP_LEVEL`]; [`OWN_ACCOUNT_LEVEL`]; [`LOAD_LEVEL`].
 /// - 7: [`ATTEMPTS_LEVEL`]; [`BACKUP_FORMAT_2_LEVEL`]; [`BACKUP_DETAILS_LEVEL`]; [`UNDO_LEVEL`];
 ///   [`LARGE_PLUGINS_LEVEL`]; [`MEANING_LEVEL`]; [`PLUGIN_LOGS_LEVEL`]; [`CATCH_UP_LEVEL`]; [`TOUCH_LEVEL`];
-///   [`ANSWERS_LEVEL`]; [`OFFER_LEVEL`].
+///   [`ANSWERS_LEVEL`]; [`OFFER_LEVEL`]; [`MEMORY_FULL_LEVEL`]; [`ENGINE_FORMAT_LEVEL`].
 pub const LEVEL: u32 = 7;
 
 /// From this feature level on, clients can change the lifetime of a value, and a put can keep it.
@@ -34,6 +34,12 @@ pub const ANSWERS_LEVEL: u32 = 7;
 /// From this feature level on, a member that hears no leader stores the later cluster state of another member. An older
 /// release would ignore it, and go back to an earlier epoch.
 pub const CATCH_UP_LEVEL: u32 = 7;
+
+/// From this feature level on, an owner tells other nodes that its engine lacks memory. Before, it reports a full disk.
+pub const MEMORY_FULL_LEVEL: u32 = 7;
+
+/// From this feature level on, a sandboxed engine may change its files to a format that earlier releases can't open.
+pub const ENGINE_FORMAT_LEVEL: u32 = 7;
 
 /// From this feature level on, a Paxos proposer may send a prepare and an accept as one request.
 pub const OFFER_LEVEL: u32 = 7;

@@ -1,16 +1,23 @@
 //! The interface between the store and storage engine plugins, which run in the sandbox.
 
-use super::{Change, FreeSpace, Rows, StoreError, Table};
+use super::{Change, EngineMemory, FreeSpace, Rows, StoreError, Table};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The bytes that an engine should move in one step of [`PluginEngine::maintain`], which blocks all other calls.
+pub const MAINTAIN_BYTES: u32 = 256 << 10;
+/// No value of an engine is longer, so a longer [`Location`] gets no buffer.
+const LOCATED_BYTES_MAX: u32 = 64 << 20;
 
 /// The private directory of a storage engine plugin. The implementation validates the file names, which are not paths.
 ///
-/// The store implements this trait, and the sandbox exposes it to the plugin. `storage-engine.wit` specifies each call.
-#[allow(missing_docs, clippy::missing_errors_doc, reason = "storage-engine.wit documents the calls")]
+/// The store implements this trait, and the sandbox exposes it to the plugin. `storage-engine.wit` and
+/// `engine-extensions.wit` specify each call. Any thread may call `read` while the plugin runs.
+#[allow(missing_docs, clippy::missing_errors_doc, reason = "the contracts document the calls")]
 pub trait Files: Send + Sync {
     fn names(&self) -> Result<Vec<String>, FileError>;
     fn create(&self, name: &str) -> Result<(), FileError>;
@@ -22,6 +29,11 @@ pub trait Files: Send + Sync {
     fn remove(&self, name: &str) -> Result<(), FileError>;
     fn sync(&self, name: &str) -> Result<(), FileError>;
     fn sync_names(&self) -> Result<(), FileError>;
+    fn write_at(&self, name: &str, offset: u64, bytes: &[u8], is_background: bool) -> Result<(), FileError>;
+    fn sync_later(&self);
+    fn sync_ticket(&self) -> u64;
+    fn synced(&self) -> u64;
+    fn prefetch(&self, name: &str, offset: u64, length: u32);
 }
 
 /// Why a file operation failed.
@@ -67,11 +79,32 @@ pub trait PluginEngine: Send {
     /// When the engine cannot read.
     fn get(&mut self, view: Option<u32>, table: Table, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
 
-    /// Reads the first entries of `start..end` from a snapshot. Returns at least one entry unless the range is empty.
+    /// Reads about `bytes` from the start of a range in a snapshot: at least one entry, unless the range is empty.
     ///
     /// # Errors
     /// When the engine cannot read.
-    fn page(&mut self, view: u32, table: Table, start: &[u8], end: &[u8]) -> Result<Page, StoreError>;
+    fn page(&mut self, view: u32, range: &KeyRange, bytes: u32) -> Result<Page, StoreError>;
+
+    /// Whether the plugin says where its values lie. If not, [`Self::locate`] and [`Self::locate_range`] are fatal.
+    fn has_locator(&self) -> bool;
+
+    /// Returns the location of the value that [`Self::get`] would return.
+    ///
+    /// # Errors
+    /// Only [`StoreError::Fatal`].
+    fn locate(&mut self, view: Option<u32>, table: Table, key: &[u8]) -> Result<Option<Location>, StoreError>;
+
+    /// Locates up to `limit` keys from one end of a range in a snapshot: at least one, unless the range is empty.
+    ///
+    /// # Errors
+    /// When the engine cannot read the snapshot.
+    fn locate_range(
+        &mut self,
+        view: u32,
+        range: &KeyRange,
+        is_reverse: bool,
+        limit: u32,
+    ) -> Result<Locations, StoreError>;
 
     /// Opens a snapshot (view) of all tables, and returns its handle.
     ///
@@ -82,18 +115,80 @@ pub trait PluginEngine: Send {
     /// Releases a snapshot that has no readers left.
     fn close_view(&mut self, view: u32);
 
-    /// Returns the estimated number of keys in [`Table::Records`], and the write pressure from 0 (none) to 1 (writes
-    /// stall).
+    /// Returns the engine's statistics.
     ///
     /// # Errors
     /// Only [`StoreError::Fatal`].
-    fn stats(&mut self) -> Result<(u64, f64), StoreError>;
+    fn stats(&mut self) -> Result<EngineStats, StoreError>;
 
     /// Does one bounded step of background work, such as compaction. Returns whether more work is left.
     ///
     /// # Errors
     /// When the step fails.
     fn maintain(&mut self, free: FreeSpace) -> Result<bool, StoreError>;
+
+    /// Allows the plugin to change the format of its files.
+    ///
+    /// # Errors
+    /// When it keeps its previous format.
+    fn upgrade_format(&mut self) -> Result<(), StoreError>;
+}
+
+/// The statistics of a storage engine plugin.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct EngineStats {
+    /// The estimated number of keys in [`Table::Records`].
+    pub records: u64,
+    /// The write pressure, from 0 (none) to 1 (writes stall).
+    pub pressure: f64,
+    pub memory: Option<EngineMemory>,
+}
+
+/// The keys `start..end` of a table that a scan has yet to visit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyRange {
+    pub table: Table,
+    pub start: Vec<u8>,
+    pub end: Vec<u8>,
+}
+
+impl KeyRange {
+    /// Shrinks the range to the keys that a scan visits after `key`.
+    pub fn skip(&mut self, key: &[u8], is_reverse: bool) {
+        if is_reverse { self.end = key.to_vec() } else { self.start = [key, &[0]].concat() }
+    }
+}
+
+/// Where a plugin says that a value lies. The plugin may be wrong, and may have reused the place since.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Location {
+    /// Empty if only the plugin can read the value.
+    pub file: String,
+    pub offset: u64,
+    pub length: u32,
+    /// The low 32 bits of the value's XXH3.
+    pub checksum: u32,
+}
+
+impl Location {
+    /// Returns the value, if it can be read and has the right checksum.
+    pub fn read(&self, files: &dyn Files) -> Option<Vec<u8>> {
+        if self.length > LOCATED_BYTES_MAX {
+            return None;
+        }
+        files.read(&self.file, self.offset, self.length).ok().filter(|value| xxh3_64(value) as u32 == self.checksum)
+    }
+}
+
+/// Consecutive keys of a table, as returned by [`PluginEngine::locate_range`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Locations {
+    /// The keys are in [`Rows::names`], in the order of the scan. There are no values.
+    pub keys: Rows,
+    /// One location for each key.
+    pub locations: Vec<Location>,
+    /// Whether the range has no further keys.
+    pub is_last: bool,
 }
 
 /// Consecutive entries of a table, as returned by [`PluginEngine::page`].

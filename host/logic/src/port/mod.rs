@@ -8,9 +8,11 @@ mod engine;
 
 pub use adapter::{Adapt, AdaptError, Rows, UNREADABLE, Unpacked};
 pub use data_type::{DataTypes, NewState, TypeError};
-pub use engine::{FileError, Files, Page, PluginEngine, StartEngine};
+pub use engine::{
+    EngineStats, FileError, Files, KeyRange, Location, Locations, MAINTAIN_BYTES, Page, PluginEngine, StartEngine,
+};
 pub use resolver::{Columns, Merged, Policy, Resolve, ResolveError, ResolverHash, Role, Siblings, Verdict};
 pub use store::{
-    BACK_ROWS, Batch, Change, DiskSpace, Durability, FreeSpace, Read, ReclaimStats, ShadowState, ShadowStats, Store,
-    StoreError, StoreStats, Table, Visit,
+    BACK_ROWS, Batch, Change, DiskSpace, Durability, EngineMemory, FreeSpace, Read, ReclaimStats, ShadowState,
+    ShadowStats, Store, StoreError, StoreStats, Table, Visit,
 };

@@ -153,6 +153,19 @@ pub trait Store: Read + Send + Sync {
     /// Takes a snapshot that contains only whole batches. The call waits for a batch that is being written.
     fn snapshot(&self) -> Box<dyn Read + Send + '_>;
 
+    /// The memory of an engine that needs some for each key. The call takes no lock, so each commit can make it.
+    fn memory(&self) -> Option<EngineMemory> {
+        None
+    }
+
+    /// Tells the engine that no earlier release will open its files, so that it may change their format.
+    ///
+    /// # Errors
+    /// If the engine keeps its previous format, or the store has stopped.
+    fn upgrade_format(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Returns statistics for status output and metrics. The call is cheap, so some numbers may be estimates.
     fn stats(&self) -> StoreStats;
 }
@@ -170,6 +183,8 @@ pub struct StoreStats {
     pub free: FreeSpace,
     /// The free and the reserved bytes on the store's disk. `None` if the store has no disk.
     pub disk: Option<DiskSpace>,
+    /// `None` unless memory limits the number of keys, and the engine reports it.
+    pub memory: Option<EngineMemory>,
     /// Batches applied since the store was opened.
     pub batches: u64,
     /// Fsyncs requested since the store was opened.
@@ -195,6 +210,15 @@ pub struct ReclaimStats {
     pub running: Option<(u64, u64)>,
     /// The error of the last finished compaction that [`Store::compact`] had started, if it failed.
     pub failure: Option<StoreError>,
+}
+
+/// The memory that an engine uses for its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EngineMemory {
+    /// It falls when keys are deleted.
+    pub used_bytes: u64,
+    /// The value of `used_bytes` from which the engine refuses new records. It is never 0.
+    pub limit_bytes: u64,
 }
 
 /// The free space on the file system of a store.
@@ -285,6 +309,9 @@ pub enum StoreError {
     /// The disk is full. No part of the batch was applied, and reads still work.
     #[error("the disk is full: {0}. Nothing of this batch was written; free some space")]
     Full(String),
+    /// The engine has no memory for further keys. No part of the batch was applied, and reads still work.
+    #[error("the storage engine has too little memory: {0}. Nothing was written; raise node.memory_bytes_max")]
+    MemoryFull(String),
     /// The engine detected corrupt data on the disk.
     #[error("the store is damaged: {0}. Its data must be restored from the other owners")]
     Corrupt(String),

@@ -275,6 +275,12 @@ pub enum Refused {
     Busy,
     #[error("its disk is full")]
     DiskFull,
+    /// The storage engine keeps its keys in memory, and the write would add one.
+    #[error(
+        "its storage engine has no memory for more keys; raise node.memory_bytes_max, drop a keyspace, or wait until \
+         deleted keys are purged"
+    )]
+    MemoryFull,
     #[error("its store failed")]
     Store,
     /// The write is refused because the key has the maximum number of siblings. Likely causes: clients send no causal
@@ -303,7 +309,7 @@ impl Refused {
     #[must_use]
     pub fn is_transient(self) -> bool {
         match self {
-            Self::UnknownKeyspace | Self::TimestampFromFuture | Self::Busy => true,
+            Self::UnknownKeyspace | Self::TimestampFromFuture | Self::Busy | Self::MemoryFull => true,
             Self::DiskFull | Self::Store | Self::DamagedRecord | Self::HintsFull | Self::RingMismatch => true,
             Self::NotOwner | Self::Damaged | Self::Closed => false,
             Self::TooManySiblings | Self::ContextTooLarge => false,

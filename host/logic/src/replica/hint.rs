@@ -179,7 +179,7 @@ fn flush(store: &dyn Store, waiting: &mut PendingChanges<'_>, outcomes: &mut Vec
     };
     // If the disk is full, retry only the batch's deletions of hints. Deletions free space, so new hints must not block
     // them.
-    let is_removed = matches!(error, StoreError::Full(_)) && {
+    let is_removed = matches!(error, StoreError::Full(_) | StoreError::MemoryFull(_)) && {
         let dropped = |work: &&HintWork| if let HintWork::Drop(ids) = work { ids.clone() } else { Vec::new() };
         let removals: Batch = jobs.iter().flat_map(dropped).map(|id| removal(&id)).collect();
         !removals.is_empty() && removals.len() < changes && store.apply(removals, Durability::Os).is_ok()

@@ -24,6 +24,7 @@ use working_copy::WorkingCopy;
 mod commit;
 mod keys;
 mod working_copy;
+mod memory;
 mod resolve;
 mod typed;
 mod valued;
@@ -31,6 +32,7 @@ mod concurrent;
 
 pub use commit::{Fsync, needs_fsync, sync_writes};
 pub use concurrent::ConcurrentWrites;
+pub use memory::new_keys_limit_bytes;
 pub use resolve::{merge, resolved, siblings};
 
 /// The maximum number of siblings that client writes may create for one key.
@@ -84,12 +86,13 @@ pub fn merge_writes_shadowed(
     fsync: Fsync,
 ) -> (Vec<WriteOutcome>, MergeStats, Vec<Replay>) {
     let (mut outcomes, mut stats, mut replays) = merge_group(ports, jobs, shadows, fsync);
-    let full = WriteOutcome::Refused(Refused::DiskFull);
-    if jobs.len() > 1 && outcomes.contains(&full) {
-        // A full disk refused the whole group commit. Retry each write alone, because some may fit. For example, a
+    let is_full =
+        |outcome: &WriteOutcome| matches!(outcome, WriteOutcome::Refused(Refused::DiskFull | Refused::MemoryFull));
+    if jobs.len() > 1 && outcomes.iter().any(is_full) && !outcomes.iter().any(WriteOutcome::is_stored) {
+        // A full store refused the whole group commit. Retry each write alone, because some may fit. For example, a
         // delete must not fail because it was grouped with an insert.
         stats = MergeStats::default();
-        for (job, outcome) in jobs.iter().zip(&mut outcomes).filter(|(_, outcome)| **outcome == full) {
+        for (job, outcome) in jobs.iter().zip(&mut outcomes).filter(|(_, outcome)| is_full(outcome)) {
             let (alone, its, tried) = merge_group(ports, slice::from_ref(job), shadows, Fsync::Later);
             alone.into_iter().for_each(|of_it| *outcome = of_it);
             stats += its;
@@ -122,6 +125,7 @@ fn fill_working_copies(
     let GroupKeys { sorted: mut keys, positions } = GroupKeys::of(jobs, ports.partition_bits);
     let mut working_copies: Vec<Option<WorkingCopy>> = keys.iter().map(|_| None).collect();
     let mut outcomes = Vec::with_capacity(jobs.len());
+    let memory = ports.store.memory();
     for (i, (job, position)) in jobs.iter().zip(positions).enumerate() {
         let copy =
             working_copies[position].get_or_insert_with(|| WorkingCopy::open(ports, take(&mut keys[position]), i, job));
@@ -129,6 +133,9 @@ fn fill_working_copies(
         // the last write's policy.
         copy.policy = job.policy;
         outcomes.push(match &job.apply {
+            _ if memory.is_some_and(|memory| memory::refuses(memory, job, copy)) => {
+                WriteOutcome::Refused(Refused::MemoryFull)
+            }
             Some(apply) => copy.apply(i, job, apply, ports, collector),
             None => copy.add_write(i, job, ports.dots),
         });

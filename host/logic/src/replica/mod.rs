@@ -22,7 +22,7 @@ mod run;
 pub use decide::decide;
 pub use merge::{
     ConcurrentWrites, Fsync, MergeStats, SIBLINGS_MAX, dry_run, merge, merge_writes, merge_writes_shadowed,
-    needs_fsync, resolved, siblings, sync_writes,
+    needs_fsync, new_keys_limit_bytes, resolved, siblings, sync_writes,
 };
 pub use page::read_page;
 pub use ports::{MetaCache, Ports, ReadRecord};

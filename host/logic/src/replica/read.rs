@@ -13,6 +13,7 @@ use bytes::Bytes;
 pub fn refusal(error: &StoreError) -> Refused {
     match error {
         StoreError::Full(_) => Refused::DiskFull,
+        StoreError::MemoryFull(_) => Refused::MemoryFull,
         StoreError::Corrupt(_) | StoreError::Fatal(_) | StoreError::Io(_) => Refused::Store,
     }
 }

@@ -104,7 +104,9 @@ fn trust(ports: Ports<'_>, keys: &[Key]) -> Result<(), StoreError> {
 fn unreadable(error: &StoreError, bucket: u16) -> ScrubOutcome {
     match error {
         StoreError::Corrupt(_) => ScrubOutcome::Unreadable { bucket },
-        StoreError::Full(_) | StoreError::Fatal(_) | StoreError::Io(_) => ScrubOutcome::Failed,
+        StoreError::Full(_) | StoreError::MemoryFull(_) | StoreError::Fatal(_) | StoreError::Io(_) => {
+            ScrubOutcome::Failed
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Loads the configured storage adapters, checks that they form a valid chain, and derives the options of the store.
 
-use crate::boot::config::{Adapter, Config, Link, Storage, read_key};
+use crate::boot::config::{Adapter, Config, Link, read_key};
 use anyhow::{Context as _, bail, ensure};
 use mks_logic::port::{Adapt, StartEngine};
 use mks_sandbox::{
@@ -42,7 +42,7 @@ pub fn choose(config: &Config, sandbox: &Sandbox) -> anyhow::Result<Chosen> {
     let mut values = Vec::new();
     let mut names = Vec::new();
     for link in others {
-        let opened = load(sandbox, link, storage)?;
+        let opened = load(sandbox, link, config)?;
         let plan = opened.plan.as_ref().map(|StoragePlan { engine, .. }| engine.as_str());
         if let Some(engine) = plan.or(opened.engine.as_ref().map(|engine| engine.name())) {
             bail!(
@@ -64,13 +64,13 @@ pub fn choose(config: &Config, sandbox: &Sandbox) -> anyhow::Result<Chosen> {
     } else {
         let mut last = last.clone();
         last.options.extend(storage.options.clone());
-        let opened = load(sandbox, &last, storage)?;
+        let opened = load(sandbox, &last, config)?;
         names.push(format!("{} {}", opened.info.name, opened.info.version));
         let options = engine_of(defaults, &opened)?.with_context(|| {
             format!("the storage adapter {} selects no engine; add an engine after it in storage.adapter", last.adapter)
         })?;
         values.extend(opened.values);
-        let shadow = storage.shadow.as_ref().map(|link| shadow(sandbox, link, storage)).transpose()?;
+        let shadow = storage.shadow.as_ref().map(|link| shadow(sandbox, link, config)).transpose()?;
         Options { shadow, ..options }
     };
     // Ignore an error in reading the store's directory here. Opening the store reports the error later.
@@ -85,13 +85,13 @@ pub fn choose(config: &Config, sandbox: &Sandbox) -> anyhow::Result<Chosen> {
         _ => options,
     };
     let forms = found.map(|stack| stack.forms).unwrap_or_default();
-    let earlier = earlier(sandbox, storage, &forms, &values)?;
+    let earlier = earlier(sandbox, config, &forms, &values)?;
     let chain = values.iter().map(|adapter| Arc::clone(adapter) as Arc<dyn Adapt>).collect();
     let name = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
     Ok(Chosen { options, adapters: Adapters { chain, earlier }, values, name })
 }
 
-fn load(sandbox: &Sandbox, link: &Link, storage: &Storage) -> anyhow::Result<OpenedAdapter> {
+fn load(sandbox: &Sandbox, link: &Link, config: &Config) -> anyhow::Result<OpenedAdapter> {
     let name = &link.adapter;
     let source = match name {
         Adapter::Memory => bail!("the engine memory has no storage adapter"),
@@ -102,23 +102,26 @@ fn load(sandbox: &Sandbox, link: &Link, storage: &Storage) -> anyhow::Result<Ope
         Adapter::Bitcask => AdapterSource::Builtin("bitcask"),
         Adapter::Component(path) => AdapterSource::Path(path.clone()),
     };
-    let mut config = AdapterConfig {
+    let mut given = AdapterConfig {
         options: link.options.clone().into_iter().collect(),
         secrets: Vec::new(),
-        memory_budget: storage.memory_bytes,
+        memory_budget: config.storage.memory_bytes,
     };
     for (secret, path) in &link.secrets {
         let bytes = read_key(path)
             .with_context(|| format!("can't read the secret `{secret}` of the storage adapter {name}"))?;
-        config.secrets.push((secret.clone(), bytes.to_vec()));
+        given.secrets.push((secret.clone(), bytes.to_vec()));
     }
-    sandbox.adapter(&source, &config).with_context(|| format!("can't start the storage adapter {name}"))
+    let mut opened =
+        sandbox.adapter(&source, &given).with_context(|| format!("can't start the storage adapter {name}"))?;
+    opened.engine = opened.engine.map(|engine| Arc::new(engine.with_memory(config.sandboxed_engine_bytes())));
+    Ok(opened)
 }
 
 /// Returns the options of the shadow engine, a second storage engine that is tested beside the real one. The shadow
 /// engine receives values after the storage adapters have encoded them.
-fn shadow(sandbox: &Sandbox, link: &Link, storage: &Storage) -> anyhow::Result<Box<ShadowOptions>> {
-    let opened = load(sandbox, link, storage)?;
+fn shadow(sandbox: &Sandbox, link: &Link, config: &Config) -> anyhow::Result<Box<ShadowOptions>> {
+    let opened = load(sandbox, link, config)?;
     let engine = engine_of(Options::default(), &opened)?.filter(|_| opened.values.is_none()).with_context(|| {
         format!("storage.shadow needs an adapter that only selects an engine, and {} does not", link.adapter)
     })?;
@@ -135,7 +138,7 @@ pub fn engines(config: &Config, sandbox: &Sandbox) -> anyhow::Result<Components>
     let uploaded = links.filter(|link| matches!(link.adapter, Adapter::Component(_)));
     let mut engines = Components::default();
     for link in uploaded.chain([&Adapter::Bitcask.into()]) {
-        engines.0.extend(load(sandbox, link, storage)?.engine.map(|engine| engine as Arc<dyn StartEngine>));
+        engines.0.extend(load(sandbox, link, config)?.engine.map(|engine| engine as Arc<dyn StartEngine>));
     }
     Ok(engines)
 }
@@ -144,13 +147,13 @@ pub fn engines(config: &Config, sandbox: &Sandbox) -> anyhow::Result<Components>
 /// encodings found in the store, and `chain` the plugins already loaded.
 fn earlier(
     sandbox: &Sandbox,
-    storage: &Storage,
+    config: &Config,
     forms: &[String],
     chain: &[Arc<ValueAdapter>],
 ) -> anyhow::Result<Vec<Arc<dyn Adapt>>> {
     let mut earlier: Vec<Arc<dyn Adapt>> = Vec::new();
-    for link in &storage.earlier {
-        let OpenedAdapter { values, engine, .. } = load(sandbox, link, storage)?;
+    for link in &config.storage.earlier {
+        let OpenedAdapter { values, engine, .. } = load(sandbox, link, config)?;
         if engine.is_some() {
             // Skip a plugin that implements a storage engine. The function `engines` loads such plugins.
             continue;
@@ -168,7 +171,7 @@ fn earlier(
         // If stored values are compressed, load the compression adapter even if `storage.previous_adapters` omits it.
         // Unlike encryption, compression needs no secret from the configuration.
         if !is_known && form.starts_with("compress ") {
-            let opened = load(sandbox, &Adapter::Compress.into(), storage)?;
+            let opened = load(sandbox, &Adapter::Compress.into(), config)?;
             earlier.extend(opened.values.map(|values| values as Arc<dyn Adapt>));
         }
     }

@@ -202,6 +202,8 @@ async fn start(
     };
     let peer = Arc::into_inner(peer).expect("only the start of the log borrows the port");
     log_store.set_waiting(true);
+    tasks.spawn(storage::upgrade_format(Arc::clone(&opened.store), log.watch()));
+    tasks.spawn(status::log_engine_memory(front.handle.clone()));
     front.attach_log(Arc::clone(&log) as _);
     tracing::info!(
         node = %config.node.id, client = %addresses.client, peer = %addresses.peer, http = %addresses.http,

@@ -8,7 +8,9 @@ use crate::observe::metrics::{Metrics, Sample, SampleKind};
 use crate::os::lifecycle::{Lifecycle, Opened};
 use crate::os::priority;
 use anyhow::Context as _;
+use mks_logic::cluster::{ENGINE_FORMAT_LEVEL, State};
 use mks_logic::model::id::NodeId;
+use mks_logic::port::Store;
 use mks_sandbox::{PluginCounters, Sandbox, SandboxOptions, ValueAdapter, ValueAdapterCounters};
 use mks_store::{Engine, OpenError, SwapProgress};
 use std::fs::{self, DirBuilder, File};
@@ -94,6 +96,16 @@ pub(super) async fn open(
         metrics.register(Box::new(move || values.iter().flat_map(|adapter| value_samples(adapter)).collect()));
     }
     Ok(Some(Opened { store, adapter: name }))
+}
+
+/// Lets the engine change to its latest format, as soon as no node can go back to an earlier release.
+pub(super) async fn upgrade_format(store: Arc<dyn Store>, mut states: watch::Receiver<Arc<State>>) {
+    if states.wait_for(|state| state.level >= ENGINE_FORMAT_LEVEL).await.is_err() {
+        return;
+    }
+    if let Ok(Err(error)) = spawn_blocking(move || store.upgrade_format()).await {
+        tracing::warn!(%error, "the storage engine keeps the earlier format of its files until the next start");
+    }
 }
 
 /// Returns a callback that reports the progress of a store copy. It cancels the copy when the node is stopped.

@@ -72,6 +72,8 @@ codes! {
     DiskFull = "DISK_FULL", Critical, Node;
     ShadowEngine = "SHADOW_ENGINE", Act, Node;
     MemoryOverLimit = "MEMORY_OVER_LIMIT", Act, Node;
+    EngineMemoryLow = "ENGINE_MEMORY_LOW", Act, Node;
+    EngineMemoryFull = "ENGINE_MEMORY_FULL", Critical, Node;
     NodeNotAccepted = "NODE_NOT_ACCEPTED", Act, Cluster;
     WeightTooSmall = "WEIGHT_TOO_SMALL", Act, Cluster;
     Moving = "MOVING", Note, Cluster;

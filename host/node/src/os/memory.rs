@@ -33,6 +33,8 @@ pub struct Budget {
     pub limit: Option<u64>,
     /// The memory for the block cache and write buffers of each storage engine.
     pub engine: u64,
+    /// The memory up to which the engines in the sandbox may grow together. They take only what their keys need.
+    pub sandboxed_engines: u64,
     /// The memory for the cache of record metadata.
     pub meta_cache: u64,
     /// The node-wide memory limit for partly received requests. Unread scan and watch results get the same amount, and
@@ -51,6 +53,7 @@ impl Budget {
         Self {
             limit: None,
             engine,
+            sandboxed_engines: machine_bytes / 2,
             meta_cache: (machine_bytes / META_CACHE_DIVISOR).max(META_CACHE_BYTES_MIN),
             intake: INTAKE_BYTES.max(limits.batch_bytes_max.saturating_mul(INTAKE_BATCHES)),
             outbox: OUTBOX_BYTES,
@@ -61,12 +64,12 @@ impl Budget {
     /// Scales this budget to fit into `limit` bytes, for a node with `engines` storage engines.
     ///
     /// Of the memory beyond an idle node's needs:
-    /// - The engines together get at most two fifths.
+    /// - Native engines together get at most two fifths, and sandboxed engines two thirds.
     /// - The metadata cache gets all the rest, even if that is more than in `self`.
     /// - Each large queue gets at most a sixteenth, unless the largest allowed request needs more.
     ///
-    /// The queues' share overlaps the cache's. This works because the queues are seldom full, and the cache shrinks
-    /// when memory runs short.
+    /// The shares of the queues and of sandboxed engines overlap the cache's. This works because the cache shrinks when
+    /// memory runs short.
     #[must_use]
     pub fn within(self, limit: u64, engines: u64) -> Self {
         let usable = limit.saturating_sub(BASE_BYTES);
@@ -84,6 +87,7 @@ impl Budget {
         Self {
             limit: Some(limit),
             engine,
+            sandboxed_engines: usable / 3 * 2,
             meta_cache: usable - engine * engines,
             intake: self.intake.min(requests),
             outbox: self.outbox.min(requests),
@@ -131,7 +135,14 @@ mod tests {
     #[test]
     fn a_large_limit_goes_to_the_meta_cache_and_raises_no_setting() {
         let budget = unlimited().within(65_536 * MIB, 1);
-        assert_eq!(budget, Budget { limit: Some(65_536 * MIB), meta_cache: (65_536 - 96 - 256) * MIB, ..unlimited() });
+        let (meta_cache, sandboxed_engines) = ((65_536 - 96 - 256) * MIB, budget.sandboxed_engines);
+        assert_eq!(budget, Budget { limit: Some(65_536 * MIB), meta_cache, sandboxed_engines, ..unlimited() });
+    }
+
+    #[test]
+    fn sandboxed_engines_follow_the_limit_or_else_the_machine() {
+        assert_eq!(unlimited().sandboxed_engines, 8_192 * MIB);
+        assert_eq!([1, 2].map(|engines| unlimited().within(1_596 * MIB, engines).sandboxed_engines), [1_000 * MIB; 2]);
     }
 
     #[test]

@@ -20,6 +20,7 @@ pub use diagnosis::{diagnose, report};
 pub use gauges::gauges;
 pub use gc::gc_waits;
 pub use load::{history, keep_history, traffic};
+pub use memory::log_engine_memory;
 pub use plugins::disputed;
 pub(crate) use quorums::partition_counts;
 pub use ready::not_ready;
@@ -45,7 +46,7 @@ pub fn warnings(handle: &Handle) -> Vec<Warning> {
     warnings.extend(handle.security.warnings());
     warnings.extend(plugins::warnings(handle, &state));
     warnings.extend(disk::warnings(handle));
-    warnings.extend(memory::warning(handle));
+    warnings.extend(memory::warnings(handle));
     warnings.extend(waits(handle, &state));
     warnings.extend(gc::stalled_gc_warning(handle, &state));
     warnings.extend(backups::warnings(&state));

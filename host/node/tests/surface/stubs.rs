@@ -71,6 +71,10 @@ impl Store for StubStore {
             disk_bytes: 34,
             free: port::FreeSpace::Enough,
             disk: Some(DiskSpace { free_bytes: self.free_bytes, reserve_bytes: RESERVE_BYTES }),
+            // Memory is as scarce as disk space: full below the reserve, and low below twice the reserve.
+            memory: [90, 75]
+                .get((self.free_bytes / RESERVE_BYTES) as usize)
+                .map(|&used_bytes| port::EngineMemory { used_bytes, limit_bytes: 100 }),
             batches: 5,
             fsyncs: 6,
             stall_us: 7,

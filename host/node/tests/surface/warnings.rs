@@ -108,7 +108,7 @@ async fn of_the_cluster(seen: &mut Seen) {
 async fn of_disks_and_plugins(seen: &mut Seen) {
     let node = FakeNode::start_with(|handle| open_store(handle, 2 * RESERVE_BYTES - 1)).await;
     edit_view(&node, |view| view.scrub.stats.damaged = 1);
-    seen.everywhere(&node, &[Code::DiskLow, Code::DiskCorrupt, Code::ShadowEngine]).await;
+    seen.everywhere(&node, &[Code::DiskLow, Code::DiskCorrupt, Code::ShadowEngine, Code::EngineMemoryLow]).await;
     assert!(mks(&node, &["status"]).await.text().contains("run on the machine of n1: df -h '/my disk'\n"));
 
     let (_home, plugins) = own_plugins();
@@ -132,7 +132,7 @@ async fn of_disks_and_plugins(seen: &mut Seen) {
     let codes =
         [Code::PluginQuarantined, Code::PluginMissing, Code::PluginRounds, Code::PluginDrift, Code::KeyDisputed];
     seen.everywhere(&node, &codes).await;
-    seen.everywhere(&node, &[Code::DiskFull]).await;
+    seen.everywhere(&node, &[Code::DiskFull, Code::EngineMemoryFull]).await;
 }
 
 async fn of_resources(seen: &mut Seen) {

@@ -1,15 +1,21 @@
 //! Property tests and benchmarks for storage engines, on an in-memory disk that simulates power cuts.
 
 use super::{Broken, CallStat, Options, Passed, PluginStats, median};
-use crate::storage::engine_plugin::{RunningEngine, StorageEngine};
+use crate::storage::engine_plugin::StorageEngine;
+use crate::storage::running_engine::RunningEngine;
 use bytes::Bytes;
 use mks_laws::{Disk, DiskError, Failure, check_engine};
-use mks_logic::port::{Change, FileError, Files, FreeSpace, PluginEngine as _, StoreError, Table};
+use mks_logic::port::{Change, FileError, Files, FreeSpace, KeyRange, Location, PluginEngine as _, StoreError, Table};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// A key that sorts after every key that the storage engine tests generate.
 const END: &[u8] = &[0xff; 16];
+/// The limits of one call of a scan. They are small, so that a scan needs several calls.
+const PAGE_BYTES: u32 = 1 << 10;
+const PAGE_KEYS: u32 = 3;
+/// The engine may change its format before this step of its maintenance, which is in the middle of most histories.
+const UPGRADE_AT_STEP: u32 = 2;
 /// The number of entries in a benchmark batch.
 const BATCH: usize = 100;
 const VALUE_BYTES: usize = 100;
@@ -19,7 +25,11 @@ const VALUE_BYTES: usize = 100;
 /// # Errors
 /// The smallest counterexample that was found.
 pub fn engine(engine: &StorageEngine, options: &Options) -> Result<Passed, Box<Broken>> {
-    check_engine(&|disk| open(engine, disk).map(TestedEngine).map_err(|error| error.to_string()), options)
+    let tested = |disk: &Disk| {
+        let running = open(engine, disk).map_err(text)?;
+        Ok(TestedEngine { running, files: SimulatedFiles(disk.clone()), memory_bytes: engine.memory_bytes(), steps: 0 })
+    };
+    check_engine(&tested, options)
 }
 
 /// Benchmarks a storage engine on an in-memory disk. Each kind of call runs for about the duration `each`.
@@ -27,8 +37,8 @@ pub fn engine(engine: &StorageEngine, options: &Options) -> Result<Passed, Box<B
 /// # Errors
 /// Fails if a plugin call fails.
 pub fn measure_engine(engine: &StorageEngine, each: Duration) -> Result<PluginStats, String> {
-    let text = |error: StoreError| error.to_string();
-    let mut running = open(engine, &Disk::default()).map_err(text)?;
+    let disk = Disk::default();
+    let mut running = open(engine, &disk).map_err(text)?;
     let table = Table::Records;
     let value = Bytes::from(vec![7; VALUE_BYTES]);
     let mut n = 0_u64;
@@ -38,7 +48,9 @@ pub fn measure_engine(engine: &StorageEngine, each: Duration) -> Result<PluginSt
             Change::Put { table, key: Bytes::copy_from_slice(&n.to_be_bytes()), value: value.clone() }
         };
         let batch: Vec<Change> = (0..BATCH).map(|_| put()).collect();
-        running.write(&batch).and_then(|()| running.maintain(FreeSpace::Enough)).map_err(text)
+        running.write(&batch).map_err(text)?;
+        disk.run_requested_sync();
+        running.maintain(FreeSpace::Enough).map_err(text)
     };
     let written = median(each, &mut write)? / BATCH as u64;
     let read = median(each, || running.get(None, table, &1_u64.to_be_bytes()).map_err(text))?;
@@ -50,10 +62,69 @@ pub fn measure_engine(engine: &StorageEngine, each: Duration) -> Result<PluginSt
 }
 
 fn open(engine: &StorageEngine, disk: &Disk) -> Result<RunningEngine, StoreError> {
+    disk.restart();
     engine.open(Arc::new(SimulatedFiles(disk.clone())), disk.names().is_ok_and(|names| names.is_empty()))
 }
 
-struct TestedEngine(RunningEngine);
+fn text(error: StoreError) -> String {
+    error.to_string()
+}
+
+fn whole_table(table: u8) -> KeyRange {
+    KeyRange { table: Table::ALL[usize::from(table)], start: Vec::new(), end: END.to_vec() }
+}
+
+type Entry = (Vec<u8>, Vec<u8>);
+
+/// An engine under test. The answers of its optional exports must agree with its own reads.
+struct TestedEngine {
+    running: RunningEngine,
+    files: SimulatedFiles,
+    memory_bytes: u64,
+    /// The number of calls of `maintain`.
+    steps: u32,
+}
+
+impl TestedEngine {
+    fn check_location(&self, location: Option<&Location>, value: Option<&[u8]>) -> Result<(), String> {
+        match (location, value) {
+            (None, None) => Ok(()),
+            (Some(at), Some(value)) if at.file.is_empty() || at.read(&self.files).as_deref() == Some(value) => Ok(()),
+            (Some(at), Some(_)) => Err(format!("the value is not at {at:?}, or has another checksum")),
+            (Some(_), None) => Err("`locate` finds a key that does not exist".into()),
+            (None, Some(_)) => Err("`locate` misses a key".into()),
+        }
+    }
+
+    /// Compares the locations in a table with `entries`, which are in the order of the scan.
+    fn check_locations(&mut self, view: u32, table: u8, is_reverse: bool, entries: &[Entry]) -> Result<(), String> {
+        let differs = || format!("`locate-range` and `scan` find other keys in table {table} (reverse: {is_reverse})");
+        let mut range = whole_table(table);
+        let mut entries = entries.iter();
+        loop {
+            let page = self.running.locate_range(view, &range, is_reverse, PAGE_KEYS).map_err(text)?;
+            for (key, location) in page.keys.names().zip(&page.locations) {
+                let (_, value) = entries.next().filter(|(expected, _)| expected == key).ok_or_else(differs)?;
+                self.check_location(Some(location), Some(value))?;
+                let single = self.running.locate(Some(view), range.table, key).map_err(text)?;
+                self.check_location(single.as_ref(), Some(value))?;
+                range.skip(key, is_reverse);
+            }
+            if page.is_last || range.start >= range.end {
+                return entries.next().map_or(Ok(()), |_| Err(differs()));
+            }
+        }
+    }
+
+    /// Fails if the engine's figures would make a node refuse the keys of a test, or warn too late.
+    fn check_memory(&mut self) -> Result<(), String> {
+        let Some(memory) = self.running.stats().map_err(text)?.memory else { return Ok(()) };
+        if memory.used_bytes < memory.limit_bytes && memory.limit_bytes <= self.memory_bytes {
+            return Ok(());
+        }
+        Err(format!("with a few keys and {} bytes of memory, it reports {memory:?}", self.memory_bytes))
+    }
+}
 
 impl mks_laws::Engine for TestedEngine {
     fn write(&mut self, batch: &[mks_laws::Change]) -> Result<(), Failure> {
@@ -68,41 +139,58 @@ impl mks_laws::Engine for TestedEngine {
             }
         };
         let batch: Vec<Change> = batch.iter().cloned().map(change).collect();
-        self.0.write(&batch).map_err(|error| match error {
-            StoreError::Full(_) => Failure::Full,
+        self.running.write(&batch).map_err(|error| match error {
+            StoreError::Full(_) | StoreError::MemoryFull(_) => Failure::Full,
             other => Failure::Other(other.to_string()),
         })
     }
 
     fn get(&mut self, table: u8, key: &[u8]) -> Result<Option<Vec<u8>>, String> {
-        let value = self.0.get(None, Table::ALL[usize::from(table)], key);
-        value.map(|value| value.map(Vec::from)).map_err(|error| error.to_string())
+        let table = Table::ALL[usize::from(table)];
+        let value = self.running.get(None, table, key).map_err(text)?;
+        if self.running.has_locator() {
+            let location = self.running.locate(None, table, key).map_err(text)?;
+            self.check_location(location.as_ref(), value.as_deref())?;
+        }
+        Ok(value.map(Vec::from))
     }
 
     fn open_view(&mut self) -> Result<u32, String> {
-        self.0.open_view().map_err(|error| error.to_string())
+        self.running.open_view().map_err(text)
     }
 
-    fn scan(&mut self, view: u32, table: u8) -> Result<Vec<(Vec<u8>, Vec<u8>)>, String> {
+    fn scan(&mut self, view: u32, table: u8) -> Result<Vec<Entry>, String> {
         let mut found = Vec::new();
-        let mut start = Vec::new();
+        let mut range = whole_table(table);
         loop {
-            let page = self.0.page(view, Table::ALL[usize::from(table)], &start, END);
-            let page = page.map_err(|error| error.to_string())?;
+            let page = self.running.page(view, &range, PAGE_BYTES).map_err(text)?;
             found.extend(page.rows.names().zip(page.rows.iter()).map(|(key, value)| (key.to_vec(), value.to_vec())));
             match page.rows.names().last() {
-                Some(last) if !page.is_last => start = [last, &[0]].concat(),
-                _ => return Ok(found),
+                Some(last) if !page.is_last => range.skip(last, false),
+                _ => break,
             }
         }
+        if self.running.has_locator() {
+            for is_reverse in [false, true] {
+                self.check_locations(view, table, is_reverse, &found)?;
+                found.reverse();
+            }
+        }
+        Ok(found)
     }
 
     fn close_view(&mut self, view: u32) {
-        self.0.close_view(view);
+        self.running.close_view(view);
     }
 
     fn maintain(&mut self) -> Result<(), String> {
-        self.0.maintain(FreeSpace::Enough).map(drop).map_err(|error| error.to_string())
+        self.steps += 1;
+        if self.steps == UPGRADE_AT_STEP {
+            self.running.upgrade_format().map_err(text)?;
+        }
+        self.files.0.run_requested_sync();
+        self.running.maintain(FreeSpace::Enough).map_err(text)?;
+        self.check_memory()
     }
 }
 
@@ -157,4 +245,23 @@ impl Files for SimulatedFiles {
     fn sync_names(&self) -> Result<(), FileError> {
         self.0.sync_names().map_err(file_error)
     }
+
+    fn write_at(&self, name: &str, offset: u64, bytes: &[u8], is_background: bool) -> Result<(), FileError> {
+        let write = if is_background { Disk::write_in_background } else { Disk::write_at };
+        write(&self.0, name, offset, bytes).map_err(file_error)
+    }
+
+    fn sync_later(&self) {
+        self.0.sync_later();
+    }
+
+    fn sync_ticket(&self) -> u64 {
+        self.0.sync_ticket()
+    }
+
+    fn synced(&self) -> u64 {
+        self.0.synced()
+    }
+
+    fn prefetch(&self, _: &str, _: u64, _: u32) {}
 }

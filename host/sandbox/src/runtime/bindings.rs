@@ -63,3 +63,14 @@ pub(crate) mod storage_engine {
     pub(crate) use exports::my_key_store::storage_engine::engine;
     pub(crate) use my_key_store::storage_engine::files;
 }
+
+/// Bindings for the optional interfaces of storage engine plugins.
+pub(crate) mod engine_extensions {
+    wasmtime::component::bindgen!({
+        path: "../../proto/plugin/engine-extensions.wit",
+        world: "my-key-store:engine-extensions/engine-extensions@0.1.0",
+    });
+
+    pub(crate) use exports::my_key_store::engine_extensions::{capacity, formats, locator};
+    pub(crate) use my_key_store::engine_extensions::disk;
+}

@@ -69,6 +69,8 @@ pub(crate) struct HostState {
     pub(crate) siblings: Option<Siblings>,
     /// The directory of a storage engine.
     pub(crate) files: Option<Arc<dyn Files>>,
+    /// Whether a file operation has found the disk full during the current call of a storage engine.
+    pub(crate) was_disk_full: bool,
 }
 
 impl HostState {
@@ -189,13 +191,18 @@ impl Engine {
     /// Creates the wasmtime engine, and starts the timer thread for plugin deadlines. The thread exits after the engine
     /// is dropped.
     pub(crate) fn new(options: &SandboxOptions) -> Result<Self, SandboxError> {
+        Self::with_tick(options, TICK)
+    }
+
+    /// Like [`Self::new`], with another interval between epoch ticks. Only [`Self::blocking_store`] suits any interval.
+    pub(crate) fn with_tick(options: &SandboxOptions, tick: Duration) -> Result<Self, SandboxError> {
         let broken = |error: wasmtime::Error| SandboxError::Engine(format!("{error:#}"));
         let engine = wasmtime::Engine::new(&config(options, RESERVATION_BYTES));
         // If creating the engine failed, retry with less address space reserved for each WebAssembly memory. Some
         // systems have a small or restricted address space.
         let engine =
             engine.or_else(|_| wasmtime::Engine::new(&config(options, slot_bytes(options) as u64))).map_err(broken)?;
-        start_clock(&engine).map_err(|error| SandboxError::Engine(error.to_string()))?;
+        start_clock(&engine, tick).map_err(|error| SandboxError::Engine(error.to_string()))?;
         let SandboxOptions { answer_bytes_max, instance_bytes_max, .. } = *options;
         Ok(Self {
             engine,
@@ -260,6 +267,7 @@ impl Engine {
             grown_bytes_max: self.instance_bytes_max,
             siblings: None,
             files: None,
+            was_disk_full: false,
         };
         let mut store = Store::new(&self.engine, state);
         store.limiter(|state| state);
@@ -276,6 +284,22 @@ impl Engine {
         let is_stopping = Arc::clone(&self.is_stopping);
         store.epoch_deadline_callback(move |mut store| store.data_mut().timer.on_tick(is_stopping.load(Relaxed)));
         store
+    }
+
+    /// Creates a `Store` whose calls may wait for a disk. Only their CPU time counts, however long they wait.
+    pub(crate) fn blocking_store(&self, deadline: Deadline, memory_bytes: usize) -> Store<HostState> {
+        let mut store = self.store(deadline);
+        store.data_mut().grown_bytes_max = memory_bytes;
+        store.epoch_deadline_callback(|mut store| {
+            let left = store.data_mut().timer.left(ThreadTime::now().as_duration());
+            Ok(if left.is_zero() { UpdateDeadline::Interrupt } else { UpdateDeadline::Continue(1) })
+        });
+        store
+    }
+
+    /// The default memory limit of an instance, in bytes.
+    pub(crate) const fn instance_bytes_max(&self) -> usize {
+        self.instance_bytes_max
     }
 
     /// From now on, a call in an interruptible store ends once it has run for a whole tick.
@@ -372,12 +396,17 @@ impl CallTimer {
         Ok(UpdateDeadline::Continue(1))
     }
 
+    /// Returns the CPU time that the call has left. `worked` is the CPU time that the thread has used in total.
+    fn left(&mut self, worked: Duration) -> Duration {
+        let since = *self.since.get_or_insert(worked);
+        self.deadline.duration().saturating_sub(worked.saturating_sub(since))
+    }
+
     /// Decides whether to interrupt a running plugin call or to give it more time. `worked` is the CPU time that the
     /// thread has used in total.
     fn check(&mut self, worked: Duration) -> UpdateDeadline {
-        let since = *self.since.get_or_insert(worked);
         let limit = self.deadline.duration();
-        let left = limit.saturating_sub(worked.saturating_sub(since));
+        let left = self.left(worked);
         if left.is_zero() || self.checks > EXTENSIONS_MAX {
             return UpdateDeadline::Interrupt;
         }
@@ -457,13 +486,13 @@ fn pool(options: &SandboxOptions) -> PoolingAllocationConfig {
 }
 
 /// Starts a thread that increments the wasmtime epoch on every tick, until the engine is dropped.
-fn start_clock(engine: &wasmtime::Engine) -> std::io::Result<()> {
+fn start_clock(engine: &wasmtime::Engine, interval: Duration) -> std::io::Result<()> {
     let engine = engine.weak();
     let tick = move || {
         while let Some(engine) = engine.upgrade() {
             engine.increment_epoch();
             drop(engine);
-            std::thread::sleep(TICK);
+            std::thread::sleep(interval);
         }
     };
     std::thread::Builder::new().name("plugin-clock".into()).stack_size(64 << 10).spawn(tick).map(drop)

@@ -3,6 +3,7 @@
 //! From the operator's options, an adapter chooses a storage engine and its settings (the plan). It may also ask to
 //! process keys and values, for example to encrypt them.
 
+use super::engine_files;
 use super::engine_plugin::{self, StorageEngine};
 use super::plan::{AdapterConfig, AdapterInfo, AdapterSource, Compression, StoragePlan, Tuning};
 use super::value_adapter::{self, AdapterContext, ValueAdapter};
@@ -89,7 +90,7 @@ pub(crate) fn open(
 ) -> Result<OpenedAdapter, SandboxError> {
     let loader = adapters.loader;
     let (name, bytes) = read(loader, source)?;
-    let loaded = loader.load(&name, &bytes, &[engine_plugin::FILES])?;
+    let loaded = loader.load(&name, &bytes, &[engine_files::FILES, engine_files::DISK])?;
     if loader.exports(&loaded.component).iter().any(|export| engine_plugin::INTERFACE.is_of_same_name(export)) {
         let engine = engine_plugin::load(adapters.engines, &name, &bytes, config)?;
         let info = engine.info().clone();

@@ -59,7 +59,7 @@ pub struct AdapterConfig {
     /// The contents of the secret files, such as encryption keys, by their names in the config. Only the storage plugin
     /// receives them, and they are never logged.
     pub secrets: Vec<(String, Vec<u8>)>,
-    /// The memory limit for cache and memtables, in bytes.
+    /// The memory limit for cache and memtables, or for an engine in the sandbox, in bytes.
     pub memory_budget: u64,
 }
 

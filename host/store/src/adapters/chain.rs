@@ -18,8 +18,8 @@
 use crate::engine::KEYS_END;
 use bytes::{BufMut, Bytes};
 use mks_logic::port::{
-    Adapt, AdaptError, Batch, Change, Durability, Read, Rows, Store, StoreError, StoreStats, Table, UNREADABLE,
-    Unpacked, Visit,
+    Adapt, AdaptError, Batch, Change, Durability, EngineMemory, Read, Rows, Store, StoreError, StoreStats, Table,
+    UNREADABLE, Unpacked, Visit,
 };
 use mks_logic::replica::scrub::QUARANTINE;
 use std::mem;
@@ -441,6 +441,14 @@ impl<S: Store> Store for AdaptedStore<S> {
 
     fn snapshot(&self) -> Box<dyn Read + Send + '_> {
         Box::new(DecodingView { view: self.store.snapshot(), chain: &self.chain })
+    }
+
+    fn memory(&self) -> Option<EngineMemory> {
+        self.store.memory()
+    }
+
+    fn upgrade_format(&self) -> Result<(), StoreError> {
+        self.store.upgrade_format()
     }
 
     fn stats(&self) -> StoreStats {

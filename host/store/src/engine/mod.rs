@@ -10,7 +10,7 @@ pub(crate) mod writer_state;
 
 use bytes::Bytes;
 use compaction::{Compaction, TableUsage};
-use mks_logic::port::{Batch, Change, Read, StoreError, Table};
+use mks_logic::port::{Batch, Change, EngineMemory, Read, StoreError, Table};
 use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -82,6 +82,19 @@ pub(crate) trait Engine: Read + Send + Sync {
     fn records_estimate(&self) -> u64;
 
     fn disk_bytes(&self) -> u64;
+
+    /// The memory of an engine that needs some for each key. The call waits for no read or write.
+    fn memory(&self) -> Option<EngineMemory> {
+        None
+    }
+
+    /// Allows the engine to change the format of its files.
+    ///
+    /// # Errors
+    /// If the engine keeps its previous format.
+    fn upgrade_format(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
 
     /// Returns the size and the entry counts of one table. The call may take milliseconds.
     fn usage(&self, table: Table) -> TableUsage;

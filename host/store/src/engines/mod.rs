@@ -2,6 +2,7 @@
 
 pub(crate) mod effects;
 mod failure;
+mod trash;
 pub(crate) mod memory;
 pub(crate) mod fjall;
 #[cfg(feature = "rocksdb")]

@@ -188,6 +188,11 @@ impl Shadow {
         self.shared.is_compaction_requested.store(true, Ordering::Relaxed);
     }
 
+    /// Allows the shadow engine to change the format of its files, and returns without waiting.
+    pub(crate) fn allow_upgrade(&self) {
+        self.shared.is_upgrade_due.store(true, Ordering::Relaxed);
+    }
+
     pub(crate) fn stats(&self) -> ShadowStats {
         let mut stats = self.shared.stats.lock().clone();
         let queue = self.shared.queue.lock();
@@ -228,6 +233,7 @@ struct ShadowShared {
     /// Bytes of deleted data that have not yet been reported to the shadow engine's compactor.
     garbage_bytes: AtomicU64,
     is_compaction_requested: AtomicBool,
+    is_upgrade_due: AtomicBool,
     stats: Mutex<ShadowStats>,
 }
 
@@ -250,6 +256,7 @@ impl ShadowShared {
             is_active: AtomicBool::new(true),
             garbage_bytes: AtomicU64::new(0),
             is_compaction_requested: AtomicBool::new(false),
+            is_upgrade_due: AtomicBool::new(false),
             stats: Mutex::new(ShadowStats { engine, ..ShadowStats::default() }),
         }
     }

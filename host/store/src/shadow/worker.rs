@@ -65,6 +65,7 @@ fn panicked(panic: &(dyn Any + Send)) -> String {
 fn describe(e: StoreError) -> String {
     match e {
         StoreError::Full(why) => format!("the disk is full: {why}"),
+        StoreError::MemoryFull(why) => format!("it has too little memory: {why}"),
         StoreError::Corrupt(why) => format!("it is damaged: {why}"),
         StoreError::Fatal(why) | StoreError::Io(why) => why,
     }
@@ -161,6 +162,9 @@ impl<'a> ShadowWorker<'a> {
             self.reclaimer.note_garbage(self.shared.garbage_bytes.swap(0, Ordering::Relaxed));
             if self.shared.is_compaction_requested.swap(false, Ordering::Relaxed) {
                 self.reclaimer.request();
+            }
+            if self.shared.is_upgrade_due.swap(false, Ordering::Relaxed) {
+                self.engine.upgrade_format().map_err(describe)?;
             }
             let disk_bytes = self.engine.disk_bytes();
             self.shared.update_stats(|stats| stats.disk_bytes = disk_bytes);

@@ -9,7 +9,7 @@ use mks_logic::port::{
 };
 use mks_logic::replica::scrub::QUARANTINE;
 use mks_store::conformance::{self, contents};
-use mks_store::{Adapters, BUILT, Engine, OpenError, Stack, open, open_with_progress, stack_of};
+use mks_store::{Adapters, Engine, OpenError, Stack, open, open_with_progress, stack_of};
 use std::cell::RefCell;
 use std::fs;
 use std::ops::ControlFlow;
@@ -126,7 +126,7 @@ fn pairs(read: &dyn Read, table: Table) -> Vec<(Vec<u8>, Vec<u8>)> {
 
 #[test]
 fn every_engine_passes_the_conformance_suite_with_adapters() {
-    for &engine in BUILT {
+    for engine in durable().chain([Engine::Memory]) {
         let directories = RefCell::new(Vec::new());
         conformance::behaves(&|| {
             let directory = tempfile::tempdir().unwrap();
@@ -190,7 +190,7 @@ fn a_batch_takes_one_adapter_call_and_so_does_each_page_of_a_scan() {
 #[test]
 fn long_values_are_split_so_that_no_adapter_call_is_large() {
     const MEBIBYTE: usize = 1 << 20;
-    for &engine in BUILT {
+    for engine in durable().chain([Engine::Memory]) {
         let directory = tempfile::tempdir().unwrap();
         let mask = Mask::new(9);
         let store = opened(engine, directory.path(), &behind(&[&mask]));
@@ -210,7 +210,7 @@ fn long_values_are_split_so_that_no_adapter_call_is_large() {
 
 #[test]
 fn a_failing_adapter_rejects_the_batch_and_changes_nothing() {
-    for &engine in BUILT {
+    for engine in durable().chain([Engine::Memory]) {
         let directory = tempfile::tempdir().unwrap();
         let (first, second) = (Mask::new(1), Mask::new(2));
         let store = opened(engine, directory.path(), &behind(&[&first, &second]));
@@ -264,7 +264,7 @@ fn a_corrupt_value_is_marked_unreadable_and_affects_no_other_value() {
 fn without_adapters(directory: &Path, work: impl FnOnce(&dyn Store)) {
     let marker = directory.join("live/marker");
     let text = fs::read_to_string(&marker).unwrap();
-    let engine: Engine = text.split_once("engine = ").unwrap().1.lines().next().unwrap().parse().unwrap();
+    let engine = stack_of(directory).unwrap().unwrap().engine;
     let plain: Vec<&str> = text.lines().filter(|line| !line.starts_with("adapter_")).collect();
     fs::write(&marker, plain.join("\n").replace("format = 2", "format = 1")).unwrap();
     let store = open(&small(engine, directory)).unwrap();

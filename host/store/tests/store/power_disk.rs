@@ -4,8 +4,8 @@
 //! persists its entries. With [`PowerDisk::like_linux`], the fsync of a new file also persists its directory entry, as
 //! on ext4, XFS, Btrfs and F2FS. Renames and unlinks still need an fsync of the directory.
 //!
-//! A *torn* cut also keeps a random subset of the unsynced pages. It keeps all directory entries, as file systems with
-//! ordered metadata do.
+//! A *torn* cut also keeps a random subset of the unsynced sectors, each as of any write since the last fsync. It keeps
+//! all directory entries, as file systems with ordered metadata do.
 
 // The path is explicit, because other test crates include this file with `#[path]`.
 #[path = "power_disk/file.rs"]
@@ -41,8 +41,16 @@ enum Node {
     Directory(Directory),
 }
 
+/// The renames that count towards a scheduled power cut.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Renamed {
+    File,
+    Directory,
+}
+
 /// A power cut that [`PowerDisk::cut_at_rename`] has scheduled.
 struct ScheduledCut {
+    kind: Renamed,
     renames: u32,
     after: bool,
     torn: bool,
@@ -156,12 +164,11 @@ impl State {
         Ok(())
     }
 
-    /// Counts down to a power cut that is scheduled after a number of directory renames. Returns the cut when it is
+    /// Counts down to a power cut that is scheduled after a number of renames. Returns the cut when it is
     /// due. `ino` is the item just renamed.
     fn take_plan(&mut self, ino: INodeNo) -> Option<ScheduledCut> {
-        if matches!(self.nodes.get(&ino.0), Some(Node::Directory(_)))
-            && let Some(plan) = &mut self.plan
-        {
+        let kind = if matches!(self.nodes[&ino.0], Node::File(_)) { Renamed::File } else { Renamed::Directory };
+        if let Some(plan) = self.plan.as_mut().filter(|plan| plan.kind == kind) {
             plan.renames -= 1;
         }
         self.plan.take_if(|plan| plan.renames == 0)
@@ -301,10 +308,10 @@ impl PowerDisk {
         self.state().cut(torn);
     }
 
-    /// Schedules a power cut for directory rename number `renames`, counted from now. The cut comes just before that
+    /// Schedules a power cut for rename number `renames`, counted from now. The cut comes just before that
     /// rename, or just after it if `after` is set.
-    pub(crate) fn cut_at_rename(&self, renames: u32, after: bool, torn: bool) {
-        self.state().plan = Some(ScheduledCut { renames, after, torn });
+    pub(crate) fn cut_at_rename(&self, kind: Renamed, renames: u32, after: bool, torn: bool) {
+        self.state().plan = Some(ScheduledCut { kind, renames, after, torn });
     }
 
     /// Cuts the power so that only the file named `lost` loses its unsynced data.
@@ -358,7 +365,7 @@ impl PowerDisk {
         while let Some(ino) = rest.pop() {
             let node = match state.nodes.get(&ino).cloned() {
                 Some(Node::File(file)) => {
-                    Node::File(File { live: file.durable.clone(), durable: file.durable, dirty: BTreeSet::new() })
+                    Node::File(File { live: file.durable.clone(), durable: file.durable, dirty: BTreeMap::new() })
                 }
                 Some(Node::Directory(directory)) => {
                     rest.extend(directory.durable.values());

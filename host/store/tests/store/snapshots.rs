@@ -1,14 +1,15 @@
 //! Tests that a snapshot contains only complete batches, also while the engine flushes and compacts.
 
 use mks_logic::port::{Change, Durability, Table};
-use mks_store::{Engine, Options};
+use mks_store::Options;
 use std::thread;
 
 #[test]
 fn a_flush_never_exposes_a_partial_batch() {
     const KEYS: u32 = 2_000;
     let directory = tempfile::tempdir().unwrap();
-    let options = Options { memtable_bytes: 1 << 20, ..crate::small(Engine::Fjall, directory.path()) };
+    let options =
+        Options { memtable_bytes: 1 << 20, ..crate::small(crate::durable().next().unwrap(), directory.path()) };
     let store = mks_store::open(&options).unwrap();
     let put = |key: u32, round: u8| Change::Put {
         table: Table::Records,

@@ -3,7 +3,7 @@
 #[cfg(target_os = "linux")]
 use crate::power::unmount;
 #[cfg(target_os = "linux")]
-use crate::power_disk::PowerDisk;
+use crate::power_disk::{PowerDisk, Renamed};
 use crate::{history, pairs, small};
 use mks_logic::port::{Durability, Store};
 use mks_store::{
@@ -269,7 +269,7 @@ fn a_power_cut_at_any_step_loses_nothing() {
         for ((rename, after), torn) in cuts {
             let disk = filled.copy(u64::from(rename));
             let session = disk.mount(mountpoint.path()).expect("it mounted before");
-            disk.cut_at_rename(rename, after, torn);
+            disk.cut_at_rename(Renamed::Directory, rename, after, torn);
             let status = Command::new(std::env::current_exe().unwrap())
                 .args(["--ignored", "--exact", "swap::child_swaps"])
                 .env("MKS_STORE_TEST_ENGINE", to.name())

@@ -10,7 +10,7 @@ use wit_bindgen_core::wit_parser::{LiftLowerAbi, Resolve, WorldId, WorldItem};
 use wit_component::{StringEncoding, embed_component_metadata};
 
 /// The contracts, each after those that it uses.
-const CONTRACTS: [&str; 7] = [
+const CONTRACTS: [&str; 8] = [
     include_str!("../../../../../proto/plugin/common.wit"),
     include_str!("../../../../../proto/plugin/author.wit"),
     include_str!("../../../../../proto/plugin/datatype.wit"),
@@ -18,11 +18,10 @@ const CONTRACTS: [&str; 7] = [
     include_str!("../../../../../proto/plugin/resolver.wit"),
     include_str!("../../../../../proto/plugin/storage-adapter.wit"),
     include_str!("../../../../../proto/plugin/storage-engine.wit"),
+    include_str!("../../../../../proto/plugin/engine-extensions.wit"),
 ];
 /// The WIT world that imports `debug.print`.
 pub(super) const AUTHOR: &str = "author";
-/// The WIT worlds with the optional exports of a data type.
-const OPTIONAL: [&str; 2] = ["meanings", "summaries"];
 
 /// Kinds of plugins.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -53,15 +52,25 @@ impl World {
             Self::StorageEngine => "storage-engine",
         }
     }
+
+    /// The WIT worlds with the optional exports and imports of this kind of plugin.
+    const fn optional(self) -> &'static [&'static str] {
+        match self {
+            Self::Datatype => &["meanings", "summaries"],
+            Self::StorageEngine => &["disk-access", "locating", "measuring", "upgrading"],
+            _ => &[],
+        }
+    }
 }
 
 /// Embeds the types of `world` in a module. The error lists all exports that are missing, wrong or unknown.
 pub(super) fn declare(module: &mut Module, world: World) -> Result<()> {
     let mut names = vec![world.name(), AUTHOR];
     let mut expected = exports(world.name())?;
-    for name in OPTIONAL.into_iter().filter(|_| world == World::Datatype) {
+    for &name in world.optional() {
         let optional = exports(name)?;
-        if optional.keys().any(|export| module.exports.contains_key(export)) {
+        // A world of imports does no harm, because the component keeps only those that the module uses.
+        if optional.is_empty() || optional.keys().any(|export| module.exports.contains_key(export)) {
             names.push(name);
             expected.extend(optional);
         }

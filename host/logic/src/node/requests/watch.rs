@@ -51,7 +51,7 @@ impl Watches {
     /// Stops serving watches for a while if `outcome` shows that this node's store failed a write. The other owners
     /// serve the watches meanwhile.
     pub(crate) const fn pause_if_refused(&mut self, now_us: MonoUs, outcome: &WriteOutcome) {
-        if matches!(outcome, WriteOutcome::Refused(Refused::DiskFull | Refused::Store)) {
+        if matches!(outcome, WriteOutcome::Refused(Refused::DiskFull | Refused::MemoryFull | Refused::Store)) {
             self.paused_until = now_us + STORE_PAUSE_US;
         }
     }

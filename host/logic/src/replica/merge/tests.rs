@@ -179,6 +179,26 @@ fn on_a_full_disk_the_writes_that_fit_still_succeed() {
 }
 
 #[test]
+fn as_memory_runs_out_a_group_loses_new_keys_then_repairs_then_deletes_and_never_overwrites() {
+    for (percent, refusals) in [(87, 0), (88, 1), (100, 2), (106, 3)] {
+        let disk = Disk::default();
+        commit_group(&disk, FakeResolver::Work, &[put("deleted", 1, 10), put("overwritten", 1, 10)]);
+        disk.use_memory(percent);
+        let delete = job(&key("deleted"), version(1, 11, Hlc(11), None));
+        let jobs = [put("new", 1, 11), as_repair(put("missed", 1, 11)), delete, put("overwritten", 1, 11)];
+        let jobs = jobs.map(|job| WriteJob { durability: Durability::Sync, ..job });
+        let (outcomes, stats) = commit_group(&disk, FakeResolver::Work, &jobs);
+        disk.lose_power();
+        let mut expected = vec![WriteOutcome::Refused(Refused::MemoryFull); refusals];
+        expected.resize(jobs.len(), WriteOutcome::Stored);
+        assert_eq!((&outcomes, stats.written), (&expected, (jobs.len() - refusals) as u64), "{percent} %");
+        for (job, outcome) in jobs.iter().zip(outcomes) {
+            assert_eq!(disk.record(&job.key).versions().contains(&job.version), outcome.is_stored(), "{percent} %");
+        }
+    }
+}
+
+#[test]
 fn damaged_versions_and_writes_to_damaged_records_are_refused() {
     let disk = Disk::default();
     let mut damaged = put("k", 1, 10);

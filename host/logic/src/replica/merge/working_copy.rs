@@ -41,7 +41,7 @@ pub(super) struct WorkingCopy {
     /// The stored versions before the merge, ordered by dot.
     pub(super) before: Rows,
     /// The time (Unix seconds) under which the expiry index lists this record. Zero: the record is not listed.
-    expires_s: u32,
+    pub(super) expires_s: u32,
     /// The versions that are not superseded, ordered by dot, without duplicates.
     pub(super) live: Vec<LiveVersion>,
     pub(super) superseded: Context,

@@ -1,7 +1,7 @@
 //! Validates `node.memory_bytes_max`, and lowers other settings to fit it.
 
-use super::Config;
 use super::complaint::Complaint;
+use super::{Adapter, Config, Link};
 use crate::os::memory::{Budget, LIMIT_BYTES_MIN, Machine};
 
 /// The node's memory limit must be at least this many times the maximum batch size. A node keeps several copies of a
@@ -18,6 +18,14 @@ impl Config {
             None => unlimited,
             Some(limit) => unlimited.within(limit, 1 + u64::from(self.storage.shadow.is_some())),
         }
+    }
+
+    /// The memory limit of each sandboxed engine. A native shadow does not lower it, so the store still opens.
+    #[must_use]
+    pub fn sandboxed_engine_bytes(&self) -> u64 {
+        let may_be_sandboxed = |link: &&Link| matches!(link.adapter, Adapter::Bitcask | Adapter::Component(_));
+        let engines = self.storage.adapter.0.last().into_iter().chain(&self.storage.shadow).filter(may_be_sandboxed);
+        self.memory_budget().sandboxed_engines / engines.count().max(1) as u64
     }
 
     /// Returns this configuration, with the memory limits of the storage engine and the node's work queues lowered to

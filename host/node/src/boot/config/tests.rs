@@ -302,3 +302,18 @@ fn the_example_documents_every_setting() {
         }
     }
 }
+
+#[test]
+fn only_two_sandboxed_engines_divide_their_memory() {
+    let bytes = |engine: Adapter, shadow: Option<Adapter>| {
+        let mut config = Config::default();
+        config.node.memory_bytes_max = 696 << 20;
+        config.storage.adapter.0 = vec![engine.into()];
+        config.storage.shadow = shadow.map(Link::from);
+        config.sandboxed_engine_bytes()
+    };
+    assert_eq!(bytes(Adapter::Fjall, None), 400 << 20, "for the source of a migration");
+    assert_eq!(bytes(Adapter::Fjall, Some(Adapter::Bitcask)), 400 << 20);
+    assert_eq!(bytes(Adapter::Bitcask, Some(Adapter::Fjall)), 400 << 20);
+    assert_eq!(bytes(Adapter::Bitcask, Some(Adapter::Component("mine.wasm".into()))), 200 << 20);
+}

@@ -2,7 +2,7 @@
 
 use super::Marks;
 use bytes::Bytes;
-use mks_logic::port::{Batch, Change, Durability, Read, Store, StoreError, StoreStats, Table, Visit};
+use mks_logic::port::{Batch, Change, Durability, EngineMemory, Read, Store, StoreError, StoreStats, Table, Visit};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -100,6 +100,14 @@ impl Store for MarkedStore {
 
     fn snapshot(&self) -> Box<dyn Read + Send + '_> {
         self.store.snapshot()
+    }
+
+    fn upgrade_format(&self) -> Result<(), StoreError> {
+        self.store.upgrade_format()
+    }
+
+    fn memory(&self) -> Option<EngineMemory> {
+        self.store.memory()
     }
 
     fn stats(&self) -> StoreStats {

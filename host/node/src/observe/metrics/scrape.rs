@@ -1,6 +1,7 @@
 //! Collects the statistics that other components keep, at each scrape.
 
 use mks_logic::port::{ReclaimStats, ShadowState, ShadowStats, StoreStats};
+use mks_logic::replica::new_keys_limit_bytes;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
@@ -100,6 +101,13 @@ pub(super) fn store_samples(stats: &StoreStats) -> Vec<Sample> {
             stats.stall_us,
         ),
     ];
+    if let Some(memory) = stats.memory {
+        let limit = new_keys_limit_bytes(memory);
+        samples.extend([
+            plain("store_memory_bytes", "Memory that the engine uses for keys, bytes", Gauge, memory.used_bytes),
+            plain("store_memory_max_bytes", "From this use of memory on, new keys are refused, bytes", Gauge, limit),
+        ]);
+    }
     for sample in &mut samples {
         sample.labels.push(("engine", stats.engine.to_owned()));
     }

@@ -1,7 +1,7 @@
 //! Times the calls of the store, including those that have not returned.
 
 use bytes::Bytes;
-use mks_logic::port::{Batch, Durability, Read, Store, StoreError, StoreStats, Table, Visit};
+use mks_logic::port::{Batch, Durability, EngineMemory, Read, Store, StoreError, StoreStats, Table, Visit};
 use mks_logic::protocol::timing::DiskDelay;
 use parking_lot::Mutex;
 use std::mem::take;
@@ -146,6 +146,14 @@ impl Store for TimedStore {
 
     fn snapshot(&self) -> Box<dyn Read + Send + '_> {
         self.store.snapshot()
+    }
+
+    fn upgrade_format(&self) -> Result<(), StoreError> {
+        self.store.upgrade_format()
+    }
+
+    fn memory(&self) -> Option<EngineMemory> {
+        self.store.memory()
     }
 
     fn stats(&self) -> StoreStats {

@@ -240,7 +240,7 @@ fn key_from_wire(key: Option<PeerKey>) -> Result<Key, Malformed> {
 }
 
 /// The wire code of each reason for which a replica refuses a request. The codes must not change between releases.
-const REFUSALS: [(Refused, u32); 13] = [
+const REFUSALS: [(Refused, u32); 14] = [
     (Refused::NotOwner, 1),
     (Refused::UnknownKeyspace, 2),
     (Refused::TimestampFromFuture, 3),
@@ -254,6 +254,7 @@ const REFUSALS: [(Refused, u32); 13] = [
     (Refused::HintsFull, 12),
     (Refused::Closed, 13),
     (Refused::RingMismatch, 14),
+    (Refused::MemoryFull, 15),
 ];
 
 fn refused_to_wire(refused: Refused) -> u32 {

@@ -1,11 +1,11 @@
-//! Helper threads for fjall. They spread its bursts of disk I/O over time ([`super::write_back`], [`super::trash`]),
+//! Helper threads for fjall. They spread its bursts of disk I/O over time ([`super::write_back`], [`Trash`]),
 //! and run overdue compactions ([`super::compactor`]).
 
 use super::compactor;
 use super::journal;
-use super::trash::Trash;
 use super::write_back::WriteBack;
 use crate::engines::failure::BackgroundFailure;
+use crate::engines::trash::Trash;
 use fjall::{AbstractTree as _, Database, Keyspace};
 use parking_lot::Mutex;
 use std::io;

@@ -28,7 +28,6 @@ mod race;
 mod journal;
 mod journal_sync;
 mod write_back;
-mod trash;
 mod compactor;
 mod maintenance;
 mod filter;

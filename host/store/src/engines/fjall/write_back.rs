@@ -9,6 +9,7 @@
 //! provides durability and reports errors.
 
 use super::{blobs, values};
+use crate::files::write_back_range;
 use fjall::Keyspace;
 use parking_lot::Mutex;
 use std::fs::File;
@@ -72,27 +73,13 @@ impl GrowingFile {
         if !file.metadata().is_ok_and(|metadata| metadata.len() >= self.written_back + PIECE_BYTES) {
             return false;
         }
-        write_range(file, self.written_back, PIECE_BYTES);
+        // Linux reports an error to every open descriptor, so fjall's own fsync still fails.
+        let _ = write_back_range(file, self.written_back, PIECE_BYTES);
         self.written_back += PIECE_BYTES;
         self.grew = Instant::now();
         true
     }
 }
-
-/// Writes a range of `file` back to disk. Ignoring an error is safe: Linux reports the error to every open descriptor,
-/// so fjall's own fsync still fails.
-#[cfg(target_os = "linux")]
-#[expect(unsafe_code, reason = "neither the standard library nor rustix has this call")]
-fn write_range(file: &File, offset: u64, bytes: u64) {
-    use std::os::fd::AsRawFd as _;
-    let flags = libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
-    // SAFETY: the call takes no pointers, and the descriptor is open.
-    let _ = unsafe { libc::sync_file_range(file.as_raw_fd(), offset.cast_signed(), bytes.cast_signed(), flags) };
-}
-
-/// Does nothing, because only Linux has `sync_file_range`.
-#[cfg(not(target_os = "linux"))]
-const fn write_range(_: &File, _: u64, _: u64) {}
 
 #[cfg(test)]
 mod tests {

@@ -1,9 +1,14 @@
 //! A file of the simulated disk: its current contents, and the contents that would survive a power cut.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 pub(super) const PAGE: usize = 4096;
+/// The unit that a disk writes atomically.
+const SECTOR: usize = 512;
+
+/// `None` is a hole.
+type Page = Option<Arc<[u8; PAGE]>>;
 
 /// The contents of a sparse file.
 #[derive(Clone, Default)]
@@ -16,8 +21,8 @@ pub(super) struct Content {
 pub(super) struct File {
     pub(super) live: Content,
     pub(super) durable: Content,
-    /// The pages that were written since the file's last fsync.
-    pub(super) dirty: BTreeSet<u64>,
+    /// The pages that were written since the file's last fsync, with their contents after each write.
+    pub(super) dirty: BTreeMap<u64, Vec<Page>>,
 }
 
 impl File {
@@ -46,7 +51,7 @@ impl File {
             let number = at / PAGE as u64;
             let page = self.live.pages.entry(number).or_insert_with(|| Arc::new([0; PAGE]));
             Arc::make_mut(page)[within..within + count].copy_from_slice(&rest[..count]);
-            self.dirty.insert(number);
+            self.mark_dirty(number);
             at += count as u64;
             rest = &rest[count..];
         }
@@ -62,9 +67,23 @@ impl File {
             } else {
                 self.live.pages.remove(&page);
             }
-            self.dirty.insert(page);
+            self.mark_dirty(page);
         }
         self.live.length = length;
+    }
+
+    fn mark_dirty(&mut self, number: u64) {
+        self.dirty.entry(number).or_default().push(self.live.pages.get(&number).cloned());
+    }
+
+    /// Gives each sector of a page one of its `versions`, or leaves it as it was at the last fsync.
+    fn tear_page(&mut self, number: u64, versions: &[Page], coin: &mut impl FnMut() -> bool) {
+        let page = Arc::make_mut(self.durable.pages.entry(number).or_insert_with(|| Arc::new([0; PAGE])));
+        for sector in (0..PAGE).step_by(SECTOR).map(|start| start..start + SECTOR) {
+            if let Some(version) = versions.iter().rev().find(|_| coin()) {
+                page[sector.clone()].copy_from_slice(&version.as_deref().unwrap_or(&[0; PAGE])[sector]);
+            }
+        }
     }
 
     fn keep_page(&mut self, number: u64) {
@@ -75,16 +94,18 @@ impl File {
     }
 
     pub(super) fn sync(&mut self) {
-        for number in std::mem::take(&mut self.dirty) {
+        for number in std::mem::take(&mut self.dirty).into_keys() {
             self.keep_page(number);
         }
         self.durable.length = self.live.length;
     }
 
     pub(super) fn tear(&mut self, coin: &mut impl FnMut() -> bool) {
-        for number in std::mem::take(&mut self.dirty) {
+        for (number, versions) in std::mem::take(&mut self.dirty) {
             if coin() {
                 self.keep_page(number);
+            } else if coin() {
+                self.tear_page(number, &versions, coin);
             }
         }
         if coin() {

@@ -93,6 +93,7 @@ impl AdminService {
 fn compaction_failed(NodeId(node): NodeId, reclaimed_bytes: u64, error: &StoreError) -> Fault {
     let (cause, remedy) = match error {
         StoreError::Full(cause) => (cause, "Free some disk space or delete more data, and compact again"),
+        StoreError::MemoryFull(cause) => (cause, "Raise node.memory_bytes_max, restart the node, and compact again"),
         StoreError::Io(cause) => (cause, "Look at the log of the node, and compact again"),
         StoreError::Corrupt(cause) => {
             (cause, "A file of the store is damaged: check the disk, run `mks scrub`, and compact again")

@@ -57,7 +57,7 @@ impl Store for RetryingStore {
         loop {
             let error = match self.store.apply(batch.clone(), durability) {
                 Ok(()) if waited => {
-                    tracing::info!("the disk has free space again: the epoch log continues");
+                    tracing::info!("the store has space again: the epoch log continues");
                     return Ok(());
                 }
                 Ok(()) => return Ok(()),
@@ -65,14 +65,15 @@ impl Store for RetryingStore {
             };
             // A disk that has just filled up reports `Io` first, and `Full` only on later writes. So retry once after
             // `Io`.
-            let is_transient = matches!(error, StoreError::Full(_)) || (matches!(error, StoreError::Io(_)) && !failed);
+            let is_full = matches!(error, StoreError::Full(_) | StoreError::MemoryFull(_));
+            let is_transient = is_full || (matches!(error, StoreError::Io(_)) && !failed);
             if !is_transient || !self.waits.load(Ordering::Acquire) {
                 return Err(error);
             }
             failed = matches!(error, StoreError::Io(_));
             if !failed && !waited {
                 waited = true;
-                tracing::warn!(%error, "the epoch log of this node waits for free disk space; reads still work");
+                tracing::warn!(%error, "the epoch log of this node waits for space in the store; reads still work");
             }
             sleep(RETRY_PAUSE);
         }

@@ -1,8 +1,8 @@
 //! Frees the space of deleted files incrementally, like RocksDB's `DeleteScheduler`.
 //!
 //! Deleting a large file can block a disk for 100 ms, especially with the `discard` mount option. So this module holds
-//! fjall's files open, which keeps their space allocated after deletion. It then truncates them step by step. If the
-//! process dies, the kernel frees the rest.
+//! an engine's files open, which keeps their space allocated after deletion. It then truncates them step by step. If
+//! the process dies, the kernel frees the rest.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 /// oldest file is closed, because compactions are least likely to delete it.
 const HELD_MAX: usize = 64;
 /// A deleted file is truncated in steps of this many bytes.
-const PIECE_BYTES: u64 = 1 << 20;
+pub(super) const PIECE_BYTES: u64 = 1 << 20;
 /// The maximum total size of deleted files that wait to be truncated step by step, in bytes. Above this limit, files
 /// are freed in one step, to get the disk space back sooner.
 const WAITING_BYTES_MAX: u64 = 256 << 20;
@@ -60,13 +60,18 @@ impl Trash {
             {
                 // Make the unlink durable first. Otherwise a power cut could bring the file back truncated.
                 directory.sync_all()?;
-                self.waiting.push_back((file, metadata.len()));
+                self.add(file, metadata.len());
             }
         }
+        Ok(())
+    }
+
+    /// Queues a file of `bytes` to be truncated step by step. It must have no link left, also after a power cut.
+    pub(super) fn add(&mut self, file: File, bytes: u64) {
+        self.waiting.push_back((file, bytes));
         while self.waiting.iter().map(|(_, bytes)| bytes).sum::<u64>() > WAITING_BYTES_MAX {
             self.waiting.pop_front();
         }
-        Ok(())
     }
 
     /// Frees up to `PIECE_BYTES` of disk space by truncating the oldest file that is deleted but still open. Returns
