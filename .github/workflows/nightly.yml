@@ -22,6 +22,19 @@ jobs:
       - uses: ./.github/actions/setup
       - run: for release in tests/released/*/; do .github/as-root ./dev test-upgrade "$(basename "$release")"; done
 
+  bitcask:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+      - run: |
+          for module in adapters backups dropping full_disk kills old_copies purging scrub space storage_shadow; do
+            .github/as-root env MKS_TEST_ENGINE=bitcask ./dev test "$module::"
+          done
+
   kubernetes:
     runs-on: ubuntu-24.04
     timeout-minutes: 90

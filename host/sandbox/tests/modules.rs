@@ -13,6 +13,7 @@ pub(crate) const RESOLVER_0_1_0: &str = include_str!("../../../proto/past/resolv
 
 pub(crate) const STORAGE_ADAPTER: &str = include_str!("../../../proto/plugin/storage-adapter.wit");
 const STORAGE_ENGINE: &str = include_str!("../../../proto/plugin/storage-engine.wit");
+const ENGINE_EXTENSIONS: &str = include_str!("../../../proto/plugin/engine-extensions.wit");
 pub(crate) const STORAGE_ADAPTER_0_1_0: &str = include_str!("../../../proto/past/storage-adapter-0.1.0.wit");
 
 /// WebAssembly code for the test plugins' bump allocator, whose heap starts at address 65536.
@@ -39,6 +40,7 @@ pub(crate) fn component(contract: &str, world: &str, imports: &str, functions: &
     let mut module = wat::parse_str(&text).unwrap_or_else(|error| panic!("{error}\n{text}"));
     let mut resolve = Resolve::default();
     resolve.push_source("common.wit", COMMON).expect("a contract");
+    resolve.push_source("extensions.wit", ENGINE_EXTENSIONS).expect("a contract");
     let package = resolve.push_source("contract.wit", contract).expect("a contract");
     let world = resolve.select_world(&[package], Some(world)).expect("a world");
     embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8).expect("a world's types");
@@ -124,6 +126,26 @@ pub(crate) fn data_type(body: &str) -> Vec<u8> {
 /// Builds a storage engine plugin that stores no data. Its `get` runs the WebAssembly code `body`, which may call the
 /// host function `$create` to create a file.
 pub(crate) fn storage_engine(body: &str) -> Vec<u8> {
+    engine_in(STORAGE_ENGINE, body, "")
+}
+
+/// Builds a storage engine plugin that stores no data, and exports `locator` and `capacity`. Their answers are zeroes,
+/// unless the segments in `data` change them: `locate` at address 512, `locate-range` at 576, and `memory` at 640.
+pub(crate) fn extended_engine(data: &str) -> Vec<u8> {
+    let package = "my-key-store:engine-extensions";
+    let exports = format!("export engine; export {package}/locator@0.1.0; export {package}/capacity@0.1.0;");
+    // Address 292 marks the empty page of `scan` as the last one.
+    let functions = format!(
+        r#"(data (i32.const 292) "\01") {data}
+        (func (export "{package}/locator@0.1.0#locate") (param i32 i32 i32 i32 i32) (result i32) (i32.const 512))
+        (func (export "{package}/locator@0.1.0#locate-range")
+            (param i32 i32 i32 i32 i32 i32 i32 i32) (result i32) (i32.const 576))
+        (func (export "{package}/capacity@0.1.0#memory") (result i32) (i32.const 640))"#
+    );
+    engine_in(&STORAGE_ENGINE.replace("export engine;", &exports), "(i32.const 256)", &functions)
+}
+
+fn engine_in(contract: &str, body: &str, more: &str) -> Vec<u8> {
     let create = r#"(import "my-key-store:storage-engine/files@0.1.0" "create" (func $create (param i32 i32 i32)))"#;
     // Each stub function returns a pointer to its result. Address 256 holds only zeroes, which decode as an empty
     // success.
@@ -138,9 +160,10 @@ pub(crate) fn storage_engine(body: &str) -> Vec<u8> {
         (func (export "{engine}#open-view") (result i32) (i32.const 0))
         (func (export "{engine}#close-view") (param i32))
         (func (export "{engine}#stats") (result i32) (i32.const 256))
-        (func (export "{engine}#maintain") (param i32 i32) (result i32) (i32.const 256))"#
+        (func (export "{engine}#maintain") (param i32 i32) (result i32) (i32.const 256))
+        {more}"#
     );
-    component(STORAGE_ENGINE, "storage-engine", create, &functions)
+    component(contract, "storage-engine", create, &functions)
 }
 
 /// Builds a storage adapter plugin that only selects fjall as the storage engine. It does not transform values.

@@ -1,13 +1,14 @@
 //! Tests of storage engine plugins: `bitcask` meets the engine contract, and a misbehaving plugin causes only errors.
 
-use crate::modules::{storage_engine, value_adapter};
+use crate::modules::{extended_engine, storage_engine, value_adapter};
 use crate::{patient_options, sandbox};
-use mks_logic::port::{FileError, Files, PluginEngine, StartEngine as _, StoreError, Table};
+use mks_logic::port::{EngineMemory, FileError, Files, KeyRange, PluginEngine, StartEngine as _, StoreError, Table};
 use mks_sandbox::{AdapterConfig, AdapterSource, Plugin, Sandbox, SandboxError, SandboxOptions, StorageEngine, check};
 use mks_store::{Components, Engine, OpenError, Options, open};
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 const BITCASK: AdapterSource = AdapterSource::Builtin("bitcask");
 
@@ -27,7 +28,8 @@ fn store_options(engine: Arc<StorageEngine>, directory: &Path) -> Options {
     Options { directory: directory.join("store"), engine, components, reserve_bytes: 0, ..Options::default() }
 }
 
-/// A mock of a plugin engine's directory. It is empty, and every attempt to access a file fails.
+/// A mock of a plugin engine's directory. It is empty, and every attempt to access a file fails. Only the
+/// creation of the file `by-hand` succeeds, and takes long.
 struct NoFiles;
 
 impl Files for NoFiles {
@@ -35,8 +37,8 @@ impl Files for NoFiles {
         Ok(Vec::new())
     }
 
-    fn create(&self, _: &str) -> Result<(), FileError> {
-        Err(FileError::BadName)
+    fn create(&self, name: &str) -> Result<(), FileError> {
+        (name == "by-hand").then(|| std::thread::sleep(Duration::from_millis(200))).ok_or(FileError::BadName)
     }
 
     fn length(&self, _: &str) -> Result<u64, FileError> {
@@ -70,16 +72,44 @@ impl Files for NoFiles {
     fn sync_names(&self) -> Result<(), FileError> {
         Err(FileError::BadName)
     }
+
+    fn write_at(&self, _: &str, _: u64, _: &[u8], _: bool) -> Result<(), FileError> {
+        Err(FileError::BadName)
+    }
+
+    fn sync_later(&self) {}
+
+    fn sync_ticket(&self) -> u64 {
+        0
+    }
+
+    fn synced(&self) -> u64 {
+        0
+    }
+
+    fn prefetch(&self, _: &str, _: u64, _: u32) {}
+}
+
+/// Loads a storage engine plugin whose calls may take 50 ms of CPU time.
+fn load(bytes: Vec<u8>) -> Arc<StorageEngine> {
+    let home = tempfile::tempdir().expect("a directory");
+    let sandbox = Sandbox::new(SandboxOptions { engine_deadline_ms: 50, ..patient_options(&home) });
+    let path = home.path().join("engine.wasm");
+    fs::write(&path, bytes).expect("writable");
+    engine(&sandbox.expect("a sandbox"), &AdapterSource::Path(path), &[])
+}
+
+fn start(engine: &StorageEngine) -> Box<dyn PluginEngine> {
+    engine.start(Arc::new(NoFiles), true).expect("it opens")
 }
 
 /// Opens a storage engine plugin without data, whose `get` runs the WebAssembly code `body`.
 fn by_hand(body: &str) -> Box<dyn PluginEngine> {
-    let home = tempfile::tempdir().expect("a directory");
-    let sandbox = Sandbox::new(SandboxOptions { engine_deadline_ms: 50, ..patient_options(&home) });
-    let path = home.path().join("engine.wasm");
-    fs::write(&path, storage_engine(body)).expect("writable");
-    let engine = engine(&sandbox.expect("a sandbox"), &AdapterSource::Path(path), &[]);
-    engine.start(Arc::new(NoFiles), true).expect("it opens")
+    start(&load(storage_engine(body)))
+}
+
+fn range() -> KeyRange {
+    KeyRange { table: Table::Records, start: b"a".to_vec(), end: b"b".to_vec() }
 }
 
 #[test]
@@ -115,8 +145,73 @@ fn after_a_failed_call_the_engine_returns_the_same_fatal_error() {
 fn a_scan_that_would_never_end_is_a_failure() {
     let mut engine = by_hand("(i32.const 256)");
     assert_eq!(engine.get(None, Table::Records, b"key"), Ok(None));
-    let page = engine.page(0, Table::Records, b"a", b"b");
+    let page = engine.page(0, &range(), 1);
     assert!(matches!(&page, Err(StoreError::Fatal(why)) if why.contains("not the last one")), "{page:?}");
+}
+
+#[test]
+fn an_engine_needs_none_of_the_optional_exports() {
+    let mut engine = by_hand("(i32.const 256)");
+    assert!(!engine.has_locator());
+    assert_eq!(engine.stats().map(|stats| stats.memory), Ok(None));
+    assert_eq!(engine.upgrade_format(), Ok(()));
+}
+
+#[test]
+fn an_engine_gets_the_memory_that_the_node_offers_also_above_2_gib() {
+    // It grows by 4,000 MiB, and returns a value of one byte from near the end.
+    let engine = load(storage_engine(
+        "(drop (memory.grow (i32.const 64000)))
+        (i64.store (i32.const 0xf0000000) (i64.const 0x00000001_00000000))
+        (i64.store (i32.const 0xf0000008) (i64.const 0x00000001_f0000010))
+        (i32.store (i32.const 0xf0000010) (i32.const 7))
+        (i32.const 0xf0000000)",
+    ));
+    let get = |bytes| start(&engine.with_memory(bytes)).get(None, Table::Records, b"key");
+    assert_eq!(get(u64::MAX), Ok(Some(vec![7].into())));
+    assert!(matches!(get(3 << 30), Err(StoreError::Fatal(why)) if why.contains("memory")));
+}
+
+#[test]
+fn an_engine_that_is_full_without_a_full_disk_lacks_memory() {
+    let mut engine = by_hand("(i32.store (i32.const 512) (i32.const 1)) (i32.const 512)");
+    assert!(matches!(engine.get(None, Table::Records, b"key"), Err(StoreError::MemoryFull(_))));
+}
+
+#[test]
+fn waits_for_the_disk_do_not_count_for_the_deadline() {
+    // The waits add up to 60 times the deadline.
+    let mut engine = by_hand(
+        "(local $n i32) (loop $again
+            (call $create (i32.const 128) (i32.const 7) (i32.const 2048))
+            (br_if $again (i32.lt_u (local.tee $n (i32.add (local.get $n) (i32.const 1))) (i32.const 15))))
+        (i32.const 256)",
+    );
+    assert_eq!(engine.get(None, Table::Records, b"key"), Ok(None));
+}
+
+#[test]
+fn a_malformed_page_of_locations_stops_only_the_engine() {
+    // The one key is "by-hand", and its end is at address 20.
+    let key = r"\80\00\00\00\07\00\00\00\14\00\00\00\01\00\00\00";
+    let located = format!(r"{key}\00\04\00\00\01");
+    for (page, words) in [("", "not the last one"), (key, "1 rows for 0"), (&located, "outside the range")] {
+        let mut engine = start(&load(extended_engine(&format!(r#"(data (i32.const 580) "{page}")"#))));
+        assert_eq!(engine.stats().map(|stats| stats.memory), Ok(Some(EngineMemory { used_bytes: 0, limit_bytes: 1 })));
+        let page = engine.locate_range(0, &range(), false, 1);
+        assert!(matches!(&page, Err(StoreError::Fatal(why)) if why.contains(words)), "{page:?}");
+    }
+}
+
+#[test]
+fn the_check_finds_false_locations_and_a_false_use_of_memory() {
+    for (address, words) in [(512, "finds a key that does not exist"), (640, "bytes of memory")] {
+        let engine =
+            load(extended_engine(&format!(r#"(data (i32.const 604) "\01") (data (i32.const {address}) "\01")"#)));
+        // The engine also forgets its writes, which some histories find first.
+        let check = |seed| check::engine(&engine, &check::Options { seed, cases: 1, ..check::Options::default() });
+        assert!((0..50).any(|seed| check(seed).is_err_and(|broken| broken.reason.contains(words))), "{words}");
+    }
 }
 
 #[test]

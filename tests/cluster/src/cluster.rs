@@ -16,6 +16,15 @@ const PARTITION_BITS: u8 = 4;
 /// The second address byte of the networks of [`Cluster::at`]. [`free_network`] uses smaller values.
 const KNOWN_NETWORKS: u8 = 251;
 
+/// `bitcask` with segments so small that a test reaches cleaning, recycling and checkpoints.
+pub const SMALL_BITCASK: &str = "[{ name = 'bitcask', options = { segment = '128 KiB' } }]";
+
+/// The engine of the nodes for which a test names none: `MKS_TEST_ENGINE`, or else fjall.
+#[must_use]
+pub fn test_engine() -> String {
+    std::env::var("MKS_TEST_ENGINE").unwrap_or_else(|_| "fjall".into())
+}
+
 /// The settings that can differ between the nodes of a test.
 #[derive(Clone, Debug)]
 pub struct NodeSetup {
@@ -45,7 +54,7 @@ impl Default for NodeSetup {
             bootstrap: false,
             seeds: Vec::new(),
             expect: 1,
-            adapter: "fjall".into(),
+            adapter: if test_engine() == "bitcask" { SMALL_BITCASK.into() } else { test_engine() },
             cores: 0,
             partition_bits: Some(PARTITION_BITS),
             disk: None,
@@ -159,7 +168,7 @@ impl Cluster {
     /// A cluster of `count` ready nodes. Node 1 is the bootstrap node, and the others join concurrently.
     #[must_use]
     pub fn of(count: u32) -> Self {
-        Self::with(&vec!["fjall"; count as usize])
+        Self::empty().formed(count, |_, setup| setup)
     }
 
     /// Waits until the restarted node `id` and all other members see each other alive and linked, as an operator does

@@ -27,7 +27,7 @@ mod causal;
 
 pub use causal::{CausalHistory, CausalKeyHistory, CausalRead, CausalWorkload, CausalWrite, Siblings};
 pub use client::{TextClient, definition, text, texts};
-pub use cluster::{Cluster, NodeSetup};
+pub use cluster::{Cluster, NodeSetup, SMALL_BITCASK, test_engine};
 pub use command::{Output, curl, mks, mks_at, mks_json, mks_repair, mks_slow, run, run_slow, skipped};
 pub use disk::Disk;
 pub use history::{History, Holdings, KeyHistory, LwwWorkload, Read, Write};

@@ -14,18 +14,23 @@ static FILES: OnceLock<Vec<(PathBuf, Vec<u8>)>> = OnceLock::new();
 pub(crate) fn remember(data_dir: &Path) {
     FILES.get_or_init(|| {
         let directory = data_dir.join("plugins");
-        let native = fs::read_dir(directory.join("native")).expect("a ready node has a plugin cache");
-        let paths = native.flatten().map(|file| PathBuf::from("native").join(file.file_name()));
+        // Sandboxed engines have a cache of their own.
+        let caches = ["", "engines"].map(Path::new).into_iter().filter(|cache| directory.join(cache).exists());
+        let paths = caches.flat_map(|cache| {
+            let native = fs::read_dir(directory.join(cache).join("native")).expect("a ready node has a plugin cache");
+            native.flatten().map(|file| cache.join("native").join(file.file_name())).chain([cache.join("fingerprint")])
+        });
         let read = |path: PathBuf| fs::read(directory.join(&path)).map(|bytes| (path, bytes));
-        paths.chain(["fingerprint".into()]).map(read).collect::<Result<_, _>>().expect("the cache is readable")
+        paths.map(read).collect::<Result<_, _>>().expect("the cache is readable")
     });
 }
 
 /// Copies the saved cache to a node that has no data directory yet.
 pub(crate) fn provide(data_dir: &Path) {
     let Some(files) = FILES.get().filter(|_| !data_dir.exists()) else { return };
-    let directory = data_dir.join("plugins");
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(directory.join("native"));
-    made.and_then(|()| files.iter().try_for_each(|(path, bytes)| fs::write(directory.join(path), bytes)))
-        .expect("the test's directory is writable");
+    for (path, bytes) in files {
+        let path = data_dir.join("plugins").join(path);
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(path.with_file_name(""));
+        made.and_then(|()| fs::write(path, bytes)).expect("the test's directory is writable");
+    }
 }

@@ -3,8 +3,7 @@
 use crate::scrub::{self, KEYS, QUIET, held, name, put, stored};
 use mks_client::Client;
 use mks_proto::v1::Durability;
-use mks_store::{Options, open};
-use mks_tests_cluster::{Cluster, Load, Node, NodeSetup, TextClient as _, metric, mks, mks_slow};
+use mks_tests_cluster::{Cluster, Load, Node, NodeSetup, TextClient as _, metric, mks, mks_slow, test_engine};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -21,9 +20,9 @@ fn encrypt(key: &Path) -> String {
     format!("{{ name = \"encrypt\", secrets = {{ key = {key:?} }} }}")
 }
 
-/// `compress` and `encrypt` in front of fjall, as TOML.
+/// `compress` and `encrypt` in front of the engine, as TOML.
 fn chain(key: &Path) -> String {
-    format!("[\"compress\", {}, \"fjall\"]", encrypt(key))
+    format!("[\"compress\", {}, {:?}]", encrypt(key), test_engine())
 }
 
 /// Whether any file below `directory` contains `text`.
@@ -48,7 +47,7 @@ fn damage(node: &mut Node, places: &[(usize, usize)]) {
     let text = fs::read_to_string(&marker).unwrap();
     let plain: Vec<&str> = text.lines().filter(|line| !line.starts_with("adapter_")).collect();
     fs::write(&marker, plain.join("\n").replace("format = 2", "format = 1")).unwrap();
-    let store = open(&Options { directory, ..Options::default() }).expect("the store opens");
+    let store = crate::kills::store_of(node);
     for (i, at) in places {
         let (key, mut value) = stored(&*store, *i);
         let last = value.len() - 1;
@@ -142,13 +141,13 @@ async fn a_rolling_migration_to_compression_and_encryption_loses_nothing() {
     for id in 1..=3 {
         let key = storage_key(&cluster, &format!("storage-{id}.key"));
         let encrypted = chain(&key);
-        let refused = migrate(cluster.node(id), "fjall", &encrypted);
+        let refused = migrate(cluster.node(id), &test_engine(), &encrypted);
         assert!(refused.status == 1 && refused.stderr.contains("in use"), "the node is running: {refused:?}");
         assert!(cluster.node_mut(id).terminate().success());
-        let refused = migrate(cluster.node(id), "compress,fjall", &encrypted);
+        let refused = migrate(cluster.node(id), &format!("compress,{}", test_engine()), &encrypted);
         assert!(refused.status == 1 && refused.stderr.contains("nothing was changed"), "{refused:?}");
         begin_migration(cluster.node(id), &encrypted);
-        let output = migrate(cluster.node(id), "fjall", &encrypted);
+        let output = migrate(cluster.node(id), &test_engine(), &encrypted);
         // The killed migration may have completed.
         if output.status != 0 {
             assert!(output.stderr.contains("behind compress"), "{output:?}");

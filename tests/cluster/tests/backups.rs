@@ -9,7 +9,7 @@ mod schedules;
 mod shapes;
 mod undoing;
 
-use mks_tests_cluster::{Cluster, NodeSetup, Output, mks_binary, run_slow};
+use mks_tests_cluster::{Cluster, NodeSetup, Output, SMALL_BITCASK, mks_binary, run_slow};
 use serde_json::Value;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -22,9 +22,11 @@ fn cluster(count: u32, partition_bits: u8, setup: impl Fn(NodeSetup) -> NodeSetu
 
 const KEYS: u32 = 200;
 
-/// Starts a cluster, and backs it up as `monday`. `default` has one key, and `orders` has [`KEYS`].
+/// Starts a cluster, and backs it up as `monday`. `default` has one key, and `orders` has [`KEYS`]. All nodes but the
+/// first have the engine `bitcask`.
 async fn backed_up(count: u32) -> (Shell, Cluster) {
-    let (mut shell, cluster) = (Shell::new(), cluster(count, 3, |setup| setup));
+    let mixed = |setup: NodeSetup| if setup.bootstrap { setup } else { setup.with_adapter(SMALL_BITCASK) };
+    let (mut shell, cluster) = (Shell::new(), cluster(count, 3, mixed));
     shell.connect(&cluster);
     shell.succeeds("mks keyspace create orders; mks put greeting hello");
     cluster.wait_same_epoch().await;

@@ -4,9 +4,7 @@ use crate::kills::assert_digests_match;
 use mks_client::{Client, key, put_request};
 use mks_proto::v1::{PutRequest, WriteOptions};
 use mks_store::{BUILT, Engine};
-use mks_tests_cluster::{
-    Cluster, LwwWorkload, NodeSetup, TextClient as _, metric_sum, mks_binary, mks_repair, skipped,
-};
+use mks_tests_cluster::{Cluster, LwwWorkload, NodeSetup, TextClient as _, metric_sum, mks_repair, skipped};
 use std::path::PathBuf;
 
 /// Whether this build leaves RocksDB out. If so, `test` is reported as skipped.
@@ -67,7 +65,9 @@ async fn the_memory_engine_does_not_start_beside_data_that_it_would_hide() {
 async fn a_node_separates_its_values_by_config_and_keeps_them_through_a_kill() {
     let mut cluster = Cluster::of(1);
     let value = |number: u64| format!("{number:04}").repeat(1 << 10);
-    let apart = NodeSetup::founder(1).with("options = { separate_values_from = '1 KiB', memtable = '256 KiB' }");
+    let apart = NodeSetup::founder(1)
+        .with_adapter("fjall")
+        .with("options = { separate_values_from = '1 KiB', memtable = '256 KiB' }");
     for numbers in [0..100, 100..300] {
         for number in numbers {
             cluster.node(1).client().put_text(&number.to_string(), &value(number)).await.unwrap();
@@ -142,7 +142,7 @@ async fn a_node_changes_its_engine_by_config_and_keeps_all_data() {
     let workload = LwwWorkload::start(&clients, 2, KEYS);
     workload.writes(100).await;
     cluster.node_mut(2).kill();
-    assert!(assert_digests_match(cluster.node(2), Engine::RocksDb) >= KEYS as usize);
+    assert!(assert_digests_match(cluster.node(2)) >= KEYS as usize);
     assert_swapped(&mut cluster, 2, &joiner, "fjall").await;
     workload.writes(50).await;
     let history = workload.stop().await;
@@ -155,7 +155,7 @@ async fn a_node_changes_its_engine_by_config_and_keeps_all_data() {
         assert_eq!(found, Some(format!("value {number}")));
     }
     cluster.node_mut(2).kill();
-    assert!(assert_digests_match(cluster.node(2), Engine::Fjall) >= KEYS as usize);
+    assert!(assert_digests_match(cluster.node(2)) >= KEYS as usize);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -194,8 +194,9 @@ async fn a_sandboxed_engine_keeps_acknowledged_writes_through_kills_and_migratio
 }
 
 /// The file of a built-in component, which the build embeds in the binary.
-fn component(name: &str) -> PathBuf {
-    let built = mks_binary().parent().unwrap().join("build");
+pub(crate) fn component(name: &str) -> PathBuf {
+    // target/debug/deps/cluster-0123 -> target/debug/build
+    let built = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("build");
     let candidates = std::fs::read_dir(&built).unwrap().flatten().filter_map(|entry| {
         let path = entry.path().join(format!("out/{name}.wasm"));
         let time = path.metadata().ok()?.modified().ok()?;

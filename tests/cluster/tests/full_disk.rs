@@ -2,18 +2,23 @@
 
 use crate::rebalancing::{joined, node};
 use mks_client::Client;
-use mks_tests_cluster::{Cluster, NodeSetup, TextClient as _, mks_slow, run, skipped};
+use mks_tests_cluster::{Cluster, NodeSetup, TextClient as _, mks_slow, run, skipped, test_engine};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The reserve, the engine's journals, which take up to 192 MiB, and a little more.
 const DISK: &str = "size=560M";
-/// The smallest allowed memtable and disk reserve.
-const STORAGE: &str = "options = { memtable = \"1 MiB\" }\nreserve_bytes = 268_435_456";
+/// The smallest allowed reserve.
 const RESERVE_BYTES: u64 = 256 << 20;
 /// The space that the test fills with values.
 const WRITABLE_BYTES: u64 = 24 << 20;
 const VALUE_BYTES: usize = 64 << 10;
+
+/// The settings of a node with a small disk. Larger memtables would raise the reserve.
+fn storage() -> String {
+    let options = if test_engine() == "bitcask" { "" } else { "options = { memtable = '1 MiB' }" };
+    format!("{options}\nreserve_bytes = {RESERVE_BYTES}")
+}
 
 /// A tmpfs mount that is unmounted on drop.
 struct SmallDisk(PathBuf);
@@ -66,7 +71,7 @@ async fn nodes_with_full_disks_can_be_replaced_by_larger_ones() {
     let mut disks = Vec::new();
     for id in 1..=3 {
         let setup = if id == 1 { NodeSetup::founder(3) } else { NodeSetup::joiner(&[1]) };
-        let data = cluster.add(id, &setup.with(STORAGE)).data_dir();
+        let data = cluster.add(id, &setup.with(&storage())).data_dir();
         if id > 1 {
             match SmallDisk::mount(&data) {
                 Ok(disk) => disks.push(disk),
@@ -106,7 +111,7 @@ async fn nodes_with_full_disks_can_be_replaced_by_larger_ones() {
 #[test]
 fn a_compaction_without_space_fails_and_names_the_cause() {
     let mut cluster = Cluster::empty();
-    let data = cluster.add(1, &NodeSetup::founder(1).with(STORAGE)).data_dir();
+    let data = cluster.add(1, &NodeSetup::founder(1).with(&storage())).data_dir();
     let disk = match SmallDisk::mount(&data) {
         Ok(disk) => disk,
         Err(why) => return skipped("a_compaction_without_space_fails_and_names_the_cause", &why),

@@ -6,11 +6,13 @@ use mks_client::Client;
 use mks_logic::index::digest::{Age, DigestTable, Range, recompute};
 use mks_logic::model::id::{Epoch, KeyspaceId};
 use mks_logic::port::{Read, Store, Table};
-use mks_store::{Engine, Options};
+use mks_sandbox::{AdapterConfig, AdapterSource, Sandbox, SandboxOptions};
+use mks_store::{Components, Engine, Options};
 use mks_tests_cluster::{Cluster, LwwWorkload, Node, NodeSetup};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::sync::Arc;
+use std::path::Path;
+use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
 /// The number of kills. `MKS_KILL_ROUNDS` overrides it.
@@ -21,12 +23,22 @@ const COPIES: (KeyspaceId, u8) = (KeyspaceId(1), 3);
 /// An epoch that no test cluster reaches.
 const EPOCHS_MAX: u64 = 1_000;
 
-fn rounds() -> u64 {
+pub(crate) fn rounds() -> u64 {
     std::env::var("MKS_KILL_ROUNDS").map_or(ROUNDS, |text| text.parse().expect("MKS_KILL_ROUNDS is a number"))
 }
 
-fn store_of(node: &Node, engine: Engine) -> Arc<dyn Store> {
-    let options = Options { directory: node.data_dir().join("store"), engine, ..Options::default() };
+/// Opens the store of a stopped node with the engine that wrote it.
+pub(crate) fn store_of(node: &Node) -> Arc<dyn Store> {
+    static BITCASK: LazyLock<Components> = LazyLock::new(|| {
+        let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("cluster-engines");
+        let sandbox = Sandbox::new(SandboxOptions { directory, ..SandboxOptions::default() }).unwrap();
+        let opened = sandbox.adapter(&AdapterSource::Builtin("bitcask"), &AdapterConfig::default()).unwrap();
+        Components(vec![opened.engine.unwrap()])
+    });
+    let directory = node.data_dir().join("store");
+    let engine = mks_store::stack_of(&directory).unwrap().expect("the node has a store").engine;
+    let components = if matches!(engine, Engine::Component(_)) { BITCASK.clone() } else { Components::default() };
+    let options = Options { directory, engine, components, ..Options::default() };
     mks_store::open(&options).unwrap_or_else(|error| panic!("node {} does not open: {error}", node.id()))
 }
 
@@ -42,12 +54,12 @@ fn rows(store: &dyn Read, table: Table) -> BTreeMap<Vec<u8>, Vec<u8>> {
 
 /// The records on the disk of a dead node.
 pub(crate) fn records(node: &Node) -> BTreeMap<Vec<u8>, Vec<u8>> {
-    rows(&*store_of(node, Engine::Fjall), Table::Records)
+    rows(&*store_of(node), Table::Records)
 }
 
 /// Asserts that the digests on the disk of a killed node match its records. Returns the number of records.
-pub(crate) fn assert_digests_match(node: &Node, engine: Engine) -> usize {
-    let store = store_of(node, engine);
+pub(crate) fn assert_digests_match(node: &Node) -> usize {
+    let store = store_of(node);
     let before = rows(&*store, Table::Digests);
     let kept = DigestTable::open(&*store, [COPIES]).expect("the store reads");
     // Opening rebuilds corrupt or missing digests, which would make the comparison below meaningless.
@@ -100,7 +112,7 @@ async fn after_random_kills_digests_match_the_records_and_no_write_is_lost() {
         let (id, writes) = (1 + rng % 3, 15 + (rng >> 32) % 60);
         workload.writes(writes).await;
         cluster.node_mut(id).kill();
-        records = assert_digests_match(cluster.node(id), Engine::Fjall).max(records);
+        records = assert_digests_match(cluster.node(id)).max(records);
         cluster.node_mut(id).start();
         cluster.node_mut(id).wait_ready();
         println!("round {round}: node {id} after {writes} writes, {records} records at most so far");
@@ -113,6 +125,6 @@ async fn after_random_kills_digests_match_the_records_and_no_write_is_lost() {
     history.assert_converged(&cluster, &clients(&cluster)).await;
     cluster.nodes().for_each(Node::kill);
     for node in cluster.nodes() {
-        assert_digests_match(node, Engine::Fjall);
+        assert_digests_match(node);
     }
 }

@@ -7,6 +7,7 @@ mod adapters;
 mod backups;
 mod bad_input;
 mod bench;
+mod bitcask;
 mod browsing;
 mod causal;
 mod adapter_checks;

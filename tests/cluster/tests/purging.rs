@@ -8,7 +8,6 @@ use mks_logic::index::tombstones::{MARKS_SPAN, read_entry_key};
 use mks_logic::port::Table;
 use mks_proto::v1::batch_result::Result as Outcome;
 use mks_proto::v1::{BatchItem, BatchRequest, BatchResult, GetRequest, ReadOptions, WriteOptions};
-use mks_store::Options;
 use mks_tests_cluster::{Cluster, Node, WAIT_MAX, copy_directory, metric, mks, text};
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
@@ -71,8 +70,7 @@ fn purged(node: &Node) -> f64 {
 /// Counts the records and the tombstone index entries on the disk of a stopped node.
 fn left(node: &mut Node) -> (usize, usize) {
     assert!(!node.running());
-    let options = Options { directory: node.data_dir().join("store"), ..Options::default() };
-    let store = mks_store::open(&options).expect("the store opens");
+    let store = crate::kills::store_of(node);
     let (mut records, mut notes) = (0, 0);
     let scanned = store.scan(Table::Records, &[], None, &mut |_, _| {
         records += 1;

@@ -6,10 +6,10 @@ use mks_logic::model::record::Record;
 use mks_logic::model::version::value_digest;
 use mks_logic::port::{Change, Durability, Store, Table};
 use mks_proto::v1::{GetRequest, PutRequest, ReadOptions, WriteOptions};
-use mks_store::{Options, open};
-use mks_tests_cluster::{Cluster, Node, TextClient as _, metric, mks, mks_slow, text};
+use mks_tests_cluster::{Cluster, Node, SMALL_BITCASK, TextClient as _, metric, mks, mks_slow, text};
 use std::fs;
 use std::ops::ControlFlow;
+use std::path::Path;
 use std::sync::Arc;
 
 pub(crate) const KEYS: usize = 300;
@@ -52,7 +52,7 @@ pub(crate) async fn held(client: &Client) -> usize {
 /// Opens the store of a stopped node.
 fn store(node: &mut Node) -> Arc<dyn Store> {
     assert!(!node.running());
-    open(&Options { directory: node.data_dir().join("store"), ..Options::default() }).expect("the store opens")
+    crate::kills::store_of(node)
 }
 
 /// The engine key and the encoded record of key number `i`.
@@ -157,23 +157,35 @@ async fn the_periodic_scrub_finds_lost_and_altered_records() {
     cluster.eventually("two faults are shown", async |cluster| status(cluster.node(3))["scrub"]["altered"] == 2).await;
 }
 
-/// Flips a bit of `text` in the blob files of a stopped node.
-fn damage_blob(node: &Node, text: &str) {
-    let keyspaces = fs::read_dir(node.data_dir().join("store/live/engine/keyspaces")).unwrap();
-    let directories = keyspaces.filter_map(|keyspace| fs::read_dir(keyspace.unwrap().path().join("blobs")).ok());
-    for file in directories.flatten().map(|file| file.unwrap().path()) {
-        let mut bytes = fs::read(&file).unwrap();
-        if let Some(at) = bytes.windows(text.len()).position(|part| part == text.as_bytes()) {
-            bytes[at] ^= 0x10;
-            fs::write(file, bytes).unwrap();
+/// Flips a bit of `text` in the blob files and segments below `directory`.
+fn damage_value(directory: &Path, text: &str) {
+    for file in fs::read_dir(directory).unwrap().map(|file| file.unwrap().path()) {
+        if file.is_dir() {
+            damage_value(&file, text);
+        } else if directory.ends_with("blobs") || file.extension().is_some_and(|extension| extension == "seg") {
+            let mut bytes = fs::read(&file).unwrap();
+            if let Some(at) = bytes.windows(text.len()).position(|part| part == text.as_bytes()) {
+                bytes[at] ^= 0x10;
+                fs::write(file, bytes).unwrap();
+            }
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damage_in_a_blob_file_costs_one_record_until_scrub_repairs_it() {
-    let settings = format!("options = {{ separate_values_from = '64 B', compression = 'none' }}\n{QUIET}");
-    let mut cluster = Cluster::configured(3, &settings);
+    assert_repaired("[{ name = 'fjall', options = { separate_values_from = '64 B', compression = 'none' } }]").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damage_in_a_segment_of_bitcask_costs_one_record_until_scrub_repairs_it() {
+    assert_repaired(SMALL_BITCASK).await;
+}
+
+/// Damages one value in the files of a node with this adapter, and asserts that its scrub repairs the record.
+async fn assert_repaired(adapter: &str) {
+    let mut cluster =
+        Cluster::empty().formed(3, |id, setup| if id == 2 { setup.with_adapter(adapter) } else { setup }.with(QUIET));
     let long = "a value for a blob file ".repeat(10);
     for (name, value) in [("victim", long.clone()), ("neighbour", "x".repeat(200))] {
         let options = Some(WriteOptions { w: Some(3), ..WriteOptions::default() });
@@ -183,7 +195,7 @@ async fn damage_in_a_blob_file_costs_one_record_until_scrub_repairs_it() {
     let flushed = mks_slow(&["--addr", &cluster.node(2).client_address().to_string(), "storage", "compact"]);
     assert_eq!(flushed.status, 0, "{flushed:?}");
     cluster.node_mut(2).terminate();
-    damage_blob(cluster.node(2), &long);
+    damage_value(&cluster.node(2).data_dir().join("store"), &long);
     cluster.node_mut(2).start();
     cluster.node_mut(2).wait_ready();
     cluster

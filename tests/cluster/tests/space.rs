@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mks_client::key;
 use mks_proto::v1::{BatchItem, BatchRequest};
-use mks_tests_cluster::{Cluster, Node, NodeSetup, curl, metric, mks_at, mks_json};
+use mks_tests_cluster::{Cluster, Node, NodeSetup, SMALL_BITCASK, curl, metric, mks_at, mks_json};
 use serde_json::{Value, json};
 
 /// The arguments for a node whose tombstone GC runs every few seconds.
@@ -13,7 +13,8 @@ const KEYSPACES: [&str; 3] = ["default", "carts", "hits"];
 fn started(nodes: u32) -> Cluster {
     let mut cluster = Cluster::empty();
     for id in 1..=nodes {
-        let node = cluster.add(id.into(), &if id == 1 { NodeSetup::founder(nodes) } else { NodeSetup::joiner(&[1]) });
+        let setup = if id == 1 { NodeSetup::founder(nodes) } else { NodeSetup::joiner(&[1]) };
+        let node = cluster.add(id.into(), &if id == 3 { setup.with_adapter(SMALL_BITCASK) } else { setup });
         node.set_arguments(&SHORT_EPOCHS);
         node.start();
     }
@@ -22,7 +23,7 @@ fn started(nodes: u32) -> Cluster {
 }
 
 /// Runs a command that must succeed, and returns its output.
-fn done(node: &Node, command: &str) -> String {
+pub(crate) fn done(node: &Node, command: &str) -> String {
     let output = mks_at(&node.client_address().to_string(), &command.split(' ').collect::<Vec<_>>());
     assert_eq!(output.status, 0, "{command}: {output:?}");
     output.text().trim().to_owned()

@@ -6,15 +6,17 @@ use bytes::Bytes;
 use mks_logic::port::Table;
 use mks_proto::v1::Durability;
 use mks_store::{Engine, Options, open};
-use mks_tests_cluster::{Cluster, Load, Node, NodeSetup, Output, TextClient as _, metric, mks, mks_json, mks_slow};
+use mks_tests_cluster::{
+    Cluster, Load, Node, NodeSetup, Output, TextClient as _, metric, mks, mks_json, mks_slow, test_engine,
+};
 use serde_json::Value;
 use std::ops::ControlFlow;
 
-fn storage(node: &Node, command: &str) -> Output {
+pub(crate) fn storage(node: &Node, command: &str) -> Output {
     mks_slow(&["--json", "storage", command, "--config", &node.config_path().to_string_lossy()])
 }
 
-fn json(output: &Output) -> Value {
+pub(crate) fn json(output: &Output) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"))
 }
 
@@ -22,7 +24,7 @@ fn status(node: &Node) -> Value {
     mks_json(&node.client_address().to_string(), &["status"])
 }
 
-async fn wait_following(cluster: &Cluster) {
+pub(crate) async fn wait_following(cluster: &Cluster) {
     cluster
         .eventually("the shadow follows", async |cluster| {
             status(cluster.node(1))["store"]["shadow"]["state"] == "following"
@@ -121,7 +123,7 @@ async fn a_shadow_engine_is_refilled_after_a_crash_verified_and_promoted() {
     let report = json(&same);
     assert!(same.status == 0 && report["same"] == true, "{same:?}");
     assert!(report["tables"][0]["entries"].as_u64() >= Some(acknowledged.len() as u64), "{report}");
-    assert_eq!((&report["store"]["engine"], &report["shadow"]["engine"]), (&"fjall".into(), &"rocksdb".into()));
+    assert_eq!((&report["store"]["engine"], &report["shadow"]["engine"]), (&test_engine().into(), &"rocksdb".into()));
 
     assert_planted_is_found(&mut cluster).await;
     // After a crash, the node rebuilds the shadow.

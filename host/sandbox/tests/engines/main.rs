@@ -1,6 +1,8 @@
 //! Runs the test suite of `host/store` against the storage engine plugin `bitcask`.
 #![allow(clippy::unwrap_used, reason = "helpers of tests may end the test")]
 
+#[path = "../../../store/tests/store/adapters.rs"]
+mod adapters;
 #[path = "../../../store/tests/store/conformance.rs"]
 mod conformance;
 #[path = "../../../store/tests/store/crash.rs"]
@@ -23,8 +25,14 @@ mod reclaim;
 mod shadow;
 #[path = "../../../store/tests/store/skip.rs"]
 mod skip;
+#[path = "../../../store/tests/store/snapshots.rs"]
+mod snapshots;
+#[path = "../../../store/tests/store/space.rs"]
+mod space;
 #[path = "../../../store/tests/store/swap.rs"]
 mod swap;
+
+mod recovery;
 
 use mks_logic::port::{Change, Durability, StoreError, Table};
 use mks_sandbox::{AdapterConfig, AdapterSource, Sandbox, SandboxOptions};

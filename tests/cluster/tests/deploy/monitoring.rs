@@ -60,7 +60,7 @@ async fn each_panel_and_each_metric_of_an_alert_has_data_from_a_live_cluster() {
     }
     let mut cluster = Cluster::empty();
     let target = format!("[backup.targets.nightly]\nurl = {:?}\nplain = true", cluster.path("backups"));
-    let first = NodeSetup::founder(3).with_adapter(r#"["compress", "fjall"]"#);
+    let first = NodeSetup::founder(3).with_adapter(r#"["compress", "bitcask"]"#);
     for (id, setup) in (1..).zip([first, NodeSetup::joiner(&[1]), NodeSetup::joiner(&[1])]) {
         let node = cluster.add(id, &setup.with(&target));
         // Few partitions make the backup quick.

@@ -90,7 +90,7 @@ mod real_time {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_node_answers_probes_and_operators_while_it_copies_its_store() {
-        let mut cluster = Cluster::of(1);
+        let mut cluster = Cluster::with(&["fjall"]);
         let address = cluster.addresses();
         _ = mks_json(
             &address,

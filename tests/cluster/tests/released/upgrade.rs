@@ -8,14 +8,17 @@ use super::make::{
     ASKED, ASKED_FROM_LEVEL_5, FIRST, FROM_LEVEL_5, LAST, agreed, commands, perform, wait_same_epoch, without_plugin,
 };
 use super::{CASES, Case, everyday};
+use crate::bitcask::{Overwrites, segments};
 use crate::browsing::versions;
 use crate::plugin_lifecycle::{done, install, refusal};
 use mks_client::{Client, if_absent, key, put_if_request};
-use mks_logic::cluster::{BACKUP_LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL, MEANING_LEVEL, QUERIES_LEVEL, TOUCH_LEVEL};
+use mks_logic::cluster::{
+    BACKUP_LEVEL, ENGINE_FORMAT_LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL, MEANING_LEVEL, QUERIES_LEVEL, TOUCH_LEVEL,
+};
 use mks_proto::v1::Durability;
 use mks_tests_cluster::{
-    Cluster, Load, LwwWorkload, Node, NodeSetup, TextClient as _, curl, metric_sum, mks_at, mks_binary, mks_json, run,
-    run_slow,
+    Cluster, Load, LwwWorkload, Node, NodeSetup, SMALL_BITCASK, TextClient as _, curl, metric_sum, mks_at, mks_binary,
+    mks_json, run, run_slow,
 };
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -266,4 +269,31 @@ async fn a_cluster_of_a_release_is_upgraded_before_a_data_type_may_export_meanin
     restart(&mut cluster, 1).await;
     cluster.eventually("the level has risen", async |cluster| level(cluster) >= MEANING_LEVEL).await;
     done(&install(&cluster, 1, component));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binary of a release: ./dev test-upgrade"]
+async fn a_cluster_of_a_release_is_upgraded_on_bitcask_and_can_go_back_until_the_level_rises() {
+    let old = PathBuf::from(std::env::var_os(OLD).expect("MKS_OLD_BIN names the binary of a release"));
+    let mut cluster = Cluster::empty();
+    cluster.add(1, &NodeSetup::founder(2).with_adapter(SMALL_BITCASK)).set_binary(Some(&old));
+    cluster.add(2, &NodeSetup::joiner(&[1]).with_adapter(SMALL_BITCASK)).set_binary(Some(&old));
+    cluster.nodes().for_each(Node::start);
+    cluster.wait_ready();
+    // With one copy, the other node can't hide a loss.
+    crate::space::done(cluster.node(1), "keyspace create single --n 1 --r 1 --w 1");
+    cluster.wait_same_epoch().await;
+    let mut model = Overwrites::new(&["single"], 32);
+    for (id, binary) in [(1, None), (1, Some(&*old)), (1, None), (2, None), (1, None)] {
+        model.run(&cluster.node(1).client(), 2_000, || cluster.nodes().for_each(Node::kill)).await;
+        cluster.node_mut(id).set_binary(binary);
+        cluster.nodes().for_each(Node::start);
+        cluster.wait_ready();
+        cluster.wait_back(id).await;
+        model.check(&cluster.node(1).client()).await;
+        if id == 2 {
+            cluster.eventually("the level has risen", async |cluster| level(cluster) >= ENGINE_FORMAT_LEVEL).await;
+        }
+    }
+    assert!(segments(&cluster.node(1).data_dir().join("store")).next().is_some(), "the files have the new format");
 }

@@ -1,0 +1,15 @@
+//! Tests the engine natively, on a directory in memory.
+
+mod disk;
+mod node;
+mod checkpoints;
+mod cleaning;
+mod crashes;
+mod damage;
+mod formats;
+mod memory;
+
+#[test]
+fn it_behaves_like_a_map_across_restarts_and_power_cuts() {
+    mks_guest_sdk::testing::assert_indexed_engine::<mks_plugin_bitcask::Bitcask>(&[("segment", "1 KiB")]);
+}
