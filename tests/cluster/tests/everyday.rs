@@ -99,6 +99,14 @@ async fn concurrent_creators_share_a_counter_that_answers_a_retry_with_its_first
     assert_eq!(add(3, "view=false").get("answer"), None);
     assert!(printed(&cluster, "--json counter add k --get --keyspace ids").contains(r#""value":13"#));
     assert_eq!(cluster.node(3).client().add_and_get(key("ids", "k"), -20).await.unwrap(), -7);
+
+    // An operation counts once, even if only one of its attempts asks for the value.
+    assert!(add(1, &format!("request_id={id}&retried=true"))["revision"].is_string());
+    let silent = format!("counter add k --keyspace ids --request-id {}", new_request_id());
+    printed(&cluster, &silent);
+    let asking = mks(&cluster, &format!("{silent} --get --deadline 30s"));
+    assert!(asking.status == 1 && asking.stderr.contains("did not ask this question"), "{asking:?}");
+    assert_eq!(printed(&cluster, "counter get k --keyspace ids"), "-6\n");
 }
 
 async fn assert_lifetimes_change_and_stay(cluster: &Cluster, client: &Client, keyspace: &str) {

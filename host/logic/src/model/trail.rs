@@ -28,6 +28,9 @@ use bytes::{Buf, BufMut, Bytes};
 pub const TRAIL_MAX: usize = 256;
 /// The longest answer that a trail keeps for a retry. Every write of the key stores all kept answers again.
 pub const ANSWER_BYTES_MAX: usize = 64;
+/// A kept answer begins with this many bytes of a hash of its question.
+pub const QUESTION_HASH_BYTES: usize = 4;
+const KEPT_ANSWER_BYTES_MAX: usize = QUESTION_HASH_BYTES + ANSWER_BYTES_MAX;
 /// A trail keeps this many writes regardless of their age, so that a jump of the clock can't empty it.
 const TRAIL_MIN: usize = 16;
 /// A client may retry a write for this many milliseconds. Older writes leave the trail.
@@ -100,11 +103,11 @@ impl Trail {
     /// The memory that the listed writes take.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let answers = self.answers.len() * (size_of::<(u64, Bytes)>() + ANSWER_BYTES_MAX);
+        let answers = self.answers.len() * (size_of::<(u64, Bytes)>() + KEPT_ANSWER_BYTES_MAX);
         self.entries.capacity() * size_of::<TrailEntry>() + answers
     }
 
-    /// The answer that the listed write `id` has got to its question.
+    /// The kept answer of the listed write `id`.
     #[must_use]
     pub fn answer(&self, id: u64) -> Option<Bytes> {
         self.answers.get(&id).cloned()
@@ -219,7 +222,7 @@ impl Trail {
     pub(super) fn decode_answers(mut self, bytes: &mut Bytes) -> Result<Self, MalformedContext> {
         for entry in &self.entries {
             let Some(length) = get_varint(bytes)?.checked_sub(1) else { continue };
-            if length > bytes.len().min(ANSWER_BYTES_MAX) as u64 {
+            if length > bytes.len().min(KEPT_ANSWER_BYTES_MAX) as u64 {
                 return Err(MalformedContext);
             }
             self.answers.insert(entry.id, bytes.split_to(length as usize));

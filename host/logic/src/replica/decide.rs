@@ -5,7 +5,9 @@
 
 use crate::model::id::{Dot, Incarnation};
 use crate::model::time::Hlc;
-use crate::model::trail::{ANSWER_BYTES_MAX, Arrival, Attempt, RETRY_WINDOW_MS, Trail, TrailEntry};
+use crate::model::trail::{
+    ANSWER_BYTES_MAX, Arrival, Attempt, QUESTION_HASH_BYTES, RETRY_WINDOW_MS, Trail, TrailEntry,
+};
 use crate::model::version::{Lineage, Version, value_digest};
 use crate::port::{DataTypes, NewState, ResolverHash, TypeError};
 use crate::protocol::job::{Action, Command, Decided, Decision, Draft};
@@ -13,6 +15,7 @@ use crate::protocol::operation::Condition;
 use alloc::format;
 use alloc::sync::Arc;
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// The data type plugin of a keyspace, if it has one.
 type DataType<'a> = Option<(&'a dyn DataTypes, ResolverHash)>;
@@ -43,6 +46,11 @@ pub fn decide(draft: &Draft, data_type: DataType<'_>) -> Decision {
     let results = draft.commands.iter().zip(revisions).map(|(command, at)| register.run(command, Hlc(at))).collect();
     let trail = core::mem::take(&mut register.trail);
     Decision { version: register.version(trail), is_change: register.is_change, results }
+}
+
+/// Identifies the question of a command, so that a retry never gets the answer to another one.
+fn question_hash(command: &Command) -> Option<[u8; QUESTION_HASH_BYTES]> {
+    command.question.as_ref().map(|question| (xxh3_64(question) as u32).to_le_bytes())
 }
 
 impl<'a> Register<'a> {
@@ -111,8 +119,8 @@ impl<'a> Register<'a> {
         if is_applied || is_rejected && may_have_copy {
             let entry = TrailEntry { id: command.id, revision, is_applied, ..self.times_of(command.arrival) };
             self.trail.push(entry, self.draft.trail_writes_max);
-            if let Decided::Applied { answer: Some(answer), .. } = &result {
-                self.trail.keep_answer(command.id, answer.clone());
+            if let (Decided::Applied { answer: Some(answer), .. }, Some(asked)) = (&result, question_hash(command)) {
+                self.trail.keep_answer(command.id, [&asked[..], answer].concat().into());
             }
             self.is_change = true;
         }
@@ -132,7 +140,9 @@ impl<'a> Register<'a> {
     /// Gives a retry the outcome of its earlier attempt.
     fn repeat_outcome(&self, command: &Command, earlier: TrailEntry) -> Decided {
         if earlier.is_applied {
-            return Decided::Applied { revision: earlier.revision, reply: None, answer: self.trail.answer(earlier.id) };
+            let kept = self.trail.answer(earlier.id).zip(question_hash(command));
+            let answer = kept.and_then(|(kept, asked)| kept.starts_with(&asked).then(|| kept.slice(asked.len()..)));
+            return Decided::Applied { revision: earlier.revision, reply: None, answer };
         }
         match command.condition {
             Some(condition) if !condition.holds(self.revision()) => Decided::ConditionFailed(self.current()),

@@ -112,7 +112,7 @@ pub enum Decided {
         revision: Hlc,
         /// The data type's reply. `None` if there is none, or if an earlier attempt got it.
         reply: Option<Bytes>,
-        /// The answer to the command's question, from the attempt that was applied.
+        /// The answer to the command's question, from the attempt that was applied. `None` if that did not ask it.
         answer: Option<Bytes>,
     },
     /// The condition does not hold. The field is the key's value, or `None` if the key is absent.

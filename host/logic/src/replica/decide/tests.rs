@@ -232,6 +232,19 @@ fn a_retry_gets_the_answer_of_the_attempt_that_was_applied() {
 }
 
 #[test]
+fn a_retry_with_another_question_changes_nothing_and_gets_no_answer() {
+    let questions = [None, Some(Bytes::new()), Some(Bytes::from("other"))];
+    for (first, second) in [(0, 1), (1, 0), (1, 2)] {
+        let attempt = |at: usize| Command { question: questions[at].clone(), ..asking(1, "a") };
+        let mut history = History::new();
+        let revision = revision(&history.run(attempt(first)));
+        let again = history.round([retry(attempt(second))]);
+        assert_eq!(again.results, [Decided::Applied { revision, reply: None, answer: None }]);
+        assert!(!again.is_change);
+    }
+}
+
+#[test]
 fn an_operation_whose_answer_is_too_long_to_keep_is_not_applied() {
     let decision = History::new().round([asking(1, &"a".repeat(ANSWER_BYTES_MAX))]);
     assert!(matches!(&decision.results[0], Decided::NotApplied(TypeError::Refused(why)) if why.contains("at most 64")));

@@ -14,6 +14,7 @@ use alloc::boxed::Box;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Identifies a write across its attempts. The same request id with other content counts as another write.
+/// A question is no content, so an operation counts once even if only its retry asks for the value.
 fn write_id(request: &Request, key: &Key, action: &Action) -> u64 {
     let (kind, content): (u8, &[u8]) = match action {
         Action::Read => return 0,
@@ -30,7 +31,6 @@ fn write_id(request: &Request, key: &Key, action: &Action) -> u64 {
         Some(Condition::Revision(revision)) => (3, revision.0),
     };
     let ReceiptId(id) = ReceiptId::of(request.request_id.unwrap_or_default(), key, content);
-    let id = request.question.as_ref().map_or(id, |question| xxh3_64_with_seed(question, id));
     xxh3_64_with_seed(&[kind, condition], id ^ revision)
 }
 

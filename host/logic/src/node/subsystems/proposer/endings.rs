@@ -69,6 +69,11 @@ impl Proposer {
         let is_typed = view.keyspace(round.key.keyspace).is_ok_and(|keyspace| keyspace.typed());
         match result {
             Decided::Read(value) => Ok(found(value.map(|value| Version { written: latest, ..value }), latest)),
+            Decided::Applied { answer: None, .. } if command.question.is_some() => Err(OpError::Invalid(
+                "an earlier request with this id has applied the operation, but did not ask this question. Nothing \
+                 more was written; repeat that request as it was, or view the value"
+                    .into(),
+            )),
             Decided::Applied { revision: written, reply, answer } => Ok(match (&command.action, Some(written)) {
                 (Action::Apply(_), revision) => Answer::Applied { written, revision, acks, hints: 0, reply, answer },
                 (_, revision) => Answer::Written { written, revision, acks, hints: 0, context: None },
