@@ -69,7 +69,7 @@ export async function data(query, { readable }) {
   const header = ["keyspace", "kind", "N / R / W", "durability", "values expire", "resolver or data type"];
   const rows = all.map(({ name, n, r, w, durability, ttl_ms, resolver, data_type, causal, linearizable }) => [
     readable.includes(name) ? h("a", { href: address("data", { keyspace: name }) }, name) : name,
-    linearizable ? "linearizable" : causal ? "causal" : "plain",
+    linearizable ? "linearizable" : data_type ? "data type" : causal ? "causal" : "plain",
     `${n} / ${r} / ${w}`,
     durability.replace("DURABILITY_", "").toLowerCase(),
     Number(ttl_ms) ? span(ttl_ms) : "never",

@@ -13,12 +13,13 @@ use comfy_table::{Row, Table};
 use mks_client::{Channel, Client, Durability, Retry, durability};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{
-    self, AlterKeyspaceRequest, CreateKeyspaceRequest, KeyspaceDefinition, KeyspaceResponse, KeyspaceUsage,
-    ListKeyspacesRequest, UsageRequest,
+    self, AlterKeyspaceRequest, CreateKeyspaceRequest, ErrorDetail, KeyspaceDefinition, KeyspaceResponse,
+    KeyspaceUsage, ListKeyspacesRequest, UsageRequest,
 };
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 use std::time::Duration;
+use tonic::Code;
 
 type Admin = AdminClient<Channel>;
 
@@ -162,7 +163,11 @@ async fn list(client: &Client, output: &Output) -> Result<(), Failure> {
 }
 
 async fn show(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
-    let found = find(client, name).await?;
+    let unknown = |message| {
+        let (code, reason) = (Code::NotFound as u32, "UNKNOWN_KEYSPACE".into());
+        Failure::refused(ErrorDetail { code, reason, message, ..ErrorDetail::default() })
+    };
+    let found = find(client, name, unknown).await?;
     let mut usage = usage(client, output).await;
     usage.retain(|usage| usage.id == found.id);
     output.result(&json_with_usage(&found, &usage), |_| {

@@ -32,7 +32,7 @@ pub(crate) struct DropArgs {
 pub(super) async fn drop_keyspace(client: &Client, args: &DropArgs, output: &Output) -> Result<(), Failure> {
     let DropArgs { name, plan, yes, planned_in } = args;
     if *plan || !yes {
-        let found = find(client, name).await?;
+        let found = find(client, name, Failure::Usage).await?;
         if *plan {
             return output.result(&response_json(&found, "dropped", false), |_| plan_text(&found));
         }
@@ -57,12 +57,17 @@ pub(super) async fn drop_keyspace(client: &Client, args: &DropArgs, output: &Out
     output.result(&response_json(&dropped, "dropped", true), |_| dropped_text(&dropped))
 }
 
-pub(super) async fn find(client: &Client, name: &str) -> Result<KeyspaceResponse, Failure> {
+/// Returns the keyspace `name`. If there is none, `missing` makes the failure from its message.
+pub(super) async fn find(
+    client: &Client,
+    name: &str,
+    missing: fn(String) -> Failure,
+) -> Result<KeyspaceResponse, Failure> {
     let ask = |mut admin: Admin| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await };
     let all = client.admin(Retry::Read, ask).await?.keyspaces;
     let names = || all.iter().map(|one| definition(one).name).collect::<Vec<_>>().join(", ");
     let found = all.iter().find(|one| definition(one).name == name).cloned();
-    found.ok_or_else(|| Failure::Usage(format!("there is no keyspace {name:?}; the cluster has {}", names())))
+    found.ok_or_else(|| missing(format!("there is no keyspace {name:?}; the cluster has {}", names())))
 }
 
 fn definition(response: &KeyspaceResponse) -> KeyspaceDefinition {

@@ -17,7 +17,7 @@ pub(crate) fn time_to_live(text: &str) -> Result<Duration, String> {
     if text == "never" {
         return Ok(Duration::ZERO);
     }
-    match duration(text)? {
+    match if text == "0" { Duration::ZERO } else { duration(text)? } {
         Duration::ZERO => Err("a lifetime can't be zero; use `never` for values that don't expire".to_owned()),
         lifetime => Ok(lifetime),
     }
@@ -124,7 +124,7 @@ mod tests {
             assert!(duration(text).is_err(), "{text}");
         }
         assert_eq!(time_to_live("never"), Ok(Duration::ZERO));
-        assert!(time_to_live("0s").is_err());
+        assert!(["0", "0s"].iter().all(|zero| time_to_live(zero).unwrap_err().contains("`never`")));
     }
 
     #[test]

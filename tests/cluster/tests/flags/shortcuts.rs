@@ -36,7 +36,8 @@ fn the_nearest_keyspace_counts_and_the_variable_narrows_no_backup() {
     let shown: Value = serde_json::from_slice(&shell.succeeds("keyspace show other --json").stdout).unwrap();
     assert_eq!(shown["ttl_ms"], 5_400_000);
     assert!(shell.succeeds("keyspace show other").text().contains("\nttl               1h 30m\n"));
-    shell.refuses("keyspace show absent", "the cluster has default, other");
+    let absent = shell.mks("keyspace show absent");
+    assert!(absent.status == 1 && absent.stderr.contains("the cluster has default, other"), "{absent:?}");
 }
 
 #[test]

@@ -142,16 +142,16 @@ impl Node {
             return invalid(&problem, "use a keyspace with the resolver lww, or a linearizable one");
         }
         if keyspace.is_causal() {
-            let problem =
-                format!("keyspace {name:?} is causal, but a touch needs last-write-wins or a linearizable one");
-            return match keyspace.typed() {
-                true => invalid(&problem, "send the lifetime with an operation"),
-                false => invalid(&problem, "read the key, and put it with that context and the lifetime"),
+            let (kind, remedy) = match keyspace.typed() {
+                true => ("has a data type", "send the lifetime with an operation"),
+                false => ("is causal", "read the key, and put it with that context and the lifetime"),
             };
+            let problem = format!("keyspace {name:?} {kind}, but a touch needs last-write-wins or a linearizable one");
+            return invalid(&problem, remedy);
         }
         if request.ttl_ms.or(request.expires_ms).is_none() && keyspace.ttl_ms == 0 {
             let problem = format!("the touch has no lifetime, and keyspace {name:?} has no default");
-            return invalid(&problem, "give a lifetime, or 0 to remove it");
+            return invalid(&problem, "give a lifetime, or 0 to remove it (`--ttl never` in mks)");
         }
         if request.condition == Some(Condition::Absent) {
             return invalid("an absent key can't be touched", "leave out the condition `absent`");
