@@ -157,7 +157,7 @@ impl BenchArgs {
     /// Rejects options that the keyspace does not support. `definition` is `None` if it is unknown.
     pub(super) fn check_keyspace(&self, definition: Option<&KeyspaceDefinition>) -> Result<(), String> {
         let name = &self.keyspace;
-        if self.workload.is_some() && definition.is_some_and(KeyspaceDefinition::causal) {
+        if self.workload.is_some() && definition.is_some_and(|found| found.causal() && found.data_type().is_empty()) {
             return Err(format!(
                 "--workload replaces values without a context, but keyspace {name:?} is causal. Nothing was measured; \
                  name a plain or linearizable keyspace with -k"

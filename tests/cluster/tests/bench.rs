@@ -151,7 +151,7 @@ mod real_time {
     fn each_workload_finds_its_records_and_deletes_them() {
         let cluster = Cluster::of(1);
         let address = cluster.addresses();
-        mks_json(&address, &["keyspace", "create", "strong", "--linearizable"]);
+        assert_eq!(mks_at(&address, &["keyspace", "create", "strong", "--linearizable"]).status, 0);
         for (kind, more) in [
             ("put", "a --client unary -k strong"),
             ("insert", "d --client session"),

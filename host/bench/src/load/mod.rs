@@ -21,6 +21,8 @@ use workload::{Rest, Task, Workload, WorkloadPlan};
 
 /// The highest latency that is recorded: 10 minutes, in microseconds. Higher latencies are clamped to it.
 const LATENCY_US_MAX: u64 = 600_000_000;
+/// How often an idle worker of a fill looks for a failed put to repeat.
+const FILL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The phase of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,7 +152,8 @@ impl Load {
             Err(later) => return WorkerAction::Wait(later),
         };
         let Some(Task { kind, number, op, rest }) = shared.workload.borrow_mut().next() else {
-            return WorkerAction::Stop;
+            // A put in flight may still fail, and its node may be gone by then.
+            return WorkerAction::Wait(Instant::now() + FILL_POLL_INTERVAL);
         };
         shared.in_flight.set(shared.in_flight.get() + 1);
         let ticket = PendingOp { kind, number, rest, due, key: shared.is_conditional.then(|| op.key()) };
@@ -207,6 +210,9 @@ impl Load {
             self.0.revisions.borrow_mut().learn(key, *revision);
         }
         self.0.workload.borrow_mut().end(kind, number, matches!(outcome, Outcome::Failed(_)));
+        if matches!(&outcome, Outcome::Failed(reason) if reason == "TOO_LARGE") {
+            self.0.workload.borrow_mut().give_up();
+        }
         self.0.in_flight.set(self.0.in_flight.get().saturating_sub(1));
         self.recorder().add(kind, due.elapsed(), outcome);
     }

@@ -63,6 +63,8 @@ pub(crate) struct Workload {
     unsent: Range<u64>,
     failed: Vec<u64>,
     failures_in_a_row: u32,
+    /// The puts in flight that a fill must send again if they fail.
+    unanswered: u64,
     keyspace: String,
     own_keys: Option<Arc<OwnKeys>>,
     write: WriteOptions,
@@ -91,6 +93,7 @@ impl Workload {
             unsent: 0..args.keys,
             failed: Vec::new(),
             failures_in_a_row: 0,
+            unanswered: 0,
             keyspace,
             own_keys: args.own_keys.clone(),
             write: WriteOptions { durability, deadline_ms, ..WriteOptions::default() },
@@ -115,9 +118,9 @@ impl Workload {
         self.needs_all_keys
     }
 
-    /// Whether the run was interrupted, or a fill has nothing to send.
+    /// Whether the run was interrupted, or a fill will have nothing more to send.
     pub(crate) fn is_over(&self) -> bool {
-        let is_filled = self.is_fill() && self.unsent.is_empty() && self.failed.is_empty();
+        let is_filled = self.is_fill() && self.unsent.is_empty() && self.failed.is_empty() && self.unanswered == 0;
         let is_closed = self.own_keys.as_deref().is_some_and(OwnKeys::is_closed);
         is_filled || is_closed || self.failures_in_a_row >= FILL_FAILURES_MAX
     }
@@ -132,6 +135,7 @@ impl Workload {
                 (if self.rng.random_bool(self.reads) { OpKind::Get } else { OpKind::Put }, number)
             }
         };
+        self.unanswered += u64::from(self.is_fill() && self.needs_all_keys);
         let (op, rest) = match kind {
             OpKind::Put | OpKind::Insert => (Op::Put(self.put(number)), None),
             OpKind::Get => (self.get(number), None),
@@ -147,6 +151,7 @@ impl Workload {
 
     /// Notes the end of an operation from [`Self::next`].
     pub(crate) fn end(&mut self, kind: OpKind, number: u64, has_failed: bool) {
+        self.unanswered = self.unanswered.saturating_sub(1);
         if let (OpKind::Insert, Some(records)) = (kind, &mut self.records) {
             records.end_insert(number, !has_failed);
         } else if has_failed && self.is_fill() && self.needs_all_keys {
@@ -154,6 +159,13 @@ impl Workload {
             self.failures_in_a_row += 1;
         } else {
             self.failures_in_a_row = 0;
+        }
+    }
+
+    /// Ends a fill after an error that no repetition can cure.
+    pub(crate) fn give_up(&mut self) {
+        if self.is_fill() && self.needs_all_keys {
+            self.failures_in_a_row = FILL_FAILURES_MAX;
         }
     }
 
@@ -272,6 +284,16 @@ mod tests {
             assert_eq!(workload.next().unwrap().number, 0);
             workload.end(OpKind::Put, 0, true);
         }
+        assert!(workload.is_over());
+    }
+
+    #[test]
+    fn the_load_of_a_core_workload_waits_for_its_last_put_unless_it_gives_up() {
+        let mut workload = Workload::new(&args("bench --workload a --keys 1"), WorkloadPlan::Fill);
+        assert!(workload.next().is_some() && !workload.is_over());
+        workload.end(OpKind::Put, 0, true);
+        assert!(workload.next().is_some() && !workload.is_over());
+        workload.give_up();
         assert!(workload.is_over());
     }
 
