@@ -18,6 +18,8 @@ use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::port::{Batch, Change, Durability, Store, StoreError, Table};
 use crate::protocol::job::{Hint, HintCount, HintId, HintJob, HintOutcome, HintWork};
+use crate::protocol::message::Refused;
+use crate::replica::merge::takes_hints;
 use crate::replica::refusal;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -135,8 +137,14 @@ impl HintId {
 pub fn work(store: &dyn Store, jobs: &[HintJob]) -> Vec<HintOutcome> {
     let mut outcomes = Vec::with_capacity(jobs.len());
     let mut waiting = PendingChanges::default();
+    let has_memory = store.memory().is_none_or(takes_hints);
     for HintJob { work, .. } in jobs {
         match work {
+            HintWork::Keep(..) if !has_memory => {
+                flush(store, &mut waiting, &mut outcomes);
+                outcomes.push(HintOutcome::Refused(Refused::MemoryFull));
+                continue;
+            }
             HintWork::Keep(hint, durability) => {
                 let key = hint.id.engine_key();
                 let value = hint.encode();
@@ -268,7 +276,6 @@ mod tests {
     use crate::model::id::Dot;
     use crate::model::version::Version;
     use crate::protocol::job::{JobId, WriteJob};
-    use crate::protocol::message::Refused;
     use crate::replica::merge_writes;
     use crate::testing::{Disk, FakeResolver, job, key, version};
     use proptest::prelude::*;
@@ -379,6 +386,18 @@ mod tests {
     }
 
     #[test]
+    fn hints_leave_memory_for_new_keys_and_can_still_be_deleted() {
+        let disk = Disk::default();
+        disk.use_memory(78);
+        assert_eq!(done(&disk, keep(hint(3, 1, "a"))), HintOutcome::Done);
+        disk.use_memory(79);
+        let jobs = [HintWork::Drop(vec![hint(3, 1, "").id]), keep(hint(3, 2, "b"))];
+        let outcomes = work(&disk, &jobs.map(|work| HintJob { job: JobId(1), work }));
+        assert_eq!(outcomes, [HintOutcome::Done, HintOutcome::Refused(Refused::MemoryFull)]);
+        assert!(disk.hints().is_empty());
+    }
+
+    #[test]
     fn a_hint_that_counted_survives_a_power_cut_and_shows_in_the_count() {
         let disk = Disk::default();
         let counted = Hint { counted: true, ..hint(3, 1, "a") };
@@ -410,7 +429,7 @@ mod tests {
     fn a_full_disk_refuses_a_hint() {
         let disk = Disk::default();
         disk.fail(Some(StoreError::Full("no space".into())));
-        let full = HintOutcome::Refused(crate::protocol::message::Refused::DiskFull);
+        let full = HintOutcome::Refused(Refused::DiskFull);
         assert_eq!(done(&disk, keep(hint(3, 1, "a"))), full);
     }
 }

@@ -33,6 +33,7 @@ mod concurrent;
 pub use commit::{Fsync, needs_fsync, sync_writes};
 pub use concurrent::ConcurrentWrites;
 pub use memory::new_keys_limit_bytes;
+pub(crate) use memory::takes_hints;
 pub use resolve::{merge, resolved, siblings};
 
 /// The maximum number of siblings that client writes may create for one key.

@@ -13,6 +13,11 @@ pub const fn new_keys_limit_bytes(memory: EngineMemory) -> u64 {
     memory.limit_bytes - memory.limit_bytes / 8
 }
 
+/// Whether a further hint may be stored. During an outage each overwrite adds one, so hints leave a tenth to new keys.
+pub(crate) const fn takes_hints(memory: EngineMemory) -> bool {
+    memory.used_bytes < new_keys_limit_bytes(memory) * 9 / 10
+}
+
 /// Whether `job` needs memory that clients may not use. `copy` is the record that it would change.
 pub(super) fn refuses(memory: EngineMemory, job: &WriteJob, copy: &WorkingCopy) -> bool {
     if !job.fresh || copy.failed.is_some() {
