@@ -6,15 +6,23 @@ use bytes::Bytes;
 
 const KEY: &[u8] = b"paxos-bound";
 
+/// Returns the stored bound, or zero if the node has promised nothing yet.
+///
+/// # Errors
+/// When the store can't read, or the stored bound is malformed.
+pub fn read(store: &dyn Store) -> Result<Hlc, StoreError> {
+    let stored = store.get(Table::Meta, KEY)?.map_or(Ok([0; 8]), |bytes| bytes[..].try_into());
+    let stored = stored.map_err(|_| StoreError::Corrupt("the bound of Paxos promises is not eight bytes".into()))?;
+    Ok(Hlc(u64::from_be_bytes(stored)))
+}
+
 /// Raises the stored bound to at least `ballot`, and returns the new bound. Always fsyncs, so that everything that the
 /// store held before is durable too.
 ///
 /// # Errors
 /// When the store can't read or write, or the stored bound is malformed.
 pub fn raise(store: &dyn Store, ballot: Hlc) -> Result<Hlc, StoreError> {
-    let stored = store.get(Table::Meta, KEY)?.map_or(Ok([0; 8]), |bytes| bytes[..].try_into());
-    let stored = stored.map_err(|_| StoreError::Corrupt("the bound of Paxos promises is not eight bytes".into()))?;
-    let bound = ballot.max(Hlc(u64::from_be_bytes(stored)));
+    let bound = ballot.max(read(store)?);
     let key = Bytes::from_static(KEY);
     let value = Bytes::copy_from_slice(&bound.0.to_be_bytes());
     store.apply(alloc::vec![Change::Put { table: Table::Meta, key, value }], Durability::Sync)?;

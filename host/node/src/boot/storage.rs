@@ -11,6 +11,7 @@ use anyhow::Context as _;
 use mks_logic::cluster::{ENGINE_FORMAT_LEVEL, State};
 use mks_logic::model::id::NodeId;
 use mks_logic::port::Store;
+use mks_logic::replica::bound;
 use mks_sandbox::{PluginCounters, Sandbox, SandboxOptions, ValueAdapter, ValueAdapterCounters};
 use mks_store::{Engine, OpenError, SwapProgress};
 use std::fs::{self, DirBuilder, File};
@@ -92,6 +93,8 @@ pub(super) async fn open(
             .map_err(anyhow::Error::from)
             .with_context(|| format!("can't open the {engine} store in {}", directory.display()))?,
     };
+    // With a damaged bound, the node would seem healthy, and refuse every Paxos round.
+    bound::read(&*store).with_context(|| format!("can't read the Paxos promises in {}", directory.display()))?;
     if !values.is_empty() {
         metrics.register(Box::new(move || values.iter().flat_map(|adapter| value_samples(adapter)).collect()));
     }

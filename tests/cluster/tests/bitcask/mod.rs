@@ -59,6 +59,25 @@ async fn kills_under_load_lose_no_acknowledged_write() {
     assert!(assert_digests_match(node) > 500);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_with_a_damaged_bound_of_its_promises_refuses_to_start() {
+    const KEY: &[u8] = b"paxos-bound";
+    let mut cluster = Cluster::with(&["bitcask"]);
+    create_linearizable(&cluster).await;
+    let node = cluster.node_mut(1);
+    done(node, "put key value --keyspace strong --deadline 30s");
+    assert!(node.terminate().success());
+    for file in std::fs::read_dir(node.data_dir().join("store/live/engine")).unwrap().flatten() {
+        let mut bytes = std::fs::read(file.path()).unwrap();
+        if let Some(at) = bytes.windows(KEY.len()).rposition(|part| part == KEY) {
+            bytes[at + KEY.len()] ^= 1;
+            std::fs::write(file.path(), bytes).unwrap();
+        }
+    }
+    let log = node.start_refused();
+    assert!(log.contains("can't read the Paxos promises") && log.contains("damaged"), "{log}");
+}
+
 /// `MKS_SHADOW_WRITES` overrides the length of the load.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shadow_equals_fjall_after_a_mixed_load_and_replaces_it() {
@@ -117,7 +136,8 @@ async fn a_store_migrates_from_a_component_file_and_back_with_enough_memory() {
     let config = cluster.node(1).config_path().display().to_string();
     let migrate =
         |from, to| mks_slow(&["--json", "storage", "migrate", "--config", &config, "--from", from, "--to", to]);
-    assert_eq!(json(&migrate(&file, "fjall"))["tables"][0]["entries"], 200);
+    let copied = json(&migrate(&file, "fjall"));
+    assert!(matches!(copied["tables"][0]["entries"].as_u64(), Some(200 | 201)), "the keys, and a beacon: {copied}");
     let refused = migrate("fjall", "[{ name = 'bitcask', options = { index = '64 KiB' } }]");
     assert!(refused.status == 1 && refused.stderr.contains("too little memory"), "{refused:?}");
     assert_eq!(json(&migrate("fjall", "bitcask"))["copied"], true);

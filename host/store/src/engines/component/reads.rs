@@ -25,7 +25,9 @@ impl SharedPlugin {
             return self.lock().get(view, table, key);
         }
         let Some(location) = self.lock().locate(view, table, key)? else { return Ok(None) };
-        mark_damage(self.fetch(&location, view, table, key), REPAIRABLE.contains(&table))
+        // An unreadable beacon would pass for a lost write.
+        let is_repairable = REPAIRABLE.contains(&table) && key != engine::KEYS_END;
+        mark_damage(self.fetch(&location, view, table, key), is_repairable)
     }
 
     /// Reads a located value. If it is not there, the plugin has moved it or the disk has damaged it. The plugin's own
