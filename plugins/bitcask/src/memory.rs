@@ -58,9 +58,9 @@ impl Limits {
             return Ok(());
         }
         Err(Failure::Full(format!(
-            "all keys are kept in memory, and {} keys leave too little of {limit} bytes for new ones. Nothing was \
+            "all keys are kept in memory, and {} keys would need more than {limit} bytes. Nothing was \
              written. Delete keys, or give the node more memory",
-            index.keys()
+            index.keys() + new().count() as u64
         )))
     }
 
