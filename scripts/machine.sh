@@ -79,18 +79,6 @@ need_rust() {
   forget_other_clone
 }
 
-# Cargo compares only the times of files. It would keep what another clone has compiled, with that clone's sources and
-# paths.
-forget_other_clone() {
-  local last="$CARGO_TARGET_DIR/clone"
-  mkdir -p "$CARGO_TARGET_DIR"
-  if [ -e "$last" ] && [ "$(cat "$last")" != "$PWD" ]; then
-    step "the last build was that of $(cat "$last"), so the project's crates are compiled again"
-    find "$CARGO_TARGET_DIR" -maxdepth 5 -name released -prune -o -path '*/.fingerprint/mks-*' -prune -exec rm -r {} +
-  fi
-  echo "$PWD" >"$last"
-}
-
 # Installs the distribution's rustup, or else its compiler if that has at least the version $1. Otherwise asks the user
 # to install Rust.
 install_rust() {
