@@ -453,14 +453,10 @@ impl Subsystem for TombstoneGc {
     fn on_state_change(&mut self, cx: &mut NodeContext<'_>, neighbors: &mut Self::Neighbors<'_>) {
         let now = cx.now.mono_us;
         let epoch = cx.view.state.epoch;
+        let clock = cx.clock.latest();
         let wall_ms = cx.view.time_passed(cx.now).unix_ms();
         if self.entered.back().is_none_or(|(entered, _)| *entered < epoch) {
-            // Only writes advance the hybrid clock, so after a restart of all nodes it is below all tombstones. Use the
-            // lower of two readings, which a short jump of the wall clock does not raise.
-            if let Some((_, earlier)) = self.entered.back().filter(|(entered, _)| self.granted == Some(*entered)) {
-                cx.clock.advance_to(Hlc::from_ms(earlier.wall_ms.min(wall_ms)));
-            }
-            self.entered.push_back((epoch, Clocks { hybrid: cx.clock.latest(), wall_ms }));
+            self.entered.push_back((epoch, Clocks { hybrid: clock, wall_ms }));
             if self.entered.len() > ENTERED_KEPT {
                 self.entered.pop_front();
             }
