@@ -100,8 +100,6 @@ async fn full_nodes_warn_refuse_only_new_keys_restart_and_recover_after_deletes(
     }
 
     restart(&mut cluster, &SHORT_EPOCHS[..2]).await;
-    // After a restart of all nodes, tombstone GC waits for a write that advances their hybrid clocks.
-    put(&cluster.node(1).client(), "", 0, "third").await.unwrap();
     let has_purged = |node: &Node| {
         metric_sum(&node.metrics(), "mks_tombstones_purged_total", &[]) >= (stored / 8) as f64 && used_share(node) < 1.0
     };

@@ -161,6 +161,8 @@ pub(crate) struct TombstoneGc {
     granted: Option<Epoch>,
     /// For each recent epoch, the reading of this node's hybrid logical clock when the node entered that epoch.
     entered: VecDeque<(Epoch, Clocks)>,
+    /// Whether this process has advanced its hybrid logical clock to a checked wall time.
+    has_advanced_clock: bool,
     /// Every write that this node coordinates from now on, and every hint that it accepts, must have a later timestamp
     /// than this. Tombstone GC relies on this bound.
     promised_clock: Hlc,
@@ -204,6 +206,7 @@ impl Default for TombstoneGc {
             closed: Epoch(0),
             granted: None,
             entered: VecDeque::new(),
+            has_advanced_clock: false,
             promised_clock: Hlc::ZERO,
             drain: Drain::Idle(0),
             undrained_reason: Undrained::RecentlyStarted,
@@ -244,6 +247,21 @@ impl TombstoneGc {
     /// This node's clock readings when it left `epoch`, or at a later epoch change if those were discarded.
     fn clocks_after(&self, epoch: Epoch) -> Option<Clocks> {
         self.entered.iter().find(|(entered, _)| *entered > epoch).map(|(_, clocks)| *clocks)
+    }
+
+    /// Advances the hybrid logical clock as a write would. After a restart of all nodes that clock is below all
+    /// tombstones, so none would be purged before the next write.
+    fn advance_clock_once(&mut self, cx: &mut NodeContext<'_>) {
+        // Before it is admitted, a node may not know of the members that could contradict its clock.
+        if !self.has_advanced_clock
+            && self.granted.is_some()
+            && let Some((_, earlier)) = self.entered.back()
+            && let Ok(checked) = cx.view.check_clock(cx.now)
+        {
+            // A jump of all wall clocks that lasts less than an epoch does not raise the lower of two readings.
+            cx.clock.advance_to(Hlc::from_ms(earlier.wall_ms.min(checked.unix_ms())));
+            self.has_advanced_clock = true;
+        }
     }
 
     /// This node's progress in tombstone GC.
@@ -453,10 +471,10 @@ impl Subsystem for TombstoneGc {
     fn on_state_change(&mut self, cx: &mut NodeContext<'_>, neighbors: &mut Self::Neighbors<'_>) {
         let now = cx.now.mono_us;
         let epoch = cx.view.state.epoch;
-        let clock = cx.clock.latest();
         let wall_ms = cx.view.time_passed(cx.now).unix_ms();
         if self.entered.back().is_none_or(|(entered, _)| *entered < epoch) {
-            self.entered.push_back((epoch, Clocks { hybrid: clock, wall_ms }));
+            self.advance_clock_once(cx);
+            self.entered.push_back((epoch, Clocks { hybrid: cx.clock.latest(), wall_ms }));
             if self.entered.len() > ENTERED_KEPT {
                 self.entered.pop_front();
             }

@@ -98,6 +98,20 @@ fn an_owner_that_lacks_a_tombstone_gets_it_before_the_watermark_advances() {
 }
 
 #[test]
+fn the_tombstones_of_earlier_processes_are_purged_without_a_further_write() {
+    let mut cluster = TestCluster::new(&limits());
+    let written = Hlc::from_ms(cluster.now.wall_ms - 60_000);
+    let tombstone = Version { epoch: cluster.state.epoch, ..version(1, 1, written, None) };
+    for id in 1..=3 {
+        let jobs = [WriteJob { fresh: false, ..job(&key("k"), tombstone.clone()) }];
+        assert!(merge_writes(cluster.disk(id).ports(&FakeResolver::Work), &jobs).0[0].is_stored());
+    }
+    epochs(&mut cluster, 6);
+    cluster.advance(5_000);
+    assert_eq!(holders(&cluster, "k"), []);
+}
+
+#[test]
 fn a_node_that_is_down_blocks_tombstone_gc_until_it_is_back() {
     let mut cluster = running_cluster();
     let away = cluster.nodes.remove(&NodeId(3)).unwrap();
