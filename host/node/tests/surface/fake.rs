@@ -316,16 +316,18 @@ fn repair(RepairCall { partition, started }: RepairCall, view: &ArcSwap<NodeView
 /// Simulates a scrub that finds one damaged record in the requested partition (by default, the last one). The results
 /// also include a fault from an earlier scrub.
 fn scrub(ScrubCall { partition, started }: ScrubCall, view: &ArcSwap<NodeView>) {
-    let fault = |partition, key, restored_ms| DiskFault {
+    let fault = |partition, key, last_finding, restored_ms| DiskFault {
         place: Place { partition: PartitionId(partition), bucket: 7 },
         key: Some(key),
         kind: FaultKind::Damaged,
         found_ms: 1_000,
+        last_finding,
         restored_ms,
     };
-    let before = ScrubStats { damaged: 1, restored: 1, records: 50, partitions: 16, ..ScrubStats::default() };
-    let stats = ScrubStats { damaged: 2, waiting: 1, records: 80, ..before };
-    let faults = vec![fault(1, 0xA, Some(2_000)), fault(partition.map_or(15, |p| p.0), 0xB, None)];
+    let before =
+        ScrubStats { damaged: 1, findings: 1, restored: 1, records: 50, partitions: 16, ..ScrubStats::default() };
+    let stats = ScrubStats { damaged: 2, findings: 2, waiting: 1, records: 80, ..before };
+    let faults = vec![fault(1, 0xA, 1, Some(2_000)), fault(partition.map_or(15, |p| p.0), 0xB, 2, None)];
     let scrub = ScrubView { stats, faults };
     view.store(Arc::new(NodeView { scrub, ..NodeView::clone(&view.load()) }));
     let _ = started.send(ScrubStats { demanded: 16, ..before });

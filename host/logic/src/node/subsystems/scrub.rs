@@ -55,6 +55,8 @@ pub struct ScrubStats {
     pub unreadable: u64,
     /// How often scrub has skipped an unreadable bucket. A bucket that is found again counts again.
     pub skipped: u64,
+    /// How often scrub has found a fault of any kind. A fault that is found again counts again.
+    pub findings: u64,
     /// Scans and checks that failed for another reason than damage, such as an I/O error or a full disk.
     pub failed: u64,
     /// Damaged records that were restored from the other owners.
@@ -452,7 +454,9 @@ impl Scrubber {
     }
 
     fn add_fault(&mut self, cx: &NodeContext<'_>, place: Place, key: Option<u64>, kind: FaultKind) {
-        let fault = DiskFault { place, key, kind, found_ms: cx.view.cluster_time(cx.now).unix_ms(), restored_ms: None };
+        self.stats.findings += 1;
+        let found_ms = cx.view.cluster_time(cx.now).unix_ms();
+        let fault = DiskFault { place, key, kind, found_ms, last_finding: self.stats.findings, restored_ms: None };
         self.stats.skipped += u64::from(kind == FaultKind::Unreadable);
         if !self.faults.add(fault) {
             return;

@@ -40,6 +40,8 @@ pub struct DiskFault {
     pub kind: FaultKind,
     /// The time at which scrub found the corrupt or unreadable data, in Unix milliseconds.
     pub found_ms: u64,
+    /// The value of [`super::ScrubStats::findings`] after scrub last found this fault.
+    pub last_finding: u64,
     /// When the data was restored from the other owners, in Unix milliseconds; `None`: not yet.
     pub restored_ms: Option<u64>,
 }
@@ -55,8 +57,10 @@ impl Faults {
 
     /// Adds a disk fault to the list. Returns false if the same fault is already listed and still unrepaired.
     pub(super) fn add(&mut self, fault: DiskFault) -> bool {
-        let is_same = |known: &DiskFault| DiskFault { found_ms: fault.found_ms, ..*known } == fault;
-        if self.0.iter().any(is_same) {
+        let DiskFault { found_ms, last_finding, .. } = fault;
+        let is_same = |known: &&mut DiskFault| DiskFault { found_ms, last_finding, ..**known } == fault;
+        if let Some(known) = self.0.iter_mut().find(is_same) {
+            known.last_finding = last_finding;
             return false;
         }
         if self.0.len() == FAULTS_KEPT {

@@ -130,6 +130,22 @@ fn a_restore_waits_until_every_other_owner_responds() {
 }
 
 #[test]
+fn a_record_that_is_still_damaged_is_found_by_each_scrub_and_listed_once() {
+    let mut cluster = equal(&limits());
+    cluster.disk(2).damage(&key("key 7"));
+    cluster.disk(2).restart();
+    cluster.feed(NodeId(2), Input::Link { peer: NodeId(3), up: false });
+    for _ in 0..2 {
+        let before = stats(&cluster, 2);
+        scrub(&mut cluster, 2);
+        cluster.advance(1_000);
+        let [fault] = faults(&cluster, 2)[..] else { panic!("{:?}", faults(&cluster, 2)) };
+        assert!(fault.last_finding > before.findings);
+        assert_eq!(stats(&cluster, 2).damaged, 1);
+    }
+}
+
+#[test]
 fn two_owners_that_damaged_the_same_record_get_it_from_the_third() {
     let mut cluster = equal(&limits());
     for id in [2, 3] {

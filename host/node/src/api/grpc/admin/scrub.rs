@@ -5,7 +5,7 @@ use crate::format::fault::{Fault, Reason};
 use crate::service::handle::Handle;
 use crate::service::view::ScrubView;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use mks_logic::node::{DiskFault, ScrubStats};
+use mks_logic::node::{DiskFault, FaultKind, ScrubStats};
 use mks_proto::v1::{self, ScrubProgress, ScrubStatus};
 use tonic::Status;
 
@@ -32,18 +32,19 @@ fn step(view: &ScrubView, before: &ScrubStats) -> Result<ScrubProgress, Fault> {
         );
         return Err(Fault::new(Reason::Internal, message));
     }
-    let found = (now.damaged - before.damaged) + (now.altered - before.altered) + (now.unreadable - before.unreadable);
-    let known = view.faults.len().saturating_sub(usize::try_from(found).unwrap_or(usize::MAX));
+    let found = || view.faults.iter().filter(|fault| fault.last_finding > before.findings);
+    // The counter has a record only once, but a record that no owner can restore is found by every scrub.
+    let listed = found().filter(|fault| fault.kind == FaultKind::Damaged).count() as u64;
     Ok(ScrubProgress {
         left: now.demanded,
         records,
         bytes: now.bytes - before.bytes,
-        damaged: now.damaged - before.damaged,
+        damaged: listed.max(now.damaged - before.damaged),
         altered: now.altered - before.altered,
         unreadable: now.skipped - before.skipped,
         mended: now.restored - before.restored,
         waiting: now.waiting,
-        faults: view.faults[known..].iter().map(fault).collect(),
+        faults: found().map(fault).collect(),
     })
 }
 
@@ -78,6 +79,20 @@ fn fault(fault: &DiskFault) -> v1::DiskFault {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use mks_logic::model::id::{PartitionId, Place};
+
+    #[test]
+    fn a_scrub_reports_a_known_damaged_record_only_if_it_finds_it_again() {
+        let before = ScrubStats { damaged: 1, findings: 1, ..ScrubStats::default() };
+        let after = |last_finding| {
+            let (place, kind) = (Place { partition: PartitionId(3), bucket: 17 }, FaultKind::Damaged);
+            let fault = DiskFault { place, key: Some(7), kind, found_ms: 1, last_finding, restored_ms: None };
+            let stats = ScrubStats { findings: last_finding, ..before };
+            let progress = step(&ScrubView { stats, faults: vec![fault] }, &before).unwrap();
+            (progress.damaged, progress.faults.len())
+        };
+        assert_eq!([after(1), after(2), after(9)], [(0, 0), (1, 1), (1, 1)]);
+    }
 
     #[test]
     fn a_scrub_reports_its_own_failures_and_buckets_that_are_still_unreadable() {
