@@ -22,13 +22,6 @@ reuse_build_of() {
     rules=${rules%.d}
     rm -rf "$CARGO_TARGET_DIR"/debug/.fingerprint/mks-*"${rules##*-}"
   done
-  # Cargo would run this build script again, because it has named its own files by their paths in the other clone.
-  for path in "$CARGO_TARGET_DIR"/debug/build/mks-sandbox-*/output; do
-    [ -e "$path" ] || continue
-    sed "s|=$1/host/sandbox/|=|" "$path" >"$path.new"
-    touch -r "$path" "$path.new"
-    mv "$path.new" "$path"
-  done
 }
 
 # Discards what another clone has compiled of the project's crates. CI keeps it if the sources are the same. The build

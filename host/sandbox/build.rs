@@ -54,8 +54,9 @@ fn main() -> Result<()> {
     for (directory, _) in plugins() {
         println!("cargo::rerun-if-changed={}", root.join("plugins").join(directory).display());
     }
+    // Absolute paths of the crate's own files would run this script again in each clone.
     for script in ["build.rs", "src/toolchain.rs"] {
-        println!("cargo::rerun-if-changed={}", crate_dir.join(script).display());
+        println!("cargo::rerun-if-changed={script}");
     }
     println!("cargo::rerun-if-env-changed=RUSTUP_AUTO_INSTALL");
 
