@@ -213,6 +213,12 @@ def server():
             cancelled.wait(WAIT_MAX)
         return b""
 
+    def hold_watch(_, context):
+        cancelled = threading.Event()
+        yield SERVING
+        if context.add_callback(cancelled.set):
+            cancelled.wait(WAIT_MAX)
+
     def check(_, context):
         context.send_initial_metadata([("mks-peer-delay-us", "70000")])
         return SERVING
@@ -226,7 +232,12 @@ def server():
         grpc.method_handlers_generic_handler(service, {name: grpc.unary_unary_rpc_method_handler(serve)})
         for service, name, serve in methods
     ]
-    with ThreadPoolExecutor(4) as pool:
+    handlers.append(
+        grpc.method_handlers_generic_handler(
+            "grpc.health.v1.Health", {"Watch": grpc.unary_stream_rpc_method_handler(hold_watch)}
+        )
+    )
+    with ThreadPoolExecutor(16) as pool:
         server = grpc.server(pool, handlers)
         ports = [server.add_insecure_port(f"{host}:0") for host in HOSTS]
         server.start()
@@ -283,6 +294,27 @@ for _ in range(3):
         os._exit(0)
     assert os.wait()[1] == 0
 """
+
+
+THREADS_AT_FORK = f"""
+import os, sys, threading
+from mks_client import Client
+from mks_client._transport import threads
+
+threads._FORK_WAIT_MAX = threads._GAP_MAX = threads._THREAD_KEPT_FOR = {WAIT_MAX}
+client = Client(sys.argv[1:], idempotent=True, **{PATIENT})
+for _ in range(3):
+    client.put("k", "v")
+if os.fork() == 0:
+    os._exit(0)
+os.wait()
+print(threading.active_count())
+"""
+
+
+def test_a_fork_after_writes_meets_no_thread_of_grpcio(server):
+    command = [sys.executable, "-c", THREADS_AT_FORK, *server]
+    assert subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout == "1\n"
 
 
 def test_a_process_forks_and_exits_beside_an_unanswered_probe(frozen, server):
