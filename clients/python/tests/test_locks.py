@@ -3,6 +3,7 @@
 import asyncio
 import subprocess
 import sys
+from functools import partial
 
 import grpc
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from cluster import PATIENT, WAIT_MAX, Cluster, eventually
 from mks_client import AsyncClient, Client, _locks, errors
 from mks_client._proto import kv
+from mks_client._transport.hedge import WatchedWrite
 from mks_client._transport.runtime import Failure, now
 from mks_client._transport.tasks import Tasks
 from mks_client._transport.threads import Threads
@@ -40,15 +42,20 @@ def intercept(monkeypatch):
     """Hands the next call of a method to `handle`, with a coroutine function that makes the real call."""
 
     def install(runtime, method, handle):
-        real, handlers = runtime.call, [handle]
+        real_call, real_write, handlers = runtime.call, WatchedWrite.send, [handle]
 
-        async def call(self, address, path, request, timeout):
-            def send():
-                return real(self, address, path, request, timeout)
+        def route(path, send):
+            return handlers.pop()(send) if handlers and path.endswith("/" + method) else send()
 
-            return await (handlers.pop()(send) if handlers and path.endswith("/" + method) else send())
+        def call(self, address, path, *arguments):
+            return route(path, partial(real_call, self, address, path, *arguments))
+
+        def write(self, *arguments):
+            send = partial(real_write, self, *arguments)
+            return route(self._path, send) if isinstance(self._nodes.runtime, runtime) else send()
 
         monkeypatch.setattr(runtime, "call", call)
+        monkeypatch.setattr(WatchedWrite, "send", write)
 
     return install
 

@@ -28,13 +28,16 @@ export function encoded<T>(type: kv.MessageFns<T>, message: kv.DeepPartial<T>): 
 
 export class FakeNode {
   address = "";
+  answersProbes = true;
   readonly #server = new grpc.Server();
 
   static async start(keyspace: kv.DeepPartial<admin.KeyspaceDefinition> = {}): Promise<FakeNode> {
     const node = new FakeNode();
     const bind = promisify(node.#server.bindAsync.bind(node.#server));
     node.address = `127.0.0.1:${await bind("127.0.0.1:0", grpc.ServerCredentials.createInsecure())}`;
-    node.#register("/grpc.health.v1.Health/Check", (call) => call.resume().write(Buffer.of(8, 1), () => call.end()));
+    node.#register("/grpc.health.v1.Health/Check", (call) => {
+      if (node.answersProbes) call.resume().write(Buffer.of(8, 1), () => call.end());
+    });
     const keyspaces = [{ id: 7, keyspace: { name: "default", n: 1, ...keyspace } }];
     node.answer("Admin/ListKeyspaces", encoded(admin.ListKeyspacesResponse, { keyspaces }));
     return node;

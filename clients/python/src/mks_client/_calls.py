@@ -2,23 +2,23 @@
 
 All attempts of a write have the same request id. After an attempt whose outcome is unknown, the write is repeated only
 if nodes recognize that id through any node: in linearizable keyspaces, and for data types. The caller can allow
-further retries with `idempotent`.
+further retries with `idempotent`. A write that may be repeated does not wait for a frozen node.
 """
 
 from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from functools import lru_cache
 from uuid import UUID
 
-from google.protobuf.message import Message
+from google.protobuf.message import DecodeError, Message
 
 from . import errors
 from ._arguments import Key, checked, new_request_id_bytes, to_key
 from ._proto import admin, kv
 from ._records import Record, record_of
-from ._transport.hedge import HedgedRead
+from ._transport.hedge import HedgedRead, WatchedWrite
 from ._transport.nodes import Nodes, Search
 from ._transport.runtime import ADMIN, KV, Failure, Mutex
 
@@ -220,6 +220,9 @@ class Call:
         request, second = self._request.SerializeToString(), self._search.second
         if second and self._path in _HEDGED and nodes.runtime.can_begin:
             address, answer = await HedgedRead(nodes, self._path, request, wait).send(address, second)
+        elif second and self._is_watched() and nodes.runtime.can_begin:
+            write = WatchedWrite(nodes, self._path, request, wait)
+            answer = await write.send(address, self._search, self._is_known_safe, self._take_keyspaces)
         else:
             nodes.sent(address, request)
             answer = await nodes.runtime.call(address, self._path, request, wait)
@@ -232,15 +235,37 @@ class Call:
         self.effective_attempts += error.may_have_happened
         return error
 
-    async def _may_repeat(self) -> bool:
+    def _is_watched(self) -> bool:
+        """Whether this may be a write that can leave a frozen node. Other writes take the cheaper, plain call."""
+        if not isinstance(self._options, kv.WriteOptions):
+            return False
+        return self._is_safe(self._scope.nodes.discovery.definitions.get(self._scope.keyspace)) is not False
+
+    def _is_safe(self, keyspace: admin.KeyspaceDefinition | None) -> bool | None:
+        """Whether a retry is safe after an unknown outcome. None if that depends on the missing `keyspace`."""
         if self._repeat in (Repeat.ONCE, Repeat.NEVER):
             return self._repeat is Repeat.ONCE
         if self._scope.idempotent:
             return True
-        keyspace = await self._keyspace()
+        if keyspace is None:
+            return None
         return keyspace.linearizable or (
             self._repeat is Repeat.IF_LINEARIZABLE_OR_DATA_TYPE and keyspace.data_type != ""
         )
+
+    def _is_known_safe(self) -> bool | None:
+        return self._is_safe(self._definition)
+
+    def _take_keyspaces(self, answer: bytes) -> None:
+        """Keeps the settings for `_may_repeat`, which must agree with the decision to leave a node."""
+        with suppress(DecodeError):
+            for one in admin.ListKeyspacesResponse.FromString(answer).keyspaces:
+                if one.keyspace.name == self._scope.keyspace:
+                    self._definition = self._definition or one.keyspace
+
+    async def _may_repeat(self) -> bool:
+        is_safe = self._is_known_safe()
+        return bool(self._is_safe(await self._keyspace())) if is_safe is None else is_safe
 
     async def _is_final(self, error: errors.Error) -> bool:
         """Whether `error` is the outcome of the whole request, although an earlier attempt may still be on its way.

@@ -1,15 +1,18 @@
 // Sends a request, and sends it again for as long as that is safe.
 //
 // All attempts of a write have the same request id. After an attempt whose outcome is unknown, the write is repeated
-// only if nodes recognize that id through any node, or if the caller has allowed it.
+// only if nodes recognize that id through any node, or if the caller has allowed it. A write that may be repeated does
+// not wait for a frozen node.
 
 import * as errors from "../errors.js";
-import type { KeyspaceDefinition } from "../generated/mks/v1/admin.js";
+import type { KeyspaceDefinition, ListKeyspacesResponse } from "../generated/mks/v1/admin.js";
 import type * as kv from "../generated/mks/v1/kv.js";
 import { Failure } from "../transport/failures.js";
+import { type WayOut, watchedWrite } from "../transport/hedge.js";
 import type { Link } from "../transport/link.js";
 import { Admin, type Method } from "../transport/methods.js";
 import { Search } from "../transport/search.js";
+import type { Cancel } from "../waiting.js";
 import { inTurn, ownError, type Scope, uuidText } from "./scope.js";
 
 /** Owners remember a request id for ten minutes. A later retry could count twice, so a write gives up well before. */
@@ -51,7 +54,11 @@ export function send<Request, Response>(scope: Scope, plan: Plan<Request, Respon
 
 /** Asks for the settings of the scope's keyspace. They are not cached, as it can be dropped and created again. */
 export async function definitionOf(scope: Scope): Promise<KeyspaceDefinition | undefined> {
-  const { keyspaces } = await new Call(scope, { method: Admin.listKeyspaces, request: {}, repeat: "read" }).send();
+  const listed = await new Call(scope, { method: Admin.listKeyspaces, request: {}, repeat: "read" }).send();
+  return definitionIn(listed, scope);
+}
+
+function definitionIn({ keyspaces }: ListKeyspacesResponse, scope: Scope): KeyspaceDefinition | undefined {
   return keyspaces.find(({ keyspace }) => keyspace?.name === scope.keyspace)?.keyspace;
 }
 
@@ -67,6 +74,8 @@ export class Call<Request, Response> {
   /** The error of the latest attempt that may have taken effect. */
   #unknown: errors.MksError | undefined;
   #definition: Promise<KeyspaceDefinition | undefined> | undefined;
+  /** The settings that a node has told during an attempt. They decide both on leaving a node and on the retry. */
+  #toldDefinition: KeyspaceDefinition | undefined;
 
   constructor(scope: Scope, plan: Plan<Request, Response>) {
     const { nodes, timeoutMs, signal } = scope;
@@ -102,22 +111,42 @@ export class Call<Request, Response> {
 
   /** Notes the error of the last attempt. Returns true if another attempt is safe, and may help. */
   async tryAgain(error: errors.MksError): Promise<boolean> {
-    const { nodes, keyspace, idempotent } = this.#scope;
-    const { repeat, hasFallback } = this.#plan;
+    const { nodes, keyspace } = this.#scope;
+    const { hasFallback } = this.#plan;
     if (!nodes.mayServeAfter(error, keyspace) || (hasFallback && error instanceof errors.Unsupported)) return false;
     if (this.#link) this.#search.failed(this.#link, error);
     if (!error.mayHaveHappened) return true;
     this.#unknown = error;
     if (this.#write) this.#write.retried = true;
-    if (repeat === "never") return false;
-    if (repeat === "deduplicated" || idempotent) return true;
-    const definition = await this.#lookUpKeyspace();
-    return Boolean(definition?.linearizable || (repeat === "plain delete" && definition?.dataType));
+    return this.#isSafe(this.#toldDefinition) ?? this.#isSafe(await this.#lookUpKeyspace()) ?? false;
   }
 
   /** Makes the next requests avoid the node of the last attempt. */
   leaveNode(): void {
     if (this.#link) this.#scope.nodes.leave(this.#link);
+  }
+
+  /** Whether a retry is safe after an unknown outcome. Undefined if that depends on the missing `definition`. */
+  #isSafe(definition: KeyspaceDefinition | undefined): boolean | undefined {
+    const { repeat } = this.#plan;
+    if (repeat === "never") return false;
+    if (repeat === "deduplicated" || this.#scope.idempotent) return true;
+    return definition && Boolean(definition.linearizable || (repeat === "plain delete" && definition.dataType));
+  }
+
+  #wayOut(): WayOut {
+    return {
+      standIn: (current) => this.#search.standIn(current),
+      mayRepeat: () => this.#isSafe(this.#toldDefinition),
+      lookUp: (link) => this.#askForDefinition(link),
+    };
+  }
+
+  #askForDefinition(link: Link): Cancel {
+    return link.begin(Admin.listKeyspaces, Admin.listKeyspaces.encode({}), (answer) => {
+      if (answer instanceof Failure) return;
+      this.#toldDefinition ??= definitionIn(answer, this.#scope);
+    });
   }
 
   /** The id of a plain write, if the caller knows it. Only the node that saw that id recognizes a retry. */
@@ -149,7 +178,9 @@ export class Call<Request, Response> {
     this.#link = link;
     let answer: Response | Failure = await (second && method.isHedged
       ? nodes.hedges.read([link, second], method, request, wait, signal)
-      : link.call(method, request, wait, signal));
+      : this.#write && repeat !== "never"
+        ? watchedWrite(link, method, request, wait, signal, this.#wayOut())
+        : link.call(method, request, wait, signal));
     if (absent && answer instanceof Failure && answer.detail?.reason === "NOT_FOUND") answer = absent(answer.detail);
     if (answer instanceof Failure) {
       const error = answer.toError(link.address, { key, isWrite: repeat !== "read" });

@@ -1,8 +1,8 @@
-// Sends a late read to a second node, within a budget.
+// Attempts that don't wait for a slow node. A late read also goes to a second node, and a write leaves a frozen one.
 
 import { type Cancel, Flag, now } from "../waiting.js";
 import { Failure, SILENT } from "./failures.js";
-import type { Link } from "./link.js";
+import { type Link, PROBE_PERIOD } from "./link.js";
 import type { Method } from "./methods.js";
 import { DOWN_AFTER, State } from "./speed.js";
 
@@ -11,6 +11,65 @@ const LATE_MARGIN = 10;
 const READS_PER_HEDGE = 20;
 /** The number of hedges that a client may send before reads have paid for them. */
 const HEDGE_BURST = 10;
+/** The time between two looks of a waiting write at its node. */
+const WATCH_PERIOD = 100;
+const FROZEN = new Failure("silent", "the node answers no health check");
+
+/** Starts a probe if the node is in doubt. */
+function isFrozen(link: Link, time: number): boolean {
+  if (!link.speed.isInDoubt(time)) return false;
+  link.probe();
+  return link.speed.state(time) === State.Down;
+}
+
+/** What a write needs in order to leave its node. */
+export interface WayOut {
+  /** A node besides `current` that answers. */
+  standIn(current: Link): Link | undefined;
+  /** Whether a retry is safe. Undefined until a lookup has told that. */
+  mayRepeat(): boolean | undefined;
+  /** Asks in the background, because the write may still get its answer. */
+  lookUp(link: Link): Cancel;
+}
+
+/** One attempt of a write. It ends early with an unknown outcome if its node freezes and a retry is safe. */
+export async function watchedWrite<Request, Response>(
+  link: Link,
+  method: Method<Request, Response>,
+  request: Request,
+  timeout: number,
+  signal: AbortSignal | undefined,
+  wayOut: WayOut,
+): Promise<Response | Failure> {
+  const began = now();
+  const answered = new Flag();
+  let outcome: Response | Failure = SILENT;
+  const cancel = link.begin(method, method.encode(request), (answer) => {
+    outcome = answer;
+    answered.set();
+  });
+  let lookups: Map<Link, Cancel> | undefined;
+  try {
+    while (!(await answered.wait(Math.min(WATCH_PERIOD, began + timeout - now()), signal)) && !answered.isSet) {
+      const time = now();
+      if (time - began >= timeout) break;
+      const isSafe = wayOut.mayRepeat();
+      if (isSafe === false) continue;
+      const hasFrozen = isFrozen(link, time);
+      link.probe(PROBE_PERIOD);
+      const other = link.speed.isInDoubt(time) && wayOut.standIn(link);
+      // A stopping node refuses probes at once, but still answers the writes that it has begun.
+      if (!other || !hasFrozen || time - began < DOWN_AFTER) continue;
+      if (isSafe) return FROZEN;
+      lookups ??= new Map();
+      if (!lookups.has(other)) lookups.set(other, wayOut.lookUp(other));
+    }
+    return outcome;
+  } finally {
+    cancel();
+    for (const cancelLookup of lookups?.values() ?? []) cancelLookup();
+  }
+}
 
 export class Hedges {
   /** The moving average of the latency of reads. */
@@ -63,11 +122,10 @@ export class Hedges {
 
   #mayHedge(first: Link, second: Link): boolean {
     const time = now();
-    const isInDoubt = first.speed.isInDoubt(time);
-    if (isInDoubt) first.probe();
+    const hasFrozen = isFrozen(first, time);
     if (second.speed.state(time) === State.Down) return false;
     // Leaving a node that answers nothing at all is a failover, and needs no budget.
-    if (isInDoubt && first.speed.state(time) === State.Down) return true;
+    if (hasFrozen) return true;
     if (this.#spent + READS_PER_HEDGE > HEDGE_BURST * READS_PER_HEDGE) return false;
     this.#spent += READS_PER_HEDGE;
     return true;

@@ -8,6 +8,8 @@ import { IDLE_AFTER, OPERATION_BYTES_MAX, Pipeline } from "./pipeline.js";
 import type { Address, Settings } from "./settings.js";
 import { BULK_BYTES, BULK_FOR, Speed } from "./speed.js";
 
+/** The time between probes of the best node. All other nodes together get about as many probes. */
+export const PROBE_PERIOD = 250;
 export const PROBE_TIMEOUT = 4_000;
 /** A node gets a request without a health check for this time after its last answer. */
 const TRUSTED_FOR = 1_000;

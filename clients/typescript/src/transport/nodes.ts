@@ -7,12 +7,10 @@ import { Recent } from "../recent.js";
 import { Flag, now } from "../waiting.js";
 import { type Candidates, Discovery } from "./discovery.js";
 import { Hedges } from "./hedge.js";
-import { Link } from "./link.js";
+import { Link, PROBE_PERIOD } from "./link.js";
 import type { Settings } from "./settings.js";
 import { bestFirst, DOWN_AFTER, State } from "./speed.js";
 
-/** The time between probes of the best node. All other nodes together get about as many probes. */
-const PROBE_PERIOD = 250;
 /** A request that waits for a probe ranks the nodes again after at least this time. */
 const RANK_AGAIN_AFTER = 2;
 /** The number of request ids whose nodes the client remembers, as a node does by default. */

@@ -7,8 +7,9 @@ import { debuglog } from "node:util";
 import * as errors from "../errors.js";
 import type { Key } from "../generated/mks/v1/kv.js";
 import { Backoff, now } from "../waiting.js";
-import { type Link, PROBE_TIMEOUT } from "./link.js";
+import { type Link, PROBE_PERIOD, PROBE_TIMEOUT } from "./link.js";
 import type { Nodes } from "./nodes.js";
+import { State } from "./speed.js";
 
 /** The time for a health check. It doubles with each round over all nodes, so that a slow link works too. */
 const FIRST_CHECK_TIMEOUT = 1_000;
@@ -67,6 +68,22 @@ export class Search {
         return link;
       }
     }
+  }
+
+  /**
+   * A node besides `current` that answers, if there is time for another attempt. Starts the probes for that. If no node
+   * answers, the fault may be the client's own, and the running attempt is the best hope.
+   */
+  standIn(current: Link): Link | undefined {
+    if (this.remaining < 2 * ATTEMPT_MIN) return undefined;
+    const { discovery } = this.#nodes;
+    for (const link of [...(this.#round ?? []), ...discovery.links]) {
+      // A large write can delay the probes of every node that gets it. So the last node keeps it.
+      if (link === current || this.#failures.has(link) || !discovery.isUsable(link)) continue;
+      link.probe(PROBE_PERIOD);
+      if (link.speed.state(now()) !== State.Down) return link.isTrusted ? link : undefined;
+    }
+    return undefined;
   }
 
   /** Notes an attempt after which another one may succeed. */

@@ -43,6 +43,8 @@ class _Member:
 class Discovery:
     def __init__(self, runtime: Runtime, *, is_on: bool) -> None:
         self.routes = _NO_ROUTES
+        self.definitions: dict[str, admin.KeyspaceDefinition] = {}
+        """The settings of each keyspace at the last refresh. They may be outdated, so they can't allow a retry."""
         self.found: list[str] = []
         """The addresses of the linked members that the caller has not given. Each client has its own order."""
         self._runtime, self._given = runtime, runtime.settings.addresses
@@ -124,6 +126,7 @@ class Discovery:
             self._fetch(source, "Ring", self._take_ring)
         if listed != self._keyspaces:
             self._keyspaces = listed
+            self.definitions = {one.keyspace.name: one.keyspace for one in listed.keyspaces}
             self._publish()
 
     def _take_ring(self, answer: bytes) -> None:

@@ -1,19 +1,26 @@
-"""Sends a late read to a second node, within a budget."""
+"""Attempts that don't wait for a slow node. A late read also goes to a second node, and a write leaves a frozen one."""
 
+import math
 from collections.abc import Callable
 from functools import partial
 
-from .nodes import Nodes
-from .runtime import SILENT, Failure, now
+import grpc
+
+from .nodes import PROBE_PERIOD, Nodes, Search
+from .runtime import ADMIN, SILENT, Failure, now
 from .speed import DOWN_AFTER, State
+
+# The seconds between two looks of a waiting write at its node.
+_WATCH_PERIOD = 0.1
+_FROZEN = Failure(grpc.StatusCode.DEADLINE_EXCEEDED, "the node answers no health check")
 
 
 def _is_served(answer: bytes | Failure) -> bool:
     return not isinstance(answer, Failure) or (answer.detail is not None and answer.detail.reason == "NOT_FOUND")
 
 
-class HedgedRead:
-    """One attempt of a read. Only a success of the second node counts, so a hedge never fails a read."""
+class _Attempt:
+    """Runs its calls in the background, so that the caller can look at the node while it waits."""
 
     def __init__(self, nodes: Nodes, path: str, request: bytes, timeout: float) -> None:
         self._nodes, self._path, self._request = nodes, path, request
@@ -22,6 +29,32 @@ class HedgedRead:
         self._answers: list[tuple[str, bytes | Failure]] = []
         self._answered = nodes.runtime.flag()
         self._cancels: list[Callable[[], object]] = []
+
+    def _ask(self, address: str, time: float, take: Callable[[str, bytes | Failure, object], None]) -> None:
+        self._nodes.speeds[address].sent(time, self._request)
+        ended = partial(take, address)
+        self._cancels.append(self._nodes.runtime.begin(address, self._path, self._request, self._end - time, ended))
+
+    def _take(self, address: str, answer: bytes | Failure, _headers: object) -> None:
+        self._answers.append((address, answer))
+        self._answered.set()
+
+    def _is_frozen(self, address: str, time: float) -> bool:
+        """Starts a probe if the node is in doubt."""
+        speed = self._nodes.speeds[address]
+        if not speed.is_in_doubt(time):
+            return False
+        self._nodes.probe(address, 0)
+        return speed.estimate(time).state is State.DOWN
+
+    def _cancel(self) -> None:
+        # This also ends the cycle of references through the calls, which would keep large answers in memory.
+        while self._cancels:
+            self._cancels.pop()()
+
+
+class HedgedRead(_Attempt):
+    """One attempt of a read. Only a success of the second node counts, so a hedge never fails a read."""
 
     async def send(self, first: str, second: str) -> tuple[str, bytes | Failure]:
         """Returns the node whose answer counts, and that answer."""
@@ -36,28 +69,64 @@ class HedgedRead:
             nodes.hedges.record_read(now() - self._began)
             return self._answers[0] if self._answers else (first, SILENT)
         finally:
-            # This also ends the cycle of references through the calls, which would keep large answers in memory.
-            while self._cancels:
-                self._cancels.pop()()
+            self._cancel()
 
     def _may_hedge(self, first: str, second: str) -> bool:
         nodes, time = self._nodes, now()
-        is_in_doubt = nodes.speeds[first].is_in_doubt(time)
-        if is_in_doubt:
-            nodes.probe(first, 0)
         # Leaving a node that answers nothing at all is a failover, and needs no budget.
-        is_frozen = is_in_doubt and nodes.speeds[first].estimate(time).state is State.DOWN
+        is_frozen = self._is_frozen(first, time)
         return nodes.is_reachable(second, time) and (is_frozen or nodes.hedges.take())
-
-    def _ask(self, address: str, time: float, take: Callable[[str, bytes | Failure, object], None]) -> None:
-        self._nodes.speeds[address].sent(time, self._request)
-        ended = partial(take, address)
-        self._cancels.append(self._nodes.runtime.begin(address, self._path, self._request, self._end - time, ended))
-
-    def _take(self, address: str, answer: bytes | Failure, _headers: object) -> None:
-        self._answers.append((address, answer))
-        self._answered.set()
 
     def _take_success(self, address: str, answer: bytes | Failure, headers: object) -> None:
         if _is_served(answer):
             self._take(address, answer, headers)
+
+
+class WatchedWrite(_Attempt):
+    """One attempt of a write. It ends early with an unknown outcome if its node freezes and a retry is safe."""
+
+    async def send(
+        self,
+        address: str,
+        search: Search,
+        may_repeat: Callable[[], bool | None],
+        take_keyspaces: Callable[[bytes], None],
+    ) -> bytes | Failure:
+        """`may_repeat` returns None until `take_keyspaces` has got the settings that decide it."""
+        asked: set[str] = set()
+        try:
+            self._ask(address, self._began, self._take)
+            # The call ends by its own timeout, and only it knows whether it was sent. The waits are counted, so that a
+            # blocked event loop does not use up the margin for that.
+            for _ in range(math.ceil((self._end - self._began + DOWN_AFTER) / _WATCH_PERIOD)):
+                if await self._answered.wait(_WATCH_PERIOD) or self._answers:
+                    break
+                if (is_safe := may_repeat()) is False or not (other := self._way_out(address, search)):
+                    continue
+                if is_safe:
+                    return self._answers[0][1] if self._answers else _FROZEN
+                if other not in asked:
+                    asked.add(other)
+                    self._look_up(other, take_keyspaces)
+            return self._answers[0][1] if self._answers else SILENT
+        finally:
+            self._cancel()
+
+    def _way_out(self, address: str, search: Search) -> str | None:
+        """The node that can take over, if this one has frozen."""
+        nodes, time = self._nodes, now()
+        is_frozen = self._is_frozen(address, time)
+        nodes.probe(address, PROBE_PERIOD)
+        other = search.stand_in() if nodes.speeds[address].is_in_doubt(time) else None
+        # A stopping node refuses probes at once, but still answers the writes that it has begun.
+        return other if is_frozen and time - self._began >= DOWN_AFTER else None
+
+    def _look_up(self, address: str, take: Callable[[bytes], None]) -> None:
+        """Asks in the background, because the write may still get its answer."""
+
+        def ended(answer: bytes | Failure, _headers: object) -> None:
+            if not isinstance(answer, Failure):
+                take(answer)
+
+        timeout = max(_WATCH_PERIOD, self._end - now())
+        self._cancels.append(self._nodes.runtime.begin(address, ADMIN + "ListKeyspaces", b"", timeout, ended))

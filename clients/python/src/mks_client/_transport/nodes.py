@@ -26,7 +26,7 @@ _HEALTH_CHECK = HEALTH + "Check"
 _SERVING = b"\x08\x01"
 _PEER_DELAY_HEADER = "mks-peer-delay-us"
 # The seconds between probes of the best node. All other nodes together get about as many probes.
-_PROBE_PERIOD = 0.25
+PROBE_PERIOD = 0.25
 # Requests share a ranking for this many seconds, unless its best node is in doubt.
 _RANKED_FOR = 0.05
 # A request that waits for a probe ranks the nodes again after at least this many seconds.
@@ -106,7 +106,7 @@ class Nodes:
                 table.pop(gone, None)
         if len(self._places) > 1:
             for address in self._places:
-                self.probe(address, _PROBE_PERIOD * len(self._places))
+                self.probe(address, PROBE_PERIOD * len(self._places))
 
     def _ranking(self, route: Route, time: float, age_max: float) -> list[str]:
         if not self.runtime.can_begin:
@@ -116,7 +116,7 @@ class Nodes:
         if (ranking := self._rankings.get(route)) is None:
             ranking = self._rankings[route] = _best_first(self._places, route)
             if len(ranking) > 1:
-                self.probe(ranking[0], _PROBE_PERIOD)
+                self.probe(ranking[0], PROBE_PERIOD)
         return ranking
 
     def ready(self, route: Route, time: float) -> list[str] | None:
@@ -276,6 +276,20 @@ class Search:
     def second(self) -> str | None:
         """The address that follows in this round."""
         return self._round[0] if self._round else None
+
+    def stand_in(self) -> str | None:
+        """A later node of this round that answers, if there is time for another attempt. Starts the probes for that.
+
+        If no node answers, the fault may be the client's own, and the running attempt is the best hope.
+        """
+        nodes, time = self._nodes, now()
+        if self._end - time < 2 * self._attempt_min:
+            return None
+        for address in self._round:
+            nodes.probe(address, PROBE_PERIOD)
+            if nodes.is_reachable(address, time):
+                return address if nodes.is_trusted(address, time) else None
+        return None
 
     def leave_route(self) -> bool:
         """Turns from the owners of the key to the given addresses. Returns false if the request had no route."""
