@@ -66,7 +66,7 @@ impl Values {
 impl Job {
     pub(super) fn new(Store { log, views, .. }: &Store, number: u32) -> Result<Self, Failure> {
         let segment = log.segments.get(number);
-        let reader = match Reader::new(&log.files, segment, 0) {
+        let mut reader = match Reader::new(&log.files, segment, 0) {
             Err(Failure::Damaged(_)) => {
                 return Ok(Self { number, source: Source::Index(Bookmark::default()), deletes: None });
             }

@@ -38,7 +38,9 @@ fn dead_bytes_max(Store { log, index, .. }: &Store) -> u64 {
     let live = log.segments.live_bytes();
     // A checkpoint has about three quarters of the index's size. The old one stays until the new one is complete.
     let checkpoints = index.bytes() / 2 * 3;
-    (live / 8 * 7).saturating_sub(checkpoints).max(live / 3) + log.segment_bytes() / 2
+    // Up to four segments come on top. They are a quarter of a small store, and little of a large one.
+    let allowance = (live / 8 * 9).saturating_sub(4 * log.segment_bytes()).max(live / 8 * 7);
+    allowance.saturating_sub(checkpoints).max(live / 3) + log.segment_bytes() / 2
 }
 
 /// Returns the dead bytes that call for backpressure. They start one segment above the limit, which copies may add.

@@ -17,6 +17,8 @@ pub(crate) struct Reader {
     pub(crate) position: Position,
     chunk: Vec<u8>,
     chunk_at: u32,
+    /// The end of the bytes that the node was asked to prefetch.
+    prefetched_to: u64,
 }
 
 impl Reader {
@@ -29,6 +31,7 @@ impl Reader {
             position: Position { segment: segment.number, at },
             chunk: Vec::new(),
             chunk_at: at,
+            prefetched_to: 0,
         })
     }
 
@@ -57,10 +60,14 @@ impl Reader {
         Ok(())
     }
 
-    /// Asks the node to load the next chunks into the page cache.
-    pub(crate) fn prefetch(&self) {
-        let at = u64::from(self.chunk_at) + self.chunk.len() as u64;
-        self.files.prefetch(&self.file, at, 2 * CHUNK_BYTES as u32);
+    /// Asks the node to load the next chunks into the page cache. The node reads them for that, so each is asked for once.
+    pub(crate) fn prefetch(&mut self) {
+        let chunk_end = u64::from(self.chunk_at) + self.chunk.len() as u64;
+        let (start, end) = (chunk_end.max(self.prefetched_to), chunk_end + 2 * CHUNK_BYTES as u64);
+        if start < end {
+            self.files.prefetch(&self.file, start, (end - start) as u32);
+            self.prefetched_to = end;
+        }
     }
 
     /// Returns the tables and keys of the entries in the buffer, from the current one on. They are not verified.

@@ -38,6 +38,18 @@ fn overwrites_reuse_files_within_bounded_space_and_without_blocking_syncs() {
 }
 
 #[test]
+fn the_small_steps_of_cleaning_prefetch_each_byte_once() {
+    let mut node = Node::new(1 << 20);
+    for n in 0..600_u16 {
+        node.commit(&[put(&(n % 400).to_be_bytes(), &[7; 2_000])]);
+    }
+    node.disk.state().counts = Counts::default();
+    while node.maintain(8 << 10, true).unwrap() {}
+    let Counts { bytes_prefetched, log_bytes_read, .. } = node.disk.state().counts;
+    assert!((1 << 20..=log_bytes_read).contains(&bytes_prefetched), "{bytes_prefetched} of {log_bytes_read}");
+}
+
+#[test]
 fn cold_data_is_seldom_copied_and_files_of_deletes_do_not_pile_up() {
     let (node, largest) = overwritten(20, 20);
     let counts = node.disk.state().counts;

@@ -36,6 +36,8 @@ pub(crate) struct State {
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Counts {
     pub(crate) log_bytes_read: usize,
+    /// The bytes of existing files that the node would read in order to prefetch them.
+    pub(crate) bytes_prefetched: usize,
     /// The bytes that were written to the log, without the zeros at the end of each write.
     pub(crate) log_bytes_written: usize,
     pub(crate) log_bytes_grown: usize,
@@ -180,6 +182,11 @@ impl Disk {
 }
 
 impl Files for Disk {
+    fn prefetch(&self, name: &str, offset: u64, length: u32) {
+        let end = self.length(name).unwrap().min(offset + u64::from(length));
+        self.state().counts.bytes_prefetched += end.saturating_sub(offset) as usize;
+    }
+
     fn names(&self) -> Result<Vec<String>, FileError> {
         let mut names: Vec<_> = self.state().files.iter().filter_map(File::name).map(str::to_owned).collect();
         names.sort();
