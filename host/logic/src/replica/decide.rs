@@ -57,7 +57,9 @@ impl<'a> Register<'a> {
     fn of(draft: &'a Draft, data_type: DataType<'a>) -> Self {
         let base = draft.base.as_ref();
         let trail = base.and_then(|base| base.trail.as_deref().cloned());
-        let trail = trail.unwrap_or_else(|| Trail::forgetting(draft.purged.written));
+        // Only whole rounds are purged. The watermark may lie among the revisions of a later round.
+        let purged_ballot = Hlc(draft.purged.written.0 - draft.purged.written.0 % Draft::COMMANDS_MAX as u64);
+        let trail = trail.unwrap_or_else(|| Trail::forgetting(purged_ballot));
         let (value, digest, expires_ms) =
             base.map_or((None, 0, 0), |base| (base.value.clone(), base.digest, base.expires_ms));
         let mut register = Self { draft, data_type, value, digest, expires_ms, trail, is_change: false };

@@ -170,6 +170,17 @@ fn a_full_trail_still_proves_that_a_recent_request_was_not_applied() {
 }
 
 #[test]
+fn a_lost_round_counts_as_purged_only_if_its_ballot_is_covered() {
+    let ballot = Hlc(Hlc::from_ms(NOW_MS - 1).0 + 128);
+    let is_forgotten = |watermark| {
+        let mut history = History::new();
+        history.0.purged.written = Hlc(watermark);
+        history.run(Command { proposed: Some(Hlc(ballot.0 - 63)), ..put(1, None) }) == Decided::Forgotten
+    };
+    assert_eq!([ballot.0 - 63, ballot.0 - 1, ballot.0].map(is_forgotten), [false, false, true]);
+}
+
+#[test]
 fn a_retry_from_before_a_purge_is_not_applied() {
     let mut history = History::new();
     history.0.purged.written = Hlc::from_ms(NOW_MS);
