@@ -60,7 +60,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Asks the node to load the next chunks into the page cache. The node reads them for that, so each is asked for once.
+    /// Asks the node to load the next chunks into the page cache. That costs a read, so each is asked for once.
     pub(crate) fn prefetch(&mut self) {
         let chunk_end = u64::from(self.chunk_at) + self.chunk.len() as u64;
         let (start, end) = (chunk_end.max(self.prefetched_to), chunk_end + 2 * CHUNK_BYTES as u64);
