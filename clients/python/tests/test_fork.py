@@ -61,33 +61,29 @@ def test_a_watch_of_the_parent_survives_forks(cluster):
     assert subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout == "True\n"
 
 
+# gRPC's own threads may crash the child at any moment, so the test asks nothing of it.
 BESIDE_A_STREAM = f"""
 import asyncio, logging, os, signal, sys
 from cluster import open_stream
-from mks_client import AsyncClient, Client
-
-def print_and_exit(record):
-    print(record.getMessage().split(",")[0], flush=True)
-    os._exit(0)
+from mks_client import AsyncClient
 
 async def main():
     client = AsyncClient(sys.argv[1], route=False, **{PATIENT})
     await open_stream(client)
-    if os.fork() == 0:
-        signal.alarm({WAIT_MAX})
-        logging.getLogger("mks_client").addFilter(print_and_exit)
-        Client(sys.argv[1], **{PATIENT}).put("beside a stream", "child")
-        os._exit(1)
-    assert os.wait()[1] == 0
+    if (child := os.fork()) == 0:
+        os._exit(0)
+    os.kill(child, signal.SIGKILL)
+    os.wait()
     await client.put("beside a stream", "parent")
     print((await client.get("beside a stream")).text)
 
 signal.alarm({WAIT_MAX})
+logging.basicConfig(stream=sys.stdout, format="%(message).49s")
 asyncio.run(main())
 """
 
 
-def test_a_fork_beside_an_open_stream_warns_the_child_and_leaves_the_parent_working(cluster, request):
+def test_a_fork_beside_an_open_stream_warns_and_leaves_the_parent_working(cluster, request):
     command = [sys.executable, "-c", BESIDE_A_STREAM, cluster.nodes[0].address]
     done = subprocess.run(command, cwd=request.path.parent, stdout=subprocess.PIPE, text=True, check=True)
-    assert done.stdout.splitlines() == ["this process was forked beside a connected AsyncClient", "parent"]
+    assert done.stdout.splitlines() == ["this process forks beside a connected AsyncClient", "parent"]

@@ -140,13 +140,18 @@ class Mutex(Protocol):
 _polling: "weakref.WeakKeyDictionary[Runtime, None]" = weakref.WeakKeyDictionary()
 
 
-def _warn_after_unsafe_fork() -> None:
+def _warn_of_unsafe_fork() -> None:
+    """Runs in the parent, because gRPC's threads may crash the child before any Python code runs there."""
     # `keyrefs` copies in one step, so other threads need no lock.
-    if any((runtime := reference()) and runtime.is_inherited for reference in _polling.keyrefs()):
+    if any(reference() for reference in _polling.keyrefs()):
         log.warning(
-            "this process was forked beside a connected AsyncClient, so gRPC may crash or hang in it; "
+            "this process forks beside a connected AsyncClient, so gRPC may crash or hang the child; "
             "fork before that client's first request, or use the start method `spawn` of multiprocessing"
         )
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_warn_of_unsafe_fork)
 
 
 class Runtime(ABC):
@@ -174,8 +179,6 @@ class Runtime(ABC):
         """Raises an error if the calling thread must not use the connections."""
 
     def _channel(self, address: str) -> Any:
-        if self._process is None:
-            _warn_after_unsafe_fork()
         with self._guard:
             if self.is_closed:
                 raise ValueError("the client is closed")
