@@ -21,7 +21,14 @@ impl Store {
         if let Change::Put { key, .. } = change {
             segments.add_live(key.len(), pointer);
         }
-        self.index.apply(change, pointer, |key_bytes, dead| segments.remove_live(key_bytes, dead));
+        // The bitmaps only save time, so they yield their memory to the index and the views.
+        let spare_bytes = |index: &Index| self.limits.total.saturating_sub(index.bytes_with_views());
+        let bitmap_bytes_max = (self.index.bytes() / 8).min(spare_bytes(&self.index) / 2);
+        self.index.apply(change, pointer, |key_bytes, dead| {
+            segments.remove_live(key_bytes, dead);
+            segments.note_dead(dead.position, bitmap_bytes_max);
+        });
+        segments.limit_bitmaps(spare_bytes(&self.index));
         self.views.shrink_to(&self.index, self.limits.total);
     }
 }

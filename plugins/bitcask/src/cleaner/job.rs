@@ -1,9 +1,9 @@
 //! Cleans one segment in small steps, by copying its live values to the end of the log.
 
 use super::deletes::DeletesFile;
-use crate::entry::{Entry, Kind, Pointer};
+use crate::entry::{Entry, Head, Kind, Pointer, Position};
 use crate::index::{Bookmark, Index, PREFETCH_KEYS};
-use crate::log::{Appender, Name, Reader};
+use crate::log::{Appender, DeadValues, Name, Reader};
 use crate::store::Store;
 use mks_guest_sdk::engine::{Change, Failure, FileError};
 
@@ -121,14 +121,11 @@ fn copy_entries(
     step: Step,
 ) -> Result<Progress, Failure> {
     let (mut copies, mut progress, mut bytes) = (Values::default(), Progress::Unfinished, 0);
+    let dead = store.log.segments.get(reader.position.segment).dead_values.clone();
+    let mut lookups = Lookups { index: &store.index, dead, prefetched: 0 };
     store.log.append(|out| {
-        let mut count = 0;
         while bytes < step.bytes && progress == Progress::Unfinished {
-            if count % PREFETCH_KEYS == 0 {
-                store.index.prefetch(reader.keys_ahead());
-            }
-            count += 1;
-            let (entry, is_live) = match next_entry(reader, &store.index) {
+            let (entry, is_live) = match lookups.next_entry(reader) {
                 Ok(Some(found)) => found,
                 Err(failure @ Failure::Refused(_)) if !step.skips_unreadable => return Err(failure),
                 Ok(None) | Err(_) => {
@@ -155,16 +152,42 @@ fn copy_entries(
     Ok(progress)
 }
 
-/// Returns the reader's entry, and whether the index points to its value. Returns `None` if it is damaged.
-fn next_entry<'a>(reader: &'a mut Reader, index: &Index) -> Result<Option<(Entry<'a>, bool)>, Failure> {
-    let head = match reader.head()? {
-        None => reader.corrected_head()?,
-        head => head,
-    };
-    let Some(head) = head else { return Ok(None) };
-    let pointer = head.pointer(reader.position);
-    let is_live = head.kind == Kind::Put && index.get(head.table, reader.entry(head, false)?.key) == Some(pointer);
-    Ok(Some((reader.entry(head, is_live)?, is_live)))
+/// Finds out which entries of a segment are live.
+struct Lookups<'a> {
+    index: &'a Index,
+    dead: DeadValues,
+    /// The number of coming lookups whose paths are in the CPU's cache.
+    prefetched: usize,
+}
+
+impl Lookups<'_> {
+    fn may_be_live(&self, head: Head, start: Position) -> bool {
+        head.kind == Kind::Put && !self.dead.contains(head.pointer(start).position.at)
+    }
+
+    /// Returns the reader's entry, and whether the index points to its value. Returns `None` if it is damaged.
+    fn next_entry<'a>(&mut self, reader: &'a mut Reader) -> Result<Option<(Entry<'a>, bool)>, Failure> {
+        let head = match reader.head()? {
+            None => reader.corrected_head()?,
+            head => head,
+        };
+        let Some(head) = head else { return Ok(None) };
+        let is_live = self.may_be_live(head, reader.position) && {
+            self.prefetch(reader);
+            let pointer = head.pointer(reader.position);
+            self.index.get(head.table, reader.entry(head, false)?.key) == Some(pointer)
+        };
+        Ok(Some((reader.entry(head, is_live)?, is_live)))
+    }
+
+    fn prefetch(&mut self, reader: &Reader) {
+        if self.prefetched == 0 {
+            let unsure = reader.entries_ahead().filter(|(head, _, start)| self.may_be_live(*head, *start));
+            self.index.prefetch(unsure.map(|(head, key, _)| (head.table, key)));
+            self.prefetched = PREFETCH_KEYS;
+        }
+        self.prefetched -= 1;
+    }
 }
 
 fn copy(out: &mut Appender<'_>, table: u8, key: &[u8], value: &[u8], checksum: u32) -> Result<Pointer, Failure> {

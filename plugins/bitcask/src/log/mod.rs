@@ -1,6 +1,7 @@
 //! The log: a sequence of numbered segments, of which only the last one gets new entries.
 
 mod name;
+mod dead_values;
 mod segments;
 mod reader;
 mod marks;
@@ -17,6 +18,7 @@ use std::rc::Rc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub(crate) use appender::Appender;
+pub(crate) use dead_values::DeadValues;
 pub(crate) use name::Name;
 pub(crate) use reader::Reader;
 pub(crate) use recovery::Recovery;

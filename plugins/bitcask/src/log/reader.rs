@@ -70,14 +70,15 @@ impl Reader {
         }
     }
 
-    /// Returns the tables and keys of the entries in the buffer, from the current one on. They are not verified.
-    pub(crate) fn keys_ahead(&self) -> impl Iterator<Item = (u8, &[u8])> {
+    /// Returns the header, key and start of each entry in the buffer, from the current one on. None is verified.
+    pub(crate) fn entries_ahead(&self) -> impl Iterator<Item = (Head, &[u8], Position)> {
         let mut rest = self.chunk.get((self.position.at - self.chunk_at) as usize..).unwrap_or_default();
         std::iter::from_fn(move || {
             let head = Head::parse(rest)?;
+            let start = Position { at: self.chunk_at + (self.chunk.len() - rest.len()) as u32, ..self.position };
             let (front, value) = rest.split_at_checked(head.value_at())?;
             rest = value.get(head.value_bytes as usize..)?;
-            Some((head.table, &front[HEAD_BYTES..]))
+            Some((head, &front[HEAD_BYTES..], start))
         })
     }
 

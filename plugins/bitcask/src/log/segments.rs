@@ -1,5 +1,6 @@
 //! The list of the log's segments, and how much of each is live.
 
+use super::dead_values::DeadValues;
 use super::name::Name;
 use crate::entry::{Pointer, Position, Salt};
 use std::collections::VecDeque;
@@ -29,12 +30,14 @@ pub(crate) struct Segment {
     pub(crate) live_bytes: u64,
     /// What the entries after the checkpoint cost a start: their bytes, plus [`ENTRY_WORK`] for each.
     pub(crate) work: u64,
+    pub(crate) dead_values: DeadValues,
 }
 
 impl Segment {
     pub(super) fn new(number: u32, salt: Salt) -> Self {
         let file = Name::Segment(number, salt).to_string();
-        Self { number, salt, file, state: State::InUse, bytes: 0, live_bytes: 0, work: 0 }
+        let dead_values = DeadValues::default();
+        Self { number, salt, file, state: State::InUse, bytes: 0, live_bytes: 0, work: 0, dead_values }
     }
 
     pub(crate) fn is_in_use(&self) -> bool {
@@ -54,11 +57,12 @@ pub(crate) struct Segments {
     bytes: u64,
     live_bytes: u64,
     work: u64,
+    bitmap_bytes: u64,
 }
 
 impl Segments {
     pub(super) fn new(list: Vec<Segment>) -> Self {
-        let mut segments = Self { list: list.into(), bytes: 0, live_bytes: 0, work: 0 };
+        let mut segments = Self { list: list.into(), bytes: 0, live_bytes: 0, work: 0, bitmap_bytes: 0 };
         segments.edit(|_| ());
         segments
     }
@@ -68,6 +72,7 @@ impl Segments {
         let result = edit(&mut self.list);
         self.bytes = self.remaining().map(|segment| segment.bytes).sum();
         self.work = self.iter().map(|segment| segment.work).sum();
+        self.bitmap_bytes = self.iter().map(|segment| segment.dead_values.bytes()).sum();
         result
     }
 
@@ -145,6 +150,27 @@ impl Segments {
         self.live_bytes -= pointer.entry_bytes(key_bytes);
     }
 
+    /// Remembers that the value at `position` is dead, if all bitmaps then need at most `bitmap_bytes_max`.
+    pub(crate) fn note_dead(&mut self, position: Position, bitmap_bytes_max: u64) {
+        let (slot, is_closed) = (self.slot(position.segment), position.segment < self.active().number);
+        let Segment { bytes, dead_values, .. } = &mut self.list[slot];
+        if dead_values.bytes() == 0
+            && is_closed
+            && self.bitmap_bytes + DeadValues::bytes_for(*bytes) <= bitmap_bytes_max
+        {
+            *dead_values = DeadValues::new(*bytes);
+            self.bitmap_bytes += dead_values.bytes();
+        }
+        dead_values.insert(position.at);
+    }
+
+    /// Frees the bitmaps of dead values if they need more than `bytes_max`.
+    pub(crate) fn limit_bitmaps(&mut self, bytes_max: u64) {
+        if self.bitmap_bytes > bytes_max {
+            self.edit(|list| list.iter_mut().for_each(|segment| segment.dead_values = DeadValues::default()));
+        }
+    }
+
     /// Marks a segment as cleaned. `deletes_bytes` is the size of its file of deletes, if it has one.
     pub(super) fn set_cleaned(&mut self, number: u32, deletes_bytes: Option<u64>) {
         let state = State::Cleaned { since: self.end(), has_deletes_file: deletes_bytes.is_some() };
@@ -152,6 +178,7 @@ impl Segments {
         self.edit(|list| {
             let segment = &mut list[slot];
             segment.state = state;
+            segment.dead_values = DeadValues::default();
             if let Some(bytes) = deletes_bytes {
                 segment.bytes = bytes;
                 // A delete has about 32 bytes.
@@ -167,5 +194,25 @@ impl Segments {
                 segment.work = if segment.number < number { 0 } else { segment.work.saturating_sub(work) };
             }
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bitmaps_stay_within_their_memory_and_go_with_their_segment() {
+        let list = (1..=4).map(|number| Segment { bytes: 1_000, ..Segment::new(number, Salt::NONE) });
+        let (mut segments, two_bitmaps) = (Segments::new(list.collect()), 2 * DeadValues::bytes_for(1_000));
+        let known = |segments: &Segments| Vec::from_iter(segments.iter().map(|one| one.dead_values.contains(16)));
+        (1..=4).rev().for_each(|segment| segments.note_dead(Position { segment, at: 16 }, two_bitmaps));
+        assert_eq!(known(&segments), [false, true, true, false]);
+        segments.set_cleaned(2, None);
+        segments.note_dead(Position { segment: 1, at: 16 }, two_bitmaps);
+        segments.limit_bitmaps(two_bitmaps);
+        assert_eq!(known(&segments), [true, false, true, false]);
+        segments.limit_bitmaps(two_bitmaps - 1);
+        assert_eq!(known(&segments), [false; 4]);
     }
 }

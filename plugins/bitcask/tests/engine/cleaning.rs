@@ -25,6 +25,8 @@ fn overwritten(hot: u16, rounds: u16) -> (Node, usize) {
             largest = largest.max(node.disk.bytes());
         }
     }
+    // A cleaner that took a live value for dead would still rescue it, but report its segment as damaged.
+    assert_eq!(node.disk.state().warnings, [""; 0]);
     (node, largest)
 }
 
