@@ -12,6 +12,8 @@ use crate::protocol::request::Request;
 
 /// A forwarded write that is older than this many milliseconds has probably been taken over meanwhile.
 const DELAYED_MS: u64 = 2_000;
+/// The time of the id of a write that may be of any age. Zero would mean that a key has forgotten nothing.
+const ANY_AGE_MS: u64 = 1;
 
 impl Node {
     /// Prepares a write that comes directly from a client. Nodes repeat it by themselves, so it needs an id.
@@ -44,6 +46,9 @@ impl Node {
             (false, _) if is_delayed => Attempt::TakenOver,
             (false, _) => Attempt::First,
         };
-        Arrival { attempt, at_ms, id_ms }
+        // The first node had no checked clock. Its take-over of this write may be any retry that the key has forgotten.
+        let is_untimed =
+            attempt == Attempt::First && request.first_arrived_ms.is_none() && self.view.state.level >= ATTEMPTS_LEVEL;
+        Arrival { attempt, at_ms, id_ms: id_ms.or(is_untimed.then_some(ANY_AGE_MS)) }
     }
 }
