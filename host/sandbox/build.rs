@@ -29,9 +29,10 @@ const ADAPTERS: [(&str, &str); 4] =
 /// The built-in storage engines, as (directory, plugin name).
 const ENGINES: [(&str, &str); 1] = [("bitcask", "bitcask")];
 /// The built-in data types, as (directory, plugin name).
-const DATA_TYPES: [(&str, &str); 7] = [
+const DATA_TYPES: [(&str, &str); 8] = [
     ("g-counter", "g-counter"),
     ("hyperloglog", "hyperloglog"),
+    ("json", "json"),
     ("lww-map", "lww-map"),
     ("max", "max"),
     ("or-set", "or-set"),

@@ -16,8 +16,8 @@ macro_rules! standard {
     };
 }
 
-const STANDARD: [(&str, &[u8]); 7] =
-    standard!["g-counter", "pn-counter", "or-set", "lww-map", "max", "hyperloglog", "stock"];
+const STANDARD: [(&str, &[u8]); 8] =
+    standard!["g-counter", "pn-counter", "or-set", "lww-map", "max", "hyperloglog", "stock", "json"];
 
 fn dot(counter: u64) -> Dot {
     Dot { node: NodeId(1), incarnation: Incarnation(1), counter }

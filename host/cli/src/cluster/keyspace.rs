@@ -87,8 +87,8 @@ pub(crate) struct DefinitionArgs {
     #[arg(long, value_name = "NAME")]
     resolver: Option<String>,
     /// Data type, instead of a resolver: clients change values by operations that merge without conflicts. One of
-    /// g-counter, pn-counter, or-set, lww-map, max, hyperloglog, stock, or NAME@VERSION of a plugin. Later, only its
-    /// version can change
+    /// json, g-counter, pn-counter, or-set, lww-map, max, hyperloglog, stock, or NAME@VERSION of a plugin. Later, only
+    /// its version can change
     #[arg(long, value_name = "NAME", conflicts_with = "resolver")]
     datatype: Option<String>,
 }

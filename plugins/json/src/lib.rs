@@ -1,0 +1,60 @@
+//! JSON documents that clients change with merge patches (RFC 7396), and query with JSON pointers (RFC 6901).
+//!
+//! A document is what its patches give when they are applied in the order of their timestamps. Replicas reach that
+//! result from states alone. `docs/design/json.md` explains how.
+
+mod text;
+mod field;
+mod document;
+mod encoding;
+
+use field::Nulls;
+use mks_guest_sdk::Random;
+use mks_guest_sdk::data_type::{Change, Context, DataType};
+
+pub use document::{Document, REMOVALS_MAX};
+pub use text::DEPTH_MAX;
+
+/// The `json` data type.
+#[derive(Debug)]
+pub struct Json;
+
+impl DataType for Json {
+    const NAME: &'static str = "json";
+    const VERSION: &'static str = env!("CARGO_PKG_VERSION");
+    type State = Document;
+    // The law check in the tests covers the encoding.
+    const READS_BACK: bool = false;
+
+    fn update(context: &Context, state: &Document, op: &[u8]) -> Result<Change<Document>, String> {
+        let op = std::str::from_utf8(op).map_err(|_| "JSON must be text in UTF-8")?;
+        let (json, nulls) = op.strip_prefix("replace ").map_or((op, Nulls::Remove), |json| (json, Nulls::Keep));
+        // A delta could not say which writes it overrides, so the new state takes its place.
+        let mut document = state.clone();
+        document.change(context, &text::minified(json)?, nulls)?;
+        Ok(Change::silent(document))
+    }
+
+    fn query(state: &Document, question: &[u8]) -> Result<Vec<u8>, String> {
+        let pointer = std::str::from_utf8(question).map_err(|_| "a JSON pointer must be text in UTF-8")?;
+        Ok(text::at_pointer(&state.to_json(), pointer)?.unwrap_or("null").into())
+    }
+
+    fn sample(seed: u64) -> Option<Vec<u8>> {
+        let mut random = Random::new(seed);
+        let word = if random.one_in(12) { "replace " } else { "" };
+        Some(format!("{word}{}", sample_value(&mut random, 0)).into_bytes())
+    }
+}
+
+/// Returns JSON with few different names, so that patches often meet.
+fn sample_value(random: &mut Random, depth: u64) -> String {
+    if random.below(12) > 4 * depth {
+        let names: Vec<&str> = ["a", "b", "c"].into_iter().filter(|_| random.one_in(2)).collect();
+        let members = names.iter().map(|name| format!("\"{name}\":{}", sample_value(random, depth + 1)));
+        return format!("{{{}}}", members.collect::<Vec<_>>().join(","));
+    }
+    ["null", "null", "1", "2", "\"text\"", "[null,{\"a\":null}]"][random.below(6) as usize].into()
+}
+
+mks_guest_sdk::export_data_type!(Json);
