@@ -116,6 +116,12 @@ def a_counter_lives_in_a_new_keyspace():
     call("drop_keyspace", "ids")
 
 
+def a_document_is_patched():
+    call("create_keyspace", "orders", body=models.KeyspaceSettings(data_type="json"))
+    call("patch", "orders", "17", body={"state": "open", "note": None})
+    assert json.load(call("get", "orders", "17").payload) == {"state": "open"}
+
+
 def an_account_is_managed_and_a_watch_ends_with_its_token():
     ada = connect(call("login", body=models.LoginBody("ada", "the old one")).token)
     made = call("create_token", client=ada, body=models.CreateTokenBody(3_600_000))
@@ -144,6 +150,7 @@ conditions_hold_or_fail()
 lists_have_their_keys()
 a_state_is_copied()
 a_counter_lives_in_a_new_keyspace()
+a_document_is_patched()
 an_account_is_managed_and_a_watch_ends_with_its_token()
 the_node_describes_itself()
 uncalled = {module.name for module in pkgutil.iter_modules(operations.__path__)} - called

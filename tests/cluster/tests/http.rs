@@ -50,7 +50,7 @@ fn values_of_any_bytes_and_size_travel_as_raw_bodies() {
 
     assert!((200..300).contains(&curl(&["--request", "DELETE", &url]).status));
     assert_eq!(curl(&[&url]).status, 404);
-    assert_eq!(curl(&["--request", "PATCH", &url]).status, 405);
+    assert_eq!(curl(&["--request", "POST", &url]).status, 405);
 }
 
 #[test]
@@ -85,4 +85,33 @@ fn an_item_of_a_set_keeps_its_line_breaks() {
     assert_eq!(curl(&["--data-binary", "add a\nadd b\n", &url("apply")]).status, 200);
     let items: Vec<String> = serde_json::from_slice(&curl(&[&url("view")]).stdout).unwrap();
     assert_eq!(items, ["a\nadd b\n"]);
+}
+
+#[test]
+fn a_json_document_is_patched_and_read_at_the_url_of_its_key() {
+    const MERGE_PATCH: &str = "content-type: application/merge-patch+json";
+    let cluster = Cluster::of(3);
+    let _ = mks_json(&cluster.addresses(), &["keyspace", "create", "orders", "--datatype", "json"]);
+    let url = |node, keyspace| cluster.node(node).url(&format!("/v1/keyspaces/{keyspace}/keys/17?deadline_ms=30000"));
+    let patch = |url: &str, header, body: &str| curl(&["--request", "PATCH", "--header", header, "--data", body, url]);
+    assert_eq!(curl(&[&url(1, "orders")]).status, 404);
+    std::thread::scope(|scope| {
+        for node in 1..=3 {
+            let (url, patch) = (url(node, "orders"), &patch);
+            scope.spawn(move || {
+                let patched = patch(&url, MERGE_PATCH, &format!(r#"{{"by": {{"{node}": {node}.0}}}}"#));
+                assert_eq!(patched.status, 200, "{}", patched.text());
+            });
+        }
+    });
+    for (keyspace, header, body, status, cause) in [
+        ("orders", "content-type: application/json-patch+json", "[]", 415, "merge-patch+json"),
+        ("orders", "if-match: *", "{}", 400, "linearizable"),
+        ("orders", MERGE_PATCH, "{by: 1}", 400, "no JSON"),
+        ("default", MERGE_PATCH, "{}", 400, "--datatype json"),
+    ] {
+        let refused = patch(&url(1, keyspace), header, body);
+        assert!(refused.status == status && refused.text().contains(cause), "{header}: {}", refused.text());
+    }
+    assert_eq!(curl(&[&url(2, "orders")]).text(), r#"{"by":{"1":1.0,"2":2.0,"3":3.0}}"#);
 }

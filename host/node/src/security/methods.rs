@@ -159,7 +159,10 @@ const _: () = {
 
 /// All HTTP routes. A route takes its access rule from the equivalent gRPC methods, if there are any.
 pub static ROUTES: &[Method] = &[
-    route("/v1/keyspaces/{keyspace}/keys/{key}", &["/mks.v1.Kv/Get", "/mks.v1.Kv/Put", "/mks.v1.Kv/Delete"]),
+    route(
+        "/v1/keyspaces/{keyspace}/keys/{key}",
+        &["/mks.v1.Kv/Get", "/mks.v1.Kv/Put", "/mks.v1.Kv/Apply", "/mks.v1.Kv/Delete"],
+    ),
     route("/v1/keyspaces/{keyspace}/range/{key}", &["/mks.v1.Kv/Range", "/mks.v1.Kv/DeleteRange"]),
     route("/v1/keyspaces/{keyspace}/scan", &["/mks.v1.Kv/Scan"]),
     route("/v1/keyspaces/{keyspace}/watch", &["/mks.v1.Kv/Watch"]),

@@ -33,7 +33,7 @@ async fn every_route_of_the_api_refuses_what_it_would_ignore() {
             ("mks-ttl-ms: 5\r\n", "query parameters"),
             ("mks-context: AA\r\nmks-context: AQ\r\n", "several values"),
             ("mks-session: new\r\nmks-session: AA\r\n", "several values"),
-            ("x-http-method-override: PATCH\r\n", "that method"),
+            ("x-http-method-override: TRACE\r\n", "that method"),
         ] {
             assert_refused(&node, &method, &path, headers, cause).await;
         }

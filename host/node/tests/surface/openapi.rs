@@ -33,10 +33,10 @@ async fn the_description_has_every_route_with_its_methods() {
     assert_eq!(paths.keys().map(String::as_str).collect::<BTreeSet<_>>(), served);
     for (route, methods) in paths {
         let described: BTreeSet<_> = methods.as_object().unwrap().keys().map(|method| method.to_uppercase()).collect();
-        let refused = ask(&node, "PATCH", &example(route)).await;
+        let refused = ask(&node, "TRACE", &example(route)).await;
         let allowed = refused.headers["allow"].split(", ").filter(|method| *method != "HEAD");
         assert_eq!(allowed.map(str::to_owned).collect::<BTreeSet<_>>(), described, "{route}");
-        for method in ["GET", "PUT", "POST", "DELETE"] {
+        for method in ["GET", "PUT", "POST", "PATCH", "DELETE"] {
             let status = ask(&node, method, &(example(route) + "?unknown")).await.status;
             assert_eq!(status != 405, described.contains(method), "{method} {route}");
         }

@@ -28,7 +28,7 @@ const TABLE: &[(&str, &str)] = &[
     ("-RWOA", "POST /v1/account/password, POST /v1/account/tokens, DELETE /v1/account/tokens/1"),
     ("--W-A", "Kv/Put, Kv/Delete, Kv/Batch, Kv/Apply, Kv/PutState"),
     ("--W-A", "Kv/PutIf, Kv/DeleteIf, Kv/BatchIf, Kv/Touch, Kv/PutKeepingTtl"),
-    ("--W-A", "GET /set, POST /set, PUT /keys/k, DELETE /keys/k"),
+    ("--W-A", "GET /set, POST /set, PUT /keys/k, PATCH /keys/k, DELETE /keys/k"),
     ("---OA", "Admin/Moves, Admin/Epochs, Admin/ListPlugins, GET /metrics"),
     ("SRWOA", "POST /v1/login, GET /ui, GET /ui/, GET /ui/main.js"),
     ("-RWOA", "GET /v1/admin/status, GET /v1/admin/members, GET /v1/admin/ring, GET /v1/admin/keyspaces"),

@@ -3,6 +3,7 @@
 pub(super) mod keys;
 pub(super) mod screen;
 pub(super) mod typed;
+pub(super) mod documents;
 pub(super) mod batches;
 pub(super) mod lists;
 mod calls;

@@ -31,7 +31,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, any, get, post, put};
 use axum::{Extension, Router};
 use events::WATCH_ROUTE;
-use handlers::{account, admin, batches, keys, keyspaces, lists, screen, typed, ui};
+use handlers::{account, admin, batches, documents, keys, keyspaces, lists, screen, typed, ui};
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -151,7 +151,7 @@ pub fn routes() -> Vec<(&'static str, MethodRouter<Handle>)> {
         ("/metrics", get(metrics)),
         ("/get", get(keys::get_text)),
         ("/set", get(keys::set_text).post(keys::set_text)),
-        (keys::KEY_ROUTE, get(keys::get).put(keys::put).delete(keys::delete)),
+        (keys::KEY_ROUTE, get(documents::get).put(keys::put).patch(documents::patch).delete(keys::delete)),
         (keys::TOUCH_ROUTE, post(keys::touch)),
         ("/v1/keyspaces/{keyspace}/range/{key}", get(lists::range).delete(lists::delete_range)),
         ("/v1/keyspaces/{keyspace}/scan", get(lists::scan)),
@@ -270,7 +270,7 @@ async fn wrong_path(State(handle): State<Handle>, uri: Uri) -> Response {
 async fn wrong_method(route: &str, State(handle): State<Handle>, method: Method, uri: Uri) -> Response {
     let allowed = match route.trim_start_matches("/v1/keyspaces/{keyspace}/") {
         "/set" => "GET, HEAD, POST",
-        "keys/{key}" => "GET, HEAD, PUT, DELETE",
+        "keys/{key}" => "GET, HEAD, PUT, PATCH, DELETE",
         "range/{key}" => "GET, HEAD, DELETE",
         "get" | "batch" | "apply/{key}" | "touch/{key}" => "POST",
         "/v1/login" | "/v1/account/password" | "/v1/account/tokens" => "POST",

@@ -38,7 +38,7 @@ pub(super) fn with_cors(router: Router, allowed: &Arc<Vec<String>>) -> Router {
     let is_listed = move |origin: &str| allowed.iter().any(|allowed| is_same(allowed, origin));
     let cors = CorsLayer::new()
         .allow_origin(AllowOrigin::predicate(move |origin, _| origin.to_str().is_ok_and(&is_listed)))
-        .allow_methods([Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE])
+        .allow_methods([Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::PATCH, Method::DELETE])
         .allow_headers(AllowHeaders::mirror_request())
         .allow_credentials(true)
         .expose_headers(EXPOSED.map(HeaderName::from_static))

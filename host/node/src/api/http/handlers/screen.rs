@@ -36,7 +36,7 @@ pub(in crate::api::http) async fn screen(
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD) && route != "/set";
         check_repeats(request.headers())?;
         check_headers(&request, route, is_read)?;
-        if !matches!(*request.method(), Method::PUT | Method::POST) {
+        if !matches!(*request.method(), Method::PUT | Method::POST | Method::PATCH) {
             expect_no_body(&handle, std::mem::take(request.body_mut())).await?;
         }
         let conditions = Conditions::of_read(request.headers()).filter(|_| is_read);
@@ -59,7 +59,7 @@ fn check_repeats(headers: &HeaderMap) -> Result<(), Fault> {
 
 fn check_headers(request: &Request<Body>, route: &str, is_read: bool) -> Result<(), Fault> {
     let method = request.method().as_str().as_bytes();
-    let takes_conditions = is_read || [KEY_ROUTE, TOUCH_ROUTE].contains(&route);
+    let takes_conditions = is_read || ([KEY_ROUTE, TOUCH_ROUTE].contains(&route) && request.method() != Method::PATCH);
     for (name, value) in request.headers() {
         let remedy = match name.as_str() {
             "if-match" | "if-none-match" | "if-unmodified-since" if !takes_conditions => {

@@ -11,6 +11,7 @@ use crate::api::http::{CallerExtension, content, origin};
 use crate::format::fault::Fault;
 use crate::format::items;
 use crate::net::Unread;
+use crate::security::Caller;
 use crate::service::convert::{self, Checker, check};
 use crate::service::handle::Handle;
 use axum::body::Body;
@@ -40,34 +41,44 @@ pub(in crate::api::http) async fn apply(
     headers: HeaderMap,
     body: Body,
 ) -> Response {
-    let applied = async {
-        let mut params = write_params(&handle, &uri, &headers, &["view", "question"])?;
-        let key = key_of(&uri, "apply", &mut params)?;
-        let options = write_options(&mut params, &headers)?;
-        let question = question_of(&mut params)?;
-        check_idempotency_key(&headers, &options)?;
-        let apply = |checker: Checker<'_>, operation| {
-            let apply = ApplyRequest { key: Some(key.clone()), operation, options: Some(options.clone()) };
-            match question.clone() {
-                Some(question) => checker.apply_and_view(ApplyAndViewRequest { apply: Some(apply), question }),
-                None => checker.apply(apply),
-            }
-        };
-        check(&handle, &caller, |checker| apply(checker.preview(), Bytes::new()))?;
-        let mut operation = read_body(&handle, &headers, body, "the operation", handle.limits.value_bytes_max).await?;
-        if let Some(data_type) = builtin_type(&handle, &key.keyspace) {
-            content::check_charset(&headers, &operation)?;
-            if NUMERIC_TYPES.contains(&data_type) {
-                operation = operation.slice_ref(operation.trim_ascii_end());
-            }
+    answer(&handle, apply_body(&handle, &caller, &unread, (&uri, "apply"), (&headers, body), || Ok(())).await)
+}
+
+/// Applies the body as an operation to the key that follows `route` in the path, unless `check_last` refuses it.
+pub(super) async fn apply_body(
+    handle: &Handle,
+    caller: &Caller,
+    unread: &Unread,
+    (uri, route): (&Uri, &str),
+    (headers, body): (&HeaderMap, Body),
+    check_last: impl FnOnce() -> Result<(), Refusal>,
+) -> Result<Response, Refusal> {
+    let mut params = write_params(handle, uri, headers, &["view", "question"])?;
+    let key = key_of(uri, route, &mut params)?;
+    let options = write_options(&mut params, headers)?;
+    let question = question_of(&mut params)?;
+    check_idempotency_key(headers, &options)?;
+    let apply = |checker: Checker<'_>, operation| {
+        let apply = ApplyRequest { key: Some(key.clone()), operation, options: Some(options.clone()) };
+        match question.clone() {
+            Some(question) => checker.apply_and_view(ApplyAndViewRequest { apply: Some(apply), question }),
+            None => checker.apply(apply),
         }
-        let mut request = check(&handle, &caller, |checker| apply(checker, operation))?;
-        request.connection = unread.connection(handle.node);
-        let reply = handle.call(request).await;
-        caller.charge(&reply);
-        Ok(applied_json(convert::applied(reply)?, question.is_some()))
     };
-    answer(&handle, applied.await)
+    check(handle, caller, |checker| apply(checker.preview(), Bytes::new()))?;
+    let mut operation = read_body(handle, headers, body, "the operation", handle.limits.value_bytes_max).await?;
+    if let Some(data_type) = builtin_type(handle, &key.keyspace) {
+        content::check_charset(headers, &operation)?;
+        if NUMERIC_TYPES.contains(&data_type) {
+            operation = operation.slice_ref(operation.trim_ascii_end());
+        }
+    }
+    check_last()?;
+    let mut request = check(handle, caller, |checker| apply(checker, operation))?;
+    request.connection = unread.connection(handle.node);
+    let reply = handle.call(request).await;
+    caller.charge(&reply);
+    Ok(applied_json(convert::applied(reply)?, question.is_some()))
 }
 
 /// The question to answer after an operation. An empty one asks for the whole value.
@@ -80,7 +91,7 @@ fn question_of(params: &mut Params) -> Result<Option<Bytes>, Fault> {
 }
 
 /// The data type of a keyspace, if it is built in. Its operations are then text; others may be any bytes.
-fn builtin_type<'a>(handle: &'a Handle, keyspace: &str) -> Option<&'a str> {
+pub(super) fn builtin_type<'a>(handle: &'a Handle, keyspace: &str) -> Option<&'a str> {
     let state = handle.state.load();
     let (_, keyspace) = state.keyspace(keyspace).filter(|(_, keyspace)| keyspace.typed())?;
     handle.builtin.iter().map(|(name, ..)| name.as_str()).find(|name| *name == keyspace.resolver)
@@ -105,18 +116,26 @@ pub(in crate::api::http) async fn view(
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
-    let viewed = async {
-        let mut params = Params::parse(query(&uri), &["sort", "question", "r", "node_confirms", "deadline_ms"])?;
-        let key = key_of(&uri, "view", &mut params)?;
-        let question = params.take("question").unwrap_or_default();
-        let options = Some(ReadOptions { session: session_of(&headers)?, ..params.read_options()? });
-        let request =
-            check(&handle, &caller, |checker| checker.view(ViewRequest { key: Some(key), question, options }))?;
-        let viewed = convert::viewed(call_read(&handle, &caller, request).await?)?;
-        let kind = (CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
-        Ok(([kind, NO_SNIFFING], viewed.answer).into_response())
-    };
+    let viewed = view_of(&handle, &caller, (&uri, "view"), &headers, &["question"], "application/octet-stream");
     answer(&handle, viewed.await)
+}
+
+/// Queries the key that follows `route` in the path. `own` are the parameters that only this route takes.
+pub(super) async fn view_of(
+    handle: &Handle,
+    caller: &Caller,
+    (uri, route): (&Uri, &str),
+    headers: &HeaderMap,
+    own: &[&str],
+    media_type: &'static str,
+) -> Result<Response, Refusal> {
+    let mut params = Params::parse(query(uri), &[&["sort"][..], own, &["r", "node_confirms", "deadline_ms"]].concat())?;
+    let key = key_of(uri, route, &mut params)?;
+    let question = params.take("question").unwrap_or_default();
+    let options = Some(ReadOptions { session: session_of(headers)?, ..params.read_options()? });
+    let request = check(handle, caller, |checker| checker.view(ViewRequest { key: Some(key), question, options }))?;
+    let viewed = convert::viewed(call_read(handle, caller, request).await?)?;
+    Ok(([(CONTENT_TYPE, HeaderValue::from_static(media_type)), NO_SNIFFING], viewed.answer).into_response())
 }
 
 /// `PUT /v1/keyspaces/{keyspace}/state/{key}`, with the parameters of an operation. The body is a state that a range or
