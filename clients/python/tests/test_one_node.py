@@ -133,3 +133,17 @@ def test_sets_and_maps(keyspace):
     assert profile.value() == {"name": "Ada Lovelace", "city": ""}
     profile.remove("city")
     assert (profile.get("name"), profile.get("city")) == ("Ada Lovelace", None)
+
+
+def test_a_document_takes_patches_and_answers_pointers(keyspace):
+    client = keyspace("--datatype", "json")
+    order = client.document("k")
+    assert order.value() is None
+    order.replace({"note": None, "total": 2**70, "address": {"city": "Köln", "zip": 1}})
+    order.patch({"address": {"zip": None}, "items": [1.5]})
+    assert order.value() == {"note": None, "total": 2**70, "address": {"city": "Köln"}, "items": [1.5]}
+    assert (order.get("/items/0"), order.get("/absent")) == (1.5, None)
+    with pytest.raises(TypeError):
+        order.patch('{"total": 1}')
+    with pytest.raises(errors.Invalid, match="Use document"):
+        client.map("k").value()

@@ -7,7 +7,7 @@ import type * as kv from "./generated/mks/v1/kv.js";
 import { CALL, type CallOptions, REQUEST_DEFAULTS, type RequestDefaults } from "./options.js";
 import * as batches from "./requests/batches.js";
 import type { Cursor } from "./requests/cursor.js";
-import { Counter, HyperLogLog, LwwMap, Maximum, OrSet, Stock } from "./requests/data-types.js";
+import { Counter, HyperLogLog, JsonDocument, LwwMap, Maximum, OrSet, Stock } from "./requests/data-types.js";
 import { getMany } from "./requests/get-many.js";
 import * as keys from "./requests/keys.js";
 import * as keyspaces from "./requests/keyspaces.js";
@@ -229,6 +229,11 @@ export class Client {
   /** The `lww-map` at a key. */
   map(key: Key): LwwMap {
     return new LwwMap(this.#typed(key, "map"));
+  }
+
+  /** The `json` document at a key. */
+  document(key: Key): JsonDocument {
+    return new JsonDocument(this.#typed(key, "document"));
   }
 
   /** The `max` at a key. */

@@ -34,6 +34,19 @@ test("sets and maps keep any text", async () => {
   assert.deepEqual([await map.get("__proto__"), await map.get("gone")], [text, undefined]);
 });
 
+test("a document takes patches and answers pointers", async () => {
+  using client = await newKeyspace({ dataType: "json" });
+  const order = client.document("k");
+  assert.equal(await order.value(), null);
+  await order.replace({ note: null, address: { city: "Köln", zip: 1 } });
+  await order.patch({ address: { zip: null }, items: [1.5] });
+  for (const patch of [[], { items: Number.NaN }, new Map([["a", 1]])]) {
+    await assert.rejects(order.patch(patch), TypeError);
+  }
+  assert.deepEqual(await order.value(), { note: null, address: { city: "Köln" }, items: [1.5] });
+  assert.deepEqual([await order.get("/items/0"), await order.get("/absent")], [1.5, null]);
+});
+
 test("maximums, estimates and stocks count", async () => {
   using maximums = await newKeyspace({ dataType: "max" });
   assert.equal(await maximums.maximum("k").value(), undefined);

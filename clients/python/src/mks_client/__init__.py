@@ -3,9 +3,9 @@
 from . import errors
 from ._arguments import NEVER, Data, Duration, Key, new_request_id
 from ._batches import Delete, Put
-from ._blocking import Client, Counter, Cursor, HyperLogLog, Lock, Map, Maximum, Set, Stock
+from ._blocking import Client, Counter, Cursor, Document, HyperLogLog, Lock, Map, Maximum, Set, Stock
 from ._client import AsyncClient
-from ._data_types import AsyncCounter, AsyncHyperLogLog, AsyncMap, AsyncMaximum, AsyncSet, AsyncStock
+from ._data_types import AsyncCounter, AsyncDocument, AsyncHyperLogLog, AsyncMap, AsyncMaximum, AsyncSet, AsyncStock
 from ._keyspaces import Keyspace
 from ._locks import AsyncLock
 from ._records import Context, Record, Version, Written
@@ -19,6 +19,7 @@ __all__ = [
     "AsyncClient",
     "AsyncCounter",
     "AsyncCursor",
+    "AsyncDocument",
     "AsyncHyperLogLog",
     "AsyncLock",
     "AsyncMap",
@@ -32,6 +33,7 @@ __all__ = [
     "Cursor",
     "Data",
     "Delete",
+    "Document",
     "Duration",
     "Error",
     "Event",

@@ -7,7 +7,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
 
 from ._arguments import Duration
 from ._client import ATTEMPT_TIMEOUT, TIMEOUT, AsyncClient
-from ._data_types import AsyncCounter, AsyncHyperLogLog, AsyncMap, AsyncMaximum, AsyncSet, AsyncStock
+from ._data_types import AsyncCounter, AsyncDocument, AsyncHyperLogLog, AsyncMap, AsyncMaximum, AsyncSet, AsyncStock
 from ._locks import AsyncLock
 from ._streams import AsyncCursor
 from ._transport.runtime import finish
@@ -148,6 +148,15 @@ class Map(_Wrapper[AsyncMap]):
     value = _blocking(AsyncMap.value)
 
 
+class Document(_Wrapper[AsyncDocument]):
+    """A JSON document in a keyspace of the type `json`."""
+
+    patch = _blocking(AsyncDocument.patch)
+    replace = _blocking(AsyncDocument.replace)
+    get = _blocking(AsyncDocument.get)
+    value = _blocking(AsyncDocument.value)
+
+
 class Maximum(_Wrapper[AsyncMaximum]):
     """The largest number that was offered, in a keyspace of the type `max`."""
 
@@ -273,6 +282,7 @@ class Client(_Wrapper[AsyncClient]):
     counter = _returning(Counter, AsyncClient.counter)
     set = _returning(Set, AsyncClient.set)
     map = _returning(Map, AsyncClient.map)
+    document = _returning(Document, AsyncClient.document)
     maximum = _returning(Maximum, AsyncClient.maximum)
     hyperloglog = _returning(HyperLogLog, AsyncClient.hyperloglog)
     stock = _returning(Stock, AsyncClient.stock)

@@ -28,7 +28,7 @@ from ._arguments import (
 )
 from ._batches import Delete, Put
 from ._calls import NEW_SESSION, Scope, Session
-from ._data_types import AsyncCounter, AsyncHyperLogLog, AsyncMap, AsyncMaximum, AsyncSet, AsyncStock
+from ._data_types import AsyncCounter, AsyncDocument, AsyncHyperLogLog, AsyncMap, AsyncMaximum, AsyncSet, AsyncStock
 from ._keyspaces import Keyspace
 from ._locks import AsyncLock
 from ._proto import admin, kv
@@ -463,6 +463,10 @@ class AsyncClient:
     def map(self, key: Key) -> AsyncMap:
         """The `lww-map` at a key."""
         return AsyncMap(self._scope, self._scope.key(key))
+
+    def document(self, key: Key) -> AsyncDocument:
+        """The `json` document at a key."""
+        return AsyncDocument(self._scope, self._scope.key(key))
 
     def maximum(self, key: Key) -> AsyncMaximum:
         """The `max` at a key."""

@@ -4,7 +4,7 @@ import json
 import operator
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import ClassVar
+from typing import Any, ClassVar
 from uuid import UUID
 
 from . import _type_check, errors
@@ -166,6 +166,31 @@ def _field(name: str) -> str:
     if " " in checked(name, str, "the name of a field"):
         raise ValueError(f"the name of a field can't have a space: {name!r}")
     return name
+
+
+class AsyncDocument(_Value):
+    """A JSON document in a keyspace of the type `json`."""
+
+    _method = "document"
+
+    async def patch(
+        self, patch: dict[str, Any], *, ttl: Duration | None = None, request_id: UUID | None = None
+    ) -> None:
+        """Applies a merge patch: None removes a field, a dict changes its fields, and any other value replaces it."""
+        # A patch that is JSON text already would replace the whole document by a string.
+        await self._apply(json.dumps(checked(patch, dict, "a patch"), allow_nan=False), ttl, request_id)
+
+    async def replace(self, document: Any, *, ttl: Duration | None = None, request_id: UUID | None = None) -> None:
+        """Replaces the whole document. Here None is a value."""
+        await self._apply("replace " + json.dumps(document, allow_nan=False), ttl, request_id)
+
+    async def get(self, pointer: str) -> Any:
+        """The part that a JSON pointer such as `/address/city` names, or None."""
+        return json.loads(await self._view(checked(pointer, str, "a JSON pointer")) or "null")
+
+    async def value(self) -> Any:
+        """The whole document, or None if the key is absent."""
+        return await self.get("")
 
 
 class AsyncMaximum(_Value):

@@ -12,6 +12,7 @@ _METHODS = {
     "pn-counter": ["counter"],
     "or-set": ["set"],
     "lww-map": ["map"],
+    "json": ["document"],
     "max": ["maximum"],
     "hyperloglog": ["hyperloglog"],
     "stock": ["stock", "counter"],

@@ -90,6 +90,32 @@ export class LwwMap extends BuiltIn {
   }
 }
 
+/** A JSON document in a keyspace of the type `json`. */
+export class JsonDocument extends BuiltIn {
+  /** Applies a merge patch: `null` removes a field, an object changes its fields, and any other value replaces it. */
+  async patch(patch: object, options?: OperationOptions): Promise<void> {
+    const json = toJson(patch);
+    // A patch that is JSON text already would replace the whole document by a string.
+    if (!json.startsWith("{")) throw new TypeError("a patch must be an object; use replace() for other documents");
+    await this.typed.apply(json, options);
+  }
+
+  /** Replaces the whole document. Here `null` is a value. */
+  async replace(document: unknown, options?: OperationOptions): Promise<void> {
+    await this.typed.apply(`replace ${toJson(document)}`, options);
+  }
+
+  /** The part that a JSON pointer such as `/address/city` names, or `null`. */
+  async get(pointer: string, options?: CallOptions): Promise<unknown> {
+    return JSON.parse((await this.ask(toText(pointer, "a JSON pointer"), options)) ?? "null");
+  }
+
+  /** The whole document. It is `null` if the key is absent. */
+  async value(options?: CallOptions): Promise<unknown> {
+    return await this.get("", options);
+  }
+}
+
 /** The largest number that was offered, in a keyspace of the type `max`. */
 export class Maximum extends BuiltIn {
   /** Raises the maximum to `number`, unless it is higher already. */
@@ -133,6 +159,18 @@ export class Stock extends BuiltIn {
   async value(options?: CallOptions): Promise<bigint> {
     return BigInt((await this.ask("", options)) ?? 0);
   }
+}
+
+/** Refuses what `JSON.stringify` would turn into `null` or `{}`. In a patch, `null` would remove the field. */
+function toJson(document: unknown): string {
+  const json: string | undefined = JSON.stringify(document, (name, value) => {
+    if ((typeof value === "number" && !Number.isFinite(value)) || value instanceof Map || value instanceof Set) {
+      throw new TypeError(`JSON can't hold ${value}, the value of ${JSON.stringify(name)}`);
+    }
+    return value;
+  });
+  if (json === undefined) throw new TypeError(`JSON can't hold a document of the type ${typeof document}`);
+  return json;
 }
 
 function toInteger(number: number | bigint): bigint {

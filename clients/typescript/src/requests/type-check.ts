@@ -14,6 +14,7 @@ const METHODS = new Map([
   ["pn-counter", ["counter"]],
   ["or-set", ["set"]],
   ["lww-map", ["map"]],
+  ["json", ["document"]],
   ["max", ["maximum"]],
   ["hyperloglog", ["hyperloglog"]],
   ["stock", ["stock", "counter"]],
