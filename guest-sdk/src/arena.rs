@@ -7,7 +7,8 @@
 //! freed. Libraries often do so, and a call that allocates much needs the sum of all its allocations.
 //!
 //! The export macros install it on `wasm32-unknown-unknown`, unless the feature `no-arena` is on. `mks plugin new`
-//! turns that feature on. WASI targets have no arena, because their C library grows the memory too.
+//! turns that feature on. WASI targets have no arena, because their C library grows the memory too. Inspectors have
+//! none, because they keep their state between calls.
 
 use core::alloc::Layout;
 

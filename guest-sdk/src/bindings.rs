@@ -23,6 +23,18 @@ pub mod summaries;
 pub mod meanings;
 
 #[rustfmt::skip]
+pub mod inspector;
+
+/// The import of parameters. A component has it only if its code reads a parameter.
+#[cfg(target_arch = "wasm32")]
+#[rustfmt::skip]
+pub mod parameterized;
+
+/// The export with which a plugin checks its parameters.
+#[rustfmt::skip]
+pub mod checking;
+
+#[rustfmt::skip]
 pub mod storage_adapter;
 
 /// The generated bindings for plugins that transform stored values. This module and the module `storage_adapter`

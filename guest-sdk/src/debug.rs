@@ -1,5 +1,8 @@
 //! Debug output for plugin authors.
 
+#[cfg(all(target_arch = "wasm32", feature = "panic-text"))]
+mod panic_text;
+
 /// Prints a line in `mks plugin check`, `compare` and `bench`, and in native tests. A node keeps the last lines for
 /// `mks plugin logs`.
 pub fn print(line: &str) {

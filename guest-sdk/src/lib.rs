@@ -31,16 +31,18 @@
 //! | data type (CRDT) | [`data_type::DataType`] | [`export_data_type!`] | `datatype.wit` |
 //! | data type with summaries | [`data_type::Summary`] | [`export_delta_data_type!`] | `datatype.wit` |
 //! | data type on a library | [`raw_data_type::RawDataType`] | [`export_raw_data_type!`] | also `meaning.wit` |
+//! | validator or filter | [`inspector::Inspector`] | [`export_inspector!`] | `inspector.wit` |
 //! | storage adapter | [`adapter::StorageAdapter`] | [`export_storage_adapter!`] | `storage-adapter.wit` |
 //! | value adapter | [`value_adapter::ValueAdapter`] | [`export_value_adapter!`] | `storage-adapter.wit` |
 //! | storage engine | [`engine::StorageEngine`] | [`export_storage_engine!`] | `storage-engine.wit` |
 //! | engine with an index | [`engine::IndexedEngine`] | [`export_indexed_engine!`] | also `engine-extensions.wit` |
+//! | check of [`parameters`] | [`parameters::Configured`] | [`export_configured!`] | also `parameters.wit` |
 //!
 //! Plugins are built for `wasm32-wasip1` or `wasm32-unknown-unknown`. A node gives them no clock, randomness or files,
 //! except the private directory of a storage engine. For WASI, `mks plugin build` links deterministic substitutes into
 //! the component. On native targets, the macros export nothing.
 //!
-//! A crate from `mks plugin new` has Rust's allocator, and may set another one. The built-in plugins use a
+//! A crate from `mks plugin new` has Rust's allocator, and may set another one. Most built-in plugins use a
 //! [bump allocator](arena) that suits short calls.
 
 #[doc(hidden)]
@@ -49,13 +51,13 @@ pub mod arena;
 pub mod codec;
 pub mod size;
 pub mod debug;
-#[cfg(all(target_arch = "wasm32", feature = "panic-text"))]
-mod panic_text;
+pub mod parameters;
 pub mod adapter;
 pub mod value_adapter;
 pub mod engine;
 pub mod resolver;
 pub mod values;
+pub mod inspector;
 pub mod data_type;
 #[cfg(any(not(target_os = "unknown"), feature = "no-arena"))]
 pub mod raw_data_type;

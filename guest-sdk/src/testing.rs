@@ -21,6 +21,8 @@ mod engine;
 mod raw_data_type;
 
 use crate::data_type::{Context, DataType, Plain, PlainEffect, Summary, decode, encode};
+use crate::inspector::{Finding, Inspector, Row};
+use crate::parameters::{self, Configured};
 use crate::raw_data_type::RawDataType;
 use crate::resolver::{self, Resolver, Sibling, Verdict};
 use crate::values::{self, Moment, Outcome, ValueResolver};
@@ -117,6 +119,29 @@ fn assert_passed(result: Result<Passed, Box<Broken>>) {
         }
         Err(broken) => panic!("{broken}"),
     }
+}
+
+/// Sets the parameters that plugin code reads on this thread, and removes all earlier ones.
+pub fn set_parameters(pairs: &[(&str, impl AsRef<[u8]>)]) {
+    parameters::native::set(pairs);
+}
+
+/// Checks the parameters of [`set_parameters`], as a node does before it installs the plugin.
+///
+/// # Errors
+/// If [`Configured::check`] refuses the parameters, or does not read one of them.
+pub fn check_parameters<C: Configured>() -> Result<(), String> {
+    parameters::native::forget_reads();
+    C::check()?;
+    parameters::native::first_unread().map_or(Ok(()), |name| Err(format!("it has no parameter `{name}`")))
+}
+
+/// Returns an inspector's finding about `value`, under the key `key`. A validator gets an empty `argument`.
+///
+/// # Errors
+/// If the inspector refuses the argument.
+pub fn inspect<I: Inspector>(argument: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Finding, String> {
+    Ok(I::new(argument.as_ref())?.inspect(Row { key: b"key", sort: b"", value: value.as_ref() }))
 }
 
 /// A simulated replica of one key of data type `D`, for scenario tests.

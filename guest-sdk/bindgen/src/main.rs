@@ -20,7 +20,7 @@ struct World {
     derives: &'static [&'static str],
 }
 
-const WORLDS: [World; 10] = [
+const WORLDS: [World; 13] = [
     World { name: "resolver", contract: "resolver", derives: &[] },
     World { name: "settling", contract: "resolver", derives: &[] },
     World { name: "datatype", contract: "datatype", derives: &[] },
@@ -30,6 +30,9 @@ const WORLDS: [World; 10] = [
     World { name: "seeing", contract: "storage-adapter", derives: &[] },
     World { name: "storage-engine", contract: "storage-engine", derives: &["PartialEq"] },
     World { name: "engine-extensions", contract: "engine-extensions", derives: &["PartialEq", "Eq"] },
+    World { name: "inspector", contract: "inspector", derives: &[] },
+    World { name: "parameterized", contract: "parameters", derives: &[] },
+    World { name: "checking", contract: "parameters", derives: &[] },
     World { name: "author", contract: "author", derives: &[] },
 ];
 
