@@ -305,7 +305,7 @@ impl Store for GuardedStore {
     }
 
     fn apply_deletes(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
-        self.apply_as(batch, durability, SpaceClass::Cleanup)
+        self.apply_as(batch, durability, SpaceClass::Tombstones)
     }
 
     fn note_garbage(&self, bytes: u64) {
@@ -368,7 +368,10 @@ const fn space_class(change: &Change) -> SpaceClass {
         Change::Put { table: Table::Log | Table::Meta, .. }
         | Change::Delete { table: Table::Log | Table::Meta, .. }
         | Change::DeleteRange { table: Table::Log | Table::Meta, .. } => SpaceClass::Essential,
-        _ => SpaceClass::Cleanup,
+        Change::Delete { table: Table::Records, .. } | Change::DeleteRange { table: Table::Records, .. } => {
+            SpaceClass::Removal
+        }
+        _ => SpaceClass::Upkeep,
     }
 }
 

@@ -18,9 +18,15 @@ pub(crate) enum SpaceClass {
     /// Small writes that a node needs to start: the epoch log and its metadata. They may use all but 1/64 of the disk
     /// reserve. That margin is needed because an engine that runs out of space rejects all further writes.
     Essential,
-    /// Writes that are needed to free space, such as deletes, dropping a moved partition or purging tombstones. They
-    /// may use half of the reserved disk space.
-    Cleanup,
+    /// Changes of digests and indexes, and deletes of hints. They may use all but the eighth of the reserve in which no
+    /// compaction runs.
+    Upkeep,
+    /// Deletes of records: of a dropped keyspace, of a moved partition, or of purged tombstones. They free space only
+    /// through a compaction. So below half of the reserve, they may use an eighth of the free space, and then wait for
+    /// a compaction. They end where [`Self::Upkeep`] ends.
+    Removal,
+    /// Deletes of clients, which store tombstones. They may use half of the reserve.
+    Tombstones,
     /// Writes of records and hints. They may not use the reserved disk space.
     Data,
 }
@@ -38,16 +44,23 @@ pub(crate) struct SpaceMonitor {
     short: AtomicBool,
     /// Client writes must leave this many bytes free for the output of a running compaction.
     set_aside: AtomicU64,
+    /// The bytes of [`SpaceClass::Removal`] that were admitted below half of the reserve, since the last compaction.
+    removal_bytes: AtomicU64,
 }
 
 impl SpaceMonitor {
     /// Keeps `reserve` bytes free on the file system of `directory`.
     pub(crate) fn new(directory: PathBuf, reserve: u64) -> Self {
-        let checked_ms = AtomicU64::new(0);
-        let unchecked_bytes = AtomicU64::new(CHECK_EVERY_BYTES);
-        let short = AtomicBool::new(false);
-        let set_aside = AtomicU64::new(0);
-        Self { directory, reserve, opened: Instant::now(), checked_ms, unchecked_bytes, short, set_aside }
+        Self {
+            directory,
+            reserve,
+            opened: Instant::now(),
+            checked_ms: AtomicU64::new(0),
+            unchecked_bytes: AtomicU64::new(CHECK_EVERY_BYTES),
+            short: AtomicBool::new(false),
+            set_aside: AtomicU64::new(0),
+            removal_bytes: AtomicU64::new(0),
+        }
     }
 
     /// Checks that the disk has space for a batch of `bytes`. `class` decides how much of the reserved disk space the
@@ -69,7 +82,9 @@ impl SpaceMonitor {
         self.short.store(free < reserve, Ordering::Relaxed);
         let needed = match class {
             SpaceClass::Data => reserve,
-            SpaceClass::Cleanup => self.reserve / 2,
+            SpaceClass::Tombstones => self.reserve / 2,
+            SpaceClass::Removal if self.removal_bytes.load(Ordering::Relaxed) > free / 8 => self.reserve / 2,
+            SpaceClass::Removal | SpaceClass::Upkeep => self.reserve / 8,
             SpaceClass::Essential => self.reserve / 64,
         };
         if free < needed {
@@ -78,20 +93,31 @@ impl SpaceMonitor {
                 "{free} bytes are free in {directory}, and the store needs a reserve of {reserve}"
             )));
         }
+        if class == SpaceClass::Removal && free < self.reserve / 2 {
+            self.removal_bytes.fetch_add(bytes, Ordering::Relaxed);
+        }
         Ok(())
+    }
+
+    /// Notes that a compaction has ended. It needs no space any more, and waiting deletes of records may go on.
+    pub(crate) fn end_compaction(&self) {
+        self.set_aside(0);
+        self.removal_bytes.store(0, Ordering::Relaxed);
     }
 
     /// Returns the bytes that a compaction may write before it deletes its input.
     ///
-    /// With `reserve` as the disk space that client writes must leave free, the result is the larger of:
+    /// With `reserve` as the disk space that client writes must leave free, the result is the largest of:
     /// - `(free - reserve) / 2`: half of the space beyond the reserve.
     /// - `min(free, reserve) - reserve / 4`: the reserve itself, leaving a quarter of it free.
+    /// - `min(free, reserve / 2) / 2`: half of the free space, if less than half of the reserve is left.
     ///
     /// # Errors
     /// [`StoreError::Io`] if the free space can't be read.
     pub(crate) fn compaction_budget(&self) -> Result<u64, StoreError> {
         let free = self.free()?;
-        Ok((free.saturating_sub(self.reserve) / 2).max(free.min(self.reserve).saturating_sub(self.reserve / 4)))
+        let within = free.min(self.reserve);
+        Ok((free.saturating_sub(self.reserve) / 2).max(within - (self.reserve / 4).min(within / 2)))
     }
 
     /// Reserves `bytes` of disk space for a compaction's output, so that client writes can't use that space. Replaces
@@ -108,8 +134,7 @@ impl SpaceMonitor {
     /// Classifies the free space, so that the engine and the node can decide how urgently to reclaim space.
     pub(crate) fn level(&self) -> FreeSpace {
         match self.free() {
-            // `Exhausted` stops compactions, so its threshold must be low. Deletes may use up half of the disk reserve,
-            // and a compaction must still be able to run after them.
+            // `Exhausted` stops compactions, so its threshold must be low: they must still run after deletes.
             Ok(free) if free < self.reserve / 8 => FreeSpace::Exhausted,
             Ok(free) if free < 2 * self.reserve => FreeSpace::Low,
             _ => FreeSpace::Enough,

@@ -1,7 +1,7 @@
 //! Full disks, simulated with small tmpfs mounts.
 
 use crate::rebalancing::{joined, node};
-use mks_client::Client;
+use mks_client::{Client, key, put_request};
 use mks_tests_cluster::{Cluster, NodeSetup, TextClient as _, mks_slow, run, skipped, test_engine};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -31,12 +31,15 @@ impl SmallDisk {
         if output.status.success() { Ok(Self(at.to_owned())) } else { Err("mounting a tmpfs needs root".into()) }
     }
 
+    fn free_bytes(&self) -> u64 {
+        let listed = run("df", &["--output=avail", "--block-size=1", self.0.to_str().unwrap()], b"").text();
+        listed.lines().last().unwrap().trim().parse().unwrap()
+    }
+
     /// Fills the disk with another file, until only `bytes` are free.
     fn leave_free(&self, bytes: u64) {
         let path = self.0.to_str().unwrap();
-        let listed = run("df", &["--output=avail", "--block-size=1", path], b"").text();
-        let free: u64 = listed.lines().last().unwrap().trim().parse().unwrap();
-        let length = (free - bytes).to_string();
+        let length = (self.free_bytes() - bytes).to_string();
         assert_eq!(run("fallocate", &["--length", &length, &format!("{path}/ballast")], b"").status, 0);
     }
 }
@@ -106,6 +109,37 @@ async fn nodes_with_full_disks_can_be_replaced_by_larger_ones() {
         let found = client.get_text(&format!("key-{number}")).await.expect("all owners are up");
         assert!(found == Some(noise(number)), "key-{number}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dropped_keyspace_frees_its_space_below_half_of_the_reserve() {
+    const VALUES: u64 = 1_000;
+    let mut cluster = Cluster::empty();
+    let data = cluster.add(1, &NodeSetup::founder(1).with(&storage())).data_dir();
+    let disk = match SmallDisk::mount(&data) {
+        Ok(disk) => disk,
+        Err(why) => return skipped("a_dropped_keyspace_frees_its_space_below_half_of_the_reserve", &why),
+    };
+    cluster.node_mut(1).start();
+    cluster.wait_ready();
+    let address = cluster.addresses();
+    let succeeds = |command: &[&str]| {
+        let output = mks_slow(&[&["--addr", &address], command].concat());
+        assert_eq!(output.status, 0, "{output:?}");
+    };
+    succeeds(&["keyspace", "create", "logs"]);
+    let client = cluster.node(1).client();
+    put(&client, 0).await.unwrap();
+    for number in 0..VALUES {
+        client.put(put_request(key("logs", format!("key-{number}")), noise(number))).await.unwrap();
+    }
+    // This moves the values out of the journal, and frees all that is obsolete already.
+    succeeds(&["storage", "compact"]);
+    disk.leave_free(RESERVE_BYTES / 4);
+    succeeds(&["keyspace", "drop", "logs", "--yes"]);
+    let half_freed = RESERVE_BYTES / 4 + VALUES * VALUE_BYTES as u64 / 2;
+    cluster.eventually("the space of the keyspace is free", async |_| disk.free_bytes() > half_freed).await;
+    assert!(client.get_text("key-0").await.unwrap() == Some(noise(0)));
 }
 
 #[test]

@@ -342,7 +342,7 @@ impl ReclaimWorker {
         };
         let outcome = catch_unwind(AssertUnwindSafe(compact))
             .unwrap_or_else(|_| Err(StoreError::Io("the compaction panicked".into())));
-        self.space.set_aside(0);
+        self.space.end_compaction();
         let engine = self.engine.name();
         let freed = bytes_before.saturating_sub(self.engine.disk_bytes());
         match &outcome {

@@ -289,6 +289,49 @@ fn a_full_disk_accepts_deletes_and_then_writes_again() {
 }
 
 #[test]
+fn removed_records_are_freed_below_half_of_the_reserve() {
+    const RESERVE_BYTES: u64 = 32 << 20;
+    on_each_engine(|engine| {
+        let Some(disk) = SmallDisk::mount() else { return };
+        let options = Options { reserve_bytes: RESERVE_BYTES, ..small(engine, &disk.path.join("store")) };
+        let store = open(&options).unwrap();
+        fill(&*store, 0..KEYS);
+        compact(&*store);
+        let excess = store.stats().disk.unwrap().free_bytes - RESERVE_BYTES * 3 / 16;
+        std::fs::write(disk.path.join("ballast"), vec![1; excess as usize]).unwrap();
+        let tombstone = Change::Put { table: Table::Records, key: key(0), value: "deleted".into() };
+        let refused = store.apply_deletes(vec![tombstone], Durability::Sync);
+        assert!(matches!(refused, Err(StoreError::Full(_))), "{engine}: {refused:?}");
+        let full = du(&disk.path);
+        store.note_garbage(delete(&*store, 10..KEYS));
+        wait_until(&*store, || du(&disk.path) < full - KEYS * VALUE_BYTES / 2);
+        assert_holds(&*store, 0..10);
+    });
+}
+
+#[test]
+fn removals_below_half_of_the_reserve_leave_space_for_a_compaction() {
+    const FREE_BYTES: u64 = 12 << 20;
+    for engine in durable() {
+        let Some(disk) = SmallDisk::mount() else { return };
+        let store = open(&Options { reserve_bytes: 32 << 20, ..small(engine, &disk.path.join("store")) }).unwrap();
+        let excess = store.stats().disk.unwrap().free_bytes - FREE_BYTES;
+        std::fs::write(disk.path.join("ballast"), vec![1; excess as usize]).unwrap();
+        let remove = |keys: Range<u64>| {
+            store.apply(keys.map(|n| Change::Delete { table: Table::Records, key: key(n) }).collect(), Durability::Os)
+        };
+        // These deletes count for more than an eighth of the free space.
+        remove(0..FREE_BYTES / 512).unwrap();
+        let outcome = remove(0..1);
+        let reclaim = store.stats().reclaim;
+        let has_compacted = reclaim.compactions > 0 || reclaim.running.is_some();
+        assert!(has_compacted || matches!(outcome, Err(StoreError::Full(_))), "{engine}: {outcome:?}");
+        compact(&*store);
+        remove(0..1).expect("removals go on after a compaction");
+    }
+}
+
+#[test]
 fn deleted_data_is_freed_although_the_live_data_exceeds_the_free_space() {
     // The key ranges of the test data: 12 MiB of records to delete, and 20 MiB of records to keep.
     let (deleted, live) = (SMALL..SMALL + (12 << 10), SMALL + (12 << 10)..SMALL + (32 << 10));
