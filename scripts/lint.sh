@@ -55,9 +55,10 @@ lint_python_plugins() {
   local bin="$python_client_venv/bin" bindings="$python_client_venv/bindings" contract options=()
   local sources=(guest-sdk/python host/cli/templates/python examples/json-merge tests/cluster/tests/languages/sources)
   bounded "$packages_timeout" "$bin/pip" install --quiet --disable-pip-version-check --requirement guest-sdk/python/requirements.txt
-  for contract in common author resolver datatype; do options+=(--wit-path "proto/plugin/$contract.wit"); done
+  for contract in common author parameters resolver datatype inspector; do options+=(--wit-path "proto/plugin/$contract.wit"); done
   rm -rf "$bindings"
-  "$bin/componentize-py" "${options[@]}" --world=my-key-store:{author/author,resolver/value-resolver,datatype/datatype} bindings "$bindings"
+  "$bin/componentize-py" "${options[@]}" \
+    --world=my-key-store:{author/author,parameters/parameterized,resolver/value-resolver,datatype/datatype,inspector/inspector} bindings "$bindings"
   "$bin/ruff" format --quiet --no-cache --diff "${sources[@]}"
   MYPYPATH="$bindings" "$bin/mypy" --strict --follow-imports silent --cache-dir "$python_client_venv/mypy-plugins" "${sources[@]}"
 }
@@ -78,6 +79,7 @@ lint_go() (
   cp "$templates"/datatype/*.go "$root/tests/cluster/tests/languages/sources/probe.go" "$tools/go-vet"
   go vet "$tools"/go-vet/*.go
   go vet "$templates"/value-resolver/*.go
+  go vet "$templates"/inspector/*.go
   go vet "$root/examples/json-merge/plugin.go"
 )
 

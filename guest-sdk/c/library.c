@@ -3,6 +3,7 @@
 // `malloc` is a bump allocator, and `free` reclaims only the most recent block. That is sufficient, because a node
 // creates a new plugin instance for every call.
 
+#include <mks_parameters.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
@@ -78,6 +79,30 @@ __attribute__((import_module("my-key-store:author/debug@0.1.0"), import_name("pr
     const char *line, size_t size);
 
 void mks_print(const char *line) { host_print(line, strlen(line)); }
+
+// An option<list<u8>> or a result<_, string>, as the canonical ABI stores it.
+typedef struct {
+  uint8_t has_bytes;
+  const char *bytes;
+  size_t size;
+} optional_bytes;
+
+// The `get` function of parameters.wit. A plugin that reads no parameter does not import it.
+__attribute__((import_module("my-key-store:parameters/parameters@0.1.0"), import_name("get"))) void mks_host_get(
+    const char *name, size_t size, optional_bytes *value);
+
+char *mks_parameter(const char *name, size_t *size) {
+  optional_bytes value;
+  mks_host_get(name, strlen(name), &value);
+  if (size) *size = value.has_bytes ? value.size : 0;
+  return value.has_bytes ? memcpy(calloc(value.size + 1, 1), value.bytes, value.size) : NULL;
+}
+
+void *mks_check_result(const char *refusal) {
+  static optional_bytes result;
+  result = (optional_bytes){refusal != NULL, refusal, refusal ? strlen(refusal) : 0};
+  return &result;
+}
 
 void abort(void) { mks_fail("abort() was called"); }
 

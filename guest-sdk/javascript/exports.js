@@ -1,35 +1,65 @@
 // Wraps the exports of a plugin in JavaScript: seeds each call, and passes the messages of its errors to the node.
 
-import { beginCall, forbidRandom } from "./runtime.js";
+import { beginCall, forbidRandom, useParameters } from "./runtime.js";
 
 /** @typedef {Record<string, (...given: any[]) => any>} Interface */
 
-/** The functions of each interface of resolvers and data types. */
+/** The interfaces whose functions plugin.js has just as their contracts name them. */
 const FUNCTIONS = {
   resolve: ["describe", "byMetadata"],
   settle: ["when", "byValue", "sample"],
   crdt: ["describe", "update", "merge", "query", "validate", "sample"],
   meaning: ["of"],
+  configured: ["check"],
 };
 /** The functions whose contract has an error result. What they throw is a refusal, and no trap. */
-const MAY_REFUSE = new Set(["update", "merge", "query", "validate", "of"]);
+const MAY_REFUSE = new Set(["update", "merge", "query", "validate", "of", "check", "prepare"]);
 
 /**
  * @param {Record<string, Interface | undefined>} plugin the module plugin.js
- * @param {boolean} exportsMeaning whether the world of the component has `meaning`
+ * @param {object} world what the build has added to the world of the component
+ * @param {boolean} world.exportsMeaning
+ * @param {boolean} world.exportsCheck
+ * @param {typeof mks.parameter | null} world.getParameter
  */
-export function wrap(plugin, exportsMeaning) {
+export function wrap(plugin, { exportsMeaning, exportsCheck, getParameter }) {
   if (plugin.crdt && plugin.meaning && !exportsMeaning) {
     throw new Error("the build did not find `meaning`. Define it in plugin.js with `export const meaning =`");
   }
-  if (!plugin.resolve && !plugin.crdt) forbidRandom();
+  if (plugin.configured?.check && !exportsCheck) {
+    throw new Error("the build did not find both `export const configured =` and `mks.parameter` in plugin.js");
+  }
+  if (!plugin.resolve && !plugin.crdt && !plugin.inspect) forbidRandom();
+  useParameters(getParameter);
   /** @type {Record<string, Interface>} */
   const wrapped = {};
   for (const [name, functions] of Object.entries(FUNCTIONS)) {
     const owner = plugin[name];
     if (owner) wrapped[name] = Object.fromEntries(functions.map((name) => [name, guarded(owner, name)]));
   }
+  if (plugin.inspect) wrapped.inspect = inspector(plugin.inspect);
   return wrapped;
+}
+
+/**
+ * Builds `rows` from `prepare`, so that a mistake about one row does not count as a refusal of the argument.
+ * @param {Interface} owner
+ * @returns {Interface}
+ */
+function inspector(owner) {
+  const prepare = guarded(owner, "prepare");
+  return {
+    describe: guarded(owner, "describe"),
+    rows(argument, /** @type {mks.Row[]} */ rows) {
+      const decide = guarded({ decide: prepare(argument) }, "decide");
+      try {
+        return rows.map((row) => decide(row));
+      } catch {
+        // The bindings would turn the exception into a refusal. They trap on a result that is no list.
+        return null;
+      }
+    },
+  };
 }
 
 /** @type {(owner: Interface, name: string) => Interface[string]} */
@@ -82,6 +112,14 @@ function checked(name, result) {
     case "byValue":
       if (typeof result?.tag !== "string") throw new TypeError("byValue must return an object with a tag");
       if (result.tag === "merged") expectBytes("val", result.val);
+      break;
+    case "prepare":
+      if (typeof result !== "function") throw new TypeError("prepare must return a function that takes a row");
+      break;
+    case "decide":
+      if (result?.tag === "reject") return { tag: "reject", val: String(result.val).toWellFormed() };
+      if (result?.tag === "replace") expectBytes("val", result.val);
+      else if (result?.tag !== "keep") throw new TypeError("a finding must have the tag keep, reject or replace");
       break;
     case "update":
       expectBytes("state", result?.state);

@@ -50,6 +50,24 @@ declare namespace mks {
   interface Meaning {
     of(state: Uint8Array): Uint8Array;
   }
+
+  /** One value with its partition key and its sort key. */
+  type Row = { key: Uint8Array; sort: Uint8Array; value: Uint8Array };
+  type Finding = { tag: "keep" } | { tag: "reject"; val: string } | { tag: "replace"; val: Uint8Array };
+
+  interface Inspect {
+    describe(): Info;
+    /** Returns the function that decides about each row. An exception here refuses the argument. */
+    prepare(argument: Uint8Array): (row: Row) => Finding;
+  }
+
+  interface Configured {
+    /** Must read every parameter that the plugin knows. An exception refuses the parameters. */
+    check(): void;
+  }
+
+  /** Returns the value of a parameter, or null if it is not set. It works only in a call, not at the top level. */
+  function parameter(name: string): Uint8Array | null;
 }
 
 declare module "my-key-store:resolver/siblings@0.1.1" {

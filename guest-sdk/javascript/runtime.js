@@ -13,6 +13,8 @@ let readings = 0;
 let seed = [];
 /** @type {(() => number) | null} */
 let generator = null;
+/** @type {typeof mks.parameter | null} */
+let readParameter = null;
 
 /**
  * Resets the random numbers and the clock, before each call of the plugin.
@@ -30,6 +32,18 @@ export function beginCall(numbers, nowMs) {
 /** Makes random numbers throw. A storage plugin might take them for keys or nonces. */
 export function forbidRandom() {
   hasRandom = false;
+}
+
+/** @param {typeof mks.parameter | null} get the import of parameters, if the component has it */
+export function useParameters(get) {
+  readParameter = get;
+}
+
+/** @type {typeof mks.parameter} */
+function parameter(name) {
+  if (building) throw new Error("the top level runs during the build, without parameters: read them inside a function");
+  if (!readParameter) throw new Error("the build did not find `mks.parameter` in plugin.js: call it in that file");
+  return readParameter(String(name).toWellFormed()) ?? null;
 }
 
 /**
@@ -54,7 +68,7 @@ function seeded(numbers) {
 }
 
 function randomBits() {
-  if (!hasRandom) throw new Error("only resolvers and data types have random numbers");
+  if (!hasRandom) throw new Error("storage plugins have no random numbers");
   generator ??= seeded(seed);
   return generator();
 }
@@ -236,6 +250,7 @@ Object.assign(globalThis, {
     apply: () => new Date().toString(),
     construct: (date, given, target) => Reflect.construct(date, given.length > 0 ? given : [Date.now()], target),
   }),
+  mks: { parameter },
   performance: { now: elapsedMs, timeOrigin: 0 },
   setInterval: noTimer,
   setTimeout: noTimer,

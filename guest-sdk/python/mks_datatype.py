@@ -1,35 +1,19 @@
 """Exports the functions of plugin.py as the world `datatype`."""
 
-from collections.abc import Callable
-from typing import TypeVar
-
 import mks_project
 import mks_runtime
 from componentize_py_types import Err
 from mks_plugin import Context, Dot, Effect
-from mks_runtime import as_bytes
+from mks_runtime import answer, as_bytes
 from wit_world import exports
 from wit_world.exports import crdt
 from wit_world.imports import types
-
-T = TypeVar("T")
 
 plugin = mks_runtime.load("update", "merge", "query")
 if hasattr(plugin, "meaning") != mks_project.EXPORTS_MEANING:
     raise ImportError("the build can't tell whether to export `meaning`. Define it in plugin.py with `def meaning(`")
 
-
-def answer(compute: Callable[[], T], seed: int = 0, now_ms: int = 0) -> T:
-    """Turns an exception into a refusal. A trap would let malformed operations put the data type into quarantine."""
-    with mks_runtime.call(seed, now_ms):
-        try:
-            return compute()
-        except ValueError as error:
-            reason = mks_runtime.printable(str(error)) or mks_runtime.report(error)
-        except Exception as error:
-            reason = mks_runtime.report(error)
-            print(reason)
-    raise Err(reason)
+Configured = mks_runtime.Configured
 
 
 class Crdt(exports.Crdt):

@@ -46,3 +46,35 @@ class Effect:
 
     state: bytes
     reply: bytes | None = None
+
+
+@dataclass(frozen=True)
+class Row:
+    """One value that an inspector gets, with its partition key and its sort key."""
+
+    value: bytes
+    key: bytes = b""
+    sort: bytes = b""
+
+
+@dataclass(frozen=True)
+class Keep:
+    """A validator allows the put. A filter sends the value."""
+
+
+@dataclass(frozen=True)
+class Reject:
+    """A validator refuses the put, and the client gets the reason. A filter leaves the value out."""
+
+    reason: str
+
+
+@dataclass(frozen=True)
+class Replace:
+    """A filter sends this value instead. For a validator, this is a failure."""
+
+    value: bytes
+
+
+Finding = Keep | Reject | Replace
+"""An inspector's decision about one row."""

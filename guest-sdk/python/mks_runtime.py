@@ -20,9 +20,13 @@ import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from importlib.machinery import PathFinder
-from typing import Any
+from typing import Any, TypeVar
 
+import mks_project
+from componentize_py_types import Err
 from wit_world.imports import debug
+
+T = TypeVar("T")
 
 # Modules that the standard library imports at their first use, which is too late in a call.
 LAZY_MODULES = ["_strptime", "copy", "hashlib", "heapq", "warnings"]
@@ -86,6 +90,19 @@ def call(seed: int = 0, now_ms: int = 0) -> Iterator[None]:
     finally:
         if output.pending:
             output.write("\n")
+
+
+def answer(compute: Callable[[], T], seed: int = 0, now_ms: int = 0) -> T:
+    """Turns an exception into a refusal. A trap would let malformed operations put a data type into quarantine."""
+    with call(seed, now_ms):
+        try:
+            return compute()
+        except ValueError as error:
+            reason = printable(str(error)) or report(error)
+        except Exception as error:
+            reason = report(error)
+            print(reason)
+    raise Err(reason)
 
 
 def report(error: BaseException) -> str:
@@ -174,12 +191,42 @@ def replace_files() -> None:
         importlib.import_module(f"encodings.{name.replace('-', '_')}")
 
 
+def replace_parameters() -> None:
+    import mks_parameters
+    from wit_world.imports import parameters
+
+    def get(name: str) -> bytes | None:
+        if building:
+            raise RuntimeError("the top level runs during the build, without parameters: read them inside a function")
+        return parameters.get(printable(name))
+
+    replace(mks_parameters, "get", get)
+
+
+def check_parameters_were_found(plugin: object) -> None:
+    """The build has chosen the imports and exports of the component by the text of plugin.py."""
+    if "mks_parameters" in sys.modules and not mks_project.READS_PARAMETERS:
+        raise ImportError("the build can't tell that parameters are read. Add `import mks_parameters` to plugin.py")
+    if mks_project.READS_PARAMETERS and hasattr(plugin, "check_parameters") != mks_project.EXPORTS_CHECK:
+        raise ImportError("the build can't tell whether to export a check. Write `def check_parameters(` in plugin.py")
+
+
+class Configured:
+    """The export `configured`. A component has it only if plugin.py defines `check_parameters`."""
+
+    def check(self) -> None:
+        answer(sys.modules["plugin"].check_parameters)
+
+
 def load(*required: str) -> Any:
     """Imports plugin.py, which must define the given names."""
     replace_clocks()
     replace_entropy()
     replace_files()
+    if mks_project.READS_PARAMETERS:
+        replace_parameters()
     plugin = importlib.import_module("plugin")
+    check_parameters_were_found(plugin)
     if missing := [name for name in required if not hasattr(plugin, name)]:
         raise ImportError(f"plugin.py lacks {', '.join(missing)}. Add that, or correct the world in pyproject.toml")
     codecs.register(explain_late_encoding)

@@ -14,6 +14,8 @@ plugin = mks_runtime.load("WHEN", "by_value")
 if plugin.WHEN not in MOMENTS:
     raise ValueError(f'WHEN is {plugin.WHEN!r} in plugin.py. Set it to "at-read" or "at-write"')
 
+Configured = mks_runtime.Configured
+
 
 class Resolve(exports.Resolve):
     def describe(self) -> types.Info:

@@ -41,9 +41,15 @@ const DATA_TYPES: [(&str, &str); 8] = [
 ];
 /// The built-in resolvers that merge siblings at read time, as (directory, plugin name).
 const MERGERS: [(&str, &str); 1] = [("cart-merge", "cart-merge")];
-/// The paths outside the directory `plugins` that the built-in plugins depend on. A change to any of these paths
-/// rebuilds the plugins.
-const SOURCES: [&str; 4] = ["Cargo.lock", "guest-sdk/Cargo.toml", "guest-sdk/laws", "guest-sdk/src"];
+/// The built-in filters, as (directory, plugin name).
+const FILTERS: [(&str, &str); 1] = [("json-select", "json-select")];
+/// The validators that a cluster installs with parameters, as (directory, plugin name).
+const UNBOUND_VALIDATORS: [(&str, &str); 1] = [("json-schema", "json-schema")];
+/// The resolvers that a cluster installs with parameters, as (directory, plugin name).
+const UNBOUND_RESOLVERS: [(&str, &str); 1] = [("highest-field", "highest-field")];
+/// The paths that the built-in plugins depend on, besides their own. A change to any of them rebuilds the plugins.
+const SOURCES: [&str; 5] =
+    ["Cargo.lock", "guest-sdk/Cargo.toml", "guest-sdk/laws", "guest-sdk/src", "plugins/json-text"];
 
 fn main() -> Result<()> {
     let crate_dir = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").context("cargo sets CARGO_MANIFEST_DIR")?);
@@ -79,6 +85,9 @@ fn main() -> Result<()> {
         ("ADAPTERS", &ADAPTERS[..]),
         ("ENGINES", &ENGINES[..]),
         ("DATA_TYPES", &DATA_TYPES[..]),
+        ("FILTERS", &FILTERS[..]),
+        ("UNBOUND_VALIDATORS", &UNBOUND_VALIDATORS[..]),
+        ("UNBOUND_RESOLVERS", &UNBOUND_RESOLVERS[..]),
     ] {
         let rows: Vec<String> = plugins.iter().map(|(_, name)| format!("builtin!({name:?})")).collect();
         writeln!(tables, "pub(crate) const {table}: &[Builtin] = &[{}];", rows.join(", "))?;
@@ -88,7 +97,8 @@ fn main() -> Result<()> {
 
 /// The directory and the name of every built-in plugin.
 fn plugins() -> impl Iterator<Item = (&'static str, &'static str)> {
-    RESOLVERS.into_iter().chain(MERGERS).chain(ADAPTERS).chain(ENGINES).chain(DATA_TYPES)
+    let unbound = UNBOUND_VALIDATORS.into_iter().chain(UNBOUND_RESOLVERS);
+    RESOLVERS.into_iter().chain(MERGERS).chain(ADAPTERS).chain(ENGINES).chain(DATA_TYPES).chain(FILTERS).chain(unbound)
 }
 
 /// Returns the cargo target directory for building plugins, which all build profiles share.

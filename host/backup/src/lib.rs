@@ -28,7 +28,7 @@ pub use delete::Deleted;
 pub use delete::holds::{Hold, Holder};
 pub use delete::retention::Retention;
 pub use error::{Error, ErrorKind};
-pub use format::catalog::{Catalog, Definition, PluginInfo, StoredDurability, StoredKind, StoredRole};
+pub use format::catalog::{Catalog, Definition, PluginInfo, StoredDurability, StoredKind, StoredRole, Validators};
 pub use format::codec::FORMAT;
 pub use format::layout::{LATEST, ObjectId};
 pub use format::manifest::{

@@ -193,6 +193,15 @@ pub(crate) fn detail_of(status: &Status) -> ErrorDetail {
     })
 }
 
+/// What [`not_upgraded`] says of a node that has ignored a filter.
+pub(crate) const NO_FILTERS: &str = "has no filters";
+
+/// The error for a node that has ignored a part of the request. `lack` says what its release can't do.
+pub(crate) fn not_upgraded(lack: &str) -> Error {
+    let message = format!("this node runs a release that {lack}; upgrade it, or ask another node");
+    refusal(Code::FailedPrecondition, "NOT_UPGRADED", &message).into()
+}
+
 /// An error that the client creates in the form of a node's error.
 pub(crate) fn refusal(code: Code, reason: &str, message: &str) -> Status {
     let detail =

@@ -2,7 +2,7 @@
 
 use crate::choice::{Needs, Plan};
 use crate::client::{Client, Retry};
-use crate::error::{Change, Error, refusal};
+use crate::error::{Change, Error, NO_FILTERS, not_upgraded, refusal};
 use crate::message::request::Siblings;
 use crate::message::request_id::request_id;
 use crate::resend::has_unfinished_item;
@@ -275,7 +275,9 @@ impl Client {
     /// # Errors
     /// When too few replicas answered, or no node did.
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
+        let has_filter = request.filter.is_some();
         match self.call(Retry::Read, Operation::Range(request)).await? {
+            Answer::Ranged(page) if has_filter && !page.filter_applied => Err(not_upgraded(NO_FILTERS)),
             Answer::Ranged(page) => Ok(page),
             _ => Err(mismatch().into()),
         }

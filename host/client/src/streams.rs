@@ -2,16 +2,16 @@
 
 use crate::choice::Needs;
 use crate::client::{Client, Retry};
-use crate::error::{Attempt, Change, Error, is_unfinished};
+use crate::error::{Attempt, Change, Error, NO_FILTERS, is_unfinished, not_upgraded};
 use crate::transport::connect::{kv_client, root_cause};
 use crate::transport::credentials::Channel;
 use bytes::Bytes;
 use mks_proto::v1::kv_client::KvClient;
-use mks_proto::v1::{ErrorDetail, RangeRequest, RangeResponse, ScanRequest, ScanResponse, WatchRequest, WatchResponse};
+use mks_proto::v1::{RangeRequest, RangeResponse, ScanRequest, ScanResponse, WatchRequest, WatchResponse};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
-use tonic::{Code, Response, Status, Streaming};
+use tonic::{Response, Status, Streaming};
 
 /// How long the client tries to reopen a broken stream, and the pause between two attempts.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
@@ -87,10 +87,11 @@ impl Scan {
         let part = self.stream.next(&self.request, |mut kv, request| async move { kv.scan(request).await }).await?;
         if !self.request.prefix.is_empty() && !part.filtered {
             self.stream.open = None;
-            let message = "this node runs a release that can't scan by prefix; upgrade it, or ask another node".into();
-            let code = Code::FailedPrecondition as u32;
-            let reason = "NOT_UPGRADED".into();
-            return Err(Error::Refused(Box::new(ErrorDetail { code, reason, message, ..ErrorDetail::default() })));
+            return Err(not_upgraded("can't scan by prefix"));
+        }
+        if self.request.filter.is_some() && !part.filter_applied {
+            self.stream.open = None;
+            return Err(not_upgraded(NO_FILTERS));
         }
         self.request.next = part.next.clone();
         self.request.limit = self.request.limit.map(|limit| limit.saturating_sub(part.count));
@@ -119,6 +120,10 @@ impl Watch {
     /// When a node refuses the watch, or no node can continue it for a minute. Another call tries again.
     pub async fn next(&mut self) -> Result<WatchResponse, Error> {
         let message = self.stream.next(&self.request, |mut kv, request| async move { kv.watch(request).await }).await?;
+        if self.request.filter.is_some() && !message.filter_applied {
+            self.stream.open = None;
+            return Err(not_upgraded(NO_FILTERS));
+        }
         if !message.token.is_empty() {
             self.request.token = message.token.clone();
         }

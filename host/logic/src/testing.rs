@@ -12,8 +12,9 @@ use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::model::version::{Lineage, Version, value_digest};
 use crate::port::{
-    Batch, Change, Columns, DataTypes, Durability, EngineMemory, FreeSpace, Merged, NewState, Policy, Read, Resolve,
-    ResolveError, ResolverHash, Role, Siblings, Store, StoreError, StoreStats, Table, TypeError, Verdict, Visit,
+    Batch, Change, Columns, DataTypes, Durability, EngineMemory, Finding, FreeSpace, InspectError, InspectedRow,
+    Inspectors, Merged, NewState, Policy, Read, Resolve, ResolveError, ResolverHash, Role, Siblings, Store, StoreError,
+    StoreStats, Table, TypeError, Verdict, Visit,
 };
 use crate::protocol::event::Input;
 use crate::protocol::job::{Done, HintId, JobId, Outcome, WriteJob};
@@ -137,6 +138,7 @@ impl Disk {
             dots: &self.dots,
             resolve,
             types: &Tallies,
+            inspectors: &Prefixes,
             partition_bits: PARTITION_BITS,
         }
     }
@@ -526,4 +528,27 @@ pub(crate) fn non_owner(state: &State, key: &Key) -> NodeId {
 /// simulate the disk themselves.
 pub(crate) const fn done(job: JobId, outcome: Outcome) -> Input {
     Input::Done(Done { job, outcome, changed: None, damaged: None })
+}
+
+/// The hash of the inspector [`Prefixes`].
+pub(crate) const PREFIXES_PLUGIN: ResolverHash = ResolverHash([0x1b; 32]);
+
+/// An inspector that keeps the values which begin with its argument, or with "ok" if it has none. It cuts a value at
+/// its first comma, traps on the value "trap", and refuses the argument "?".
+pub(crate) struct Prefixes;
+
+impl Inspectors for Prefixes {
+    fn inspect(&self, _: ResolverHash, argument: &[u8], rows: &[InspectedRow]) -> Result<Vec<Finding>, InspectError> {
+        if argument == b"?" {
+            return Err(InspectError::Refused("the argument is no prefix".into()));
+        }
+        let prefix = if argument.is_empty() { b"ok" } else { argument };
+        let finding = |InspectedRow { value, .. }: &InspectedRow| match value.iter().position(|byte| *byte == b',') {
+            _ if value == "trap" => Err(InspectError::Failed("it trapped".into())),
+            _ if !value.starts_with(prefix) => Ok(Finding::Reject("wrong prefix".into())),
+            Some(comma) => Ok(Finding::Replace(value.slice(..comma))),
+            None => Ok(Finding::Keep),
+        };
+        rows.iter().map(finding).collect()
+    }
 }

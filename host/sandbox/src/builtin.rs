@@ -13,12 +13,28 @@ impl Builtin {
     pub(crate) fn hash(&self) -> blake3::Hash {
         blake3::hash(self.bytes)
     }
+
+    /// What requests call a built-in filter: the hash of its name. Its results are not stored, so each node may run the
+    /// build of its own release.
+    pub(crate) fn filter_id(&self) -> blake3::Hash {
+        blake3::hash(self.name.as_bytes())
+    }
 }
 
-/// Finds a built-in plugin of any kind by its content hash.
+/// Finds a built-in resolver, data type or storage plugin by its content hash.
 pub(crate) fn find(hash: blake3::Hash) -> Option<&'static Builtin> {
     let all = [RESOLVERS, MERGERS, DATA_TYPES, ADAPTERS, ENGINES];
     all.into_iter().flatten().find(|builtin| builtin.hash() == hash)
+}
+
+/// The plugins that work only with parameters.
+pub(crate) fn unbound() -> impl Iterator<Item = &'static Builtin> {
+    UNBOUND_RESOLVERS.iter().chain(UNBOUND_VALIDATORS)
+}
+
+/// Whether this is the name of a built-in validator or filter.
+pub(crate) fn is_inspector(name: &str) -> bool {
+    FILTERS.iter().chain(UNBOUND_VALIDATORS).any(|builtin| builtin.name == name)
 }
 
 macro_rules! builtin {
@@ -27,6 +43,6 @@ macro_rules! builtin {
     };
 }
 
-// `build.rs` generates the lists of built-in plugins: `RESOLVERS`, `MERGERS`, `ADAPTERS`, `ENGINES` and `DATA_TYPES`.
+// `build.rs` generates one list for each kind of built-in plugin, such as `RESOLVERS` and `DATA_TYPES`.
 // The default resolver and the default adapter come first in their lists.
 include!(concat!(env!("OUT_DIR"), "/builtin.rs"));

@@ -97,6 +97,14 @@ pub enum SandboxError {
         component: String,
         reason: String,
     },
+    /// The parameters are invalid, or the plugin refuses them.
+    #[error("{component} can't run with {}: {reason}", if *has_some { "these parameters" } else { "no parameters" })]
+    Parameters {
+        /// The plugin's name or file path.
+        component: String,
+        has_some: bool,
+        reason: String,
+    },
     /// The node ran out of memory, or its pool of plugin instances was full. The plugin is not at fault.
     #[error("this node has no capacity to run the component {component} now: {reason}. Nothing was changed; try again")]
     NoSpace {

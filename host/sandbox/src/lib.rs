@@ -1,20 +1,21 @@
-//! The WebAssembly sandbox that runs plugins: resolvers, data types, storage adapters and storage engines.
+//! The WebAssembly sandbox that runs plugins: resolvers, data types, inspectors, storage adapters and engines.
 //!
 //! This crate has no dependency on the store, the network or an async runtime. No other crate in the workspace uses
 //! `wasmtime`.
 //!
 //! These rules hold for built-in and uploaded plugins alike:
-//! - A plugin gets no capabilities, with two exceptions. A resolver may read the values of the conflict that it is
-//!   resolving, and a storage engine gets one directory. The loader rejects a plugin that imports a clock, random
-//!   numbers or other files.
+//! - A plugin gets no capabilities. It may read its own [`parameters`], a resolver may read the values of its conflict,
+//!   and a storage engine gets one directory. The loader rejects a plugin that imports a clock, random numbers or other
+//!   files.
 //! - Every call has a deadline, and limits on memory, tables, stack and output size. The host discards an instance that
 //!   traps or times out. A failed call returns an error to the caller and never decides a conflict.
 //! - Native code is always compiled locally. It is cached by content hash and wasmtime configuration, and verified
 //!   against a fingerprint before reuse.
 //!
-//! [`Sandbox`] is the entry point, and implements [`mks_logic::port::Resolve`] and [`mks_logic::port::DataTypes`].
-//! [`ValueAdapter`] implements [`mks_logic::port::Adapt`], and [`StorageEngine`] implements
-//! [`mks_logic::port::StartEngine`]. [`check`] tests a plugin against the laws that make replicas converge.
+//! [`Sandbox`] is the entry point, and implements [`mks_logic::port::Resolve`], [`mks_logic::port::DataTypes`] and
+//! [`mks_logic::port::Inspectors`]. [`ValueAdapter`] implements [`mks_logic::port::Adapt`], and [`StorageEngine`]
+//! implements [`mks_logic::port::StartEngine`].
+//! [`check`] tests a plugin against the laws that make replicas converge.
 //! [`toolchain`] finds the compiler for plugins.
 //!
 //! The modules are listed bottom up: each one imports only modules above it in this list, and a test checks that.
@@ -23,11 +24,14 @@ mod error;
 mod options;
 mod builtin;
 mod counters;
+mod sections;
+pub mod parameters;
 mod runtime;
 mod loader;
 mod components;
 mod resolver;
 mod data_type;
+mod inspector;
 mod storage;
 pub mod check;
 mod sandbox;
@@ -38,6 +42,7 @@ pub use components::Components;
 pub use counters::{CallCounters, PluginCounters, ResolverCounters, SandboxCounters};
 pub use data_type::{DataType, DataTypeError, Effect, STATES_MAX};
 pub use error::SandboxError;
+pub use inspector::Inspector;
 pub use loader::cache::CacheState;
 pub use loader::debug_output::show_prints;
 pub use loader::earlier_limits::beyond_earlier_limits;

@@ -1,5 +1,6 @@
 //! The options and resource limits of the sandbox.
 
+use mks_logic::cluster::PLUGINS_MAX;
 use std::path::PathBuf;
 
 /// The size limit of a component in the world `resolver`, and of any component in older releases.
@@ -19,7 +20,8 @@ pub struct SandboxOptions {
     pub values_deadline_ms: u64,
     /// The deadline for one call of a storage engine other than `open`, in milliseconds.
     pub engine_deadline_ms: u64,
-    /// The CPU time of one call to a data type or a resolver by value, in milliseconds. Large inputs get more time.
+    /// The CPU time of one call to a data type, an inspector or a resolver by value, in milliseconds. Large inputs get
+    /// more time.
     pub data_type_deadline_ms: u64,
     /// The size limit, in bytes, for a CRDT operation or query that a client sends. The limit also applies to a CRDT
     /// state that an operation has made larger.
@@ -57,12 +59,12 @@ impl Default for SandboxOptions {
             data_type_deadline_ms: 200,
             state_bytes_max: 4 << 20,
             data_type_bytes_max: 256 << 20,
-            data_types_max: 64,
+            data_types_max: PLUGINS_MAX,
             batch_rows_max: 100_000,
             component_bytes_max: 32 << 20,
             instance_bytes_max: 16 << 20,
             instances_max: 64,
-            resolvers_max: 64,
+            resolvers_max: PLUGINS_MAX,
             answer_bytes_max: 1 << 20,
         }
     }

@@ -1,12 +1,18 @@
 //! The `Sandbox` type, through which a node installs and calls plugins.
 
+mod identify;
+mod inspectors;
+
 use crate::builtin;
 use crate::counters::{PluginCounters, SandboxCounters};
 use crate::data_type::{self, DataType};
 use crate::error::SandboxError;
+use crate::inspector::{self, IdleInstances, Inspector};
 use crate::loader::cache::CacheState;
+use crate::loader::configuration::PARAMETERS;
 use crate::loader::{Interface, Loader};
 use crate::options::SandboxOptions;
+use crate::parameters::Parameters;
 use crate::resolver::{self, CallLimits, InstanceReuse, Moment, Outcome, Resolver};
 use crate::runtime::activity::{Activity, PluginLog};
 use crate::runtime::budget::CallBudget;
@@ -32,17 +38,18 @@ use std::sync::Arc;
 const MERGE_SHARE: usize = 4;
 
 /// The names of the WIT interfaces of all kinds of plugins. A plugin must export one of them. Used in error messages.
-const EVERY_KIND: &str = "my-key-store:resolver/resolve, my-key-store:datatype/crdt, my-key-store:storage-adapter/adapter or \
-     my-key-store:storage-engine/engine";
+const EVERY_KIND: &str = "my-key-store:resolver/resolve, my-key-store:datatype/crdt, my-key-store:inspector/inspect, \
+     my-key-store:storage-adapter/adapter or my-key-store:storage-engine/engine";
 
 /// The imports that at least one kind of plugin may use.
-const ALLOWED: &[Interface] = &[resolver::SIBLINGS, engine_files::FILES, engine_files::DISK];
+const ALLOWED: &[Interface] = &[resolver::SIBLINGS, PARAMETERS, engine_files::FILES, engine_files::DISK];
 
 /// A plugin that was loaded for inspection, without being installed.
 #[derive(Debug)]
 pub enum Plugin {
     Resolver(Box<Resolver>),
     DataType(Box<DataType>),
+    Inspector(Box<Inspector>),
     /// A storage adapter, which can choose a storage engine and its settings from the operator's options. See
     /// [`Sandbox::plan`].
     Adapter(AdapterInfo),
@@ -60,7 +67,7 @@ impl Plugin {
             Self::DataType(data_type) => {
                 data_type.sample_in(&mut data_type.instantiate().ok()?, seed).err().map(|error| error.to_string())
             }
-            Self::Adapter(_) | Self::Engine(_) => None,
+            Self::Inspector(_) | Self::Adapter(_) | Self::Engine(_) => None,
         })
     }
 }
@@ -80,6 +87,8 @@ pub struct Sandbox {
     data_type_limits: data_type::CallLimits,
     data_types_max: usize,
     data_types: RwLock<BTreeMap<ResolverHash, Arc<DataType>>>,
+    inspectors: RwLock<BTreeMap<ResolverHash, Arc<Inspector>>>,
+    idle_inspectors: Arc<IdleInstances>,
     /// See [`Self::set_pending`].
     pending: Mutex<BTreeSet<ResolverHash>>,
     engines: EngineRuntime,
@@ -130,6 +139,8 @@ impl Sandbox {
             data_type_limits,
             data_types_max: options.data_types_max,
             data_types: RwLock::default(),
+            inspectors: RwLock::default(),
+            idle_inspectors: Arc::default(),
             pending: Mutex::default(),
             engines: EngineRuntime::new(&options),
             adapter_calls: Mutex::default(),
@@ -146,7 +157,7 @@ impl Sandbox {
         builtin::RESOLVERS.iter().map(|b| (b.name, ResolverHash(*blake3::hash(b.bytes).as_bytes()))).collect()
     }
 
-    /// The names, content hashes and roles of all built-in resolvers and data types.
+    /// The names, hashes and roles of all built-in resolvers, data types and filters that need no parameters.
     #[must_use]
     pub fn builtin_plugins() -> Vec<(&'static str, ResolverHash, Role)> {
         let roles = [
@@ -155,7 +166,21 @@ impl Sandbox {
             (builtin::DATA_TYPES, Role::DataType),
         ];
         let hash = |b: &builtin::Builtin| ResolverHash(*blake3::hash(b.bytes).as_bytes());
-        roles.iter().flat_map(|(all, role)| all.iter().map(move |b| (b.name, hash(b), *role))).collect()
+        let filters = builtin::FILTERS.iter().map(|b| (b.name, ResolverHash(b.filter_id().into()), Role::Inspector));
+        roles.iter().flat_map(|(all, role)| all.iter().map(move |b| (b.name, hash(b), *role))).chain(filters).collect()
+    }
+
+    /// The names, roles and components of the built-in plugins that work only with parameters. A cluster installs
+    /// them like uploads, once their parameters are bound.
+    pub fn unbound_plugins() -> impl Iterator<Item = (&'static str, Role, &'static [u8])> {
+        let roles = [(builtin::UNBOUND_RESOLVERS, Role::WriteMerger), (builtin::UNBOUND_VALIDATORS, Role::Inspector)];
+        roles.into_iter().flat_map(|(all, role)| all.iter().map(move |b| (b.name, role, b.bytes)))
+    }
+
+    /// The parameters of an installed plugin.
+    #[must_use]
+    pub fn parameters(&self, hash: ResolverHash) -> Parameters {
+        self.loader.parameters(&hash.0.into())
     }
 
     /// Returns the bytes of the built-in plugin with this content hash.
@@ -182,8 +207,8 @@ impl Sandbox {
         })
     }
 
-    /// Names the plugins that will soon be installed. Until then, a call of such a data type reports that the node is
-    /// busy, so that the client asks another node.
+    /// Names the plugins that will soon be installed. Until then, a call of such a data type or inspector reports that
+    /// the node is busy, so that the client asks another node.
     pub fn set_pending(&self, plugins: BTreeSet<ResolverHash>) {
         *self.pending.lock() = plugins;
     }
@@ -236,23 +261,27 @@ impl Sandbox {
         match role {
             Role::Resolver | Role::ReadMerger | Role::WriteMerger => self.load_resolver(source, bytes, true).map(drop),
             Role::DataType => self.load_data_type(source, bytes, true).map(drop),
+            Role::Inspector => self.install_inspector(source, bytes).map(drop),
         }
     }
 
-    /// Removes an installed resolver or data type, and its native code. Calls in progress complete normally.
+    /// Removes an installed plugin, and its native code. Calls in progress complete normally.
     pub fn uninstall(&self, hash: ResolverHash) {
         let resolver = self.installed.write().remove(&hash);
         let data_type = self.data_types.write().remove(&hash);
+        let inspector = self.inspectors.write().remove(&hash);
         // Freeing native code takes time, so it happens outside the locks.
-        drop((resolver, data_type));
+        drop((resolver, data_type, inspector));
+        self.idle_inspectors.forget(hash);
         self.evict(hash);
     }
 
-    /// Evicts a plugin's native code from the cache, unless the plugin is built into this binary.
+    /// Evicts a plugin's native code from the cache, unless it is built in, or another plugin has the same code.
     pub fn evict(&self, hash: ResolverHash) {
         if Self::builtin_component(hash).is_none() {
             let hash = blake3::Hash::from(hash.0);
-            self.loader.evict(&hash);
+            let is_installed = |code: blake3::Hash| self.activity(ResolverHash(code.into())).is_some();
+            self.loader.evict(&hash, |code| is_installed(code) || builtin::unbound().any(|b| b.hash() == code));
             self.engines.evict(&hash);
         }
     }
@@ -293,10 +322,12 @@ impl Sandbox {
         }
     }
 
-    /// Whether a resolver or data type with this hash is loaded and not suspended.
+    /// Whether a plugin with this hash is loaded and not suspended.
     #[must_use]
     pub fn runs(&self, hash: ResolverHash) -> bool {
-        self.has(hash) || self.data_type(hash).is_some_and(|data_type| !data_type.circuit_breaker.is_suspended())
+        self.has(hash)
+            || self.data_type(hash).is_some_and(|data_type| !data_type.circuit_breaker.is_suspended())
+            || self.inspector(hash).is_some()
     }
 
     /// Whether an installed or built-in resolver runs at write time or at read time.
@@ -366,6 +397,13 @@ impl Sandbox {
             let data_type = DataType::load(&self.engine, &self.loader, source, bytes, self.data_type_limits)?;
             return Ok(Plugin::DataType(Box::new(data_type)));
         }
+        if is(inspector::INTERFACE) {
+            return Ok(Plugin::Inspector(Box::new(self.load_inspector(source, bytes)?)));
+        }
+        if !loaded.configuration.parameters.is_empty() && !is(resolver::INTERFACE) {
+            let reason = "only resolvers, data types and inspectors take parameters".to_owned();
+            return Err(SandboxError::Parameters { component: source.to_owned(), has_some: true, reason });
+        }
         if is(engine_plugin::INTERFACE) {
             let engine = engine_plugin::load(&self.engines, source, bytes, &AdapterConfig::default())?;
             return Ok(Plugin::Engine(Arc::new(engine)));
@@ -390,6 +428,14 @@ impl Sandbox {
     pub fn imports(&self, source: &str, bytes: &[u8]) -> Result<Vec<String>, SandboxError> {
         let loaded = self.loader.load(source, bytes, ALLOWED)?;
         Ok(self.loader.imports(&loaded.component))
+    }
+
+    /// Whether a component imports parameters, which nodes of earlier releases don't offer.
+    ///
+    /// # Errors
+    /// As for [`Self::imports`].
+    pub fn reads_parameters(&self, source: &str, bytes: &[u8]) -> Result<bool, SandboxError> {
+        Ok(self.loader.reads_parameters(&self.loader.load(source, bytes, ALLOWED)?))
     }
 
     pub(crate) fn with_resolver<T>(&self, hash: ResolverHash, with: impl FnOnce(&Resolver) -> T) -> Option<T> {
@@ -481,7 +527,9 @@ impl Sandbox {
 
     fn activity(&self, hash: ResolverHash) -> Option<Arc<Activity>> {
         let of_resolver = self.with_resolver(hash, |resolver| Arc::clone(&resolver.activity));
-        of_resolver.or_else(|| Some(Arc::clone(&self.data_type(hash)?.activity)))
+        of_resolver
+            .or_else(|| Some(Arc::clone(&self.data_type(hash)?.activity)))
+            .or_else(|| Some(Arc::clone(&self.inspector(hash)?.activity)))
     }
 
     /// Returns the counters since the sandbox was opened.
@@ -499,8 +547,11 @@ impl Sandbox {
         let data_types = self.data_types.read();
         let of_resolvers = resolvers.clone().map(|r| of(r.builtin, r.name(), r.version(), r.hash, &r.activity));
         let of_types = data_types.values().map(|t| of(t.builtin, t.name(), t.version(), t.hash(), &t.activity));
+        let inspectors = self.inspectors.read();
+        let of_inspectors =
+            inspectors.iter().map(|(id, i)| of(*id != i.hash(), i.name(), i.version(), *id, &i.activity));
         SandboxCounters {
-            plugins: of_resolvers.chain(of_types).collect(),
+            plugins: of_resolvers.chain(of_types).chain(of_inspectors).collect(),
             resolvers: resolvers.map(Resolver::counters).collect(),
             adapter_calls: adapter_calls.iter().map(|(name, calls)| (name.clone(), *calls)).collect(),
             compiled,

@@ -14,8 +14,8 @@ use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, Par
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::{Lineage, Version, value_digest};
 use mks_logic::port::{
-    Batch, Columns, DataTypes, Durability, Merged, NewState, Policy, Resolve, ResolveError, ResolverHash, Role,
-    Siblings, Store, TypeError, Verdict,
+    Batch, Columns, DataTypes, Durability, Finding, InspectError, InspectedRow, Inspectors, Merged, NewState, Policy,
+    Resolve, ResolveError, ResolverHash, Role, Siblings, Store, TypeError, Verdict,
 };
 use mks_logic::protocol::job::{JobId, WriteJob};
 use mks_logic::protocol::message::WriteOutcome;
@@ -139,6 +139,12 @@ impl Resolve for LastWins {
     }
 }
 
+impl Inspectors for LastWins {
+    fn inspect(&self, _: ResolverHash, _: &[u8], _: &[InspectedRow]) -> Result<Vec<Finding>, InspectError> {
+        unreachable!("a merge calls no inspector")
+    }
+}
+
 impl DataTypes for LastWins {
     fn apply(&self, _: ResolverHash, _: (Dot, Hlc), _: &[Bytes], _: &Bytes) -> Result<NewState, TypeError> {
         Err(TypeError::Failed("there are none".into()))
@@ -224,8 +230,16 @@ impl Side {
         let (store, digests, meta_cache) = (&*self.store, &*self.digests, &self.meta_cache);
         let dot_allocators = DotAllocator::default();
         let (resolve, partition_bits) = (&LastWins, PARTITION_BITS);
-        let ports =
-            Ports { store, meta_cache, digests, dots: &dot_allocators, resolve, types: &LastWins, partition_bits };
+        let ports = Ports {
+            store,
+            meta_cache,
+            digests,
+            dots: &dot_allocators,
+            resolve,
+            types: &LastWins,
+            inspectors: &LastWins,
+            partition_bits,
+        };
         let (wall, cpu) = (Instant::now(), cpu_seconds());
         for group in &groups {
             let (outcomes, _) = merge_writes(ports, group);

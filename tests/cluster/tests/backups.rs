@@ -4,6 +4,7 @@ mod costs;
 mod creating;
 mod incomplete;
 mod manual;
+mod parameters;
 mod restoring;
 mod schedules;
 mod shapes;

@@ -105,6 +105,7 @@ async fn forbidden_imports_unsupported_contracts_and_oversized_uploads_are_refus
         restored: false,
         total_bytes: 1_000,
         piece: piece.clone().into(),
+        ..InstallPluginRequest::default()
     });
     let install = |mut admin: AdminClient<Channel>| {
         let pieces = tokio_stream::iter(pieces.clone());

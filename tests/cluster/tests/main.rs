@@ -36,6 +36,7 @@ mod forming;
 mod full_disk;
 mod healing;
 mod http;
+mod inspectors;
 mod kills;
 mod languages;
 mod linearizable;

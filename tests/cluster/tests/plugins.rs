@@ -119,7 +119,7 @@ fn invalid_plugin_commands_are_refused_with_advice() {
         (&["plugin", "new", "Big_One"], 2, "use 1 to 64 of a-z"),
         (&["plugin", "new", "big", "--directory", &path("")], 1, "nothing was written. Choose another name"),
         (&["plugin", "new", "big", "--lang", "python", "--world", "resolver"], 2, "value-resolver or datatype"),
-        (&["plugin", "new", "big", "--lang", "c", "--world", "datatype"], 2, "--world resolver only"),
+        (&["plugin", "new", "big", "--lang", "c", "--world", "datatype"], 2, "--world resolver or inspector only"),
         (&["plugin", "build", &path("")], 1, "mks plugin new"),
     ];
     for (arguments, status, expected) in refusals {

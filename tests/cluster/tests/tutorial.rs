@@ -195,9 +195,17 @@ fn run_on_demo(examples: &[(String, String)]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_examples_for_clients_work_as_written() {
     let mut cluster = Cluster::of(3);
+    crate::inspectors::wait_latest_level(&cluster).await;
     for page in ["consistency", "conflicts", "data-types", "conditional-writes", "keyspaces", "lifetimes"] {
         run_page(&mut cluster, &format!("{page}.md")).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_page_on_filters_works_as_written() {
+    let mut cluster = Cluster::of(1);
+    crate::inspectors::wait_latest_level(&cluster).await;
+    run_page(&mut cluster, "filters.md").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,6 +7,7 @@ pub(crate) mod lists;
 
 use crate::fault::Fault;
 use crate::history::{Action, History, Observed};
+use crate::mocks::inspectors::is_always_valid;
 use crate::mocks::machine::Machine;
 use crate::mutation::Mutation;
 use crate::plan::{MS, Plan, START_MS, part};
@@ -16,11 +17,12 @@ use crate::workloads::{Generated, Generator, Known, Workload};
 use mks_logic::cluster::Keyspace;
 use mks_logic::model::context::{Context, Span};
 use mks_logic::model::id::{Epoch, Key, NodeId};
+use mks_logic::model::limits::Limits;
 use mks_logic::port::Durability;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::event::Ticket;
 use mks_logic::protocol::operation::Operation;
-use mks_logic::protocol::request::{Origin, Request};
+use mks_logic::protocol::request::Request;
 use std::collections::BTreeMap;
 
 /// The deadlines that clients choose from. `None` selects the node's default.
@@ -28,6 +30,9 @@ const DEADLINES_MS: [Option<u64>; 4] = [Some(40), Some(150), Some(400), None];
 /// The request deadlines in runs that test tombstone GC. The deadlines are short, because GC runs often there and must
 /// wait for unfinished writes.
 const DEADLINES_SHORT_MS: [Option<u64>; 4] = [Some(20), Some(40), Some(40), Some(100)];
+
+/// In runs with validators: the share of acknowledged puts whose reply is lost. Their retry may meet a new validator.
+const LOST_ACKS_PERCENT: u64 = 20;
 
 /// A request that waits for its reply.
 #[derive(Clone, Debug)]
@@ -75,6 +80,8 @@ pub struct Clients {
     retries: Rng,
     /// Whether the workload sends data type operations.
     typed: bool,
+    /// Whether the keyspaces may have validators.
+    is_validated: bool,
     /// Randomly decides which values get an expiry time, and which CRDT operations become deletes.
     endings: Rng,
     /// For each client, the request to retry because its outcome is unknown, if there is one.
@@ -105,6 +112,7 @@ impl Clients {
             pages,
             retries,
             typed,
+            is_validated: plan.faults.has(Fault::Validator),
             endings: Rng::new(plan.seed, part::ENDINGS + (1 << 32)),
             to_retry,
             known,
@@ -188,25 +196,14 @@ impl Clients {
         // 1, which receives metadata late.
         let node = if delete_once && matches!(operation, Operation::Delete { .. }) { NodeId(1) } else { node };
         let request = Request {
-            operation,
             quorum: self.quorum(&sim.plan, writes),
             durability: (writes && self.rng.chance(sim.plan.weak_percent)).then_some(Durability::Os),
             deadline_ms: self.rng.pick(if hasty { &DEADLINES_SHORT_MS } else { &DEADLINES_MS }),
-            ttl_ms: None,
-            expires_ms: None,
-            keeps_ttl: false,
-            question: None,
             request_id: writes.then(|| id(self.rng.draw(), sim)),
-            retried: false,
-            first_arrived_ms: None,
             context: context.map(|context| context_to_send(context, &sim.plan)),
             sloppy: writes && self.sloppy.chance(sim.plan.sloppy_percent),
-            node_confirms: None,
             connection: 1 + client as u64,
-            session: None,
-            condition: None,
-            origin: Origin::Client,
-            backdated_after: None,
+            ..Request::new(operation)
         };
         let request = self.page_of(request, node, sim);
         let request = endings::with_lifetime(request, sim, &mut self.endings);
@@ -301,9 +298,12 @@ impl Clients {
         Ticket(self.tickets)
     }
 
-    /// Returns a value that no client has written yet, for a write that the simulator itself sends as a check.
+    /// Returns a valid value that no client has written yet, for a write that the simulator itself sends as a check.
     pub fn value(&mut self) -> u64 {
         self.serial += 1;
+        while self.is_validated && !is_always_valid(self.serial) {
+            self.serial += 1;
+        }
         self.serial
     }
 
@@ -311,6 +311,10 @@ impl Clients {
     /// request is not pending.
     pub fn replied(&mut self, ticket: Ticket, reply: &Reply, sim: &mut SimState) -> Option<PendingRequest> {
         let pending = self.open.remove(&ticket)?;
+        if let Some(client) = pending.client.filter(|_| reply.is_ok() && self.loses_ack(&pending, &sim.plan)) {
+            self.to_retry[client] = Some(pending.clone());
+            return Some(pending);
+        }
         let mut all_good = true;
         for (at, reply) in pending.answers(reply, sim) {
             all_good &= reply.is_ok();
@@ -325,6 +329,13 @@ impl Clients {
             self.to_retry[client] = Some(pending.clone());
         }
         Some(pending)
+    }
+
+    /// Randomly decides that a client misses the acknowledgement of a put, if the coordinator will know its retry.
+    fn loses_ack(&mut self, pending: &PendingRequest, plan: &Plan) -> bool {
+        let is_put = matches!(pending.request.operation, Operation::Put { .. });
+        let is_remembered = pending.coordinates && plan.limits.request_ids_max == Limits::default().request_ids_max;
+        self.is_validated && is_put && is_remembered && self.retries.chance(LOST_ACKS_PERCENT)
     }
 
     /// Drops the pending requests of a crashed node, and returns the clients that sent them. If a dropped request is a

@@ -104,6 +104,8 @@ faults! {
     IllNode, "ill-node";
     /// Some messages count as large, and travel on a slower stream. Active for the whole run.
     BulkStream, "bulk-stream";
+    /// An operator sets, changes, quarantines and removes the validators of the workload's keyspaces.
+    Validator, "validator";
 }
 
 /// A way in which a node is slow, and not dead.
@@ -139,7 +141,7 @@ pub struct IllNode {
 impl Fault {
     /// The fault classes that [`crate::plan`] skips when it randomly switches off faults for a membership test.
     /// Including them would draw extra random numbers, and so change what the regression seeds replay.
-    pub(crate) const LATER: [Self; 15] = [
+    pub(crate) const LATER: [Self; 16] = [
         Self::Quarantine,
         Self::Late,
         Self::Copies,
@@ -155,6 +157,7 @@ impl Fault {
         Self::LateRetry,
         Self::IllNode,
         Self::BulkStream,
+        Self::Validator,
     ];
 
     /// Whether a dedicated random number generator decides if this fault class is enabled in a simulation run. A

@@ -96,6 +96,8 @@ pub struct History {
     pub registers: Vec<RegisterEvent>,
     /// The touches of a run under last-write-wins. The index of each is its number.
     pub touches: Vec<Touch>,
+    /// The reads with a filter. Each has the values as clients wrote them, before the filter replaced any.
+    pub filtered_reads: Vec<Event>,
 }
 
 impl History {

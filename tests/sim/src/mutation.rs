@@ -253,4 +253,18 @@ mutations! {
     LifetimeNotKept, "lifetime-not-kept";
     /// Injected bug: the retry of a linearizable operation gets its answer from the key's current state.
     AnswerFromLaterState, "answer-from-later-state";
+    /// Injected bug: only the first put of a batch is validated.
+    BatchUnvalidated, "batch-unvalidated";
+    /// Injected bug: a conditional put skips the validator.
+    ConditionUnvalidated, "condition-unvalidated";
+    /// Injected bug: an owner trusts a forwarded put, although it knows another validator than the first node.
+    ForwardUnvalidated, "forward-unvalidated";
+    /// Injected bug: a node still asks a validator that was removed from the keyspace.
+    RemovedValidatorAsked, "removed-validator-asked";
+    /// Injected bug: a node drops a hint whose value a later validator refuses.
+    HintValidated, "hint-validated";
+    /// Injected bug: each owner filters its own page, so a stale value that matches hides a newer one that does not.
+    FilterBeforeMerge, "filter-before-merge";
+    /// Injected bug: a watch does not report that a key has left its filter.
+    ExclusionUnreported, "exclusion-unreported";
 }

@@ -7,6 +7,7 @@ mod paxos;
 mod backups;
 mod special;
 mod illness;
+mod inspectors;
 mod directed;
 
 pub use directed::{Scenario, Script};
@@ -84,6 +85,8 @@ pub struct Plan {
     pub ttl_ms: u64,
     /// Whether clients also touch keys. In a linearizable keyspace, some puts then keep the lifetime.
     pub touches: bool,
+    /// Set if some ranges, scans and watches have a filter. It leaves out the multiples of this number.
+    pub filter: Option<u8>,
     /// All clients pause together from time to time, for long enough that records are purged.
     pub rests: bool,
     /// Set if the workload's keyspace is linearizable. It then has its own clients, and `workload` only selects faults.

@@ -35,6 +35,8 @@ pub struct Report {
     pub backups: BTreeMap<&'static str, u64>,
     /// How many Paxos offers have reached owners, and what became of them.
     pub offers: BTreeMap<&'static str, u64>,
+    /// What validators and filters did, and how much of it the invariants have checked.
+    pub inspections: BTreeMap<&'static str, u64>,
 }
 
 impl Report {
@@ -52,6 +54,9 @@ impl Report {
         for (what, more) in &other.offers {
             *self.offers.entry(what).or_default() += more;
         }
+        for (what, more) in &other.inspections {
+            *self.inspections.entry(what).or_default() += more;
+        }
         for (what, more) in &other.backups {
             *self.backups.entry(what).or_default() += more;
         }
@@ -59,6 +64,12 @@ impl Report {
 
     pub(crate) fn count_backup(&mut self, what: &'static str, more: usize) {
         *self.backups.entry(what).or_default() += more as u64;
+    }
+
+    pub(crate) fn count_inspection(&mut self, what: &'static str, more: usize) {
+        if more > 0 {
+            *self.inspections.entry(what).or_default() += more as u64;
+        }
     }
 
     pub(crate) fn count_offer(&mut self, what: &'static str) {

@@ -99,6 +99,7 @@ fn liveness(world: &mut World) {
     let workload = world.sim.plan.workload;
     let nodes: Vec<NodeId> = world.sim.present().map(|machine| machine.id).collect();
     world.end_watchers(&nodes);
+    world.compare_filtered_scans(&nodes);
     if world.sim.plan.paxos.is_some() {
         world.probe_registers(&nodes);
         // Linearizable keyspaces have no hints. Anti-entropy brings an owner the writes that it has missed.

@@ -13,8 +13,10 @@ use crate::rng::Rng;
 use expiry::ClockErrors;
 use mks_logic::cluster::{MemberState, State};
 use mks_logic::model::id::{Epoch, Key, KeyspaceId, NodeId, PartitionId};
+use mks_logic::model::limits::Limits;
 use mks_logic::model::time::{Clocks, Hlc};
 use mks_logic::node::Node;
+use mks_logic::protocol::error::OpError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -99,6 +101,12 @@ impl SimState {
     #[must_use]
     pub fn is_purged(&self, key: usize, written: Hlc) -> bool {
         self.purged.get(&key).is_some_and(|purged| written <= *purged)
+    }
+
+    /// Whether `error` may come from a validator that has found a very short disk queue full.
+    pub(crate) fn is_validator_busy(&self, error: &OpError) -> bool {
+        let is_short = self.plan.limits.disk_jobs_max < Limits::default().disk_jobs_max;
+        is_short && !self.log.state.validators.is_empty() && matches!(error, OpError::Busy { .. })
     }
 
     /// The machines that are in service, including crashed machines that will restart.

@@ -30,6 +30,7 @@ use mks_logic::model::id::NodeId;
 use mks_logic::protocol::event::{Effect, Input};
 use mks_logic::protocol::request::Request;
 use network::Network;
+use requests::filters::FilteredReads;
 use requests::sessions::Sessions;
 use requests::watchers::Watcher;
 use std::cmp::Reverse;
@@ -46,6 +47,7 @@ pub struct World {
     pub violation: Option<Violation>,
     pub(crate) sessions: Sessions,
     pub(crate) watchers: Vec<Watcher>,
+    pub(crate) filtered_reads: FilteredReads,
     pub(crate) registers: RegisterClients,
     pub(crate) backups: BackupClient,
     pub(crate) bugs: PaxosBugState,

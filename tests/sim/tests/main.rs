@@ -22,6 +22,8 @@ const BACKUPS_DIVISOR: u64 = 16;
 const ILLNESS_DIVISOR: u64 = 10;
 /// The number of runs with touches is that of the other runs, divided by this number.
 const TOUCHES_DIVISOR: u64 = 12;
+/// The number of runs with validators and filters is that of the other runs, divided by this number.
+const INSPECTORS_DIVISOR: u64 = 5;
 /// A deliberate bug counts as missed if this number of seeds does not catch it. If a change lowers a bug's catch rate
 /// to one in ten, the chance of a miss is still below one in a billion.
 const MUTANT_SEEDS_MAX: u64 = 200;
@@ -109,6 +111,32 @@ fn fixed_seeds_with_touches_hold() {
 }
 
 #[test]
+fn fixed_seeds_with_validators_and_filters_hold() {
+    let seeds = number("SIM_FIXED_SEEDS").unwrap_or(FIXED) / INSPECTORS_DIVISOR;
+    let total = all_hold(Plan::inspected, 0, seeds);
+    let count = |what: &str| total.inspections.get(what).copied().unwrap_or(0);
+    for what in ["changes of a validator", "refusals", "filtered pages", "keys replaced", "exclusions in watches"] {
+        assert!(count(what) > total.runs, "too few {what}: {:?}", total.inspections);
+    }
+    let rare = [
+        "refusals in batches",
+        "refusals in sessions",
+        "refusals of sloppy puts",
+        "refusals of retries",
+        "refusals of conditional puts",
+        "refusals of puts that keep a lifetime",
+        "acknowledgements from before a rule",
+        "hints from before a rule",
+        "keys left out of compared scans",
+        "copies compared",
+    ];
+    // Fewer seeds than usual may miss a path.
+    for what in rare.into_iter().filter(|_| seeds >= FIXED / INSPECTORS_DIVISOR) {
+        assert!(count(what) > 0, "no {what}: {:?}", total.inspections);
+    }
+}
+
+#[test]
 fn fixed_seeds_with_backups_hold() {
     let total = all_hold(Plan::backups, 0, number("SIM_FIXED_SEEDS").unwrap_or(FIXED) / BACKUPS_DIVISOR);
     let count = |what: &str| total.backups.get(what).copied().unwrap_or(0);
@@ -138,6 +166,7 @@ fn fresh_seeds_hold() {
     all_hold(Plan::backups, from, count / BACKUPS_DIVISOR);
     all_hold(Plan::ill, from, count / ILLNESS_DIVISOR);
     all_hold(Plan::touching, from, count / TOUCHES_DIVISOR);
+    all_hold(Plan::inspected, from, count / INSPECTORS_DIVISOR);
 }
 
 #[test]

@@ -87,6 +87,12 @@ func (r *Result) Bytes(list []byte) {
 	r.words = append(r.words, addressOf(list), uint32(len(list)))
 }
 
+// Items appends a list of count records or variants. All of them must have the same number of words in items.
+func (r *Result) Items(items *Result, count int) {
+	r.lists = append(r.lists, items)
+	r.words = append(r.words, addressOf(items.words), uint32(count))
+}
+
 // Text appends a string, which the host accepts only as UTF-8.
 func (r *Result) Text(text string) {
 	r.Bytes([]byte(strings.ToValidUTF8(text, "\uFFFD")))

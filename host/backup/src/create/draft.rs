@@ -88,6 +88,8 @@ impl ManifestDraft {
         for keyspace in &mut self.catalog.keyspaces {
             if let Some(changed) = now.keyspaces.iter().find(|other| other.id == keyspace.id) {
                 *keyspace = Definition { name: keyspace.name.clone(), ..changed.clone() };
+                self.catalog.validators.remove(&keyspace.id);
+                self.catalog.validators.extend(now.validators.get_key_value(&keyspace.id));
             }
         }
         for plugin in &now.plugins {
@@ -100,6 +102,12 @@ impl ManifestDraft {
 
     fn uses(&self, plugin: &PluginInfo) -> bool {
         self.catalog.keyspaces.iter().any(|keyspace| keyspace.resolver_hash == plugin.hash)
+            || self.validators().any(|(_, validator)| validator == plugin.hash)
+    }
+
+    /// The validators of the keyspaces in the backup.
+    fn validators(&self) -> impl Iterator<Item = (u32, [u8; 32])> {
+        self.catalog.keyspaces.iter().filter_map(|Definition { id, .. }| Some((*id, *self.catalog.validators.get(id)?)))
     }
 
     /// Takes a keyspace out of the backup, and returns its name.
@@ -329,6 +337,7 @@ impl ManifestDraft {
             plugins: self.catalog.plugins.iter().filter_map(plugin).collect(),
             users: self.catalog.users.clone().filter(|_| is_encrypted),
             lacking: if self.catalog.allows_format_2() { self.lacking.clone() } else { Vec::new() },
+            validators: self.validators().collect(),
         };
         manifest.bytes_reused = manifest.totals().stored_bytes.saturating_sub(bytes_sent);
         manifest

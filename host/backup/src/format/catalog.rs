@@ -8,7 +8,7 @@ use mks_logic::cluster::{BACKUP_FORMAT_2_LEVEL, KEYSPACES_MAX, Keyspace, Keyspac
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{Durability, ResolverHash, Role};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Defines the stored form of an enum of the logic, and the conversions between both.
 macro_rules! stored_enum {
@@ -38,7 +38,7 @@ stored_enum!(
 );
 stored_enum!(
     /// The stored form of [`Role`].
-    StoredRole, Role: Resolver, DataType, ReadMerger, WriteMerger
+    StoredRole, Role: Resolver, DataType, ReadMerger, WriteMerger, Inspector
 );
 stored_enum!(
     /// The stored form of [`Durability`].
@@ -130,6 +130,9 @@ pub(crate) fn are_valid<'a>(definitions: impl IntoIterator<Item = &'a Definition
     })
 }
 
+/// The hashes of the validators, by the ids of their keyspaces.
+pub type Validators = BTreeMap<u32, [u8; 32]>;
+
 /// The configuration of a cluster, as far as a backup needs it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Catalog {
@@ -146,6 +149,8 @@ pub struct Catalog {
     /// The cluster's feature level. Zero in the catalog of a release that does not send it.
     #[serde(default)]
     pub level: u32,
+    #[serde(default)]
+    pub validators: Validators,
 }
 
 impl Catalog {
@@ -166,6 +171,7 @@ impl Catalog {
             hints,
             users,
             level: state.level,
+            validators: state.validators.iter().map(|(id, validator)| (id.0, validator.0)).collect(),
         }
     }
 
@@ -177,7 +183,7 @@ impl Catalog {
     /// Encodes the catalog as JSON.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("a catalog has no map, so it is valid JSON")
+        serde_json::to_vec(self).expect("JSON can hold all fields of a catalog")
     }
 
     /// Decodes the JSON of [`Self::to_bytes`].

@@ -3,7 +3,7 @@
 //! The structs that derive `Serialize` are the stored format, in postcard. Their fields must not change. The fields
 //! with `serde(skip)` are those of format 2, which appends them.
 
-use super::catalog::{Definition, PluginInfo, are_valid};
+use super::catalog::{Definition, PluginInfo, Validators, are_valid};
 use super::codec::{Document, OBJECT_BYTES_MAX, file_bytes_max, from_postcard, to_postcard};
 use super::layout::{ObjectId, is_name, manifest_path};
 use crate::error::{Error, Result, shown};
@@ -285,18 +285,24 @@ pub struct Manifest {
     pub users: Option<Vec<u8>>,
     #[serde(skip)]
     pub lacking: Vec<Lacking>,
+    #[serde(skip)]
+    pub validators: Validators,
 }
 
 impl Document for Manifest {
     fn appendix(&self) -> Option<Vec<u8>> {
         let patching = patching_of(self.keyspaces.iter().flat_map(|keyspace| &keyspace.runs));
+        if !self.validators.is_empty() {
+            return Some(to_postcard(&(patching, &self.lacking, &self.validators)));
+        }
         (!patching.is_empty() || !self.lacking.is_empty()).then(|| to_postcard(&(patching, &self.lacking)))
     }
 
     fn with_appendix(mut self, appendix: &[u8]) -> Option<Self> {
-        let (patching, lacking) = from_postcard(appendix)?;
+        let ((patching, lacking), rest) = postcard::take_from_bytes(appendix).ok()?;
+        let validators = if rest.is_empty() { Validators::new() } else { from_postcard(rest)? };
         set_patching(self.keyspaces.iter_mut().flat_map(|keyspace| &mut keyspace.runs).collect(), patching)?;
-        Some(Self { lacking, ..self })
+        Some(Self { lacking, validators, ..self })
     }
 }
 
@@ -335,6 +341,13 @@ impl Manifest {
     #[must_use]
     pub fn plugin_of(&self, definition: &Definition) -> Option<&StoredPlugin> {
         self.plugins.iter().find(|plugin| plugin.info.hash == definition.resolver_hash)
+    }
+
+    /// The validator of a keyspace, if it has one.
+    #[must_use]
+    pub fn validator_of(&self, definition: &Definition) -> Option<&StoredPlugin> {
+        let hash = self.validators.get(&definition.id)?;
+        self.plugins.iter().find(|plugin| plugin.info.hash == *hash)
     }
 
     /// The pieces of `keyspace` that may hold records with this partition key. They hold other records too.

@@ -1,6 +1,7 @@
 //! `keyspace`: create, list, show and alter keyspaces.
 
 use super::keyspace_drop::{DropArgs, drop_keyspace, find};
+use super::keyspace_plugins::{Binding, PluginArgs};
 use super::moves::{self, AwaitedChanges};
 use super::node::{PlanArgs, plan_json, plan_text};
 use crate::rpc::author::with_author;
@@ -37,8 +38,8 @@ pub(crate) enum KeyspaceCommand {
         /// always returns the latest value. It can't be changed later
         #[arg(long)]
         linearizable: bool,
-        /// Also succeed if the keyspace exists with these settings. --n, --r, --w and --durability are compared only if
-        /// you give them
+        /// Also succeed if the keyspace exists with these settings. --n, --r, --w, --durability and --validator are
+        /// compared only if you give them
         #[arg(long)]
         if_not_exists: bool,
         #[command(flatten)]
@@ -83,29 +84,21 @@ pub(crate) struct DefinitionArgs {
     /// Lifetime of values whose write sets none: 30s, 7d, or `never`
     #[arg(long, value_parser = units::time_to_live, value_name = "TIME")]
     ttl: Option<Duration>,
-    /// Resolver of conflicts [default of a new keyspace: lww, last write wins]
-    #[arg(long, value_name = "NAME")]
-    resolver: Option<String>,
-    /// Data type, instead of a resolver: clients change values by operations that merge without conflicts. One of
-    /// json, g-counter, pn-counter, or-set, lww-map, max, hyperloglog, stock, or NAME@VERSION of a plugin. Later, only
-    /// its version can change
-    #[arg(long, value_name = "NAME", conflicts_with = "resolver")]
-    datatype: Option<String>,
+    #[command(flatten)]
+    plugins: PluginArgs,
 }
 
 impl DefinitionArgs {
+    /// The definition without its plugins.
     fn definition(&self, name: &str, n: Option<u32>) -> KeyspaceDefinition {
         KeyspaceDefinition {
             name: name.to_owned(),
             n,
-            causal: None,
-            linearizable: None,
             r: self.r,
             w: self.w,
             durability: durability(self.durability).into(),
             ttl_ms: self.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
-            resolver: self.resolver.clone(),
-            data_type: self.datatype.clone(),
+            ..KeyspaceDefinition::default()
         }
     }
 }
@@ -115,10 +108,14 @@ pub(crate) async fn keyspace(client: &Client, command: &KeyspaceCommand, output:
         KeyspaceCommand::Create { name, n, linearizable, if_not_exists, definition } => {
             let wanted =
                 KeyspaceDefinition { linearizable: linearizable.then_some(true), ..definition.definition(name, *n) };
+            let binding = if *if_not_exists { Binding::KeepOrInstall } else { Binding::Install };
+            let wanted = definition.plugins.complete(client, wanted, binding, output).await?;
             create(client, wanted, *if_not_exists, output).await
         }
         KeyspaceCommand::Alter { name, n, definition, how } => {
-            alter(client, definition.definition(name, *n), *how, output).await
+            let binding = if how.plan { Binding::FindOnly } else { Binding::Install };
+            let changes = definition.plugins.complete(client, definition.definition(name, *n), binding, output).await?;
+            alter(client, changes, *how, output).await
         }
         KeyspaceCommand::Drop(args) => drop_keyspace(client, args, output).await,
         KeyspaceCommand::List => list(client, output).await,
@@ -144,6 +141,7 @@ async fn create(
              Drop it with `mks keyspace drop {name}`, upgrade all nodes, and create it again"
         )));
     }
+    check_validator(&wanted, &made)?;
     if made.existed && !output.is_json() {
         output.remark(&format!("note: the keyspace {name} exists already"));
     }
@@ -152,6 +150,18 @@ async fn create(
         json["existed"] = made.existed.into();
     }
     output.result(&json, |_| keyspaces_text(std::slice::from_ref(&made)))
+}
+
+/// Fails if the node has ignored the validator. The request may have gone to another node than the earlier check.
+fn check_validator(wanted: &KeyspaceDefinition, response: &KeyspaceResponse) -> Result<(), Failure> {
+    if wanted.validator().is_empty() || response.keyspace.as_ref().is_some_and(|got| !got.validator().is_empty()) {
+        return Ok(());
+    }
+    Err(Failure::Local(anyhow::anyhow!(
+        "the keyspace {} has the other settings, but no validator, because the node runs an earlier release. Upgrade all \
+         nodes, and set it with `mks keyspace alter`",
+        wanted.name
+    )))
 }
 
 async fn list(client: &Client, output: &Output) -> Result<(), Failure> {
@@ -216,7 +226,7 @@ fn usage_cells(usage: Option<&KeyspaceUsage>) -> [String; 3] {
 
 async fn alter(client: &Client, definition: KeyspaceDefinition, how: PlanArgs, output: &Output) -> Result<(), Failure> {
     let name = definition.name.clone();
-    let request = AlterKeyspaceRequest { keyspace: Some(definition), planned_in: how.planned_in };
+    let request = AlterKeyspaceRequest { keyspace: Some(definition.clone()), planned_in: how.planned_in };
     if how.plan {
         let ask = |mut admin: Admin| {
             let request = request.clone();
@@ -235,6 +245,8 @@ async fn alter(client: &Client, definition: KeyspaceDefinition, how: PlanArgs, o
         async move { admin.alter_keyspace(request).await }
     };
     let mut altered = client.admin(Retry::Write, ask).await?;
+    check_validator(&definition, &altered)?;
+    let behind = std::mem::take(&mut altered.waits);
     if how.wait {
         let until = AwaitedChanges { epoch: altered.epoch, keyspaces: vec![name.clone()], ..AwaitedChanges::default() };
         moves::wait(client, &until, output).await?;
@@ -243,7 +255,19 @@ async fn alter(client: &Client, definition: KeyspaceDefinition, how: PlanArgs, o
         let is_it = |one: &KeyspaceResponse| one.keyspace.as_ref().is_some_and(|keyspace| keyspace.name == name);
         altered = all.into_iter().find(is_it).unwrap_or(altered);
     }
-    output.result(&keyspace_json(&altered), |_| keyspaces_text(std::slice::from_ref(&altered)))
+    let mut json = keyspace_json(&altered);
+    if definition.validator.is_some() {
+        json["waits"] = behind.clone().into();
+    }
+    output.result(&json, |_| keyspaces_text(std::slice::from_ref(&altered)))?;
+    if behind.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::Unfinished(format!(
+        "the keyspace {name} is altered, but node {} has not confirmed it. Until such a node hears of it, it checks puts \
+         as before. Repeat the command to wait again",
+        behind.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+    )))
 }
 
 fn durability_name(definition: &KeyspaceDefinition) -> &'static str {
@@ -261,6 +285,7 @@ fn keyspace_json(response: &KeyspaceResponse) -> Value {
         "id": id, "name": definition.name, "n": definition.n, "r": definition.r, "w": definition.w,
         "durability": durability_name(&definition), "ttl_ms": definition.ttl_ms.filter(|ttl| *ttl != 0),
         "resolver": definition.resolver, "data_type": definition.data_type, "causal": definition.causal,
+        "validator": definition.validator,
         "linearizable": definition.linearizable(), "resolver_hash": resolver_hash, "epoch": epoch,
         "next": next.as_ref().map(|next| json!({ "n": next.n, "r": next.r, "w": next.w })),
         "plan": plan.as_ref().map(plan_json),
@@ -277,15 +302,17 @@ fn list_text(keyspaces: &[KeyspaceResponse], usage: &[KeyspaceUsage]) -> String 
     format!("{table}{remarks}")
 }
 
-/// A table of keyspaces, and remarks on it. The columns for sizes are omitted if `usage` is empty, and the column
-/// "linearizable" if no keyspace is.
+/// A table of keyspaces, and remarks on it. The columns for sizes are omitted if `usage` is empty, and the columns
+/// "linearizable" and "validator" if they apply to no keyspace.
 fn table_and_remarks(keyspaces: &[KeyspaceResponse], usage: &[KeyspaceUsage]) -> (Table, String) {
     let settings =
         ["keyspace", "id", "n", "r", "w", "durability", "ttl", "resolver or type", "causal", "resolver hash"];
     let sizes: &[&str] = if usage.is_empty() { &[] } else { &["keys", "bytes", "reclaimable"] };
     let has_linearizable = keyspaces.iter().flat_map(|one| &one.keyspace).any(KeyspaceDefinition::linearizable);
     let kind: &[&str] = if has_linearizable { &["linearizable"] } else { &[] };
-    let mut rows = table(&[&settings, kind, sizes].concat());
+    let has_validator = keyspaces.iter().flat_map(|one| &one.keyspace).any(|one| one.validator.is_some());
+    let rule: &[&str] = if has_validator { &["validator"] } else { &[] };
+    let mut rows = table(&[&settings, kind, rule, sizes].concat());
     let mut remarks = String::new();
     if usage.iter().any(|usage| usage.lower_bound) {
         remarks +=
@@ -313,7 +340,8 @@ fn table_and_remarks(keyspaces: &[KeyspaceResponse], usage: &[KeyspaceUsage]) ->
         ];
         let usage = usage_cells(usage.iter().find(|usage| usage.id == *id));
         let kind = has_linearizable.then(|| if definition.linearizable() { "yes" } else { "no" }.to_owned());
-        rows.add_row(cells.into_iter().chain(kind).chain(usage.into_iter().take(sizes.len())));
+        let rule = has_validator.then(|| definition.validator.clone().unwrap_or_else(|| "none".to_owned()));
+        rows.add_row(cells.into_iter().chain(kind).chain(rule).chain(usage.into_iter().take(sizes.len())));
         if !tombstones_stay.is_empty() {
             // Writing to a String can't fail.
             let _ = write!(remarks, "\nthe tombstones of {} stay on disk: {tombstones_stay}", definition.name);
@@ -328,7 +356,7 @@ mod tests {
 
     #[test]
     fn a_definition_omits_the_options_that_were_not_given() {
-        let args = DefinitionArgs { r: None, w: Some(3), durability: None, ttl: None, resolver: None, datatype: None };
+        let args = DefinitionArgs { r: None, w: Some(3), durability: None, ttl: None, plugins: PluginArgs::default() };
         let expected = KeyspaceDefinition { name: "a".into(), w: Some(3), ..KeyspaceDefinition::default() };
         assert_eq!(args.definition("a", None), expected);
     }

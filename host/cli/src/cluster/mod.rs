@@ -6,6 +6,7 @@ pub(crate) mod node;
 pub(crate) mod ring;
 pub(crate) mod epoch;
 mod keyspace_drop;
+mod keyspace_plugins;
 pub(crate) mod keyspace;
 pub(crate) mod scrub;
 pub(crate) mod repair;

@@ -1,6 +1,7 @@
 //! `mks range` lists the keys under a partition key, and `mks list` lists the keys of a keyspace.
 
 use super::args::ReadArgs;
+use super::filter_args::FilterArgs;
 use crate::rpc::retry::retry_while_busy;
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, table};
@@ -33,6 +34,8 @@ struct PageArgs {
     /// Print only how many keys there are
     #[arg(long)]
     count: bool,
+    #[command(flatten)]
+    filter: FilterArgs,
     #[command(flatten)]
     read: ReadArgs,
 }
@@ -83,6 +86,7 @@ pub(crate) async fn range(client: &Client, args: &RangeArgs, output: &Output) ->
         (_, true) => Show::Keys,
         _ => Show::Values,
     };
+    page.filter.check_shows_values(show != Show::Values, if page.count { "--count" } else { "--keys" })?;
     let bound = |text: &Option<String>| text.as_ref().map(|text| Bytes::copy_from_slice(text.as_bytes()));
     let mut request = RangeRequest {
         key: Some(Key { keyspace, partition_key, sort_key: Bytes::new() }),
@@ -94,6 +98,7 @@ pub(crate) async fn range(client: &Client, args: &RangeArgs, output: &Output) ->
         show: show.into(),
         next: page.next.clone().unwrap_or_default(),
         options: Some(page.read.options()),
+        filter: page.filter.filter()?,
     };
     if matches!((&args.start, &args.end), (Some(start), Some(end)) if start > end) && !output.is_json() {
         output.remark(
@@ -107,7 +112,7 @@ pub(crate) async fn range(client: &Client, args: &RangeArgs, output: &Output) ->
         let answer = client.range(request.clone()).await?;
         shown += answer.items.len() as u64;
         count += answer.count;
-        print(&answer.items, show, output)?;
+        print(&answer.items, show, false, output)?;
         request.next = answer.next;
         if request.next.is_empty() || !page.count && shown >= page.limit {
             return finish(count, page.count, &request.next, output);
@@ -117,9 +122,14 @@ pub(crate) async fn range(client: &Client, args: &RangeArgs, output: &Output) ->
 
 pub(crate) async fn list(client: &Client, args: &ListArgs, output: &Output) -> Result<(), Failure> {
     let page = &args.page;
+    let filter = page.filter.filter()?;
+    page.filter.check_shows_values(page.count, "--count")?;
+    page.filter.check_shows_values(args.partition_keys, "--partition-keys")?;
     let show = match (page.count, args.partition_keys) {
         (true, _) => Show::Count,
         (_, true) => Show::PartitionKeys,
+        // Who chooses keys by their values wants to see those.
+        _ if filter.is_some() => Show::Values,
         _ => Show::Keys,
     };
     let mut scan = client.scan(ScanRequest {
@@ -129,6 +139,7 @@ pub(crate) async fn list(client: &Client, args: &ListArgs, output: &Output) -> R
         next: page.next.clone().unwrap_or_default(),
         limit: (!page.count).then_some(page.limit),
         options: Some(page.read.options()),
+        filter,
         ..ScanRequest::default()
     });
     let mut count = 0;
@@ -137,15 +148,15 @@ pub(crate) async fn list(client: &Client, args: &ListArgs, output: &Output) -> R
         count += part.count;
         items.extend(part.items);
         if items.len() >= PAGE_ITEMS as usize {
-            print(&std::mem::take(&mut items), show, output)?;
+            print(&std::mem::take(&mut items), show, true, output)?;
         }
     }
-    print(&items, show, output)?;
+    print(&items, show, true, output)?;
     finish(count, page.count, scan.token(), output)
 }
 
-/// Prints items as a table, or as lines of JSON.
-fn print(items: &[Item], show: Show, output: &Output) -> Result<(), Failure> {
+/// Prints items as a table, or as lines of JSON. The items of a scan (`is_scan`) differ in their partition keys.
+fn print(items: &[Item], show: Show, is_scan: bool, output: &Output) -> Result<(), Failure> {
     let detail = if show == Show::Values { Detail::Answer } else { Detail::Keys };
     if output.is_json() {
         return items.iter().try_for_each(|item| output.result(&json(item, detail), |_| String::new()));
@@ -155,6 +166,7 @@ fn print(items: &[Item], show: Show, output: &Output) -> Result<(), Failure> {
     }
     let now_ms = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);
     let mut rows = match show {
+        Show::Values if is_scan => table(&["key", "sort key", "value", "bytes", "written", "expires"]),
         Show::Values => table(&["sort key", "value", "bytes", "written", "expires"]),
         Show::PartitionKeys => table(&["partition key"]),
         _ => table(&["key", "sort key", "bytes", "written", "expires"]),
@@ -171,10 +183,13 @@ fn print(items: &[Item], show: Show, output: &Output) -> Result<(), Failure> {
         let sort = readable(&item.sort_key);
         let age = format!("{age} ago");
         match show {
-            Show::Values if siblings > 0 => {
-                rows.add_row([sort, format!("{} siblings; see --json", siblings + 1), bytes, age, expires])
+            Show::Values => {
+                let value = match siblings {
+                    0 => shortened(readable(&value)),
+                    _ => format!("{} siblings; see --json", siblings + 1),
+                };
+                rows.add_row(is_scan.then_some(key).into_iter().chain([sort, value, bytes, age, expires]))
             }
-            Show::Values => rows.add_row([sort, shortened(readable(&value)), bytes, age, expires]),
             Show::PartitionKeys => rows.add_row([key]),
             _ => rows.add_row([key, sort, bytes, age, expires]),
         };

@@ -1,6 +1,7 @@
 //! The commands that read and write keys.
 
 pub(crate) mod args;
+pub(crate) mod filter_args;
 pub(crate) mod put_get;
 pub(crate) mod delete;
 pub(crate) mod touch;

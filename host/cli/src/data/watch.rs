@@ -1,5 +1,6 @@
 //! `watch`: prints changes as they happen.
 
+use super::filter_args::FilterArgs;
 use crate::os::state_file;
 use crate::rpc::retry::retry_while_busy;
 use crate::ui::failure::Failure;
@@ -41,10 +42,13 @@ pub(crate) struct WatchArgs {
     /// End after at least this number of changes
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
+    #[command(flatten)]
+    filter: FilterArgs,
 }
 
 impl WatchArgs {
-    fn request(&self) -> anyhow::Result<WatchRequest> {
+    fn request(&self) -> Result<WatchRequest, Failure> {
+        self.filter.check_shows_values(self.keys, "--keys")?;
         let (scope, sort_key) = match (self.sort.clone(), self.prefix.clone()) {
             (Some(sort), _) => (Scope::Key, sort),
             (_, Some(prefix)) => (Scope::Prefix, prefix),
@@ -58,6 +62,7 @@ impl WatchArgs {
             token: self.resume.as_deref().map_or(Ok(None), state_file::read_token)?.unwrap_or_default(),
             show: if self.keys { Show::Keys } else { Show::Values }.into(),
             existing: self.existing,
+            filter: self.filter.filter()?,
             ..WatchRequest::default()
         })
     }
@@ -95,11 +100,15 @@ pub(crate) async fn watch(client: &Client, args: &WatchArgs, output: &Output) ->
     Ok(())
 }
 
-/// A line for each change: `put` or `del`, the key, the sort key and the values, with tabs between them.
+/// A line for each change: `put`, `del` or `out`, the key, the sort key and the values, with tabs between them.
 fn lines(message: &WatchResponse, detail: Detail) -> String {
     let line = |change: &Change| {
         let item = change.item.clone().unwrap_or_default();
-        let what = if change.deleted { "del" } else { "put" };
+        let what = match (change.excluded, change.deleted) {
+            (true, _) => "out",
+            (false, true) => "del",
+            (false, false) => "put",
+        };
         let mut cells = vec![what.to_owned(), readable(&item.partition_key), readable(&item.sort_key)];
         if let Some(record) = item.record.filter(|_| detail != Detail::Keys) {
             cells.extend(Siblings::from(record).versions.iter().map(|version| readable(&version.value)));

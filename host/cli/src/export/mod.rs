@@ -12,6 +12,7 @@ pub(crate) use format::{Format, may_hold_lines};
 
 use crate::backup::{BackupItems, HEADING, TargetArgs};
 use crate::data::args::ReadArgs;
+use crate::data::filter_args::FilterArgs;
 use crate::format::states::keyspaces;
 use crate::os::state_file;
 use crate::rpc::admin::read_admin;
@@ -26,7 +27,7 @@ use mks_backup::{LATEST, Manifest, Repository};
 use mks_client::{Channel, Client, Scan};
 use mks_proto::context_text;
 use mks_proto::v1::admin_client::AdminClient;
-use mks_proto::v1::{Item, RingRequest, ScanRequest, Show};
+use mks_proto::v1::{Filter, Item, RingRequest, ScanRequest, Show};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sink::Sink;
@@ -67,10 +68,13 @@ pub(super) struct ExportArgs {
     #[arg(long)]
     resume: bool,
     #[command(flatten)]
+    filter: FilterArgs,
+    #[command(flatten)]
     read: ReadArgs,
     /// Read a backup instead of the cluster: a folder, s3://BUCKET/PREFIX, or with --config the name of a target
     #[arg(long = "from", alias = "to", value_name = "PLACE", help_heading = HEADING)]
     #[arg(conflicts_with_all = ["resume", "segments", "r", "node_confirms", "deadline"])]
+    #[arg(conflicts_with_all = ["where", "fields", "filter", "argument"])]
     place: Option<String>,
     /// Name of the backup
     #[arg(long, value_name = "NAME", default_value = LATEST, requires = "place", help_heading = HEADING)]
@@ -92,6 +96,9 @@ struct Checkpoint {
     /// The data type whose states are exported. `None`: the export has values.
     #[serde(default)]
     data_type: Option<String>,
+    /// The hash of the filter and its argument.
+    #[serde(default)]
+    filter: Option<String>,
     /// The length of the exported file at the checkpoint.
     bytes: u64,
     keys: u64,
@@ -117,8 +124,19 @@ impl ExportWriter {
         let segments = vec![Some(String::new()); args.segments as usize];
         let format = Format::of(&args.file, args.format).map_err(Failure::Usage)?;
         let is_gzip = format::is_gzip(&args.file);
-        let new =
-            Checkpoint { keyspace: args.keyspace.clone(), format, is_gzip, data_type, bytes: 0, keys: 0, segments };
+        let filter = args.filter.filter()?.map(|Filter { plugin, argument }| {
+            blake3::hash(&[plugin.as_bytes(), b" ", &argument].concat()).to_string()
+        });
+        let new = Checkpoint {
+            keyspace: args.keyspace.clone(),
+            format,
+            is_gzip,
+            data_type,
+            filter,
+            bytes: 0,
+            keys: 0,
+            segments,
+        };
         if args.file.as_os_str() == "-" {
             if args.resume {
                 return Err(Failure::Usage("--resume needs the file of the interrupted export".to_owned()));
@@ -139,9 +157,10 @@ impl ExportWriter {
             let same = saved.keyspace == args.keyspace
                 && Format::of(&args.file, args.format.or(Some(saved.format))) == Ok(saved.format)
                 && saved.is_gzip == is_gzip
+                && saved.filter == new.filter
                 && (!args.states || saved.data_type.is_some() == new.data_type.is_some());
-            let other = "the interrupted export had another keyspace, format or --states. Continue it with the same \
-                         options, or remove its file and export again";
+            let other = "the interrupted export had another keyspace, format, filter or --states. Continue it with the \
+                         same options, or remove its file and export again";
             (same).then_some(saved).ok_or_else(|| Failure::Usage(other.to_owned()))?
         } else {
             new
@@ -194,6 +213,7 @@ pub(super) async fn export(client: &Client, args: &ExportArgs, output: &Output) 
     if let Some(place) = &args.place {
         return export_backup(place, args, output).await;
     }
+    args.filter.check_shows_values(args.states, "--states")?;
     let (keyspaces, partitions) = tokio::join!(keyspaces(client, args.read.deadline), partitions(client, args));
     check_file_is_no_keyspace(args, keyspaces.iter().flatten().map(|keyspace| keyspace.name.as_str()))?;
     let data_type = keyspaces.map(|all| all.into_iter().find(|keyspace| keyspace.name == args.keyspace)?.data_type);
@@ -208,11 +228,12 @@ pub(super) async fn export(client: &Client, args: &ExportArgs, output: &Output) 
             remove_files(args);
         } else if target.file.is_some() {
             output.remark(&format!(
-                "{} keys are in {}. Continue with: mks export {} --keyspace {} --resume",
+                "{} keys are in {}. Continue with: mks export {} --keyspace {} --resume{}",
                 target.saved.keys,
                 args.file.display(),
                 args.file.display(),
-                args.keyspace
+                args.keyspace,
+                if target.saved.filter.is_some() { ", and the same filter" } else { "" }
             ));
         }
         return Err(failure);
@@ -328,6 +349,7 @@ async fn copy_backup(items: &BackupItems<'_>, target: &mut ExportWriter, output:
 
 /// Scans all incomplete segments, and writes their items to `target`.
 async fn copy(client: &Client, args: &ExportArgs, target: &mut ExportWriter) -> Result<(), Failure> {
+    let filter = args.filter.filter()?;
     let count = target.saved.segments.len() as u32;
     let bar = progress("partitions", Some(0));
     let show = if target.saved.data_type.is_some() { Show::States } else { Show::Values }.into();
@@ -345,6 +367,7 @@ async fn copy(client: &Client, args: &ExportArgs, target: &mut ExportWriter) -> 
             segments: count,
             next,
             options,
+            filter: filter.clone(),
             ..ScanRequest::default()
         };
         parts.push(next_page(segment, client.scan(request), args.read.deadline));

@@ -1,16 +1,22 @@
 //! `mks plugin check` tests a plugin against the laws of its world, and `mks plugin bench` measures its calls.
 
+mod inspector;
+
 use super::adapter_args::AdapterArgs;
+use super::parameter_args::{ParameterArgs, text_or_file};
 use super::samples::Samples;
-use super::{make, play, read, sandbox_for};
+use super::{Loaded, load, make, parameter_flags, play};
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, progress};
 use crate::ui::terminal::readable;
 use anyhow::{Context as _, anyhow};
+use bytes::Bytes;
 use clap::Args;
-use mks_logic::port::Adapt as _;
+use inspector::Findings;
+use mks_logic::cluster::bound_version;
+use mks_logic::port::{Adapt as _, ResolverHash, Role};
 use mks_sandbox::check::{self, Broken, CallStat, Coverage, Gap, Passed, PluginStats, Rigor};
-use mks_sandbox::{AdapterConfig, AdapterSource, Moment, OpenedAdapter, Plugin, Sandbox, ValueAdapter};
+use mks_sandbox::{AdapterConfig, AdapterSource, Moment, OpenedAdapter, Plugin, Sandbox, ValueAdapter, parameters};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -22,6 +28,12 @@ const STEP: u32 = 250;
 const QUICK: Duration = Duration::from_millis(100);
 /// What hints append to `mks plugin check FILE` for a plugin that includes the runtime of its language.
 pub(super) const ADVISED_LIMIT: &str = " --seconds 30";
+/// What hints append to `mks plugin check FILE` for an inspector.
+pub(super) const ADVISED_VALUES: &str = " --values PATH";
+/// The value of [`PluginIdentity::kind`] for a validator or a filter.
+pub(super) const INSPECTOR: &str = Role::Inspector.name();
+const RESOLVER: &str = Role::Resolver.name();
+const DATA_TYPE: &str = Role::DataType.name();
 
 /// `mks plugin check`
 #[derive(Clone, Debug, Args)]
@@ -38,9 +50,7 @@ pub(crate) struct CheckArgs {
     #[arg(long, default_value_t = 1)]
     seed: u64,
     #[command(flatten)]
-    samples: Samples,
-    #[command(flatten)]
-    given: AdapterArgs,
+    inputs: InputArgs,
 }
 
 /// `mks plugin bench`
@@ -52,9 +62,22 @@ pub(crate) struct BenchArgs {
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
     #[command(flatten)]
-    samples: Samples,
+    inputs: InputArgs,
+}
+
+/// What `check` and `bench` give a plugin.
+#[derive(Clone, Debug, Args)]
+struct InputArgs {
     #[command(flatten)]
-    given: AdapterArgs,
+    samples: Samples,
+    /// Argument of an inspector, as the client of a filter sends it; @FILE reads it from a file [default: empty, as
+    /// for a validator]
+    #[arg(long, value_name = "TEXT")]
+    argument: Option<String>,
+    #[command(flatten)]
+    parameters: ParameterArgs,
+    #[command(flatten)]
+    adapter: AdapterArgs,
 }
 
 /// The kind, name, version and hash of a component.
@@ -69,13 +92,29 @@ pub(super) struct PluginIdentity {
 impl PluginIdentity {
     pub(super) fn of(plugin: &Plugin, bytes: &[u8]) -> Self {
         let (kind, name, version) = match plugin {
-            Plugin::Resolver(resolver) => ("resolver", resolver.name(), resolver.version()),
-            Plugin::DataType(data_type) => ("data type", data_type.name(), data_type.version()),
+            Plugin::Resolver(resolver) => (RESOLVER, resolver.name(), resolver.version()),
+            Plugin::DataType(data_type) => (DATA_TYPE, data_type.name(), data_type.version()),
+            Plugin::Inspector(inspector) => (INSPECTOR, inspector.name(), inspector.version()),
             Plugin::Adapter(about) => ("storage adapter", about.name.as_str(), about.version.as_str()),
             Plugin::Engine(engine) => ("storage engine", engine.info().name.as_str(), engine.info().version.as_str()),
         };
-        let hash = blake3::hash(bytes).to_hex().to_string();
-        Self { kind, name: name.to_owned(), version: version.to_owned(), hash }
+        Self::new(kind, name, version, bytes)
+    }
+
+    pub(super) fn new(kind: &'static str, name: &str, version: &str, bytes: &[u8]) -> Self {
+        let hash = blake3::hash(bytes);
+        let is_bound = parameters::split(bytes).is_ok_and(|(_, bound)| !bound.is_empty());
+        // The sandbox has derived the suffix from the component without its samples, but a node gets them too.
+        let version = match version.rsplit_once('+') {
+            Some((declared, _)) if is_bound => bound_version(declared, ResolverHash(hash.into())),
+            _ => version.to_owned(),
+        };
+        Self { kind, name: name.to_owned(), version, hash: hash.to_string() }
+    }
+
+    /// Whether nodes check the plugin's laws, with the samples in its component.
+    pub(super) fn carries_samples(&self) -> bool {
+        [RESOLVER, DATA_TYPE].contains(&self.kind)
     }
 }
 
@@ -84,10 +123,12 @@ struct PluginUnderTest {
     plugin: Plugin,
     /// The configuration that an adapter or engine is started with.
     config: AdapterConfig,
-    /// The started adapter or engine. `None` for resolvers and data types.
+    /// The started adapter or engine. `None` for resolvers, data types and inspectors.
     opened: Option<OpenedAdapter>,
     /// The sample values from `--values`, `--size` or the component.
     samples: Vec<Vec<u8>>,
+    /// The argument of an inspector.
+    argument: Bytes,
 }
 
 impl PluginUnderTest {
@@ -95,16 +136,20 @@ impl PluginUnderTest {
         sandbox: &Sandbox,
         plugin: Plugin,
         (name, bytes): (&str, &[u8]),
-        adapter_args: &AdapterArgs,
-        samples: Vec<Vec<u8>>,
+        inputs: &InputArgs,
     ) -> Result<Self, Failure> {
-        let config = adapter_args.config()?;
-        if matches!(plugin, Plugin::Resolver(_) | Plugin::DataType(_)) {
-            if !adapter_args.is_empty() {
+        let samples = inputs.samples.or_embedded(bytes)?;
+        let config = inputs.adapter.config()?;
+        if inputs.argument.is_some() && !matches!(plugin, Plugin::Inspector(_)) {
+            return Err(Failure::Usage("--argument is for inspectors, and this plugin is none".to_owned()));
+        }
+        let argument = text_or_file(inputs.argument.as_deref().unwrap_or_default())?;
+        if matches!(plugin, Plugin::Resolver(_) | Plugin::DataType(_) | Plugin::Inspector(_)) {
+            if !inputs.adapter.is_empty() {
                 let what = "--option and --secret are for storage adapters and engines, and this plugin is neither";
                 return Err(Failure::Usage(what.to_owned()));
             }
-            return Ok(Self { plugin, config, opened: None, samples });
+            return Ok(Self { plugin, config, opened: None, samples, argument });
         }
         // A pipe can be read only once.
         let source = AdapterSource::Bytes { name: name.to_owned(), bytes: bytes.to_vec() };
@@ -117,7 +162,7 @@ impl PluginUnderTest {
                 "--values and --size are for plugins that see values or their sizes, and this plugin sees neither";
             return Err(Failure::Usage(what.to_owned()));
         }
-        Ok(Self { plugin, config, opened: Some(opened), samples })
+        Ok(Self { plugin, config, opened: Some(opened), samples, argument })
     }
 
     /// The adapter, if it transforms values. Other adapters have no laws and no calls worth measuring.
@@ -127,16 +172,11 @@ impl PluginUnderTest {
 }
 
 pub(super) fn check(args: &CheckArgs, output: &Output) -> Result<(), Failure> {
-    let (source, bytes) = read(&args.file)?;
-    let code = check::samples::stripped(&bytes);
-    let (_home, sandbox) = sandbox_for(code)?;
-    let begin = Instant::now();
-    let plugin = sandbox.inspect(&source, code).map_err(anyhow::Error::from)?;
-    let compiled = begin.elapsed();
-    let imports = sandbox.imports(&source, code).map_err(anyhow::Error::from)?;
+    let Loaded { _home, sandbox, plugin, source, bytes, runnable, parameters, took: compiled } =
+        load(&args.file, &args.inputs.parameters)?;
+    let imports = sandbox.imports(&source, &runnable).map_err(anyhow::Error::from)?;
     let about = PluginIdentity::of(&plugin, &bytes);
-    let subject =
-        PluginUnderTest::new(&sandbox, plugin, (&source, &bytes), &args.given, args.samples.or_embedded(&bytes)?)?;
+    let subject = PluginUnderTest::new(&sandbox, plugin, (&source, &bytes), &args.inputs)?;
     if let Some(failure) = subject.plugin.sample_failure() {
         output.remark(&format!(
             "warning: the plugin's `sample` fails, so the check does without it: {}",
@@ -146,10 +186,12 @@ pub(super) fn check(args: &CheckArgs, output: &Output) -> Result<(), Failure> {
     let begin = Instant::now();
     let laws = check_laws(&subject, args, output)?;
     let took = begin.elapsed();
-    let stats = match &laws {
-        Some(Ok(_)) => Some(measure(&subject, QUICK)?),
-        Some(Err(_)) | None => None,
+    let findings = match &subject.plugin {
+        Plugin::Inspector(plugin) => Some(Findings::of(plugin, &subject.argument, &subject.samples)?),
+        _ => None,
     };
+    let has_passed = matches!(laws, Some(Ok(_))) || findings.as_ref().is_some_and(|found| found.fault.is_none());
+    let costs = has_passed.then(|| measure(&subject, QUICK)).transpose()?;
     let script = match &laws {
         Some(Err(broken)) => play::save(&subject.plugin, broken, &args.file).unwrap_or_else(|error| {
             output.remark(&format!("no script for `mks plugin play` was written: {error:#}"));
@@ -159,22 +201,34 @@ pub(super) fn check(args: &CheckArgs, output: &Output) -> Result<(), Failure> {
     };
     let samples = subject.samples.len();
     let facts = property_lines(&subject);
-    let report =
-        CheckReport { about, bytes: bytes.len(), compiled, imports, facts, samples, laws, script, took, stats };
+    let report = CheckReport {
+        about,
+        bytes: bytes.len(),
+        compiled,
+        imports,
+        facts,
+        samples,
+        laws,
+        script,
+        took,
+        findings,
+        costs,
+    };
     output.result(&report.json(), |_| report.text())?;
     make::check_exact_numbers(&bytes)?;
+    if let Some(fault) = report.findings.and_then(|found| found.fault) {
+        return Err(anyhow::Error::msg(fault).into());
+    }
     match report.laws {
         Some(Err(broken)) => {
             let file = args.file.display();
             let seed = broken.seed;
             let cases = broken.cases;
-            let again = format!(
-                "mks plugin check {file} --seed {seed} --cases {cases}{}{}",
-                args.samples.line(),
-                args.given.line()
-            );
+            let parameters = parameter_flags(&parameters);
+            let flags = args.inputs.samples.line() + &args.inputs.adapter.line() + &parameters;
+            let again = format!("mks plugin check {file} --seed {seed} --cases {cases}{flags}");
             if let Some(script) = report.script.filter(|_| !output.is_json()) {
-                output.remark(&format!("to see each step: mks plugin play {:?} {script:?}", args.file));
+                output.remark(&format!("to see each step: mks plugin play {:?} {script:?}{parameters}", args.file));
             }
             Err(anyhow!("the plugin breaks the law of {}; to reproduce: {again}", broken.law).into())
         }
@@ -183,22 +237,18 @@ pub(super) fn check(args: &CheckArgs, output: &Output) -> Result<(), Failure> {
 }
 
 pub(super) fn bench(args: &BenchArgs, output: &Output) -> Result<(), Failure> {
-    let (source, bytes) = read(&args.file)?;
-    let code = check::samples::stripped(&bytes);
-    let (_home, sandbox) = sandbox_for(code)?;
-    let plugin = sandbox.inspect(&source, code).map_err(anyhow::Error::from)?;
+    let Loaded { _home, sandbox, plugin, source, bytes, .. } = load(&args.file, &args.inputs.parameters)?;
     let about = PluginIdentity::of(&plugin, &bytes);
-    let subject =
-        PluginUnderTest::new(&sandbox, plugin, (&source, &bytes), &args.given, args.samples.or_embedded(&bytes)?)?;
+    let subject = PluginUnderTest::new(&sandbox, plugin, (&source, &bytes), &args.inputs)?;
     if matches!(subject.plugin, Plugin::Adapter(_)) && subject.values().is_none() {
         let what = "this storage adapter runs only when a node starts, so there is nothing to measure";
         return Err(Failure::Usage(what.to_owned()));
     }
-    let stats = measure(&subject, Duration::from_secs(args.seconds))?;
-    let mut result = stats_json(&stats);
+    let costs = measure(&subject, Duration::from_secs(args.seconds))?;
+    let mut result = costs.json();
     result["name"] = json!(about.name);
     result["version"] = json!(about.version);
-    output.result(&result, |_| stats_text(&stats))
+    output.result(&result, |_| costs.text())
 }
 
 /// Checks the plugin's laws on random histories. Returns `None` if the plugin has no laws.
@@ -229,6 +279,7 @@ fn check_laws(
                 }
                 None => return Ok(None),
             },
+            Plugin::Inspector(_) => return Ok(None),
         };
         match checked {
             Ok(coverage) => all += coverage,
@@ -254,7 +305,8 @@ fn check_laws(
     Ok(Some(Ok(all)))
 }
 
-fn measure(subject: &PluginUnderTest, each: Duration) -> Result<PluginStats, Failure> {
+fn measure(subject: &PluginUnderTest, each: Duration) -> Result<Costs, Failure> {
+    let failed = |reason: String| Failure::from(anyhow!("the plugin failed during the measurement: {reason}"));
     let stats = match &subject.plugin {
         Plugin::Resolver(resolver) => check::measure_resolver(resolver, &subject.samples, each),
         Plugin::DataType(data_type) => check::measure_data_type(data_type, &subject.samples, each),
@@ -263,8 +315,14 @@ fn measure(subject: &PluginUnderTest, each: Duration) -> Result<PluginStats, Fai
             Some(adapter) => check::measure_adapter(adapter, &subject.samples, each),
             None => Err("it sees no values".to_owned()),
         },
+        Plugin::Inspector(plugin) => {
+            inspector::check_argument(plugin, &subject.argument)?;
+            let calls = inspector::measure(plugin, &subject.argument, &subject.samples, each);
+            return Ok(Costs { calls: calls.map_err(|error| failed(error.to_string()))?, memory_bytes: None });
+        }
     };
-    stats.map_err(|reason| anyhow!("the plugin failed during the measurement: {reason}").into())
+    let PluginStats { calls, memory_bytes } = stats.map_err(failed)?;
+    Ok(Costs { calls, memory_bytes: Some(memory_bytes) })
 }
 
 /// Describes the properties that are specific to the plugin's kind, one line each.
@@ -283,7 +341,7 @@ fn property_lines(subject: &PluginUnderTest) -> Vec<String> {
             let meaning = data_type.has_meaning().then_some("is compared by the meaning of its states");
             summaries.into_iter().chain(meaning).map(str::to_owned).collect()
         }
-        Plugin::Engine(_) => Vec::new(),
+        Plugin::Inspector(_) | Plugin::Engine(_) => Vec::new(),
         Plugin::Adapter(_) => {
             let plan = subject.opened.as_ref().and_then(|opened| opened.plan.as_ref());
             let plan = plan.map(|plan| format!("plans the engine {} with {:?}", plan.engine, plan.tuning));
@@ -304,7 +362,9 @@ struct CheckReport {
     /// The file to which the counterexample was written.
     script: Option<PathBuf>,
     took: Duration,
-    stats: Option<PluginStats>,
+    /// What an inspector has decided about the samples.
+    findings: Option<Findings>,
+    costs: Option<Costs>,
 }
 
 fn ms(time: Duration) -> u64 {
@@ -313,7 +373,7 @@ fn ms(time: Duration) -> u64 {
 
 impl CheckReport {
     fn json(&self) -> Value {
-        let Self { about, bytes, compiled, imports, facts, samples, laws, script, took, stats } = self;
+        let Self { about, bytes, compiled, imports, facts, samples, laws, script, took, findings, costs } = self;
         let laws = match laws {
             None => Value::Null,
             Some(Ok(coverage @ Coverage { passed: Passed { cases, refused, writes }, .. })) => json!({
@@ -329,12 +389,12 @@ impl CheckReport {
         json!({
             "kind": about.kind, "name": about.name, "version": about.version, "hash": about.hash, "bytes": bytes,
             "compile_ms": ms(*compiled), "imports": imports, "facts": facts, "samples": samples, "laws": laws,
-            "figures": stats.as_ref().map(stats_json),
+            "findings": findings.as_ref().map(Findings::json), "figures": costs.as_ref().map(Costs::json),
         })
     }
 
     fn text(&self) -> String {
-        let Self { about, bytes, compiled, imports, facts, samples, laws, took, stats, .. } = self;
+        let Self { about, bytes, compiled, imports, facts, samples, laws, took, findings, costs, .. } = self;
         let mut text = String::new();
         // Writing to a string can't fail.
         let mut line = |what: &str, said: &str| {
@@ -350,6 +410,7 @@ impl CheckReport {
             line("samples", &samples.to_string());
         }
         match laws {
+            None if findings.is_some() => line("laws", "none, as its findings are never stored"),
             None => line("laws", "none, as it sees no values"),
             Some(Ok(coverage)) => {
                 let Passed { cases, writes, refused } = &coverage.passed;
@@ -364,27 +425,37 @@ impl CheckReport {
             }
             Some(Err(broken)) => line("laws", &format!("BROKEN\n{broken}")),
         }
-        if let Some(stats) = stats {
-            text.push_str(&stats_text(stats));
-        }
+        text.extend(findings.as_ref().map(Findings::text));
+        text.extend(costs.as_ref().map(Costs::text));
         text
     }
 }
 
-fn stats_json(stats: &PluginStats) -> Value {
-    let stat = |CallStat { call, median_ns }: &CallStat| json!({ "call": call, "median_ns": median_ns, "per_second": per_second(*median_ns) });
-    let calls: Vec<Value> = stats.calls.iter().map(stat).collect();
-    json!({ "calls": calls, "memory_bytes": stats.memory_bytes })
+/// What the calls of a plugin cost.
+struct Costs {
+    calls: Vec<CallStat>,
+    /// The memory of an instance. It is not measured for inspectors.
+    memory_bytes: Option<usize>,
 }
 
-fn stats_text(stats: &PluginStats) -> String {
-    let mut text = String::new();
-    for stat in &stats.calls {
-        let us = stat.median_ns as f64 / 1_000.0;
-        let _ = writeln!(text, "{:<34} {us:>10.2} us  {:>10} a second", stat.call, per_second(stat.median_ns));
+impl Costs {
+    fn json(&self) -> Value {
+        let stat = |CallStat { call, median_ns }: &CallStat| json!({ "call": call, "median_ns": median_ns, "per_second": per_second(*median_ns) });
+        let calls: Vec<Value> = self.calls.iter().map(stat).collect();
+        json!({ "calls": calls, "memory_bytes": self.memory_bytes })
     }
-    let _ = writeln!(text, "{:<34} {:>10} KiB", "memory of an instance", stats.memory_bytes / 1024);
-    text
+
+    fn text(&self) -> String {
+        let mut text = String::new();
+        for stat in &self.calls {
+            let us = stat.median_ns as f64 / 1_000.0;
+            let _ = writeln!(text, "{:<34} {us:>10.2} us  {:>10} a second", stat.call, per_second(stat.median_ns));
+        }
+        if let Some(bytes) = self.memory_bytes {
+            let _ = writeln!(text, "{:<34} {:>10} KiB", "memory of an instance", bytes / 1024);
+        }
+        text
+    }
 }
 
 fn per_second(ns: u64) -> u64 {

@@ -1,16 +1,18 @@
 //! `mks plugin compare`: differential testing of two resolvers, such as ports of one rule or two versions of one
 //! plugin.
 
+use super::parameter_args::ParameterArgs;
 use super::samples::Samples;
-use super::{read, sandbox_with};
+use super::{load_failure, parameter_flags, read, sandbox_with};
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, progress};
 use anyhow::anyhow;
 use clap::Args;
 use mks_sandbox::check::{self, Broken, Law, Passed};
+use mks_sandbox::parameters::{self, Parameters};
 use mks_sandbox::{Plugin, Resolver, Sandbox, SandboxOptions};
 use serde_json::json;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// The number of cases between two updates of the progress bar.
 const STEP: u32 = 250;
@@ -19,6 +21,7 @@ const DEADLINE_MS: u64 = 2_000;
 
 /// `mks plugin compare`
 #[derive(Clone, Debug, Args)]
+#[command(after_help = "--param goes to each of the two resolvers that reads parameters.")]
 pub(crate) struct CompareArgs {
     /// File of the first resolver; - for stdin
     first: PathBuf,
@@ -32,15 +35,21 @@ pub(crate) struct CompareArgs {
     seed: u64,
     #[command(flatten)]
     samples: Samples,
+    #[command(flatten)]
+    parameters: ParameterArgs,
 }
 
 pub(super) fn compare(args: &CompareArgs, output: &Output) -> Result<(), Failure> {
-    let CompareArgs { first, second, cases, seed, samples } = args;
+    let CompareArgs { first, second, cases, seed, samples, parameters } = args;
+    let parameters = parameters.read()?;
     let (_home, sandbox) =
         sandbox_with(SandboxOptions { resolver_deadline_ms: DEADLINE_MS, ..SandboxOptions::default() })?;
-    let (one, component) = resolver(&sandbox, first)?;
-    let (other, _) = resolver(&sandbox, second)?;
-    let values = samples.or_embedded(&component)?;
+    let mut components = [read(first)?, read(second)?];
+    bind(&sandbox, &mut components, &parameters)?;
+    let [(source, component), (other_source, other_component)] = &components;
+    let one = resolver(&sandbox, source, component)?;
+    let other = resolver(&sandbox, other_source, other_component)?;
+    let values = samples.or_embedded(component)?;
     let bar = progress("comparing", Some(u64::from(*cases)));
     let mut done = 0;
     let mut writes = 0;
@@ -51,7 +60,7 @@ pub(super) fn compare(args: &CompareArgs, output: &Output) -> Result<(), Failure
             Ok(Passed { cases, writes: more, .. }) => (done, writes) = (done + cases, writes + more),
             Err(broken) => {
                 bar.finish_and_clear();
-                return report_difference(args, &broken, output);
+                return report_difference(args, &parameters, &broken, output);
             }
         }
         bar.set_position(done.into());
@@ -61,11 +70,29 @@ pub(super) fn compare(args: &CompareArgs, output: &Output) -> Result<(), Failure
     output.result(&result, |_| format!("the same answers to {done} conflicts with {writes} versions"))
 }
 
-/// Loads a resolver, and also returns the bytes of its component.
-fn resolver(sandbox: &Sandbox, file: &Path) -> Result<(Box<Resolver>, Vec<u8>), Failure> {
-    let (source, bytes) = read(file)?;
-    match sandbox.inspect(&source, &bytes).map_err(anyhow::Error::from)? {
-        Plugin::Resolver(resolver) => Ok((resolver, bytes)),
+/// Gives the parameters to each component that reads some. So a version with a fixed rule can be compared with its
+/// successor, which takes that rule as a parameter.
+fn bind(sandbox: &Sandbox, components: &mut [(String, Vec<u8>)], parameters: &Parameters) -> Result<(), Failure> {
+    if parameters.is_empty() {
+        return Ok(());
+    }
+    let mut is_read = false;
+    for (source, bytes) in components {
+        if sandbox.reads_parameters(source, bytes).map_err(load_failure)? {
+            *bytes = parameters::bind(bytes, parameters).map_err(|error| Failure::Usage(error.to_string()))?;
+            is_read = true;
+        }
+    }
+    if is_read { Ok(()) } else { Err(Failure::Usage("neither plugin reads parameters; leave out --param".to_owned())) }
+}
+
+fn resolver(sandbox: &Sandbox, source: &str, bytes: &[u8]) -> Result<Box<Resolver>, Failure> {
+    match sandbox.inspect(source, bytes).map_err(load_failure)? {
+        Plugin::Resolver(resolver) => Ok(resolver),
+        Plugin::Inspector(_) => Err(Failure::Usage(format!(
+            "{source} is an inspector, and only resolvers can be compared. Run `mks plugin check --values` on each \
+             version, and compare the findings"
+        ))),
         _ => Err(Failure::Usage(format!(
             "{source} is no resolver. To compare two versions of a data type, run one as a shadow: \
              `mks plugin shadow`"
@@ -73,7 +100,12 @@ fn resolver(sandbox: &Sandbox, file: &Path) -> Result<(Box<Resolver>, Vec<u8>), 
     }
 }
 
-fn report_difference(args: &CompareArgs, broken: &Broken, output: &Output) -> Result<(), Failure> {
+fn report_difference(
+    args: &CompareArgs,
+    parameters: &Parameters,
+    broken: &Broken,
+    output: &Output,
+) -> Result<(), Failure> {
     let Broken { law, seed, cases, reason, history, .. } = broken;
     let result = json!({
         "same": false, "law": law.name(), "seed": seed, "cases": cases, "history": history.lines().collect::<Vec<_>>(),
@@ -85,7 +117,8 @@ fn report_difference(args: &CompareArgs, broken: &Broken, output: &Output) -> Re
     })?;
     let first = args.first.display();
     let second = args.second.display();
-    let again = format!("mks plugin compare {first} {second} --seed {seed} --cases {cases}{}", args.samples.line());
+    let flags = args.samples.line() + &parameter_flags(parameters);
+    let again = format!("mks plugin compare {first} {second} --seed {seed} --cases {cases}{flags}");
     let what =
         if *law == Law::Equivalence { "the plugins give different answers" } else { "a plugin gives no valid answer" };
     Err(anyhow!("{what}; to reproduce: {again}").into())

@@ -1,5 +1,6 @@
 //! `plugin install`, `list`, `show`, `alter`, `remove`: plugins of a running cluster.
 
+use super::parameter_args::ParameterArgs;
 use super::report::{full_name, installed_text, list_json, list_text, node_list, plugin_json, show_text, state_text};
 use super::{file, logs, make, shadow};
 use crate::rpc::author::with_author;
@@ -19,9 +20,10 @@ use mks_proto::v1::{
     PluginQuarantine, RemovePluginRequest,
 };
 use mks_sandbox::check::Rigor;
+use mks_sandbox::parameters::Parameters;
 use mks_sandbox::{SMALL_COMPONENT_BYTES_MAX, SandboxOptions};
 use serde_json::{Value, json};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Streaming;
@@ -32,6 +34,8 @@ type Admin = AdminClient<Channel>;
 const PIECE_BYTES: usize = 256 << 10;
 /// The minimum length of a hash prefix that identifies a plugin.
 const DIGITS_MIN: usize = 8;
+/// How long a command for keyspaces waits until all nodes have a plugin, beyond the time to compile it.
+const ARMING_WAIT: Duration = Duration::from_secs(30);
 
 /// The subcommands of `mks plugin` that call a node.
 #[derive(Clone, Debug, Subcommand)]
@@ -66,7 +70,13 @@ pub(crate) enum LiveCommand {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct InstallArgs {
     /// File of the component, from `mks plugin build`; - for stdin
-    file: PathBuf,
+    #[arg(required_unless_present = "base")]
+    file: Option<PathBuf>,
+    /// Instead of a file: a built-in or installed plugin, to install with --param
+    #[arg(long, value_name = "NAME", requires = "param", conflicts_with_all = ["file", "blake3", "accepted_earlier"])]
+    base: Option<String>,
+    #[command(flatten)]
+    parameters: ParameterArgs,
     /// Install the component only if it has this hash
     #[arg(long, value_parser = file::parse_hash, value_name = "HASH")]
     blake3: Option<blake3::Hash>,
@@ -117,10 +127,24 @@ pub(crate) async fn run_live(client: &Client, command: &LiveCommand, output: &Ou
 }
 
 async fn install(client: &Client, args: &InstallArgs, output: &Output) -> Result<(), Failure> {
-    let bytes = file::read(&args.file)?;
+    let begin = Instant::now();
+    let plugin = match &args.file {
+        Some(file) => install_file(client, file, args, output).await?,
+        None => bind(client, args.base.as_deref().unwrap_or_default(), args.parameters.read()?, args.wait).await?,
+    };
+    let took_ms = u64::try_from(begin.elapsed().as_millis()).unwrap_or(u64::MAX);
+    let mut result = plugin_json(&plugin);
+    result["ms"] = json!(took_ms);
+    output.result(&result, |_| installed_text(&plugin, took_ms))?;
+    check_usable(&plugin)
+}
+
+async fn install_file(client: &Client, file: &Path, args: &InstallArgs, output: &Output) -> Result<Plugin, Failure> {
+    let bytes = file::read(file)?;
     if let Some(expected) = args.blake3 {
-        file::check_hash(&args.file, &bytes, expected)?;
+        file::check_hash(file, &bytes, expected)?;
     }
+    let bytes = args.parameters.bind(bytes)?;
     let is_allowed = bytes.len() <= SandboxOptions::default().component_bytes_max;
     if is_allowed && bytes.len() > SMALL_COMPONENT_BYTES_MAX && !output.is_json() {
         let size = units::bytes(bytes.len() as u64);
@@ -129,17 +153,36 @@ async fn install(client: &Client, args: &InstallArgs, output: &Output) -> Result
     if let Err(error) = make::check_exact_numbers(&bytes) {
         output.remark(&error.to_string());
     }
-    let begin = Instant::now();
-    let plugin = if args.accepted_earlier {
-        upload(client, &bytes, Rigor::Basic, args.wait).await?
+    if args.accepted_earlier {
+        upload(client, &bytes, Rigor::Basic, args.wait).await
     } else {
-        upload(client, &bytes, Rigor::Full, args.wait).await.map_err(with_law_remedy)?
-    };
-    let took_ms = u64::try_from(begin.elapsed().as_millis()).unwrap_or(u64::MAX);
-    let mut result = plugin_json(&plugin);
-    result["ms"] = json!(took_ms);
-    output.result(&result, |_| installed_text(&plugin, took_ms))?;
-    check_usable(&plugin)
+        upload(client, &bytes, Rigor::Full, args.wait).await.map_err(with_law_remedy)
+    }
+}
+
+/// Installs the plugin `base` with parameters, and waits until keyspaces may use it. Returns its `name@version`.
+pub(crate) async fn install_with_parameters(
+    client: &Client,
+    base: &str,
+    parameters: Parameters,
+    output: &Output,
+) -> Result<String, Failure> {
+    let plugin = bind(client, base, parameters, ARMING_WAIT).await?;
+    check_usable(&plugin)?;
+    remark_on_laws(&plugin);
+    if !output.is_json() {
+        output.remark(&format!("{}: {}", full_name(&plugin), state_text(&plugin)));
+    }
+    Ok(full_name(&plugin))
+}
+
+async fn bind(client: &Client, base: &str, parameters: Parameters, wait: Duration) -> Result<Plugin, Failure> {
+    if list_plugins(client).await?.builtin.iter().all(|builtin| !builtin.needs_parameters) {
+        let lack = "the node runs a release without parameters. Nothing was changed; upgrade all nodes";
+        return Err(Failure::Local(anyhow!(lack)));
+    }
+    let parameters = parameters.into_iter().collect();
+    send(client, &[InstallPluginRequest { base: base.to_owned(), parameters, ..Default::default() }], wait).await
 }
 
 /// Adds what to do next to the refusal of a plugin that breaks a law.
@@ -155,25 +198,34 @@ fn with_law_remedy(failure: Failure) -> Failure {
 /// Installs a component of a backup, and waits until keyspaces may use it. It was in use, so a newer check only warns.
 pub(crate) async fn install_from_backup(client: &Client, bytes: &[u8], wait: Duration) -> Result<(), Failure> {
     let plugin = upload(client, bytes, Rigor::Basic, wait).await?;
+    remark_on_laws(&plugin);
+    check_usable(&plugin)
+}
+
+fn remark_on_laws(plugin: &Plugin) {
     let laws = plugin.here.as_ref().and_then(|here| here.laws.as_ref());
     if let Some(laws) = laws.filter(|laws| !laws.warning.is_empty()) {
-        remark(&format!("{}: {}", full_name(&plugin), laws.warning));
+        remark(&format!("{}: {}", full_name(plugin), laws.warning));
     }
-    check_usable(&plugin)
 }
 
 /// Installs a component if it passes the `required` check, and waits until it is armed. Returns the plugin's last
 /// reported state.
 async fn upload(client: &Client, bytes: &[u8], required: Rigor, wait: Duration) -> Result<Plugin, Failure> {
-    let pieces: Vec<Bytes> = bytes.chunks(PIECE_BYTES).map(Bytes::copy_from_slice).collect();
+    let request = |piece| InstallPluginRequest {
+        total_bytes: bytes.len() as u64,
+        piece: Bytes::copy_from_slice(piece),
+        restored: required == Rigor::Basic,
+        ..InstallPluginRequest::default()
+    };
+    send(client, &Vec::from_iter(bytes.chunks(PIECE_BYTES).map(request)), wait).await
+}
+
+async fn send(client: &Client, requests: &[InstallPluginRequest], wait: Duration) -> Result<Plugin, Failure> {
     let begin = Instant::now();
-    let restored = required == Rigor::Basic;
-    let total_bytes = bytes.len() as u64;
     let bar = spinner("the first node compiles and checks it");
     let ask = |mut admin: Admin| {
-        let uploads =
-            pieces.clone().into_iter().map(move |piece| InstallPluginRequest { total_bytes, piece, restored });
-        let request = with_author(stream::iter(uploads));
+        let request = with_author(stream::iter(requests.to_vec()));
         async move { admin.install_plugin(request).await }
     };
     // Installing the same component again has no effect, so the call may be retried on another node.
@@ -232,7 +284,7 @@ async fn wait_until_armed(
     Ok(last)
 }
 
-async fn list_plugins(client: &Client) -> Result<ListPluginsResponse, Failure> {
+pub(crate) async fn list_plugins(client: &Client) -> Result<ListPluginsResponse, Failure> {
     let ask = |mut admin: Admin| async move { admin.list_plugins(ListPluginsRequest {}).await };
     Ok(client.admin(Retry::Read, ask).await?)
 }

@@ -1,6 +1,7 @@
 //! `mks plugin`: creates, builds, checks and measures plugins locally, and installs them on a running cluster.
 
 mod file;
+pub(crate) mod parameter_args;
 mod make;
 mod native_code;
 mod adapter_args;
@@ -15,18 +16,20 @@ mod shadow;
 mod logs;
 mod live;
 
-pub(super) use live::{install_from_backup, run_live};
+pub(super) use live::{install_from_backup, install_with_parameters, list_plugins, run_live};
 
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, remark, spinner};
-use anyhow::Context as _;
+use crate::ui::terminal::shell_word;
+use anyhow::{Context as _, anyhow};
 use clap::{Args, Subcommand};
-use mks_sandbox::{Sandbox, SandboxOptions};
+use mks_sandbox::parameters::{self, Parameters};
+use mks_sandbox::{Plugin, Sandbox, SandboxError, SandboxOptions};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// `mks plugin`
@@ -45,7 +48,7 @@ pub(super) enum LocalCommand {
     New(new::NewArgs),
     /// Compile a plugin to a WebAssembly component
     Build(BuildArgs),
-    /// Check a component like a cluster does: imports, limits, laws, cost
+    /// Check a component like a cluster does: imports, limits, laws, cost. Try an inspector on --values
     Check(check::CheckArgs),
     /// Run a history of writes and messages that you wrote, and show each replica after each step
     Play(play::PlayArgs),
@@ -120,28 +123,31 @@ fn build(args: &BuildArgs, output: &Output) -> Result<(), Failure> {
     let given = args.samples.read()?;
     let mut bytes = args.component()?;
     let (_home, sandbox) = sandbox_for(&bytes)?;
-    // Validate the component as a node would, so that the author sees problems before the upload.
-    let bar = spinner("compiling to native code");
-    let inspected = sandbox.inspect("this plugin", &bytes);
-    bar.finish_and_clear();
-    let plugin = inspected.map_err(anyhow::Error::from)?;
-    let default_file = args.default_file(&check::PluginIdentity::of(&plugin, &bytes).name);
+    let (about, refusal) = identify(&sandbox, &bytes).map_err(anyhow::Error::from)?;
+    let default_file = args.default_file(&about.name);
     let file = args.output.clone().unwrap_or_else(|| default_file.clone());
     let directory = args.source.parent().filter(|_| args.source.is_file()).unwrap_or(&args.source);
-    let samples = samples::embed(&plugin, &mut bytes, given, directory, [&file, &default_file])?;
-    let about = check::PluginIdentity::of(&plugin, &bytes);
+    let samples = samples::embed(about.carries_samples(), &mut bytes, given, directory, [&file, &default_file])?;
     std::fs::write(&file, &bytes).with_context(|| format!("can't write {}", file.display()))?;
     let took = begin.elapsed();
     let result = json!({
-        "file": file, "kind": about.kind, "name": about.name, "version": about.version, "hash": about.hash,
-        "bytes": bytes.len(), "samples": samples, "ms": u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
+        "file": file, "kind": about.kind, "name": about.name, "version": about.version,
+        "hash": blake3::hash(&bytes).to_string(), "bytes": bytes.len(), "samples": samples,
+        "needs_parameters": refusal, "ms": u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
     });
     output.result(&result, |_| {
         let samples = if samples > 0 { format!(" with {samples} samples") } else { String::new() };
         // A component of this size brings a runtime, which makes each call slow.
-        let limit = if bytes.len() >= native_code::BYTES_MIN { check::ADVISED_LIMIT } else { "" };
+        let is_slow = bytes.len() >= native_code::BYTES_MIN;
+        let flags = match about.kind {
+            check::INSPECTOR => check::ADVISED_VALUES,
+            _ if is_slow => check::ADVISED_LIMIT,
+            _ => "",
+        };
+        let needs = refusal.as_ref().map(|reason| format!("it needs parameters: {reason}\n")).unwrap_or_default();
+        let parameters = if refusal.is_some() { " --param NAME=VALUE" } else { "" };
         format!(
-            "{}: {} {} {}, {} bytes{samples}, in {:.1} s\nnext: mks plugin check {}{limit}",
+            "{}: {} {} {}, {} bytes{samples}, in {:.1} s\n{needs}next: mks plugin check {}{flags}{parameters}",
             file.display(),
             about.kind,
             about.name,
@@ -151,6 +157,23 @@ fn build(args: &BuildArgs, output: &Output) -> Result<(), Failure> {
             file.display()
         )
     })
+}
+
+/// Validates a new component as a node would, so that the author sees problems before the upload. If the plugin can't
+/// run without parameters, this also returns its reason.
+fn identify(sandbox: &Sandbox, bytes: &[u8]) -> Result<(check::PluginIdentity, Option<String>), SandboxError> {
+    const SOURCE: &str = "this plugin";
+    let bar = spinner("compiling to native code");
+    let inspected = sandbox.inspect(SOURCE, bytes);
+    bar.finish_and_clear();
+    match inspected {
+        Ok(plugin) => Ok((check::PluginIdentity::of(&plugin, bytes), None)),
+        Err(SandboxError::Parameters { has_some: false, reason, .. }) => {
+            let (role, name, version) = sandbox.identify(SOURCE, bytes)?;
+            Ok((check::PluginIdentity::new(role.name(), &name, &version, bytes), Some(reason)))
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// The maximum number of debug lines of a plugin that are shown. A check makes thousands of calls.
@@ -197,4 +220,63 @@ fn read(file: &Path) -> Result<(String, Vec<u8>), Failure> {
         other => other,
     })?;
     Ok((file::name(file), bytes))
+}
+
+/// A plugin from a file, in a sandbox of its own.
+struct Loaded {
+    _home: Option<TempDir>,
+    sandbox: Arc<Sandbox>,
+    plugin: Plugin,
+    /// What messages call the file.
+    source: String,
+    /// The component as a node would get it, with its samples and parameters.
+    bytes: Vec<u8>,
+    /// The component without its samples, which is what the sandbox has loaded.
+    runnable: Vec<u8>,
+    parameters: Parameters,
+    took: Duration,
+}
+
+/// Loads the plugin in `file`. Its native code is that of `mks plugin build`, whatever its samples and parameters are.
+fn load(file: &Path, given: &parameter_args::ParameterArgs) -> Result<Loaded, Failure> {
+    let (source, bytes) = read(file)?;
+    let bytes = given.bind(bytes)?;
+    let (unbound, parameters) = parameters::split(&bytes).map_err(anyhow::Error::from)?;
+    let code = mks_sandbox::check::samples::stripped(unbound);
+    let runnable = parameters::bind(code, &parameters).map_err(anyhow::Error::from)?;
+    let (_home, sandbox) = sandbox_for(code)?;
+    let begin = Instant::now();
+    let plugin = sandbox.inspect(&source, &runnable).map_err(load_failure)?;
+    Ok(Loaded { _home, sandbox, plugin, source, bytes, runnable, parameters, took: begin.elapsed() })
+}
+
+fn load_failure(error: SandboxError) -> Failure {
+    if matches!(error, SandboxError::Parameters { has_some: false, .. }) {
+        return anyhow!("{error}. Give them with --param NAME=VALUE").into();
+    }
+    anyhow::Error::from(error).into()
+}
+
+/// Parameters as command line flags, each after a space. A value that is no short line of text appears as `@FILE`.
+fn parameter_flags(parameters: &Parameters) -> String {
+    const SHOWN_BYTES_MAX: usize = 200;
+    let is_shown = |text: &&str| text.len() <= SHOWN_BYTES_MAX && !text.contains(char::is_control);
+    let flags = parameters.iter().map(|(name, value)| match std::str::from_utf8(value).ok().filter(is_shown) {
+        Some(text) if text.starts_with('@') => format!(" --param {name}=@{}", shell_word(text)),
+        Some(text) => format!(" --param {name}={}", shell_word(text)),
+        None => format!(" --param {name}=@FILE"),
+    });
+    flags.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameters_are_printed_as_flags_that_give_them_again() {
+        let pairs = ["a=/version", "b=two words", "c=@@home", "d=two\nlines"].map(str::to_owned);
+        let flags = parameter_flags(&parameter_args::read_pairs(&pairs).expect("pairs"));
+        assert_eq!(flags, " --param a=/version --param b='two words' --param c=@@home --param d=@FILE");
+    }
 }

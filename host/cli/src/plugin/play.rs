@@ -1,6 +1,7 @@
 //! `mks plugin play`: runs a history that an author wrote, and prints what each replica shows after each step.
 
-use super::{file, read, sandbox_for};
+use super::parameter_args::ParameterArgs;
+use super::{file, load};
 use crate::ui::failure::Failure;
 use crate::ui::output::Output;
 use anyhow::{Context as _, anyhow, ensure};
@@ -41,6 +42,8 @@ pub(crate) struct PlayArgs {
     file: PathBuf,
     /// File of the script, or - for stdin
     script: PathBuf,
+    #[command(flatten)]
+    parameters: ParameterArgs,
 }
 
 /// Keeps a line that the plugin prints, for the report of the current step.
@@ -66,23 +69,24 @@ pub(super) fn play(args: &PlayArgs, output: &Output) -> Result<(), Failure> {
         let path = folder.join(path);
         read_file(&path).map_err(|error| format!("{} can't be read: {error}", path.display()))
     };
-    let (source, bytes) = read(&args.file)?;
-    let code = check::samples::stripped(&bytes);
-    let (_home, sandbox) = sandbox_for(code)?;
-    let plugin = sandbox.inspect(&source, code).map_err(anyhow::Error::from)?;
+    let loaded = load(&args.file, &args.parameters)?;
+    let (plugin, source) = (&loaded.plugin, &loaded.source);
     take_prints();
     let mut report =
         Report { output, steps: Vec::new(), exchange: Vec::new(), unexpected: Vec::new(), printed: Ok(()) };
-    match run(&plugin, &Script { text: &text, read_file: &read_file }, |played| report.add(played)) {
+    match run(plugin, &Script { text: &text, read_file: &read_file }, |played| report.add(played)) {
         Some(Ok(violation)) => report.finish(&name, violation.as_ref()),
         Some(Err(error)) => Err(Failure::Usage(format!("{name}, {error}. Nothing was played"))),
+        None if matches!(plugin, Plugin::Inspector(_)) => Err(Failure::Usage(format!(
+            "{source} is an inspector, which has no replicas; try it with `mks plugin check --values`"
+        ))),
         None => {
             Err(Failure::Usage(format!("{source} is a storage plugin, which has no replicas; use `mks plugin check`")))
         }
     }
 }
 
-/// Plays a script. Returns `None` for a storage plugin.
+/// Plays a script. Returns `None` for an inspector or a storage plugin.
 fn run(
     plugin: &Plugin,
     script: &Script<'_>,
@@ -91,7 +95,7 @@ fn run(
     match plugin {
         Plugin::Resolver(resolver) => Some(check::play_resolver(resolver, script, report)),
         Plugin::DataType(data_type) => Some(check::play_data_type(data_type, script, report)),
-        Plugin::Adapter(_) | Plugin::Engine(_) => None,
+        Plugin::Inspector(_) | Plugin::Adapter(_) | Plugin::Engine(_) => None,
     }
 }
 

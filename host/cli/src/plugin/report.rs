@@ -2,16 +2,19 @@
 
 use super::shadow_report;
 use crate::ui::output::table;
+use crate::ui::terminal::{readable, shortened};
 use crate::ui::units;
 use mks_logic::port::Role;
 use mks_proto::v1::{ListPluginsResponse, Plugin, PluginHere, PluginLaws, PluginQuarantine};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 /// The length of the hash prefix in tables.
 const DIGITS_SHOWN: usize = 12;
 /// The value of `Plugin.role` for a data type.
 pub(super) const DATA_TYPE: &str = Role::DataType.name();
+const INSPECTOR: &str = Role::Inspector.name();
 
 /// `name@version`
 pub(super) fn full_name(plugin: &Plugin) -> String {
@@ -41,6 +44,13 @@ fn laws_text(plugin: &Plugin) -> Option<String> {
     Some(format!("kept in {cases} histories with {writes} writes{samples}, {refused} refused"))
 }
 
+/// Bytes that are not UTF-8 are in base64, and their name gets the suffix `_base64`.
+fn parameters_json(plugin: &Plugin) -> Value {
+    let mut parameters = Map::new();
+    plugin.parameters.iter().for_each(|(name, value)| mks::format::items::put(&mut parameters, name, value));
+    parameters.into()
+}
+
 pub(super) fn plugin_json(plugin: &Plugin) -> Value {
     let here = plugin.here.clone().unwrap_or_default();
     json!({
@@ -49,6 +59,7 @@ pub(super) fn plugin_json(plugin: &Plugin) -> Value {
         "quarantine": plugin.quarantine.as_ref().map(|quarantine| json!({
             "node": quarantine.node, "reason": quarantine.reason, "since_epoch": quarantine.since_epoch, "ends": quarantine.ends,
         })),
+        "parameters": parameters_json(plugin),
         "keyspaces": plugin.keyspaces, "shadows": plugin.shadows.iter().map(shadow_report::json).collect::<Vec<_>>(),
         "here": {
             "laws": here.laws.as_ref().map(|PluginLaws { kept, cases, writes, refused, samples, warning }| json!({
@@ -109,6 +120,9 @@ pub(super) fn show_text(plugin: &Plugin, node: u64) -> String {
     line("plugin", &full_name(plugin));
     line("hash", &plugin.hash);
     line("role", &plugin.role);
+    for (name, value) in BTreeMap::from_iter(&plugin.parameters) {
+        line("parameter", &format!("{name}={}", shortened(readable(value))));
+    }
     line("size", &units::bytes(plugin.bytes));
     line("state", &state_text(plugin));
     if let Some(PluginQuarantine { node, reason, since_epoch, ends }) = &plugin.quarantine {
@@ -119,13 +133,15 @@ pub(super) fn show_text(plugin: &Plugin, node: u64) -> String {
         line("", &format!("keyspaces may use it since epoch {epoch}"));
     }
     let unknown = || format!("node {node} has no record of a check; `mks plugin check FILE` runs one");
-    line("laws", &laws_text(plugin).unwrap_or_else(unknown));
+    if plugin.role != INSPECTOR {
+        line("laws", &laws_text(plugin).unwrap_or_else(unknown));
+    }
     line("nodes", &node_list(&plugin.holders));
     line("keyspaces", if plugin.keyspaces.is_empty() { "none" } else { "" });
     plugin.keyspaces.iter().for_each(|keyspace| line("", keyspace));
     let PluginHere { ready, fetched_bytes, missing, calls, conflicts, failures, .. } =
         plugin.here.clone().unwrap_or_default();
-    let here = if ready && plugin.role == DATA_TYPE {
+    let here = if ready && [DATA_TYPE, INSPECTOR].contains(&&plugin.role[..]) {
         format!("ready; {calls} calls since the start, {failures} of them failed")
     } else if ready {
         format!("ready; {conflicts} conflicts resolved in {calls} calls since the start, {failures} calls failed")
@@ -156,11 +172,18 @@ pub(super) fn installed_text(plugin: &Plugin, took_ms: u64) -> String {
     let mut text = format!("{name}: {size}, {}, in {took:.1} s\nBLAKE3 {}", state_text(plugin), plugin.hash);
     text.extend(laws_text(plugin).map(|laws| format!("\nlaws: {laws}")));
     if plugin.armed.is_some() && plugin.quarantine.is_none() {
-        let option = if plugin.role == DATA_TYPE { "--datatype" } else { "--resolver" };
+        let option = match &plugin.role[..] {
+            DATA_TYPE => "--datatype",
+            INSPECTOR => "--validator",
+            _ => "--resolver",
+        };
         let _ = write!(
             text,
             "\nnext: mks keyspace create NAME {option} {name}\n  or: mks keyspace alter NAME {option} {name}"
         );
+        if plugin.role == INSPECTOR {
+            let _ = write!(text, "\n  or: mks list --filter {name} --argument TEXT");
+        }
     }
     text
 }

@@ -7,7 +7,6 @@ use crate::ui::output::remark;
 use crate::ui::units;
 use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
-use mks_sandbox::Plugin;
 use mks_sandbox::check::{Random, samples};
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::{Path, PathBuf};
@@ -74,21 +73,21 @@ impl BuildSamples {
 /// Stores samples in a new component, and returns how many it has. Without `given` ones, it takes those in `directory`,
 /// or else those of an earlier build in one of the files `previous`.
 pub(super) fn embed(
-    plugin: &Plugin,
+    carries_samples: bool,
     component: &mut Vec<u8>,
     given: Option<Vec<Vec<u8>>>,
     directory: &Path,
     previous: [&Path; 2],
 ) -> Result<usize, Failure> {
-    let values = match (plugin, given) {
-        (Plugin::Adapter(_) | Plugin::Engine(_), None) => None,
-        (Plugin::Adapter(_) | Plugin::Engine(_), Some(_)) => {
+    let values = match (carries_samples, given) {
+        (false, None) => None,
+        (false, Some(_)) => {
             let what =
                 "only resolvers and data types carry samples. Nothing was written; give --values to `mks plugin check`";
             return Err(Failure::Usage(what.to_owned()));
         }
-        (_, Some(given)) => Some(given),
-        (_, None) => of_directory(directory)?.or_else(|| previous.into_iter().find_map(of_previous_build)),
+        (true, Some(given)) => Some(given),
+        (true, None) => of_directory(directory)?.or_else(|| previous.into_iter().find_map(of_previous_build)),
     };
     let Some(values) = values else { return Ok(0) };
     samples::embed(component, &values).map_err(anyhow::Error::from)?;

@@ -89,10 +89,7 @@ impl State {
             }
             Entry::Rid { node, changes } => self.record_data_deleted(*node, *changes).map(|()| Applied::Done),
             Entry::Level { level, members } => self.raise_level(*level, members),
-            Entry::DropKeyspace { keyspace, seen } => {
-                self.check_seen(*seen)?;
-                self.drop_keyspace(keyspace)
-            }
+            Entry::DropKeyspace { keyspace, seen } => self.drop_keyspace(keyspace, *seen),
             Entry::PausePlugin { plugin, node, reason } => self.pause_plugin(*plugin, *node, reason),
             Entry::ResumePlugin { plugin, since } => self.resume_plugin(*plugin, *since),
             Entry::Access { author, change } => self.change_access(author, change),
@@ -101,6 +98,8 @@ impl State {
                 self.record_drained_at(*node, *incarnation, *watermark, *wall_ms).map(|()| Applied::Done)
             }
             Entry::Backup { change } => self.change_backups(change),
+            Entry::CreateValidated { keyspace, validator } => self.create_validated(keyspace, *validator),
+            Entry::AlterValidated { keyspace, seen, validator } => self.alter_validated(keyspace, *seen, *validator),
             // `State::apply` has already removed one `Entry::Signed` wrapper, and a second one is invalid.
             Entry::Signed { .. } => Err(Refusal::Invalid("an entry can't be signed twice".to_string())),
         }

@@ -9,7 +9,7 @@ use super::ring::RING_WIDTH_MAX;
 use super::{
     Applied, DEFAULT_KEYSPACE, DROP_LEVEL, KEYSPACES_MAX, Keyspace, LINEARIZABLE_LEVEL, PURGE_LEVEL, Refusal, State,
 };
-use crate::model::id::KeyspaceId;
+use crate::model::id::{Epoch, KeyspaceId};
 use alloc::format;
 use alloc::string::ToString;
 
@@ -118,7 +118,8 @@ impl State {
         Ok(Applied::Keyspace(id))
     }
 
-    pub(super) fn drop_keyspace(&mut self, name: &str) -> Result<Applied, Refusal> {
+    pub(super) fn drop_keyspace(&mut self, name: &str, seen: Option<Epoch>) -> Result<Applied, Refusal> {
+        self.check_seen(seen)?;
         self.require_formed()?;
         let Some((id, _)) = self.keyspace(name) else { return Err(Refusal::KeyspaceUnknown(name.to_string())) };
         if self.level < DROP_LEVEL {
@@ -135,6 +136,7 @@ impl State {
         self.hold_name(name)?;
         self.keyspaces.remove(&id);
         self.shadows.remove(&id);
+        self.validators.remove(&id);
         self.wanted.remove(&id);
         self.backups.restores.remove(&id);
         self.backup_details.opened_early.remove(&id);

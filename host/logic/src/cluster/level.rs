@@ -22,8 +22,15 @@ use alloc::format;
 /// - 6: [`BACKUP_LEVEL`]; [`OWN_ACCOUNT_LEVEL`]; [`LOAD_LEVEL`].
 /// - 7: [`ATTEMPTS_LEVEL`]; [`BACKUP_FORMAT_2_LEVEL`]; [`BACKUP_DETAILS_LEVEL`]; [`UNDO_LEVEL`];
 ///   [`LARGE_PLUGINS_LEVEL`]; [`MEANING_LEVEL`]; [`PLUGIN_LOGS_LEVEL`]; [`CATCH_UP_LEVEL`]; [`TOUCH_LEVEL`];
-///   [`ANSWERS_LEVEL`]; [`OFFER_LEVEL`]; [`MEMORY_FULL_LEVEL`]; [`ENGINE_FORMAT_LEVEL`].
+///   [`ANSWERS_LEVEL`]; [`OFFER_LEVEL`]; [`MEMORY_FULL_LEVEL`]; [`ENGINE_FORMAT_LEVEL`]; [`PARAMETERS_LEVEL`];
+///   [`INSPECTOR_LEVEL`].
 pub const LEVEL: u32 = 7;
+
+/// From this feature level on, plugins may have parameters, and the cluster may have a plugin for each keyspace.
+pub const PARAMETERS_LEVEL: u32 = 7;
+
+/// From this feature level on, keyspaces may have validators, and reads may have filters.
+pub const INSPECTOR_LEVEL: u32 = 7;
 
 /// From this feature level on, clients can change the lifetime of a value, and a put can keep it.
 pub const TOUCH_LEVEL: u32 = 7;

@@ -42,9 +42,10 @@ pub use history::{Event, HISTORY_MAX};
 pub use keyspaces::held_names::HeldName;
 pub use level::{
     ACCESS_LEVEL, ADDRESSES_MOVE_LEVEL, ANSWERS_LEVEL, ATTEMPTS_LEVEL, BACKUP_DETAILS_LEVEL, BACKUP_FORMAT_2_LEVEL,
-    BACKUP_LEVEL, CATCH_UP_LEVEL, DROP_LEVEL, ENGINE_FORMAT_LEVEL, HELD_NAMES_LEVEL, LARGE_PLUGINS_LEVEL, LEVEL,
-    LINEARIZABLE_LEVEL, LOAD_LEVEL, MEANING_LEVEL, MEMORY_FULL_LEVEL, OFFER_LEVEL, OWN_ACCOUNT_LEVEL, PAUSE_LEVEL,
-    PLUGIN_LOGS_LEVEL, PURGE_LEVEL, QUERIES_LEVEL, TOUCH_LEVEL, UNDO_LEVEL,
+    BACKUP_LEVEL, CATCH_UP_LEVEL, DROP_LEVEL, ENGINE_FORMAT_LEVEL, HELD_NAMES_LEVEL, INSPECTOR_LEVEL,
+    LARGE_PLUGINS_LEVEL, LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL, MEANING_LEVEL, MEMORY_FULL_LEVEL, OFFER_LEVEL,
+    OWN_ACCOUNT_LEVEL, PARAMETERS_LEVEL, PAUSE_LEVEL, PLUGIN_LOGS_LEVEL, PURGE_LEVEL, QUERIES_LEVEL, TOUCH_LEVEL,
+    UNDO_LEVEL,
 };
 pub use membership::admission::BootIds;
 pub use membership::change::{Change, ChangeRequest, Nodes, Owners, REMOVED_MAX, Removed};
@@ -52,7 +53,7 @@ pub use membership::plan::{Load, Plan};
 pub use membership::ring_digest::RingDigest;
 pub use membership::voters::VOTERS_MAX;
 pub use membership::witness::{DiskHistory, DiskMark, Witness};
-pub use names::{VERSION_BYTES_MAX, check_name};
+pub use names::{VERSION_BYTES_MAX, bound_version, check_name};
 pub use parts::{Addresses, Copies, Keyspace, KeyspaceKind, Member, MemberState, PurgeRule};
 pub use plugins::shadows::{Shadow, Shadows};
 pub use plugins::{PLUGINS_MAX, Plugin, Quarantine, REASON_BYTES_MAX};
@@ -140,6 +141,8 @@ pub struct State {
     pub backups: Backups,
     /// Empty below the feature level [`BACKUP_DETAILS_LEVEL`].
     pub backup_details: BackupDetails,
+    /// The inspector that must accept each put of a keyspace. Empty below the feature level [`INSPECTOR_LEVEL`].
+    pub validators: BTreeMap<KeyspaceId, ResolverHash>,
 }
 
 /// One entry of the epoch log, which replicates the cluster's configuration with Raft.
@@ -366,6 +369,11 @@ pub enum Entry {
     },
     /// Changes a schedule of backups, or reports on a backup or a restore. Requires the feature level [`BACKUP_LEVEL`].
     Backup { change: Box<BackupChange> },
+    /// Creates a keyspace with its validator, so that no put comes between. Requires [`INSPECTOR_LEVEL`].
+    CreateValidated { keyspace: Keyspace, validator: ResolverHash },
+    /// Alters a keyspace like [`Entry::AlterPlanned`], and sets or removes its validator. Requires
+    /// [`INSPECTOR_LEVEL`].
+    AlterValidated { keyspace: Keyspace, seen: Epoch, validator: Option<ResolverHash> },
     // Add new variants only here, at the end. Nodes may propose a new variant only once the feature level allows it.
 }
 

@@ -1,6 +1,7 @@
 //! Validates the names of keyspaces, resolvers and plugins.
 
 use super::{NAME_BYTES_MAX, Refusal};
+use crate::port::ResolverHash;
 use alloc::format;
 use alloc::string::String;
 
@@ -26,6 +27,12 @@ pub fn check_name(what: &str, name: &str) -> Result<(), Refusal> {
 
 pub(super) fn full_name(name: &str, version: &str) -> String {
     format!("{name}{AT}{version}")
+}
+
+/// The version of a plugin that has parameters: the one that it declares, and the first digits of its hash.
+#[must_use]
+pub fn bound_version(declared: &str, ResolverHash([a, b, c, d, ..]): ResolverHash) -> String {
+    format!("{declared}+{:08x}", u32::from_be_bytes([a, b, c, d]))
 }
 
 /// Validates the name of a resolver: a built-in name, or `name@version`.

@@ -220,7 +220,7 @@ impl Keyspace {
             _ if self.is_causal() => PurgeRule::Causal,
             _ if self.is_last_write_wins() || self.is_linearizable() => PurgeRule::Latest,
             Role::Resolver => PurgeRule::IfResolverYields(self.policy().resolver),
-            Role::DataType | Role::ReadMerger | Role::WriteMerger => PurgeRule::Never,
+            Role::DataType | Role::ReadMerger | Role::WriteMerger | Role::Inspector => PurgeRule::Never,
         }
     }
 

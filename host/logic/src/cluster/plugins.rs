@@ -10,9 +10,10 @@
 
 mod pauses;
 pub(super) mod shadows;
+mod validators;
 
-use super::names::{AT, check_name, check_version, full_name};
-use super::{Applied, Entry, Keyspace, MemberState, Refusal, State};
+use super::names::{AT, bound_version, check_name, check_version, full_name};
+use super::{Applied, Entry, Keyspace, MemberState, PARAMETERS_LEVEL, Refusal, State};
 use crate::model::id::{Epoch, NodeId};
 use crate::port::{ResolverHash, Role};
 use alloc::collections::BTreeSet;
@@ -21,9 +22,11 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of installed plugins. Every member stores each of them.
-pub const PLUGINS_MAX: usize = 64;
-/// Maximum size of all installed plugins together. It needs no level: [`PLUGINS_MAX`] plugins of older releases fit.
+/// Maximum number of installed plugins. Every member stores each of them. Each set of parameters counts as a plugin.
+pub const PLUGINS_MAX: usize = 320;
+/// The maximum number of installed plugins below [`PARAMETERS_LEVEL`].
+const EARLIER_PLUGINS_MAX: usize = 64;
+/// Maximum size of all installed plugins together. It needs no level: all plugins of older releases fit.
 const ALL_BYTES_MAX: u64 = 256 << 20;
 /// Maximum length of the reason for a quarantine, in bytes.
 pub const REASON_BYTES_MAX: usize = 1_024;
@@ -62,16 +65,33 @@ impl Plugin {
     pub fn full_name(&self) -> String {
         full_name(&self.name, &self.version)
     }
+
+    /// The version that the plugin's code declares, if the plugin with this `hash` has parameters.
+    #[must_use]
+    pub fn unbound_version(&self, hash: ResolverHash) -> Option<&str> {
+        self.version.strip_suffix(&bound_version("", hash))
+    }
 }
 
 impl State {
-    /// Finds a plugin by `name@version`, or by its name alone if only one version is installed.
+    /// Finds a plugin by `name@version`, or by its name alone if only one version is installed. Plugins with
+    /// parameters count only if all of that name have some.
     #[must_use]
     pub fn plugin(&self, name: &str) -> Option<(ResolverHash, &Plugin)> {
         let fits = |plugin: &Plugin| plugin.name == name || plugin.full_name() == name;
-        let mut all = self.plugins.iter().filter(|(_, plugin)| fits(plugin));
+        let named = || self.plugins.iter().filter(|(_, plugin)| fits(plugin));
+        let is_plain = |(hash, plugin): &(&ResolverHash, &Plugin)| plugin.unbound_version(**hash).is_none();
+        let has_plain = named().any(|one| is_plain(&one));
+        let mut all = named().filter(|one| is_plain(one) == has_plain);
         let first = all.next()?;
         all.next().is_none().then_some((*first.0, first.1))
+    }
+
+    /// Like [`Self::plugin`], but a plugin with parameters needs its full name. A bare name would silently take the
+    /// parameters that someone has chosen for another keyspace.
+    #[must_use]
+    pub fn plugin_to_use(&self, name: &str) -> Option<(ResolverHash, &Plugin)> {
+        self.plugin(name).filter(|(hash, plugin)| plugin.name != name || plugin.unbound_version(*hash).is_none())
     }
 
     /// The living members that do not have the plugin yet. Includes members that joined after the plugin became usable.
@@ -81,11 +101,14 @@ impl State {
         members.map(|(node, _)| *node).filter(|node| !plugin.holders.contains(node)).collect()
     }
 
-    /// Names of the keyspaces that use a plugin as their resolver or data type.
+    /// Names of the keyspaces that use a plugin as their resolver, data type or validator.
     #[must_use]
     pub fn plugin_keyspaces(&self, plugin: ResolverHash) -> Vec<String> {
-        let uses = self.keyspaces.values().filter(|keyspace| keyspace.resolver_hash == plugin);
-        uses.map(|keyspace| keyspace.name.clone()).collect()
+        let users = self
+            .keyspaces
+            .iter()
+            .filter(|(id, keyspace)| keyspace.resolver_hash == plugin || self.validators.get(id) == Some(&plugin));
+        users.map(|(_, keyspace)| keyspace.name.clone()).collect()
     }
 
     /// Checks that the cluster can take one more plugin, which has `bytes` bytes.
@@ -94,8 +117,9 @@ impl State {
     /// If the plugins would be too many, or too large together.
     pub fn check_space_for_plugin(&self, bytes: u64) -> Result<(), Refusal> {
         let used = self.plugins.values().map(|plugin| plugin.bytes).fold(0, u64::saturating_add);
-        let problem = if self.plugins.len() >= PLUGINS_MAX {
-            format!("the cluster has {PLUGINS_MAX} plugins, which is the limit")
+        let plugins_max = if self.level < PARAMETERS_LEVEL { EARLIER_PLUGINS_MAX } else { PLUGINS_MAX };
+        let problem = if self.plugins.len() >= plugins_max {
+            format!("the cluster has {plugins_max} plugins, which is the limit")
         } else if used.saturating_add(bytes) > ALL_BYTES_MAX {
             let max = ALL_BYTES_MAX >> 20;
             format!("this plugin has {bytes} bytes and the installed ones {used}, but all together may have {max} MiB")
@@ -226,6 +250,9 @@ impl State {
     pub(super) fn check_resolver(&self, keyspace: &Keyspace, current: Option<ResolverHash>) -> Result<(), Refusal> {
         let name = &keyspace.resolver;
         let hash = keyspace.resolver_hash;
+        if keyspace.role == Role::Inspector {
+            return Err(Refusal::Invalid(format!("{name} is an inspector, so it can't be a resolver")));
+        }
         let Some(plugin) = self.plugins.get(&hash) else {
             // No installed plugin has the hash of the keyspace's conflict resolver. That is valid only for a built-in
             // resolver, whose name has no `@version`.
@@ -250,14 +277,19 @@ impl State {
                 keyspace.name
             )));
         }
-        if current == Some(hash) {
-            return Ok(());
-        }
+        if current == Some(hash) { Ok(()) } else { self.check_usable(plugin) }
+    }
+
+    /// Checks that all members have had the plugin, and that it is not in quarantine.
+    ///
+    /// # Errors
+    /// [`Refusal::PluginQuarantined`] or [`Refusal::PluginNotArmed`].
+    pub fn check_usable(&self, plugin: &Plugin) -> Result<(), Refusal> {
         if let Some(Quarantine { reason, .. }) = &plugin.quarantine {
-            return Err(Refusal::PluginQuarantined { plugin: full_name, reason: reason.clone() });
+            return Err(Refusal::PluginQuarantined { plugin: plugin.full_name(), reason: reason.clone() });
         }
         if plugin.armed.is_none() {
-            return Err(Refusal::PluginNotArmed { plugin: full_name, waits: self.plugin_waits(plugin) });
+            return Err(Refusal::PluginNotArmed { plugin: plugin.full_name(), waits: self.plugin_waits(plugin) });
         }
         Ok(())
     }
@@ -316,6 +348,13 @@ impl State {
             Entry::ShadowPlugin { plugin, keyspace, on } => {
                 let shadows = if *on { "shadows" } else { "no longer shadows" };
                 format!("plugin {} {shadows} keyspace {keyspace:?}", named(plugin)?)
+            }
+            Entry::CreateValidated { keyspace, validator }
+            | Entry::AlterValidated { keyspace, validator: Some(validator), .. } => {
+                format!("keyspace {:?} has the validator {}", keyspace.name, named(validator)?)
+            }
+            Entry::AlterValidated { keyspace, validator: None, .. } => {
+                format!("keyspace {:?} has no validator", keyspace.name)
             }
             _ => return None,
         })

@@ -11,6 +11,7 @@
 //! A page is not a snapshot. Each key has a state that a get could have returned while the page was read.
 
 mod interval;
+mod filter;
 mod results;
 
 pub use interval::Interval;
@@ -23,8 +24,9 @@ use crate::model::version::Version;
 use crate::port::Policy;
 use crate::protocol::error::OpError;
 use crate::protocol::message::{PageOutcome, Refused};
-use crate::protocol::page::{Listed, Listing, Page, PageAsk, Show};
+use crate::protocol::page::{Filter, Listed, Listing, Page, PageAsk, Show};
 use alloc::collections::BTreeSet;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use interval::diff_against;
@@ -51,8 +53,7 @@ struct OwnerProgress {
     lost: bool,
 }
 
-/// A filter on the keys of a range read. A watch (a client's subscription to changes) uses it to read only the keys
-/// that it must report.
+/// The keys of a range read that a watch must report.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Watched {
     /// Selects all existing keys.
@@ -70,6 +71,7 @@ pub struct ListOp {
     pub hedge_after_us: u64,
     listing: Listing,
     watched: Option<Watched>,
+    filter: Option<Arc<Filter>>,
     policy: Policy,
     needed: u8,
     spread: Spread,
@@ -88,8 +90,8 @@ pub struct ListOp {
     rounds: u32,
     /// Whether the previous interval ended before a value that an omitted tombstone may supersede.
     needs_tombstones: bool,
-    /// The state of a range read that is paused until the keyspace's plugin has processed its values: the keys found,
-    /// and the key at which reading stopped. `None` if the read is not paused.
+    /// The state of a range read that is paused until a plugin has processed its values: the keys found, and the
+    /// key at which reading stopped. `None` if the read is not paused.
     suspended: Option<(Vec<Found>, Option<Bytes>)>,
 }
 
@@ -100,6 +102,8 @@ pub struct Found {
     /// The key and its values, as an item of the client's result. The keyspace's plugin may still have to process the
     /// values.
     pub listed: Listed,
+    /// The value of a data type, if a filter needs it and the client does not get it.
+    pub view: Option<Bytes>,
 }
 
 /// What the coordinator must do after an owner has answered a page request.
@@ -130,6 +134,7 @@ impl ListOp {
             hedge_after_us: 0,
             listing,
             watched: None,
+            filter: None,
             policy,
             needed,
             spread,
@@ -195,8 +200,8 @@ impl ListOp {
     /// counters, and covers the rest of the key range.
     #[must_use]
     pub fn continuing(self, before: Self) -> Self {
-        let Self { found, count, bytes, read_bytes, rounds, needs_tombstones, watched, .. } = before;
-        Self { found, count, bytes, read_bytes, rounds, needs_tombstones, watched, ..self }
+        let Self { found, count, bytes, read_bytes, rounds, needs_tombstones, watched, filter, .. } = before;
+        Self { found, count, bytes, read_bytes, rounds, needs_tombstones, watched, filter, ..self }
     }
 
     /// The client's request, with its key range narrowed to the keys that are still unread.

@@ -164,7 +164,7 @@ mod tests {
     /// Builds a response from `owner` to a watch's poll, with `changes` changes and no more to follow.
     fn answer(owner: u64, changes: usize) -> Polled {
         let source = Some(LogPosition { node: NodeId(owner), incarnation: Incarnation(1), position: 1 });
-        let change = Listed { key: key("k"), versions: Vec::new(), context: None, value_bytes: 0 };
+        let change = Listed { key: key("k"), versions: Vec::new(), context: None, value_bytes: 0, is_excluded: false };
         let cursor = Cursor { since: Since::Watermark(Epoch(1)), source, pass: None };
         Polled { changes: vec![change; changes], ..Polled::empty(cursor, false) }
     }

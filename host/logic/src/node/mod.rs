@@ -156,6 +156,8 @@ pub(crate) enum OpKind {
     /// A CRDT update, a CRDT query, or a get whose siblings a resolver plugin merges. It first waits for a quorum read,
     /// and then for the plugin.
     Plugin(PluginOp),
+    /// A put or a batch that waits for the validators of its keyspaces.
+    Validation(Box<requests::validation::ValidationOp>),
     /// A retried CRDT update. It waits for the owners to say whether they already applied an earlier attempt.
     Dedup(DedupOp),
     /// A linearizable read that tries to answer in one round trip.

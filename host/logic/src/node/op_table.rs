@@ -163,6 +163,8 @@ pub(crate) fn prefer_unknown(unknown: Option<OpError>, error: OpError) -> OpErro
             | OpError::NoDot { .. }
             | OpError::NoOwner
             | OpError::Type { .. }
+            | OpError::ValueRefused { .. }
+            | OpError::Inspector { .. }
             | OpError::Timeout { write: false, .. }
             | OpError::QuorumLost { write: false, .. }
     );

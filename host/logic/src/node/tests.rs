@@ -9,6 +9,7 @@ mod clocks;
 mod coordinator;
 mod plugin;
 mod hints;
+mod inspectors;
 mod levels;
 mod lifetimes;
 mod linearizable;

@@ -3,6 +3,7 @@
 mod store;
 mod resolver;
 mod data_type;
+mod inspector;
 mod adapter;
 mod engine;
 
@@ -11,6 +12,7 @@ pub use data_type::{DataTypes, NewState, TypeError};
 pub use engine::{
     EngineStats, FileError, Files, KeyRange, Location, Locations, MAINTAIN_BYTES, Page, PluginEngine, StartEngine,
 };
+pub use inspector::{Finding, InspectError, InspectedRow, Inspectors};
 pub use resolver::{Columns, Merged, Policy, Resolve, ResolveError, ResolverHash, Role, Siblings, Verdict};
 pub use store::{
     BACK_ROWS, Batch, Change, DiskSpace, Durability, EngineMemory, FreeSpace, Read, ReclaimStats, ShadowState,

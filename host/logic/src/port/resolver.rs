@@ -44,8 +44,7 @@ impl Policy {
     }
 }
 
-/// The kind of a keyspace's plugin, which determines when it is called. The discriminants are part of the stored
-/// format.
+/// The kind of a plugin, which determines when it is called. The discriminants are part of the stored format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Role {
     /// A resolver that decides by version metadata alone. Each owner calls it as soon as a write causes a conflict.
@@ -60,6 +59,8 @@ pub enum Role {
     /// A resolver that merges the values of siblings by [`Resolve::merge`]. Each owner runs the resolver as soon as a
     /// write causes a conflict.
     WriteMerger,
+    /// A validator or a filter, which [`super::Inspectors`] runs. It is never the resolver of a keyspace.
+    Inspector,
 }
 
 impl Role {
@@ -71,6 +72,7 @@ impl Role {
             Self::DataType => "data type",
             Self::ReadMerger => "resolver that merges at read",
             Self::WriteMerger => "resolver that looks at values at write",
+            Self::Inspector => "inspector",
         }
     }
 

@@ -4,7 +4,7 @@ use crate::cluster::State;
 use crate::model::id::{KeyspaceId, NodeId};
 use crate::model::trail::TRAIL_MAX;
 use crate::model::version::Version;
-use crate::port::TypeError;
+use crate::port::{InspectError, TypeError};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -129,6 +129,17 @@ pub enum OpError {
     /// No owner could give a backup complete and correct records. The text says why, and what to do.
     #[error("{0}")]
     NotPacked(String),
+    /// The validator of the keyspace has refused the value of a put. `retried`: an earlier attempt may have passed,
+    /// before the keyspace got this validator.
+    #[error(
+        "the validator of the keyspace refuses the value: {reason}. {}",
+        if *.retried { "This attempt wrote nothing. An earlier one may have, if the validator is new" }
+        else { "Nothing was written" }
+    )]
+    ValueRefused { reason: String, retried: bool },
+    /// A validator or a filter gave no findings.
+    #[error("{error}; this attempt changed nothing")]
+    Inspector { error: InspectError },
 }
 
 impl OpError {

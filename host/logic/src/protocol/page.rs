@@ -8,6 +8,7 @@ use crate::model::context::Context;
 use crate::model::id::{Key, KeyspaceId, NodeId, PartitionId};
 use crate::model::record::Record;
 use crate::model::version::Version;
+use crate::port::ResolverHash;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -166,6 +167,17 @@ pub struct Listing {
     pub scans: bool,
 }
 
+/// The size limit of [`Filter::argument`], in bytes.
+pub const ARGUMENT_BYTES_MAX: usize = 64 << 10;
+
+/// An inspector that chooses the keys of a range, a scan or a watch, and may replace their values.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Filter {
+    pub plugin: ResolverHash,
+    /// The client's input, in the plugin's own format.
+    pub argument: Bytes,
+}
+
 /// One result of a range read or a scan, as the client receives it: a key with its versions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Listed {
@@ -176,6 +188,8 @@ pub struct Listed {
     pub context: Option<Context>,
     /// The total size of the values of all versions, even if the values are omitted.
     pub value_bytes: u64,
+    /// For a watch: the filter leaves the key's value out, so the key looks deleted.
+    pub is_excluded: bool,
 }
 
 impl Listed {

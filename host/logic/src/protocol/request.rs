@@ -1,12 +1,16 @@
 //! A client request: an operation with its options.
 
-use crate::cluster::{ANSWERS_LEVEL, BACKUP_LEVEL, LINEARIZABLE_LEVEL, QUERIES_LEVEL, TOUCH_LEVEL, UNDO_LEVEL};
+use crate::cluster::{
+    ANSWERS_LEVEL, BACKUP_LEVEL, INSPECTOR_LEVEL, LINEARIZABLE_LEVEL, QUERIES_LEVEL, TOUCH_LEVEL, UNDO_LEVEL,
+};
 use crate::model::context::Context;
 use crate::model::time::Hlc;
-use crate::port::Durability;
+use crate::port::{Durability, ResolverHash};
 use crate::protocol::operation::{Condition, Operation};
+use crate::protocol::page::Filter;
 use crate::protocol::session::Session;
 use alloc::boxed::Box;
+use alloc::sync::Arc;
 use bytes::Bytes;
 
 /// What has sent a request. The limits on sizes and siblings apply only to clients.
@@ -72,6 +76,10 @@ pub struct Request {
     pub origin: Origin,
     /// For the put of an undo under last-write-wins: it gets the timestamp directly after this one, and loses ties.
     pub backdated_after: Option<Hlc>,
+    /// For a put: the validator that has accepted its value, on this node or on the one that forwarded it.
+    pub validated_by: Option<Box<ResolverHash>>,
+    /// For a range, a scan or a watch.
+    pub filter: Option<Arc<Filter>>,
 }
 
 impl Request {
@@ -98,6 +106,8 @@ impl Request {
             condition: None,
             origin: Origin::Client,
             backdated_after: None,
+            validated_by: None,
+            filter: None,
         }
     }
 
@@ -107,6 +117,7 @@ impl Request {
         self.operation.bytes()
             + self.context.as_ref().map_or(0, Context::bytes)
             + self.question.as_ref().map_or(0, Bytes::len)
+            + self.filter.as_ref().map_or(0, |filter| filter.argument.len())
     }
 
     /// The lowest feature level that supports all options of the request.
@@ -122,6 +133,9 @@ impl Request {
             origin,
             keeps_ttl,
             question,
+            filter,
+            // A cluster has validators only if all members support them.
+            validated_by: _,
             // Only an undo has it.
             backdated_after: _,
             // Every software release supports the following options, so they don't raise the feature level that the
@@ -153,6 +167,7 @@ impl Request {
             (*origin == Origin::Undo, UNDO_LEVEL),
             (*keeps_ttl, TOUCH_LEVEL),
             (question.is_some(), ANSWERS_LEVEL),
+            (filter.is_some(), INSPECTOR_LEVEL),
         ];
         needs.into_iter().filter_map(|(is_used, level)| is_used.then_some(level)).fold(operation.level(), u32::max)
     }

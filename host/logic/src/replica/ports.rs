@@ -5,7 +5,7 @@ use crate::index::dots::DotAllocator;
 use crate::index::gaps::GapTable;
 use crate::index::metadata::RecordMeta;
 use crate::model::record::Record;
-use crate::port::{DataTypes, Resolve, Store};
+use crate::port::{DataTypes, Inspectors, Resolve, Store};
 use crate::protocol::message::{Refused, Want};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -25,6 +25,8 @@ pub struct Ports<'a> {
     pub resolve: &'a dyn Resolve,
     /// Runs the data type plugins.
     pub types: &'a dyn DataTypes,
+    /// Runs validators and filters.
+    pub inspectors: &'a dyn Inspectors,
     /// The cluster has 2^`partition_bits` partitions.
     pub partition_bits: u8,
 }

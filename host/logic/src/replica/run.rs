@@ -27,7 +27,7 @@ impl Job {
                 (outcome, damaged) = pack::read(ports, job);
                 Outcome::Packed(Box::new(outcome))
             }
-            Self::Plugin(job) => Outcome::Called(job.call(ports.types, ports.resolve)),
+            Self::Plugin(job) => Outcome::Called(job.call(ports.types, ports.resolve, ports.inspectors)),
             Self::Hint(job) => Outcome::Hinted(hint::work(ports.store, slice::from_ref(job)).remove(0)),
             Self::Compare(job) => Outcome::Compared(sync::found(ports, &job.work, job.bytes_max)),
             Self::Scrub(job) => Outcome::Scrubbed(scrub::work(ports, &job.work)),

@@ -404,6 +404,7 @@ impl BootedNode {
             timers: Arc::clone(&self.timers),
             resolve: Arc::clone(&self.basics.sandbox) as _,
             types: Arc::clone(&self.basics.sandbox) as _,
+            inspectors: Arc::clone(&self.basics.sandbox) as _,
             partition_bits: state.partition_bits,
             metrics: Arc::clone(&self.basics.metrics),
             meta_cache: Arc::clone(&self.basics.meta_cache) as _,

@@ -7,12 +7,12 @@
 //! The position says where the query resumes. It is a sort key for a range read, a storage engine key for a scan, and
 //! one cursor per partition for a watch.
 //!
-//! The checksum covers the cluster id, the query and the position. It detects damaged tokens and tokens of other
-//! queries.
+//! The checksum covers the cluster id, the query with its filter, and the position. It detects damaged tokens and
+//! tokens of other queries.
 
 use blake3::Hasher;
 use bytes::Bytes;
-use mks_logic::protocol::page::{Span, partition_key_end};
+use mks_logic::protocol::page::{Filter, Span, partition_key_end};
 use mks_logic::protocol::watch::{Cursor, Poll};
 
 const FORMAT: u8 = 1;
@@ -20,32 +20,41 @@ const CHECK: usize = 8;
 
 /// A continuation token is damaged, or belongs to another range read, scan or watch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the token is damaged, or belongs to another key, keyspace, direction, segment or cluster")]
+#[error("the token is damaged, or belongs to another key, keyspace, direction, segment, filter or cluster")]
 pub struct BadToken;
+
+/// Returns the number that ties a token to its cluster and its filter. A cache that was filled through one filter would
+/// be wrong if it went on with another.
+#[must_use]
+pub fn salt(cluster: u128, filter: Option<&Filter>) -> u128 {
+    let Some(Filter { plugin, argument }) = filter else { return cluster };
+    let hash = QueryChecksum::new(cluster, &[&plugin.0, argument]).0.finalize();
+    u128::from_be_bytes(std::array::from_fn(|at| hash.as_bytes()[at]))
+}
 
 /// Computes the checksum of a continuation token. The checksum includes the parameters of the range read, scan or
 /// watch, so the token is valid only for that query.
 struct QueryChecksum(Hasher);
 
 impl QueryChecksum {
-    fn new(cluster: u128, parts: &[&[u8]]) -> Self {
+    fn new(salt: u128, parts: &[&[u8]]) -> Self {
         let mut hasher = Hasher::new();
-        hasher.update(&cluster.to_be_bytes());
+        hasher.update(&salt.to_be_bytes());
         for part in parts {
             hasher.update(&(part.len() as u64).to_be_bytes()).update(part);
         }
         Self(hasher)
     }
 
-    fn of_list(cluster: u128, span: &Span, scans: bool) -> Self {
+    fn of_list(salt: u128, span: &Span, scans: bool) -> Self {
         let kind = [u8::from(span.reverse), u8::from(scans)];
-        Self::new(cluster, &[&kind, &span.keyspace.0.to_be_bytes(), scope(span, scans)])
+        Self::new(salt, &[&kind, &span.keyspace.0.to_be_bytes(), scope(span, scans)])
     }
 
-    fn of_watch(cluster: u128, polls: &[Poll]) -> Self {
+    fn of_watch(salt: u128, polls: &[Poll]) -> Self {
         let first = &polls[0].span;
         let last = &polls[polls.len() - 1].span;
-        Self::new(cluster, &[b"watch", &first.keyspace.0.to_be_bytes(), &first.start, &last.end])
+        Self::new(salt, &[b"watch", &first.keyspace.0.to_be_bytes(), &first.start, &last.end])
     }
 
     fn encode(mut self, position: &[u8]) -> Bytes {
@@ -66,25 +75,25 @@ fn scope(span: &Span, scans: bool) -> &[u8] {
 /// Encodes the token for the page that starts at `boundary`. It is valid only for the same keyspace and direction and,
 /// in a range read, the same partition key.
 #[must_use]
-pub fn encode(cluster: u128, span: &Span, scans: bool, boundary: &[u8]) -> Bytes {
-    QueryChecksum::of_list(cluster, span, scans).encode(&boundary[scope(span, scans).len().min(boundary.len())..])
+pub fn encode(salt: u128, span: &Span, scans: bool, boundary: &[u8]) -> Bytes {
+    QueryChecksum::of_list(salt, span, scans).encode(&boundary[scope(span, scans).len().min(boundary.len())..])
 }
 
 /// Decodes a page token into the key at which a range or scan continues.
 ///
 /// # Errors
 /// If the token is damaged or belongs to another query.
-pub fn decode(cluster: u128, span: &Span, scans: bool, token: &[u8]) -> Result<Bytes, BadToken> {
-    let position = QueryChecksum::of_list(cluster, span, scans).decode(token)?;
+pub fn decode(salt: u128, span: &Span, scans: bool, token: &[u8]) -> Result<Bytes, BadToken> {
+    let position = QueryChecksum::of_list(salt, span, scans).decode(token)?;
     Ok([scope(span, scans), position].concat().into())
 }
 
 /// Encodes the token with which a client can resume a watch. `polls` must not be empty: it holds the next request for
 /// each watched partition.
 #[must_use]
-pub fn encode_watch(cluster: u128, polls: &[Poll]) -> Bytes {
+pub fn encode_watch(salt: u128, polls: &[Poll]) -> Bytes {
     let cursors: Vec<&Cursor> = polls.iter().map(|poll| &poll.cursor).collect();
-    QueryChecksum::of_watch(cluster, polls)
+    QueryChecksum::of_watch(salt, polls)
         .encode(&postcard::to_allocvec(&cursors).expect("cursors have only numbers and bytes"))
 }
 
@@ -92,8 +101,8 @@ pub fn encode_watch(cluster: u128, polls: &[Poll]) -> Bytes {
 ///
 /// # Errors
 /// If the token is damaged or belongs to another watch.
-pub fn resume_watch(cluster: u128, polls: &mut [Poll], token: &[u8]) -> Result<(), BadToken> {
-    let position = QueryChecksum::of_watch(cluster, polls).decode(token)?;
+pub fn resume_watch(salt: u128, polls: &mut [Poll], token: &[u8]) -> Result<(), BadToken> {
+    let position = QueryChecksum::of_watch(salt, polls).decode(token)?;
     // A watch token holds one cursor per watched partition. Check the number of cursors first, so that a forged token
     // can't make the node decode millions of them.
     if !postcard::from_bytes::<usize>(position).is_ok_and(|count| count == polls.len()) {

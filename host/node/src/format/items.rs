@@ -28,7 +28,7 @@ pub enum Detail {
 
 /// Adds `bytes` to a JSON object. Valid UTF-8 becomes a string in the field `name`. Other bytes are base64-encoded into
 /// the field `{name}_base64`.
-pub(crate) fn put(into: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
+pub fn put(into: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
         Ok(text) => into.insert(name.to_owned(), text.into()),
         Err(_) => into.insert(format!("{name}_base64"), STANDARD.encode(bytes).into()),
@@ -99,9 +99,12 @@ pub fn token_text(token: &[u8]) -> Option<String> {
 /// Formats a response of a watch stream as a JSON object, without its resume token.
 #[must_use]
 pub fn watch_json(response: &WatchResponse, detail: Detail) -> Value {
-    let change = |Change { item, deleted, written }: &Change| {
+    let change = |Change { item, deleted, written, excluded }: &Change| {
         let mut change = item.as_ref().map(|item| json(item, detail)).unwrap_or_default();
         change["deleted"] = (*deleted).into();
+        if *excluded {
+            change["excluded"] = true.into();
+        }
         change["written"] = written.to_string().into();
         change
     };

@@ -6,7 +6,7 @@ use mks_proto::v1::{self, KeyspaceDefinition};
 
 /// Returns a message that sets every setting, so that no default applies.
 #[must_use]
-pub fn definition_message(keyspace: &Keyspace) -> KeyspaceDefinition {
+pub fn definition_message(keyspace: &Keyspace, validator: Option<String>) -> KeyspaceDefinition {
     let durability = match keyspace.durability {
         Durability::Os => v1::Durability::Os,
         Durability::Sync => v1::Durability::Sync,
@@ -22,5 +22,6 @@ pub fn definition_message(keyspace: &Keyspace) -> KeyspaceDefinition {
         causal: Some(keyspace.is_causal()),
         data_type: keyspace.typed().then(|| keyspace.resolver.clone()),
         linearizable: Some(keyspace.is_linearizable()),
+        validator,
     }
 }

@@ -12,3 +12,4 @@ pub mod items;
 pub mod input;
 pub mod pack;
 pub mod keyspace;
+pub mod filter;

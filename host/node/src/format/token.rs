@@ -18,7 +18,7 @@ use mks_logic::model::context::Context;
 use mks_logic::model::id::Key;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::operation::{OperationKind, Target};
-use mks_logic::protocol::page::Span;
+use mks_logic::protocol::page::{Filter, Span};
 use mks_logic::protocol::request::Request;
 use mks_logic::protocol::session::Session;
 use std::fmt;
@@ -146,6 +146,7 @@ struct SignerState {
     keys: Vec<Key>,
     /// For a range read or scan: its key range, and true if it is a scan. Needed for the pagination token.
     list: Option<(Span, bool)>,
+    filter: Option<Arc<Filter>>,
     session: Option<Box<Session>>,
 }
 
@@ -160,7 +161,8 @@ impl TokenSigner {
         let signer = |keys, list| {
             let tokens = Arc::clone(tokens);
             let session = request.session.clone();
-            Self(Some(Box::new(SignerState { tokens, cluster: state.cluster, keys, list, session })))
+            let filter = request.filter.clone();
+            Self(Some(Box::new(SignerState { tokens, cluster: state.cluster, keys, list, filter, session })))
         };
         match request.operation.target() {
             Target::Key(key, _) if has_token(key) => signer(vec![key.clone()], None),
@@ -203,11 +205,18 @@ impl TokenSigner {
     /// The token for the next page of results, which begins at the key `rest`. Empty if there is no next page.
     #[must_use]
     pub fn next_page_token(&self, rest: Option<&Bytes>) -> Bytes {
-        let list = self.0.as_deref().and_then(|signer| Some((signer.cluster, signer.list.as_ref()?)));
-        let encode = |((cluster, (span, scans)), rest): ((u128, &(Span, bool)), &Bytes)| {
-            cursor::encode(cluster, span, *scans, rest)
+        let (Some(SignerState { cluster, list: Some((span, scans)), filter, .. }), Some(rest)) =
+            (self.0.as_deref(), rest)
+        else {
+            return Bytes::new();
         };
-        list.zip(rest).map(encode).unwrap_or_default()
+        cursor::encode(cursor::salt(*cluster, filter.as_deref()), span, *scans, rest)
+    }
+
+    /// Whether the request had a filter.
+    #[must_use]
+    pub fn is_filtered(&self) -> bool {
+        self.0.as_ref().is_some_and(|signer| signer.filter.is_some())
     }
 
     /// Signs a key's causal context, and returns the token. Returns an empty token if there is no context. `part` is

@@ -389,7 +389,7 @@ impl FakeEventLoop {
         let found = |(_, key): &(Bytes, &Key)| {
             let versions = self.versions(key).unwrap_or_default();
             let value_bytes = versions.iter().map(|version| version.value_bytes() as u64).sum();
-            Listed { key: (*key).clone(), versions, context: context(key, 7), value_bytes }
+            Listed { key: (*key).clone(), versions, context: context(key, 7), value_bytes, is_excluded: false }
         };
         Answer::Listed { found: rows.iter().map(found).collect(), count: rows.len() as u64, rest, read_bytes: 0 }
     }

@@ -15,8 +15,11 @@ fn error_of(status: &Status) -> (Code, String, String) {
 async fn truncated_oversized_or_invalid_uploads_are_refused_and_leave_no_file() {
     let node = FakeNode::start().await;
     let mut admin = node.admin().await;
-    let piece =
-        |total_bytes, piece: &'static [u8]| InstallPluginRequest { restored: false, total_bytes, piece: piece.into() };
+    let piece = |total_bytes, piece: &'static [u8]| InstallPluginRequest {
+        total_bytes,
+        piece: piece.into(),
+        ..Default::default()
+    };
     let uploads = [
         (vec![], Code::InvalidArgument, "is empty"),
         (vec![piece(0, b"")], Code::InvalidArgument, "is empty"),
@@ -65,9 +68,27 @@ async fn more_than_4_mib_need_level_7() {
 }
 
 #[tokio::test]
+async fn parameters_need_level_7_and_a_plugin_that_takes_them() {
+    let node = FakeNode::start().await;
+    for (level, base, name, reason, text) in [
+        (6, "highest-field", "field", "NOT_UPGRADED", "plugins with parameters"),
+        (7, "", "field", "INVALID", "need a `base`"),
+        (7, "lww", "field", "INVALID", "takes no parameters"),
+        (7, "highest", "field", "UNKNOWN_PLUGIN", "highest-field, json-schema"),
+        (7, "highest-field", "Field", "INVALID", "can't be named"),
+    ] {
+        node.log.edit(|state| state.level = level);
+        let parameters = [(name.to_owned(), "/version".into())].into();
+        let request = InstallPluginRequest { base: base.into(), parameters, ..Default::default() };
+        let refused = node.admin().await.install_plugin(tokio_stream::iter([request])).await.unwrap_err();
+        assert!(error_of(&refused).1 == reason && refused.message().contains(text), "{refused:?}");
+    }
+}
+
+#[tokio::test]
 async fn nothing_is_installed_while_the_cluster_forms() {
     let node = FakeNode::start_forming().await;
-    let piece = InstallPluginRequest { restored: false, total_bytes: 4, piece: b"four".as_slice().into() };
+    let piece = InstallPluginRequest { total_bytes: 4, piece: b"four".as_slice().into(), ..Default::default() };
     let refused = node.admin().await.install_plugin(tokio_stream::iter([piece])).await.unwrap_err();
     assert_eq!(error_of(&refused).1, "FORMING");
 }

@@ -81,6 +81,7 @@ impl Registers {
                     versions: vec![version.clone()],
                     context: None,
                     value_bytes: version.value_bytes() as u64,
+                    is_excluded: false,
                 };
                 let found: Vec<_> = self.values.iter().map(listed).collect();
                 Ok(Answer::Listed { count: found.len() as u64, found, rest: None, read_bytes: 0 })

@@ -3,16 +3,14 @@
 //! They are in a custom section of the outermost component, so the plugin's hash covers them. Each sample is its length
 //! as a little-endian `u32`, then its bytes. If there are several such sections, the last one counts.
 
-use wasmparser::{BinaryReader, BinaryReaderError};
+use crate::sections;
+use wasmparser::BinaryReaderError;
 
 /// The size limit of all samples of a component together, in bytes.
 const BYTES_MAX: usize = 256 << 10;
 /// The most samples in a component.
 const COUNT_MAX: usize = 1 << 16;
 const SECTION: &str = "my-key-store:samples/1";
-const CUSTOM_SECTION_ID: u8 = 0;
-/// The size of the magic number and the version with which a component begins.
-const HEADER_BYTES: usize = 8;
 
 /// Why samples can't be stored or read.
 #[derive(Debug, thiserror::Error)]
@@ -32,13 +30,11 @@ pub enum SamplesError {
 pub fn embed(component: &mut Vec<u8>, samples: &[Vec<u8>]) -> Result<(), SamplesError> {
     check_size(samples)?;
     let mut section = Vec::new();
-    push_sized(&mut section, SECTION.as_bytes());
     for sample in samples {
         section.extend(u32::try_from(sample.len()).map_err(|_| SamplesError::TooLarge)?.to_le_bytes());
         section.extend(sample);
     }
-    component.push(CUSTOM_SECTION_ID);
-    push_sized(component, &section);
+    sections::append(component, SECTION, &section);
     Ok(())
 }
 
@@ -47,16 +43,9 @@ pub fn embed(component: &mut Vec<u8>, samples: &[Vec<u8>]) -> Result<(), Samples
 /// # Errors
 /// If the section is malformed, or exceeds the limits.
 pub fn embedded(component: &[u8]) -> Result<Vec<Vec<u8>>, SamplesError> {
-    let mut sections = BinaryReader::new(component, 0);
-    sections.read_bytes(HEADER_BYTES)?;
-    let mut found = BinaryReader::new(&[], 0);
-    while !sections.eof() {
-        let id = sections.read_u8()?;
-        let mut section = sections.read_reader()?;
-        if id == CUSTOM_SECTION_ID && section.read_unlimited_string()? == SECTION {
-            found = section;
-        }
-    }
+    let Some(mut found) = sections::find(component, SECTION)?.map(|section| section.content) else {
+        return Ok(Vec::new());
+    };
     let mut samples = Vec::new();
     while !found.eof() && samples.len() <= COUNT_MAX {
         let length = found.read_u32()?;
@@ -82,20 +71,10 @@ pub fn check_size(samples: &[Vec<u8>]) -> Result<(), SamplesError> {
     if fits { Ok(()) } else { Err(SamplesError::TooLarge) }
 }
 
-/// Appends the length of `bytes` in LEB128, and then the bytes.
-fn push_sized(out: &mut Vec<u8>, bytes: &[u8]) {
-    let mut length = bytes.len();
-    while length >= 0x80 {
-        out.push(length.to_le_bytes()[0] | 0x80);
-        length >>= 7;
-    }
-    out.push(length.to_le_bytes()[0]);
-    out.extend(bytes);
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sections::HEADER_BYTES;
 
     /// An empty component with two samples. Installed plugins have this format, so it must stay readable.
     const FIXTURE: &[u8] = b"\0asm\x0d\0\x01\0\0\x21\x16my-key-store:samples/1\x02\0\0\0\0\xff\0\0\0\0";

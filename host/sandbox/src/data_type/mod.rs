@@ -16,6 +16,7 @@ pub(crate) use limits::CallLimits;
 
 use crate::counters::CallCounters;
 use crate::error::SandboxError;
+use crate::loader::configuration::PARAMETERS;
 use crate::loader::{Interface, Loader, check_info};
 use crate::runtime::activity::Activity;
 use crate::runtime::bindings::datatype::{crdt, crdt_delta};
@@ -31,7 +32,7 @@ use mks_logic::port::{NewState, ResolverHash, TypeError};
 use std::sync::Arc;
 use std::time::Instant;
 use wasmtime::Store;
-use wasmtime::component::{InstancePre, Linker};
+use wasmtime::component::InstancePre;
 
 /// The WIT interface that every CRDT plugin must export.
 pub(crate) const INTERFACE: Interface = Interface("my-key-store:datatype/crdt@0.1.0");
@@ -112,11 +113,11 @@ impl DataType {
         bytes: &[u8],
         limits: CallLimits,
     ) -> Result<Self, SandboxError> {
-        let loaded = loader.load(source, bytes, &[])?;
+        let loaded = loader.load(source, bytes, &[PARAMETERS])?;
         let whole = &loaded.component;
         let wrong = |interface| move |error: wasmtime::Error| loader.wrong_world(source, whole, interface, &error);
         let activity = Arc::default();
-        let linker: Linker<HostState> = loader.linker(Some(&activity));
+        let linker = loader.configured_linker(&loaded, &activity);
         let component = linker.instantiate_pre(&loaded.component).map_err(wrong(INTERFACE))?;
         let crdt = crdt::GuestIndices::new(&component).map_err(wrong(INTERFACE))?;
         let has_delta = loader.exports(&loaded.component).iter().any(|export| DELTA.matches(export));
@@ -144,8 +145,9 @@ impl DataType {
         let info = instance.crdt.call_describe(&mut instance.store);
         let info = info.map_err(|error| failed(engine.call_error(Deadline::LOADING, &instance.store, &error)))?;
         check_info(source, &info.name, &info.version)?;
+        loader.check_parameters(&info.name, &loaded, &data_type.component, limits.budget.base_bytes)?;
         data_type.name = info.name;
-        data_type.version = info.version;
+        data_type.version = loaded.version(info.version);
         Ok(data_type)
     }
 

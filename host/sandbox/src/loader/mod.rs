@@ -2,15 +2,20 @@
 
 pub(crate) mod cache;
 pub(crate) mod debug_output;
+pub(crate) mod configuration;
 pub(crate) mod earlier_limits;
 mod expansion;
 pub(crate) mod javascript;
 
 use crate::error::SandboxError;
 use crate::options::SandboxOptions;
+use crate::parameters::{self, Parameters};
 use crate::runtime::activity::Activity;
 use crate::runtime::engine::{SharedEngine, shorten};
 use cache::{CacheState, NativeCodeCache};
+use configuration::Configuration;
+use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -27,6 +32,7 @@ const NAME_BYTES_MAX: usize = 64;
 pub(crate) struct LoadedComponent {
     pub(crate) component: Component,
     pub(crate) hash: blake3::Hash,
+    pub(crate) configuration: Arc<Configuration>,
 }
 
 /// The name of a plugin interface, with the version that this node supports.
@@ -60,6 +66,9 @@ impl Interface {
 pub(crate) struct Loader {
     engine: SharedEngine,
     cache: NativeCodeCache,
+    /// The components that were loaded with parameters, each with the hash of its code alone. That names its native
+    /// code, so other parameters need no compilation.
+    bound: Mutex<HashMap<blake3::Hash, (blake3::Hash, Arc<Configuration>)>>,
     component_bytes_max: usize,
     compiled: AtomicU64,
     cache_hits: AtomicU64,
@@ -71,6 +80,7 @@ impl Loader {
         let loader = Self {
             engine,
             cache,
+            bound: Mutex::default(),
             component_bytes_max: options.component_bytes_max,
             compiled: AtomicU64::new(0),
             cache_hits: AtomicU64::new(0),
@@ -110,17 +120,37 @@ impl Loader {
     ) -> Result<LoadedComponent, SandboxError> {
         self.check_size(name, bytes.len() as u64)?;
         let hash = blake3::hash(bytes);
-        let component = match self.cached(&hash) {
+        let malformed = |reason| SandboxError::Malformed { component: name.to_owned(), reason };
+        let (code, parameters) = parameters::split(bytes).map_err(|error| malformed(error.to_string()))?;
+        let configuration = Arc::new(Configuration::new(parameters));
+        let is_bound = code.len() < bytes.len();
+        let code_hash = if is_bound { blake3::hash(code) } else { hash };
+        if is_bound {
+            self.bound.lock().insert(hash, (code_hash, Arc::clone(&configuration)));
+        }
+        let component = match self.cached(&code_hash) {
             Some(component) => component,
-            None => self.compile(name, bytes, &hash)?,
+            None => self.compile(name, code, &code_hash)?,
         };
         self.audit(name, &component, allowed)?;
-        Ok(LoadedComponent { component, hash })
+        Ok(LoadedComponent { component, hash, configuration })
     }
 
-    /// Evicts the native code of an unused component from the cache.
-    pub(crate) fn evict(&self, hash: &blake3::Hash) {
-        self.cache.remove(hash);
+    /// The parameters of a component that was loaded.
+    pub(crate) fn parameters(&self, hash: &blake3::Hash) -> Parameters {
+        self.bound.lock().get(hash).map(|(_, configuration)| configuration.parameters.clone()).unwrap_or_default()
+    }
+
+    /// Evicts the native code of an unused component from the cache, unless another one has the same code. For a
+    /// component with parameters, `is_needed` is asked about the hash of its code.
+    pub(crate) fn evict(&self, hash: &blake3::Hash, is_needed: impl FnOnce(blake3::Hash) -> bool) {
+        let mut bound = self.bound.lock();
+        let code = bound.remove(hash).map_or(*hash, |(code, _)| code);
+        let is_shared = bound.values().any(|(other, _)| *other == code);
+        drop(bound);
+        if !is_shared && (code == *hash || !is_needed(code)) {
+            self.cache.remove(&code);
+        }
     }
 
     /// Builds the error for a component that does not export `expected` with the right version and types.

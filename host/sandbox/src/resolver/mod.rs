@@ -7,6 +7,7 @@ pub use output::Outcome;
 
 use crate::counters::ResolverCounters;
 use crate::error::SandboxError;
+use crate::loader::configuration::PARAMETERS;
 use crate::loader::{Interface, Loader, check_info};
 use crate::options::SMALL_COMPONENT_BYTES_MAX;
 use crate::runtime::activity::Activity;
@@ -24,7 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 use wasmtime::Store;
-use wasmtime::component::{HasSelf, InstancePre, Linker};
+use wasmtime::component::{HasSelf, InstancePre};
 
 /// The WIT interface that every resolver plugin must export.
 pub(crate) const INTERFACE: Interface = Interface("my-key-store:resolver/resolve@0.1.1");
@@ -127,11 +128,11 @@ impl Resolver {
         limits: CallLimits,
         reuse: InstanceReuse,
     ) -> Result<Self, SandboxError> {
-        let loaded = loader.load(source, bytes, &[SIBLINGS])?;
+        let loaded = loader.load(source, bytes, &[SIBLINGS, PARAMETERS])?;
         let whole = &loaded.component;
         let wrong = |interface| move |error: wasmtime::Error| loader.wrong_world(source, whole, interface, &error);
         let activity = Arc::default();
-        let mut linker: Linker<HostState> = loader.linker(Some(&activity));
+        let mut linker = loader.configured_linker(&loaded, &activity);
         siblings::add_to_linker::<HostState, HasSelf<HostState>>(&mut linker, |state| state)
             .map_err(wrong(SIBLINGS))?;
         let component = linker.instantiate_pre(&loaded.component).map_err(wrong(INTERFACE))?;
@@ -171,8 +172,9 @@ impl Resolver {
         let info =
             info.map_err(|error| engine.call_error(Deadline::LOADING, &instance.store, &error).at_load(source))?;
         check_info(source, &info.name, &info.version)?;
+        loader.check_parameters(&info.name, &loaded, &resolver.component, limits.by_value.base_bytes)?;
         resolver.name = info.name;
-        resolver.version = info.version;
+        resolver.version = loaded.version(info.version);
         if let Some(settle) = &instance.settle {
             let when = settle.call_when(&mut instance.store);
             let when =

@@ -74,3 +74,24 @@ pub(crate) mod engine_extensions {
     pub(crate) use exports::my_key_store::engine_extensions::{capacity, formats, locator};
     pub(crate) use my_key_store::engine_extensions::disk;
 }
+
+/// Bindings for validators and filters.
+pub(crate) mod inspector {
+    wasmtime::component::bindgen!({
+        path: ["../../proto/plugin/common.wit", "../../proto/plugin/inspector.wit"],
+        world: "my-key-store:inspector/inspector@0.1.0",
+        ownership: Borrowing { duplicate_if_necessary: false },
+    });
+
+    pub(crate) use exports::my_key_store::inspector::inspect;
+}
+
+/// Bindings for the optional export with which a plugin checks its parameters.
+pub(crate) mod checking {
+    wasmtime::component::bindgen!({
+        path: "../../proto/plugin/parameters.wit",
+        world: "my-key-store:parameters/checking@0.1.0",
+    });
+
+    pub(crate) use exports::my_key_store::parameters::configured;
+}

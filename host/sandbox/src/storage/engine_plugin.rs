@@ -71,7 +71,7 @@ impl EngineRuntime {
     /// Evicts a storage engine plugin's native code from the cache. Does nothing until the first such plugin is loaded.
     pub(crate) fn evict(&self, hash: &blake3::Hash) {
         if let Some(made) = &*self.made.lock() {
-            made.1.evict(hash);
+            made.1.evict(hash, |_| false);
         }
     }
 }

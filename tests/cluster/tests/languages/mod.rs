@@ -3,6 +3,7 @@
 mod c;
 mod generated_clients;
 mod go;
+mod inspectors;
 mod javascript;
 mod json_merge;
 mod libraries;

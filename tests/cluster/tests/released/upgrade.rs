@@ -13,7 +13,8 @@ use crate::browsing::versions;
 use crate::plugin_lifecycle::{done, install, refusal};
 use mks_client::{Client, if_absent, key, put_if_request};
 use mks_logic::cluster::{
-    BACKUP_LEVEL, ENGINE_FORMAT_LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL, MEANING_LEVEL, QUERIES_LEVEL, TOUCH_LEVEL,
+    BACKUP_LEVEL, ENGINE_FORMAT_LEVEL, INSPECTOR_LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL, MEANING_LEVEL, QUERIES_LEVEL,
+    TOUCH_LEVEL,
 };
 use mks_proto::v1::Durability;
 use mks_tests_cluster::{
@@ -269,6 +270,40 @@ async fn a_cluster_of_a_release_is_upgraded_before_a_data_type_may_export_meanin
     restart(&mut cluster, 1).await;
     cluster.eventually("the level has risen", async |cluster| level(cluster) >= MEANING_LEVEL).await;
     done(&install(&cluster, 1, component));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binary of a release: ./dev test-upgrade"]
+async fn a_cluster_of_a_release_is_upgraded_before_it_takes_parameters_validators_or_filters() {
+    let old = PathBuf::from(std::env::var_os(OLD).expect("MKS_OLD_BIN names the binary of a release"));
+    let mut cluster = Cluster::empty();
+    cluster.add(1, &NodeSetup::founder(2)).set_binary(Some(&old));
+    cluster.add(2, &NodeSetup::joiner(&[1]));
+    cluster.nodes().for_each(Node::start);
+    cluster.wait_ready();
+    let commands: [&[&str]; 5] = [
+        &["keyspace", "create", "a", "--resolver", "highest-field", "--param", "field=/version"],
+        &["keyspace", "create", "b", "--validator", "json-schema", "--param", "schema=true"],
+        &["list", "--where", "/state=open"],
+        &["range", "k", "--where", "/state=open"],
+        &["watch", "k", "--where", "/state=open"],
+    ];
+    let through = |cluster: &Cluster, id, command: &[&str]| {
+        let address = cluster.node(id).client_address().to_string();
+        run_slow(mks_binary(), &[&["--addr", &address], command].concat())
+    };
+    if level(&cluster) < INSPECTOR_LEVEL {
+        for (id, command) in [1, 2].into_iter().flat_map(|id| commands.map(|command| (id, command))) {
+            let refused = through(&cluster, id, command);
+            assert!(refused.status == 1 && refused.stderr.contains("release"), "{id}: {command:?}: {refused:?}");
+        }
+    }
+    restart(&mut cluster, 1).await;
+    crate::inspectors::wait_latest_level(&cluster).await;
+    for command in &commands[..4] {
+        let output = through(&cluster, 1, command);
+        assert_eq!(output.status, 0, "{command:?}: {output:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -118,6 +118,7 @@ impl Harness {
             dots: &self.dot_allocators,
             resolve: &MockPlugins::Healthy,
             types: &MockPlugins::Healthy,
+            inspectors: &MockPlugins::Healthy,
             partition_bits: PARTITION_BITS,
         };
         match effect {

@@ -125,6 +125,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<cluster::drops::Drops>::default(),
         Box::<cluster::epochs::Epochs>::default(),
         Box::<consistency::expiry::Expiry>::default(),
+        Box::<consistency::filters::Filters>::default(),
         Box::<cluster::forks::SameRing>::default(),
         Box::<node::future::ClockBound>::default(),
         Box::<durability::handover::Handover>::default(),
@@ -151,6 +152,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<node::steady::Steady>::default(),
         Box::<consistency::timestamps::Timestamps>::default(),
         Box::<node::digests::Digests>::default(),
+        Box::<cluster::validators::Validators>::default(),
         Box::<consistency::visibility::Visibility>::default(),
         Box::<consistency::watched::Watched>::default(),
     ]

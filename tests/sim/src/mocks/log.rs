@@ -4,11 +4,12 @@
 pub use crate::plan::PARTITION_BITS;
 
 use super::data_types::{COUNTER_PLUGIN, SET_PLUGIN};
+use super::inspectors::VALIDATORS;
 use super::plugins::{JOIN_PLUGIN, KEEP_PLUGIN, LWW_PLUGIN, SHADOW_PLUGIN, UNION_PLUGIN, other_version};
 use crate::fault::Fault;
 use crate::plan::Plan;
 use crate::workloads::Workload;
-use mks_logic::cluster::{Addresses, BootIds, Entry, Keyspace, KeyspaceKind, LEVEL, State};
+use mks_logic::cluster::{Addresses, BootIds, Entry, INSPECTOR_LEVEL, Keyspace, KeyspaceKind, LEVEL, State};
 use mks_logic::model::id::{KeyspaceId, NodeId};
 use mks_logic::port::{ResolverHash, Role};
 use parking_lot::Mutex;
@@ -84,6 +85,37 @@ pub fn shadow(on: bool) -> Entry {
     Entry::ShadowPlugin { plugin: SHADOW_PLUGIN, keyspace: KEYSPACE_NAME.into(), on }
 }
 
+/// Returns the log entries with which all living members get a plugin.
+fn install(state: &State, plugin: ResolverHash, (name, version): (&str, &str), role: Role) -> Vec<Entry> {
+    let mut members = state.members.keys().copied().filter(|node| state.has_living(*node));
+    let upload =
+        |node| Entry::InstallPlugin { plugin, node, name: name.into(), version: version.into(), bytes: 1, role };
+    members.next().map(upload).into_iter().chain(members.map(|node| Entry::HoldPlugin { plugin, node })).collect()
+}
+
+/// Returns the log entries that a validator still needs before a keyspace can use it.
+pub(crate) fn install_validator(state: &State, plugin: ResolverHash) -> Vec<Entry> {
+    if state.plugins.get(&plugin).is_some_and(|known| known.armed.is_some()) {
+        return Vec::new();
+    }
+    let version = if plugin == VALIDATORS[0] { FIRST_VERSION } else { NEXT_VERSION };
+    install(state, plugin, ("validator", version), Role::Inspector)
+}
+
+/// Creates a keyspace of the workload. In half of the runs with validators, it has one from its start.
+fn create(state: &mut State, plan: &Plan, keyspace: Keyspace) {
+    let validator = VALIDATORS[0];
+    let has_validator = plan.faults.has(Fault::Validator) && plan.seed.is_multiple_of(2);
+    let entries = if has_validator && state.level >= INSPECTOR_LEVEL {
+        [install_validator(state, validator), vec![Entry::CreateValidated { keyspace, validator }]].concat()
+    } else {
+        vec![Entry::CreateKeyspace { keyspace }]
+    };
+    for entry in entries {
+        state.apply(&entry).map(drop).expect("the keyspace fits the ring");
+    }
+}
+
 /// Caches the initial cluster state for each number of nodes and of partitions, because computing a ring takes longer
 /// than many simulation runs do.
 static FORMED: Mutex<BTreeMap<(u64, u8), State>> = Mutex::new(BTreeMap::new());
@@ -143,13 +175,7 @@ pub fn begin(plan: &Plan) -> Arc<State> {
         for (plugin, name, version) in
             [(resolver_hash, name, FIRST_VERSION), next, (SHADOW_PLUGIN, "rival", FIRST_VERSION)]
         {
-            let node = NodeId(1);
-            let name = name.to_string();
-            let version = version.to_string();
-            let bytes = 1;
-            let install = Entry::InstallPlugin { plugin, node, name, version, bytes, role };
-            let holds = (2..=plan.nodes).map(|node| Entry::HoldPlugin { plugin, node: NodeId(node) });
-            for entry in std::iter::once(install).chain(holds) {
+            for entry in install(&state, plugin, (name, version), role) {
                 state.apply(&entry).map(drop).expect("all members have the plugin");
             }
         }
@@ -175,7 +201,7 @@ pub fn begin(plan: &Plan) -> Arc<State> {
     }
     let neighbour = plan.neighbour.then(|| Keyspace { name: "neighbour".into(), ..keyspace.clone() });
     for keyspace in [Some(keyspace), neighbour].into_iter().flatten() {
-        state.apply(&Entry::CreateKeyspace { keyspace }).map(drop).expect("the keyspace fits the ring");
+        create(&mut state, plan, keyspace);
     }
     // Start a shadow plugin, which runs beside the real plugin for comparison. Ignore the error, because some kinds of
     // keyspace allow no shadow plugin.

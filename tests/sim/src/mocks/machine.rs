@@ -36,7 +36,7 @@ pub struct Machine {
     /// The keys that were restored after corruption and still await an anti-entropy check. Loaded from disk at startup.
     pub unverified: Vec<Key>,
     pub dots: DotAllocator,
-    /// The node's mock plugins: conflict resolvers and CRDTs.
+    /// The node's mock plugins: conflict resolvers, CRDTs and inspectors.
     pub plugins: MockPlugins,
     /// This node's view of the cluster state, from the log entries that it has applied.
     pub state: Arc<State>,
@@ -160,6 +160,7 @@ impl Machine {
             dots: &self.dots,
             resolve: &self.plugins,
             types: &self.plugins,
+            inspectors: &self.plugins,
             partition_bits,
         }
     }

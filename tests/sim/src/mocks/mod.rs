@@ -2,6 +2,7 @@
 
 pub mod data_types;
 pub mod plugins;
+pub(crate) mod inspectors;
 pub mod disk;
 pub mod digests;
 pub mod log;

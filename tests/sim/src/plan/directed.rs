@@ -116,6 +116,13 @@ static DIRECTED: &[Scenario] = &[
     scenario("ill-node", Plan::ill, &[]),
     scenario("ill-owner", |seed| Plan::only_ill(seed, false), &[Bug::LinksUntimed, Bug::DiskUntimed]),
     scenario("ill-proposer", |seed| Plan::only_ill(seed, true), &[Bug::DistanceUnreported]),
+    scenario("inspectors", Plan::inspected, &[]),
+    scenario("validators", validators, &[Bug::BatchUnvalidated, Bug::ForwardUnvalidated, Bug::RemovedValidatorAsked]),
+    scenario("validated-hints", validated_hints, &[Bug::HintValidated]),
+    scenario("validated-registers", validated_registers, &[Bug::ConditionUnvalidated]),
+    scenario("validated-take-overs", validated_take_overs, &[]),
+    scenario("filters", filters, &[Bug::FilterBeforeMerge]),
+    scenario("filtered-watches", filtered_watches, &[Bug::ExclusionUnreported]),
 ];
 
 impl Scenario {
@@ -410,6 +417,38 @@ fn jump_in_round(seed: u64) -> Plan {
 
 fn lone_owners(seed: u64) -> Plan {
     Plan { keys: 1, ..busy(seed, Workload::Counts, &[]) }.with_lone_owners()
+}
+
+/// Nodes hear of a new validator at different times, and forward puts to each other meanwhile.
+fn validators(seed: u64) -> Plan {
+    let plan = busy(seed, Workload::Batches, &[Fault::Validator, Fault::LogLag]);
+    Plan { nodes: 5, think_us: 20 * MS, lasting_us: 80 * MS, ..plan }
+}
+
+/// Hints are the only copies of writes, and wait while the validator changes.
+fn validated_hints(seed: u64) -> Plan {
+    let faults = FaultSet::default().with(Fault::DiskFull).with(Fault::Validator);
+    Plan { faults, ..only_hints(seed) }
+}
+
+fn validated_registers(seed: u64) -> Plan {
+    Plan { paxos: Some(REGISTERS), touches: true, ..busy(seed, Workload::Registers, &[Fault::Validator]) }
+}
+
+/// A proposer's reply is lost, and the next owner knows another validator, which may fail there.
+fn validated_take_overs(seed: u64) -> Plan {
+    let plan = busy(seed, Workload::Registers, &[Fault::Validator, Fault::LogLag, Fault::OneWay, Fault::Resolver]);
+    let plan = Plan { nodes: 4, keys: 12, clients: 16, operations: 800, think_us: 20 * MS, ..plan };
+    Plan { paxos: Some(REGISTERS), every_us: 30 * MS, lasting_us: 80 * MS, ..plan }
+}
+
+/// Filtered reads meet owners that have missed writes. No other read asks for a page.
+fn filters(seed: u64) -> Plan {
+    Plan { filter: Some(2), ..stale_owners(seed) }
+}
+
+fn filtered_watches(seed: u64) -> Plan {
+    Plan { filter: Some(2), keys: 20, ..watches(seed) }
 }
 
 /// A node returns to a disk that has values whose deletes were purged since.

@@ -36,6 +36,7 @@ impl Plan {
             ttl_ms: 0,
             rests: false,
             touches: false,
+            filter: None,
             paxos: None,
             backups: false,
             is_only_ill: false,

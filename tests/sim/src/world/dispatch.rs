@@ -82,8 +82,9 @@ impl World {
 
     /// Passes one input to a node, checks the invariants, and carries out the node's outputs, such as sends and disk
     /// writes.
-    pub(crate) fn step(&mut self, id: NodeId, input: Input) {
+    pub(crate) fn step(&mut self, id: NodeId, mut input: Input) {
         let now_us = self.sim.now_us;
+        self.skip_validator(id, &mut input);
         if self.sim.machine(id).node.is_some() {
             self.check(|invariant, sim| invariant.before_step(sim, id, &input));
         }

@@ -127,6 +127,8 @@ pub(crate) enum FaultEnd {
     Resolver(NodeId),
     /// The keyspace's plugin, which was quarantined (stopped on all nodes), may run again.
     Quarantine,
+    /// The validators that were quarantined may run again.
+    ValidatorQuarantine,
     /// All processes crash and restart.
     RestartAll,
     /// The wall clock, which was far ahead, is corrected.

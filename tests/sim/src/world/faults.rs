@@ -7,12 +7,14 @@ mod releases;
 mod drops;
 mod access;
 mod illness;
+mod validators;
 mod mutations;
 
 use super::World;
 use super::event::{Event, FaultEnd};
 use crate::fault::Fault;
 use crate::mocks::disk::DiskFault;
+use crate::mocks::inspectors::VALIDATORS;
 use crate::mocks::log::{KEYSPACE, NEIGHBOUR, shadow};
 use crate::mocks::machine::Machine;
 use crate::mocks::plugins::{MockPlugins, other_version};
@@ -53,7 +55,7 @@ impl World {
             // these pauses to make progress.
             (Fault::Members | Fault::Copies, Workload::Tombstones) => load_us / 10 + number % (load_us / 3),
             (Fault::Releases, _) => load_us / 30 + number % (load_us / 15),
-            (Fault::Members | Fault::Copies, _) => load_us / 40 + number % (load_us / 10),
+            (Fault::Members | Fault::Copies | Fault::Validator, _) => load_us / 40 + number % (load_us / 10),
             _ => pause,
         };
         self.schedule(pause, Event::Fault(fault));
@@ -143,6 +145,7 @@ impl World {
             Fault::RoundJump => self.next_round_jump_us = Some(lasts),
             Fault::LateRetry => self.outlast_trail(),
             Fault::IllNode => self.make_ill(a, number),
+            Fault::Validator => self.change_validator(a, lasts, number),
             // These faults need no start event, because they are active for the whole run.
             Fault::Datagrams | Fault::Skew | Fault::Drift | Fault::Late | Fault::BulkStream => {}
         }
@@ -276,6 +279,9 @@ impl World {
             FaultEnd::Resolver(node) => self.machine(node).plugins = self.healthy_plugins(node),
             FaultEnd::RestartAll => self.restart_all(50 * MS),
             FaultEnd::ClockAhead(node) => self.machine(node).ahead_ms = 0,
+            FaultEnd::ValidatorQuarantine => {
+                VALIDATORS.into_iter().for_each(|plugin| self.propose(Entry::ReleasePlugin { plugin }));
+            }
             FaultEnd::Quarantine => {
                 let current = self.sim.log.plugin();
                 [current, other_version(current)]
@@ -311,6 +317,9 @@ impl World {
         }
         if self.sim.plan.faults.has(Fault::Quarantine) {
             self.end_fault(FaultEnd::Quarantine);
+        }
+        if self.sim.plan.faults.has(Fault::Validator) {
+            self.end_fault(FaultEnd::ValidatorQuarantine);
         }
     }
 }

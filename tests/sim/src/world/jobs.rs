@@ -158,7 +158,7 @@ impl World {
     fn call_plugin(&mut self, id: NodeId, mut job: PluginJob) {
         self.mutate_plugin_input(&mut job);
         let machine = self.machine(id);
-        let output = job.call(&machine.plugins, &machine.plugins);
+        let output = job.call(&machine.plugins, &machine.plugins, &machine.plugins);
         let slow = machine.slow;
         if let (PluginInput::Merge(siblings), PluginOutput::Merge(Ok(merged))) = (&job.input, &output) {
             let shadows = machine.state.shadowed();
@@ -181,13 +181,14 @@ impl World {
             _ => None,
         };
         let machine = self.machine(id);
-        let outcome = fake.unwrap_or_else(|| hint::work(&machine.disk, std::slice::from_ref(&job)).remove(0));
+        let mut outcome = fake.unwrap_or_else(|| hint::work(&machine.disk, std::slice::from_ref(&job)).remove(0));
         if let (HintOutcome::Loaded { hints, .. }, Some(Mutation::HintDroppedEarly)) = (&outcome, mutation) {
             let work = HintWork::Drop(hints.iter().map(|hint| hint.id).collect());
             hint::work(&machine.disk, &[HintJob { job: job.job, work }]);
         }
         let stopped = machine.disk.is_stopped();
         let slow = machine.slow;
+        self.inspect_hints(id, &job, &mut outcome);
         let delay = self.rng.between(20, MS) * slow;
         self.report_done(id, delay, Job::Hint(job).done(Outcome::Hinted(outcome)));
         if stopped {

@@ -2,6 +2,7 @@
 
 mod lists;
 mod touches;
+pub(super) mod filters;
 pub(super) mod sessions;
 pub(super) mod watchers;
 
@@ -40,6 +41,7 @@ impl World {
                 request.sloppy |= writes && self.sim.plan.mutation == Some(Mutation::HintsCount);
                 request.session = self.sessions.token(client).filter(|_| self.sim.machine(node).level > 0);
                 self.may_touch(&request);
+                self.may_filter(&request);
                 self.submit(node, ticket, request);
             }
             None => self.schedule(10 * MS, Event::Client(client)),
@@ -56,6 +58,9 @@ impl World {
         if touches::TICKETS.contains(&ticket.0) {
             return self.touch_replied(ticket, reply);
         }
+        if filters::TICKETS.contains(&ticket.0) {
+            return self.filter_replied(ticket, reply);
+        }
         if backups::TICKETS.contains(&ticket.0) {
             return self.backup_replied(ticket, reply);
         }
@@ -69,6 +74,7 @@ impl World {
         let replied = Replied::new(id, pending.as_ref(), reply, &self.sim);
         self.check(|invariant, sim| invariant.replied(sim, &replied));
         let Some(pending) = &pending else { return };
+        self.count_verdicts(id, &pending.request, reply);
         let answers = pending.answers(reply, &self.sim);
         self.continue_session(pending, &answers);
         let good = answers.iter().filter(|(_, reply)| reply.is_ok()).count() as u64;

@@ -5,6 +5,7 @@ use super::backups::{self, BackupClient};
 use super::event::Event;
 use super::linearizable::{PaxosBugState, RegisterClients};
 use super::network::Network;
+use super::requests::filters::FilteredReads;
 use super::requests::sessions::Sessions;
 use crate::clients::{Clients, lists};
 use crate::fault::Fault;
@@ -96,6 +97,7 @@ impl World {
             violation: None,
             sessions: Sessions::new(plan),
             watchers: Vec::new(),
+            filtered_reads: FilteredReads::default(),
             registers: RegisterClients::new(plan),
             backups: BackupClient::new(plan),
             bugs: PaxosBugState::default(),

@@ -70,6 +70,8 @@ enum ExistingKeyspace {
 /// The restore of one keyspace.
 pub(super) struct KeyspaceStep<'a> {
     pub(super) stored: &'a StoredKeyspace,
+    /// The validator that the keyspace has in the backup.
+    validator: Option<&'a StoredPlugin>,
     /// The keyspace as the cluster has it, or will have it.
     pub(super) definition: KeyspaceDefinition,
     pub(super) id: Bytes,
@@ -139,7 +141,13 @@ impl<'a> RestorePlan<'a> {
             users: None,
         };
         for stored in chosen {
-            let step = step(&cluster, manifest.id, stored, choices, &mut plan.remarks)?;
+            let step = step(
+                &cluster,
+                manifest.id,
+                (stored, manifest.validator_of(&stored.definition)),
+                choices,
+                &mut plan.remarks,
+            )?;
             let name = &step.definition.name;
             if step.found == ExistingKeyspace::Empty
                 && retry_transient(patience, async |_| has_values(client, name).await).await?
@@ -214,7 +222,8 @@ impl<'a> RestorePlan<'a> {
 impl KeyspaceStep<'_> {
     /// Whether the step creates its keyspace with this plugin.
     fn needs_plugin(&self, plugin: &StoredPlugin) -> bool {
-        self.found == ExistingKeyspace::Nothing && self.stored.definition.resolver_hash == plugin.info.hash
+        let is_used = self.stored.definition.resolver_hash == plugin.info.hash || self.validator == Some(plugin);
+        self.found == ExistingKeyspace::Nothing && is_used
     }
 
     /// Whether an earlier run may have written some of the keyspace.
@@ -296,22 +305,32 @@ fn split_opened<'a>(
 fn step<'a>(
     cluster: &ClusterSnapshot,
     backup: u128,
-    stored: &'a StoredKeyspace,
+    (stored, validator): (&'a StoredKeyspace, Option<&'a StoredPlugin>),
     choices: &Choices,
     remarks: &mut Vec<String>,
 ) -> Result<KeyspaceStep<'a>, Failure> {
     let name = choices.name_of(stored);
     let id = restore_id(backup, stored.definition.id);
     let mut wanted = definition(&stored.definition, name);
-    let step =
-        |found, definition, only_missing| KeyspaceStep { stored, definition, id: id.clone(), only_missing, found };
+    wanted.validator = validator.map(|plugin| plugin.info.full_name());
+    let step = |found, definition, only_missing| KeyspaceStep {
+        stored,
+        validator,
+        definition,
+        id: id.clone(),
+        only_missing,
+        found,
+    };
     if let Some(n) = choices.n.filter(|n| *n != wanted.n()) {
         set_n(&mut wanted, n);
     }
     if let Some(running) = cluster.backups.restores.iter().find(|running| running.keyspace == *name) {
         check_same_restore(running, &id, choices)?;
         let known = cluster.keyspaces.iter().find(|known| known.name == *name);
-        return Ok(step(ExistingKeyspace::Begun, known.cloned().unwrap_or(wanted), running.only_missing));
+        // An earlier run may have ended between the creation of the keyspace and its validator.
+        let validator = wanted.validator.clone();
+        let definition = KeyspaceDefinition { validator, ..known.cloned().unwrap_or(wanted) };
+        return Ok(step(ExistingKeyspace::Begun, definition, running.only_missing));
     }
     let Some(known) = cluster.keyspaces.iter().find(|known| known.name == *name) else {
         let n = wanted.n();
@@ -342,7 +361,7 @@ fn step<'a>(
 }
 
 fn definition(stored: &Definition, name: &str) -> KeyspaceDefinition {
-    KeyspaceDefinition { name: name.to_owned(), ..definition_message(&stored.keyspace()) }
+    KeyspaceDefinition { name: name.to_owned(), ..definition_message(&stored.keyspace(), None) }
 }
 
 /// Changes N, and makes both quorums majorities of it.
@@ -362,7 +381,8 @@ fn settings(definition: &KeyspaceDefinition) -> String {
     let n = definition.n();
     let r = definition.r();
     let w = definition.w();
-    format!("n {n}, r {r}, w {w}, durability {durability}, ttl {ttl}, {}", plugin_name(definition))
+    let validator = definition.validator.as_ref().map(|name| format!(", validator {name}")).unwrap_or_default();
+    format!("n {n}, r {r}, w {w}, durability {durability}, ttl {ttl}, {}{validator}", plugin_name(definition))
 }
 
 fn check_same_restore(running: &RestoreStatus, id: &Bytes, choices: &Choices) -> Result<(), Failure> {
@@ -469,7 +489,7 @@ mod tests {
     /// Plans the restore of [`orders`] from the backup with the id 1. Returns N, R and W, the action, and the remarks.
     fn planned(cluster: &ClusterSnapshot, choices: &Choices) -> Result<([u32; 3], &'static str, String), String> {
         let (stored, mut remarks) = (orders(), Vec::new());
-        let step = step(cluster, 1, &stored, choices, &mut remarks).map_err(|failure| failure.to_string())?;
+        let step = step(cluster, 1, (&stored, None), choices, &mut remarks).map_err(|failure| failure.to_string())?;
         Ok(([step.definition.n(), step.definition.r(), step.definition.w()], step.action().0, remarks.concat()))
     }
 

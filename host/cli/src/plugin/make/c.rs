@@ -2,6 +2,7 @@
 //!
 //! There is no libc. guest-sdk/c has the few functions that the bindings need, so the plugin imports no system calls.
 
+use super::module::Module;
 use super::world;
 use anyhow::{Context as _, Result, bail, ensure};
 use std::env;
@@ -16,9 +17,10 @@ const CONTRACTS: &str = "wit";
 /// The subdirectory for the bindings and the minimal C library. Each build regenerates it.
 const GENERATED: &str = "gen";
 /// The minimal C library that every C plugin is linked with.
-const LIBRARY: [(&str, &str); 4] = [
+const LIBRARY: [(&str, &str); 5] = [
     ("assert.h", include_str!("../../../../../guest-sdk/c/assert.h")),
     ("library.c", include_str!("../../../../../guest-sdk/c/library.c")),
+    ("mks_parameters.h", include_str!("../../../../../guest-sdk/c/mks_parameters.h")),
     ("stdlib.h", include_str!("../../../../../guest-sdk/c/stdlib.h")),
     ("string.h", include_str!("../../../../../guest-sdk/c/string.h")),
 ];
@@ -121,7 +123,7 @@ fn sources(directory: &Path) -> Result<Vec<PathBuf>> {
 }
 
 /// Compiles the plugin to a core module that embeds the types of its world.
-pub(super) fn module(directory: &Path) -> Result<Vec<u8>> {
+pub(super) fn module(directory: &Path) -> Result<Module> {
     let clang = clang()?;
     let bindings = generate(directory)?;
     let output = tempfile::NamedTempFile::new().context("can't create a temporary file")?;
@@ -130,9 +132,13 @@ pub(super) fn module(directory: &Path) -> Result<Vec<u8>> {
     compile.current_dir(directory).args(FLAGS).arg("-o").arg(output.path()).args(sources(directory)?).args(bindings);
     let status = compile.stdout(Stdio::null()).status().with_context(|| format!("can't run {}", clang.display()))?;
     ensure!(status.success(), "the plugin does not compile ({status}); see the compiler's errors above");
-    let mut module = std::fs::read(output.path()).context("can't read the output of the compiler")?;
-    // The generated bindings declare their own imports. `mks_print` is in the library, so declare its import here.
-    world::embed(&mut module, world::AUTHOR)?;
+    let mut module = Module::parse(std::fs::read(output.path()).context("can't read the output of the compiler")?)?;
+    // The generated bindings declare their own imports and exports. Those of the library are declared here.
+    world::embed(&mut module.bytes, world::AUTHOR)?;
+    world::embed(&mut module.bytes, world::PARAMETERIZED)?;
+    if module.exports_any("my-key-store:parameters/") {
+        world::embed(&mut module.bytes, world::CHECKING)?;
+    }
     Ok(module)
 }
 

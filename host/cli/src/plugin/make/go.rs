@@ -11,6 +11,12 @@ use std::process::{Command, Stdio};
 const MINOR_VERSION_MIN: u32 = 24;
 /// Builds a library, with neither local paths nor the state of a repository in it. These would change the hash.
 const BUILD: [&str; 4] = ["build", "-buildmode=c-shared", "-trimpath", "-buildvcs=false"];
+/// The worlds of the SDK, each with the start of the names of its exports.
+const WORLDS: [(&str, World); 3] = [
+    ("my-key-store:resolver/", World::ValueResolver),
+    ("my-key-store:datatype/", World::Datatype),
+    ("my-key-store:inspector/", World::Inspector),
+];
 
 pub(super) fn component(directory: &Path) -> Result<Vec<u8>> {
     check_version(&ask(directory, &["version"]))?;
@@ -22,13 +28,12 @@ pub(super) fn component(directory: &Path) -> Result<Vec<u8>> {
     let status = status.context("can't run go")?;
     ensure!(status.success(), "the plugin does not compile ({status}); see the compiler's errors above");
     let mut module = Module::parse(std::fs::read(&file).context("can't read the output of the compiler")?)?;
-    let world = match (module.exports_any("my-key-store:resolver/"), module.exports_any("my-key-store:datatype/")) {
-        (true, false) => World::ValueResolver,
-        (false, true) => World::Datatype,
-        _ => bail!(
-            "the plugin must import either my-key-store/sdk/resolver or my-key-store/sdk/datatype. Nothing was built; \
-             `mks plugin new --lang go` shows how"
-        ),
+    let mut exported = WORLDS.into_iter().filter(|(prefix, _)| module.exports_any(prefix));
+    let (Some((_, world)), None) = (exported.next(), exported.next()) else {
+        bail!(
+            "the plugin must import exactly one of my-key-store/sdk/resolver, my-key-store/sdk/datatype and \
+             my-key-store/sdk/inspector. Nothing was built; `mks plugin new --lang go` shows how"
+        );
     };
     world::declare(&mut module, world)?;
     wasi::component(&module)

@@ -1,6 +1,7 @@
 //! Builds plugins in JavaScript with jco, which bundles the QuickJS engine.
 
-use super::{check_exact_numbers, script};
+use super::check_exact_numbers;
+use super::script::{self, Extensions};
 use crate::ui::output::remark;
 use anyhow::{Context as _, Result};
 use std::path::Path;
@@ -23,18 +24,23 @@ pub(super) fn component(directory: &Path) -> Result<Vec<u8>> {
     let world = manifest.pointer("/config/world").and_then(serde_json::Value::as_str);
     let world = world.context("package.json names no world: add \"config\": { \"world\": \"resolver\" }")?;
     let source = script::read(directory, "plugin.js")?;
-    let exports_meaning = script::defines(&source, "export const meaning");
+    let reads_parameters = source.contains("mks.parameter");
+    let extensions = Extensions {
+        exports_meaning: script::defines(&source, "export const meaning"),
+        reads_parameters,
+        exports_check: reads_parameters && script::defines(&source, "export const configured"),
+    };
     install_packages(directory)?;
 
     // jco finds only the modules in and below the directory of the first one.
     let unwritable = "can't write temporary files beside plugin.js";
     let home = tempfile::Builder::new().prefix(".plugin-").tempdir_in(directory).context(unwritable)?;
     let main = tempfile::Builder::new().prefix(".plugin-").suffix(".js").tempfile_in(directory).context(unwritable)?;
-    fs::write(&main, main_module(home.path(), exports_meaning)).context(unwritable)?;
+    fs::write(&main, main_module(home.path(), extensions)).context(unwritable)?;
     script::write(home.path(), &RUNTIME)?;
     let wit = home.path().join("wit");
     copy_folder(&directory.join("wit"), &wit).context("can't copy the contracts in wit/")?;
-    script::extend_world(&wit, world, exports_meaning)?;
+    script::extend_world(&wit, world, extensions)?;
 
     let output = home.path().join("plugin.wasm");
     let mut jco = Command::new("npx");
@@ -58,13 +64,21 @@ fn install_packages(directory: &Path) -> Result<()> {
 }
 
 /// The module that jco starts with. It imports the runtime first, so that libraries find its globals while they load.
-fn main_module(runtime: &Path, exports_meaning: bool) -> String {
+fn main_module(runtime: &Path, extensions: Extensions) -> String {
+    let Extensions { exports_meaning, reads_parameters, exports_check } = extensions;
     let runtime = runtime.file_name().unwrap_or_default().display();
+    let get_parameter = if reads_parameters {
+        "import { get as getParameter } from 'my-key-store:parameters/parameters@0.1.0';"
+    } else {
+        "const getParameter = null;"
+    };
     format!(
         "import {{ wrap }} from './{runtime}/exports.js';\n\
          import * as plugin from './plugin.js';\n\
+         {get_parameter}\n\
          export * from './plugin.js';\n\
-         export const {{ resolve, settle, crdt, meaning }} = wrap(plugin, {exports_meaning});\n"
+         const world = {{ exportsMeaning: {exports_meaning}, exportsCheck: {exports_check}, getParameter }};\n\
+         export const {{ resolve, settle, crdt, meaning, inspect, configured }} = wrap(plugin, world);\n"
     )
 }
 

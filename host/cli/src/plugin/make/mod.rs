@@ -19,7 +19,6 @@ pub(crate) use shared::user_cache;
 pub(crate) use world::World;
 
 use anyhow::{Context as _, Result, bail};
-use module::Module;
 use std::path::Path;
 
 /// The WIT interface through which plugins print debug output.
@@ -38,7 +37,7 @@ pub(crate) fn component(directory: &Path) -> Result<Vec<u8>> {
     } else if is_there("Cargo.toml") {
         rust::component(&canonical()?)
     } else if is_there("plugin.c") {
-        wasi::component(&Module::parse(c::module(&canonical()?)?)?)
+        wasi::component(&c::module(&canonical()?)?)
     } else if is_there("go.mod") {
         go::component(&canonical()?)
     } else if is_there("plugin.py") {

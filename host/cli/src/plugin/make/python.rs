@@ -1,6 +1,6 @@
 //! Builds plugins in Python with componentize-py, which bundles CPython.
 
-use super::script;
+use super::script::{self, Extensions};
 use crate::ui::output::remark;
 use anyhow::{Context as _, Result, anyhow, bail};
 use serde::Deserialize;
@@ -18,6 +18,8 @@ const COMPONENTIZE: &str = include_str!("../../../../../guest-sdk/python/require
 const PURE_WHEELS: [&str; 3] = ["--only-binary=:all:", "--platform=any", "--python-version=3.14"];
 
 const RUNTIME: &str = include_str!("../../../../../guest-sdk/python/mks_runtime.py");
+/// A new plugin has a copy for its tests. The build uses this one, so that an older plugin needs none.
+const PARAMETERS: &str = include_str!("../../../../../guest-sdk/python/mks_parameters.py");
 const COMMON: &str = include_str!("../../../../../proto/plugin/common.wit");
 
 /// A world that a plugin in Python can have.
@@ -37,6 +39,11 @@ const DATATYPE: World = World {
     name: "datatype",
     contract: include_str!("../../../../../proto/plugin/datatype.wit"),
     exports: include_str!("../../../../../guest-sdk/python/mks_datatype.py"),
+};
+const INSPECTOR: World = World {
+    name: "inspector",
+    contract: include_str!("../../../../../proto/plugin/inspector.wit"),
+    exports: include_str!("../../../../../guest-sdk/python/mks_inspector.py"),
 };
 
 /// The parts of pyproject.toml that the build reads.
@@ -60,7 +67,10 @@ impl Manifest {
         match self.tool.get("mks").and_then(|mks| mks.get("world")?.as_str()) {
             Some("value-resolver") => Ok(VALUE_RESOLVER),
             Some("datatype") => Ok(DATATYPE),
-            _ => bail!("pyproject.toml needs world = \"value-resolver\" or world = \"datatype\" under [tool.mks]"),
+            Some("inspector") => Ok(INSPECTOR),
+            _ => {
+                bail!("pyproject.toml needs world = \"value-resolver\", \"datatype\" or \"inspector\" under [tool.mks]")
+            }
         }
     }
 }
@@ -71,7 +81,12 @@ pub(super) fn component(directory: &Path) -> Result<Vec<u8>> {
     let manifest: Manifest = toml::from_str(&manifest).context("can't use pyproject.toml")?;
     let world = manifest.world()?;
     let source = script::read(directory, "plugin.py")?;
-    let exports_meaning = world.name == DATATYPE.name && script::defines(&source, "def meaning");
+    let reads_parameters = source.contains("mks_parameters");
+    let extensions = Extensions {
+        exports_meaning: world.name == DATATYPE.name && script::defines(&source, "def meaning"),
+        reads_parameters,
+        exports_check: reads_parameters && script::defines(&source, "def check_parameters"),
+    };
 
     let tools = directory.join(TOOLS);
     let _lock = lock(&tools).with_context(|| format!("can't use {}", tools.display()))?;
@@ -80,12 +95,17 @@ pub(super) fn component(directory: &Path) -> Result<Vec<u8>> {
     install_packages(directory, &venv, &packages, &manifest.project.dependencies)?;
 
     let home = tempfile::tempdir().context("can't create a temporary directory")?;
-    let project = project_module(&manifest.project, exports_meaning);
-    let modules = [("mks_runtime.py", RUNTIME), ("mks_exports.py", world.exports), ("mks_project.py", &project)];
+    let project = project_module(&manifest.project, extensions);
+    let modules = [
+        ("mks_runtime.py", RUNTIME),
+        ("mks_parameters.py", PARAMETERS),
+        ("mks_exports.py", world.exports),
+        ("mks_project.py", &project),
+    ];
     script::write(home.path(), &modules)?;
     let wit = home.path().join("wit");
     script::write(&wit, &[("contract.wit", world.contract), ("deps/common/common.wit", COMMON)])?;
-    script::extend_world(&wit, world.name, exports_meaning)?;
+    script::extend_world(&wit, world.name, extensions)?;
 
     remark("putting the Python interpreter and plugin.py into a component");
     let output = home.path().join("plugin.wasm");
@@ -108,9 +128,16 @@ fn lock(tools: &Path) -> std::io::Result<File> {
     file.lock().map(|()| file)
 }
 
-fn project_module(project: &Project, exports_meaning: bool) -> String {
-    let meaning = if exports_meaning { "True" } else { "False" };
-    format!("NAME = {}\nVERSION = {}\nEXPORTS_MEANING = {meaning}\n", json!(project.name), json!(project.version))
+fn project_module(project: &Project, extensions: Extensions) -> String {
+    let flag = |is_set: bool| if is_set { "True" } else { "False" };
+    format!(
+        "NAME = {}\nVERSION = {}\nEXPORTS_MEANING = {}\nREADS_PARAMETERS = {}\nEXPORTS_CHECK = {}\n",
+        json!(project.name),
+        json!(project.version),
+        flag(extensions.exports_meaning),
+        flag(extensions.reads_parameters),
+        flag(extensions.exports_check)
+    )
 }
 
 fn install_componentize(venv: &Path) -> Result<()> {

@@ -10,12 +10,34 @@ use std::process::{Command, Stdio};
 /// The world that [`extend_world`] adds.
 pub(super) const WORLD: &str = "mks-extended";
 const MEANING: &str = include_str!("../../../../../proto/plugin/meaning.wit");
+const PARAMETERS: &str = include_str!("../../../../../proto/plugin/parameters.wit");
 
-/// Adds [`WORLD`] to the contracts in `wit`. It includes `world`, imports `debug`, and may export `meaning`.
-pub(super) fn extend_world(wit: &Path, world: &str, exports_meaning: bool) -> Result<()> {
-    let meaning = if exports_meaning { "export my-key-store:meaning/meaning@0.1.0;" } else { "" };
-    let text = format!("world {WORLD} {{ include {world}; import my-key-store:author/debug@0.1.0; {meaning} }}\n");
-    write(wit, &[("deps/author/author.wit", AUTHOR), ("deps/meaning/meaning.wit", MEANING), ("mks.wit", &text)])
+/// The optional interfaces that a plugin's source uses. A component has all interfaces of its world, and nodes of
+/// earlier releases refuse some. So the world gets only these.
+#[derive(Clone, Copy)]
+pub(super) struct Extensions {
+    pub(super) exports_meaning: bool,
+    pub(super) reads_parameters: bool,
+    pub(super) exports_check: bool,
+}
+
+/// Adds [`WORLD`] to the contracts in `wit`. It includes `world`, imports `debug`, and has the `extensions`.
+pub(super) fn extend_world(wit: &Path, world: &str, extensions: Extensions) -> Result<()> {
+    let items = [
+        (true, "import my-key-store:author/debug@0.1.0;"),
+        (extensions.exports_meaning, "export my-key-store:meaning/meaning@0.1.0;"),
+        (extensions.reads_parameters, "import my-key-store:parameters/parameters@0.1.0;"),
+        (extensions.exports_check, "export my-key-store:parameters/configured@0.1.0;"),
+    ];
+    let items: Vec<&str> = items.into_iter().filter_map(|(is_used, item)| is_used.then_some(item)).collect();
+    let text = format!("world {WORLD} {{ include {world}; {} }}\n", items.join(" "));
+    let files = [
+        ("deps/author/author.wit", AUTHOR),
+        ("deps/meaning/meaning.wit", MEANING),
+        ("deps/parameters/parameters.wit", PARAMETERS),
+        ("mks.wit", text.as_str()),
+    ];
+    write(wit, &files)
 }
 
 /// Whether a line of `source` starts with the words of `definition`, and its last word ends there.

@@ -3,6 +3,7 @@
 use super::{World, from_module};
 use mks_logic::model::id::{Dot, Incarnation, NodeId};
 use mks_logic::model::time::Hlc;
+use mks_sandbox::parameters::{self, Parameters};
 use mks_sandbox::{DataType, DataTypeError, Plugin, Sandbox, SandboxOptions};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -171,6 +172,30 @@ fn reactors_and_commands_are_initialized_before_the_first_call() {
 fn a_data_type_has_a_meaning_if_its_module_exports_one() {
     let of = r#"(func (export "my-key-store:meaning/meaning@0.1.0#of") (param i32 i32) (result i32) (i32.const 2048))"#;
     assert!(probe(of, "").has_meaning() && !probe("", "").has_meaning());
+}
+
+#[test]
+fn a_module_reads_parameters_and_is_named_without_the_one_that_it_needs() {
+    // The check passes if the parameter `probe` is set. Otherwise it refuses with that name.
+    let fields = r#"(import "my-key-store:parameters/parameters@0.1.0" "get" (func $get (param i32 i32 i32)))
+      (func (export "my-key-store:parameters/configured@0.1.0#check") (result i32)
+        (call $get (i32.const 1040) (i32.const 5) (i32.const 0))
+        (i32.store8 (i32.const 0) (i32.eqz (i32.load8_u (i32.const 0))))
+        (i64.store (i32.const 4) (i64.load (i32.const 1024)))
+        (i32.const 0))"#;
+    let body = "(call $get (i32.const 1040) (i32.const 5) (i32.const 16))
+        (i64.store (i32.const 0) (i64.load (i32.load (i32.const 20))))";
+    let component = build(&compiled(&source(fields, body)), Some(World::Datatype)).expect("a component");
+    let bound = parameters::bind(&component, &Parameters::from([("probe".to_owned(), "8 bytes.".into())]));
+    let state = update(&load(&bound.expect("valid")), CONTEXT, b"").expect("a state");
+    assert_eq!(state[0].to_le_bytes(), *b"8 bytes.");
+
+    let (_home, sandbox) = crate::plugin::sandbox().expect("a sandbox");
+    let (about, refusal) = crate::plugin::identify(&sandbox, &component).expect("a plugin");
+    assert_eq!((about.kind, &about.name[..], &about.version[..]), ("data type", "probe", "1"));
+    assert_eq!(refusal.as_deref(), Some("probe"));
+    let plain = build(&compiled(&source("", "")), Some(World::Datatype)).expect("a component");
+    assert!(!sandbox.reads_parameters("plain", &plain).expect("a plugin"), "an earlier release would refuse it");
 }
 
 #[test]

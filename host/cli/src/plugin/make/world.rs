@@ -10,18 +10,24 @@ use wit_bindgen_core::wit_parser::{LiftLowerAbi, Resolve, WorldId, WorldItem};
 use wit_component::{StringEncoding, embed_component_metadata};
 
 /// The contracts, each after those that it uses.
-const CONTRACTS: [&str; 8] = [
+const CONTRACTS: [&str; 10] = [
     include_str!("../../../../../proto/plugin/common.wit"),
     include_str!("../../../../../proto/plugin/author.wit"),
+    include_str!("../../../../../proto/plugin/parameters.wit"),
     include_str!("../../../../../proto/plugin/datatype.wit"),
     include_str!("../../../../../proto/plugin/meaning.wit"),
     include_str!("../../../../../proto/plugin/resolver.wit"),
+    include_str!("../../../../../proto/plugin/inspector.wit"),
     include_str!("../../../../../proto/plugin/storage-adapter.wit"),
     include_str!("../../../../../proto/plugin/storage-engine.wit"),
     include_str!("../../../../../proto/plugin/engine-extensions.wit"),
 ];
 /// The WIT world that imports `debug.print`.
 pub(super) const AUTHOR: &str = "author";
+/// The WIT world that imports `parameters.get`.
+pub(super) const PARAMETERIZED: &str = "parameterized";
+/// The WIT world that exports `configured.check`.
+pub(super) const CHECKING: &str = "checking";
 
 /// Kinds of plugins.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -32,6 +38,8 @@ pub(crate) enum World {
     ValueResolver,
     /// Data type, whose values clients change by operations
     Datatype,
+    /// Validator of puts, or filter of ranges, scans and watches
+    Inspector,
     /// Storage adapter that configures an engine
     StorageAdapter,
     /// Storage adapter that transforms values
@@ -47,6 +55,7 @@ impl World {
             Self::Resolver => "resolver",
             Self::ValueResolver => "value-resolver",
             Self::Datatype => "datatype",
+            Self::Inspector => "inspector",
             Self::StorageAdapter => "storage-adapter",
             Self::ValueAdapter => "value-adapter",
             Self::StorageEngine => "storage-engine",
@@ -56,9 +65,10 @@ impl World {
     /// The WIT worlds with the optional exports and imports of this kind of plugin.
     const fn optional(self) -> &'static [&'static str] {
         match self {
-            Self::Datatype => &["meanings", "summaries"],
+            Self::Resolver | Self::ValueResolver | Self::Inspector => &[PARAMETERIZED, CHECKING],
+            Self::Datatype => &["meanings", "summaries", PARAMETERIZED, CHECKING],
             Self::StorageEngine => &["disk-access", "locating", "measuring", "upgrading"],
-            _ => &[],
+            Self::StorageAdapter | Self::ValueAdapter => &[],
         }
     }
 }

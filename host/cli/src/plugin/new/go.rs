@@ -12,16 +12,23 @@ macro_rules! embed {
 /// The Go module of the SDK. A new plugin gets a copy, so it has nothing to download.
 const SDK: &[(&str, &str)] = embed!("guest-sdk/go":
     "go.mod",
+    "configured/configured.go",
+    "configured/exports_wasip1.go",
     "datatype/datatype.go",
     "datatype/exports_wasip1.go",
     "datatype/random_wasip1.go",
+    "inspector/exports_wasip1.go",
+    "inspector/inspector.go",
     "internal/abi/abi_wasip1.go",
     "meaning/exports_wasip1.go",
     "meaning/meaning.go",
+    "parameters/imports_wasip1.go",
+    "parameters/parameters.go",
     "resolver/exports_wasip1.go",
     "resolver/resolver.go",
 );
 const DATA_TYPE: &[(&str, &str)] = embed!("host/cli/templates/go/datatype": "plugin.go", "plugin_test.go");
+const INSPECTOR: &[(&str, &str)] = embed!("host/cli/templates/go/inspector": "plugin.go", "plugin_test.go");
 const RESOLVER: &[(&str, &str)] = embed!("host/cli/templates/go/value-resolver": "plugin.go", "plugin_test.go");
 const COMMON: &[(&str, &str)] =
     &[("go.mod", include_str!("../../../templates/go/go.mod.txt")), (".gitignore", "*.wasm\n")];
@@ -30,6 +37,7 @@ const COMMON: &[(&str, &str)] =
 pub(super) fn files(name: &str, world: World) -> Option<Files> {
     let sources = match world {
         World::Datatype => DATA_TYPE,
+        World::Inspector => INSPECTOR,
         World::ValueResolver => RESOLVER,
         _ => return None,
     };

@@ -8,6 +8,7 @@ pub(super) fn files(name: &str, world: World) -> Option<Files> {
         World::Resolver => include_str!("../../../templates/javascript/resolver.js"),
         World::ValueResolver => include_str!("../../../templates/javascript/value-resolver.js"),
         World::Datatype => include_str!("../../../templates/javascript/datatype.js"),
+        World::Inspector => include_str!("../../../templates/javascript/inspector.js"),
         World::StorageAdapter | World::ValueAdapter | World::StorageEngine => return None,
     };
     let files = [

@@ -11,7 +11,7 @@ mod javascript;
 mod python;
 mod rust;
 
-use super::check::ADVISED_LIMIT;
+use super::check::{ADVISED_LIMIT, ADVISED_VALUES};
 use super::make::{self, World};
 use crate::ui::failure::Failure;
 use crate::ui::output::Output;
@@ -46,13 +46,13 @@ pub(crate) struct NewArgs {
 enum Lang {
     /// For all worlds; small and fast
     Rust,
-    /// For `value-resolver` and `datatype`; 3 MB, as it includes Go's runtime
+    /// For `value-resolver`, `datatype` and `inspector`; 3 MB, as it includes Go's runtime
     Go,
-    /// For resolvers and data types; 1.6 MB, as it includes the JavaScript engine
+    /// For resolvers, data types and inspectors; 1.6 MB, as it includes the JavaScript engine
     Js,
-    /// For the world `resolver`; 4 KB, without the C library
+    /// For `resolver` and `inspector`; 4 KB, without the C library
     C,
-    /// For `value-resolver` and `datatype`; 19 MB, as it includes the interpreter
+    /// For `value-resolver`, `datatype` and `inspector`; 19 MB, as it includes the interpreter
     Python,
 }
 
@@ -78,11 +78,12 @@ pub(super) fn new(args: &NewArgs, output: &Output) -> Result<(), Failure> {
             Lang::Go => "\n  go test",
             Lang::Js | Lang::C | Lang::Python => "",
         };
-        let limit = match args.lang {
+        let flags = match args.lang {
+            _ if args.world == World::Inspector => ADVISED_VALUES,
             Lang::Rust | Lang::C => "",
             Lang::Go | Lang::Js | Lang::Python => ADVISED_LIMIT,
         };
-        format!("created {shown}. Next:\n  cd {shown}{test}\n  mks plugin build\n  mks plugin check {name}.wasm{limit}")
+        format!("created {shown}. Next:\n  cd {shown}{test}\n  mks plugin build\n  mks plugin check {name}.wasm{flags}")
     })
 }
 
@@ -91,7 +92,7 @@ fn files(args: &NewArgs) -> Result<Files, Failure> {
         Lang::Rust => Some(rust::files(&args.name, world)),
         Lang::Go => go::files(&args.name, world),
         Lang::Js => javascript::files(&args.name, world),
-        Lang::C => (world == World::Resolver).then(|| c::files(&args.name)),
+        Lang::C => c::files(&args.name, world),
         Lang::Python => python::files(&args.name, world),
     };
     of(args.world).ok_or_else(|| {
@@ -136,7 +137,7 @@ mod tests {
     #[test]
     fn a_plugin_in_c_has_its_source_and_headers_of_its_world() {
         let home = tempfile::tempdir().expect("a directory");
-        write(home.path(), &c::files("biggest")).expect("a new one");
+        write(home.path(), &c::files("biggest", World::Resolver).expect("a template")).expect("a new one");
         make::c_bindings(home.path()).expect("bindings");
         let text = |path: &str| std::fs::read_to_string(home.path().join(path)).expect("there");
         assert!(text("plugin.c").contains("resolver_string_dup(&info->name, \"biggest\")"));

@@ -7,10 +7,12 @@ pub(super) fn files(name: &str, world: World) -> Option<Files> {
     let source = match world {
         World::ValueResolver => include_str!("../../../templates/python/value_resolver.py"),
         World::Datatype => include_str!("../../../templates/python/datatype.py"),
+        World::Inspector => include_str!("../../../templates/python/inspector.py"),
         World::Resolver | World::StorageAdapter | World::ValueAdapter | World::StorageEngine => return None,
     };
     let files = [
         ("plugin.py", source),
+        ("mks_parameters.py", include_str!("../../../../../guest-sdk/python/mks_parameters.py")),
         ("mks_plugin.py", include_str!("../../../../../guest-sdk/python/mks_plugin.py")),
         ("pyproject.toml", include_str!("../../../templates/python/pyproject.toml.txt")),
         (".gitignore", "/.mks\n__pycache__\n*.wasm\n"),

@@ -12,12 +12,13 @@ pub(super) fn files(name: &str, world: World) -> Files {
         World::Resolver => include_str!("../../../templates/rust/resolver.rs.txt"),
         World::ValueResolver => include_str!("../../../templates/rust/value-resolver.rs.txt"),
         World::Datatype => include_str!("../../../templates/rust/datatype.rs.txt"),
+        World::Inspector => include_str!("../../../templates/rust/inspector.rs.txt"),
         World::StorageAdapter => include_str!("../../../templates/rust/storage-adapter.rs.txt"),
         World::ValueAdapter => include_str!("../../../templates/rust/value-adapter.rs.txt"),
         World::StorageEngine => include_str!("../../../templates/rust/storage-engine.rs.txt"),
     };
     let target = match world {
-        World::Resolver | World::ValueResolver | World::Datatype => Target::Wasi,
+        World::Resolver | World::ValueResolver | World::Datatype | World::Inspector => Target::Wasi,
         // Storage must not draw the random numbers of our WASI, which repeat. Without WASI, such code does not compile.
         World::StorageAdapter | World::ValueAdapter | World::StorageEngine => Target::Bare,
     };

@@ -16,9 +16,12 @@ const SDK: &[(&str, &str)] = sdk![
     "guest-sdk/src/arena.rs",
     "guest-sdk/src/bindings.rs",
     "guest-sdk/src/bindings/author.rs",
+    "guest-sdk/src/bindings/checking.rs",
     "guest-sdk/src/bindings/datatype.rs",
     "guest-sdk/src/bindings/engine_extensions.rs",
+    "guest-sdk/src/bindings/inspector.rs",
     "guest-sdk/src/bindings/meanings.rs",
+    "guest-sdk/src/bindings/parameterized.rs",
     "guest-sdk/src/bindings/resolver.rs",
     "guest-sdk/src/bindings/seeing.rs",
     "guest-sdk/src/bindings/settling.rs",
@@ -28,11 +31,13 @@ const SDK: &[(&str, &str)] = sdk![
     "guest-sdk/src/codec.rs",
     "guest-sdk/src/data_type.rs",
     "guest-sdk/src/debug.rs",
+    "guest-sdk/src/debug/panic_text.rs",
     "guest-sdk/src/engine.rs",
     "guest-sdk/src/engine/directory.rs",
     "guest-sdk/src/engine/indexed.rs",
+    "guest-sdk/src/inspector.rs",
     "guest-sdk/src/lib.rs",
-    "guest-sdk/src/panic_text.rs",
+    "guest-sdk/src/parameters.rs",
     "guest-sdk/src/raw_data_type.rs",
     "guest-sdk/src/resolver.rs",
     "guest-sdk/src/size.rs",
@@ -63,7 +68,9 @@ const SDK: &[(&str, &str)] = sdk![
     "proto/plugin/common.wit",
     "proto/plugin/datatype.wit",
     "proto/plugin/engine-extensions.wit",
+    "proto/plugin/inspector.wit",
     "proto/plugin/meaning.wit",
+    "proto/plugin/parameters.wit",
     "proto/plugin/resolver.wit",
     "proto/plugin/storage-adapter.wit",
     "proto/plugin/storage-engine.wit",
@@ -80,9 +87,13 @@ pub(super) fn files() -> Files {
     files
 }
 
-/// The folder `wit` of a resolver or a data type, in the layout that the tools of other languages expect.
+/// The folder `wit` of a resolver, a data type or an inspector, in the layout that other languages' tools expect.
 pub(super) fn contracts(world: World) -> Files {
-    let own = if world == World::Datatype { "datatype.wit" } else { "resolver.wit" };
+    let own = match world {
+        World::Datatype => "datatype.wit",
+        World::Inspector => "inspector.wit",
+        _ => "resolver.wit",
+    };
     let place = |path: &str| match path.strip_prefix("proto/plugin/")? {
         "common.wit" => Some("wit/deps/common/common.wit".to_owned()),
         file => (file == own).then(|| format!("wit/{file}")),

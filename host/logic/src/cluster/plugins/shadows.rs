@@ -4,7 +4,7 @@
 //! A shadow stops when it becomes the keyspace's resolver, when the keyspace gets an incompatible resolver, or when its
 //! plugin is removed.
 
-use crate::cluster::{Applied, Keyspace, Quarantine, Refusal, State};
+use crate::cluster::{Applied, Keyspace, Refusal, State};
 use crate::model::id::KeyspaceId;
 use crate::port::{ResolverHash, Role};
 use alloc::collections::BTreeMap;
@@ -74,12 +74,7 @@ impl State {
             self.advance_epoch();
             return Ok(Applied::Done);
         }
-        if let Some(Quarantine { reason, .. }) = &plugin.quarantine {
-            return Err(Refusal::PluginQuarantined { plugin: full_name, reason: reason.clone() });
-        }
-        if plugin.armed.is_none() {
-            return Err(Refusal::PluginNotArmed { plugin: full_name, waits: self.plugin_waits(plugin) });
-        }
+        self.check_usable(plugin)?;
         check_shadow(hash, &full_name, plugin.role, keyspace).map_err(Refusal::Invalid)?;
         if !shadows {
             self.shadows.insert(id, hash);
@@ -109,6 +104,9 @@ fn check_shadow(hash: ResolverHash, plugin: &str, role: Role, keyspace: &Keyspac
         return Err(format!("keyspace {name:?} is linearizable, and such keyspaces run no shadow plugins"));
     }
     match (role, keyspace.role) {
+        (Role::Inspector, _) => {
+            Err(format!("{plugin} is an inspector, and only resolvers and data types can be shadows"))
+        }
         (Role::DataType, Role::DataType) => Ok(()),
         (Role::DataType, _) => Err(format!(
             "{plugin} is a data type, and keyspace {name:?} has the resolver {resolver}; it can shadow a data type only"

@@ -462,12 +462,71 @@ fn all_plugins_together_may_have_256_mib() {
 
 #[test]
 fn the_number_of_plugins_is_bounded() {
+    let numbered = |n: usize| {
+        let mut plugin = hash_of(9);
+        plugin.0[..2].copy_from_slice(&(n as u16).to_be_bytes());
+        let (name, version) = ("biggest".into(), format!("1.{n}"));
+        Entry::InstallPlugin { plugin, node: NodeId(1), name, version, bytes: 1, role: Role::Resolver }
+    };
+    for (level, max) in [(PARAMETERS_LEVEL - 1, 64), (PARAMETERS_LEVEL, PLUGINS_MAX)] {
+        let mut state = State { level, ..formed() };
+        assert!((0..max).all(|n| state.apply(&numbered(n)).is_ok()));
+        let reason = refused(&state, &numbered(max)).to_string();
+        assert!(reason.contains(&format!("{max} plugins")) && reason.contains("plugin remove"), "{reason}");
+    }
+}
+
+/// A cluster at the latest level, whose members all have an inspector with the hash 2.
+fn with_inspector() -> State {
+    let mut state = armed();
+    state.level = LEVEL;
+    apply(&mut state, &[install_as(Role::Inspector, 2, 1, "2.0.0"), hold(2, 2), hold(2, 3)]);
+    state
+}
+
+fn validate(state: &State, keyspace: Keyspace, validator: Option<u8>) -> Entry {
+    Entry::AlterValidated { keyspace, seen: state.epoch, validator: validator.map(hash_of) }
+}
+
+#[test]
+fn a_validator_stays_until_it_is_removed_or_its_keyspace_is_dropped() {
+    let mut state = with_inspector();
+    let orders = super::keyspace("orders", 3, 2, 2);
+    apply(&mut state, &[Entry::CreateValidated { keyspace: orders.clone(), validator: hash_of(2) }]);
+    apply(&mut state, &[Entry::AlterKeyspace { keyspace: orders.clone() }]);
+    assert!(matches!(refused(&state, &remove(2)), Refusal::PluginUsed { keyspaces, .. } if keyspaces == ["orders"]));
+    for entry in [validate(&state, orders, None), Entry::DropKeyspace { keyspace: "orders".into(), seen: None }] {
+        apply(&mut state.clone(), &[entry, remove(2)]);
+    }
+}
+
+#[test]
+fn only_a_usable_inspector_is_a_validator_and_it_is_nothing_else() {
+    let state = with_inspector();
+    let default = || super::keyspace(DEFAULT_KEYSPACE, 3, 2, 2);
+    let text = |state: &State, entry: Entry| refused(state, &entry).to_string();
+    assert!(text(&state, validate(&state, default(), Some(1))).contains("must be an inspector"));
+    assert!(text(&state, shadow(2, DEFAULT_KEYSPACE, true)).contains("is an inspector"));
+    refused(&state, &alter_to(2, "2.0.0"));
+    refused(&state, &Entry::AlterKeyspace { keyspace: Keyspace { role: Role::Inspector, ..resolved_by(2, "2.0.0") } });
+    let typed = Keyspace { name: "hits".into(), role: Role::DataType, kind: KeyspaceKind::Causal, ..default() };
+    assert!(text(&state, Entry::CreateValidated { keyspace: typed, validator: hash_of(2) }).contains("takes no puts"));
+    let mut stopped = state.clone();
+    apply(&mut stopped, &[quarantine(2, 1)]);
+    assert!(matches!(refused(&stopped, &validate(&stopped, default(), Some(2))), Refusal::PluginQuarantined { .. }));
+    let earlier = State { level: INSPECTOR_LEVEL - 1, ..state };
+    assert!(text(&earlier, validate(&earlier, default(), Some(2))).contains("earlier release"));
+}
+
+#[test]
+fn a_bare_name_never_selects_the_parameters_of_another_keyspace() {
     let mut state = formed();
-    for n in 0..PLUGINS_MAX {
-        apply(&mut state, &[install(n as u8 + 10, 1, &format!("1.{n}"))]);
-    }
-    match refused(&state, &install(200, 1, "2.0")) {
-        Refusal::Invalid(reason) => assert!(reason.contains("64") && reason.contains("plugin remove"), "{reason}"),
-        other => panic!("{other:?}"),
-    }
+    let bound = bound_version("1.0.0", hash_of(3));
+    assert_eq!(bound, "1.0.0+03030303");
+    apply(&mut state, &[install(3, 1, &bound)]);
+    let hash = |found: Option<(ResolverHash, &Plugin)>| found.map(|(hash, _)| hash);
+    assert_eq!((hash(state.plugin("biggest")), hash(state.plugin_to_use("biggest"))), (Some(hash_of(3)), None));
+    assert_eq!(hash(state.plugin_to_use("biggest@1.0.0+03030303")), Some(hash_of(3)));
+    apply(&mut state, &[install(1, 1, "1.0.0")]);
+    assert_eq!(hash(state.plugin_to_use("biggest")), Some(hash_of(1)));
 }

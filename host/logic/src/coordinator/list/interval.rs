@@ -95,8 +95,9 @@ impl ListOp {
         if self.listing.show.is_stored() {
             let key = Key::from_engine_key(engine_key)?;
             let context = self.policy.causal.then(|| record.context());
-            let listed = Listed { key, versions: record.versions().to_vec(), context, value_bytes: 0 };
-            return Some(Found { engine_key: engine_key.clone(), listed });
+            let listed =
+                Listed { key, versions: record.versions().to_vec(), context, value_bytes: 0, is_excluded: false };
+            return Some(Found { engine_key: engine_key.clone(), listed, view: None });
         }
         let resolved;
         let record = if record.versions().len() > 1 && self.policy.role == Role::Resolver {
@@ -123,8 +124,8 @@ impl ListOp {
         }
         let key = Key::from_engine_key(engine_key)?;
         let context = (self.policy.causal && !self.policy.typed()).then(|| record.context());
-        let listed = Listed { key, versions, context, value_bytes: 0 };
-        Some(Found { engine_key: engine_key.clone(), listed })
+        let listed = Listed { key, versions, context, value_bytes: 0, is_excluded: false };
+        Some(Found { engine_key: engine_key.clone(), listed, view: None })
     }
 }
 

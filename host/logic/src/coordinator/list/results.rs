@@ -12,7 +12,7 @@ use bytes::Bytes;
 const ROUNDS_MAX: u32 = 16;
 
 impl ListOp {
-    /// Pauses the range read while the keyspace's plugin runs. Keeps the keys found so far in memory.
+    /// Pauses the range read while a plugin runs. Keeps the keys found so far in memory.
     pub fn suspend(&mut self, found: Vec<Found>, stop: Option<Bytes>) {
         self.suspended = Some((found, stop));
     }
@@ -22,7 +22,7 @@ impl ListOp {
         self.suspended.take()
     }
 
-    /// Whether the range read is paused while the keyspace's plugin processes the values that were read.
+    /// Whether the range read is paused while a plugin processes the values that were read.
     #[must_use]
     pub const fn awaits_plugin(&self) -> bool {
         self.suspended.is_some()
@@ -35,7 +35,7 @@ impl ListOp {
         let mut stop = stop;
         let mut full = false;
         let mut last: Option<Bytes> = None;
-        for Found { engine_key, mut listed } in found {
+        for Found { engine_key, mut listed, .. } in found {
             if self.listing.show == Show::PartitionKeys {
                 if last.as_ref().is_some_and(|last| engine_key < *last) {
                     continue;
@@ -75,7 +75,11 @@ impl ListOp {
             *at = last.max(at.clone());
         }
         let rest = stop.filter(|stop| !self.listing.span.split(stop).1.is_empty());
-        let Some(boundary) = rest.clone().filter(|_| !full && self.rounds < ROUNDS_MAX && self.bytes < self.bytes_max)
+        // The time of a filter follows what it reads, however little of that it keeps. But a key that needs
+        // tombstones gets its round, because the next page would begin without them again.
+        let counts_reads = self.filter.is_some() && !self.needs_tombstones;
+        let bytes = if counts_reads { self.bytes.max(self.read_bytes as usize) } else { self.bytes };
+        let Some(boundary) = rest.clone().filter(|_| !full && self.rounds < ROUNDS_MAX && bytes < self.bytes_max)
         else {
             let found = core::mem::take(&mut self.found);
             return Some(Answer::Listed { found, count: self.count, rest, read_bytes: self.read_bytes });

@@ -1,7 +1,7 @@
 //! Validates a request before it starts: its arguments, the rules of its keyspace, and the node's limits.
 
 use super::plugin::check_quarantine;
-use crate::cluster::{ANSWERS_LEVEL, BACKUP_LEVEL, Keyspace, PURGE_LEVEL, TOUCH_LEVEL};
+use crate::cluster::{ANSWERS_LEVEL, BACKUP_LEVEL, INSPECTOR_LEVEL, Keyspace, PURGE_LEVEL, TOUCH_LEVEL};
 use crate::model::context::Context;
 use crate::model::id::{Key, KeyspaceId, NodeId};
 use crate::node::Node;
@@ -9,7 +9,7 @@ use crate::node::shared::clocks::{CheckedTime, ClockReading};
 use crate::port::Durability;
 use crate::protocol::error::OpError;
 use crate::protocol::operation::{Condition, Item, Operation};
-use crate::protocol::page::{Show, Span};
+use crate::protocol::page::{ARGUMENT_BYTES_MAX, Show, Span};
 use crate::protocol::request::Request;
 use alloc::format;
 use alloc::vec::Vec;
@@ -46,6 +46,7 @@ impl Node {
         }
         self.check_question(request)?;
         self.check_kept_ttl(request)?;
+        self.check_filter(request)?;
         match &request.operation {
             Operation::Put { key, value } => self.check_write(request, key, Some(value), request.context.as_ref()),
             Operation::Delete { key } => self.check_write(request, key, None, request.context.as_ref()),
@@ -121,6 +122,20 @@ impl Node {
         }
         too_large("the question", question.len(), self.view.limits.value_bytes_max)?;
         self.check_level(ANSWERS_LEVEL)
+    }
+
+    fn check_filter(&self, request: &Request) -> Result<(), OpError> {
+        let Some(filter) = &request.filter else { return Ok(()) };
+        let is_merged_read = match &request.operation {
+            Operation::List(listing) => !listing.show.is_stored(),
+            operation => matches!(operation, Operation::Watch(_)),
+        };
+        if !is_merged_read {
+            return Err(OpError::Invalid("only a range, a scan or a watch takes a filter; nothing was done".into()));
+        }
+        too_large("the argument of the filter", filter.argument.len(), ARGUMENT_BYTES_MAX)?;
+        self.check_level(INSPECTOR_LEVEL)?;
+        self.view.state.check_inspector(filter.plugin).map_err(|error| OpError::Inspector { error })
     }
 
     fn check_kept_ttl(&self, request: &Request) -> Result<(), OpError> {

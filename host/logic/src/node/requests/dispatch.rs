@@ -11,12 +11,16 @@ use crate::model::time::Hlc;
 use crate::node::op_table::prefer_unknown;
 use crate::node::placement::QuorumOptions;
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
-use crate::port::Role;
+use crate::port::{ResolverHash, Role};
 use crate::protocol::error::OpError;
 use crate::protocol::job::ApplyAction;
 use crate::protocol::operation::{Item, Operation};
 use crate::protocol::request::Request;
-use alloc::collections::BTreeSet;
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+
+/// For the puts of a request, by their index: the validator that has accepted the value, or why none has.
+pub(crate) type Verdicts = BTreeMap<u32, Result<ResolverHash, OpError>>;
 
 /// Which node coordinates a request.
 #[derive(Clone, Copy, Debug)]
@@ -31,19 +35,28 @@ impl Node {
     /// Handles a request from a client, or one that another node has forwarded. The sender gets exactly one reply.
     pub(crate) fn handle_request(&mut self, step: &mut Step<'_>, waiter: Waiter, request: Request) {
         let unknown = self.unknown_if_retry(&request);
-        if let Err(error) = self.check_request(&request).and_then(|()| self.start_request(step, waiter, request)) {
+        let deadline_ms = request.deadline_ms.unwrap_or(self.view.limits.deadline_default_ms);
+        let client = (waiter, step.now.mono_us + deadline_ms.min(self.view.limits.deadline_max_ms) * 1_000);
+        if let Err(error) = self.check_request(&request).and_then(|()| self.start_request(step, client, request)) {
             self.reply(step, waiter, Err(prefer_unknown(unknown, error)));
         }
     }
 
-    /// Starts a client request that has passed validation. If this returns `Ok`, the caller must not reply to the
+    /// Starts a client request that has passed its checks. If this returns `Ok`, the caller must not reply to the
     /// client. Either the reply was already sent, or a running operation will send it.
-    fn start_request(&mut self, step: &mut Step<'_>, waiter: Waiter, mut request: Request) -> Result<(), OpError> {
+    pub(super) fn start_request(
+        &mut self,
+        step: &mut Step<'_>,
+        (waiter, deadline): Client,
+        mut request: Request,
+    ) -> Result<(), OpError> {
         if self.view.is_left_behind() {
             return Err(OpError::NoOwner);
         }
-        let deadline_ms = request.deadline_ms.unwrap_or(self.view.limits.deadline_default_ms);
-        let deadline = step.now.mono_us + deadline_ms.min(self.view.limits.deadline_max_ms) * 1_000;
+        if self.needs_validation(&request) {
+            self.start_validation(step, (waiter, deadline), request);
+            return Ok(());
+        }
         if let Some(session) = request.session.as_ref().filter(|_| request.operation.reads())
             && let Some(place) = request.operation.place(self.view.state.partition_bits)
         {
@@ -79,11 +92,11 @@ impl Node {
                 self.start_view_of(step, client, request.clone(), key.clone(), query.clone())
             }
             Operation::Batch { items } => {
-                self.start_batch(step, client, request, items);
+                self.start_batch(step, client, request, items, Verdicts::new());
                 Ok(())
             }
             Operation::List(listing) => self.start_list(step, client, request, listing),
-            Operation::Watch(poll) => self.start_watch(step, client, poll),
+            Operation::Watch(poll) => self.start_watch(step, client, request, poll),
             Operation::Pack(pack) => {
                 self.start_pack(step, client, pack);
                 Ok(())
@@ -135,9 +148,19 @@ impl Node {
         }
     }
 
-    /// Starts each item of a batch as a request of its own, and collects their replies.
-    fn start_batch(&mut self, step: &mut Step<'_>, (waiter, deadline): Client, batch: &Request, items: &[Item]) {
-        let deadline_ms = Some(((deadline - step.now.mono_us) / 1_000).max(1));
+    /// Starts each item of a batch as a request of its own, and collects their replies. An item that its validator has
+    /// not accepted fails alone.
+    pub(super) fn start_batch(
+        &mut self,
+        step: &mut Step<'_>,
+        (waiter, deadline): Client,
+        batch: &Request,
+        items: &[Item],
+        mut verdicts: Verdicts,
+    ) {
+        let left_ms = (deadline.saturating_sub(step.now.mono_us) / 1_000).max(1);
+        let deadline_ms = Some(left_ms);
+        let item_deadline = deadline.min(step.now.mono_us + left_ms * 1_000);
         let tag = self.next_tag();
         let now_ms = self.view.cluster_time(step.now).unix_ms();
         let kind = OpKind::Batch(BatchOp::new(items.len(), batch.request_id));
@@ -164,10 +187,19 @@ impl Node {
                 session,
                 condition,
                 question: None,
+                validated_by: None,
+                filter: None,
                 ..*batch
             };
             let waiter = Waiter::Item { batch: tag, item };
-            if let Err(error) = self.start_request(step, waiter, request) {
+            let started = match verdicts.remove(&item).transpose() {
+                Ok(validator) => {
+                    let request = Request { validated_by: validator.map(Box::new), ..request };
+                    self.start_request(step, (waiter, item_deadline), request)
+                }
+                Err(error) => self.refuse_value(step, waiter, &request, error),
+            };
+            if let Err(error) = started {
                 self.reply(step, waiter, Err(error));
             }
         }

@@ -1,5 +1,7 @@
 //! Coordinates the quorum read of one page of a range or a scan. [`crate::coordinator::list`] merges the owners' pages.
 
+mod filter;
+
 use super::plugin::check_quarantine;
 use crate::cluster::QUERIES_LEVEL;
 use crate::coordinator::get::ReadOp;
@@ -19,7 +21,7 @@ use crate::protocol::error::OpError;
 use crate::protocol::event::Effect;
 use crate::protocol::job::{Job, ListJob, PluginInput, PluginJob, PluginOutput};
 use crate::protocol::message::{Message, PageOutcome, ReadOutcome, Refused, Tag};
-use crate::protocol::page::{Listing, PageAsk, Show, Span};
+use crate::protocol::page::{Listed, Listing, PageAsk, Show, Span};
 use crate::protocol::request::Request;
 use crate::replica;
 use alloc::boxed::Box;
@@ -43,7 +45,7 @@ impl Node {
             return Ok(());
         }
         let op = self.list_op(step.now.mono_us, listing.clone(), QuorumOptions::of(request))?;
-        let op = op.began((step.now.mono_us, self.view.state.epoch));
+        let op = op.filtering(request.filter.clone()).began((step.now.mono_us, self.view.state.epoch));
         self.begin_list(step, Op { waiter, deadline, bytes: 0, kind: OpKind::List(Box::new(op)) });
         Ok(())
     }
@@ -162,18 +164,21 @@ impl Node {
             op.interval(step.resolve, self.view.time_passed(step.now).unix_ms());
         let policy = op.policy();
         let show = op.listing().show;
+        let is_filtered = op.filter().is_some();
         for (key, held) in differing {
             match waiter {
                 Waiter::Watch(poll) => self.catch_up(step, poll, policy, &key, &held),
                 _ => self.repair_listed(step, policy, key, held),
             }
         }
-        let inputs: Vec<PluginInput> = found
-            .iter()
-            .filter_map(|found| plugin_input(policy, show, &found.listed.key, &found.listed.versions))
-            .collect();
+        let inputs_of = |Found { listed: Listed { key, versions, .. }, .. }: &Found| {
+            let view =
+                needs_own_view(policy, show, is_filtered).then(|| plugin_input(policy, Show::Values, key, versions));
+            [view.flatten(), plugin_input(policy, show, key, versions)]
+        };
+        let inputs: Vec<PluginInput> = found.iter().flat_map(inputs_of).flatten().collect();
         if inputs.is_empty() {
-            return self.extend_page(step, tag, found, stop);
+            return self.filter_page(step, tag, found, stop);
         }
         // The plugin may have been stopped (quarantined), restarted or upgraded during the read.
         match self
@@ -209,13 +214,26 @@ impl Node {
 
     /// Replaces the siblings or CRDT states in a page of results with the values that the plugin computed from them.
     pub(crate) fn on_list_output(&mut self, step: &mut Step<'_>, tag: Tag, output: PluginOutput) {
+        if let PluginOutput::Inspect(findings) = output {
+            return self.on_filtered(step, tag, findings);
+        }
         let Some(Op { kind: OpKind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
         let policy = op.policy();
         let show = op.listing().show;
         let shows_deletes = op.shows_deletes();
+        let has_views = needs_own_view(policy, show, op.filter().is_some());
         let (Some((mut found, stop)), PluginOutput::Many(outputs)) = (op.resume(), output) else { return };
         let mut outputs = outputs.into_iter();
-        for Found { listed, .. } in &mut found {
+        for Found { listed, view, .. } in &mut found {
+            if has_views && !listed.versions.iter().all(Version::is_tombstone) {
+                match outputs.next() {
+                    Some(PluginOutput::View(Ok(value))) => *view = Some(value),
+                    Some(PluginOutput::View(Err(error))) if !matches!(error, TypeError::NoSpace(_)) => {
+                        return self.finish(step, tag, Err(OpError::Type { error }));
+                    }
+                    _ => return self.reject_busy(step, tag),
+                }
+            }
             if plugin_input(policy, show, &listed.key, &listed.versions).is_none() {
                 continue;
             }
@@ -239,7 +257,7 @@ impl Node {
             listed.versions.retain(|version| !version.is_tombstone());
         }
         found.retain(|found| shows_deletes || !found.listed.versions.is_empty());
-        self.extend_page(step, tag, found, stop);
+        self.filter_page(step, tag, found, stop);
     }
 
     /// Adds keys to a listing's page, after the owners' answers for them were merged. Replies if the page is complete,
@@ -270,6 +288,11 @@ impl Node {
             Err(error) => self.finish(step, tag, Err(error)),
         }
     }
+}
+
+/// Whether the filter needs the value of a data type, although the client has asked for something else.
+fn needs_own_view(policy: Policy, show: Show, is_filtered: bool) -> bool {
+    is_filtered && policy.typed() && show != Show::Values
 }
 
 /// Builds the plugin's input for one key in the results of a range or a scan. `None` if the key needs no plugin call,

@@ -274,8 +274,10 @@ impl Node {
 
     /// Handles the result of a plugin call, and replies.
     pub(crate) fn on_plugin_output(&mut self, step: &mut Step<'_>, tag: Tag, output: PluginOutput) {
-        if let Some(Op { kind: OpKind::List(_), .. }) = self.ops.get(&tag) {
-            return self.on_list_output(step, tag, output);
+        match self.ops.get(&tag).map(|op| &op.kind) {
+            Some(OpKind::List(_)) => return self.on_list_output(step, tag, output),
+            Some(OpKind::Validation(_)) => return self.on_validator_output(step, tag, output),
+            _ => {}
         }
         let by_owners = self.plugin_policy(tag).is_some_and(|policy| policy.role == Role::WriteMerger);
         let Some(Op { kind: OpKind::Plugin(op), .. }) = self.ops.get_mut(&tag) else { return };

@@ -55,6 +55,8 @@ impl OpKind {
             // These wait for one of the operations above, or for another node.
             Self::Batch(_) | Self::Plugin(_) | Self::Forward { .. } => None,
             Self::List(_) | Self::Watch(_) | Self::Pack(_) => None,
+            // It is checked again before it starts.
+            Self::Validation(_) => None,
         }
     }
 }

@@ -26,6 +26,7 @@ use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::OpError;
 use crate::protocol::message::{Refused, Tag, WriteOutcome};
 use crate::protocol::page::{Listing, Span};
+use crate::protocol::request::Request;
 use crate::protocol::watch::{Cursor, LogPosition, Pass, Poll, Polled, Since};
 use crate::replica;
 use alloc::boxed::Box;
@@ -89,6 +90,7 @@ impl Node {
         &mut self,
         step: &mut Step<'_>,
         (waiter, deadline): Client,
+        request: &Request,
         poll: &Poll,
     ) -> Result<(), OpError> {
         self.watches.log.open(&poll.span, step.now.mono_us);
@@ -115,7 +117,8 @@ impl Node {
                 let quorum = matches!(watched, Watched::Keys(_)).then_some(1);
                 let list = self
                     .list_op(step.now.mono_us, listing, QuorumOptions { quorum, zones_min: None })?
-                    .watching(watched);
+                    .watching(watched)
+                    .filtering(request.filter.clone());
                 let kind = OpKind::List(Box::new(list.began((step.now.mono_us, self.view.state.epoch))));
                 let tag = self.next_tag();
                 self.ops.insert(tag, Op { waiter, deadline, bytes: 0, kind: OpKind::Watch(Box::new(op)) });

@@ -7,6 +7,7 @@ mod moves;
 mod lifecycle;
 mod copies;
 mod shadows;
+mod binding;
 mod plugins;
 mod plugin_logs;
 mod scrub;
@@ -23,7 +24,7 @@ use crate::service::convert::Checker;
 use crate::service::handle::Handle;
 use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use keyspaces::keyspace_response;
+use keyspaces::{keyspace_response, validator_of};
 use mks_logic::cluster::ring::{RING_WIDTH_MAX, Ring};
 use mks_logic::cluster::{Applied, Copies, DEFAULT_KEYSPACE, Entry, Keyspace, Owners, State};
 use mks_logic::model::id::{KeyspaceId, NodeId, PartitionId};
@@ -78,11 +79,6 @@ impl AdminService {
 
     async fn propose(&self, entry: Entry) -> Result<Applied, Fault> {
         self.handle.propose(entry).await.map_err(Fault::from)
-    }
-
-    fn keyspace_response(&self, id: KeyspaceId, keyspace: &Keyspace, wanted: Copies) -> KeyspaceResponse {
-        let epoch = self.handle.epoch_log.watch().borrow().epoch.0;
-        keyspace_response(id, keyspace, wanted, epoch)
     }
 
     fn members(&self) -> Vec<MemberStatus> {
@@ -280,7 +276,7 @@ impl Admin for AdminService {
         let state = self.state();
         let response = |(id, keyspace): (&KeyspaceId, &Keyspace)| {
             let wanted = state.copies_wanted(*id).unwrap_or(keyspace.copies());
-            keyspace_response(*id, keyspace, wanted, state.epoch.0)
+            keyspace_response(*id, keyspace, validator_of(&state, *id), wanted, state.epoch.0)
         };
         let caller = Caller::of(&request)?;
         let latest = self.committed_state();
@@ -295,7 +291,8 @@ impl Admin for AdminService {
         request: Request<AlterKeyspaceRequest>,
     ) -> Result<Response<KeyspaceResponse>, Status> {
         require_keyspace_admin(&request, name_of(request.get_ref().keyspace.as_ref()))?;
-        self.answer(self.alter(request).await)
+        let (sign, request) = signer_and_message(request);
+        self.answer(self.alter(request, sign).await)
     }
 
     async fn drop_keyspace(&self, request: Request<DropKeyspaceRequest>) -> Result<Response<KeyspaceResponse>, Status> {

@@ -208,19 +208,20 @@ impl Kv for KvService {
         let reader = self.reader(&request)?;
         let plan = self.check(&reader.caller, |checker| checker.scan(request.into_inner()))?;
         let partitions = plan.partitions.len() as u32;
-        let filtered = plan.filter.is_some();
+        let filtered = plan.prefix.is_some();
+        let filter_applied = plan.request.filter.is_some();
         let chunks = scan::start(&self.handle, reader, plan)?;
         let response = move |(ScanChunk { found, count, next, partitions_left, .. }, signer)| {
             let items = convert::items(found, &signer);
-            ScanResponse { items, count, next, partitions, partitions_left, filtered }
+            ScanResponse { items, count, next, partitions, partitions_left, filtered, filter_applied }
         };
         Ok(streamed(chunks.map(move |chunk| chunk.map(response).map_err(Status::from)).boxed()))
     }
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let reader = self.reader(&request)?;
-        let polls = self.check(&reader.caller, |checker| checker.watch(request.into_inner()))?;
-        let notices = watch::start(&self.handle, reader, polls)?;
+        let plan = self.check(&reader.caller, |checker| checker.watch(request.into_inner()))?;
+        let notices = watch::start(&self.handle, reader, plan).await?;
         Ok(streamed(notices.map(|notice| Ok(convert::watched(notice?))).boxed()))
     }
 

@@ -1,10 +1,11 @@
 //! Parses paths, query strings and forms. Each value is percent-decoded once, and stays bytes unless it must be text.
 
 use crate::format::fault::{Fault, Reason};
+use crate::format::filter::FilterOptions;
 use bytes::Bytes;
 use mks_proto::context_text;
 use mks_proto::v1::{
-    DeleteRangeRequest, Durability, Key, RangeRequest, ReadOptions, ScanRequest, Scope, Show, WatchRequest,
+    DeleteRangeRequest, Durability, Filter, Key, RangeRequest, ReadOptions, ScanRequest, Scope, Show, WatchRequest,
     WriteOptions,
 };
 use percent_encoding::percent_decode;
@@ -12,6 +13,10 @@ use std::str::FromStr;
 
 /// The parameter with which libraries such as jQuery make each URL unique, to bypass caches.
 const CACHE_BUSTER: &str = "_";
+/// The parameters that describe the filter of a range, a scan or a watch.
+const FILTER: [&str; 4] = ["where", "fields", "filter", "argument"];
+/// The parameters that a request may have several times.
+const REPEATABLE: [&str; 2] = ["where", "fields"];
 
 /// The parameters of a query string or form. A name without `=` has no value.
 #[derive(Debug, Default)]
@@ -37,7 +42,7 @@ impl Params {
                 let known = known.join(", ");
                 return Err(Fault::invalid(format!("unknown parameter {name:?}; use {known}")));
             }
-            if params.iter().any(|(other, _)| *other == name) {
+            if !REPEATABLE.contains(&name.as_str()) && params.iter().any(|(other, _)| *other == name) {
                 return Err(Fault::invalid(format!("the parameter {name:?} is set twice")));
             }
             params.push((name, pair.get(end + 1..).map(decode_form)));
@@ -49,7 +54,7 @@ impl Params {
     #[must_use]
     pub fn take(&mut self, name: &str) -> Option<Bytes> {
         let position = self.0.iter().position(|(other, _)| other == name)?;
-        Some(self.0.swap_remove(position).1.unwrap_or_default())
+        Some(self.0.remove(position).1.unwrap_or_default())
     }
 
     /// Whether the parameter is there, and has `=`.
@@ -131,7 +136,7 @@ impl Params {
     pub fn range(query: &[u8], keyspace: String, partition_key: Bytes) -> Result<RangeRequest, Fault> {
         const KNOWN: [&str; 10] =
             ["prefix", "start", "end", "reverse", "limit", "show", "next", "r", "node_confirms", "deadline_ms"];
-        let mut params = Self::parse(query, &KNOWN)?;
+        let mut params = Self::parse(query, &[&KNOWN[..], &FILTER].concat())?;
         Ok(RangeRequest {
             key: Some(Key { keyspace, partition_key, sort_key: Bytes::new() }),
             prefix: params.take("prefix").unwrap_or_default(),
@@ -141,6 +146,7 @@ impl Params {
             limit: params.number("limit")?,
             show: params.show()?.into(),
             next: params.token("next")?,
+            filter: params.filter()?,
             options: Some(params.read_options()?),
         })
     }
@@ -181,7 +187,7 @@ impl Params {
             "node_confirms",
             "deadline_ms",
         ];
-        let mut params = Self::parse(query, &KNOWN)?;
+        let mut params = Self::parse(query, &[&KNOWN[..], &FILTER].concat())?;
         Ok(ScanRequest {
             keyspace,
             prefix: params.take("prefix").unwrap_or_default(),
@@ -191,6 +197,7 @@ impl Params {
             next: params.token("next")?,
             limit: params.number("limit")?,
             bytes_per_second: params.number("bytes_per_second")?,
+            filter: params.filter()?,
             options: Some(params.read_options()?),
         })
     }
@@ -202,7 +209,7 @@ impl Params {
     /// If a parameter is unknown or malformed.
     pub fn watch(query: &[u8], keyspace: String) -> Result<WatchRequest, Fault> {
         const KNOWN: [&str; 8] = ["key", "sort", "prefix", "existing", "show", "segment", "segments", "token"];
-        let mut params = Self::parse(query, &KNOWN)?;
+        let mut params = Self::parse(query, &[&KNOWN[..], &FILTER].concat())?;
         let partition_key = params.take("key");
         let (scope, sort_key) = match (&partition_key, params.take("sort"), params.take("prefix")) {
             (None, None, None) => (Scope::Keyspace, Bytes::new()),
@@ -220,7 +227,19 @@ impl Params {
             segment: params.number("segment")?.unwrap_or_default(),
             segments: params.number("segments")?.unwrap_or_default(),
             existing: params.flag("existing")?,
+            filter: params.filter()?,
         })
+    }
+
+    fn filter(&mut self) -> Result<Option<Filter>, Fault> {
+        let mut texts = |name: &str| -> Result<Vec<String>, Fault> {
+            let text = |bytes: Bytes| {
+                String::from_utf8(bytes.into()).map_err(|_| Fault::invalid(format!("{name} is not UTF-8")))
+            };
+            std::iter::from_fn(|| self.take(name)).map(text).collect()
+        };
+        let (conditions, fields, plugin) = (texts("where")?, texts("fields")?, texts("filter")?.pop());
+        FilterOptions { conditions, fields, plugin, argument: self.take("argument") }.filter().map_err(Fault::invalid)
     }
 
     fn show(&mut self) -> Result<Show, Fault> {

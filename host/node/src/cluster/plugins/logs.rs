@@ -3,7 +3,7 @@
 use crate::os::clock::wall_ms;
 use mks_logic::cluster::State;
 use mks_logic::model::id::{KeyspaceId, NodeId};
-use mks_logic::port::ResolverHash;
+use mks_logic::port::{ResolverHash, Role};
 use mks_proto::v1::{PluginLogLine, PluginLogReport};
 use mks_sandbox::{LogLine, PluginLog, Sandbox};
 use parking_lot::Mutex;
@@ -55,8 +55,12 @@ impl Logs {
 
     /// Records which keyspaces use which plugins, also as shadows. Call this before any request sees `state`.
     pub fn update(&self, state: &State) {
+        // Any reader may name an inspector as its filter.
+        let inspectors =
+            state.plugins.iter().filter(|(_, plugin)| plugin.role == Role::Inspector).map(|(hash, _)| hash);
+        let inspectors: Vec<&ResolverHash> = inspectors.collect();
         for (id, keyspace) in &state.keyspaces {
-            let plugins = [&keyspace.resolver_hash].into_iter().chain(state.shadows.get(id));
+            let plugins = [&keyspace.resolver_hash].into_iter().chain(state.shadows.get(id)).chain(inspectors.clone());
             for plugin in plugins.filter(|plugin| state.plugins.contains_key(plugin)) {
                 self.add_source(*plugin, *id, &keyspace.name);
             }

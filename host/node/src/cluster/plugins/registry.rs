@@ -13,6 +13,7 @@ use mks_logic::cluster::{Keyspace, Plugin as Announced, State};
 use mks_logic::port::{DataTypes, ResolverHash, Role};
 use mks_sandbox::check::Broken;
 use mks_sandbox::check::samples::{self, SamplesError};
+use mks_sandbox::parameters::Parameters;
 use mks_sandbox::{
     CallCounters, Components, Moment, Plugin, SMALL_COMPONENT_BYTES_MAX, Sandbox, SandboxError, ShadowSandbox, check,
     rounds_numbers,
@@ -36,7 +37,7 @@ pub enum PluginError {
     Samples(#[from] SamplesError),
     /// The upload is a storage adapter or a storage engine, which can't be installed on a running cluster.
     #[error(
-        "{name} is a {kind}, but only resolvers and data types can be installed on a running cluster. Set the path of \
+        "{name} is a {kind}, but a running cluster takes only resolvers, data types and inspectors. Set the path of \
          the component in `storage.adapter` of each node instead"
     )]
     Kind {
@@ -83,10 +84,11 @@ pub struct PluginInfo {
     pub version: String,
     /// The size of the plugin file.
     pub bytes: u64,
-    /// The kind of plugin: a data type, or one of the kinds of conflict resolver.
     pub role: Role,
     /// Whether the plugin is a data type that the law check compares by meaning.
     pub has_meaning: bool,
+    /// Whether the plugin imports parameters.
+    pub reads_parameters: bool,
     /// The result of the law check on this node.
     pub laws: LawReport,
 }
@@ -220,6 +222,12 @@ impl Plugins {
         self.law_reports.get(hash)
     }
 
+    /// The parameters of a plugin that this node has loaded.
+    #[must_use]
+    pub fn parameters(&self, hash: ResolverHash) -> Parameters {
+        self.sandbox.parameters(hash)
+    }
+
     /// Whether a plugin was built with an old JavaScript engine that rounds 64-bit timestamps. Such a plugin must be
     /// rebuilt.
     #[must_use]
@@ -249,8 +257,10 @@ impl Plugins {
     /// The counters of a plugin on this node: calls, resolved conflicts, and failed calls.
     #[must_use]
     pub fn stats(&self, hash: ResolverHash) -> (u64, u64, u64) {
-        if let Some(data_type) = self.sandbox.data_type(hash) {
-            let CallCounters { calls, failures, .. } = data_type.counters();
+        let of_data_type = self.sandbox.data_type(hash).map(|data_type| data_type.counters());
+        if let Some(CallCounters { calls, failures, .. }) =
+            of_data_type.or_else(|| Some(self.sandbox.inspector(hash)?.counters()))
+        {
             return (calls, 0, failures);
         }
         let resolvers = self.sandbox.counters().resolvers;
@@ -360,6 +370,7 @@ impl Plugins {
                 self.sandbox.install_resolver(name, bytes).map(drop)
             }
             Role::DataType => self.sandbox.install_data_type(name, bytes).map(drop),
+            Role::Inspector => self.sandbox.install_inspector(name, bytes).map(drop),
         }
     }
 
@@ -408,20 +419,25 @@ impl Plugins {
                 });
                 (name, version, Role::DataType, checked)
             }
+            Plugin::Inspector(inspector) => {
+                (inspector.name().to_owned(), inspector.version().to_owned(), Role::Inspector, Ok(LawReport::default()))
+            }
             Plugin::Adapter(other) => return Err(PluginError::Kind { name: other.name, kind: "storage adapter" }),
             Plugin::Engine(other) => {
                 return Err(PluginError::Kind { name: other.info().name.clone(), kind: "storage engine" });
             }
         };
         // If the sandbox ran out of capacity while testing the plugin, a failure is not the plugin's fault.
-        if !checked.as_ref().is_ok_and(|laws| laws.kept) && self.sandbox.shortages() > shortages {
+        let has_passed = role == Role::Inspector || checked.as_ref().is_ok_and(|laws| laws.kept);
+        if !has_passed && self.sandbox.shortages() > shortages {
             return Err(PluginError::NoSpace { name });
         }
         let laws = checked.map_err(|broken| PluginError::Lawless { name: name.clone(), broken })?;
         if let Some(warning) = &laws.warning {
             tracing::warn!(plugin = name, "{warning}");
         }
-        Ok(PluginInfo { hash, name, version, bytes: bytes.len() as u64, role, has_meaning, laws })
+        let reads_parameters = self.sandbox.reads_parameters(source, bytes)?;
+        Ok(PluginInfo { hash, name, version, bytes: bytes.len() as u64, role, has_meaning, reads_parameters, laws })
     }
 
     /// Deletes a plugin that the cluster state does not refer to: its file, its instances in the sandbox, and its

@@ -1,7 +1,7 @@
 //! Defines all error reasons in one table. The gRPC API, the HTTP API and `docs/errors.md` use this table.
 
 use hyper::StatusCode;
-use mks_logic::port::TypeError;
+use mks_logic::port::{InspectError, TypeError};
 use mks_logic::protocol::error::OpError;
 use tonic::Code;
 
@@ -107,7 +107,7 @@ reasons! {
         "None is needed.";
     /// The request contradicts itself or the keyspace.
     Invalid = "INVALID", InvalidArgument, BAD_REQUEST, No,
-        "Correct what the message names.", from(OpError::Invalid(_));
+        "Correct what the message names.", from(OpError::Inspector { error: InspectError::Refused(_) } | OpError::Invalid(_));
     /// A key, value, batch or message is above its limit.
     TooLarge = "TOO_LARGE", ResourceExhausted, PAYLOAD_TOO_LARGE, No,
         "Send less at once, or raise the limit on all nodes.", from(OpError::TooLarge { .. });
@@ -173,6 +173,13 @@ reasons! {
     DataTypeFailed = "DATA_TYPE_FAILED", Internal, INTERNAL_SERVER_ERROR, No,
         "`mks plugin list` shows whether the data type is on all nodes, and how often it failed.",
         from(OpError::Type { error: TypeError::Unknown(_) | TypeError::NoSpace(_) | TypeError::Failed(_) });
+    /// The validator of the keyspace refuses the value. This attempt wrote nothing.
+    ValueRefused = "VALUE_REFUSED", InvalidArgument, UNPROCESSABLE_ENTITY, No,
+        "Correct what the message names.", from(OpError::ValueRefused { .. });
+    /// The validator of the keyspace or the filter of the request failed, took too long, or is not on this node.
+    InspectorFailed = "INSPECTOR_FAILED", Internal, INTERNAL_SERVER_ERROR, No,
+        "`mks plugin logs NAME` shows its failures.",
+        from(OpError::Inspector { error: InspectError::Failed(_) | InspectError::NoSpace(_) });
     /// A keyspace of that name exists, or a plugin of that name and version with other content.
     Exists = "EXISTS", AlreadyExists, CONFLICT, No,
         "Choose another name, or a new version of the plugin.";
@@ -221,7 +228,10 @@ reasons! {
     /// The plugin of the keyspace failed too often and is stopped. Nothing was written.
     Quarantined = "QUARANTINED", FailedPrecondition, CONFLICT, No,
         "Correct the plugin, or release it with `mks plugin alter NAME --release`.",
-        from(OpError::Type { error: TypeError::Quarantined(_) });
+        from(
+            OpError::Type { error: TypeError::Quarantined(_) }
+                | OpError::Inspector { error: InspectError::Quarantined(_) }
+        );
     /// The port takes this request only over TLS.
     TlsRequired = "TLS_REQUIRED", Unauthenticated, BAD_REQUEST, No,
         "Use `https://`, or give the client the CA certificate.";

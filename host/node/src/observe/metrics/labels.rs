@@ -1,7 +1,7 @@
 //! The possible values of each metric label. The series for all values are created at startup, so `/metrics` shows a
 //! zero instead of omitting a series.
 
-use mks_logic::port::TypeError;
+use mks_logic::port::{InspectError, TypeError};
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::error::OpError;
 
@@ -116,7 +116,8 @@ impl Outcome {
             ) => Self::Unavailable,
             Err(OpError::InProgress) => Self::UnderWay,
             Err(OpError::Type { error: TypeError::Refused(_) }) => Self::Invalid,
-            Err(OpError::Type { .. }) => Self::TypeFailed,
+            Err(OpError::ValueRefused { .. } | OpError::Inspector { error: InspectError::Refused(_) }) => Self::Invalid,
+            Err(OpError::Type { .. } | OpError::Inspector { .. }) => Self::TypeFailed,
             Err(OpError::TooManySiblings { .. }) => Self::TooManySiblings,
         }
     }

@@ -9,7 +9,7 @@ use crate::runtime::event::Event;
 use mks_logic::index::digest::Digests;
 use mks_logic::index::dots::DotAllocator;
 use mks_logic::model::id::NodeId;
-use mks_logic::port::{DataTypes, Resolve, Store, StoreError, Table};
+use mks_logic::port::{DataTypes, Inspectors, Resolve, Store, StoreError, Table};
 use mks_logic::protocol::job::{Done, Job, Outcome};
 use mks_logic::replica::{MetaCache, Ports};
 use std::sync::Arc;
@@ -28,6 +28,8 @@ pub struct DiskParts {
     pub resolve: Arc<dyn Resolve>,
     /// Calls the plugins that implement CRDTs (data types).
     pub types: Arc<dyn DataTypes>,
+    /// Calls validators and filters.
+    pub inspectors: Arc<dyn Inspectors>,
     /// The cluster has 2^`partition_bits` partitions.
     pub partition_bits: u8,
     /// Records the size of each group commit.
@@ -65,6 +67,7 @@ impl DiskParts {
             dots: &self.dots,
             resolve: &*self.resolve,
             types: &*self.types,
+            inspectors: &*self.inspectors,
             partition_bits: self.partition_bits,
         }
     }

@@ -6,7 +6,8 @@ use mks_logic::index::digest::key_hash;
 use mks_logic::model::id::Dot;
 use mks_logic::model::time::Hlc;
 use mks_logic::port::{
-    Columns, DataTypes, Merged, NewState, Resolve, ResolveError, ResolverHash, Siblings, TypeError, Verdict,
+    Columns, DataTypes, Finding, InspectError, InspectedRow, Inspectors, Merged, NewState, Resolve, ResolveError,
+    ResolverHash, Siblings, TypeError, Verdict,
 };
 use mks_logic::replica::Ports;
 use parking_lot::Mutex;
@@ -56,7 +57,7 @@ pub(super) struct CallLog {
     pub(super) memos: Memos,
 }
 
-/// The resolvers and data types, as one job or one commit sees them.
+/// The plugins, as one job or one commit sees them.
 pub(super) struct PluginCalls<'a> {
     parts: &'a DiskParts,
     purpose: Purpose,
@@ -69,7 +70,7 @@ impl<'a> PluginCalls<'a> {
     }
 
     pub(super) fn ports(&self) -> Ports<'_> {
-        Ports { resolve: self, types: self, ..self.parts.ports() }
+        Ports { resolve: self, types: self, inspectors: self, ..self.parts.ports() }
     }
 
     pub(super) fn into_log(self) -> CallLog {
@@ -183,5 +184,17 @@ impl DataTypes for PluginCalls<'_> {
         if !matches!(self.purpose, Purpose::DryRun) {
             self.parts.types.blame(data_type, key, connection, input_bytes, reason);
         }
+    }
+}
+
+impl Inspectors for PluginCalls<'_> {
+    fn inspect(
+        &self,
+        inspector: ResolverHash,
+        argument: &[u8],
+        rows: &[InspectedRow],
+    ) -> Result<Vec<Finding>, InspectError> {
+        self.check_time().map_err(InspectError::NoSpace)?;
+        self.timed(inspector, || self.parts.inspectors.inspect(inspector, argument, rows))
     }
 }

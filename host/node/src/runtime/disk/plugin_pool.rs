@@ -1,4 +1,5 @@
-//! The plugin threads. They call plugins for reads and for linearizable operations, and make dry runs of slow writes.
+//! The plugin threads. They call plugins for reads, validation and linearizable operations, and make dry runs of slow
+//! writes.
 
 use super::fair_queue::{FairQueue, QueueLimit, start_by};
 use super::parts::DiskParts;
@@ -140,7 +141,7 @@ fn draft_bytes(draft: &Draft) -> usize {
 fn run_job(parts: &DiskParts, keyspace: KeyspaceId, job: Job, until: Instant) {
     let calls = PluginCalls::new(parts, Purpose::Request { until });
     let done = if let Job::Plugin(read) = &job {
-        let output = read.call(&calls, &calls);
+        let output = read.call(&calls, &calls, &calls);
         observe_read(parts, read, &output);
         job.done(Outcome::Called(output))
     } else {

@@ -92,7 +92,7 @@ impl QueuedWrite {
         match self.job.policy.role {
             Role::DataType => is_slow && may_call_plugin(&self.job),
             Role::WriteMerger => is_slow || self.stored_bytes.is_none(),
-            Role::Resolver | Role::ReadMerger => false,
+            Role::Resolver | Role::ReadMerger | Role::Inspector => false,
         }
     }
 }

@@ -11,8 +11,8 @@ use mks_logic::model::id::{Dot, Epoch, Key, KeyspaceId};
 use mks_logic::model::time::{Hlc, MonoUs};
 use mks_logic::model::version::{Lineage, Version, value_digest};
 use mks_logic::port::{
-    Columns, DataTypes, Durability, Merged, NewState, Policy, Resolve, ResolveError, ResolverHash, Role, Siblings,
-    TypeError, Verdict,
+    Columns, DataTypes, Durability, Finding, InspectError, InspectedRow, Inspectors, Merged, NewState, Policy, Resolve,
+    ResolveError, ResolverHash, Role, Siblings, TypeError, Verdict,
 };
 use mks_logic::protocol::job::{
     Apply, ApplyAction, BoundJob, JobId, MoveJob, MoveOutcome, MoveWork, PluginInput, PluginJob, PluginOutput, WriteJob,
@@ -58,6 +58,12 @@ impl Resolve for Concat {
     }
 }
 
+impl Inspectors for Concat {
+    fn inspect(&self, _: ResolverHash, _: &[u8], _: &[InspectedRow]) -> Result<Vec<Finding>, InspectError> {
+        unreachable!("no test has a validator or a filter")
+    }
+}
+
 impl DataTypes for Concat {
     fn apply(&self, plugin: ResolverHash, _: (Dot, Hlc), states: &[Bytes], op: &Bytes) -> Result<NewState, TypeError> {
         Ok(NewState { state: self.call(plugin, &[states.concat().into(), op.clone()]), reply: None })
@@ -99,6 +105,7 @@ impl Rig {
             timers: Arc::default(),
             resolve: Arc::clone(&plugins) as _,
             types: Arc::clone(&plugins) as _,
+            inspectors: Arc::clone(&plugins) as _,
             partition_bits: 4,
             metrics: Metrics::new(),
             meta_cache: Arc::new(SharedMetaCache::new(1 << 20, 1 << 10).unwrap()),

@@ -9,11 +9,11 @@ use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
 use mks_logic::model::time::Hlc;
 use mks_logic::model::trail::Trail;
 use mks_logic::model::version::{Lineage, Version};
-use mks_logic::port::{Durability, ResolverHash, TypeError};
+use mks_logic::port::{Durability, InspectError, ResolverHash, TypeError};
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::operation::{Condition, Operation};
-use mks_logic::protocol::page::{Listed, Listing, Show, Span};
+use mks_logic::protocol::page::{Filter, Listed, Listing, Show, Span};
 use mks_logic::protocol::request::{Origin, Request};
 use mks_logic::protocol::session::Session;
 use mks_logic::protocol::watch::{Cursor, Poll, Polled};
@@ -21,12 +21,13 @@ use mks_proto::v1::forwarded_error::Error as WireError;
 use mks_proto::v1::forwarded_reply::Reply as WireReply;
 use mks_proto::v1::forwarded_request::{Condition as WireCondition, Operation as WireOperation};
 use mks_proto::v1::{
-    ForwardedApplied, ForwardedError, ForwardedForming, ForwardedFound, ForwardedList, ForwardedListed, ForwardedNodes,
-    ForwardedPoll, ForwardedPolled, ForwardedPut, ForwardedReply, ForwardedRequest, ForwardedRestoring, ForwardedShown,
-    ForwardedTally, ForwardedTooLarge, ForwardedTyped, ForwardedVersion, ForwardedViewed, ForwardedWritten,
-    PeerDurability, PeerKey, Span as WireSpan,
+    ForwardedApplied, ForwardedError, ForwardedFilter, ForwardedForming, ForwardedFound, ForwardedList,
+    ForwardedListed, ForwardedNodes, ForwardedPoll, ForwardedPolled, ForwardedPut, ForwardedReply, ForwardedRequest,
+    ForwardedRestoring, ForwardedShown, ForwardedTally, ForwardedTooLarge, ForwardedTyped, ForwardedValueRefused,
+    ForwardedVersion, ForwardedViewed, ForwardedWritten, PeerDurability, PeerKey, Span as WireSpan,
 };
 use prost::Message;
+use std::sync::Arc;
 
 /// A peer sent bytes that are not a valid request or reply.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -84,6 +85,8 @@ pub fn encode_request(request: &Request) -> Bytes {
         expires_ms: request.expires_ms,
         keeps_ttl: request.keeps_ttl,
         question: request.question.clone(),
+        validated_by: request.validated_by.as_deref().map(wire_hash).unwrap_or_default(),
+        filter: request.filter.as_deref().map(wire_filter),
         session: request.session.as_ref().map(|session| session.to_bytes().into()),
         condition: request.condition.map(|condition| match condition {
             Condition::Absent => WireCondition::IfAbsent(true),
@@ -156,6 +159,8 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, Malformed> {
         connection: wire.connection,
         keeps_ttl: wire.keeps_ttl,
         question: wire.question,
+        validated_by: (!wire.validated_by.is_empty()).then(|| hash(&wire.validated_by).map(Box::new)).transpose()?,
+        filter: wire.filter.map(filter).transpose()?,
         expires_ms: wire.expires_ms,
         session: wire.session.as_deref().map(session).transpose()?,
         condition: wire.condition.map(|condition| match condition {
@@ -315,11 +320,19 @@ fn wire_error(error: &OpError) -> WireError {
             WireError::TooManySiblings(ForwardedTally { max: *max, causal: *causal, ..tally })
         }
         OpError::NoDot { refused } => WireError::NoDot(refused.clone()),
-        OpError::Type { error: TypeError::Unknown(hash) } => WireError::TypeUnknown(Bytes::copy_from_slice(&hash.0)),
+        OpError::Type { error: TypeError::Unknown(hash) } => WireError::TypeUnknown(wire_hash(hash)),
         OpError::Type { error: TypeError::Refused(text) } => WireError::TypeRefused(text.clone()),
         OpError::Type { error: error @ TypeError::NoSpace(_) } => WireError::NoDot(error.to_string()),
         OpError::Type { error: TypeError::Failed(text) } => WireError::TypeFailed(text.clone()),
         OpError::Type { error: TypeError::Quarantined(name) } => WireError::TypeQuarantined(name.clone()),
+        OpError::ValueRefused { reason, retried } => {
+            WireError::ValueRefused(ForwardedValueRefused { reason: reason.clone(), retried: *retried })
+        }
+        OpError::Inspector { error } => match error.clone() {
+            InspectError::Refused(text) => WireError::InspectorRefused(text),
+            InspectError::Failed(text) | InspectError::NoSpace(text) => WireError::InspectorFailed(text),
+            InspectError::Quarantined(name) => WireError::InspectorQuarantined(name),
+        },
     }
 }
 
@@ -371,13 +384,14 @@ fn error(wire: WireError) -> Result<OpError, Malformed> {
             causal: wire.causal,
         },
         WireError::NoDot(refused) => OpError::NoDot { refused },
-        WireError::TypeUnknown(hash) => {
-            let hash = hash[..].try_into().map_err(|_| malformed("the hash of a data type is not 32 bytes"))?;
-            OpError::Type { error: TypeError::Unknown(ResolverHash(hash)) }
-        }
+        WireError::TypeUnknown(wire) => OpError::Type { error: TypeError::Unknown(hash(&wire)?) },
         WireError::TypeRefused(text) => OpError::Type { error: TypeError::Refused(text) },
         WireError::TypeFailed(text) => OpError::Type { error: TypeError::Failed(text) },
         WireError::TypeQuarantined(name) => OpError::Type { error: TypeError::Quarantined(name) },
+        WireError::ValueRefused(ForwardedValueRefused { reason, retried }) => OpError::ValueRefused { reason, retried },
+        WireError::InspectorRefused(text) => OpError::Inspector { error: InspectError::Refused(text) },
+        WireError::InspectorFailed(text) => OpError::Inspector { error: InspectError::Failed(text) },
+        WireError::InspectorQuarantined(name) => OpError::Inspector { error: InspectError::Quarantined(name) },
     })
 }
 
@@ -391,7 +405,7 @@ fn context(bytes: Option<Bytes>) -> Result<Option<Context>, Malformed> {
 }
 
 /// The names of the request parts that a "too large" error ([`OpError::TooLarge`]) can report.
-const LIMITED_PARTS: [&str; 8] = [
+const LIMITED_PARTS: [&str; 9] = [
     "the partition key",
     "the sort key",
     "the value",
@@ -400,6 +414,7 @@ const LIMITED_PARTS: [&str; 8] = [
     "the number of items of a batch",
     "the operation",
     "the question",
+    "the argument of the filter",
 ];
 
 /// Converts a name from a peer's "too large" error, such as "the value", to a `&'static str`. It looks the name up,
@@ -435,20 +450,37 @@ fn session(bytes: &[u8]) -> Result<Box<Session>, Malformed> {
     Session::from_bytes(bytes).map(Box::new).ok_or_else(|| malformed("the session token is damaged"))
 }
 
+fn wire_hash(hash: &ResolverHash) -> Bytes {
+    Bytes::copy_from_slice(&hash.0)
+}
+
+fn hash(wire: &[u8]) -> Result<ResolverHash, Malformed> {
+    wire.try_into().map(ResolverHash).map_err(|_| malformed("the hash of a plugin is not 32 bytes"))
+}
+
+fn wire_filter(filter: &Filter) -> ForwardedFilter {
+    ForwardedFilter { plugin: wire_hash(&filter.plugin), argument: filter.argument.clone() }
+}
+
+fn filter(ForwardedFilter { plugin, argument }: ForwardedFilter) -> Result<Arc<Filter>, Malformed> {
+    Ok(Arc::new(Filter { plugin: hash(&plugin)?, argument }))
+}
+
 fn wire_shown(shown: &Listed) -> ForwardedShown {
-    let Listed { key, versions, context, value_bytes } = shown;
+    let Listed { key, versions, context, value_bytes, is_excluded } = shown;
     ForwardedShown {
         key: wire_key(key),
         versions: versions.iter().map(wire_version).collect(),
         context: context.as_ref().map(Context::to_bytes),
         value_bytes: *value_bytes,
+        excluded: *is_excluded,
     }
 }
 
 fn shown(wire: ForwardedShown) -> Result<Listed, Malformed> {
-    let ForwardedShown { key: wire_key, versions, context: seen, value_bytes } = wire;
+    let ForwardedShown { key: wire_key, versions, context: seen, value_bytes, excluded } = wire;
     let versions = versions.into_iter().map(version).collect();
-    Ok(Listed { key: key(wire_key)?, versions, context: context(seen)?, value_bytes })
+    Ok(Listed { key: key(wire_key)?, versions, context: context(seen)?, value_bytes, is_excluded: excluded })
 }
 
 fn typed(key: &Key, text: &Bytes) -> ForwardedTyped {

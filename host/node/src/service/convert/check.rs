@@ -2,6 +2,7 @@
 
 mod condition;
 mod lifetime;
+mod filter;
 mod list;
 mod delete_range;
 mod watch;
@@ -234,6 +235,8 @@ impl<'a> Checker<'a> {
             connection: 0,
             origin: Origin::Client,
             backdated_after: None,
+            validated_by: None,
+            filter: None,
             session: self.session_token(&options.session)?,
         })
     }
@@ -405,6 +408,8 @@ impl<'a> Checker<'a> {
             connection: 0,
             origin: Origin::Client,
             backdated_after: None,
+            validated_by: None,
+            filter: None,
             session: self.session_token(&options.session)?,
         })
     }

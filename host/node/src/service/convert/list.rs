@@ -21,7 +21,8 @@ pub fn ranged(reply: Reply, signer: &TokenSigner) -> Result<RangeResponse, Fault
 }
 
 pub(super) fn response(found: Vec<Listed>, count: u64, rest: Option<&Bytes>, signer: &TokenSigner) -> RangeResponse {
-    RangeResponse { items: items(found, signer), count, next: signer.next_page_token(rest) }
+    let next = signer.next_page_token(rest);
+    RangeResponse { items: items(found, signer), count, next, filter_applied: signer.is_filtered() }
 }
 
 /// Converts the keys of a page into protobuf items.
@@ -30,7 +31,7 @@ pub fn items(found: Vec<Listed>, signer: &TokenSigner) -> Vec<Item> {
     found.into_iter().map(|listed| item(listed, signer)).collect()
 }
 
-fn item(Listed { key, versions, context, value_bytes }: Listed, signer: &TokenSigner) -> Item {
+fn item(Listed { key, versions, context, value_bytes, .. }: Listed, signer: &TokenSigner) -> Item {
     let context = signer.sign_item(&key, context.as_ref());
     let record = get_response(versions, context).ok();
     Item { partition_key: key.partition_key, sort_key: key.sort_key, record, value_bytes }
@@ -42,7 +43,12 @@ pub fn watched(Notice { partition, changes, signer, token, reset, live, .. }: No
     let change = |mut listed: Listed| {
         let written = listed.versions.iter().map(|version| version.written.0).max().unwrap_or(0);
         listed.versions.retain(|version| !version.is_tombstone());
-        Change { deleted: listed.versions.is_empty(), written, item: Some(item(listed, &signer)) }
+        Change {
+            deleted: listed.versions.is_empty(),
+            excluded: listed.is_excluded,
+            written,
+            item: Some(item(listed, &signer)),
+        }
     };
     WatchResponse {
         partition: partition.0.into(),
@@ -50,5 +56,6 @@ pub fn watched(Notice { partition, changes, signer, token, reset, live, .. }: No
         token,
         reset,
         live,
+        filter_applied: signer.is_filtered(),
     }
 }

@@ -196,7 +196,8 @@ mod tests {
             |sort: &'static str| Key { keyspace: KeyspaceId(1), partition_key: "k".into(), sort_key: sort.into() };
         let span = Span::of_partition(KeyspaceId(1), key("a").place(4).partition);
         for (show, has_next_sort_key) in [(Show::Keys, true), (Show::PartitionKeys, false)] {
-            let found = vec![Listed { key: key("a"), versions: Vec::new(), context: None, value_bytes: 0 }];
+            let found =
+                vec![Listed { key: key("a"), versions: Vec::new(), context: None, value_bytes: 0, is_excluded: false }];
             let mut page = Page { found, count: 1, rest: None, read_bytes: 0 };
             let (rest, _) = page.cut(&Listing { span: span.clone(), show, limit: 1, scans: true }, 4).unwrap();
             assert_eq!(["a", "b"].map(|sort| rest.contains(&key(sort).engine_key(4))), [false, has_next_sort_key]);

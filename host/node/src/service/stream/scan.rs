@@ -45,19 +45,19 @@ pub struct ScanPlan {
     pub limit: u64,
     /// The rate limit of this scan, in addition to the node's limit.
     pub bytes_per_second: Option<u64>,
-    pub filter: Option<Filter>,
+    pub prefix: Option<PrefixFilter>,
 }
 
 /// Selects the keys of a scan by the start of their partition keys.
 #[derive(Clone, Debug)]
-pub struct Filter {
+pub struct PrefixFilter {
     pub prefix: Bytes,
     /// What the client has asked to see of each key.
     pub show: Show,
     pub partition_bits: u8,
 }
 
-impl Filter {
+impl PrefixFilter {
     /// Keeps the first `limit` matching keys of a page, and returns their number. If more keys match, moves the page's
     /// boundary `rest` to the first of those.
     fn apply(&self, found: &mut Vec<Listed>, rest: &mut Option<Bytes>, limit: u64) -> u64 {
@@ -151,8 +151,8 @@ impl Scan {
         let signer = self.handle.signer(&self.plan.request);
         loop {
             let mut page = self.page(CHUNK_KEYS - chunk.found.len()).await?;
-            if let Some(filter) = &self.plan.filter {
-                page.count = filter.apply(&mut page.found, &mut page.rest, self.plan.limit);
+            if let Some(prefix) = &self.plan.prefix {
+                page.count = prefix.apply(&mut page.found, &mut page.rest, self.plan.limit);
             }
             self.ahead.note(&page);
             let Page { found, count, rest, read_bytes } = page;
@@ -189,8 +189,8 @@ impl Scan {
 
     async fn page(&mut self, keys_max: usize) -> Result<Page, Fault> {
         let deadline = self.plan.request.deadline_ms.map(|ms| Instant::now() + Duration::from_millis(ms));
-        // Most keys may fail a filter, so the scan's limit must not shrink the pages.
-        let wanted = if self.plan.filter.is_some() { u64::MAX } else { self.plan.limit };
+        // Most keys may lack the prefix, so the scan's limit must not shrink the pages.
+        let wanted = if self.plan.prefix.is_some() { u64::MAX } else { self.plan.limit };
         let limit = |keys_max: usize| wanted.min(keys_max as u64).max(1) as u32;
         self.ahead.fill(&self.plan.request, limit(CHUNK_KEYS), self.plan.limit);
         let Operation::List(listing) = &mut self.plan.request.operation else { return Err(Fault::wrong_answer()) };

@@ -15,7 +15,7 @@ use mks_logic::model::time::MonoUs;
 use mks_logic::protocol::answer::Answer;
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::operation::{Operation, OperationKind};
-use mks_logic::protocol::page::Listed;
+use mks_logic::protocol::page::{Filter, Listed, Listing, Show};
 use mks_logic::protocol::request::Request;
 use mks_logic::protocol::watch::{Poll, Polled};
 use std::pin::pin;
@@ -50,12 +50,24 @@ pub struct Notice {
     pub(crate) _reservation: Option<Reservation>,
 }
 
-/// Starts a watch. `polls` holds the first request for changes to each watched partition.
+/// A validated watch request.
+#[derive(Debug)]
+pub struct WatchPlan {
+    /// The first request for changes to each watched partition.
+    pub polls: Vec<Poll>,
+    pub filter: Option<Arc<Filter>>,
+}
+
+/// Starts a watch.
 ///
 /// # Errors
 /// [`Reason::Busy`] if the node's clients would watch too many partitions. [`Reason::Restoring`] if the keyspace is
-/// closed.
-pub(crate) fn start(handle: &Handle, reader: StreamClient, polls: Vec<Poll>) -> Result<ResponseStream<Notice>, Fault> {
+/// closed. The error of a filter that refuses its argument.
+pub(crate) async fn start(
+    handle: &Handle,
+    reader: StreamClient,
+    WatchPlan { polls, filter }: WatchPlan,
+) -> Result<ResponseStream<Notice>, Fault> {
     let StreamClient { caller, unread, stopping } = reader;
     let keyspace = polls.first().ok_or_else(Fault::wrong_answer)?.span.keyspace;
     OpError::if_restoring(&handle.state.load(), keyspace).map_or(Ok(()), Err)?;
@@ -67,8 +79,12 @@ pub(crate) fn start(handle: &Handle, reader: StreamClient, polls: Vec<Poll>) -> 
         );
         Fault::new(Reason::Busy, message)
     })?;
+    if let Some(filter) = &filter {
+        try_filter(handle, &polls[0], filter).await?;
+    }
     let watch = Watch {
         handle: Arc::new(handle.clone()),
+        filter,
         subscription: Subscription::new(polls, 0),
         began: Instant::now(),
         running: FuturesUnordered::new(),
@@ -76,6 +92,19 @@ pub(crate) fn start(handle: &Handle, reader: StreamClient, polls: Vec<Poll>) -> 
     };
     let notices = try_unfold(watch, |mut watch| async { Ok(Some((watch.next().await?, watch))) });
     Ok(caller.guard(OperationKind::Watch.into(), keyspace, deliver(notices, slot, stopping), |notice| &notice.changes))
+}
+
+/// Reads at most one key through a filter. A wrong argument would otherwise end the watch only at its first change.
+async fn try_filter(handle: &Handle, poll: &Poll, filter: &Arc<Filter>) -> Result<(), Fault> {
+    let span = poll.span.split(&poll.span.after(&poll.span.start)).0;
+    let listing = Listing { span, show: Show::Count, limit: 1, scans: false };
+    let request =
+        Request { filter: Some(Arc::clone(filter)), quorum: Some(1), ..Request::new(Operation::List(listing)) };
+    match handle.call(request).await {
+        Err(error @ OpError::Inspector { .. }) => Err(error.into()),
+        // The polls retry or report all other errors.
+        _ => Ok(()),
+    }
 }
 
 /// Sends a poll, and waits for as long as its keyspace is being restored. The watcher then gets the restored values.
@@ -95,6 +124,7 @@ type PollResult = Result<(usize, Polled, Option<Reservation>), Fault>;
 struct Watch {
     handle: Arc<Handle>,
     subscription: Subscription,
+    filter: Option<Arc<Filter>>,
     /// When the watch started. `subscription` measures all times from this instant.
     began: Instant,
     running: FuturesUnordered<BoxFuture<'static, PollResult>>,
@@ -152,7 +182,7 @@ impl Watch {
 
     fn request(&self, at: usize) -> Request {
         let poll = Box::new(self.subscription.polls()[at].clone());
-        Request { deadline_ms: Some(POLL_MS), ..Request::new(Operation::Watch(poll)) }
+        Request { deadline_ms: Some(POLL_MS), filter: self.filter.clone(), ..Request::new(Operation::Watch(poll)) }
     }
 
     /// Long-polls a replica of one partition for changed keys. `at` is an index into [`Subscription::polls`]. A poll
@@ -180,8 +210,8 @@ impl Watch {
     /// Adds to a watch message the token with which the client can resume, and the signer for its causal contexts.
     fn with_tokens(&self, notice: subscription::Notice, reservation: Option<Reservation>) -> Notice {
         let subscription::Notice { poll, partition, changes, reset, live, has_token } = notice;
-        let cluster = self.handle.state.load().cluster;
-        let token = if has_token { cursor::encode_watch(cluster, self.subscription.polls()) } else { Bytes::new() };
+        let salt = cursor::salt(self.handle.state.load().cluster, self.filter.as_deref());
+        let token = if has_token { cursor::encode_watch(salt, self.subscription.polls()) } else { Bytes::new() };
         Notice {
             partition,
             changes,

@@ -1,4 +1,4 @@
-//! What the nodes must agree on: epochs, the ring, feature levels, keyspaces and rights.
+//! What the nodes must agree on: epochs, the ring, feature levels, keyspaces, rights and validators.
 
 pub(super) mod epochs;
 pub(super) mod forks;
@@ -6,3 +6,4 @@ pub(super) mod levels;
 pub(super) mod drops;
 pub(super) mod replaced;
 pub(super) mod rights;
+pub(super) mod validators;

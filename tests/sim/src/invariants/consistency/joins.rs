@@ -29,18 +29,11 @@ impl Invariant for Joins {
         if !sim.plan.workload.is_joined() {
             return Ok(());
         }
-        // While the merge plugin may be failing, a read may return deleted values. Without the plugin, it returns every
-        // sibling that is not a tombstone.
-        let lenient = sim.plan.faults.has(Fault::Resolver) || sim.plan.faults.has(Fault::Quarantine);
-        let lenient_until = if lenient { sim.healed_us } else { 0 };
+        if let Some((read, why)) = wrong_read(sim, &sim.history.events) {
+            return Err(format!("of {:?}: {why} in {read:?}", sim.keys[read.key]));
+        }
         for (at, key) in sim.keys.iter().enumerate() {
             let events: Vec<&Event> = sim.history.events.iter().filter(|event| event.key == at).collect();
-            for read in &events {
-                let (Action::Read(seen), Some(ended)) = (&read.action, read.ended) else { continue };
-                let shown = seen.iter().filter_map(|value| *value).collect();
-                let wrong = violation_in_read(&events, &shown, read.began, ended, read.began < lenient_until);
-                wrong.map_or(Ok(()), |why| Err(format!("of {key:?}: {why} in {read:?}")))?;
-            }
             // Do not compare the replicas in runs with very short disk queues. A full queue also rejects anti-entropy
             // work, so the replicas may not converge.
             if sim.phase == Phase::Liveness && sim.plan.limits.disk_jobs_max == Limits::default().disk_jobs_max {
@@ -49,6 +42,23 @@ impl Invariant for Joins {
         }
         Ok(())
     }
+}
+
+/// Returns the first read that the writes in `events` don't explain, with the reason.
+pub(super) fn wrong_read(sim: &SimState, events: &[Event]) -> Option<(Event, String)> {
+    // While the merge plugin may be failing, a read may return deleted values. Without the plugin, it returns every
+    // sibling that is not a tombstone.
+    let lenient = sim.plan.faults.has(Fault::Resolver) || sim.plan.faults.has(Fault::Quarantine);
+    let lenient_until = if lenient { sim.healed_us } else { 0 };
+    (0..sim.keys.len()).find_map(|at| {
+        let events: Vec<&Event> = events.iter().filter(|event| event.key == at).collect();
+        events.iter().find_map(|read| {
+            let (Action::Read(seen), Some(ended)) = (&read.action, read.ended) else { return None };
+            let shown = seen.iter().filter_map(|value| *value).collect();
+            let why = violation_in_read(&events, &shown, read.began, ended, read.began < lenient_until)?;
+            Some(((*read).clone(), why))
+        })
+    })
 }
 
 /// Checks that all owners of a key store the same record, and that no acknowledged value is missing.

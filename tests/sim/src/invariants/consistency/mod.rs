@@ -11,6 +11,7 @@ pub(super) mod timestamps;
 pub(super) mod order;
 pub(super) mod expiry;
 pub(super) mod phantoms;
-pub(super) mod ranges;
+pub(crate) mod ranges;
 pub(super) mod watched;
 pub(super) mod ids;
+pub(crate) mod filters;

@@ -18,7 +18,7 @@ fn may_be_busy(sim: &SimState, error: &OpError) -> bool {
         OpError::QuorumLost { refused, .. } | OpError::NoDot { refused } => {
             short && *refused == Refused::Busy.to_string()
         }
-        _ => false,
+        _ => sim.is_validator_busy(error),
     }
 }
 

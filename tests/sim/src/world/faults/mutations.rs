@@ -12,7 +12,7 @@ use mks_logic::model::context::Context;
 use mks_logic::model::id::NodeId;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::Lineage;
-use mks_logic::port::{Durability, Merged, Store};
+use mks_logic::port::{Durability, Finding, Merged, Store};
 use mks_logic::protocol::job::{ApplyAction, JobId, PluginInput, PluginJob, PluginOutput, WriteJob};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,6 +32,10 @@ impl World {
         match (output, self.sim.plan.mutation) {
             (PluginOutput::Merge(Err(_)), Some(Mutation::MergeNothing)) => {
                 PluginOutput::Merge(Ok(Merged::Value(Bytes::new())))
+            }
+            (PluginOutput::Many(mut outputs), Some(Mutation::BatchUnvalidated)) => {
+                outputs[1..].fill(PluginOutput::Inspect(Ok(vec![Finding::Keep])));
+                PluginOutput::Many(outputs)
             }
             (output, _) => output,
         }

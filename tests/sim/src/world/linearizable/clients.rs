@@ -4,9 +4,11 @@
 use super::TICKETS;
 use super::copies::ABANDONED;
 use crate::clients::{lists, number, numbers};
+use crate::fault::Fault;
 use crate::history::register::{Call, Expect, Value};
 use crate::history::{RegisterEvent, ShownState, TOUCHED_MS};
 use crate::mocks::data_types::ID_QUERY;
+use crate::mocks::inspectors::is_always_valid;
 use crate::mutation::Mutation;
 use crate::plan::{DEADLINE_MS, MS, Plan, START_MS, part};
 use crate::rng::Rng;
@@ -78,7 +80,13 @@ impl RegisterClients {
 
 /// Whether an error promises that the request changed nothing.
 const fn did_nothing(error: &OpError) -> bool {
-    !matches!(error, OpError::Timeout { .. } | OpError::QuorumLost { .. } | OpError::Forgotten)
+    !matches!(
+        error,
+        OpError::Timeout { .. }
+            | OpError::QuorumLost { .. }
+            | OpError::Forgotten
+            | OpError::ValueRefused { retried: true, .. }
+    )
 }
 
 impl World {
@@ -211,6 +219,9 @@ impl World {
 
     /// Sends one request as a final check, and waits for its reply.
     pub(super) fn probe(&mut self, node: NodeId, key: usize, writes: bool) {
+        while self.sim.plan.faults.has(Fault::Validator) && !is_always_valid(self.registers.sent + 1) {
+            self.registers.sent += 1;
+        }
         let (request, event) = self.generate(None, key, writes);
         let event = Some(self.sim.history.begin_register(event));
         self.send_request(PendingCall { client: None, node, request, event });
@@ -233,7 +244,7 @@ impl World {
 
     /// Records the reply to a request of these clients, and schedules the client's next request.
     pub(crate) fn register_replied(&mut self, node: NodeId, ticket: Ticket, reply: &Reply) {
-        if ticket == ABANDONED {
+        if ABANDONED.contains(&ticket.0) {
             return;
         }
         let Some(pending) = self.registers.open.remove(&ticket) else {
@@ -241,7 +252,10 @@ impl World {
         };
         let is_final = matches!(reply, Ok(_) | Err(OpError::ConditionFailed { .. }));
         *if is_final { &mut self.report.good } else { &mut self.report.bad } += 1;
-        if let (None, Err(error)) = (pending.client, reply) {
+        self.count_verdicts(node, &pending.request, reply);
+        if let (None, Err(error)) = (pending.client, reply)
+            && !self.sim.is_validator_busy(error)
+        {
             return self.violate("liveness", format!("{node} fails a request: {error}"));
         }
         if let Some(at) = pending.event {

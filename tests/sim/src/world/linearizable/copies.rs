@@ -12,9 +12,10 @@ use mks_logic::model::id::NodeId;
 use mks_logic::model::trail::RETRY_WINDOW_MS;
 use mks_logic::protocol::event::{Input, Ticket};
 use mks_logic::protocol::request::Request;
+use std::ops::Range;
 
-/// The ticket of a first attempt for which its client no longer waits.
-pub(super) const ABANDONED: Ticket = Ticket(TICKETS.start);
+/// The tickets of the first attempts for which their clients no longer wait.
+pub(super) const ABANDONED: Range<u64> = TICKETS.start.midpoint(TICKETS.end)..TICKETS.end;
 /// How far the clock of each client is ahead, in a run with wrong clocks. `None`: the client's ids are random.
 const CLOCK_ERRORS_MS: [Option<i64>; 5] = [Some(0), Some(-5_000), Some(1_400), None, Some(3_600_000)];
 /// The clients up to this one have ids with which their attempts may overlap.
@@ -54,7 +55,8 @@ impl World {
         if has_fit_id && !request.operation.reads() && rng.chance(paxos.overlap_percent) {
             let node = rng.pick(nodes);
             let after_us = rng.below(400 * MS);
-            let first = Input::Client { ticket: ABANDONED, request: request.clone() };
+            let ticket = Ticket(ABANDONED.start + self.sim.history.registers.len() as u64);
+            let first = Input::Client { ticket, request: request.clone() };
             self.schedule_local(node, after_us, ProcessEvent::Input(Box::new(first)));
             request.retried = true;
         }

@@ -1,5 +1,6 @@
 //! Runs the disk jobs of range reads and scans, and injects their deliberate bugs.
 
+use crate::mocks::inspectors::filter;
 use crate::mutation::Mutation;
 use crate::plan::MS;
 use crate::world::World;
@@ -9,6 +10,7 @@ use mks_logic::coordinator::list::{Interval, ListOp};
 use mks_logic::coordinator::quorum::Spread;
 use mks_logic::model::id::{NodeId, Place};
 use mks_logic::model::version::Version;
+use mks_logic::port::Finding;
 use mks_logic::protocol::job::{Job, ListJob, Outcome};
 use mks_logic::protocol::message::{Message, PageOutcome};
 use mks_logic::protocol::operation::Operation;
@@ -47,6 +49,11 @@ impl World {
             Some(Mutation::RangeNoDigests) if !ask.known.is_empty() => {
                 page.rows.clear();
                 page.missing.clear();
+            }
+            Some(Mutation::FilterBeforeMerge) => {
+                let findings = |version: &Version| Some(filter(self.sim.plan.filter?, version.value.as_ref()?));
+                let is_rejected = |version: &Version| matches!(findings(version), Some(Finding::Reject(_)));
+                page.rows.retain(|row| !row.record.versions().iter().all(is_rejected));
             }
             Some(Mutation::ScanSkipsBucket) if ask.scans => {
                 let bucket = |key: &Bytes| Place::of_engine_key(key).map_or(0, |place| place.bucket);

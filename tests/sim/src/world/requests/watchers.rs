@@ -3,12 +3,14 @@
 //! The clients switch nodes, lose their connection, and resume with their last token. After the faults end, each copy
 //! is checked as if a quorum read had returned it.
 
+use super::filters::filter;
 use crate::mutation::Mutation;
 use crate::plan::{DEADLINE_MS, MS, PARTITION_BITS, part};
 use crate::rng::Rng;
 use crate::sim_state::{Phase, SimState};
 use crate::world::World;
 use crate::world::event::Event;
+use mks_logic::cluster::INSPECTOR_LEVEL;
 use mks_logic::coordinator::subscription::{Notice, Subscription};
 use mks_logic::model::id::{Epoch, Key, NodeId};
 use mks_logic::model::version::Version;
@@ -41,6 +43,8 @@ pub(crate) struct Watcher {
     token: Vec<Poll>,
     /// The client's local copy of the watched records, by storage key.
     copy: BTreeMap<Vec<u8>, Listed>,
+    /// The argument of the watch's filter, if it has one.
+    divisor: Option<u8>,
 }
 
 /// Tracks a watching client's polls for changes in one partition.
@@ -77,6 +81,7 @@ impl Watcher {
             last_ticket: Ticket(TICKETS.start + number as u64),
             token,
             copy: BTreeMap::new(),
+            divisor: sim.plan.filter.filter(|_| number > 0),
         }
     }
 
@@ -93,6 +98,7 @@ impl Watcher {
             (Some(Mutation::FollowSkips), Cursor { source: Some(source), .. }) if polled.more => source.position += 1,
             (Some(Mutation::SinceEarly), Cursor { since: Since::Watermark(epoch), .. }) => *epoch = Epoch(epoch.0 + 8),
             (Some(Mutation::PurgedUnseen), _) => polled.reset = false,
+            (Some(Mutation::ExclusionUnreported), _) => polled.changes.retain(|change| !change.is_excluded),
             _ => {}
         }
         if let Some(notice) = self.subscription.answered(now_us, index, polled) {
@@ -158,6 +164,7 @@ impl World {
         let watcher = &mut self.watchers[number];
         watcher.partitions[index].sent_us = self.sim.now_us;
         let request = Request::new(Operation::Watch(Box::new(watcher.subscription.polls()[index].clone())));
+        let request = Request { filter: watcher.divisor.map(filter), ..request };
         if let Some(node) = self.sim.any_upgraded(&mut watcher.rng) {
             self.submit(node, ticket, request);
         }
@@ -187,6 +194,8 @@ impl World {
                     self.poll_after(number, index, pause_us);
                 }
                 self.read_after(number, pause_us);
+                let exclusions = polled.changes.iter().filter(|change| change.is_excluded).count();
+                self.report.count_inspection("exclusions in watches", exclusions);
                 self.check(|invariant, sim| invariant.polled(sim, number, polled));
             }
             _ => drop(self.poll_after(number, index, 100 * MS)),
@@ -196,7 +205,8 @@ impl World {
     /// Checks each watching client's local copy of its keys as if it were the result of a scan. First waits for the
     /// replicas to converge and the clients to catch up.
     pub(crate) fn end_watchers(&mut self, nodes: &[NodeId]) {
-        if self.watchers.is_empty() || self.sim.present().any(|machine| machine.level == 0) {
+        let refuses_filters = self.sim.plan.filter.is_some() && self.sim.log.state.level < INSPECTOR_LEVEL;
+        if self.watchers.is_empty() || refuses_filters || self.sim.present().any(|machine| machine.level == 0) {
             return self.watchers.clear();
         }
         self.repair_all(nodes);
@@ -209,10 +219,16 @@ impl World {
         let behind = |world: &Self| world.watchers.iter().filter(is_behind).count();
         self.advance_while(begun_us + CATCH_UP_MS * MS, |world| behind(world) > 0);
         self.sim.watchers_behind = behind(self);
+        let caught_up_us = self.sim.now_us;
+        // The watcher without a filter is the first, so its check comes before the scans let time pass.
         for watcher in std::mem::take(&mut self.watchers) {
             for Poll { span, .. } in watcher.token {
                 let copied = watcher.copy.iter().filter(|(engine_key, _)| span.contains(engine_key));
                 let found: Vec<Listed> = copied.map(|(_, listed)| listed.clone()).collect();
+                if watcher.divisor.is_some() {
+                    self.check_filtered_copy(nodes[0], &span, &found, caught_up_us);
+                    continue;
+                }
                 let listing = Listing { span, show: Show::Values, limit: u32::MAX, scans: true };
                 let request = Request::new(Operation::List(listing));
                 let ticket = self.clients.register(None, nodes[0], (request, Vec::new()), &mut self.sim);

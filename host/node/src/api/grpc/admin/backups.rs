@@ -109,18 +109,25 @@ impl AdminService {
     async fn close_keyspace(&self, request: Request<v1::BeginRestoreRequest>) -> Result<RestoreStatus, Fault> {
         let (sign, v1::BeginRestoreRequest { keyspace, backup, id, only_missing, total, clock }) =
             signer_and_message(request);
-        let keyspace = new_keyspace(&self.handle, named(keyspace)?)?;
+        let asked = named(keyspace)?;
+        let validator = asked.validator.clone();
+        let keyspace = new_keyspace(&self.handle, asked)?;
         let id = restore_id(&id)?;
         let name = keyspace.name.clone();
         let mode = restore_mode(only_missing);
         let at_ms = restore::checked_wall_ms(&self.handle);
         let begin = BeginRestore { keyspace, backup, id, mode, total, clock: Hlc(clock), at_ms };
-        let entry = self.backup_entry(BackupChange::BeginRestore(begin), sign)?;
+        let entry = self.backup_entry(BackupChange::BeginRestore(begin), &sign)?;
         let Applied::Keyspace(closed) = self.propose_with_free_name(&name, entry).await? else {
             return Err(Fault::wrong_answer());
         };
         let state = self.committed_state();
         let restore = state.restore_of(closed, id)?;
+        // The keyspace is closed, so no client's put can come before its validator.
+        if restore.is_new && validator.is_some() && state.validator(closed).is_none() {
+            let keyspace = Some(v1::KeyspaceDefinition { name: name.clone(), validator, ..Default::default() });
+            self.alter(v1::AlterKeyspaceRequest { keyspace, planned_in: None }, sign).await?;
+        }
         self.handle.plugins.prepare(&state.keyspaces[&closed]).await;
         Ok(status::restore_status(&name, restore))
     }

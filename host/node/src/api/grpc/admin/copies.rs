@@ -2,8 +2,8 @@
 //! replication factor changes.
 
 use super::AdminService;
-use super::keyspaces::{changed_keyspace, keyspace_response, named};
-use super::rights::signer_and_message;
+use super::keyspaces::{Validator, changed_keyspace, find_validator, keyspace_response, named, validator_of};
+use super::rights::SignEntry;
 use crate::cluster::epoch_log::ProposeError;
 use crate::cluster::plugins::Unreadable;
 use crate::format::fault::{Fault, Reason};
@@ -13,21 +13,37 @@ use mks_proto::v1::{AlterKeyspaceRequest, KeyspaceDefinition, KeyspaceResponse};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
-use tonic::Request;
 
 /// How long this node retries altering a keyspace if concurrent changes of the cluster state make the proposal stale.
 const ALTER_WAIT: Duration = Duration::from_secs(5);
 
+/// A keyspace as a request wants it.
+struct Altered {
+    id: KeyspaceId,
+    /// Its current N, R and W. New values take effect only after any rebalancing that they need.
+    in_force: Copies,
+    keyspace: Keyspace,
+    validator: Option<Validator>,
+}
+
 impl AdminService {
-    pub(super) async fn alter(&self, request: Request<AlterKeyspaceRequest>) -> Result<KeyspaceResponse, Fault> {
-        let (sign, request) = signer_and_message(request);
+    pub(super) async fn alter(
+        &self,
+        request: AlterKeyspaceRequest,
+        sign: impl SignEntry,
+    ) -> Result<KeyspaceResponse, Fault> {
         let deadline = Instant::now() + ALTER_WAIT;
         loop {
             let state = self.committed_state();
-            let (id, in_force, keyspace) = self.altered(&state, request.keyspace.clone())?;
-            self.try_data_type(&state, id, &keyspace).await?;
+            let altered = self.altered(&state, request.keyspace.clone())?;
+            self.try_data_type(&state, altered.id, &altered.keyspace).await?;
             let seen = request.planned_in.map_or(state.epoch, Epoch);
-            let entry = Entry::AlterPlanned { keyspace: keyspace.clone(), seen };
+            let keyspace = altered.keyspace.clone();
+            let validator = altered.validator.as_ref().map(|(_, hash)| *hash);
+            let entry = match validator == state.validators.get(&altered.id).copied() {
+                true => Entry::AlterPlanned { keyspace, seen },
+                false => Entry::AlterValidated { keyspace, seen, validator },
+            };
             match self.handle.propose(sign(entry)?).await {
                 // The cluster state changed after this node read it. The settings that the request omits were copied
                 // from the old state, and may be outdated. So retry with the current state.
@@ -39,8 +55,11 @@ impl AdminService {
                 }
                 done => {
                     done?;
-                    let altered = altered_response(&self.committed_state(), id, in_force, keyspace);
-                    return Ok(self.with_tombstones(altered).await);
+                    let mut response = altered.response(&self.committed_state());
+                    if request.keyspace.is_some_and(|changes| changes.validator.is_some()) {
+                        response.waits = self.members_behind(response.epoch).await;
+                    }
+                    return Ok(self.with_tombstones(response).await);
                 }
             }
         }
@@ -78,35 +97,37 @@ impl AdminService {
         if let Some(seen) = request.planned_in.map(Epoch).filter(|seen| *seen != state.epoch) {
             return Err(Refusal::Stale { seen, now: state.epoch }.into());
         }
-        let (id, in_force, keyspace) = self.altered(&state, request.keyspace)?;
+        let altered = self.altered(&state, request.keyspace)?;
         let planned = Arc::clone(&state);
-        let wanted = keyspace.clone();
+        let wanted = altered.keyspace.clone();
         let plan = self.compute_plan(move || planned.plan_keyspace(&wanted)).await?;
-        let widens = keyspace.n > state.ring_width();
+        let widens = altered.keyspace.n > state.ring_width();
         let note = || "the ring has fewer owners per partition, and must become wider first".to_owned();
         let plan = self.plan_response(&state, &plan, widens.then(note).into_iter().collect());
-        Ok(KeyspaceResponse { plan: Some(plan), ..altered_response(&state, id, in_force, keyspace) })
+        Ok(KeyspaceResponse { plan: Some(plan), ..altered.response(&state) })
     }
 
-    /// Returns a keyspace's id, its current N, R and W, and its definition after `changes`. New values of N, R and W
-    /// take effect only after any rebalancing that they need.
-    fn altered(
-        &self,
-        state: &State,
-        changes: Option<KeyspaceDefinition>,
-    ) -> Result<(KeyspaceId, Copies, Keyspace), Fault> {
+    fn altered(&self, state: &State, changes: Option<KeyspaceDefinition>) -> Result<Altered, Fault> {
         let changes = named(changes)?;
         let known = state.keyspace(&changes.name);
         let (id, current) = known.ok_or_else(|| Fault::from(Refusal::KeyspaceUnknown(changes.name.clone())))?;
         let wanted = state.copies_wanted(id).unwrap_or(current.copies());
+        let present = validator_of(state, id);
+        let validator =
+            changes.validator.as_deref().map_or(Ok(present.clone()), |name| find_validator(&self.handle, name))?;
         let keyspace = changed_keyspace(&self.handle, current, wanted, changes)?;
+        if let Some((_, new)) = validator.as_ref().filter(|_| validator != present) {
+            state.check_validator(&keyspace, *new)?;
+        }
         let at_once = state.applies_at_once(id, keyspace.copies());
-        Ok((id, if at_once { keyspace.copies() } else { current.copies() }, keyspace))
+        Ok(Altered { id, in_force: if at_once { keyspace.copies() } else { current.copies() }, keyspace, validator })
     }
 }
 
-fn altered_response(state: &State, id: KeyspaceId, in_force: Copies, keyspace: Keyspace) -> KeyspaceResponse {
-    let Copies { n, r, w } = in_force;
-    let wanted = keyspace.copies();
-    keyspace_response(id, &Keyspace { n, r, w, ..keyspace }, wanted, state.epoch.0)
+impl Altered {
+    fn response(self, state: &State) -> KeyspaceResponse {
+        let Self { id, in_force: Copies { n, r, w }, keyspace, validator } = self;
+        let wanted = keyspace.copies();
+        keyspace_response(id, &Keyspace { n, r, w, ..keyspace }, validator, wanted, state.epoch.0)
+    }
 }

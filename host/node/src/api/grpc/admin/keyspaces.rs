@@ -5,10 +5,11 @@ use crate::format::fault::{Fault, Reason};
 use crate::format::keyspace::definition_message;
 use crate::service::convert::durability;
 use crate::service::handle::Handle;
-use mks_logic::cluster::{Copies, Keyspace, KeyspaceKind, Plugin};
+use mks_logic::cluster::{Copies, Keyspace, KeyspaceKind, Plugin, State};
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{Durability, ResolverHash, Role};
 use mks_proto::v1::{self, KeyspaceDefinition, KeyspaceResponse};
+use mks_sandbox::Sandbox;
 
 /// The default replication factor of a keyspace. The default is capped at the ring's number of owners per partition.
 const N_DEFAULT: u8 = 3;
@@ -34,8 +35,8 @@ pub(super) fn new_keyspace(handle: &Handle, wanted: KeyspaceDefinition) -> Resul
     let majority = n / 2 + 1;
     check_typed(&wanted)?;
     let (resolver, resolver_hash, role) = match &wanted.data_type {
-        Some(name) => find_plugin(handle, name, true)?,
-        None => find_plugin(handle, wanted.resolver.as_deref().unwrap_or(RESOLVER_DEFAULT), false)?,
+        Some(name) => find_plugin(handle, name, Purpose::DataType)?,
+        None => find_plugin(handle, wanted.resolver.as_deref().unwrap_or(RESOLVER_DEFAULT), Purpose::Resolver)?,
     };
     let kind = if wanted.linearizable() {
         linearizable_kind(&wanted)?
@@ -63,10 +64,15 @@ pub(super) fn new_keyspace(handle: &Handle, wanted: KeyspaceDefinition) -> Resul
 
 /// Completes a plugin's bare name with the version that `known` uses. Other installed versions would make the name
 /// ambiguous.
-pub(super) fn with_version_of(known: &Keyspace, mut asked: KeyspaceDefinition) -> KeyspaceDefinition {
-    for name in asked.resolver.iter_mut().chain(&mut asked.data_type) {
-        if known.resolver.split_once('@').is_some_and(|(bare, _)| bare == name) {
-            name.clone_from(&known.resolver);
+pub(super) fn with_versions_of(
+    known: &Keyspace,
+    validator: Option<Validator>,
+    mut asked: KeyspaceDefinition,
+) -> KeyspaceDefinition {
+    let resolvers = asked.resolver.iter_mut().chain(&mut asked.data_type).map(|name| (name, known.resolver.clone()));
+    for (name, used) in resolvers.chain(asked.validator.as_mut().zip(validator.map(|(name, _)| name))) {
+        if used.split_once('@').is_some_and(|(bare, _)| bare == name) {
+            *name = used;
         }
     }
     asked
@@ -74,9 +80,15 @@ pub(super) fn with_version_of(known: &Keyspace, mut asked: KeyspaceDefinition) -
 
 /// Refuses an existing keyspace whose settings differ from `wanted`, which is `asked` with its defaults.
 ///
-/// Operators tune copies, quorums and durability. That must not stop a program that has left them out.
-pub(super) fn check_same(asked: &KeyspaceDefinition, wanted: &Keyspace, found: &Keyspace) -> Result<(), Fault> {
-    let settings = |keyspace: &Keyspace| {
+/// Operators tune copies, quorums, durability and the validator. That must not stop a program that has left them out.
+pub(super) fn check_same(
+    asked: &KeyspaceDefinition,
+    wanted: (&Keyspace, Option<&Validator>),
+    found: (&Keyspace, Option<&Validator>),
+) -> Result<(), Fault> {
+    let settings = |(keyspace, validator): (&Keyspace, Option<&Validator>)| {
+        let validator =
+            validator.map_or_else(|| "no validator".to_owned(), |(name, _)| format!("the validator {name}"));
         let durability = if keyspace.durability == Durability::Os { "os" } else { "sync" };
         let role = if keyspace.typed() { "data type" } else { "resolver" };
         [
@@ -87,6 +99,7 @@ pub(super) fn check_same(asked: &KeyspaceDefinition, wanted: &Keyspace, found: &
             Some(if keyspace.ttl_ms == 0 { "no ttl".to_owned() } else { format!("ttl = {} ms", keyspace.ttl_ms) }),
             Some(format!("the {role} {}", keyspace.resolver)),
             Some(format!("linearizable = {}", keyspace.is_linearizable())),
+            asked.validator.as_ref().map(|_| validator),
         ]
         .into_iter()
         .flatten()
@@ -99,7 +112,7 @@ pub(super) fn check_same(asked: &KeyspaceDefinition, wanted: &Keyspace, found: &
     let message = format!(
         "keyspace {:?} exists with other settings: {}. Nothing was changed; ask for those settings, alter the keyspace, \
          or choose another name",
-        found.name,
+        found.0.name,
         differences.join(", ")
     );
     Err(Fault::new(Reason::Exists, message))
@@ -117,8 +130,8 @@ pub(super) fn changed_keyspace(
     let kept = if n == has.n { has } else { Copies::majority(n) };
     check_typed(&changes)?;
     let (resolver, resolver_hash, role) = match (&changes.data_type, &changes.resolver) {
-        (Some(name), _) => find_plugin(handle, name, true)?,
-        (None, Some(name)) => find_plugin(handle, name, false)?,
+        (Some(name), _) => find_plugin(handle, name, Purpose::DataType)?,
+        (None, Some(name)) => find_plugin(handle, name, Purpose::Resolver)?,
         (None, None) => (current.resolver.clone(), current.resolver_hash, current.role),
     };
     // Refuse a change of the kind before it is proposed. Members of earlier releases could not decode the entry.
@@ -149,23 +162,74 @@ pub(super) fn changed_keyspace(
     })
 }
 
-/// Finds a built-in or installed plugin by name: a data type if `typed` is set, otherwise a resolver.
-fn find_plugin(handle: &Handle, name: &str, typed: bool) -> Result<(String, ResolverHash, Role), Fault> {
-    let fits = |role: Role| (role == Role::DataType) == typed;
-    let builtin = || handle.builtin.iter().filter(|(.., role)| fits(*role));
+/// What a keyspace uses a plugin for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Resolver,
+    DataType,
+    Validator,
+}
+
+impl Purpose {
+    const fn of(role: Role) -> Self {
+        match role {
+            Role::Resolver | Role::ReadMerger | Role::WriteMerger => Self::Resolver,
+            Role::DataType => Self::DataType,
+            Role::Inspector => Self::Validator,
+        }
+    }
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Resolver => "resolver",
+            Self::DataType => "data type",
+            Self::Validator => "validator",
+        }
+    }
+}
+
+/// The validator of a keyspace: its `name@version`, and its hash.
+pub(super) type Validator = (String, ResolverHash);
+
+/// Finds the validator that a definition names. An empty name means none.
+pub(super) fn find_validator(handle: &Handle, name: &str) -> Result<Option<Validator>, Fault> {
+    let found = (!name.is_empty()).then(|| find_plugin(handle, name, Purpose::Validator)).transpose()?;
+    Ok(found.map(|(name, hash, _)| (name, hash)))
+}
+
+/// The validator that a keyspace has in `state`.
+pub(super) fn validator_of(state: &State, id: KeyspaceId) -> Option<Validator> {
+    state.validator(id).map(Plugin::full_name).zip(state.validators.get(&id).copied())
+}
+
+/// Finds a built-in or installed plugin by name.
+fn find_plugin(handle: &Handle, name: &str, purpose: Purpose) -> Result<(String, ResolverHash, Role), Fault> {
+    let fits = |role: Role| Purpose::of(role) == purpose;
+    // The built-in inspector is a filter, which needs an argument.
+    let builtin = || handle.builtin.iter().filter(|(.., role)| fits(*role) && purpose != Purpose::Validator);
     if let Some(found) = builtin().find(|(known, ..)| known == name) {
         return Ok(found.clone());
     }
     // Read the latest committed cluster state. The event loop's copy can lag behind it, and may lack a newly installed
     // plugin.
     let state = handle.epoch_log.watch().borrow().clone();
-    if let Some((hash, plugin)) = state.plugin(name).filter(|(_, plugin)| fits(plugin.role)) {
+    if let Some((hash, plugin)) = state.plugin_to_use(name).filter(|(_, plugin)| fits(plugin.role)) {
         return Ok((plugin.full_name(), hash, plugin.role));
     }
-    let plugins = state.plugins.values().filter(|plugin| fits(plugin.role)).map(Plugin::full_name);
-    let names = builtin().map(|(name, ..)| name.clone()).chain(plugins).collect::<Vec<_>>().join(", ");
-    let what = if typed { "data type" } else { "resolver" };
-    let message = format!("there is no {what} named {name:?}; this cluster has {names}");
+    let installed = || state.plugins.iter().filter(|(_, plugin)| fits(plugin.role));
+    let unbound = || Sandbox::unbound_plugins().filter(|(_, role, _)| fits(*role)).map(|(name, ..)| name.to_owned());
+    let mut namesakes = installed().filter(|(_, plugin)| plugin.name == name).peekable();
+    let is_always_bound =
+        namesakes.peek().is_some() && namesakes.all(|(hash, one)| one.unbound_version(*hash).is_some());
+    let message = if is_always_bound || unbound().any(|known| known == name) {
+        format!(
+            "{name} needs parameters. Add them with --param, or name a version from `mks plugin list` that has them"
+        )
+    } else {
+        let installed = installed().map(|(_, plugin)| plugin.full_name());
+        let names: Vec<_> = builtin().map(|(name, ..)| name.clone()).chain(installed).chain(unbound()).collect();
+        format!("there is no {} named {name:?}; this cluster has {}", purpose.name(), names.join(", "))
+    };
     Err(Fault::new(Reason::UnknownResolver, message))
 }
 
@@ -235,10 +299,16 @@ fn owner_count(what: &str, number: Option<u32>) -> Result<Option<u8>, Fault> {
     small.map(Some)
 }
 
-pub(super) fn keyspace_response(id: KeyspaceId, keyspace: &Keyspace, wanted: Copies, epoch: u64) -> KeyspaceResponse {
+pub(super) fn keyspace_response(
+    id: KeyspaceId,
+    keyspace: &Keyspace,
+    validator: Option<Validator>,
+    wanted: Copies,
+    epoch: u64,
+) -> KeyspaceResponse {
     KeyspaceResponse {
         id: id.0,
-        keyspace: Some(definition_message(keyspace)),
+        keyspace: Some(definition_message(keyspace, validator.map(|(name, _)| name))),
         resolver_hash: keyspace.resolver_hash.0.iter().map(|byte| format!("{byte:02x}")).collect(),
         epoch,
         next: (keyspace.copies() != wanted).then(|| v1::Copies {

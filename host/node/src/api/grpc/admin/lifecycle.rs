@@ -1,19 +1,22 @@
 //! Creates and drops keyspaces, and waits until the other members have learned of it.
 
 use super::AdminService;
-use super::keyspaces::{check_same, keyspace_response, named, new_keyspace, with_version_of};
+use super::keyspaces::{
+    Validator, check_same, find_validator, keyspace_response, named, new_keyspace, validator_of, with_versions_of,
+};
 use super::rights::signer_and_message;
 use crate::format::fault::{Fault, Reason};
 use futures_util::future::join_all;
 use mks_logic::cluster::{Applied, Entry, Keyspace, Refusal};
-use mks_logic::model::id::Epoch;
+use mks_logic::model::id::{Epoch, NodeId};
 use mks_pacing::Backoff;
 use mks_proto::v1::{CreateKeyspaceRequest, DropKeyspaceRequest, KeyspaceDefinition, KeyspaceResponse};
 use std::time::Duration;
+use tokio::time::timeout;
 use tonic::Request;
 
-/// How long a call waits for all members to apply the removal of a keyspace.
-const DROP_WAIT: Duration = Duration::from_secs(5);
+/// How long a call waits for all members to apply the removal of a keyspace, or its new validator.
+const ALL_WAIT: Duration = Duration::from_secs(5);
 /// How long a call waits for the reachable members to serve a new keyspace.
 const CREATE_WAIT: Duration = Duration::from_secs(2);
 /// The first and the longest pause before a member is asked for its epoch again.
@@ -38,18 +41,27 @@ impl AdminService {
     pub(super) async fn create(&self, request: Request<CreateKeyspaceRequest>) -> Result<KeyspaceResponse, Fault> {
         let (sign, CreateKeyspaceRequest { keyspace, if_not_exists }) = signer_and_message(request);
         let mut asked = named(keyspace)?;
-        if if_not_exists && let Some((_, known)) = self.committed_state().keyspace(&asked.name) {
-            asked = with_version_of(known, asked);
+        let state = self.committed_state();
+        if if_not_exists && let Some((id, known)) = state.keyspace(&asked.name) {
+            asked = with_versions_of(known, validator_of(&state, id), asked);
         }
         let keyspace = new_keyspace(&self.handle, asked.clone())?;
+        let validator = find_validator(&self.handle, asked.validator())?;
         // The log decides even if this node knows the keyspace, because the node may not have heard of a drop.
-        let entry = sign(Entry::CreateKeyspace { keyspace: keyspace.clone() })?;
+        let entry = sign(match validator {
+            Some((_, validator)) => Entry::CreateValidated { keyspace: keyspace.clone(), validator },
+            None => Entry::CreateKeyspace { keyspace: keyspace.clone() },
+        })?;
         let propose = || self.propose_with_free_name(&keyspace.name, entry.clone());
         let proposed = if if_not_exists { repeat_if_unconfirmed(propose).await } else { propose().await };
         let response = match proposed {
-            Ok(Applied::Keyspace(id)) => self.keyspace_response(id, &keyspace, keyspace.copies()),
+            Ok(Applied::Keyspace(id)) => {
+                keyspace_response(id, &keyspace, validator, keyspace.copies(), self.committed_state().epoch.0)
+            }
             Ok(Applied::Done | Applied::Opened(_)) => return Err(Fault::wrong_answer()),
-            Err(fault) if if_not_exists && fault.reason == Reason::Exists => self.existing(&asked, &keyspace).await?,
+            Err(fault) if if_not_exists && fault.reason == Reason::Exists => {
+                self.existing(&asked, &keyspace, validator.as_ref()).await?
+            }
             Err(fault) => return Err(fault),
         };
         self.handle.plugins.prepare(&keyspace).await;
@@ -58,7 +70,12 @@ impl AdminService {
     }
 
     /// Describes the keyspace that has taken the name of `wanted`, if it has the settings that were `asked` for.
-    async fn existing(&self, asked: &KeyspaceDefinition, wanted: &Keyspace) -> Result<KeyspaceResponse, Fault> {
+    async fn existing(
+        &self,
+        asked: &KeyspaceDefinition,
+        wanted: &Keyspace,
+        validator: Option<&Validator>,
+    ) -> Result<KeyspaceResponse, Fault> {
         self.handle.catch_up().await;
         let state = self.committed_state();
         let (id, found) = state.keyspace(&wanted.name).ok_or_else(|| {
@@ -66,8 +83,10 @@ impl AdminService {
             Fault::new(Reason::Busy, message)
         })?;
         let copies = state.copies_wanted(id).unwrap_or(found.copies());
-        check_same(asked, wanted, &Keyspace { n: copies.n, r: copies.r, w: copies.w, ..found.clone() })?;
-        Ok(KeyspaceResponse { existed: true, ..keyspace_response(id, found, copies, state.epoch.0) })
+        let planned = Keyspace { n: copies.n, r: copies.r, w: copies.w, ..found.clone() };
+        let found_validator = validator_of(&state, id);
+        check_same(asked, (wanted, validator), (&planned, found_validator.as_ref()))?;
+        Ok(KeyspaceResponse { existed: true, ..keyspace_response(id, found, found_validator, copies, state.epoch.0) })
     }
 
     /// Waits until the reachable members serve `epoch`. A program uses its new keyspace at once, and through any node.
@@ -77,14 +96,42 @@ impl AdminService {
         let peers = view.peers.iter().filter(|peer| peer.is_reachable() && !view.speed.stalled.contains(&peer.node));
         let members = peers.filter_map(|peer| state.members.get(&peer.node));
         let waits = join_all(members.map(|member| self.wait_for_peer(&member.addresses.peer, epoch)));
-        drop(tokio::time::timeout(CREATE_WAIT, waits).await);
+        drop(timeout(CREATE_WAIT, waits).await);
     }
 
-    async fn wait_for_peer(&self, address: &str, epoch: u64) {
+    /// Waits until the member at `address` serves `epoch`. Returns false if it does not answer.
+    async fn wait_for_peer(&self, address: &str, epoch: u64) -> bool {
         let mut backoff = Backoff::new(POLL_FIRST, POLL_MAX);
-        while let Ok(report) = self.handle.reports.report(address).await
-            && report.epoch.is_some_and(|served| served < epoch)
-        {
+        while let Ok(report) = self.handle.reports.report(address).await {
+            if report.epoch.is_none_or(|served| served >= epoch) {
+                return true;
+            }
+            tokio::time::sleep(backoff.next_pause()).await;
+        }
+        false
+    }
+
+    /// Waits until all living members serve `epoch`. Returns those that have not confirmed it in time.
+    pub(super) async fn members_behind(&self, epoch: u64) -> Vec<u64> {
+        let state = self.committed_state();
+        let living: Vec<_> = state.members.iter().filter(|(node, _)| state.has_living(**node)).collect();
+        let waits = living
+            .iter()
+            .map(|(node, member)| timeout(ALL_WAIT, self.wait_for_member(**node, &member.addresses.peer, epoch)));
+        let confirmed = join_all(Vec::from_iter(waits)).await;
+        living.iter().zip(confirmed).filter(|(_, confirmed)| confirmed.is_err()).map(|((node, _), _)| node.0).collect()
+    }
+
+    async fn wait_for_member(&self, node: NodeId, address: &str, epoch: u64) {
+        let mut backoff = Backoff::new(POLL_FIRST, POLL_MAX);
+        loop {
+            let serves = match node == self.handle.node {
+                true => self.handle.state.load().epoch.0 >= epoch,
+                false => self.wait_for_peer(address, epoch).await,
+            };
+            if serves {
+                return;
+            }
             tokio::time::sleep(backoff.next_pause()).await;
         }
     }
@@ -95,7 +142,13 @@ impl AdminService {
         let known = state.keyspace(&name);
         let (id, keyspace) = known.ok_or_else(|| Fault::from(Refusal::KeyspaceUnknown(name.clone())))?;
         self.propose(sign(Entry::DropKeyspace { keyspace: name.clone(), seen: planned_in.map(Epoch) })?).await?;
-        let dropped = keyspace_response(id, keyspace, keyspace.copies(), self.committed_state().epoch.0);
+        let dropped = keyspace_response(
+            id,
+            keyspace,
+            validator_of(&state, id),
+            keyspace.copies(),
+            self.committed_state().epoch.0,
+        );
         Ok(KeyspaceResponse { waits: self.wait_for_name(&name).await, ..dropped })
     }
 
@@ -115,7 +168,7 @@ impl AdminService {
     async fn wait_for_name(&self, name: &str) -> Vec<u64> {
         let mut states = self.handle.epoch_log.watch();
         let free = async { states.wait_for(|state| !state.held_names.contains_key(name)).await.map(drop) };
-        drop(tokio::time::timeout(DROP_WAIT, free).await);
+        drop(timeout(ALL_WAIT, free).await);
         self.committed_state().held_names.get(name).iter().flat_map(|held| &held.waits).map(|node| node.0).collect()
     }
 }

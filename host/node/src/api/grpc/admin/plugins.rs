@@ -1,19 +1,20 @@
 //! Installs, lists, alters and removes the cluster's plugins.
 
+use super::binding::bound_component;
 use super::rights::SignEntry;
 use super::{AdminService, PROGRESS_PERIOD, shadows};
 use crate::cluster::plugins::{Arrival, LawReport, LocalStatus, PluginError, Plugins, Upload, hex};
 use crate::format::fault::{Fault, Reason};
 use crate::service::handle::Handle;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use mks_logic::cluster::{Entry, LARGE_PLUGINS_LEVEL, MEANING_LEVEL, Plugin, State};
-use mks_logic::port::ResolverHash;
+use mks_logic::cluster::{Entry, INSPECTOR_LEVEL, LARGE_PLUGINS_LEVEL, MEANING_LEVEL, PARAMETERS_LEVEL, Plugin, State};
+use mks_logic::port::{ResolverHash, Role};
 use mks_proto::v1::alter_plugin_request::Change;
 use mks_proto::v1::{
     self, AlterPluginRequest, AlterPluginResponse, BuiltinPlugin, InstallPluginProgress, InstallPluginRequest,
     ListPluginsResponse, PluginHere, PluginLaws, PluginQuarantine, RemovePluginRequest, RemovePluginResponse,
 };
-use mks_sandbox::{SandboxError, beyond_earlier_limits};
+use mks_sandbox::{Sandbox, SandboxError, beyond_earlier_limits};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Status, Streaming};
@@ -40,7 +41,7 @@ impl AdminService {
         let permit = permit.ok_or_else(|| {
             Fault::new(Reason::Busy, "this node is busy with other uploads; nothing was kept, try again")
         })?;
-        let (bytes, arrival) = receive_upload(&mut pieces, plugins.bytes_max()).await?;
+        let (bytes, arrival) = receive_upload(&self.handle, &mut pieces).await?;
         self.check_size(&bytes)?;
         // A client's disconnect can't cancel this task. Otherwise a client with a short deadline could never install a
         // large plugin. And the only copy of the file could be discarded, although the Raft entry still commits.
@@ -77,6 +78,12 @@ impl AdminService {
         if about.has_meaning {
             self.handle.check_level(&self.latest(), MEANING_LEVEL, "that compares data types by their meaning")?;
         }
+        if about.reads_parameters {
+            self.handle.check_level(&self.latest(), PARAMETERS_LEVEL, "that takes plugins with parameters")?;
+        }
+        if about.role == Role::Inspector {
+            self.handle.check_level(&self.latest(), INSPECTOR_LEVEL, "that has validators and filters")?;
+        }
         let entry = Entry::InstallPlugin {
             plugin: about.hash,
             node: self.handle.node,
@@ -103,11 +110,17 @@ impl AdminService {
         let builtin = self.handle.builtin.iter().map(|(name, _, role)| {
             let users = state.keyspaces.values().filter(|keyspace| keyspace.resolver == *name);
             let keyspaces = users.map(|keyspace| keyspace.name.clone()).collect();
-            BuiltinPlugin { name: name.clone(), role: role.name().to_owned(), keyspaces }
+            BuiltinPlugin { name: name.clone(), role: role.name().to_owned(), keyspaces, needs_parameters: false }
+        });
+        let unbound = Sandbox::unbound_plugins().map(|(name, role, _)| BuiltinPlugin {
+            name: name.to_owned(),
+            role: role.name().to_owned(),
+            keyspaces: Vec::new(),
+            needs_parameters: true,
         });
         ListPluginsResponse {
             plugins: all.collect(),
-            builtin: builtin.collect(),
+            builtin: builtin.chain(unbound).collect(),
             fingerprint,
             node: self.handle.node.0,
         }
@@ -157,11 +170,13 @@ impl AdminService {
     }
 }
 
-/// Receives a whole upload. Rejects it as soon as its announced or received size exceeds `bytes_max`.
+/// Receives a whole upload, or makes the component that the request describes. Rejects an upload as soon as its
+/// announced or received size exceeds the limit.
 async fn receive_upload(
+    handle: &Handle,
     pieces: &mut Streaming<InstallPluginRequest>,
-    bytes_max: usize,
 ) -> Result<(Vec<u8>, Arrival), Fault> {
+    let bytes_max = handle.plugins.bytes_max();
     let mut bytes = Vec::new();
     let mut total = None;
     let mut arrival = Arrival::New;
@@ -170,7 +185,13 @@ async fn receive_upload(
         let piece = piece.map_err(|_| Fault::invalid("the upload stopped before its end; nothing was kept"))?;
         let piece = piece
             .map_err(|status| Fault::invalid(format!("the upload failed: {}; nothing was kept", status.message())))?;
-        let Some(InstallPluginRequest { total_bytes, piece, restored }) = piece else { break };
+        let Some(InstallPluginRequest { total_bytes, piece, restored, base, parameters }) = piece else { break };
+        if !base.is_empty() || !parameters.is_empty() {
+            if base.is_empty() || total.is_some() || total_bytes > 0 || !piece.is_empty() {
+                return Err(Fault::invalid("parameters need a `base`, and that excludes chunks; nothing was kept"));
+            }
+            return Ok((bound_component(handle, &base, &parameters.into_iter().collect()).await?, Arrival::New));
+        }
         if restored {
             arrival = Arrival::Restored;
         }
@@ -248,7 +269,7 @@ pub(super) fn find_plugin(state: &State, name: &str) -> Result<(ResolverHash, Pl
 
 fn plugin_to_wire(plugins: &Plugins, state: &State, hash: ResolverHash, plugin: &Plugin) -> v1::Plugin {
     let (calls, conflicts, failures) = plugins.stats(hash);
-    let laws = plugins.law_report(hash).map(laws_to_wire);
+    let laws = plugins.law_report(hash).filter(|_| plugin.role != Role::Inspector).map(laws_to_wire);
     let mut here = PluginHere { calls, conflicts, failures, laws, ..PluginHere::default() };
     match plugins.local(hash) {
         LocalStatus::Ready => here.ready = true,
@@ -273,6 +294,7 @@ fn plugin_to_wire(plugins: &Plugins, state: &State, hash: ResolverHash, plugin: 
         shadows: shadows::shadow_reports(plugins.shadows(), state, hash),
         here: Some(here),
         role: plugin.role.name().to_owned(),
+        parameters: plugins.parameters(hash).into_iter().collect(),
     }
 }
 

@@ -39,6 +39,7 @@ struct Settings {
     data_type: Option<String>,
     causal: Option<bool>,
     linearizable: Option<bool>,
+    validator: Option<String>,
 }
 
 /// Protobuf's JSON mapping writes 64-bit numbers as strings.
@@ -94,7 +95,8 @@ fn name_of(uri: &Uri) -> String {
 fn definition(name: String, body: &[u8]) -> Result<KeyspaceDefinition, String> {
     let text = str::from_utf8(body).map_err(|_| "they are not UTF-8")?.trim_start_matches('\u{feff}').trim();
     let settings = if text.is_empty() { Settings::default() } else { input::object(text)? };
-    let Settings { name: named, n, r, w, durability, ttl_ms, resolver, data_type, causal, linearizable } = settings;
+    let Settings { name: named, n, r, w, durability, ttl_ms, resolver, data_type, causal, linearizable, validator } =
+        settings;
     if let Some(other) = named.filter(|named| *named != name) {
         return Err(format!("they have the name {other:?}, but the path has {name:?}"));
     }
@@ -112,5 +114,5 @@ fn definition(name: String, body: &[u8]) -> Result<KeyspaceDefinition, String> {
             Some(text.parse().map_err(|_| format!("ttl_ms is {text:?}, but must be a whole number of milliseconds"))?)
         }
     };
-    Ok(KeyspaceDefinition { name, n, r, w, durability, ttl_ms, resolver, causal, data_type, linearizable })
+    Ok(KeyspaceDefinition { name, n, r, w, durability, ttl_ms, resolver, causal, data_type, linearizable, validator })
 }

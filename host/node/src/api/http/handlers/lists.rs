@@ -124,18 +124,19 @@ pub(in crate::api::http) async fn watch(
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
-    let begin = || {
+    let begun = async {
         let mut request = Params::watch(query(&uri), keyspace_of(uri.path(), "watch")?)?;
         if let Some(id) = headers.get("last-event-id").filter(|id| !id.is_empty()) {
             request.token = token_of("the header Last-Event-ID", id.as_bytes())?;
         }
         let detail = detail(request.show);
-        let polls = check(&handle, &caller, |checker| checker.watch(request))?;
-        let notices = crate::service::stream::watch::start(&handle, StreamClient { caller, unread, stopping }, polls)?;
+        let plan = check(&handle, &caller, |checker| checker.watch(request))?;
+        let notices =
+            crate::service::stream::watch::start(&handle, StreamClient { caller, unread, stopping }, plan).await?;
         let events = events::respond(notices.map(move |notice| events::event(notice, detail)));
         Ok((Extension(Pool::Streams), events).into_response())
     };
-    begin().unwrap_or_else(|refusal: Refusal| refusal.counted(&handle))
+    begun.await.unwrap_or_else(|refusal: Refusal| refusal.counted(&handle))
 }
 
 /// The media type of a scan. Generators of clients don't know JSON lines, so `openapi.json` also offers plain text.

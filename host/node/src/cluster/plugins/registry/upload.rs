@@ -62,7 +62,9 @@ impl Plugins {
     fn find_installed(self: &Arc<Self>, state: &State, hash: ResolverHash) -> Option<Upload> {
         let Announced { name, version, bytes, role, .. } = state.plugins.get(&hash)?.clone();
         let has_meaning = self.sandbox.data_type(hash).is_some_and(|data_type| data_type.has_meaning());
-        let info = PluginInfo { hash, name, version, bytes, role, has_meaning, laws: self.law_report(hash)? };
+        let laws = self.law_report(hash)?;
+        // The cluster has the plugin, so it has the level that the plugin's imports need.
+        let info = PluginInfo { hash, name, version, bytes, role, has_meaning, reads_parameters: false, laws };
         let upload = Upload::pin(self, info, None);
         (self.is_ready(hash) && matches!(self.components.read(hash), Ok(Some(_)))).then_some(upload)
     }

@@ -47,6 +47,8 @@ fn requests() -> Vec<Request> {
         first_arrived_ms: Some(number.into()),
         session: Some(Box::default()),
         expires_ms: Some(number.into()),
+        validated_by: Some(Box::new(ResolverHash([number; 32]))),
+        filter: Some(Arc::new(Filter { plugin: ResolverHash([number; 32]), argument: vec![1; number.into()].into() })),
         ..Request::new(Operation::Delete { key: some_key() })
     };
     let mut requests: Vec<_> = operations.map(Request::new).into();
@@ -86,6 +88,7 @@ fn replies() -> Vec<Reply> {
                 versions: vec![version(Some("v"))],
                 context: Some(some_context()),
                 value_bytes: 1,
+                is_excluded: true,
             }],
             count: 1,
             rest: Some("".into()),
@@ -118,6 +121,10 @@ fn replies() -> Vec<Reply> {
         Err(OpError::NoOwner),
         Err(OpError::InProgress),
         Err(OpError::ContextNeeded),
+        Err(OpError::ValueRefused { reason: "/total: is missing".into(), retried: true }),
+        Err(OpError::Inspector { error: InspectError::Refused("no JSON".into()) }),
+        Err(OpError::Inspector { error: InspectError::Failed("it trapped".into()) }),
+        Err(OpError::Inspector { error: InspectError::Quarantined("rule@1".into()) }),
         Err(OpError::TooManySiblings { max: 64, acks: 0, needed: 2, owners: 3, causal: true }),
         Err(OpError::NoDot { refused: "its disk is full".into() }),
     ];

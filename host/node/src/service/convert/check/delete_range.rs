@@ -34,6 +34,7 @@ impl Checker<'_> {
         let batch_max = u32::try_from(self.limits.batch_items_max).unwrap_or(u32::MAX);
         let listing = self.range(v1::RangeRequest {
             key,
+            filter: None,
             prefix: prefix.unwrap_or_default(),
             start,
             end,

@@ -3,11 +3,11 @@
 use super::{Checker, size};
 use crate::format::cursor;
 use crate::format::fault::{Fault, Reason};
-use crate::service::stream::scan::{Filter, ScanPlan};
+use crate::service::stream::scan::{PrefixFilter, ScanPlan};
 use bytes::Bytes;
 use mks_logic::model::id::PartitionId;
 use mks_logic::protocol::operation::{Operation, OperationKind};
-use mks_logic::protocol::page::{Listing, Show, Span};
+use mks_logic::protocol::page::{Filter, Listing, Show, Span};
 use mks_logic::protocol::request::Request;
 use mks_proto::v1;
 use std::ops::Range;
@@ -21,7 +21,7 @@ impl Checker<'_> {
     /// # Errors
     /// Fails if the request is invalid or not permitted.
     pub fn range(self, request: v1::RangeRequest) -> Result<Request, Fault> {
-        let v1::RangeRequest { key, prefix, start, end, reverse, limit, show, next, options } = request;
+        let v1::RangeRequest { key, prefix, start, end, reverse, limit, show, next, options, filter } = request;
         let (key, keyspace) = self.key(OperationKind::Range, key)?;
         if !key.sort_key.is_empty() {
             return Err(Fault::invalid(
@@ -37,9 +37,10 @@ impl Checker<'_> {
         }
         let (from, to) = bounds(&prefix, start.as_ref(), end.as_ref());
         let span = Span::of_sort_keys(&key, self.state.partition_bits, &from, to.as_deref());
-        let span = self.resume(Span { reverse, ..span }, false, &next)?;
+        let filter = self.filter(filter)?;
+        let span = self.resume(Span { reverse, ..span }, filter.as_deref(), &next)?;
         let listing = Listing { span, show, limit: limit_of(limit)?, scans: false };
-        self.read(Operation::List(listing), options.unwrap_or_default(), keyspace)
+        Ok(Request { filter, ..self.read(Operation::List(listing), options.unwrap_or_default(), keyspace)? })
     }
 
     /// Validates and authorizes a scan of a keyspace.
@@ -47,8 +48,18 @@ impl Checker<'_> {
     /// # Errors
     /// Fails if the request is invalid or not permitted.
     pub fn scan(self, request: v1::ScanRequest) -> Result<ScanPlan, Fault> {
-        let v1::ScanRequest { keyspace, show, segment, segments, next, limit, options, bytes_per_second, prefix } =
-            request;
+        let v1::ScanRequest {
+            keyspace,
+            show,
+            segment,
+            segments,
+            next,
+            limit,
+            options,
+            bytes_per_second,
+            prefix,
+            filter,
+        } = request;
         let (id, keyspace) = self.keyspace(OperationKind::Scan, &keyspace)?;
         let partitions = self.segment(segment, segments)?;
         for (what, number) in [("limit", limit), ("bytes_per_second", bytes_per_second)] {
@@ -56,9 +67,11 @@ impl Checker<'_> {
                 return Err(Fault::invalid(format!("{what} is 0, so nothing could be read; leave it out")));
             }
         }
+        let filter = self.filter(filter)?;
         let mut span = Span::of_partition(id, PartitionId(partitions.start as u16));
         if !next.is_empty() {
-            let boundary = cursor::decode(self.state.cluster, &span, true, &next).map_err(bad_token)?;
+            let salt = cursor::salt(self.state.cluster, filter.as_deref());
+            let boundary = cursor::decode(salt, &span, true, &next).map_err(bad_token)?;
             let partition = boundary.get(..2).map(|bytes| u16::from_be_bytes([bytes[0], bytes[1]]));
             let partition = partition.filter(|partition| partitions.contains(&u32::from(*partition)));
             let partition = partition.ok_or_else(|| {
@@ -69,12 +82,13 @@ impl Checker<'_> {
         }
         size("the prefix", prefix.len(), self.limits.key_bytes_max)?;
         let show = show_of(show)?;
-        let filter = (!prefix.is_empty()).then_some(Filter { prefix, show, partition_bits: self.state.partition_bits });
-        // A filter needs the keys in order to count them.
-        let show = if filter.is_some() && show == Show::Count { Show::Keys } else { show };
+        let partition_bits = self.state.partition_bits;
+        let prefix = (!prefix.is_empty()).then_some(PrefixFilter { prefix, show, partition_bits });
+        // A prefix needs the keys in order to count them.
+        let show = if prefix.is_some() && show == Show::Count { Show::Keys } else { show };
         let listing = Listing { span, show, limit: LIMIT_MAX, scans: true };
-        let request = self.read(Operation::List(listing), options.unwrap_or_default(), keyspace)?;
-        Ok(ScanPlan { keyspace: id, request, partitions, limit: limit.unwrap_or(u64::MAX), bytes_per_second, filter })
+        let request = Request { filter, ..self.read(Operation::List(listing), options.unwrap_or_default(), keyspace)? };
+        Ok(ScanPlan { keyspace: id, request, partitions, limit: limit.unwrap_or(u64::MAX), bytes_per_second, prefix })
     }
 
     /// Returns the partitions that one reader of a parallel scan must read. Divides all partitions into `segments`
@@ -93,11 +107,12 @@ impl Checker<'_> {
     }
 
     /// Returns the key range that remains to be read when a client resumes with the pagination token `next`.
-    fn resume(self, span: Span, scans: bool, next: &Bytes) -> Result<Span, Fault> {
+    fn resume(self, span: Span, filter: Option<&Filter>, next: &Bytes) -> Result<Span, Fault> {
         if next.is_empty() {
             return Ok(span);
         }
-        let boundary = cursor::decode(self.state.cluster, &span, scans, next).map_err(bad_token)?;
+        let boundary =
+            cursor::decode(cursor::salt(self.state.cluster, filter), &span, false, next).map_err(bad_token)?;
         if boundary < span.start || boundary > span.end {
             let message = "the page token lies outside of these bounds. Send it with the bounds of the page before";
             return Err(Fault::new(Reason::BadToken, message));

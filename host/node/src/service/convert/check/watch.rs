@@ -4,6 +4,7 @@ use super::Checker;
 use super::list::{bad_token, prefix_end, show_of};
 use crate::format::cursor;
 use crate::format::fault::{Fault, Reason};
+use crate::service::stream::watch::WatchPlan;
 use mks_logic::model::id::PartitionId;
 use mks_logic::protocol::operation::{Operation, OperationKind};
 use mks_logic::protocol::page::{Show, Span};
@@ -12,12 +13,12 @@ use mks_logic::protocol::watch::{Cursor, Poll};
 use mks_proto::v1::{self, Scope};
 
 impl Checker<'_> {
-    /// Validates and authorizes a watch. Returns the first request for changes to each watched partition.
+    /// Validates and authorizes a watch.
     ///
     /// # Errors
     /// Fails if the request is invalid or not permitted.
-    pub fn watch(self, request: v1::WatchRequest) -> Result<Vec<Poll>, Fault> {
-        let v1::WatchRequest { key, scope, token, show, segment, segments, existing } = request;
+    pub fn watch(self, request: v1::WatchRequest) -> Result<WatchPlan, Fault> {
+        let v1::WatchRequest { key, scope, token, show, segment, segments, existing, filter } = request;
         let show = show_of(show)?;
         if !matches!(show, Show::Values | Show::Keys) {
             return Err(Fault::invalid("a watch shows values or keys; counts, states and partition keys need a scan"));
@@ -32,13 +33,15 @@ impl Checker<'_> {
         };
         let poll = |span| Poll { span, show, cursor: Cursor::new(existing), waits: false };
         let mut polls: Vec<Poll> = spans.into_iter().map(poll).collect();
+        let filter = self.filter(filter)?;
         if !token.is_empty() {
-            cursor::resume_watch(self.state.cluster, &mut polls, &token).map_err(bad_token)?;
+            let salt = cursor::salt(self.state.cluster, filter.as_deref());
+            cursor::resume_watch(salt, &mut polls, &token).map_err(bad_token)?;
         }
         if let Some(first) = polls.first() {
             self.start(Request::new(Operation::Watch(Box::new(first.clone()))))?;
         }
-        Ok(polls)
+        Ok(WatchPlan { polls, filter })
     }
 
     fn watched_partitions(self, key: &v1::Key, segment: u32, segments: u32) -> Result<Vec<Span>, Fault> {

@@ -1,0 +1,180 @@
+//! Asks the validator of a keyspace about a client's puts, before any of them starts.
+//!
+//! The first node asks, and tells an owner which validator has accepted the value. That owner asks again only if it
+//! knows another one. Replicas, hints, repairs and restores never ask, so a new rule strands no acknowledged write.
+//!
+//! A batch waits for all its verdicts. Its items then start in their order, as they do without a validator.
+
+use super::dispatch::Verdicts;
+use crate::coordinator::retry::fingerprint;
+use crate::model::id::Key;
+use crate::model::impossible::impossible;
+use crate::node::shared::jobs::JobFor;
+use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
+use crate::port::{Finding, InspectError, InspectedRow, ResolverHash};
+use crate::protocol::error::OpError;
+use crate::protocol::event::Effect;
+use crate::protocol::job::{Job, PluginInput, PluginJob, PluginOutput};
+use crate::protocol::message::Tag;
+use crate::protocol::operation::Operation;
+use crate::protocol::request::Request;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+/// A put or a batch that waits for validators.
+#[derive(Debug)]
+pub(crate) struct ValidationOp {
+    request: Request,
+    verdicts: Verdicts,
+    /// The validator that is running, and the indexes of the puts that it has got.
+    asked: (ResolverHash, Vec<u32>),
+}
+
+/// The keys and values that an operation puts, with their indexes in a batch.
+fn puts(operation: &Operation) -> impl Iterator<Item = (u32, &Key, &Bytes)> {
+    let (single, items) = match operation {
+        Operation::Put { key, value } => (Some((0, key, value)), &[][..]),
+        Operation::Batch { items } => (None, &items[..]),
+        _ => (None, &[][..]),
+    };
+    single.into_iter().chain((0..).zip(items).filter_map(|(at, item)| Some((at, &item.key, item.value.as_ref()?))))
+}
+
+impl Node {
+    /// Whether the request has a put that the validator of its keyspace has not accepted yet.
+    pub(super) fn needs_validation(&self, request: &Request) -> bool {
+        let validators = &self.view.state.validators;
+        let is_unchecked = |key: &Key| {
+            validators.get(&key.keyspace).is_some_and(|validator| Some(validator) != request.validated_by.as_deref())
+        };
+        !validators.is_empty()
+            && !request.origin.restores()
+            && puts(&request.operation).any(|(_, key, _)| is_unchecked(key))
+    }
+
+    pub(super) fn start_validation(&mut self, step: &mut Step<'_>, (waiter, deadline): Client, request: Request) {
+        let tag = self.next_tag();
+        let bytes = request.bytes();
+        let op = ValidationOp { request, verdicts: Verdicts::new(), asked: (ResolverHash::NONE, Vec::new()) };
+        self.ops.insert(tag, Op { waiter, deadline, bytes, kind: OpKind::Validation(Box::new(op)) });
+        self.validate_next_keyspace(step, tag);
+    }
+
+    /// Asks about the puts of one keyspace. Starts the request if all puts have their verdict.
+    fn validate_next_keyspace(&mut self, step: &mut Step<'_>, tag: Tag) {
+        let is_busy = self.disk_is_busy();
+        let Some(Op { deadline, kind: OpKind::Validation(op), .. }) = self.ops.get_mut(&tag) else {
+            return impossible();
+        };
+        let state = &self.view.state;
+        let open = || puts(&op.request.operation).filter(|(at, ..)| !op.verdicts.contains_key(at));
+        let Some((key, plugin)) =
+            open().find_map(|(_, key, _)| Some((key.clone(), *state.validators.get(&key.keyspace)?)))
+        else {
+            return self.start_validated(step, tag);
+        };
+        // Each put has a call of its own, so that a value on which the plugin traps fails no other one.
+        let call = |(at, key, value): (u32, &Key, &Bytes)| {
+            let Key { partition_key, sort_key, .. } = key.clone();
+            let rows = alloc::vec![InspectedRow { partition_key, sort_key, value: value.clone() }];
+            (at, PluginInput::Inspect { argument: Bytes::new(), rows })
+        };
+        let (asked, calls): (Vec<u32>, Vec<_>) =
+            open().filter(|(_, put, _)| put.keyspace == key.keyspace).map(call).unzip();
+        if let Err(error) = state.check_inspector(plugin) {
+            op.verdicts.extend(asked.into_iter().map(|at| (at, Err(OpError::Inspector { error: error.clone() }))));
+            return self.validate_next_keyspace(step, tag);
+        }
+        if is_busy {
+            return self.reject_busy(step, tag);
+        }
+        op.asked = (plugin, asked);
+        let until = *deadline;
+        let job = self.new_job(JobFor::Own(tag));
+        step.out.push(Effect::Disk(Job::Plugin(PluginJob {
+            job,
+            key,
+            plugin,
+            input: PluginInput::Many(calls),
+            until,
+        })));
+    }
+
+    /// Handles the findings of a validator.
+    pub(super) fn on_validator_output(&mut self, step: &mut Step<'_>, tag: Tag, output: PluginOutput) {
+        let busy = OpError::Busy { operations: self.operations() as u64 };
+        let (Some(Op { kind: OpKind::Validation(op), .. }), PluginOutput::Many(outputs)) =
+            (self.ops.get_mut(&tag), output)
+        else {
+            return impossible();
+        };
+        let (validator, asked) = &op.asked;
+        let mut outputs = outputs.into_iter();
+        for at in asked {
+            let failed = |why: &str| Err(OpError::Inspector { error: InspectError::Failed(why.into()) });
+            let verdict = match outputs.next() {
+                Some(PluginOutput::Inspect(Ok(mut findings))) => match findings.pop() {
+                    Some(Finding::Keep) => Ok(*validator),
+                    Some(Finding::Reject(reason)) => Err(OpError::ValueRefused { reason, retried: false }),
+                    Some(Finding::Replace(_)) | None => failed("a validator must keep or reject a value"),
+                },
+                // A validator has no argument, so the client is not at fault.
+                Some(PluginOutput::Inspect(Err(InspectError::Refused(why) | InspectError::Failed(why)))) => {
+                    failed(&why)
+                }
+                _ => Err(busy.clone()),
+            };
+            op.verdicts.insert(*at, verdict);
+        }
+        self.validate_next_keyspace(step, tag);
+    }
+
+    fn start_validated(&mut self, step: &mut Step<'_>, tag: Tag) {
+        let Some(Op { waiter, deadline, kind: OpKind::Validation(op), .. }) = self.ops.remove(tag) else {
+            return impossible();
+        };
+        let ValidationOp { request, mut verdicts, .. } = *op;
+        // The keyspace may have been altered, dropped or closed meanwhile.
+        let started = self.check_request(&request).and_then(|()| match &request.operation {
+            Operation::Batch { items } => {
+                self.start_batch(step, (waiter, deadline), &request, items, verdicts);
+                Ok(())
+            }
+            _ => match verdicts.remove(&0).transpose() {
+                Ok(validator) => {
+                    let request = Request { validated_by: validator.map(Box::new), ..request };
+                    self.start_request(step, (waiter, deadline), request)
+                }
+                Err(error) => self.refuse_value(step, waiter, &request, error),
+            },
+        });
+        if let Err(error) = started {
+            self.reply(step, waiter, Err(error));
+        }
+    }
+
+    /// Ends a put that its validator has not accepted. An earlier attempt may have passed before the keyspace got that
+    /// validator. If this node has acknowledged it, the put gets that reply again.
+    pub(super) fn refuse_value(
+        &mut self,
+        step: &mut Step<'_>,
+        waiter: Waiter,
+        request: &Request,
+        error: OpError,
+    ) -> Result<(), OpError> {
+        let Operation::Put { key, value } = &request.operation else { return Err(error) };
+        let id = request.request_id;
+        if let Some(reply) = id.and_then(|id| self.request_ids.reply_of(id, fingerprint(key, Some(value)))) {
+            self.reply(step, waiter, reply);
+            return Ok(());
+        }
+        let is_known = |id| self.request_ids.contains(id) || self.forwarded_puts.owner_of(id).is_some();
+        Err(match error {
+            OpError::ValueRefused { reason, .. } => {
+                OpError::ValueRefused { reason, retried: request.retried || id.is_some_and(is_known) }
+            }
+            other => other,
+        })
+    }
+}

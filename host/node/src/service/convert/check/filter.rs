@@ -1,0 +1,35 @@
+//! Finds the plugin that the filter of a range, a scan or a watch names.
+
+use super::{Checker, size};
+use crate::format::fault::{Fault, Reason};
+use crate::format::filter::DEFAULT_FILTER;
+use mks_logic::cluster::Plugin;
+use mks_logic::port::{ResolverHash, Role};
+use mks_logic::protocol::page::{ARGUMENT_BYTES_MAX, Filter};
+use mks_proto::v1;
+use mks_sandbox::Sandbox;
+use std::sync::Arc;
+
+impl Checker<'_> {
+    pub(super) fn filter(self, filter: Option<v1::Filter>) -> Result<Option<Arc<Filter>>, Fault> {
+        let Some(v1::Filter { plugin, argument }) = filter else { return Ok(None) };
+        size("the argument of the filter", argument.len(), ARGUMENT_BYTES_MAX)?;
+        let name = if plugin.is_empty() { DEFAULT_FILTER } else { &plugin };
+        let plugin = Sandbox::builtin_filter(name).map_or_else(|| self.installed_filter(name), Ok)?;
+        Ok(Some(Arc::new(Filter { plugin, argument })))
+    }
+
+    fn installed_filter(self, name: &str) -> Result<ResolverHash, Fault> {
+        let is_inspector = |plugin: &&Plugin| plugin.role == Role::Inspector;
+        if let Some((hash, plugin)) = self.state.plugin_to_use(name).filter(|(_, plugin)| is_inspector(plugin)) {
+            self.state.check_usable(plugin)?;
+            return Ok(hash);
+        }
+        let name: String = name.chars().take(128).collect();
+        let message = format!(
+            "{name:?} does not name exactly one filter; nothing was read. Use {DEFAULT_FILTER}, or the name@version of \
+             an inspector in `mks plugin list`"
+        );
+        Err(Fault::new(Reason::UnknownPlugin, message))
+    }
+}
