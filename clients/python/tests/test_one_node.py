@@ -1,11 +1,14 @@
-"""Data types and long lists. They run on one node, because each node compiles each type and stores each key."""
+"""Plugins and long lists. They run on one node, because each node compiles each plugin and stores each key."""
 
+import asyncio
+import json
 from datetime import datetime, timedelta, timezone
+from decimal import Decimal
 
 import pytest
 
-from cluster import Cluster
-from mks_client import NEVER, errors, new_request_id
+from cluster import PATIENT, Cluster
+from mks_client import NEVER, AsyncClient, Change, Live, Put, Written, errors, new_request_id
 
 
 @pytest.fixture(scope="module")
@@ -147,3 +150,62 @@ def test_a_document_takes_patches_and_answers_pointers(keyspace):
         order.patch('{"total": 1}')
     with pytest.raises(errors.Invalid, match="Use document"):
         client.map("k").value()
+
+
+def test_a_filter_selects_keys_and_fields(cluster, client):
+    name = cluster.keyspace("--durability", "os")
+    client = client.keyspace(name)
+    orders = {("p", f"{at:02}"): {"id": 2**70 + at, "total": at / 10, "open": at % 20 == 0} for at in range(50)}
+    client.put_many({key: json.dumps(order) for key, order in orders.items()} | {("p", "text"): "no JSON"})
+
+    def keys(records):
+        return b" ".join(sorted(record.sort_key for record in records))
+
+    assert keys(client.scan(where={"/open": True}, values=False)) == b"00 20 40"
+    assert keys(client.scan(where={"/id": {"in": {2**70 + 7, 2**70 + 9}}, "/total": {"gt": Decimal("0.70")}})) == b"09"
+    assert keys(client.scan(filter="json-select", argument='{"where": {"/total": 1}}')) == b"10"
+    page = client.range("p", where={"/open": True}, fields="/total", limit=2)
+    assert [json.loads(record.text) for record in page] == [{"total": 0}, {"total": 2}]
+    assert keys(client.range("p", where={"/open": True}, fields=["/total"], token=page.token)) == b"40"
+    with pytest.raises(errors.Invalid, match="above"):
+        list(client.scan(where={"/total": {"above": 1}}))
+
+    async def scan():
+        async with AsyncClient(cluster.addresses, keyspace=name, **PATIENT) as other:
+            return [record async for record in other.scan(where={"/total": {"lt": 0.2}})]
+
+    assert keys(asyncio.run(scan())) == b"00 01"
+
+
+def test_a_watch_tells_when_a_key_leaves_its_filter(keyspace):
+    client = keyspace()
+    client.put_many({("p", "a"): '{"state": "open"}', ("p", "b"): '{"state": "open"}'})
+    with client.watch("p", where={"/state": "open"}, existing=True) as watch:
+        cache = set()
+        while not isinstance(event := next(watch), Live):
+            if isinstance(event, Change) and event.record:
+                cache.add(event.record.sort_key)
+        assert cache == {b"a", b"b"}
+        client.put(("p", "a"), '{"state": "paid"}')
+        client.delete(("p", "b"))
+        excluded = {}
+        while len(excluded) < 2:
+            if isinstance(event := next(watch), Change) and not event.record:
+                excluded[event.record.sort_key] = event.excluded
+    assert excluded == {b"a": True, b"b": False}
+
+
+def test_a_validator_refuses_only_the_invalid_values(cluster, client):
+    schema = json.dumps({"properties": {"total": {"type": "number"}}})
+    first = cluster.keyspace("--validator", "json-schema", "--param", f"schema={schema}")
+    validators = {one.name: one.validator for one in client.list_keyspaces()}
+    assert validators[first].startswith("json-schema@") and validators["default"] is None
+    assert client.create_keyspace("checked", validator=validators[first])
+    assert not client.create_keyspace("checked", validator=validators[first], if_not_exists=True)
+    client = client.keyspace("checked")
+    with pytest.raises(errors.ValueRefused, match="/total") as refused:
+        client.put("a", '{"total": "9"}')
+    assert not refused.value.may_have_happened
+    results = client.batch([Put("b", '{"total": []}'), Put("c", '{"total": 9}')])
+    assert [type(result) for result in results] == [errors.ValueRefused, Written]
+    assert [record.key for record in client.scan()] == [b"c"]

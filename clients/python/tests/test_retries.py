@@ -26,6 +26,7 @@ KEYSPACES = [
     {"name": "plain", "resolver": "lww", "n": 3},
     {"name": "counters", "data_type": "pn-counter"},
     {"name": "linearizable", "linearizable": True},
+    {"name": "validated", "resolver": "lww", "validator": "rule@1.0.0+0123abcd"},
 ]
 
 
@@ -85,6 +86,10 @@ CALLS = {
     "create": lambda client: client.create_keyspace("plain"),
     "ensure": lambda client: client.create_keyspace("plain", if_not_exists=True),
     "ensure another": lambda client: client.create_keyspace("plain", n=2, if_not_exists=True),
+    "create validated": lambda client: client.create_keyspace("new", validator="rule"),
+    "ensure validated": lambda client: client.create_keyspace("validated", validator="rule", if_not_exists=True),
+    "ensure unvalidated": lambda client: client.create_keyspace("validated", if_not_exists=True),
+    "ensure a validator": lambda client: client.create_keyspace("plain", validator="rule", if_not_exists=True),
     "drop": lambda client: client.drop_keyspace("plain"),
 }
 
@@ -128,6 +133,16 @@ CALLS = {
         ("plain", "ensure", "lost EXISTS", "ok"),
         ("plain", "ensure another", "EXISTS", "Exists"),
         ("plain", "drop", "lost", "NoAnswer maybe"),
+        ("plain", "put", "BUSY VALUE_REFUSED", "ValueRefused"),
+        ("plain", "put", "INSPECTOR_FAILED", "InspectorFailed"),
+        ("plain", "idempotent put", "lost VALUE_REFUSED", "NoAnswer maybe"),
+        ("linearizable", "put_if", "TIMEOUT VALUE_REFUSED", "Timeout maybe"),
+        ("linearizable", "put", "lost INSPECTOR_FAILED", "NoAnswer maybe"),
+        ("plain", "create validated", "ok", "NotUpgraded maybe"),
+        ("plain", "create validated", "UNKNOWN_RESOLVER", "UnknownResolver"),
+        ("plain", "ensure validated", "EXISTS", "ok"),
+        ("plain", "ensure unvalidated", "EXISTS", "ok"),
+        ("plain", "ensure a validator", "EXISTS", "Exists"),
     ],
 )
 def test_a_request_is_sent_again_only_if_that_is_safe(scripted, keyspace, call, answers, outcome):
@@ -172,6 +187,10 @@ def test_a_client_above_its_rate_limit_stays_with_its_node(scripted):
         ("linearizable", "ok TIMEOUT CONDITION_FAILED,BUSY ok CONDITION_FAILED", "ok ok ConditionFailed"),
         ("linearizable", "ok TIMEOUT CONDITION_FAILED,lost,FORBIDDEN", "ok Timeout NoAnswer"),
         ("linearizable", "lost,ok BUSY CONDITION_FAILED", "ok NoAnswer ConditionFailed"),
+        ("plain", "VALUE_REFUSED ok INSPECTOR_FAILED", "ValueRefused ok InspectorFailed"),
+        ("linearizable", "VALUE_REFUSED TIMEOUT ok,VALUE_REFUSED VALUE_REFUSED ok", "ValueRefused NoAnswer ok"),
+        ("linearizable", "ok TIMEOUT VALUE_REFUSED,VALUE_REFUSED ok INSPECTOR_FAILED", "ok ok InspectorFailed"),
+        ("linearizable", "lost,ok VALUE_REFUSED INSPECTOR_FAILED", "ok NoAnswer NoAnswer"),
     ],
 )
 def test_an_item_of_a_batch_fails_only_if_no_attempt_can_have_written_it(scripted, keyspace, answers, outcome):

@@ -15,7 +15,7 @@ export type Check = (value: unknown, name: string) => void;
 export type Checks<Options> = { readonly [Name in keyof Required<Options>]: Check };
 
 /** Describes a wrong argument. Texts are left out, as they may be secret. */
-function described(value: unknown): string {
+export function described(value: unknown): string {
   if (typeof value === "string") return value ? "this string" : "an empty string";
   if (typeof value === "bigint") return `${value}n`;
   if (typeof value === "function") return "a function";
@@ -36,7 +36,7 @@ export function numberThatIs(expected: string, holds: (value: number) => boolean
   };
 }
 
-function isPlainObject(value: unknown): boolean {
+export function isPlainObject(value: unknown): boolean {
   return Object.prototype.toString.call(value) === "[object Object]";
 }
 

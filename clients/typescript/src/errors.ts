@@ -206,12 +206,22 @@ export class DataTypeFailed extends MksError {
   override readonly reason = "DATA_TYPE_FAILED";
 }
 
+/** The validator of the keyspace refuses the value. The message has the validator's reason. */
+export class ValueRefused extends MksError {
+  override readonly reason = "VALUE_REFUSED";
+}
+
+/** A validator or a filter failed, took too long, or is not on this node. Nothing was written. */
+export class InspectorFailed extends MksError {
+  override readonly reason = "INSPECTOR_FAILED";
+}
+
 /** The other version of the data type can't read stored values of the keyspace. Nothing was changed. */
 export class UnreadableValues extends MksError {
   override readonly reason = "UNREADABLE_VALUES";
 }
 
-/** The plugin of the keyspace failed too often and is stopped. Nothing was written. */
+/** A plugin of the keyspace, or the filter, is stopped. Nothing was written. */
 export class Quarantined extends MksError {
   override readonly reason = "QUARANTINED";
 }
@@ -256,6 +266,11 @@ export class NameHeld extends MksError {
 /** No resolver or data type has that name. */
 export class UnknownResolver extends MksError {
   override readonly reason = "UNKNOWN_RESOLVER";
+}
+
+/** No validator or filter has that name. */
+export class UnknownPlugin extends MksError {
+  override readonly reason = "UNKNOWN_PLUGIN";
 }
 
 /** Some members do not have the plugin yet. */

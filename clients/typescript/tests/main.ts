@@ -6,6 +6,7 @@ import "./routing.test.js";
 import "./frozen.test.js";
 import "./keys.test.js";
 import "./cursors.test.js";
+import "./inspectors.test.js";
 import "./data-types.test.js";
 import "./locks.test.js";
 import "./package.test.js";

@@ -38,6 +38,12 @@ test("a refused retry does not hide an unknown outcome", async () => {
   assert.equal(requests.length, 2);
   node.answer("Kv/PutIf", BROKEN, refusal("CONDITION_FAILED"));
   await assert.rejects(client.put("k", "v", { ifAbsent: true }), { name: "ConditionFailed", mayHaveHappened: false });
+  for (const reason of ["VALUE_REFUSED", "INSPECTOR_FAILED"]) {
+    const attempts = node.answer("Kv/Put", BROKEN, refusal(reason));
+    await assert.rejects(client.put("k", "v"), { name: "NoAnswer", mayHaveHappened: true });
+    await assert.rejects(client.put("k", "v"), { reason, mayHaveHappened: false });
+    assert.equal(attempts.length, 3);
+  }
   node.answer("Kv/Put", refusal("NEWER", "\x1b[2J"));
   await assert.rejects(client.put("k", "v"), { reason: "NEWER", mayHaveHappened: true, message: "\\u{1b}[2J [NEWER]" });
 });
@@ -55,6 +61,12 @@ test("a batch keeps its successes, and sends only the last postponed item of a k
   assert.deepEqual(await outcomes("a", "b", "c"), ["written", "written", "NoAnswer"]);
   node.answer("Kv/Batch", results("BUSY", "", "BUSY"), results(""));
   assert.deepEqual(await outcomes("a", "a", "b"), ["Busy", "written", "written"]);
+  node.answer("Kv/Batch", results("VALUE_REFUSED", "", "INSPECTOR_FAILED"));
+  assert.deepEqual(await outcomes("a", "b", "c"), ["ValueRefused", "written", "InspectorFailed"]);
+  node.answer("Kv/Batch", results("VALUE_REFUSED", "TIMEOUT", ""), results(...Array(3).fill("VALUE_REFUSED")));
+  assert.deepEqual(await outcomes("a", "b", "c"), ["ValueRefused", "NoAnswer", "written"]);
+  node.answer("Kv/Batch", BROKEN, results("VALUE_REFUSED", ""));
+  assert.deepEqual(await outcomes("a", "b"), ["NoAnswer", "written"]);
   node.answer("Kv/Batch", results("", "TOO_LARGE"));
   await assert.rejects(client.deleteMany(["a", "b"]), { name: "BatchIncomplete", mayHaveHappened: true });
 });

@@ -6,6 +6,7 @@ from ._batches import Delete, Put
 from ._blocking import Client, Counter, Cursor, Document, HyperLogLog, Lock, Map, Maximum, Set, Stock
 from ._client import AsyncClient
 from ._data_types import AsyncCounter, AsyncDocument, AsyncHyperLogLog, AsyncMap, AsyncMaximum, AsyncSet, AsyncStock
+from ._filters import Fields, Where
 from ._keyspaces import Keyspace
 from ._locks import AsyncLock
 from ._records import Context, Record, Version, Written
@@ -37,6 +38,7 @@ __all__ = [
     "Duration",
     "Error",
     "Event",
+    "Fields",
     "HyperLogLog",
     "Key",
     "Keyspace",
@@ -52,6 +54,7 @@ __all__ = [
     "Stock",
     "Tls",
     "Version",
+    "Where",
     "Written",
     "errors",
     "new_request_id",

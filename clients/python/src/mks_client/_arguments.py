@@ -53,6 +53,13 @@ def to_keyspace(name: str | None) -> str:
     return name
 
 
+def to_plugin(plugin: str | None, name: str) -> str | None:
+    """Nodes read an empty name as no validator, or as the default filter."""
+    if plugin is not None and not checked(plugin, str, name):
+        raise ValueError(f"{name} is empty; pass the name of a plugin, or None")
+    return plugin
+
+
 def several_keys(keys: Iterable[Key]) -> Iterable[Key]:
     """Refuses one key where a list is expected. Each of its characters or parts would count as a key."""
     if isinstance(keys, str | bytes):

@@ -1,7 +1,7 @@
 """Reads and writes of many keys."""
 
 import copy
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterable, Iterator
 from dataclasses import KW_ONLY, dataclass, replace
 from datetime import datetime
@@ -131,7 +131,7 @@ async def _send(scope: Scope, items: list[kv.BatchIfItem], ttl_ms: int | None) -
             unfinished = outcomes.add(results, is_retry=request.options.retried)
             if unfinished is None or not await call.try_again(unfinished):
                 break
-    return outcomes.end(was_repeated=call.effective_attempts > 1)
+    return outcomes.end(call.effective_attempts)
 
 
 def _result(key: kv.Key, result: kv.BatchResult) -> Written | errors.Error:
@@ -142,12 +142,13 @@ class Outcomes:
     """The results of a batch over all its attempts.
 
     A success is final. So is a failed condition in a retry, which the key records. After any other error, another
-    attempt may still have written the item.
+    attempt may still have written the item, unless the validator has stopped the item in every attempt.
     """
 
     def __init__(self) -> None:
         self.results: list[Written | errors.Error] = []
         self._final: set[int] = set()
+        self._stopped: Counter[int] = Counter()
 
     def add(self, results: list[Written | errors.Error], *, is_retry: bool) -> errors.Error | None:
         """Adds the results of an attempt. Returns the error of an item whose outcome a retry may clear up."""
@@ -155,13 +156,15 @@ class Outcomes:
         for at, result in enumerate(self.results):
             if isinstance(result, Written) or (is_retry and isinstance(result, errors.ConditionFailed)):
                 self._final.add(at)
+            elif isinstance(result, errors.ValueRefused | errors.InspectorFailed):
+                self._stopped[at] += 1
         failed = (result for result in self.results if isinstance(result, errors.Error))
         return next((error for error in failed if error.may_have_happened and error.is_transient), None)
 
-    def end(self, *, was_repeated: bool) -> list[Written | errors.Error]:
+    def end(self, attempts: int) -> list[Written | errors.Error]:
         for at, result in enumerate(self.results):
-            if was_repeated and at not in self._final and isinstance(result, errors.Error):
-                if not result.may_have_happened:
+            if attempts > 1 and at not in self._final and isinstance(result, errors.Error):
+                if not result.may_have_happened and self._stopped[at] < attempts:
                     self.results[at] = errors.NoAnswer(
                         f"one attempt to write this item failed with {result.reason}, but another attempt may have "
                         "written it. Read the key to find out"

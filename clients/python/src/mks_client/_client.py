@@ -24,11 +24,13 @@ from ._arguments import (
     to_keyspace,
     to_limit,
     to_pair,
+    to_plugin,
     ttl_ms,
 )
 from ._batches import Delete, Put
 from ._calls import NEW_SESSION, Scope, Session
 from ._data_types import AsyncCounter, AsyncDocument, AsyncHyperLogLog, AsyncMap, AsyncMaximum, AsyncSet, AsyncStock
+from ._filters import Fields, Where, to_filter
 from ._keyspaces import Keyspace
 from ._locks import AsyncLock
 from ._proto import admin, kv
@@ -163,6 +165,7 @@ class AsyncClient:
         *,
         data_type: str | None = None,
         resolver: str | None = None,
+        validator: str | None = None,
         linearizable: bool = False,
         ttl: Duration | None = None,
         n: int | None = None,
@@ -176,6 +179,7 @@ class AsyncClient:
         Args:
             data_type: Such as `pn-counter` or `or-set`, instead of a resolver.
             resolver: The rule for conflicts, such as `keep-siblings`. None: the last write wins.
+            validator: An installed inspector that must accept each value, as `mks plugin list` names it.
             linearizable: A majority agrees on each write. That allows conditions, locks and exact counters.
             ttl: The lifetime of values whose write has none.
             n: The number of copies. `r` and `w` are the quorums, by default majorities.
@@ -185,6 +189,7 @@ class AsyncClient:
             name=to_keyspace(checked(name, str, "name")),
             data_type=data_type,
             resolver=resolver,
+            validator=to_plugin(validator, "validator"),
             linearizable=checked(linearizable, bool, "linearizable") or None,
             ttl_ms=ttl_ms(ttl),
             n=n,
@@ -336,11 +341,21 @@ class AsyncClient:
         reverse: bool = False,
         limit: int | None = None,
         values: bool = True,
+        where: Where | None = None,
+        fields: Fields | None = None,
+        filter: str | None = None,
+        argument: Data | None = None,
         token: bytes = b"",
     ) -> AsyncCursor[Record]:
         """Iterates over the sort keys of a partition key in their order. `start` is included, and `end` is not.
 
-        With `values=False` all values are empty. `token` is that of an earlier cursor with the same bounds.
+        With `values=False` all values are empty. `token` is that of an earlier cursor with the same bounds and filter.
+
+        Args:
+            where: Selects the JSON values for which all conditions hold: `{"/state": "open", "/total": {"gt": 9}}`.
+            fields: Shortens each JSON value to these JSON pointers.
+            filter: An installed inspector that selects the values, instead of `where` and `fields`.
+            argument: The input of `filter`.
         """
         request = kv.RangeRequest(
             key=self._scope.key((key, b"")),
@@ -348,6 +363,7 @@ class AsyncClient:
             start=optional_bytes(start, "start"),
             end=optional_bytes(end, "end"),
             reverse=reverse,
+            filter=to_filter(where, fields, filter, argument),
             show=_show(values),
             next=token,
             options=self._scope.read_options(),
@@ -360,6 +376,10 @@ class AsyncClient:
         prefix: Data = b"",
         limit: int | None = None,
         values: bool = True,
+        where: Where | None = None,
+        fields: Fields | None = None,
+        filter: str | None = None,
+        argument: Data | None = None,
         segment: int = 0,
         segments: int = 0,
         token: bytes = b"",
@@ -368,6 +388,7 @@ class AsyncClient:
 
         `prefix` selects partition keys, but the nodes still read the whole keyspace.
         Several clients share the work if each reads one `segment`, from 0 to `segments` - 1.
+        `where`, `fields`, `filter` and `argument` mean what those of `range` mean.
         """
         request = kv.ScanRequest(
             keyspace=self._scope.keyspace,
@@ -377,6 +398,7 @@ class AsyncClient:
             segments=segments,
             next=token,
             limit=to_limit(limit),
+            filter=to_filter(where, fields, filter, argument),
             options=self._scope.read_options(),
         )
         return _streams.Scan(self._scope, request)
@@ -388,6 +410,10 @@ class AsyncClient:
         prefix: Data | None = None,
         existing: bool = False,
         values: bool = True,
+        where: Where | None = None,
+        fields: Fields | None = None,
+        filter: str | None = None,
+        argument: Data | None = None,
         segment: int = 0,
         segments: int = 0,
         token: bytes = b"",
@@ -396,6 +422,8 @@ class AsyncClient:
 
         It follows a partition key, its sort keys with `prefix`, the one key of a tuple, or else the keyspace.
         With `existing=True` it first reports the keys that exist.
+        `where`, `fields`, `filter` and `argument` mean what those of `range` mean. A key whose new value does not match
+        arrives as a delete with `excluded`.
         """
         if key is not None and (segment or segments > 1):
             raise ValueError("segments split a whole keyspace; leave out either them or the key")
@@ -415,6 +443,7 @@ class AsyncClient:
             segment=segment,
             segments=segments,
             existing=existing,
+            filter=to_filter(where, fields, filter, argument),
         )
         return _streams.Watch(self._scope, request)
 

@@ -19,6 +19,7 @@ class Keyspace:
     name: str
     data_type: str | None
     resolver: str | None
+    validator: str | None = None
     linearizable: bool
     causal: bool
     """Whether writes take the context of a read."""
@@ -34,6 +35,7 @@ def keyspace_of(definition: admin.KeyspaceDefinition) -> Keyspace:
         name=definition.name,
         data_type=definition.data_type or None,
         resolver=None if definition.data_type else definition.resolver,
+        validator=definition.validator or None,
         linearizable=definition.linearizable,
         causal=definition.causal,
         ttl=timedelta(milliseconds=min(definition.ttl_ms, _TTL_MS_MAX)) or None,
@@ -53,15 +55,27 @@ async def create(scope: Scope, wanted: admin.KeyspaceDefinition, *, if_not_exist
         if if_not_exists and _fits(wanted, await replace(scope, keyspace=wanted.name).definition()):
             return False
         raise
-    if wanted.linearizable and not created.keyspace.linearizable:
+    _check_settings(wanted, created.keyspace)
+    scope.data_types.pop(wanted.name, None)
+    return not created.existed
+
+
+def _check_settings(wanted: admin.KeyspaceDefinition, created: admin.KeyspaceDefinition) -> None:
+    """A node of an earlier release ignores the settings that it does not know."""
+    if wanted.linearizable and not created.linearizable:
         error = errors.NotUpgraded(
             f"the keyspace {wanted.name!r} was created, but is not linearizable, because the node runs an earlier "
             "release. Drop it, upgrade all nodes, and create it again"
         )
-        error.may_have_happened = True
-        raise error
-    scope.data_types.pop(wanted.name, None)
-    return not created.existed
+    elif wanted.validator and not created.validator:
+        error = errors.NotUpgraded(
+            f"the keyspace {wanted.name!r} exists, but accepts any value, because the node runs an earlier release. "
+            "Upgrade all nodes, and set the validator with `mks keyspace alter`"
+        )
+    else:
+        return
+    error.may_have_happened = True
+    raise error
 
 
 async def drop(scope: Scope, name: str, *, if_exists: bool) -> bool:
@@ -88,11 +102,15 @@ async def _change(
         raise
 
 
+def _names(name: str, plugin: str) -> bool:
+    return name in (plugin, plugin.partition("@")[0])
+
+
 def _fits(wanted: admin.KeyspaceDefinition, found: admin.KeyspaceDefinition) -> bool:
     """The rule of `CreateKeyspaceRequest.if_not_exists`."""
-    plugin = found.data_type or found.resolver
     return (
-        (wanted.data_type or wanted.resolver or "lww") in (plugin, plugin.partition("@")[0])
+        _names(wanted.data_type or wanted.resolver or "lww", found.data_type or found.resolver)
+        and (not wanted.validator or _names(wanted.validator, found.validator))
         and bool(wanted.data_type) == bool(found.data_type)
         and (wanted.linearizable, wanted.ttl_ms) == (found.linearizable, found.ttl_ms)
         and all(getattr(wanted, name) in (0, getattr(found, name)) for name in ("n", "r", "w", "durability"))

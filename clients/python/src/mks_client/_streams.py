@@ -9,6 +9,7 @@ from google.protobuf.message import Message
 
 from . import errors
 from ._calls import Call, Repeat, Scope
+from ._filters import check_applied
 from ._proto import kv
 from ._records import Record, record_of
 from ._transport.nodes import Search
@@ -30,11 +31,13 @@ class Change:
     """The current state of a key that changed. It may stand for several writes, and may arrive twice."""
 
     record: Record
-    """False if the key was deleted."""
+    """False if the key was deleted, or is `excluded`."""
     partition: int
     """The partition of the key, which a `Reset` may name later."""
     written: int
     """The timestamp of the key's latest write or delete. Zero: the key was deleted at an unknown time."""
+    excluded: bool = False
+    """True if the key has a value that the watch's filter leaves out. The key may never have matched."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,6 +127,7 @@ class Range(AsyncCursor[Record]):
         async with self._scope.turn(request.options):
             call = Call(self._scope, KV + "Range", request, request.options, Repeat.READ, request.key)
             page = kv.RangeResponse.FromString(await call.send())
+        check_applied(request, page)
         request.next = page.next
         if self._left is not None:
             self._left -= len(page.items)
@@ -150,6 +154,16 @@ class _Resuming(AsyncCursor[T]):
         stream, self._stream = self._stream, None
         if stream:
             stream.cancel()
+
+    def _check_filter(
+        self, request: kv.ScanRequest | kv.WatchRequest, response: kv.ScanResponse | kv.WatchResponse
+    ) -> None:
+        try:
+            check_applied(request, response)
+        except errors.NotUpgraded:
+            # The stream is now ahead of the token.
+            self._drop_stream()
+            raise
 
     async def _receive(self, method: str, request: Message) -> bytes | None:
         """The next message, or None if the cursor was closed. `request` must have the latest token."""
@@ -196,6 +210,7 @@ class Scan(_Resuming[Record]):
         if (message := await self._receive("Scan", request)) is None:
             return
         part = kv.ScanResponse.FromString(message)
+        self._check_filter(request, part)
         request.next = part.next
         # A node of an earlier release ignores the prefix.
         items = [item for item in part.items if item.partition_key.startswith(request.prefix)]
@@ -218,10 +233,12 @@ class Watch(_Resuming[Event]):
         if (message := await self._receive("Watch", self._request)) is None:
             return
         notice = kv.WatchResponse.FromString(message)
+        self._check_filter(self._request, notice)
         if notice.reset:
             self._queue.append(Reset(notice.partition))
         for change in notice.changes:
-            self._queue.append(Change(record_of(change.item, change.item.record), notice.partition, change.written))
+            record = record_of(change.item, change.item.record)
+            self._queue.append(Change(record, notice.partition, change.written, change.excluded))
         if notice.token:
             self._request.token = notice.token
             self._queue.append(_Position(notice.token))

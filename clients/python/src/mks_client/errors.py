@@ -207,6 +207,18 @@ class DataTypeFailed(Error):
     reason = "DATA_TYPE_FAILED"
 
 
+class ValueRefused(Error):
+    """The validator of the keyspace refuses the value. The message has the validator's reason."""
+
+    reason = "VALUE_REFUSED"
+
+
+class InspectorFailed(Error):
+    """A validator or a filter failed, took too long, or is not on this node. Nothing was written."""
+
+    reason = "INSPECTOR_FAILED"
+
+
 class UnreadableValues(Error):
     """The other version of the data type can't read stored values of the keyspace. Nothing was changed."""
 
@@ -214,7 +226,7 @@ class UnreadableValues(Error):
 
 
 class Quarantined(Error):
-    """The plugin of the keyspace failed too often and is stopped. Nothing was written."""
+    """A plugin of the keyspace, or the filter, is stopped. Nothing was written."""
 
     reason = "QUARANTINED"
 
@@ -271,6 +283,12 @@ class UnknownResolver(Error):
     """No resolver or data type has that name."""
 
     reason = "UNKNOWN_RESOLVER"
+
+
+class UnknownPlugin(Error):
+    """No validator or filter has that name."""
+
+    reason = "UNKNOWN_PLUGIN"
 
 
 class NotArmed(Error):

@@ -12,7 +12,16 @@ import {
   toKey,
 } from "../arguments.js";
 import { EMPTY, type Written, writtenOf } from "../entries.js";
-import { BatchIncomplete, ClockOff, ConditionFailed, MksError, NoAnswer, NoOwner } from "../errors.js";
+import {
+  BatchIncomplete,
+  ClockOff,
+  ConditionFailed,
+  InspectorFailed,
+  MksError,
+  NoAnswer,
+  NoOwner,
+  ValueRefused,
+} from "../errors.js";
 import * as kv from "../generated/mks/v1/kv.js";
 import {
   BASIS,
@@ -140,13 +149,18 @@ async function writePart(scope: Scope, writes: Write[], ttl: Ttl): Promise<void>
   }
 }
 
+function isStopped(result: Result): boolean {
+  return result instanceof ValueRefused || result instanceof InspectorFailed;
+}
+
 function isPostponed({ result }: Write): boolean {
   return result instanceof MksError && result.isTransient && !result.mayHaveHappened;
 }
 
 /**
  * Sends a batch under one request id, and sets the result of each item. A success is final. So is a failed condition in
- * a retry, which the key records. After any other error, another attempt may still have written the item.
+ * a retry, which the key records. After any other error, another attempt may still have written the item, unless the
+ * validator has stopped the item in every attempt.
  */
 async function sendPart(scope: Scope, writes: Write[], ttl: Ttl): Promise<void> {
   const options = writeOptions(scope, ttl);
@@ -155,6 +169,7 @@ async function sendPart(scope: Scope, writes: Write[], ttl: Ttl): Promise<void> 
     ? new Call(scope, { ...plan, method: Kv.batchIf, request: { items: writes, options } })
     : new Call(scope, { ...plan, method: Kv.batch, request: { items: writes.map(({ item }) => item), options } });
   const open = new Map(writes.entries());
+  const stopped = new Map<Write, number>();
   let response: kv.BatchResponse | MksError = await call.send();
   while (!(response instanceof MksError)) {
     let unknown: MksError | undefined;
@@ -162,6 +177,7 @@ async function sendPart(scope: Scope, writes: Write[], ttl: Ttl): Promise<void> 
       const { written, error }: kv.BatchResult = response.results[at] ?? {};
       const result = written ? writtenOf(written) : errorOf(error, { isWrite: true, key: write.item.key });
       write.result = result;
+      if (isStopped(result)) stopped.set(write, (stopped.get(write) ?? 0) + 1);
       if (!(result instanceof MksError) || (options.retried && result instanceof ConditionFailed)) open.delete(at);
       else if (result.mayHaveHappened && result.isTransient) unknown ??= result;
     }
@@ -170,6 +186,7 @@ async function sendPart(scope: Scope, writes: Write[], ttl: Ttl): Promise<void> 
     response = await call.send().catch((caught) => ownError(scope, caught));
   }
   for (const write of open.values()) {
+    if (stopped.get(write) === call.effectiveAttempts) continue;
     if (call.effectiveAttempts > 1 && write.result instanceof MksError && !write.result.mayHaveHappened) {
       write.result = new NoAnswer(
         `one attempt to write this item failed with ${write.result.reason}, but another attempt may have written it. ` +

@@ -1,7 +1,8 @@
 // Creates, lists and drops keyspaces.
 
 import { type Checks, check } from "../arguments.js";
-import { Exists, UnknownKeyspace } from "../errors.js";
+import { quoted } from "../entries.js";
+import { Exists, NotUpgraded, UnknownKeyspace } from "../errors.js";
 import type { KeyspaceDefinition } from "../generated/mks/v1/admin.js";
 import { Durability } from "../generated/mks/v1/kv.js";
 import { CALL, type CallOptions, QUORUMS, type Quorums, TTL, toDurability, toTtl } from "../options.js";
@@ -19,6 +20,8 @@ export interface KeyspaceSettings extends Quorums {
   resolver?: string | undefined;
   /** The data type of all values, such as `pn-counter`, instead of a resolver. */
   dataType?: string | undefined;
+  /** An installed inspector that must accept each value, as `mks plugin list` names it. */
+  validator?: string | undefined;
   /** Whether a majority agrees on each write. Conditions and locks need that. */
   linearizable?: boolean | undefined;
 }
@@ -47,6 +50,7 @@ export interface DropKeyspaceOptions extends CallOptions {
 export const CREATE: Checks<CreateKeyspaceOptions> = {
   resolver: check.name,
   dataType: check.name,
+  validator: check.name,
   linearizable: check.boolean,
   n: check.count,
   ...QUORUMS,
@@ -60,27 +64,42 @@ export const DROP: Checks<DropKeyspaceOptions> = { ifExists: check.boolean, ...C
 const patient = (scope: Scope): Scope => ({ ...scope, attemptTimeoutMs: scope.timeoutMs });
 
 export async function create(scope: Scope, given: CreateKeyspaceOptions): Promise<boolean> {
-  const { n, r, w, resolver, dataType, linearizable, ifNotExists = false } = given;
-  const settings = { n, r, w, resolver, dataType, linearizable, durability: toDurability(given), ttlMs: toTtl(given) };
-  const { existed } = await send(ifNotExists ? scope : patient(scope), {
+  const { n, r, w, resolver, dataType, validator, linearizable, ifNotExists = false } = given;
+  const plugins = { resolver, dataType, validator };
+  const settings = { n, r, w, ...plugins, linearizable, durability: toDurability(given), ttlMs: toTtl(given) };
+  const { existed, keyspace } = await send(ifNotExists ? scope : patient(scope), {
     method: Admin.createKeyspace,
     request: { keyspace: { name: scope.keyspace, ...settings }, ifNotExists },
     repeat: ifNotExists ? "deduplicated" : "never",
   }).catch(async (error) => {
     // A node of an earlier release ignores `ifNotExists`.
     const found = ifNotExists && error instanceof Exists && (await definitionOf(scope));
-    if (found && fits(settings, found)) return { existed: true };
+    if (found && fits(settings, found)) return { existed: true, keyspace: found };
     throw error;
   });
   scope.nodes.created.set(scope.keyspace, now());
+  if (validator && !keyspace?.validator) throw validatorIgnored(scope);
   return !existed;
+}
+
+function validatorIgnored({ keyspace }: Scope): NotUpgraded {
+  const error = new NotUpgraded(
+    `the keyspace ${quoted(keyspace)} exists, but accepts any value, because the node runs an earlier release. ` +
+      "Upgrade all nodes, and set the validator with `mks keyspace alter`",
+  );
+  error.mayHaveHappened = true;
+  return error;
+}
+
+function names(name = "", plugin = ""): boolean {
+  return [plugin, plugin.split("@")[0]].includes(name);
 }
 
 /** The rule of `CreateKeyspaceRequest.if_not_exists`. */
 function fits(wanted: Partial<KeyspaceDefinition>, found: KeyspaceDefinition): boolean {
-  const plugin = found.dataType || found.resolver;
   return (
-    [plugin, plugin?.split("@")[0]].includes(wanted.dataType ?? wanted.resolver ?? "lww") &&
+    names(wanted.dataType ?? wanted.resolver ?? "lww", found.dataType || found.resolver) &&
+    (!wanted.validator || names(wanted.validator, found.validator)) &&
     Boolean(wanted.dataType) === Boolean(found.dataType) &&
     Boolean(wanted.linearizable) === Boolean(found.linearizable) &&
     (wanted.ttlMs ?? 0n) === (found.ttlMs ?? 0n) &&
@@ -110,5 +129,6 @@ function keyspaceOf(definition: KeyspaceDefinition): Keyspace {
   const { name, n = 0, r = 0, w = 0, resolver, dataType, linearizable = false, causal = false } = definition;
   const durability = definition.durability === Durability.DURABILITY_OS ? "os" : "sync";
   const ttlMs = definition.ttlMs ? Number(definition.ttlMs) : undefined;
-  return { name, n, r, w, durability, ttlMs, resolver, dataType, linearizable, causal };
+  const validator = definition.validator || undefined;
+  return { name, n, r, w, durability, ttlMs, resolver, dataType, validator, linearizable, causal };
 }

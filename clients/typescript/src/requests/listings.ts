@@ -7,6 +7,7 @@ import { CALL, type CallOptions } from "../options.js";
 import { Kv } from "../transport/methods.js";
 import { send } from "./call.js";
 import { Cursor, resuming } from "./cursor.js";
+import { checkApplied, FILTER, type FilterOptions, toFilter } from "./filters.js";
 import { readOptions, type Scope } from "./scope.js";
 
 const PAGE_ITEMS_MAX = 1_000;
@@ -20,10 +21,10 @@ export interface Bounds {
   end?: Data | undefined;
 }
 
-interface CursorOptions extends CallOptions {
+interface CursorOptions extends CallOptions, FilterOptions {
   /** False: all values are empty. */
   values?: boolean | undefined;
-  /** The `token` of an earlier cursor over the same keys. */
+  /** The `token` of an earlier cursor over the same keys, with the same filter. */
   token?: Uint8Array | undefined;
 }
 
@@ -52,7 +53,7 @@ export interface WatchOptions extends CursorOptions, Segment, Pick<Bounds, "pref
   existing?: boolean | undefined;
 }
 
-const CURSOR: Checks<CursorOptions> = { values: check.boolean, token: check.bytes, ...CALL };
+const CURSOR: Checks<CursorOptions> = { values: check.boolean, token: check.bytes, ...FILTER, ...CALL };
 const SEGMENT: Checks<Segment> = { segment: check.count, segments: check.count };
 export const BOUNDS: Checks<Bounds> = { prefix: check.data, start: check.data, end: check.data };
 export const RANGE: Checks<RangeOptions> = { ...BOUNDS, reverse: check.boolean, limit: check.count, ...CURSOR };
@@ -68,12 +69,14 @@ export const WATCH: Checks<WatchOptions> = {
 /** The current state of a key that changed. It may stand for several writes, and may arrive twice. */
 export interface Change {
   readonly type: "change";
-  /** After a delete, `entry.exists` is false. */
+  /** `entry.exists` is false after a delete, and if the key is `excluded`. */
   readonly entry: Entry;
   /** The partition of the key, which a reset may name later. */
   readonly partition: number;
   /** The timestamp of the key's latest write or delete. Zero: the key was deleted at an unknown time. */
   readonly written: bigint;
+  /** True if the key has a value that the watch's filter leaves out. The key may never have matched. */
+  readonly excluded: boolean;
 }
 
 /** Forget the keys of this partition, because deletes may have been missed. All keys that exist follow. */
@@ -99,6 +102,7 @@ export function range(scope: Scope, key: kv.Key, given: RangeOptions): Cursor<Pr
     start: optionalBytes(given.start),
     end: optionalBytes(given.end),
     reverse: given.reverse,
+    filter: toFilter(given),
     show: toShow(given),
     next: optionalBytes(given.token),
     options: readOptions(scope),
@@ -108,6 +112,7 @@ export function range(scope: Scope, key: kv.Key, given: RangeOptions): Cursor<Pr
     while (left > 0) {
       if (left < Infinity) request.limit = Math.min(left, PAGE_ITEMS_MAX);
       const page = await send(scope, { method: Kv.range, request, repeat: "read", key, options: request.options });
+      checkApplied(request, page);
       request.next = page.next;
       left = page.next.length > 0 ? left - page.items.length : 0;
       yield { items: page.items.map(listed), token: page.next };
@@ -124,6 +129,7 @@ export function scan(scope: Scope, given: ScanOptions): Cursor<PresentEntry> {
     segments: given.segments,
     next: optionalBytes(given.token),
     limit: given.limit,
+    filter: toFilter(given),
     options: readOptions(scope),
   });
   const { prefix, options } = request;
@@ -131,6 +137,7 @@ export function scan(scope: Scope, given: ScanOptions): Cursor<PresentEntry> {
     if (scope.session && options) options.session = scope.session.token;
     while (request.limit !== 0n) {
       for await (const part of resuming(scope, Kv.scan, request)) {
+        checkApplied(request, part);
         // A node of an earlier release ignores the prefix.
         const items = part.items.filter((item) => prefix.equals(item.partitionKey.subarray(0, prefix.length)));
         request.next = part.next;
@@ -164,13 +171,16 @@ export function watch(scope: Scope, given: WatchOptions): Cursor<WatchEvent> {
     token: optionalBytes(given.token),
     show: toShow(given),
     existing: given.existing,
+    filter: toFilter(given),
   });
   let isLive = false;
   return new Cursor<WatchEvent>(scope, request.token, async function* (scope) {
-    for await (const { partition, reset, changes, token, live } of resuming(scope, Kv.watch, request)) {
+    for await (const notice of resuming(scope, Kv.watch, request)) {
+      checkApplied(request, notice);
+      const { partition, reset, changes, token, live } = notice;
       const items: WatchEvent[] = reset ? [{ type: "reset", partition }] : [];
-      for (const { item, written } of changes) {
-        if (item) items.push({ type: "change", entry: entryOf(item, item.record), partition, written });
+      for (const { item, written, excluded } of changes) {
+        if (item) items.push({ type: "change", entry: entryOf(item, item.record), partition, written, excluded });
       }
       if (token.length > 0) request.token = token;
       yield { items, token: request.token };
