@@ -1,9 +1,10 @@
-// The size and the traffic of each keyspace, its conflicts and its busiest keys.
+// The size and the traffic of each keyspace, its plugins, its conflicts and its busiest keys.
 
 import { admin } from "./api.js";
 import { latestConflicts } from "./conflicts.js";
 import { address, h, icon, meter, quiet, table } from "./dom.js";
 import { count, fromBase64, latency, names, rate, shown, size } from "./format.js";
+import { pluginsOfKeyspaces } from "./plugins.js";
 
 /** The node reads a sample of its store for each estimate of the sizes, so the page asks for one rarely. */
 const USAGE_MS = 10000;
@@ -86,11 +87,13 @@ export async function keyspaces(_query, { observes }) {
     admin("keyspaces"),
     observes ? latestConflicts() : [],
   ]);
+  const definitions = settings.keyspaces.map(({ keyspace }) => keyspace);
+  const plugins = await pluginsOfKeyspaces(definitions, observes);
   const rows = traffic.keyspaces.map((keyspace) =>
     row(
       keyspace,
       used.find(({ id }) => id === keyspace.id),
-      settings.keyspaces.find((one) => one.keyspace.name === keyspace.name)?.keyspace,
+      definitions.find(({ name }) => name === keyspace.name),
     ),
   );
   const header = ["keyspace", "#keys", "#size", "#reads", "#writes", "#conflicts", "#keys with siblings"];
@@ -105,6 +108,7 @@ export async function keyspaces(_query, { observes }) {
     ),
     traffic.missing.length > 0 &&
       h("p", { class: "notes" }, icon("note"), `Rates and totals lack ${names(traffic.missing)}. `, observes && why),
+    ...plugins,
     h("h2", {}, "Busiest keys"),
     quiet(busy.length > 0 ? "Estimated from a sample of the requests." : "No keyspace has requests now."),
     h("div", { class: "tiles", "data-key": "busiest" }, ...busy),

@@ -59,6 +59,7 @@ interface Keyspace {
   data_type?: string;
   causal?: boolean;
   linearizable?: boolean;
+  validator?: string;
 }
 
 interface InstalledPlugin {
@@ -69,8 +70,16 @@ interface InstalledPlugin {
   armed?: string;
   quarantine?: { reason: string };
   keyspaces: string[];
-  here: { conflicts: string; failures: string };
+  parameters: Record<string, string>;
+  here: { ready: boolean; conflicts: string; failures: string };
   shadows: { keyspace: string; beside: string; conflicts: string; differs: string; failures: string }[];
+}
+
+interface BuiltinPlugin {
+  name: string;
+  role: string;
+  keyspaces: string[];
+  needs_parameters: boolean;
 }
 
 interface Conflict {
@@ -203,7 +212,7 @@ interface AdminApi {
   ring: { partitions: number; ranges: RingRange[]; partition?: number };
   moves: { change?: { id: string; partitions: number; left: number }; waits: string[] };
   keyspaces: { keyspaces: { keyspace: Keyspace }[] };
-  plugins: { plugins: InstalledPlugin[]; builtin: { name: string; role: string; keyspaces: string[] }[] };
+  plugins: { plugins: InstalledPlugin[]; builtin: BuiltinPlugin[] };
   keys: {
     keys: FoundKey[];
     next: string | null;

@@ -3,6 +3,7 @@
 Usage: dashboard.py MKS CLUSTER_KEY SCREENSHOTS ADDRESSES URL_OF_NODE_1 PID_OF_NODE_1 DIRECTORY_OF_CLUSTER
 """
 
+import json
 import os
 import signal
 import subprocess
@@ -153,6 +154,30 @@ def backups_their_failures_and_restores_are_shown():
     wait_for_text(HEALTHY)
 
 
+def plugins_are_shown_with_their_parameters_as_text():
+    schema = json.dumps({"title": MARKUP, "description": LONG}, ensure_ascii=False)
+    resolver = ["--resolver", "highest-field", "--param", "field=/<img src=x>"]
+    mks("keyspace", "create", "bills", *resolver, "--validator", "json-schema", "--validator-param", f"schema={schema}")
+    visit("keyspaces", "/<img src=x>")
+    wait_for_text("The whole value")
+    rows = "[aria-label='Plugins of each keyspace'] tr"
+    assert texts(f"{rows}[data-key=hits] td") == ["hits", "data type", "pn-counter", "-"], text()
+    assert texts(f"{rows}[data-key=bills] :is(td:nth-child(2), small)") == ["resolver", "field", "validator", "schema"]
+    assert "the end" not in text()
+    tab_to("The whole value")
+    press(Keys.ENTER)
+    wait_for_text("the end")
+    assert not texts("img"), text()
+    screenshot("keyspace-plugins")
+    visit("plugins", "Built in")
+    assert sorted(texts("[aria-label=Parameters] small")) == ["field", "schema"] and not texts("img"), text()
+    built_in = "[aria-label='Built-in plugins'] tr"
+    assert texts(f"{built_in}[data-key^=json-schema] td")[1:3] == ["inspectorvalidator or filter", "required"], text()
+    assert texts(f"{built_in}[data-key^=json-select] td")[2] == "-", text()
+    screenshot("parameters")
+    visit("health", HEALTHY)
+
+
 def the_login_of_the_cluster_applies():
     mks("role", "grant", "observer", "observe")
     mks("user", "add", "ann", "--role", "observer", "--password", stdin="correct horse battery\n")
@@ -249,6 +274,7 @@ with browser:
     dashboard_load.the_markup_of_a_busy_key_stays_text()
     a_killed_node_is_named_and_the_copied_command_starts_it()
     backups_their_failures_and_restores_are_shown()
+    plugins_are_shown_with_their_parameters_as_text()
     the_login_of_the_cluster_applies()
     a_user_who_may_only_read_lands_on_the_data()
     an_outage_has_its_verdict()

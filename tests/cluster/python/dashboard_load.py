@@ -196,5 +196,5 @@ def the_markup_of_a_busy_key_stays_text():
 
     wait_until("the busy key", is_listed)
     assert not browser.find_elements("tag name", "img"), text()
-    wait_for_texts("tr[data-key=carts] td:nth-child(2)", ["1"])
+    wait_for_texts("[aria-label=Keyspaces] tr[data-key=carts] td:nth-child(2)", ["1"])
     screenshot("busiest")
