@@ -1,6 +1,6 @@
 //! The `Sandbox` type, through which a node installs and calls plugins.
 
-mod identify;
+mod parameters;
 mod inspectors;
 
 use crate::builtin;
@@ -12,7 +12,6 @@ use crate::loader::cache::CacheState;
 use crate::loader::configuration::PARAMETERS;
 use crate::loader::{Interface, Loader};
 use crate::options::SandboxOptions;
-use crate::parameters::Parameters;
 use crate::resolver::{self, CallLimits, InstanceReuse, Moment, Outcome, Resolver};
 use crate::runtime::activity::{Activity, PluginLog};
 use crate::runtime::budget::CallBudget;
@@ -168,19 +167,6 @@ impl Sandbox {
         let hash = |b: &builtin::Builtin| ResolverHash(*blake3::hash(b.bytes).as_bytes());
         let filters = builtin::FILTERS.iter().map(|b| (b.name, ResolverHash(b.filter_id().into()), Role::Inspector));
         roles.iter().flat_map(|(all, role)| all.iter().map(move |b| (b.name, hash(b), *role))).chain(filters).collect()
-    }
-
-    /// The names, roles and components of the built-in plugins that work only with parameters. A cluster installs
-    /// them like uploads, once their parameters are bound.
-    pub fn unbound_plugins() -> impl Iterator<Item = (&'static str, Role, &'static [u8])> {
-        let roles = [(builtin::UNBOUND_RESOLVERS, Role::WriteMerger), (builtin::UNBOUND_VALIDATORS, Role::Inspector)];
-        roles.into_iter().flat_map(|(all, role)| all.iter().map(move |b| (b.name, role, b.bytes)))
-    }
-
-    /// The parameters of an installed plugin.
-    #[must_use]
-    pub fn parameters(&self, hash: ResolverHash) -> Parameters {
-        self.loader.parameters(&hash.0.into())
     }
 
     /// Returns the bytes of the built-in plugin with this content hash.
@@ -428,14 +414,6 @@ impl Sandbox {
     pub fn imports(&self, source: &str, bytes: &[u8]) -> Result<Vec<String>, SandboxError> {
         let loaded = self.loader.load(source, bytes, ALLOWED)?;
         Ok(self.loader.imports(&loaded.component))
-    }
-
-    /// Whether a component imports parameters, which nodes of earlier releases don't offer.
-    ///
-    /// # Errors
-    /// As for [`Self::imports`].
-    pub fn reads_parameters(&self, source: &str, bytes: &[u8]) -> Result<bool, SandboxError> {
-        Ok(self.loader.reads_parameters(&self.loader.load(source, bytes, ALLOWED)?))
     }
 
     pub(crate) fn with_resolver<T>(&self, hash: ResolverHash, with: impl FnOnce(&Resolver) -> T) -> Option<T> {

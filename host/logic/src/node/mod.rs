@@ -157,7 +157,7 @@ pub(crate) enum OpKind {
     /// and then for the plugin.
     Plugin(PluginOp),
     /// A put or a batch that waits for the validators of its keyspaces.
-    Validation(Box<requests::validation::ValidationOp>),
+    Validation(Box<requests::dispatch::validation::ValidationOp>),
     /// A retried CRDT update. It waits for the owners to say whether they already applied an earlier attempt.
     Dedup(DedupOp),
     /// A linearizable read that tries to answer in one round trip.

@@ -3,7 +3,7 @@
 //! They are in a custom section of the outermost component, so the plugin's hash covers them. Each sample is its length
 //! as a little-endian `u32`, then its bytes. If there are several such sections, the last one counts.
 
-use crate::sections;
+use crate::loader::sections;
 use wasmparser::BinaryReaderError;
 
 /// The size limit of all samples of a component together, in bytes.
@@ -74,7 +74,7 @@ pub fn check_size(samples: &[Vec<u8>]) -> Result<(), SamplesError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sections::HEADER_BYTES;
+    use crate::loader::sections::HEADER_BYTES;
 
     /// An empty component with two samples. Installed plugins have this format, so it must stay readable.
     const FIXTURE: &[u8] = b"\0asm\x0d\0\x01\0\0\x21\x16my-key-store:samples/1\x02\0\0\0\0\xff\0\0\0\0";

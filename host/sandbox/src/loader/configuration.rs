@@ -1,8 +1,8 @@
 //! Gives a plugin its parameters, and lets it refuse them.
 
+use super::parameters::Parameters;
 use super::{Interface, LoadedComponent, Loader};
 use crate::error::SandboxError;
-use crate::parameters::Parameters;
 use crate::runtime::activity::Activity;
 use crate::runtime::bindings::checking::configured;
 use crate::runtime::engine::{Deadline, HostState, shorten};
@@ -81,8 +81,8 @@ impl Loader {
         let mut store = self.engine.store(Deadline::LOADING);
         store.data_mut().allow_memory(memory_bytes);
         let started = component.instantiate(&mut store).and_then(|exports| indices.load(&mut store, &exports));
-        let guest = started.map_err(|error| self.engine.start_error(Deadline::LOADING, &error).at_load(name))?;
-        let checked = guest.call_check(&mut store);
+        let plugin = started.map_err(|error| self.engine.start_error(Deadline::LOADING, &error).at_load(name))?;
+        let checked = plugin.call_check(&mut store);
         let checked =
             checked.map_err(|error| self.engine.call_error(Deadline::LOADING, &store, &error).at_load(name))?;
         checked.map_err(|reason| refused(shorten(reason)))?;

@@ -2,6 +2,8 @@
 
 pub(crate) mod cache;
 pub(crate) mod debug_output;
+pub(crate) mod sections;
+pub mod parameters;
 pub(crate) mod configuration;
 pub(crate) mod earlier_limits;
 mod expansion;
@@ -9,11 +11,11 @@ pub(crate) mod javascript;
 
 use crate::error::SandboxError;
 use crate::options::SandboxOptions;
-use crate::parameters::{self, Parameters};
 use crate::runtime::activity::Activity;
 use crate::runtime::engine::{SharedEngine, shorten};
 use cache::{CacheState, NativeCodeCache};
 use configuration::Configuration;
+use parameters::Parameters;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::path::Path;

@@ -43,7 +43,8 @@ impl Sandbox {
             return Err(InspectError::NoSpace("it is still being fetched and compiled".into()));
         }
         let builtin = builtin::FILTERS.iter().find(|builtin| builtin.filter_id() == id.0);
-        let builtin = builtin.ok_or_else(|| InspectError::Failed(format!("this node does not have it ({id:?})")))?;
+        let unknown = || InspectError::Failed(format!("this node does not have it ({id:?}); it may have been removed"));
+        let builtin = builtin.ok_or_else(unknown)?;
         let filter = self.load_inspector(builtin.name, builtin.bytes).map_err(|error| match error {
             SandboxError::NoSpace { reason, .. } => InspectError::NoSpace(reason),
             error => InspectError::Failed(error.to_string()),

@@ -1,6 +1,7 @@
 //! The entry point of every client request: the node checks it, and then coordinates it or forwards it to an owner.
 
 mod routing;
+pub(crate) mod validation;
 
 use super::plugin::PluginCall;
 use super::write::Update;
@@ -20,7 +21,7 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 
 /// For the puts of a request, by their index: the validator that has accepted the value, or why none has.
-pub(crate) type Verdicts = BTreeMap<u32, Result<ResolverHash, OpError>>;
+type Verdicts = BTreeMap<u32, Result<ResolverHash, OpError>>;
 
 /// Which node coordinates a request.
 #[derive(Clone, Copy, Debug)]
@@ -44,7 +45,7 @@ impl Node {
 
     /// Starts a client request that has passed its checks. If this returns `Ok`, the caller must not reply to the
     /// client. Either the reply was already sent, or a running operation will send it.
-    pub(super) fn start_request(
+    fn start_request(
         &mut self,
         step: &mut Step<'_>,
         (waiter, deadline): Client,
@@ -150,7 +151,7 @@ impl Node {
 
     /// Starts each item of a batch as a request of its own, and collects their replies. An item that its validator has
     /// not accepted fails alone.
-    pub(super) fn start_batch(
+    fn start_batch(
         &mut self,
         step: &mut Step<'_>,
         (waiter, deadline): Client,

@@ -15,6 +15,5 @@ pub(crate) mod pack;
 pub(crate) mod linearizable;
 pub(crate) mod operations;
 pub(crate) mod dispatch;
-pub(crate) mod validation;
 pub(crate) mod watch;
 pub(crate) mod restore;

@@ -7,7 +7,6 @@ mod moves;
 mod lifecycle;
 mod copies;
 mod shadows;
-mod binding;
 mod plugins;
 mod plugin_logs;
 mod scrub;

@@ -1,11 +1,13 @@
 //! Installs, lists, alters and removes the cluster's plugins.
 
-use super::binding::bound_component;
+mod binding;
+
 use super::rights::SignEntry;
 use super::{AdminService, PROGRESS_PERIOD, shadows};
 use crate::cluster::plugins::{Arrival, LawReport, LocalStatus, PluginError, Plugins, Upload, hex};
 use crate::format::fault::{Fault, Reason};
 use crate::service::handle::Handle;
+use binding::bound_component;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use mks_logic::cluster::{Entry, INSPECTOR_LEVEL, LARGE_PLUGINS_LEVEL, MEANING_LEVEL, PARAMETERS_LEVEL, Plugin, State};
 use mks_logic::port::{ResolverHash, Role};

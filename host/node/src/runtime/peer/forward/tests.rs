@@ -68,7 +68,6 @@ fn replies() -> Vec<Reply> {
         lineage: Lineage::NONE,
         trail: None,
     };
-    let refused = "2 disks are full".to_owned();
     let mut replies = vec![
         Ok(Answer::Written { written: Hlc(9), revision: None, acks: 2, hints: 1, context: None }),
         Ok(Answer::Applied { written: Hlc(9), revision: None, acks: 2, hints: 1, reply: None, answer: None }),
@@ -115,19 +114,18 @@ fn replies() -> Vec<Reply> {
         Err(OpError::Busy { operations: 16_384 }),
         Err(OpError::Timeout { write: true, acks: 1, needed: 2, owners: 3, hints: 1 }),
         Err(OpError::Timeout { write: false, acks: 0, needed: 2, owners: 3, hints: 0 }),
-        Err(OpError::QuorumLost { write: true, acks: 1, needed: 2, owners: 3, hints: 0, refused }),
+        Err(OpError::QuorumLost { write: true, acks: 1, needed: 2, owners: 3, hints: 0, refused: "full".into() }),
         Ok(Polled { reset: true, replayed_bytes: 9, ..Polled::empty(Cursor::new(false), true) }.into()),
         Err(OpError::BehindSession),
         Err(OpError::NoOwner),
         Err(OpError::InProgress),
         Err(OpError::ContextNeeded),
         Err(OpError::ValueRefused { reason: "/total: is missing".into(), retried: true }),
-        Err(OpError::Inspector { error: InspectError::Refused("no JSON".into()) }),
-        Err(OpError::Inspector { error: InspectError::Failed("it trapped".into()) }),
-        Err(OpError::Inspector { error: InspectError::Quarantined("rule@1".into()) }),
         Err(OpError::TooManySiblings { max: 64, acks: 0, needed: 2, owners: 3, causal: true }),
         Err(OpError::NoDot { refused: "its disk is full".into() }),
     ];
+    let inspect_errors = [InspectError::Refused, InspectError::Failed, InspectError::Quarantined];
+    replies.extend(inspect_errors.map(|error| Err(OpError::Inspector { error: error("a text".into()) })));
     replies.extend(LIMITED_PARTS.map(|what| Err(OpError::TooLarge { what, bytes: 2, max: 1 })));
     replies
 }

@@ -5,7 +5,7 @@
 //!
 //! A batch waits for all its verdicts. Its items then start in their order, as they do without a validator.
 
-use super::dispatch::Verdicts;
+use super::Verdicts;
 use crate::coordinator::retry::fingerprint;
 use crate::model::id::Key;
 use crate::model::impossible::impossible;
@@ -102,7 +102,7 @@ impl Node {
     }
 
     /// Handles the findings of a validator.
-    pub(super) fn on_validator_output(&mut self, step: &mut Step<'_>, tag: Tag, output: PluginOutput) {
+    pub(crate) fn on_validator_output(&mut self, step: &mut Step<'_>, tag: Tag, output: PluginOutput) {
         let busy = OpError::Busy { operations: self.operations() as u64 };
         let (Some(Op { kind: OpKind::Validation(op), .. }), PluginOutput::Many(outputs)) =
             (self.ops.get_mut(&tag), output)

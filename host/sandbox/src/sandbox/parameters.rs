@@ -1,16 +1,39 @@
-//! Names a plugin that can't be loaded yet, because it needs parameters.
+//! What the sandbox tells about parameters, and about plugins that need them.
 
 use super::{ALLOWED, Sandbox};
+use crate::builtin;
 use crate::error::SandboxError;
+use crate::loader::parameters::Parameters;
 use crate::runtime::bindings::datatype::crdt;
 use crate::runtime::bindings::inspector::inspect;
 use crate::runtime::bindings::resolver::{resolve, siblings};
 use crate::runtime::engine::{Deadline, HostState};
-use mks_logic::port::Role;
+use mks_logic::port::{ResolverHash, Role};
 use std::sync::Arc;
 use wasmtime::component::HasSelf;
 
 impl Sandbox {
+    /// The names, roles and components of the built-in plugins that work only with parameters. A cluster installs
+    /// them like uploads, once their parameters are bound.
+    pub fn unbound_plugins() -> impl Iterator<Item = (&'static str, Role, &'static [u8])> {
+        let roles = [(builtin::UNBOUND_RESOLVERS, Role::WriteMerger), (builtin::UNBOUND_VALIDATORS, Role::Inspector)];
+        roles.into_iter().flat_map(|(all, role)| all.iter().map(move |b| (b.name, role, b.bytes)))
+    }
+
+    /// The parameters of an installed plugin.
+    #[must_use]
+    pub fn parameters(&self, hash: ResolverHash) -> Parameters {
+        self.loader.parameters(&hash.0.into())
+    }
+
+    /// Whether a component imports parameters, which nodes of earlier releases don't offer.
+    ///
+    /// # Errors
+    /// As for [`Self::imports`].
+    pub fn reads_parameters(&self, source: &str, bytes: &[u8]) -> Result<bool, SandboxError> {
+        Ok(self.loader.reads_parameters(&self.loader.load(source, bytes, ALLOWED)?))
+    }
+
     /// Returns the role, name and version of a resolver, a data type or an inspector, without letting it check its
     /// parameters. All resolvers get [`Role::Resolver`].
     ///

@@ -3,7 +3,7 @@
 //! They are the last section of the outermost component, so the plugin's hash covers them. The section has the pairs
 //! in the order of their names. Each name and each value is its length in LEB128, and then its bytes.
 
-use crate::sections::{self, Section};
+use super::sections::{self, Section};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use wasmparser::{BinaryReader, BinaryReaderError};
