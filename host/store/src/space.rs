@@ -23,7 +23,7 @@ pub(crate) enum SpaceClass {
     Upkeep,
     /// Deletes of records: of a dropped keyspace, of a moved partition, or of purged tombstones. They free space only
     /// through a compaction. So below half of the reserve, they may use an eighth of the free space, and then wait for
-    /// a compaction. They end where [`Self::Upkeep`] ends.
+    /// a compaction. They end at a sixth of the reserve, so that the last of them still leave room for one.
     Removal,
     /// Deletes of clients, which store tombstones. They may use half of the reserve.
     Tombstones,
@@ -84,7 +84,8 @@ impl SpaceMonitor {
             SpaceClass::Data => reserve,
             SpaceClass::Tombstones => self.reserve / 2,
             SpaceClass::Removal if self.removal_bytes.load(Ordering::Relaxed) > free / 8 => self.reserve / 2,
-            SpaceClass::Removal | SpaceClass::Upkeep => self.reserve / 8,
+            SpaceClass::Removal => self.reserve / 6,
+            SpaceClass::Upkeep => self.reserve / 8,
             SpaceClass::Essential => self.reserve / 64,
         };
         if free < needed {
@@ -99,7 +100,7 @@ impl SpaceMonitor {
         Ok(())
     }
 
-    /// Notes that a compaction has ended. It needs no space any more, and waiting deletes of records may go on.
+    /// Notes that a compaction has ended. It no longer needs space, and waiting deletes of records may go on.
     pub(crate) fn end_compaction(&self) {
         self.set_aside(0);
         self.removal_bytes.store(0, Ordering::Relaxed);
@@ -107,17 +108,16 @@ impl SpaceMonitor {
 
     /// Returns the bytes that a compaction may write before it deletes its input.
     ///
-    /// With `reserve` as the disk space that client writes must leave free, the result is the largest of:
+    /// With `reserve` as the disk space that client writes must leave free, the result is the larger of:
     /// - `(free - reserve) / 2`: half of the space beyond the reserve.
-    /// - `min(free, reserve) - reserve / 4`: the reserve itself, leaving a quarter of it free.
-    /// - `min(free, reserve / 2) / 2`: half of the free space, if less than half of the reserve is left.
+    /// - `min(free, reserve) * 3 / 4`: three quarters of what is left of the reserve.
     ///
     /// # Errors
     /// [`StoreError::Io`] if the free space can't be read.
     pub(crate) fn compaction_budget(&self) -> Result<u64, StoreError> {
         let free = self.free()?;
         let within = free.min(self.reserve);
-        Ok((free.saturating_sub(self.reserve) / 2).max(within - (self.reserve / 4).min(within / 2)))
+        Ok((free.saturating_sub(self.reserve) / 2).max(within - within / 4))
     }
 
     /// Reserves `bytes` of disk space for a compaction's output, so that client writes can't use that space. Replaces

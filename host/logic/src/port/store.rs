@@ -307,7 +307,7 @@ impl ShadowState {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
     /// The disk is full. No part of the batch was applied, and reads still work.
-    #[error("the disk is full: {0}. Nothing of this batch was written; free some space")]
+    #[error("the disk is full: {0}. Nothing was written; free some space")]
     Full(String),
     /// The engine has no memory for further keys. No part of the batch was applied, and reads still work.
     #[error("the storage engine has too little memory: {0}. Nothing was written; raise node.memory_bytes_max")]
