@@ -76,6 +76,30 @@ async fn the_repositories_of_format_2_are_read_and_continued() {
     }
 }
 
+/// A cluster whose keyspace `carts` has a validator.
+fn validated_cluster() -> Cluster {
+    let cluster = Cluster::new(1, 1).with_carts().with_format_2();
+    let mut state = cluster.state();
+    let plugin = &mut state.catalog.plugins[0];
+    (plugin.version, plugin.role) = ("1.0.0+3fa9c1d2".into(), StoredRole::Inspector);
+    state.catalog.validators = [(CARTS, plugin.hash)].into();
+    state.catalog.keyspaces[1] = definition(CARTS, "carts");
+    drop(state);
+    cluster
+}
+
+#[tokio::test]
+async fn a_repository_with_a_validator_is_read() {
+    let (folder, cluster) = (copy_folder(&fixture(2, "validated")), validated_cluster());
+    let repository = in_folder(folder.path(), None).await;
+    cluster.assert_is_in(&repository, "first").await;
+    let (manifest, catalog) = (repository.manifest("first").await.unwrap(), cluster.state().catalog.clone());
+    assert!(manifest.validator_of(&catalog.keyspaces[0]).is_none());
+    let validator = manifest.validator_of(&catalog.keyspaces[1]).unwrap();
+    assert_eq!(validator.info, catalog.plugins[0]);
+    assert_eq!(repository.plugin(validator).await.unwrap(), COMPONENT);
+}
+
 #[tokio::test]
 async fn a_repository_of_format_1_goes_on_in_format_2() {
     let (folder, cluster) = (copy_folder(&fixture(1, "plain")), cluster().with_format_2());
@@ -91,6 +115,9 @@ async fn a_repository_of_format_1_goes_on_in_format_2() {
 #[tokio::test]
 #[ignore = "run it once for each new format, and commit what it writes"]
 async fn write_the_fixtures_of_a_new_format() {
+    if !fixture(FORMAT, "validated").exists() {
+        validated_cluster().back_up(&in_folder(&fixture(FORMAT, "validated"), None).await, "first").await.unwrap();
+    }
     for (kind, key) in KINDS.into_iter().filter(|(kind, _)| !fixture(FORMAT, kind).exists()) {
         let (repository, cluster) = (in_folder(&fixture(FORMAT, kind), key).await, large_cluster());
         cluster.back_up_with(&repository, &scheduled("daily", "first")).await.unwrap();

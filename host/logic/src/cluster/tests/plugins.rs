@@ -501,6 +501,17 @@ fn a_validator_stays_until_it_is_removed_or_its_keyspace_is_dropped() {
 }
 
 #[test]
+fn the_entries_of_validators_keep_their_stored_bytes() {
+    let keyspace = super::keyspace("orders", 3, 2, 2);
+    let definition = postcard::to_allocvec(&keyspace).unwrap();
+    let created = Entry::CreateValidated { keyspace: keyspace.clone(), validator: hash_of(2) };
+    assert_eq!(postcard::from_bytes(&[&[31][..], &definition, &[2; 32]].concat()), Ok(created));
+    let altered = Entry::AlterValidated { keyspace, seen: Epoch(9), validator: Some(hash_of(2)) };
+    assert_eq!(postcard::from_bytes(&[&[32][..], &definition, &[9, 1], &[2; 32]].concat()), Ok(altered));
+    assert_eq!(postcard::from_bytes(&[4]), Ok(Role::Inspector));
+}
+
+#[test]
 fn only_a_usable_inspector_is_a_validator_and_it_is_nothing_else() {
     let state = with_inspector();
     let default = || super::keyspace(DEFAULT_KEYSPACE, 3, 2, 2);
