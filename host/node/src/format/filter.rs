@@ -50,7 +50,7 @@ impl FilterOptions {
             members.push(format!(r#""where":{}"#, where_json(&conditions)?));
         }
         if !fields.is_empty() {
-            let pointers = fields.iter().flat_map(|list| list.split(',')).map(|field| pointer(field).map(quoted));
+            let pointers = fields.iter().flat_map(|list| list.split(',')).map(|field| listed_field(field).map(quoted));
             members.push(format!(r#""fields":[{}]"#, pointers.collect::<Result<Vec<_>, _>>()?.join(",")));
         }
         Ok(Some(Filter { plugin: String::new(), argument: format!("{{{}}}", members.join(",")).into() }))
@@ -104,9 +104,36 @@ fn parse(condition: &str) -> Result<(&str, &'static str, Vec<String>), String> {
         Some('"') => vec![text.to_owned()],
         Some(_) if is_json && is_equality => vec![text.to_owned(), quoted(text)],
         Some('-' | '0'..='9') if is_json => vec![text.to_owned()],
+        Some(_) if has_further_condition(text) => {
+            return Err(wrong("seems to be several. Give each one its own where, or put the value in double quotes"));
+        }
+        Some(_) if !is_equality && resembles_number(text) => {
+            return Err(wrong("has no JSON number. Write it like 5 or 0.5, or put a string in double quotes"));
+        }
         Some(_) => vec![quoted(text)],
     };
     Ok((pointer(field)?, operator, operands))
+}
+
+/// Whether a value goes on like `open,/total>5` or `open AND /total>5`.
+fn has_further_condition(value: &str) -> bool {
+    value.match_indices('/').any(|(at, _)| {
+        let (before, rest) = value.split_at(at);
+        before.ends_with([',', ';', '&', '|', ' ']) && rest.contains(['=', '<', '>'])
+    })
+}
+
+/// Whether people would read `text` as a number, such as `.5`, `+5` or `5,5`.
+fn resembles_number(text: &str) -> bool {
+    text.replace([',', '_'], "").parse::<f64>().is_ok() && text.contains(|sign: char| sign.is_ascii_digit())
+}
+
+fn listed_field(text: &str) -> Result<&str, String> {
+    let field = pointer(text)?;
+    if field.contains(" /") || field.contains(";/") {
+        return Err(format!("{field:?} seems to be several fields. Put commas between them"));
+    }
+    Ok(field)
 }
 
 fn pointer(text: &str) -> Result<&str, String> {
@@ -142,6 +169,8 @@ mod tests {
             (&["/a!=x", "/a!=null"], r#""/a":{"not_in":["x",null,"null"]}"#),
             (&["/total>=1.50", "/total<9"], r#""/total":{"gte":1.50,"lt":9}"#),
             (&["/day>2026-05-01"], r#""/day":{"gt":"2026-05-01"}"#),
+            (&["/url=https://host/path?a=b"], r#""/url":{"in":["https://host/path?a=b"]}"#),
+            (&[r#"/zip>="01234""#], r#""/zip":{"gte":"01234"}"#),
             (&[r#"/a"!b=c=d"#], r#""/a\"!b":{"in":["c=d"]}"#),
         ] {
             assert_eq!(argument(conditions, &[]).unwrap(), format!(r#"{{"where":{{{expected}}}}}"#));
@@ -160,6 +189,12 @@ mod tests {
             (&["/state='open'"], &[], "single quotes"),
             (&["/state=a", "/state=b"], &[], "twice"),
             (&[], &["/a,"], "is empty"),
+            (&["/n>.5"], &[], "no JSON number"),
+            (&["/n<=5,5"], &[], "no JSON number"),
+            (&["/n>=05"], &[], "no JSON number"),
+            (&["/state=open,/n=5"], &[], "its own where"),
+            (&["/n>1 AND /n<5"], &[], "its own where"),
+            (&[], &["/a /b"], "commas"),
         ] {
             let error = argument(conditions, fields).unwrap_err();
             assert!(error.contains(remedy), "{error}");

@@ -238,7 +238,9 @@ impl Params {
             };
             std::iter::from_fn(|| self.take(name)).map(text).collect()
         };
-        let (conditions, fields, plugin) = (texts("where")?, texts("fields")?, texts("filter")?.pop());
+        let (conditions, fields) = (texts("where")?, texts("fields")?);
+        // No plugin has a space in its name. It was the `+` of a version, which a query string decodes as a space.
+        let plugin = texts("filter")?.pop().map(|name| name.replace(' ', "+"));
         FilterOptions { conditions, fields, plugin, argument: self.take("argument") }.filter().map_err(Fault::invalid)
     }
 
