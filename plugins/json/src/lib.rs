@@ -28,7 +28,7 @@ impl DataType for Json {
 
     fn update(context: &Context, state: &Document, op: &[u8]) -> Result<Change<Document>, String> {
         let op = std::str::from_utf8(op).map_err(|_| "JSON must be text in UTF-8")?;
-        let (json, nulls) = op.strip_prefix("replace ").map_or((op, Nulls::Remove), |json| (json, Nulls::Keep));
+        let (json, nulls) = op.strip_prefix("replace").map_or((op, Nulls::Remove), |json| (json, Nulls::Keep));
         // A delta could not say which writes it overrides, so the new state takes its place.
         let mut document = state.clone();
         document.change(context, &text::minified(json)?, nulls)?;

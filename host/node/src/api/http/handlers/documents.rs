@@ -44,7 +44,7 @@ pub(in crate::api::http) async fn patch(
     headers: HeaderMap,
     body: Body,
 ) -> Response {
-    let check_patch = || {
+    let check_patch = |patch: &[u8]| {
         if !has_documents(&handle, &uri) {
             return Err(Refusal::from(Fault::invalid(
                 "PATCH needs a keyspace with the data type json. Nothing was written; create one with `mks keyspace \
@@ -55,6 +55,10 @@ pub(in crate::api::http) async fn patch(
         if !content::has_type(&headers, MERGE_PATCH) {
             let message = format!("the body must be a merge patch. Nothing was written; send it as {MERGE_PATCH}");
             return Err(Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UNSUPPORTED_BODY", message));
+        }
+        if patch.starts_with(b"replace") {
+            let message = "a merge patch must be JSON. Nothing was written; POST replace to .../apply/KEY";
+            return Err(Refusal::from(Fault::invalid(message)));
         }
         Ok(())
     };

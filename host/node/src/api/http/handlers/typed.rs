@@ -41,7 +41,7 @@ pub(in crate::api::http) async fn apply(
     headers: HeaderMap,
     body: Body,
 ) -> Response {
-    answer(&handle, apply_body(&handle, &caller, &unread, (&uri, "apply"), (&headers, body), || Ok(())).await)
+    answer(&handle, apply_body(&handle, &caller, &unread, (&uri, "apply"), (&headers, body), |_| Ok(())).await)
 }
 
 /// Applies the body as an operation to the key that follows `route` in the path, unless `check_last` refuses it.
@@ -51,7 +51,7 @@ pub(super) async fn apply_body(
     unread: &Unread,
     (uri, route): (&Uri, &str),
     (headers, body): (&HeaderMap, Body),
-    check_last: impl FnOnce() -> Result<(), Refusal>,
+    check_last: impl FnOnce(&[u8]) -> Result<(), Refusal>,
 ) -> Result<Response, Refusal> {
     let mut params = write_params(handle, uri, headers, &["view", "question"])?;
     let key = key_of(uri, route, &mut params)?;
@@ -73,7 +73,7 @@ pub(super) async fn apply_body(
             operation = operation.slice_ref(operation.trim_ascii_end());
         }
     }
-    check_last()?;
+    check_last(&operation)?;
     let mut request = check(handle, caller, |checker| apply(checker, operation))?;
     request.connection = unread.connection(handle.node);
     let reply = handle.call(request).await;
