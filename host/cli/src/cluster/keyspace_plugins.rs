@@ -1,7 +1,7 @@
 //! The options of `keyspace create` and `keyspace alter` that choose plugins, and give them parameters.
 
 use crate::plugin::parameter_args::{ParameterArgs, read_pairs};
-use crate::plugin::{install_with_parameters, list_plugins};
+use crate::plugin::{install_with_parameters, lacks_parameters, list_plugins};
 use crate::ui::failure::Failure;
 use crate::ui::output::Output;
 use anyhow::anyhow;
@@ -55,7 +55,7 @@ impl PluginArgs {
     ) -> Result<KeyspaceDefinition, Failure> {
         let (of_resolver, of_validator) = self.parameters()?;
         // A node of an earlier release would apply the other settings, and ignore the validator.
-        if self.validator.is_some() && list_plugins(client).await?.builtin.iter().all(|one| !one.needs_parameters) {
+        if self.validator.is_some() && lacks_parameters(client).await {
             let lack = "the node runs a release without validators. Nothing was changed; upgrade all nodes";
             return Err(Failure::Local(anyhow!(lack)));
         }
@@ -107,7 +107,13 @@ async fn bind(
                 && Parameters::from_iter(plugin.parameters.clone()) == *parameters
                 && (binding == Binding::FindOnly || plugin.keyspaces.iter().any(|user| user == keyspace))
         };
-        if let Some(installed) = list_plugins(client).await?.plugins.iter().find(fits) {
+        let plugins = match list_plugins(client).await {
+            Ok(all) => all.plugins,
+            Err(failure) if binding == Binding::FindOnly => return Err(failure),
+            // The user may lack the right `observe`. To install the plugin again does no harm.
+            Err(_) => Vec::new(),
+        };
+        if let Some(installed) = plugins.iter().find(fits) {
             return Ok(full_name(installed));
         }
     }

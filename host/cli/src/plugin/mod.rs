@@ -16,7 +16,7 @@ mod shadow;
 mod logs;
 mod live;
 
-pub(super) use live::{install_from_backup, install_with_parameters, list_plugins, run_live};
+pub(super) use live::{install_from_backup, install_with_parameters, lacks_parameters, list_plugins, run_live};
 
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, remark, spinner};
