@@ -20,8 +20,8 @@ use mks_logic::model::version::Version;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::event::{Effect, Input, Ticket};
-use mks_logic::protocol::job::{HintJob, HintWork, Job};
-use mks_logic::protocol::message::{Message, Tag};
+use mks_logic::protocol::job::{Done, HintJob, HintWork, Job, JobId, Outcome};
+use mks_logic::protocol::message::{Message, Tag, WriteOutcome};
 use mks_logic::protocol::operation::Operation;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,7 +51,8 @@ struct Fate {
     has_passed: bool,
     /// The number of the client's attempts, without those whose reply says that they have written nothing.
     possible_writes: u32,
-    is_written: bool,
+    /// The number of messages and disk jobs with the value, without the jobs that a disk has refused.
+    writes: u32,
     /// The boot ids of the processes that have acknowledged the put to its client.
     acked_by: BTreeSet<u128>,
 }
@@ -61,6 +62,8 @@ pub(crate) struct Validators {
     /// The puts of the requests without a reply, by the boot id of the process that has them.
     open: BTreeMap<(u128, Sender), Vec<Put>>,
     fates: BTreeMap<u64, Fate>,
+    /// The values of the running write jobs, by the boot id of their process.
+    jobs: BTreeMap<(u128, JobId), Vec<u64>>,
 }
 
 fn puts(operation: &Operation) -> Vec<Put> {
@@ -118,8 +121,8 @@ impl Fate {
 
     fn check_written(&self) -> Result<(), &str> {
         match self {
-            Self { is_written: true, has_passed: false, .. } => Err("it is written although it is invalid"),
-            Self { is_written: true, possible_writes: 0, .. } => Err("it is written although each reply denies that"),
+            Self { writes: 1.., has_passed: false, .. } => Err("it is written although it is invalid"),
+            Self { writes: 1.., possible_writes: 0, .. } => Err("it is written although each reply denies that"),
             _ => Ok(()),
         }
     }
@@ -136,13 +139,24 @@ impl Validators {
         Ok(())
     }
 
-    fn check_write(&mut self, node: NodeId, version: &Version) -> Verdict {
+    fn check_write(&mut self, machine: &Machine, effect: &Effect) -> Verdict {
+        let (node, Some(version)) = (machine.id, written_version(effect)) else { return Ok(()) };
         for value in numbers(version.value.as_deref().unwrap_or_default()) {
             let Some(fate) = self.fates.get_mut(&value) else { continue };
-            fate.is_written = true;
+            fate.writes += 1;
+            if let Effect::Disk(Job::Write(write)) = effect {
+                self.jobs.entry((machine.boot_id, write.job)).or_default().push(value);
+            }
             fate.check_written().map_err(|why| format!("{node} has the value {value}: {why}"))?;
         }
         Ok(())
+    }
+
+    fn end_job(&mut self, machine: &Machine, done: &Done) {
+        let values = self.jobs.remove(&(machine.boot_id, done.job)).unwrap_or_default();
+        if matches!(done.outcome, Outcome::Written(WriteOutcome::Refused(_))) {
+            values.into_iter().for_each(|value| self.fates.entry(value).or_default().writes -= 1);
+        }
     }
 }
 
@@ -157,6 +171,10 @@ impl Invariant for Validators {
             Input::Client { ticket, request } => (Sender::Client(*ticket), request),
             Input::Peer { from, message: Message::Forward { tag, request, .. }, .. } => {
                 (Sender::Peer(*from, *tag), request)
+            }
+            Input::Done(done) => {
+                self.end_job(sim.machine(node), done);
+                return Ok(());
             }
             _ => return Ok(()),
         };
@@ -186,7 +204,7 @@ impl Invariant for Validators {
             Effect::Send { to, message: Message::Forwarded { tag, reply } } => {
                 self.check_reply(sim, node, Sender::Peer(*to, *tag), reply)
             }
-            _ => written_version(effect).map_or(Ok(()), |version| self.check_write(node, version)),
+            _ => self.check_write(sim.machine(node), effect),
         })
     }
 }
