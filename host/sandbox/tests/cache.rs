@@ -23,7 +23,8 @@ fn native_files(home: &TempDir) -> Vec<PathBuf> {
 
 /// The number of built-in resolvers.
 fn builtin() -> u64 {
-    Sandbox::builtin_plugins().iter().filter(|(.., role)| *role != Role::DataType).count() as u64
+    Sandbox::builtin_plugins().iter().filter(|(.., role)| !matches!(role, Role::DataType | Role::Inspector)).count()
+        as u64
 }
 
 fn work(sandbox: &Sandbox) -> (u64, u64) {
