@@ -421,8 +421,10 @@ fn free_network() -> [u8; 3] {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     loop {
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        assert!(number < 250, "no free loopback network is left");
-        let network = [127, 1 + (std::process::id() % 250) as u8, 1 + number as u8];
+        assert!(number < 500, "no free loopback network is left");
+        // A process has two blocks of 250 networks. They lie far apart, because parallel processes have close ids.
+        let block = (std::process::id() + number / 250 * 125) % 250;
+        let network = [127, 1 + block as u8, 1 + (number % 250) as u8];
         let probe = (Ipv4Addr::new(network[0], network[1], network[2], 1), 7401);
         if TcpListener::bind(probe).is_ok() {
             return network;
