@@ -22,8 +22,7 @@ storage_tests='^host/store:'
 timerless_tests='^(guest-sdk|host/logic|plugins|proto|tests/arch|tests/sim)[:/]'
 at_idle_priority=(chrt --idle 0)
 
-# Builds the tests of all lanes but `kubernetes`, and the binary that cluster tests run. A more optimised simulator would
-# take longer to build than it saves.
+# Builds the tests of all lanes but `kubernetes`, and the binary that cluster tests run.
 build_workspace_tests() {
   need_toolchain
   has_rocksdb || "$choose_rocksdb"
