@@ -141,7 +141,8 @@ pub struct Options {
     ///
     /// As the free space shrinks, more writes fail with `Full`:
     /// - Below the reserve, writes of records and hints fail. Deletes still succeed.
-    /// - Below half of the reserve, only writes to the epoch log and the node's metadata succeed.
+    /// - Below half of the reserve, deletes of clients fail. Drops, moves and purges go on down to a sixth.
+    /// - Below an eighth of the reserve, only writes to the epoch log and the node's metadata succeed.
     /// - Below 1/64 of the reserve, all writes fail.
     ///
     /// With fjall, the reserve is at least what compactions may need: 48 times `memtable_bytes`, capped at 1.5 GiB. The

@@ -37,6 +37,12 @@ impl SmallDisk {
         crate::skip::skipped("mounting a tmpfs needs root");
         None
     }
+
+    /// Grows the file `ballast` until at most `bytes` are free.
+    pub(crate) fn leave_free(&self, bytes: u64) {
+        let mut file = fs::File::options().create(true).append(true).open(self.path.join("ballast")).unwrap();
+        file.write_all(&vec![1; free(&self.path).saturating_sub(bytes) as usize]).unwrap();
+    }
 }
 
 impl Drop for SmallDisk {

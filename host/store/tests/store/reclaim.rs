@@ -146,12 +146,10 @@ fn a_compaction_fails_on_a_full_disk_and_succeeds_with_more_space() {
         let store = open(&Options { reserve_bytes: 32 << 20, ..small(engine, &disk.path.join("store")) }).unwrap();
         fill(&*store, 0..4);
         delete(&*store, 0..1);
-        let ballast = disk.path.join("ballast");
-        let excess = store.stats().disk.unwrap().free_bytes - (2 << 20);
-        std::fs::write(&ballast, vec![1; excess as usize]).unwrap();
+        disk.leave_free(2 << 20);
         let outcome = try_compact(&*store);
         assert!(matches!(outcome, Err(StoreError::Full(_))), "{engine}: {outcome:?}");
-        std::fs::remove_file(ballast).unwrap();
+        std::fs::remove_file(disk.path.join("ballast")).unwrap();
         compact(&*store);
         assert_holds(&*store, 1..4);
     }
@@ -297,8 +295,7 @@ fn removed_records_are_freed_below_half_of_the_reserve() {
         let store = open(&options).unwrap();
         fill(&*store, 0..KEYS);
         compact(&*store);
-        let excess = store.stats().disk.unwrap().free_bytes - RESERVE_BYTES * 3 / 16;
-        std::fs::write(disk.path.join("ballast"), vec![1; excess as usize]).unwrap();
+        disk.leave_free(RESERVE_BYTES * 3 / 16);
         let tombstone = Change::Put { table: Table::Records, key: key(0), value: "deleted".into() };
         let refused = store.apply_deletes(vec![tombstone], Durability::Sync);
         assert!(matches!(refused, Err(StoreError::Full(_))), "{engine}: {refused:?}");
@@ -315,8 +312,7 @@ fn removals_below_half_of_the_reserve_leave_space_for_a_compaction() {
     for engine in durable() {
         let Some(disk) = SmallDisk::mount() else { return };
         let store = open(&Options { reserve_bytes: 32 << 20, ..small(engine, &disk.path.join("store")) }).unwrap();
-        let excess = store.stats().disk.unwrap().free_bytes - FREE_BYTES;
-        std::fs::write(disk.path.join("ballast"), vec![1; excess as usize]).unwrap();
+        disk.leave_free(FREE_BYTES);
         let remove = |keys: Range<u64>| {
             store.apply(keys.map(|n| Change::Delete { table: Table::Records, key: key(n) }).collect(), Durability::Os)
         };
@@ -329,6 +325,39 @@ fn removals_below_half_of_the_reserve_leave_space_for_a_compaction() {
         compact(&*store);
         remove(0..1).expect("removals go on after a compaction");
     }
+}
+
+#[test]
+fn removals_stop_while_a_compaction_can_still_run() {
+    const RESERVE_BYTES: u64 = 64 << 20;
+    on_each_engine(|engine| {
+        let Some(disk) = SmallDisk::mount() else { return };
+        let store = open(&Options { reserve_bytes: RESERVE_BYTES, ..small(engine, &disk.path.join("store")) }).unwrap();
+        fill(&*store, 0..4);
+        disk.leave_free(RESERVE_BYTES * 5 / 32);
+        // The store reuses a measurement of the free space for a while.
+        let remove = || store.apply(vec![Change::Delete { table: Table::Records, key: key(4) }], Durability::Os);
+        wait_until(&*store, || matches!(remove(), Err(StoreError::Full(_))));
+        compact(&*store);
+        assert_holds(&*store, 0..4);
+    });
+}
+
+#[test]
+fn a_compaction_below_half_of_the_reserve_may_use_most_of_the_free_space() {
+    // 7 MiB of one file stay, and 12 MiB are free.
+    let is_live = |n: &u64| n % 16 < 7;
+    on_each_engine(|engine| {
+        let Some(disk) = SmallDisk::mount() else { return };
+        let store = open(&Options { reserve_bytes: 32 << 20, ..small(engine, &disk.path.join("store")) }).unwrap();
+        fill(&*store, 0..KEYS);
+        compact(&*store);
+        disk.leave_free(12 << 20);
+        let full = du(&disk.path);
+        store.note_garbage(delete(&*store, (0..KEYS).filter(|n| !is_live(n))));
+        wait_until(&*store, || du(&disk.path) < full - (6 << 20));
+        assert_holds(&*store, (0..KEYS).filter(is_live));
+    });
 }
 
 #[test]
@@ -346,16 +375,12 @@ fn deleted_data_is_freed_although_the_live_data_exceeds_the_free_space() {
         fill(&*open(&options).unwrap(), deleted.start..live.end);
         // Reopening deletes the obsolete files.
         let store = open(&options).unwrap();
-        let leave_free = |ballast: &str, bytes: u64| {
-            let excess = store.stats().disk.unwrap().free_bytes.saturating_sub(bytes);
-            std::fs::write(disk.path.join(ballast), vec![1; excess as usize]).unwrap();
-        };
         // With more space, fjall would merge all records into one SSTable, which is larger than the shrunken reserve.
-        leave_free("first ballast", 32 << 20);
+        disk.leave_free(32 << 20);
         // Run overdue compactions and free obsolete files first, so that only the deletes can free space later.
         compact(&*store);
         let full = du(&directory);
-        leave_free("second ballast", 5 << 20);
+        disk.leave_free(5 << 20);
         store.note_garbage(delete(&*store, deleted.clone()));
         wait_until(&*store, || du(&directory) < full - (10 << 20) && put(&*store, live.end).is_ok());
         assert_holds(&*store, live.start..=live.end);
@@ -363,24 +388,25 @@ fn deleted_data_is_freed_although_the_live_data_exceeds_the_free_space() {
 }
 
 #[test]
-fn rocksdb_frees_deleted_data_although_the_live_data_exceeds_the_free_space() {
-    // 256 MiB, of which 224 MiB stay. The disk then has less than 192 MiB free.
-    let (keys, is_live) = (0..16 * KEYS, |n: &u64| !n.is_multiple_of(8));
+fn rocksdb_frees_deleted_data_with_space_for_one_file() {
+    // 208 MiB, of which 156 MiB stay. RocksDB itself would rewrite such a table in one merge.
+    let (keys, is_live) = (0..13 * KEYS, |n: &u64| !n.is_multiple_of(4));
     for engine in durable().filter(|engine| *engine == Engine::RocksDb) {
-        let Some(disk) = SmallDisk::with_size(448 << 20) else { return };
+        let Some(disk) = SmallDisk::with_size(320 << 20) else { return };
         // The compactions during the initial writes can double their size, so the store is filled on a larger disk.
         let (home, directory) = (tempfile::tempdir().unwrap(), disk.path.join("store"));
         let options = Options { memtable_bytes: 8 << 20, value_separation_bytes: 0, ..small(engine, home.path()) };
-        let store = open(&Options { reclaim_bytes_per_second: u64::MAX, ..options.clone() }).unwrap();
+        let options = Options { reclaim_bytes_per_second: u64::MAX, ..options };
+        let store = open(&options).unwrap();
         fill(&*store, keys.clone());
         compact(&*store);
         drop(store);
         assert!(Command::new("cp").arg("-r").arg(home.path()).arg(&directory).status().unwrap().success());
-        let options = Options { directory: directory.clone(), ..options };
-        let store = open(&Options { reserve_bytes: 200 << 20, reclaim_bytes_per_second: u64::MAX, ..options }).unwrap();
-        assert!(matches!(put(&*store, keys.end), Err(StoreError::Full(_))));
+        let store = open(&Options { directory: directory.clone(), reserve_bytes: 120 << 20, ..options }).unwrap();
+        disk.leave_free(96 << 20);
+        wait_until(&*store, || matches!(put(&*store, 1), Err(StoreError::Full(_))));
         store.note_garbage(delete(&*store, keys.clone().filter(|n| !is_live(n))));
-        wait_until(&*store, || du(&directory) < 244 << 20 && put(&*store, keys.end + 1).is_ok());
-        assert_holds(&*store, keys.clone().filter(is_live).chain([keys.end + 1]));
+        wait_until(&*store, || du(&directory) < 172 << 20 && put(&*store, keys.end).is_ok());
+        assert_holds(&*store, keys.clone().filter(is_live).chain([keys.end]));
     }
 }

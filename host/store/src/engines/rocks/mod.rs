@@ -4,6 +4,7 @@
 //! a power cut. So this module mostly sets options that keep memory use low and latency steady.
 
 mod view;
+mod steps;
 mod rewrite;
 
 use crate::engine::compaction::{Compaction, TableUsage};

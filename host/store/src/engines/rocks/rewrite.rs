@@ -1,5 +1,6 @@
 //! Rewrites RocksDB's tables without their deleted data.
 
+use super::steps::{self, KeyRange, Merge};
 use super::{FILE_BYTES, Rocks, read_error};
 use crate::engine::Engine as _;
 use crate::engine::compaction::Compaction;
@@ -11,6 +12,9 @@ use std::time::Duration;
 /// RocksDB's default for the maximum number of bytes that one compaction reads.
 const COMPACTION_BYTES: u64 = 25 * FILE_BYTES;
 
+/// RocksDB's default for the size of the level that level 0 is merged into. One such merge rewrites that whole level.
+const BASE_LEVEL_BYTES: u64 = 4 * FILE_BYTES;
+
 /// The options of RocksDB that size the compactions of one table.
 #[derive(Clone, Copy, PartialEq, Debug)]
 struct CompactionLimits {
@@ -20,10 +24,23 @@ struct CompactionLimits {
     file_bytes: u64,
     /// The fraction of the blob files, oldest first, whose values a compaction moves.
     blob_share: f64,
+    base_level_bytes: u64,
+    /// Whether RocksDB starts no compactions of its own.
+    is_manual: bool,
 }
 
 impl CompactionLimits {
-    const DEFAULT: Self = Self { input_bytes: COMPACTION_BYTES, file_bytes: FILE_BYTES, blob_share: 0.25 };
+    const DEFAULT: Self = Self {
+        input_bytes: COMPACTION_BYTES,
+        file_bytes: FILE_BYTES,
+        blob_share: 0.25,
+        base_level_bytes: BASE_LEVEL_BYTES,
+        is_manual: false,
+    };
+
+    /// Level 0 is merged into level 1, which is empty in a table below 250 GB. Each output file ends where a file below
+    /// it ends, so the next merge rewrites only that file.
+    const ONE_FILE: Self = Self { input_bytes: 1, base_level_bytes: 1, is_manual: true, ..Self::DEFAULT };
 }
 
 impl Rocks {
@@ -31,9 +48,61 @@ impl Rocks {
         check_space(compaction)?;
         // RocksDB deletes its WAL files once all column families are flushed.
         for table in Table::ALL {
-            self.database.flush_cf(self.family(table)).map_err(|e| read_error(&e))?;
+            // A flush can start a merge that does not fit. `rewrite_file_by_file` flushes while it can't.
+            if !(compaction.plan.tables.contains(&table) && self.needs_small_steps(table, compaction)?) {
+                self.flush(table)?;
+            }
         }
-        compaction.each_table(|table| self.rewrite(table, compaction))
+        compaction.each_table(|table| {
+            let bytes = self.usage(table).bytes;
+            let is_done = self.needs_small_steps(table, compaction)?
+                && self
+                    .with_limits(table, CompactionLimits::ONE_FILE, || self.rewrite_file_by_file(table, compaction))?;
+            if !is_done {
+                self.rewrite(table, compaction)?;
+            }
+            Ok(bytes)
+        })
+    }
+
+    fn flush(&self, table: Table) -> Result<(), StoreError> {
+        self.database.flush_cf(self.family(table)).map_err(|e| read_error(&e))
+    }
+
+    /// Whether a merge of level 0 may not fit on the disk. Small steps would free no blob files.
+    fn needs_small_steps(&self, table: Table, compaction: &Compaction) -> Result<bool, StoreError> {
+        let merge_bytes = self.usage(table).bytes.min(2 * BASE_LEVEL_BYTES);
+        Ok(merge_bytes > compaction.space.compaction_budget()? && self.blob_bytes(table) == 0)
+    }
+
+    fn blob_bytes(&self, table: Table) -> u64 {
+        self.property(table, "rocksdb.total-blob-file-size")
+    }
+
+    /// Compacts `table` under [`CompactionLimits::ONE_FILE`]. Returns false if it stops early, because there is space
+    /// for larger steps. Clients then write again, and need RocksDB's own compactions.
+    fn rewrite_file_by_file(&self, table: Table, compaction: &Compaction) -> Result<bool, StoreError> {
+        self.flush(table)?;
+        let ranges = steps::ranges(&self.files(table)?);
+        let range_bytes = self.usage(table).bytes / ranges.len() as u64;
+        let mut outcome = Ok(true);
+        for range in ranges {
+            if !self.needs_small_steps(table, compaction)? {
+                return Ok(false);
+            }
+            let merges = steps::merges(&self.files(table)?, &range);
+            let largest = |most: u64, merge| self.output_bytes(table, compaction, merge).map(|bytes| bytes.max(most));
+            match merges.iter().try_fold(0, largest) {
+                Ok(bytes) => {
+                    compaction.space.set_aside(bytes);
+                    self.compact_range(table, compaction, &range, range_bytes)?;
+                }
+                // A later range may have more deleted data, and free the space for the next attempt.
+                Err(full @ StoreError::Full(_)) => outcome = Err(full),
+                Err(other) => return Err(other),
+            }
+        }
+        outcome
     }
 
     fn set_limits(&self, table: Table, limits: CompactionLimits) -> Result<(), StoreError> {
@@ -41,23 +110,27 @@ impl Rocks {
             ("max_compaction_bytes", limits.input_bytes.to_string()),
             ("target_file_size_base", limits.file_bytes.to_string()),
             ("blob_garbage_collection_age_cutoff", limits.blob_share.to_string()),
+            ("max_bytes_for_level_base", limits.base_level_bytes.to_string()),
+            ("disable_auto_compactions", limits.is_manual.to_string()),
         ];
         let options = options.each_ref().map(|(name, value)| (*name, value.as_str()));
         self.database.set_options_cf(self.family(table), &options).map_err(|e| read_error(&e))
     }
 
-    /// Returns an upper bound on the output of compacting `input_bytes` of `table`. If the whole input would not fit on
-    /// the disk, scans the table for a tighter bound.
+    /// Returns an upper bound on the output of `merge`. If the whole input would not fit on the disk, scans its keys
+    /// for a tighter bound.
     ///
     /// # Errors
     /// [`StoreError::Full`] if the output may not fit on the disk. Other errors if the scan fails.
-    fn output_bytes(&self, table: Table, compaction: &Compaction, input_bytes: u64) -> Result<u64, StoreError> {
+    fn output_bytes(&self, table: Table, compaction: &Compaction, merge: &Merge) -> Result<u64, StoreError> {
+        let input_bytes = merge.input_bytes;
         let budget = compaction.space.compaction_budget()?;
         if input_bytes <= budget {
             return Ok(input_bytes);
         }
         let mut live = 0;
-        self.scan(table, &[], None, &mut |key, value| match compaction.count(&mut live, key, value) {
+        let (start, end) = (merge.keys.first.as_deref().unwrap_or_default(), merge.keys.end());
+        self.scan(table, start, end.as_deref(), &mut |key, value| match compaction.count(&mut live, key, value) {
             Ok(()) if live <= budget => ControlFlow::Continue(()),
             _ => ControlFlow::Break(()),
         })?;
@@ -71,19 +144,20 @@ impl Rocks {
         Ok(live)
     }
 
-    /// Compacts all files of `table`, in steps that fit the free disk space. Returns the table's previous size in
-    /// bytes.
-    fn rewrite(&self, table: Table, compaction: &Compaction) -> Result<u64, StoreError> {
+    /// Compacts all files of `table`, in steps that fit the free disk space.
+    fn rewrite(&self, table: Table, compaction: &Compaction) -> Result<(), StoreError> {
         let bytes = self.usage(table).bytes;
         let budget = compaction.space.compaction_budget()?;
         // Limit the input of each compaction to half of the available disk space. The other half is a margin, because
         // RocksDB takes whole files and so may exceed the limit.
         let step_bytes = (budget / 2).clamp(FILE_BYTES, COMPACTION_BYTES);
-        let output_bytes = self.output_bytes(table, compaction, bytes.min(2 * step_bytes))?;
+        let output_of =
+            |input_bytes| self.output_bytes(table, compaction, &Merge { keys: KeyRange::default(), input_bytes });
+        let output_bytes = output_of(bytes.min(2 * step_bytes))?;
         // RocksDB deletes an old blob file only after the whole table is compacted. So rewrite the blob files only if
         // the disk has space for a second copy of the table's live data.
-        let blob_bytes = self.property(table, "rocksdb.total-blob-file-size");
-        let rewrites_blobs = blob_bytes > 0 && self.output_bytes(table, compaction, bytes).is_ok();
+        let blob_bytes = self.blob_bytes(table);
+        let rewrites_blobs = blob_bytes > 0 && output_of(bytes).is_ok();
         let input_bytes = if bytes > step_bytes { step_bytes } else { COMPACTION_BYTES };
         let limits = CompactionLimits { input_bytes, ..CompactionLimits::DEFAULT };
         compaction.space.set_aside(output_bytes);
@@ -92,7 +166,7 @@ impl Rocks {
             false => self.with_limits(table, limits, || self.compact_ranges(table, compaction, blob_bytes)),
         };
         compaction.space.set_aside(0);
-        compacted.map(|()| bytes)
+        compacted
     }
 
     /// Compacts `table`, and moves the live values out of all its blob files.
@@ -117,12 +191,12 @@ impl Rocks {
     }
 
     /// Applies `limits` to all compactions of `table` while `work` runs.
-    fn with_limits(
+    fn with_limits<T>(
         &self,
         table: Table,
         limits: CompactionLimits,
-        work: impl FnOnce() -> Result<(), StoreError>,
-    ) -> Result<(), StoreError> {
+        work: impl FnOnce() -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
         // Each change of an option writes and syncs a file.
         if limits == CompactionLimits::DEFAULT {
             return work();
@@ -130,37 +204,38 @@ impl Rocks {
         self.set_limits(table, limits)?;
         let outcome = work();
         let restored = self.set_limits(table, CompactionLimits::DEFAULT);
-        outcome.and(restored)
+        outcome.and_then(|done| restored.map(|()| done))
     }
 
-    /// Compacts `table` in key ranges of about one file each, and pauses after each range for the rate limit.
+    /// Compacts `table` in key ranges of about one file each.
     fn compact_ranges(&self, table: Table, compaction: &Compaction, blob_bytes: u64) -> Result<(), StoreError> {
+        let files = self.files(table)?;
+        let ranges = steps::ranges(&files);
+        let range_bytes = (steps::bytes_of(&files) + blob_bytes) / ranges.len() as u64;
+        ranges.iter().try_for_each(|range| self.compact_range(table, compaction, range, range_bytes))
+    }
+
+    /// Compacts one key range of about `bytes`, and then pauses for the rate limit.
+    fn compact_range(
+        &self,
+        table: Table,
+        compaction: &Compaction,
+        range: &KeyRange,
+        bytes: u64,
+    ) -> Result<(), StoreError> {
+        check_space(compaction)?;
         let mut how = CompactOptions::default();
         how.set_exclusive_manual_compaction(false);
         how.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
-        let files = self.files(table)?;
-        let deepest = files.iter().map(|file| file.level).max();
-        let mut ends: Vec<_> =
-            files.iter().filter(|file| Some(file.level) == deepest).filter_map(|file| file.end_key.clone()).collect();
-        ends.sort_unstable();
-        ends.pop();
-        let file_bytes: u64 = files.iter().map(|file| file.size as u64).sum();
-        let range_bytes = (file_bytes + blob_bytes) / (ends.len() as u64 + 1);
         let errors = self.background_errors();
-        let mut start = None;
-        for end in ends.into_iter().map(Some).chain([None]) {
-            check_space(compaction)?;
-            let before = self.property(table, "rocksdb.live-sst-files-size");
-            self.database.compact_range_cf_opt(self.family(table), start.as_ref(), end.as_ref(), &how);
-            // `compact_range_cf_opt` returns no status, so detect failures through RocksDB's error counter.
-            self.check_background(errors)?;
-            compaction.advance(range_bytes);
-            let freed = before.saturating_sub(self.property(table, "rocksdb.live-sst-files-size"));
-            compaction.throttle(range_bytes.saturating_sub(freed))?;
-            // Both bounds are inclusive, so the next range starts at the key after `end`.
-            start = end.map(|end| [&end[..], &[0]].concat());
-        }
-        Ok(())
+        let before = self.property(table, "rocksdb.live-sst-files-size");
+        self.database.compact_range_cf_opt(self.family(table), range.first.as_ref(), range.last.as_ref(), &how);
+        // `compact_range_cf_opt` returns no status, so detect failures through RocksDB's error counter.
+        self.check_background(errors)?;
+        compaction.advance(bytes);
+        let freed = before.saturating_sub(self.property(table, "rocksdb.live-sst-files-size"));
+        compaction.throttle(bytes.saturating_sub(freed))?;
+        self.check_background(errors)
     }
 
     /// The number of failed flushes and compactions of all tables. RocksDB counts them on its default column family.
