@@ -247,7 +247,7 @@ export class RateLimited extends MksError {
   override isTransient = true;
 }
 
-/** A bug, here or in another node, or a disk that did not take a plugin. */
+/** A bug, here or in another node, or a failure of a disk. */
 export class Internal extends MksError {
   override readonly reason = "INTERNAL";
   override mayHaveHappened = true;

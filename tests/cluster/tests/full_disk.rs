@@ -157,6 +157,7 @@ fn a_compaction_without_space_fails_and_names_the_cause() {
     let failed = compact();
     assert_eq!(failed.status, 1, "{failed:?}");
     assert!(failed.stderr.contains("the compaction of node 1 failed: the disk has no space"), "{failed:?}");
+    assert!(failed.stderr.contains("[NO_SPACE]"), "{failed:?}");
     std::fs::remove_file(data.join("ballast")).unwrap();
     let repeated = compact();
     assert_eq!(repeated.status, 0, "{repeated:?}");

@@ -257,7 +257,7 @@ class RateLimited(Error):
 
 
 class Internal(Error):
-    """A bug, here or in another node, or a disk that did not take a plugin."""
+    """A bug, here or in another node, or a failure of a disk."""
 
     reason = "INTERNAL"
     retry = "look first"

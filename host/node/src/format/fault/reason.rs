@@ -232,6 +232,9 @@ reasons! {
             OpError::Type { error: TypeError::Quarantined(_) }
                 | OpError::Inspector { error: InspectError::Quarantined(_) }
         );
+    /// A compaction needs more disk space or memory than the node has free.
+    NoSpace = "NO_SPACE", ResourceExhausted, INSUFFICIENT_STORAGE, No,
+        "Free what the message names, and compact again.";
     /// The port takes this request only over TLS.
     TlsRequired = "TLS_REQUIRED", Unauthenticated, BAD_REQUEST, No,
         "Use `https://`, or give the client the CA certificate.";
@@ -244,7 +247,7 @@ reasons! {
     /// The user is above a rate limit of this node, or has failed to log in too often.
     RateLimited = "RATE_LIMITED", ResourceExhausted, TOO_MANY_REQUESTS, Yes,
         "Send less, or raise the limit with `mks user alter`.";
-    /// A bug, here or in another node, or a disk that did not take a plugin.
+    /// A bug, here or in another node, or a failure of a disk.
     Internal = "INTERNAL", Internal, INTERNAL_SERVER_ERROR, CheckFirst,
         "Look at the log of the node.";
 }

@@ -101,5 +101,7 @@ fn compaction_failed(NodeId(node): NodeId, reclaimed_bytes: u64, error: &StoreEr
         StoreError::Fatal(cause) => (cause, "Restart the node, and compact again"),
     };
     let state = format!("It has freed {reclaimed_bytes} bytes, and other deleted data keeps its space");
-    Fault::new(Reason::Internal, format!("the compaction of node {node} failed: {cause}. {state}. {remedy}"))
+    let lacks_space = matches!(error, StoreError::Full(_) | StoreError::MemoryFull(_));
+    let reason = if lacks_space { Reason::NoSpace } else { Reason::Internal };
+    Fault::new(reason, format!("the compaction of node {node} failed: {cause}. {state}. {remedy}"))
 }
