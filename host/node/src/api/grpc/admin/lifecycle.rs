@@ -8,7 +8,7 @@ use super::rights::signer_and_message;
 use crate::format::fault::{Fault, Reason};
 use futures_util::future::join_all;
 use mks_logic::cluster::{Applied, Entry, Keyspace, Refusal};
-use mks_logic::model::id::{Epoch, NodeId};
+use mks_logic::model::id::Epoch;
 use mks_pacing::Backoff;
 use mks_proto::v1::{CreateKeyspaceRequest, DropKeyspaceRequest, KeyspaceDefinition, KeyspaceResponse};
 use std::time::Duration;
@@ -22,6 +22,13 @@ const CREATE_WAIT: Duration = Duration::from_secs(2);
 /// The first and the longest pause before a member is asked for its epoch again.
 const POLL_FIRST: Duration = Duration::from_millis(5);
 const POLL_MAX: Duration = Duration::from_millis(200);
+
+async fn poll_until<F: Future<Output = bool>>(mut is_done: impl FnMut() -> F) {
+    let mut backoff = Backoff::new(POLL_FIRST, POLL_MAX);
+    while !is_done().await {
+        tokio::time::sleep(backoff.next_pause()).await;
+    }
+}
 
 /// Makes a proposal a second time if its leader has failed. The proposal must be harmless to repeat.
 async fn repeat_if_unconfirmed<F>(mut propose: impl FnMut() -> F) -> Result<Applied, Fault>
@@ -95,45 +102,32 @@ impl AdminService {
         let view = self.handle.view.load_full();
         let peers = view.peers.iter().filter(|peer| peer.is_reachable() && !view.speed.stalled.contains(&peer.node));
         let members = peers.filter_map(|peer| state.members.get(&peer.node));
-        let waits = join_all(members.map(|member| self.wait_for_peer(&member.addresses.peer, epoch)));
-        drop(timeout(CREATE_WAIT, waits).await);
-    }
-
-    /// Waits until the member at `address` serves `epoch`. Returns false if it does not answer.
-    async fn wait_for_peer(&self, address: &str, epoch: u64) -> bool {
-        let mut backoff = Backoff::new(POLL_FIRST, POLL_MAX);
-        while let Ok(report) = self.handle.reports.report(address).await {
-            if report.epoch.is_none_or(|served| served >= epoch) {
-                return true;
-            }
-            tokio::time::sleep(backoff.next_pause()).await;
-        }
-        false
+        let waits = members.map(|member| {
+            poll_until(move || async move { self.peer_serves(&member.addresses.peer, epoch).await != Some(false) })
+        });
+        drop(timeout(CREATE_WAIT, join_all(waits)).await);
     }
 
     /// Waits until all living members serve `epoch`. Returns those that have not confirmed it in time.
     pub(super) async fn members_behind(&self, epoch: u64) -> Vec<u64> {
         let state = self.committed_state();
-        let living: Vec<_> = state.members.iter().filter(|(node, _)| state.has_living(**node)).collect();
-        let waits = living
-            .iter()
-            .map(|(node, member)| timeout(ALL_WAIT, self.wait_for_member(**node, &member.addresses.peer, epoch)));
-        let confirmed = join_all(Vec::from_iter(waits)).await;
-        living.iter().zip(confirmed).filter(|(_, confirmed)| confirmed.is_err()).map(|((node, _), _)| node.0).collect()
+        let mut waits = Vec::new();
+        for (node, member) in state.members.iter().filter(|(node, _)| state.has_living(**node)) {
+            let serves = move || async move {
+                match *node == self.handle.node {
+                    true => self.handle.state.load().epoch.0 >= epoch,
+                    false => self.peer_serves(&member.addresses.peer, epoch).await == Some(true),
+                }
+            };
+            waits.push(async move { timeout(ALL_WAIT, poll_until(serves)).await.is_err().then_some(node.0) });
+        }
+        join_all(waits).await.into_iter().flatten().collect()
     }
 
-    async fn wait_for_member(&self, node: NodeId, address: &str, epoch: u64) {
-        let mut backoff = Backoff::new(POLL_FIRST, POLL_MAX);
-        loop {
-            let serves = match node == self.handle.node {
-                true => self.handle.state.load().epoch.0 >= epoch,
-                false => self.wait_for_peer(address, epoch).await,
-            };
-            if serves {
-                return;
-            }
-            tokio::time::sleep(backoff.next_pause()).await;
-        }
+    /// Whether the member at `address` serves `epoch`. `None` if it does not answer.
+    async fn peer_serves(&self, address: &str, epoch: u64) -> Option<bool> {
+        let report = self.handle.reports.report(address).await.ok()?;
+        Some(report.epoch.is_none_or(|served| served >= epoch))
     }
 
     pub(super) async fn drop_one(&self, request: Request<DropKeyspaceRequest>) -> Result<KeyspaceResponse, Fault> {
