@@ -12,16 +12,17 @@ mod objects;
 mod table;
 mod read_ahead;
 mod repeats;
+mod bad_lines;
 mod send;
 
 use crate::data::args::WriteArgs;
-use crate::export;
 use crate::format::states;
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, progress};
 use crate::ui::terminal::excerpt;
 use crate::ui::units;
 use anyhow::{Context as _, anyhow};
+use bad_lines::{BadLines, problem_text};
 use clap::Args;
 use mks_client::Client;
 use mks_proto::v1::{BatchItem, ErrorDetail, Key};
@@ -31,7 +32,6 @@ use send::BatchSender;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::Write as _;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -75,7 +75,7 @@ pub(super) struct ImportArgs {
     /// Lifetime of values without "expires_ms": 30s, 7d, or `never`
     #[arg(long, value_parser = units::time_to_live, value_name = "TIME")]
     ttl: Option<Duration>,
-    /// Write bad lines to this file, and import the others
+    /// Write lines that can't be read, or that a validator refuses, to this file, and import the others
     #[arg(long, value_name = "FILE")]
     skip_bad: Option<PathBuf>,
     /// Begin with this line, after an import that stopped
@@ -179,9 +179,6 @@ struct Import<'a> {
     args: &'a ImportArgs,
     output: &'a Output,
     sender: BatchSender,
-    /// The file for bad lines, and the title row if that has not been written to the file yet.
-    bad_lines: Option<(File, Vec<u8>)>,
-    bad: u64,
     /// The number of puts that a dry run has read.
     read: u64,
     unused: BTreeSet<String>,
@@ -189,16 +186,14 @@ struct Import<'a> {
 }
 
 pub(super) async fn import(client: &Client, args: &ImportArgs, output: &Output) -> Result<(), Failure> {
-    let sender = BatchSender::new(client, &args.keyspace, args.write.options(args.ttl, None))?;
+    let mut sender = BatchSender::new(client, &args.keyspace, args.write.options(args.ttl, None))?;
     let InputFile { kind, format, title, unused, entries } = InputFile::open(&args.file, &args.options)?;
-    let bad_lines = args.skip_bad.as_deref().map(|path| create_for_bad_lines(path, kind)).transpose()?;
-    let bad_lines = bad_lines.map(|file| (file, title));
+    sender.bad_lines = args.skip_bad.as_deref().map(|path| BadLines::create(path, kind, title, output)).transpose()?;
     if !output.is_json() {
         output.remark(&format!("reading {format}"));
     }
     let unused = unused.into_iter().take(SHOWN_MAX).collect();
-    let mut import =
-        Import { client, args, output, sender, bad_lines, bad: 0, read: 0, unused, warnings: BTreeSet::new() };
+    let mut import = Import { client, args, output, sender, read: 0, unused, warnings: BTreeSet::new() };
     let mut is_before_start = args.from_line > 1;
     let mut entries = ReadAhead::start(entries);
     let bar = progress("lines", None);
@@ -225,40 +220,29 @@ pub(super) async fn import(client: &Client, args: &ImportArgs, output: &Output) 
     import.report(kind, &format)
 }
 
-fn create_for_bad_lines(path: &Path, format: Format) -> anyhow::Result<File> {
-    anyhow::ensure!(
-        path.as_os_str() != "-" && export::may_hold_lines(path, format.is_table()),
-        "--skip-bad copies lines as they are, and {} names no file of their format. Choose a name such as bad.txt",
-        path.display()
-    );
-    File::create_new(path).with_context(|| {
-        format!("can't create {} for bad lines. Choose a file that does not exist yet", path.display())
-    })
-}
-
 impl Import<'_> {
     async fn take(&mut self, InputEntry { line, text, content }: InputEntry) -> Result<(), Failure> {
-        let problem = match content {
-            Ok(content) => return self.write(line, content).await,
-            Err(reason) => format!("line {line}: {reason}\n  {}", excerpt(&text)),
+        let reason = match content {
+            Ok(content) => return self.write(line, text, content).await,
+            Err(reason) => reason,
         };
-        let Some((file, title)) = &mut self.bad_lines else {
-            self.sender.finish().await?;
-            return Err(Failure::Local(anyhow!(
-                "{problem}\n{} keys of earlier lines were written. Correct the line and continue with --from-line \
-                 {line}, or leave out bad lines with --skip-bad FILE",
-                self.sender.tally.written
-            )));
-        };
-        self.bad += 1;
-        if self.bad as usize <= SHOWN_MAX && !self.output.is_json() {
-            self.output.remark(&problem);
+        if let Some(bad_lines) = &mut self.sender.bad_lines {
+            return Ok(bad_lines.add(line, &text, &reason)?);
         }
-        let written = file.write_all(&[&std::mem::take(title)[..], &text, b"\n"].concat());
-        Ok(written.context("can't write the file of bad lines")?)
+        self.sender.finish().await?;
+        Err(Failure::Local(anyhow!(
+            "{}\n{} keys of earlier lines were written. Correct the line and continue with --from-line {line}, or leave \
+             out bad lines with --skip-bad FILE",
+            problem_text(line, &text, &reason),
+            self.sender.tally.written
+        )))
     }
 
-    async fn write(&mut self, line: u64, content: EntryContent) -> Result<(), Failure> {
+    fn bad_line_count(&self) -> u64 {
+        self.sender.bad_lines.as_ref().map_or(0, |bad_lines| bad_lines.count)
+    }
+
+    async fn write(&mut self, line: u64, text: Vec<u8>, content: EntryContent) -> Result<(), Failure> {
         let EntryContent { items, unused, data_type, warnings } = content;
         if data_type != self.sender.data_type {
             self.switch_to(line, data_type).await?;
@@ -269,7 +253,7 @@ impl Import<'_> {
             items.iter().for_each(|item| self.show(line, item));
             return Ok(());
         }
-        self.sender.add(line, items).await
+        self.sender.add(line, text, items).await
     }
 
     /// Prepares for lines with states of `data_type`, or with plain values. Fails if the keyspace has another type.
@@ -318,7 +302,7 @@ impl Import<'_> {
         let more = [
             (repeats.count, overwrote.as_str()),
             (*expired, "had expired"),
-            (self.bad, "bad lines were left out"),
+            (self.bad_line_count(), "bad lines were left out"),
             (*failed, "were refused"),
         ];
         let more = more.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!(", {count} {what}"));
@@ -350,7 +334,8 @@ impl Import<'_> {
     }
 
     fn report(&self, kind: Format, format: &str) -> Result<(), Failure> {
-        let Self { args, output, bad, read, unused, .. } = self;
+        let Self { args, output, read, unused, .. } = self;
+        let bad = self.bad_line_count();
         let send::PutCounts { written, repeats, expired, failed, failures } = &self.sender.tally;
         let shown: Vec<_> = failures.iter().map(|(line, why)| json!({ "line": line, "message": why })).collect();
         let summary = json!({
@@ -364,7 +349,7 @@ impl Import<'_> {
             self.remark_on_losses(kind);
         }
         if *failed == 0 {
-            if let (Some(path), true) = (&args.skip_bad, *bad > 0) {
+            if let (Some(path), true) = (&args.skip_bad, bad > 0) {
                 output.remark(&format!("the bad lines are in {}; correct them and import that file", path.display()));
             }
             return Ok(());

@@ -1,6 +1,7 @@
 //! Sends imported puts in concurrent batches, and retries transient errors.
 
 use super::SHOWN_MAX;
+use super::bad_lines::BadLines;
 use super::repeats::RepeatedKeys;
 use crate::rpc::retry::retry;
 use crate::ui::failure::Failure;
@@ -10,7 +11,9 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _, TryStreamExt as _, 
 use mks_client::{Client, Error, request_id};
 use mks_proto::v1::batch_result::Result as ItemResult;
 use mks_proto::v1::{BatchItem, BatchRequest, BatchResult, Key, PutStateRequest, WriteOptions};
+use std::cell::Cell;
 use std::collections::HashMap;
+use std::rc::Rc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 /// A batch is sent once it has `ITEMS` items or `BYTES` bytes. Up to `REQUESTS` batches are in flight.
@@ -43,11 +46,26 @@ pub(super) struct PutCounts {
 /// One version of a key, with its line number in the input.
 struct Put {
     line: u64,
+    /// With `--skip-bad`: the text of the line. The siblings of a key share it, and the first refused one takes it.
+    text: Option<Rc<Cell<Option<Vec<u8>>>>>,
     item: BatchItem,
 }
 
+/// Why a put failed.
+struct PutFailure {
+    message: String,
+    /// Whether a validator has refused the value, so that the line must be corrected.
+    is_invalid: bool,
+}
+
+impl From<Error> for PutFailure {
+    fn from(error: Error) -> Self {
+        Self { message: error.to_string(), is_invalid: error.reason() == "VALUE_REFUSED" }
+    }
+}
+
 /// The puts of a request, each with the reason if it failed.
-type PutResults = Vec<(Put, Option<String>)>;
+type PutResults = Vec<(Put, Option<PutFailure>)>;
 
 /// Collects puts into batches.
 pub(super) struct BatchSender {
@@ -60,6 +78,7 @@ pub(super) struct BatchSender {
     /// The keys that are buffered or in flight, with their line numbers.
     pending: HashMap<Option<Key>, u64>,
     pub(super) tally: PutCounts,
+    pub(super) bad_lines: Option<BadLines>,
     /// Set if the puts are states of this data type. Call [`Self::finish`] before changing it.
     pub(super) data_type: Option<String>,
 }
@@ -79,12 +98,16 @@ impl BatchSender {
             in_flight: FuturesUnordered::new(),
             pending: HashMap::new(),
             tally: PutCounts::default(),
+            bad_lines: None,
             data_type: None,
         })
     }
 
     /// Buffers the puts of one line. Waits while the maximum number of requests is in flight.
-    pub(super) async fn add(&mut self, line: u64, items: Vec<BatchItem>) -> Result<(), Failure> {
+    pub(super) async fn add(&mut self, line: u64, text: Vec<u8>, items: Vec<BatchItem>) -> Result<(), Failure> {
+        let text = self.bad_lines.is_some().then_some(text);
+        let text_bytes = text.as_ref().map_or(0, Vec::len);
+        let text = text.map(|text| Rc::new(Cell::new(Some(text))));
         for mut item in items {
             if expires_within(&item, Duration::ZERO) {
                 self.tally.expired += 1;
@@ -98,8 +121,8 @@ impl BatchSender {
                 self.finish().await?;
             }
             self.pending.insert(item.key.clone(), line);
-            self.bytes += bytes;
-            self.puts.push(Put { line, item });
+            self.bytes += bytes.max(text_bytes);
+            self.puts.push(Put { line, text: text.clone(), item });
         }
         if self.puts.len() >= ITEMS || self.bytes >= BYTES { self.send().await } else { Ok(()) }
     }
@@ -130,17 +153,22 @@ impl BatchSender {
             let lines = self.pending.values().chain(self.tally.failures.iter().map(|(line, _)| line));
             remark(&format!("the import has stopped; continue it with --from-line {}", lines.min().unwrap_or(&1)));
         }
-        for (Put { line, item }, failure) in done? {
+        for (Put { line, text, item }, failure) in done? {
             self.pending.remove(&item.key);
-            match failure {
-                None => {
+            match (failure, &mut self.bad_lines) {
+                (None, _) => {
                     self.tally.written += 1;
                     self.tally.repeats.add(line, &item.key.unwrap_or_default());
                 }
-                Some(_) if expires_within(&item, CLOCK_OFFSET) => self.tally.expired += 1,
-                Some(reason) => {
+                (Some(_), _) if expires_within(&item, CLOCK_OFFSET) => self.tally.expired += 1,
+                (Some(PutFailure { message, is_invalid: true }), Some(bad_lines)) => {
+                    if let Some(text) = text.and_then(|text| text.take()) {
+                        bad_lines.add(line, &text, &message)?;
+                    }
+                }
+                (Some(PutFailure { message, .. }), _) => {
                     self.tally.failed += 1;
-                    self.tally.failures.push((line, reason));
+                    self.tally.failures.push((line, message));
                     self.tally.failures.sort();
                     self.tally.failures.truncate(SHOWN_MAX);
                 }
@@ -176,7 +204,7 @@ async fn write(client: Client, puts: Vec<Put>, options: WriteOptions) -> Result<
             let mut failures = Vec::new();
             for one in puts.chunks(1) {
                 match write_batch(&client, one, &options).await {
-                    Err(error) if blames_item(&error, one) => failures.push(Some(error.to_string())),
+                    Err(error) if blames_item(&error, one) => failures.push(Some(PutFailure::from(error))),
                     done => failures.extend(done?),
                 }
             }
@@ -192,7 +220,7 @@ async fn write_states(client: Client, puts: Vec<Put>, options: WriteOptions) -> 
 }
 
 /// Writes one state, and retries it with the same request id. Returns the put with its error, if the state is refused.
-async fn write_state(client: &Client, put: Put, options: &WriteOptions) -> Result<(Put, Option<String>), Error> {
+async fn write_state(client: &Client, put: Put, options: &WriteOptions) -> Result<(Put, Option<PutFailure>), Error> {
     let BatchItem { key, value, expires_ms, .. } = put.item.clone();
     let ttl_ms = options.ttl_ms.filter(|_| expires_ms.is_none());
     let options = Some(WriteOptions { request_id: request_id(), ttl_ms, expires_ms, ..options.clone() });
@@ -205,23 +233,23 @@ async fn write_state(client: &Client, put: Put, options: &WriteOptions) -> Resul
     let attempt = async || {
         let Err(error) = client.put_state(request.clone()).await else { return Ok(None) };
         request.options.get_or_insert_default().retried |= error.may_have_happened();
-        if is_refusal(&error) { Ok(Some(error.to_string())) } else { Err(error) }
+        if is_refusal(&error) { Ok(Some(PutFailure::from(error))) } else { Err(error) }
     };
     let refusal = retry(attempt, write_pauses()).await?;
     Ok((put, refusal))
 }
 
 /// Sends a batch, and retries it with the same request id. Returns for each put its error, if it failed.
-async fn write_batch(client: &Client, puts: &[Put], options: &WriteOptions) -> Result<Vec<Option<String>>, Error> {
+async fn write_batch(client: &Client, puts: &[Put], options: &WriteOptions) -> Result<Vec<Option<PutFailure>>, Error> {
     let items = puts.iter().map(|put| put.item.clone()).collect();
     let request = BatchRequest { items, options: Some(WriteOptions { request_id: request_id(), ..options.clone() }) };
     let failure = |result: BatchResult| match result.result {
         Some(ItemResult::Written(_)) => Ok(None),
         Some(ItemResult::Error(detail)) => match Error::Refused(Box::new(detail)) {
             error if error.is_transient() => Err(error),
-            error => Ok(Some(error.to_string())),
+            error => Ok(Some(PutFailure::from(error))),
         },
-        None => Ok(Some("the node returned no result for this item".to_owned())),
+        None => Ok(Some(PutFailure { message: "the node returned no result for this item".into(), is_invalid: false })),
     };
     let attempt = async || client.batch(request.clone()).await?.results.into_iter().map(failure).collect();
     retry(attempt, write_pauses()).await

@@ -5,7 +5,7 @@ mod round_trip;
 
 use super::*;
 use clap::Parser;
-use std::io::Cursor;
+use std::io::{Cursor, Write as _};
 
 /// Parses a file. Returns the key, sort key, value and expiry of each put, or the line number and the error.
 fn read_with(bytes: &[u8], options: &Options) -> Vec<Result<String, String>> {
