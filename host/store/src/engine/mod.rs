@@ -8,6 +8,7 @@ pub(crate) mod reclaim;
 pub(crate) mod throttle;
 pub(crate) mod writer_state;
 
+use crate::space::SpaceMonitor;
 use bytes::Bytes;
 use compaction::{Compaction, TableUsage};
 use mks_logic::port::{Batch, Change, EngineMemory, Read, StoreError, Table};
@@ -105,6 +106,15 @@ pub(crate) trait Engine: Read + Send + Sync {
     /// [`StoreError::Full`] if the disk has no space for the output. Other errors if the store closes or the engine
     /// fails. Some space may have been freed.
     fn compact(&self, compaction: &Arc<Compaction>) -> Result<(), StoreError>;
+
+    /// Pauses or resumes the engine's own compactions, as the free space allows. The store calls it several times a
+    /// second, except during [`Self::compact`].
+    ///
+    /// # Errors
+    /// If nothing was changed. The next call tries again.
+    fn follow_free_space(&self, _space: &SpaceMonitor) -> Result<(), StoreError> {
+        Ok(())
+    }
 
     /// Aborts a running [`Self::compact`]. Called when the store closes, after the last write. An engine must implement
     /// this only if its compaction can't poll for the shutdown itself.

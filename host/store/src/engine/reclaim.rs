@@ -272,6 +272,9 @@ impl ReclaimWorker {
         let mut checked = Instant::now();
         let mut has_blobs = false;
         while !self.shared.closing.wait(REQUEST_POLL) {
+            if let Err(e) = self.engine.follow_free_space(&self.space) {
+                tracing::debug!(engine = self.engine.name(), "its own compactions were not paused or resumed: {e}");
+            }
             let free = self.space.level();
             let period = if free == FreeSpace::Enough && !has_blobs { CHECK_EVERY } else { CHECK_EVERY_LOW };
             if checked.elapsed() < period && !self.shared.state.lock().is_requested {

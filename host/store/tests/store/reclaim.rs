@@ -410,3 +410,35 @@ fn rocksdb_frees_deleted_data_with_space_for_one_file() {
         assert_holds(&*store, keys.clone().filter(is_live).chain([keys.end]));
     }
 }
+
+#[test]
+fn rocksdb_starts_no_merge_that_does_not_fit_and_resumes_with_more_space() {
+    for engine in durable().filter(|engine| *engine == Engine::RocksDb) {
+        let Some(disk) = SmallDisk::mount() else { return };
+        let options =
+            Options { value_separation_bytes: 0, memtable_bytes: 4 << 20, ..small(engine, &disk.path.join("store")) };
+        let store = open(&options).unwrap();
+        fill(&*store, 0..KEYS);
+        compact(&*store);
+        // A merge of these 2 MiB rewrites all 16 MiB.
+        (0..KEYS).step_by(8).for_each(|n| put(&*store, n).unwrap());
+        drop(store);
+        disk.leave_free(12 << 20);
+        let options = Options { reserve_bytes: 16 << 20, ..options };
+        // Each start flushes the changes before it. The fourth file in level 0 makes the merge due.
+        for _ in 0..5 {
+            let store = open(&options).unwrap();
+            store.apply(vec![Change::Delete { table: Table::Records, key: key(KEYS) }], Durability::Sync).unwrap();
+            sleep(Duration::from_millis(500));
+            drop(store);
+            let logged =
+                Command::new("grep").args(["-r", "--include=LOG", "No space"]).arg(&disk.path).output().unwrap();
+            assert_eq!(logged.status.code(), Some(1), "{logged:?}");
+        }
+        let store = open(&options).unwrap();
+        let unmerged = du(&options.directory);
+        std::fs::remove_file(disk.path.join("ballast")).unwrap();
+        wait_until(&*store, || du(&options.directory) < unmerged - (1 << 20));
+        assert_holds(&*store, 0..KEYS);
+    }
+}

@@ -11,8 +11,10 @@ use crate::engine::compaction::{Compaction, TableUsage};
 use crate::engine::{self, Engine, OpenMode};
 use crate::files;
 use crate::options::Options;
+use crate::space::SpaceMonitor;
 use bytes::Bytes;
 use mks_logic::port::{Batch, Change, Read, StoreError, Table, Visit};
+use parking_lot::Mutex;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType,
     DBRecoveryMode, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, LiveFile, ReadOptions, WriteBatch, WriteOptions,
@@ -48,14 +50,22 @@ const INFO_LOG_BYTES_MAX: usize = 1 << 20;
 pub(crate) struct Rocks {
     database: DB,
     directory: PathBuf,
+    /// The tables in which RocksDB starts no compactions of its own.
+    paused: Mutex<Vec<Table>>,
 }
 
 impl Rocks {
     /// Opens or creates the database in `directory`.
     pub(crate) fn open(options: &Options, directory: &Path, mode: OpenMode) -> Result<Self, StoreError> {
         let cache = Cache::new_lru_cache(usize::try_from(options.cache_bytes).unwrap_or(usize::MAX));
-        let families =
-            Table::ALL.map(|table| ColumnFamilyDescriptor::new(table.name(), table_options(options, table, &cache)));
+        // The replay of the WAL ends with a flush, which can start a merge before the first `follow_free_space`.
+        let is_paused = mode == OpenMode::Existing
+            && SpaceMonitor::new(directory.to_owned(), options.reserve_bytes).is_below_reserve();
+        let families = Table::ALL.map(|table| {
+            let mut family = table_options(options, table, &cache);
+            family.set_disable_auto_compactions(is_paused);
+            ColumnFamilyDescriptor::new(table.name(), family)
+        });
         // RocksDB sizes its first WAL file for the largest memtable of any column family. So give the unused default
         // column family a small memtable.
         let mut unused = rocksdb::Options::default();
@@ -67,7 +77,8 @@ impl Rocks {
             ErrorKind::InvalidArgument | ErrorKind::NotFound => StoreError::Corrupt(e.into_string()),
             _ => read_error(&e),
         })?;
-        Ok(Self { database, directory: directory.to_owned() })
+        let paused = Mutex::new(if is_paused { Table::ALL.into() } else { Vec::new() });
+        Ok(Self { database, directory: directory.to_owned(), paused })
     }
 
     fn family(&self, table: Table) -> &ColumnFamily {
@@ -76,6 +87,18 @@ impl Rocks {
 
     fn property(&self, table: Table, name: &str) -> u64 {
         self.database.property_int_value_cf(self.family(table), name).ok().flatten().unwrap_or(0)
+    }
+
+    /// Pauses or resumes RocksDB's own compactions of `table`. One that has begun goes on.
+    fn set_paused(&self, table: Table, is_paused: bool) -> Result<(), StoreError> {
+        let mut paused = self.paused.lock();
+        if paused.contains(&table) != is_paused {
+            let option = ("disable_auto_compactions", if is_paused { "true" } else { "false" });
+            self.database.set_options_cf(self.family(table), &[option]).map_err(|e| read_error(&e))?;
+            paused.retain(|other| *other != table);
+            paused.extend(is_paused.then_some(table));
+        }
+        Ok(())
     }
 
     fn files(&self, table: Table) -> Result<Vec<LiveFile>, StoreError> {
@@ -226,6 +249,19 @@ impl Engine for Rocks {
 
     fn compact(&self, compaction: &Arc<Compaction>) -> Result<(), StoreError> {
         self.rewrite_tables(compaction)
+    }
+
+    fn follow_free_space(&self, space: &SpaceMonitor) -> Result<(), StoreError> {
+        // Above the reserve, clients write, so level 0 would grow without a bound.
+        let budget = space.is_below_reserve().then(|| space.compaction_budget()).transpose()?;
+        for table in Table::ALL {
+            let lacks_space = match budget {
+                Some(budget) => steps::first_merge_bytes(&self.files(table)?) > budget,
+                None => false,
+            };
+            self.set_paused(table, lacks_space)?;
+        }
+        Ok(())
     }
 
     fn interrupt_compaction(&self) {

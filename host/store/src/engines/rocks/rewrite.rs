@@ -25,8 +25,6 @@ struct CompactionLimits {
     /// The fraction of the blob files, oldest first, whose values a compaction moves.
     blob_share: f64,
     base_level_bytes: u64,
-    /// Whether RocksDB starts no compactions of its own.
-    is_manual: bool,
 }
 
 impl CompactionLimits {
@@ -35,12 +33,11 @@ impl CompactionLimits {
         file_bytes: FILE_BYTES,
         blob_share: 0.25,
         base_level_bytes: BASE_LEVEL_BYTES,
-        is_manual: false,
     };
 
     /// Level 0 is merged into level 1, which is empty in a table below 250 GB. Each output file ends where a file below
     /// it ends, so the next merge rewrites only that file.
-    const ONE_FILE: Self = Self { input_bytes: 1, base_level_bytes: 1, is_manual: true, ..Self::DEFAULT };
+    const ONE_FILE: Self = Self { input_bytes: 1, base_level_bytes: 1, ..Self::DEFAULT };
 }
 
 impl Rocks {
@@ -48,25 +45,21 @@ impl Rocks {
         check_space(compaction)?;
         // RocksDB deletes its WAL files once all column families are flushed.
         for table in Table::ALL {
-            // A flush can start a merge that does not fit. `rewrite_file_by_file` flushes while it can't.
-            if !(compaction.plan.tables.contains(&table) && self.needs_small_steps(table, compaction)?) {
-                self.flush(table)?;
-            }
+            self.database.flush_cf(self.family(table)).map_err(|e| read_error(&e))?;
         }
         compaction.each_table(|table| {
             let bytes = self.usage(table).bytes;
-            let is_done = self.needs_small_steps(table, compaction)?
-                && self
-                    .with_limits(table, CompactionLimits::ONE_FILE, || self.rewrite_file_by_file(table, compaction))?;
-            if !is_done {
-                self.rewrite(table, compaction)?;
+            if self.needs_small_steps(table, compaction)? {
+                self.set_paused(table, true)?;
+                let work = || self.rewrite_file_by_file(table, compaction);
+                let outcome = self.with_limits(table, CompactionLimits::ONE_FILE, work);
+                self.follow_free_space(&compaction.space)?;
+                if outcome? {
+                    return Ok(bytes);
+                }
             }
-            Ok(bytes)
+            self.rewrite(table, compaction).map(|()| bytes)
         })
-    }
-
-    fn flush(&self, table: Table) -> Result<(), StoreError> {
-        self.database.flush_cf(self.family(table)).map_err(|e| read_error(&e))
     }
 
     /// Whether a merge of level 0 may not fit on the disk. Small steps would free no blob files.
@@ -82,7 +75,6 @@ impl Rocks {
     /// Compacts `table` under [`CompactionLimits::ONE_FILE`]. Returns false if it stops early, because there is space
     /// for larger steps. Clients then write again, and need RocksDB's own compactions.
     fn rewrite_file_by_file(&self, table: Table, compaction: &Compaction) -> Result<bool, StoreError> {
-        self.flush(table)?;
         let ranges = steps::ranges(&self.files(table)?);
         let range_bytes = self.usage(table).bytes / ranges.len() as u64;
         let mut outcome = Ok(true);
@@ -111,7 +103,6 @@ impl Rocks {
             ("target_file_size_base", limits.file_bytes.to_string()),
             ("blob_garbage_collection_age_cutoff", limits.blob_share.to_string()),
             ("max_bytes_for_level_base", limits.base_level_bytes.to_string()),
-            ("disable_auto_compactions", limits.is_manual.to_string()),
         ];
         let options = options.each_ref().map(|(name, value)| (*name, value.as_str()));
         self.database.set_options_cf(self.family(table), &options).map_err(|e| read_error(&e))
@@ -212,7 +203,10 @@ impl Rocks {
         let files = self.files(table)?;
         let ranges = steps::ranges(&files);
         let range_bytes = (steps::bytes_of(&files) + blob_bytes) / ranges.len() as u64;
-        ranges.iter().try_for_each(|range| self.compact_range(table, compaction, range, range_bytes))
+        ranges.iter().try_for_each(|range| {
+            self.follow_free_space(&compaction.space)?;
+            self.compact_range(table, compaction, range, range_bytes)
+        })
     }
 
     /// Compacts one key range of about `bytes`, and then pauses for the rate limit.

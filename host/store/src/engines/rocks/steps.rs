@@ -38,6 +38,12 @@ pub(super) fn bytes_of<'a>(files: impl IntoIterator<Item = &'a LiveFile>) -> u64
     files.into_iter().map(|file| file.size as u64).sum()
 }
 
+/// The input of RocksDB's own next merge of level 0, which takes the whole first level below it that has files.
+pub(super) fn first_merge_bytes(files: &[LiveFile]) -> u64 {
+    let base_level = files.iter().map(|file| file.level).filter(|level| *level > 0).min().unwrap_or(0);
+    bytes_of(files.iter().filter(|file| file.level <= base_level))
+}
+
 /// Divides all keys into ranges, one for each file of the deepest level.
 pub(super) fn ranges(files: &[LiveFile]) -> Vec<KeyRange> {
     let deepest = files.iter().map(|file| file.level).max();
