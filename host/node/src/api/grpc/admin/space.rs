@@ -63,6 +63,7 @@ impl AdminService {
         let before = self.handle.store_stats();
         let disk_bytes_before = before.disk_bytes;
         let reclaimed_before = before.reclaim.reclaimed_bytes;
+        let was_running = before.reclaim.running.is_some();
         let compactions = store.compact();
         let progress = stream::unfold(Some(self.handle.clone()), move |handle| async move {
             let handle = handle.filter(|handle| !handle.lifecycle.is_draining())?;
@@ -71,7 +72,11 @@ impl AdminService {
             let now = handle.store_stats();
             let (processed_bytes, total_bytes) = now.reclaim.running.unwrap_or_default();
             let done = now.reclaim.compactions >= compactions;
-            let reclaimed_bytes = now.reclaim.reclaimed_bytes.saturating_sub(reclaimed_before);
+            let mut reclaimed_bytes = now.reclaim.reclaimed_bytes.saturating_sub(reclaimed_before);
+            if was_running {
+                // The counter of that compaction includes what it had freed before this call.
+                reclaimed_bytes = reclaimed_bytes.min(disk_bytes_before.saturating_sub(now.disk_bytes));
+            }
             if done && let Some(error) = &now.reclaim.failure {
                 return Some((Err(compaction_failed(handle.node, reclaimed_bytes, error).into()), None));
             }
