@@ -188,7 +188,8 @@ struct Import<'a> {
 pub(super) async fn import(client: &Client, args: &ImportArgs, output: &Output) -> Result<(), Failure> {
     let mut sender = BatchSender::new(client, &args.keyspace, args.write.options(args.ttl, None))?;
     let InputFile { kind, format, title, unused, entries } = InputFile::open(&args.file, &args.options)?;
-    sender.bad_lines = args.skip_bad.as_deref().map(|path| BadLines::create(path, kind, title, output)).transpose()?;
+    let start = bad_lines::file_start(&title, &args.options);
+    sender.bad_lines = args.skip_bad.as_deref().map(|path| BadLines::create(path, kind, start, output)).transpose()?;
     if !output.is_json() {
         output.remark(&format!("reading {format}"));
     }
@@ -216,6 +217,12 @@ pub(super) async fn import(client: &Client, args: &ImportArgs, output: &Output) 
     import.sender.finish().await?;
     if is_before_start {
         import.warnings.insert("the file has nothing at or after the line of --from-line");
+    }
+    if import.sender.bad_lines.as_ref().is_some_and(|bad_lines| bad_lines.overlaps_written) {
+        import.warnings.insert(
+            "some refused lines have a key that a later line or a sibling has written. An import of the bad lines would \
+             overwrite or repeat those values",
+);
     }
     import.report(kind, &format)
 }
@@ -337,11 +344,15 @@ impl Import<'_> {
         let Self { args, output, read, unused, .. } = self;
         let bad = self.bad_line_count();
         let send::PutCounts { written, repeats, expired, failed, failures } = &self.sender.tally;
-        let shown: Vec<_> = failures.iter().map(|(line, why)| json!({ "line": line, "message": why })).collect();
+        let listed = |lines: &[(u64, String)]| {
+            Vec::from_iter(lines.iter().map(|(line, why)| json!({ "line": line, "message": why })))
+        };
+        let shown = listed(failures);
+        let bad_lines = self.sender.bad_lines.as_ref().map(|bad_lines| listed(&bad_lines.examples)).unwrap_or_default();
         let summary = json!({
             "written": written, "expired": expired, "bad": bad, "failed": failed, "failures": shown, "format": format,
             "not_stored": unused.iter().map(|name| name.trim_matches('"')).collect::<Vec<_>>(),
-            "would_write": args.dry_run.then_some(read), "warnings": self.warnings,
+            "would_write": args.dry_run.then_some(read), "warnings": self.warnings, "bad_lines": bad_lines,
             "overwritten": repeats.count, "overwritten_is_exact": !repeats.is_lower_bound,
         });
         output.result(&summary, |_| self.summary())?;

@@ -1,7 +1,7 @@
 //! Sends imported puts in concurrent batches, and retries transient errors.
 
 use super::SHOWN_MAX;
-use super::bad_lines::BadLines;
+use super::bad_lines::{BadLines, SentLine};
 use super::repeats::RepeatedKeys;
 use crate::rpc::retry::retry;
 use crate::ui::failure::Failure;
@@ -11,7 +11,6 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _, TryStreamExt as _, 
 use mks_client::{Client, Error, request_id};
 use mks_proto::v1::batch_result::Result as ItemResult;
 use mks_proto::v1::{BatchItem, BatchRequest, BatchResult, Key, PutStateRequest, WriteOptions};
-use std::cell::Cell;
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -43,11 +42,9 @@ pub(super) struct PutCounts {
     pub(super) failures: Vec<(u64, String)>,
 }
 
-/// One version of a key, with its line number in the input.
+/// One version of a key, with its line of the input.
 struct Put {
-    line: u64,
-    /// With `--skip-bad`: the text of the line. The siblings of a key share it, and the first refused one takes it.
-    text: Option<Rc<Cell<Option<Vec<u8>>>>>,
+    line: Rc<SentLine>,
     item: BatchItem,
 }
 
@@ -105,9 +102,7 @@ impl BatchSender {
 
     /// Buffers the puts of one line. Waits while the maximum number of requests is in flight.
     pub(super) async fn add(&mut self, line: u64, text: Vec<u8>, items: Vec<BatchItem>) -> Result<(), Failure> {
-        let text = self.bad_lines.is_some().then_some(text);
-        let text_bytes = text.as_ref().map_or(0, Vec::len);
-        let text = text.map(|text| Rc::new(Cell::new(Some(text))));
+        let line = Rc::new(SentLine::new(line, if self.bad_lines.is_some() { text } else { Vec::new() }));
         for mut item in items {
             if expires_within(&item, Duration::ZERO) {
                 self.tally.expired += 1;
@@ -120,9 +115,9 @@ impl BatchSender {
             if self.pending.contains_key(&item.key) {
                 self.finish().await?;
             }
-            self.pending.insert(item.key.clone(), line);
-            self.bytes += bytes.max(text_bytes);
-            self.puts.push(Put { line, text: text.clone(), item });
+            self.pending.insert(item.key.clone(), line.number);
+            self.bytes += bytes.max(line.text.len());
+            self.puts.push(Put { line: Rc::clone(&line), item });
         }
         if self.puts.len() >= ITEMS || self.bytes >= BYTES { self.send().await } else { Ok(()) }
     }
@@ -153,22 +148,24 @@ impl BatchSender {
             let lines = self.pending.values().chain(self.tally.failures.iter().map(|(line, _)| line));
             remark(&format!("the import has stopped; continue it with --from-line {}", lines.min().unwrap_or(&1)));
         }
-        for (Put { line, text, item }, failure) in done? {
+        for (Put { line, item }, failure) in done? {
             self.pending.remove(&item.key);
             match (failure, &mut self.bad_lines) {
-                (None, _) => {
+                (None, bad_lines) => {
+                    let key = item.key.unwrap_or_default();
                     self.tally.written += 1;
-                    self.tally.repeats.add(line, &item.key.unwrap_or_default());
+                    self.tally.repeats.add(line.number, &key);
+                    if let Some(bad_lines) = bad_lines {
+                        bad_lines.note_written(&line, &key);
+                    }
                 }
                 (Some(_), _) if expires_within(&item, CLOCK_OFFSET) => self.tally.expired += 1,
                 (Some(PutFailure { message, is_invalid: true }), Some(bad_lines)) => {
-                    if let Some(text) = text.and_then(|text| text.take()) {
-                        bad_lines.add(line, &text, &message)?;
-                    }
+                    bad_lines.note_refused(&line, &item.key.unwrap_or_default(), &message)?;
                 }
                 (Some(PutFailure { message, .. }), _) => {
                     self.tally.failed += 1;
-                    self.tally.failures.push((line, message));
+                    self.tally.failures.push((line.number, message));
                     self.tally.failures.sort();
                     self.tally.failures.truncate(SHOWN_MAX);
                 }
