@@ -1,6 +1,7 @@
 //! The built-in validator and filter, on every path that a client can take.
 
 use crate::plugin_lifecycle::{ask, done, refusal};
+use crate::security::{fails, initialized, start, succeeds, until_prints};
 use crate::session::burst;
 use mks_client::{if_absent, key, put_if_request, put_request};
 use mks_logic::cluster::LEVEL;
@@ -72,6 +73,28 @@ async fn assert_all_paths_refuse(cluster: &Cluster, id: u64) {
     }
 }
 
+/// Imports a table in windows-1252 with a line above its titles, corrects the refused rows, and imports those.
+async fn assert_import_collects_refused_rows(cluster: &Cluster) {
+    let [file, bad] = ["orders.csv", "bad.csv"].map(|name| cluster.path(name).to_str().unwrap().to_owned());
+    let row = |key: &str, value: &str| format!("{key},\"{}\"\n", value.replace('"', "\"\""));
+    let refused = row("Müller", INVALID) + &row("twice", INVALID);
+    let table = format!("Orders\nkey,value\n{refused}{}", row("twice", VALID));
+    std::fs::write(&file, Vec::from_iter(table.chars().map(|letter| letter as u8))).unwrap();
+    let command = ["import", "-k", "orders", "--encoding", "windows-1252", "--title-row", "2"];
+    let import = |more: &[&str]| done(&ask(cluster, 1, &[&command, more].concat()));
+
+    let summary = import(&[&file, "--skip-bad", &bad]);
+    assert_eq!(["written", "bad", "failed"].map(|count| summary[count].as_u64().unwrap()), [1, 2, 0]);
+    assert_eq!(summary["bad_lines"][0]["line"], 3);
+    assert!(summary["warnings"].to_string().contains("a later line"), "{summary}");
+    let collected = std::fs::read_to_string(&bad).unwrap();
+    assert_eq!(collected, format!("\u{feff}\nkey,value\n{refused}"));
+
+    std::fs::write(&bad, collected.replace("-1", "1")).unwrap();
+    assert_eq!(import(&[&bad])["written"], 2);
+    assert_eq!(cluster.node(1).client().get_text_in("orders", "Müller").await.unwrap().as_deref(), Some(VALID));
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_validator_refuses_on_every_path_and_strands_no_hint() {
     let mut cluster = Cluster::of(3);
@@ -89,10 +112,15 @@ async fn a_validator_refuses_on_every_path_and_strands_no_hint() {
     for id in 1..=3 {
         assert_all_paths_refuse(&cluster, id).await;
     }
+    assert_import_collects_refused_rows(&cluster).await;
 
     done(&ask(&cluster, 1, &["keyspace", "create", "late"]));
     cluster.node_mut(3).kill();
     cluster.node(1).client().put(put_request(key("late", "hinted"), INVALID)).await.unwrap();
+    let unarmed =
+        ask_slowly(&cluster, &["keyspace", "alter", "late", "--validator", "json-schema", "--param", "schema=false"]);
+    assert!(unarmed.status == 1 && unarmed.stderr.contains("The keyspace was not changed"), "{unarmed:?}");
+    done(&ask(&cluster, 1, &["put", "valid", VALID, "-k", "late"]));
     let alter = ["keyspace", "alter", "late", "--validator", validator];
     let unconfirmed = ask(&cluster, 1, &alter);
     assert!(unconfirmed.status == 4 && unconfirmed.stderr.contains("node 3 has not confirmed"), "{unconfirmed:?}");
@@ -102,10 +130,31 @@ async fn a_validator_refuses_on_every_path_and_strands_no_hint() {
     let has_it = async |cluster: &Cluster| ask(cluster, 3, &["get", "hinted", "-k", "late", "--r", "1"]).status == 0;
     cluster.eventually("node 3 has the value from before the rule", has_it).await;
 
+    assert!(validator.contains('+'), "{validator}");
+    let mut passing = curl(&[&cluster.node(1).url(&format!("/v1/keyspaces/late/scan?filter={validator}"))]);
+    passing.status -= 200;
+    assert_eq!(Vec::from_iter(values(&passing).into_keys()), ["valid"]);
+
     done(&ask(&cluster, 1, &["plugin", "alter", validator, "--quarantine", "a test"]));
     assert_eq!(refusal(&ask(&cluster, 1, &["put", "k", VALID, "-k", "late"])).0, "QUARANTINED");
     assert_eq!(done(&ask(&cluster, 1, &["keyspace", "alter", "late", "--no-validator"]))["validator"], Value::Null);
     done(&ask(&cluster, 2, &["put", "k", INVALID, "-k", "late"]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_user_sets_a_validator_without_the_right_observe() {
+    let mut cluster = initialized(1);
+    start(&mut cluster);
+    succeeds(&cluster, "admin role grant author admin:orders write:orders; admin user add ada --role author");
+    succeeds(&cluster, "mks cert user secure ada");
+    let as_ada = |command: &str| format!("mks --certs secure/ada {command}");
+    fails(&cluster, &as_ada("plugin list"), "lacks the right `observe`");
+    let install = "admin --json plugin install --base json-schema --param schema=false >installed.json; echo exit-0";
+    until_prints(&cluster, install, "exit-0").await;
+    let installed: Value = serde_json::from_slice(&std::fs::read(cluster.path("installed.json")).unwrap()).unwrap();
+    let version = installed["version"].as_str().unwrap();
+    succeeds(&cluster, &as_ada(&format!("keyspace create orders --validator json-schema@{version}")));
+    fails(&cluster, &as_ada("put k 1 -k orders"), "VALUE_REFUSED");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

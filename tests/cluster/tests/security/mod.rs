@@ -37,7 +37,7 @@ pub(crate) fn fails(cluster: &Cluster, commands: &str, expected: &str) {
     assert!(output.status != 0 && output.text().contains(expected), "$ {commands}\n{}", output.text());
 }
 
-async fn until_prints(cluster: &Cluster, commands: &str, expected: &str) {
+pub(crate) async fn until_prints(cluster: &Cluster, commands: &str, expected: &str) {
     let what = format!("`{commands}` prints {expected:?}");
     cluster.eventually(&what, async |cluster| shell(cluster, commands).text().contains(expected)).await;
 }

@@ -512,6 +512,16 @@ fn the_entries_of_validators_keep_their_stored_bytes() {
 }
 
 #[test]
+fn the_validators_of_a_state_keep_their_stored_bytes() {
+    let state = State { validators: [(KeyspaceId(300), hash_of(2))].into(), ..State::default() };
+    let mut stored = postcard::to_allocvec(&State::default()).unwrap();
+    assert_eq!(stored.pop(), Some(0));
+    stored.extend([1, 172, 2].into_iter().chain([2; 32]));
+    assert_eq!(postcard::to_allocvec(&state).unwrap(), stored);
+    assert_eq!(postcard::from_bytes(&stored), Ok(state));
+}
+
+#[test]
 fn only_a_usable_inspector_is_a_validator_and_it_is_nothing_else() {
     let state = with_inspector();
     let default = || super::keyspace(DEFAULT_KEYSPACE, 3, 2, 2);
