@@ -388,11 +388,41 @@ fn deleted_data_is_freed_although_the_live_data_exceeds_the_free_space() {
 }
 
 #[test]
+fn rocksdb_frees_deleted_data_although_the_live_data_exceeds_the_free_space() {
+    assert_rocksdb_frees(ShortDisk {
+        stored_mib: 256,
+        deleted_every: 8,
+        free_mib: 192,
+        reserve_mib: 200,
+        left_mib: 244,
+    });
+}
+
+#[test]
 fn rocksdb_frees_deleted_data_with_space_for_one_file() {
-    // 208 MiB, of which 156 MiB stay. RocksDB itself would rewrite such a table in one merge.
-    let (keys, is_live) = (0..13 * KEYS, |n: &u64| !n.is_multiple_of(4));
+    // RocksDB itself would rewrite a table below 256 MiB in one merge.
+    assert_rocksdb_frees(ShortDisk {
+        stored_mib: 208,
+        deleted_every: 4,
+        free_mib: 96,
+        reserve_mib: 120,
+        left_mib: 172,
+    });
+}
+
+/// A store below its reserve. After the deletes, it must take less than `left_mib`.
+struct ShortDisk {
+    stored_mib: u64,
+    deleted_every: u64,
+    free_mib: u64,
+    reserve_mib: u64,
+    left_mib: u64,
+}
+
+fn assert_rocksdb_frees(ShortDisk { stored_mib, deleted_every, free_mib, reserve_mib, left_mib }: ShortDisk) {
+    let (keys, is_live) = (0..(stored_mib << 20) / VALUE_BYTES, |n: &u64| !n.is_multiple_of(deleted_every));
     for engine in durable().filter(|engine| *engine == Engine::RocksDb) {
-        let Some(disk) = SmallDisk::with_size(320 << 20) else { return };
+        let Some(disk) = SmallDisk::with_size((stored_mib + free_mib) << 20) else { return };
         // The compactions during the initial writes can double their size, so the store is filled on a larger disk.
         let (home, directory) = (tempfile::tempdir().unwrap(), disk.path.join("store"));
         let options = Options { memtable_bytes: 8 << 20, value_separation_bytes: 0, ..small(engine, home.path()) };
@@ -402,12 +432,12 @@ fn rocksdb_frees_deleted_data_with_space_for_one_file() {
         compact(&*store);
         drop(store);
         assert!(Command::new("cp").arg("-r").arg(home.path()).arg(&directory).status().unwrap().success());
-        let store = open(&Options { directory: directory.clone(), reserve_bytes: 120 << 20, ..options }).unwrap();
-        disk.leave_free(96 << 20);
-        wait_until(&*store, || matches!(put(&*store, 1), Err(StoreError::Full(_))));
+        let store =
+            open(&Options { directory: directory.clone(), reserve_bytes: reserve_mib << 20, ..options }).unwrap();
+        assert!(matches!(put(&*store, keys.end), Err(StoreError::Full(_))));
         store.note_garbage(delete(&*store, keys.clone().filter(|n| !is_live(n))));
-        wait_until(&*store, || du(&directory) < 172 << 20 && put(&*store, keys.end).is_ok());
-        assert_holds(&*store, keys.clone().filter(is_live).chain([keys.end]));
+        wait_until(&*store, || du(&directory) < left_mib << 20 && put(&*store, keys.end + 1).is_ok());
+        assert_holds(&*store, keys.clone().filter(is_live).chain([keys.end + 1]));
     }
 }
 
