@@ -220,9 +220,9 @@ pub(super) async fn import(client: &Client, args: &ImportArgs, output: &Output) 
     }
     if import.sender.bad_lines.as_ref().is_some_and(|bad_lines| bad_lines.overlaps_written) {
         import.warnings.insert(
-            "some refused lines have a key that a later line or a sibling has written. An import of the bad lines would \
-             overwrite or repeat those values",
-);
+            "some refused lines have a key that a later line or a sibling has written. An import of the bad lines \
+             would overwrite or repeat those values",
+        );
     }
     import.report(kind, &format)
 }
