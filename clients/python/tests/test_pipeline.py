@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import grpc
 import pytest
+from grpc.aio._call import StreamStreamCall
 
 from cluster import PATIENT, REPOSITORY, WAIT_MAX, open_stream
 from mks_client import AsyncClient, errors
@@ -144,6 +145,36 @@ def test_a_stopping_node_fails_no_plain_put_and_none_runs_twice(run):
         assert sorted(len(kv.PutRequest.FromString(one).value) for one in node.calls) == [4, 5, 6]
 
     assert f'"{pipeline._STOPPING}"' in (REPOSITORY / "host/node/src/api/grpc/session.rs").read_text()
+    run(test)
+
+
+def test_a_write_that_fails_before_the_status_of_a_stopping_node_delays_no_put(run, monkeypatch):
+    async def test(node, client):
+        [task] = puts(client, 1)
+        [held] = await node.take(1)
+        # grpcio delivers the status only after all results. The client reads none until a write has failed.
+        may_read.clear()
+        for _ in range(3):
+            held.send({"id": held.id + 1000, "not_found": True})
+        held.send((grpc.StatusCode.UNAVAILABLE, pipeline._STOPPING))
+        call = await paused.get()
+        with pytest.raises(grpc.RpcError) as failed:
+            while True:
+                await call.write(b"")
+        assert failed.value.code() == grpc.StatusCode.INTERNAL
+        may_read.set()
+        assert await outcomes([task]) == ["Written"] and len(node.calls) == 1
+
+    async def read_unless_paused(call):
+        async for message in read(call):
+            if not may_read.is_set():
+                paused.put_nowait(call)
+                await may_read.wait()
+            yield message
+
+    read, may_read, paused = StreamStreamCall.__aiter__, asyncio.Event(), asyncio.Queue()
+    may_read.set()
+    monkeypatch.setattr(StreamStreamCall, "__aiter__", read_unless_paused)
     run(test)
 
 

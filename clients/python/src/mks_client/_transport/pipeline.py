@@ -51,8 +51,9 @@ _GAP_MAX = 1.0
 _REQUESTS_BEFORE_STREAM = 16
 # A timer that is this late shows that the event loop was blocked. Results that have arrived get this time to be read.
 _BLOCKED = 0.1
-# The seconds for which a stream that has ended waits for its real status.
+# The seconds for which a stream that has ended waits for its real status, and the interval at which it polls.
 _STATUS_WAIT = 0.25
+_STATUS_POLL = 0.002
 # The status with which a stopping node ends a stream, after the results of all operations that it has started.
 _STOPPING = "this node is stopping; ask another node"
 
@@ -97,7 +98,7 @@ class _Stream:
         self._queued: dict[int, _Operation] = {}
         self._sent: dict[int, _Operation] = {}
         self._has_work = asyncio.Event()
-        self._status: asyncio.Future[str] = self._loop.create_future()
+        self._status: str | None = None
         call.add_done_callback(self._note_status)
         self._window = 0
         self._is_retired = False
@@ -179,13 +180,17 @@ class _Stream:
             async for message in self._call:
                 self._receive(_Response.FromString(message))
         self._is_retired = True
-        await asyncio.wait([self._status], timeout=_STATUS_WAIT)
-        return self._status.result() if self._status.done() else await self._call.details()
+        deadline = self._loop.time() + _STATUS_WAIT
+        # grpcio runs no callback when the real status replaces its INTERNAL.
+        while self._status is None and self._loop.time() < deadline:
+            await asyncio.sleep(_STATUS_POLL)
+            self._note_status(self._call)
+        return self._status or await self._call.details()
 
     def _note_status(self, call: Any) -> None:
         """A write that meets the end of the stream makes grpcio report INTERNAL, before or after the real status."""
-        if not self._status.done() and finish(call.code()) != grpc.StatusCode.INTERNAL:
-            self._status.set_result(finish(call.details()) or "the stream has ended")
+        if self._status is None and finish(call.code()) != grpc.StatusCode.INTERNAL:
+            self._status = finish(call.details()) or "the stream has ended"
 
     def _receive(self, response: Any) -> None:
         self._window = self._window or response.welcome.window
