@@ -51,6 +51,9 @@ show_failures() {
   done < <(find "$report" -name '*.failed')
 }
 
+# Prints the place and the first line of each panic of a failed test. The logs of nodes bury them in the full output.
+panics() { all_logs out | sed -n "/^thread '.* panicked at /{p;n;p}" | cut -c-400; }
+
 # Prints the heading $1 and the lines on stdin, if there are any.
 section() { awk -v heading="$1" 'NR == 1 { print "==> " heading } { print "    " $0 }'; }
 
@@ -64,6 +67,7 @@ summarize() {
   all_logs out | sed -En 's/^test ([^ ]+) \.\.\. .*<([0-9]+)\.[0-9]+s>$/\2 \1/p' | sort -rn |
     awk 'NR <= 10 { printf "%4d s  %s\n", $1, $2 }' | section "the slowest tests"
   all_logs out | sed -En 's/^test (.+) \.\.\. FAILED.*/\1/p' | section "failed"
+  panics | section "their panics"
   echo "tests: $passed passed, $failed failed, $(skipped_tests | wc -l) skipped"
 
   [ -z "$(all_logs failed)" ] || die "tests failed in: $(all_logs failed | paste -sd' ')"
