@@ -120,6 +120,14 @@ impl SpaceMonitor {
         Ok((free.saturating_sub(self.reserve) / 2).max(within - within / 4))
     }
 
+    /// Returns how many bytes can be written before the level is [`FreeSpace::Exhausted`].
+    ///
+    /// # Errors
+    /// [`StoreError::Io`] if the free space can't be read.
+    pub(crate) fn spare_bytes(&self) -> Result<u64, StoreError> {
+        Ok(self.free()?.saturating_sub(self.reserve / 8))
+    }
+
     /// Reserves `bytes` of disk space for a compaction's output, so that client writes can't use that space. Replaces
     /// the previous reservation.
     pub(crate) fn set_aside(&self, bytes: u64) {

@@ -119,7 +119,6 @@ fn a_damaged_value_stops_no_cleaning_and_no_migration_and_a_write_replaces_it() 
 #[cfg(target_os = "linux")]
 mod power_cuts {
     use super::*;
-    use crate::power::unmount;
     use crate::power_disk::{PowerDisk, Renamed};
     use std::collections::BTreeMap;
     use std::os::unix::fs::DirEntryExt as _;
@@ -171,7 +170,7 @@ mod power_cuts {
                 }
             }
             drop(store);
-            unmount(session);
+            drop(session);
             disk.restore();
         }
         assert!(starts_from_checkpoint > 0, "no checkpoint in {acked} batches");

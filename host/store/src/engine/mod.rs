@@ -100,6 +100,11 @@ pub(crate) trait Engine: Read + Send + Sync {
     /// Returns the size and the entry counts of one table. The call may take milliseconds.
     fn usage(&self, table: Table) -> TableUsage;
 
+    /// Returns the bytes of the files that only a flush would free: the input of finished merges, and journals.
+    fn obsolete_bytes(&self) -> u64 {
+        0
+    }
+
     /// Frees the space of the data that was deleted before this call. Reads and writes continue meanwhile.
     ///
     /// # Errors

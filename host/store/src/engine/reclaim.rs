@@ -158,6 +158,8 @@ impl Drop for Reclaimer {
 struct GarbageStats {
     tables: [(Table, TableUsage); Table::ALL.len()],
     reported_bytes: u64,
+    /// [`Engine::obsolete_bytes`], if the disk is full. Otherwise 0: writes go on, and their flushes free those files.
+    obsolete_bytes: u64,
 }
 
 impl GarbageStats {
@@ -207,6 +209,8 @@ struct LastCompaction {
     kept_journal: bool,
     /// The lowest estimate of dead values in blob files since the last compaction of the records, bytes.
     dead_bytes_left: u64,
+    /// The lowest [`GarbageStats::obsolete_bytes`] since the compaction.
+    obsolete_bytes_left: u64,
 }
 
 impl LastCompaction {
@@ -234,14 +238,16 @@ impl LastCompaction {
             tables.insert(0, Table::Records);
             dead_percent = DEAD_PERCENT_AFTER;
         }
-        if !tables.is_empty() {
+        // The engine's own merge may have dropped all tombstones. Without writes, no flush frees that merge's input.
+        let has_obsolete_files = garbage.obsolete_bytes >= self.obsolete_bytes_left + JOURNAL_BYTES_MIN;
+        if !tables.is_empty() || (has_obsolete_files && elapsed >= self.took * FULL_PAUSE_FACTOR) {
             return Some(CompactionPlan {
                 tables,
                 journal_bytes_min: is_full.then_some(JOURNAL_BYTES_MIN),
                 dead_percent,
             });
         }
-        let journal_bytes_min = Some(JOURNAL_BYTES_MIN.max(garbage.size_of(&Table::ALL) / SHARE));
+        let journal_bytes_min = Some(JOURNAL_BYTES_MIN.max(garbage.size_of(&Table::ALL) / share));
         (self.kept_journal && elapsed >= QUIET_AFTER)
             .then(|| CompactionPlan { journal_bytes_min, ..CompactionPlan::default() })
     }
@@ -283,6 +289,7 @@ impl ReclaimWorker {
             let garbage = self.measure();
             has_blobs = garbage.blobs().bytes > 0;
             previous.dead_bytes_left = previous.dead_bytes_left.min(garbage.blobs().dead_bytes_max());
+            previous.obsolete_bytes_left = previous.obsolete_bytes_left.min(garbage.obsolete_bytes);
             let plan = previous.next_plan(ended.elapsed(), &garbage, free, self.space.is_below_reserve());
             if let Some(compaction) = self.begin(plan, &garbage) {
                 previous = self.compact(&compaction, &garbage, &previous);
@@ -294,8 +301,9 @@ impl ReclaimWorker {
 
     fn measure(&self) -> GarbageStats {
         let reported_bytes = self.shared.reported_bytes.load(Ordering::Relaxed);
-        let garbage =
-            GarbageStats { tables: Table::ALL.map(|table| (table, self.engine.usage(table))), reported_bytes };
+        let obsolete_bytes = if self.space.is_below_reserve() { self.engine.obsolete_bytes() } else { 0 };
+        let tables = Table::ALL.map(|table| (table, self.engine.usage(table)));
+        let garbage = GarbageStats { tables, reported_bytes, obsolete_bytes };
         self.shared.state.lock().counted_bytes = garbage.counted_bytes();
         garbage
     }
@@ -356,7 +364,7 @@ impl ReclaimWorker {
         if outcome.is_ok() && compaction.plan.tables.contains(&Table::Records) {
             self.shared.reported_bytes.fetch_sub(garbage.reported_bytes, Ordering::Relaxed);
         }
-        let dead_bytes_left = previous.dead_bytes_after(&compaction.plan, self.measure().blobs());
+        let left = self.measure();
         let mut state = self.shared.state.lock();
         state.ended = state.started;
         state.running = None;
@@ -368,7 +376,8 @@ impl ReclaimWorker {
             took: began.elapsed(),
             failed_at_bytes: outcome.is_err().then(|| garbage.waiting_bytes()),
             kept_journal: !compaction.plan.tables.is_empty(),
-            dead_bytes_left,
+            dead_bytes_left: previous.dead_bytes_after(&compaction.plan, left.blobs()),
+            obsolete_bytes_left: if outcome.is_ok() { left.obsolete_bytes } else { 0 },
         }
     }
 }
@@ -383,7 +392,7 @@ mod tests {
     fn large(reported_bytes: u64) -> GarbageStats {
         let usage =
             |table| TableUsage { bytes: if table == Table::Records { 100 * GIB } else { 0 }, ..TableUsage::default() };
-        GarbageStats { tables: Table::ALL.map(|table| (table, usage(table))), reported_bytes }
+        GarbageStats { tables: Table::ALL.map(|table| (table, usage(table))), reported_bytes, obsolete_bytes: 0 }
     }
 
     /// A store with 100 GiB of blob files, in which `dead_gib` are known to be dead, and 10 GiB more may be.
@@ -443,6 +452,16 @@ mod tests {
             plan(QUIET_AFTER),
             Some(CompactionPlan { journal_bytes_min: Some(25 * GIB), ..CompactionPlan::default() })
         );
+    }
+
+    #[test]
+    fn obsolete_files_start_one_compaction_of_no_table() {
+        let tables = |obsolete_bytes_left| {
+            let previous = LastCompaction { obsolete_bytes_left, ..LastCompaction::default() };
+            let garbage = GarbageStats { obsolete_bytes: GIB, ..large(0) };
+            previous.next_plan(CHECK_EVERY, &garbage, FreeSpace::Low, true).map(|plan| plan.tables)
+        };
+        assert_eq!([0, GIB].map(tables), [Some(Vec::new()), None]);
     }
 
     #[test]

@@ -19,11 +19,23 @@ fn disk(engine: Engine, seed: u64) -> PowerDisk {
     if engine == Engine::Fjall { PowerDisk::new(seed).like_linux() } else { PowerDisk::new(seed) }
 }
 
-/// Unmounts the disk. An error is only printed, because unmounting may fail after a power cut.
-pub(crate) fn unmount(session: fuser::BackgroundSession) {
-    if let Err(error) = session.umount_and_join() {
-        println!("unmounting: {error}");
+#[test]
+fn a_disk_with_an_open_file_leaves_no_mount_behind() {
+    let mountpoint = tempfile::tempdir().unwrap();
+    let disk = PowerDisk::new(1);
+    let Some(session) = disk.mount(mountpoint.path()) else { return };
+    let file = fs::File::create(mountpoint.path().join("open")).unwrap();
+    disk.cut(false);
+    let name = mountpoint.path().file_name().unwrap().to_str().unwrap();
+    let is_mounted = || fs::read_to_string("/proc/self/mounts").unwrap().contains(name);
+    // Without root, the drop waits until the file is closed.
+    let unmounting = thread::spawn(move || drop(session));
+    while is_mounted() && !unmounting.is_finished() {
+        sleep(Duration::from_millis(1));
     }
+    drop(file);
+    unmounting.join().unwrap();
+    assert!(!is_mounted());
 }
 
 /// Cuts the power of the same disk many times. Every second cut keeps a random part of the unsynced data.
@@ -48,14 +60,14 @@ fn synced_writes_survive_power_cuts() {
             }
             disk.cut(cut % 2 == 1);
             acked = writer.kill().max(acked);
-            unmount(session);
+            drop(session);
             disk.restore();
             let session = disk.mount(mountpoint.path()).expect("it mounted before");
             let store = open(&options).unwrap_or_else(|e| panic!("{engine}: after cut {cut}: {e}"));
             model.check(&*store, acked);
             acked = history::last(&*store);
             drop(store);
-            unmount(session);
+            drop(session);
         }
         println!("{engine}: {acked} batches through {} cuts", cuts(engine));
         assert!(acked > 0, "{engine}: something was written between the cuts");
@@ -76,13 +88,13 @@ fn a_power_cut_loses_only_a_suffix_of_the_unsynced_writes() {
             sleep(run_time(&options, 30 + cut * 20));
             disk.cut(cut % 2 == 1);
             writer.kill();
-            unmount(session);
+            drop(session);
             disk.restore();
             let session = disk.mount(mountpoint.path()).expect("it mounted before");
             let store = open(&options).unwrap_or_else(|e| panic!("{engine}: after cut {cut}: {e}"));
             Model::default().check(&*store, 0);
             drop(store);
-            unmount(session);
+            drop(session);
         }
     }
 }
@@ -118,14 +130,14 @@ fn rocksdb_does_not_replay_a_journal_whose_predecessor_lost_its_end() {
         }
         disk.cut_without(lost.as_os_str());
         drop(store);
-        unmount(session);
+        drop(session);
         disk.restore();
         let session = disk.mount(mountpoint.path()).expect("it mounted before");
         let store = open(&small(engine, &directory)).unwrap_or_else(|e| panic!("{engine}: {e}"));
         Model::default().check(&*store, 0);
         assert_eq!(history::last(&*store), 0, "{engine}: all of the first journal is lost");
         drop(store);
-        unmount(session);
+        drop(session);
     }
 }
 
@@ -156,7 +168,7 @@ fn a_sync_that_waits_behind_a_failing_sync_fails_too() {
         });
         assert!(matches!(synced, Err(StoreError::Fatal(_))), "{engine}: {synced:?}");
         drop(store);
-        unmount(session);
+        drop(session);
     }
 }
 
@@ -183,6 +195,6 @@ fn a_failed_fsync_stops_the_store_and_is_never_retried() {
         drop(snapshot);
         drop(store);
         Model::default().check(&*open(&options).expect("the store reopens"), 1);
-        session.umount_and_join().unwrap();
+        drop(session);
     }
 }

@@ -7,16 +7,19 @@
 //! A *torn* cut also keeps a random subset of the unsynced sectors, each as of any write since the last fsync. It keeps
 //! all directory entries, as file systems with ordered metadata do.
 
-// The path is explicit, because other test crates include this file with `#[path]`.
+// The paths are explicit, because other test crates include this file with `#[path]`.
 #[path = "power_disk/file.rs"]
 mod file;
+#[path = "power_disk/mount.rs"]
+mod mount;
 
 use file::{File, PAGE};
 use fuser::{
-    BackgroundSession, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
-    LockOwner, MountOption, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
-    ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, LockOwner, MountOption,
+    OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen,
+    ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
 };
+use mount::Mount;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -290,11 +293,11 @@ impl PowerDisk {
 
     /// Mounts the disk until the returned handle is dropped. If FUSE is not available, reports the test as skipped and
     /// returns `None`.
-    pub(crate) fn mount(&self, at: &Path) -> Option<BackgroundSession> {
+    pub(crate) fn mount(&self, at: &Path) -> Option<Mount> {
         let mut config = Config::default();
         config.mount_options = vec![MountOption::FSName("power-disk".into()), MountOption::RW];
         match fuser::spawn_mount(self.clone(), at, &config) {
-            Ok(session) => Some(session),
+            Ok(session) => Some(Mount::new(session, at)),
             Err(e) => {
                 crate::skip::skipped(&format!("FUSE does not mount: {e}"));
                 None

@@ -18,6 +18,8 @@ pub(crate) const VALUE_BYTES: u64 = 16 << 10;
 pub(crate) const KEYS: u64 = 1_024;
 /// Test records with an index at or above this one are small: they have 1 KiB values, and keys that begin with a hash.
 const SMALL: u64 = 1 << 32;
+/// Test records with an index at or above this one have 128 KiB values, and keys that begin with a hash.
+const LARGE: u64 = 1 << 33;
 /// Allowance for an engine's manifests and info logs, bytes.
 pub(crate) const FIXED_BYTES: u64 = 4 << 20;
 
@@ -29,7 +31,11 @@ pub(crate) fn key(n: u64) -> Bytes {
 }
 
 const fn value_bytes(n: u64) -> u64 {
-    if n < SMALL { VALUE_BYTES } else { 1 << 10 }
+    match n {
+        ..SMALL => VALUE_BYTES,
+        SMALL..LARGE => 1 << 10,
+        LARGE.. => 128 << 10,
+    }
 }
 
 /// Returns the incompressible value of key number `n`.
@@ -419,25 +425,87 @@ struct ShortDisk {
     left_mib: u64,
 }
 
+/// Returns the options of a store that has `keys` in its last level, and lies on `disk`.
+fn compacted_on(disk: &SmallDisk, engine: Engine, keys: Range<u64>) -> Options {
+    // The compactions during the initial writes can double their size, so the store is filled on a larger disk.
+    let (home, directory) = (tempfile::tempdir().unwrap(), disk.path.join("store"));
+    let options = Options { memtable_bytes: 8 << 20, value_separation_bytes: 0, ..small(engine, home.path()) };
+    let options = Options { reclaim_bytes_per_second: u64::MAX, ..options };
+    let store = open(&options).unwrap();
+    fill(&*store, keys);
+    compact(&*store);
+    drop(store);
+    assert!(Command::new("cp").arg("-r").arg(home.path()).arg(&directory).status().unwrap().success());
+    Options { directory, ..options }
+}
+
 fn assert_rocksdb_frees(ShortDisk { stored_mib, deleted_every, free_mib, reserve_mib, left_mib }: ShortDisk) {
     let (keys, is_live) = (0..(stored_mib << 20) / VALUE_BYTES, |n: &u64| !n.is_multiple_of(deleted_every));
     for engine in durable().filter(|engine| *engine == Engine::RocksDb) {
         let Some(disk) = SmallDisk::with_size((stored_mib + free_mib) << 20) else { return };
-        // The compactions during the initial writes can double their size, so the store is filled on a larger disk.
-        let (home, directory) = (tempfile::tempdir().unwrap(), disk.path.join("store"));
-        let options = Options { memtable_bytes: 8 << 20, value_separation_bytes: 0, ..small(engine, home.path()) };
-        let options = Options { reclaim_bytes_per_second: u64::MAX, ..options };
+        let options = Options { reserve_bytes: reserve_mib << 20, ..compacted_on(&disk, engine, keys.clone()) };
         let store = open(&options).unwrap();
-        fill(&*store, keys.clone());
-        compact(&*store);
-        drop(store);
-        assert!(Command::new("cp").arg("-r").arg(home.path()).arg(&directory).status().unwrap().success());
-        let store =
-            open(&Options { directory: directory.clone(), reserve_bytes: reserve_mib << 20, ..options }).unwrap();
         assert!(matches!(put(&*store, keys.end), Err(StoreError::Full(_))));
         store.note_garbage(delete(&*store, keys.clone().filter(|n| !is_live(n))));
-        wait_until(&*store, || du(&directory) < left_mib << 20 && put(&*store, keys.end + 1).is_ok());
+        wait_until(&*store, || du(&options.directory) < left_mib << 20 && put(&*store, keys.end + 1).is_ok());
         assert_holds(&*store, keys.clone().filter(is_live).chain([keys.end + 1]));
+    }
+}
+
+#[test]
+fn fjall_frees_few_large_values_with_space_for_one_file() {
+    // 208 MiB in four files. One block of tombstones spans three of them.
+    let (keys, is_live) = (LARGE..LARGE + 208 * 8, |n: &u64| !n.is_multiple_of(4));
+    for engine in durable().filter(|engine| *engine == Engine::Fjall) {
+        let Some(disk) = SmallDisk::with_size(400 << 20) else { return };
+        let options = Options { reserve_bytes: 256 << 20, ..compacted_on(&disk, engine, keys.clone()) };
+        let store = open(&options).unwrap();
+        disk.leave_free(90 << 20);
+        let full = du(&options.directory);
+        store.note_garbage(delete(&*store, keys.clone().filter(|n| !is_live(n))));
+        wait_until(&*store, || du(&options.directory) < full - (48 << 20));
+        assert_holds(&*store, keys.clone().filter(is_live));
+    }
+}
+
+#[test]
+fn fjall_frees_the_input_of_its_own_merges_when_writes_have_stopped() {
+    for engine in durable().filter(|engine| *engine == Engine::Fjall) {
+        let Some(disk) = SmallDisk::with_size(256 << 20) else { return };
+        let options = Options { reserve_bytes: 64 << 20, ..small(engine, &disk.path.join("store")) };
+        let store = open(&options).unwrap();
+        // The snapshot keeps the input of each merge. Nothing is deleted, so no table is due.
+        let snapshot = store.snapshot();
+        let tables = options.directory.join("live/engine/keyspaces");
+        let mut keys = 0..0;
+        while du(&tables) < keys.end * VALUE_BYTES + (32 << 20) {
+            keys.end += 1;
+            put(&*store, keys.end - 1).and_then(|()| put(&*store, keys.end / 2)).unwrap();
+        }
+        disk.leave_free(48 << 20);
+        drop(snapshot);
+        wait_until(&*store, || du(&tables) < 2 * keys.end * VALUE_BYTES + FIXED_BYTES && put(&*store, 0).is_ok());
+        assert_holds(&*store, keys);
+    }
+}
+
+#[test]
+fn fjall_replaces_its_journal_on_a_full_disk_only_with_space_for_the_padding() {
+    // Below 32 MiB, no compaction runs. The journal of 10 MiB takes 53 MiB of padding.
+    for (engine, free_mib) in durable().filter(|engine| *engine == Engine::Fjall).flat_map(|e| [(e, 80), (e, 140)]) {
+        let Some(disk) = SmallDisk::with_size(400 << 20) else { return };
+        let options = small(engine, &disk.path.join("store"));
+        let options = Options { memtable_bytes: 8 << 20, reserve_bytes: 256 << 20, ..options };
+        // An open store would begin to compact while the disk fills up.
+        fill(&*open(&options).unwrap(), 0..640);
+        disk.leave_free(free_mib << 20);
+        let store = open(&options).unwrap();
+        compact(&*store);
+        let engine = options.directory.join("live/engine");
+        let journal_bytes = du(&engine).saturating_sub(du(&engine.join("keyspaces")));
+        assert_eq!(journal_bytes < FIXED_BYTES, free_mib == 140, "the journal has {journal_bytes} bytes");
+        assert!(journal_bytes < 640 * VALUE_BYTES + FIXED_BYTES, "{free_mib} MiB were free");
+        assert_holds(&*store, 0..640);
     }
 }
 

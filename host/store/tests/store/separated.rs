@@ -3,7 +3,6 @@
 use crate::damage::{files, is_blob_file, with_raised_lengths};
 use crate::full::SmallDisk;
 use crate::history::{self, Model};
-use crate::power::unmount;
 use crate::power_disk::PowerDisk;
 use crate::reclaim::{
     FIXED_BYTES, KEYS, VALUE_BYTES, assert_holds, compact, delete, du, fill, key, put, value, wait_until,
@@ -118,11 +117,11 @@ fn moved_values_survive_power_cuts() {
         wait_until(&*store, || !oldest.exists() || (cut < 2 && is_moving()));
         disk.cut(cut % 2 == 1);
         drop(store);
-        unmount(session);
+        drop(session);
         disk.restore();
         let session = disk.mount(mountpoint.path()).expect("it mounted before");
         assert_holds(&*open(&options).unwrap_or_else(|e| panic!("after cut {cut}: {e}")), (0..128).step_by(2));
-        unmount(session);
+        drop(session);
     }
 }
 

@@ -1,8 +1,6 @@
 //! Tests the migration of a store to another engine. No crash, cancellation or error may lose data.
 
 #[cfg(target_os = "linux")]
-use crate::power::unmount;
-#[cfg(target_os = "linux")]
 use crate::power_disk::{PowerDisk, Renamed};
 use crate::{history, pairs, small};
 use mks_logic::port::{Durability, Store};
@@ -263,7 +261,7 @@ fn a_power_cut_at_any_step_loses_nothing() {
         let filled = PowerDisk::new(0).like_linux();
         let Some(session) = filled.mount(mountpoint.path()) else { return };
         fill(from, &directory);
-        unmount(session);
+        drop(session);
         let cuts = (1..=RENAMES).flat_map(|rename| [(rename, false), (rename, true)]);
         let cuts = cuts.chain([(RENAMES + 1, false)]).flat_map(|cut| [(cut, false), (cut, true)]);
         for ((rename, after), torn) in cuts {
@@ -285,14 +283,14 @@ fn a_power_cut_at_any_step_loses_nothing() {
                 // check that the result is durable.
                 disk.cut(torn);
             }
-            unmount(session);
+            drop(session);
             disk.restore();
             let engine = if torn { to } else { from };
             let session = disk.mount(mountpoint.path()).expect("it mounted before");
             let store = open(&small(engine, &directory)).unwrap_or_else(|e| panic!("{cut}: {e}"));
             assert_whole(&*store, engine);
             drop(store);
-            unmount(session);
+            drop(session);
         }
     }
 }

@@ -23,6 +23,7 @@
 mod levels;
 mod values;
 mod blobs;
+mod cuts;
 mod merge_step;
 mod race;
 mod journal;
@@ -398,6 +399,11 @@ impl Engine for Fjall {
 
     fn usage(&self, table: Table) -> TableUsage {
         rewrite::usage(self.tables.of(table))
+    }
+
+    fn obsolete_bytes(&self) -> u64 {
+        let trees: u64 = Table::ALL.into_iter().map(|table| rewrite::obsolete_bytes(self.tables.of(table))).sum();
+        trees + files::bytes_of(&self.directory, Some("jnl"))
     }
 
     fn compact(&self, compaction: &Arc<Compaction>) -> Result<(), StoreError> {

@@ -4,6 +4,7 @@
 //! combines the strategies that fjall has. `docs/design/storage.md` describes the steps.
 
 use super::blobs::{Relocation, VictimFiles};
+use super::cuts::{BLOCK_BYTES, cutting_keys};
 use super::filter::{self, RunningMerge};
 use super::levels::{LAST_LEVEL, bytes_of, file_ids, files_in, level_files};
 use super::merge_step::{smallest_step, step_strategy};
@@ -56,6 +57,16 @@ pub(super) fn usage(keyspace: &Keyspace) -> TableUsage {
     }
 }
 
+/// Returns the bytes of the files in the folder of `keyspace` that its tree no longer uses, or does not use yet.
+pub(super) fn obsolete_bytes(keyspace: &Keyspace) -> u64 {
+    files::allocated_bytes(keyspace.path()).saturating_sub(keyspace.disk_space())
+}
+
+/// The most that it takes to fill up a journal of `bytes`, until fjall starts a new one.
+const fn padding_bytes(bytes: u64) -> u64 {
+    JOURNAL_BYTES.saturating_sub(bytes) + 2 * FILLER_BYTES
+}
+
 /// One compaction of a fjall database that frees the space of deleted data.
 pub(super) struct Rewrite<'a> {
     pub(super) fjall: &'a Fjall,
@@ -70,6 +81,9 @@ impl Rewrite<'_> {
         // First free the files that fjall's own compactions have made obsolete, because they may fill the disk.
         if self.compaction.space.free()? > 2 * self.fjall.memtable_bytes {
             self.free_obsolete_files()?;
+        }
+        if self.compaction.plan.tables.is_empty() && !self.can_free_journals()? {
+            return if self.compaction.space.spare_bytes()? > 0 { self.free_obsolete_files() } else { Ok(()) };
         }
         self.flush_all()?;
         let rewritten = self.compaction.each_table(|table| self.rewrite(table));
@@ -341,6 +355,13 @@ impl Rewrite<'_> {
         if bytes > budget {
             return Ok(());
         }
+        let mut piece_bytes = bytes.div_ceil(pieces);
+        let mut cuts = Vec::new();
+        if piece_bytes <= BLOCK_BYTES as u64 {
+            // Each block becomes a piece. A group of files has up to two cuts.
+            cuts = cutting_keys(keyspace, pieces.min(PIECES_MAX / 2) as usize)?;
+            piece_bytes = 1;
+        }
         // Move the files to level 0, because only a merge from there can produce very small files.
         //
         // Reads treat level 0 as the newest data, so the move is safe only if no newer files exist. Block flushes until
@@ -352,12 +373,13 @@ impl Rewrite<'_> {
         self.change_files(|| Ok(keyspace.tree.compact(Arc::new(MoveDown(LAST_LEVEL - 1, 0)), 0)?))?;
         drop(no_flush);
         self.compaction.space.set_aside(bytes);
+        self.change_files(|| cuts.into_iter().try_for_each(|key| keyspace.remove(key)))?;
         // Flush to add a second sorted run to level 0. With only one, the merge below would just move the files instead
         // of splitting them.
         self.flush(&[table])?;
         // Merge level 0 into small files. They land in a new level above the last one, because the small file size
         // makes fjall consider the last level full.
-        let strategy = Leveled::default().with_l0_threshold(1).with_table_target_size(bytes.div_ceil(pieces));
+        let strategy = Leveled::default().with_l0_threshold(1).with_table_target_size(piece_bytes);
         let strategy = strategy.with_level_ratio_policy(vec![f32::MAX]);
         self.merge(keyspace, |seqno| keyspace.tree.compact(Arc::new(strategy), seqno))?;
         self.free_obsolete_files()
@@ -402,6 +424,17 @@ impl Rewrite<'_> {
         merged
     }
 
+    /// Whether a flush of all memtables would free journals, and the disk can spare the space that this takes first.
+    fn can_free_journals(&self) -> Result<bool, StoreError> {
+        let journals = journal::list(&self.fjall.directory).map_err(|e| io_error(&e))?;
+        let bytes = journals.last().map_or(0, |(_, path)| files::allocated_bytes(path));
+        let is_replaced = self.compaction.plan.journal_bytes_min.is_some_and(|bytes_min| bytes >= bytes_min);
+        let padding = if is_replaced { padding_bytes(bytes) } else { 0 };
+        let unflushed = Table::ALL.map(|table| self.fjall.tables.of(table).tree.active_memtable().size());
+        let needed = padding + unflushed.iter().sum::<u64>();
+        Ok((is_replaced || journals.len() > 1) && needed <= self.compaction.space.spare_bytes()?)
+    }
+
     /// Makes fjall start a new journal and delete the current one, if the current one has at least `bytes_min` bytes.
     ///
     /// fjall does that only when the journal is full, which never happens in an idle store. So this function fills the
@@ -410,7 +443,9 @@ impl Rewrite<'_> {
         let newest = || journal::list(&self.fjall.directory).map(|mut all| all.pop()).map_err(|e| io_error(&e));
         let Some((number, path)) = newest()? else { return Ok(()) };
         let mut bytes = files::allocated_bytes(&path);
-        if bytes < bytes_min || JOURNAL_BYTES.saturating_sub(bytes) > self.compaction.space.compaction_budget()? {
+        // The padding must leave space for compactions, or a crash in between would leave the journal for good.
+        let space = &self.compaction.space;
+        if bytes < bytes_min || padding_bytes(bytes) > space.compaction_budget()?.min(space.spare_bytes()?) {
             return Ok(());
         }
         let meta = &self.fjall.tables.meta;

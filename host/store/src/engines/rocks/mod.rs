@@ -254,11 +254,13 @@ impl Engine for Rocks {
     fn follow_free_space(&self, space: &SpaceMonitor) -> Result<(), StoreError> {
         // Above the reserve, clients write, so level 0 would grow without a bound.
         let budget = space.is_below_reserve().then(|| space.compaction_budget()).transpose()?;
+        let mut files = match budget {
+            Some(_) => self.database.live_files().map_err(|e| read_error(&e))?,
+            None => Vec::new(),
+        };
         for table in Table::ALL {
-            let lacks_space = match budget {
-                Some(budget) => steps::first_merge_bytes(&self.files(table)?) > budget,
-                None => false,
-            };
+            let own: Vec<LiveFile> = files.extract_if(.., |file| file.column_family_name == table.name()).collect();
+            let lacks_space = budget.is_some_and(|budget| steps::first_merge_bytes(&own) > budget);
             self.set_paused(table, lacks_space)?;
         }
         Ok(())
