@@ -150,12 +150,8 @@ async fn operators_see_the_size_of_keyspaces_and_compact_after_a_drop() {
     let full = disk_bytes();
     done(node, "put kept value");
     done(node, "keyspace drop big --yes");
-    // The node deletes the records in the background, so an early compaction may find nothing.
-    let is_freed = async |_: &Cluster| {
-        let compacted = mks_json(&node.client_address().to_string(), &["storage", "compact"]);
-        compacted["node"] == 1 && compacted["disk_bytes"].as_f64().unwrap() < full / 2.0
-    };
-    cluster.eventually("a compaction frees the dropped keyspace", is_freed).await;
+    let compacted = mks_json(&node.client_address().to_string(), &["storage", "compact"]);
+    assert!(compacted["node"] == 1 && compacted["disk_bytes"].as_f64().unwrap() < full / 2.0, "{compacted}");
     let metrics = node.metrics();
     assert!(metric(&metrics, "mks_store_compactions_total", &[]) >= 1.0);
     assert!(metric(&metrics, "mks_store_reclaimed_bytes_total", &[]) > 0.0);

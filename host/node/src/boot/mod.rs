@@ -397,6 +397,7 @@ impl BootedNode {
         let (gossip, datagrams) = gossip::open(gossip, &self.basics.key, me, state.cluster, on_drop)
             .context("can't use the gossip socket")?;
         let digests = Arc::new(digests);
+        let _ = handle.lifecycle.digests.set(Arc::clone(&digests) as _);
         let clock = NodeClock::new(self.config.node.test_clock_offset_ms);
         let disk = DiskParts {
             me,

@@ -2,6 +2,7 @@
 
 use super::blocking_cache::BlockingCache;
 use arc_swap::ArcSwapOption;
+use mks_logic::index::digest::Digests;
 use mks_logic::port::{Store, StoreStats};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -29,6 +30,8 @@ pub struct Lifecycle {
     pub digested: AtomicU64,
     /// Whether the digests are loaded. The node then loads its plugins.
     pub has_digests: AtomicBool,
+    /// The digests of the stored records, from the start of the event loop on.
+    pub digests: OnceLock<Arc<dyn Digests>>,
     /// Whether this node is leaving the cluster and has transferred all its data to other nodes. The node then reports
     /// that it is not ready, and exits after a delay that lets load balancers notice.
     pub has_handed_over: AtomicBool,
