@@ -16,7 +16,7 @@ pub(crate) use file::{Checkpoint, FILE, NEW_FILE, load};
 /// A checkpoint is due when a replay costs as much as reading this many segments: a million entries by default.
 const SEGMENTS_BETWEEN: u64 = 16;
 /// A large index waits for one entry per this many keys. So the cost of checkpoints for each write has a limit.
-const KEYS_PER_ENTRY: u64 = 4;
+const KEYS_PER_ENTRY: u64 = 8;
 
 #[derive(Debug, Default)]
 pub(crate) struct Checkpoints {
