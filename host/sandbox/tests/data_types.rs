@@ -209,6 +209,35 @@ fn oversized_states_operations_and_lists_are_rejected() {
     assert!(matches!(by_hand.update(dot(1), Hlc(1), None, b"ab"), Err(DataTypeError::Full { .. })));
 }
 
+#[test]
+fn a_full_document_takes_a_removal_that_grows_its_state() {
+    let home = tempfile::tempdir().expect("a directory");
+    let sandbox = Sandbox::new(SandboxOptions { state_bytes_max: 1_000, ..patient_options(&home) }).expect("a sandbox");
+    let json = sandbox.install_data_type("json", STANDARD[7].1).expect("a data type");
+    let patch = |node, state: Option<&[u8]>, patch: &str| {
+        let dot = Dot { node: NodeId(node), ..dot(1) };
+        json.update(dot, Hlc(1 << 60), state, patch.as_bytes()).map(|effect| effect.state)
+    };
+    let document = |length| patch(1, None, &format!(r#"{{"a":1,"b":2,"text":"{}"}}"#, "x".repeat(length))).ok();
+    let full = (900..975).rev().find_map(document).expect("one fits");
+    assert_eq!(full.len(), 1_000);
+
+    let removed = patch(2, Some(&full), r#"{"a":null}"#).expect("a removal");
+    assert!(removed.len() > full.len());
+    assert_eq!(json.query(&removed, b"/a"), Ok(b"null".to_vec()));
+    // Each round shortens the text by a byte, and leaves a tombstone.
+    let mut state = removed.clone();
+    let is_refused = |round: usize| {
+        let shorter = format!(r#"{{"text":"{}","gone {round}":null}}"#, "x".repeat(940 - round));
+        patch(2, Some(&state), &shorter).map(|next| state = next).is_err()
+    };
+    assert!((0..40).any(is_refused) && state.len() <= 1_125, "{} bytes", state.len());
+    let padded = format!(r#"{{"b":null,"{}":null}}"#, "y".repeat(300));
+    for growing in [r#"{"b":22}"#, r#"{"c":null}"#, &padded] {
+        assert!(matches!(patch(3, Some(&removed), growing), Err(DataTypeError::Full { .. })), "{growing}");
+    }
+}
+
 /// Encodes an or-set to which `node` has added `items`.
 fn or_set(node: u64, items: std::ops::Range<u64>) -> Bytes {
     let mut out = Writer::default();

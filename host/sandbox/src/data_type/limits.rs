@@ -32,6 +32,13 @@ impl CallLimits {
         self.check_usage("an operation on it", operation, self.budget.base_bytes)
     }
 
+    /// The limits for a removal that grows a full state. Those on sizes are an eighth higher.
+    pub(super) const fn with_margin(self) -> Self {
+        let CallBudget { base_ms, base_bytes, bytes_max } = self.budget;
+        let budget = CallBudget { base_ms, base_bytes: base_bytes + base_bytes / 8, bytes_max };
+        Self { budget, state_bytes_max: self.state_bytes_max + self.state_bytes_max / 8 }
+    }
+
     /// Checks the merge of a grown state with itself.
     pub(super) fn check_trial_merge(&self, merge: Usage) -> Result<(), DataTypeError> {
         self.check_usage("a merge of it", merge, self.budget.bytes_max / HEADROOM as usize)

@@ -48,6 +48,8 @@ const MERGE_BATCH_BYTES: usize = 64 << 10;
 /// The input of a plugin call may fill at most 1/`COPIES_MIN` of the plugin's memory. The plugin holds the data several
 /// times: encoded, decoded, and as output.
 const COPIES_MIN: usize = 4;
+/// How much a removal may grow a full state. A data type may have to remember who has removed something, and when.
+const REMOVAL_BYTES_MAX: usize = 256;
 
 /// The result of applying an operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -202,13 +204,26 @@ impl DataType {
         let before = state.map_or(0, <[u8]>::len);
         let (effect, usage) =
             self.call_measured(before + op.len(), |instance| self.update_in(instance, dot, now, state, op))?;
-        if effect.state.len() > before {
-            self.limits.check_growth(effect.state.len(), usage)?;
+        let after = effect.state.len();
+        if after > before
+            && let Err(full) = self.limits.check_growth(after, usage)
+        {
+            let has_margin = self.limits.with_margin().check_growth(after, usage).is_ok();
+            if !has_margin || !state.is_some_and(|state| self.is_removal(state, &effect.state)) {
+                return Err(full);
+            }
         }
-        if needs_trial_merge(before, effect.state.len()) {
+        if needs_trial_merge(before, after) {
             self.try_merge(&effect.state)?;
         }
         Ok(effect)
+    }
+
+    /// Whether an operation has shrunk the value, and has grown the state only by what remembers that.
+    fn is_removal(&self, before: &[u8], after: &[u8]) -> bool {
+        let value_bytes = |state| self.query(state, b"").ok().map(|value| value.len());
+        after.len() <= before.len() + REMOVAL_BYTES_MAX
+            && value_bytes(after).zip(value_bytes(before)).is_some_and(|(after, before)| after < before)
     }
 
     /// Checks that replicas of a grown state can still be merged.
