@@ -1,10 +1,10 @@
 //! Turns the keywords of subschemas into rules, and refuses operands of the wrong form. Unknown keywords are ignored.
 
+use crate::pattern::Pattern;
 use crate::report::mistake;
 use crate::resources::{Draft, Resources};
 use crate::schema::{Bound, Integers, Members, Rule, Subschema, TYPES, Test, Types};
 use mks_json_text::{Divisor, Document, Kind, Number, Position, Set, Value};
-use regress::{Flags, Regex};
 
 const SIZES: [(&str, Kind, Bound); 6] = [
     ("minLength", Kind::String, Bound::AtLeast),
@@ -169,9 +169,9 @@ impl<'a> Keywords<'_, 'a> {
         count.ok_or_else(|| self.wrong(operand, "must be an integer of at least 0"))
     }
 
-    fn regex(&self, operand: Value<'a>) -> Result<Regex, String> {
+    fn regex(&self, operand: Value<'a>) -> Result<Pattern, String> {
         let pattern = self.compiler.resources.text(operand)?;
-        let compile = |unicode| Regex::with_flags(&pattern, Flags { unicode, ..Flags::default() });
+        let compile = |unicode| Pattern::new(&pattern, unicode);
         // Many schemas have needless escapes such as `\_`, which JavaScript allows only without its flag `u`. But `\A`
         // or `\p{Lettre}` would then match these letters.
         let is_foreign = |rest: &str| rest.starts_with(|c: char| c.is_alphabetic() && !"bBdDfnrsStuvwWx".contains(c));

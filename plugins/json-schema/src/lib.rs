@@ -8,6 +8,7 @@
 //! so 19.99 is no multiple of 0.01 for it.
 
 mod uri;
+mod pattern;
 mod schema;
 mod report;
 mod resources;

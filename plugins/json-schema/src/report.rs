@@ -1,5 +1,6 @@
 //! Words a refusal, such as `/total: must be at least 0 (minimum)`. It shows names of the document, but no values.
 
+use crate::pattern::Pattern;
 use crate::schema::{Bound, Rule, Schema, TYPES, Test};
 use mks_json_text::{Document, Kind, Position, Value, escape_name};
 
@@ -42,7 +43,7 @@ impl Violation<'_> {
         if let Test::Required { name, .. } = &self.rule.test {
             pointer = format!("{pointer}/{}", escape_name(name));
         }
-        let field = if pointer.is_empty() { "the value".into() } else { place(&pointer) };
+        let field = field(&pointer);
         let subject = if self.is_name { "its name " } else { "" };
         format!("{field}: {subject}{} ({})", self.demand(schema.source.at(self.rule.operand)), self.rule.keyword)
     }
@@ -68,6 +69,16 @@ impl Violation<'_> {
             _ => "is not allowed".into(),
         }
     }
+}
+
+fn field(pointer: &str) -> String {
+    if pointer.is_empty() { "the value".into() } else { place(pointer) }
+}
+
+/// Words the refusal of a string that `pattern` can't check.
+pub(crate) fn too_long(pointer: &str, pattern: &Pattern) -> String {
+    let remedy = format!("send at most {} bytes, or simplify the pattern", pattern.backtracking_bytes_max);
+    format!("{}: is too long for the repeated group in {}; {remedy}", field(pointer), place(&pattern.source))
 }
 
 fn words(bound: Bound) -> &'static str {

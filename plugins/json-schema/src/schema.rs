@@ -1,7 +1,7 @@
 //! A compiled schema. Subschemas and operands are known by their positions in its JSON.
 
+use crate::pattern::Pattern;
 use mks_json_text::{Divisor, Document, Kind, Position, Set};
-use regress::Regex;
 use std::cmp::Ordering;
 
 /// The most subschemas that a validation may enter within each other. It keeps the recursion within the stack.
@@ -69,7 +69,7 @@ pub(crate) enum Test {
     MultipleOf(Divisor),
     /// Limits the characters of a string, the items of an array, or the members of an object.
     Size(Kind, Bound, usize),
-    Pattern(Box<Regex>),
+    Pattern(Box<Pattern>),
     UniqueItems,
     Items {
         first: Vec<Position>,
@@ -110,7 +110,7 @@ pub(crate) enum Test {
 pub(crate) struct Members {
     /// Sorted by name.
     pub(crate) named: Vec<(String, Position)>,
-    pub(crate) patterns: Vec<(Regex, Position)>,
+    pub(crate) patterns: Vec<(Pattern, Position)>,
     pub(crate) rest: Option<Position>,
 }
 

@@ -1,5 +1,6 @@
 //! Applies a compiled schema to a document.
 
+use crate::pattern::Pattern;
 use crate::report::{self, Violation};
 use crate::schema::{Bound, Integers, Members, NESTING_MAX, Reference, Rule, Schema, Test, Types};
 use mks_json_text::{Document, Kind, Number, Position, Value, first_repeated};
@@ -23,20 +24,26 @@ pub(crate) fn check(schema: &Schema, document: &Document<'_>) -> Result<(), Stri
     };
     match validation.apply(schema.source.root().position(), document.root()) {
         Err(Stop::TooCostly) => Err("the value needs too many steps of this schema; simplify one of them".into()),
+        Err(Stop::TooLong { at, pattern }) => Err(report::too_long(&document.pointer_to(at), pattern)),
         _ if validation.violations.is_empty() => Ok(()),
         _ => Err(report::refusal(schema, document, &validation.violations)),
     }
 }
 
 /// Why a validation ends early.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Stop {
+#[derive(Clone, Copy)]
+enum Stop<'s> {
     /// It has found the wanted number of violations.
     Enough,
     TooCostly,
+    /// A pattern can't check a string. That is no violation, because `not` would turn one into a pass.
+    TooLong {
+        at: Position,
+        pattern: &'s Pattern,
+    },
 }
 
-type Flow = Result<(), Stop>;
+type Flow<'s> = Result<(), Stop<'s>>;
 
 struct Validation<'s> {
     schema: &'s Schema,
@@ -52,7 +59,7 @@ struct Validation<'s> {
 
 impl<'s> Validation<'s> {
     /// Applies all rules of a subschema, and records their violations.
-    fn apply(&mut self, subschema: Position, value: Value<'_>) -> Flow {
+    fn apply(&mut self, subschema: Position, value: Value<'_>) -> Flow<'s> {
         if self.steps_left == 0 || self.scope.len() == NESTING_MAX {
             return Err(Stop::TooCostly);
         }
@@ -65,7 +72,7 @@ impl<'s> Validation<'s> {
         flow
     }
 
-    fn apply_rule(&mut self, rule: &'s Rule, value: Value<'_>, first_evaluated: usize) -> Flow {
+    fn apply_rule(&mut self, rule: &'s Rule, value: Value<'_>, first_evaluated: usize) -> Flow<'s> {
         let operand = self.schema.source.at(rule.operand);
         let holds = match &rule.test {
             Test::Never => false,
@@ -75,7 +82,7 @@ impl<'s> Validation<'s> {
             Test::Bound(bound) => value.kind() != Kind::Number || bound.allows(value.cmp(&operand)),
             Test::MultipleOf(divisor) => value.as_number().is_none_or(|number| number.is_multiple_of(*divisor)),
             Test::Size(kind, bound, limit) => value.kind() != *kind || has_size(value, *bound, *limit),
-            Test::Pattern(regex) => value.as_str().is_none_or(|text| regex.find(&text).is_some()),
+            Test::Pattern(pattern) => value.as_str().map_or(Ok(true), |text| has_match(pattern, &text, value))?,
             Test::Required { name, beside } => {
                 let applies = value.kind() == Kind::Object && beside.as_ref().is_none_or(|it| value.has_member(it));
                 !applies || value.has_member(name)
@@ -106,18 +113,18 @@ impl<'s> Validation<'s> {
         if holds { Ok(()) } else { self.violate(rule, value, false) }
     }
 
-    fn violate(&mut self, rule: &'s Rule, value: Value<'_>, is_ambiguous: bool) -> Flow {
+    fn violate(&mut self, rule: &'s Rule, value: Value<'_>, is_ambiguous: bool) -> Flow<'s> {
         self.violations.push(Violation { rule, at: value.position(), is_ambiguous, is_name: false });
         if self.violations.len() < self.wanted { Ok(()) } else { Err(Stop::Enough) }
     }
 
     /// Whether `value` is valid for a subschema. Records no violation.
-    fn matches(&mut self, subschema: Position, value: Value<'_>) -> Result<bool, Stop> {
+    fn matches(&mut self, subschema: Position, value: Value<'_>) -> Result<bool, Stop<'s>> {
         let (violations, evaluated) = (self.violations.len(), self.evaluated.len());
         let wanted = std::mem::replace(&mut self.wanted, violations + 1);
         let flow = self.apply(subschema, value);
         self.wanted = wanted;
-        if flow != Err(Stop::Enough) {
+        if !matches!(flow, Err(Stop::Enough)) {
             return flow.map(|()| true);
         }
         self.violations.truncate(violations);
@@ -126,7 +133,7 @@ impl<'s> Validation<'s> {
     }
 
     /// Applies a subschema to an item or a member, which then counts as evaluated.
-    fn apply_to_child(&mut self, subschema: Position, child: Value<'_>) -> Flow {
+    fn apply_to_child(&mut self, subschema: Position, child: Value<'_>) -> Flow<'s> {
         let evaluated = self.evaluated.len();
         self.apply(subschema, child)?;
         self.evaluated.truncate(evaluated);
@@ -134,7 +141,7 @@ impl<'s> Validation<'s> {
         Ok(())
     }
 
-    fn apply_to_items(&mut self, first: &[Position], rest: Option<Position>, array: Value<'_>) -> Flow {
+    fn apply_to_items(&mut self, first: &[Position], rest: Option<Position>, array: Value<'_>) -> Flow<'s> {
         for (index, item) in array.items().enumerate() {
             let Some(subschema) = first.get(index).copied().or(rest) else { break };
             self.apply_to_child(subschema, item)?;
@@ -142,7 +149,7 @@ impl<'s> Validation<'s> {
         Ok(())
     }
 
-    fn count_matches(&mut self, subschema: Position, array: Value<'_>, evaluates: bool) -> Result<usize, Stop> {
+    fn count_matches(&mut self, subschema: Position, array: Value<'_>, evaluates: bool) -> Result<usize, Stop<'s>> {
         let mut count = 0;
         for item in array.items() {
             let evaluated = self.evaluated.len();
@@ -155,16 +162,18 @@ impl<'s> Validation<'s> {
         Ok(count)
     }
 
-    fn apply_to_members(&mut self, members: &Members, object: Value<'_>) -> Flow {
+    fn apply_to_members(&mut self, members: &'s Members, object: Value<'_>) -> Flow<'s> {
         for (name, member) in object.members() {
             let named = members.named.binary_search_by(|(known, _)| known.as_str().cmp(&name));
             let mut is_known = named.is_ok();
             if let Ok(index) = named {
                 self.apply_to_child(members.named[index].1, member)?;
             }
-            for (_, subschema) in members.patterns.iter().filter(|(regex, _)| regex.find(&name).is_some()) {
-                is_known = true;
-                self.apply_to_child(*subschema, member)?;
+            for (pattern, subschema) in &members.patterns {
+                if has_match(pattern, &name, member)? {
+                    is_known = true;
+                    self.apply_to_child(*subschema, member)?;
+                }
             }
             if let Some(rest) = members.rest.filter(|_| !is_known) {
                 self.apply_to_child(rest, member)?;
@@ -173,14 +182,14 @@ impl<'s> Validation<'s> {
         Ok(())
     }
 
-    fn apply_to_names(&mut self, subschema: Position, object: Value<'_>) -> Flow {
+    fn apply_to_names(&mut self, subschema: Position, object: Value<'_>) -> Flow<'s> {
         let first = self.violations.len();
         let flow = object.names().try_for_each(|name| self.apply(subschema, name));
         self.violations[first..].iter_mut().for_each(|violation| violation.is_name = true);
         flow
     }
 
-    fn apply_to_unevaluated(&mut self, subschema: Position, parent: Value<'_>, first_evaluated: usize) -> Flow {
+    fn apply_to_unevaluated(&mut self, subschema: Position, parent: Value<'_>, first_evaluated: usize) -> Flow<'s> {
         let mut evaluated = self.evaluated[first_evaluated..].to_vec();
         evaluated.sort_unstable();
         let mut others = parent.children().filter(|child| evaluated.binary_search(&child.position()).is_err());
@@ -195,7 +204,7 @@ impl<'s> Validation<'s> {
     }
 
     /// Applies `anyOf` or `oneOf`.
-    fn choose(&mut self, rule: &'s Rule, alternatives: &[Position], value: Value<'_>) -> Flow {
+    fn choose(&mut self, rule: &'s Rule, alternatives: &[Position], value: Value<'_>) -> Flow<'s> {
         let is_exclusive = matches!(rule.test, Test::OneOf(_));
         let mut matching = 0;
         for alternative in alternatives {
@@ -239,6 +248,10 @@ impl<'s> Validation<'s> {
             _ => true,
         })
     }
+}
+
+fn has_match<'s>(pattern: &'s Pattern, text: &str, field: Value<'_>) -> Result<bool, Stop<'s>> {
+    pattern.matches(text).ok_or(Stop::TooLong { at: field.position(), pattern })
 }
 
 fn has_type(value: Value<'_>, types: &Types) -> bool {

@@ -249,3 +249,28 @@ fn the_schema_is_a_parameter_and_no_argument() {
     set_parameters(&[("schema", "true")]);
     assert!(inspect::<JsonSchema>("{}", "1").expect_err("it has an argument").contains("takes none"));
 }
+
+#[test]
+fn a_repeated_group_checks_a_long_string() {
+    // Eight captures end backtracking at 19 KB, which keeps the test quick.
+    let long = "ab".repeat(10_000);
+    let expected = "the value: must match ^((((((((a|b))))))))*$ (pattern)";
+    assert_separates(
+        r#"{"pattern":"^((((((((a|b))))))))*$"}"#,
+        &format!(r#""{long}""#),
+        &format!(r#""{long}c""#),
+        expected,
+    );
+}
+
+#[test]
+fn a_string_that_is_too_long_for_backtracking_is_refused_with_its_field() {
+    let long = "a".repeat(500_001);
+    let cause = "is too long for the repeated group in ((?!x).)*; send at most 500000 bytes, or simplify the pattern";
+    for rule in [r#"{"pattern":"((?!x).)*"}"#, r#"{"not":{"pattern":"((?!x).)*"}}"#] {
+        let refused = refusal(&format!(r#"{{"properties":{{"s":{rule}}}}}"#), format!(r#"{{"s":"{long}"}}"#));
+        assert_eq!(refused, Some(format!("/s: {cause}")));
+    }
+    let refused = refusal(r#"{"patternProperties":{"((?!x).)*":true}}"#, format!(r#"{{"{long}":1}}"#)).unwrap();
+    assert!(refused.starts_with("/aaa") && refused.ends_with(cause), "{refused}");
+}
