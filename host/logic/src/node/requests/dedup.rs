@@ -8,7 +8,8 @@
 //! - Otherwise it waits, up to the request's deadline.
 //!
 //! An earlier attempt may still be in a queue, and run after this check. So the check carries a fencing timestamp, the
-//! *claim*. Replicas then reject attempts with an earlier timestamp.
+//! *claim*. Replicas then reject attempts with an earlier timestamp. Two coordinators can issue the same timestamp, so
+//! a replica grants each claim to only one of them.
 //!
 //! The check skips a replica that gossip declared dead before the operation was created (a UUIDv7 request id gives that
 //! time). That replica may only be paused or cut off, and may still run the first attempt later. So after a pause or a
@@ -91,7 +92,8 @@ pub(crate) struct DedupResult {
 #[derive(Debug)]
 pub(crate) struct Claims {
     max: usize,
-    latest: BTreeMap<ReceiptId, Hlc>,
+    /// The latest claim of each operation, and its coordinator.
+    latest: BTreeMap<ReceiptId, (Hlc, NodeId)>,
     order: VecDeque<ReceiptId>,
     /// The highest claim that was evicted.
     evicted: Hlc,
@@ -131,11 +133,11 @@ impl Claims {
     }
 
     /// Records `claim` as the timestamp of the latest attempt of the CRDT operation `id`. Attempts with earlier
-    /// timestamps are then rejected. If a later timestamp is already recorded, returns it as the error.
-    fn claim(&mut self, id: ReceiptId, claim: Hlc) -> Result<(), Hlc> {
-        match self.latest.insert(id, claim) {
-            Some(latest) if latest > claim => {
-                self.latest.insert(id, latest);
+    /// timestamps are then rejected. The error is a later claim, or an equal one of another coordinator.
+    fn claim(&mut self, id: ReceiptId, claim: Hlc, coordinator: NodeId) -> Result<(), Hlc> {
+        match self.latest.insert(id, (claim, coordinator)) {
+            Some((latest, holder)) if latest > claim || latest == claim && holder != coordinator => {
+                self.latest.insert(id, (latest, holder));
                 return Err(latest);
             }
             Some(_) => {}
@@ -144,14 +146,14 @@ impl Claims {
         if self.order.len() > self.max
             && let Some(oldest) = self.order.pop_front()
         {
-            self.evicted = self.evicted.max(self.latest.remove(&oldest).unwrap_or_default());
+            self.evicted = self.evicted.max(self.latest.remove(&oldest).map_or(Hlc::ZERO, |(claim, _)| claim));
         }
         Ok(())
     }
 
     /// Whether this replica may still apply an attempt of an operation. False once a later attempt has fenced it off.
     pub(crate) fn allows(&self, id: ReceiptId, claim: Hlc) -> bool {
-        self.latest.get(&id).is_none_or(|latest| *latest <= claim)
+        self.latest.get(&id).is_none_or(|(latest, _)| *latest <= claim)
     }
 }
 
@@ -347,7 +349,8 @@ impl Node {
         id: ReceiptId,
         claim: Hlc,
     ) -> Result<(), WriteOutcome> {
-        self.claims.claim(id, claim).map_err(|latest| WriteOutcome::StaleTimestamp { latest })?;
+        let coordinator = if let JobFor::Peer { node, .. } = origin { node } else { self.view.me };
+        self.claims.claim(id, claim, coordinator).map_err(|latest| WriteOutcome::StaleTimestamp { latest })?;
         self.bypass_slow_commits(step, origin, id);
         if self.disk_is_busy() {
             return Err(WriteOutcome::Refused(Refused::Busy));

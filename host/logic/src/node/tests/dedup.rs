@@ -163,6 +163,19 @@ fn only_the_latest_of_concurrent_retries_may_be_applied() {
     assert!(asked(&out).2 > later);
 }
 
+#[test]
+fn a_claim_is_granted_to_one_coordinator_which_may_repeat_it() {
+    let mut solo = solo();
+    let (.., own) = asked(&solo.submit(add(true)));
+    let mut is_refused = |from, claim| {
+        let out = solo.receive(from, Message::Dedup { tag: Tag(5), key: tally(), id: id(), claim });
+        let outcome = WriteOutcome::StaleTimestamp { latest: claim };
+        sends(&out) == [(from, Message::Written { tag: Tag(5), outcome })]
+    };
+    assert!(is_refused(N2, own));
+    assert_eq!([N2, N3, N2].map(|from| is_refused(from, Hlc(own.0 + 1))), [false, true, false]);
+}
+
 /// A cluster state in which n4 has joined, and was declared dead `at_ms` after the start of the test.
 fn removed(at_ms: i64) -> State {
     let mut state = formed(3, (3, 2, 2));
