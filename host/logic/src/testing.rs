@@ -544,6 +544,7 @@ impl Inspectors for Prefixes {
         }
         let prefix = if argument.is_empty() { b"ok" } else { argument };
         let finding = |InspectedRow { value, .. }: &InspectedRow| match value.iter().position(|byte| *byte == b',') {
+            _ if value == "early" => Err(InspectError::NoSpace("it is being compiled".into())),
             _ if value == "trap" => Err(InspectError::Failed("it trapped".into())),
             _ if !value.starts_with(prefix) => Ok(Finding::Reject("wrong prefix".into())),
             Some(comma) => Ok(Finding::Replace(value.slice(..comma))),

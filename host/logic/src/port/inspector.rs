@@ -55,7 +55,7 @@ pub enum InspectError {
     #[error("the validator or filter failed: {0}")]
     Failed(String),
     /// The node can't run the plugin now. A retry may succeed.
-    #[error("this node has no capacity to run the validator or filter now: {0}")]
+    #[error("{0}")]
     NoSpace(String),
     /// An operator has stopped the plugin with this name.
     #[error("the plugin {0} is in quarantine until `mks plugin alter {0} --release`")]

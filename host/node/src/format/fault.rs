@@ -132,4 +132,12 @@ mod tests {
         assert_eq!(detail.reason, "QUORUM_LOST");
         assert_eq!(detail.message, error.to_string());
     }
+
+    #[test]
+    fn an_inspector_that_is_not_ready_makes_the_node_busy() {
+        let error = mks_logic::port::InspectError::NoSpace("it is being compiled".into());
+        let fault = Fault::from(OpError::Inspector { error });
+        assert_eq!(fault.reason, Reason::Busy);
+        assert!(fault.message.contains("it is being compiled"), "{fault}");
+    }
 }

@@ -5,12 +5,27 @@ use crate::cluster::{Applied, INSPECTOR_LEVEL, Keyspace, Refusal, State};
 use crate::model::id::{Epoch, KeyspaceId};
 use crate::port::{InspectError, ResolverHash, Role};
 use alloc::format;
+use alloc::string::String;
 
 impl State {
     /// The validator of a keyspace, if it has one.
     #[must_use]
     pub fn validator(&self, keyspace: KeyspaceId) -> Option<&Plugin> {
         self.plugins.get(self.validators.get(&keyspace)?)
+    }
+
+    /// Names an inspector in an error. `purpose` is `validator` or `filter`.
+    pub(crate) fn describe_inspector(&self, purpose: &str, inspector: ResolverHash) -> String {
+        let name = self.plugins.get(&inspector).map(|plugin| format!(" {}", plugin.full_name())).unwrap_or_default();
+        format!("the {purpose}{name}")
+    }
+
+    /// The error for an inspector that this node can't run now.
+    pub(crate) fn inspector_not_ready(&self, purpose: &str, inspector: ResolverHash, why: &str) -> InspectError {
+        let inspector = self.describe_inspector(purpose, inspector);
+        InspectError::NoSpace(format!(
+            "this node can't run {inspector} now: {why}. Try again shortly, or ask another node"
+        ))
     }
 
     /// Checks that a request may call an inspector. A built-in one has no entry here, and always may run.

@@ -83,7 +83,7 @@ impl Node {
                 return self.with_proposer(step, |proposer, _, neighbors| proposer.on_deadline(neighbors, tag));
             }
             Some(OpKind::Watch(_)) => return self.watch_timed_out(step, tag),
-            Some(OpKind::Validation(_)) => return self.reject_busy(step, tag),
+            Some(OpKind::Validation(op)) => op.timed_out(&self.view.state),
             Some(OpKind::Forward { request, .. }) => self.unknown_outcome(request),
             Some(OpKind::Plugin(op)) if op.awaits_plugin() => return self.plugin_timed_out(step, tag),
             // A batch or a plugin request needs no timeout of its own. Its sub-operations have the same deadline, and

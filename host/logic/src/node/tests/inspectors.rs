@@ -8,11 +8,12 @@ use crate::node::test_cluster::TestCluster;
 use crate::port::{InspectError, Role};
 use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::OpError;
+use crate::protocol::event::{Input, Ticket};
 use crate::protocol::operation::{Item, Operation};
 use crate::protocol::page::{Filter, Listed, Listing, Show};
 use crate::protocol::request::{Origin, Request};
 use crate::protocol::watch::{Cursor, Poll};
-use crate::testing::{CARTS, FIRST, LWW, PREFIXES_PLUGIN, TALLIES};
+use crate::testing::{CARTS, FIRST, FakeResolver, LWW, PREFIXES_PLUGIN, TALLIES};
 use std::sync::Arc;
 
 fn cluster_with(limits: &Limits) -> TestCluster {
@@ -136,6 +137,33 @@ fn a_restore_is_not_validated() {
     validate(&mut cluster, LWW);
     cluster.run(1, Request { origin: Origin::Undo, ..put(LWW, "a", "bad") }).unwrap();
     assert_eq!(stored(&mut cluster, LWW), ["a=bad"]);
+}
+
+#[test]
+fn an_inspector_that_is_not_ready_is_named() {
+    let mut cluster = cluster_with(&Limits::default());
+    cluster.run(1, put(LWW, "a", "early")).unwrap();
+    validate(&mut cluster, LWW);
+    let read = filtered(Operation::List(all(LWW)), "ok");
+    for (request, name) in [(put(LWW, "b", "early"), "validator prefixes@1"), (read, "filter prefixes@1")] {
+        let reply = cluster.run(1, request);
+        let Err(OpError::Inspector { error: InspectError::NoSpace(text) }) = &reply else { panic!("{reply:?}") };
+        assert!(text.contains(name), "{text}");
+    }
+}
+
+#[test]
+fn a_validator_that_outlasts_the_deadline_is_named() {
+    let mut cluster = cluster_with(&Limits::default());
+    validate(&mut cluster, LWW);
+    let input = Input::Client { ticket: Ticket(1), request: put(LWW, "a", "ok") };
+    let (node, _) = cluster.nodes.get_mut(&NodeId(1)).unwrap();
+    // The validator's job is among the effects, and never runs.
+    node.step(cluster.now, input, &FakeResolver::Work, &mut Vec::new());
+    cluster.advance(Limits::default().deadline_default_ms + 100);
+    let reply = cluster.replies.pop().unwrap().1;
+    let Err(OpError::Inspector { error: InspectError::NoSpace(text) }) = &reply else { panic!("{reply:?}") };
+    assert!(text.starts_with("the validator prefixes@1 was still busy"), "{text}");
 }
 
 #[test]

@@ -6,6 +6,7 @@
 //! A batch waits for all its verdicts. Its items then start in their order, as they do without a validator.
 
 use super::Verdicts;
+use crate::cluster::State;
 use crate::coordinator::retry::fingerprint;
 use crate::model::id::Key;
 use crate::model::impossible::impossible;
@@ -19,6 +20,7 @@ use crate::protocol::message::Tag;
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
 use alloc::boxed::Box;
+use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -29,6 +31,17 @@ pub(crate) struct ValidationOp {
     verdicts: Verdicts,
     /// The validator that is running, and the indexes of the puts that it has got.
     asked: (ResolverHash, Vec<u32>),
+}
+
+impl ValidationOp {
+    pub(crate) fn timed_out(&self, state: &State) -> OpError {
+        let validator = state.describe_inspector("validator", self.asked.0);
+        let text = format!(
+            "{validator} was still busy with this value or an earlier one at the deadline. Try again later, or with a \
+             longer deadline; `mks plugin logs` shows if it exceeds its time limit"
+        );
+        OpError::Inspector { error: InspectError::NoSpace(text) }
+    }
 }
 
 /// The keys and values that an operation puts, with their indexes in a batch.
@@ -122,6 +135,10 @@ impl Node {
                 // A validator has no argument, so the client is not at fault.
                 Some(PluginOutput::Inspect(Err(InspectError::Refused(why) | InspectError::Failed(why)))) => {
                     failed(&why)
+                }
+                Some(PluginOutput::Inspect(Err(InspectError::NoSpace(why)))) => {
+                    let error = self.view.state.inspector_not_ready("validator", *validator, &why);
+                    Err(OpError::Inspector { error })
                 }
                 _ => Err(busy.clone()),
             };

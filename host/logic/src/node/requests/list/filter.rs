@@ -42,7 +42,11 @@ impl Node {
         let Some((found, stop)) = op.resume() else { return };
         match findings.and_then(|findings| op.filtered(found, findings)) {
             Ok(kept) => self.extend_page(step, tag, kept, stop),
-            Err(InspectError::NoSpace(_)) => self.reject_busy(step, tag),
+            Err(InspectError::NoSpace(why)) => {
+                let Some(filter) = op.filter() else { return impossible() };
+                let error = self.view.state.inspector_not_ready("filter", filter.plugin, &why);
+                self.finish(step, tag, Err(OpError::Inspector { error }));
+            }
             Err(error) => self.finish(step, tag, Err(OpError::Inspector { error })),
         }
     }
