@@ -22,7 +22,7 @@ mod server;
 pub use ui::failure::Failure;
 
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use cluster::{compact, doctor, epoch, keygen, keyspace, moves, node, repair, ring, scrub, status, storage};
+use cluster::{compact, doctor, epoch, keygen, keyspace, moves, node, region, repair, ring, scrub, status, storage};
 use data::{batch, delete, list, lock, put_get, touch, typed, watch};
 use flags::Invocation;
 use mks_client::Client;
@@ -156,6 +156,9 @@ enum Command {
     /// Show the members; add, remove and replace nodes, and change their share of the data
     #[command(subcommand)]
     Node(node::NodeCommand),
+    /// Show the regions; add and remove them, and give nodes their region
+    #[command(subcommand)]
+    Region(region::RegionCommand),
     /// Show which partitions move between nodes, how fast, and what they wait for
     Moves(moves::MovesArgs),
     /// Show recent configuration changes: what, when, and by whom
@@ -327,6 +330,7 @@ async fn run_remote(client: &Client, command: Command, output: &Output) -> Resul
         Command::Doctor => doctor::doctor(client, output).await,
         Command::Ring(args) => ring::run(client, &args, output).await,
         Command::Node(command) => node::node(client, &command, output).await,
+        Command::Region(command) => region::region(client, command, output).await,
         Command::Moves(args) => moves::moves(client, &args, output).await,
         Command::Epoch => epoch::epoch(client, output).await,
         Command::Repair(args) => repair::repair(client, &args, output).await,

@@ -1,7 +1,7 @@
 //! The client, and its failover: a request goes to the first reachable node, and is retried on the next node if that is
 //! safe.
 
-use crate::error::{Attempt, Change, Error, NO_LEADER, TIMEOUT_PREFIX, allows_failover, detail_of};
+use crate::error::{Attempt, Change, Error, NO_LEADER, TIMEOUT_PREFIX, allows_failover, detail_of, refusal};
 use crate::fairness::UpdatePauses;
 use crate::transport::connect::{
     ANSWER_BYTES_MAX, CachedConnection, NodeSearch, addresses, is_connection_lost, is_unsent, root_cause,
@@ -9,6 +9,7 @@ use crate::transport::connect::{
 use crate::transport::credentials::{Channel, Credentials};
 use crate::transport::hedge::Hedging;
 use crate::transport::link::Link;
+use crate::transport::region::ALL_REGIONS;
 use crate::transport::routes::Routes;
 use crate::transport::seeds::Seeds;
 use crate::transport::sent_ids::SentIds;
@@ -17,7 +18,7 @@ use mks_proto::NEW_SESSION;
 use mks_proto::v1::access_client::AccessClient;
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::backup_client::BackupClient;
-use mks_proto::v1::{ErrorDetail, MemberStatus, MembersRequest, StatusRequest, StatusResponse};
+use mks_proto::v1::{ErrorDetail, MemberStatus, MembersRequest, StatusRequest, StatusResponse, WriteOptions};
 use parking_lot::RwLock;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -62,6 +63,10 @@ pub struct Client {
     pub(crate) seeds: Arc<Seeds>,
     pub(crate) hedging: Arc<Hedging>,
     pub(crate) sent_ids: Arc<SentIds>,
+    /// The region that the user has chosen, or empty.
+    pub(crate) configured_region: String,
+    /// The region that each of the caller's request ids was sent with.
+    regions_of_ids: Arc<SentIds>,
     /// The keyspaces in which a write has returned no revision. A client without routes knows only by this set that a
     /// keyspace is not linearizable.
     pub(crate) plain_keyspaces: Arc<RwLock<HashSet<String>>>,
@@ -93,6 +98,8 @@ impl Client {
             seeds: Arc::default(),
             hedging: Arc::default(),
             sent_ids: Arc::default(),
+            configured_region: String::new(),
+            regions_of_ids: Arc::default(),
             plain_keyspaces: Arc::default(),
             counter_keyspaces: Arc::default(),
             update_pauses: Arc::default(),
@@ -107,6 +114,59 @@ impl Client {
     #[must_use]
     pub fn with_credentials(self, credentials: Credentials) -> Self {
         Self { credentials: Arc::new(credentials), cached: Arc::default(), seeds: Arc::default(), routes: None, ..self }
+    }
+
+    /// Returns a client that stays in this region, instead of that of its first address that answers. It routes by the
+    /// ring only after [`Self::discover`]. Until then it names the region in its requests, and sends them to any of
+    /// its addresses.
+    ///
+    /// The field `region` in the options of a request overrides this, for example with [`ALL_REGIONS`].
+    ///
+    /// # Errors
+    /// When `region` is [`ALL_REGIONS`].
+    pub fn with_region(self, region: &str) -> Result<Self, Error> {
+        if region == ALL_REGIONS {
+            let message = "a client stays in one region; for requests to all, set `region` in their options";
+            return Err(refusal(Code::InvalidArgument, "INVALID", message).into());
+        }
+        Ok(Self { configured_region: region.to_owned(), routes: None, ..self })
+    }
+
+    /// The region that the client names in its requests. `None` in a cluster without regions. A client that does not
+    /// route by the ring has only the region of [`Self::with_region`].
+    #[must_use]
+    pub fn region(&self) -> Option<String> {
+        let learned = self.routes.as_ref().map(|routes| routes.borrow().home.name.clone());
+        Some(learned.unwrap_or_else(|| self.configured_region.clone())).filter(|name| !name.is_empty())
+    }
+
+    /// Fills the field `region` of a request's options, unless the caller has.
+    pub(crate) fn name_region(&self, region: &mut String) {
+        if region.is_empty() {
+            *region = self.region().unwrap_or_default();
+        }
+    }
+
+    /// Names the client's region in a write that has no request id yet, or the caller's.
+    ///
+    /// A retry that names a region asks only there for earlier attempts. So it names none if an earlier attempt may
+    /// have gone elsewhere.
+    pub(crate) fn name_write_region(&self, options: &mut WriteOptions) {
+        let Some(region) = self.region().filter(|_| options.region.is_empty()) else { return };
+        let id = &options.request_id[..];
+        if options.retried && region != self.configured_region && !self.regions_of_ids.went_to(id, &region) {
+            return;
+        }
+        self.regions_of_ids.record(Some(id).filter(|id| !id.is_empty()), &region);
+        options.region = region;
+    }
+
+    /// Adds the client's region to the error of a request that no node has served.
+    pub(crate) fn explain(&self, error: Error) -> Error {
+        match self.routes() {
+            Some(routes) => routes.home.explain(error),
+            None => error,
+        }
     }
 
     /// The client's TLS settings and token.
@@ -294,7 +354,7 @@ impl Client {
             }
             search.tries.push(attempt);
         }
-        Err(ambiguous.unwrap_or_else(|| no_node(search.tries)))
+        Err(ambiguous.unwrap_or_else(|| self.explain(no_node(search.tries))))
     }
 }
 

@@ -6,14 +6,16 @@ use crate::error::Error;
 use crate::transport::connect::connect;
 use crate::transport::link::Link;
 use crate::transport::pipeline::Pipeline;
+use crate::transport::region::{Survey, is_unknown_region};
 use crate::transport::routes::{KeyspaceKind, Placement, Routes};
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use mks_proto::v1::admin_client::AdminClient;
-use mks_proto::v1::{KeyspaceResponse, MemberStatus, RingRequest, StatusRequest};
+use mks_proto::v1::{KeyspaceResponse, MemberStatus, RingRequest, RingResponse, StatusRequest};
 use std::collections::HashSet;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -32,6 +34,8 @@ impl Client {
     /// and tracks membership changes until its last clone is dropped. If an owner is unreachable at its advertised
     /// address, the client uses another node.
     ///
+    /// In a cluster with regions, the client uses only the region of the first address that answers.
+    ///
     /// # Errors
     /// When an address is invalid, no node answers, or the cluster is still forming.
     pub async fn connect<T: AsRef<str>>(nodes: impl IntoIterator<Item = T>) -> Result<Self, Error> {
@@ -42,14 +46,18 @@ impl Client {
     /// credentials.
     ///
     /// # Errors
-    /// When no node answers or accepts the credentials, or the cluster is still forming.
+    /// When no node answers or accepts the credentials, or the cluster is still forming. Also when the cluster has
+    /// regions, but not that of [`Self::with_region`].
     pub async fn discover(self) -> Result<Self, Error> {
         let mut client = self;
         client.turn_to_fastest().await;
         // The members get links of their own, so those of the seeds may close.
         client.seeds = Arc::default();
-        let discovery = Discovery { cluster: client.status().await?.cluster, seeds: client.clone() };
-        let Fetched { mut routes, members } = discovery.fetch(&client, &Routes::default()).await?;
+        let cluster = client.status().await?.cluster;
+        let discovery = Discovery { cluster, seeds: client.clone(), asked_abroad: AtomicUsize::new(0) };
+        let before = Routes::default();
+        let Fetched { mut routes, members } = discovery.locate(describe(&client, &before).await?, &before).await;
+        routes.home.check()?;
         for (node, link) in join_all(members.into_iter().map(|member| discovery.link(member))).await {
             if let Some(link) = link {
                 routes.add(node, link);
@@ -66,6 +74,33 @@ impl Client {
         Ok(client)
     }
 
+    /// Sends a request. If a node refuses the client's region as removed, waits for the next region and sends it again.
+    pub(crate) async fn follow_region<R: Clone, T, F>(&self, request: R, send: impl Fn(R) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let spare = self.region().map(|region| (region, request.clone()));
+        let error = match send(request).await {
+            Ok(answer) => return Ok(answer),
+            Err(error) => error,
+        };
+        let Some((region, request)) = spare else { return Err(error) };
+        // A write returns a refusal only if none of its attempts can have had an effect.
+        if is_unknown_region(&error, &region) && self.wait_for_other_region(&region).await {
+            return Box::pin(send(request)).await;
+        }
+        Err(error)
+    }
+
+    /// Asks for a refresh. Returns whether the client has left the region `removed` in time.
+    async fn wait_for_other_region(&self, removed: &str) -> bool {
+        let Some(mut routes) = self.routes.clone() else { return false };
+        routes.borrow().outdated.notify_one();
+        let wait_max = self.deadline_ms.map_or(REFRESH_TIMEOUT, Duration::from_millis).min(REFRESH_TIMEOUT);
+        let left = async move { routes.wait_for(|latest| latest.home.name != removed).await.is_ok() };
+        timeout(wait_max, left).await.unwrap_or(false)
+    }
+
     /// Makes the fastest node the one that gets the next call of the service `Admin`.
     pub(crate) async fn turn_to_fastest(&self) {
         let routes = self.routes();
@@ -76,6 +111,13 @@ impl Client {
 }
 
 /// The cluster as one node has described it.
+struct Description {
+    keyspaces: Vec<KeyspaceResponse>,
+    ring: RingResponse,
+    members: Vec<MemberStatus>,
+}
+
+/// The part of the cluster that the client uses.
 struct Fetched {
     /// The routes, without any link.
     routes: Routes,
@@ -89,6 +131,8 @@ struct Discovery {
     /// A client of the seed addresses. It holds no receiver of the routes, so it does not keep the discovery task
     /// alive.
     seeds: Client,
+    /// How many refreshes have asked another region. Its nodes take turns.
+    asked_abroad: AtomicUsize,
 }
 
 impl Discovery {
@@ -125,8 +169,12 @@ impl Discovery {
         // The user's requests must not lead the refresh to a slow node.
         client.cached = Arc::default();
         client.turn_to_fastest().await;
-        let Ok(Ok(fetched)) = timeout(REFRESH_TIMEOUT, self.fetch(&client, &latest())).await else { return Vec::new() };
-        let Fetched { mut routes, members } = fetched;
+        let described = match timeout(REFRESH_TIMEOUT, describe(&client, &latest())).await {
+            Ok(Ok(described)) => Some(described),
+            _ => timeout(REFRESH_TIMEOUT, self.ask_abroad(&latest())).await.ok().flatten(),
+        };
+        let Some(described) = described else { return Vec::new() };
+        let Fetched { mut routes, members } = self.locate(described, &latest()).await;
         let before = latest();
         let mut unlinked = Vec::new();
         for member in members {
@@ -140,22 +188,36 @@ impl Discovery {
         unlinked
     }
 
-    async fn fetch(&self, client: &Client, before: &Routes) -> Result<Fetched, Error> {
-        let keyspaces = client.list_keyspaces().await?;
-        let ring =
-            if keyspaces.iter().any(|keyspace| keyspace.epoch == before.ring.epoch) && before.ring.change.is_none() {
-                before.ring.clone()
-            } else {
-                client.admin(Retry::Read, |mut admin| async move { admin.ring(RingRequest::default()).await }).await?
-            };
-        let mut members = client.members().await?;
+    /// Asks a node of another region. If the client's region was removed, none of its own nodes is left to say so.
+    async fn ask_abroad(&self, before: &Routes) -> Option<Description> {
+        let abroad = &before.home.abroad;
+        let turn = self.asked_abroad.fetch_add(1, Ordering::Relaxed).checked_rem(abroad.len())?;
+        let client = self.seeds.at([&abroad[turn]]).ok()?;
+        if client.status().await.ok()?.cluster != self.cluster {
+            return None;
+        }
+        describe(&client, before).await.ok()
+    }
+
+    /// Finds the client's region, and leaves out the nodes of others.
+    async fn locate(&self, Description { keyspaces, ring, mut members }: Description, before: &Routes) -> Fetched {
+        let (configured, seeds) = (&self.seeds.configured_region, self.seeds.addresses());
+        let survey = Survey { configured, seeds, members: &members, source: &ring.region };
+        let home = before.home.next(survey, |seed| self.node_at(seed)).await;
+        members.retain(|member| home.includes(member));
         // Skip members that gossip reports as down, unless the reporting node is itself in a minority partition.
         let is_majority = 2 * members.iter().filter(|member| member.alive).count() > members.len();
         members.retain(|member| member.alive || !is_majority);
-        let addresses = self.seeds.addresses().to_vec();
         let keyspaces = keyspaces.into_iter().filter_map(placement).collect();
-        let routes = Routes { addresses, ring, keyspaces, outdated: Arc::clone(&before.outdated), ..Routes::default() };
-        Ok(Fetched { routes, members })
+        let (addresses, outdated) = (home.seeds.clone(), Arc::clone(&before.outdated));
+        Fetched { routes: Routes { addresses, home, ring, keyspaces, outdated, ..Routes::default() }, members }
+    }
+
+    /// The member that answers at an address.
+    async fn node_at(&self, address: &str) -> Option<u64> {
+        let client = self.seeds.at([address]).ok()?;
+        let status = timeout(LINK_TIMEOUT, client.status()).await.ok()?.ok()?;
+        (status.cluster == self.cluster).then_some(status.node)
     }
 
     /// Connects to a member. Returns its id, and its link if it has answered in time.
@@ -173,6 +235,16 @@ impl Discovery {
         };
         (member.node, timeout(LINK_TIMEOUT, open).await.ok().flatten())
     }
+}
+
+async fn describe(client: &Client, before: &Routes) -> Result<Description, Error> {
+    let keyspaces = client.list_keyspaces().await?;
+    let ring = if keyspaces.iter().any(|keyspace| keyspace.epoch == before.ring.epoch) && before.ring.change.is_none() {
+        before.ring.clone()
+    } else {
+        client.admin(Retry::Read, |mut admin| async move { admin.ring(RingRequest::default()).await }).await?
+    };
+    Ok(Description { keyspaces, ring, members: client.members().await? })
 }
 
 fn placement(KeyspaceResponse { id, keyspace, .. }: KeyspaceResponse) -> Option<(String, Placement)> {

@@ -11,8 +11,10 @@ use mks_proto::v1::{
 impl Client {
     /// Creates a keyspace. The call waits up to 2 s until all reachable nodes serve it.
     ///
-    /// A node of an earlier release ignores `linearizable` and `validator`. The response shows the keyspace as it was
-    /// created.
+    /// A node of an earlier release ignores `linearizable`, `validator` and `regions`. The response shows the keyspace
+    /// as it was created.
+    ///
+    /// In a cluster with regions, `regions` is the number of them that hold copies.
     ///
     /// # Errors
     /// When the keyspace exists, the definition is invalid, or no majority of the voters answers.
@@ -23,7 +25,8 @@ impl Client {
     /// Creates a keyspace, unless it exists with these settings. The response's `existed` tells which was the case.
     /// The call is safe to repeat, and concurrent callers all succeed.
     ///
-    /// `n`, `r`, `w`, `durability`, `validator` and a plugin's version are compared only if `definition` has them.
+    /// `n`, `regions`, `r`, `w`, `durability`, `validator` and a plugin's version are compared only if `definition`
+    /// has them.
     ///
     /// # Errors
     /// `EXISTS` when the keyspace has other settings, or the node runs a release that can't compare them. Also when the

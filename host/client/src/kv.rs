@@ -9,7 +9,7 @@ use crate::resend::has_unfinished_item;
 use crate::transport::connect::kv_client;
 use crate::transport::credentials::Channel;
 use crate::transport::link::{link_to, send_over};
-use crate::transport::operation::{fill_options, keys_of, mismatch, write_options};
+use crate::transport::operation::{fill_options, keys_of, mismatch, read_options, write_options};
 use crate::transport::routes::KeyspaceKind;
 use bytes::Bytes;
 use mks_proto::v1::kv_client::KvClient;
@@ -94,10 +94,15 @@ impl Client {
     /// # Errors
     /// When no delete of the page is acknowledged. [`Error::may_have_happened`] shows whether keys may still be
     /// deleted. The same request continues the work.
-    pub async fn delete_range(&self, mut request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Error> {
+    pub async fn delete_range(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Error> {
+        self.follow_region(request, |request| self.delete_range_in_region(request)).await
+    }
+
+    async fn delete_range_in_region(&self, mut request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Error> {
         let mut session = self.lock_session().await;
         let options = request.options.get_or_insert_default();
         options.deadline_ms = options.deadline_ms.or(self.deadline_ms);
+        self.name_region(&mut options.region);
         if let Some(token) = &session {
             options.session = Bytes::clone(token);
         }
@@ -148,10 +153,15 @@ impl Client {
     ///
     /// # Errors
     /// When a key is invalid, or no node answered. A node of an earlier release rejects the call.
-    pub async fn get_many(&self, mut request: GetManyRequest) -> Result<Vec<GetResult>, Error> {
+    pub async fn get_many(&self, request: GetManyRequest) -> Result<Vec<GetResult>, Error> {
+        self.follow_region(request, |request| self.get_many_in_region(request)).await
+    }
+
+    async fn get_many_in_region(&self, mut request: GetManyRequest) -> Result<Vec<GetResult>, Error> {
         let mut session = self.lock_session().await;
         let options = request.options.get_or_insert_default();
         options.deadline_ms = options.deadline_ms.or(self.deadline_ms);
+        self.name_region(&mut options.region);
         let deadline = options.deadline_ms.map(Duration::from_millis);
         let mut results = Vec::new();
         while !request.keys.is_empty() {
@@ -238,8 +248,13 @@ impl Client {
     /// # Errors
     /// When the state is rejected or not acknowledged. [`Error::may_have_happened`] shows whether it may still be
     /// stored.
-    pub async fn put_state(&self, mut request: PutStateRequest) -> Result<WriteResponse, Error> {
+    pub async fn put_state(&self, request: PutStateRequest) -> Result<WriteResponse, Error> {
+        self.follow_region(request, |request| self.put_state_in_region(request)).await
+    }
+
+    async fn put_state_in_region(&self, mut request: PutStateRequest) -> Result<WriteResponse, Error> {
         let options = request.options.get_or_insert_default();
+        self.name_write_region(options);
         if options.request_id.is_empty() {
             options.request_id = request_id();
         }
@@ -283,14 +298,21 @@ impl Client {
         }
     }
 
-    async fn call(&self, retry: Retry, mut operation: Operation) -> Result<Answer, Error> {
+    async fn call(&self, retry: Retry, operation: Operation) -> Result<Answer, Error> {
+        self.follow_region(operation, |operation| self.call_in_region(retry, operation)).await
+    }
+
+    async fn call_in_region(&self, retry: Retry, mut operation: Operation) -> Result<Answer, Error> {
         let mut session = self.lock_session().await;
         let deadline = fill_options(&mut operation, self.deadline_ms, session.as_deref());
         let routes = self.routes();
         let kind = self.kind_of(&operation, routes.as_deref());
         let may_repeat = self.is_idempotent && retry == Retry::Write;
         let mut caller_id = None;
-        if let Some(options) = write_options(&mut operation) {
+        if let Some(options) = read_options(&mut operation) {
+            self.name_region(&mut options.region);
+        } else if let Some(options) = write_options(&mut operation) {
+            self.name_write_region(options);
             if !options.request_id.is_empty() {
                 caller_id = Some(options.request_id.clone());
             } else if retry == Retry::Once || may_repeat || kind != Some(KeyspaceKind::Plain) {

@@ -2,7 +2,7 @@
 //!
 //! [`Client::connect`] fetches the ring. The client then sends each request to an owner of its key (token-aware
 //! routing), over one pipelined stream per node. It fails over to the next node if that can't apply a change twice.
-//! It prefers fast nodes, and sends a late read to a second one.
+//! It prefers fast nodes, and sends a late read to a second one. In a cluster with regions, it stays in one.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), mks_client::Error> {
@@ -96,3 +96,4 @@ pub use mks_tls::{ClientTls, Identity};
 pub use streams::{Pages, Scan, Watch};
 pub use transport::connect::{connect, kv_client};
 pub use transport::credentials::{Bearer, Channel, Credentials, MalformedToken};
+pub use transport::region::ALL_REGIONS;

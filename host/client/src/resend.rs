@@ -196,7 +196,7 @@ impl Client {
         loop {
             let may_send = has_nodes && outcomes.sent < ATTEMPTS_MAX;
             if !may_send && running.is_empty() {
-                return outcomes.end();
+                return outcomes.end().map_err(|error| self.explain(error));
             }
             let next_node = async {
                 if let Some(at) = overlap_at {

@@ -84,7 +84,11 @@ impl Scan {
         if let Some(token) = self.stream.client.session_token().await {
             self.request.options.get_or_insert_default().session = token;
         }
-        let part = self.stream.next(&self.request, |mut kv, request| async move { kv.scan(request).await }).await?;
+        let mut request = self.request.clone();
+        if self.stream.client.region().is_some() {
+            self.stream.client.name_region(&mut request.options.get_or_insert_default().region);
+        }
+        let part = self.stream.next(&request, |mut kv, request| async move { kv.scan(request).await }).await?;
         if !self.request.prefix.is_empty() && !part.filtered {
             self.stream.open = None;
             return Err(not_upgraded("can't scan by prefix"));

@@ -133,7 +133,7 @@ def an_account_is_managed_and_a_watch_ends_with_its_token():
 
 
 def the_node_describes_itself():
-    cluster = ["status", "diagnosis", "members", "ring", "moves", "epochs", "identity"]
+    cluster = ["status", "diagnosis", "members", "regions", "ring", "moves", "epochs", "identity"]
     for name in [*cluster, "keyspaces", "usage", "plugins", "conflicts", "history", "traffic"]:
         assert call(name).to_dict(), name
     assert "keys" in call("browse_keys") and call("browse_versions", key="text")["owners"]

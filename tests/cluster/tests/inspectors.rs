@@ -73,6 +73,23 @@ async fn assert_all_paths_refuse(cluster: &Cluster, id: u64) {
     }
 }
 
+/// `used_rule` has the options for a validator that is installed already.
+fn assert_refused_commands_leave_no_plugin(cluster: &Cluster, used_rule: &[&str]) {
+    let installed = || done(&ask(cluster, 1, &["plugin", "list"]))["plugins"].as_array().unwrap().len();
+    let before = installed();
+    let new_rule = ["--validator", "json-schema", "--param", "schema=true"];
+    let two_plugins = ["--resolver", "highest-field", "--param", "field=/n", "--validator", "json-schema"];
+    for (command, plugins, reason) in [
+        (&["alter", "missing"][..], &new_rule[..], "UNKNOWN_KEYSPACE"),
+        (&["alter", "missing"], used_rule, "UNKNOWN_KEYSPACE"),
+        (&["create", "strict"], &new_rule, "EXISTS"),
+        (&["create", "new", "--validator-param", "schema=5"], &two_plugins, "BAD_PLUGIN"),
+    ] {
+        assert_eq!(refusal(&ask_slowly(cluster, &[&["keyspace"], command, plugins].concat())).0, reason);
+        assert_eq!(installed(), before, "{command:?}");
+    }
+}
+
 /// Imports a table in windows-1252 with a line above its titles, corrects the refused rows, and imports those.
 async fn assert_import_collects_refused_rows(cluster: &Cluster) {
     let [file, bad] = ["orders.csv", "bad.csv"].map(|name| cluster.path(name).to_str().unwrap().to_owned());
@@ -106,6 +123,8 @@ async fn a_validator_refuses_on_every_path_and_strands_no_hint() {
     let validator = strict["validator"].as_str().unwrap();
     let broken = ["keyspace", "alter", "strict", "--validator", "json-schema", "--param", r#"schema={"type": 5}"#];
     assert_eq!(refusal(&ask_slowly(&cluster, &broken)).0, "BAD_PLUGIN");
+
+    assert_refused_commands_leave_no_plugin(&cluster, &rule);
 
     // With one copy, two of the nodes must forward a put.
     done(&ask(&cluster, 1, &["keyspace", "create", "orders", "--n", "1", "--validator", validator]));
@@ -155,6 +174,7 @@ async fn a_user_sets_a_validator_without_the_right_observe() {
     let version = installed["version"].as_str().unwrap();
     succeeds(&cluster, &as_ada(&format!("keyspace create orders --validator json-schema@{version}")));
     fails(&cluster, &as_ada("put k 1 -k orders"), "VALUE_REFUSED");
+    fails(&cluster, &as_ada("keyspace alter orders --ttl 1h --wait"), "only about --wait: the change was accepted");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

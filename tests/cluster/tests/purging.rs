@@ -128,7 +128,7 @@ async fn a_down_node_blocks_tombstone_gc_visibly_and_resurrects_nothing() {
     cluster
         .eventually("the status names the node that blocks tombstone GC", async |cluster| {
             let waits = gc_status(cluster.node(1))["waits"].to_string();
-            waits.contains("n3 (does not answer gossip") && waits.contains("node leave 3 --dead")
+            waits.contains("n3 (does not answer gossip") && waits.contains("node replace 3 --by")
         })
         .await;
     tokio::time::sleep(Duration::from_secs(3)).await;

@@ -16,12 +16,13 @@ use crate::sim_state::{Phase, SimState};
 use crate::workloads::{Generated, Generator, Known, Workload};
 use mks_logic::cluster::Keyspace;
 use mks_logic::model::context::{Context, Span};
-use mks_logic::model::id::{Epoch, Key, NodeId};
+use mks_logic::model::id::{Epoch, Key, NodeId, RegionId};
 use mks_logic::model::limits::Limits;
 use mks_logic::port::Durability;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::event::Ticket;
 use mks_logic::protocol::operation::Operation;
+use mks_logic::protocol::reach::Reach;
 use mks_logic::protocol::request::Request;
 use std::collections::BTreeMap;
 
@@ -84,6 +85,7 @@ pub struct Clients {
     is_validated: bool,
     /// Randomly decides which values get an expiry time, and which CRDT operations become deletes.
     endings: Rng,
+    reaches: Rng,
     /// For each client, the request to retry because its outcome is unknown, if there is one.
     to_retry: Vec<Option<PendingRequest>>,
     /// For each client and key: the values and the causal context that the client last saw. The last map is for the
@@ -114,6 +116,7 @@ impl Clients {
             typed,
             is_validated: plan.faults.has(Fault::Validator),
             endings: Rng::new(plan.seed, part::ENDINGS + (1 << 32)),
+            reaches: Rng::new(plan.seed, part::REGIONS + (1 << 32)),
             to_retry,
             known,
             open: BTreeMap::new(),
@@ -163,6 +166,7 @@ impl Clients {
             (again.sent_us, again.sent_mono_us) = sent(machine, sim.now_us);
             let node = again.node;
             let request = again.request.clone();
+            forget_other_home(&again, sim);
             return Some((node, self.put(again), request));
         }
         // Retry a put or delete on the same coordinator, because only that node remembers the request id. If it has
@@ -181,6 +185,7 @@ impl Clients {
             let machine = &sim.machines[node.0 as usize - 1];
             let boot_id = machine.boot_id;
             let (sent_us, sent_mono_us) = sent(machine, sim.now_us);
+            forget_other_home(&again, sim);
             return Some((node, self.put(PendingRequest { boot_id, sent_us, sent_mono_us, ..again }), request));
         }
         let node = self.rng.pick(&alive);
@@ -194,7 +199,8 @@ impl Clients {
         let hasty = sim.plan.workload == Workload::Tombstones;
         // The test of delayed hints needs deletes whose coordinator has outdated cluster metadata. So send them to node
         // 1, which receives metadata late.
-        let node = if delete_once && matches!(operation, Operation::Delete { .. }) { NodeId(1) } else { node };
+        let is_late = delete_once && matches!(operation, Operation::Delete { .. }) && !sim.machine(NodeId(1)).gone;
+        let node = if is_late { NodeId(1) } else { node };
         let request = Request {
             quorum: self.quorum(&sim.plan, writes),
             durability: (writes && self.rng.chance(sim.plan.weak_percent)).then_some(Durability::Os),
@@ -205,10 +211,25 @@ impl Clients {
             connection: 1 + client as u64,
             ..Request::new(operation)
         };
+        let request = Request { reach: self.reach(&sim.plan, node, request.sloppy), ..request };
         let request = self.page_of(request, node, sim);
         let request = endings::with_lifetime(request, sim, &mut self.endings);
         let ticket = self.register(Some(client), node, (request.clone(), observed), sim);
         Some((node, ticket, request))
+    }
+
+    /// Chooses the regions of a request to `node`.
+    fn reach(&mut self, plan: &Plan, node: NodeId, is_sloppy: bool) -> Reach {
+        let Some(regions) = &plan.regions else { return Reach::Own };
+        if self.reaches.chance(regions.all_percent) && !is_sloppy {
+            Reach::All
+        } else if !self.reaches.chance(regions.named_percent) {
+            Reach::Own
+        } else if self.reaches.chance(90) {
+            Reach::Named(plan.region_of(node))
+        } else {
+            Reach::Named(self.reaches.pick(&regions.of_machines))
+        }
     }
 
     /// Randomly replaces a get with a range read or scan near its key. Returns other requests unchanged.
@@ -249,7 +270,8 @@ impl Clients {
             _ => parts(&request).into_iter().map(|(key, action)| (at(key), action)).collect(),
         };
         let observed = observed.into_iter().chain(std::iter::repeat_with(Observed::new));
-        let begin = |((key, action), observed)| sim.history.begin(key, action, sim.now_us, observed);
+        let home = sim.home_of(node, request.reach);
+        let begin = |((key, action), observed)| sim.history.begin(key, action, sim.now_us, observed, home);
         let events: Vec<usize> = parts.into_iter().zip(observed).map(begin).collect();
         let expiry = request.expires_ms.filter(|at| *at > 0);
         sim.history.expiries.extend(events.iter().filter_map(|event| Some((*event, expiry?))));
@@ -364,6 +386,15 @@ impl Clients {
     }
 }
 
+/// A request whose attempts have different home regions binds no region alone.
+fn forget_other_home(retry: &PendingRequest, sim: &mut SimState) {
+    let home = sim.home_of(retry.node, retry.request.reach);
+    for at in &retry.events {
+        let event = &mut sim.history.events[*at];
+        event.home = if event.home == home { home } else { RegionId::NONE };
+    }
+}
+
 /// Returns the causal context that the simulated client sends. An injected bug may corrupt it.
 fn context_to_send(context: Context, plan: &Plan) -> Context {
     if plan.mutation != Some(Mutation::PlainMaximum) {
@@ -424,7 +455,8 @@ fn coordinates(request: &Request, machine: &Machine) -> bool {
     match &request.operation {
         Operation::Delete { key } if state.keyspaces.get(&key.keyspace).is_some_and(Keyspace::typed) => true,
         Operation::Put { key, .. } | Operation::Delete { key } => {
-            state.holds(machine.id, key.place(state.partition_bits).partition, state.copies_max(key.keyspace))
+            let home = request.reach.home(state, machine.id);
+            state.owners_in(key.place(state.partition_bits).partition, key.keyspace, home).has(machine.id)
         }
         // Any node can accept the retry of a CRDT operation. A non-owner forwards the retry to the owner that knows the
         // request id.

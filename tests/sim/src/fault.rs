@@ -106,6 +106,12 @@ faults! {
     BulkStream, "bulk-stream";
     /// An operator sets, changes, quarantines and removes the validators of the workload's keyspaces.
     Validator, "validator";
+    /// One region is cut off from all others, mostly also from the leader.
+    RegionCut, "region-cut";
+    /// An operator adds a region, puts the keyspaces into it, and removes regions.
+    Regions, "regions";
+    /// All machines of one region are destroyed, and an operator declares it dead.
+    RegionLost, "region-lost";
 }
 
 /// A way in which a node is slow, and not dead.
@@ -141,7 +147,7 @@ pub struct IllNode {
 impl Fault {
     /// The fault classes that [`crate::plan`] skips when it randomly switches off faults for a membership test.
     /// Including them would draw extra random numbers, and so change what the regression seeds replay.
-    pub(crate) const LATER: [Self; 16] = [
+    pub(crate) const LATER: [Self; 19] = [
         Self::Quarantine,
         Self::Late,
         Self::Copies,
@@ -158,6 +164,9 @@ impl Fault {
         Self::IllNode,
         Self::BulkStream,
         Self::Validator,
+        Self::RegionCut,
+        Self::Regions,
+        Self::RegionLost,
     ];
 
     /// Whether a dedicated random number generator decides if this fault class is enabled in a simulation run. A

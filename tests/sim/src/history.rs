@@ -4,7 +4,7 @@
 pub mod register;
 pub mod backups;
 
-use mks_logic::model::id::Key;
+use mks_logic::model::id::{Key, RegionId};
 use mks_logic::model::time::Hlc;
 use register::{Call, Value};
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,7 +34,12 @@ pub struct Event {
     pub ended: Option<TimeUs>,
     /// For a write in a causal keyspace: the values that the writer had seen, which the write supersedes.
     pub observed: Observed,
+    /// The home region of the request, or [`ALL_REGIONS`]. [`RegionId::NONE`] if it is not known.
+    pub home: RegionId,
 }
+
+/// The home of a request for all regions, and of each request in a cluster without regions.
+pub const ALL_REGIONS: RegionId = RegionId::SEVERAL;
 
 /// The values of one key that a client has read or written.
 pub type Observed = BTreeSet<u64>;
@@ -79,6 +84,8 @@ pub struct Touch {
     /// The index of the key in the list of the run's keys.
     pub key: usize,
     pub began: TimeUs,
+    /// As [`Event::home`].
+    pub home: RegionId,
     /// When the touch was acknowledged, and the timestamp of the value that it has touched.
     pub acked: Option<(TimeUs, Hlc)>,
 }
@@ -109,11 +116,11 @@ impl History {
     }
 
     /// Records the start of an operation, and returns its index in `events`.
-    pub fn begin(&mut self, key: usize, action: Action, began: TimeUs, observed: Observed) -> usize {
+    pub fn begin(&mut self, key: usize, action: Action, began: TimeUs, observed: Observed, home: RegionId) -> usize {
         if let Action::Write(Some(value)) = action {
             self.attempted.insert((key, value));
         }
-        self.events.push(Event { key, action, began, ended: None, observed });
+        self.events.push(Event { key, action, began, ended: None, observed, home });
         self.events.len() - 1
     }
 }

@@ -26,7 +26,8 @@ usage: mks-sim [--seeds N] [--from SEED] [--minutes M] [--jobs J]     fresh seed
        mks-sim --plan NAME [--seeds N] [--seed SEED]                      a directed plan, or `ordinary`
        mks-sim --mutation NAME [--seeds N] [--seed SEED]                  a deliberate bug, by default in its own plan
        mks-sim --catch-rates [--mutation NAME | --plan NAME] [--seeds N]  how many seeds catch each deliberate bug
-       many seeds may be those of one workload: [--workload NAME]";
+       many seeds may be those of one workload: [--workload NAME]
+       with [--keep-going], each failing seed gets one line, and the others still run";
 
 /// The number of trace lines that are printed for a failing seed.
 const LINES_SHOWN: usize = 60;
@@ -49,6 +50,7 @@ struct Options {
     backups: bool,
     digests: bool,
     catch_rates: bool,
+    keep_going: bool,
 }
 
 fn parse(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
@@ -60,6 +62,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Options, String> {
             "--linearizable" => Some(&mut options.linearizable),
             "--backups" => Some(&mut options.backups),
             "--month" => Some(&mut options.month),
+            "--keep-going" => Some(&mut options.keep_going),
             "--digests" => Some(&mut options.digests),
             "--catch-rates" => Some(&mut options.catch_rates),
             _ => None,
@@ -205,10 +208,11 @@ fn many(options: &Options) -> ExitCode {
     let begin = Instant::now();
     let bar = bar(options, seeds);
     println!("seeds from {from}, {jobs} at a time");
+    let goes_on = || options.keep_going || failed.lock().is_ok_and(|failed| failed.is_empty());
     std::thread::scope(|scope| {
         for _ in 0..jobs {
             scope.spawn(|| {
-                while end.is_none_or(|end| Instant::now() < end) && failed.lock().is_ok_and(|f| f.is_empty()) {
+                while end.is_none_or(|end| Instant::now() < end) && goes_on() {
                     let at = next.fetch_add(1, Ordering::Relaxed);
                     if at >= seeds {
                         break;
@@ -223,6 +227,9 @@ fn many(options: &Options) -> ExitCode {
                         progress(&bar, &total, begin, end, options.minutes);
                     }
                     if let (Some(violation), Ok(mut failed)) = (outcome.violation, failed.lock()) {
+                        bar.suspend(|| {
+                            println!("seed {} violates {}: {}", plan.seed, violation.invariant, violation.text)
+                        });
                         failed.push((plan, violation));
                     }
                 }
@@ -234,7 +241,9 @@ fn many(options: &Options) -> ExitCode {
     let elapsed = begin.elapsed();
     summary(&total, elapsed * jobs as u32);
     let failed = failed.into_inner().unwrap_or_default();
-    failed.iter().for_each(|(plan, violation)| explain(plan, violation, options));
+    if !options.keep_going {
+        failed.iter().for_each(|(plan, violation)| explain(plan, violation, options));
+    }
     if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
@@ -253,7 +262,7 @@ fn bar(options: &Options, seeds: u64) -> ProgressBar {
 const LINE_EVERY: u64 = 1_000;
 
 fn progress(bar: &ProgressBar, total: &Report, begin: Instant, end: Option<Instant>, minutes: Option<f64>) {
-    let text = || format!("{} seeds, {} operations, no violation", total.runs, total.checked);
+    let text = || format!("{} seeds, {} operations", total.runs, total.checked);
     if bar.is_hidden() {
         if total.runs.is_multiple_of(LINE_EVERY) {
             println!("{}", text());

@@ -267,4 +267,30 @@ mutations! {
     FilterBeforeMerge, "filter-before-merge";
     /// Injected bug: a watch does not report that a key has left its filter.
     ExclusionUnreported, "exclusion-unreported";
+    /// Injected bug: a write for all regions is acknowledged with the quorum of one.
+    WriteToOneRegion, "write-to-one-region";
+    /// Injected bug: a read of all regions asks only one.
+    ReadOfOneRegion, "read-of-one-region";
+    /// Injected bug: a read asks the first region instead of its own.
+    ReadFallsBack, "read-falls-back";
+    /// Injected bug: a forwarded write of one region waits for the others.
+    WriteWaitsForRegions, "write-waits-for-regions";
+    /// Injected bug: a forwarded request gets the home region of its coordinator.
+    HomeNotForwarded, "home-not-forwarded";
+    /// Injected bug: a region that gains a keyspace does not fetch it.
+    RegionGainsUnfetched, "region-gains-unfetched";
+    /// Injected bug: the first region does not fetch from a region that a keyspace leaves.
+    RegionLeavesUnfetched, "region-leaves-unfetched";
+    /// Injected bug: a keyspace enters or leaves a region at once, and no write needs a quorum in both.
+    RegionsAtOnce, "regions-at-once";
+    /// Injected bug: a change ends as soon as the first region has seen its cutover.
+    RegionUnawaited, "region-unawaited";
+    /// Injected bug: a session token does not record its regions.
+    SessionRegionForgotten, "session-region-forgotten";
+    /// Injected bug: a retry of an operation asks only its own region, although its client has named none.
+    RetryAsksOneRegion, "retry-asks-one-region";
+    /// Injected bug: a backup compares a partition only within one region.
+    PackOneRegion, "pack-one-region";
+    /// Injected bug: no comparison makes up for a hint whose owner in another region has lost the partition.
+    FarHintDropped, "far-hint-dropped";
 }

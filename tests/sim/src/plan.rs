@@ -8,10 +8,12 @@ mod backups;
 mod special;
 mod illness;
 mod inspectors;
+mod regions;
 mod directed;
 
 pub use directed::{Scenario, Script};
 pub use paxos::PaxosPlan;
+pub use regions::RegionsPlan;
 
 use crate::fault::{Fault, FaultSet};
 use crate::mutation::Mutation;
@@ -54,6 +56,9 @@ pub struct Plan {
     pub spares: u64,
     /// N, R and W. Any two write quorums overlap, and every read quorum overlaps every write quorum.
     pub quorums: (u8, u8, u8),
+    /// The keyspace starts with this many times the N of `quorums`: once for each of its regions.
+    pub copies_factor: u8,
+    pub regions: Option<RegionsPlan>,
     /// The default durability of the keyspace.
     pub durability: Durability,
     /// Share of writes that are acknowledged without an fsync (durability `os`).
@@ -141,13 +146,16 @@ impl Plan {
     /// Whether partitions move in this run, because the members or the replication factor change.
     #[must_use]
     pub fn moves(&self) -> bool {
-        self.faults.has(Fault::Members) || self.faults.has(Fault::Copies)
+        [Fault::Members, Fault::Copies, Fault::Regions, Fault::RegionLost].iter().any(|fault| self.faults.has(*fault))
+            || matches!(self.script, Some(Script::MoveInCutRegion))
     }
 
     /// Returns this run's parameters with fewer nodes, requests or faults.
     #[must_use]
     pub fn reduce(mut self, reduction: &Reduction) -> Self {
-        self.nodes = self.nodes.min(reduction.nodes.unwrap_or(self.nodes)).max(u64::from(self.quorums.0));
+        if self.regions.is_none() {
+            self.nodes = self.nodes.min(reduction.nodes.unwrap_or(self.nodes)).max(u64::from(self.quorums.0));
+        }
         self.operations = self.operations.min(reduction.operations.unwrap_or(self.operations));
         self.faults = self.faults.without(reduction.without);
         self.normalize()
@@ -174,7 +182,7 @@ impl Plan {
     }
 
     fn normalize(mut self) -> Self {
-        if !self.faults.has(Fault::Members) {
+        if !self.faults.has(Fault::Members) && self.regions.is_none() {
             self.spares = 0;
         }
         if !self.workload.is_typed() && !self.workload.is_merged() {
@@ -238,6 +246,7 @@ impl std::fmt::Display for Plan {
             self.every_us / MS,
             self.lasting_us / MS,
             self.faults
-        )
+        )?;
+        self.regions.as_ref().map_or(Ok(()), |regions| write!(f, "; in {} of {regions:?}", self.copies_factor))
     }
 }

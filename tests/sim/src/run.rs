@@ -39,6 +39,9 @@ pub fn run(plan: &Plan, keep: Retention) -> Outcome {
     if world.violation.is_none() {
         await_gc(&mut world);
     }
+    if world.sim.plan.regions.is_some() && world.sim.plan.paxos.is_none() {
+        read_in_each_region(&mut world);
+    }
     world.end();
     world.restore_backup();
     world.report.runs = 1;
@@ -156,10 +159,27 @@ fn await_gc(world: &mut World) {
     world.sim.gc_goal = Some(goal);
     // Give tombstone GC more time in runs in which nodes wait long before they retry background work.
     let gc_ms_max = GC_MS_MAX.max(50 * world.sim.plan.limits.move_retry_ms);
+    // A node with one slot for comparisons needs about a thousand round trips to the owners of other regions.
+    let gc_ms_max = gc_ms_max + world.sim.plan.regions.as_ref().map_or(0, |regions| 2_000 * regions.delay_us / MS);
     let until = world.sim.now_us + gc_ms_max * MS;
     while world.sim.pending_gc().is_some() && world.violation.is_none() && world.sim.now_us < until {
         world.advance(100 * MS);
     }
+}
+
+/// Tombstone GC has compared all owners, so each region alone must now show every acknowledged write.
+fn read_in_each_region(world: &mut World) {
+    world.sim.have_regions_converged = true;
+    let mut nodes: Vec<NodeId> = world.sim.present().map(|machine| machine.id).collect();
+    nodes.dedup_by_key(|node| world.sim.plan.region_of(*node));
+    for key in world.sim.keys.clone() {
+        for node in &nodes {
+            if world.violation.is_none() {
+                world.send_and_wait(*node, (Request::new(world.sim.plan.workload.read(key.clone())), Vec::new()));
+            }
+        }
+    }
+    world.advance((DEADLINE_MS + 200) * MS);
 }
 
 /// Searches for the smallest run that still fails: fewer nodes, fewer fault classes, fewer operations.

@@ -1,6 +1,7 @@
 //! The state of a run that invariants can inspect.
 
 pub mod expiry;
+mod regions;
 
 use crate::fault::{IllNode, Illness};
 use crate::history::History;
@@ -12,7 +13,7 @@ use crate::plan::{PARTITION_BITS, Plan};
 use crate::rng::Rng;
 use expiry::ClockErrors;
 use mks_logic::cluster::{MemberState, State};
-use mks_logic::model::id::{Epoch, Key, KeyspaceId, NodeId, PartitionId};
+use mks_logic::model::id::{Epoch, Key, KeyspaceId, NodeId, PartitionId, RegionId};
 use mks_logic::model::limits::Limits;
 use mks_logic::model::time::{Clocks, Hlc};
 use mks_logic::node::Node;
@@ -55,6 +56,10 @@ pub struct SimState {
     pub watchers_behind: usize,
     /// Whether a member has been declared dead in this run. The data on that member's disk counts as lost.
     pub node_lost: bool,
+    /// After a region was lost: the other regions that had the keyspaces then.
+    pub survivors: Option<Vec<RegionId>>,
+    /// Whether each region must have all acknowledged writes by now.
+    pub have_regions_converged: bool,
     /// Whether at least two machines have ever had a wall clock far ahead in this run. Never reset, because some nodes
     /// may not notice when the clocks are corrected.
     pub many_ahead: bool,
@@ -134,6 +139,9 @@ impl SimState {
         }
         if let Some((node, member)) = state.members.iter().find(|(_, member)| member.state == MemberState::Leaving) {
             return Err(format!("{node} is still {}", member.state.name()));
+        }
+        if let Some(region) = state.regions.list.iter().find(|region| region.is_leaving) {
+            return Err(format!("{region:?} is still there"));
         }
         if let Some(machine) = self.present().find(|machine| state.removed.contains_key(&machine.id)) {
             return Err(format!("{} has not applied its own removal", machine.id));

@@ -24,6 +24,9 @@ const ILLNESS_DIVISOR: u64 = 10;
 const TOUCHES_DIVISOR: u64 = 12;
 /// The number of runs with validators and filters is that of the other runs, divided by this number.
 const INSPECTORS_DIVISOR: u64 = 5;
+/// Runs with regions have twice as many nodes, and take four times as long.
+const REGIONS_DIVISOR: u64 = 10;
+const REGION_CUTS_DIVISOR: u64 = 50;
 /// A deliberate bug counts as missed if this number of seeds does not catch it. If a change lowers a bug's catch rate
 /// to one in ten, the chance of a miss is still below one in a billion.
 const MUTANT_SEEDS_MAX: u64 = 200;
@@ -137,6 +140,13 @@ fn fixed_seeds_with_validators_and_filters_hold() {
 }
 
 #[test]
+fn fixed_seeds_with_regions_hold() {
+    let seeds = number("SIM_FIXED_SEEDS").unwrap_or(FIXED);
+    all_hold(Plan::regional, 0, seeds / REGIONS_DIVISOR);
+    all_hold(Plan::cut_regions, 0, seeds / REGION_CUTS_DIVISOR);
+}
+
+#[test]
 fn fixed_seeds_with_backups_hold() {
     let total = all_hold(Plan::backups, 0, number("SIM_FIXED_SEEDS").unwrap_or(FIXED) / BACKUPS_DIVISOR);
     let count = |what: &str| total.backups.get(what).copied().unwrap_or(0);
@@ -167,6 +177,8 @@ fn fresh_seeds_hold() {
     all_hold(Plan::ill, from, count / ILLNESS_DIVISOR);
     all_hold(Plan::touching, from, count / TOUCHES_DIVISOR);
     all_hold(Plan::inspected, from, count / INSPECTORS_DIVISOR);
+    all_hold(Plan::regional, from, count / REGIONS_DIVISOR);
+    all_hold(Plan::cut_regions, from, count / REGION_CUTS_DIVISOR);
 }
 
 #[test]

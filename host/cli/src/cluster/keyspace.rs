@@ -1,7 +1,8 @@
 //! `keyspace`: create, list, show and alter keyspaces.
 
+mod plugins;
+
 use super::keyspace_drop::{DropArgs, drop_keyspace, find};
-use super::keyspace_plugins::{Binding, PluginArgs};
 use super::moves::{self, AwaitedChanges};
 use super::node::{PlanArgs, plan_json, plan_text};
 use crate::rpc::author::with_author;
@@ -17,6 +18,7 @@ use mks_proto::v1::{
     self, AlterKeyspaceRequest, CreateKeyspaceRequest, ErrorDetail, KeyspaceDefinition, KeyspaceResponse,
     KeyspaceUsage, ListKeyspacesRequest, UsageRequest,
 };
+use plugins::{Binding, PluginArgs};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -72,6 +74,10 @@ pub(crate) enum KeyspaceCommand {
 /// The settings that `create` and `alter` share.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DefinitionArgs {
+    /// Number of regions that hold the keyspace, instead of --n: the first ones of `mks region list`. R and W count the
+    /// owners of one region, unless the keyspace is linearizable [default of a new keyspace: 1]
+    #[arg(long, value_name = "COUNT", conflicts_with = "n", value_parser = clap::value_parser!(u32).range(1..=255))]
+    regions: Option<u32>,
     /// Owners that must answer a read (R) [default of a new keyspace: a majority]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=255))]
     r: Option<u32>,
@@ -94,6 +100,7 @@ impl DefinitionArgs {
         KeyspaceDefinition {
             name: name.to_owned(),
             n,
+            regions: self.regions,
             r: self.r,
             w: self.w,
             durability: durability(self.durability).into(),
@@ -109,13 +116,13 @@ pub(crate) async fn keyspace(client: &Client, command: &KeyspaceCommand, output:
             let wanted =
                 KeyspaceDefinition { linearizable: linearizable.then_some(true), ..definition.definition(name, *n) };
             let binding = if *if_not_exists { Binding::KeepOrInstall } else { Binding::Install };
-            let wanted = definition.plugins.complete(client, wanted, binding, output).await?;
-            create(client, wanted, *if_not_exists, output).await
+            let change = async |wanted| create(client, wanted, *if_not_exists, output).await;
+            definition.plugins.apply(client, wanted, binding, output, change).await
         }
         KeyspaceCommand::Alter { name, n, definition, how } => {
             let binding = if how.plan { Binding::FindOnly } else { Binding::Install };
-            let changes = definition.plugins.complete(client, definition.definition(name, *n), binding, output).await?;
-            alter(client, changes, *how, output).await
+            let change = async |changes| alter(client, changes, *how, output).await;
+            definition.plugins.apply(client, definition.definition(name, *n), binding, output, change).await
         }
         KeyspaceCommand::Drop(args) => drop_keyspace(client, args, output).await,
         KeyspaceCommand::List => list(client, output).await,
@@ -142,6 +149,7 @@ async fn create(
         )));
     }
     check_validator(&wanted, &made)?;
+    check_regions(&wanted, &made)?;
     if made.existed && !output.is_json() {
         output.remark(&format!("note: the keyspace {name} exists already"));
     }
@@ -160,6 +168,18 @@ fn check_validator(wanted: &KeyspaceDefinition, response: &KeyspaceResponse) -> 
     Err(Failure::Local(anyhow::anyhow!(
         "the keyspace {} has the other settings, but no validator, because the node runs an earlier release. Upgrade all \
          nodes, and set it with `mks keyspace alter`",
+        wanted.name
+    )))
+}
+
+/// Fails if the node has ignored --regions.
+fn check_regions(wanted: &KeyspaceDefinition, response: &KeyspaceResponse) -> Result<(), Failure> {
+    if wanted.regions.is_none() || response.keyspace.as_ref().is_some_and(|got| got.regions.is_some()) {
+        return Ok(());
+    }
+    Err(Failure::Local(anyhow::anyhow!(
+        "the keyspace {} has the other settings, but the node runs an earlier release, which has no regions. Upgrade \
+         all nodes, add the regions, and use `mks keyspace alter`",
         wanted.name
     )))
 }
@@ -246,10 +266,11 @@ async fn alter(client: &Client, definition: KeyspaceDefinition, how: PlanArgs, o
     };
     let mut altered = client.admin(Retry::Write, ask).await?;
     check_validator(&definition, &altered)?;
+    check_regions(&definition, &altered)?;
     let behind = std::mem::take(&mut altered.waits);
     if how.wait {
         let until = AwaitedChanges { epoch: altered.epoch, keyspaces: vec![name.clone()], ..AwaitedChanges::default() };
-        moves::wait(client, &until, output).await?;
+        moves::wait_for_submitted(client, &until, output).await?;
         let ask = |mut admin: Admin| async move { admin.list_keyspaces(ListKeyspacesRequest {}).await };
         let all = client.admin(Retry::Read, ask).await?.keyspaces;
         let is_it = |one: &KeyspaceResponse| one.keyspace.as_ref().is_some_and(|keyspace| keyspace.name == name);
@@ -281,7 +302,7 @@ fn durability_name(definition: &KeyspaceDefinition) -> &'static str {
 fn keyspace_json(response: &KeyspaceResponse) -> Value {
     let KeyspaceResponse { id, keyspace, resolver_hash, epoch, next, plan, tombstones_stay, .. } = response;
     let definition = keyspace.clone().unwrap_or_default();
-    json!({
+    let mut json = json!({
         "id": id, "name": definition.name, "n": definition.n, "r": definition.r, "w": definition.w,
         "durability": durability_name(&definition), "ttl_ms": definition.ttl_ms.filter(|ttl| *ttl != 0),
         "resolver": definition.resolver, "data_type": definition.data_type, "causal": definition.causal,
@@ -290,7 +311,11 @@ fn keyspace_json(response: &KeyspaceResponse) -> Value {
         "next": next.as_ref().map(|next| json!({ "n": next.n, "r": next.r, "w": next.w })),
         "plan": plan.as_ref().map(plan_json),
         "tombstones_stay": Some(tombstones_stay).filter(|reason| !reason.is_empty()),
-    })
+    });
+    if let Some(regions) = definition.regions {
+        json["regions"] = regions.into();
+    }
+    json
 }
 
 fn keyspaces_text(keyspaces: &[KeyspaceResponse]) -> String {
@@ -303,7 +328,7 @@ fn list_text(keyspaces: &[KeyspaceResponse], usage: &[KeyspaceUsage]) -> String 
 }
 
 /// A table of keyspaces, and remarks on it. The columns for sizes are omitted if `usage` is empty, and the columns
-/// "linearizable" and "validator" if they apply to no keyspace.
+/// "regions", "linearizable" and "validator" if they apply to no keyspace.
 fn table_and_remarks(keyspaces: &[KeyspaceResponse], usage: &[KeyspaceUsage]) -> (Table, String) {
     let settings =
         ["keyspace", "id", "n", "r", "w", "durability", "ttl", "resolver or type", "causal", "resolver hash"];
@@ -312,7 +337,9 @@ fn table_and_remarks(keyspaces: &[KeyspaceResponse], usage: &[KeyspaceUsage]) ->
     let kind: &[&str] = if has_linearizable { &["linearizable"] } else { &[] };
     let has_validator = keyspaces.iter().flat_map(|one| &one.keyspace).any(|one| one.validator.is_some());
     let rule: &[&str] = if has_validator { &["validator"] } else { &[] };
-    let mut rows = table(&[&settings, kind, rule, sizes].concat());
+    let has_regions = keyspaces.iter().flat_map(|one| &one.keyspace).any(|one| one.regions.is_some());
+    let spread: &[&str] = if has_regions { &["regions"] } else { &[] };
+    let mut rows = table(&[&settings, spread, kind, rule, sizes].concat());
     let mut remarks = String::new();
     if usage.iter().any(|usage| usage.lower_bound) {
         remarks +=
@@ -341,7 +368,10 @@ fn table_and_remarks(keyspaces: &[KeyspaceResponse], usage: &[KeyspaceUsage]) ->
         let usage = usage_cells(usage.iter().find(|usage| usage.id == *id));
         let kind = has_linearizable.then(|| if definition.linearizable() { "yes" } else { "no" }.to_owned());
         let rule = has_validator.then(|| definition.validator.clone().unwrap_or_else(|| "none".to_owned()));
-        rows.add_row(cells.into_iter().chain(kind).chain(rule).chain(usage.into_iter().take(sizes.len())));
+        let spread = has_regions.then(|| number(definition.regions, None));
+        rows.add_row(
+            cells.into_iter().chain(spread).chain(kind).chain(rule).chain(usage.into_iter().take(sizes.len())),
+        );
         if !tombstones_stay.is_empty() {
             // Writing to a String can't fail.
             let _ = write!(remarks, "\nthe tombstones of {} stay on disk: {tombstones_stay}", definition.name);
@@ -356,7 +386,14 @@ mod tests {
 
     #[test]
     fn a_definition_omits_the_options_that_were_not_given() {
-        let args = DefinitionArgs { r: None, w: Some(3), durability: None, ttl: None, plugins: PluginArgs::default() };
+        let args = DefinitionArgs {
+            regions: None,
+            r: None,
+            w: Some(3),
+            durability: None,
+            ttl: None,
+            plugins: PluginArgs::default(),
+        };
         let expected = KeyspaceDefinition { name: "a".into(), w: Some(3), ..KeyspaceDefinition::default() };
         assert_eq!(args.definition("a", None), expected);
     }

@@ -3,10 +3,10 @@
 pub(crate) mod keygen;
 pub(crate) mod moves;
 pub(crate) mod node;
+pub(crate) mod region;
 pub(crate) mod ring;
 pub(crate) mod epoch;
 mod keyspace_drop;
-mod keyspace_plugins;
 pub(crate) mod keyspace;
 pub(crate) mod scrub;
 pub(crate) mod repair;

@@ -1,13 +1,17 @@
 //! `mks moves`: shows the progress of rebalancing. Also lets other commands wait until a rebalancing has completed.
 
+use crate::rpc::older_nodes::{NO_REGIONS, if_supported};
 use crate::ui::failure::Failure;
 use crate::ui::output::{Output, progress, table};
 use crate::ui::units;
+use anyhow::Context as _;
 use clap::Args;
 use futures_util::future::join_all;
 use mks_client::{Channel, Client, Retry, connect};
 use mks_proto::v1::admin_client::AdminClient;
-use mks_proto::v1::{MoveWay, MovesRequest, MovesResponse, PartitionMove, Standing};
+use mks_proto::v1::{
+    ListRegionsRequest, ListRegionsResponse, MoveWay, MovesRequest, MovesResponse, PartitionMove, Standing,
+};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -42,7 +46,7 @@ pub(crate) async fn moves(client: &Client, args: &MovesArgs, output: &Output) ->
     if args.wait {
         let ask = |mut admin: Admin| async move { admin.moves(MovesRequest {}).await };
         let MovesResponse { epoch, asked, leaving, keyspaces, .. } = client.admin(Retry::Read, ask).await?;
-        wait(client, &AwaitedChanges { epoch, asked, leaving, keyspaces }, output).await?;
+        wait(client, &AwaitedChanges { epoch, asked, leaving, keyspaces, region: None }, output).await?;
         return output.result(&json!({ "asked": asked, "done": true }), |_| "done: all data has moved".to_owned());
     }
     let mut before = snapshot(client).await?;
@@ -251,27 +255,48 @@ pub(crate) struct AwaitedChanges {
     pub(super) leaving: Vec<u64>,
     /// Keyspaces that must have their new number of copies.
     pub(super) keyspaces: Vec<String>,
+    /// A region that must be gone. Its removal takes several changes.
+    pub(super) region: Option<String>,
+}
+
+/// A client that also asks the members that stay. The node that gets a request may be among the `leaving` ones.
+pub(super) async fn with_staying_members(client: &Client, leaving: &[u64]) -> Result<Client, Failure> {
+    let others = client.members().await?.into_iter().filter(|member| !leaving.contains(&member.node));
+    let mut addresses = client.addresses().to_vec();
+    addresses.extend(others.map(|member| member.client_address));
+    let mut known = BTreeSet::new();
+    addresses.retain(|address| known.insert(address.clone()));
+    Ok(client.at(&addresses)?)
+}
+
+pub(super) async fn list_regions(client: &Client) -> Result<ListRegionsResponse, Failure> {
+    let ask = |mut admin: Admin| async move { if_supported(admin.list_regions(ListRegionsRequest {}).await) };
+    Ok(client.admin(Retry::Read, ask).await?.context(NO_REGIONS)?)
+}
+
+/// Waits for a change that the cluster has accepted. An error says so, because its cause is only about the wait.
+pub(super) async fn wait_for_submitted(
+    client: &Client,
+    until: &AwaitedChanges,
+    output: &Output,
+) -> Result<(), Failure> {
+    let state = "This error is only about --wait: the change was accepted, and goes on. See `mks moves`";
+    wait(client, until, output).await.map_err(|cause| Failure::Interrupted(Box::new(cause), state.to_owned()))
 }
 
 /// Waits until the changes have completed, with a progress bar.
 ///
 /// # Errors
 /// When no node answers. The changes continue.
-pub(super) async fn wait(client: &Client, until: &AwaitedChanges, output: &Output) -> Result<(), Failure> {
-    // The node that received the request may be the one that leaves, so also use the other members' addresses.
-    let others = client.members().await?.into_iter().filter(|member| !until.leaving.contains(&member.node));
-    let mut addresses = client.addresses().to_vec();
-    addresses.extend(others.map(|member| member.client_address));
-    let mut known = BTreeSet::new();
-    addresses.retain(|address| known.insert(address.clone()));
-    let client = client.at(&addresses)?;
+async fn wait(client: &Client, until: &AwaitedChanges, output: &Output) -> Result<(), Failure> {
+    let client = with_staying_members(client, &until.leaving).await?;
     let bar = progress("moving", Some(0));
     let mut last = (Instant::now(), None);
     let mut said: Vec<String> = Vec::new();
     loop {
         let ask = |mut admin: Admin| async move { admin.moves(MovesRequest {}).await };
         let now = client.admin(Retry::Read, ask).await?;
-        if until.is_fulfilled(&now) {
+        if until.is_fulfilled(&now) && until.is_region_gone(&client).await? {
             bar.finish_and_clear();
             return Ok(());
         }
@@ -291,6 +316,11 @@ pub(super) async fn wait(client: &Client, until: &AwaitedChanges, output: &Outpu
 }
 
 impl AwaitedChanges {
+    async fn is_region_gone(&self, client: &Client) -> Result<bool, Failure> {
+        let Some(name) = &self.region else { return Ok(true) };
+        Ok(list_regions(client).await?.regions.iter().all(|region| region.name != *name))
+    }
+
     /// Whether the changes have completed. Also checks the epoch, because a lagging node may not have seen them yet.
     fn is_fulfilled(&self, now: &MovesResponse) -> bool {
         let left = !now.leaving.iter().any(|node| self.leaving.contains(node));

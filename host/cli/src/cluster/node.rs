@@ -166,7 +166,7 @@ pub(crate) async fn node(client: &Client, command: &NodeCommand, output: &Output
             leaving: command.leaving().to_vec(),
             ..AwaitedChanges::default()
         };
-        moves::wait(client, &until, output).await?;
+        moves::wait_for_submitted(client, &until, output).await?;
     }
     output.result(&plan_json(&plan), |_| plan_text(&plan, &asked.closing_line(plan.epoch)))
 }
@@ -229,24 +229,55 @@ pub(super) fn role(member: &MemberStatus) -> &'static str {
     }
 }
 
+/// Adds a member's region to its JSON, if it has one.
+pub(super) fn with_region(member: &MemberStatus, mut json: Value) -> Value {
+    if !member.region.is_empty() {
+        json["region"] = member.region.clone().into();
+    }
+    json
+}
+
+/// A table with one row for each member. If any has a region, that is the second column.
+pub(super) fn member_table<const COLUMNS: usize>(
+    members: &[MemberStatus],
+    header: [&str; COLUMNS],
+    cells: impl Fn(&MemberStatus) -> [String; COLUMNS],
+) -> String {
+    let has_regions = members.iter().any(|member| !member.region.is_empty());
+    let mut header = header.to_vec();
+    if has_regions {
+        header.insert(1, "region");
+    }
+    let mut rows = table(&header);
+    for member in members {
+        let mut row = Vec::from(cells(member));
+        if has_regions {
+            row.insert(1, member.region.clone());
+        }
+        rows.add_row(row);
+    }
+    rows.to_string()
+}
+
 fn member_json(member: &MemberStatus) -> Value {
-    json!({
+    let json = json!({
         "node": member.node, "standing": member_state(member), "alive": member.alive, "zone": member.zone,
         "weight": member.weight, "partitions": member.partitions, "partitions_next": member.partitions_next,
         "voter": member.voter, "leader": member.leader, "incarnation": member.incarnation,
         "client_address": member.client_address, "peer_address": member.peer_address,
         "http_address": member.http_address,
-    })
+    });
+    with_region(member, json)
 }
 
 fn list_text(members: &[MemberStatus]) -> String {
-    let mut rows = table(&["node", "standing", "gossip", "zone", "weight", "partitions", "epoch log", "clients"]);
-    for member in members {
+    let header = ["node", "standing", "gossip", "zone", "weight", "partitions", "epoch log", "clients"];
+    member_table(members, header, |member| {
         let partitions = match member.partitions_next.filter(|next| *next != member.partitions) {
             Some(next) => format!("{} -> {next}", member.partitions),
             None => member.partitions.to_string(),
         };
-        rows.add_row([
+        [
             member.node.to_string(),
             member_state(member).to_owned(),
             if member.alive { "alive".to_owned() } else { "DOWN".to_owned() },
@@ -255,9 +286,8 @@ fn list_text(members: &[MemberStatus]) -> String {
             partitions,
             role(member).to_owned(),
             member.client_address.clone(),
-        ]);
-    }
-    rows.to_string()
+        ]
+    })
 }
 
 #[cfg(test)]

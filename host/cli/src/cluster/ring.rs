@@ -11,6 +11,8 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
 type Admin = AdminClient<Channel>;
+/// The region of each member that has one.
+type RegionNames = BTreeMap<u64, String>;
 
 /// `mks ring`
 #[derive(Clone, Debug, Args)]
@@ -35,18 +37,34 @@ pub(crate) async fn run(client: &Client, args: &RingArgs, output: &Output) -> Re
     let ring = client.admin(Retry::Read, ask).await?;
     let ranges = ring.ranges.iter();
     let scatter = Scatter::of(&ring);
-    let json = json!({
+    let mut json = json!({
         "epoch": ring.epoch, "partitions": ring.partitions, "partition": ring.partition, "change": ring.change,
         "owner_sets": scatter.sets, "partners_min": scatter.least, "partners_max": scatter.most,
         "ranges": ranges.map(|r| json!({
             "first": r.first, "last": r.last, "owners": r.owners, "next": r.next, "cut_over": r.cut_over,
         })).collect::<Vec<_>>(),
     });
-    output.result(&json, |_| ring_text(&ring, args.key.as_deref()))
+    let mut regions = RegionNames::new();
+    if ring.region_copies > 0 {
+        regions.extend(client.members().await?.into_iter().map(|member| (member.node, member.region)));
+        regions.retain(|_, name| !name.is_empty());
+        json["region_copies"] = ring.region_copies.into();
+        json["regions"] = json!(regions);
+    }
+    output.result(&json, |_| ring_text(&ring, &regions, args.key.as_deref()))
 }
 
-fn ring_text(ring: &RingResponse, key: Option<&str>) -> String {
-    let owners = |owners: &[u64]| owners.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+/// Lists owners in their order. Those of one region follow its name.
+fn owners_text(owners: &[u64], regions: &RegionNames) -> String {
+    let group = |nodes: &[u64]| {
+        let name = regions.get(&nodes[0]).map(|name| format!("{name}: ")).unwrap_or_default();
+        name + &nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+    };
+    owners.chunk_by(|left, right| regions.get(left) == regions.get(right)).map(group).collect::<Vec<_>>().join("; ")
+}
+
+fn ring_text(ring: &RingResponse, regions: &RegionNames, key: Option<&str>) -> String {
+    let owners = |owners: &[u64]| owners_text(owners, regions);
     if let (Some(key), Some(partition)) = (key, ring.partition) {
         let range = ring.ranges.first().cloned().unwrap_or_default();
         let of_key = owners(&range.owners);
@@ -98,7 +116,8 @@ impl Scatter {
     const COPIES: usize = 3;
 
     fn of(ring: &RingResponse) -> Self {
-        let owners = |range: &RingRange| range.owners.iter().take(Self::COPIES).copied().collect();
+        let copies = if ring.region_copies > 0 { Self::COPIES.min(ring.region_copies as usize) } else { Self::COPIES };
+        let owners = |range: &RingRange| range.owners.iter().take(copies).copied().collect();
         let sets: BTreeSet<BTreeSet<u64>> = ring.ranges.iter().map(owners).collect();
         let mut shared: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
         for set in &sets {
@@ -125,7 +144,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn owners_are_grouped_by_region() {
+        let regions = [(1, "eu"), (2, "eu"), (4, "us")].map(|(node, name)| (node, name.to_owned())).into();
+        assert_eq!(owners_text(&[2, 1, 4], &regions), "eu: 2, 1; us: 4");
+    }
+
+    #[test]
     fn the_ring_is_shown_by_range_and_for_one_key() {
+        let ring_text = |ring: &RingResponse, key| ring_text(ring, &RegionNames::new(), key);
         let range = RingRange { first: 3, last: 5, owners: vec![1, 2], ..RingRange::default() };
         let ring = RingResponse { epoch: 7, partitions: 256, ranges: vec![range], ..RingResponse::default() };
         assert!(ring_text(&ring, None).contains("3 to 5"));

@@ -1,10 +1,10 @@
 //! `mks status`: shows the state of one node, and its view of the cluster.
 
-use super::node::{member_state, role};
+use super::node::{member_state, member_table, role, with_region};
 use super::{scrub, shadow_engine};
 use crate::backup;
 use crate::ui::failure::Failure;
-use crate::ui::output::{Output, table};
+use crate::ui::output::Output;
 use crate::ui::{units, warning};
 use mks::format::warning::Code;
 use mks_client::Client;
@@ -44,7 +44,7 @@ fn status_json(status: &StatusResponse, members: &[MemberStatus]) -> Value {
         "seals": status.seals.as_ref().map(|SealStatus { closed, sealed, waits, purging, purged }| json!({
             "closed": closed, "sealed": sealed, "waits": waits, "purging": purging, "purged": purged,
         })),
-        "members": members.iter().map(|member| json!({
+        "members": members.iter().map(|member| with_region(member, json!({
             "node": member.node, "incarnation": member.incarnation, "client_address": member.client_address,
             "peer_address": member.peer_address, "http_address": member.http_address, "zone": member.zone,
             "weight": member.weight, "alive": member.alive, "linked": member.linked,
@@ -53,7 +53,7 @@ fn status_json(status: &StatusResponse, members: &[MemberStatus]) -> Value {
             "hints_since_ms": member.hints_since_ms, "hints_counted": member.hints_counted,
             "needs_sync": member.needs_sync, "standing": member_state(member),
             "partitions_next": member.partitions_next, "delay": member.delay.as_ref().map(delay_json),
-        })).collect::<Vec<_>>(),
+        }))).collect::<Vec<_>>(),
     })
 }
 
@@ -137,7 +137,7 @@ fn health_text(status: &StatusResponse, members: &[MemberStatus]) -> String {
 }
 
 fn members_text(members: &[MemberStatus]) -> String {
-    let mut rows = table(&[
+    let header = [
         "node",
         "state",
         "zone",
@@ -151,14 +151,14 @@ fn members_text(members: &[MemberStatus]) -> String {
         "round trip",
         "disk",
         "pending for it",
-    ]);
-    for member in members {
+    ];
+    member_table(members, header, |member| {
         let state = match (member.alive, member.linked) {
             (true, true) => "alive",
             (true, false) => "alive, not connected",
             (false, _) => "DOWN",
         };
-        rows.add_row([
+        [
             member.node.to_string(),
             state.to_owned(),
             member.zone.clone(),
@@ -172,9 +172,8 @@ fn members_text(members: &[MemberStatus]) -> String {
             delay_text(member.delay.map(|delay| delay.peak_us)),
             delay_text(member.delay.map(|delay| delay.disk_read_us.max(delay.disk_write_us))),
             pending_text(member),
-        ]);
-    }
-    rows.to_string()
+        ]
+    })
 }
 
 fn delay_text(us: Option<u64>) -> String {

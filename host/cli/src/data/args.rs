@@ -67,6 +67,9 @@ pub(crate) struct WriteArgs {
     /// Number of zones that must store the write; a node without a zone counts as one
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=255), value_name = "ZONES")]
     node_confirms: Option<u32>,
+    /// Region whose owners must store the write, or `all` for W owners in each [default: that of the node]
+    #[arg(long, value_name = "NAME")]
+    region: Option<String>,
 }
 
 /// The causal context option of a single-key write.
@@ -128,6 +131,7 @@ impl WriteArgs {
             node_confirms: self.node_confirms.unwrap_or_default(),
             expires_ms: None,
             session: Bytes::new(),
+            region: self.region.clone().unwrap_or_default(),
         }
     }
 
@@ -155,6 +159,9 @@ pub(crate) struct ReadArgs {
     /// Number of zones that must answer; a node without a zone counts as one
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=255), value_name = "ZONES")]
     node_confirms: Option<u32>,
+    /// Region whose owners must answer, or `all` for R owners in each [default: that of the node]
+    #[arg(long = "region", id = "read_region", value_name = "NAME")]
+    region: Option<String>,
     /// Longest time that the node waits for owners: 250ms, 2s
     #[arg(long, value_parser = duration, value_name = "TIME")]
     pub(crate) deadline: Option<Duration>,
@@ -163,7 +170,8 @@ pub(crate) struct ReadArgs {
 impl ReadArgs {
     pub(crate) fn options(&self) -> ReadOptions {
         let node_confirms = self.node_confirms.unwrap_or_default();
-        ReadOptions { r: self.r, deadline_ms: self.deadline.map(millis), node_confirms, session: Bytes::new() }
+        let region = self.region.clone().unwrap_or_default();
+        ReadOptions { r: self.r, deadline_ms: self.deadline.map(millis), node_confirms, region, session: Bytes::new() }
     }
 }
 
@@ -181,6 +189,7 @@ mod tests {
             retried: false,
             sloppy: false,
             node_confirms: None,
+            region: None,
         };
         assert_eq!(args.options(None, None), WriteOptions::default());
         let args = WriteArgs { w: Some(2), deadline: Some(Duration::from_millis(7)), ..args };

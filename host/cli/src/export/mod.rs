@@ -44,6 +44,8 @@ const OBJECTS_AHEAD: usize = 4;
 
 /// `mks export`
 #[derive(Clone, Debug, Args)]
+// Here, --region is the region of a backup's bucket.
+#[command(mut_arg("read_region", |argument| argument.long("read-region")))]
 pub(super) struct ExportArgs {
     /// File to write: .jsonl, .json, .csv or .tsv, each also with .gz; `-` is stdout
     #[arg(default_value = "-")]
@@ -73,7 +75,7 @@ pub(super) struct ExportArgs {
     read: ReadArgs,
     /// Read a backup instead of the cluster: a folder, s3://BUCKET/PREFIX, or with --config the name of a target
     #[arg(long = "from", alias = "to", value_name = "PLACE", help_heading = HEADING)]
-    #[arg(conflicts_with_all = ["resume", "segments", "r", "node_confirms", "deadline"])]
+    #[arg(conflicts_with_all = ["resume", "segments", "r", "node_confirms", "read_region", "deadline"])]
     #[arg(conflicts_with_all = ["where", "fields", "filter", "argument"])]
     place: Option<String>,
     /// Name of the backup

@@ -17,7 +17,7 @@ use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::alter_plugin_request::Change;
 use mks_proto::v1::{
     AlterPluginRequest, InstallPluginProgress, InstallPluginRequest, ListPluginsRequest, ListPluginsResponse, Plugin,
-    PluginQuarantine, RemovePluginRequest,
+    PluginQuarantine, RemovePluginRequest, RemovePluginResponse,
 };
 use mks_sandbox::check::Rigor;
 use mks_sandbox::parameters::Parameters;
@@ -64,6 +64,13 @@ pub(crate) enum LiveCommand {
         /// name@version, its name if there is one version of it, or the first digits of its hash
         plugin: String,
     },
+}
+
+/// The last reported state of an installation.
+pub(crate) struct Installation {
+    pub(crate) plugin: Plugin,
+    /// Whether the cluster lacked the plugin before.
+    pub(crate) is_added: bool,
 }
 
 /// `mks plugin install`
@@ -115,11 +122,7 @@ pub(crate) async fn run_live(client: &Client, command: &LiveCommand, output: &Ou
         LiveCommand::Alter(args) => alter(client, args, output).await,
         LiveCommand::Shadow(args) => shadow::shadow(client, args, output).await,
         LiveCommand::Remove { plugin } => {
-            let ask = |mut admin: Admin| {
-                let request = with_author(RemovePluginRequest { plugin: plugin.clone() });
-                async move { admin.remove_plugin(request).await }
-            };
-            let removed = client.admin(Retry::Write, ask).await?;
+            let removed = remove_plugin(client, plugin).await?;
             let json = json!({ "plugin": removed.plugin, "epoch": removed.epoch });
             output.result(&json, |_| format!("{} is removed (epoch {})", removed.plugin, removed.epoch))
         }
@@ -130,7 +133,9 @@ async fn install(client: &Client, args: &InstallArgs, output: &Output) -> Result
     let begin = Instant::now();
     let plugin = match &args.file {
         Some(file) => install_file(client, file, args, output).await?,
-        None => bind(client, args.base.as_deref().unwrap_or_default(), args.parameters.read()?, args.wait).await?,
+        None => {
+            bind(client, args.base.as_deref().unwrap_or_default(), args.parameters.read()?, args.wait).await?.plugin
+        }
     };
     let took_ms = u64::try_from(begin.elapsed().as_millis()).unwrap_or(u64::MAX);
     let mut result = plugin_json(&plugin);
@@ -160,14 +165,14 @@ async fn install_file(client: &Client, file: &Path, args: &InstallArgs, output: 
     }
 }
 
-/// Installs the plugin `base` with parameters, and waits until keyspaces may use it. Returns its `name@version`.
+/// Installs the plugin `base` with parameters, and waits until keyspaces may use it.
 pub(crate) async fn install_with_parameters(
     client: &Client,
     base: &str,
     parameters: Parameters,
     output: &Output,
-) -> Result<String, Failure> {
-    let plugin = bind(client, base, parameters, ARMING_WAIT).await?;
+) -> Result<Installation, Failure> {
+    let Installation { plugin, is_added } = bind(client, base, parameters, ARMING_WAIT).await?;
     // `Unfinished` would say that the cluster completes the change of the keyspace.
     check_usable(&plugin).map_err(|failure| match failure {
         Failure::Unfinished(state) => {
@@ -179,10 +184,10 @@ pub(crate) async fn install_with_parameters(
     if !output.is_json() {
         output.remark(&format!("{}: {}", full_name(&plugin), state_text(&plugin)));
     }
-    Ok(full_name(&plugin))
+    Ok(Installation { plugin, is_added })
 }
 
-async fn bind(client: &Client, base: &str, parameters: Parameters, wait: Duration) -> Result<Plugin, Failure> {
+async fn bind(client: &Client, base: &str, parameters: Parameters, wait: Duration) -> Result<Installation, Failure> {
     if lacks_parameters(client).await {
         let lack = "the node runs a release without parameters. Nothing was changed; upgrade all nodes";
         return Err(Failure::Local(anyhow!(lack)));
@@ -231,10 +236,10 @@ async fn upload(client: &Client, bytes: &[u8], required: Rigor, wait: Duration) 
         restored: required == Rigor::Basic,
         ..InstallPluginRequest::default()
     };
-    send(client, &Vec::from_iter(bytes.chunks(PIECE_BYTES).map(request)), wait).await
+    Ok(send(client, &Vec::from_iter(bytes.chunks(PIECE_BYTES).map(request)), wait).await?.plugin)
 }
 
-async fn send(client: &Client, requests: &[InstallPluginRequest], wait: Duration) -> Result<Plugin, Failure> {
+async fn send(client: &Client, requests: &[InstallPluginRequest], wait: Duration) -> Result<Installation, Failure> {
     let begin = Instant::now();
     let bar = spinner("the first node compiles and checks it");
     let ask = |mut admin: Admin| {
@@ -246,12 +251,12 @@ async fn send(client: &Client, requests: &[InstallPluginRequest], wait: Duration
     bar.finish_and_clear();
     // The other nodes begin only now with the same work, and may be slower.
     let deadline = Instant::now() + 2 * begin.elapsed() + wait;
-    let Some(plugin) = wait_until_armed(asked?, deadline).await? else {
+    let Some(installation) = wait_until_armed(asked?, deadline).await? else {
         return Err(Failure::Local(anyhow!(
             "the node stopped reporting progress. The installation may continue; check it with `mks plugin list`"
         )));
     };
-    Ok(plugin)
+    Ok(installation)
 }
 
 /// Fails unless keyspaces can use the plugin.
@@ -275,14 +280,14 @@ fn check_usable(plugin: &Plugin) -> Result<(), Failure> {
 async fn wait_until_armed(
     mut steps: Streaming<InstallPluginProgress>,
     deadline: Instant,
-) -> Result<Option<Plugin>, Failure> {
+) -> Result<Option<Installation>, Failure> {
     let bar = spinner("waiting for the other nodes");
     let mut last = None;
     while let Ok(step) = tokio::time::timeout_at(deadline, steps.message()).await {
         match step {
-            Ok(Some(InstallPluginProgress { plugin: Some(plugin) })) => {
+            Ok(Some(InstallPluginProgress { plugin: Some(plugin), added })) => {
                 bar.set_message(format!("waiting for node {} to fetch and compile it", node_list(&plugin.waits)));
-                last = Some(plugin);
+                last = Some(Installation { plugin, is_added: added });
             }
             Ok(Some(_)) => {}
             Ok(None) => break,
@@ -300,6 +305,14 @@ async fn wait_until_armed(
 pub(crate) async fn list_plugins(client: &Client) -> Result<ListPluginsResponse, Failure> {
     let ask = |mut admin: Admin| async move { admin.list_plugins(ListPluginsRequest {}).await };
     Ok(client.admin(Retry::Read, ask).await?)
+}
+
+pub(crate) async fn remove_plugin(client: &Client, plugin: &str) -> Result<RemovePluginResponse, Failure> {
+    let ask = |mut admin: Admin| {
+        let request = with_author(RemovePluginRequest { plugin: plugin.to_owned() });
+        async move { admin.remove_plugin(request).await }
+    };
+    Ok(client.admin(Retry::Write, ask).await?)
 }
 
 async fn show(client: &Client, wanted: &str, output: &Output) -> Result<(), Failure> {

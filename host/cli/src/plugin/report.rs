@@ -17,7 +17,7 @@ pub(super) const DATA_TYPE: &str = Role::DataType.name();
 const INSPECTOR: &str = Role::Inspector.name();
 
 /// `name@version`
-pub(super) fn full_name(plugin: &Plugin) -> String {
+pub(crate) fn full_name(plugin: &Plugin) -> String {
     format!("{}@{}", plugin.name, plugin.version)
 }
 

@@ -109,6 +109,11 @@ impl Failure {
         Self::Request(Error::Refused(Box::new(detail)))
     }
 
+    /// Whether a node has refused the request, so that it can't take effect later.
+    pub(crate) fn is_refusal(&self) -> bool {
+        matches!(self, Self::Request(Error::Refused(detail)) if !is_quorum_missed(detail))
+    }
+
     /// The help of `mks` lists the exit codes.
     #[must_use]
     pub fn exit_code(&self) -> u8 {

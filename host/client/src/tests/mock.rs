@@ -1,11 +1,13 @@
 //! A node that answers requests and health checks as a test tells it to.
 
+use crate::error::refusal;
 use futures_util::stream::BoxStream;
 use mks_proto::PEER_DELAY_HEADER;
 use mks_proto::v1::kv_server::{Kv, KvServer};
 use mks_proto::v1::{self, ErrorDetail};
+use parking_lot::Mutex;
+use std::fmt::Debug;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tonic::transport::Server;
@@ -29,13 +31,16 @@ pub(super) enum Mode {
     NotReady,
     FarFromPeers,
     Refuses(&'static str),
+    /// Refuses the requests that name this region.
+    LacksRegion(&'static str),
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct MockNode {
     pub(super) address: String,
     mode: watch::Sender<Mode>,
-    requests: Arc<AtomicUsize>,
+    /// Each request as text.
+    requests: Arc<Mutex<Vec<String>>>,
 }
 
 impl MockNode {
@@ -55,16 +60,27 @@ impl MockNode {
 
     /// The number of requests that have arrived, without health checks.
     pub(super) fn requests(&self) -> usize {
-        self.requests.load(Ordering::Relaxed)
+        self.requests.lock().len()
+    }
+
+    /// The field `region` of each request that has arrived.
+    pub(super) fn regions(&self) -> Vec<String> {
+        let region_in = |request: &str| Some(request.split_once("region: \"")?.1.split_once('"')?.0.to_owned());
+        self.requests.lock().iter().map(|request| region_in(request).unwrap_or_default()).collect()
     }
 
     async fn mode_after(&self, waits: &[Mode]) -> Mode {
         *self.mode.subscribe().wait_for(|mode| !waits.contains(mode)).await.unwrap()
     }
 
-    async fn serve<T: Default>(&self) -> Reply<T> {
-        self.requests.fetch_add(1, Ordering::Relaxed);
-        let Mode::Refuses(reason) = self.mode_after(&[Mode::Frozen, Mode::HoldsRequests]).await else {
+    async fn serve<T: Default>(&self, request: impl Debug) -> Reply<T> {
+        self.requests.lock().push(format!("{request:?}"));
+        let named = self.regions().pop().unwrap_or_default();
+        let mode = self.mode_after(&[Mode::Frozen, Mode::HoldsRequests]).await;
+        if matches!(mode, Mode::LacksRegion(region) if named == region) {
+            return Err(refusal(Code::InvalidArgument, "INVALID", &format!("there is no region {named:?}")));
+        }
+        let Mode::Refuses(reason) = mode else {
             return Ok(Response::new(T::default()));
         };
         let code = Code::Unavailable as u32;
@@ -99,8 +115,8 @@ macro_rules! impl_kv {
             type WatchStream = Messages<v1::WatchResponse>;
             type SessionStream = Messages<v1::SessionResponse>;
 
-            $(async fn $name(&self, _: Request<$request>) -> Reply<$response> {
-                self.serve().await
+            $(async fn $name(&self, request: Request<$request>) -> Reply<$response> {
+                self.serve(request.into_inner()).await
             })*
             $(async fn $other(&self, _: Request<$input>) -> Reply<$output> {
                 Err(Status::unimplemented(stringify!($other)))

@@ -154,3 +154,98 @@ mod real_time {
         .await;
     }
 }
+
+mod regions {
+    use super::*;
+    use crate::ALL_REGIONS;
+    use crate::transport::region::Home;
+    use mks_proto::v1::{ApplyRequest, GetRequest, ReadOptions};
+
+    /// A client that has learned the region "eu", with the sender of its routes.
+    fn client_in_eu(nodes: &[&MockNode]) -> (Client, watch::Sender<Arc<Routes>>) {
+        let mut client = Client::new(nodes.iter().map(|node| &node.address)).unwrap();
+        let home = Home { name: "eu".into(), ..Home::default() };
+        let (sender, receiver) = watch::channel(Arc::new(Routes { home, ..routes_of(&client) }));
+        client.routes = Some(receiver);
+        (client, sender)
+    }
+
+    fn operation(options: WriteOptions) -> ApplyRequest {
+        ApplyRequest { key: Some(key("", "k")), options: Some(options), ..ApplyRequest::default() }
+    }
+
+    #[tokio::test]
+    async fn a_request_names_the_region_of_its_client_unless_it_names_another() {
+        let node = MockNode::start(Mode::Healthy).await;
+        let (client, _routes) = client_in_eu(&[&node]);
+        let options = Some(ReadOptions { region: ALL_REGIONS.into(), ..ReadOptions::default() });
+        client.put(put()).await.unwrap();
+        client.get(get_request(key("", "k"))).await.unwrap();
+        client.get(GetRequest { options, ..get_request(key("", "k")) }).await.unwrap();
+        client.with_region("us").unwrap().put(put()).await.unwrap();
+        Client::new([&node.address]).unwrap().put(put()).await.unwrap();
+        assert_eq!(node.regions(), ["eu", "eu", "all", "us", ""]);
+    }
+
+    #[tokio::test]
+    async fn a_request_is_repeated_in_the_next_region_if_that_of_its_client_was_removed() {
+        let node = MockNode::start(Mode::LacksRegion("eu")).await;
+        let (client, routes) = client_in_eu(&[&node]);
+        let refresh = async {
+            until(async || node.requests() > 0).await;
+            routes.send_modify(|routes| Arc::make_mut(routes).home.name = "us".into());
+        };
+        let (written, ()) = tokio::join!(client.put(put()), refresh);
+        written.unwrap();
+        let named = operation(WriteOptions { region: "eu".into(), ..WriteOptions::default() });
+        assert_eq!(client.apply(named).await.unwrap_err().reason(), "INVALID");
+        assert_eq!(node.regions(), ["eu", "us", "eu"]);
+    }
+
+    #[test]
+    fn a_client_cannot_stay_in_all_regions() {
+        let error = Client::new(["a:1"]).unwrap().with_region(ALL_REGIONS).unwrap_err();
+        assert!(error.to_string().contains("stays in one region"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn all_attempts_of_a_write_name_the_same_region() {
+        let nodes = [MockNode::start(Mode::HoldsRequests).await, MockNode::start(Mode::HoldsRequests).await];
+        let (client, routes) = client_in_eu(&[&nodes[0], &nodes[1]]);
+        let change_region = async {
+            until(async || nodes.iter().any(|node| node.requests() > 0)).await;
+            routes.send_modify(|routes| Arc::make_mut(routes).home.name = "us".into());
+            for node in &nodes {
+                node.set(Mode::Refuses("BUSY"));
+            }
+        };
+        let (applied, ()) = tokio::join!(client.apply(operation(WriteOptions::default())), change_region);
+        assert_eq!(applied.unwrap_err().reason(), "BUSY");
+        assert_eq!(nodes.map(|node| node.regions()), [["eu"], ["eu"]]);
+    }
+
+    #[tokio::test]
+    async fn a_retry_of_the_caller_names_no_region_if_an_earlier_attempt_may_have_gone_elsewhere() {
+        let node = MockNode::start(Mode::Healthy).await;
+        let (client, _routes) = client_in_eu(&[&node]);
+        let (own, foreign) = (request_id(), request_id());
+        for (id, retried) in [(&own, false), (&own, true), (&foreign, true)] {
+            let options = WriteOptions { request_id: id.clone(), retried, ..WriteOptions::default() };
+            client.apply(operation(options)).await.unwrap();
+        }
+        assert_eq!(node.regions(), ["eu", "eu", ""]);
+    }
+
+    #[tokio::test]
+    async fn a_client_asks_no_seed_outside_its_region_and_says_so() {
+        let (near, far) = (MockNode::start(Mode::Refuses("BUSY")).await, MockNode::start(Mode::Healthy).await);
+        let mut client = Client::new([&far.address, &near.address]).unwrap();
+        client.routes = client_in_eu(&[&near]).0.routes;
+        let read = client.get(get_request(key("", "k"))).await.unwrap_err();
+        let write = client.put_if(put_if_request(key("", "k"), "v", if_absent())).await.unwrap_err();
+        for error in [read, write] {
+            assert!(error.to_string().contains("region \"eu\": none of its nodes"), "{error}");
+        }
+        assert_eq!(far.requests(), 0);
+    }
+}

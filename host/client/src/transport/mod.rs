@@ -10,4 +10,5 @@ pub(crate) mod ranking;
 pub(crate) mod hedge;
 pub(crate) mod sent_ids;
 pub(crate) mod seeds;
+pub(crate) mod region;
 pub(crate) mod routes;

@@ -9,7 +9,7 @@ use mks_proto::v1::session_operation::Operation;
 use mks_proto::v1::session_result::Result as Answer;
 use mks_proto::v1::{
     ApplyRequest, BatchIfRequest, BatchRequest, DeleteRequest, GetRequest, GetResponse, Key, PutRequest, RangeRequest,
-    SessionResult, TouchRequest, ViewRequest, WriteOptions,
+    ReadOptions, SessionResult, TouchRequest, ViewRequest, WriteOptions,
 };
 use std::time::Duration;
 use tonic::{Code, Response, Status};
@@ -120,6 +120,16 @@ pub(crate) fn write_options(operation: &mut Operation) -> Option<&mut WriteOptio
     Some(options.get_or_insert_default())
 }
 
+/// The options of a read, which are added if they are missing. `None` for a write.
+pub(crate) fn read_options(operation: &mut Operation) -> Option<&mut ReadOptions> {
+    match operation {
+        Operation::Get(GetRequest { options, .. })
+        | Operation::View(ViewRequest { options, .. })
+        | Operation::Range(RangeRequest { options, .. }) => Some(options.get_or_insert_default()),
+        _ => None,
+    }
+}
+
 /// Sets the session token of `operation`, and the client's default deadline if the operation has none. Returns the
 /// deadline.
 pub(crate) fn fill_options(
@@ -127,14 +137,9 @@ pub(crate) fn fill_options(
     default_ms: Option<u64>,
     token: Option<&Bytes>,
 ) -> Option<Duration> {
-    let (deadline_ms, session) = match operation {
-        Operation::Get(GetRequest { options, .. })
-        | Operation::View(ViewRequest { options, .. })
-        | Operation::Range(RangeRequest { options, .. }) => {
-            let options = options.get_or_insert_default();
-            (&mut options.deadline_ms, &mut options.session)
-        }
-        write => write_options(write).map(|options| (&mut options.deadline_ms, &mut options.session))?,
+    let (deadline_ms, session) = match read_options(operation) {
+        Some(options) => (&mut options.deadline_ms, &mut options.session),
+        None => write_options(operation).map(|options| (&mut options.deadline_ms, &mut options.session))?,
     };
     if let Some(token) = token {
         session.clone_from(token);
@@ -146,7 +151,6 @@ pub(crate) fn fill_options(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mks_proto::v1::ReadOptions;
 
     #[test]
     fn the_default_deadline_applies_to_requests_without_a_deadline() {

@@ -2,6 +2,7 @@
 //! costs one hop.
 
 use super::link::Link;
+use super::region::Home;
 use mks_proto::v1::{Key, RingResponse};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,11 +12,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// A snapshot of the ring, the keyspaces and the connections to the members.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Routes {
-    /// The seed addresses, followed by those of all other connected members.
+    /// The seed addresses, followed by those of all other connected members. All are in the client's region.
     pub(crate) addresses: Vec<String>,
+    pub(crate) home: Home,
     pub(crate) ring: RingResponse,
     pub(crate) keyspaces: HashMap<String, Placement>,
-    /// The open connections, by node id.
+    /// The open connections, by node id. Members in other regions have none, so they never count as owners.
     pub(crate) links: HashMap<u64, Link>,
     /// Asks the discovery task for an early refresh.
     pub(crate) outdated: Arc<Notify>,

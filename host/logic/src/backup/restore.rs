@@ -142,7 +142,7 @@ impl KeyRestore {
         let is_backdated = is_undo && only_missing && writes.conflicts == ConflictMode::LastWriteWins;
         let reads_first =
             is_undo || only_missing || writes.conflicts == ConflictMode::Siblings || !writes.has_value() && !is_new;
-        let overlapping = keyspace.n + 1 - keyspace.w;
+        let overlapping = keyspace.n.min(state.quorum_width(keyspace.is_linearizable())) + 1 - keyspace.w;
         Ok(Progress::Pending(Self {
             key,
             attempt,

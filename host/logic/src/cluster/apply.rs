@@ -17,6 +17,7 @@ impl State {
         let change = self.change.as_ref().map(|change| (change.id, change.moving));
         let of_plugin = self.plugin_history_text(signed.entry);
         let applied = self.dispatch(signed.entry)?;
+        self.advance_regions();
         self.close_drained_epochs();
         self.release_names();
         self.record_history(&signed, before, change);
@@ -100,6 +101,7 @@ impl State {
             Entry::Backup { change } => self.change_backups(change),
             Entry::CreateValidated { keyspace, validator } => self.create_validated(keyspace, *validator),
             Entry::AlterValidated { keyspace, seen, validator } => self.alter_validated(keyspace, *seen, *validator),
+            Entry::Region { change, seen } => self.change_regions(change, *seen).map(|()| Applied::Done),
             // `State::apply` has already removed one `Entry::Signed` wrapper, and a second one is invalid.
             Entry::Signed { .. } => Err(Refusal::Invalid("an entry can't be signed twice".to_string())),
         }

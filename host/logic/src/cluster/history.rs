@@ -90,6 +90,7 @@ impl Entry {
             Self::Backup { change } => return change.history_text(),
             Self::Advance => PERIODIC.to_string(),
             Self::Change { request, .. } => request.to_string(),
+            Self::Region { change, .. } => change.to_string(),
             Self::Left { node } => format!("{node} has left"),
             Self::Level { level, .. } => format!("the cluster reached level {level}: all members support it"),
             Self::Open { .. }

@@ -5,7 +5,7 @@
 
 pub(super) mod held_names;
 
-use super::ring::RING_WIDTH_MAX;
+use super::ring::{REGION_WIDTH_MAX, RING_WIDTH_MAX};
 use super::{
     Applied, DEFAULT_KEYSPACE, DROP_LEVEL, KEYSPACES_MAX, Keyspace, LINEARIZABLE_LEVEL, PURGE_LEVEL, Refusal, State,
 };
@@ -55,6 +55,7 @@ impl State {
     }
 
     pub(super) fn create_keyspace(&mut self, keyspace: &Keyspace) -> Result<KeyspaceId, Refusal> {
+        self.check_fits_regions(keyspace)?;
         keyspace.check(self.owners_max(self.require_formed()?))?;
         self.check_typed_lifetime(keyspace)?;
         self.check_kind(keyspace)?;
@@ -80,7 +81,8 @@ impl State {
 
     pub(super) fn alter_keyspace(&mut self, keyspace: &Keyspace) -> Result<Applied, Refusal> {
         self.require_formed()?;
-        keyspace.check(RING_WIDTH_MAX)?;
+        self.check_fits_regions(keyspace)?;
+        keyspace.check(if self.regions.exist() { RING_WIDTH_MAX } else { REGION_WIDTH_MAX })?;
         self.check_typed_lifetime(keyspace)?;
         let Some((id, known)) = self.keyspace(&keyspace.name) else {
             return Err(Refusal::KeyspaceUnknown(keyspace.name.clone()));

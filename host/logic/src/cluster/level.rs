@@ -23,8 +23,11 @@ use alloc::format;
 /// - 7: [`ATTEMPTS_LEVEL`]; [`BACKUP_FORMAT_2_LEVEL`]; [`BACKUP_DETAILS_LEVEL`]; [`UNDO_LEVEL`];
 ///   [`LARGE_PLUGINS_LEVEL`]; [`MEANING_LEVEL`]; [`PLUGIN_LOGS_LEVEL`]; [`CATCH_UP_LEVEL`]; [`TOUCH_LEVEL`];
 ///   [`ANSWERS_LEVEL`]; [`OFFER_LEVEL`]; [`MEMORY_FULL_LEVEL`]; [`ENGINE_FORMAT_LEVEL`]; [`PARAMETERS_LEVEL`];
-///   [`INSPECTOR_LEVEL`].
+///   [`INSPECTOR_LEVEL`]; [`REGIONS_LEVEL`].
 pub const LEVEL: u32 = 7;
+
+/// From this feature level on, the cluster may have regions.
+pub const REGIONS_LEVEL: u32 = 7;
 
 /// From this feature level on, plugins may have parameters, and the cluster may have a plugin for each keyspace.
 pub const PARAMETERS_LEVEL: u32 = 7;

@@ -12,7 +12,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use ring::{CANDIDATES_MAX, Candidate, RING_WIDTH_MAX, Ring};
+use ring::{CANDIDATES_MAX, Candidate, REGION_WIDTH_MAX, Ring};
 use serde::{Deserialize, Serialize};
 
 pub mod ring;
@@ -44,13 +44,15 @@ pub use level::{
     ACCESS_LEVEL, ADDRESSES_MOVE_LEVEL, ANSWERS_LEVEL, ATTEMPTS_LEVEL, BACKUP_DETAILS_LEVEL, BACKUP_FORMAT_2_LEVEL,
     BACKUP_LEVEL, CATCH_UP_LEVEL, DROP_LEVEL, ENGINE_FORMAT_LEVEL, HELD_NAMES_LEVEL, INSPECTOR_LEVEL,
     LARGE_PLUGINS_LEVEL, LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL, MEANING_LEVEL, MEMORY_FULL_LEVEL, OFFER_LEVEL,
-    OWN_ACCOUNT_LEVEL, PARAMETERS_LEVEL, PAUSE_LEVEL, PLUGIN_LOGS_LEVEL, PURGE_LEVEL, QUERIES_LEVEL, TOUCH_LEVEL,
-    UNDO_LEVEL,
+    OWN_ACCOUNT_LEVEL, PARAMETERS_LEVEL, PAUSE_LEVEL, PLUGIN_LOGS_LEVEL, PURGE_LEVEL, QUERIES_LEVEL, REGIONS_LEVEL,
+    TOUCH_LEVEL, UNDO_LEVEL,
 };
 pub use membership::admission::BootIds;
 pub use membership::change::{Change, ChangeRequest, Nodes, Owners, REMOVED_MAX, Removed};
 pub use membership::plan::{Load, Plan};
+pub use membership::regions::{ALL_REGIONS, REGIONS_MAX, Region, RegionChange, Regions};
 pub use membership::ring_digest::RingDigest;
+pub use membership::tables::Tables;
 pub use membership::voters::VOTERS_MAX;
 pub use membership::witness::{DiskHistory, DiskMark, Witness};
 pub use names::{VERSION_BYTES_MAX, bound_version, check_name};
@@ -143,6 +145,8 @@ pub struct State {
     pub backup_details: BackupDetails,
     /// The inspector that must accept each put of a keyspace. Empty below the feature level [`INSPECTOR_LEVEL`].
     pub validators: BTreeMap<KeyspaceId, ResolverHash>,
+    /// Empty below the feature level [`REGIONS_LEVEL`].
+    pub regions: Regions,
 }
 
 /// One entry of the epoch log, which replicates the cluster's configuration with Raft.
@@ -374,6 +378,13 @@ pub enum Entry {
     /// Alters a keyspace like [`Entry::AlterPlanned`], and sets or removes its validator. Requires
     /// [`INSPECTOR_LEVEL`].
     AlterValidated { keyspace: Keyspace, seen: Epoch, validator: Option<ResolverHash> },
+    /// An operator adds, extends or removes a region. Requires [`REGIONS_LEVEL`].
+    Region {
+        change: RegionChange,
+        /// The epoch of the operator's dry run, if there was one. The request is refused if the epoch has changed
+        /// since.
+        seen: Option<Epoch>,
+    },
     // Add new variants only here, at the end. Nodes may propose a new variant only once the feature level allows it.
 }
 
@@ -412,11 +423,11 @@ impl State {
     }
 
     /// Number of owners that the ring lists for each partition. Before the first ring exists, returns the number of
-    /// members, capped at [`RING_WIDTH_MAX`].
+    /// members, capped at [`REGION_WIDTH_MAX`].
     #[must_use]
     pub fn ring_width(&self) -> u8 {
         self.ring.as_ref().map_or_else(
-            || u8::try_from(self.members.len()).map_or(RING_WIDTH_MAX, |members| members.min(RING_WIDTH_MAX)),
+            || u8::try_from(self.members.len()).map_or(REGION_WIDTH_MAX, |members| members.min(REGION_WIDTH_MAX)),
             Ring::width,
         )
     }

@@ -48,9 +48,12 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use share::Layout;
 
-/// Maximum number of owners per partition. With majority quorums, five owners tolerate two failures. More copies in one
-/// cluster are unusual. Every node stores the ring, and a sixth owner would make the ring 20% larger.
-pub const RING_WIDTH_MAX: u8 = 5;
+/// Maximum number of owners per partition in one region, or in a cluster without regions. With majority quorums, five
+/// owners tolerate two failures. Every node stores the ring, and a sixth owner would make the ring 20% larger.
+pub const REGION_WIDTH_MAX: u8 = 5;
+
+/// Maximum number of owners per partition in all regions together.
+pub const RING_WIDTH_MAX: u8 = 15;
 
 /// A ring has at most 2^14 partitions. With 1,000 nodes and five owners per partition, each node then owns about 80
 /// partitions. The ring stays under 1 MiB.
@@ -94,10 +97,10 @@ pub struct Move {
 pub enum RingError {
     #[error("a ring has 2^1 to 2^{PARTITION_BITS_MAX} partitions, not 2^{0}")]
     Partitions(u8),
-    /// The number of owners per partition is zero, or exceeds the number of nodes or [`RING_WIDTH_MAX`].
+    /// The number of owners per partition is zero, or exceeds the number of nodes or [`REGION_WIDTH_MAX`].
     #[error(
         "a ring of {members} nodes has 1 to {} owners per partition, not {width}",
-        (*.members).min(usize::from(RING_WIDTH_MAX))
+        (*.members).min(usize::from(REGION_WIDTH_MAX))
     )]
     Width { width: u8, members: usize },
     #[error("a ring has at most {CANDIDATES_MAX} nodes, not {0}")]
@@ -249,6 +252,27 @@ impl Ring {
         let width = self.width.min(next.width);
         let row = |(p, _)| if stays(p) { self.owners(p, width) } else { next.owners(p, width) };
         Self { width, owners: self.iter().flat_map(row).copied().collect() }
+    }
+
+    /// Builds a ring with up to `width` owners of each partition: first those for which `is_preferred` returns true.
+    #[must_use]
+    pub fn narrowed(&self, width: u8, is_preferred: impl Fn(NodeId) -> bool) -> Self {
+        let width = self.width.min(width);
+        let mut owners = Vec::new();
+        for (_, row) in self.iter() {
+            let mut row = row.to_vec();
+            row.sort_by_key(|node| !is_preferred(*node));
+            owners.extend(row.into_iter().take(width.into()));
+        }
+        Self { width, owners }
+    }
+
+    /// Builds a ring in which each partition has its owners of all `parts`, in that order.
+    #[must_use]
+    pub fn side_by_side(parts: &[Self]) -> Self {
+        let partitions = parts.first().into_iter().flat_map(Self::iter);
+        let row = |(partition, _)| parts.iter().flat_map(move |part| part.owners(partition, part.width));
+        Self { width: parts.iter().map(Self::width).sum(), owners: partitions.flat_map(row).copied().collect() }
     }
 
     /// The partitions whose set of owners differs between this ring and `next`, in ascending order.

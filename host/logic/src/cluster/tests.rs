@@ -1,4 +1,5 @@
 use super::*;
+use crate::cluster::ring::RING_WIDTH_MAX;
 use crate::port::Durability;
 use alloc::vec;
 use proptest::prelude::*;
@@ -12,6 +13,7 @@ mod level;
 mod plugins;
 mod gc;
 mod voters;
+mod regions;
 
 fn found() -> Entry {
     Entry::Found {
@@ -243,7 +245,7 @@ fn more_nodes_than_expected_may_join_before_the_ring_is_made() {
         state.apply(&open(node, 41)).unwrap();
     }
     state.apply(&state.form_entry().unwrap()).unwrap();
-    assert_eq!(state.ring_width(), RING_WIDTH_MAX);
+    assert_eq!(state.ring_width(), REGION_WIDTH_MAX);
     assert_eq!(state.keyspace(DEFAULT_KEYSPACE).unwrap().1.n, 3);
 }
 

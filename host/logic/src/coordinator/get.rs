@@ -8,7 +8,7 @@
 //! DDIA chapter 5).
 
 use crate::coordinator::put::reasons;
-use crate::coordinator::quorum::{Spread, Tally, Verdict};
+use crate::coordinator::quorum::{QuorumOptions, Spread, Tally, Verdict};
 use crate::model::context::Context;
 use crate::model::id::{Epoch, Key, NodeId};
 use crate::model::record::Record;
@@ -105,7 +105,7 @@ pub struct ReadOp {
     spread: Spread,
     began: (MonoUs, Epoch),
     includes_deletes: bool,
-    quorum: Option<u8>,
+    options: QuorumOptions,
     timestamp_min: Hlc,
 }
 
@@ -163,17 +163,17 @@ impl ReadOp {
             spread,
             began,
             includes_deletes: false,
-            quorum: None,
+            options: QuorumOptions::default(),
             timestamp_min: Hlc::ZERO,
         }
     }
 
-    /// Makes the read quorum span the number of zones that `spread` requires. Queries more owners if necessary.
+    /// Makes the read quorum span the zones and regions that `spread` requires. Queries more owners if necessary.
     #[must_use]
     pub fn spread(self, spread: Spread) -> Self {
         let mut op = Self { spread, ..self };
-        if spread.zones_min > 1 {
-            // Request digests from more owners until enough zones are covered, preferring owners in new zones.
+        if spread.zones_min > 1 || spread.regions[0] != 0 {
+            // Request digests from more owners until enough zones and all regions are covered.
             while let Some(i) = op.next_owner() {
                 op.owners[i].asked = Some(Want::Digest);
             }
@@ -199,10 +199,10 @@ impl ReadOp {
         self.includes_deletes
     }
 
-    /// Records the client's override of the read quorum R, if any.
+    /// Records what the client demands of the quorum, for a restart of the read.
     #[must_use]
-    pub fn with_quorum(self, quorum: Option<u8>) -> Self {
-        Self { quorum, ..self }
+    pub fn with_options(self, options: QuorumOptions) -> Self {
+        Self { options, ..self }
     }
 
     /// Makes the read wait for a version whose timestamp is at least `timestamp_min`. This provides session guarantees:
@@ -228,10 +228,10 @@ impl ReadOp {
         self.records().filter_map(Record::latest).max().unwrap_or(Hlc::ZERO)
     }
 
-    /// The client's override of R, if any, and the required number of distinct zones.
+    /// What the client demands of the quorum.
     #[must_use]
-    pub fn requirements(&self) -> (Option<u8>, u8) {
-        (self.quorum, self.spread.zones_min)
+    pub const fn options(&self) -> QuorumOptions {
+        self.options
     }
 
     /// Whether `owners` holds the same nodes, in any order, as the key's replica set with which this read began.
@@ -250,12 +250,13 @@ impl ReadOp {
     /// The next owner to query, if the queried owners that can still answer are too few or span too few zones.
     fn next_owner(&self) -> Option<usize> {
         let in_play = |o: &OwnerProgress| o.asked.is_some() && !o.lost && !matches!(o.response, OwnerResponse::Refused);
-        let slots = self.owners.iter().enumerate().fold(0, |slots, (i, o)| slots | u16::from(in_play(o)) << i);
-        if self.tally().suffices(slots, &self.spread) {
+        let slots = self.owners.iter().enumerate().fold(0, |slots, (i, o)| slots | u32::from(in_play(o)) << i);
+        let tally = self.tally();
+        if tally.suffices(slots, &self.spread) {
             return None;
         }
         let fresh = (0..self.owners.len()).filter(|i| self.owners[*i].asked.is_none());
-        self.spread.next_to_ask(slots, fresh)
+        tally.next_to_ask(slots, fresh)
     }
 
     /// The requests that have not been answered, with their owners.
@@ -445,12 +446,14 @@ impl ReadOp {
         if self.is_behind() {
             return OpError::BehindSession;
         }
-        let responded = |o: &&OwnerProgress| matches!(o.response, OwnerResponse::Digest(_) | OwnerResponse::Record(..));
+        let responded = |o: &OwnerProgress| matches!(o.response, OwnerResponse::Digest(_) | OwnerResponse::Record(..));
+        let slots = self.owners.iter().enumerate().fold(0, |slots, (i, o)| slots | u32::from(responded(o)) << i);
+        let tally = self.tally();
         OpError::Timeout {
             write: false,
-            acks: self.owners.iter().filter(responded).count() as u8,
-            needed: self.needed,
-            owners: self.owners.len() as u8,
+            acks: tally.count(slots),
+            needed: tally.needed(),
+            owners: tally.owners(),
             hints: 0,
         }
     }

@@ -17,7 +17,7 @@ mod results;
 pub use interval::Interval;
 
 use super::get::quorum_lost;
-use super::quorum::{Spread, Tally, Verdict};
+use super::quorum::{QuorumOptions, Spread, Tally, Verdict};
 use crate::model::id::{Epoch, NodeId};
 use crate::model::time::MonoUs;
 use crate::model::version::Version;
@@ -80,7 +80,7 @@ pub struct ListOp {
     lead: Option<usize>,
     refusals: BTreeSet<Refused>,
     began: (MonoUs, Epoch),
-    quorum: Option<u8>,
+    options: QuorumOptions,
     bytes_max: usize,
     records_max: u32,
     found: Vec<Listed>,
@@ -142,7 +142,7 @@ impl ListOp {
             lead: None,
             refusals: BTreeSet::new(),
             began: (0, Epoch(0)),
-            quorum: None,
+            options: QuorumOptions::default(),
             bytes_max: 0,
             records_max: 0,
             found: Vec::new(),
@@ -161,10 +161,10 @@ impl ListOp {
         Self { began, ..self }
     }
 
-    /// Records the client's override of the read quorum R, if any.
+    /// Records what the client demands of the quorum, for the next round.
     #[must_use]
-    pub fn with_quorum(self, quorum: Option<u8>) -> Self {
-        Self { quorum, ..self }
+    pub fn with_options(self, options: QuorumOptions) -> Self {
+        Self { options, ..self }
     }
 
     /// Limits the bytes and the records of the page. A single record may exceed the byte limit.
@@ -216,10 +216,10 @@ impl ListOp {
         self.policy
     }
 
-    /// The client's override of R, if any, and the required number of distinct zones.
+    /// What the client demands of the quorum.
     #[must_use]
-    pub const fn requirements(&self) -> (Option<u8>, u8) {
-        (self.quorum, self.spread.zones_min)
+    pub const fn options(&self) -> QuorumOptions {
+        self.options
     }
 
     /// Returns the time and the cluster epoch at which the read began. The read uses the owners and the R of that
@@ -360,13 +360,13 @@ impl ListOp {
         loop {
             let in_play =
                 |o: &OwnerProgress| o.asked.is_some() && !o.lost && !matches!(o.response, OwnerResponse::Refused);
-            let slots = self.owners.iter().enumerate().fold(0, |slots, (i, o)| slots | u16::from(in_play(o)) << i);
+            let slots = self.owners.iter().enumerate().fold(0, |slots, (i, o)| slots | u32::from(in_play(o)) << i);
             let enough = if self.lead.is_some() { self.tally().suffices(slots, &self.spread) } else { slots != 0 };
             if enough && !core::mem::take(&mut more) {
                 break;
             }
             let fresh = (0..self.owners.len()).filter(|i| self.owners[*i].asked.is_none());
-            let Some(at) = self.spread.next_to_ask(slots, fresh) else { break };
+            let Some(at) = self.tally().next_to_ask(slots, fresh) else { break };
             self.owners[at].asked = Some(self.lead.is_none());
             asks.push((self.owners[at].node, self.request_for(&self.owners[at])));
         }
@@ -387,8 +387,7 @@ impl ListOp {
     /// The error for a page read that reaches its deadline.
     #[must_use]
     pub fn timed_out(&self) -> OpError {
-        let acks = self.tally().acks();
-        let owners = self.owners.len() as u8;
-        OpError::Timeout { write: false, acks, needed: self.needed, owners, hints: 0 }
+        let tally = self.tally();
+        OpError::Timeout { write: false, acks: tally.acks(), needed: tally.needed(), owners: tally.owners(), hints: 0 }
     }
 }

@@ -4,7 +4,7 @@
 //! returns the [`WriteStep`] step. The write succeeds when W owners have stored it. It fails when so few owners are
 //! left that W can't be reached. This module only counts and decides: `node::requests::write` sends the messages.
 //!
-//! Four cases extend this basic flow:
+//! Five cases extend this basic flow:
 //!
 //! - **An owner has a later timestamp.** Last-write-wins would discard the write, so the coordinator retries with a
 //!   greater timestamp. Once a majority of the owners, and at least N - W + 1, have stored the write, its timestamp
@@ -12,6 +12,8 @@
 //! - **The keyspace is causal.** The coordinator first stores the write locally, which allocates its dot.
 //! - **The partition moves.** The write needs a quorum of the old owners and a quorum of the new owners.
 //! - **The quorum is sloppy.** Fallback nodes store hints for unavailable owners, and count towards W.
+//! - **The keyspace is regional.** Only the owners of the home region count. The others get the write after the reply.
+//!   A write for all regions goes to the others as soon as its timestamp is final.
 
 mod replica_set;
 mod fallbacks;
@@ -20,7 +22,7 @@ mod reply;
 pub use replica_set::ReplicaSet;
 pub use reply::reasons;
 
-use super::quorum::{OWNERS_MAX, Spread, Tally, Verdict};
+use super::quorum::{FALLBACKS_MAX, QuorumOptions, Spread, Tally, Verdict};
 use super::retry::WriteIdentity;
 use crate::cluster::{Nodes, RingDigest};
 use crate::index::dots::Allocated;
@@ -92,8 +94,8 @@ pub struct WriteOp {
     pub policy: Policy,
     /// Whether the client requested a sloppy quorum.
     pub sloppy: bool,
-    /// The client's override of the keyspace's write quorum W.
-    pub quorum: Option<u8>,
+    /// What the client demands of the quorum.
+    pub options: QuorumOptions,
     /// A hash of the ring by which the coordinator routed this write. Each owner compares the hash with that of its own
     /// ring for the same epoch.
     pub ring_digest: RingDigest,
@@ -102,7 +104,9 @@ pub struct WriteOp {
     /// as superseded, so that the causal context has no gap.
     skipped: u64,
     /// The old and the new owners while the partition moves. See [`ReplicaSet::owner_sets`].
-    owner_sets: [u16; 2],
+    owner_sets: [u32; 2],
+    /// See [`ReplicaSet::home_sets`].
+    home_sets: [u32; 2],
     tally: Tally,
     /// How many acknowledgements make the write's timestamp final, as `[old owners, new owners]`. Only the first
     /// applies unless the partition is moving.
@@ -112,7 +116,7 @@ pub struct WriteOp {
     /// The distinct reasons for which nodes refused the current attempt, for the error message.
     refusals: BTreeSet<Refused>,
     /// Bit set of the owners that refused the write for a lasting reason, such as too many siblings. They get no hint.
-    refused_permanently: u16,
+    refused_permanently: u32,
     /// The fallback nodes of a sloppy quorum, in order of preference.
     fallbacks: Vec<Fallback>,
     spread: Spread,
@@ -170,9 +174,10 @@ impl WriteOp {
             durability,
             policy,
             sloppy: false,
-            quorum: None,
+            options: QuorumOptions::default(),
             ring_digest: RingDigest::default(),
             owner_sets: [0; 2],
+            home_sets: [0; 2],
             tally: Tally::new(0, 0),
             ordering: [0; 2],
             stale_answers: 0,
@@ -190,14 +195,16 @@ impl WriteOp {
     }
 
     /// Sets the write's owners and fallback nodes, and resets the count of acknowledgements.
-    fn set_replicas(&mut self, ReplicaSet { owners, owner_sets, needed, ordering, spread, fallbacks }: ReplicaSet) {
+    fn set_replicas(&mut self, replicas: ReplicaSet) {
+        let ReplicaSet { owners, owner_sets, needed, ordering, home_sets, spread, fallbacks } = replicas;
         self.tally = Tally::new(owners.len(), 0).joint(owner_sets, needed).spread(spread);
         let fallback = |(node, zone)| Fallback::unused(node, zone);
         self.fallbacks = fallbacks.into_iter().filter(|(node, _)| !owners.contains(node)).map(fallback).collect();
-        self.fallbacks.truncate(OWNERS_MAX);
+        self.fallbacks.truncate(FALLBACKS_MAX);
         self.tally.set_spare(self.fallbacks.len());
         self.owners = owners;
         self.owner_sets = owner_sets;
+        self.home_sets = home_sets;
         self.spread = spread;
         self.ordering = ordering;
         self.stale_answers = 0;
@@ -251,12 +258,6 @@ impl WriteOp {
         self.owners == replicas.owners && self.owner_sets == replicas.owner_sets
     }
 
-    /// The number of distinct zones that the acknowledgements must come from.
-    #[must_use]
-    pub fn zones_min(&self) -> u8 {
-        self.spread.zones_min
-    }
-
     /// Whether the version still lacks its dot, because the coordinator has not stored it locally yet.
     #[must_use]
     pub fn lacks_dot(&self) -> bool {
@@ -288,6 +289,30 @@ impl WriteOp {
     pub fn unanswered(&self) -> impl Iterator<Item = NodeId> + '_ {
         let open = |(i, node): (usize, &NodeId)| (!self.tally.answered(i)).then_some(*node);
         self.owners.iter().enumerate().filter_map(open)
+    }
+
+    /// The owners that count towards the quorum, and have not answered the current attempt.
+    pub fn awaited(&self) -> impl Iterator<Item = NodeId> + '_ {
+        let is_awaited = |i: usize| self.tally.counts(i) && !self.tally.answered(i);
+        self.owners.iter().enumerate().filter(move |(i, _)| is_awaited(*i)).map(|(_, node)| *node)
+    }
+
+    /// The owners that get a write for all regions only once its timestamp is final. Otherwise their answers could
+    /// raise the timestamp of a version that clients at home have read and replaced.
+    #[must_use]
+    pub fn deferred_owners(&self) -> &[NodeId] {
+        match self.home_sets {
+            [old, next] if old != 0 && !self.policy.causal && !self.is_ordered() => {
+                &self.owners[(old | next).count_ones() as usize..]
+            }
+            _ => &[],
+        }
+    }
+
+    /// The owners in other regions, which get the write after the reply.
+    #[must_use]
+    pub fn remote_owners(&self) -> &[NodeId] {
+        &self.owners[usize::from(self.tally.owners())..]
     }
 
     /// Returns the owners that need a hint. An owner needs none if it has acknowledged, if it has refused permanently,
@@ -356,13 +381,17 @@ impl WriteOp {
             WriteOutcome::StaleEpoch { current } => return WriteStep::AwaitEpoch { epoch: *current },
             WriteOutcome::Refused(refused) => {
                 self.tally.refuse(i);
-                self.refused_permanently |= u16::from(!refused.is_transient()) << i;
+                self.refused_permanently |= u32::from(!refused.is_transient()) << i;
                 self.refusals.insert(*refused);
             }
         }
         // The timestamp is final once a majority of the owners, and at least N - W + 1, have acknowledged. Causal
         // keyspaces don't order writes by timestamp, so they skip this.
-        if !self.policy.causal && self.tally.acked_by(self.ordering) {
+        let at_home = match self.home_sets {
+            [0, 0] => self.tally,
+            sets => self.tally.joint(sets, self.ordering).spread(Spread::default()),
+        };
+        if !self.policy.causal && at_home.acked_by(self.ordering) {
             self.stage = WriteStage::Ordered;
         }
         self.next_step()

@@ -1,8 +1,32 @@
 //! Quorum counting. This is the only code that compares acknowledgements with R or W, and their zones with the required
 //! number.
 
-/// Maximum number of owners of a key. The ring never assigns more.
-pub const OWNERS_MAX: usize = 16;
+use crate::cluster::REGIONS_MAX;
+use crate::protocol::reach::Reach;
+use crate::protocol::request::Request;
+
+/// Maximum number of owners of a key. Two rings never assign more.
+pub const OWNERS_MAX: usize = 32;
+
+/// Maximum number of fallback nodes of a write.
+pub const FALLBACKS_MAX: usize = 16;
+
+/// What a request demands of its quorum.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct QuorumOptions {
+    /// How many owners must answer. `None`: the keyspace's R or W.
+    pub quorum: Option<u8>,
+    /// How many zones those owners must span, if that matters.
+    pub zones_min: Option<u8>,
+    pub reach: Reach,
+}
+
+impl QuorumOptions {
+    #[must_use]
+    pub const fn of(request: &Request) -> Self {
+        Self { quorum: request.quorum, zones_min: request.node_confirms, reach: request.reach }
+    }
+}
 
 /// The state of a quorum, given the answers so far.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -15,26 +39,20 @@ pub enum Verdict {
     Lost,
 }
 
-/// The zone requirement of a quorum. Zones are numbered, and nodes in the same zone have the same number.
+/// The zones and regions that a quorum must span. Zones are numbered, and nodes in the same zone have the same number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Spread {
     /// The number of distinct zones that the acknowledgements must come from. Zero and one mean no requirement.
     pub zones_min: u8,
     /// The zone number of each owner, less than [`Self::ZONES_MAX`].
     pub zones: [u8; OWNERS_MAX],
+    /// If each region needs its own quorum: the owners of each, as bit sets. Unused entries are zero, and come last.
+    pub regions: [u32; REGIONS_MAX],
 }
 
 impl Spread {
     /// Maximum number of distinct zones.
     pub const ZONES_MAX: u8 = 32;
-
-    /// Picks the next owner to query from `candidates`. If the quorum must span zones, prefers a zone that none of the
-    /// owners in the bit set `asked` is in.
-    #[must_use]
-    pub fn next_to_ask(&self, asked: u16, candidates: impl Iterator<Item = usize>) -> Option<usize> {
-        let is_asked = |zone: u8| (0..OWNERS_MAX).any(|owner| asked & 1 << owner != 0 && self.zones[owner] == zone);
-        candidates.min_by_key(|owner| self.zones_min > 1 && is_asked(self.zones[*owner]))
-    }
 
     /// The number of distinct zones of the given owners.
     #[must_use]
@@ -53,15 +71,15 @@ pub struct Tally {
     owners: u8,
     /// The quorum sizes for the old owners and for the new owners. The second applies only while the partition moves.
     needed: [u8; 2],
-    acked: u16,
-    refused: u16,
+    acked: u32,
+    refused: u32,
     /// Bit set of the owners for which a fallback node has stored a hint.
-    hinted: u16,
+    hinted: u32,
     /// The number of fallback nodes that may still store a hint.
     spare: u8,
     spread: Spread,
     /// The old and the new owners of a moving partition, as bit sets. Both are zero if the partition does not move.
-    owner_sets: [u16; 2],
+    owner_sets: [u32; 2],
 }
 
 impl Tally {
@@ -85,11 +103,11 @@ impl Tally {
     /// Requires a separate quorum in each of two owner sets, given as bit sets (a joint quorum). A single quorum over
     /// their union could fall entirely in one set, and reads from the other set would miss the write.
     #[must_use]
-    pub fn joint(self, joint: [u16; 2], needed: [u8; 2]) -> Self {
+    pub fn joint(self, joint: [u32; 2], needed: [u8; 2]) -> Self {
         Self { owner_sets: joint, needed, ..self }
     }
 
-    /// Requires the acknowledgements to come from the number of distinct zones that `spread` specifies.
+    /// Requires the acknowledgements to come from the zones and regions that `spread` specifies.
     #[must_use]
     pub fn spread(self, spread: Spread) -> Self {
         Self { spread, ..self }
@@ -97,7 +115,7 @@ impl Tally {
 
     /// Sets the number of fallback nodes that may still store a hint.
     pub fn set_spare(&mut self, nodes: usize) {
-        self.spare = nodes.min(OWNERS_MAX) as u8;
+        self.spare = nodes.min(FALLBACKS_MAX) as u8;
     }
 
     /// Records an owner's acknowledgement. A duplicate counts once, and an acknowledgement overrides an earlier
@@ -143,7 +161,27 @@ impl Tally {
     /// The number of owners that have acknowledged.
     #[must_use]
     pub fn acks(&self) -> u8 {
-        self.acked.count_ones() as u8
+        self.count(self.acked)
+    }
+
+    /// Counts the owners in the bit set `slots`. If each region needs a quorum, a region counts for one at most.
+    #[must_use]
+    pub fn count(&self, slots: u32) -> u8 {
+        let most = if self.spread.regions[0] == 0 { u8::MAX } else { self.needed[0].max(self.needed[1]) };
+        self.regions().map(|region| ((slots & region & self.counted()).count_ones() as u8).min(most)).sum()
+    }
+
+    /// Whether the owner belongs to a quorum. Owners in other regions get a write, although they belong to none.
+    #[must_use]
+    pub fn counts(&self, owner: usize) -> bool {
+        self.counted() & 1 << owner != 0
+    }
+
+    fn counted(&self) -> u32 {
+        match self.owner_sets {
+            [0, 0] => u32::MAX.checked_shr(u32::BITS - u32::from(self.owners)).unwrap_or(0),
+            [old, next] => old | next,
+        }
     }
 
     /// Whether at least `needed[0]` owners have acknowledged. While the partition moves, `needed[0]` applies to its old
@@ -163,30 +201,54 @@ impl Tally {
     /// new owners, and the larger number is returned.
     #[must_use]
     pub fn needed(&self) -> u8 {
-        self.quorums().map(|(_, needed)| needed).max().unwrap_or(0)
+        let regions = |set: u32| self.regions().filter(|region| region & set != 0).count() as u8;
+        self.tables().map(|(set, needed)| needed * regions(set)).max().unwrap_or(0)
     }
 
-    /// The number of owners.
+    /// The number of owners that belong to a quorum.
     #[must_use]
     pub fn owners(&self) -> u8 {
-        self.owners
+        self.counted().count_ones() as u8
+    }
+
+    /// Picks the next owner to query from `candidates`, after those in the bit set `asked`. Prefers a region that lacks
+    /// its quorum. If the quorum must span zones, prefers a zone that no asked owner is in.
+    #[must_use]
+    pub fn next_to_ask(&self, asked: u32, candidates: impl Iterator<Item = usize>) -> Option<usize> {
+        let spread @ Spread { zones_min, zones, .. } = &self.spread;
+        let is_asked = |zone: u8| (0..OWNERS_MAX).any(|owner| asked & 1 << owner != 0 && zones[owner] == zone);
+        candidates.min_by_key(|owner| {
+            (self.unmet_quorums(*owner, asked, spread) == 0, *zones_min > 1 && is_asked(zones[*owner]))
+        })
     }
 
     /// Whether acknowledgements from the owners in the bit set `slots` would satisfy the quorum and the zone
     /// requirement.
     #[must_use]
-    pub fn suffices(&self, slots: u16, spread: &Spread) -> bool {
+    pub fn suffices(&self, slots: u32, spread: &Spread) -> bool {
         self.quorums().all(|(set, needed)| self.suffices_in(set, needed, slots, spread))
     }
 
-    /// The owner sets that each need a quorum, as bit sets with their quorum sizes. There are two while the partition
-    /// moves.
-    fn quorums(&self) -> impl Iterator<Item = (u16, u8)> + use<> {
-        let all = if self.owner_sets == [0; 2] { [u16::MAX, 0] } else { self.owner_sets };
+    /// The owner sets that each need a quorum, as bit sets with their quorum sizes: one for each table and region.
+    fn quorums(&self) -> impl Iterator<Item = (u32, u8)> {
+        let all = self.tables().flat_map(|(set, needed)| self.regions().map(move |region| (set & region, needed)));
+        all.filter(|(set, _)| *set != 0)
+    }
+
+    /// The old owners with their quorum size, and the new ones while the partition moves.
+    fn tables(&self) -> impl Iterator<Item = (u32, u8)> + use<> {
+        let all = if self.owner_sets == [0; 2] { [u32::MAX, 0] } else { self.owner_sets };
         all.into_iter().zip(self.needed).filter(|(set, _)| *set != 0)
     }
 
-    fn suffices_in(&self, set: u16, needed: u8, slots: u16, spread: &Spread) -> bool {
+    /// The owners of each region that needs a quorum, or else all owners as one set.
+    fn regions(&self) -> impl Iterator<Item = u32> {
+        let regions = &self.spread.regions;
+        let all = if regions[0] == 0 { &[u32::MAX] } else { &regions[..] };
+        all.iter().copied().take_while(|region| *region != 0)
+    }
+
+    fn suffices_in(&self, set: u32, needed: u8, slots: u32, spread: &Spread) -> bool {
         let slots = slots & set;
         let positions = (0..usize::from(self.owners)).filter(|i| slots & 1 << i != 0);
         let zones = if spread.zones_min > 1 { spread.zones_of(positions) } else { spread.zones_min };
@@ -196,8 +258,8 @@ impl Tally {
     /// Counts the unmet quorums that `owner` belongs to, given the acknowledgements in the bit set `slots`. A moving
     /// partition has two quorums: one of its old owners and one of its new owners.
     #[must_use]
-    pub fn unmet_quorums(&self, owner: usize, slots: u16, spread: &Spread) -> usize {
-        let lacks = |&(set, needed): &(u16, u8)| set & 1 << owner != 0 && !self.suffices_in(set, needed, slots, spread);
+    pub fn unmet_quorums(&self, owner: usize, slots: u32, spread: &Spread) -> usize {
+        let lacks = |&(set, needed): &(u32, u8)| set & 1 << owner != 0 && !self.suffices_in(set, needed, slots, spread);
         self.quorums().filter(lacks).count()
     }
 
@@ -206,11 +268,11 @@ impl Tally {
     pub fn verdict(&self) -> Verdict {
         let taken = self.acked | self.hinted;
         let hopeless = self.refused & !taken;
-        let open = u16::MAX.checked_shr(16 - u32::from(self.owners)).unwrap_or(0) & !hopeless;
+        let open = self.counted() & !hopeless;
         // Do not fail the quorum for too few zones while an unused fallback node is left. That node might be in a zone
         // that the quorum still lacks.
         let spread = if self.spare > 0 { Spread::default() } else { self.spread };
-        let reachable = |(set, needed): (u16, u8)| {
+        let reachable = |(set, needed): (u32, u8)| {
             let spare = ((hopeless & set).count_ones() as u8).min(self.spare);
             self.suffices_in(set, needed.saturating_sub(spare), open, &spread)
         };
@@ -288,7 +350,7 @@ mod tests {
     fn acknowledgements_must_come_from_the_required_number_of_zones() {
         let mut zones = [0; OWNERS_MAX];
         zones[2] = 2;
-        let mut tally = Tally::new(3, 2).spread(Spread { zones_min: 2, zones });
+        let mut tally = Tally::new(3, 2).spread(Spread { zones_min: 2, zones, ..Spread::default() });
         tally.ack(0);
         tally.ack(1);
         assert_eq!(tally.verdict(), Verdict::Pending, "both owners are in one zone");
@@ -307,7 +369,7 @@ mod tests {
             answers in prop::collection::vec((0usize..5, any::<bool>()), 0..12),
         ) {
             // The old owners are 0, 1, 2, and the new owners are 1, 3, 4.
-            let owner_sets = [0b0_0111u16, 0b1_1010];
+            let owner_sets = [0b0_0111u32, 0b1_1010];
             let mut both = Tally::new(5, 0).joint(owner_sets, needed);
             let mut alone = needed.map(|needed| Tally::new(3, needed));
             for (owner, did) in answers {
@@ -328,6 +390,20 @@ mod tests {
             };
             prop_assert_eq!(both.verdict(), expected);
         }
+    }
+
+    #[test]
+    fn each_region_needs_its_own_quorum() {
+        let spread = Spread { regions: [0b000_111, 0b111_000, 0, 0, 0], ..Spread::default() };
+        let mut tally = Tally::new(6, 2).spread(spread);
+        assert_eq!(tally.next_to_ask(0b11, 2..6), Some(3));
+        (0..4).for_each(|owner| tally.ack(owner));
+        assert_eq!((tally.verdict(), tally.acks(), tally.needed()), (Verdict::Pending, 3, 4));
+        let mut lost = tally;
+        (4..6).for_each(|owner| lost.refuse(owner));
+        assert_eq!(lost.verdict(), Verdict::Lost);
+        tally.ack(5);
+        assert_eq!(tally.verdict(), Verdict::Won);
     }
 
     #[test]

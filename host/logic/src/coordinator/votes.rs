@@ -21,9 +21,9 @@ pub struct Votes {
     /// What each owner reported, with the owner's index in `replicas`.
     reports: Vec<(usize, Report)>,
     /// The owners that have promised the coordinator's next ballot, as a bit set.
-    promised_next: u16,
+    promised_next: u32,
     /// The owners that have refused for a reason that a prompt retry can't cure, as a bit set.
-    failing: u16,
+    failing: u32,
     refusals: BTreeSet<Refused>,
 }
 
@@ -50,14 +50,14 @@ impl Votes {
             }
             Vote::Accepted { promised_next } => {
                 self.tally.ack(owner);
-                self.promised_next |= u16::from(promised_next) << owner;
+                self.promised_next |= u32::from(promised_next) << owner;
             }
             Vote::Outbid { .. } | Vote::StaleEpoch { .. } => self.tally.refuse(owner),
             Vote::Refused(refused) => {
                 self.tally.refuse(owner);
                 self.refusals.insert(refused);
                 let passes = matches!(refused, Refused::Busy | Refused::UnknownKeyspace | Refused::NotOwner);
-                self.failing |= u16::from(!passes) << owner;
+                self.failing |= u32::from(!passes) << owner;
             }
         }
         true
@@ -106,7 +106,7 @@ impl Votes {
         let digest = self.latest_report().map_or(0, |report| report.digest);
         let ballot = self.latest().map_or(Hlc::ZERO, |version| version.written);
         let accepts = |report: &Report| report.digest == digest && (report.doubt == Hlc::ZERO || report.doubt < ballot);
-        let voters = self.reports.iter().fold(0, |bits, (owner, report)| bits | u16::from(accepts(report)) << owner);
+        let voters = self.reports.iter().fold(0, |bits, (owner, report)| bits | u32::from(accepts(report)) << owner);
         self.tally.suffices(voters, &Spread::default())
     }
 

@@ -37,6 +37,16 @@ id!(
     KeyspaceId(u32), "k"
 );
 id!(
+    /// Identifies a region. The epoch log assigns the id, and never reuses it.
+    RegionId(u16), "r"
+);
+impl RegionId {
+    /// Stands for the region of a member that has none.
+    pub const NONE: Self = Self(0);
+    /// No region has this id. A session that was used in more than one region has it.
+    pub const SEVERAL: Self = Self(u16::MAX);
+}
+id!(
     /// Identifies a partition: one of the fixed ranges of the key hash (Dynamo's Q partitions).
     PartitionId(u16), "p"
 );

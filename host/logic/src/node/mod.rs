@@ -248,6 +248,7 @@ impl Node {
         let forwarded_puts = ForwardedOps::new(options.limits.request_ids_max);
         let claims = Claims::new(options.limits.request_ids_max);
         let view = NodeView {
+            step_us: 0,
             me: options.me,
             boot_id: options.boot_id,
             incarnation: Incarnation(0),
@@ -294,6 +295,7 @@ impl Node {
     /// Handles one input. Appends the effects to `out` in the order in which they must happen.
     pub fn step(&mut self, now: Now, input: Input, resolve: &dyn Resolve, out: &mut Vec<Effect>) {
         let step = &mut Step { now: ClockReading::of(now), resolve, out };
+        self.view.step_us = now.mono_us;
         match input {
             Input::Client { ticket, request } => self.handle_request(step, Waiter::Client(ticket), request),
             Input::Peer { from, clock, message } => self.on_peer_message(step, from, clock, message),

@@ -60,6 +60,7 @@ impl Node {
             | Message::Paxos { .. } => {
                 self.serve_peer(step, from, message);
             }
+            Message::Relay { coordinator, next, write } => self.serve_relay(step, coordinator, &next, *write),
             Message::Listed { tag, outcome } => self.on_listed(step, tag, from, outcome),
             Message::Dedup { tag, key, id, claim } => self.serve_dedup(step, from, tag, key, id, claim),
             Message::Written { tag, outcome } => self.on_written(step, tag, from, &outcome),
@@ -76,7 +77,7 @@ impl Node {
                 // A peer on an earlier release forwards a request without the id of the client's connection. Use the
                 // peer's node id as the connection id.
                 let connection = if request.connection == 0 { from.0 } else { request.connection };
-                let request = Request { deadline_ms, connection, ..request };
+                let request = Request { deadline_ms, connection, reach: request.reach.forwarded_by(from), ..request };
                 self.handle_request(step, Waiter::Peer { node: from, tag }, request);
             }
             Message::Forwarded { tag, reply } => self.on_forwarded(step, tag, from, reply),

@@ -9,33 +9,18 @@
 
 use super::shared::ranking::Work;
 use super::{Node, Op, OpKind, Step};
-use crate::cluster::Nodes;
+use crate::cluster::{Nodes, REGIONS_MAX};
 use crate::coordinator::get::ReadOp;
 use crate::coordinator::put::ReplicaSet;
-use crate::coordinator::quorum::Spread;
+use crate::coordinator::quorum::{QuorumOptions, Spread};
 use crate::model::id::{Key, KeyspaceId, NodeId, PartitionId};
 use crate::model::impossible::impossible;
 use crate::model::time::{Hlc, MonoUs};
 use crate::protocol::error::OpError;
 use crate::protocol::message::Tag;
-use crate::protocol::request::Request;
+use crate::protocol::reach::Reach;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
-
-/// What a request demands of its quorum.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct QuorumOptions {
-    /// How many owners must answer. `None`: the keyspace's R or W.
-    pub(crate) quorum: Option<u8>,
-    /// How many zones those owners must span, if that matters.
-    pub(crate) zones_min: Option<u8>,
-}
-
-impl QuorumOptions {
-    pub(crate) const fn of(request: &Request) -> Self {
-        Self { quorum: request.quorum, zones_min: request.node_confirms }
-    }
-}
 
 /// The owners that serve a read.
 #[derive(Debug)]
@@ -66,7 +51,7 @@ impl Node {
         let policy = self.view.keyspace(key.keyspace)?.policy();
         let Readers { owners, needed, spread, hedge_after_us } =
             self.readers(now_us, self.view.place_of(&key), options)?;
-        let mut op = ReadOp::new(key, owners, needed, policy).spread(spread).with_quorum(options.quorum);
+        let mut op = ReadOp::new(key, owners, needed, policy).spread(spread).with_options(options);
         op.hedge_after_us = hedge_after_us;
         Ok(op)
     }
@@ -75,13 +60,13 @@ impl Node {
     pub(crate) fn readers(
         &self,
         now_us: MonoUs,
-        (keyspace, partition): (KeyspaceId, PartitionId),
-        QuorumOptions { quorum, zones_min }: QuorumOptions,
+        place: (KeyspaceId, PartitionId),
+        QuorumOptions { quorum, zones_min, reach }: QuorumOptions,
     ) -> Result<Readers, OpError> {
         let me = self.view.me;
-        let assigned = self.view.state.owners_of(partition, keyspace);
-        let owners = assigned.read;
-        let needed = quorum.unwrap_or(assigned.r).min(owners.len().max(1) as u8);
+        let at_home = self.view.owners(place, reach);
+        let owners = if reach == Reach::All { self.read_table(place, reach) } else { at_home.read };
+        let needed = quorum.unwrap_or(at_home.r).min(at_home.read.len().max(1) as u8);
         // Equally fast owners take turns.
         let mut others: Nodes = owners.iter().copied().filter(|o| *o != me).collect();
         let rotation = self.serial.last() as usize % others.len().max(1);
@@ -92,14 +77,39 @@ impl Node {
         // Ask this node first, so that the full record comes from the local store. A watch relies on that.
         owners.sort_by_key(|owner| *owner != me);
         let (spread, _) = self.spread(&owners, &[], zones_min)?;
-        Ok(Readers { owners, needed, spread, hedge_after_us })
+        let regions = self.region_sets(place.0, reach, &owners);
+        Ok(Readers { owners, needed, spread: Spread { regions, ..spread }, hedge_after_us })
+    }
+
+    /// The owners that a read may ask.
+    fn read_table(&self, place @ (keyspace, partition): (KeyspaceId, PartitionId), reach: Reach) -> &[NodeId] {
+        match reach {
+            Reach::All => self.view.state.owners_of(partition, keyspace).read,
+            reach => self.view.owners(place, reach).read,
+        }
+    }
+
+    /// The value of [`Spread::regions`] for a request to `owners`.
+    pub(crate) fn region_sets(&self, keyspace: KeyspaceId, reach: Reach, owners: &[NodeId]) -> [u32; REGIONS_MAX] {
+        let state = &self.view.state;
+        let mut sets = [0; REGIONS_MAX];
+        if reach == Reach::All && state.is_regional(keyspace) {
+            let set_of = |region| {
+                owners
+                    .iter()
+                    .zip(0..)
+                    .fold(0, |set, (owner, i)| set | u32::from(state.regions.of(*owner) == region) << i)
+            };
+            let found = state.regions.homes().map(set_of).filter(|set| *set != 0);
+            sets.iter_mut().zip(found).for_each(|(entry, set)| *entry = set);
+        }
+        sets
     }
 
     /// Restarts a read with the current owners. Late answers to the earlier attempt are ignored.
     pub(crate) fn reread(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: OpKind::Read(op), .. }) = self.ops.get(&tag) else { return };
-        let (quorum, zones_min) = op.requirements();
-        let options = QuorumOptions { quorum, zones_min: Some(zones_min) };
+        let options = op.options();
         let (began_us, _) = op.begun();
         let includes_deletes = op.includes_deletes();
         let timestamp_min = self.above_watermark(&op.key, op.timestamp_min());
@@ -127,20 +137,32 @@ impl Node {
     /// Whether an operation must restart: its owners have changed, or it is a read that began in an epoch that owners
     /// now refuse.
     pub(crate) fn is_outdated(&self, tag: Tag) -> bool {
-        let assigned =
-            |key: &Key| self.view.state.owners_of(key.place(self.view.state.partition_bits).partition, key.keyspace);
         match self.ops.get(&tag).map(|op| &op.kind) {
-            Some(OpKind::Write { op, .. }) => !op.is_for(&ReplicaSet::of(assigned(&op.key), None)),
+            Some(OpKind::Write { op, .. }) => !op.is_for(&self.owners_of_write(&op.key, op.options)),
             // Restart a read if the key's owners changed or now refuse the read's epoch. A mere resend would keep the
             // outdated answers in the quorum.
-            Some(OpKind::Read(op)) => !self.view.accepts_epoch(op.begun().1) || !op.is_for(assigned(&op.key).read),
-            Some(OpKind::List(op)) => {
-                let span = &op.listing().span;
+            Some(OpKind::Read(op)) => {
                 !self.view.accepts_epoch(op.begun().1)
-                    || !op.is_for(self.view.state.owners_of(span.partition, span.keyspace).read)
+                    || !op.is_for(self.read_table(self.view.place_of(&op.key), op.options().reach))
+            }
+            Some(OpKind::List(op)) => {
+                !self.view.accepts_epoch(op.begun().1)
+                    || !op.is_for(self.read_table(op.listing().span.place(), op.options().reach))
             }
             _ => false,
         }
+    }
+
+    /// The owners and quorums of a write of `key` in the current ring.
+    fn owners_of_write(&self, key: &Key, QuorumOptions { quorum, reach, .. }: QuorumOptions) -> ReplicaSet {
+        let place @ (keyspace, partition) = self.view.place_of(key);
+        let at_home = ReplicaSet::of(self.view.owners(place, reach), quorum);
+        if !self.view.state.is_regional(keyspace) {
+            return at_home;
+        }
+        let all = self.view.state.owners_of(partition, keyspace);
+        let replicas = at_home.with_other_regions(all);
+        if reach == Reach::All { replicas.counting(all) } else { replicas }
     }
 
     /// The replicas for a write of `key` in the current ring. For a sloppy write this includes the fallback nodes.
@@ -149,13 +171,13 @@ impl Node {
         now_us: MonoUs,
         key: &Key,
         sloppy: bool,
-        QuorumOptions { quorum, zones_min }: QuorumOptions,
+        options: QuorumOptions,
     ) -> Result<ReplicaSet, OpError> {
         self.view.keyspace(key.keyspace)?;
-        let assigned = self.view.state.owners_of(key.place(self.view.state.partition_bits).partition, key.keyspace);
-        let replicas = ReplicaSet::of(assigned, quorum);
-        let fallbacks = if sloppy { self.fallback_nodes(now_us, &replicas.owners) } else { Vec::new() };
-        let (spread, zones) = self.spread(&replicas.owners, &fallbacks, zones_min)?;
+        let replicas = self.owners_of_write(key, options);
+        let fallbacks = if sloppy { self.fallback_nodes(now_us, replicas.counted()) } else { Vec::new() };
+        let (spread, zones) = self.spread(replicas.counted(), &fallbacks, options.zones_min)?;
+        let spread = Spread { regions: self.region_sets(key.keyspace, options.reach, &replicas.owners), ..spread };
         Ok(ReplicaSet { spread, fallbacks: fallbacks.into_iter().zip(zones).collect(), ..replicas })
     }
 }

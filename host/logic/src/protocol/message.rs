@@ -4,7 +4,7 @@ mod paxos;
 
 pub use paxos::{OfferBase, PaxosAsk, Purged, Report, Vote};
 
-use crate::cluster::RingDigest;
+use crate::cluster::{Nodes, RingDigest};
 use crate::index::dots::Allocated;
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
@@ -52,6 +52,14 @@ pub enum Message {
         durability: Durability,
         /// The id of the CRDT operation that produced the value, if any. The owner stores the id to recognize retries.
         receipt: Option<ReceiptId>,
+    },
+    /// A [`Message::Write`] for several owners in another region, which crosses the long link once. Each owner answers
+    /// the coordinator itself.
+    Relay {
+        coordinator: NodeId,
+        /// The owners to which the receiver passes the write.
+        next: Nodes,
+        write: Box<Self>,
     },
     /// Asks an owner whether it has already stored a CRDT operation that is being retried. The answer is
     /// [`Message::Written`].
@@ -155,6 +163,7 @@ impl Message {
             Self::Written { tag, .. } | Self::Found { tag, .. } | Self::Listed { tag, .. } => *tag,
             Self::Forwarded { tag, .. } | Self::Synced { tag, .. } => *tag,
             Self::Paxos { tag, .. } | Self::Voted { tag, .. } => *tag,
+            Self::Relay { write, .. } => write.tag(),
         }
     }
 
@@ -166,6 +175,7 @@ impl Message {
             Self::Listed { .. } | Self::Voted { .. } => true,
             Self::Write { .. } | Self::StoreHint { .. } | Self::Read { .. } | Self::List { .. } => false,
             Self::Dedup { .. } | Self::Forward { .. } | Self::Sync { .. } | Self::Paxos { .. } => false,
+            Self::Relay { .. } => false,
         }
     }
 }

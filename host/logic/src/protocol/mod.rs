@@ -4,6 +4,7 @@
 pub mod exchange;
 pub mod page;
 pub mod pack;
+pub mod reach;
 pub mod session;
 pub mod watch;
 pub mod operation;

@@ -8,6 +8,7 @@ use crate::model::time::Hlc;
 use crate::port::{Durability, ResolverHash};
 use crate::protocol::operation::{Condition, Operation};
 use crate::protocol::page::Filter;
+use crate::protocol::reach::Reach;
 use crate::protocol::session::Session;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -66,6 +67,8 @@ pub struct Request {
     /// The number of distinct zones that the quorum must span. A node without a zone counts as its own zone. `None`: no
     /// requirement.
     pub node_confirms: Option<u8>,
+    /// The regions in which the request needs its quorum.
+    pub reach: Reach,
     /// Identifies the client connection, even after the request is forwarded. Zero: unknown.
     pub connection: u64,
     /// What the client has read and written before, if it wants session guarantees.
@@ -101,6 +104,7 @@ impl Request {
             context: None,
             sloppy: false,
             node_confirms: None,
+            reach: Reach::Own,
             connection: 0,
             session: None,
             condition: None,
@@ -136,6 +140,8 @@ impl Request {
             filter,
             // A cluster has validators only if all members support them.
             validated_by: _,
+            // The same holds for regions. Without them, every quorum is among all owners.
+            reach: _,
             // Only an undo has it.
             backdated_after: _,
             // Every software release supports the following options, so they don't raise the feature level that the

@@ -2,10 +2,10 @@
 //!
 //! The client carries the session's state in a token: the latest timestamp that it saw for each of its last
 //! [`KEYS_MAX`] keys. This covers only reads of those keys under last write wins. Other reads and scans query enough
-//! owners to overlap every write quorum.
+//! owners to overlap every write quorum. If the session was used in another region, they do so in all regions.
 
 use crate::cluster::State;
-use crate::model::id::{Key, KeyspaceId, PartitionId};
+use crate::model::id::{Key, KeyspaceId, PartitionId, RegionId};
 use crate::model::time::Hlc;
 use alloc::vec::Vec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -31,6 +31,17 @@ pub struct Session {
     entries: Vec<TrackedKey>,
     /// The token forgets old keys. This is an upper bound on the timestamps of the client's writes to those keys.
     evicted: u32,
+    /// The home region of the session's requests, or [`RegionId::SEVERAL`]. `None` in a cluster without regions.
+    region: Option<RegionId>,
+}
+
+/// What a read needs to meet the session guarantees.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SessionQuorum {
+    /// `None` means the keyspace's R.
+    pub quorum: Option<u8>,
+    /// Whether the read needs that quorum in each region.
+    pub needs_all_regions: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,6 +68,13 @@ impl Session {
         self.note(TrackedKey { hash: hash(key), wrote: false, latest });
     }
 
+    /// Records that a request of the session had the home region `home`.
+    pub fn was_used_in(&mut self, state: &State, home: RegionId) {
+        if state.regions.exist() {
+            self.region = Some(if self.region.is_none_or(|known| known == home) { home } else { RegionId::SEVERAL });
+        }
+    }
+
     fn note(&mut self, mut entry: TrackedKey) {
         entry.latest = entry.latest.min(Hlc(TIMESTAMP_MAX));
         if let Some(at) = self.entries.iter().position(|listed| listed.hash == entry.hash) {
@@ -81,8 +99,8 @@ impl Session {
         self.entries.iter().find(|entry| entry.hash == hash).map(|entry| entry.latest)
     }
 
-    /// Adjusts the client's read quorum, `asked`, to meet the session guarantees. A quorum of `None` means the
-    /// keyspace's R. `key` is `None` for a range or a scan.
+    /// Adjusts the client's read quorum, `asked`, for a read in the region `home`. `key` is `None` for a range or a
+    /// scan.
     #[must_use]
     pub fn read_quorum(
         &self,
@@ -90,17 +108,19 @@ impl Session {
         (keyspace, partition): (KeyspaceId, PartitionId),
         key: Option<&Key>,
         asked: Option<u8>,
-    ) -> Option<u8> {
+        home: RegionId,
+    ) -> SessionQuorum {
         let evicted_are_everywhere = u64::from(self.evicted) << EVICTED_SHIFT <= state.watermark(partition).clock.0;
         let knows_key = key.is_some_and(|key| evicted_are_everywhere || self.latest(key).is_some());
         if knows_key && last_write_wins(state, keyspace) {
-            return asked;
+            return SessionQuorum { quorum: asked, needs_all_regions: false };
         }
-        let tables = state.owners_of(partition, keyspace);
+        let tables = state.owners_in(partition, keyspace, home);
         let w = if tables.read == tables.old { tables.w[0] } else { tables.w[1] };
         let overlapping = (tables.read.len() as u8 + 1).saturating_sub(w);
         // If the keyspace's R is enough, return `None` instead of a number, so that the quorum follows changes of N.
-        Some(overlapping.max(asked.unwrap_or(0))).filter(|needed| *needed > tables.r)
+        let quorum = Some(overlapping.max(asked.unwrap_or(0))).filter(|needed| *needed > tables.r);
+        SessionQuorum { quorum, needs_all_regions: self.region.is_some_and(|region| region != home) }
     }
 
     /// Returns the latest timestamp that the client has seen for `key`. Its reads must not return anything older, and
@@ -110,7 +130,7 @@ impl Session {
         self.latest(key).filter(|_| last_write_wins(state, key.keyspace)).unwrap_or(Hlc::ZERO)
     }
 
-    /// Encodes the client's session token, in at most 196 bytes.
+    /// Encodes the client's session token, in at most 198 bytes.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = self.evicted.to_le_bytes().to_vec();
@@ -118,6 +138,7 @@ impl Session {
             let packed = u128::from(hash << 1 | u64::from(*wrote)) << TIMESTAMP_BITS | u128::from(latest.0);
             bytes.extend_from_slice(&packed.to_le_bytes()[..ENTRY_BYTES]);
         }
+        bytes.extend(self.region.into_iter().flat_map(|region| region.0.to_le_bytes()));
         bytes
     }
 
@@ -125,14 +146,18 @@ impl Session {
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (evicted, rest) = bytes.split_first_chunk()?;
-        let (entries, []) = rest.as_chunks::<ENTRY_BYTES>() else { return None };
+        let (entries, region) = match rest.as_chunks::<ENTRY_BYTES>() {
+            (entries, []) => (entries, None),
+            (entries, [low, high]) => (entries, Some(RegionId(u16::from_le_bytes([*low, *high])))),
+            _ => return None,
+        };
         let entry = |bytes: &[u8; ENTRY_BYTES]| {
             let packed = bytes.iter().rfold(0, |packed, byte| packed << 8 | u128::from(*byte));
             let head = (packed >> TIMESTAMP_BITS) as u64;
             TrackedKey { hash: head >> 1, wrote: head & 1 == 1, latest: Hlc(packed as u64 & TIMESTAMP_MAX) }
         };
-        (entries.len() <= KEYS_MAX)
-            .then(|| Self { entries: entries.iter().map(entry).collect(), evicted: u32::from_le_bytes(*evicted) })
+        let evicted = u32::from_le_bytes(*evicted);
+        (entries.len() <= KEYS_MAX).then(|| Self { entries: entries.iter().map(entry).collect(), evicted, region })
     }
 }
 
@@ -147,7 +172,8 @@ mod tests {
     use proptest::prelude::*;
 
     fn quorum(session: &Session, state: &State, key: &Key) -> Option<u8> {
-        session.read_quorum(state, (key.keyspace, key.place(PARTITION_BITS).partition), Some(key), Some(1))
+        let place = (key.keyspace, key.place(PARTITION_BITS).partition);
+        session.read_quorum(state, place, Some(key), Some(1), RegionId::NONE).quorum
     }
 
     #[test]
@@ -181,13 +207,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_session_round_trips_and_stays_small(steps: Vec<(u8, u64, bool)>) {
-            let mut session = Session::default();
+        fn a_session_round_trips_and_stays_small(steps: Vec<(u8, u64, bool)>, region: Option<u16>) {
+            let mut session = Session { region: region.map(RegionId), ..Session::default() };
             for (name, latest, wrote) in steps {
                 let latest = Hlc(latest >> (name % 16));
                 session.note(TrackedKey { hash: hash(&key(&name.to_string())), wrote, latest });
             }
-            prop_assert!(session.to_bytes().len() <= 196);
+            prop_assert!(session.to_bytes().len() <= 196 + 2 * usize::from(region.is_some()));
             prop_assert_eq!(Session::from_bytes(&session.to_bytes()), Some(session));
         }
 

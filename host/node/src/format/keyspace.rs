@@ -23,5 +23,6 @@ pub fn definition_message(keyspace: &Keyspace, validator: Option<String>) -> Key
         data_type: keyspace.typed().then(|| keyspace.resolver.clone()),
         linearizable: Some(keyspace.is_linearizable()),
         validator,
+        regions: None,
     }
 }

@@ -15,7 +15,7 @@ use crate::format::keys::ClusterKeys;
 use bytes::{BufMut, Bytes};
 use mks_logic::cluster::State;
 use mks_logic::model::context::Context;
-use mks_logic::model::id::Key;
+use mks_logic::model::id::{Key, NodeId};
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::operation::{OperationKind, Target};
 use mks_logic::protocol::page::{Filter, Span};
@@ -99,7 +99,7 @@ impl Tokens {
         Context::from_bytes(signed.slice(1..)).map_err(|_| BadToken::Format)
     }
 
-    /// Encodes a client's read-your-writes session as a signed token of at most 201 bytes.
+    /// Encodes a client's read-your-writes session as a signed token of at most 201 bytes, or 203 with regions.
     #[must_use]
     pub fn sign_session(&self, cluster: u128, session: &Session) -> Bytes {
         Self::session_token(&self.session_keys.own, cluster, session)
@@ -135,6 +135,13 @@ impl Tokens {
     }
 }
 
+/// The session of a client's request to the node `me`, with the request's home region recorded in it.
+pub(crate) fn session_at_home(state: &State, me: NodeId, request: &Request) -> Option<Box<Session>> {
+    let mut session = request.session.clone()?;
+    session.was_used_in(state, request.reach.home(state, me));
+    Some(session)
+}
+
 /// Signs the tokens in one reply: causal context, session and pagination. Holds `None` if the reply needs none.
 #[derive(Debug, Default)]
 pub struct TokenSigner(Option<Box<SignerState>>);
@@ -151,8 +158,9 @@ struct SignerState {
 }
 
 impl TokenSigner {
+    /// Creates the signer for a request that the node `me` has got from a client.
     #[must_use]
-    pub fn of(tokens: &Arc<Tokens>, state: &State, request: &Request) -> Self {
+    pub fn of(tokens: &Arc<Tokens>, state: &State, me: NodeId, request: &Request) -> Self {
         // CRDT keyspaces need no tokens: they have neither causal contexts nor session guarantees.
         let has_token = |key: &Key| {
             let keyspace = state.keyspaces.get(&key.keyspace).filter(|keyspace| !keyspace.typed());
@@ -160,7 +168,7 @@ impl TokenSigner {
         };
         let signer = |keys, list| {
             let tokens = Arc::clone(tokens);
-            let session = request.session.clone();
+            let session = session_at_home(state, me, request);
             let filter = request.filter.clone();
             Self(Some(Box::new(SignerState { tokens, cluster: state.cluster, keys, list, filter, session })))
         };

@@ -47,6 +47,7 @@ codes! {
     DiskStalled = "DISK_STALLED", Critical, Node;
     QuorumMissing = "QUORUM_MISSING", Critical, Node;
     NoLeader = "NO_LEADER", Critical, Node;
+    RegionCut = "REGION_CUT", Act, Node;
     NodeDown = "NODE_DOWN", Act, Node;
     NodeNotConnected = "NODE_NOT_CONNECTED", Act, Node;
     NodeSlow = "NODE_SLOW", Act, Node;
@@ -76,6 +77,8 @@ codes! {
     EngineMemoryFull = "ENGINE_MEMORY_FULL", Critical, Node;
     NodeNotAccepted = "NODE_NOT_ACCEPTED", Act, Cluster;
     WeightTooSmall = "WEIGHT_TOO_SMALL", Act, Cluster;
+    RegionMissing = "REGION_MISSING", Act, Cluster;
+    RegionHoldsMajority = "REGION_HOLDS_MAJORITY", Act, Cluster;
     Moving = "MOVING", Note, Cluster;
     MoveFails = "MOVE_FAILS", Act, Node;
     TombstoneGcStuck = "TOMBSTONE_GC_STUCK", Act, Cluster;

@@ -2,10 +2,12 @@
 
 use crate::format::fault::{Fault, Reason, Retry};
 use crate::service::handle::Handle;
-use crate::service::status::diagnose;
+use crate::service::status::{cut_regions, diagnose, has_copies_in};
 use bytes::Bytes;
 use mks_backup::{BackupSource, Catalog, SourceError};
+use mks_logic::cluster::Region;
 use mks_logic::cluster::access::Access;
+use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::ResolverHash;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::error::OpError;
@@ -56,6 +58,20 @@ pub(crate) async fn pack(handle: &Handle, pack: Pack) -> Reply {
     }
 }
 
+/// Converts the error of [`pack`]. If owners are missing, names a cut-off region that has copies of the keyspace.
+pub(crate) fn pack_fault(handle: &Handle, keyspace: KeyspaceId, error: OpError) -> Fault {
+    let fault = Fault::from(error);
+    let state = handle.state.load();
+    let cut = cut_regions(handle, &state).into_iter().find(|region| has_copies_in(&state, keyspace, region.id));
+    match cut.filter(|_| matches!(fault.reason, Reason::QuorumLost | Reason::Timeout | Reason::NoOwner)) {
+        Some(Region { name, .. }) => {
+            let message = format!("region {name:?} is not reachable, and a backup needs its writes: {}", fault.message);
+            Fault { message, ..fault }
+        }
+        None => fault,
+    }
+}
+
 /// The pause with which work that `took` this long gives up `yielded_percent` of its rate.
 fn pause_after(took: Duration, yielded_percent: u8) -> Duration {
     (took * u32::from(yielded_percent) / u32::from(100 - yielded_percent).max(1)).min(PAUSE_MAX)
@@ -82,7 +98,8 @@ impl BackupSource for LocalSource {
     }
 
     async fn pack(&self, asked: Pack) -> Result<Packed, SourceError> {
-        match pack(&self.0, asked).await.map_err(|error| source_error(error.into()))? {
+        let keyspace = asked.span.keyspace;
+        match pack(&self.0, asked).await.map_err(|error| source_error(pack_fault(&self.0, keyspace, error)))? {
             Answer::Packed(packed) => Ok(*packed),
             _ => Err(source_error(Fault::wrong_answer())),
         }

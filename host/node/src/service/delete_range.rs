@@ -7,8 +7,10 @@ use crate::format::fault::{Fault, Reason};
 use crate::security::Caller;
 use crate::service::convert::{self, check};
 use crate::service::handle::Handle;
+use crate::service::status::request_fault;
 use bytes::Bytes;
 use mks_logic::protocol::answer::{Answer, Reply};
+use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::operation::Operation;
 use mks_logic::protocol::request::Request;
 use mks_proto::v1::{BatchItem, BatchRequest, DeleteRangeRequest, DeleteRangeResponse, Item, Key};
@@ -33,7 +35,7 @@ pub(crate) async fn delete_page(
     let signer = handle.signer(&listing);
     let Operation::List(first) = &listing.operation else { return Err(Fault::wrong_answer()) };
     let this_page = signer.next_page_token(Some(&first.span.start));
-    let page = convert::ranged(handle.call(listing).await, &signer)?;
+    let page = convert::ranged(handle, handle.call(listing).await, &signer)?;
     if page.items.is_empty() {
         let session = options.unwrap_or_default().session;
         return Ok(DeleteRangeResponse { count: 0, next: page.next, error: None, session });
@@ -48,7 +50,7 @@ pub(crate) async fn delete_page(
     let signer = handle.signer(&batch);
     let reply = handle.call(batch).await;
     let session = signer.sign_session(&reply);
-    tally(reply, this_page, page.next, session)
+    tally(reply, this_page, page.next, session, |error| request_fault(handle, error))
 }
 
 /// Validates and authorizes the batch that deletes one page of a range's keys.
@@ -72,10 +74,16 @@ async fn admit(
 
 /// Counts the acknowledged deletes in one page of a range delete. If a delete failed, the response carries this page's
 /// token, so that the client can retry the page.
-fn tally(reply: Reply, this_page: Bytes, next_page: Bytes, session: Bytes) -> Result<DeleteRangeResponse, Fault> {
-    let Answer::Batch { replies } = reply? else { return Err(Fault::wrong_answer()) };
+fn tally(
+    reply: Reply,
+    this_page: Bytes,
+    next_page: Bytes,
+    session: Bytes,
+    to_fault: impl Fn(OpError) -> Fault,
+) -> Result<DeleteRangeResponse, Fault> {
+    let Answer::Batch { replies } = reply.map_err(&to_fault)? else { return Err(Fault::wrong_answer()) };
     let count = replies.iter().filter(|reply| reply.is_ok()).count() as u64;
-    match replies.into_iter().find_map(Result::err).map(Fault::from) {
+    match replies.into_iter().find_map(Result::err).map(to_fault) {
         None => Ok(DeleteRangeResponse { count, next: next_page, error: None, session }),
         Some(fault) if count == 0 => Err(fault),
         Some(fault) => Ok(DeleteRangeResponse { count, next: this_page, error: Some(fault.into()), session }),
@@ -86,11 +94,10 @@ fn tally(reply: Reply, this_page: Bytes, next_page: Bytes, session: Bytes) -> Re
 mod tests {
     use super::*;
     use mks_logic::model::time::Hlc;
-    use mks_logic::protocol::error::OpError;
 
     #[test]
     fn a_page_that_fails_in_part_keeps_its_count_and_is_repeated() {
-        let of = |replies| tally(Ok(Answer::Batch { replies }), "this".into(), Bytes::new(), Bytes::new());
+        let of = |replies| tally(Ok(Answer::Batch { replies }), "this".into(), Bytes::new(), Bytes::new(), Fault::from);
         let deleted = || Ok(Answer::Written { written: Hlc::ZERO, revision: None, acks: 2, context: None, hints: 0 });
         let whole = of(vec![deleted(), deleted()]).unwrap();
         assert_eq!((whole.count, whole.next, whole.error), (2, Bytes::new(), None));

@@ -4,6 +4,7 @@
 //! values that do not fit into the response.
 
 use crate::format::fault::Fault;
+use crate::format::token::session_at_home;
 use crate::net::Unread;
 use crate::security::Caller;
 use crate::service::convert::{self, check};
@@ -35,7 +36,7 @@ pub(crate) async fn get_many(
 ) -> Result<GetManyResponse, Fault> {
     let begun = Instant::now();
     let gets = check(handle, caller, |checker| checker.within(timeout).get_many(request))?;
-    let mut session = gets.first().and_then(|get| get.session.clone());
+    let mut session = gets.first().and_then(|get| session_at_home(&handle.state.load(), handle.node, get));
     let read = async |mut get: Request| {
         let allowed_ms = get.deadline_ms.unwrap_or(handle.limits.deadline_default_ms);
         get.deadline_ms = Some(allowed_ms.saturating_sub(begun.elapsed().as_millis() as u64).max(1));
@@ -57,7 +58,7 @@ pub(crate) async fn get_many(
             if let (Some(session), Some(key), Ok(Answer::Found { latest, .. })) = (&mut session, key, &reply) {
                 session.read(&key, *latest);
             }
-            let result = convert::got(reply, &signer);
+            let result = convert::got(handle, reply, &signer);
             bytes += result.encoded_len();
             if bytes > RESULTS_BYTES_MAX && !results.is_empty() {
                 break 'waves;

@@ -127,7 +127,7 @@ impl Handle {
     /// for the client.
     #[must_use]
     pub fn signer(&self, request: &Request) -> TokenSigner {
-        TokenSigner::of(&self.tokens, &self.state.load(), request)
+        TokenSigner::of(&self.tokens, &self.state.load(), self.node, request)
     }
 
     /// Rejects a change until all members support the `feature` of this `level`. A member on an older release could not
@@ -194,9 +194,11 @@ impl Handle {
         }
         let mut keyspace = None;
         request.operation.for_each_access(|access| keyspace = keyspace.or(Some(access.keyspace)));
-        let copies = keyspace.and_then(|keyspace| self.state.load().copies(keyspace)).map(|(copies, _)| copies);
+        let state = self.state.load();
+        let copies = keyspace.and_then(|keyspace| state.copies(keyspace)).map(|(copies, _)| copies);
         let Copies { n, w, .. } = copies.unwrap_or_default();
-        OpError::Timeout { write: true, acks: 0, needed: request.quorum.unwrap_or(w), owners: n, hints: 0 }
+        let owners = keyspace.filter(|id| state.is_regional(*id)).map_or(n, |id| state.quorum_max(id));
+        OpError::Timeout { write: true, acks: 0, needed: request.quorum.unwrap_or(w), owners, hints: 0 }
     }
 
     /// Queues a client request for the event loop. The request gets exactly one reply, immediately if the queue is

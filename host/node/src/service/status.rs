@@ -6,6 +6,7 @@ mod memory;
 mod nodes;
 mod plugins;
 mod ports;
+mod regions;
 mod quorums;
 mod speed;
 mod ready;
@@ -21,9 +22,11 @@ pub use gauges::gauges;
 pub use gc::gc_waits;
 pub use load::{history, keep_history, traffic};
 pub use memory::log_engine_memory;
+pub(crate) use nodes::advice_if_lost;
 pub use plugins::disputed;
 pub(crate) use quorums::partition_counts;
 pub use ready::not_ready;
+pub(crate) use regions::{cut_regions, has_copies_in, layout_warnings, reachable_members, region_name, request_fault};
 pub(crate) use speed::{SpeedMonitor, delays};
 pub use waits::waits;
 
@@ -40,6 +43,7 @@ pub fn warnings(handle: &Handle) -> Vec<Warning> {
     let is_ready = why_not_ready.is_none();
     let mut warnings = Vec::from_iter(why_not_ready);
     warnings.extend(quorums::warnings(handle, &state, is_ready));
+    warnings.extend(regions::warnings(handle, &state, is_ready));
     warnings.extend(nodes::warnings(handle, &state));
     warnings.extend(speed::warnings(handle));
     warnings.extend(ports::warnings(handle));

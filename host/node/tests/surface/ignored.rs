@@ -25,7 +25,8 @@ async fn every_route_of_the_api_refuses_what_it_would_ignore() {
             continue;
         }
         // A report without options can't be misread, and monitors add parameters to bypass caches.
-        let is_report = method == "GET" && (path.starts_with("/v1/admin") || path.starts_with("/v1/account"));
+        let is_report =
+            method == "GET" && ["/v1/admin", "/v1/account", "/v1/regions"].iter().any(|start| path.starts_with(start));
         if !is_report {
             assert_refused(&node, &method, &format!("{path}?roles=reader"), "", "roles").await;
         }

@@ -20,6 +20,7 @@ mod lists;
 mod openapi;
 mod peer_streams;
 mod plugins;
+mod regions;
 mod registers;
 mod rights_table;
 mod session;

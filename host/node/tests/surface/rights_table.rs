@@ -37,6 +37,7 @@ const TABLE: &[(&str, &str)] = &[
     ("-RWOA", "Admin/Traffic, GET /v1/admin/traffic, Admin/Identity, GET /v1/admin/identity"),
     ("---OA", "Admin/ListConflicts, GET /v1/admin/conflicts, Admin/PluginLogs"),
     ("---OA", "GET /v1/admin/moves, GET /v1/admin/epochs, GET /v1/admin/plugins"),
+    ("---OA", "Admin/ListRegions, Admin/PlanRegion, Admin/ChangeRegion, GET /v1/regions"),
     ("---OA", "Admin/PlanChange, Admin/ChangeMembers, Admin/Repair, Admin/Scrub, Admin/Compact"),
     ("----A", "Admin/CreateKeyspace, Admin/AlterKeyspace, Admin/PlanKeyspace, Admin/DropKeyspace"),
     ("----A", "Admin/InstallPlugin, Admin/RemovePlugin, Admin/AlterPlugin"),

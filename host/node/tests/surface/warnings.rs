@@ -24,7 +24,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-async fn mks(node: &FakeNode, arguments: &'static [&'static str]) -> Output {
+pub(super) async fn mks(node: &FakeNode, arguments: &'static [&'static str]) -> Output {
     let address = node.grpc.to_string();
     tokio::task::spawn_blocking(move || mks_at(&address, arguments)).await.unwrap()
 }
@@ -54,7 +54,7 @@ impl Seen {
     }
 }
 
-fn edit_view(node: &FakeNode, edit: impl FnOnce(&mut NodeView)) {
+pub(super) fn edit_view(node: &FakeNode, edit: impl FnOnce(&mut NodeView)) {
     let mut view = NodeView::clone(&node.handle.view.load());
     edit(&mut view);
     node.handle.view.store(Arc::new(view));
@@ -103,6 +103,13 @@ async fn of_the_cluster(seen: &mut Seen) {
     assert!(!mks(&node, &["status"]).await.text().contains("tombstone"), "moves begin many epochs within seconds");
     node.log.edit(|state| (0..9).for_each(|_| _ = state.apply(&Entry::Advance).unwrap()));
     seen.everywhere(&node, &[Code::Moving, Code::TombstoneGcStuck]).await;
+}
+
+async fn of_regions(seen: &mut Seen) {
+    let node = super::regions::two_regions().await;
+    super::regions::cut_off(&node, 4..=6);
+    node.log.edit(|state| super::regions::join(state, 7));
+    seen.everywhere(&node, &[Code::RegionCut, Code::RegionMissing, Code::RegionHoldsMajority]).await;
 }
 
 async fn of_disks_and_plugins(seen: &mut Seen) {
@@ -207,6 +214,7 @@ async fn each_warning_has_its_code_in_the_admin_api_the_command_line_the_metrics
     from_start_to_stop(&mut seen).await;
     of_the_cluster(&mut seen).await;
     of_disks_and_plugins(&mut seen).await;
+    of_regions(&mut seen).await;
     of_resources(&mut seen).await;
     of_backups(&mut seen).await;
     of_security(&mut seen).await;

@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Flags with a wrong value, and a part of the error that this value causes.
-const WRONG_VALUES: [(&str, &str); 24] = [
+const WRONG_VALUES: [(&str, &str); 25] = [
     ("--addr CLOSED", "CLOSED"),
     ("--certs absent", "absent"),
     ("--tls-ca absent", "absent"),
@@ -26,7 +26,8 @@ const WRONG_VALUES: [(&str, &str); 24] = [
     ("--config absent", "absent"),
     ("--key-file absent", "absent"),
     ("--endpoint http://CLOSED", "`endpoint`"),
-    ("--region north", "`region`"),
+    ("--region north", "region"),
+    ("--read-region north", "north"),
     ("--virtual-hosted", "`virtual_hosted`"),
     ("--access-key-file absent", "`access_key_file`"),
     ("--secret-key-file absent", "`secret_key_file`"),
@@ -36,13 +37,14 @@ const WRONG_VALUES: [(&str, &str); 24] = [
     ("--if-absent", "linearizable"),
 ];
 /// With one node and no plugin or backup target, these commands fail for another reason first, or ask no node.
-const CHECKED_ONLY_IN_SOURCES: [&str; 6] = [
+const CHECKED_ONLY_IN_SOURCES: [&str; 7] = [
     "backup delete --addr",
     "backup schedule --keyspace",
     "plugin shadow --keyspace",
     "node accept --planned-in",
     "node leave --planned-in",
     "node replace --planned-in",
+    "region remove --planned-in",
 ];
 const REPOSITORY: &str = "--from repository --key-file backup.key";
 
@@ -184,7 +186,9 @@ fn every_command_reads_each_flag_that_its_help_shows() {
     for (command, help) in helps(&shell, "") {
         let repository_help = help.split("\n\n").find(|section| section.contains("--endpoint")).unwrap_or_default();
         for flag in shown_flags(&help) {
-            let files = unused.get(flag).unwrap_or_else(|| panic!("no source declares `mks {command} {flag}`"));
+            // `mks export` renames the shared flag, because its own --region is that of a bucket.
+            let declared = if flag == "--read-region" { "--region" } else { flag };
+            let files = unused.get(declared).unwrap_or_else(|| panic!("no source declares `mks {command} {flag}`"));
             unread.extend(files.iter().map(|file| format!("{}: the field of {flag} is not used", file.display())));
             let wrong = WRONG_VALUES.iter().find(|(wrong, _)| wrong.split(' ').next() == Some(flag));
             let wrong = wrong.filter(|_| !CHECKED_ONLY_IN_SOURCES.contains(&format!("{command} {flag}").as_str()));

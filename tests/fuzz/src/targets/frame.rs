@@ -7,7 +7,7 @@ use mks_logic::cluster::RingDigest;
 use mks_logic::index::digest::{Age, Range};
 use mks_logic::index::receipt::ReceiptId;
 use mks_logic::model::context::Context;
-use mks_logic::model::id::{BUCKETS, Epoch, Incarnation, Key, KeyspaceId, PartitionId};
+use mks_logic::model::id::{BUCKETS, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
 use mks_logic::model::record::Record;
 use mks_logic::model::time::Hlc;
 use mks_logic::port::Durability;
@@ -75,6 +75,23 @@ pub(super) fn paxos(epoch: Epoch) -> Vec<Message> {
     asks.map(ask).into_iter().chain(votes.map(|vote| Message::Voted { tag, vote })).collect()
 }
 
+/// A write from the node 2 that the receiver passes on to the node 3.
+fn relay(tag: Tag) -> Message {
+    let write = Message::Write {
+        tag,
+        key: key("a"),
+        version: version(2, 3, Some(b"relayed")),
+        superseded: Context::default(),
+        fresh: false,
+        ordered: false,
+        restores: false,
+        ring_digest: RingDigest(8),
+        durability: Durability::Os,
+        receipt: None,
+    };
+    Message::Relay { coordinator: NodeId(2), next: [NodeId(3)].into_iter().collect(), write: Box::new(write) }
+}
+
 /// One message of each kind, except for those of [`paxos`].
 pub(super) fn messages() -> Vec<Message> {
     let tag = Tag(77);
@@ -104,6 +121,7 @@ pub(super) fn messages() -> Vec<Message> {
             durability: Durability::Os,
             receipt: None,
         },
+        relay(tag),
         Message::Dedup { tag, key: key("a"), id: ReceiptId(5), claim: Hlc(9) },
         Message::Written { tag, outcome: WriteOutcome::Stored },
         Message::Written { tag, outcome: WriteOutcome::StaleTimestamp { latest: Hlc(9) } },

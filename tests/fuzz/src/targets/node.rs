@@ -177,6 +177,7 @@ fn request_table(message: &mut Message) -> Option<&mut RingDigest> {
         | Message::StoreHint { ring_digest, .. }
         | Message::Read { ring_digest, .. } => Some(ring_digest),
         Message::Sync { ring_digest, .. } | Message::Paxos { ring_digest, .. } => Some(ring_digest),
+        Message::Relay { write, .. } => request_table(write),
         _ => None,
     }
 }

@@ -9,8 +9,10 @@ use super::plugins::{JOIN_PLUGIN, KEEP_PLUGIN, LWW_PLUGIN, SHADOW_PLUGIN, UNION_
 use crate::fault::Fault;
 use crate::plan::Plan;
 use crate::workloads::Workload;
-use mks_logic::cluster::{Addresses, BootIds, Entry, INSPECTOR_LEVEL, Keyspace, KeyspaceKind, LEVEL, State};
-use mks_logic::model::id::{KeyspaceId, NodeId};
+use mks_logic::cluster::{
+    Addresses, BootIds, Copies, Entry, INSPECTOR_LEVEL, Keyspace, KeyspaceKind, LEVEL, RegionChange, State,
+};
+use mks_logic::model::id::{KeyspaceId, NodeId, RegionId};
 use mks_logic::port::{ResolverHash, Role};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -116,6 +118,56 @@ fn create(state: &mut State, plan: &Plan, keyspace: Keyspace) {
     }
 }
 
+pub(crate) fn region_name(region: RegionId) -> String {
+    format!("region-{}", region.0)
+}
+
+/// The entry that creates `region`, or adds `nodes` to it.
+pub(crate) fn add_to_region(
+    region: RegionId,
+    nodes: impl IntoIterator<Item = NodeId>,
+    is_witness: bool,
+    copies: Option<u8>,
+) -> Entry {
+    let change =
+        RegionChange::Add { name: region_name(region), nodes: nodes.into_iter().collect(), is_witness, copies };
+    Entry::Region { change, seen: None }
+}
+
+/// Names the members as the first region, lets the machines of the other regions join, and completes the ring.
+fn add_regions(state: &mut State, plan: &Plan) {
+    let Some(regions) = &plan.regions else { return };
+    for region in (1..=regions.count.into()).map(RegionId).chain(regions.witness) {
+        let nodes = || plan.machines_in(region).filter(|node| node.0 <= plan.nodes);
+        let mut entries: Vec<Entry> = nodes().map(|node| open(node, node.0.into())).collect();
+        entries.push(add_to_region(region, nodes(), regions.witness == Some(region), Some(regions.copies)));
+        if region == RegionId(1) {
+            let Copies { n, r, w } = Copies::majority(regions.copies);
+            let keyspace = Keyspace { n, r, w, ..state.keyspaces[&KeyspaceId(1)].clone() };
+            state.apply(&Entry::AlterKeyspace { keyspace }).map(drop).expect("the first region has enough members");
+            complete_changes(state);
+        }
+        for entry in entries {
+            state.apply(&entry).map(drop).expect("the plan's regions are valid");
+        }
+    }
+    complete_changes(state);
+}
+
+/// Runs all changes that are due, as a cluster without data would.
+fn complete_changes(state: &mut State) {
+    while let Some(entry) = state.due() {
+        let (change, partitions) = (state.changes + 1, Vec::from_iter(state.partitions()));
+        let holds =
+            state.members.keys().map(|node| Entry::Hold { change, node: *node, partitions: partitions.clone() });
+        let seen = state.members.keys().map(|node| Entry::Seen { change, node: *node });
+        for entry in Vec::from_iter([entry].into_iter().chain(holds).chain(seen)) {
+            // A member that gains nothing is refused, and so is one that is not waited for.
+            let _ = state.apply(&entry);
+        }
+    }
+}
+
 /// Caches the initial cluster state for each number of nodes and of partitions, because computing a ring takes longer
 /// than many simulation runs do.
 static FORMED: Mutex<BTreeMap<(u64, u8), State>> = Mutex::new(BTreeMap::new());
@@ -147,9 +199,15 @@ fn form_with(nodes: u64, partition_bits: u8) -> State {
 #[must_use]
 pub fn begin(plan: &Plan) -> Arc<State> {
     let mut formed = FORMED.lock();
-    let shape @ (nodes, partition_bits) = (plan.nodes, plan.partition_bits);
+    let founders = (1..=plan.nodes).filter(|node| plan.region_of(NodeId(*node)) <= RegionId(1)).count() as u64;
+    let shape @ (nodes, partition_bits) = (founders, plan.partition_bits);
     let mut state = formed.entry(shape).or_insert_with(|| form_with(nodes, partition_bits)).clone();
     drop(formed);
+    if !plan.faults.has(Fault::Releases) {
+        let entry = state.level_entry(|_, _| Some(LEVEL)).expect("all members run this release");
+        state.apply(&entry).map(drop).expect("all members were asked");
+    }
+    add_regions(&mut state, plan);
     let (n, r, w) = plan.quorums;
     let workload = if plan.paxos.is_some_and(|paxos| paxos.typed) { Workload::Counts } else { plan.workload };
     let causal = workload.is_causal();
@@ -182,7 +240,7 @@ pub fn begin(plan: &Plan) -> Arc<State> {
     }
     let keyspace = Keyspace {
         name: KEYSPACE_NAME.into(),
-        n,
+        n: n * plan.copies_factor,
         r,
         w,
         durability: plan.durability,
@@ -195,10 +253,6 @@ pub fn begin(plan: &Plan) -> Arc<State> {
         quarantined: false,
         role,
     };
-    if !plan.faults.has(Fault::Releases) {
-        let entry = state.level_entry(|_, _| Some(LEVEL)).expect("all members run this release");
-        state.apply(&entry).map(drop).expect("all members were asked");
-    }
     let neighbour = plan.neighbour.then(|| Keyspace { name: "neighbour".into(), ..keyspace.clone() });
     for keyspace in [Some(keyspace), neighbour].into_iter().flatten() {
         create(&mut state, plan, keyspace);

@@ -5,7 +5,7 @@
 //! numbers.
 
 use super::draw::usual_limits;
-use super::{MS, PaxosPlan, Plan};
+use super::{MS, PaxosPlan, Plan, regions};
 use crate::fault::{Fault, FaultSet};
 use crate::mutation::Mutation as Bug;
 use crate::workloads::Workload;
@@ -22,6 +22,8 @@ pub enum Script {
     ReadAfterRepair,
     ReadAfterRestart,
     ReadAfterMove,
+    MoveInCutRegion,
+    CutRegionForADay,
 }
 
 /// A kind of run with a name, and the deliberate bugs that its seeds must catch.
@@ -123,6 +125,24 @@ static DIRECTED: &[Scenario] = &[
     scenario("validated-take-overs", validated_take_overs, &[]),
     scenario("filters", filters, &[Bug::FilterBeforeMerge]),
     scenario("filtered-watches", filtered_watches, &[Bug::ExclusionUnreported]),
+    scenario("regions", Plan::regional, &[]),
+    scenario("region-cuts", Plan::cut_regions, &[Bug::WriteWaitsForRegions]),
+    scenario("far-regions", regions::far_regions, &[Bug::WriteToOneRegion, Bug::ReadOfOneRegion, Bug::ReadFallsBack]),
+    scenario("travelling-sessions", regions::travelling_sessions, &[Bug::SessionRegionForgotten]),
+    scenario("travelling-retries", regions::travelling_retries, &[Bug::RetryAsksOneRegion]),
+    scenario(
+        "regions-gained-and-left",
+        regions::regions_gained_and_left,
+        &[Bug::RegionGainsUnfetched, Bug::RegionLeavesUnfetched, Bug::HomeNotForwarded],
+    ),
+    scenario("lagging-regions", regions::lagging_regions, &[Bug::RegionsAtOnce, Bug::RegionUnawaited]),
+    scenario("regional-backups", regions::regional_backups, &[Bug::PackOneRegion]),
+    scenario(
+        "move-in-cut",
+        |seed| scripted(Script::MoveInCutRegion, regions::only_hints(seed)),
+        &[Bug::FarHintDropped],
+    ),
+    scenario("five-regions", |seed| scripted(Script::CutRegionForADay, regions::five_regions(seed)), &[]),
 ];
 
 impl Scenario {

@@ -74,6 +74,7 @@ impl World {
         {
             return;
         }
+        self.forge_confirmations(&entry);
         self.note(|| format!("LOG {entry:?}"));
         let was = change_progress(&self.sim.log.state);
         let accepted = Arc::make_mut(&mut self.sim.log.state).apply(&entry).is_ok();

@@ -8,7 +8,10 @@ mod drops;
 mod access;
 mod illness;
 mod validators;
+mod regions;
 mod mutations;
+
+pub(super) use regions::RegionCut;
 
 use super::World;
 use super::event::{Event, FaultEnd};
@@ -26,7 +29,7 @@ use mks_logic::model::id::NodeId;
 use mks_logic::port::StoreError;
 use std::sync::Arc;
 
-const DAY_US: u64 = 86_400_000 * MS;
+pub(super) const DAY_US: u64 = 86_400_000 * MS;
 /// The longest time for which the simulator switches a node off.
 const AWAY_DAYS_MAX: u64 = 30;
 /// The largest jump of a wall clock.
@@ -55,7 +58,9 @@ impl World {
             // these pauses to make progress.
             (Fault::Members | Fault::Copies, Workload::Tombstones) => load_us / 10 + number % (load_us / 3),
             (Fault::Releases, _) => load_us / 30 + number % (load_us / 15),
-            (Fault::Members | Fault::Copies | Fault::Validator, _) => load_us / 40 + number % (load_us / 10),
+            (Fault::Members | Fault::Copies | Fault::Validator | Fault::Regions, _) => {
+                load_us / 40 + number % (load_us / 10)
+            }
             _ => pause,
         };
         self.schedule(pause, Event::Fault(fault));
@@ -84,9 +89,8 @@ impl World {
             Fault::Cut => [(a, b), (b, a)].into_iter().for_each(|(x, y)| self.cut(x, y, lasts, number)),
             Fault::OneWay => self.cut(a, b, lasts, number),
             Fault::Isolate => {
-                for (x, y) in self.net.pairs().into_iter().filter(|(x, y)| *x == a || *y == a) {
-                    self.cut(x, y, lasts, number);
-                }
+                let links = self.net.pairs().into_iter().filter(|(x, y)| *x == a || *y == a);
+                links.for_each(|(x, y)| self.cut(x, y, lasts, number));
             }
             Fault::Swizzle => self.swizzle(lasts),
             Fault::SlowLink => {
@@ -146,6 +150,9 @@ impl World {
             Fault::LateRetry => self.outlast_trail(),
             Fault::IllNode => self.make_ill(a, number),
             Fault::Validator => self.change_validator(a, lasts, number),
+            Fault::RegionCut => self.cut_region(a, lasts, RegionCut::drawn(number)),
+            Fault::Regions => self.change_regions(number),
+            Fault::RegionLost => self.lose_region(a),
             // These faults need no start event, because they are active for the whole run.
             Fault::Datagrams | Fault::Skew | Fault::Drift | Fault::Late | Fault::BulkStream => {}
         }
@@ -164,6 +171,12 @@ impl World {
         let off = |machine: &Machine| off(&machine) && !state.removed.contains_key(&machine.id);
         let spare = self.sim.machines.iter().find(|machine| off(machine)).map(|machine| machine.id);
         let request = match number % 16 {
+            0..8 if !joining.is_empty() && state.regions.exist() => {
+                if let Some(entry) = pick(&joining).and_then(|node| self.accept_into_region(node)) {
+                    self.propose(entry);
+                }
+                None
+            }
             0..8 if !joining.is_empty() => pick(&joining).map(|node| ChangeRequest::Accept { node }),
             0..8 => {
                 if let Some(spare) = spare {
@@ -175,7 +188,11 @@ impl World {
             8..11 => pick(&up).map(|node| ChangeRequest::Leave { node, dead: false }),
             11..13 => pick(&up).map(|node| ChangeRequest::Weight { node, weight: 50 + (number >> 16) as u32 % 150 }),
             13 => pick(&up).map(|node| ChangeRequest::Zone { node, zone: format!("z{}", (number >> 16) % 3) }),
-            _ => self.declare_dead(pick(&up), joining.first().copied()),
+            _ => {
+                let region = pick(&up).map(|node| self.sim.plan.region_of(node));
+                let by = joining.iter().copied().find(|node| Some(self.sim.plan.region_of(*node)) == region);
+                self.declare_dead(pick(&up), by)
+            }
         };
         if let Some(request) = request {
             self.propose(Entry::Change { request, seen: None });
@@ -195,10 +212,14 @@ impl World {
             keyspace.copies()
         } else if number >> 32 & 3 == 0 && !keyspace.is_linearizable() {
             // Pick W above N/2, so that any two write quorums overlap. Otherwise only clocks would order the writes.
-            let n = u64::from(keyspace.n);
+            let n = u64::from(if state.regions.exist() { keyspace.n.min(state.regions.copies) } else { keyspace.n });
             let w = n / 2 + 1 + (number >> 34) % (n - n / 2);
             let r = n + 1 - w + (number >> 44) % w;
-            Copies { n: n as u8, r: r as u8, w: w as u8 }
+            Copies { n: keyspace.n, r: r as u8, w: w as u8 }
+        } else if state.regions.exist() {
+            let regions = 1 + number % u64::from(state.regions.width() / state.regions.copies);
+            let n = regions as u8 * state.regions.copies;
+            if keyspace.is_linearizable() { Copies::majority(n) } else { Copies { n, ..keyspace.copies() } }
         } else {
             Copies::majority((least + number % (6 - least)) as u8)
         };

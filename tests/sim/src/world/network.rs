@@ -96,7 +96,10 @@ impl Network {
 /// Whether a message is a write or hint that may still arrive long after its connection broke.
 fn late(sim: &SimState, frame: &Frame) -> bool {
     let Frame::Message(message) = frame else { return false };
-    let write = matches!(**message, Message::Write { .. } | Message::StoreHint { .. } | Message::Paxos { .. });
+    let write = matches!(
+        **message,
+        Message::Write { .. } | Message::Relay { .. } | Message::StoreHint { .. } | Message::Paxos { .. }
+    );
     write && sim.phase == Phase::Safety && sim.plan.faults.has(Fault::Late)
 }
 
@@ -112,7 +115,7 @@ impl World {
         for _ in 0..copies {
             let delay = self.rng.between(100, self.sim.plan.delay_us * if rough { 5 } else { 1 });
             let event = Event::Datagram { from: id, incarnation, to, data: data.clone() };
-            self.schedule(delay, event);
+            self.schedule(delay + self.sim.plan.link_delay_us(id, to), event);
         }
     }
 
@@ -165,7 +168,7 @@ impl World {
         }
         let is_bulk = header.timing.is_bulk;
         let longest = if is_bulk { BULK_DELAY_FACTOR * usual } else { longest };
-        let delay = self.rng.between(100, longest) + self.ill_link_us(from, to);
+        let delay = self.rng.between(100, longest) + self.ill_link_us(from, to) + self.sim.plan.link_delay_us(from, to);
         self.may_die_at(from, &frame);
         let boot_id = self.machine(to).boot_id;
         let stream = self.net.stream(from, to);
@@ -245,6 +248,9 @@ impl World {
         self.count_offer(to, &message);
         if self.intercept_list(from, to, &message) || !self.mutate_paxos(from, to, &mut message) {
             return;
+        }
+        if let Some(answer) = self.mutate_across_regions(from, to, &mut message) {
+            return self.send(to, from, Frame::Message(Box::new(answer)));
         }
         let mut twice = None;
         match (self.sim.plan.mutation, &mut message) {

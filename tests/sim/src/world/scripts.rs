@@ -1,9 +1,11 @@
 //! Scripts that inject the faults of directed plans in a fixed order. The plan's clients run meanwhile.
 
+use super::faults::{DAY_US, RegionCut};
 use super::{World, linearizable};
-use crate::plan::{MS, Script};
+use crate::invariants::durability::regions;
+use crate::plan::{MS, PARTITION_BITS, Script};
 use mks_logic::cluster::{ChangeRequest, Entry};
-use mks_logic::model::id::NodeId;
+use mks_logic::model::id::{Key, NodeId};
 
 const NODE: NodeId = NodeId(1);
 
@@ -18,6 +20,8 @@ impl World {
             Script::ReadAfterRepair => linearizable::scripts::read_after_repair(self),
             Script::ReadAfterRestart => linearizable::scripts::read_after_restart(self),
             Script::ReadAfterMove => linearizable::scripts::read_after_move(self),
+            Script::MoveInCutRegion => move_in_cut_region(self),
+            Script::CutRegionForADay => cut_region_for_a_day(self),
         }
     }
 }
@@ -63,4 +67,39 @@ fn return_to_old_disk(world: &mut World) {
         world.advance(after_us);
         world.old_disk(NODE, 20 * MS, 0);
     }
+}
+
+/// Moves partitions within the last region while it is cut off. Soon after the cut, their new owners must have the
+/// writes for which the former owner has hints.
+fn move_in_cut_region(world: &mut World) {
+    let node = NodeId(world.sim.plan.nodes);
+    world.advance(50 * MS);
+    world.cut_region(node, 8_000 * MS, RegionCut::default());
+    world.advance(2_000 * MS);
+    let request = match world.rng.chance(50) {
+        true => ChangeRequest::Leave { node, dead: false },
+        false => ChangeRequest::Weight { node, weight: 10 },
+    };
+    world.propose(Entry::Change { request, seen: None });
+    world.advance(5_000 * MS);
+    // Otherwise tombstone GC would compare all owners after the cut.
+    world.sim.log.stalled_until = world.sim.now_us + 7_000 * MS;
+    world.advance(6_000 * MS);
+    // A node that has left took its own hints along. Those writes wait for the next periodic comparison.
+    let sim = &world.sim;
+    let has_lost_hints = |key: &Key| {
+        let mut records = sim.machines.iter().map(|machine| machine.disk.record(&key.engine_key(PARTITION_BITS)));
+        sim.machine(node).gone && records.any(|record| record.versions().iter().any(|one| one.dot.node == node))
+    };
+    let keys: Vec<Key> = sim.keys.iter().filter(|key| !has_lost_hints(key)).cloned().collect();
+    regions::check_owners_are_equal(&world.sim, &keys).unwrap_or_else(|text| world.violate(regions::NAME, text));
+}
+
+/// Cuts the first region off from the others and from the leader. A day is skipped in the middle of the cut.
+fn cut_region_for_a_day(world: &mut World) {
+    world.advance(1_000 * MS);
+    world.cut_region(NODE, 6_000 * MS, RegionCut { lacks_leader: true, ..RegionCut::default() });
+    world.advance(3_000 * MS);
+    world.skip_time(DAY_US);
+    world.advance(3_000 * MS);
 }

@@ -78,6 +78,8 @@ impl World {
             waiting: 0,
             watchers_behind: 0,
             node_lost: false,
+            survivors: None,
+            have_regions_converged: false,
             many_ahead: false,
             w_min: plan.quorums.2,
             skipped_us: 0,

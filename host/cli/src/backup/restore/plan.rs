@@ -14,10 +14,11 @@ use bytes::Bytes;
 use clap::Args;
 use mks::format::keyspace::definition_message;
 use mks_backup::{Definition, Manifest, StoredKeyspace, StoredPlugin, Totals};
-use mks_client::{Client, Error, Retry};
+use mks_client::{ALL_REGIONS, Client, Error, Retry};
 use mks_proto::v1::{
     BackupStatus, CapacityResponse, Durability, KeyspaceDefinition, ListKeyspacesRequest, ListPluginsRequest, Plugin,
-    RestoreSize, RestoreStatus, RestoreUsersRequest, RestoreUsersResponse, RingRequest, ScanRequest, Show,
+    ReadOptions, RestoreSize, RestoreStatus, RestoreUsersRequest, RestoreUsersResponse, RingRequest, RingResponse,
+    ScanRequest, Show,
 };
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -100,6 +101,8 @@ struct ClusterSnapshot {
     backups: BackupStatus,
     /// The highest N that a new keyspace may have.
     owners_max: u32,
+    /// The copies that each region holds. Zero without regions.
+    region_copies: u32,
 }
 
 impl ClusterSnapshot {
@@ -107,14 +110,42 @@ impl ClusterSnapshot {
         let ring = async |_| {
             client.admin(Retry::Read, |mut admin| async move { admin.ring(RingRequest::default()).await }).await
         };
-        let ranges = retry_transient(patience, ring).await?.ranges;
+        let RingResponse { ranges, region_copies, .. } = retry_transient(patience, ring).await?;
         let widths = ranges.iter().flat_map(|range| [range.owners.len(), range.next.len()]);
         Ok(Self {
             backups: state::fetch(client).await?,
             keyspaces: keyspaces(client).await?,
             plugins: Vec::new(),
             owners_max: widths.filter(|width| *width > 0).min().unwrap_or(1) as u32,
+            region_copies,
         })
+    }
+
+    /// The highest N up to `n` that a new keyspace may have. Beyond one region, it fills whole regions.
+    fn fitting_n(&self, n: u32) -> u32 {
+        let n = n.min(self.owners_max);
+        if self.region_copies > 0 && n > self.region_copies { n - n % self.region_copies } else { n }
+    }
+
+    /// The number of owners among which the quorums of a keyspace count.
+    fn quorum_max(&self, definition: &KeyspaceDefinition) -> u32 {
+        let is_by_region = self.region_copies > 0 && !definition.linearizable();
+        if is_by_region { definition.n().min(self.region_copies) } else { definition.n() }
+    }
+
+    /// Whether quorums that don't overlap here may have overlapped within a region. A backup does not record regions.
+    fn may_lose_overlap(&self, definition: &KeyspaceDefinition) -> bool {
+        let (n, r, w) = (definition.n(), definition.r(), definition.w());
+        // R = W = 1 fits regions with one copy, but without regions it is more likely low on purpose.
+        let copies_min = r.max(w).max(if self.region_copies > 0 { 1 } else { 2 });
+        r + w <= self.quorum_max(definition) && (copies_min..r + w).any(|copies| n.is_multiple_of(copies))
+    }
+
+    /// Changes N, and makes both quorums majorities.
+    fn set_n(&self, definition: &mut KeyspaceDefinition, n: u32) {
+        definition.n = Some(n);
+        definition.r = Some(self.quorum_max(definition) / 2 + 1);
+        definition.w = definition.r;
     }
 }
 
@@ -149,9 +180,13 @@ impl<'a> RestorePlan<'a> {
                 &mut plan.remarks,
             )?;
             let name = &step.definition.name;
-            if step.found == ExistingKeyspace::Empty
-                && retry_transient(patience, async |_| has_values(client, name).await).await?
-            {
+            // A restore needs all regions. During a cut, this scan fails before a keyspace is closed.
+            let region = if cluster.region_copies > 0 { ALL_REGIONS } else { "" };
+            let must_be_empty = step.found == ExistingKeyspace::Empty;
+            let is_scanned = must_be_empty || step.found == ExistingKeyspace::InUse && !region.is_empty();
+            let scan = async |_| has_values(client, name, region).await;
+            let is_in_use = is_scanned && retry_transient(patience, scan).await?;
+            if is_in_use && must_be_empty {
                 return Err(refused(&format!(
                     "keyspace {name:?} has values. Nothing was changed; add --missing to restore only absent keys, or \
                      --over to replace values, or restore beside it with --keyspace {} --as NEW",
@@ -322,7 +357,7 @@ fn step<'a>(
         found,
     };
     if let Some(n) = choices.n.filter(|n| *n != wanted.n()) {
-        set_n(&mut wanted, n);
+        cluster.set_n(&mut wanted, n);
     }
     if let Some(running) = cluster.backups.restores.iter().find(|running| running.keyspace == *name) {
         check_same_restore(running, &id, choices)?;
@@ -334,8 +369,15 @@ fn step<'a>(
     }
     let Some(known) = cluster.keyspaces.iter().find(|known| known.name == *name) else {
         let n = wanted.n();
-        let most = cluster.owners_max;
-        if n > most && choices.n.is_some() {
+        let most = cluster.fitting_n(n);
+        if n > most && n <= cluster.owners_max {
+            let reason = format!("beyond one region, n must be a multiple of {}", cluster.region_copies);
+            if choices.n.is_some() {
+                return Err(Failure::Usage(format!("--n {n} does not fit: {reason}. Nothing was changed; try {most}")));
+            }
+            remarks.push(format!("keyspace {name} gets n = {most} instead of {n}: {reason}"));
+            cluster.set_n(&mut wanted, most);
+        } else if n > most && choices.n.is_some() {
             return Err(Failure::Usage(format!(
                 "--n {n} is too high: the ring of this cluster allows {most}. Nothing was changed; restore with \
                  fewer copies, then raise n with `mks keyspace alter`"
@@ -345,7 +387,18 @@ fn step<'a>(
                 "keyspace {name} gets n = {most} instead of {n}, as the ring of this cluster allows no more. With \
                  enough nodes, `mks keyspace alter {name} --n {n}` raises it"
             ));
-            set_n(&mut wanted, most);
+            cluster.set_n(&mut wanted, most);
+        } else if wanted.r().max(wanted.w()) > cluster.quorum_max(&wanted) {
+            cluster.set_n(&mut wanted, n);
+            remarks.push(format!("keyspace {name} gets r = w = {}, as they count one region's owners", wanted.w()));
+        } else if cluster.may_lose_overlap(&wanted) {
+            remarks.push(format!(
+                "keyspace {name} keeps r = {} and w = {} of {} owners, so a read may miss a write. `mks keyspace alter` \
+                 raises them",
+                wanted.r(),
+                wanted.w(),
+                cluster.quorum_max(&wanted)
+            ));
         }
         return Ok(step(ExistingKeyspace::Nothing, wanted, choices.missing));
     };
@@ -362,13 +415,6 @@ fn step<'a>(
 
 fn definition(stored: &Definition, name: &str) -> KeyspaceDefinition {
     KeyspaceDefinition { name: name.to_owned(), ..definition_message(&stored.keyspace(), None) }
-}
-
-/// Changes N, and makes both quorums majorities of it.
-const fn set_n(definition: &mut KeyspaceDefinition, n: u32) {
-    definition.n = Some(n);
-    definition.r = Some(n / 2 + 1);
-    definition.w = Some(n / 2 + 1);
 }
 
 fn plugin_name(definition: &KeyspaceDefinition) -> &str {
@@ -415,10 +461,13 @@ fn check_same_kind(known: &KeyspaceDefinition, wanted: &KeyspaceDefinition) -> R
     )))
 }
 
-async fn has_values(client: &Client, keyspace: &str) -> Result<bool, Error> {
+async fn has_values(client: &Client, keyspace: &str, region: &str) -> Result<bool, Error> {
     let keyspace = keyspace.to_owned();
     let show = Show::Keys.into();
-    let mut scan = client.scan(ScanRequest { keyspace, show, limit: Some(1), ..ScanRequest::default() });
+    // Without a deadline, the scan would wait a minute for a region that is cut off.
+    let deadline_ms = (!region.is_empty()).then_some(10_000);
+    let options = Some(ReadOptions { region: region.to_owned(), deadline_ms, ..ReadOptions::default() });
+    let mut scan = client.scan(ScanRequest { keyspace, show, options, limit: Some(1), ..ScanRequest::default() });
     while let Some(answer) = scan.next().await? {
         if !answer.items.is_empty() {
             return Ok(true);
@@ -465,74 +514,4 @@ pub(super) fn users_text(RestoreUsersResponse { users, roles, tokens }: &Restore
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use mks_backup::{StoredDurability, StoredKind, StoredRole};
-
-    fn orders() -> StoredKeyspace {
-        let definition = Definition {
-            id: 4,
-            name: "orders".into(),
-            n: 5,
-            r: 1,
-            w: 5,
-            durability: StoredDurability::Sync,
-            ttl_ms: 0,
-            resolver: "lww".into(),
-            resolver_hash: [0; 32],
-            kind: StoredKind::Plain,
-            role: StoredRole::Resolver,
-        };
-        StoredKeyspace { definition, clock: 0, runs: Vec::new() }
-    }
-
-    /// Plans the restore of [`orders`] from the backup with the id 1. Returns N, R and W, the action, and the remarks.
-    fn planned(cluster: &ClusterSnapshot, choices: &Choices) -> Result<([u32; 3], &'static str, String), String> {
-        let (stored, mut remarks) = (orders(), Vec::new());
-        let step = step(cluster, 1, (&stored, None), choices, &mut remarks).map_err(|failure| failure.to_string())?;
-        Ok(([step.definition.n(), step.definition.r(), step.definition.w()], step.action().0, remarks.concat()))
-    }
-
-    #[test]
-    fn n_is_fitted_to_the_cluster_unless_the_operator_chose_it() {
-        let of = |owners_max, n| {
-            planned(&ClusterSnapshot { owners_max, ..ClusterSnapshot::default() }, &Choices { n, ..Choices::default() })
-        };
-        assert_eq!(of(5, None), Ok(([5, 1, 5], "create", String::new())));
-        assert_eq!(of(5, Some(1)), Ok(([1, 1, 1], "create", String::new())));
-        let (copies, _, remark) = of(3, None).unwrap();
-        assert!(copies == [3, 2, 2] && remark.contains("gets n = 3 instead of 5"), "{copies:?} {remark}");
-        assert!(of(3, Some(4)).unwrap_err().starts_with("--n 4 is too high"));
-    }
-
-    #[test]
-    fn an_existing_keyspace_keeps_its_settings_and_must_be_of_the_same_kind() {
-        let known = KeyspaceDefinition { n: Some(6), ..definition(&orders().definition, "orders") };
-        let of = |known| {
-            planned(&ClusterSnapshot { keyspaces: vec![known], ..ClusterSnapshot::default() }, &Choices::default())
-        };
-        let (copies, action, remark) = of(known.clone()).unwrap();
-        assert!((copies, action) == ([6, 1, 5], "fill") && remark.contains("keeps its settings (n 6, "), "{remark}");
-        let error = of(KeyspaceDefinition { linearizable: Some(true), ..known }).unwrap_err();
-        assert!(error.contains("is linearizable with lww, but in the backup it is plain with lww"), "{error}");
-    }
-
-    #[test]
-    fn only_the_same_restore_goes_on() {
-        let of = |backup, choices| {
-            let (keyspace, id) = ("orders".into(), restore_id(backup, 4));
-            let restores = vec![RestoreStatus { keyspace, id, only_missing: true, ..RestoreStatus::default() }];
-            planned(
-                &ClusterSnapshot {
-                    backups: BackupStatus { restores, ..BackupStatus::default() },
-                    ..ClusterSnapshot::default()
-                },
-                &choices,
-            )
-            .map(|(_, action, _)| action)
-        };
-        assert_eq!(of(1, Choices::default()), Ok("resume"));
-        assert!(of(2, Choices::default()).unwrap_err().starts_with("another restore"));
-        assert!(of(1, Choices { over: true, ..Choices::default() }).unwrap_err().contains("began with --missing"));
-    }
-}
+mod tests;

@@ -12,7 +12,7 @@
 //!    are now read from the new owners.
 //! 3. *Ended*: only one ring is in force.
 
-use crate::cluster::ring::{RING_WIDTH_MAX, Ring};
+use crate::cluster::ring::{REGION_WIDTH_MAX, RING_WIDTH_MAX, Ring};
 use crate::cluster::{Copies, Entry, MEMBERS_MAX, Member, MemberState, Refusal, State};
 use crate::model::id::{Epoch, KeyspaceId, NodeId, PartitionId};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -113,6 +113,12 @@ pub struct Owners<'a> {
 }
 
 impl Owners<'_> {
+    /// Whether `node` is an old or a new owner.
+    #[must_use]
+    pub fn has(&self, node: NodeId) -> bool {
+        self.old.contains(&node) || self.next.is_some_and(|next| next.contains(&node))
+    }
+
     /// All owners of the partition without duplicates: first the old owners, then the new owners.
     #[must_use]
     pub fn all(&self) -> Nodes {
@@ -171,17 +177,24 @@ impl State {
     /// Returns the number of owners per partition in the next ring, at most the number of members that are up.
     ///
     /// It grows only if an operator requests a larger N. Growing it for new members would move data even in keyspaces
-    /// with a small N.
-    fn next_width(&self) -> u8 {
+    /// with a small N. With regions, the ring has the places of each.
+    pub(super) fn next_width(&self) -> u8 {
+        if self.regions.exist() {
+            return self.regions.width() + self.needed_leaving_region().map_or(0, |_| self.regions.copies);
+        }
         let up = u8::try_from(self.members_up()).unwrap_or(u8::MAX);
         let wanted = self.wanted.values().map(|wanted| wanted.n).max().unwrap_or(0);
-        self.ring.as_ref().map_or(RING_WIDTH_MAX, Ring::width).max(wanted).min(up)
+        self.ring.as_ref().map_or(REGION_WIDTH_MAX, Ring::width).max(wanted).min(up)
     }
 
     /// The largest N that a new keyspace can have. N must not exceed the number of owners per partition in the current
     /// ring or in any pending ring.
     pub(in crate::cluster) fn owners_max(&self, ring: &Ring) -> u8 {
         let next = self.change.as_ref().map_or(u8::MAX, |change| change.next.width());
+        let mut rings = [ring].into_iter().chain(self.change.as_ref().map(|change| &change.next));
+        if self.regions.exist() && !rings.all(|ring| self.is_by_region(ring)) {
+            return ring.width().min(next).min(self.regions.copies);
+        }
         ring.width().min(next).min(self.next_width())
     }
 
@@ -194,8 +207,13 @@ impl State {
     /// Computes the ring for the current member list. Slow for large clusters.
     pub(in crate::cluster) fn solve(&self) -> Result<Ring, Refusal> {
         let base = self.change.as_ref().map_or(self.ring.as_ref(), |change| Some(&change.next));
-        Ring::solve_near(self.partition_bits, self.next_width(), &self.candidates(), base, self.all_leftovers())
-            .map_err(|error| Refusal::Invalid(error.to_string()))
+        let solved = match base.filter(|_| self.regions.exist()) {
+            Some(base) => self.solve_by_region(base),
+            None => {
+                Ring::solve_near(self.partition_bits, self.next_width(), &self.candidates(), base, self.all_leftovers())
+            }
+        };
+        solved.map_err(|error| Refusal::Invalid(error.to_string()))
     }
 
     /// The epoch log entry that starts the move to a new ring, if a new ring is due. The leader proposes the entry.
@@ -223,7 +241,7 @@ impl State {
     }
 
     pub(in crate::cluster) fn begin_ring_change(&mut self, requested_changes: u64, ring: &Ring) -> Result<(), Refusal> {
-        self.require_formed()?;
+        let base = self.require_formed()?;
         if let Some(change) = &self.change {
             return Err(Refusal::Order(format!(
                 "change {} is running; newer requests are queued behind it",
@@ -243,7 +261,12 @@ impl State {
                 self.next_width()
             )));
         }
-        ring.verify(self.partition_bits, &self.candidates()).map_err(|error| Refusal::Invalid(error.to_string()))?;
+        if self.regions.exist() {
+            self.verify_by_region(base, ring)?;
+        } else {
+            let verified = ring.verify(self.partition_bits, &self.candidates());
+            verified.map_err(|error| Refusal::Invalid(error.to_string()))?;
+        }
         self.planned_changes = self.requested_changes;
         self.begin_change(ring.clone(), BTreeMap::new());
         Ok(())
@@ -323,7 +346,7 @@ impl State {
         self.members.iter().filter(|(_, member)| member.state == MemberState::Dead).map(|(node, _)| *node)
     }
 
-    fn owns_anything(&self, node: NodeId) -> bool {
+    pub(super) fn owns_anything(&self, node: NodeId) -> bool {
         let next = self.change.as_ref().map(|change| &change.next);
         self.ring.iter().chain(next).any(|ring| ring.owned_by(node, RING_WIDTH_MAX) > 0)
     }
@@ -331,6 +354,7 @@ impl State {
     fn remove(&mut self, node: NodeId) {
         let Some(member) = self.members.remove(&node) else { return };
         self.superseded.remove(&node);
+        self.regions.members.remove(&node);
         self.removed.insert(node, Removed { directory: member.directory, epoch: self.epoch });
     }
 
@@ -384,19 +408,17 @@ impl State {
     /// (`docs/design/membership.md`).
     fn is_seen(&self) -> bool {
         let (Some(change), Some(ring)) = (&self.change, &self.ring) else { return false };
-        let copies = self.keyspaces.keys().filter_map(|id| self.copies(*id));
-        let quorums: BTreeSet<(Copies, Copies)> =
-            copies.filter(|(now, then)| now.is_strict() || then.is_strict()).collect();
+        let replications = self.replications();
         let silent = |node: &&NodeId| !change.seen.contains(node) && self.members.contains_key(node);
         ring.iter().filter(|(partition, _)| change.is_cut(*partition)).all(|(partition, _)| {
-            quorums.iter().all(|&(now, then)| {
-                let old = ring.owners(partition, now.n);
-                let silent: Vec<&NodeId> = old.iter().filter(silent).collect();
+            let all = replications.iter().flat_map(|replication| self.all_tables(partition, *replication));
+            all.filter(|tables| tables.now.is_strict() || tables.then.is_strict()).all(|tables| {
+                let silent: Vec<&NodeId> = tables.old.iter().filter(silent).collect();
                 // Old owners may serve stale reads until they confirm the switch to the new owners, so wait for them.
                 // Even an owner that was declared dead might still be running. But if only dead owners are left, stop
                 // waiting, or the change would never end.
-                (now == then && same_nodes(old, change.next.owners(partition, then.n)))
-                    || silent.len() < usize::from(now.r)
+                tables.are_equal()
+                    || silent.len() < usize::from(tables.now.r)
                     || !silent.into_iter().any(|node| self.has_living(*node))
             })
         })

@@ -6,11 +6,12 @@
 //! The ring lists several owners for each partition, and a keyspace uses the first N of them. So a new N normally needs
 //! no new ring. If N exceeds the length of the lists, a ring change first makes them longer.
 
-use super::change::{Change, Owners, same_nodes};
-use crate::cluster::ring::{RING_WIDTH_MAX, Ring};
+use super::change::Change;
+use super::tables::Tables;
+use crate::cluster::ring::{REGION_WIDTH_MAX, Ring};
 use crate::cluster::{Copies, Entry, Keyspace, Refusal, State};
 use crate::model::id::{KeyspaceId, NodeId, PartitionId};
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 
@@ -61,6 +62,12 @@ impl State {
         self.all_copies_max().map(|(_, copies)| copies).max().unwrap_or(0)
     }
 
+    /// The keyspace with the largest N, and that N. Running and requested changes count.
+    pub(super) fn widest_wanted(&self) -> Option<(&Keyspace, u8)> {
+        let most = |id: &KeyspaceId| self.copies_max(*id).max(self.copies_wanted(*id).map_or(0, |wanted| wanted.n));
+        self.keyspaces.iter().map(|(id, keyspace)| (keyspace, most(id))).max_by_key(|(_, n)| *n)
+    }
+
     /// The keyspaces with a running or requested change of N, R or W, each with its target settings.
     pub fn pending_copies(&self) -> impl Iterator<Item = (&Keyspace, Copies)> {
         let wanted = |(id, keyspace)| self.copies_wanted(id).map(|wanted| (keyspace, wanted));
@@ -72,55 +79,6 @@ impl State {
     #[must_use]
     pub fn has_due(&self) -> bool {
         self.change.is_none() && self.has_pending_requests() || !self.due_copies().is_empty()
-    }
-
-    /// The owners and quorums of a partition in the keyspace `id`.
-    #[must_use]
-    pub fn owners_of(&self, partition: PartitionId, id: KeyspaceId) -> Owners<'_> {
-        self.copies(id).map_or_else(Owners::default, |copies| self.owners_for(partition, copies))
-    }
-
-    /// The owners and quorums of a partition, for a keyspace whose N, R and W are changing from `now` to `then`.
-    #[must_use]
-    pub fn owners_for(&self, partition: PartitionId, (now, then): (Copies, Copies)) -> Owners<'_> {
-        let old = self.owners(partition, now.n);
-        let alone = Owners { read: old, old, next: None, r: now.r, w: [now.w; 2] };
-        let Some(change) = &self.change else { return alone };
-        let next = change.next.owners(partition, then.n);
-        if now == then && same_nodes(old, next) {
-            return alone;
-        }
-        let (read, r) = if change.is_cut(partition) { (next, then.r) } else { (old, now.r) };
-        Owners { read, old, next: Some(next), r, w: [now.w, then.w] }
-    }
-
-    /// The nodes that must fetch a partition of one keyspace, when the partition's owners change from `old` to `next`.
-    ///
-    /// New owners always fetch. If N, R or W changes, the remaining old owners may have to fetch too, to catch up on
-    /// writes that they missed. They do so in two cases:
-    ///
-    /// - A new read quorum might not overlap an old write quorum, so a read could miss an acknowledged write.
-    /// - An acknowledged write might be on fewer owners than the new W. Future changes of the ring or the quorums
-    ///   assume that W owners have it.
-    pub(in crate::cluster) fn gainers<'a>(
-        now: Copies,
-        then: Copies,
-        old: &'a [NodeId],
-        next: &'a [NodeId],
-    ) -> impl Iterator<Item = NodeId> + use<'a> {
-        let missed = now.w + then.r <= now.n;
-        let few = now.w + then.n < now.n + then.w;
-        let all = now != then && (missed || few);
-        next.iter().copied().filter(move |node| all || !old.contains(node))
-    }
-
-    /// Whether `node` must fetch a partition of this keyspace before reads switch to the partition's new owners.
-    #[must_use]
-    pub fn gains(&self, node: NodeId, partition: PartitionId, id: KeyspaceId) -> bool {
-        let (Some(change), Some((now, then))) = (&self.change, self.copies(id)) else { return false };
-        let old = self.owners(partition, now.n);
-        let next = change.next.owners(partition, then.n);
-        Self::gainers(now, then, old, next).any(|gainer| gainer == node)
     }
 
     /// Whether a keyspace can switch to the N, R and W in `wanted` immediately. N must stay the same, and neither R nor
@@ -159,7 +117,7 @@ impl State {
         if let Some(change) = &mut self.change {
             change.copies.remove(&id);
         }
-        let still = self.ring.as_ref().map(|ring| self.all_gainers(ring)).unwrap_or_default();
+        let still = self.all_gainers();
         if let Some(change) = &mut self.change {
             change.waits.retain(|partition, gainers| {
                 gainers.retain(|node| still.get(partition).is_some_and(|gainers| gainers.contains(node)));
@@ -169,13 +127,13 @@ impl State {
         self.check_progress();
     }
 
-    /// Refuses an N above [`RING_WIDTH_MAX`], or above the number of members that are up.
+    /// Refuses an N above [`REGION_WIDTH_MAX`], or above the number of members that are up. Regions have other limits.
     pub(in crate::cluster) fn check_copies(&self, keyspace: &Keyspace) -> Result<(), Refusal> {
         let up = self.members_up();
         let n = keyspace.n;
-        if n > RING_WIDTH_MAX || usize::from(n) > up {
+        if !self.regions.exist() && (n > REGION_WIDTH_MAX || usize::from(n) > up) {
             return Err(Refusal::Invalid(format!(
-                "a key can't have n = {n} owners: {up} members own data, and the limit is {RING_WIDTH_MAX}"
+                "a key can't have n = {n} owners: {up} members own data, and the limit is {REGION_WIDTH_MAX}"
             )));
         }
         Ok(())
@@ -215,7 +173,6 @@ impl State {
     /// Begins a change of the ring or of replication settings. Until it ends, writes go to both the old and the new
     /// owners.
     pub(super) fn begin_change(&mut self, next: Ring, copies: BTreeMap<KeyspaceId, Copies>) {
-        let Some(old) = self.ring.clone() else { return };
         self.changes += 1;
         // Advance the epoch, so that owners refuse requests from coordinators that know only the old N, R and W.
         // Advance by two, because owners also accept requests from the previous epoch.
@@ -226,7 +183,7 @@ impl State {
         // knows that they are dead, and ignores them.
         let seen = self.dead_members().collect();
         self.change = Some(Change { id, began, next, copies, waits: BTreeMap::new(), moving: 0, closing: None, seen });
-        let waits = self.all_gainers(&old);
+        let waits = self.all_gainers();
         if let Some(change) = &mut self.change {
             change.moving = waits.len() as u32;
             change.waits = waits;
@@ -237,17 +194,15 @@ impl State {
 
     /// Returns, for each partition, the nodes that must fetch its data during the ring or replication change in
     /// progress. A node is listed if it needs the data of at least one keyspace.
-    fn all_gainers(&self, old: &Ring) -> BTreeMap<PartitionId, Vec<NodeId>> {
-        let copies: BTreeSet<(Copies, Copies)> = self.keyspaces.keys().filter_map(|id| self.copies(*id)).collect();
+    fn all_gainers(&self) -> BTreeMap<PartitionId, Vec<NodeId>> {
+        let replications = self.replications();
         let mut gains: BTreeMap<PartitionId, Vec<NodeId>> = BTreeMap::new();
-        for (partition, _) in self.change.iter().flat_map(|change| change.next.iter()) {
-            for &(now, then) in &copies {
-                let next = self.change.as_ref().map_or(&[][..], |change| change.next.owners(partition, then.n));
-                for node in Self::gainers(now, then, old.owners(partition, now.n), next) {
-                    let gainers = gains.entry(partition).or_default();
-                    if !gainers.contains(&node) {
-                        gainers.push(node);
-                    }
+        for partition in self.partitions() {
+            let tables = replications.iter().flat_map(|replication| self.all_tables(partition, *replication));
+            for node in tables.flat_map(Tables::gainers) {
+                let gainers = gains.entry(partition).or_default();
+                if !gainers.contains(&node) {
+                    gainers.push(node);
                 }
             }
         }

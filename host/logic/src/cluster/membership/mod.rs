@@ -3,6 +3,9 @@
 pub(super) mod admission;
 mod formation;
 pub(super) mod change;
+pub(super) mod tables;
+pub(super) mod regions;
+mod region_ring;
 mod requests;
 mod copies;
 pub(super) mod plan;

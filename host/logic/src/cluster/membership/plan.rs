@@ -1,6 +1,8 @@
 //! Dry runs: computes which partitions a membership or keyspace change would move, before an operator requests it.
 
 use super::change::ChangeRequest;
+use super::regions::RegionChange;
+use super::tables::{Replication, Tables};
 use crate::cluster::ring::{Move, RING_WIDTH_MAX, Ring};
 use crate::cluster::{Copies, Keyspace, Refusal, State};
 use crate::model::id::{Epoch, NodeId};
@@ -51,7 +53,20 @@ impl State {
             then.request_change(request, None)?;
         }
         let copies = Copies { n: self.widest().clamp(1, RING_WIDTH_MAX), ..Copies::default() };
-        Ok(self.plan_between(self.latest_ring()?, copies, &then.solve()?, copies))
+        Ok(self.plan_between(self.latest_ring()?, copies, &then.solve()?, copies, RING_WIDTH_MAX))
+    }
+
+    /// Dry-runs a request for a region. Returns what would move, and the state right after the request. Slow for large
+    /// clusters.
+    ///
+    /// # Errors
+    /// The [`Refusal`] that the request would get if it were really submitted.
+    pub fn plan_region(&self, change: &RegionChange) -> Result<(Plan, Self), Refusal> {
+        let mut then = self.clone();
+        then.change_regions(change, None)?;
+        let before = Copies { n: self.widest().clamp(1, RING_WIDTH_MAX), ..Copies::default() };
+        let after = Copies { n: before.n.min(then.regions.width()), ..before };
+        Ok((self.plan_between(self.latest_ring()?, before, &then.solve()?, after, then.regions.copies), then))
     }
 
     /// Computes which partitions would move if a keyspace got a new definition. Other keyspaces are not counted. If the
@@ -66,7 +81,8 @@ impl State {
         let solved = then.has_pending_requests().then(|| then.solve()).transpose()?;
         let known = self.keyspace(&keyspace.name).and_then(|(id, _)| self.copies(id));
         let before = known.map_or(keyspace.copies(), |(_, next)| next);
-        Ok(self.plan_between(old, before, solved.as_ref().unwrap_or(old), keyspace.copies()))
+        let quorum_width = self.quorum_width(keyspace.is_linearizable());
+        Ok(self.plan_between(old, before, solved.as_ref().unwrap_or(old), keyspace.copies(), quorum_width))
     }
 
     /// The target ring if a ring or replication change is running, and otherwise the current ring.
@@ -75,7 +91,8 @@ impl State {
         ring.ok_or_else(|| Refusal::Order("the cluster is forming: it has no ring yet".into()))
     }
 
-    fn plan_between(&self, old: &Ring, before: Copies, new: &Ring, after: Copies) -> Plan {
+    fn plan_between(&self, old: &Ring, before: Copies, new: &Ring, after: Copies, quorum_width: u8) -> Plan {
+        let replication = Replication { now: before, then: after, quorum_width };
         let mut loads: BTreeMap<NodeId, Load> = BTreeMap::new();
         let mut count = |nodes: &[NodeId], add: fn(&mut Load)| {
             for &node in nodes {
@@ -86,7 +103,7 @@ impl State {
         for (partition, _) in new.iter() {
             let had = old.owners(partition, before.n);
             let has = new.owners(partition, after.n);
-            let gains: Vec<NodeId> = Self::gainers(before, after, had, has).collect();
+            let gains: Vec<NodeId> = Tables::new(had, has, replication).gainers().collect();
             let loses: Vec<NodeId> = had.iter().copied().filter(|node| !has.contains(node)).collect();
             count(had, |load| load.before += 1);
             count(has, |load| load.after += 1);

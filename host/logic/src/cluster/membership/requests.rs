@@ -4,7 +4,7 @@ use super::change::{ChangeRequest, REMOVED_MAX};
 use crate::cluster::parts::check_zone;
 use crate::cluster::ring::WEIGHT_MAX;
 use crate::cluster::{MemberState, Refusal, State};
-use crate::model::id::{Epoch, KeyspaceId, NodeId};
+use crate::model::id::{Epoch, NodeId};
 use alloc::format;
 
 impl State {
@@ -32,11 +32,16 @@ impl State {
                 self.member_mut(*node)?.zone.clone_from(zone);
             }
         }
+        self.follow_request();
+        Ok(())
+    }
+
+    /// Makes a new ring due, after an operator's request has changed the members.
+    pub(super) fn follow_request(&mut self) {
         self.requested_changes += 1;
         self.epoch.0 += 1;
         self.remove_dead_members();
         self.check_progress();
-        Ok(())
     }
 
     /// Refuses an operator's request if the epoch has changed since the dry run that the operator saw.
@@ -48,6 +53,9 @@ impl State {
     }
 
     fn accept(&mut self, node: NodeId) -> Result<(), Refusal> {
+        if matches!(self.member_mut(node)?.state, MemberState::Joining | MemberState::Leaving) {
+            self.check_has_region(node)?;
+        }
         let member = self.member_mut(node)?;
         match member.state {
             MemberState::Joining | MemberState::Leaving => member.state = MemberState::Up,
@@ -67,8 +75,7 @@ impl State {
         match member_state {
             MemberState::Dead => return Err(Refusal::Order(format!("{node} was already declared dead"))),
             MemberState::Leaving if !dead => return Err(Refusal::Order(format!("{node} is already leaving"))),
-            MemberState::Up => self.check_enough(node)?,
-            MemberState::Leaving | MemberState::Joining => {}
+            MemberState::Up | MemberState::Leaving | MemberState::Joining => self.check_may_leave(node)?,
         }
         if self.removed.len() >= REMOVED_MAX {
             return Err(Refusal::Invalid(format!("{REMOVED_MAX} nodes have left this cluster; no more can leave")));
@@ -77,12 +84,22 @@ impl State {
         Ok(())
     }
 
+    /// Checks that `node` may leave without a replacement.
+    ///
+    /// # Errors
+    /// If fewer members than copies would stay.
+    pub fn check_may_leave(&self, node: NodeId) -> Result<(), Refusal> {
+        match self.members.get(&node).map(|member| member.state) {
+            Some(MemberState::Up) if self.regions.exist() => self.check_region_keeps_enough(node),
+            Some(MemberState::Up) => self.check_enough(node),
+            _ => Ok(()),
+        }
+    }
+
     /// Refuses to let `node` leave if fewer members would be up than some keyspace's N.
     fn check_enough(&self, node: NodeId) -> Result<(), Refusal> {
         let left = self.members_up() - 1;
-        let most = |id: &KeyspaceId| self.copies_max(*id).max(self.copies_wanted(*id).map_or(0, |wanted| wanted.n));
-        let widest = self.keyspaces.iter().map(|(id, keyspace)| (keyspace, most(id))).max_by_key(|(_, n)| *n);
-        match widest.filter(|(_, n)| usize::from(*n) > left) {
+        match self.widest_wanted().filter(|(_, n)| usize::from(*n) > left) {
             Some((keyspace, n)) => Err(Refusal::Invalid(format!(
                 "{node} can't leave: {left} members would be left to own data, and keyspace {:?} has n = {n} owners \
                  per key. Add another node first, or replace {node}",
@@ -114,6 +131,10 @@ impl State {
                 "{gone} is not known to be dead. If it runs, use `mks node leave`, which copies its data to other \
                  nodes first. If it will never come back, repeat the command with --force"
             )));
+        }
+        self.check_has_region(gone)?;
+        if let Some(region) = self.regions.members.get(&gone).copied() {
+            self.regions.members.insert(by, region);
         }
         self.member_mut(gone)?.state = MemberState::Dead;
         self.member_mut(by)?.state = MemberState::Up;

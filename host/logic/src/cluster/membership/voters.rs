@@ -4,7 +4,7 @@
 //! voters.
 
 use crate::cluster::{Member, MemberState, State};
-use crate::model::id::NodeId;
+use crate::model::id::{NodeId, RegionId};
 use alloc::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of voters. Five tolerate two failures; more would only slow down each entry.
@@ -38,7 +38,7 @@ impl State {
     ///   first leader after a full outage could remove the voters that are still down, and be left with the only copy
     ///   of the log.
     /// - If other members left and fewer voters are needed, unresponsive voters are removed first.
-    /// - Voters are spread over zones. On a tie, present voters are preferred.
+    /// - Voters are spread over regions, and then over zones. On a tie, present voters are preferred.
     /// - Leaving members lose their vote.
     /// - While the cluster forms, the bootstrap node is the only voter until all expected members have joined.
     #[must_use]
@@ -59,7 +59,7 @@ impl State {
         let fit = |(node, member): &(&NodeId, &Member)| may(member) && (voting.contains(node) || ready(**node));
         let mut left: BTreeMap<NodeId, &str> =
             self.members.iter().filter(fit).map(|(n, m)| (*n, &m.zone[..])).collect();
-        let wanted = match left.len().min(VOTERS_MAX) {
+        let wanted = match left.len().min(self.voters_max(left.keys().copied())) {
             few @ 0..=2 => few,
             odd if odd % 2 == 1 => odd,
             even => even - 1,
@@ -72,7 +72,9 @@ impl State {
         while voters.len() < wanted {
             let key = |(node, zone): &(&NodeId, &&str)| {
                 let crowd = if zone.is_empty() { 0 } else { crowd.get(**zone).copied().unwrap_or(0) };
-                (shrinks && !answers(**node), crowd, !voting.contains(node), **node)
+                let region = self.regions.of(**node);
+                let neighbors = voters.iter().filter(|voter| self.regions.of(**voter) == region).count();
+                (shrinks && !answers(**node), neighbors, crowd, !voting.contains(node), **node)
             };
             let next = silent.pop_first().or_else(|| left.iter().min_by_key(key).map(|(node, _)| *node));
             let Some((node, zone)) = next.and_then(|node| left.remove_entry(&node)) else { break };
@@ -81,5 +83,26 @@ impl State {
         }
         // If no member is eligible, keep the present voters. A Raft group without voters would lose its log.
         if voters.is_empty() { voting.clone() } else { voters }
+    }
+
+    /// Three voters in three regions are better than five of which one region has three.
+    fn voters_max(&self, eligible: impl Iterator<Item = NodeId>) -> usize {
+        let counts = self.count_by_region(eligible);
+        let spread: usize = counts.values().map(|count| (*count).min(VOTERS_MAX / 2)).sum();
+        if counts.len() >= 3 && spread < VOTERS_MAX { 3 } else { VOTERS_MAX }
+    }
+
+    /// The region without which `voters` have no majority, if the cluster has several regions.
+    #[must_use]
+    pub fn region_with_majority(&self, voters: &BTreeSet<NodeId>) -> Option<RegionId> {
+        let counts = self.count_by_region(voters.iter().copied()).into_iter();
+        let mut needed = counts.filter(|(region, count)| *region != RegionId::NONE && 2 * count >= voters.len());
+        needed.next().map(|(region, _)| region).filter(|_| self.regions.list.len() > 1)
+    }
+
+    fn count_by_region(&self, nodes: impl Iterator<Item = NodeId>) -> BTreeMap<RegionId, usize> {
+        let mut counts = BTreeMap::new();
+        nodes.for_each(|node| *counts.entry(self.regions.of(node)).or_default() += 1);
+        counts
     }
 }

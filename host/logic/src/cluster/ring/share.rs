@@ -1,7 +1,7 @@
 //! Computes how many partition copies each zone and node should own. Shares are proportional to node weights, within
 //! the limits of each zone, and are then rounded to whole copies.
 
-use super::{CANDIDATES_MAX, Candidate, PARTITION_BITS_MAX, RING_WIDTH_MAX, RingError, WEIGHT_MAX};
+use super::{CANDIDATES_MAX, Candidate, PARTITION_BITS_MAX, REGION_WIDTH_MAX, RingError, WEIGHT_MAX};
 use crate::model::id::NodeId;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -71,7 +71,7 @@ impl Layout {
         if members.len() > CANDIDATES_MAX {
             return Err(RingError::Members(members.len()));
         }
-        if width == 0 || width > RING_WIDTH_MAX || usize::from(width) > members.len() {
+        if width == 0 || width > REGION_WIDTH_MAX || usize::from(width) > members.len() {
             return Err(RingError::Width { width, members: members.len() });
         }
         let mut sorted: Vec<&Candidate<'_>> = members.iter().collect();

@@ -57,7 +57,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn any_cluster_gets_a_ring_that_verifies(cluster in clusters(), width in 1u8..=RING_WIDTH_MAX) {
+    fn any_cluster_gets_a_ring_that_verifies(cluster in clusters(), width in 1u8..=REGION_WIDTH_MAX) {
         let width = width.min(cluster.0.len() as u8);
         let ring = cluster.solve(8, width, None);
         prop_assert_eq!((ring.width(), ring.partitions()), (width, 256));
@@ -83,7 +83,7 @@ proptest! {
     }
 
     #[test]
-    fn solving_an_unchanged_cluster_again_keeps_the_owners(cluster in clusters(), width in 1u8..=RING_WIDTH_MAX) {
+    fn solving_an_unchanged_cluster_again_keeps_the_owners(cluster in clusters(), width in 1u8..=REGION_WIDTH_MAX) {
         let width = width.min(cluster.0.len() as u8);
         let ring = cluster.solve(8, width, None);
         let again = cluster.solve(8, width, Some(&ring));

@@ -67,7 +67,8 @@ fn an_added_owner_fetches_a_partition_before_it_serves_reads() {
     let change = state.change.clone().unwrap();
     let third = state.owners(p, 3)[2];
     assert_eq!((change.moving, &change.waits[&p]), (16, &vec![third]));
-    assert!(state.gains(third, p, ID) && !state.gains(state.owners(p, 1)[0], p, ID));
+    let gains = |node| !state.source_tables(node, p).is_empty();
+    assert!(gains(third) && !gains(state.owners(p, 1)[0]));
     let owners = state.owners_of(p, ID);
     assert_eq!((owners.read, owners.r, owners.w), (state.owners(p, 2), 2, [2, 2]));
     assert!(state.holds(third, p, state.copies_max(ID)), "the new owner gets writes");
@@ -103,7 +104,7 @@ fn every_read_quorum_after_a_change_overlaps_every_earlier_write() {
     for now in copies.clone().filter(|now| now.is_strict()) {
         for then in copies.clone() {
             let (old, next) = (&nodes[..usize::from(now.n)], &nodes[..usize::from(then.n)]);
-            let gained = State::gainers(now, then, old, next).fold(0u32, |set, node| set | 1 << node.0);
+            let gained = Tables { old, next, now, then }.gainers().fold(0u32, |set, node| set | 1 << node.0);
             let bits = |n: u8| (1u32 << n) - 1;
             for wrote in sets(bits(now.n), now.w) {
                 let holds = wrote | gained;

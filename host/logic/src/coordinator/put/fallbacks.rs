@@ -47,11 +47,11 @@ impl WriteOp {
             return chosen;
         }
         // Find the owners that have acknowledged or may still acknowledge, directly or through a fallback node.
-        let mut slots = 0u16;
+        let mut slots = 0u32;
         let mut spread = self.spread;
         for (i, owner) in self.owners.iter().enumerate() {
             let expected = !self.tally.answered(i) && !self.owners_overdue && is_reachable(*owner);
-            slots |= u16::from(expected || self.tally.acked(i)) << i;
+            slots |= u32::from(expected || self.tally.acked(i)) << i;
         }
         for Fallback { node, zone, slot, answer } in &self.fallbacks {
             let Some(slot) = slot.filter(|slot| slots & 1 << slot == 0) else { continue };
@@ -64,7 +64,7 @@ impl WriteOp {
         while !self.tally.suffices(slots, &spread) {
             // Choose the unavailable owner that a fallback node replaces next. While a partition moves, prefer a node
             // that is both an old and a new owner, because its hint counts towards both quorums.
-            let free = (0..self.owners.len()).filter(|i| slots & 1 << i == 0);
+            let free = (0..self.owners.len()).filter(|i| slots & 1 << i == 0 && self.tally.counts(*i));
             let worth = |i: &usize| core::cmp::Reverse(self.tally.unmet_quorums(*i, slots, &spread));
             let slot = free.min_by_key(worth);
             let known = |zone: u8| (0..self.owners.len()).any(|i| slots & 1 << i != 0 && spread.zones[i] == zone);

@@ -225,3 +225,19 @@ fn fallbacks_do_not_make_a_timestamp_final() {
     }
     assert!(!op.is_ordered());
 }
+
+#[test]
+fn only_the_home_region_orders_a_write_for_all_regions() {
+    let owners: Vec<NodeId> = (1..=6).map(NodeId).collect();
+    let table = |owners| Owners { read: owners, old: owners, next: None, r: 2, w: [2; 2] };
+    let replicas =
+        ReplicaSet::of(table(&owners[..3]), None).with_other_regions(table(&owners)).counting(table(&owners));
+    let mut op =
+        op_for(ReplicaSet { spread: Spread { regions: [0b111, 0b111_000, 0, 0, 0], ..replicas.spread }, ..replicas });
+    assert_eq!(op.answered(NodeId(1), &WriteOutcome::Stored), WriteStep::Wait);
+    assert_eq!(op.deferred_owners(), &owners[3..]);
+    assert_eq!(op.answered(NodeId(2), &WriteOutcome::Stored), WriteStep::Wait);
+    assert!(op.is_ordered() && op.deferred_owners().is_empty());
+    assert_eq!(op.answered(NodeId(4), &WriteOutcome::Stored), WriteStep::Wait);
+    assert!(matches!(op.answered(NodeId(6), &WriteOutcome::Stored), WriteStep::Done(Ok(_))));
+}

@@ -10,6 +10,7 @@ use crate::port::Durability;
 use crate::protocol::error::OpError;
 use crate::protocol::operation::{Condition, Item, Operation};
 use crate::protocol::page::{ARGUMENT_BYTES_MAX, Show, Span};
+use crate::protocol::reach::Reach;
 use crate::protocol::request::Request;
 use alloc::format;
 use alloc::vec::Vec;
@@ -47,6 +48,7 @@ impl Node {
         self.check_question(request)?;
         self.check_kept_ttl(request)?;
         self.check_filter(request)?;
+        check_reach(request)?;
         match &request.operation {
             Operation::Put { key, value } => self.check_write(request, key, Some(value), request.context.as_ref()),
             Operation::Delete { key } => self.check_write(request, key, None, request.context.as_ref()),
@@ -306,19 +308,32 @@ impl Node {
     fn check_quorum(&self, request: &Request, keyspace: KeyspaceId) -> Result<(), OpError> {
         self.view.keyspace(keyspace)?;
         // During a change of the replication factor, validate the quorum against the smaller of the two factors.
-        let n = self.view.state.copies(keyspace).map_or(0, |(now, next)| now.n.min(next.n));
+        let n = self.view.state.quorum_max(keyspace);
+        let each = || if self.view.state.is_regional(keyspace) { "per key in each region" } else { "per key" };
         if let Some(confirms) = request.node_confirms.filter(|confirms| *confirms == 0 || *confirms > n) {
             return Err(OpError::Invalid(format!(
-                "node_confirms can't be {confirms}: this keyspace has {n} owners per key, so ask for 1 to {n}"
+                "node_confirms can't be {confirms}: this keyspace has {n} owners {}, so ask for 1 to {n}",
+                each()
             )));
         }
         match request.quorum {
             Some(quorum) if quorum == 0 || quorum > n => Err(OpError::Invalid(format!(
-                "a quorum can't be {quorum}: this keyspace has {n} owners per key, so ask for 1 to {n}"
+                "a quorum can't be {quorum}: this keyspace has {n} owners {}, so ask for 1 to {n}",
+                each()
             ))),
             _ => Ok(()),
         }
     }
+}
+
+fn check_reach(request: &Request) -> Result<(), OpError> {
+    let problem = match request.operation {
+        _ if request.reach != Reach::All => return Ok(()),
+        Operation::Watch(_) => "a watch follows one region, in which the writes of all regions arrive",
+        _ if request.sloppy => "fallback nodes count only in one region, so a sloppy write can't wait for all",
+        _ => return Ok(()),
+    };
+    Err(OpError::Invalid(format!("{problem}. Nothing was done; do not ask for all regions")))
 }
 
 fn not_sloppy(what: &str) -> OpError {

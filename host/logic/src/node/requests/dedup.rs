@@ -19,9 +19,12 @@
 //! Receipts don't move with their partition. So after a ring change the coordinator asks all members, until the old
 //! receipts expire. A removed member's receipts are lost, so for operations from before its removal it counts as a
 //! replica that does not answer.
+//!
+//! In a regional keyspace, the check asks the replicas of all regions. If the client names one region in all attempts,
+//! only the owners there can have applied one. The check then asks only that region, so it also works during a cut.
 
 use crate::cluster::{Keyspace, RingDigest, State};
-use crate::coordinator::retry::{RequestId, made_ms, plausible_made_ms};
+use crate::coordinator::retry::{made_ms, plausible_made_ms};
 use crate::index::receipt::{KEPT_MS, ReceiptId};
 use crate::model::context::Context;
 use crate::model::id::{Dot, Epoch, Key, NodeId};
@@ -38,6 +41,7 @@ use crate::protocol::error::OpError;
 use crate::protocol::event::Effect;
 use crate::protocol::job::{Apply, ApplyAction, Job, ReceiptJob};
 use crate::protocol::message::{Message, Refused, Tag, WriteOutcome};
+use crate::protocol::reach::Reach;
 use crate::protocol::request::Request;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -220,26 +224,41 @@ impl Node {
     }
 
     /// The nodes that may have applied the operation `request` on `key`.
-    fn may_have_applied(&self, step: &Step<'_>, key: &Key, request: Option<RequestId>) -> BTreeSet<NodeId> {
-        let owners = self.view.state.owners_of(key.place(self.view.state.partition_bits).partition, key.keyspace);
-        let mut nodes: BTreeSet<NodeId> = owners.all().into_iter().collect();
-        if step.now.mono_us < self.claims.ring.1 + KEPT_MS * 1_000 {
-            nodes.extend(self.view.state.members.keys());
-        }
-        nodes.extend(self.claims.absent.keys().filter(|node| !self.view.state.members.contains_key(node)));
-        // A replica that failed before the client created the operation can't have applied it. Allow for clock skew
-        // twice: between nodes, and between node and client.
+    fn may_have_applied(&self, step: &Step<'_>, key: &Key, request: &Request) -> BTreeSet<NodeId> {
+        let state = &self.view.state;
+        let place @ (keyspace, partition) = self.view.place_of(key);
+        // Allow for clock skew twice: between nodes, and between node and client.
         let now_ms = self.view.cluster_time(step.now).unix_ms();
         let margin_ms = 2 * self.view.limits.clock_offset_max_ms;
-        let made_ms = request.and_then(made_ms).filter(|made_ms| *made_ms <= now_ms + margin_ms);
-        let absent_ms = |since: &MonoUs| (step.now.mono_us - since) / 1_000;
-        let was_absent = |node: &NodeId| {
-            let since_ms = self.claims.absent.get(node).map(|since| now_ms.saturating_sub(absent_ms(since)));
-            since_ms.zip(made_ms).is_some_and(|(since_ms, made_ms)| since_ms + margin_ms < made_ms)
+        let made_ms = request.request_id.and_then(made_ms).filter(|made_ms| *made_ms <= now_ms + margin_ms);
+        let was_made_after = |since_us: MonoUs| {
+            let since_ms = now_ms.saturating_sub((step.now.mono_us - since_us) / 1_000);
+            made_ms.is_some_and(|made_ms| since_ms + margin_ms < made_ms)
         };
+        let has_new_ring = step.now.mono_us < self.claims.ring.1 + KEPT_MS * 1_000;
+        // Before a change of the ring, the named region may have used the owners of another one.
+        let is_local =
+            matches!(request.reach, Reach::Named(_)) && (!has_new_ring || was_made_after(self.claims.ring.1));
+        let owners =
+            if is_local { self.view.owners(place, request.reach) } else { state.owners_of(partition, keyspace) };
+        let owners = owners.all();
+        let mut nodes: BTreeSet<NodeId> = owners.iter().copied().collect();
+        let is_near = |node: &&NodeId| {
+            let region = state.regions.of(**node);
+            request.reach == Reach::Named(region) || owners.iter().any(|owner| state.regions.of(*owner) == region)
+        };
+        if has_new_ring {
+            nodes.extend(state.members.keys().filter(|node| !is_local || is_near(node)));
+        }
+        nodes.extend(self.claims.absent.keys().filter(|node| !self.view.state.members.contains_key(node)));
+        // A replica that failed before the client created the operation can't have applied it.
+        let was_absent = |node: &NodeId| self.claims.absent.get(node).copied().is_some_and(was_made_after);
         // An operation begins with a read quorum. Owners that are only cut off may have one among themselves.
-        let is_cut_off = |node: &NodeId| self.claims.absent.contains_key(node) && self.view.state.has_living(*node);
-        let have_quorum = owners.all().into_iter().filter(is_cut_off).count() >= usize::from(owners.r);
+        let is_cut_off = |node: &NodeId| self.claims.absent.contains_key(node) && state.has_living(*node);
+        let have_quorum = state.regions.homes().any(|home| {
+            let there = state.owners_in(partition, keyspace, home);
+            there.all().iter().filter(|node| owners.contains(node) && is_cut_off(node)).count() >= usize::from(there.r)
+        });
         nodes.retain(|node| !was_absent(node) || have_quorum && is_cut_off(node));
         nodes
     }
@@ -294,7 +313,7 @@ impl Node {
         let claim = self.timestamp(step.now, above);
         let Some(mut taken) = self.ops.remove(tag) else { return impossible() };
         if let OpKind::Dedup(op) = &mut taken.kind {
-            op.unanswered = self.may_have_applied(step, &op.key, op.request.request_id);
+            op.unanswered = self.may_have_applied(step, &op.key, &op.request);
             op.claim = claim;
             op.claims += 1;
         }

@@ -6,17 +6,19 @@ pub(crate) mod validation;
 use super::plugin::PluginCall;
 use super::write::Update;
 use crate::coordinator::batch::BatchOp;
+use crate::coordinator::quorum::QuorumOptions;
 use crate::coordinator::retry::item_id;
 use crate::model::id::{Key, KeyspaceId, PartitionId};
 use crate::model::time::Hlc;
 use crate::node::op_table::prefer_unknown;
-use crate::node::placement::QuorumOptions;
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::port::{ResolverHash, Role};
 use crate::protocol::error::OpError;
 use crate::protocol::job::ApplyAction;
 use crate::protocol::operation::{Item, Operation};
+use crate::protocol::reach::Reach;
 use crate::protocol::request::Request;
+use crate::protocol::session::SessionQuorum;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 
@@ -58,10 +60,20 @@ impl Node {
             self.start_validation(step, (waiter, deadline), request);
             return Ok(());
         }
-        if let Some(session) = request.session.as_ref().filter(|_| request.operation.reads())
+        if request.origin.restores() {
+            request.reach = Reach::All;
+        }
+        if request.session.is_some()
+            && request.operation.reads()
             && let Some(place) = request.operation.place(self.view.state.partition_bits)
         {
-            request.quorum = session.read_quorum(&self.view.state, place, request.operation.key(), request.quorum);
+            let options = self.options_in_session(&request, place, request.quorum);
+            request.quorum = options.quorum;
+            request.reach = options.reach;
+        }
+        // A watch follows the owners of its own region. The writes of other regions arrive there.
+        if matches!(request.operation, Operation::Watch(_)) {
+            request.reach = Reach::Own;
         }
         if let Some(key) = self.linearizable_key(&request).cloned() {
             return self.start_linearizable(step, (waiter, deadline), request, key);
@@ -103,6 +115,20 @@ impl Node {
                 Ok(())
             }
         }
+    }
+
+    /// The quorum with which a read for `request` meets the guarantees of its session, if it has one.
+    pub(crate) fn options_in_session(
+        &self,
+        request: &Request,
+        place: (KeyspaceId, PartitionId),
+        asked: Option<u8>,
+    ) -> QuorumOptions {
+        let (state, reach) = (&self.view.state, request.reach);
+        let Some(session) = &request.session else { return QuorumOptions { quorum: asked, zones_min: None, reach } };
+        let SessionQuorum { quorum, needs_all_regions } =
+            session.read_quorum(state, place, request.operation.key(), asked, reach.home(state, self.view.me));
+        QuorumOptions { quorum, zones_min: None, reach: if needs_all_regions { Reach::All } else { reach } }
     }
 
     /// The latest timestamp that the client's session has seen for `key`. Zero if the request has no session token.

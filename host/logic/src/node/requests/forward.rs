@@ -36,11 +36,11 @@ impl Node {
         step: &mut Step<'_>,
         (waiter, deadline): Client,
         mut request: Request,
-        place @ (keyspace, partition): (KeyspaceId, PartitionId),
+        place @ (keyspace, _): (KeyspaceId, PartitionId),
         mut tried: BTreeSet<NodeId>,
     ) -> Result<(), OpError> {
         self.view.keyspace(keyspace)?;
-        let owners = self.view.state.owners_of(partition, keyspace).read;
+        let owners = self.view.owners(place, request.reach).read;
         let level = request.level();
         if level > 0 && owners.iter().all(|owner| self.view.is_below(*owner, level)) {
             return Err(OpError::NotUpgraded { nodes: owners.to_vec() });
@@ -52,7 +52,7 @@ impl Node {
         if self.owners_dedup() && before.take().is_some() {
             request.retried = true;
         }
-        let is_handover = !typed && !request.operation.reads() && self.owns(place);
+        let is_handover = !typed && !request.operation.reads() && self.owns(&request, place);
         let (to, incarnation, is_retry) = match (before.or_else(|| self.handed_over_to(&request)), to) {
             (Some((node, incarnation)), _) if self.view.is_linked(node) => (node, incarnation, true),
             (Some(_), _) => return Err(self.unknown_outcome(&request)),

@@ -41,7 +41,7 @@ impl Node {
     /// Called after the client got its reply. Ends the operation, or keeps it open to collect late answers from owners.
     pub(crate) fn linger(&mut self, step: &mut Step<'_>, tag: Tag, ending: Ending) {
         let Some(op) = self.ops.get(&tag) else { return };
-        let (stays, stay_ms, bytes) = match &op.kind {
+        let (stays, stay_us, bytes) = match &op.kind {
             OpKind::Write { op, .. } => {
                 // Wait for late acknowledgements only if an owner that has not answered is connected. If a disconnected
                 // owner reconnects during the wait, it gets the write too.
@@ -50,11 +50,12 @@ impl Node {
                 // The local store assigns the write's dot as part of its disk write. Keep the operation open until that
                 // write ends, because hints and retries need the dot.
                 let stays = stays || op.is_allocating_dot();
-                (stays, self.view.limits.hint_after_ms, None)
+                let remote_us = self.remote_delay_us(step.now.mono_us, op.remote_owners());
+                (stays, self.view.limits.hint_after_ms * 1_000 + remote_us, None)
             }
             OpKind::Read(op) if ending == Ending::Success => {
                 let stays = op.unanswered().next().is_some();
-                (stays, self.view.limits.repair_after_ms, stays.then(|| op.bytes()))
+                (stays, self.view.limits.repair_after_ms * 1_000, stays.then(|| op.bytes()))
             }
             _ => (false, 0, None),
         };
@@ -66,7 +67,8 @@ impl Node {
         let must = matches!(&op.kind, OpKind::Write { op, .. } if op.is_allocating_dot());
         self.read_repair(step, tag, ending);
         if must || stays && !full {
-            self.ops.start_lingering(tag, step.now.mono_us + stay_ms * 1_000, bytes);
+            self.ops.start_lingering(tag, step.now.mono_us + stay_us, bytes);
+            self.send_to_other_regions(step, tag);
         } else {
             self.end_op(step, tag, ending);
         }

@@ -6,13 +6,14 @@ use super::plugin::check_quarantine;
 use crate::cluster::QUERIES_LEVEL;
 use crate::coordinator::get::ReadOp;
 use crate::coordinator::list::{Found, Interval, ListOp, ListStep};
+use crate::coordinator::quorum::{QuorumOptions, Spread};
 use crate::model::id::{Key, NodeId};
 use crate::model::impossible::impossible;
 use crate::model::lineage;
 use crate::model::record::Record;
 use crate::model::time::MonoUs;
 use crate::model::version::{Version, value_digest};
-use crate::node::placement::{QuorumOptions, Readers};
+use crate::node::placement::Readers;
 use crate::node::shared::jobs::JobFor;
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::port::{Policy, ResolveError, ResolverHash, Role, TypeError};
@@ -22,6 +23,7 @@ use crate::protocol::event::Effect;
 use crate::protocol::job::{Job, ListJob, PluginInput, PluginJob, PluginOutput};
 use crate::protocol::message::{Message, PageOutcome, ReadOutcome, Refused, Tag};
 use crate::protocol::page::{Listed, Listing, PageAsk, Show, Span};
+use crate::protocol::reach::Reach;
 use crate::protocol::request::Request;
 use crate::replica;
 use alloc::boxed::Box;
@@ -53,7 +55,12 @@ impl Node {
     /// Creates the quorum read of one page of a range or a scan, from the current owners.
     pub(crate) fn list_op(&self, now_us: MonoUs, listing: Listing, options: QuorumOptions) -> Result<ListOp, OpError> {
         let policy = self.view.keyspace(listing.span.keyspace)?.policy();
-        let options = if listing.show.is_stored() { QuorumOptions { quorum: Some(1), ..options } } else { options };
+        let options = match listing.show {
+            Show::Stored { owner } => {
+                QuorumOptions { quorum: Some(1), reach: owner.map_or(Reach::Own, Reach::RegionOf), ..options }
+            }
+            _ => options,
+        };
         let Readers { mut owners, needed, hedge_after_us, .. } = self.readers(now_us, listing.span.place(), options)?;
         // A page takes longer than a key, and its owners are asked in two steps.
         let reading_us = self.view.limits.hedge_after_ms * 1_000 * if listing.scans { SCAN_HEDGE_FACTOR } else { 1 };
@@ -69,9 +76,9 @@ impl Node {
         }
         owners.sort_by_key(|owner| skipped.contains(owner));
         let (spread, _) = self.spread(&owners, &[], options.zones_min)?;
-        let mut op = ListOp::new(listing, owners.into_vec(), (needed, spread), policy)
-            .with_quorum(options.quorum)
-            .without(&skipped);
+        let spread = Spread { regions: self.region_sets(listing.span.keyspace, options.reach, &owners), ..spread };
+        let mut op =
+            ListOp::new(listing, owners.into_vec(), (needed, spread), policy).with_options(options).without(&skipped);
         op.hedge_after_us = reading_us.max(2 * hedge_after_us);
         Ok(op.within(self.view.limits.page_bytes_max, self.view.limits.page_records_max))
     }
@@ -273,10 +280,8 @@ impl Node {
     /// Reads the rest of a key range from the current owners. Late answers to the previous read are ignored.
     pub(crate) fn relist(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: OpKind::List(op), .. }) = self.ops.get(&tag) else { return };
-        let (quorum, zones_min) = op.requirements();
         let (began_us, _) = op.begun();
-        match self.list_op(step.now.mono_us, op.listing().clone(), QuorumOptions { quorum, zones_min: Some(zones_min) })
-        {
+        match self.list_op(step.now.mono_us, op.listing().clone(), op.options()) {
             Ok(next) => {
                 let Some(Op { waiter, deadline, kind: OpKind::List(op), .. }) = self.ops.remove(tag) else {
                     return impossible();

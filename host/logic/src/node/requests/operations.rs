@@ -101,7 +101,7 @@ impl Node {
         let Some(op) = self.ops.get(&tag).filter(|op| op.waiter != Waiter::Replied) else { return };
         let now_us = step.now.mono_us;
         let is_hopeless = match &op.kind {
-            OpKind::Write { op, .. } => self.view.are_away(now_us, op.unanswered()) && !op.is_sloppy(),
+            OpKind::Write { op, .. } => self.view.are_away(now_us, op.awaited()) && !op.is_sloppy(),
             // A read that is behind its session asks the same owners again.
             OpKind::Read(op) => self.view.are_away(now_us, op.outstanding()) && !op.is_behind(),
             OpKind::List(op) => self.view.are_away(now_us, op.outstanding()) && !op.awaits_plugin(),

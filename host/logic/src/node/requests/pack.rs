@@ -17,6 +17,7 @@ use crate::protocol::job::{Job, PackJob, PackOutcome};
 use crate::protocol::message::Tag;
 use crate::protocol::operation::Operation;
 use crate::protocol::pack::{Pack, Packed};
+use crate::protocol::reach::Reach;
 use crate::protocol::request::Request;
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -79,13 +80,21 @@ impl Node {
         if self.scrub.may_lack_writes_in(span.partition, self.view.state.partition_bits) {
             return Err(self.damage(span.partition));
         }
-        let others =
-            owners.read.iter().copied().filter(|owner| *owner != self.view.me && self.view.state.has_living(*owner));
+        let mut progress = ComparisonProgress { done: 0, needed: 0, open: Vec::new() };
         let is_compared = |owner: &NodeId| self.packs.compared.contains(&(*attempt, (span.partition, *owner)));
-        let (done, open): (Vec<NodeId>, Vec<NodeId>) = others.partition(is_compared);
-        let w = usize::from(owners.w[0].min(owners.w[1]));
-        let needed = owners.read.len().saturating_sub(w).min(done.len() + open.len());
-        Ok(ComparisonProgress { done: done.len(), needed, open })
+        let region_width = self.view.owners(span.place(), Reach::Own).read.len();
+        // Each region acknowledges writes alone. N - W + 1 of its owners overlap all its write quorums.
+        for region in owners.read.chunks(region_width) {
+            let others = region.iter().copied().filter(|owner| *owner != self.view.me);
+            let others = others.filter(|owner| self.view.state.has_living(*owner));
+            let (done, open): (Vec<NodeId>, Vec<NodeId>) = others.partition(is_compared);
+            let overlapping = (region.len() + 1).saturating_sub(owners.w[0].min(owners.w[1]).into());
+            let needed = overlapping.saturating_sub(region.contains(&self.view.me).into()).min(done.len() + open.len());
+            progress.done += done.len().min(needed);
+            progress.needed += needed;
+            progress.open.extend(open.into_iter().filter(|_| done.len() < needed));
+        }
+        Ok(progress)
     }
 
     /// Starts the next comparison for a backup's request, or its read if it needs no more comparisons.

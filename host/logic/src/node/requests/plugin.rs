@@ -17,6 +17,7 @@ mod lifetimes;
 use super::dedup::DedupResult;
 use super::write::{ApplyInput, Update};
 use crate::cluster::Keyspace;
+use crate::coordinator::quorum::QuorumOptions;
 use crate::model::context::Context;
 use crate::model::id::{Epoch, Key};
 use crate::model::impossible::impossible;
@@ -24,7 +25,6 @@ use crate::model::lineage;
 use crate::model::time::{Hlc, MonoUs};
 use crate::model::version::Version;
 use crate::node::op_table::prefer_unknown;
-use crate::node::placement::QuorumOptions;
 use crate::node::shared::jobs::JobFor;
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::port::{Policy, ResolveError, ResolverHash, Role, TypeError};
@@ -112,7 +112,7 @@ impl Node {
         check_quarantine(keyspace)?;
         let (quorum, timestamp_min) = match call {
             PluginCall::Merge | PluginCall::View(_) => (QuorumOptions::of(&request), Hlc::ZERO),
-            PluginCall::Apply(..) => (QuorumOptions::default(), Hlc::ZERO),
+            PluginCall::Apply(..) => (QuorumOptions { reach: request.reach, ..QuorumOptions::default() }, Hlc::ZERO),
             PluginCall::Touch | PluginCall::KeepTtl(_) => self.read_in_session(&request, &key),
         };
         let is_linearizable = self.linearizable_key(&request).is_some();

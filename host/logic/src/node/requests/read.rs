@@ -1,10 +1,10 @@
 //! Coordinates the quorum read of one key. [`crate::coordinator::get`] decides which owners to ask.
 
 use crate::coordinator::get;
+use crate::coordinator::quorum::QuorumOptions;
 use crate::model::id::{Key, NodeId};
 use crate::model::impossible::impossible;
 use crate::model::time::Hlc;
-use crate::node::placement::QuorumOptions;
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
 use crate::protocol::error::OpError;
 use crate::protocol::message::{Message, ReadOutcome, Refused, Tag, Want, WriteOutcome};

@@ -13,11 +13,11 @@ mod log;
 
 use super::dispatch::Route;
 use crate::coordinator::list::Watched;
+use crate::coordinator::quorum::QuorumOptions;
 use crate::model::context::Context;
 use crate::model::id::{Key, NodeId};
 use crate::model::record::Record;
 use crate::model::time::MonoUs;
-use crate::node::placement::QuorumOptions;
 use crate::node::shared::jobs::JobFor;
 use crate::node::subsystems::local_store::OwnerWrite;
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
@@ -26,6 +26,7 @@ use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::OpError;
 use crate::protocol::message::{Refused, Tag, WriteOutcome};
 use crate::protocol::page::{Listing, Span};
+use crate::protocol::reach::Reach;
 use crate::protocol::request::Request;
 use crate::protocol::watch::{Cursor, LogPosition, Pass, Poll, Polled, Since};
 use crate::replica;
@@ -72,7 +73,7 @@ pub(crate) struct WatchOp {
 impl Node {
     /// Routes a watch request to the owner that the watcher last polled, as long as that owner is reachable.
     pub(crate) fn route_watch(&self, step: &Step<'_>, poll: &Poll, is_forwarded: bool) -> Result<Route, OpError> {
-        let owners = self.view.state.owners_of(poll.span.partition, poll.span.keyspace).read;
+        let owners = self.view.owners(poll.span.place(), Reach::Own).read;
         let is_other = |node: NodeId| {
             let is_owner = node != self.view.me && owners.contains(&node);
             is_owner && self.view.is_reachable(node) && !self.view.misses_writes(node, poll.span.place())
@@ -116,7 +117,7 @@ impl Node {
                 let (listing, watched) = self.next_page(&mut op);
                 let quorum = matches!(watched, Watched::Keys(_)).then_some(1);
                 let list = self
-                    .list_op(step.now.mono_us, listing, QuorumOptions { quorum, zones_min: None })?
+                    .list_op(step.now.mono_us, listing, QuorumOptions { quorum, ..QuorumOptions::default() })?
                     .watching(watched)
                     .filtering(request.filter.clone());
                 let kind = OpKind::List(Box::new(list.began((step.now.mono_us, self.view.state.epoch))));
@@ -130,7 +131,7 @@ impl Node {
 
     /// Whether this node can serve a watch: it owns the keys, its store works, and it reaches R owners.
     fn serves_watch(&self, step: &Step<'_>, span: &Span) -> bool {
-        let assigned = self.view.state.owners_of(span.partition, span.keyspace);
+        let assigned = self.view.owners(span.place(), Reach::Own);
         let reached = assigned.read.iter().filter(|owner| self.view.is_reachable(**owner)).count();
         let is_admitted =
             self.view.incarnation.0 != 0 && self.gc.knows_purged() && self.view.state.has_living(self.view.me);

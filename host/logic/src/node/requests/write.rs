@@ -3,10 +3,12 @@
 //! [`WriteOp`] counts the acknowledgements. This module connects it to the node's clock, store and peers.
 
 mod sloppy;
+mod remote;
 
 use super::dedup::DedupResult;
-use crate::cluster::{Keyspace, Nodes, PURGE_LEVEL};
+use crate::cluster::{Keyspace, Nodes, PURGE_LEVEL, RingDigest};
 use crate::coordinator::put::{self, ReplicaSet, WriteOp};
+use crate::coordinator::quorum::QuorumOptions;
 use crate::coordinator::retry::{Seen, WriteIdentity, fingerprint, touch_fingerprint};
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
@@ -14,7 +16,6 @@ use crate::model::id::{Dot, Epoch, Key, NodeId};
 use crate::model::impossible::impossible;
 use crate::model::time::Hlc;
 use crate::model::version::{Lineage, Version, value_digest};
-use crate::node::placement::QuorumOptions;
 use crate::node::shared::clocks::{CheckedTime, ClockReading};
 use crate::node::shared::context::context;
 use crate::node::shared::jobs::JobFor;
@@ -104,6 +105,18 @@ pub(super) fn expiry_ms(request: &Request, keyspace: &Keyspace, now: CheckedTime
     })
 }
 
+/// What an owner must store for `op`.
+fn owner_write(op: &WriteOp, fresh: bool) -> OwnerWrite {
+    let plain = OwnerWrite::plain(op.key.clone(), op.version.clone(), op.superseded.clone(), fresh, op.durability);
+    let receipt = op.receipt.map(|(id, _)| id);
+    OwnerWrite { apply: op.apply.clone(), receipt, ordered: op.is_ordered(), restores: op.restores, ..plain }
+}
+
+fn write_message(tag: Tag, write: OwnerWrite, ring_digest: RingDigest) -> Message {
+    let OwnerWrite { key, version, superseded, fresh, ordered, restores, durability, receipt, .. } = write;
+    Message::Write { tag, key, version, superseded, fresh, ordered, restores, ring_digest, durability, receipt }
+}
+
 impl Node {
     /// Creates the version of a write and sends it to the owners. A retry continues its earlier attempt.
     pub(crate) fn start_write(
@@ -120,7 +133,7 @@ impl Node {
         let durability = request.durability.unwrap_or(keyspace.durability);
         let replicas = self.replica_set(step.now.mono_us, key, request.sloppy, QuorumOptions::of(request))?;
         let needs_own_store = matches!(update, Update::Apply(..)) || policy.causal && request.keeps_ttl;
-        if needs_own_store && !replicas.owners.contains(&self.view.me) {
+        if needs_own_store && !replicas.counted().contains(&self.view.me) {
             return Err(self.lost_partition(request));
         }
         let original = if let Update::Touch(original) = &update { Some(original.clone()) } else { None };
@@ -137,7 +150,7 @@ impl Node {
             op.resume(Version { expires_ms, epoch: began, ..original }.touched(key, at), true);
         }
         op.sloppy = request.sloppy;
-        op.quorum = request.quorum;
+        op.options = QuorumOptions::of(request);
         op.apply = apply.map(|apply| Apply { until: Some(deadline), ..apply });
         op.receipt = receipt.map(|id| (id, claim.unwrap_or(Hlc::ZERO)));
         op.began = began;
@@ -336,18 +349,18 @@ impl Node {
         } else {
             only
         };
-        let durability = op.durability;
         let policy = op.policy;
         let ring_digest = op.ring_digest;
-        let ordered = op.is_ordered();
         // After the client has its reply, send the write as a repair, so that owners with a newer version don't refuse
         // it. That refusal only serves to order a write after those already acknowledged.
         let fresh = *waiter != Waiter::Replied;
-        let plain = OwnerWrite::plain(op.key.clone(), op.version.clone(), op.superseded.clone(), fresh, durability);
-        let receipt = op.receipt.map(|(id, _)| id);
-        let restores = op.restores;
-        let write = OwnerWrite { apply: op.apply.clone(), receipt, ordered, restores, ..plain };
-        let owners: Nodes = op.unanswered().filter(|owner| only.is_none_or(|only| only == *owner)).collect();
+        let write = owner_write(op, fresh);
+        let is_due = |owner: &NodeId| only.is_none_or(|only| only == *owner);
+        let owners: Nodes = if fresh {
+            op.awaited().filter(|owner| is_due(owner) && !op.deferred_owners().contains(owner)).collect()
+        } else {
+            op.unanswered().filter(is_due).collect()
+        };
         let mut refused = false;
         for (write, owner) in repeat_n(write, owners.len()).zip(owners) {
             if owner == self.view.me && busy {
@@ -355,20 +368,7 @@ impl Node {
             } else if owner == self.view.me {
                 self.write_local(step, JobFor::Own(tag), write, policy);
             } else {
-                let OwnerWrite { key, version, superseded, fresh, durability, receipt, .. } = write;
-                let message = Message::Write {
-                    tag,
-                    key,
-                    version,
-                    superseded,
-                    fresh,
-                    ordered,
-                    restores,
-                    ring_digest,
-                    durability,
-                    receipt,
-                };
-                self.send(step, owner, message);
+                self.send(step, owner, write_message(tag, write, ring_digest));
             }
         }
         // Count the local store's refusal only after sending to the peers. Otherwise it could end the operation before
@@ -402,7 +402,11 @@ impl Node {
             WriteOutcome::StaleTimestamp { latest } if *latest >= Hlc::LAST => &refused,
             outcome => outcome,
         };
+        let deferred = Nodes::from_slice(op.deferred_owners());
         let next = op.answered(owner, outcome);
+        if op.is_ordered() {
+            deferred.into_iter().for_each(|owner| self.send_write(step, tag, Some(owner)));
+        }
         if let WriteOutcome::DotAllocated(_) | WriteOutcome::Applied { .. } = outcome {
             // The local store has allocated the dot, so the write can go to the other owners.
             self.send_write(step, tag, None);
@@ -440,14 +444,9 @@ impl Node {
             // With a later timestamp, it could replace a client's write.
             return self.finish(step, tag, Err(op.timed_out()));
         }
-        let replicas = self.replica_set(
-            step.now.mono_us,
-            &op.key,
-            op.sloppy,
-            QuorumOptions { quorum: op.quorum, zones_min: Some(op.zones_min()) },
-        );
+        let replicas = self.replica_set(step.now.mono_us, &op.key, op.sloppy, op.options);
         // Only an owner can allocate a dot. So a write that still needs its dot requires this node to be an owner.
-        let can_proceed = |replicas: &ReplicaSet| !op.lacks_dot() || replicas.owners.contains(&self.view.me);
+        let can_proceed = |replicas: &ReplicaSet| !op.lacks_dot() || replicas.counted().contains(&self.view.me);
         let replicas = match replicas {
             Ok(replicas) if can_proceed(&replicas) => replicas,
             // The keyspace was dropped, so any copy of this write that an owner stored is deleted too. Report a

@@ -4,7 +4,7 @@ use super::delays::{OwnSpeed, PeerDelay, PeerSpeed};
 use super::pace::Pace;
 use super::ring_digests::RingDigests;
 use crate::cluster::gossip::{GossipSettings, Membership};
-use crate::cluster::{Keyspace, State};
+use crate::cluster::{Keyspace, Owners, State};
 use crate::coordinator::put::ReplicaSet;
 use crate::coordinator::votes::Votes;
 use crate::model::id::{Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId};
@@ -14,6 +14,7 @@ use crate::model::version::Version;
 use crate::protocol::error::OpError;
 use crate::protocol::job::HintId;
 use crate::protocol::message::Message;
+use crate::protocol::reach::Reach;
 use crate::protocol::timing::{DiskDelay, HEARTBEAT_US};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -40,6 +41,13 @@ pub(crate) struct Peer {
     pub(crate) promised: Hlc,
 }
 
+impl Peer {
+    /// Whether the peer has just sent a frame. `None` before its first one.
+    fn is_heard(&self, now_us: MonoUs) -> Option<bool> {
+        self.speed.heard_us().map(|at_us| now_us <= at_us + AWAY_AFTER_US)
+    }
+}
+
 /// A node's identity and settings, and what it knows about the cluster. Subsystems can only read it.
 #[derive(Debug)]
 pub(crate) struct NodeView {
@@ -49,6 +57,8 @@ pub(crate) struct NodeView {
     /// This process's incarnation: a number that the cluster assigns each time the node starts. Zero until it is
     /// assigned. The node coordinates no writes until then.
     pub(crate) incarnation: Incarnation,
+    /// When the current or latest step began.
+    pub(crate) step_us: MonoUs,
     pub(crate) limits: Limits,
     pub(crate) gossip: GossipSettings,
     /// The seed for all random choices that the node makes.
@@ -85,7 +95,16 @@ impl NodeView {
     }
 
     pub(crate) fn is_alive(&self, node: NodeId) -> bool {
-        self.membership.as_ref().is_some_and(|m| m.is_alive(node))
+        self.membership.as_ref().is_some_and(|m| m.is_alive(node)) || self.is_alive_without_gossip(node)
+    }
+
+    /// A node that restarts in a cut-off region serves before it is admitted, and has no gossip until then. So it
+    /// judges all peers by their frames, and its neighbors judge it by its frames.
+    fn is_alive_without_gossip(&self, node: NodeId) -> bool {
+        let regions = &self.state.regions;
+        regions.exist()
+            && (self.membership.is_none() || regions.of(node) == regions.of(self.me))
+            && self.peers.get(&node).is_some_and(|peer| peer.linked && peer.is_heard(self.step_us) == Some(true))
     }
 
     pub(crate) fn is_linked(&self, node: NodeId) -> bool {
@@ -99,8 +118,7 @@ impl NodeView {
 
     /// Whether gossip has declared `node` dead, and its stream agrees. No request waits for such a node.
     pub(crate) fn is_away(&self, now_us: MonoUs, node: NodeId) -> bool {
-        let is_silent =
-            |peer: &Peer| peer.speed.heard_us().map_or(!peer.linked, |at_us| now_us > at_us + AWAY_AFTER_US);
+        let is_silent = |peer: &Peer| !peer.is_heard(now_us).unwrap_or(peer.linked);
         self.membership.as_ref().is_some_and(|gossip| !gossip.is_alive(node))
             && self.peers.get(&node).is_none_or(is_silent)
     }
@@ -116,12 +134,12 @@ impl NodeView {
     }
 
     /// Whether the disk of `owner` is stalled, while a quorum of the other owners goes on storing writes.
-    pub(crate) fn misses_writes(&self, owner: NodeId, (keyspace, partition): (KeyspaceId, PartitionId)) -> bool {
+    pub(crate) fn misses_writes(&self, owner: NodeId, place: (KeyspaceId, PartitionId)) -> bool {
         let is_stalled = |node| match node == self.me {
             true => self.is_disk_stalled(),
             false => self.peers.get(&node).is_some_and(|peer| peer.speed.report().disk.stalls_writes()),
         };
-        let owners = self.state.owners_of(partition, keyspace);
+        let owners = self.owners(place, Reach::RegionOf(owner));
         let storing = owners.read.iter().filter(|node| self.is_reachable(**node) && !is_stalled(**node));
         is_stalled(owner) && storing.count() >= usize::from(owners.w[0])
     }
@@ -155,6 +173,11 @@ impl NodeView {
 
     pub(crate) fn place_of(&self, key: &Key) -> (KeyspaceId, PartitionId) {
         (key.keyspace, key.place(self.state.partition_bits).partition)
+    }
+
+    /// The owners of a partition in the home region of a request. Unless the keyspace is regional, those are all.
+    pub(crate) fn owners(&self, (keyspace, partition): (KeyspaceId, PartitionId), reach: Reach) -> Owners<'_> {
+        self.state.owners_in(partition, keyspace, reach.home(&self.state, self.me))
     }
 
     /// Whether owners still accept client reads and writes from `epoch`. A coordinator may be one epoch behind.

@@ -339,6 +339,8 @@ impl Hints {
         } else if let Some(queue) = self.queues.remove(&owner) {
             self.bytes -= queue.pending.bytes;
             cx.stats.hints_dropped[HintDropped::Removed as usize] += queue.pending.count;
+            // The member's successors have fetched in its region, where these writes may not have arrived by then.
+            self.needs_sync.everything |= queue.pending.count > 0 && cx.view.state.regions.exist();
         }
     }
 

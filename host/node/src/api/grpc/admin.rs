@@ -21,6 +21,7 @@ use crate::observe::metrics::Surface;
 use crate::security::{Action, Caller};
 use crate::service::convert::Checker;
 use crate::service::handle::Handle;
+use crate::service::status::region_name;
 use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use keyspaces::{keyspace_response, validator_of};
@@ -111,6 +112,7 @@ impl AdminService {
                 standing: members::member_state(member.state).into(),
                 partitions_next: state.change.as_ref().map(|change| owned(&change.next, *node)),
                 delay: delays.iter().find(|delay| delay.node == node.0).copied(),
+                region: region_name(&state, *node).to_owned(),
             }
         };
         state.members.iter().map(member).collect()
@@ -153,7 +155,8 @@ impl AdminService {
         let epoch = state.epoch.0;
         let partitions = ring.partitions() as u32;
         let due = state.has_pending_requests();
-        Ok(RingResponse { epoch, partitions, ranges, partition, change, due })
+        let (region, region_copies) = (region_name(&state, self.handle.node).to_owned(), state.regions.copies.into());
+        Ok(RingResponse { epoch, partitions, ranges, partition, change, due, region, region_copies })
     }
 }
 
@@ -252,6 +255,24 @@ impl Admin for AdminService {
         self.answer(self.change(request).await)
     }
 
+    async fn list_regions(
+        &self,
+        _: Request<v1::ListRegionsRequest>,
+    ) -> Result<Response<v1::ListRegionsResponse>, Status> {
+        Ok(Response::new(self.regions().await))
+    }
+
+    async fn plan_region(&self, request: Request<v1::ChangeRegionRequest>) -> Result<Response<v1::RegionPlan>, Status> {
+        self.answer(self.region_plan(request.into_inner()).await)
+    }
+
+    async fn change_region(
+        &self,
+        request: Request<v1::ChangeRegionRequest>,
+    ) -> Result<Response<v1::RegionPlan>, Status> {
+        self.answer(self.region_change(request).await)
+    }
+
     async fn moves(&self, _: Request<MovesRequest>) -> Result<Response<MovesResponse>, Status> {
         Ok(Response::new(self.moves()))
     }
@@ -275,7 +296,7 @@ impl Admin for AdminService {
         let state = self.state();
         let response = |(id, keyspace): (&KeyspaceId, &Keyspace)| {
             let wanted = state.copies_wanted(*id).unwrap_or(keyspace.copies());
-            keyspace_response(*id, keyspace, validator_of(&state, *id), wanted, state.epoch.0)
+            keyspace_response(*id, keyspace, validator_of(&state, *id), wanted, &state)
         };
         let caller = Caller::of(&request)?;
         let latest = self.committed_state();
@@ -313,8 +334,8 @@ impl Admin for AdminService {
     ) -> Result<Response<Self::InstallPluginStream>, Status> {
         let caller = Caller::of(&request)?;
         let (sign, pieces) = signer_and_message(request);
-        let hash = self.answer(self.install(pieces, sign).await)?.into_inner();
-        let progress = plugins::progress(self.handle.clone(), hash).map(move |mut progress| {
+        let installed = self.answer(self.install(pieces, sign).await)?.into_inner();
+        let progress = plugins::progress(self.handle.clone(), installed).map(move |mut progress| {
             hide_samples(&caller, progress.iter_mut().flat_map(|progress| &mut progress.plugin));
             progress
         });

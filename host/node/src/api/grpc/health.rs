@@ -2,7 +2,6 @@
 //! measure.
 
 use crate::service::handle::Handle;
-use crate::service::view::NodeView;
 use mks_proto::{CUT_OFF_DELAY, PEER_DELAY_HEADER};
 use tonic::{Request, Response, Status};
 use tonic_health::pb::health_server::{Health, HealthServer};
@@ -14,9 +13,12 @@ pub(super) fn server(handle: Handle, reporter: HealthReporter) -> HealthServer<i
     HealthServer::new(NodeHealth { handle, standard: HealthService::from_health_reporter(reporter) })
 }
 
-fn peer_delay_us(view: &NodeView) -> u64 {
-    let dead = view.peers.iter().filter(|peer| !peer.alive).count();
-    if 2 * dead > view.peers.len() + 1 { CUT_OFF_DELAY.as_micros() as u64 } else { view.own_delay.report.nearest_us }
+/// A region that is cut off still serves its clients, so only the peers in the node's own region count as missing.
+fn peer_delay_us(handle: &Handle) -> u64 {
+    let (view, state) = (handle.view.load(), handle.state.load());
+    let peers = || view.peers.iter().filter(|peer| state.regions.of(peer.node) == state.regions.of(handle.node));
+    let dead = peers().filter(|peer| !peer.alive).count();
+    if 2 * dead > peers().count() + 1 { CUT_OFF_DELAY.as_micros() as u64 } else { view.own_delay.report.nearest_us }
 }
 
 struct NodeHealth {
@@ -30,7 +32,7 @@ impl Health for NodeHealth {
 
     async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
         let mut response = self.standard.check(request).await?;
-        let delay_us = peer_delay_us(&self.handle.view.load());
+        let delay_us = peer_delay_us(&self.handle);
         response.metadata_mut().insert(PEER_DELAY_HEADER, delay_us.into());
         Ok(response)
     }

@@ -110,12 +110,12 @@ impl Kv for KvService {
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<WriteResponse>, Status> {
         let (reply, signer) = self.execute(request, |checker, message| checker.put(message)).await?;
-        Ok(Response::new(convert::written(reply, &signer)?))
+        Ok(Response::new(convert::written(&self.handle, reply, &signer)?))
     }
 
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
         let (reply, signer) = self.execute(request, |checker, message| checker.get(message)).await?;
-        match convert::found(reply, &signer) {
+        match convert::found(&self.handle, reply, &signer) {
             // Report an absent key with an empty response instead of `NotFound` if its causal context is large. An
             // error carries the context in headers, which clients limit to a few KiB.
             Err(Fault { reason: Reason::NotFound, context, session, .. }) if context.len() > CONTEXT_BYTES_MAX => {
@@ -135,7 +135,7 @@ impl Kv for KvService {
 
     async fn delete(&self, request: Request<DeleteRequest>) -> Result<Response<WriteResponse>, Status> {
         let (reply, signer) = self.execute(request, |checker, message| checker.delete(message)).await?;
-        Ok(Response::new(convert::written(reply, &signer)?))
+        Ok(Response::new(convert::written(&self.handle, reply, &signer)?))
     }
 
     async fn delete_range(
@@ -150,58 +150,58 @@ impl Kv for KvService {
 
     async fn batch(&self, request: Request<BatchRequest>) -> Result<Response<BatchResponse>, Status> {
         let (reply, signer) = self.execute(request, |checker, message| checker.batch(message)).await?;
-        Ok(Response::new(convert::batch(reply, &signer)?))
+        Ok(Response::new(convert::batch(&self.handle, reply, &signer)?))
     }
 
     async fn put_if(&self, request: Request<PutIfRequest>) -> Result<Response<WriteResponse>, Status> {
         let (reply, signer) = self.execute(request, |checker, message| checker.put_if(message)).await?;
         let clock_offset_max_ms = self.handle.limits.clock_offset_max_ms;
-        Ok(Response::new(WriteResponse { clock_offset_max_ms, ..convert::written(reply, &signer)? }))
+        Ok(Response::new(WriteResponse { clock_offset_max_ms, ..convert::written(&self.handle, reply, &signer)? }))
     }
 
     async fn delete_if(&self, request: Request<DeleteIfRequest>) -> Result<Response<WriteResponse>, Status> {
         let (reply, signer) = self.execute(request, |checker, message| checker.delete_if(message)).await?;
-        Ok(Response::new(convert::written(reply, &signer)?))
+        Ok(Response::new(convert::written(&self.handle, reply, &signer)?))
     }
 
     async fn batch_if(&self, request: Request<BatchIfRequest>) -> Result<Response<BatchResponse>, Status> {
         let (reply, signer) = self.execute(request, |checker, message| checker.batch_if(message)).await?;
-        Ok(Response::new(convert::batch(reply, &signer)?))
+        Ok(Response::new(convert::batch(&self.handle, reply, &signer)?))
     }
 
     async fn touch(&self, request: Request<TouchRequest>) -> Result<Response<WriteResponse>, Status> {
         let (reply, signer) = self.execute(request, |checker, message| checker.touch(message)).await?;
-        Ok(Response::new(convert::written(reply, &signer)?))
+        Ok(Response::new(convert::written(&self.handle, reply, &signer)?))
     }
 
     async fn put_keeping_ttl(&self, request: Request<PutKeepingTtlRequest>) -> Result<Response<WriteResponse>, Status> {
         let (reply, signer) = self.execute(request, |checker, message| checker.put_keeping_ttl(message)).await?;
-        Ok(Response::new(convert::written(reply, &signer)?))
+        Ok(Response::new(convert::written(&self.handle, reply, &signer)?))
     }
 
     async fn apply(&self, request: Request<ApplyRequest>) -> Result<Response<ApplyResponse>, Status> {
         let (reply, _) = self.execute(request, |checker, message| checker.apply(message)).await?;
-        Ok(Response::new(convert::applied(reply)?))
+        Ok(Response::new(convert::applied(&self.handle, reply)?))
     }
 
     async fn apply_and_view(&self, request: Request<ApplyAndViewRequest>) -> Result<Response<ApplyResponse>, Status> {
         let (reply, _) = self.execute(request, |checker, message| checker.apply_and_view(message)).await?;
-        Ok(Response::new(convert::applied(reply)?))
+        Ok(Response::new(convert::applied(&self.handle, reply)?))
     }
 
     async fn view(&self, request: Request<ViewRequest>) -> Result<Response<ViewResponse>, Status> {
         let (reply, _) = self.execute(request, |checker, message| checker.view(message)).await?;
-        Ok(Response::new(convert::viewed(reply)?))
+        Ok(Response::new(convert::viewed(&self.handle, reply)?))
     }
 
     async fn put_state(&self, request: Request<PutStateRequest>) -> Result<Response<WriteResponse>, Status> {
         let (reply, signer) = self.execute(request, |checker, message| checker.put_state(message)).await?;
-        Ok(Response::new(convert::written(reply, &signer)?))
+        Ok(Response::new(convert::written(&self.handle, reply, &signer)?))
     }
 
     async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
         let (reply, signer) = self.execute(request, |checker, message| checker.range(message)).await?;
-        Ok(Response::new(convert::ranged(reply, &signer)?))
+        Ok(Response::new(convert::ranged(&self.handle, reply, &signer)?))
     }
 
     async fn scan(&self, request: Request<ScanRequest>) -> Result<Response<Self::ScanStream>, Status> {

@@ -130,7 +130,7 @@ impl<I> Session<I> {
                 self.ready.push_back(match reply {
                     Ok((reply, held)) => {
                         self.caller.charge(&reply);
-                        (convert::session_result(id, &signer, reply, &self.handle.limits), Some(held))
+                        (convert::session_result(&self.handle, id, &signer, reply), Some(held))
                     }
                     Err(fault) => (convert::session_fault(id, fault), None),
                 });
@@ -154,7 +154,7 @@ impl<I> Session<I> {
                 Ok(mut request) => {
                     self.in_flight += 1;
                     request.connection = self.unread.connection(self.handle.node);
-                    let signer = TokenSigner::of(&self.handle.tokens, &state, &request);
+                    let signer = TokenSigner::of(&self.handle.tokens, &state, self.handle.node, &request);
                     let unread = Arc::clone(&self.unread);
                     let replies = self.sender.clone();
                     let disclosure = checker.disclosure(&request, usize::MAX);

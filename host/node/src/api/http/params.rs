@@ -98,6 +98,13 @@ impl Params {
         }
     }
 
+    fn region(&mut self) -> Result<String, Fault> {
+        match self.take("region") {
+            Some(name) if name.is_empty() => Err(Fault::invalid("region is empty; name one, or leave it out")),
+            name => Ok(String::from_utf8_lossy(&name.unwrap_or_default()).into_owned()),
+        }
+    }
+
     fn request_id(&mut self) -> Result<Bytes, Fault> {
         let Some(hex) = self.take("request_id") else { return Ok(Bytes::new()) };
         // Accept the usual text of a UUID, which has four hyphens.
@@ -125,6 +132,7 @@ impl Params {
             sloppy: self.flag("sloppy")?,
             retried: self.flag("retried")?,
             session: Bytes::new(),
+            region: self.region()?,
             node_confirms: self.number("node_confirms")?.unwrap_or_default(),
         })
     }
@@ -134,8 +142,19 @@ impl Params {
     /// # Errors
     /// If a parameter is unknown or malformed.
     pub fn range(query: &[u8], keyspace: String, partition_key: Bytes) -> Result<RangeRequest, Fault> {
-        const KNOWN: [&str; 10] =
-            ["prefix", "start", "end", "reverse", "limit", "show", "next", "r", "node_confirms", "deadline_ms"];
+        const KNOWN: [&str; 11] = [
+            "prefix",
+            "start",
+            "end",
+            "reverse",
+            "limit",
+            "show",
+            "next",
+            "r",
+            "node_confirms",
+            "region",
+            "deadline_ms",
+        ];
         let mut params = Self::parse(query, &[&KNOWN[..], &FILTER].concat())?;
         Ok(RangeRequest {
             key: Some(Key { keyspace, partition_key, sort_key: Bytes::new() }),
@@ -175,7 +194,7 @@ impl Params {
     /// # Errors
     /// If a parameter is unknown or malformed.
     pub fn scan(query: &[u8], keyspace: String) -> Result<ScanRequest, Fault> {
-        const KNOWN: [&str; 10] = [
+        const KNOWN: [&str; 11] = [
             "prefix",
             "show",
             "segment",
@@ -185,6 +204,7 @@ impl Params {
             "bytes_per_second",
             "r",
             "node_confirms",
+            "region",
             "deadline_ms",
         ];
         let mut params = Self::parse(query, &[&KNOWN[..], &FILTER].concat())?;
@@ -272,6 +292,7 @@ impl Params {
         Ok(ReadOptions {
             r: self.number("r")?,
             session: Bytes::new(),
+            region: self.region()?,
             deadline_ms: self.number("deadline_ms")?,
             node_confirms: self.number("node_confirms")?.unwrap_or_default(),
         })

@@ -126,7 +126,8 @@ reasons! {
         "If all nodes say so, start the owners.", from(OpError::NoOwner);
     /// The node has too much to do or too many connections, holds too many unread answers, or stops.
     Busy = "BUSY", ResourceExhausted, SERVICE_UNAVAILABLE, Yes,
-        "Send fewer requests at once, and read the answers.", from(OpError::Busy { .. });
+        "Send fewer requests at once, and read the answers.",
+        from(OpError::Busy { .. } | OpError::Inspector { error: InspectError::NoSpace(_) });
     /// The cluster waits for its first nodes.
     Forming = "FORMING", Unavailable, SERVICE_UNAVAILABLE, Yes,
         "Start the other nodes.", from(OpError::Forming { .. });
@@ -179,7 +180,7 @@ reasons! {
     /// The validator of the keyspace or the filter of the request failed, took too long, or is not on this node.
     InspectorFailed = "INSPECTOR_FAILED", Internal, INTERNAL_SERVER_ERROR, No,
         "`mks plugin logs NAME` shows its failures.",
-        from(OpError::Inspector { error: InspectError::Failed(_) | InspectError::NoSpace(_) });
+        from(OpError::Inspector { error: InspectError::Failed(_) });
     /// A keyspace of that name exists, or a plugin of that name and version with other content.
     Exists = "EXISTS", AlreadyExists, CONFLICT, No,
         "Choose another name, or a new version of the plugin.";

@@ -99,7 +99,7 @@ impl Outcome {
             Ok(_) => Self::Ok,
             Err(OpError::Invalid(_) | OpError::UnknownKeyspace(_) | OpError::ContextNeeded) => Self::Invalid,
             Err(OpError::TooLarge { .. }) => Self::TooLarge,
-            Err(OpError::Busy { .. }) => Self::Busy,
+            Err(OpError::Busy { .. } | OpError::Inspector { error: InspectError::NoSpace(_) }) => Self::Busy,
             Err(
                 OpError::Timeout { .. } | OpError::EarlierAttempt { .. } | OpError::BehindSession | OpError::Forgotten,
             ) => Self::Timeout,

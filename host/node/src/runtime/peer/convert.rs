@@ -8,6 +8,7 @@ mod sync;
 use super::forward;
 use bytes::Bytes;
 use mks_logic::cluster::RingDigest;
+use mks_logic::cluster::ring::RING_WIDTH_MAX;
 use mks_logic::index::receipt::ReceiptId;
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
@@ -44,12 +45,14 @@ pub fn to_wire(message: Message) -> PeerMessage {
             let key = Some(key_to_wire(key));
             let ring_digest = ring_digest.0;
             let receipt = receipt.map(|id| id.0);
-            (tag, Body::Write(wire::Write { key, record, fresh, sync, ring_digest, ordered, receipt, restores }))
+            let direct = wire::Write::default();
+            let write = wire::Write { key, record, fresh, sync, ring_digest, ordered, receipt, restores, ..direct };
+            (tag, Body::Write(write))
         }
+        Message::Relay { coordinator, next, write } => return relay_to_wire(coordinator, &next, *write),
         Message::Dedup { tag, key, id, claim } => {
             let key = Some(key_to_wire(key));
-            let receipt = Some(id.0);
-            let claim = claim.0;
+            let (receipt, claim) = (Some(id.0), claim.0);
             (tag, Body::Read(wire::Read { key, epoch: 0, record: false, ring_digest: 0, receipt, claim }))
         }
         Message::StoreHint { tag, owner, key, version, superseded, ring_digest, durability } => {
@@ -64,8 +67,7 @@ pub fn to_wire(message: Message) -> PeerMessage {
         Message::Read { tag, key, epoch, ring_digest, want } => {
             let record = want == Want::Record;
             let key = Some(key_to_wire(key));
-            let epoch = epoch.0;
-            let ring_digest = ring_digest.0;
+            let (epoch, ring_digest) = (epoch.0, ring_digest.0);
             (tag, Body::Read(wire::Read { key, epoch, record, ring_digest, receipt: None, claim: 0 }))
         }
         Message::Found { tag, outcome } => {
@@ -97,6 +99,15 @@ pub fn to_wire(message: Message) -> PeerMessage {
     PeerMessage { tag: tag.0, body: Some(body) }
 }
 
+fn relay_to_wire(coordinator: NodeId, next: &[NodeId], write: Message) -> PeerMessage {
+    let mut message = to_wire(write);
+    if let Some(Body::Write(write)) = &mut message.body {
+        write.coordinator = Some(coordinator.0);
+        write.relay_to = next.iter().map(|node| node.0).collect();
+    }
+    message
+}
+
 /// Decodes a peer's message without copying its values. Validates every number that this node later uses as an index.
 ///
 /// # Errors
@@ -104,27 +115,7 @@ pub fn to_wire(message: Message) -> PeerMessage {
 pub fn from_wire(message: PeerMessage) -> Result<Message, Malformed> {
     let tag = Tag(message.tag);
     match message.body.ok_or(Malformed("a message of an unknown kind"))? {
-        Body::Write(write) => {
-            let durability = if write.sync { Durability::Sync } else { Durability::Os };
-            let key = key_from_wire(write.key)?;
-            let (version, superseded) = single_version(&write.record)?;
-            let fresh = write.fresh;
-            let ordered = write.ordered;
-            let ring_digest = RingDigest(write.ring_digest);
-            let receipt = write.receipt.map(ReceiptId);
-            Ok(Message::Write {
-                tag,
-                key,
-                version,
-                superseded,
-                fresh,
-                ordered,
-                restores: write.restores,
-                ring_digest,
-                durability,
-                receipt,
-            })
-        }
+        Body::Write(write) => write_from_wire(tag, write),
         Body::StoreHint(keep) => {
             let durability = if keep.sync { Durability::Sync } else { Durability::Os };
             let owner = NodeId(keep.owner);
@@ -171,6 +162,25 @@ pub fn from_wire(message: PeerMessage) -> Result<Message, Malformed> {
         }
         Body::Paxos(ask) => paxos::ask_from_wire(tag, ask),
         Body::Vote(vote) => Ok(Message::Voted { tag, vote: paxos::vote_from_wire(vote)? }),
+    }
+}
+
+fn write_from_wire(tag: Tag, write: wire::Write) -> Result<Message, Malformed> {
+    let wire::Write { key, record, fresh, sync, ring_digest, ordered, receipt, restores, relay_to, coordinator } =
+        write;
+    let durability = if sync { Durability::Sync } else { Durability::Os };
+    let key = key_from_wire(key)?;
+    let (version, superseded) = single_version(&record)?;
+    let (ring_digest, receipt) = (RingDigest(ring_digest), receipt.map(ReceiptId));
+    let write =
+        Message::Write { tag, key, version, superseded, fresh, ordered, restores, ring_digest, durability, receipt };
+    match coordinator.map(NodeId) {
+        None if relay_to.is_empty() => Ok(write),
+        None => Err(Malformed("a relayed write without its coordinator")),
+        Some(_) if relay_to.len() > usize::from(RING_WIDTH_MAX) => Err(Malformed("a write for too many owners")),
+        Some(coordinator) => {
+            Ok(Message::Relay { coordinator, next: relay_to.into_iter().map(NodeId).collect(), write: Box::new(write) })
+        }
     }
 }
 
@@ -374,6 +384,22 @@ mod tests {
         for message in samples() {
             assert_eq!(from_wire(to_wire(message.clone())), Ok(message));
         }
+    }
+
+    fn relay(next: std::ops::Range<u64>) -> Message {
+        let write = samples().into_iter().find(|message| matches!(message, Message::Write { .. })).unwrap();
+        Message::Relay { coordinator: NodeId(7), next: next.map(NodeId).collect(), write: Box::new(write) }
+    }
+
+    #[test]
+    fn a_relayed_write_round_trips_with_up_to_15_further_owners() {
+        for message in [relay(1..1), relay(1..16)] {
+            assert_eq!(from_wire(to_wire(message.clone())), Ok(message));
+        }
+        assert_eq!(from_wire(to_wire(relay(1..17))), Err(Malformed("a write for too many owners")));
+        let Some(Body::Write(write)) = to_wire(relay(1..3)).body else { panic!("a relay is a write on the wire") };
+        let body = Some(Body::Write(wire::Write { coordinator: None, ..write }));
+        assert!(from_wire(PeerMessage { tag: 1, body }).is_err());
     }
 
     #[test]

@@ -5,7 +5,7 @@ use super::span::{span_from_wire, span_to_wire};
 use crate::format::pack;
 use bytes::Bytes;
 use mks_logic::model::context::Context;
-use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
+use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, RegionId};
 use mks_logic::model::time::Hlc;
 use mks_logic::model::trail::Trail;
 use mks_logic::model::version::{Lineage, Version};
@@ -14,12 +14,13 @@ use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::operation::{Condition, Operation};
 use mks_logic::protocol::page::{Filter, Listed, Listing, Show, Span};
+use mks_logic::protocol::reach::Reach;
 use mks_logic::protocol::request::{Origin, Request};
 use mks_logic::protocol::session::Session;
 use mks_logic::protocol::watch::{Cursor, Poll, Polled};
 use mks_proto::v1::forwarded_error::Error as WireError;
 use mks_proto::v1::forwarded_reply::Reply as WireReply;
-use mks_proto::v1::forwarded_request::{Condition as WireCondition, Operation as WireOperation};
+use mks_proto::v1::forwarded_request::{Condition as WireCondition, Operation as WireOperation, Reach as WireReach};
 use mks_proto::v1::{
     ForwardedApplied, ForwardedError, ForwardedFilter, ForwardedForming, ForwardedFound, ForwardedList,
     ForwardedListed, ForwardedNodes, ForwardedPoll, ForwardedPolled, ForwardedPut, ForwardedReply, ForwardedRequest,
@@ -93,6 +94,7 @@ pub fn encode_request(request: &Request) -> Bytes {
             Condition::Present => WireCondition::IfPresent(true),
             Condition::Revision(revision) => WireCondition::IfRevision(revision.0),
         }),
+        reach: wire_reach(request.reach),
     };
     wire.encode_to_vec().into()
 }
@@ -161,13 +163,37 @@ pub fn decode_request(bytes: Bytes) -> Result<Request, Malformed> {
         question: wire.question,
         validated_by: (!wire.validated_by.is_empty()).then(|| hash(&wire.validated_by).map(Box::new)).transpose()?,
         filter: wire.filter.map(filter).transpose()?,
+        reach: reach(wire.reach)?,
         expires_ms: wire.expires_ms,
         session: wire.session.as_deref().map(session).transpose()?,
-        condition: wire.condition.map(|condition| match condition {
-            WireCondition::IfAbsent(_) => Condition::Absent,
-            WireCondition::IfPresent(_) => Condition::Present,
-            WireCondition::IfRevision(revision) => Condition::Revision(Hlc(revision)),
-        }),
+        condition: wire.condition.map(condition),
+    })
+}
+
+const fn condition(wire: WireCondition) -> Condition {
+    match wire {
+        WireCondition::IfAbsent(_) => Condition::Absent,
+        WireCondition::IfPresent(_) => Condition::Present,
+        WireCondition::IfRevision(revision) => Condition::Revision(Hlc(revision)),
+    }
+}
+
+/// The receiver knows which node has forwarded a request, so the default home needs no field.
+fn wire_reach(reach: Reach) -> Option<WireReach> {
+    match reach {
+        Reach::Own | Reach::RegionOf(_) => None,
+        Reach::Named(region) => Some(WireReach::NamedRegion(region.0.into())),
+        Reach::All => Some(WireReach::AllRegions(true)),
+    }
+}
+
+fn reach(wire: Option<WireReach>) -> Result<Reach, Malformed> {
+    Ok(match wire {
+        None => Reach::Own,
+        Some(WireReach::NamedRegion(id)) => {
+            Reach::Named(RegionId(id.try_into().map_err(|_| malformed("no such region"))?))
+        }
+        Some(WireReach::AllRegions(_)) => Reach::All,
     })
 }
 
@@ -330,7 +356,8 @@ fn wire_error(error: &OpError) -> WireError {
         }
         OpError::Inspector { error } => match error.clone() {
             InspectError::Refused(text) => WireError::InspectorRefused(text),
-            InspectError::Failed(text) | InspectError::NoSpace(text) => WireError::InspectorFailed(text),
+            InspectError::Failed(text) => WireError::InspectorFailed(text),
+            InspectError::NoSpace(_) => WireError::Busy(0),
             InspectError::Quarantined(name) => WireError::InspectorQuarantined(name),
         },
     }

@@ -60,6 +60,7 @@ pub(super) fn message_bytes(message: &Message) -> usize {
         | Message::Written { outcome: WriteOutcome::DedupAnswer(Some((_, record))), .. } => {
             record.versions().iter().map(value).sum::<usize>() + record.superseded().bytes()
         }
+        Message::Relay { write, .. } => message_bytes(write),
         Message::Forward { request, .. } => request.bytes(),
         Message::Sync { ask, .. } => ask.bytes(),
         Message::Synced { answer, .. } => answer.bytes(),

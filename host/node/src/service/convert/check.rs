@@ -1,5 +1,6 @@
 //! Validates client requests against this node's limits, the current cluster state and the caller's rights.
 
+mod quorum;
 mod condition;
 mod lifetime;
 mod filter;
@@ -219,7 +220,7 @@ impl<'a> Checker<'a> {
         self.start(Request {
             condition: None,
             operation,
-            quorum: options.r.map(|r| quorum("r", r, keyspace)).transpose()?,
+            quorum: options.r.map(|r| self.quorum("r", r, keyspace)).transpose()?,
             durability: None,
             deadline_ms: self.deadline_ms(options.deadline_ms)?,
             ttl_ms: None,
@@ -231,12 +232,13 @@ impl<'a> Checker<'a> {
             first_arrived_ms: None,
             context: None,
             sloppy: false,
-            node_confirms: node_confirms(options.node_confirms, keyspace)?,
+            node_confirms: self.node_confirms(options.node_confirms, keyspace)?,
             connection: 0,
             origin: Origin::Client,
             backdated_after: None,
             validated_by: None,
             filter: None,
+            reach: self.reach(&options.region)?,
             session: self.session_token(&options.session)?,
         })
     }
@@ -386,8 +388,8 @@ impl<'a> Checker<'a> {
     fn write(self, operation: Operation, options: v1::WriteOptions, keyspaces: &[&Keyspace]) -> Result<Request, Fault> {
         let (mut quorum_of_all, mut confirms_of_all) = (None, None);
         for keyspace in keyspaces {
-            quorum_of_all = options.w.map(|w| quorum("w", w, keyspace)).transpose()?;
-            confirms_of_all = node_confirms(options.node_confirms, keyspace)?;
+            quorum_of_all = options.w.map(|w| self.quorum("w", w, keyspace)).transpose()?;
+            confirms_of_all = self.node_confirms(options.node_confirms, keyspace)?;
         }
         self.start(Request {
             condition: None,
@@ -410,6 +412,7 @@ impl<'a> Checker<'a> {
             backdated_after: None,
             validated_by: None,
             filter: None,
+            reach: self.reach(&options.region)?,
             session: self.session_token(&options.session)?,
         })
     }
@@ -456,23 +459,6 @@ fn size(what: &'static str, bytes: usize, max: usize) -> Result<(), Fault> {
         return Ok(());
     }
     Err(OpError::TooLarge { what, bytes: bytes as u64, max: max as u64 }.into())
-}
-
-fn quorum(what: &str, asked: u32, keyspace: &Keyspace) -> Result<u8, Fault> {
-    let n = keyspace.n;
-    match u8::try_from(asked) {
-        Ok(0) => Err(Fault::invalid(format!("{what} is 0; at least one owner must answer"))),
-        Ok(quorum) if quorum <= n => Ok(quorum),
-        _ => {
-            let name = &keyspace.name;
-            Err(Fault::invalid(format!("{what} is {asked}, but keyspace {name:?} has {n} owners for each key")))
-        }
-    }
-}
-
-/// Validates the option `node_confirms`, the number of zones that a quorum must span. Zero means no requirement.
-fn node_confirms(asked: u32, keyspace: &Keyspace) -> Result<Option<u8>, Fault> {
-    if asked == 0 { Ok(None) } else { quorum("node_confirms", asked, keyspace).map(Some) }
 }
 
 /// Converts the protobuf enum `Durability`. Returns `None` if it is unspecified, so the keyspace's default applies.

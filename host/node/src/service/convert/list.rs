@@ -1,8 +1,9 @@
 //! Converts pages of keys and of changes into protobuf responses.
 
-use super::get_response;
+use super::{answer_of, get_response};
 use crate::format::fault::Fault;
 use crate::format::token::TokenSigner;
+use crate::service::handle::Handle;
 use crate::service::stream::watch::Notice;
 use bytes::Bytes;
 use mks_logic::protocol::answer::{Answer, Reply};
@@ -13,8 +14,8 @@ use mks_proto::v1::{Change, Item, RangeResponse, WatchResponse};
 ///
 /// # Errors
 /// If the reply is an error.
-pub fn ranged(reply: Reply, signer: &TokenSigner) -> Result<RangeResponse, Fault> {
-    match reply? {
+pub fn ranged(handle: &Handle, reply: Reply, signer: &TokenSigner) -> Result<RangeResponse, Fault> {
+    match answer_of(handle, reply)? {
         Answer::Listed { found, count, rest, .. } => Ok(response(found, count, rest.as_ref(), signer)),
         _ => Err(Fault::wrong_answer()),
     }

@@ -13,8 +13,9 @@ pub use timeout::timeout_of;
 use crate::format::fault::{Fault, Reason};
 use crate::format::token::TokenSigner;
 use crate::format::version::{revision_number, version_message};
+use crate::service::handle::Handle;
+use crate::service::status::request_fault;
 use bytes::Bytes;
-use mks_logic::model::limits::Limits;
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version;
 use mks_logic::protocol::answer::{Answer, Reply};
@@ -23,20 +24,24 @@ use mks_proto::v1::{
     batch_result, get_result, session_result,
 };
 
+fn answer_of(handle: &Handle, reply: Reply) -> Result<Answer, Fault> {
+    reply.map_err(|error| request_fault(handle, error))
+}
+
 /// Builds the response to a put, a delete or a touch.
 ///
 /// # Errors
 /// If the reply is an error. The touch of an absent key gives [`Reason::NotFound`].
-pub fn written(reply: Reply, signer: &TokenSigner) -> Result<WriteResponse, Fault> {
+pub fn written(handle: &Handle, reply: Reply, signer: &TokenSigner) -> Result<WriteResponse, Fault> {
     let session = signer.sign_session(&reply);
     if matches!(&reply, Ok(Answer::Found { versions, .. }) if versions.is_empty()) {
         return Err(Fault { session, ..Fault::new(Reason::NotFound, "the key is absent") });
     }
-    Ok(WriteResponse { session, ..written_part(reply, signer, 0)? })
+    Ok(WriteResponse { session, ..written_part(handle, reply, signer, 0)? })
 }
 
-fn written_part(reply: Reply, signer: &TokenSigner, part: usize) -> Result<WriteResponse, Fault> {
-    match reply? {
+fn written_part(handle: &Handle, reply: Reply, signer: &TokenSigner, part: usize) -> Result<WriteResponse, Fault> {
+    match answer_of(handle, reply)? {
         Answer::Written { written, revision, acks, hints, context } => {
             Ok(write_response(written, revision, acks, hints, signer.sign(part, context.as_ref())))
         }
@@ -48,9 +53,9 @@ fn written_part(reply: Reply, signer: &TokenSigner, part: usize) -> Result<Write
 ///
 /// # Errors
 /// Passes on the error of the get. An absent key gives [`Reason::NotFound`].
-pub fn found(reply: Reply, signer: &TokenSigner) -> Result<GetResponse, Fault> {
+pub fn found(handle: &Handle, reply: Reply, signer: &TokenSigner) -> Result<GetResponse, Fault> {
     let session = signer.sign_session(&reply);
-    match reply? {
+    match answer_of(handle, reply)? {
         Answer::Found { versions, context, .. } => match get_response(versions, signer.sign(0, context.as_ref())) {
             Ok(found) => Ok(GetResponse { session, ..found }),
             Err(context) => Err(Fault { context, session, ..Fault::new(Reason::NotFound, "the key is absent") }),
@@ -60,7 +65,7 @@ pub fn found(reply: Reply, signer: &TokenSigner) -> Result<GetResponse, Fault> {
 }
 
 /// Converts the result of one key in a get of several keys.
-pub(crate) fn got(reply: Reply, signer: &TokenSigner) -> GetResult {
+pub(crate) fn got(handle: &Handle, reply: Reply, signer: &TokenSigner) -> GetResult {
     use get_result::Result;
     let result = match reply {
         Ok(Answer::Found { versions, context, .. }) => {
@@ -68,7 +73,7 @@ pub(crate) fn got(reply: Reply, signer: &TokenSigner) -> GetResult {
             Result::Found(found.unwrap_or_else(|context| GetResponse { context, ..GetResponse::default() }))
         }
         Ok(_) => Result::Error(Fault::wrong_answer().into()),
-        Err(error) => Result::Error(Fault::from(error).into()),
+        Err(error) => Result::Error(request_fault(handle, error).into()),
     };
     GetResult { result: Some(result) }
 }
@@ -77,10 +82,10 @@ pub(crate) fn got(reply: Reply, signer: &TokenSigner) -> GetResult {
 ///
 /// # Errors
 /// If the batch failed as a whole.
-pub fn batch(reply: Reply, signer: &TokenSigner) -> Result<BatchResponse, Fault> {
+pub fn batch(handle: &Handle, reply: Reply, signer: &TokenSigner) -> Result<BatchResponse, Fault> {
     let session = signer.sign_session(&reply);
-    match reply? {
-        Answer::Batch { replies } => Ok(batch_response(replies, signer, session)),
+    match answer_of(handle, reply)? {
+        Answer::Batch { replies } => Ok(batch_response(handle, replies, signer, session)),
         _ => Err(Fault::wrong_answer()),
     }
 }
@@ -89,8 +94,8 @@ pub fn batch(reply: Reply, signer: &TokenSigner) -> Result<BatchResponse, Fault>
 ///
 /// # Errors
 /// Passes on the error of the operation.
-pub fn applied(reply: Reply) -> Result<ApplyResponse, Fault> {
-    match reply? {
+pub fn applied(handle: &Handle, reply: Reply) -> Result<ApplyResponse, Fault> {
+    match answer_of(handle, reply)? {
         Answer::Applied { written, revision, acks, hints, reply, answer } => Ok(ApplyResponse {
             written: written.0,
             revision: revision_number(revision),
@@ -111,8 +116,8 @@ pub fn applied(reply: Reply) -> Result<ApplyResponse, Fault> {
 ///
 /// # Errors
 /// Passes on the error of the read. An absent key gives [`Reason::NotFound`].
-pub fn viewed(reply: Reply) -> Result<ViewResponse, Fault> {
-    match reply? {
+pub fn viewed(handle: &Handle, reply: Reply) -> Result<ViewResponse, Fault> {
+    match answer_of(handle, reply)? {
         Answer::Viewed { answer: Some(answer) } => Ok(ViewResponse { answer }),
         Answer::Viewed { answer: None } => Err(Fault::new(Reason::NotFound, "the key is absent")),
         _ => Err(Fault::wrong_answer()),
@@ -121,28 +126,30 @@ pub fn viewed(reply: Reply) -> Result<ViewResponse, Fault> {
 
 /// Builds the result of a session operation. `id` is the client's id for the operation.
 #[must_use]
-pub fn session_result(id: u64, signer: &TokenSigner, reply: Reply, limits: &Limits) -> SessionResult {
+pub fn session_result(handle: &Handle, id: u64, signer: &TokenSigner, reply: Reply) -> SessionResult {
     use session_result::Result;
     let session = signer.sign_session(&reply);
     let result = match reply {
         Ok(Answer::Written { written, revision, acks, hints, context }) => {
             let written = write_response(written, revision, acks, hints, signer.sign(0, context.as_ref()));
-            let clock_offset_max_ms = revision.map_or(0, |_| limits.clock_offset_max_ms);
+            let clock_offset_max_ms = revision.map_or(0, |_| handle.limits.clock_offset_max_ms);
             Result::Written(WriteResponse { session, clock_offset_max_ms, ..written })
         }
         Ok(Answer::Found { versions, context, .. }) => match get_response(versions, signer.sign(0, context.as_ref())) {
             Ok(found) => Result::Found(GetResponse { session, ..found }),
             Err(context) => return SessionResult { id, context, session, result: Some(Result::NotFound(true)) },
         },
-        Ok(Answer::Applied { .. }) => applied(reply).map_or_else(|fault| Result::Error(fault.into()), Result::Applied),
+        Ok(Answer::Applied { .. }) => {
+            applied(handle, reply).map_or_else(|fault| Result::Error(fault.into()), Result::Applied)
+        }
         Ok(Answer::Viewed { answer: Some(answer) }) => Result::Viewed(ViewResponse { answer }),
         Ok(Answer::Viewed { answer: None }) => Result::NotFound(true),
         Ok(Answer::Listed { found, count, rest, .. }) => {
             Result::Ranged(list::response(found, count, rest.as_ref(), signer))
         }
-        Ok(Answer::Batch { replies }) => Result::Batch(batch_response(replies, signer, session)),
+        Ok(Answer::Batch { replies }) => Result::Batch(batch_response(handle, replies, signer, session)),
         Ok(Answer::Polled(_) | Answer::Packed(_)) => Result::Error(Fault::wrong_answer().into()),
-        Err(error) => Result::Error(Fault::from(error).into()),
+        Err(error) => Result::Error(request_fault(handle, error).into()),
     };
     SessionResult { id, result: Some(result), ..SessionResult::default() }
 }
@@ -171,9 +178,9 @@ fn get_response(versions: Vec<version::Version>, context: Bytes) -> Result<GetRe
     }
 }
 
-fn batch_response(replies: Vec<Reply>, signer: &TokenSigner, session: Bytes) -> BatchResponse {
+fn batch_response(handle: &Handle, replies: Vec<Reply>, signer: &TokenSigner, session: Bytes) -> BatchResponse {
     use batch_result::Result;
-    let one = |(part, reply)| match written_part(reply, signer, part) {
+    let one = |(part, reply)| match written_part(handle, reply, signer, part) {
         Ok(response) => Result::Written(response),
         Err(fault) => Result::Error(fault.into()),
     };

@@ -1,7 +1,7 @@
 //! Diagnoses the cluster by merging the warnings of all nodes into one list.
 
 use super::ready::not_ready;
-use super::{for_site, speed, warnings};
+use super::{for_site, regions, speed, warnings};
 use crate::format::warning::{Code, SHOW_LOG, Scope, Warning};
 use crate::observe::metrics::resident_bytes;
 use crate::service::handle::Handle;
@@ -31,6 +31,7 @@ pub async fn report(handle: &Handle) -> NodeReport {
         hints_counted: handle.view.load().peers.iter().map(|peer| peer.pending.counted).sum(),
         delays: speed::delays(handle),
         epoch: Some(handle.state.load().epoch.0),
+        region_hints: regions::hints_for_others(handle),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Gauges that expose the state of a node and its cluster as metrics.
 
 use super::ready::not_ready;
-use super::{backups, gauge, speed, warnings};
+use super::{backups, gauge, regions, speed, warnings};
 use crate::format::warning::{Code, severity_word};
 use crate::observe::metrics::Sample;
 use crate::service::handle::Handle;
@@ -45,6 +45,7 @@ pub async fn gauges(handle: &Handle) -> Vec<Sample> {
     samples.extend(members(handle, &state));
     samples.extend(keyspaces(handle, &state));
     samples.extend(peers(handle));
+    samples.extend(regions::gauges(handle, &state));
     samples.extend(speed::gauges(handle));
     samples.extend(backups::gauges(&state));
     samples.extend(by_code(handle));

@@ -50,7 +50,7 @@ pub fn gc_waits(handle: &Handle, state: &State) -> Vec<String> {
     if state.ring.is_some() && closed.0 + 2 < state.epoch.0 {
         let name = |node: NodeId| match undrained {
             Some((epoch, why)) if node == handle.node => format!("{} ({})", node, reason(epoch, why)),
-            _ => describe_member(node, &is_down),
+            _ => describe_member(state, node, &is_down),
         };
         let nodes: Vec<String> = state.undrained().map(name).collect();
         waits.push(format!(
@@ -79,14 +79,14 @@ pub fn gc_waits(handle: &Handle, state: &State) -> Vec<String> {
         waits.push(format!("{moving} partitions wait until the change that moves them has completed"));
     }
     for (node, count) in left {
-        let node = describe_member(node, &is_down);
+        let node = describe_member(state, node, &is_down);
         waits.push(format!(
             "{count} partitions wait until {node} has deleted its old copies of partitions that it handed over \
              (limits.move_keep_ms)"
         ));
     }
     for (node, count) in open {
-        let node = describe_member(node, &is_down);
+        let node = describe_member(state, node, &is_down);
         waits.push(format!(
             "{count} partitions wait for {node} to compare them with their other owners, up to epoch {}",
             closed.0

@@ -3,7 +3,7 @@
 use crate::format::warning::{Code, SHOW_LOG, Warning};
 use crate::service::handle::Handle;
 use crate::service::view::PeerView;
-use mks_logic::cluster::{MemberState, State};
+use mks_logic::cluster::{MemberState, Region, State};
 use mks_logic::model::id::NodeId;
 
 /// The command that shows whether NTP synchronizes the clock.
@@ -23,9 +23,8 @@ pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
     for peer in view.peers.iter().filter(|peer| state.has_living(peer.node)) {
         warnings.extend(clock_offset(peer, handle.limits.clock_offset_max_ms));
         if !peer.alive {
-            warnings.extend(
-                replacements.next().map(|replacement| node_down_warning(handle, state, peer.node, replacement)),
-            );
+            let replacement = if is_replaceable(state, peer.node) { replacements.next() } else { None };
+            warnings.push(node_down_warning(handle, state, peer.node, replacement));
         } else if !peer.linked {
             let text = format!(
                 "{} answers gossip, but this node has no connection to it. Check its peer port (TCP); the log has \
@@ -39,11 +38,22 @@ pub(super) fn warnings(handle: &Handle, state: &State) -> Vec<Warning> {
     warnings
 }
 
+/// Whether `mks node replace` accepts a living member. It must be accepted, and its region must stay.
+fn is_replaceable(state: &State, node: NodeId) -> bool {
+    let is_accepted = state.members.get(&node).is_some_and(|member| member.state != MemberState::Joining);
+    is_accepted && state.check_has_region(node).is_ok()
+}
+
 /// The warning about a node that is down. `fresh` is the id of its replacement: a waiting node, or an unused id.
-fn node_down_warning(handle: &Handle, state: &State, node: NodeId, fresh: u64) -> Warning {
+/// It is `None` if the node can't be replaced.
+fn node_down_warning(handle: &Handle, state: &State, node: NodeId, fresh: Option<u64>) -> Warning {
     let text = format!("{node} does not answer gossip; other nodes keep hints for it until it is back");
     let command = handle.site.start_command.replace("{node}", &node.0.to_string());
     let lost = node.0;
+    let Some(fresh) = fresh else {
+        let steps = vec![format!("If its disk is lost: mks node leave {lost} --dead")];
+        return Warning { steps, ..Code::NodeDown.warn_on(node, text, command) };
+    };
     let replacement = match state.members.contains_key(&NodeId(fresh)) {
         true => format!("use node {fresh}, which has joined and owns nothing"),
         false => format!("start a new node with node.id = {fresh}, an empty data directory and no bootstrap"),
@@ -53,6 +63,19 @@ fn node_down_warning(handle: &Handle, state: &State, node: NodeId, fresh: u64) -
         format!("Then give it the data of {node}: mks node replace {lost} --by {fresh} --wait"),
     ];
     Warning { steps, ..Code::NodeDown.warn_on(node, text, command) }
+}
+
+/// Says how to give up a member that is down, with a command that the cluster accepts. The text continues an "if".
+pub(crate) fn advice_if_lost(state: &State, node: NodeId, is_down: &dyn Fn(NodeId) -> bool) -> String {
+    let is_silent =
+        |region: &Region| state.regions.members_of(region.id).all(|one| is_down(one) || !state.has_living(one));
+    match state.regions.get(state.regions.of(node)) {
+        Some(region) if is_silent(region) && state.regions.check_removable(region).is_ok() => {
+            format!("its whole region is lost for good: mks region remove {} --force", region.name)
+        }
+        _ if state.check_may_leave(node).is_ok() => format!("it is lost for good: mks node leave {} --dead", node.0),
+        _ => format!("it is lost for good, start a new node, then: mks node replace {} --by NEW_NODE", node.0),
+    }
 }
 
 fn clock_offset(peer: &PeerView, limit_ms: u64) -> Option<Warning> {

@@ -1,9 +1,10 @@
 //! Warnings about missing quorums: of replicas for this node's requests, and of Raft voters for configuration changes.
 
+use super::regions::reachable_members;
 use crate::format::warning::{Code, Warning};
 use crate::service::handle::Handle;
 use mks_logic::cluster::State;
-use mks_logic::model::id::{NodeId, PartitionId};
+use mks_logic::model::id::{KeyspaceId, NodeId, PartitionId, RegionId};
 use mks_proto::v1::PartitionCounts;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +25,7 @@ pub(super) fn warnings(handle: &Handle, state: &State, is_ready: bool) -> Vec<Wa
     let no_leader = state.cluster != 0 && log.leader.is_none_or(|leader| leader == handle.node && is_alone);
     let text = "the epoch log has no leader: the configuration of the cluster can't change until a majority of the \
                 voters is up. Requests for data need no leader";
-    let missing = is_ready.then(|| missing_owners_warning(state, &reached)).flatten();
+    let missing = is_ready.then(|| missing_owners_warning(state, handle.node, &reached)).flatten();
     missing.into_iter().chain(no_leader.then(|| Code::NoLeader.warn(text, "mks node list"))).collect()
 }
 
@@ -36,14 +37,13 @@ pub(crate) fn partition_counts(handle: &Handle) -> Option<PartitionCounts> {
     }
     let reached = reachable_members(handle, &state);
     let mut counts = PartitionCounts::default();
-    let quorums: BTreeSet<_> =
-        state.keyspaces.values().map(|keyspace| (keyspace.n, keyspace.r.max(keyspace.w))).collect();
-    let widest = quorums.last().map_or(0, |(n, _)| *n);
+    let groups = Alike::all(&state);
+    let widest = state.keyspaces.values().map(|keyspace| keyspace.n).max().unwrap_or(0);
+    let home = state.regions.of(handle.node);
     for partition in state.partitions() {
-        let lacks = |&(n, quorum): &_| lacks_owners(&state, &reached, partition, n, quorum);
-        if !lacks(&(widest, widest)) {
+        if state.owners(partition, widest).iter().all(|owner| reached.contains(owner)) {
             counts.whole += 1;
-        } else if quorums.iter().any(lacks) {
+        } else if groups.iter().any(|alike| alike.lack_owners(&state, &reached, partition, home)) {
             counts.unavailable += 1;
         } else {
             counts.degraded += 1;
@@ -52,38 +52,53 @@ pub(crate) fn partition_counts(handle: &Handle) -> Option<PartitionCounts> {
     Some(counts)
 }
 
-/// This node, and the members that it is connected to.
-fn reachable_members(handle: &Handle, state: &State) -> BTreeSet<NodeId> {
-    let view = handle.view.load();
-    let peers = view.peers.iter().filter(|peer| peer.is_reachable() && state.has_living(peer.node));
-    peers.map(|peer| peer.node).chain([handle.node]).collect()
+/// Keyspaces that have the same owners and need the same quorum.
+struct Alike<'a> {
+    /// Any one of the keyspaces.
+    id: KeyspaceId,
+    /// The larger of R and W.
+    quorum: u8,
+    names: Vec<&'a str>,
 }
 
-/// Whether fewer than `quorum` of the first `n` owners of a partition are reached.
-fn lacks_owners(state: &State, reached: &BTreeSet<NodeId>, partition: PartitionId, n: u8, quorum: u8) -> bool {
-    let owners = state.owners(partition, n);
-    owners.iter().filter(|owner| reached.contains(owner)).count() < owners.len().min(quorum.into())
-}
-
-/// The warning about partitions that have fewer reachable owners than the R or W of a keyspace.
-fn missing_owners_warning(state: &State, reached: &BTreeSet<NodeId>) -> Option<Warning> {
-    let mut names_by_quorum: BTreeMap<_, Vec<&str>> = BTreeMap::new();
-    for keyspace in state.keyspaces.values() {
-        names_by_quorum.entry((keyspace.n, keyspace.r.max(keyspace.w))).or_default().push(&keyspace.name);
+impl<'a> Alike<'a> {
+    fn all(state: &'a State) -> Vec<Self> {
+        let mut groups = BTreeMap::new();
+        for (&id, keyspace) in &state.keyspaces {
+            let quorum = keyspace.r.max(keyspace.w);
+            let group = groups.entry((keyspace.n, quorum, state.is_regional(id)));
+            group.or_insert_with(|| Self { id, quorum, names: Vec::new() }).names.push(&keyspace.name);
+        }
+        groups.into_values().collect()
     }
+
+    /// Whether too few owners of a partition are reached for the requests of the region `home`.
+    fn lack_owners(&self, state: &State, reached: &BTreeSet<NodeId>, partition: PartitionId, home: RegionId) -> bool {
+        let owners = state.owners_in(partition, self.id, home).old;
+        owners.iter().filter(|owner| reached.contains(owner)).count() < owners.len().min(self.quorum.into())
+    }
+}
+
+/// The warning about partitions that have fewer reachable owners than the R or W of a keyspace. A regional keyspace
+/// counts the owners that the requests of `me` use.
+fn missing_owners_warning(state: &State, me: NodeId, reached: &BTreeSet<NodeId>) -> Option<Warning> {
+    let home = state.regions.of(me);
     let mut partitions = BTreeSet::new();
-    let mut names = Vec::new();
-    for ((n, quorum), of_quorum) in names_by_quorum {
-        let lacks = |partition: &_| lacks_owners(state, reached, *partition, n, quorum);
+    let mut names: Vec<&str> = Vec::new();
+    for alike in Alike::all(state) {
+        let lacks = |partition: &_| alike.lack_owners(state, reached, *partition, home);
         let mut lacking = state.partitions().filter(lacks).peekable();
-        names.extend(lacking.peek().map(|_| of_quorum).unwrap_or_default());
+        if lacking.peek().is_some() {
+            names.extend(&alike.names);
+        }
         partitions.extend(lacking);
     }
+    let place = state.regions.get(home).map(|region| format!(" in region {:?}", region.name)).unwrap_or_default();
     let more = names.len().saturating_sub(NAMED_MAX);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     (!names.is_empty()).then(|| {
         let text = format!(
-            "requests fail: {} of {} partitions have too few owners up for the R or W of these keyspaces: {}{more}. \
+            "requests fail{place}: {} of {} partitions have too few owners up for the R or W of these keyspaces: {}{more}. \
              Bring the missing nodes back",
             partitions.len(),
             state.partitions().count(),

@@ -1,7 +1,7 @@
 //! The readiness check.
 
 use super::nodes::SHOW_CLOCK;
-use super::speed;
+use super::{regions, speed};
 use crate::format::warning::{Code, SHOW_LOG, Warning};
 use crate::service::handle::Handle;
 use mks_logic::cluster::MemberState;
@@ -50,7 +50,7 @@ pub(super) fn not_serving(handle: &Handle) -> Option<Warning> {
         );
         return see_log(Code::DigestsLoading, &text);
     }
-    if view.incarnation.0 == 0 {
+    if view.incarnation.0 == 0 && !regions::serves_without_admission(handle, &state) {
         return Some(Code::NotAdmitted.warn("this node waits for the epoch log to admit it", "mks node list"));
     }
     if !view.hears_clocks {

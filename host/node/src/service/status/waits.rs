@@ -1,9 +1,10 @@
 //! Reports what a membership change is waiting for, and on which nodes.
 
+use super::nodes::advice_if_lost;
 use crate::format::warning::{Code, Warning};
 use crate::service::handle::Handle;
 use mks_logic::cluster::ring::RING_WIDTH_MAX;
-use mks_logic::cluster::{Change, Copies, Member, MemberState, State};
+use mks_logic::cluster::{Change, Copies, Member, MemberState, Region, State};
 use mks_logic::model::id::{KeyspaceId, NodeId};
 use mks_logic::replica::moves::{MoveDirection, MoveError, Phase};
 use std::collections::BTreeMap;
@@ -43,7 +44,7 @@ pub fn waits(handle: &Handle, state: &State) -> Vec<Warning> {
             MoveDirection::Out => "is not handed over by this node",
         };
         let dead = match error {
-            MoveError::Unreachable(node) if is_down(node) => format!(": {}", describe_member(node, &is_down)),
+            MoveError::Unreachable(node) if is_down(node) => format!(": {}", describe_member(state, node, &is_down)),
             _ => String::new(),
         };
         Code::MoveFails.warn(format!("partition {} {way} yet: {error}{dead}", one.partition.0), "mks moves")
@@ -73,7 +74,7 @@ fn of_change(state: &State, change: &Change, is_down: &dyn Fn(NodeId) -> bool) -
             .members
             .iter()
             .filter(|(node, member)| owns(node) && member.state != MemberState::Dead && !change.seen.contains(node));
-        let silent: Vec<String> = silent.map(|(node, _)| describe_member(*node, is_down)).collect();
+        let silent: Vec<String> = silent.map(|(node, _)| describe_member(state, *node, is_down)).collect();
         return format!(
             "change {} is completing: it waits until enough of the previous owners have confirmed it; no confirmation \
              yet from {}",
@@ -86,7 +87,7 @@ fn of_change(state: &State, change: &Change, is_down: &dyn Fn(NodeId) -> bool) -
         *gainers.entry(*node).or_default() += 1;
     }
     let gainers: Vec<String> =
-        gainers.iter().map(|(node, count)| format!("{} {count}", describe_member(*node, is_down))).collect();
+        gainers.iter().map(|(node, count)| format!("{} {count}", describe_member(state, *node, is_down))).collect();
     let copies = change.copies.iter().filter_map(|(id, copies)| {
         let keyspace = state.keyspaces.get(id)?;
         Some(format!(" (keyspace {:?} gets {} copies instead of {})", keyspace.name, copies.n, keyspace.n))
@@ -102,9 +103,9 @@ fn of_change(state: &State, change: &Change, is_down: &dyn Fn(NodeId) -> bool) -
 }
 
 /// A member's name. If the member is down, adds a note on how to remove it.
-pub(super) fn describe_member(node: NodeId, is_down: &dyn Fn(NodeId) -> bool) -> String {
-    if is_down(node) {
-        format!("{node} (does not answer gossip; if it is lost for good: mks node leave {} --dead)", node.0)
+pub(super) fn describe_member(state: &State, node: NodeId, is_down: &dyn Fn(NodeId) -> bool) -> String {
+    if is_down(node) && state.has_living(node) {
+        format!("{node} (does not answer gossip; if {})", advice_if_lost(state, node, is_down))
     } else {
         node.to_string()
     }
@@ -118,7 +119,11 @@ fn of_member(state: &State, node: NodeId, member: &Member, is_down: &dyn Fn(Node
     if now {
         return None;
     }
+    // A member without a region has a warning of its own, and some regions are meant to own nothing.
+    let region = state.regions.get(state.regions.of(node));
+    let gets_data = !state.regions.exist() || region.is_some_and(Region::keeps_data);
     Some(match (member.state, &state.change) {
+        (MemberState::Joining | MemberState::Up, _) if !gets_data => return None,
         (MemberState::Joining, _) => {
             let command = format!("mks node accept {}", node.0);
             Code::NodeNotAccepted.warn(format!("{node} owns nothing until it is accepted: {command}"), command)
@@ -134,7 +139,7 @@ fn of_member(state: &State, node: NodeId, member: &Member, is_down: &dyn Fn(Node
             format!("mks node weight {} 100", node.0),
         ),
         (MemberState::Leaving, _) => {
-            let who = describe_member(node, is_down);
+            let who = describe_member(state, node, is_down);
             moving(format!("{who} owns nothing now, and leaves when it has handed over the data that only it holds"))
         }
         (MemberState::Dead, _) => {

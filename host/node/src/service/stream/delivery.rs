@@ -5,6 +5,7 @@ use crate::net::{Reservation, Stopping, Unread};
 use crate::security::Caller;
 use crate::service::handle::Handle;
 use crate::service::pace::Slot;
+use crate::service::status::request_fault;
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt as _};
 use mks_logic::protocol::answer::Answer;
@@ -77,7 +78,7 @@ pub(crate) async fn call_with_retries(handle: &Handle, request: &Request, limit:
             Err(OpError::UnknownKeyspace(_)) => Fault::from(OpError::NoOwner),
             // A restore lasts far longer than the retries.
             Err(error @ OpError::Restoring { .. }) => return Err(error.into()),
-            Err(error) => Fault::from(error),
+            Err(error) => request_fault(handle, error),
         };
         let is_transient = matches!(fault.reason.retry(), Retry::Yes | Retry::Elsewhere | Retry::SameId);
         let gives_up_at = *gives_up_at.get_or_insert_with(|| match limit {

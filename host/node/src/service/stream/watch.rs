@@ -12,6 +12,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _, try_unfold};
 use mks_logic::coordinator::subscription::{self, Subscription};
 use mks_logic::model::id::PartitionId;
 use mks_logic::model::time::MonoUs;
+use mks_logic::port::InspectError;
 use mks_logic::protocol::answer::Answer;
 use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::operation::{Operation, OperationKind};
@@ -101,6 +102,7 @@ async fn try_filter(handle: &Handle, poll: &Poll, filter: &Arc<Filter>) -> Resul
     let request =
         Request { filter: Some(Arc::clone(filter)), quorum: Some(1), ..Request::new(Operation::List(listing)) };
     match handle.call(request).await {
+        Err(OpError::Inspector { error: InspectError::NoSpace(_) }) => Ok(()),
         Err(error @ OpError::Inspector { .. }) => Err(error.into()),
         // The polls retry or report all other errors.
         _ => Ok(()),

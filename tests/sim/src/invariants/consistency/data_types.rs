@@ -46,7 +46,7 @@ impl Invariant for DataTypes {
         if !sim.plan.workload.is_typed() {
             return Ok(());
         }
-        match violations(&sim.history.events, &sim.expiries()).first() {
+        match sim.histories(&sim.history.events).iter().flat_map(|events| violations(events, &sim.expiries())).next() {
             Some((view, why)) => Err(format!("of {:?}: {why} in {view:?}", sim.keys[view.key])),
             None => Ok(()),
         }
@@ -130,10 +130,18 @@ impl Updates {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::ALL_REGIONS;
     use crate::history::Observed;
 
     fn event(action: Action, observed: &[u64], began: TimeUs, ended: impl Into<Option<TimeUs>>) -> Event {
-        Event { key: 0, action, began, ended: ended.into(), observed: observed.iter().copied().collect::<Observed>() }
+        Event {
+            home: ALL_REGIONS,
+            key: 0,
+            action,
+            began,
+            ended: ended.into(),
+            observed: observed.iter().copied().collect::<Observed>(),
+        }
     }
 
     #[test]

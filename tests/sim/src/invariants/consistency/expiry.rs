@@ -8,7 +8,7 @@
 
 use crate::clients::number;
 use crate::fault::Fault;
-use crate::history::{Action, RegisterEvent, ShownState, TOUCHED_MS, Touch};
+use crate::history::{Action, Event, RegisterEvent, ShownState, TOUCHED_MS, Touch};
 use crate::invariants::{Invariant, Replied, Verdict};
 use crate::sim_state::SimState;
 use crate::sim_state::expiry::by_value;
@@ -44,11 +44,16 @@ impl Invariant for Expiry {
             let Ok(Answer::Found { versions, .. }) = reply else { continue };
             let Some(version) = versions.iter().max_by_key(|version| version.timestamp()) else { continue };
             let shown = version.expires_ms.checked_sub(TOUCHED_MS).map(|number| &touches[number as usize]);
-            let began = sim.history.events[*at].began;
+            let Event { began, home, .. } = sim.history.events[*at];
+            // Clocks decide between the touches of different regions.
+            let precedes = |shown: &Touch, touch: &Touch| {
+                sim.binds(shown.home, touch.home) && shown.acked.is_some_and(|(ended, _)| ended < touch.began)
+            };
             let is_missed = |touch: &&Touch| {
                 touch.key == *key
+                    && sim.binds(touch.home, home)
                     && touch.acked.is_some_and(|(ended, written)| ended < began && written == version.written)
-                    && shown.is_none_or(|shown| shown.acked.is_some_and(|(ended, _)| ended < touch.began))
+                    && shown.is_none_or(|shown| precedes(shown, touch))
             };
             if let Some(touch) = touches.iter().find(is_missed) {
                 return Err(format!("{} shows {version:?} after {touch:?}", replied.node));

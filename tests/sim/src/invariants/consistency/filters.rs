@@ -31,7 +31,7 @@ impl Invariant for Filters {
     fn ended(&mut self, sim: &SimState) -> Verdict {
         // The ranges of a linearizable keyspace are not linearizable, so no history checks them.
         let Some(divisor) = sim.plan.filter.filter(|_| sim.plan.paxos.is_none()) else { return Ok(()) };
-        match wrong_read(sim, &filtered_history(sim, divisor)) {
+        match sim.histories(&filtered_history(sim, divisor)).iter().find_map(|events| wrong_read(sim, events)) {
             Some((read, why)) => Err(format!("of {:?}: {why} in the filtered {read:?}", sim.keys[read.key])),
             None => Ok(()),
         }

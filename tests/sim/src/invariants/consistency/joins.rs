@@ -8,7 +8,7 @@
 
 use crate::clients::numbers;
 use crate::fault::Fault;
-use crate::history::{Action, Event, TimeUs};
+use crate::history::{ALL_REGIONS, Action, Event, TimeUs};
 use crate::invariants::{Invariant, Verdict};
 use crate::plan::PARTITION_BITS;
 use crate::sim_state::{Phase, SimState};
@@ -29,11 +29,17 @@ impl Invariant for Joins {
         if !sim.plan.workload.is_joined() {
             return Ok(());
         }
-        if let Some((read, why)) = wrong_read(sim, &sim.history.events) {
+        let histories = sim.histories(&sim.history.events);
+        if let Some((read, why)) = histories.iter().find_map(|events| wrong_read(sim, events)) {
             return Err(format!("of {:?}: {why} in {read:?}", sim.keys[read.key]));
         }
+        let survives = |event: &Event| Event {
+            ended: event.ended.filter(|_| sim.binds(event.home, ALL_REGIONS)),
+            ..event.clone()
+        };
+        let everywhere: Vec<Event> = sim.history.events.iter().map(survives).collect();
         for (at, key) in sim.keys.iter().enumerate() {
-            let events: Vec<&Event> = sim.history.events.iter().filter(|event| event.key == at).collect();
+            let events: Vec<&Event> = everywhere.iter().filter(|event| event.key == at).collect();
             // Do not compare the replicas in runs with very short disk queues. A full queue also rejects anti-entropy
             // work, so the replicas may not converge.
             if sim.phase == Phase::Liveness && sim.plan.limits.disk_jobs_max == Limits::default().disk_jobs_max {
@@ -106,7 +112,14 @@ mod tests {
     use super::*;
 
     fn write(value: Option<u64>, began: TimeUs, ended: impl Into<Option<TimeUs>>) -> Event {
-        Event { key: 0, action: Action::Write(value), began, ended: ended.into(), observed: BTreeSet::new() }
+        Event {
+            home: ALL_REGIONS,
+            key: 0,
+            action: Action::Write(value),
+            began,
+            ended: ended.into(),
+            observed: BTreeSet::new(),
+        }
     }
 
     #[test]

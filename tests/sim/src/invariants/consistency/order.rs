@@ -7,11 +7,10 @@
 //! - Writes during a partition move or an epoch change, which are resent with a new timestamp.
 
 use crate::clients::{number, parts};
-use crate::fault::Fault;
 use crate::history::Action;
 use crate::invariants::{Invariant, Replied, Verdict};
 use crate::sim_state::SimState;
-use mks_logic::model::id::{Epoch, Key, NodeId};
+use mks_logic::model::id::{Epoch, Key, NodeId, RegionId};
 use mks_logic::model::time::Hlc;
 use mks_logic::model::version::Version;
 use mks_logic::protocol::event::{Effect, Input};
@@ -38,6 +37,8 @@ struct Attempt {
     written: Hlc,
     epoch: Epoch,
     holders: BTreeSet<NodeId>,
+    /// The regions of the owners that got the attempt as a client's write.
+    regions: BTreeSet<RegionId>,
 }
 
 #[derive(Debug, Default)]
@@ -48,7 +49,14 @@ pub(crate) struct Order {
 }
 
 impl Order {
-    fn record_write(&mut self, sim: &SimState, node: NodeId, ack_id: AckId, key: &Key, version: &Version) -> Verdict {
+    fn record_write(
+        &mut self,
+        sim: &SimState,
+        [node, to]: [NodeId; 2],
+        ack_id: AckId,
+        key: &Key,
+        version: &Version,
+    ) -> Verdict {
         let (Some(value), Some(at)) = (&version.value, sim.keys.iter().position(|known| known == key)) else {
             return Ok(());
         };
@@ -59,17 +67,18 @@ impl Order {
         let Version { written, epoch, .. } = *version;
         self.count += 1;
         let number = self.count;
-        let fresh = || Attempt { number, written, epoch, holders: BTreeSet::new() };
+        let fresh = || Attempt { number, written, epoch, holders: BTreeSet::new(), regions: BTreeSet::new() };
         let attempt = self.attempts.entry(write).or_insert_with(fresh);
         if attempt.written != written {
             let before = std::mem::replace(attempt, fresh());
-            if before.epoch == epoch && is_majority(sim, key, &before.holders) {
+            if before.epoch == epoch && is_majority(sim, key, &before) {
                 return Err(format!(
                     "{:?} held {value:?} of {key:?} with the timestamp {:?}, and {node} gives it {written:?}",
                     before.holders, before.written
                 ));
             }
         }
+        attempt.regions.insert(sim.plan.region_of(to));
         self.sent.insert((node, ack_id), (write, attempt.number));
         Ok(())
     }
@@ -82,14 +91,16 @@ impl Order {
     }
 }
 
-fn is_majority(sim: &SimState, key: &Key, holders: &BTreeSet<NodeId>) -> bool {
+fn is_majority(sim: &SimState, key: &Key, attempt: &Attempt) -> bool {
     let owners = sim.owners(key);
-    2 * owners.iter().filter(|owner| holders.contains(owner)).count() > owners.len()
+    attempt.regions.iter().any(|region| {
+        let there = || owners.iter().filter(|owner| sim.plan.region_of(**owner) == *region);
+        2 * there().filter(|owner| attempt.holders.contains(owner)).count() > there().count()
+    })
 }
 
 fn applies(sim: &SimState) -> bool {
-    let moves = sim.plan.faults.has(Fault::Members) || sim.plan.faults.has(Fault::Copies);
-    !sim.plan.workload.is_causal() && !moves
+    !sim.plan.workload.is_causal() && !sim.plan.moves()
 }
 
 impl Invariant for Order {
@@ -115,11 +126,11 @@ impl Invariant for Order {
     fn after_step(&mut self, sim: &SimState, node: NodeId, effects: &[Effect]) -> Verdict {
         for effect in effects.iter().filter(|_| applies(sim)) {
             match effect {
-                Effect::Send { message: Message::Write { tag, key, version, fresh: true, .. }, .. } => {
-                    self.record_write(sim, node, AckId::Peer(*tag), key, version)?;
+                Effect::Send { message: Message::Write { tag, key, version, fresh: true, .. }, to } => {
+                    self.record_write(sim, [node, *to], AckId::Peer(*tag), key, version)?;
                 }
                 Effect::Disk(Job::Write(job)) if job.fresh && job.version.dot.node == node => {
-                    self.record_write(sim, node, AckId::Disk(job.job), &job.key, &job.version)?;
+                    self.record_write(sim, [node; 2], AckId::Disk(job.job), &job.key, &job.version)?;
                 }
                 _ => {}
             }
@@ -137,7 +148,7 @@ impl Invariant for Order {
                 continue;
             };
             let write = (pending.node, pending.boot_id, at, value);
-            if self.attempts.get(&write).is_some_and(|attempt| !is_majority(sim, key, &attempt.holders)) {
+            if self.attempts.get(&write).is_some_and(|attempt| !is_majority(sim, key, attempt)) {
                 self.attempts.remove(&write);
             }
         }

@@ -25,7 +25,7 @@ impl Invariant for Siblings {
         if !sim.plan.workload.is_causal() || sim.plan.workload.is_typed() {
             return Ok(());
         }
-        match violations(&sim.history.events, &sim.expiries()).first() {
+        match sim.histories(&sim.history.events).iter().flat_map(|events| violations(events, &sim.expiries())).next() {
             Some((read, why)) => Err(format!("of {:?}: {why} in {read:?}", sim.keys[read.key])),
             None => Ok(()),
         }
@@ -144,9 +144,11 @@ fn violation_in_read(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::ALL_REGIONS;
 
     fn write(value: u64, observed: &[u64], began: TimeUs, ended: impl Into<Option<TimeUs>>) -> Event {
         Event {
+            home: ALL_REGIONS,
             key: 0,
             action: Action::Write(Some(value)),
             began,
@@ -157,7 +159,7 @@ mod tests {
 
     fn is_sound(writes: &[Event], shown: &[u64], began: TimeUs, ended: TimeUs) -> bool {
         let action = Action::Read(shown.iter().map(|value| Some(*value)).collect());
-        let read = Event { key: 0, action, began, ended: Some(ended), observed: BTreeSet::new() };
+        let read = Event { home: ALL_REGIONS, key: 0, action, began, ended: Some(ended), observed: BTreeSet::new() };
         violations(&[writes, &[read]].concat(), &Expiries::new()).is_empty()
     }
 

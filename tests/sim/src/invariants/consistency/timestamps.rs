@@ -5,10 +5,11 @@
 //!
 //! Writes that needed hints to reach W are exempt. They reached no quorum of owners, so only clocks order them.
 
+use crate::history::ALL_REGIONS;
 use crate::invariants::{Invariant, Replied, Verdict};
 use crate::plan::PARTITION_BITS;
 use crate::sim_state::SimState;
-use mks_logic::model::id::NodeId;
+use mks_logic::model::id::{NodeId, RegionId};
 use mks_logic::model::time::Hlc;
 use mks_logic::protocol::answer::Answer;
 use mks_logic::protocol::event::Effect;
@@ -19,9 +20,9 @@ use std::collections::BTreeMap;
 pub(crate) struct Timestamps {
     /// The latest timestamp that each replica has fsynced for each key.
     synced: BTreeMap<(NodeId, Vec<u8>), Hlc>,
-    /// The write acknowledgements of each key, in order of arrival. Each entry is (arrival time, highest timestamp
-    /// acknowledged so far).
-    acked: BTreeMap<usize, Vec<(u64, Hlc)>>,
+    /// The write acknowledgements of each key by home region, in order of arrival. Each entry is (arrival time, highest
+    /// timestamp acknowledged so far).
+    acked: BTreeMap<usize, BTreeMap<RegionId, Vec<(u64, Hlc)>>>,
 }
 
 impl Invariant for Timestamps {
@@ -69,13 +70,19 @@ impl Invariant for Timestamps {
         for (at, key, reply) in &replied.parts {
             let Ok(Answer::Written { written, hints: 0, .. }) = reply else { continue };
             let event = &sim.history.events[*at];
-            let acked = self.acked.entry(*key).or_default();
-            let before = acked.partition_point(|(when, _)| *when < event.began);
-            if let Some((_, above)) = before.checked_sub(1).map(|i| acked[i]).filter(|(_, above)| above >= written) {
+            let by_home = self.acked.entry(*key).or_default();
+            let before =
+                |acked: &[(u64, Hlc)]| acked[..acked.partition_point(|(when, _)| *when < event.began)].last().copied();
+            // Only its coordinator's region orders a write for all regions.
+            let orders = |home: RegionId| sim.binds(home, event.home) && [event.home, ALL_REGIONS].contains(&home);
+            let binding = by_home.iter().filter(|(home, _)| orders(**home));
+            if let Some((_, above)) = binding.filter_map(|(_, acked)| before(acked)).find(|(_, above)| above >= written)
+            {
                 let key = &sim.keys[*key];
                 return Err(format!("{key:?}: {written:?} is acknowledged, {above:?} was before it began"));
             }
             if event.ended.is_some() {
+                let acked = by_home.entry(event.home).or_default();
                 let latest = acked.last().map_or(Hlc::ZERO, |(_, latest)| *latest).max(*written);
                 acked.push((sim.now_us, latest));
             }

@@ -28,7 +28,8 @@ impl Invariant for Visibility {
         // While the conflict resolver may be failing, allow a read to return several values. A node without a working
         // resolver returns all siblings except tombstones.
         let lenient_until = if sim.plan.faults.has(Fault::Resolver) { sim.healed_us } else { 0 };
-        match violations(&sim.history.events, &sim.expiries(), lenient_until).first() {
+        let histories = sim.histories(&sim.history.events);
+        match histories.iter().flat_map(|events| violations(events, &sim.expiries(), lenient_until)).next() {
             Some(read) => Err(format!("of {:?}, nothing explains {read:?}", sim.keys[read.key])),
             None => Ok(()),
         }
@@ -125,10 +126,11 @@ pub fn violations(events: &[Event], expiries: &Expiries, lenient_until: TimeUs) 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::ALL_REGIONS;
     use crate::history::Observed;
 
     fn event(action: Action, began: TimeUs, ended: impl Into<Option<TimeUs>>) -> Event {
-        Event { key: 0, action, began, ended: ended.into(), observed: Observed::new() }
+        Event { home: ALL_REGIONS, key: 0, action, began, ended: ended.into(), observed: Observed::new() }
     }
 
     fn is_sound(writes: &[Event], value: Option<u64>, began: TimeUs, ended: TimeUs) -> bool {

@@ -52,7 +52,7 @@ impl Invariant for Acks {
             let owners = sim.owners(key);
             let keeps = |disk: &Disk| disk.hints(synced).iter().any(|hint| hint.written == *written);
             let others = sim.machines.iter().filter(|machine| !owners.contains(&machine.id));
-            if sim.log.state.changes > 0 {
+            if sim.log.state.changes > sim.initial_state.changes {
                 // After a membership change, the key may have moved to other nodes. So count the copies of the write on
                 // all nodes, not only on the current owners.
                 let any = |machine: &&Machine| holds(&machine.disk) || *hints > 0 && keeps(&machine.disk);

@@ -13,7 +13,7 @@
 
 use crate::clients::numbers;
 use crate::history::backups::Backup;
-use crate::history::{Action, Event, Observed, RegisterEvent, ShownState};
+use crate::history::{ALL_REGIONS, Action, Event, Observed, RegisterEvent, ShownState};
 use crate::invariants::consistency::{data_types, joins, siblings, visibility};
 use crate::invariants::{Invariant, Verdict};
 use crate::mocks::data_types as types;
@@ -59,13 +59,21 @@ impl Invariant for Backups {
             let record = backup.record(key);
             let shown = shown(&sim.plan, &record, START_MS + ended / MS);
             let action = Action::Read(shown.map_or(vec![None], |values| values.into_iter().map(Some).collect()));
-            events.push(Event { key: at, action, began, ended: Some(ended), observed: Observed::new() });
+            events.push(Event {
+                key: at,
+                action,
+                began,
+                ended: Some(ended),
+                observed: Observed::new(),
+                home: ALL_REGIONS,
+            });
             let seen = revisions_before(sim, backup).filter(|(key, _)| *key == at).map(|(_, seen)| seen).max();
             if record.last_write().is_some_and(|last| last.value.is_some() && last.revision() < seen) {
                 return Err(format!("the backup has {record:?} of {key:?}, but a client saw the revision {seen:?}"));
             }
         }
-        let Some((read, why)) = wrong_read(&sim.plan, &events, &expiries) else { return Ok(()) };
+        let wrong = sim.histories(&events).iter().find_map(|events| wrong_read(&sim.plan, events, &expiries));
+        let Some((read, why)) = wrong else { return Ok(()) };
         let key = &sim.keys[read.key];
         Err(format!("of {key:?}: {why} in the backup {read:?}, which has {:?}", backup.record(key)))
     }
@@ -113,7 +121,10 @@ fn writes(sim: &SimState) -> (Vec<Event>, Expiries) {
         let Some(value) = call.writes.filter(|_| !is_void) else { continue };
         let action = Action::Write(value);
         let ended = call.ended.filter(|_| seen.is_none());
-        add(Event { key: *key, action, began: call.began, ended, observed: Observed::new() }, *expires_ms);
+        add(
+            Event { key: *key, action, began: call.began, ended, observed: Observed::new(), home: ALL_REGIONS },
+            *expires_ms,
+        );
     }
     (events, expiries)
 }

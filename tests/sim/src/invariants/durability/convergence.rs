@@ -11,7 +11,10 @@ use crate::sim_state::{Phase, SimState};
 use mks_logic::model::limits::Limits;
 
 /// Faults after which only anti-entropy can make the owners converge.
-const BEYOND_HINTS: [Fault; 14] = [
+const BEYOND_HINTS: [Fault; 17] = [
+    Fault::RegionCut,
+    Fault::Regions,
+    Fault::RegionLost,
     Fault::Members,
     Fault::Copies,
     Fault::Kill,

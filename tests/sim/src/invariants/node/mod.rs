@@ -8,3 +8,4 @@ pub(super) mod leftovers;
 pub(super) mod future;
 pub(super) mod digests;
 pub(super) mod meta_cache;
+pub(super) mod local;

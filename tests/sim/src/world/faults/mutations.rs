@@ -73,7 +73,8 @@ impl World {
     /// node's cluster state.
     pub(crate) fn copy_at_once(&self, state: &mut Arc<State>) {
         let begun = state.change.iter().flat_map(|change| change.copies.clone()).collect::<Vec<_>>();
-        if self.sim.plan.mutation != Some(Mutation::CopiesAtOnce) || begun.is_empty() {
+        if !matches!(self.sim.plan.mutation, Some(Mutation::CopiesAtOnce | Mutation::RegionsAtOnce)) || begun.is_empty()
+        {
             return;
         }
         let keyspaces = &mut Arc::make_mut(state).keyspaces;

@@ -12,12 +12,13 @@ use crate::plan::{DEADLINE_MS, MS, PARTITION_BITS, part};
 use crate::rng::Rng;
 use crate::world::World;
 use mks_logic::cluster::INSPECTOR_LEVEL;
-use mks_logic::model::id::NodeId;
+use mks_logic::model::id::{NodeId, RegionId};
 use mks_logic::model::limits::Limits;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::event::Ticket;
 use mks_logic::protocol::operation::Operation;
 use mks_logic::protocol::page::{Filter, Listed, Listing, Show, Span};
+use mks_logic::protocol::reach::Reach;
 use mks_logic::protocol::request::Request;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -34,7 +35,7 @@ const PAGE_KEYS: u32 = 3;
 pub(crate) struct FilteredReads {
     sent: u64,
     /// The reads of the load phase that have no reply, each with its start.
-    open: BTreeMap<Ticket, (Listing, TimeUs)>,
+    open: BTreeMap<Ticket, (Listing, TimeUs, RegionId)>,
     /// The reply to the latest read after recovery.
     reply: Option<Reply>,
 }
@@ -66,12 +67,12 @@ impl World {
             ..Request::new(Operation::List(listing.clone()))
         };
         let ticket = self.filtered_reads.ticket();
-        self.filtered_reads.open.insert(ticket, (listing, sim.now_us));
+        self.filtered_reads.open.insert(ticket, (listing, sim.now_us, sim.home_of(node, Reach::Own)));
         self.submit_soon(node, ticket, request);
     }
 
     pub(super) fn filter_replied(&mut self, ticket: Ticket, reply: &Reply) {
-        let Some((listing, began)) = self.filtered_reads.open.remove(&ticket) else {
+        let Some((listing, began, home)) = self.filtered_reads.open.remove(&ticket) else {
             self.filtered_reads.reply = Some(reply.clone());
             return;
         };
@@ -79,12 +80,12 @@ impl World {
         self.report.count_inspection("filtered pages", 1);
         let read = rest.as_ref().map_or_else(|| listing.span.clone(), |rest| listing.span.split(rest).0);
         let verdict = ranges::check_page(&listing, found, *count, rest.as_ref());
-        let verdict = verdict.and_then(|()| self.record_filtered(&read, found, began));
+        let verdict = verdict.and_then(|()| self.record_filtered(&read, found, began, home));
         verdict.unwrap_or_else(|text| self.violate(filters::NAME, text));
     }
 
     /// Adds a read of each key in `span` to the history. Those that `found` lacks are absent.
-    fn record_filtered(&mut self, span: &Span, found: &[Listed], began: TimeUs) -> Verdict {
+    fn record_filtered(&mut self, span: &Span, found: &[Listed], began: TimeUs, home: RegionId) -> Verdict {
         let Some(divisor) = self.sim.plan.filter else { return Ok(()) };
         for (at, key) in self.sim.keys.iter().enumerate() {
             if !span.contains(&key.engine_key(PARTITION_BITS)) {
@@ -95,7 +96,7 @@ impl World {
                 None => vec![None],
             };
             let ended = Some(self.sim.now_us);
-            let read = Event { key: at, action: Action::Read(shown), began, ended, observed: Observed::new() };
+            let read = Event { key: at, action: Action::Read(shown), began, ended, observed: Observed::new(), home };
             self.sim.history.filtered_reads.push(read);
         }
         let is_replaced = |(_, numbers): &(_, Vec<u64>)| numbers.iter().any(|number| number & REPLACED != 0);
@@ -115,7 +116,7 @@ impl World {
         let plan = &self.sim.plan;
         // A watch may have seen the only copy of an unacknowledged write. No change tells it that this copy is lost.
         let may_lose_writes = plan.loses_power() || plan.moves() || plan.faults.has(Fault::BitFlip);
-        let mut verdict = self.record_filtered(span, copy, caught_up_us);
+        let mut verdict = self.record_filtered(span, copy, caught_up_us, self.sim.home_of(node, Reach::Own));
         if verdict.is_ok() && !may_lose_writes && self.can_compare_scans() {
             verdict = self.compare_copy(node, span, &filters::contents(copy));
         }
@@ -163,7 +164,8 @@ impl World {
     /// Reads all pages of `span`. Returns their keys and their total count. It asks all owners, because two quorums
     /// may differ in unacknowledged writes.
     fn scan(&mut self, node: NodeId, span: &Span, show: Show, divisor: Option<u8>) -> Result<(Contents, u64), String> {
-        let quorum = Some(self.sim.log.state.keyspaces[&span.keyspace].n);
+        let copies = self.sim.log.state.keyspaces[&span.keyspace].n;
+        let quorum = Some(self.sim.plan.regions.as_ref().map_or(copies, |regions| copies.min(regions.copies)));
         let mut all = Contents::new();
         let mut total = 0;
         let mut unread = Some(span.clone());

@@ -7,12 +7,14 @@ use crate::history::SessionRead;
 use crate::mutation::Mutation;
 use crate::plan::{PARTITION_BITS, Plan, part};
 use crate::rng::Rng;
+use crate::sim_state::SimState;
 use crate::world::World;
-use mks_logic::model::id::Key;
+use mks_logic::model::id::{Key, NodeId};
 use mks_logic::model::time::Hlc;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_logic::protocol::event::Ticket;
 use mks_logic::protocol::operation::Operation;
+use mks_logic::protocol::reach::Reach;
 use mks_logic::protocol::request::Request;
 use mks_logic::protocol::session::{KEYS_MAX, Session};
 use std::collections::BTreeMap;
@@ -55,6 +57,13 @@ impl Sessions {
 }
 
 impl SessionClient {
+    fn was_used_at(&mut self, sim: &SimState, node: NodeId, reach: Reach) {
+        let state = &sim.machine(node).state;
+        if sim.plan.mutation != Some(Mutation::SessionRegionForgotten) {
+            self.token.was_used_in(state, reach.home(state, node));
+        }
+    }
+
     fn seen(&self, key: &Key) -> Option<Hlc> {
         self.recent.iter().find(|(recent, _)| recent == key).map(|(_, latest)| *latest)
     }
@@ -91,6 +100,7 @@ impl World {
         let Sessions { rng, clients, reads } = &mut self.sessions;
         let Some(client) = pending.client.filter(|_| !clients.is_empty()) else { return };
         let session = &mut clients[client];
+        session.was_used_at(sim, pending.node, pending.request.reach);
         // Range reads and scans do not update the session token.
         if !matches!(pending.request.operation, Operation::List(_)) {
             for (event, reply) in answers {
@@ -104,6 +114,7 @@ impl World {
         let partition = key.place(PARTITION_BITS).partition;
         let below_watermark = sim.machines.iter().all(|machine| promised <= machine.state.watermark(partition).clock);
         let mut token = session.token.clone();
+        session.was_used_at(sim, node, Reach::Own);
         let is_purged = sim.keys.iter().position(|known| *known == key).is_some_and(|at| sim.is_purged(at, promised));
         if is_purged && sim.plan.mutation == Some(Mutation::SessionWaitsForPurged) {
             token.read(&key, Hlc::LAST);

@@ -24,10 +24,11 @@ impl World {
         let contested = sim.keys.iter().position(|key| Some(key) == beside.operation.key()).filter(|_| rng.chance(50));
         let key = contested.unwrap_or_else(|| rng.below(sim.keys.len() as u64) as usize);
         let number = sim.history.touches.len() as u64;
-        sim.history.touches.push(Touch { key, began: sim.now_us, acked: None });
         let touch = Request::new(Operation::Touch { key: sim.keys[key].clone() });
         let request = Request { expires_ms: Some(TOUCHED_MS + number), deadline_ms: beside.deadline_ms, ..touch };
         let node = rng.pick(&sim.serving());
+        let home = sim.home_of(node, request.reach);
+        sim.history.touches.push(Touch { key, began: sim.now_us, home, acked: None });
         self.submit_soon(node, Ticket(TICKETS.start + number), request);
     }
 

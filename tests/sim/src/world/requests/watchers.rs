@@ -38,6 +38,7 @@ pub(crate) struct Watcher {
     /// For each watched partition, the state of the client's requests for changes.
     partitions: Vec<PollProgress>,
     last_ticket: Ticket,
+    last_node: Option<NodeId>,
     /// The last resume token that reached the client: for each watched partition, the point from which to continue
     /// reading changes.
     token: Vec<Poll>,
@@ -79,6 +80,7 @@ impl Watcher {
             subscription: Subscription::new(token.clone(), 0),
             partitions: vec![PollProgress::default(); token.len()],
             last_ticket: Ticket(TICKETS.start + number as u64),
+            last_node: None,
             token,
             copy: BTreeMap::new(),
             divisor: sim.plan.filter.filter(|_| number > 0),
@@ -165,9 +167,14 @@ impl World {
         watcher.partitions[index].sent_us = self.sim.now_us;
         let request = Request::new(Operation::Watch(Box::new(watcher.subscription.polls()[index].clone())));
         let request = Request { filter: watcher.divisor.map(filter), ..request };
-        if let Some(node) = self.sim.any_upgraded(&mut watcher.rng) {
-            self.submit(node, ticket, request);
-        }
+        let Some(drawn) = self.sim.any_upgraded(&mut watcher.rng) else { return };
+        // In another region a watch follows other owners and may begin again, so a client seldom travels.
+        let sim = &self.sim;
+        let is_far = |last: &NodeId| sim.plan.region_of(*last) != sim.plan.region_of(drawn);
+        let last = watcher.last_node.filter(|last| is_far(last) && sim.machine(*last).node.is_some());
+        let node = last.filter(|_| sim.phase != Phase::Safety || watcher.rng.chance(95)).unwrap_or(drawn);
+        watcher.last_node = Some(node);
+        self.submit(node, ticket, request);
     }
 
     pub(crate) fn polled(&mut self, ticket: Ticket, reply: &Reply) {

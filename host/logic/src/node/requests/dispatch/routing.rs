@@ -24,23 +24,24 @@ impl Node {
             (Target::Span(_), Operation::Watch(poll)) => self.route_watch(step, poll, is_forwarded),
             (Target::Span(_), Operation::List(listing)) if listing.show.is_stored() => Ok(Route::Local),
             (Target::Span(span), Operation::List(_)) => Ok(self.route_read(request, span.place(), is_forwarded)),
-            (Target::Span(span), _) if is_forwarded || self.owns(span.place()) => Ok(Route::Local),
+            (Target::Span(span), _) if is_forwarded || self.owns(request, span.place()) => Ok(Route::Local),
             (Target::Span(span), _) => Ok(Route::Forward(span.place())),
             // A batch as a whole is never forwarded. This node splits it, and then routes each item on its own.
             (Target::Items(_), _) => Ok(Route::Local),
         }
     }
 
-    pub(crate) fn owns(&self, (keyspace, partition): Place) -> bool {
-        self.view.state.holds(self.view.me, partition, self.view.state.copies_max(keyspace))
+    /// Whether this node is an owner in the request's home region.
+    pub(crate) fn owns(&self, request: &Request, place: Place) -> bool {
+        self.view.owners(place, request.reach).has(self.view.me)
     }
 
     /// A node also reads keys that it does not own. That saves a hop, and no single owner can delay the read.
     fn route_read(&self, request: &Request, place: Place, is_forwarded: bool) -> Route {
-        if is_forwarded || self.owns(place) {
+        if is_forwarded || self.owns(request, place) {
             return Route::Local;
         }
-        let owners = self.view.state.owners_of(place.1, place.0);
+        let owners = self.view.owners(place, request.reach);
         let needed = request.quorum.unwrap_or(owners.r);
         // An owner may reach nodes that this one can't. And a joining node may still lack the keyspace's plugin.
         let reachable = owners.read.iter().filter(|owner| self.view.is_reachable(**owner)).count();
@@ -53,17 +54,21 @@ impl Node {
         // In a causal keyspace only an owner can allocate the dot of a write.
         let needs_owner = self.view.keyspace(key.keyspace)?.policy().causal;
         let place = self.view.place_of(key);
-        let is_owner = self.owns(place);
+        let is_owner = self.owns(request, place);
         match self.earlier_attempt(request, is_owner) {
             Some(EarlierAttempt::Forwarded) if !is_forwarded => return Ok(Route::Forward(place)),
             Some(_) => return Err(self.unknown_outcome(request)),
             None => {}
         }
-        let owners = || self.view.state.owners_of(place.1, place.0).all();
+        let owners = || self.view.owners(place, request.reach).all();
         // Fallback nodes can store a sloppy write if no owner is reachable.
         let is_last_resort = || request.sloppy && !owners().iter().any(|owner| self.view.is_reachable(*owner));
         if !is_owner && (needs_owner || !is_forwarded && !is_last_resort()) {
             return if is_forwarded { Err(OpError::NoOwner) } else { Ok(Route::Forward(place)) };
+        }
+        // Only the epoch log admits a process that has started. A region that is cut off can't reach it.
+        if self.view.incarnation.0 == 0 && !is_forwarded && self.view.state.regions.exist() {
+            return Ok(Route::Forward(place));
         }
         // Only this node knows the outcome of an earlier attempt that it has coordinated.
         let has_begun = || request.request_id.is_some_and(|id| self.request_ids.contains(id));
@@ -82,7 +87,7 @@ impl Node {
         place: Place,
         is_forwarded: bool,
     ) -> Result<Route, OpError> {
-        let owners = self.view.state.owners_of(place.1, place.0);
+        let owners = self.view.owners(place, request.reach);
         let is_slow = self.view.has_slow_disk(step.now.mono_us, owners.read, request.quorum.unwrap_or(owners.w[0]));
         // A node of an older release would try the next owner, and send the retry of a put to this one again.
         let may_refuse = request.request_id.is_none() || self.is_typed_write(request);

@@ -1,13 +1,13 @@
 //! Changes or keeps the lifetime of a value outside linearizable keyspaces, by a write that follows a quorum read.
 
 use super::{PluginCall, PluginOp};
+use crate::coordinator::quorum::QuorumOptions;
 use crate::coordinator::retry::{fingerprint, touch_fingerprint};
 use crate::model::id::Key;
 use crate::model::impossible::impossible;
 use crate::model::lineage;
 use crate::model::time::Hlc;
 use crate::model::version::Version;
-use crate::node::placement::QuorumOptions;
 use crate::node::requests::write::Update;
 use crate::node::{Client, Node, Op, OpKind, Step};
 use crate::protocol::answer::Answer;
@@ -39,10 +39,8 @@ impl Node {
 
     /// The quorum and the lowest timestamp with which the read before a write finds what its session has seen.
     pub(super) fn read_in_session(&self, request: &Request, key: &Key) -> (QuorumOptions, Hlc) {
-        let place = self.view.place_of(key);
-        let quorum =
-            request.session.as_ref().and_then(|session| session.read_quorum(&self.view.state, place, Some(key), None));
-        (QuorumOptions { quorum, zones_min: None }, self.above_watermark(key, self.session_timestamp(request, key)))
+        let options = self.options_in_session(request, self.view.place_of(key), None);
+        (options, self.above_watermark(key, self.session_timestamp(request, key)))
     }
 
     /// Writes the value that a read has found again, with the lifetime of the request.

@@ -6,7 +6,7 @@
 //! the quorum, because that owner would count twice.
 
 use crate::cluster::MemberState;
-use crate::coordinator::quorum::{OWNERS_MAX, Spread};
+use crate::coordinator::quorum::{FALLBACKS_MAX, OWNERS_MAX, Spread};
 use crate::model::id::{Key, NodeId};
 use crate::model::impossible::impossible;
 use crate::model::time::MonoUs;
@@ -29,14 +29,17 @@ impl Node {
     }
 
     /// The reachable non-owners that could store hints for a sloppy write. The fastest come first, and equal ones
-    /// take turns.
+    /// take turns. They are in a region of the `owners`.
     pub(crate) fn fallback_nodes(&self, now_us: MonoUs, owners: &[NodeId]) -> Vec<NodeId> {
-        let may =
-            |node: &NodeId| !owners.contains(node) && self.can_be_fallback(*node) && self.view.is_reachable(*node);
+        let regions = &self.view.state.regions;
+        let is_near = |node: NodeId| owners.iter().any(|owner| regions.of(*owner) == regions.of(node));
+        let may = |node: &NodeId| {
+            !owners.contains(node) && self.can_be_fallback(*node) && self.view.is_reachable(*node) && is_near(*node)
+        };
         let mut all: Vec<NodeId> = self.view.state.members.keys().copied().filter(may).collect();
         let rotation = self.serial.last() as usize % all.len().max(1);
         all.rotate_left(rotation);
-        self.view.rank(now_us, all, Work::Write).best_first().take(OWNERS_MAX).collect()
+        self.view.rank(now_us, all, Work::Write).best_first().take(FALLBACKS_MAX).collect()
     }
 
     /// Prepares a quorum that must span `zones_min` zones: gives each owner and fallback node the index of its zone. A
@@ -68,7 +71,7 @@ impl Node {
         }
         let mut zones = [0; OWNERS_MAX];
         zones[..owners.len()].copy_from_slice(&ids[..owners.len()]);
-        Ok((Spread { zones_min, zones }, ids[owners.len()..].to_vec()))
+        Ok((Spread { zones_min, zones, ..Spread::default() }, ids[owners.len()..].to_vec()))
     }
 
     /// Sends a sloppy write to fallback nodes. Uses one fallback node for each acknowledgement that the quorum still

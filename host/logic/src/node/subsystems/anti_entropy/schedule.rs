@@ -85,7 +85,8 @@ impl AntiEntropy {
             Task::CompareDemanded(index) => self.start_demanded(cx, neighbors.gc, index),
             Task::ComparePeriodic { due, pair } => {
                 self.due.remove(&(due, pair));
-                if cx.view.is_linked(pair.1) && self.is_ready(cx.view, neighbors.gc, &pair) {
+                let is_wanted = cx.view.is_linked(pair.1) && is_periodic(cx.view, pair);
+                if is_wanted && self.is_ready(cx.view, neighbors.gc, &pair) {
                     self.start(cx, neighbors.gc, pair, None);
                 } else {
                     self.reschedule(cx, pair);
@@ -104,4 +105,11 @@ impl AntiEntropy {
         self.stats.given_up += 1;
         self.end_missed_write_repair(cx.view, cx.now.mono_us, pair, false);
     }
+}
+
+/// An owner compares regularly with those in its region, and with the one that has its place in each other region.
+fn is_periodic(view: &NodeView, (partition, other): Pair) -> bool {
+    let regions = &view.state.regions;
+    let place = |node| view.state.copies_at(node, partition).and_then(|place| place.checked_rem(regions.copies));
+    regions.of(other) == regions.of(view.me) || view.state.change.is_some() || place(other) == place(view.me)
 }

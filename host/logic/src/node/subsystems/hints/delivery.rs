@@ -15,6 +15,7 @@ use crate::port::Durability;
 use crate::protocol::event::Effect;
 use crate::protocol::job::{Hint, HintCount, HintId, HintWork};
 use crate::protocol::message::{Message, Refused, Tag, WriteOutcome};
+use crate::protocol::reach::Reach;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
@@ -47,7 +48,16 @@ impl Hints {
         if !hint.counted {
             return None;
         }
-        owners.iter().copied().find(|other| *other == view.me || view.is_linked(*other))
+        let near = view.owners((hint.key.keyspace, hint.id.partition), Reach::Own).all();
+        near.into_iter().find(|other| *other == view.me || view.is_linked(*other))
+    }
+
+    /// Makes up for a hint whose owner has lost the partition. In this node's region, the move has copied the write to
+    /// the new owner. In another region, no source of the move may have had it.
+    fn compare_for_former_owner(&mut self, view: &NodeView, id: &HintId) {
+        if view.state.regions.of(id.owner) != view.state.regions.of(view.me) {
+            self.note_needs_sync(view, (view.me, id.partition, id.epoch));
+        }
     }
 
     /// Loads the next batch of hints for an owner, if the owner is reachable and delivery is not paused.
@@ -89,6 +99,9 @@ impl Hints {
         }
         let routes: Vec<(Tag, Option<NodeId>)> =
             hints.iter().map(|hint| (cx.serial.tag(), Self::receiver_of(cx.view, hint))).collect();
+        for (_, hint) in routes.iter().zip(&hints).filter(|((_, to), _)| to.is_none()) {
+            self.compare_for_former_owner(cx.view, &hint.id);
+        }
         let Some(queue) = self.queues.get_mut(&owner) else { return };
         queue.phase = DeliveryPhase::Sent;
         queue.at = cx.now.mono_us + cx.view.limits.sync_answer_ms * 1_000;
@@ -186,10 +199,9 @@ impl Hints {
             // keep it, and deliver it again later.
             _ if kept.counted => queue.pause = true,
             WriteOutcome::Refused(Refused::NotOwner) => {
-                // Drop the hint without scheduling anti-entropy. The partition move has copied the write to the new
-                // owner.
                 queue.finished.push(kept);
                 cx.stats.hints_dropped[HintDropped::Refused as usize] += 1;
+                self.compare_for_former_owner(cx.view, &kept.id);
             }
             // These refusals are permanent, so drop the hint. A peer never answers `NotApplied`; that variant is listed
             // only to make the match exhaustive.

@@ -1,6 +1,7 @@
 //! Transfers the records of a moving partition: fetches them from old owners, or hands them over to new ones.
 
 use super::{JobPurpose, MoveNeighbors, Moves};
+use crate::cluster::Tables;
 use crate::model::id::{NodeId, PartitionId};
 use crate::node::shared::context::NodeContext;
 use crate::node::shared::view::NodeView;
@@ -13,23 +14,20 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 impl Moves {
-    /// For each replication factor N, returns a partition's old owners and how many of them to fetch from. That is
-    /// normally N - W + 1, enough to overlap every write quorum.
+    /// For each table from which this node fetches a partition, returns the old owners and how many of them it needs.
+    /// That is normally N - W + 1, enough to overlap every write quorum.
     pub(super) fn sources(view: &NodeView, partition: PartitionId) -> Vec<(Vec<NodeId>, usize)> {
-        let mut least: BTreeMap<u8, u8> = BTreeMap::new();
-        for (id, keyspace) in &view.state.keyspaces {
-            if view.state.gains(view.me, partition, *id) {
-                let w = least.entry(keyspace.n).or_insert(keyspace.w);
-                *w = (*w).min(keyspace.w);
-            }
+        let mut least: BTreeMap<&[NodeId], u8> = BTreeMap::new();
+        for Tables { old, now, .. } in view.state.source_tables(view.me, partition) {
+            let w = least.entry(old).or_insert(now.w);
+            *w = (*w).min(now.w);
         }
-        let group = |(n, w): (u8, u8)| {
-            let old = view.state.owners(partition, n);
+        let group = |(old, w): (&[NodeId], u8)| {
             let others = old.iter().copied().filter(|owner| *owner != view.me);
             let owners: Vec<NodeId> = others.filter(|owner| view.state.has_living(*owner)).collect();
             // A new owner must fetch the partition from N - W + 1 old owners. When the replication factor changes, this
             // node may itself be an old owner. Its own copy then counts as one of them.
-            let needed = usize::from(n + 1 - w) - usize::from(old.contains(&view.me));
+            let needed = old.len() + 1 - usize::from(w) - usize::from(old.contains(&view.me));
             (owners.clone(), needed.min(owners.len()))
         };
         least.into_iter().map(group).collect()
@@ -38,9 +36,16 @@ impl Moves {
     /// Returns the owners to hand a partition over to, for the replication factor `copies`. Also returns how many must
     /// receive it before this node may delete its copy.
     pub(super) fn targets(view: &NodeView, partition: PartitionId, copies: u8) -> (Vec<NodeId>, usize) {
-        let keyspaces = view.state.keyspaces.keys().filter(|id| view.state.copies_max(**id) == copies);
-        let w = keyspaces.filter_map(|id| view.state.copies(*id)).map(|(now, next)| now.w.max(next.w)).max();
-        (view.state.owners(partition, copies).to_vec(), usize::from(w.unwrap_or(0)))
+        let state = &view.state;
+        let keyspaces = || state.keyspaces.keys().copied().filter(|id| state.copies_max(*id) == copies);
+        let w = keyspaces().filter_map(|id| state.copies(id)).map(|(now, next)| now.w.max(next.w)).max();
+        let mut owners = state.owners(partition, copies).to_vec();
+        // The owners in this node's region serve the same requests as it did.
+        let is_near = |owner: &NodeId| state.regions.of(*owner) == state.regions.of(view.me);
+        if keyspaces().all(|id| state.is_regional(id)) && owners.iter().any(is_near) {
+            owners.retain(is_near);
+        }
+        (owners, usize::from(w.unwrap_or(0)))
     }
 
     /// Fetches a partition that this node gains, by running anti-entropy with one old owner per call. Once the node has

@@ -45,10 +45,12 @@ impl AdminService {
     async fn pack_one(&self, request: Request<v1::PackRequest>) -> Result<v1::PackResponse, Fault> {
         let unread = request.extensions().get::<Arc<Unread>>().cloned();
         let asked = pack::request(request.into_inner()).ok_or_else(|| Fault::invalid("there is no such partition"))?;
+        let keyspace = asked.span.keyspace;
         let mut reply = backup::pack(&self.handle, asked).await;
         // A caller that does not read its answers must not fill this node's memory.
         drop(unread.map(|unread| unread.hold(&mut reply)).transpose()?);
-        let Answer::Packed(packed) = reply? else { return Err(Fault::wrong_answer()) };
+        let answer = reply.map_err(|error| backup::pack_fault(&self.handle, keyspace, error))?;
+        let Answer::Packed(packed) = answer else { return Err(Fault::wrong_answer()) };
         Ok(pack::answer_message(*packed))
     }
 

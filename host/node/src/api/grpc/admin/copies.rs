@@ -115,7 +115,7 @@ impl AdminService {
         let present = validator_of(state, id);
         let validator =
             changes.validator.as_deref().map_or(Ok(present.clone()), |name| find_validator(&self.handle, name))?;
-        let keyspace = changed_keyspace(&self.handle, current, wanted, changes)?;
+        let keyspace = changed_keyspace(&self.handle, state, current, wanted, changes)?;
         if let Some((_, new)) = validator.as_ref().filter(|_| validator != present) {
             state.check_validator(&keyspace, *new)?;
         }
@@ -128,6 +128,6 @@ impl Altered {
     fn response(self, state: &State) -> KeyspaceResponse {
         let Self { id, in_force: Copies { n, r, w }, keyspace, validator } = self;
         let wanted = keyspace.copies();
-        keyspace_response(id, &Keyspace { n, r, w, ..keyspace }, validator, wanted, state.epoch.0)
+        keyspace_response(id, &Keyspace { n, r, w, ..keyspace }, validator, wanted, state)
     }
 }

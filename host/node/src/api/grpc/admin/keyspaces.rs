@@ -27,12 +27,13 @@ pub(super) fn named(definition: Option<KeyspaceDefinition>) -> Result<KeyspaceDe
 pub(super) fn new_keyspace(handle: &Handle, wanted: KeyspaceDefinition) -> Result<Keyspace, Fault> {
     let state = handle.state.load_full();
     let width = ring(&state)?.width();
-    let n = owner_count("n", wanted.n)?.unwrap_or(N_DEFAULT.min(width));
+    let in_one_region = if state.regions.exist() { state.regions.copies } else { width };
+    let n = asked_n(&state, &wanted)?.unwrap_or(N_DEFAULT.min(width).min(in_one_region));
     if n == 0 || n > width {
         let wider = if n == 0 { "" } else { "; create it with fewer copies, then raise n with `mks keyspace alter`" };
         return Err(Fault::invalid(format!("n = {n} copies; the ring of this cluster allows 1 to {width}{wider}")));
     }
-    let majority = n / 2 + 1;
+    let majority = state.majority(n, wanted.linearizable());
     check_typed(&wanted)?;
     let (resolver, resolver_hash, role) = match &wanted.data_type {
         Some(name) => find_plugin(handle, name, Purpose::DataType)?,
@@ -47,8 +48,8 @@ pub(super) fn new_keyspace(handle: &Handle, wanted: KeyspaceDefinition) -> Resul
     let keyspace = check_lifetime(Keyspace {
         name: wanted.name,
         n,
-        r: owner_count("r", wanted.r)?.unwrap_or(majority),
-        w: owner_count("w", wanted.w)?.unwrap_or(majority),
+        r: owner_count("r", wanted.r)?.unwrap_or(majority.r),
+        w: owner_count("w", wanted.w)?.unwrap_or(majority.w),
         durability: durability(wanted.durability)?.unwrap_or(Durability::Sync),
         ttl_ms: wanted.ttl_ms.unwrap_or(0),
         resolver,
@@ -92,7 +93,7 @@ pub(super) fn check_same(
         let durability = if keyspace.durability == Durability::Os { "os" } else { "sync" };
         let role = if keyspace.typed() { "data type" } else { "resolver" };
         [
-            asked.n.map(|_| format!("n = {}", keyspace.n)),
+            asked.n.or(asked.regions).map(|_| format!("n = {}", keyspace.n)),
             asked.r.map(|_| format!("r = {}", keyspace.r)),
             asked.w.map(|_| format!("w = {}", keyspace.w)),
             (asked.durability() != v1::Durability::Unspecified).then(|| format!("durability = {durability}")),
@@ -119,15 +120,17 @@ pub(super) fn check_same(
 }
 
 /// Applies `changes` to a keyspace. Omitted settings keep their values, except that omitted quorums become majorities
-/// if N changes.
+/// if the number of owners that they count changes.
 pub(super) fn changed_keyspace(
     handle: &Handle,
+    state: &State,
     current: &Keyspace,
     has: Copies,
     changes: KeyspaceDefinition,
 ) -> Result<Keyspace, Fault> {
-    let n = owner_count("n", changes.n)?.unwrap_or(has.n);
-    let kept = if n == has.n { has } else { Copies::majority(n) };
+    let n = asked_n(state, &changes)?.unwrap_or(has.n);
+    let fills_regions = state.regions.exist() && !current.is_linearizable() && n.min(has.n) >= state.regions.copies;
+    let kept = if n == has.n || fills_regions { has } else { state.majority(n, current.is_linearizable()) };
     check_typed(&changes)?;
     let (resolver, resolver_hash, role) = match (&changes.data_type, &changes.resolver) {
         (Some(name), _) => find_plugin(handle, name, Purpose::DataType)?,
@@ -292,6 +295,31 @@ fn check_typed(definition: &KeyspaceDefinition) -> Result<(), Fault> {
     }
 }
 
+/// The N that a definition asks for, directly or as a number of regions.
+fn asked_n(state: &State, definition: &KeyspaceDefinition) -> Result<Option<u8>, Fault> {
+    let n = owner_count("n", definition.n)?;
+    let Some(regions) = definition.regions else { return Ok(n) };
+    if !state.regions.exist() {
+        return Err(Fault::invalid(
+            "this cluster has no regions. Nothing was changed; leave `regions` out, or begin with `mks region add`",
+        ));
+    }
+    let copies = state.regions.copies;
+    let most = state.regions.width() / copies;
+    let Some(regions) = u8::try_from(regions).ok().filter(|regions| (1..=most).contains(regions)) else {
+        return Err(Fault::invalid(format!(
+            "regions is {regions}, but this cluster has {most} that hold data. Nothing was changed; ask for 1 to {most}"
+        )));
+    };
+    match n {
+        Some(n) if n.div_ceil(copies) != regions => Err(Fault::invalid(format!(
+            "n = {n} contradicts regions = {regions}, as each region holds {copies} copies. Nothing was changed; set \
+             only one of them"
+        ))),
+        n => Ok(n.or(Some(regions * copies))),
+    }
+}
+
 fn owner_count(what: &str, number: Option<u32>) -> Result<Option<u8>, Fault> {
     let Some(number) = number else { return Ok(None) };
     let small = u8::try_from(number)
@@ -304,13 +332,14 @@ pub(super) fn keyspace_response(
     keyspace: &Keyspace,
     validator: Option<Validator>,
     wanted: Copies,
-    epoch: u64,
+    state: &State,
 ) -> KeyspaceResponse {
+    let regions = state.regions.exist().then(|| keyspace.n.div_ceil(state.regions.copies).into());
     KeyspaceResponse {
         id: id.0,
-        keyspace: Some(definition_message(keyspace, validator.map(|(name, _)| name))),
+        keyspace: Some(KeyspaceDefinition { regions, ..definition_message(keyspace, validator.map(|(name, _)| name)) }),
         resolver_hash: keyspace.resolver_hash.0.iter().map(|byte| format!("{byte:02x}")).collect(),
-        epoch,
+        epoch: state.epoch.0,
         next: (keyspace.copies() != wanted).then(|| v1::Copies {
             n: wanted.n.into(),
             r: wanted.r.into(),

@@ -63,7 +63,7 @@ impl AdminService {
         let proposed = if if_not_exists { repeat_if_unconfirmed(propose).await } else { propose().await };
         let response = match proposed {
             Ok(Applied::Keyspace(id)) => {
-                keyspace_response(id, &keyspace, validator, keyspace.copies(), self.committed_state().epoch.0)
+                keyspace_response(id, &keyspace, validator, keyspace.copies(), &self.committed_state())
             }
             Ok(Applied::Done | Applied::Opened(_)) => return Err(Fault::wrong_answer()),
             Err(fault) if if_not_exists && fault.reason == Reason::Exists => {
@@ -93,7 +93,7 @@ impl AdminService {
         let planned = Keyspace { n: copies.n, r: copies.r, w: copies.w, ..found.clone() };
         let found_validator = validator_of(&state, id);
         check_same(asked, (wanted, validator), (&planned, found_validator.as_ref()))?;
-        Ok(KeyspaceResponse { existed: true, ..keyspace_response(id, found, found_validator, copies, state.epoch.0) })
+        Ok(KeyspaceResponse { existed: true, ..keyspace_response(id, found, found_validator, copies, &state) })
     }
 
     /// Waits until the reachable members serve `epoch`. A program uses its new keyspace at once, and through any node.
@@ -136,13 +136,8 @@ impl AdminService {
         let known = state.keyspace(&name);
         let (id, keyspace) = known.ok_or_else(|| Fault::from(Refusal::KeyspaceUnknown(name.clone())))?;
         self.propose(sign(Entry::DropKeyspace { keyspace: name.clone(), seen: planned_in.map(Epoch) })?).await?;
-        let dropped = keyspace_response(
-            id,
-            keyspace,
-            validator_of(&state, id),
-            keyspace.copies(),
-            self.committed_state().epoch.0,
-        );
+        let dropped =
+            keyspace_response(id, keyspace, validator_of(&state, id), keyspace.copies(), &self.committed_state());
         Ok(KeyspaceResponse { waits: self.wait_for_name(&name).await, ..dropped })
     }
 

@@ -1,9 +1,13 @@
 //! Plans and requests membership changes, and lists the recent epochs.
 
+mod removal;
+mod regions;
+
 use super::rights::signer_and_message;
 use super::{AdminService, ring};
 use crate::cluster::epoch_log::ProposeError;
 use crate::format::fault::{Fault, Reason};
+use crate::service::status::advice_if_lost;
 use mks_logic::cluster::ring::RING_WIDTH_MAX;
 use mks_logic::cluster::{ChangeRequest, Entry, Load, MemberState, Plan, Refusal, State};
 use mks_logic::model::id::{Epoch, NodeId};
@@ -42,10 +46,10 @@ impl AdminService {
 
     /// Computes a rebalancing plan on a blocking thread, so that the computation does not stall the tasks that serve
     /// requests.
-    pub(super) async fn compute_plan(
+    pub(super) async fn compute_plan<T: Send + 'static>(
         &self,
-        plan: impl FnOnce() -> Result<Plan, Refusal> + Send + 'static,
-    ) -> Result<Plan, Fault> {
+        plan: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
+    ) -> Result<T, Fault> {
         let _permit = PLANS.acquire().await;
         let plan = tokio::task::spawn_blocking(plan).await.map_err(|_| Fault::wrong_answer())?;
         plan.map_err(refused)
@@ -64,11 +68,7 @@ impl AdminService {
             // Later changes skip this check, because the first change may itself advance the epoch.
             let entry = Entry::Change { request: change.clone(), seen: seen.take() };
             if let Err(error) = self.handle.propose(sign(entry)?).await {
-                let fault = match error {
-                    ProposeError::Refused(refusal) => refused(refusal),
-                    other => other.into(),
-                };
-                return Err(partial_change_fault(granted, changes.len(), fault));
+                return Err(partial_change_fault(granted, changes.len(), not_committed(error)));
             }
         }
         plan.asked = Some(self.committed_state().requested_changes);
@@ -76,9 +76,10 @@ impl AdminService {
     }
 
     pub(super) fn plan_response(&self, state: &State, plan: &Plan, mut notes: Vec<String>) -> ChangePlan {
-        notes.extend(
-            plan.loads.iter().filter(|load| !self.seems_alive(state, load.node)).filter_map(stalled_change_warning),
-        );
+        let is_down = |node: NodeId| !self.seems_alive(state, node);
+        for load in plan.loads.iter().filter(|load| is_down(load.node)) {
+            notes.extend(stalled_change_warning(load, &advice_if_lost(state, load.node, &is_down)));
+        }
         let owned = state.ring.as_ref().map_or(0, |ring| ring.owned_by(self.handle.node, RING_WIDTH_MAX));
         let bytes = |owned| self.handle.store_stats().disk_bytes / owned * u64::from(plan.moved);
         let load = |load: &Load| PlannedLoad {
@@ -181,13 +182,12 @@ impl AdminService {
 }
 
 /// The warning for the operator if a membership change would move partitions to a node that is down.
-fn stalled_change_warning(load: &Load) -> Option<String> {
+fn stalled_change_warning(load: &Load, advice: &str) -> Option<String> {
     let Load { node, gains, .. } = load;
     (*gains > 0).then(|| {
         format!(
             "{node} does not answer gossip, and {gains} partitions would move to it: the change can't complete until \
-             it is back. If it is lost for good, first run: mks node leave {} --dead",
-            node.0
+             it is back. If {advice}"
         )
     })
 }
@@ -221,6 +221,13 @@ fn refused(refusal: Refusal) -> Fault {
     }
 }
 
+fn not_committed(error: ProposeError) -> Fault {
+    match error {
+        ProposeError::Refused(refusal) => refused(refusal),
+        other => other.into(),
+    }
+}
+
 pub(super) fn member_state(member_state: MemberState) -> v1::Standing {
     match member_state {
         MemberState::Joining => v1::Standing::Joining,
@@ -237,9 +244,9 @@ mod tests {
     #[test]
     fn a_plan_notes_when_partitions_would_move_to_a_node_that_is_down() {
         let load = Load { node: NodeId(3), before: 64, after: 96, gains: 32, loses: 0 };
-        let note = stalled_change_warning(&load).unwrap();
-        assert!(note.contains("32 partitions would move to it") && note.contains("mks node leave 3 --dead"), "{note}");
-        assert_eq!(stalled_change_warning(&Load { gains: 0, ..load }), None);
+        let note = stalled_change_warning(&load, "it is lost").unwrap();
+        assert!(note.contains("32 partitions would move to it") && note.ends_with("If it is lost"), "{note}");
+        assert_eq!(stalled_change_warning(&Load { gains: 0, ..load }, ""), None);
     }
 
     #[test]

@@ -11,7 +11,11 @@ impl AdminService {
     pub(super) fn moves(&self) -> MovesResponse {
         let state = self.state();
         let view = self.handle.view.load();
-        let leaving = state.members.iter().filter(|(_, member)| member.state == MemberState::Leaving);
+        // The members of a region get the state `Leaving` only after the last change of its removal.
+        let is_region_leaving = |node| state.regions.get(state.regions.of(node)).is_some_and(|one| one.is_leaving);
+        let members = state.members.iter();
+        let leaving =
+            members.filter(|(node, member)| member.state == MemberState::Leaving || is_region_leaving(**node));
         MovesResponse {
             node: self.handle.node.0,
             epoch: state.epoch.0,

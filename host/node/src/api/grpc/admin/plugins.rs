@@ -30,13 +30,21 @@ const TURN_WAIT: Duration = Duration::from_secs(600);
 /// The size limit of an error message, which gRPC sends in the response headers.
 const MESSAGE_BYTES_MAX: usize = 3 << 10;
 
+/// A plugin that the epoch log has.
+#[derive(Clone, Copy)]
+pub(super) struct Installed {
+    hash: ResolverHash,
+    /// Whether the epoch log lacked it before this call.
+    is_added: bool,
+}
+
 impl AdminService {
-    /// Receives a plugin upload, proposes its installation through Raft, and returns the plugin's hash.
+    /// Receives a plugin upload, and proposes its installation through Raft.
     pub(super) async fn install(
         &self,
         mut pieces: Streaming<InstallPluginRequest>,
         sign: impl SignEntry + Send + 'static,
-    ) -> Result<ResolverHash, Fault> {
+    ) -> Result<Installed, Fault> {
         super::ring(&self.state())?;
         let plugins = &self.handle.plugins;
         let permit = tokio::time::timeout(TURN_WAIT, plugins.upload_permit()).await.ok().flatten();
@@ -75,7 +83,7 @@ impl AdminService {
     }
 
     /// Adds a checked upload to the epoch log.
-    async fn announce(&self, upload: Upload, sign: impl SignEntry) -> Result<ResolverHash, Fault> {
+    async fn announce(&self, upload: Upload, sign: impl SignEntry) -> Result<Installed, Fault> {
         let about = upload.info.clone();
         if about.has_meaning {
             self.handle.check_level(&self.latest(), MEANING_LEVEL, "that compares data types by their meaning")?;
@@ -95,11 +103,12 @@ impl AdminService {
             role: about.role,
         };
         let entry = sign(entry)?;
+        let is_added = !self.latest().plugins.contains_key(&about.hash);
         let proposed = self.propose(entry).await;
         if proposed.as_ref().err().is_none_or(|fault| fault.reason == Reason::Unconfirmed) {
             upload.keep();
         }
-        proposed.map(|_| about.hash)
+        proposed.map(|_| Installed { hash: about.hash, is_added })
     }
 
     pub(super) async fn list_of_plugins(&self) -> ListPluginsResponse {
@@ -223,7 +232,7 @@ async fn receive_upload(
 /// Streams the progress of a plugin's installation, until all members have the plugin or the plugin is quarantined.
 pub(super) fn progress(
     handle: Handle,
-    hash: ResolverHash,
+    Installed { hash, is_added }: Installed,
 ) -> BoxStream<'static, Result<InstallPluginProgress, Status>> {
     let next = move |cursor: Option<(Handle, u32)>| async move {
         let (handle, turn) = cursor?;
@@ -240,7 +249,7 @@ pub(super) fn progress(
         };
         let ended = plugin.armed.is_some() || plugin.quarantine.is_some();
         let plugin = Some(plugin_to_wire(&handle.plugins, &state, hash, plugin));
-        Some((Ok(InstallPluginProgress { plugin }), (!ended).then_some((handle, turn + 1))))
+        Some((Ok(InstallPluginProgress { plugin, added: is_added }), (!ended).then_some((handle, turn + 1))))
     };
     stream::unfold(Some((handle, 0)), next).boxed()
 }

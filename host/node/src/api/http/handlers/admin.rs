@@ -17,7 +17,7 @@ use axum::routing::{MethodRouter, get};
 use mks_proto::v1::admin_server::Admin;
 use mks_proto::v1::{HistoryRequest, Key, RingRequest};
 
-pub(in crate::api::http) fn routes() -> [(&'static str, MethodRouter<Handle>); 15] {
+pub(in crate::api::http) fn routes() -> [(&'static str, MethodRouter<Handle>); 16] {
     /// Builds the HTTP GET handler for an `Admin` gRPC method that is called with an empty request.
     macro_rules! call {
         ($method:ident, $response:literal) => {
@@ -31,6 +31,7 @@ pub(in crate::api::http) fn routes() -> [(&'static str, MethodRouter<Handle>); 1
         ("/v1/admin/status", call!(status, "StatusResponse")),
         ("/v1/admin/diagnosis", call!(diagnose, "DiagnoseResponse")),
         ("/v1/admin/members", call!(members, "MembersResponse")),
+        ("/v1/regions", call!(list_regions, "ListRegionsResponse")),
         ("/v1/admin/moves", call!(moves, "MovesResponse")),
         ("/v1/admin/epochs", call!(epochs, "EpochsResponse")),
         ("/v1/admin/keyspaces", call!(list_keyspaces, "ListKeyspacesResponse")),

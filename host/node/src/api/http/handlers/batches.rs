@@ -29,7 +29,7 @@ use std::sync::Arc;
 /// How many times larger than the node's limit for a batch its JSON may be. Base64 and escapes need the extra space.
 const JSON_GROWTH: usize = 2;
 
-/// `POST /v1/keyspaces/{keyspace}/get?r=&node_confirms=&deadline_ms=`. The body lists the keys.
+/// `POST /v1/keyspaces/{keyspace}/get?r=&node_confirms=&region=&deadline_ms=`. The body lists the keys.
 pub(in crate::api::http) async fn get(
     State(handle): State<Handle>,
     Extension(caller): CallerExtension,
@@ -40,7 +40,7 @@ pub(in crate::api::http) async fn get(
 ) -> Response {
     let found = async {
         let keyspace = keyspace_of(uri.path(), "get")?;
-        let mut params = Params::parse(query(&uri), &["r", "node_confirms", "deadline_ms"])?;
+        let mut params = Params::parse(query(&uri), &["r", "node_confirms", "region", "deadline_ms"])?;
         let options = Some(ReadOptions { session: session_of(&headers)?, ..params.read_options()? });
         check(&handle, &caller, |checker| checker.preview().keyspace(OperationKind::Get, &keyspace).map(drop))?;
         let keys = read_list(&handle, &headers, body, "key", |text| input::key(text, &keyspace)).await?;
@@ -70,7 +70,7 @@ pub(in crate::api::http) async fn write(
         let items = read_list(&handle, &headers, body, "item", |text| input::write(text, &keyspace)).await?;
         let request = BatchIfRequest { items, options };
         let (reply, signer) = call_write(&handle, &caller, unread, |checker| checker.batch_if(request)).await?;
-        let batch = convert::batch(reply, &signer)?;
+        let batch = convert::batch(&handle, reply, &signer)?;
         let results: Vec<Value> = batch.results.into_iter().map(result_json).collect();
         let failed = results.iter().filter(|result| result.get("error").is_some()).count();
         Ok(with_session(json!({ "results": results, "failed": failed }), &batch.session))

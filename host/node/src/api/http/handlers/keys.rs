@@ -48,10 +48,10 @@ pub(in crate::api::http) const TOUCH_ROUTE: &str = "/v1/keyspaces/{keyspace}/tou
 const ATTEMPTS_MAX: usize = 8;
 
 /// The query parameters that every write accepts.
-pub(super) const WRITE_PARAMS: [&str; 7] =
-    ["w", "durability", "sloppy", "node_confirms", "deadline_ms", "request_id", "retried"];
+pub(super) const WRITE_PARAMS: [&str; 8] =
+    ["w", "durability", "sloppy", "node_confirms", "region", "deadline_ms", "request_id", "retried"];
 
-/// `GET /v1/keyspaces/{keyspace}/keys/{key}?sort=&r=&node_confirms=&deadline_ms=`
+/// `GET /v1/keyspaces/{keyspace}/keys/{key}?sort=&r=&node_confirms=&region=&deadline_ms=`
 pub(in crate::api::http) async fn get(
     State(handle): State<Handle>,
     Extension(caller): CallerExtension,
@@ -59,7 +59,7 @@ pub(in crate::api::http) async fn get(
     headers: HeaderMap,
 ) -> Response {
     let found = async {
-        let mut params = Params::parse(query(&uri), &["sort", "r", "node_confirms", "deadline_ms"])?;
+        let mut params = Params::parse(query(&uri), &["sort", "r", "node_confirms", "region", "deadline_ms"])?;
         let key = key_of(&uri, "keys", &mut params)?;
         let options = ReadOptions { session: session_of(&headers)?, ..params.read_options()? };
         read(&handle, &caller, GetRequest { key: Some(key), options: Some(options) }).await
@@ -229,7 +229,7 @@ fn posted_text(
 async fn read(handle: &Handle, caller: &Caller, request: GetRequest) -> Result<GetResponse, Refusal> {
     let request = check(handle, caller, |checker| checker.get(request))?;
     let signer = handle.signer(&request);
-    Ok(convert::found(call_read(handle, caller, request).await?, &signer)?)
+    Ok(convert::found(handle, call_read(handle, caller, request).await?, &signer)?)
 }
 
 /// Runs a validated read, and charges its reply to the caller.
@@ -248,7 +248,7 @@ pub(super) async fn write(
     make: impl FnOnce(Checker<'_>) -> Result<request::Request, Fault>,
 ) -> Result<WriteResponse, Fault> {
     let (reply, signer) = call_write(handle, caller, Unread::new(handle.buffer_budget.clone()), make).await?;
-    convert::written(reply, &signer)
+    convert::written(handle, reply, &signer)
 }
 
 /// Runs a write of one key if its `conditions` hold.

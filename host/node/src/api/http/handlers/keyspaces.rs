@@ -31,6 +31,7 @@ const SETTINGS_BYTES_MAX: usize = 4 << 10;
 struct Settings {
     name: Option<String>,
     n: Option<u32>,
+    regions: Option<u32>,
     r: Option<u32>,
     w: Option<u32>,
     durability: Option<String>,
@@ -95,8 +96,8 @@ fn name_of(uri: &Uri) -> String {
 fn definition(name: String, body: &[u8]) -> Result<KeyspaceDefinition, String> {
     let text = str::from_utf8(body).map_err(|_| "they are not UTF-8")?.trim_start_matches('\u{feff}').trim();
     let settings = if text.is_empty() { Settings::default() } else { input::object(text)? };
-    let Settings { name: named, n, r, w, durability, ttl_ms, resolver, data_type, causal, linearizable, validator } =
-        settings;
+    let Settings { name: named, n, r, w, regions, durability, ttl_ms, .. } = settings;
+    let Settings { resolver, data_type, causal, linearizable, validator, .. } = settings;
     if let Some(other) = named.filter(|named| *named != name) {
         return Err(format!("they have the name {other:?}, but the path has {name:?}"));
     }
@@ -114,5 +115,18 @@ fn definition(name: String, body: &[u8]) -> Result<KeyspaceDefinition, String> {
             Some(text.parse().map_err(|_| format!("ttl_ms is {text:?}, but must be a whole number of milliseconds"))?)
         }
     };
-    Ok(KeyspaceDefinition { name, n, r, w, durability, ttl_ms, resolver, causal, data_type, linearizable, validator })
+    Ok(KeyspaceDefinition {
+        name,
+        n,
+        r,
+        w,
+        durability,
+        ttl_ms,
+        resolver,
+        causal,
+        data_type,
+        linearizable,
+        validator,
+        regions,
+    })
 }

@@ -39,7 +39,7 @@ pub(in crate::api::http) async fn range(
         let detail = detail(request.show);
         let request = check(&handle, &caller, |checker| checker.range(request))?;
         let signer = handle.signer(&request);
-        let page = convert::ranged(call_read(&handle, &caller, request).await?, &signer)?;
+        let page = convert::ranged(&handle, call_read(&handle, &caller, request).await?, &signer)?;
         let items: Vec<Value> = page.items.iter().map(|item| item_json(item, detail)).collect();
         Ok(Json(json!({ "items": items, "count": page.count, "next": token_text(&page.next) })).into_response())
     };
@@ -53,7 +53,7 @@ pub(in crate::api::http) async fn delete_range(
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
-    const KNOWN: [&str; 12] = [
+    const KNOWN: [&str; 13] = [
         "all",
         "prefix",
         "start",
@@ -65,6 +65,7 @@ pub(in crate::api::http) async fn delete_range(
         "durability",
         "sloppy",
         "node_confirms",
+        "region",
         "deadline_ms",
     ];
     let deleted = async {

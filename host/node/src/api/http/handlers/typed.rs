@@ -78,7 +78,7 @@ pub(super) async fn apply_body(
     request.connection = unread.connection(handle.node);
     let reply = handle.call(request).await;
     caller.charge(&reply);
-    Ok(applied_json(convert::applied(reply)?, question.is_some()))
+    Ok(applied_json(convert::applied(handle, reply)?, question.is_some()))
 }
 
 /// The question to answer after an operation. An empty one asks for the whole value.
@@ -109,7 +109,7 @@ fn check_idempotency_key(headers: &HeaderMap, options: &WriteOptions) -> Result<
     Ok(())
 }
 
-/// `GET /v1/keyspaces/{keyspace}/view/{key}?sort=&question=&r=&node_confirms=&deadline_ms=`
+/// `GET /v1/keyspaces/{keyspace}/view/{key}?sort=&question=&r=&node_confirms=&region=&deadline_ms=`
 pub(in crate::api::http) async fn view(
     State(handle): State<Handle>,
     Extension(caller): CallerExtension,
@@ -129,12 +129,13 @@ pub(super) async fn view_of(
     own: &[&str],
     media_type: &'static str,
 ) -> Result<Response, Refusal> {
-    let mut params = Params::parse(query(uri), &[&["sort"][..], own, &["r", "node_confirms", "deadline_ms"]].concat())?;
+    let mut params =
+        Params::parse(query(uri), &[&["sort"][..], own, &["r", "node_confirms", "region", "deadline_ms"]].concat())?;
     let key = key_of(uri, route, &mut params)?;
     let question = params.take("question").unwrap_or_default();
     let options = Some(ReadOptions { session: session_of(headers)?, ..params.read_options()? });
     let request = check(handle, caller, |checker| checker.view(ViewRequest { key: Some(key), question, options }))?;
-    let viewed = convert::viewed(call_read(handle, caller, request).await?)?;
+    let viewed = convert::viewed(handle, call_read(handle, caller, request).await?)?;
     Ok(([(CONTENT_TYPE, HeaderValue::from_static(media_type)), NO_SNIFFING], viewed.answer).into_response())
 }
 

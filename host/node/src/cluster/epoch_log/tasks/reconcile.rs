@@ -138,7 +138,8 @@ async fn next_entry(core: &SharedLog, state: &Arc<State>, seen: &LeaderObservati
         return tokio::task::spawn_blocking(move || state.form_entry()).await.ok()?;
     }
     let joining = state.members.iter().find(|(_, member)| member.state == MemberState::Joining);
-    if let Some((&node, _)) = joining.filter(|_| options.auto_accept) {
+    // Only an operator knows the region of a new node.
+    if let Some((&node, _)) = joining.filter(|_| options.auto_accept && !state.regions.exist()) {
         return Some(Entry::Change { request: ChangeRequest::Accept { node }, seen: None });
     }
     if state.has_due() && seen.asked.1.elapsed() >= CHANGE_DEBOUNCE {

@@ -304,7 +304,7 @@ mod tests {
         for range in [
             wire::SyncRange { partition: 1 << 16, ..good },
             wire::SyncRange { copies_min: 0, ..good },
-            wire::SyncRange { copies_min: 6, ..good },
+            wire::SyncRange { copies_min: 16, ..good },
             wire::SyncRange { age: 0, ..good },
             wire::SyncRange { age: 5, ..good },
         ] {

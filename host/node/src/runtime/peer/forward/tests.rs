@@ -40,6 +40,7 @@ fn requests() -> Vec<Request> {
         request_id: Some(number.into()),
         context: Some(if number == 0 { Context::default() } else { some_context() }),
         sloppy: number > 0,
+        reach: if number == 0 { Reach::All } else { Reach::Named(RegionId(number.into())) },
         node_confirms: Some(number),
         retried: number > 0,
         keeps_ttl: number > 0,
@@ -183,4 +184,12 @@ fn a_malformed_request_or_reply_is_rejected() {
     let put = WireOperation::Put(ForwardedPut { key: None, value: Bytes::new() });
     assert!(request(ForwardedRequest { operation: Some(put), ..delete() }).is_err());
     assert!(decode_reply(Bytes::new()).is_err());
+}
+
+#[test]
+fn the_default_home_region_costs_no_bytes() {
+    let get = Request::new(Operation::Get { key: some_key() });
+    let forwarded = Request { reach: Reach::RegionOf(NodeId(3)), ..get.clone() };
+    assert_eq!(encode_request(&forwarded), encode_request(&get));
+    assert_eq!(ForwardedRequest::decode(encode_request(&get)).unwrap().reach, None);
 }

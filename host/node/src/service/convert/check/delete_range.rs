@@ -28,7 +28,8 @@ impl Checker<'_> {
         }
         let deadline_ms = options.deadline_ms;
         let node_confirms = options.node_confirms;
-        let read = v1::ReadOptions { r, deadline_ms, node_confirms, session: options.session.clone() };
+        let (session, region) = (options.session.clone(), options.region.clone());
+        let read = v1::ReadOptions { r, deadline_ms, node_confirms, session, region };
         // Reject wrong write options even if the range has no keys.
         self.preview().delete(v1::DeleteRequest { key: key.clone(), options: Some(options) })?;
         let batch_max = u32::try_from(self.limits.batch_items_max).unwrap_or(u32::MAX);

@@ -139,13 +139,13 @@ impl SpeedMonitor {
     /// Whether the layout of the cluster explains that the nearest peer is `least_us` away.
     ///
     /// A node that is alone in its zone may be far on purpose. It is slow only if it was much nearer before, and other
-    /// such nodes still are. Nodes without a zone count as one site.
+    /// such nodes still are. In each region, the nodes without a zone count as one site.
     fn is_remote_site(&self, me: NodeId, state: &State, peers: &[&PeerView], least_us: u64) -> bool {
-        let zone = |node| state.members.get(&node).map(|member| &member.zone);
+        let site = |node| (state.regions.of(node), state.members.get(&node).map(|member| &member.zone));
         // A peer that is even farther from all others is the slow one, and no neighbor to compare with.
         let is_farther = |peer: &PeerView| peer.delay.report.nearest_us > least_us + LINK_MARGIN_US;
         let is_alone =
-            |node| peers.iter().all(|peer| peer.node == node || zone(peer.node) != zone(node) || is_farther(peer));
+            |node| peers.iter().all(|peer| peer.node == node || site(peer.node) != site(node) || is_farther(peer));
         let earlier_us = peers.iter().map(|peer| self.shortest_us[&peer.node]).min();
         let others_us = || usual_nearest_us(peers.iter().filter(|peer| is_alone(peer.node)));
         let exceeds = |usual_us: Option<u64>| usual_us.is_some_and(|us| stands_out(least_us, us, LINK_MARGIN_US));

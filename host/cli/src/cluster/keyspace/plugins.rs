@@ -1,7 +1,7 @@
 //! The options of `keyspace create` and `keyspace alter` that choose plugins, and give them parameters.
 
 use crate::plugin::parameter_args::{ParameterArgs, read_pairs};
-use crate::plugin::{install_with_parameters, lacks_parameters, list_plugins};
+use crate::plugin::{full_name, install_with_parameters, lacks_parameters, list_plugins, remove_plugin};
 use crate::ui::failure::Failure;
 use crate::ui::output::Output;
 use anyhow::anyhow;
@@ -45,29 +45,40 @@ pub(super) enum Binding {
 }
 
 impl PluginArgs {
-    /// Sets the plugins of `definition`. Installs those that get parameters.
-    pub(super) async fn complete(
+    /// Runs `change` with `definition` and its plugins. Installs those that get parameters, and removes them again if
+    /// the cluster refuses the rest.
+    pub(super) async fn apply(
         &self,
         client: &Client,
         definition: KeyspaceDefinition,
         binding: Binding,
         output: &Output,
+        change: impl AsyncFnOnce(KeyspaceDefinition) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let mut binder = Binder { client, keyspace: definition.name.clone(), binding, output, added: Vec::new() };
+        let outcome = async { change(self.complete(definition, &mut binder).await?).await }.await;
+        if outcome.as_ref().is_err_and(Failure::is_refusal) {
+            binder.remove_added().await;
+        }
+        outcome
+    }
+
+    /// Sets the plugins of `definition`.
+    async fn complete(
+        &self,
+        definition: KeyspaceDefinition,
+        binder: &mut Binder<'_>,
     ) -> Result<KeyspaceDefinition, Failure> {
         let (of_resolver, of_validator) = self.parameters()?;
         // A node of an earlier release would apply the other settings, and ignore the validator.
-        if self.validator.is_some() && lacks_parameters(client).await {
+        if self.validator.is_some() && lacks_parameters(binder.client).await {
             let lack = "the node runs a release without validators. Nothing was changed; upgrade all nodes";
             return Err(Failure::Local(anyhow!(lack)));
         }
-        let bound = async |name: &Option<String>, parameters: &Parameters| match name {
-            Some(base) if !parameters.is_empty() => {
-                bind(client, &definition.name, base, parameters, binding, output).await.map(Some)
-            }
-            _ => Ok(name.clone()),
-        };
-        let resolver = bound(&self.resolver, &of_resolver).await?;
-        let data_type = bound(&self.datatype, &of_resolver).await?;
-        let validator = bound(&self.validator, &of_validator).await?.or_else(|| self.no_validator.then(String::new));
+        let resolver = binder.bound(self.resolver.as_deref(), &of_resolver).await?;
+        let data_type = binder.bound(self.datatype.as_deref(), &of_resolver).await?;
+        let validator = binder.bound(self.validator.as_deref(), &of_validator).await?;
+        let validator = validator.or_else(|| self.no_validator.then(String::new));
         Ok(KeyspaceDefinition { resolver, data_type, validator, ..definition })
     }
 
@@ -90,38 +101,61 @@ impl PluginArgs {
     }
 }
 
-async fn bind(
-    client: &Client,
-    keyspace: &str,
-    base: &str,
-    parameters: &Parameters,
+/// Finds or installs the plugins with parameters for one keyspace.
+struct Binder<'a> {
+    client: &'a Client,
+    keyspace: String,
     binding: Binding,
-    output: &Output,
-) -> Result<String, Failure> {
-    if binding != Binding::Install {
-        let full_name = |plugin: &Plugin| format!("{}@{}", plugin.name, plugin.version);
-        let fits = |plugin: &&Plugin| {
-            let is_of_base =
-                plugin.name == base || full_name(plugin).rsplit_once('+').is_some_and(|(code, _)| code == base);
-            is_of_base
-                && Parameters::from_iter(plugin.parameters.clone()) == *parameters
-                && (binding == Binding::FindOnly || plugin.keyspaces.iter().any(|user| user == keyspace))
-        };
-        let plugins = match list_plugins(client).await {
+    output: &'a Output,
+    /// The plugins that this command has added to the cluster.
+    added: Vec<String>,
+}
+
+impl Binder<'_> {
+    /// Returns the name of the plugin `base` with `parameters`.
+    async fn bound(&mut self, base: Option<&str>, parameters: &Parameters) -> Result<Option<String>, Failure> {
+        let Some(base) = base.filter(|_| !parameters.is_empty()) else { return Ok(base.map(str::to_owned)) };
+        let plugins = match list_plugins(self.client).await {
             Ok(all) => all.plugins,
-            Err(failure) if binding == Binding::FindOnly => return Err(failure),
+            Err(failure) if self.binding == Binding::FindOnly => return Err(failure),
             // The user may lack the right `observe`. To install the plugin again does no harm.
             Err(_) => Vec::new(),
         };
-        if let Some(installed) = plugins.iter().find(fits) {
-            return Ok(full_name(installed));
+        if let Some(installed) = plugins.iter().find(|plugin| self.may_keep(plugin, base, parameters)) {
+            return Ok(Some(full_name(installed)));
+        }
+        if self.binding == Binding::FindOnly {
+            return Err(Failure::Usage(format!(
+                "a plan installs nothing, and {base} is not installed with these parameters. First run `mks plugin \
+                 install --base {base} --param ...`"
+            )));
+        }
+        let installation = install_with_parameters(self.client, base, parameters.clone(), self.output).await?;
+        let name = full_name(&installation.plugin);
+        self.added.extend(installation.is_added.then(|| name.clone()));
+        Ok(Some(name))
+    }
+
+    fn may_keep(&self, plugin: &Plugin, base: &str, parameters: &Parameters) -> bool {
+        let is_of_base =
+            plugin.name == base || full_name(plugin).rsplit_once('+').is_some_and(|(code, _)| code == base);
+        let is_allowed = match self.binding {
+            Binding::Install => false,
+            Binding::KeepOrInstall => plugin.keyspaces.contains(&self.keyspace),
+            Binding::FindOnly => true,
+        };
+        is_allowed && is_of_base && Parameters::from_iter(plugin.parameters.clone()) == *parameters
+    }
+
+    /// The cluster keeps a plugin that another command has given to a keyspace meanwhile.
+    async fn remove_added(&self) {
+        for plugin in &self.added {
+            match remove_plugin(self.client, plugin).await {
+                Ok(_) if self.output.is_json() => {}
+                Ok(_) => self.output.remark(&format!("{plugin} is removed again")),
+                Err(Failure::Request(error)) if error.reason() == "UNKNOWN_PLUGIN" => {}
+                Err(failure) => self.output.remark(&format!("{plugin} stays installed: {failure}")),
+            }
         }
     }
-    if binding == Binding::FindOnly {
-        return Err(Failure::Usage(format!(
-            "a plan installs nothing, and {base} is not installed with these parameters. First run `mks plugin install \
-             --base {base} --param ...`"
-        )));
-    }
-    install_with_parameters(client, base, parameters.clone(), output).await
 }

@@ -1,0 +1,188 @@
+//! Lists the regions, and plans and requests their changes.
+
+use super::not_committed;
+use super::removal::NewCopies;
+use crate::api::grpc::admin::AdminService;
+use crate::api::grpc::admin::rights::signer_and_message;
+use crate::format::fault::{Fault, Reason};
+use crate::service::status;
+use mks_logic::cluster::{Entry, REGIONS_LEVEL, Region, RegionChange, State};
+use mks_logic::model::id::{Epoch, KeyspaceId, NodeId, RegionId};
+use mks_proto::v1::change_region_request::Change;
+use mks_proto::v1::{
+    AddRegion, ChangeRegionRequest, ListRegionsResponse, LoweredKeyspace, NodeReport, RegionPlan, RegionStatus,
+    RemoveRegion,
+};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use tonic::Request;
+
+impl AdminService {
+    pub(in crate::api::grpc::admin) async fn regions(&self) -> ListRegionsResponse {
+        let me = self.handle.node;
+        if !self.state().regions.exist() {
+            return ListRegionsResponse { node: me.0, ..ListRegionsResponse::default() };
+        }
+        let reports = status::diagnose(&self.handle).await.nodes;
+        let state = self.state();
+        let living = || state.members.keys().copied().filter(|node| state.has_living(*node));
+        let is_missing = |node: &NodeId| reports.iter().all(|report| report.node != node.0);
+        ListRegionsResponse {
+            regions: state.regions.list.iter().map(|region| self.region_status(&state, region, &reports)).collect(),
+            copies: state.regions.copies.into(),
+            without_region: ids(living().filter(|node| state.regions.of(*node) == RegionId::NONE)),
+            node: me.0,
+            region: status::region_name(&state, me).to_owned(),
+            missing: ids(living().filter(is_missing)),
+        }
+    }
+
+    fn region_status(&self, state: &State, region: &Region, reports: &[NodeReport]) -> RegionStatus {
+        let is_there = |node: &NodeId| state.regions.of(*node) == region.id;
+        let hints = || reports.iter().flat_map(|report| &report.region_hints).filter(|held| held.region == region.name);
+        let keyspaces = state.keyspaces.iter().filter(|(id, _)| status::has_copies_in(state, **id, region.id));
+        let delays = status::delays(&self.handle).into_iter();
+        let delays = delays.filter(|delay| delay.node != self.handle.node.0 && is_there(&NodeId(delay.node)));
+        RegionStatus {
+            name: region.name.clone(),
+            witness: region.is_witness,
+            leaving: region.is_leaving,
+            members: ids(state.regions.members_of(region.id)),
+            reachable: status::reachable_members(&self.handle, state).into_iter().filter(is_there).count() as u32,
+            voters: ids(self.handle.epoch_log.status().voters.into_iter().filter(is_there)),
+            keyspaces: keyspaces.map(|(_, keyspace)| keyspace.name.clone()).collect(),
+            round_trip_us: delays.map(|delay| delay.round_trip_us).min(),
+            hints: hints().map(|held| held.hints).fold(0, u64::saturating_add),
+            oldest_hint_ms: hints().map(|held| held.oldest_hint_ms).max().unwrap_or(0),
+        }
+    }
+
+    pub(in crate::api::grpc::admin) async fn region_plan(
+        &self,
+        request: ChangeRegionRequest,
+    ) -> Result<RegionPlan, Fault> {
+        self.planned_region(&region_change(request.change)?).await
+    }
+
+    pub(in crate::api::grpc::admin) async fn region_change(
+        &self,
+        request: Request<ChangeRegionRequest>,
+    ) -> Result<RegionPlan, Fault> {
+        let (sign, request) = signer_and_message(request);
+        let change = region_change(request.change)?;
+        let mut response = self.planned_region(&change).await?;
+        let entry = Entry::Region { change, seen: request.planned_in.map(Epoch) };
+        self.handle.propose(sign(entry)?).await.map_err(not_committed)?;
+        response.plan.get_or_insert_default().asked = Some(self.committed_state().requested_changes);
+        Ok(response)
+    }
+
+    async fn planned_region(&self, change: &RegionChange) -> Result<RegionPlan, Fault> {
+        let state = self.committed_state();
+        self.handle.check_level(&state, REGIONS_LEVEL, "that has regions")?;
+        let dead = match change {
+            RegionChange::Remove { name, dead: true } => state.regions.named(name),
+            _ => None,
+        };
+        dead.map_or(Ok(()), |region| self.check_is_dead(&state, region))?;
+        let (planned, asked, dead) = (Arc::clone(&state), change.clone(), dead.map(|region| region.id));
+        let compute = move || {
+            let lost = dead.map(|region| keyspaces_only_in(&planned, region)).unwrap_or_default();
+            let removed = match &asked {
+                RegionChange::Remove { name, .. } => planned.regions.named(name),
+                RegionChange::Add { .. } => None,
+            };
+            let new_copies = removed.map(|region| NewCopies::without(&planned, region.id, &lost));
+            planned.plan_region(&asked).map(|(plan, then)| (plan, then, lost, new_copies))
+        };
+        let (plan, then, lost, new_copies) = self.compute_plan(compute).await?;
+        let notes = self.region_note(&then, change).into_iter().collect();
+        let mut plan = self.plan_response(&state, &plan, notes);
+        if let Some(new_copies) = new_copies {
+            new_copies.write_to(&mut plan);
+        }
+        Ok(RegionPlan {
+            plan: Some(plan),
+            lowered: lowered_keyspaces(&state, &then),
+            lost,
+            warnings: status::layout_warnings(&then, &self.future_voters(&then)),
+        })
+    }
+
+    fn check_is_dead(&self, state: &State, region: &Region) -> Result<(), Fault> {
+        let is_alive = |node: &NodeId| state.has_living(*node) && self.seems_alive(state, *node);
+        let Some(node) = state.regions.members_of(region.id).find(is_alive) else { return Ok(()) };
+        let name = &region.name;
+        let message = format!(
+            "{node} answers gossip, so region {name:?} is not dead. Nothing was changed; remove the region without \
+             --force, which first moves its data, or stop all its nodes"
+        );
+        Err(Fault::new(Reason::NodeAlive, message))
+    }
+
+    /// What the operator should know besides the moves. `then` is the state after the request.
+    fn region_note(&self, then: &State, change: &RegionChange) -> Option<String> {
+        let (RegionChange::Add { name, .. } | RegionChange::Remove { name, .. }) = change;
+        let region = then.regions.named(name)?;
+        match change {
+            RegionChange::Add { .. } => {
+                let mut with_data = then.regions.list.iter().filter(|other| other.keeps_data());
+                let count = with_data.position(|other| other.id == region.id)? + 1;
+                let is_empty = then.keyspaces.keys().all(|id| !status::has_copies_in(then, *id, region.id));
+                (count > 1 && is_empty).then(|| {
+                    format!(
+                        "region {name:?} holds no keyspace until you run: mks keyspace alter NAME --regions {count}"
+                    )
+                })
+            }
+            RegionChange::Remove { dead: true, .. } => (!region.is_witness)
+                .then(|| format!("writes that region {name:?} has not passed to another region are lost")),
+            RegionChange::Remove { dead: false, .. } => {
+                let is_down = |node: NodeId| !self.seems_alive(then, node);
+                let node = then.regions.members_of(region.id).find(|node| then.has_living(*node) && is_down(*node))?;
+                let advice = status::advice_if_lost(then, node, &is_down);
+                Some(format!("{node} does not answer gossip, and the removal ends only when it is back. If {advice}"))
+            }
+        }
+    }
+
+    /// The voters once the leader has followed `then`, and a leaving region is gone.
+    fn future_voters(&self, then: &State) -> BTreeSet<NodeId> {
+        let stays = |node: NodeId| then.regions.get(then.regions.of(node)).is_none_or(|region| !region.is_leaving);
+        let voting = self.handle.epoch_log.status().voters.into_iter().filter(|node| stays(*node)).collect();
+        then.voters(&voting, stays, |_| true)
+    }
+}
+
+fn region_change(change: Option<Change>) -> Result<RegionChange, Fault> {
+    match change {
+        Some(Change::Add(AddRegion { name, nodes, witness, copies })) => {
+            let copies = copies.map(u8::try_from).transpose();
+            let copies = copies.map_err(|_| Fault::invalid("copies is a number of owners, 255 at most"))?;
+            Ok(RegionChange::Add { name, nodes: nodes.into_iter().map(NodeId).collect(), is_witness: witness, copies })
+        }
+        Some(Change::Remove(RemoveRegion { name, force })) => Ok(RegionChange::Remove { name, dead: force }),
+        None => Err(Fault::invalid("this node does not know the requested change; it may run an older release")),
+    }
+}
+
+/// The keyspaces with a partition whose data only `region` has.
+fn keyspaces_only_in(state: &State, region: RegionId) -> Vec<String> {
+    let is_lost = |id: KeyspaceId| {
+        let is_there = |owner: &NodeId| state.regions.of(*owner) == region;
+        state.partitions().any(|partition| state.owners_of(partition, id).read.iter().all(is_there))
+    };
+    state.keyspaces.iter().filter(|(id, _)| is_lost(**id)).map(|(_, keyspace)| keyspace.name.clone()).collect()
+}
+
+fn lowered_keyspaces(now: &State, then: &State) -> Vec<LoweredKeyspace> {
+    let lowered = now.keyspaces.iter().filter_map(|(id, keyspace)| {
+        let (n_before, n_after) = (now.copies_wanted(*id)?.n.into(), then.copies_wanted(*id)?.n.into());
+        (n_after < n_before).then(|| LoweredKeyspace { name: keyspace.name.clone(), n_before, n_after })
+    });
+    lowered.collect()
+}
+
+fn ids(nodes: impl Iterator<Item = NodeId>) -> Vec<u64> {
+    nodes.map(|node| node.0).collect()
+}

@@ -1,0 +1,69 @@
+//! Checks that a region serves on its own: its requests succeed, in less time than a round trip to another region.
+
+use crate::invariants::{Invariant, Verdict};
+use crate::plan::MS;
+use crate::sim_state::{Phase, SimState};
+use mks_logic::model::id::{NodeId, RegionId};
+use mks_logic::protocol::event::{Effect, Input, Ticket};
+use mks_logic::protocol::reach::Reach;
+use std::collections::BTreeMap;
+
+/// A request may fail for this long after a process of its region has ended or begun.
+const RESTART_US: u64 = 400 * MS;
+
+#[derive(Debug, Default)]
+pub(crate) struct LocalService {
+    /// The process of each machine, and when that last changed.
+    processes: BTreeMap<NodeId, (Option<u128>, u64)>,
+    began_us: BTreeMap<Ticket, u64>,
+}
+
+impl LocalService {
+    /// Whether the region has lacked at most one admitted owner since shortly before `began_us`.
+    fn is_fit(&self, sim: &SimState, region: RegionId, began_us: u64) -> bool {
+        let is_admitted = |id: &NodeId| sim.machine(*id).node.as_ref().is_some_and(|node| node.incarnation().0 != 0);
+        let is_unchanged = |id| self.processes.get(&id).is_some_and(|(_, since_us)| since_us + RESTART_US < began_us);
+        sim.plan.machines_in(region).all(is_unchanged)
+            && sim.plan.machines_in(region).filter(|id| !is_admitted(id)).count() <= 1
+    }
+}
+
+impl Invariant for LocalService {
+    fn name(&self) -> &'static str {
+        "local-service"
+    }
+
+    fn before_step(&mut self, sim: &SimState, node: NodeId, input: &Input) -> Verdict {
+        let Some(regions) = sim.plan.regions.as_ref().filter(|regions| regions.is_only_cut) else { return Ok(()) };
+        for machine in &sim.machines {
+            let process = machine.node.as_ref().map(|_| machine.boot_id);
+            let known = self.processes.entry(machine.id).or_insert((process, sim.now_us));
+            if known.0 != process {
+                *known = (process, sim.now_us);
+            }
+        }
+        let Input::Client { ticket, request } = input else { return Ok(()) };
+        let region = sim.plan.region_of(node);
+        let is_local = request.reach == Reach::Named(region) && regions.witness != Some(region);
+        let is_patient = request.deadline_ms.is_none_or(|ms| ms * MS > regions.delay_us);
+        if is_local && is_patient && request.quorum.is_none() && !request.retried && sim.phase == Phase::Safety {
+            self.began_us.insert(*ticket, sim.now_us);
+        }
+        Ok(())
+    }
+
+    fn after_step(&mut self, sim: &SimState, node: NodeId, effects: &[Effect]) -> Verdict {
+        let Some(regions) = &sim.plan.regions else { return Ok(()) };
+        for effect in effects {
+            let Effect::Reply { ticket, reply } = effect else { continue };
+            let Some(began_us) = self.began_us.remove(ticket) else { continue };
+            let took_us = sim.now_us - began_us;
+            if (reply.is_err() || took_us > 2 * regions.delay_us)
+                && self.is_fit(sim, sim.plan.region_of(node), began_us)
+            {
+                return Err(format!("{node} answers {ticket:?} after {took_us} us with {reply:?}"));
+            }
+        }
+        Ok(())
+    }
+}
