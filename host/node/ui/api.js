@@ -58,3 +58,8 @@ export function answers(timeoutMs) {
 export async function admin(name, query = "") {
   return (await request(`admin/${name}${query}`)).json();
 }
+
+/** @returns {Promise<Regions>} */
+export async function regions() {
+  return (await request("regions")).json();
+}

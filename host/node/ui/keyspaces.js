@@ -76,6 +76,15 @@ function busiest({ name, busiest, keys_hidden, reads_per_second, writes_per_seco
 }
 
 /**
+ * The regions of the ring's places, in their order. A keyspace has its copies in the first of them. Unlike the list of
+ * regions, the ring needs no right and no answer from other nodes.
+ */
+async function regionsInOrder() {
+  const [{ ranges }, { members }] = await Promise.all([admin("ring"), admin("members")]);
+  return [...new Set(ranges[0]?.owners.map((owner) => members.find(({ node }) => node === owner)?.region))];
+}
+
+/**
  * @param {URLSearchParams} _query
  * @param {AdminApi["identity"]} identity
  */
@@ -89,18 +98,18 @@ export async function keyspaces(_query, { observes }) {
   ]);
   const definitions = settings.keyspaces.map(({ keyspace }) => keyspace);
   const plugins = await pluginsOfKeyspaces(definitions, observes);
-  const rows = traffic.keyspaces.map((keyspace) =>
-    row(
-      keyspace,
-      used.find(({ id }) => id === keyspace.id),
-      definitions.find(({ name }) => name === keyspace.name),
-    ),
-  );
-  const header = ["keyspace", "#keys", "#size", "#reads", "#writes", "#conflicts", "#keys with siblings"];
+  const regions = definitions.some((keyspace) => keyspace.regions) ? await regionsInOrder() : null;
+  const rows = traffic.keyspaces.map((keyspace) => {
+    const definition = definitions.find(({ name }) => name === keyspace.name);
+    const usage = used.find(({ id }) => id === keyspace.id);
+    const [name, ...rest] = row(keyspace, usage, definition);
+    return [name, ...(regions ? [regions.slice(0, definition?.regions ?? 0).join(", ") || "-"] : []), ...rest];
+  });
+  const header = ["keyspace", ...(regions ? ["regions"] : []), "#keys", "#size", "#reads", "#writes", "#conflicts"];
   const busy = traffic.keyspaces.map(busiest).filter(Boolean);
   return [
     h("h1", {}, "Keyspaces"),
-    table("Keyspaces", [...header, "#in plugin", "#all plugin time"], rows),
+    table("Keyspaces", [...header, "#keys with siblings", "#in plugin", "#all plugin time"], rows),
     quiet(
       "Rates are those of the last 10 seconds, and totals count since the nodes started. ",
       "A conflict is a write that did not know an earlier value, and became its sibling. ",

@@ -1,7 +1,7 @@
 // The members, their load, and the data that moves between them.
 
-import { admin } from "./api.js";
-import { h, meter, quiet, table, toned } from "./dom.js";
+import { admin, regions } from "./api.js";
+import { h, icon, meter, quiet, table, toned } from "./dom.js";
 import { count, latency, moment, names, rate, rounded, size, span } from "./format.js";
 import { perSecond, present } from "./timeline.js";
 
@@ -84,9 +84,51 @@ function delays(members, { nodes: reports, findings }) {
   return table("Delays", ["node", "#disk read", "#disk write", ...members.map(({ node }) => `#to n${node}`)], rows);
 }
 
+/** @param {Region} region */
+function reach({ members, reachable, leaving }) {
+  if (reachable === 0) return toned("critical", "cut off");
+  if (reachable < members.length) return toned("warning", `${reachable} of ${members.length} reachable`);
+  return leaving ? toned("note", "leaving") : toned("ok", "reachable");
+}
+
+/** @param {Region} region */
+function lag({ witness, hints, oldest_hint_ms }) {
+  if (witness) return "-";
+  if (hints === "0") return "none";
+  return h("span", {}, toned("warning", `up to ${span(oldest_hint_ms)}`), h("small", {}, `${count(hints)} hints`));
+}
+
+/** @param {Regions} answer */
+function regionTable({ regions: all, node, region: own, missing, without_region }) {
+  const rows = all.map((region) => [
+    h("span", {}, h("b", {}, region.name), h("small", {}, region.name === own && "this node")),
+    reach(region),
+    h("span", { class: "wrap" }, names(region.members)),
+    h("span", { class: "wrap" }, region.witness ? "none: a witness" : region.keyspaces.join(", ") || "-"),
+    region.round_trip_us === undefined ? "-" : latency(Number(region.round_trip_us) / 1000),
+    lag(region),
+  ]);
+  const note = (/** @type {string} */ text) => h("p", { class: "notes" }, icon("note"), text);
+  return h(
+    "section",
+    { "data-key": "regions" },
+    h("h2", {}, "Regions"),
+    table("Regions", ["region", "state", "members", "keyspaces", "#round trip", "#lag"], rows),
+    quiet(`As n${node} sees them. The lag is the age of the oldest write that other regions keep for it as a hint.`),
+    missing.length > 0 && note(`The lags lack the hints on ${names(missing)}.`),
+    without_region.length > 0 && note(`Without a region: ${names(without_region)}.`),
+  );
+}
+
+/** The members, and their regions. A cluster without regions gets no request for those. */
+async function membersAndRegions() {
+  const answer = await admin("members");
+  return { ...answer, layout: answer.members.some(({ region }) => region) ? await regions() : null };
+}
+
 export async function nodes() {
-  const [{ members, removed }, diagnosis, moves, history] = await Promise.all([
-    admin("members"),
+  const [{ members, removed, layout }, diagnosis, moves, history] = await Promise.all([
+    membersAndRegions(),
     admin("diagnosis"),
     admin("moves"),
     present(),
@@ -102,6 +144,7 @@ export async function nodes() {
     return [
       `n${member.node}`,
       member.leader ? "leader" : member.voter ? "voter" : "learner",
+      ...(layout ? [member.region || "-"] : []),
       member.zone || "-",
       member.client_address,
       report?.version ?? "-",
@@ -118,11 +161,16 @@ export async function nodes() {
     h("h1", {}, "Nodes"),
     table("Load", ["node", "state", ...load], loads),
     quiet("Operations are those that the node coordinated in the last 10 seconds."),
+    layout && regionTable(layout),
     h("h2", {}, "Delays"),
     delays(members, diagnosis),
     quiet("The longest disk calls, and the round trips between nodes, in the last 3 seconds."),
     h("h2", {}, "Members"),
-    table("Members", ["node", "epoch log", "zone", "clients", "version", ...numbers], roster),
+    table(
+      "Members",
+      ["node", "epoch log", ...(layout ? ["region"] : []), "zone", "clients", "version", ...numbers],
+      roster,
+    ),
     quiet(`Clocks are compared with that of n${diagnosis.node}.`, removed.length > 0 && ` Removed: ${names(removed)}.`),
     h("h2", {}, "Moves"),
     ...progress(moves),

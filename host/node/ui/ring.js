@@ -76,6 +76,7 @@ function picture({ partitions, ranges }, chosen, paint, by, down) {
 /** @param {URLSearchParams} query */
 export async function ring(query) {
   const [all, { members }] = await Promise.all([admin("ring"), admin("members")]);
+  const hasRegions = members.some(({ region }) => region);
   const [chosen, by] = [Number(query.get("partition")) || 0, query.get("by") === "zone" ? "zone" : "node"];
   // A node without a zone is a zone of its own.
   const groupOf = (/** @type {Member} */ member) => (by === "zone" && member.zone ? `z${member.zone}` : member.node);
@@ -93,7 +94,8 @@ export async function ring(query) {
       ...paint(member.node),
     });
     const swatch = svg("svg", { class: "swatch", viewBox: "0 0 5 5", "aria-hidden": "true" }, square);
-    return [h("span", {}, swatch, `n${member.node}`), state(member), member.zone || "-", member.partitions];
+    const places = [...(hasRegions ? [member.region || "-"] : []), member.zone || "-"];
+    return [h("span", {}, swatch, `n${member.node}`), state(member), ...places, member.partitions];
   };
   const choices = ["node", "zone"].map((name) => h("option", { selected: name === by }, name));
   const form = h(
@@ -114,8 +116,9 @@ export async function ring(query) {
     {},
     form,
     details,
-    table("Owners", ["node", "state", "zone", "#partitions"], members.map(legend)),
+    table("Owners", ["node", "state", ...(hasRegions ? ["region"] : []), "zone", "#partitions"], members.map(legend)),
     quiet("A keyspace with N copies uses the first N owners. Red, striped parts belong to nodes that are down."),
+    hasRegions && quiet("The owners of the first region come first, so the picture may show only those."),
   );
   return [h("h1", {}, "Ring"), h("div", { class: "ring" }, picture(all, chosen, paint, by, down), side)];
 }

@@ -38,6 +38,28 @@ interface Member {
   voter: boolean;
   partitions: number;
   standing: string;
+  region: string;
+}
+
+interface Region {
+  name: string;
+  witness: boolean;
+  leaving: boolean;
+  members: string[];
+  reachable: number;
+  voters: string[];
+  keyspaces: string[];
+  round_trip_us?: string;
+  hints: string;
+  oldest_hint_ms: string;
+}
+
+interface Regions {
+  regions: Region[];
+  without_region: string[];
+  node: string;
+  region: string;
+  missing: string[];
 }
 
 interface RingRange {
@@ -60,6 +82,7 @@ interface Keyspace {
   causal?: boolean;
   linearizable?: boolean;
   validator?: string;
+  regions?: number;
 }
 
 interface InstalledPlugin {
