@@ -73,6 +73,75 @@ tests:
         eval_time: 40m
         exp_samples: []
 
+  - name: MksRegionCut fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_region_reachable_members{instance="e1", region="eu"}', values: 3x60}
+      - {series: 'mks_region_reachable_members{instance="e1", region="us"}', values: 0x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksRegionCut", alertstate="firing", region="us"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+  - name: MksRegionCut is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_region_reachable_members{instance="e1", region="eu"}', values: 2x60}
+      - {series: 'mks_region_reachable_members{instance="e1", region="us"}', values: 1x60}
+      - {series: 'mks_region_reachable_members{instance="alone", region="eu"}', values: 1x60}
+      - {series: 'mks_region_reachable_members{instance="alone", region="us"}', values: 0x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksRegionCut", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
+  - name: MksRegionLags fires
+    interval: 1m
+    input_series:
+      - {series: 'mks_region_oldest_hint_seconds{region="us"}', values: 0+30x60}
+      - {series: 'mks_members{standing="up", alive="false"}', values: 0x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksRegionLags", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+  - name: MksRegionLags is silent
+    interval: 1m
+    input_series:
+      - {series: 'mks_region_oldest_hint_seconds{region="us"}', values: 20x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksRegionLags", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+
+  - name: a cut raises no alert about the leader, a lag or a warning
+    interval: 1m
+    input_series:
+      - {series: 'mks_log_has_leader{instance="e1"}', values: 1x60}
+      - {series: 'mks_log_has_leader{instance="u1"}', values: 0x60}
+      - {series: 'mks_epoch{instance="u1"}', values: 5x60}
+      - {series: 'mks_warnings{instance="u1", code="NO_LEADER", severity="critical"}', values: 1x60}
+      - {series: 'mks_warnings{instance="u1", code="REGION_CUT", severity="warning"}', values: 1x60}
+      - {series: 'mks_region_reachable_members{instance="u1", region="us"}', values: 3x60}
+      - {series: 'mks_region_reachable_members{instance="u1", region="eu"}', values: 0x60}
+      - {series: 'mks_region_oldest_hint_seconds{region="us"}', values: 0+60x60}
+      - {series: 'mks_members{standing="up", alive="false"}', values: 3x60}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="MksNodeDown"}', value: 1}
+          - {labels: '{alertname="MksRegionCut"}', value: 1}
+  - name: a cut that leaves no side a leader raises MksNoLeader
+    interval: 1m
+    input_series:
+      - {series: 'mks_log_has_leader{instance="u1"}', values: 0x60}
+      - {series: 'mks_epoch{instance="u1"}', values: 5x60}
+      - {series: 'mks_warnings{instance="u1", code="NO_LEADER", severity="critical"}', values: 1x60}
+      - {series: 'mks_warnings{instance="u1", code="REGION_CUT", severity="warning"}', values: 1x60}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="MksNoLeader", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{value: 1}]
+
   - name: MksClockOffset fires
     interval: 1m
     input_series:

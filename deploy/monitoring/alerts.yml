@@ -27,13 +27,39 @@ groups:
           summary: "{{ $labels.instance }} does not serve."
           command: mks doctor
 
+      # A region that is cut off from the leader keeps serving, and MksRegionCut reports it.
       - alert: MksNoLeader
-        expr: (mks_log_has_leader == 0 and mks_epoch > 0) or on (instance) mks_warnings{code="NO_LEADER"} > 0
+        expr: |
+          ((mks_log_has_leader == 0 and mks_epoch > 0) or on (instance) mks_warnings{code="NO_LEADER"} > 0)
+          unless on (instance) (mks_warnings{code="REGION_CUT"} > 0 and on (job) mks_log_has_leader == 1)
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} knows no leader of the epoch log."
           command: mks node list
+
+      # A node that reaches only itself says nothing about regions.
+      - alert: MksRegionCut
+        expr: |
+          count by (job, region) (
+            mks_region_reachable_members == 0 and on (instance) sum by (instance) (mks_region_reachable_members) > 1
+          )
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Nodes that reach no member of region {{ $labels.region }}: {{ $value }}."
+          command: mks region list
+
+      # Hints also age while a node is down or cut off, which other alerts report.
+      - alert: MksRegionLags
+        expr: |
+          max by (job, region) (mks_region_oldest_hint_seconds) > 60
+          unless on (job) mks_members{standing="up", alive="false"} > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Region {{ $labels.region }} lacks writes that are up to {{ $value | humanizeDuration }} old."
+          command: mks region list
 
       - alert: MksClockOffset
         expr: mks_warnings{code="CLOCK_OFFSET"} > 0
@@ -205,7 +231,7 @@ groups:
       - alert: MksWarning
         expr: |
           mks_warnings{severity="warning", code!~"NODE_(DOWN|SLOW)|CLOCK_OFFSET|DISK_LOW|BACKUP_.*|RESTORING"} > 0
-          unless mks_warnings{code="ENGINE_MEMORY_LOW"}
+          unless mks_warnings{code=~"ENGINE_MEMORY_LOW|REGION_CUT"}
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -70,6 +70,9 @@ async fn each_panel_and_each_metric_of_an_alert_has_data_from_a_live_cluster() {
     cluster.wait_ready();
     let schedule = || mks_at(&cluster.addresses(), &["backup", "schedule", "nightly", "--every", "1d"]);
     cluster.eventually("backups are scheduled", async |_| schedule().status == 0).await;
+    // Only a cluster with regions has their metrics.
+    let add_region = || mks_at(&cluster.addresses(), &["region", "add", "eu", "--wait"]);
+    cluster.eventually("the cluster has a region", async |_| add_region().status == 0).await;
     let (address, targets) = (beside(&cluster, 9090), [1, 2, 3].map(|id| cluster.node(id).http_address().to_string()));
     let config =
         format!("scrape_configs: [{{job_name: mks, scrape_interval: 1s, static_configs: [{{targets: {targets:?}}}]}}]");
