@@ -129,6 +129,33 @@ fn the_printed_commands_work_and_a_killed_node_returns_beside_a_second_demo() {
 }
 
 #[test]
+fn the_printed_commands_cut_two_regions_apart_and_show_the_merge() {
+    let mut demo = Demo::spawn(&["--json", "--regions", "2"]);
+    let welcome: Value = serde_json::from_str(&demo.read_through("\n")).unwrap();
+    assert_eq!(welcome["regions"], serde_json::json!(["eu", "us", "witness"]));
+    let printed = |index: usize| {
+        let command = welcome["commands"][index].as_str().unwrap();
+        let output = run("env", &[&FOREIGN[..], &["sh", "-c", command]].concat(), b"");
+        assert_eq!(output.status, 0, "{command}: {output:?}");
+        output.text().trim().to_owned()
+    };
+    (0..5).for_each(|index| drop(printed(index)));
+    let [eu, us] = [0, 1].map(|index| welcome["addresses"][index].as_str().unwrap());
+    for address in [eu, us] {
+        assert_eq!(mks_at(address, &["put", "greeting", address]).status, 0);
+        wait_until("the node reports the cut", || mks_at(address, &["--json", "doctor"]).text().contains("REGION_CUT"));
+    }
+    assert_eq!([5, 6].map(printed), [r#"{"item":"tea","paid":true}"#, r#"{"item":"tea","size":"XL"}"#]);
+
+    printed(7);
+    let merged = [r#"{"item":"tea","paid":true,"size":"XL"}"#, "121"];
+    wait_until("the regions have merged their writes", || [8, 9].map(printed) == merged);
+    wait_until("the last write has won", || mks_at(eu, &["get", "greeting"]).text() == us);
+    demo.signal(Signal::INT);
+    demo.assert_gone();
+}
+
+#[test]
 fn signals_during_the_start_leave_nothing_behind() {
     for signal in [Signal::INT, Signal::TERM] {
         let demo = Demo::starting();

@@ -1,6 +1,9 @@
 //! `mks demo`: runs a temporary cluster of three processes, from this binary alone.
 
 mod ports;
+mod cut;
+mod relay;
+mod regions;
 mod nodes;
 mod samples;
 mod welcome;
@@ -12,8 +15,8 @@ use crate::ui::output::{Output, spinner};
 use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
 use mks_client::Client;
-use nodes::LocalCluster;
-use samples::{SAMPLES, Sample};
+use nodes::{LocalCluster, NODES};
+use samples::{REGIONAL_SAMPLES, SAMPLES, Sample};
 use std::path::Path;
 use std::time::Duration;
 use std::{env, io, thread};
@@ -22,7 +25,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use welcome::Welcome;
 
 /// The time after which a start has failed. Debug builds on an overloaded machine need much of it.
-const START_WAIT: Duration = Duration::from_secs(120);
+const START_WAIT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// `mks demo`
@@ -31,9 +34,22 @@ pub(crate) struct DemoArgs {
     /// Create no sample keyspaces and no data
     #[arg(long)]
     empty: bool,
+    /// Run 2 regions and a witness, or 3 regions, of one node each. You can then cut one off
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(2..=3))]
+    regions: Option<u32>,
     /// Also end when stdin closes. With a pipe as its stdin, the demo can't outlive the program that started it
     #[arg(long)]
     until_stdin_closes: bool,
+}
+
+impl DemoArgs {
+    const fn samples(self) -> &'static [Sample] {
+        match self.regions {
+            _ if self.empty => &[],
+            Some(_) => REGIONAL_SAMPLES,
+            None => SAMPLES,
+        }
+    }
 }
 
 pub(crate) fn demo(args: DemoArgs, output: &Output) -> Result<(), Failure> {
@@ -58,47 +74,79 @@ async fn run(args: DemoArgs, output: &Output) -> Result<(), Failure> {
         when_stdin_closes(move || drop(stdin_open))?;
     }
     let program = env::current_exe().context("can't find this binary, which also runs the nodes")?;
-    let mut cluster = LocalCluster::start(&program)?;
-    let samples = if args.empty { &[] } else { SAMPLES };
+    let mut cluster = LocalCluster::new(&program, args.regions.is_some())?;
     let served = tokio::select! {
         biased;
         _ = signals.next() => Ok(()),
         _ = stdin_closed, if args.until_stdin_closes => Ok(()),
-        served = serve(&mut cluster, samples, &program, output) => served,
+        served = serve(&mut cluster, args, &program, output) => served,
     };
     cluster.remove()?;
     served
 }
 
-async fn serve(cluster: &mut LocalCluster, samples: &[Sample], program: &Path, output: &Output) -> Result<(), Failure> {
-    let nodes = cluster.addresses().iter().map(|address| Client::new([address])).collect::<Result<Vec<_>, _>>()?;
+async fn serve(cluster: &mut LocalCluster, args: DemoArgs, program: &Path, output: &Output) -> Result<(), Failure> {
     let bar = spinner("starting three nodes");
-    let prepared = tokio::select! {
-        prepared = prepare(&nodes, samples) => prepared,
-        cause = cluster.first_exit() => Err(cause),
-    };
+    let started = start_nodes(cluster, args).await;
     bar.finish_and_clear();
-    prepared.context("the demo could not start, and has left nothing behind")?;
-    output.result(&Welcome::new(cluster, samples, program), |welcome| welcome.text(samples))?;
+    started.context("the demo could not start, and has left nothing behind")?;
+    let samples = args.samples();
+    output.result(&Welcome::new(cluster, samples, args.regions, program), |welcome| welcome.text(samples))?;
     Ok(cluster.supervise().await?)
 }
 
-async fn prepare(nodes: &[Client], samples: &[Sample]) -> anyhow::Result<()> {
+async fn start_nodes(cluster: &mut LocalCluster, args: DemoArgs) -> anyhow::Result<()> {
     let deadline = Instant::now() + START_WAIT;
+    if let Some(count) = args.regions {
+        // A node that joined before the first region exists would get a share of the data.
+        for (id, name) in (1..).zip(regions::names(count)) {
+            cluster.grow_to(id)?;
+            let first = Client::new(&cluster.addresses()[..1])?;
+            let added = wait_for(id, deadline, async || regions::add(&first, id as u64, name).await);
+            while_nodes_run(cluster, added).await?;
+        }
+    }
+    cluster.grow_to(NODES)?;
+    let nodes = cluster.addresses().iter().map(|address| Client::new([address])).collect::<Result<Vec<_>, _>>()?;
+    while_nodes_run(cluster, prepare(&nodes, args, deadline)).await
+}
+
+async fn while_nodes_run(
+    cluster: &mut LocalCluster,
+    work: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<()> {
+    tokio::select! {
+        done = work => done,
+        cause = cluster.first_exit() => Err(cause),
+    }
+}
+
+async fn prepare(nodes: &[Client], args: DemoArgs, deadline: Instant) -> anyhow::Result<()> {
     wait_until_ready(nodes, 1, deadline).await?;
-    let created = timeout_at(deadline, samples::create(samples, nodes)).await;
+    if let Some(count) = args.regions {
+        for (id, node) in (1..).zip(nodes) {
+            wait_for(id, deadline, async || regions::extend_default(node, count).await).await?;
+        }
+    }
+    let created = timeout_at(deadline, samples::create(args.samples(), nodes, args.regions)).await;
     let created = created.map_err(|_| anyhow!("the nodes took no sample data within {} s", START_WAIT.as_secs()))?;
     created.context("can't write the sample data")?;
-    wait_until_ready(nodes, samples.len(), deadline).await
+    wait_until_ready(nodes, args.samples().len(), deadline).await
 }
 
 /// Waits until each node serves, is connected to the others, and knows this number of keyspaces.
 async fn wait_until_ready(nodes: &[Client], keyspaces: usize, deadline: Instant) -> anyhow::Result<()> {
     for (id, node) in (1..).zip(nodes) {
-        while let Err(cause) = check_ready(node, keyspaces).await {
-            ensure!(Instant::now() < deadline, "node {id} is not ready after {} s: {cause}", START_WAIT.as_secs());
-            sleep(POLL_INTERVAL).await;
-        }
+        wait_for(id, deadline, async || check_ready(node, keyspaces).await).await?;
+    }
+    Ok(())
+}
+
+/// Repeats a step in the start of the node `id` until it succeeds.
+async fn wait_for(id: usize, deadline: Instant, step: impl AsyncFn() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    while let Err(cause) = step().await {
+        ensure!(Instant::now() < deadline, "node {id} is not ready after {} s: {cause}", START_WAIT.as_secs());
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

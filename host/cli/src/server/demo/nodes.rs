@@ -1,24 +1,30 @@
 //! Starts, restarts and ends the processes of a demo.
 
+use super::cut::Cut;
 use super::ports::Port;
+use super::regions::CUT_NODE;
+use super::relay;
 use crate::ui::output::remark;
 use crate::ui::terminal::shell_word;
 use anyhow::{Context as _, anyhow, ensure};
 use mks::boot::config::ClusterKey;
 use std::fs::{self, File, Permissions};
+use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{env, io};
 use tempfile::TempDir;
 
 /// How long a killed node stays down. That is enough to watch the failover.
 pub(super) const RESTART_AFTER: Duration = Duration::from_secs(10);
-const NODES: usize = 3;
+pub(super) const NODES: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const KEY_FILE: &str = "cluster.key";
+const CUT_FILE: &str = "cut";
 /// The only variables that nodes inherit. Others could configure them, or make them report to a real supervisor.
 const INHERITED: [&str; 2] = ["LD_LIBRARY_PATH", "RUST_BACKTRACE"];
 /// The directory for temporary files may be small, and three nodes share the machine's memory.
@@ -32,22 +38,47 @@ pub(super) struct LocalCluster {
     /// Dropped before the directory, so that no node writes to it during its removal.
     pub(super) nodes: Vec<Node>,
     directory: TempDir,
+    program: PathBuf,
+    /// The peer ports of the nodes that have not started yet.
+    peers: std::vec::IntoIter<Port>,
+    /// Only a demo with regions has one.
+    cut: Option<Arc<Cut>>,
 }
 
 impl LocalCluster {
-    /// Starts the processes, and does not wait until they serve.
-    pub(super) fn start(program: &Path) -> anyhow::Result<Self> {
+    /// Creates the files of a cluster, and starts no node.
+    pub(super) fn new(program: &Path, has_regions: bool) -> anyhow::Result<Self> {
         let directory =
             tempfile::Builder::new().prefix("mks-demo-").permissions(Permissions::from_mode(0o700)).tempdir();
         let directory = directory.context("can't create a temporary directory; name another place with TMPDIR")?;
         let key = ClusterKey::random().context("the operating system returned no random bytes")?;
         key.write_new(&directory.path().join(KEY_FILE)).context("can't write the cluster key")?;
-        let mut cluster = Self { nodes: Vec::new(), directory };
-        for id in 1..=NODES {
-            let node = Node::start(id, program, cluster.directory(), cluster.nodes.first());
-            cluster.nodes.push(node.with_context(|| format!("can't start node {id}"))?);
+        let peers: io::Result<Vec<_>> = (0..NODES).map(|_| Port::reserve()).collect();
+        let peers = peers.context("can't find a free port")?;
+        let cut = has_regions.then(|| Arc::new(Cut::new(directory.path().join(CUT_FILE), peers[CUT_NODE - 1].address)));
+        Ok(Self { nodes: Vec::new(), directory, program: program.to_owned(), peers: peers.into_iter(), cut })
+    }
+
+    /// Starts processes until there are `count`, and does not wait until they serve.
+    pub(super) fn grow_to(&mut self, count: usize) -> anyhow::Result<()> {
+        for id in self.nodes.len() + 1..=count {
+            let peer = self.peers.next().expect("each of the nodes has a port");
+            let node = Node::start(id, peer, self).with_context(|| format!("can't start node {id}"))?;
+            self.nodes.push(node);
+            self.update_cut();
         }
-        Ok(cluster)
+        Ok(())
+    }
+
+    fn update_cut(&self) {
+        if let Some((cut, node)) = self.cut.as_ref().zip(self.nodes.get(CUT_NODE - 1)) {
+            cut.set_process(node.process.id());
+        }
+    }
+
+    /// The file that cuts a region off while it exists.
+    pub(super) fn cut_file(&self) -> Option<&Path> {
+        self.cut.as_ref().map(|cut| cut.file.as_path())
     }
 
     pub(super) fn directory(&self) -> &Path {
@@ -76,6 +107,7 @@ impl LocalCluster {
             for node in &mut self.nodes {
                 node.supervise().with_context(|| format!("can't restart node {}, so the demo has ended", node.id))?;
             }
+            self.update_cut();
             let has_node = self.nodes.iter().any(|node| node.state != State::Failed);
             ensure!(has_node, "all nodes have failed, so the demo has ended");
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -104,7 +136,9 @@ enum State {
 pub(super) struct Node {
     id: usize,
     client: Port,
-    peer: Port,
+    _peer: Port,
+    /// The peer address that other nodes use.
+    advertised: SocketAddr,
     pub(super) http: Port,
     log: PathBuf,
     command: Command,
@@ -114,23 +148,29 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// Starts a node that joins `first`, or else creates the cluster.
-    fn start(id: usize, program: &Path, directory: &Path, first: Option<&Self>) -> io::Result<Self> {
+    /// Starts a node that joins the first one, or else creates the cluster.
+    fn start(id: usize, peer: Port, cluster: &LocalCluster) -> io::Result<Self> {
+        let (directory, first) = (cluster.directory(), cluster.nodes.first());
         let client = Port::reserve()?;
-        let peer = Port::reserve()?;
         let http = Port::reserve()?;
+        // With regions, the first node forms the cluster alone, and becomes the first region.
+        let (advertised, expected) = match &cluster.cut {
+            Some(cut) => (relay::start(peer.address, cut)?, 1),
+            None => (peer.address, NODES),
+        };
         let log = directory.join(format!("node-{id}.log"));
         let shown = shell_word(&directory.to_string_lossy());
-        let mut command = Command::new(program);
+        let mut command = Command::new(&cluster.program);
         command.arg("demo-node").args(SETTINGS.map(|setting| format!("--set={setting}"))).args([
             format!("--id={id}"),
             format!("--data-dir=node-{id}"),
             format!("--key-file={KEY_FILE}"),
-            format!("--expect={NODES}"),
+            format!("--expect={expected}"),
             format!("--listen-client={}", client.address),
             format!("--listen-peer={}", peer.address),
             format!("--listen-http={}", http.address),
-            first.map_or("--bootstrap".to_owned(), |first| format!("--join={}", first.peer.address)),
+            format!("--set=listen.advertise_peer={advertised}"),
+            first.map_or("--bootstrap".to_owned(), |first| format!("--join={}", first.advertised)),
             // By default, warnings advise commands for the real service on this machine.
             format!("--set=cluster.inspect_command=tail {shown}/node-{{node}}.log"),
         ]);
@@ -138,7 +178,7 @@ impl Node {
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(File::create(&log)?);
         // Outside the demo's process group, the node gets no Ctrl-C from the terminal.
         let process = command.current_dir(directory).process_group(0).spawn()?;
-        Ok(Self { id, client, peer, http, log, command, process, state: State::Running })
+        Ok(Self { id, client, _peer: peer, advertised, http, log, command, process, state: State::Running })
     }
 
     fn supervise(&mut self) -> io::Result<()> {

@@ -3,6 +3,7 @@
 use crate::rpc::retry::retry;
 use futures_util::future::try_join_all;
 use mks_client::{Client, Error, key, request_id};
+use mks_logic::cluster::ALL_REGIONS;
 use mks_proto::v1::{ApplyRequest, Key, KeyspaceDefinition, PutRequest, WriteOptions};
 use std::time::Duration;
 
@@ -77,14 +78,38 @@ pub(super) const SAMPLES: &[Sample] = &[
     },
 ];
 
-/// Creates the keyspaces, and writes their data. `nodes` has a client for each node.
-pub(super) async fn create(samples: &[Sample], nodes: &[Client]) -> Result<(), Error> {
-    try_join_all(samples.iter().map(|sample| sample.create(nodes))).await.map(drop)
+/// The samples of a demo with regions. A linearizable keyspace would not serve on both sides of a cut.
+pub(super) const REGIONAL_SAMPLES: &[Sample] = &[
+    Sample { name: "default", description: "plain values; the last write wins", rule: None, writes: &[] },
+    Sample {
+        name: "carts",
+        description: "concurrent writes stay, as siblings",
+        rule: Some(Rule::Resolver("keep-siblings")),
+        writes: &[],
+    },
+    Sample {
+        name: "orders",
+        description: "JSON documents",
+        rule: Some(Rule::DataType("json")),
+        writes: &[("17", r#"{"item": "tea"}"#)],
+    },
+    Sample {
+        name: "visits",
+        description: "counters",
+        rule: Some(Rule::DataType("pn-counter")),
+        writes: &[("home", "add 100")],
+    },
+];
+
+/// Creates the keyspaces with copies in this number of `regions`, and writes their data. `nodes` has a client for each
+/// node.
+pub(super) async fn create(samples: &[Sample], nodes: &[Client], regions: Option<u32>) -> Result<(), Error> {
+    try_join_all(samples.iter().map(|sample| sample.create(nodes, regions))).await.map(drop)
 }
 
 impl Sample {
-    async fn create(&self, nodes: &[Client]) -> Result<(), Error> {
-        let definition = self.definition();
+    async fn create(&self, nodes: &[Client], regions: Option<u32>) -> Result<(), Error> {
+        let definition = KeyspaceDefinition { regions, ..self.definition() };
         if self.rule.is_some() {
             retry(async || nodes[0].create_keyspace_if_not_exists(definition.clone()).await, pause_after).await?;
         }
@@ -92,7 +117,9 @@ impl Sample {
         for (&(name, text), node) in self.writes.iter().zip(nodes.iter().cycle()) {
             let (partition, sort) = name.split_once('/').unwrap_or((name, ""));
             let key = Key { sort_key: sort.into(), ..key(self.name, partition) };
-            let mut next_options = WriteOptions { request_id: request_id(), ..WriteOptions::default() };
+            // The user may cut the regions apart at once.
+            let region = regions.map(|_| ALL_REGIONS.to_owned()).unwrap_or_default();
+            let mut next_options = WriteOptions { request_id: request_id(), region, ..WriteOptions::default() };
             let write = async || {
                 let key = Some(key.clone());
                 let options = Some(next_options.clone());
