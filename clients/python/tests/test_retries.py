@@ -39,7 +39,7 @@ def scripted(monkeypatch):
 
         async def call(_, address, path, request, timeout):
             method = path.rpartition("/")[2]
-            if method == "Check":
+            if method in ("Check", "Members"):
                 return b""
             if method == "ListKeyspaces":
                 listed = admin.ListKeyspacesResponse(keyspaces=[{"keyspace": one} for one in KEYSPACES])

@@ -11,17 +11,16 @@ from mks_client import Client, new_request_id
 from mks_client._proto import admin, kv
 from mks_client._transport.routes import partition_of
 from mks_client._transport.runtime import ADMIN, KV, Failure, finish
-from mks_client._transport.threads import Threads
+from scripted import REFUSED, ScriptedMembers
 
-REFUSED = Failure(grpc.StatusCode.UNAVAILABLE, "refused", is_unsent=True)
 KEYSPACES = [{"name": "one", "n": 1}, {"name": "all", "n": 3}, {"name": "ordered", "n": 3, "linearizable": True}]
 
 
-class World:
+class World(ScriptedMembers):
     """Three members, of which the client is given the first. The owners of every key are 3, 2 and 1."""
 
     def __init__(self):
-        self.time, self.calls, self.served = 0.0, Counter(), None
+        self.calls, self.served = Counter(), None
         self.members = {1: "localhost:1", 2: "b.invalid:2", 3: "c.invalid:3"}
         self.ring = admin.RingResponse(epoch=1, partitions=1, ranges=[{"owners": [3, 2, 1]}])
         self.down, self.strangers, self.refusals = set(), set(), {}
@@ -43,14 +42,7 @@ class World:
             "ListKeyspaces": admin.ListKeyspacesResponse(keyspaces=keyspaces),
             "Ring": self.ring,
         }
-        return b"\x08\x01" if method == "Check" else answers[method].SerializeToString()
-
-    def begin(self, address, path, request, timeout, ended):
-        ended(finish(self.call(address, path, request, timeout)), {})
-        return lambda: None
-
-    async def sleep(self, seconds):
-        self.time += seconds
+        return self.answer(method, answers)
 
     def put(self, keyspace="one", **options):
         """Returns the node that has served the put."""
@@ -66,11 +58,7 @@ class World:
 
 @pytest.fixture
 def world(monkeypatch):
-    world = World()
-    for name in ("call", "begin", "sleep"):
-        monkeypatch.setattr(Threads, name, getattr(world, name))
-    monkeypatch.setattr("mks_client._transport.nodes.now", lambda: world.time)
-    return world
+    return World().install(monkeypatch)
 
 
 def test_requests_go_to_an_owner_and_linearizable_ones_to_the_first(world):

@@ -30,7 +30,7 @@ SILENT = Failure(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")
 
 
 @pytest.fixture(autouse=True)
-def first_address_is_home(monkeypatch):
+def addresses_keep_their_order(monkeypatch):
     monkeypatch.setattr("random.choice", lambda addresses: addresses[0])
 
 

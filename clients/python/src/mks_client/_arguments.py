@@ -60,6 +60,12 @@ def to_plugin(plugin: str | None, name: str) -> str | None:
     return plugin
 
 
+def to_region(name: str | None) -> str | None:
+    if name is not None and not checked(name, str, "region"):
+        raise ValueError("the name of the region is empty; pass a name, or None")
+    return name
+
+
 def several_keys(keys: Iterable[Key]) -> Iterable[Key]:
     """Refuses one key where a list is expected. Each of its characters or parts would count as a key."""
     if isinstance(keys, str | bytes):

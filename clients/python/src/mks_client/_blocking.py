@@ -203,6 +203,8 @@ class Client(_Wrapper[AsyncClient]):
         idempotent: Also retry plain puts, touches, deletes and batches after an unknown outcome. Such a retry may
             overwrite a later write, or become a second sibling.
         route: Find the other members, and send requests to the owners of their keys. False: use only `addresses`.
+        region: The region that the client stays in, if the cluster has regions. None: that of the first of `addresses`
+            that answers.
         grpc_options: Channel arguments of gRPC, which replace the client's own.
     """
 
@@ -217,6 +219,7 @@ class Client(_Wrapper[AsyncClient]):
         attempt_timeout: Duration = ATTEMPT_TIMEOUT,
         idempotent: bool = False,
         route: bool = True,
+        region: str | None = None,
         grpc_options: Mapping[str, int | str] | None = None,
     ) -> None:
         self._inner = _ThreadedClient(
@@ -228,6 +231,7 @@ class Client(_Wrapper[AsyncClient]):
             attempt_timeout=attempt_timeout,
             idempotent=idempotent,
             route=route,
+            region=region,
             grpc_options=grpc_options,
         )
 
@@ -244,6 +248,11 @@ class Client(_Wrapper[AsyncClient]):
     def address(self) -> str:
         """The address of the node that gets the next request, unless that goes to an owner of its key."""
         return self._inner.address
+
+    @property
+    def region(self) -> str | None:
+        """The region that the client stays in. None if the cluster has none, or the client has not learned it yet."""
+        return self._inner.region
 
     @property
     def session_token(self) -> bytes | None:

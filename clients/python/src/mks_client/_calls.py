@@ -31,6 +31,8 @@ _LOOKUP_TIMEOUT = 3.0
 _HEDGED = {KV + "Get", KV + "View", KV + "Range"}
 # The methods for which nodes of an earlier release cause `NotUpgraded`.
 _RECENT = {KV + "ApplyAndView", KV + "Touch", KV + "PutKeepingTtl"}
+# How the message of `Invalid` begins if a node does not know the region of a request.
+_NO_REGION = "there is no region "
 _NO_TURN = nullcontext()
 _NO_DETAIL = kv.ErrorDetail()
 
@@ -79,6 +81,8 @@ class Scope:
     sloppy: bool = False
     node_confirms: int = 0
     idempotent: bool = False
+    region: str = ""
+    """The region that requests name instead of the client's own."""
     data_types: dict[str, tuple[str, float]] = field(default_factory=dict)
     """The data type of each keyspace, and until when it is trusted. Derived scopes share this table."""
 
@@ -185,6 +189,8 @@ class Call:
             # `retried` is set if the caller knows the id: it is their own, or that of an unknown outcome.
             if self._plain_write and self._plain_write.retried and self._address:
                 self._scope.nodes.remember(self._plain_write.request_id, self._address)
+            if isinstance(options := self._options, kv.WriteOptions) and options.region and options.retried:
+                self._scope.nodes.remember_region(options.request_id, options.region)
         return answer
 
     @property
@@ -200,6 +206,11 @@ class Call:
         elif isinstance(error, errors.UnknownKeyspace):
             # An owner may not have heard of a new keyspace yet.
             return self._search.leave_route()
+        elif self._has_stale_region(error):
+            # No attempt has had an effect, so the next one counts as the first, and may name another region.
+            self._search.failed(self._address, error)
+            self._address = ""
+            return True
         elif not (error.is_transient or isinstance(error, errors.Unconfirmed)):
             return False
         self._search.failed(self._address, error)
@@ -210,7 +221,23 @@ class Call:
             self._options.retried = True
         return await self._may_repeat()
 
+    def _has_stale_region(self, error: errors.Error) -> bool:
+        """Whether a node has learned before the client that its region was removed."""
+        is_own = self._scope.nodes.home.has_regions and not self._scope.region and not self.effective_attempts
+        return is_own and isinstance(error, errors.Invalid) and str(error).startswith(_NO_REGION)
+
+    def _region(self) -> str:
+        """A retry that names a region asks only there for earlier attempts. So it names none if one went elsewhere."""
+        nodes, options = self._scope.nodes, self._options
+        name = self._scope.region or nodes.home.name
+        if self._scope.region or name == nodes.home.configured or not isinstance(options, kv.WriteOptions):
+            return name
+        return "" if options.retried and nodes.named_regions.get(options.request_id) != name else name
+
     async def _attempt(self, address: str) -> bytes | errors.Error:
+        # All attempts of a write name the same region.
+        if self._options is not None and not (self._is_write and self._address):
+            self._options.region = self._region()
         nodes, self._address = self._scope.nodes, address
         wait = self._scope.attempt_timeout
         if (remaining := self._search.remaining) < wait:

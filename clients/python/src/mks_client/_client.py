@@ -25,6 +25,7 @@ from ._arguments import (
     to_limit,
     to_pair,
     to_plugin,
+    to_region,
     ttl_ms,
 )
 from ._batches import Delete, Put
@@ -61,6 +62,8 @@ class AsyncClient:
         idempotent: Also retry plain puts, touches, deletes and batches after an unknown outcome. Such a retry may
             overwrite a later write, or become a second sibling.
         route: Find the other members, and send requests to the owners of their keys. False: use only `addresses`.
+        region: The region that the client stays in, if the cluster has regions. None: that of the first of `addresses`
+            that answers.
         grpc_options: Channel arguments of gRPC, which replace the client's own.
     """
 
@@ -77,12 +80,15 @@ class AsyncClient:
         attempt_timeout: Duration = ATTEMPT_TIMEOUT,
         idempotent: bool = False,
         route: bool = True,
+        region: str | None = None,
         grpc_options: Mapping[str, int | str] | None = None,
     ) -> None:
+        if to_region(region) == "all":
+            raise ValueError('a client stays in one region; for requests to all, use client.options(region="all")')
         attempt = min(positive_seconds(attempt_timeout, "attempt_timeout"), _ATTEMPT_TIMEOUT_MAX)
         runtime = type(self)._runtime(settings_of(addresses, tls, token, attempt, grpc_options or {}))
         self._scope = Scope(
-            Nodes(runtime, route=checked(route, bool, "route")),
+            Nodes(runtime, route=checked(route, bool, "route"), region=region or ""),
             to_keyspace(keyspace),
             positive_seconds(timeout, "timeout"),
             attempt,
@@ -114,6 +120,11 @@ class AsyncClient:
         return self._scope.nodes.current
 
     @property
+    def region(self) -> str | None:
+        """The region that the client stays in. None if the cluster has none, or the client has not learned it yet."""
+        return self._scope.nodes.home.name or None
+
+    @property
     def session_token(self) -> bytes | None:
         """The token with which another client can continue this session. None: this client has no session."""
         return self._scope.session.token if self._scope.session else None
@@ -138,9 +149,14 @@ class AsyncClient:
         node_confirms: int | None = None,
         timeout: Duration | None = None,
         idempotent: bool | None = None,
+        region: str | None = None,
     ) -> "AsyncClient":
-        """Returns a client with other quorums, another timeout or other retries, which shares the connections."""
+        """Returns a client with other quorums, another timeout or other retries, which shares the connections.
+
+        With `region`, requests need their quorum in that region, or in each one with "all".
+        """
         return self._with(
+            region=to_region(region),
             r=r,
             w=w,
             durability=to_durability(durability),
@@ -169,6 +185,7 @@ class AsyncClient:
         linearizable: bool = False,
         ttl: Duration | None = None,
         n: int | None = None,
+        regions: int | None = None,
         r: int | None = None,
         w: int | None = None,
         durability: Durability | None = None,
@@ -183,6 +200,7 @@ class AsyncClient:
             linearizable: A majority agrees on each write. That allows conditions, locks and exact counters.
             ttl: The lifetime of values whose write has none.
             n: The number of copies. `r` and `w` are the quorums, by default majorities.
+            regions: The number of regions that hold copies, instead of `n`.
             if_not_exists: Accept a keyspace that has these settings. One with other settings still raises `Exists`.
         """
         wanted = admin.KeyspaceDefinition(
@@ -193,6 +211,7 @@ class AsyncClient:
             linearizable=checked(linearizable, bool, "linearizable") or None,
             ttl_ms=ttl_ms(ttl),
             n=n,
+            regions=regions,
             r=r,
             w=w,
             durability=to_durability(durability),

@@ -25,6 +25,8 @@ class Keyspace:
     """Whether writes take the context of a read."""
     ttl: timedelta | None
     n: int
+    regions: int | None = None
+    """None in a cluster without regions."""
     r: int
     w: int
     durability: Durability
@@ -40,6 +42,7 @@ def keyspace_of(definition: admin.KeyspaceDefinition) -> Keyspace:
         causal=definition.causal,
         ttl=timedelta(milliseconds=min(definition.ttl_ms, _TTL_MS_MAX)) or None,
         n=definition.n,
+        regions=definition.regions or None,
         r=definition.r,
         w=definition.w,
         durability="os" if definition.durability == kv.DURABILITY_OS else "sync",
@@ -71,6 +74,11 @@ def _check_settings(wanted: admin.KeyspaceDefinition, created: admin.KeyspaceDef
         error = errors.NotUpgraded(
             f"the keyspace {wanted.name!r} exists, but accepts any value, because the node runs an earlier release. "
             "Upgrade all nodes, and set the validator with `mks keyspace alter`"
+        )
+    elif wanted.regions > 1 and not created.regions:
+        error = errors.NotUpgraded(
+            f"the keyspace {wanted.name!r} exists, but not in {wanted.regions} regions, because the node runs an "
+            "earlier release. Upgrade all nodes, add the regions, and use `mks keyspace alter`"
         )
     else:
         return
@@ -113,5 +121,5 @@ def _fits(wanted: admin.KeyspaceDefinition, found: admin.KeyspaceDefinition) -> 
         and (not wanted.validator or _names(wanted.validator, found.validator))
         and bool(wanted.data_type) == bool(found.data_type)
         and (wanted.linearizable, wanted.ttl_ms) == (found.linearizable, found.ttl_ms)
-        and all(getattr(wanted, name) in (0, getattr(found, name)) for name in ("n", "r", "w", "durability"))
+        and all(getattr(wanted, name) in (0, getattr(found, name)) for name in ("n", "regions", "r", "w", "durability"))
     )

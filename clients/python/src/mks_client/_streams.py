@@ -5,8 +5,6 @@ from collections import deque
 from dataclasses import dataclass
 from typing import Generic, TypeAlias, TypeVar
 
-from google.protobuf.message import Message
-
 from . import errors
 from ._calls import Call, Repeat, Scope
 from ._filters import check_applied
@@ -165,13 +163,15 @@ class _Resuming(AsyncCursor[T]):
             self._drop_stream()
             raise
 
-    async def _receive(self, method: str, request: Message) -> bytes | None:
+    async def _receive(self, method: str, request: kv.ScanRequest | kv.WatchRequest) -> bytes | None:
         """The next message, or None if the cursor was closed. `request` must have the latest token."""
         nodes, search = self._scope.nodes, None
         while not self._is_closed:
             if self._stream is None:
                 search = search or Search(nodes, self._timeout)
                 self._address = await search.next()
+                if isinstance(request, kv.ScanRequest):
+                    request.options.region = self._scope.region or nodes.home.name
                 self._stream = nodes.runtime.stream(self._address, KV + method, request.SerializeToString())
                 continue
             message = await self._stream.read()

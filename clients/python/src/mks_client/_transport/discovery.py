@@ -9,13 +9,14 @@ import math
 import random
 import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
 from google.protobuf.message import DecodeError
 
 from .._proto import admin
+from .region import Home
 from .routes import Routes
 from .runtime import ADMIN, Failure, Runtime, log
 
@@ -23,6 +24,8 @@ from .runtime import ADMIN, Failure, Runtime, log
 _FIRST_REFRESH_AFTER = 1.0
 _REFRESH_PERIOD = 3.0
 _TIMEOUT = 5.0
+# The seconds that a given address gets to name its node, before the next one decides the client's region.
+_PLACE_TIMEOUT = 2.0
 # The longest pause before the client tries again what was refused, or an address that has not led to its member.
 _PAUSE_MAX = 300.0
 # After a silence of this many seconds, an address may lead to another node.
@@ -41,7 +44,8 @@ class _Member:
 
 
 class Discovery:
-    def __init__(self, runtime: Runtime, *, is_on: bool) -> None:
+    def __init__(self, runtime: Runtime, *, is_on: bool, region: str) -> None:
+        self.home = Home(runtime.settings.addresses, region)
         self.routes = _NO_ROUTES
         self.definitions: dict[str, admin.KeyspaceDefinition] = {}
         """The settings of each keyspace at the last refresh. They may be outdated, so they can't allow a retry."""
@@ -57,6 +61,10 @@ class Discovery:
         self._members: dict[str, _Member] = {}
         self._keyspaces = admin.ListKeyspacesResponse()
         self._ring = admin.RingResponse()
+        self._lacks_members = False
+        self._visits = 0
+        self._visited = ""
+        """The address in another region that serves the running refresh."""
 
     def advance(self, time: float, source: Callable[[], str | None]) -> None:
         """Takes in the answers that have arrived. If a refresh is due, asks the node that `source` names."""
@@ -69,18 +77,23 @@ class Discovery:
                     self._steps.popleft()()
             if self._due is None:
                 self._due = time + _FIRST_REFRESH_AFTER
-            if time >= self._due and (address := source()):
-                self._due = time + _REFRESH_PERIOD
-                self._fetch(address, "ListKeyspaces", partial(self._take_keyspaces, address))
-                self._fetch(address, "Members", partial(self._take_members, address))
+            if time >= self._due:
+                self._refresh(source())
         finally:
             self._guard.release()
 
+    def begin_with(self, source: str, answer: bytes) -> None:
+        """Takes an answer to `Members` before the first refresh. Only a cluster with regions needs it this early."""
+        with contextlib.suppress(DecodeError):
+            self.home.take_members(admin.MembersResponse.FromString(answer).members)
+            if self.home.has_regions:
+                self._steps.append(partial(self._take_members, source, answer))
+
     def is_confirmed(self, address: str, time: float) -> bool:
         """Whether the address may get a request without telling first which node it leads to."""
-        return address in self._given or (
-            (member := self._members.get(address)) is not None and time < member.confirmed_until
-        )
+        if address in self._given:
+            return True
+        return (member := self._members.get(address)) is not None and time < member.confirmed_until
 
     def confirm(self, address: str, status: bytes, time: float) -> bool:
         """Returns whether `status` is that of the member which has advertised the address."""
@@ -104,9 +117,37 @@ class Discovery:
         if member := self._members.get(address):
             member.confirmed_until = -math.inf
 
-    def _ask(self, address: str, method: str, take: Callable[[bytes | Failure], None]) -> None:
+    def _refresh(self, source: str | None) -> None:
+        # If the client's region was removed, none of its nodes is left to say so.
+        abroad = self.home.abroad if self._lacks_members or not source else []
+        if not source and not abroad:
+            return
+        if self._visited and self._visited not in self._members:
+            self._disconnect(self._visited)
+        self._due, self._lacks_members, self._visited = self._time + _REFRESH_PERIOD, True, ""
+        if source:
+            self._fetch_all(source)
+        if abroad := [one for one in abroad if self._runtime.settings.allows(one)]:
+            address, self._visits = abroad[self._visits % len(abroad)], self._visits + 1
+            self._ask(address, "Identity", partial(self._visit, address))
+
+    def _visit(self, address: str, answer: bytes | Failure) -> None:
+        cluster = None if isinstance(answer, Failure) else admin.IdentityResponse.FromString(answer).cluster
+        if cluster and (cluster == self._cluster or address in self._given):
+            self._visited = address
+            self._fetch_all(address)
+        else:
+            self._disconnect(address)
+
+    def _fetch_all(self, source: str) -> None:
+        self._fetch(source, "ListKeyspaces", partial(self._take_keyspaces, source))
+        self._fetch(source, "Members", partial(self._take_members, source))
+
+    def _ask(
+        self, address: str, method: str, take: Callable[[bytes | Failure], None], timeout: float = _TIMEOUT
+    ) -> None:
         self._runtime.begin(
-            address, ADMIN + method, b"", _TIMEOUT, lambda answer, _: self._steps.append(partial(take, answer))
+            address, ADMIN + method, b"", timeout, lambda answer, _: self._steps.append(partial(take, answer))
         )
 
     def _fetch(self, address: str, method: str, take: Callable[[bytes], None]) -> None:
@@ -117,7 +158,7 @@ class Discovery:
                 log.debug("%s denies the call %s, so the routes stay as they are", address, method)
                 self._due = self._time + _PAUSE_MAX
 
-        if self.is_confirmed(address, self._time):
+        if address == self._visited or self.is_confirmed(address, self._time):
             self._ask(address, method, ended)
 
     def _take_keyspaces(self, source: str, answer: bytes) -> None:
@@ -135,6 +176,26 @@ class Discovery:
 
     def _take_members(self, source: str, answer: bytes) -> None:
         members = admin.MembersResponse.FromString(answer).members
+        self._lacks_members = False
+        self.home.take_members(members)
+        for address in self.home.unplaced:
+            self._ask(address, "Identity", partial(self._take_identity, address, source, members), _PLACE_TIMEOUT)
+        self._use_members(source, members)
+
+    def _take_identity(
+        self, address: str, source: str, members: Sequence[admin.MemberStatus], answer: bytes | Failure
+    ) -> None:
+        name, node = self.home.name, None
+        if not isinstance(answer, Failure):
+            identity = admin.IdentityResponse.FromString(answer)
+            node = identity.node if self._cluster in ("", identity.cluster) else None
+        self.home.take_node(address, node, source)
+        if self.home.name != name:
+            log.info("the client stays in region %r", self.home.name)
+            self._use_members(source, members)
+
+    def _use_members(self, source: str, members: Sequence[admin.MemberStatus]) -> None:
+        members = [one for one in members if not self.home.has_regions or one.region == self.home.name != ""]
         # A node may have the address of the dead one that it replaces.
         listed = {one.client_address: one for one in sorted(members, key=lambda one: one.alive)}
         for address, member in list(self._members.items()):

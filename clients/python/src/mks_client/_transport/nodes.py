@@ -61,20 +61,26 @@ def _best_first(nodes: dict[str, Place], route: Route) -> list[str]:
 
 
 class Nodes:
-    """The nodes of a client. Its home comes first among equals. The home is random, to spread the load."""
+    """The nodes of a client. One address comes first among equals. It is random, to spread the load."""
 
-    def __init__(self, runtime: Runtime, *, route: bool) -> None:
+    def __init__(self, runtime: Runtime, *, route: bool, region: str = "") -> None:
         self.runtime = runtime
         self.addresses = runtime.settings.addresses
         """The addresses that the caller has given."""
         self.given = Route(tuple(self.addresses))
-        self.discovery = Discovery(runtime, is_on=route)
+        self.discovery = Discovery(runtime, is_on=route, region=region)
+        self.home = self.discovery.home
+        self.must_locate = route and (region != "" or len(self.addresses) > 1)
+        """Whether an address may lead to another region, and the client has not asked for the regions yet."""
+        self._located: Flag | None = None
         self.has_connected = False
         self.speeds: defaultdict[str, Speed] = defaultdict(Speed)
         self.hedges = HedgeBudget()
         self.receivers: OrderedDict[bytes, str] = OrderedDict()
         """The node that got each request id which the caller may send again."""
-        self._home = random.choice(self.addresses)
+        self.named_regions: OrderedDict[bytes, str] = OrderedDict()
+        """The region that was named with each request id which the caller may send again."""
+        self._first_address = random.choice(self.addresses)
         self._answered: dict[str, float] = {}
         self._probed: dict[str, Flag] = {}
         self._places = self._compare(now())
@@ -83,7 +89,7 @@ class Nodes:
 
     @property
     def current(self) -> str:
-        return _best_first(self._compare(now()), self.given)[0]
+        return next(iter(_best_first(self._compare(now()), self.given)), self._first_address)
 
     def is_reachable(self, address: str, time: float) -> bool:
         return self.speeds[address].estimate(time).state < State.DOWN and self.discovery.is_confirmed(address, time)
@@ -93,9 +99,23 @@ class Nodes:
         return next((one for one in _best_first(self._compare(time), self.given) if self.is_reachable(one, time)), None)
 
     def _compare(self, time: float) -> dict[str, Place]:
-        at = self.addresses.index(self._home)
+        at = self.addresses.index(self._first_address)
         addresses = self.addresses[at:] + self.addresses[:at] + self.discovery.found
-        return places({one: self.speeds[one].estimate(time) for one in addresses})
+        estimates = {one: self.speeds[one].estimate(time) for one in addresses if self.home.allows(one)}
+        return places(estimates) if estimates else {}
+
+    async def locate(self, address: str, timeout: float) -> None:
+        """Asks whether the cluster has regions, once for all requests. After a failure, a refresh will show that."""
+        located, is_first = self._located or self.runtime.flag(), self._located is None
+        self._located = located
+        try:
+            if not is_first:
+                await located.wait(timeout)
+            elif isinstance(answer := await self.runtime.call(address, ADMIN + "Members", b"", timeout), bytes):
+                self.discovery.begin_with(address, answer)
+        finally:
+            self._ranked_at, self.must_locate = -math.inf, False
+            located.set()
 
     def _refresh(self, time: float) -> None:
         if self.has_connected:
@@ -111,7 +131,7 @@ class Nodes:
     def _ranking(self, route: Route, time: float, age_max: float) -> list[str]:
         if not self.runtime.can_begin:
             return _best_first(self._compare(time), route)
-        if time - self._ranked_at >= age_max:
+        if time - self._ranked_at >= age_max or not self._places:
             self._refresh(time)
         if (ranking := self._rankings.get(route)) is None:
             ranking = self._rankings[route] = _best_first(self._places, route)
@@ -122,7 +142,7 @@ class Nodes:
     def ready(self, route: Route, time: float) -> list[str] | None:
         """The latest ranking, if it still holds and its best node needs no check."""
         ranking = self._rankings.get(route)
-        if ranking is None or time - self._ranked_at >= _RANKED_FOR or not self.is_trusted(ranking[0], time):
+        if not ranking or time - self._ranked_at >= _RANKED_FOR or not self.is_trusted(ranking[0], time):
             return None
         return None if len(ranking) > 1 and self.speeds[ranking[0]].is_in_doubt(time) else ranking
 
@@ -130,11 +150,13 @@ class Nodes:
         """All addresses, the best one first. If that may have frozen, waits until it answers or loses its place."""
         began = now()
         ranking = self._ranking(route, began, _RANKED_FOR)
-        if len(ranking) == 1 or not self.speeds[ranking[0]].is_in_doubt(began) or not self.runtime.can_begin:
+        if len(ranking) <= 1 or not self.speeds[ranking[0]].is_in_doubt(began) or not self.runtime.can_begin:
             return ranking
         while True:
             time = now()
             ranking = self._ranking(route, time, _RANK_AGAIN_AFTER / 2)
+            if not ranking:
+                return ranking
             best = ranking[0]
             is_in_doubt = self.speeds[best].is_in_doubt(time) and self.speeds[best].estimate(time).state < State.DOWN
             if not is_in_doubt or time - began > min(timeout, DOWN_AFTER) or self.runtime.is_closed:
@@ -185,8 +207,8 @@ class Nodes:
         self._distrust(address)
         self.speeds[address].failed(now())
         self._ranked_at = -math.inf
-        if self._home == address:
-            self._home = self.addresses[(self.addresses.index(address) + 1) % len(self.addresses)]
+        if self._first_address == address:
+            self._first_address = self.addresses[(self.addresses.index(address) + 1) % len(self.addresses)]
 
     def receiver(self, request_id: bytes) -> str | None:
         """The node that may know a request id. Another process with the same single address may have sent it."""
@@ -196,6 +218,11 @@ class Nodes:
         self.receivers[request_id] = address
         if len(self.receivers) > _RECEIVERS_MAX:
             self.receivers.popitem(last=False)
+
+    def remember_region(self, request_id: bytes, region: str) -> None:
+        self.named_regions[request_id] = region
+        if len(self.named_regions) > _RECEIVERS_MAX:
+            self.named_regions.popitem(last=False)
 
     def error(self, address: str, failure: Failure, key: kv.Key | None, *, is_write: bool) -> errors.Error:
         """The exception for a failed attempt."""
@@ -245,7 +272,7 @@ class Search:
         if self._has_begun or self._first or self._timeout < _ATTEMPT_MIN or nodes.runtime.is_closed:
             return None
         nodes.runtime.enter()
-        if (ranking := nodes.ready(self._route or nodes.given, self._began)) is None:
+        if nodes.must_locate or (ranking := nodes.ready(self._route or nodes.given, self._began)) is None:
             return None
         self._has_begun, self._round = True, ranking[1:]
         return ranking[0]
@@ -262,20 +289,26 @@ class Search:
                 await self._next_round()
                 continue
             address = self._round.pop(0)
-            if nodes.is_trusted(address, time):
-                return address
-            if (
+            if not nodes.home.allows(address):
+                continue
+            if not nodes.is_trusted(address, time) and not (
                 await self._passes_check(address)
                 and self.remaining >= self._attempt_min
                 and not nodes.runtime.is_closed
             ):
-                return address
+                continue
+            if not (nodes.must_locate and nodes.runtime.can_begin):
+                if nodes.home.allows(address):
+                    return address
+                continue
+            await nodes.locate(address, min(self._check_timeout, self.remaining / 2))
+            self._round.insert(0, address)
         raise errors.Closed("the client is closed; create a new one")
 
     @property
     def second(self) -> str | None:
         """The address that follows in this round."""
-        return self._round[0] if self._round else None
+        return next(filter(self._nodes.home.allows, self._round), None)
 
     def stand_in(self) -> str | None:
         """A later node of this round that answers, if there is time for another attempt. Starts the probes for that.
@@ -285,7 +318,7 @@ class Search:
         nodes, time = self._nodes, now()
         if self._end - time < 2 * self._attempt_min:
             return None
-        for address in self._round:
+        for address in filter(nodes.home.allows, self._round):
             nodes.probe(address, PROBE_PERIOD)
             if nodes.is_reachable(address, time):
                 return address if nodes.is_trusted(address, time) else None
@@ -335,6 +368,11 @@ class Search:
             await self._pause()
         self._has_begun = True
         self._round.extend(await self._nodes.ranked(self._route or self._nodes.given, self.remaining / 4))
+        if self._nodes.home.is_missing:
+            raise errors.Invalid(
+                f"the cluster has no region {self._nodes.home.name!r}, and nothing was changed; "
+                "`mks region list` shows those that exist"
+            )
         if self._first and self._first in self._round:
             self._round.remove(self._first)
             self._round.insert(0, self._first)
@@ -349,11 +387,18 @@ class Search:
         self._check_timeout = min(2 * self._check_timeout, 4 * _FIRST_CHECK_TIMEOUT)
 
     def _is_unsupported(self) -> bool:
-        return all(isinstance(self._failures.get(address), errors.Unsupported) for address in self._nodes.addresses)
+        given = list(filter(self._nodes.home.allows, self._nodes.addresses))
+        return bool(given) and all(isinstance(self._failures.get(address), errors.Unsupported) for address in given)
 
     def _error(self) -> errors.Error:
         if self._refusal:
             return self._refusal
-        causes = "; ".join(map(str, self._failures.values())) or "the timeout is too short"
+        causes = "; ".join(map(str, self._failures.values()))
         kind = errors.Unsupported if self._is_unsupported() else errors.Unreachable
+        if self._nodes.home.has_regions and (name := self._nodes.home.name):
+            return kind(
+                f"no node of region {name!r} could serve the request, and nothing was changed. "
+                f"The client does not ask other regions: {causes or 'none has answered in time'}"
+            )
+        causes = causes or "the timeout is too short"
         return kind(f"no node could serve the request, and nothing was changed: {causes}")
