@@ -77,6 +77,11 @@ export class Client {
     return this.#scope.nodes.best.address;
   }
 
+  /** The region that the client stays in. Undefined if the cluster has none, or the client has not learned it yet. */
+  get region(): string | undefined {
+    return this.#scope.nodes.discovery.home.name || undefined;
+  }
+
   /** The token with which another client can continue this session. Undefined if this client has no session. */
   get sessionToken(): Buffer | undefined {
     return this.#scope.session?.token;
@@ -292,6 +297,8 @@ function newScope(addresses: string | readonly string[] | undefined, options: Cl
   const settings = new Settings(addresses, options);
   return {
     ...options,
+    // The region of a new client is a setting of its nodes, and may be replaced if it is removed.
+    region: undefined,
     nodes: new Nodes(settings),
     keyspace: options.keyspace ?? "default",
     timeoutMs: options.timeoutMs ?? TIMEOUT,

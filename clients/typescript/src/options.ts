@@ -118,6 +118,11 @@ export interface RequestDefaults extends Quorums {
    * take effect twice, and so overwrite a later write or leave a sibling.
    */
   idempotent?: boolean | undefined;
+  /**
+   * For a new client: the region that it stays in. For `client.options`: the region in which requests need their
+   * quorum, or `all`.
+   */
+  region?: string | undefined;
 }
 
 export const REQUEST_DEFAULTS: Checks<RequestDefaults> = {
@@ -126,4 +131,5 @@ export const REQUEST_DEFAULTS: Checks<RequestDefaults> = {
   nodeConfirms: check.count,
   timeoutMs: check.duration,
   idempotent: check.boolean,
+  region: check.name,
 };

@@ -3,6 +3,7 @@
 import "./arguments.test.js";
 import "./retries.test.js";
 import "./routing.test.js";
+import "./regions.test.js";
 import "./frozen.test.js";
 import "./keys.test.js";
 import "./cursors.test.js";

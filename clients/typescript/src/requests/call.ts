@@ -13,13 +13,15 @@ import type { Link } from "../transport/link.js";
 import { Admin, type Method } from "../transport/methods.js";
 import { Search } from "../transport/search.js";
 import type { Cancel } from "../waiting.js";
-import { inTurn, ownError, type Scope, uuidText } from "./scope.js";
+import { inTurn, ownError, regionOf, type Scope, uuidText } from "./scope.js";
 
 /** Owners remember a request id for ten minutes. A later retry could count twice, so a write gives up well before. */
 const WRITE_TIMEOUT_MAX = 300_000;
 /** A node gets less time than the client waits, because the node's own error says more than a timeout of the client. */
 const ANSWER_MARGIN_MAX = 500;
 const LOOKUP_TIMEOUT = 3_000;
+/** How the message of `Invalid` begins if a node does not know the region of a request. */
+const NO_REGION = "there is no region ";
 
 /**
  * When a request may be sent again after an attempt with an unknown outcome.
@@ -106,6 +108,8 @@ export class Call<Request, Response> {
     } finally {
       const id = this.#idToRemember();
       if (id && this.#link) this.#scope.nodes.receivers.set(id, this.#link);
+      const { retried, region, requestId } = this.#write ?? {};
+      if (retried && region && requestId) this.#scope.nodes.namedRegions.set(uuidText(requestId), region);
     }
   }
 
@@ -113,6 +117,12 @@ export class Call<Request, Response> {
   async tryAgain(error: errors.MksError): Promise<boolean> {
     const { nodes, keyspace } = this.#scope;
     const { hasFallback } = this.#plan;
+    if (this.#link && this.#hasStaleRegion(error)) {
+      // No attempt has had an effect, so the next one counts as the first, and may name another region.
+      this.#search.failed(this.#link, error);
+      this.#link = undefined;
+      return true;
+    }
     if (!nodes.mayServeAfter(error, keyspace) || (hasFallback && error instanceof errors.Unsupported)) return false;
     if (this.#link) this.#search.failed(this.#link, error);
     if (!error.mayHaveHappened) return true;
@@ -164,6 +174,21 @@ export class Call<Request, Response> {
     return isRepeatable ? method : { ...method, session: undefined };
   }
 
+  /** Whether a node has learned before the client that its region was removed. */
+  #hasStaleRegion(error: errors.MksError): boolean {
+    const { nodes, region } = this.#scope;
+    const isOwn = nodes.discovery.home.hasRegions && !region && this.effectiveAttempts === 0;
+    return isOwn && error instanceof errors.Invalid && error.message.startsWith(NO_REGION);
+  }
+
+  /** A retry that names a region asks only there for earlier attempts. So it names none if one went elsewhere. */
+  #region(): string {
+    const { nodes, region } = this.#scope;
+    const name = regionOf(this.#scope);
+    if (region || name === nodes.discovery.home.configured || !this.#write?.retried) return name;
+    return nodes.namedRegions.get(uuidText(this.#write.requestId)) === name ? name : "";
+  }
+
   async #attempt(link: Link): Promise<Response | errors.MksError> {
     const { nodes, attemptTimeoutMs, session, signal } = this.#scope;
     const { request, options, key, repeat, stages = 1, absent } = this.#plan;
@@ -174,6 +199,8 @@ export class Call<Request, Response> {
       const deadline = (wait - Math.min(wait / 5, ANSWER_MARGIN_MAX)) / stages;
       options.deadlineMs = BigInt(Math.max(1, Math.trunc(deadline)));
       if (session) options.session = session.token;
+      // All attempts of a write name the same region.
+      if (!this.#write || !this.#link) options.region = this.#region();
     }
     this.#link = link;
     let answer: Response | Failure = await (second && method.isHedged

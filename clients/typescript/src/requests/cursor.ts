@@ -99,16 +99,21 @@ export class Cursor<T> implements AsyncIterableIterator<T> {
   }
 }
 
-/** Yields the responses of a stream, and opens it again when it breaks. The caller keeps `request` up to date. */
+/**
+ * Yields the responses of a stream, and opens it again when it breaks. The caller keeps `request` up to date.
+ * `beforeOpen` runs when a node has been chosen.
+ */
 export async function* resuming<Request, Response>(
   { nodes, keyspace, timeoutMs, signal }: Scope,
   method: Method<Request, Response>,
   request: Request,
+  beforeOpen?: () => void,
 ): AsyncGenerator<Response, never> {
   let search: Search | undefined = new Search(nodes, { timeout: timeoutMs, signal });
   for (;;) {
     const link: Link = await search.next();
     signal?.throwIfAborted();
+    beforeOpen?.();
     const stream = link.connection.stream(method, request);
     const cancelAbort = onAbort(signal, stream.cancel);
     let answer: Response | Failure;

@@ -14,6 +14,8 @@ import type { Scope } from "./scope.js";
 export interface KeyspaceSettings extends Quorums {
   /** The number of copies of each key. */
   n?: number | undefined;
+  /** The number of regions that hold copies, instead of `n`. Undefined in a cluster without regions. */
+  regions?: number | undefined;
   /** The default lifetime of values, in milliseconds. */
   ttlMs?: number | undefined;
   /** What decides conflicts, such as `keep-siblings`. Default: `lww`, the last write wins. */
@@ -53,6 +55,7 @@ export const CREATE: Checks<CreateKeyspaceOptions> = {
   validator: check.name,
   linearizable: check.boolean,
   n: check.count,
+  regions: check.count,
   ...QUORUMS,
   ...TTL,
   ifNotExists: check.boolean,
@@ -64,9 +67,9 @@ export const DROP: Checks<DropKeyspaceOptions> = { ifExists: check.boolean, ...C
 const patient = (scope: Scope): Scope => ({ ...scope, attemptTimeoutMs: scope.timeoutMs });
 
 export async function create(scope: Scope, given: CreateKeyspaceOptions): Promise<boolean> {
-  const { n, r, w, resolver, dataType, validator, linearizable, ifNotExists = false } = given;
+  const { n, regions, r, w, resolver, dataType, validator, linearizable, ifNotExists = false } = given;
   const plugins = { resolver, dataType, validator };
-  const settings = { n, r, w, ...plugins, linearizable, durability: toDurability(given), ttlMs: toTtl(given) };
+  const settings = { n, regions, r, w, ...plugins, linearizable, durability: toDurability(given), ttlMs: toTtl(given) };
   const { existed, keyspace } = await send(ifNotExists ? scope : patient(scope), {
     method: Admin.createKeyspace,
     request: { keyspace: { name: scope.keyspace, ...settings }, ifNotExists },
@@ -78,14 +81,20 @@ export async function create(scope: Scope, given: CreateKeyspaceOptions): Promis
     throw error;
   });
   scope.nodes.created.set(scope.keyspace, now());
-  if (validator && !keyspace?.validator) throw validatorIgnored(scope);
+  if (validator && !keyspace?.validator) {
+    throw ignored(scope, "accepts any value", "set the validator with `mks keyspace alter`");
+  }
+  if ((regions ?? 0) > 1 && !keyspace?.regions) {
+    throw ignored(scope, `not in ${regions} regions`, "add the regions before you use `mks keyspace alter`");
+  }
   return !existed;
 }
 
-function validatorIgnored({ keyspace }: Scope): NotUpgraded {
+/** A node of an earlier release ignores the settings that it does not know. */
+function ignored({ keyspace }: Scope, lack: string, remedy: string): NotUpgraded {
   const error = new NotUpgraded(
-    `the keyspace ${quoted(keyspace)} exists, but accepts any value, because the node runs an earlier release. ` +
-      "Upgrade all nodes, and set the validator with `mks keyspace alter`",
+    `the keyspace ${quoted(keyspace)} exists, but ${lack}, because the node runs an earlier release. ` +
+      `Upgrade all nodes, and ${remedy}`,
   );
   error.mayHaveHappened = true;
   return error;
@@ -103,7 +112,7 @@ function fits(wanted: Partial<KeyspaceDefinition>, found: KeyspaceDefinition): b
     Boolean(wanted.dataType) === Boolean(found.dataType) &&
     Boolean(wanted.linearizable) === Boolean(found.linearizable) &&
     (wanted.ttlMs ?? 0n) === (found.ttlMs ?? 0n) &&
-    (["n", "r", "w", "durability"] as const).every((name) => !wanted[name] || wanted[name] === found[name])
+    (["n", "regions", "r", "w", "durability"] as const).every((name) => !wanted[name] || wanted[name] === found[name])
   );
 }
 
@@ -130,5 +139,6 @@ function keyspaceOf(definition: KeyspaceDefinition): Keyspace {
   const durability = definition.durability === Durability.DURABILITY_OS ? "os" : "sync";
   const ttlMs = definition.ttlMs ? Number(definition.ttlMs) : undefined;
   const validator = definition.validator || undefined;
-  return { name, n, r, w, durability, ttlMs, resolver, dataType, validator, linearizable, causal };
+  const regions = definition.regions ? { regions: definition.regions } : {};
+  return { name, n, ...regions, r, w, durability, ttlMs, resolver, dataType, validator, linearizable, causal };
 }

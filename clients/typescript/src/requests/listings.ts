@@ -8,7 +8,7 @@ import { Kv } from "../transport/methods.js";
 import { send } from "./call.js";
 import { Cursor, resuming } from "./cursor.js";
 import { checkApplied, FILTER, type FilterOptions, toFilter } from "./filters.js";
-import { readOptions, type Scope } from "./scope.js";
+import { readOptions, regionOf, type Scope } from "./scope.js";
 
 const PAGE_ITEMS_MAX = 1_000;
 
@@ -135,8 +135,11 @@ export function scan(scope: Scope, given: ScanOptions): Cursor<PresentEntry> {
   const { prefix, options } = request;
   return new Cursor(scope, request.next, async function* (scope) {
     if (scope.session && options) options.session = scope.session.token;
+    const nameRegion = () => {
+      if (options) options.region = regionOf(scope);
+    };
     while (request.limit !== 0n) {
-      for await (const part of resuming(scope, Kv.scan, request)) {
+      for await (const part of resuming(scope, Kv.scan, request, nameRegion)) {
         checkApplied(request, part);
         // A node of an earlier release ignores the prefix.
         const items = part.items.filter((item) => prefix.equals(item.partitionKey.subarray(0, prefix.length)));

@@ -50,8 +50,13 @@ export async function inTurn<T>({ turns, timeoutMs, signal }: Scope, request: ()
   }
 }
 
+/** The region that a request names. Empty in a cluster without regions. */
+export function regionOf({ region, nodes }: Scope): string {
+  return region ?? nodes.discovery.home.name;
+}
+
 export function readOptions({ r, nodeConfirms = 0 }: Scope): kv.ReadOptions {
-  return { r, nodeConfirms, deadlineMs: undefined, session: EMPTY };
+  return { r, nodeConfirms, deadlineMs: undefined, session: EMPTY, region: "" };
 }
 
 export function writeOptions(scope: Scope, options: WriteOptions & Ttl & Expiry & Basis): kv.WriteOptions {
@@ -68,6 +73,7 @@ export function writeOptions(scope: Scope, options: WriteOptions & Ttl & Expiry 
     context: toContext(options),
     deadlineMs: undefined,
     session: EMPTY,
+    region: "",
   };
 }
 

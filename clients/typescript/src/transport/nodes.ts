@@ -26,6 +26,8 @@ export class Nodes {
   readonly closed = new Flag();
   /** The node that got each request id which the caller may send again. */
   readonly receivers = new Recent<string, Link>(RECEIVERS_MAX);
+  /** The region that was named with each request id which the caller may send again. */
+  readonly namedRegions = new Recent<string, string>(RECEIVERS_MAX);
   /** When this client has created each keyspace. */
   readonly created = new Recent<string, number>(KEYSPACES_MAX);
   readonly #seeds: Link[];
@@ -44,7 +46,7 @@ export class Nodes {
 
   get best(): Link {
     // There is at least one seed.
-    return bestFirst(this.#fromHome(), now(), "near")[0] as Link;
+    return bestFirst(this.#fromHome(), now(), "near")[0] ?? (this.#seeds[0] as Link);
   }
 
   /** The owners of the key that are up, or else all nodes. The best one is first. */

@@ -4,6 +4,7 @@
 // recently must pass a health check before it gets a request. Until then, the client can safely try another node.
 
 import { debuglog } from "node:util";
+import { quoted } from "../entries.js";
 import * as errors from "../errors.js";
 import type { Key } from "../generated/mks/v1/kv.js";
 import { Backoff, now } from "../waiting.js";
@@ -51,7 +52,7 @@ export class Search {
 
   /** The node that follows in this round. */
   get second(): Link | undefined {
-    return this.#round?.[0];
+    return this.#round?.find((link) => this.#nodes.discovery.home.allows(link.address));
   }
 
   /** The node for the next attempt. Throws the most telling error so far if there is no further attempt. */
@@ -62,11 +63,16 @@ export class Search {
       const link = this.#round?.shift();
       if (!link) {
         this.#round = await this.#nextRound();
-      } else if ((link.isTrusted || (await this.#passesCheck(link))) && discovery.isUsable(link)) {
-        this.#throwIfOver();
+        continue;
+      }
+      if (!discovery.home.allows(link.address)) continue;
+      if (!(link.isTrusted || (await this.#passesCheck(link))) || !discovery.isUsable(link)) continue;
+      this.#throwIfOver();
+      if (discovery.located.isSet) {
         discovery.refresh("regular");
         return link;
       }
+      await this.#locate(link);
     }
   }
 
@@ -112,6 +118,15 @@ export class Search {
     return false;
   }
 
+  /** Waits for the first refresh, because the link may lead to another region. It then gets its turn again. */
+  async #locate(link: Link): Promise<void> {
+    const { discovery } = this.#nodes;
+    discovery.refresh("regular", link);
+    await discovery.located.wait(Math.min(this.#checkTimeout, this.remaining / 2), this.#needs.signal);
+    discovery.located.set();
+    this.#round?.unshift(link);
+  }
+
   async #nextRound(): Promise<Link[]> {
     const { key, first, signal } = this.#needs;
     if (this.#round) await this.#pause();
@@ -123,19 +138,35 @@ export class Search {
     // If no connection has ever worked, the likely cause is a wrong address or certificate. Waiting won't help.
     const isMisconfigured = !this.#nodes.hasConnected && !this.#wasSilent;
     if (isMisconfigured || this.#isUnsupported()) throw this.#error();
-    if (!this.#refusal) this.#nodes.discovery.refresh("early");
+    if (!this.#refusal || this.#refusal instanceof errors.Invalid) this.#nodes.discovery.refresh("early");
+    const { isMissing, name } = this.#nodes.discovery.home;
+    if (isMissing) {
+      throw new errors.Invalid(
+        `the cluster has no region ${quoted(name)}, and nothing was changed; see \`mks region list\``,
+      );
+    }
     await this.#nodes.sleep(Math.min(this.#backoff.next(), this.remaining), this.#needs.signal);
     this.#checkTimeout = Math.min(2 * this.#checkTimeout, PROBE_TIMEOUT);
   }
 
   #isUnsupported(): boolean {
-    return this.#nodes.discovery.links.every((link) => this.#failures.get(link) instanceof errors.Unsupported);
+    const { links } = this.#nodes.discovery;
+    return links.length > 0 && links.every((link) => this.#failures.get(link) instanceof errors.Unsupported);
   }
 
   #error(): errors.MksError {
     if (this.#refusal) return this.#refusal;
-    const causes = [...this.#failures.values()].map((error) => error.message).join("; ") || "the timeout is too short";
+    const causes = [...this.#failures.values()].map((error) => error.message).join("; ");
     const Class = this.#isUnsupported() ? errors.Unsupported : errors.Unreachable;
-    return new Class(`no node could serve the request, and nothing was changed: ${causes}`);
+    const { hasRegions, name } = this.#nodes.discovery.home;
+    if (hasRegions && name) {
+      return new Class(
+        `no node of region ${quoted(name)} could serve the request, and nothing was changed. ` +
+          `The client does not ask other regions: ${causes || "none has answered in time"}`,
+      );
+    }
+    return new Class(
+      `no node could serve the request, and nothing was changed: ${causes || "the timeout is too short"}`,
+    );
   }
 }

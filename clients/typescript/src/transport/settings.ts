@@ -39,6 +39,8 @@ export interface ConnectionOptions {
   attemptTimeoutMs?: number | undefined;
   /** False: use only the given addresses, and don't send requests to the owners of their keys. */
   route?: boolean | undefined;
+  /** The region that the client stays in, if there are regions. Default: that of the first address that answers. */
+  region?: string | undefined;
   /** Channel options of grpc-js, which replace the client's own. */
   grpcOptions?: ChannelOptions | undefined;
 }
@@ -48,6 +50,7 @@ export const CONNECTION: Checks<ConnectionOptions> = {
   token: check.name,
   attemptTimeoutMs: check.duration,
   route: check.boolean,
+  region: check.name,
   grpcOptions: check.object,
 };
 
@@ -63,6 +66,7 @@ export class Settings {
   readonly seeds: Address[];
   readonly attemptTimeout: number;
   readonly routes: boolean;
+  readonly region: string;
   readonly metadata = new Metadata();
   readonly #tls: SecureContext | undefined;
   readonly #channelOptions: ChannelOptions;
@@ -75,6 +79,10 @@ export class Settings {
     this.seeds = parseAddresses(addresses ?? environment.MKS_ADDR ?? "");
     this.attemptTimeout = Math.min(options.attemptTimeoutMs ?? ATTEMPT_TIMEOUT, ATTEMPT_TIMEOUT_MAX);
     this.routes = options.route ?? true;
+    this.region = options.region ?? "";
+    if (this.region === "all") {
+      throw new TypeError('a client stays in one region; for requests to all, use client.options({ region: "all" })');
+    }
     this.#tls = tls && contextOf(tls);
     this.#channelOptions = { ...channelOptions(this.attemptTimeout), ...options.grpcOptions };
     this.#hasPlainToken = Boolean(token) && !tls;
