@@ -45,14 +45,21 @@ struct Wire {
     link: Link,
     /// When the last accepted packet has left the sender.
     busy_until: Instant,
+    /// The size of all accepted frames.
+    bytes: usize,
 }
 
 impl Wire {
+    fn new(link: Link, now: Instant) -> Self {
+        Self { link, busy_until: now, bytes: 0 }
+    }
+
     /// Sends a packet, and returns when it arrives. `None` if it is lost.
     fn send(&mut self, now: Instant, bytes: usize, random: u64) -> Option<Instant> {
         if random % 100 < self.link.loss_percent.into() || self.busy_until > now + BACKLOG_MAX {
             return None;
         }
+        self.bytes += bytes;
         let sending = self.link.bits_per_second.map(|rate| Duration::from_secs(8 * bytes as u64) / rate);
         self.busy_until = self.busy_until.max(now) + sending.unwrap_or_default();
         Some(self.busy_until + self.link.round_trip / 2)
@@ -116,11 +123,23 @@ impl SlowLinks {
         self.set_between(host, self.addresses.keys().copied().filter(|other| *other != host), link);
     }
 
+    /// Changes the link between a host and the test with its clients.
+    pub fn set_to_test(&self, host: u8, link: Link) {
+        self.set(host, OUTSIDE, link);
+    }
+
+    /// The bytes that have crossed a slow link since its last change, in both directions and with all headers.
+    #[must_use]
+    pub fn bytes(&self, host: u8, other: u8) -> usize {
+        let (host, other, wires) = (self.addresses[&host], self.addresses[&other], self.wires.lock());
+        [(host, other), (other, host)].iter().filter_map(|ends| wires.get(ends)).map(|wire| wire.bytes).sum()
+    }
+
     fn set_between(&self, host: u8, others: impl IntoIterator<Item = u8>, link: Link) {
         let mut elements = Vec::new();
         for (from, to) in others.into_iter().flat_map(|other| [(host, other), (other, host)]) {
             let (from, to) = (self.addresses[&from], self.addresses[&to]);
-            self.wires.lock().insert((from, to), Wire { link, busy_until: Instant::now() });
+            self.wires.lock().insert((from, to), Wire::new(link, Instant::now()));
             elements.push(format!("{from} . {to}"));
         }
         let rule = format!("add element netdev {NAME} wires {{ {} }}", elements.join(", "));
@@ -206,7 +225,7 @@ mod tests {
     fn packets_queue_behind_each_other_until_the_link_is_full() {
         let now = Instant::now();
         let link = Link { bits_per_second: Some(8_000), ..Link::far(Duration::from_millis(100)) };
-        let mut wire = Wire { link, busy_until: now };
+        let mut wire = Wire::new(link, now);
         let send_at = |ms| wire.send(now + Duration::from_millis(ms), 600, 0).map(|due| (due - now).as_millis());
         assert_eq!([0, 0, 0, 5_000].map(send_at), [Some(650), Some(1_250), None, Some(5_650)]);
     }
@@ -214,7 +233,7 @@ mod tests {
     #[test]
     fn a_lossy_link_drops_its_share() {
         let now = Instant::now();
-        let mut wire = Wire { link: Link { loss_percent: 5, ..Link::default() }, busy_until: now };
+        let mut wire = Wire::new(Link { loss_percent: 5, ..Link::default() }, now);
         assert_eq!((0..1_000).filter(|random| wire.send(now, 100, *random).is_none()).count(), 50);
     }
 }

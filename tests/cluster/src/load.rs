@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::{JoinHandle, JoinSet};
 
+/// How the keys of a load begin, unless the test chooses.
+const PREFIX: &str = "load";
 /// Limit on the keys that one worker writes.
 const KEYS_PER_WORKER_MAX: usize = 50_000;
 /// A load runs until this number of puts is acknowledged at least, so that its report shows something.
@@ -81,11 +83,17 @@ impl Load {
     /// Starts `workers`, spread over `clients`. Needs a multi-threaded runtime, because the test itself blocks.
     #[must_use]
     pub fn start(clients: &[Client], workers: usize, durability: Durability) -> Self {
+        Self::start_with_prefix(PREFIX, clients, workers, durability)
+    }
+
+    /// Like [`Load::start`], with keys that begin with `prefix`, of up to four bytes. So several loads share no key.
+    #[must_use]
+    pub fn start_with_prefix(prefix: &'static str, clients: &[Client], workers: usize, durability: Durability) -> Self {
         let retrier = |worker: usize| {
             let first = worker % clients.len();
             Retrier { clients: vec![clients[first].clone()], first, tries: 1 }
         };
-        Self::of((0..workers).map(retrier), durability)
+        Self::of(prefix, (0..workers).map(retrier), durability)
     }
 
     /// Like [`Load::start`], but a worker retries a failed request on the next node.
@@ -95,12 +103,12 @@ impl Load {
             let first = worker % clients.len();
             Retrier { clients: [&clients[first..], &clients[..first]].concat(), first, tries: TRIES }
         };
-        Self::of((0..workers).map(retrier), durability)
+        Self::of(PREFIX, (0..workers).map(retrier), durability)
     }
 
-    fn of(retriers: impl ExactSizeIterator<Item = Retrier>, durability: Durability) -> Self {
+    fn of(prefix: &'static str, retriers: impl ExactSizeIterator<Item = Retrier>, durability: Durability) -> Self {
         let progress = Arc::new(Progress::new(retriers.len()));
-        let spawn = |(worker, retrier)| tokio::spawn(work(retrier, worker, durability, Arc::clone(&progress)));
+        let spawn = |(worker, retrier)| tokio::spawn(work(prefix, retrier, worker, durability, Arc::clone(&progress)));
         let workers = retriers.enumerate().map(spawn).collect();
         Self { progress, workers }
     }
@@ -146,18 +154,24 @@ impl Retrier {
     }
 }
 
-async fn work(retrier: Retrier, worker: usize, durability: Durability, progress: Arc<Progress>) -> Report {
+async fn work(
+    prefix: &str,
+    retrier: Retrier,
+    worker: usize,
+    durability: Durability,
+    progress: Arc<Progress>,
+) -> Report {
     let mut report = Report::default();
     let failure = |begun, error| Failure { begun, ended: Instant::now(), client: retrier.first, error };
     for number in (0..KEYS_PER_WORKER_MAX).take_while(|_| !progress.is_stopped()) {
-        let name = format!("load-{worker}-{number}");
+        let name = format!("{prefix}-{worker}-{number}");
         let value = format!("value {number} of worker {worker}");
         let begun = Instant::now();
         let mut put = put_request(key("", name.clone()), value.clone());
         let options = put.options.get_or_insert_default();
         options.set_durability(durability);
         // The request id lets the nodes deduplicate retries.
-        options.request_id = format!("{:16}", format!("{worker}-{number}")).into();
+        options.request_id = format!("{name:16}").into();
         let ask = |client: Client| {
             let put = put.clone();
             async move { client.put(put).await }

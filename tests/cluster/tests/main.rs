@@ -59,6 +59,7 @@ mod purging;
 mod queries;
 mod query_costs;
 mod quorums;
+mod regions;
 mod released;
 mod resolvers;
 mod rolling;

@@ -12,6 +12,7 @@ mod locks;
 mod lost_answers;
 mod routing;
 mod faults;
+mod regions;
 
 use mks_tests_cluster::DEADLINE;
 use std::time::Duration;

@@ -11,10 +11,12 @@ use super::{CASES, Case, everyday};
 use crate::bitcask::{Overwrites, segments};
 use crate::browsing::versions;
 use crate::plugin_lifecycle::{done, install, refusal};
+use crate::regions::keys::wait_readable;
+use crate::regions::layout::{self, EU, Layout, US};
 use mks_client::{Client, if_absent, key, put_if_request};
 use mks_logic::cluster::{
     BACKUP_LEVEL, ENGINE_FORMAT_LEVEL, INSPECTOR_LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL, MEANING_LEVEL, QUERIES_LEVEL,
-    TOUCH_LEVEL,
+    REGIONS_LEVEL, TOUCH_LEVEL,
 };
 use mks_proto::v1::Durability;
 use mks_tests_cluster::{
@@ -331,4 +333,34 @@ async fn a_cluster_of_a_release_is_upgraded_on_bitcask_and_can_go_back_until_the
         }
     }
     assert!(segments(&cluster.node(1).data_dir().join("store")).next().is_some(), "the files have the new format");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binary of a release: ./dev test-upgrade"]
+async fn a_cluster_of_a_release_is_upgraded_and_then_gets_a_second_region_under_load() {
+    let old = PathBuf::from(std::env::var_os(OLD).expect("MKS_OLD_BIN names the binary of a release"));
+    let (mut cluster, old_level, before) = old_cluster(&old).await;
+    let load = Load::start_with_failover(&layout::clients(&cluster, &EU), 2, Durability::Sync);
+    for upgraded in EU {
+        for id in EU.into_iter().filter(|_| old_level < REGIONS_LEVEL) {
+            let refused = layout::ask(&cluster, id, "region add eu");
+            assert!(refused.status == 1 && refused.stderr.contains("release"), "node {id}: {refused:?}");
+        }
+        load.writes(WRITES_PER_STAGE).await;
+        restart(&mut cluster, upgraded).await;
+    }
+    crate::inspectors::wait_latest_level(&cluster).await;
+    Layout::default().add_regions(&mut cluster).await;
+    load.writes(WRITES_PER_STAGE).await;
+    layout::extend_to_us(&cluster, "default").await;
+    load.writes(WRITES_PER_STAGE).await;
+    let report = load.stop().await;
+    report.assert_unaffected(&cluster.node(EU[0]).client()).await;
+
+    // The other keyspaces have stayed in the first region, and the second one serves them from there.
+    let asked: Vec<_> = before.iter().map(|answer| answer.command.clone()).collect();
+    for (before, after) in before.iter().zip(&agreed(&cluster, &US, &asked).await) {
+        before.assert_same(after, "in the second region");
+    }
+    wait_readable(&cluster, US[0], report.acknowledged).await;
 }

@@ -1,0 +1,10 @@
+//! Clusters with the regions `eu` and `us` of three nodes each, and a witness.
+
+pub(crate) mod layout;
+pub(crate) mod keys;
+mod backups;
+mod changes;
+mod conflicts;
+mod cuts;
+mod load;
+mod costs;
