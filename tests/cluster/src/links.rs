@@ -22,8 +22,8 @@ const BACKLOG_MAX: Duration = Duration::from_secs(1);
 /// The MTU plus the Ethernet header. The kernel splits larger packets, because the device offers no offloading.
 const FRAME_BYTES_MAX: usize = 1514;
 
-/// The properties of a link. Loss and rate apply to each direction separately.
-#[derive(Clone, Copy, Debug, Default)]
+/// The properties of a link. Loss and rate apply to each direction separately. The default is a fast link.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Link {
     pub round_trip: Duration,
     pub loss_percent: u8,
@@ -142,8 +142,11 @@ impl SlowLinks {
             self.wires.lock().insert((from, to), Wire::new(link, Instant::now()));
             elements.push(format!("{from} . {to}"));
         }
-        let rule = format!("add element netdev {NAME} wires {{ {} }}", elements.join(", "));
-        nft(&self.hub, &rule).expect("nft accepts the addresses");
+        let elements = format!("element netdev {NAME} wires {{ {} }}", elements.join(", "));
+        // In the device, the packets of a fast link would queue behind those of busy ones.
+        let removal = if link == Link::default() { format!("delete {elements}") } else { String::new() };
+        // Adding comes first in any case, because nft refuses to delete an absent element.
+        nft(&self.hub, &format!("add {elements}\n{removal}")).expect("nft accepts the addresses");
     }
 }
 
