@@ -217,6 +217,18 @@ async fn a_node_that_no_leader_can_admit_is_ready_if_it_has_a_neighbor() {
 }
 
 #[tokio::test]
+async fn a_node_that_restarts_alone_in_a_cut_names_the_cut_and_its_restart() {
+    let node = two_regions().await;
+    cut_off(&node, 2..=6);
+    let names_restart =
+        async || ask(&node, "PUT", "/v1/keyspaces/default/keys/no-owner").await.text().contains("has restarted");
+    assert!(!names_restart().await);
+    edit_view(&node, |view| view.incarnation = Incarnation(0));
+    assert!(names_restart().await);
+    assert!(warning(&node, "REGION_CUT").unwrap().contains("\"us\""));
+}
+
+#[tokio::test]
 async fn a_joining_node_waits_for_its_region_and_a_witness_owns_nothing() {
     let node = two_regions().await;
     node.log.edit(|state| join(state, 7));

@@ -52,6 +52,10 @@ pub(crate) fn request_fault(handle: &Handle, error: OpError) -> Fault {
     if !state.regions.exist() || !matches!(fault.reason, Reason::QuorumLost | Reason::Timeout | Reason::NoOwner) {
         return fault;
     }
+    if fault.reason == Reason::NoOwner && awaits_admission(handle) {
+        fault.message += ". This node has restarted: until a majority of the voters admits it, its writes need \
+                          another owner in its region that has kept running";
+    }
     let reached = reachable_members(handle, &state);
     for Region { id, name, .. } in state.regions.list.iter().filter(|region| !region.is_witness) {
         let remark = match reached_of_living(&state, &reached, *id) {
@@ -62,6 +66,11 @@ pub(crate) fn request_fault(handle: &Handle, error: OpError) -> Fault {
         fault.message = format!("{}. {remark}", fault.message);
     }
     fault
+}
+
+/// Whether this node has started, and the epoch log has not admitted it yet.
+fn awaits_admission(handle: &Handle) -> bool {
+    handle.lifecycle.is_running() && handle.view.load().incarnation.0 == 0
 }
 
 /// Whether this node serves before it is admitted: no leader can admit it, and its neighbors can take its writes.
@@ -76,16 +85,16 @@ pub(super) fn serves_without_admission(handle: &Handle, state: &State) -> bool {
     lacks_majority && reached.iter().any(|node| *node != handle.node && state.regions.of(*node) == home)
 }
 
-/// Unreachable regions are ignored until this node is ready, because it may still be connecting to them.
+/// Unreachable regions are ignored while this node starts or stops, unless they may be why it is not admitted.
 pub(super) fn warnings(handle: &Handle, state: &State, is_ready: bool) -> Vec<Warning> {
     if !state.regions.exist() {
         return Vec::new();
     }
     let mut warnings = layout_warnings(state, &handle.epoch_log.status().voters.into_iter().collect());
-    if is_ready {
+    if is_ready || awaits_admission(handle) {
         warnings.extend(cut_regions(handle, state).into_iter().map(|region| cut_warning(state, region)));
     }
-    if is_ready && handle.view.load().incarnation.0 == 0 {
+    if is_ready && awaits_admission(handle) {
         let text = "this node has started while no majority of the voters is reachable. Until the epoch log admits it, \
                     it passes writes to other owners in its region; do not restart those";
         warnings.push(Code::NotAdmitted.warn(text, LIST));
