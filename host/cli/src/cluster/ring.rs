@@ -6,7 +6,7 @@ use bytes::Bytes;
 use clap::Args;
 use mks_client::{Channel, Client, Retry};
 use mks_proto::v1::admin_client::AdminClient;
-use mks_proto::v1::{Key, RingRange, RingRequest, RingResponse};
+use mks_proto::v1::{Key, RingRequest, RingResponse};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -99,10 +99,12 @@ fn ring_text(ring: &RingResponse, regions: &RegionNames, key: Option<&str>) -> S
         rows.add_row(row);
     }
     let change = ring.change.map_or_else(String::new, |id| format!(", change {id} is in progress"));
-    format!("epoch {}, {} partitions{change}\n{rows}\n{}", ring.epoch, ring.partitions, Scatter::of(ring).text())
+    let scope = if ring.region_copies > 0 { "within regions, " } else { "" };
+    format!("epoch {}, {} partitions{change}\n{rows}\n{scope}{}", ring.epoch, ring.partitions, Scatter::of(ring).text())
 }
 
-/// The copysets and the scatter width of a ring, assuming [`Scatter::COPIES`] replicas of each key.
+/// The copysets and the scatter width of a ring, assuming [`Scatter::COPIES`] replicas of each key in each region.
+/// Each copyset lies within one region.
 #[derive(Debug, PartialEq, Eq)]
 struct Scatter {
     /// The number of distinct replica sets (copysets). Losing all nodes of one set loses data.
@@ -116,9 +118,9 @@ impl Scatter {
     const COPIES: usize = 3;
 
     fn of(ring: &RingResponse) -> Self {
-        let copies = if ring.region_copies > 0 { Self::COPIES.min(ring.region_copies as usize) } else { Self::COPIES };
-        let owners = |range: &RingRange| range.owners.iter().take(copies).copied().collect();
-        let sets: BTreeSet<BTreeSet<u64>> = ring.ranges.iter().map(owners).collect();
+        let places = if ring.region_copies > 0 { ring.region_copies as usize } else { usize::MAX };
+        let rows = ring.ranges.iter().flat_map(|range| range.owners.chunks(places));
+        let sets: BTreeSet<BTreeSet<u64>> = rows.map(|row| row.iter().take(Self::COPIES).copied().collect()).collect();
         let mut shared: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
         for set in &sets {
             for node in set {
@@ -142,6 +144,7 @@ impl Scatter {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use mks_proto::v1::RingRange;
 
     #[test]
     fn owners_are_grouped_by_region() {
@@ -172,5 +175,13 @@ mod tests {
         let scatter = Scatter::of(&RingResponse { ranges, ..RingResponse::default() });
         assert_eq!(scatter, Scatter { sets: 2, least: 2, most: 3 });
         assert!(scatter.text().ends_with("2 different sets of nodes; each node shares its data with 2 to 3 others"));
+    }
+
+    #[test]
+    fn the_copysets_of_all_regions_count() {
+        let range = |owners: [u64; 4]| RingRange { owners: owners.to_vec(), ..RingRange::default() };
+        let ranges = [[1, 2, 4, 5], [2, 1, 4, 6]].map(range).to_vec();
+        let scatter = Scatter::of(&RingResponse { ranges, region_copies: 2, ..RingResponse::default() });
+        assert_eq!(scatter, Scatter { sets: 3, least: 1, most: 2 });
     }
 }
