@@ -192,7 +192,7 @@ pub(super) fn plan_text(plan: &ChangePlan, end: &str) -> String {
         "{moved} of {slots} copies of partitions ({share:.1} %{about}) move. {partitions} partitions are affected; each has \
          {copies} owners\n"
     );
-    let mut rows = table(&["node", "owns now", "will own", "receives", "hands over"]);
+    let mut rows = table(&["node", "owns now", "will own", "receives", "gives up"]);
     for PlannedLoad { node, before, after, gains, loses } in loads {
         rows.add_row([node.to_string(), before.to_string(), after.to_string(), gains.to_string(), loses.to_string()]);
     }
