@@ -24,9 +24,9 @@ pub use load::{history, keep_history, traffic};
 pub use memory::log_engine_memory;
 pub(crate) use nodes::advice_if_lost;
 pub use plugins::disputed;
-pub(crate) use quorums::partition_counts;
+pub(crate) use quorums::{partition_counts, request_fault};
 pub use ready::not_ready;
-pub(crate) use regions::{cut_regions, has_copies_in, layout_warnings, reachable_members, region_name, request_fault};
+pub(crate) use regions::{cut_regions, has_copies_in, layout_warnings, reachable_members, region_name};
 pub(crate) use speed::{SpeedMonitor, delays};
 pub use waits::waits;
 

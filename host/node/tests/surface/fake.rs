@@ -446,6 +446,7 @@ pub(crate) fn context(key: &Key, upto: u64) -> Option<Context> {
 fn fault(key: &Key) -> Result<(), OpError> {
     match &key.partition_key[..] {
         b"timeout" => Err(OpError::Timeout { write: true, acks: 1, needed: 2, owners: 3, hints: 0 }),
+        b"one-table" => Err(OpError::Timeout { write: true, acks: 3, needed: 2, owners: 6, hints: 0 }),
         b"lost" => Err(OpError::QuorumLost {
             write: true,
             acks: 1,

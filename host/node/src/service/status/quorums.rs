@@ -1,15 +1,34 @@
-//! Warnings about missing quorums: of replicas for this node's requests, and of Raft voters for configuration changes.
+//! Explains missing quorums: of replicas for this node's requests, and of Raft voters for configuration changes.
 
-use super::regions::reachable_members;
+use super::regions::{failure_causes, reachable_members};
+use crate::format::fault::{Fault, Reason};
 use crate::format::warning::{Code, Warning};
 use crate::service::handle::Handle;
 use mks_logic::cluster::State;
 use mks_logic::model::id::{KeyspaceId, NodeId, PartitionId, RegionId};
+use mks_logic::protocol::error::OpError;
 use mks_proto::v1::PartitionCounts;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The most keyspaces that one warning lists.
 const NAMED_MAX: usize = 3;
+
+/// Converts the error of a client's request. If owners were missing, adds the causes that this node can see.
+pub(crate) fn request_fault(handle: &Handle, error: OpError) -> Fault {
+    let mut fault = Fault::from(error);
+    if !matches!(fault.reason, Reason::QuorumLost | Reason::Timeout | Reason::NoOwner) {
+        return fault;
+    }
+    let state = handle.state.load();
+    let seems_enough = fault.needed > 0 && fault.acks >= fault.needed;
+    if seems_enough && state.change.is_some() {
+        fault.message += ". While partitions move, a write needs its quorum among both their old and their new owners";
+    }
+    for cause in failure_causes(handle, &state, fault.reason) {
+        fault.message = format!("{}. {cause}", fault.message);
+    }
+    fault
+}
 
 /// Returns the warnings about lost quorums. Unreachable peers are ignored until this node is ready, because it may
 /// still be connecting to them.

@@ -1,14 +1,13 @@
 //! The warnings and gauges about regions, as this node sees them.
 
 use super::gauge;
-use crate::format::fault::{Fault, Reason};
+use crate::format::fault::Reason;
 use crate::format::warning::{Code, Warning};
 use crate::observe::metrics::Sample;
 use crate::os::clock::wall_ms;
 use crate::service::handle::Handle;
 use mks_logic::cluster::{MemberState, Region, State};
 use mks_logic::model::id::{KeyspaceId, NodeId, RegionId};
-use mks_logic::protocol::error::OpError;
 use mks_proto::v1::RegionHints;
 use std::collections::BTreeSet;
 
@@ -45,27 +44,21 @@ pub(crate) fn cut_regions<'a>(handle: &Handle, state: &'a State) -> Vec<&'a Regi
     state.regions.list.iter().filter(is_cut).collect()
 }
 
-/// Converts the error of a client's request. If owners were missing, names the regions with data that lack members.
-pub(crate) fn request_fault(handle: &Handle, error: OpError) -> Fault {
-    let mut fault = Fault::from(error);
-    let state = handle.state.load();
-    if !state.regions.exist() || !matches!(fault.reason, Reason::QuorumLost | Reason::Timeout | Reason::NoOwner) {
-        return fault;
+/// Sentences for the error of a request that has lacked owners. They name the regions with data that lack members.
+pub(super) fn failure_causes(handle: &Handle, state: &State, reason: Reason) -> Vec<String> {
+    if !state.regions.exist() {
+        return Vec::new();
     }
-    if fault.reason == Reason::NoOwner && awaits_admission(handle) {
-        fault.message += ". This node has restarted: until a majority of the voters admits it, its writes need \
-                          another owner in its region that has kept running";
-    }
-    let reached = reachable_members(handle, &state);
-    for Region { id, name, .. } in state.regions.list.iter().filter(|region| !region.is_witness) {
-        let remark = match reached_of_living(&state, &reached, *id) {
-            (some, all) if some == all => continue,
-            (0, _) => format!("Region {name:?} is not reachable, so requests that need it fail"),
-            (some, all) => format!("This node reaches only {some} of the {all} members of region {name:?}"),
-        };
-        fault.message = format!("{}. {remark}", fault.message);
-    }
-    fault
+    let reached = reachable_members(handle, state);
+    let describe = |Region { id, name, .. }: &Region| match reached_of_living(state, &reached, *id) {
+        (some, all) if some == all => None,
+        (0, _) => Some(format!("Region {name:?} is not reachable, so requests that need it fail")),
+        (some, all) => Some(format!("This node reaches only {some} of the {all} members of region {name:?}")),
+    };
+    let restart = "If this was a write for the node's own region: the node has restarted, and no majority of the \
+                   voters has admitted it yet. Until then, it needs another owner there that has kept running";
+    let restart = (reason == Reason::NoOwner && awaits_admission(handle)).then(|| restart.to_owned());
+    state.regions.list.iter().filter(|region| !region.is_witness).filter_map(describe).chain(restart).collect()
 }
 
 /// Whether this node has started, and the epoch log has not admitted it yet.
