@@ -32,7 +32,7 @@ const FORMAT: &str = r#"Each line is one JSON object, a put with a value or a de
 "if_absent": true, "if_present": true, or "if_revision": "REVISION".
 The file may also be one JSON array of such objects.
 Empty lines are skipped. Items are independent: there is no atomicity across keys. The exit code is 1 if any item
-failed, and 4 if every failed item lacked answers of owners."#;
+failed, and 4 if every failed item was sent to its owners and missed its quorum."#;
 
 /// `mks batch`
 #[derive(Clone, Debug, Args)]
