@@ -1,6 +1,7 @@
 //! Both regions serve while the links between them are cut, and merge their writes after that.
 
 use super::conflicts::{self, KEYSPACES};
+use super::cutoffs;
 use super::keys::{start_load, stop_unaffected, wait_readable};
 use super::layout::{EU, Layout, TURN, US, WITNESS, ask, clients, cut_off_us, done, restart};
 use mks_tests_cluster::{Cluster, skipped};
@@ -44,6 +45,7 @@ async fn both_regions_serve_during_a_cut_and_merge_their_writes_after_it() {
     }
     cluster.wait_same_epoch().await;
     conflicts::prepare(&cluster);
+    cutoffs::prepare(&cluster);
     let in_eu = start_load("eu", &clients(&cluster, &[1]));
     let in_us = start_load("us", &clients(&cluster, &[4]));
     let both_write = async || tokio::join!(in_eu.writes(WRITES_PER_STEP), in_us.writes(WRITES_PER_STEP));
@@ -51,6 +53,7 @@ async fn both_regions_serve_during_a_cut_and_merge_their_writes_after_it() {
 
     cut_off_us(&cluster);
     both_write().await;
+    cutoffs::change(&cluster).await;
     wait_cut_is_reported(&cluster, true).await;
     wait_missed_epochs(&cluster).await;
     for (region, id) in [("eu", 2), ("us", 5)] {
@@ -75,6 +78,7 @@ async fn both_regions_serve_during_a_cut_and_merge_their_writes_after_it() {
 
     cluster.hosts().heal();
     conflicts::wait_merged(&cluster).await;
+    cutoffs::wait_merged(&cluster).await;
     both_write().await;
     wait_readable(&cluster, 5, stop_unaffected(in_eu, &cluster, 2).await.acknowledged).await;
     wait_readable(&cluster, 2, stop_unaffected(in_us, &cluster, 5).await.acknowledged).await;

@@ -5,6 +5,7 @@ pub(crate) mod keys;
 mod backups;
 mod changes;
 mod conflicts;
+mod cutoffs;
 mod cuts;
 mod load;
 mod costs;

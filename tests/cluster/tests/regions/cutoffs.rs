@@ -1,0 +1,41 @@
+//! Counters that are deleted or expire in `eu` during a cut, while `us` goes on adding to them.
+
+use super::layout::{EU, US, ask, done};
+use mks_tests_cluster::Cluster;
+
+/// Each counter, with its total after the cut.
+const COUNTERS: [(&str, &str); 3] = [("deleted", "100"), ("expired-and-reused", "100"), ("expired", "1011")];
+const NOT_FOUND: i32 = 3;
+
+pub(super) fn prepare(cluster: &Cluster) {
+    for (name, _) in COUNTERS {
+        done(cluster, EU[0], &format!("counter add {name} 10 -k visits --region all"));
+    }
+}
+
+pub(super) async fn change(cluster: &Cluster) {
+    done(cluster, EU[0], "del deleted -k visits");
+    for name in ["expired-and-reused", "expired"] {
+        done(cluster, EU[0], &format!("counter add {name} 1 -k visits --ttl 1s"));
+        let is_absent =
+            async |cluster: &Cluster| ask(cluster, EU[0], &format!("view {name} -k visits")).status == NOT_FOUND;
+        cluster.eventually(&format!("{name} is absent in eu"), is_absent).await;
+    }
+    for name in ["deleted", "expired-and-reused"] {
+        done(cluster, EU[0], &format!("counter add {name} 100 -k visits"));
+    }
+    for (name, _) in COUNTERS {
+        done(cluster, US[0], &format!("counter add {name} 1000 -k visits"));
+    }
+}
+
+/// Waits until a new value has replaced the old one in both regions, and an expiry alone has removed nothing.
+pub(super) async fn wait_merged(cluster: &Cluster) {
+    for id in [EU[0], US[0]] {
+        for (name, total) in COUNTERS {
+            let command = format!("counter get {name} -k visits");
+            let is_merged = async |cluster: &Cluster| ask(cluster, id, &command).text().trim() == total;
+            cluster.eventually(&format!("node {id} reads {total} for {name}"), is_merged).await;
+        }
+    }
+}
