@@ -1,13 +1,13 @@
 //! What a node reports about its subsystems and its clock, for status pages and metrics.
 
-use super::Node;
 use super::shared::delays::PeerDelay;
 use super::subsystems::anti_entropy::SyncStats;
 use super::subsystems::hints::NeedsSync;
 use super::subsystems::scrub::{DiskFault, ScrubStats};
 use super::subsystems::tombstone_gc::GcProgress;
+use super::{Node, OpKind, Waiter};
 use crate::model::id::{Key, NodeId};
-use crate::model::time::{MonoUs, Now};
+use crate::model::time::{Hlc, MonoUs, Now};
 use crate::protocol::job::HintCount;
 use crate::protocol::timing::SpeedReport;
 use crate::replica::moves::Moving;
@@ -103,6 +103,14 @@ impl Node {
     #[must_use]
     pub const fn speed_report(&self) -> SpeedReport {
         self.view.own_speed.report()
+    }
+
+    /// Whether this node coordinates a write of `key` with the timestamp `written`, and has not replied to it yet.
+    #[must_use]
+    pub fn is_writing(&self, key: &Key, written: Hlc) -> bool {
+        let mut running = self.ops.iter().map(|(_, op)| op).filter(|op| op.waiter != Waiter::Replied);
+        running
+            .any(|op| matches!(&op.kind, OpKind::Write { op, .. } if op.version.written == written && op.key == *key))
     }
 
     /// The partitions that are moving to or from this node.

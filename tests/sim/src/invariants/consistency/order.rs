@@ -6,9 +6,8 @@
 //! - Touches, which repeat the value of another write.
 //! - Writes during a partition move or an epoch change, which are resent with a new timestamp.
 
-use crate::clients::{number, parts};
-use crate::history::Action;
-use crate::invariants::{Invariant, Replied, Verdict};
+use crate::clients::number;
+use crate::invariants::{Invariant, Verdict};
 use crate::sim_state::SimState;
 use mks_logic::model::id::{Epoch, Key, NodeId, RegionId};
 use mks_logic::model::time::Hlc;
@@ -44,6 +43,8 @@ struct Attempt {
 #[derive(Debug, Default)]
 pub(crate) struct Order {
     attempts: BTreeMap<WriteId, Attempt>,
+    /// The writes whose coordinator has not replied yet.
+    running: BTreeSet<WriteId>,
     count: u64,
     sent: BTreeMap<(NodeId, AckId), (WriteId, u64)>,
 }
@@ -80,6 +81,7 @@ impl Order {
         }
         attempt.regions.insert(sim.plan.region_of(to));
         self.sent.insert((node, ack_id), (write, attempt.number));
+        self.running.insert(write);
         Ok(())
     }
 
@@ -88,6 +90,22 @@ impl Order {
         if let Some(attempt) = self.attempts.get_mut(write).filter(|known| known.number == *attempt) {
             attempt.holders.insert(holder);
         }
+    }
+
+    /// Stops tracking the writes that `node` has ended before a majority of the replicas acknowledged them. Later
+    /// acknowledgements do not order a write, so its retry may get another timestamp.
+    ///
+    /// The client's reply would not show that moment: it comes later if the write was forwarded, or is in a batch.
+    fn forget_unordered(&mut self, sim: &SimState, node: NodeId) {
+        let Some(process) = &sim.machine(node).node else { return };
+        self.running.retain(|write @ &(coordinator, _, at, _)| {
+            let (key, attempt) = (&sim.keys[at], &self.attempts[write]);
+            let has_ended = coordinator == node && !process.is_writing(key, attempt.written);
+            if has_ended && !is_majority(sim, key, attempt) {
+                self.attempts.remove(write);
+            }
+            !has_ended
+        });
     }
 }
 
@@ -135,23 +153,7 @@ impl Invariant for Order {
                 _ => {}
             }
         }
-        Ok(())
-    }
-
-    /// Stops tracking a write if the client gets its reply before a majority of replicas have acknowledged it. The
-    /// coordinator ignores later acknowledgements, so a retry may change the write's timestamp.
-    fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
-        let Some(pending) = replied.pending else { return Ok(()) };
-        for (key, action) in parts(&pending.request) {
-            let (Action::Write(Some(value)), Some(at)) = (action, sim.keys.iter().position(|known| known == key))
-            else {
-                continue;
-            };
-            let write = (pending.node, pending.boot_id, at, value);
-            if self.attempts.get(&write).is_some_and(|attempt| !is_majority(sim, key, attempt)) {
-                self.attempts.remove(&write);
-            }
-        }
+        self.forget_unordered(sim, node);
         Ok(())
     }
 }
