@@ -7,7 +7,6 @@
 //! After the reply, owners whose record differs from the merged record get the versions that they lack (read repair,
 //! DDIA chapter 5).
 
-use crate::coordinator::put::reasons;
 use crate::coordinator::quorum::{QuorumOptions, Spread, Tally, Verdict};
 use crate::model::context::Context;
 use crate::model::id::{Epoch, Key, NodeId};
@@ -342,7 +341,7 @@ impl ReadOp {
         match tally.verdict() {
             Verdict::Won if self.is_behind() => self.ask(true),
             Verdict::Won => ReadStep::Done(Ok(self.answer(resolve, wall_ms))),
-            Verdict::Lost => ReadStep::Done(Err(quorum_lost(&tally, &self.refusals))),
+            Verdict::Lost => ReadStep::Done(Err(tally.lost(false, &self.refusals))),
             Verdict::Pending => self.ask(false),
         }
     }
@@ -446,25 +445,12 @@ impl ReadOp {
         if self.is_behind() {
             return OpError::BehindSession;
         }
-        let responded = |o: &OwnerProgress| matches!(o.response, OwnerResponse::Digest(_) | OwnerResponse::Record(..));
-        let slots = self.owners.iter().enumerate().fold(0, |slots, (i, o)| slots | u32::from(responded(o)) << i);
-        let tally = self.tally();
-        OpError::Timeout {
-            write: false,
-            acks: tally.count(slots),
-            needed: tally.needed(),
-            owners: tally.owners(),
-            hints: 0,
-        }
+        // An owner has answered even if no record with its digest has arrived.
+        let mut tally = self.tally();
+        let digests = self.owners.iter().enumerate().filter(|(_, o)| matches!(o.response, OwnerResponse::Digest(_)));
+        digests.for_each(|(owner, _)| tally.ack(owner));
+        tally.timed_out(false)
     }
-}
-
-/// The error of a read that too many owners have refused.
-pub(crate) fn quorum_lost(tally: &Tally, refusals: &BTreeSet<Refused>) -> OpError {
-    let acks = tally.acks();
-    let needed = tally.needed();
-    let owners = tally.owners();
-    OpError::QuorumLost { write: false, acks, needed, owners, hints: 0, refused: reasons(refusals) }
 }
 
 #[cfg(test)]

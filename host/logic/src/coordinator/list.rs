@@ -16,7 +16,6 @@ mod results;
 
 pub use interval::Interval;
 
-use super::get::quorum_lost;
 use super::quorum::{QuorumOptions, Spread, Tally, Verdict};
 use crate::model::id::{Epoch, NodeId};
 use crate::model::time::MonoUs;
@@ -347,7 +346,7 @@ impl ListOp {
         let verdict = if followed_refused { Verdict::Lost } else { tally.verdict() };
         match verdict {
             Verdict::Won => ListStep::Read,
-            Verdict::Lost => ListStep::Lost(quorum_lost(&tally, &self.refusals)),
+            Verdict::Lost => ListStep::Lost(tally.lost(false, &self.refusals)),
             Verdict::Pending => self.ask(false),
         }
     }
@@ -387,7 +386,6 @@ impl ListOp {
     /// The error for a page read that reaches its deadline.
     #[must_use]
     pub fn timed_out(&self) -> OpError {
-        let tally = self.tally();
-        OpError::Timeout { write: false, acks: tally.acks(), needed: tally.needed(), owners: tally.owners(), hints: 0 }
+        self.tally().timed_out(false)
     }
 }

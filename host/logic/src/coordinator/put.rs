@@ -20,7 +20,6 @@ mod fallbacks;
 mod reply;
 
 pub use replica_set::ReplicaSet;
-pub use reply::reasons;
 
 use super::quorum::{FALLBACKS_MAX, QuorumOptions, Spread, Tally, Verdict};
 use super::retry::WriteIdentity;

@@ -2,8 +2,13 @@
 //! number.
 
 use crate::cluster::REGIONS_MAX;
+use crate::protocol::error::{MissedQuorum, OpError};
+use crate::protocol::message::Refused;
 use crate::protocol::reach::Reach;
 use crate::protocol::request::Request;
+use alloc::collections::BTreeSet;
+use alloc::string::ToString;
+use alloc::vec::Vec;
 
 /// Maximum number of owners of a key. Two rings never assign more.
 pub const OWNERS_MAX: usize = 32;
@@ -158,17 +163,11 @@ impl Tally {
         self.hinted & (1 << owner) != 0
     }
 
-    /// The number of owners that have acknowledged.
+    /// The number of owners that have acknowledged. If each region needs a quorum, a region counts for one at most.
     #[must_use]
     pub fn acks(&self) -> u8 {
-        self.count(self.acked)
-    }
-
-    /// Counts the owners in the bit set `slots`. If each region needs a quorum, a region counts for one at most.
-    #[must_use]
-    pub fn count(&self, slots: u32) -> u8 {
         let most = if self.spread.regions[0] == 0 { u8::MAX } else { self.needed[0].max(self.needed[1]) };
-        self.regions().map(|region| ((slots & region & self.counted()).count_ones() as u8).min(most)).sum()
+        self.regions().map(|region| ((self.acked & region & self.counted()).count_ones() as u8).min(most)).sum()
     }
 
     /// Whether the owner belongs to a quorum. Owners in other regions get a write, although they belong to none.
@@ -201,8 +200,12 @@ impl Tally {
     /// new owners, and the larger number is returned.
     #[must_use]
     pub fn needed(&self) -> u8 {
-        let regions = |set: u32| self.regions().filter(|region| region & set != 0).count() as u8;
-        self.tables().map(|(set, needed)| needed * regions(set)).max().unwrap_or(0)
+        self.tables().map(|table| self.needed_in(table)).max().unwrap_or(0)
+    }
+
+    /// The number of acknowledgements that one of [`Self::tables`] needs in all its regions.
+    fn needed_in(&self, (set, needed): (u32, u8)) -> u8 {
+        needed * self.regions().filter(|region| region & set != 0).count() as u8
     }
 
     /// The number of owners that belong to a quorum.
@@ -284,135 +287,38 @@ impl Tally {
             Verdict::Lost
         }
     }
+
+    /// The error for a request that ends before enough owners have answered.
+    #[must_use]
+    pub fn timed_out(&self, write: bool) -> OpError {
+        let (missed, needed) = self.missed_by(self.acked | self.hinted);
+        OpError::Timeout { write, acks: self.acks(), needed, owners: self.owners(), hints: self.hints(), missed }
+    }
+
+    /// The error for a request that too many owners have refused.
+    #[must_use]
+    pub fn lost(&self, write: bool, refusals: &BTreeSet<Refused>) -> OpError {
+        let refused = refusals.iter().map(Refused::to_string).collect::<Vec<_>>().join(", ");
+        let (missed, needed) = self.missed_by(self.counted() & (!self.refused | self.hinted));
+        let (acks, owners, hints) = (self.acks(), self.owners(), self.hints());
+        OpError::QuorumLost { write, acks, needed, owners, hints, missed, refused }
+    }
+
+    /// The first quorum that the owners in the bit set `slots` do not reach, and its size.
+    fn missed_by(&self, slots: u32) -> (MissedQuorum, u8) {
+        let is_short = |(set, needed): &(u32, u8)| {
+            let mut sets = self.regions().map(|region| region & set).filter(|set| *set != 0);
+            sets.any(|set| (slots & set).count_ones() < u32::from(*needed))
+        };
+        let is_moving = self.owner_sets[1] != 0;
+        let mut tables = self.tables().zip([MissedQuorum::OldOwners, MissedQuorum::NewOwners]);
+        match tables.find(|(table, _)| is_short(table)) {
+            Some((table, missed)) if is_moving => (missed, self.needed_in(table)),
+            None if !self.suffices(slots, &self.spread) => (MissedQuorum::Zones, self.needed()),
+            _ => (MissedQuorum::Owners, self.needed()),
+        }
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use proptest::prelude::*;
-
-    proptest! {
-        /// Checks the quorum tally against a reference model that counts a plain list of answers.
-        #[test]
-        fn the_verdict_matches_a_naive_count(
-            owners in 1usize..=7,
-            needed in 1u8..=7,
-            answers in prop::collection::vec((0usize..7, any::<bool>()), 0..20),
-        ) {
-            let mut tally = Tally::new(owners, needed);
-            let mut naive = vec![None; owners];
-            for (owner, did) in answers.into_iter().filter(|(owner, _)| *owner < owners) {
-                if did {
-                    tally.ack(owner);
-                    naive[owner] = Some(true);
-                } else {
-                    tally.refuse(owner);
-                    naive[owner] = naive[owner].or(Some(false));
-                }
-            }
-            let acks = naive.iter().filter(|a| **a == Some(true)).count();
-            let open = naive.iter().filter(|a| **a != Some(false)).count();
-            let verdict = if acks >= usize::from(needed) {
-                Verdict::Won
-            } else if open < usize::from(needed) {
-                Verdict::Lost
-            } else {
-                Verdict::Pending
-            };
-            prop_assert_eq!(tally.verdict(), verdict);
-            prop_assert_eq!(usize::from(tally.acks()), acks);
-        }
-    }
-
-    #[test]
-    fn an_owner_and_its_fallback_count_once() {
-        let mut tally = Tally::new(3, 2);
-        tally.set_spare(2);
-        tally.ack_hint(1, 16);
-        tally.ack(1);
-        assert_eq!((tally.verdict(), tally.acks(), tally.hints()), (Verdict::Pending, 1, 0));
-        tally.ack_hint(2, 17);
-        assert_eq!((tally.verdict(), tally.acks(), tally.hints()), (Verdict::Won, 1, 1));
-    }
-
-    #[test]
-    fn a_quorum_fails_only_when_no_fallback_is_left() {
-        let mut tally = Tally::new(3, 2);
-        tally.set_spare(1);
-        tally.refuse(0);
-        tally.refuse(1);
-        assert_eq!(tally.verdict(), Verdict::Pending);
-        tally.set_spare(0);
-        assert_eq!(tally.verdict(), Verdict::Lost);
-    }
-
-    #[test]
-    fn acknowledgements_must_come_from_the_required_number_of_zones() {
-        let mut zones = [0; OWNERS_MAX];
-        zones[2] = 2;
-        let mut tally = Tally::new(3, 2).spread(Spread { zones_min: 2, zones, ..Spread::default() });
-        tally.ack(0);
-        tally.ack(1);
-        assert_eq!(tally.verdict(), Verdict::Pending, "both owners are in one zone");
-        let mut lost = tally;
-        lost.refuse(2);
-        assert_eq!(lost.verdict(), Verdict::Lost, "no other zone is left");
-        tally.ack(2);
-        assert_eq!(tally.verdict(), Verdict::Won);
-    }
-
-    proptest! {
-        /// A joint quorum is reached when both of its quorums are reached, and fails when either fails.
-        #[test]
-        fn a_joint_quorum_behaves_as_two_separate_quorums(
-            needed in [1u8..=3, 1u8..=3],
-            answers in prop::collection::vec((0usize..5, any::<bool>()), 0..12),
-        ) {
-            // The old owners are 0, 1, 2, and the new owners are 1, 3, 4.
-            let owner_sets = [0b0_0111u32, 0b1_1010];
-            let mut both = Tally::new(5, 0).joint(owner_sets, needed);
-            let mut alone = needed.map(|needed| Tally::new(3, needed));
-            for (owner, did) in answers {
-                if did { both.ack(owner) } else { both.refuse(owner) }
-                for (tally, set) in alone.iter_mut().zip([[0, 1, 2], [1, 3, 4]]) {
-                    if let Some(i) = set.iter().position(|at| *at == owner) {
-                        if did { tally.ack(i) } else { tally.refuse(i) }
-                    }
-                }
-            }
-            let verdicts = alone.map(|tally| tally.verdict());
-            let expected = if verdicts.contains(&Verdict::Lost) {
-                Verdict::Lost
-            } else if verdicts.contains(&Verdict::Pending) {
-                Verdict::Pending
-            } else {
-                Verdict::Won
-            };
-            prop_assert_eq!(both.verdict(), expected);
-        }
-    }
-
-    #[test]
-    fn each_region_needs_its_own_quorum() {
-        let spread = Spread { regions: [0b000_111, 0b111_000, 0, 0, 0], ..Spread::default() };
-        let mut tally = Tally::new(6, 2).spread(spread);
-        assert_eq!(tally.next_to_ask(0b11, 2..6), Some(3));
-        (0..4).for_each(|owner| tally.ack(owner));
-        assert_eq!((tally.verdict(), tally.acks(), tally.needed()), (Verdict::Pending, 3, 4));
-        let mut lost = tally;
-        (4..6).for_each(|owner| lost.refuse(owner));
-        assert_eq!(lost.verdict(), Verdict::Lost);
-        tally.ack(5);
-        assert_eq!(tally.verdict(), Verdict::Won);
-    }
-
-    #[test]
-    fn an_owner_counts_once() {
-        let mut tally = Tally::new(3, 2);
-        tally.ack(1);
-        tally.ack(1);
-        assert_eq!(tally.verdict(), Verdict::Pending);
-        tally.ack(0);
-        assert_eq!(tally.verdict(), Verdict::Won);
-    }
-}
+mod tests;

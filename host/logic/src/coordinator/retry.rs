@@ -254,7 +254,7 @@ impl ForwardedOps {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::error::OpError;
+    use crate::protocol::error::{MissedQuorum, OpError};
 
     const KEY: RequestId = 7;
 
@@ -291,7 +291,18 @@ mod tests {
     fn a_retry_after_an_unknown_outcome_reuses_the_identity() {
         let mut cache = RetryCache::new(10);
         cache.begin(KEY, 1);
-        cache.end(KEY, identity(5), &Err(OpError::Timeout { write: true, acks: 1, needed: 2, owners: 3, hints: 0 }));
+        cache.end(
+            KEY,
+            identity(5),
+            &Err(OpError::Timeout {
+                write: true,
+                acks: 1,
+                needed: 2,
+                owners: 3,
+                hints: 0,
+                missed: MissedQuorum::Owners,
+            }),
+        );
         assert_eq!(cache.begin(KEY, 1), Seen::Again(identity(5)));
         assert_eq!(cache.begin(KEY, 1), Seen::InProgress);
     }

@@ -3,7 +3,7 @@
 //! Each needs a majority of the key's owners. While the partition moves, it needs a majority of the old owners and a
 //! majority of the new ones.
 
-use crate::coordinator::put::{ReplicaSet, reasons};
+use crate::coordinator::put::ReplicaSet;
 use crate::coordinator::quorum::{Spread, Tally, Verdict};
 use crate::model::id::NodeId;
 use crate::model::time::Hlc;
@@ -135,21 +135,12 @@ impl Votes {
     /// The error for a request that reaches its deadline without a majority.
     #[must_use]
     pub fn timed_out(&self, write: bool) -> OpError {
-        OpError::Timeout {
-            write,
-            acks: self.acks(),
-            needed: self.tally.needed(),
-            owners: self.tally.owners(),
-            hints: 0,
-        }
+        self.tally.timed_out(write)
     }
 
     /// The error for a request that too many owners have refused.
     #[must_use]
     pub fn lost(&self, write: bool) -> OpError {
-        let acks = self.acks();
-        let needed = self.tally.needed();
-        let owners = self.tally.owners();
-        OpError::QuorumLost { write, acks, needed, owners, hints: 0, refused: reasons(&self.refusals) }
+        self.tally.lost(write, &self.refusals)
     }
 }

@@ -8,6 +8,33 @@ use crate::port::{InspectError, TypeError};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::fmt;
+
+/// The quorum that a request has missed. If it has several, the total number of answers does not show that.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum MissedQuorum {
+    /// R or W of the key's owners.
+    #[default]
+    Owners,
+    /// W of the owners that a moving partition had before its move.
+    OldOwners,
+    /// W of the owners that a moving partition has after its move.
+    NewOwners,
+    /// The number of zones that the client has asked for.
+    Zones,
+}
+
+/// Continues the clause "the request needs 2".
+impl fmt::Display for MissedQuorum {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::Owners => "",
+            Self::OldOwners => " of the old owners, because the key's partition is moving",
+            Self::NewOwners => " of the new owners, because the key's partition is moving",
+            Self::Zones => ", and answers from more zones",
+        })
+    }
+}
 
 /// Why a request failed, and what state it left. The text also says what to do next.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -35,21 +62,21 @@ pub enum OpError {
     Busy { operations: u64 },
     /// Not enough owners answered in time.
     #[error(
-        "{acks} of {owners} owners answered in time{}; the request needs {needed}. {}",
+        "{acks} of {owners} owners answered in time{}; the request needs {needed}{missed}. {}",
         hints_clause(*.hints),
         if *.write { "The write may be on more of them. To retry, send it to this node again with the same request id" }
         else { "Nothing was changed; the request can be sent again" }
     )]
-    Timeout { write: bool, acks: u8, needed: u8, owners: u8, hints: u8 },
+    Timeout { write: bool, acks: u8, needed: u8, owners: u8, hints: u8, missed: MissedQuorum },
     /// The quorum can't be reached, because too many owners refused.
     #[error(
-        "{acks} of {owners} owners {}{}; the request needs {needed}. The others refused ({refused}). {}",
+        "{acks} of {owners} owners {}{}; the request needs {needed}{missed}. The others refused ({refused}). {}",
         if *.write { "stored the write" } else { "answered" },
         hints_clause(*.hints),
         if *.write { "The write is not undone, and may be on more owners. To retry, use the same request id" }
         else { "Nothing was changed" }
     )]
-    QuorumLost { write: bool, acks: u8, needed: u8, owners: u8, hints: u8, refused: String },
+    QuorumLost { write: bool, acks: u8, needed: u8, owners: u8, hints: u8, missed: MissedQuorum, refused: String },
     /// A delete in a causal keyspace came without the context of a read.
     #[error(
         "a delete in a causal keyspace needs the causal context of a read; nothing was deleted. Read the key, and send \

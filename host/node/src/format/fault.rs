@@ -119,12 +119,21 @@ impl From<Fault> for Status {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use mks_logic::protocol::error::MissedQuorum;
     use tonic::Code;
 
     #[test]
     fn a_lost_quorum_reports_how_many_owners_acknowledged() {
         let refused = "2 disks are full".to_owned();
-        let error = OpError::QuorumLost { write: true, acks: 1, needed: 2, owners: 3, hints: 1, refused };
+        let error = OpError::QuorumLost {
+            write: true,
+            acks: 1,
+            needed: 2,
+            owners: 3,
+            hints: 1,
+            missed: MissedQuorum::Owners,
+            refused,
+        };
         let status = Status::from(Fault::from(&error));
         assert_eq!(status.code(), Code::DeadlineExceeded);
         let detail = mks_proto::detail_of(&status).unwrap();

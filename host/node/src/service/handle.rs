@@ -23,7 +23,7 @@ use mks_logic::model::limits::Limits;
 use mks_logic::node::{ScrubStats, SyncStats};
 use mks_logic::port::{ResolverHash, Role, StoreStats};
 use mks_logic::protocol::answer::Reply;
-use mks_logic::protocol::error::OpError;
+use mks_logic::protocol::error::{MissedQuorum, OpError};
 use mks_logic::protocol::request::Request;
 use mks_proto::v1::{LoadReport, LoadReportRequest, NodeReport, PluginLogReport};
 use std::path::PathBuf;
@@ -198,7 +198,14 @@ impl Handle {
         let copies = keyspace.and_then(|keyspace| state.copies(keyspace)).map(|(copies, _)| copies);
         let Copies { n, w, .. } = copies.unwrap_or_default();
         let owners = keyspace.filter(|id| state.is_regional(*id)).map_or(n, |id| state.quorum_max(id));
-        OpError::Timeout { write: true, acks: 0, needed: request.quorum.unwrap_or(w), owners, hints: 0 }
+        OpError::Timeout {
+            write: true,
+            acks: 0,
+            needed: request.quorum.unwrap_or(w),
+            owners,
+            hints: 0,
+            missed: MissedQuorum::Owners,
+        }
     }
 
     /// Queues a client request for the event loop. The request gets exactly one reply, immediately if the queue is

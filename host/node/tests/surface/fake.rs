@@ -28,7 +28,7 @@ use mks_logic::model::version::{Lineage, Version};
 use mks_logic::node::{DiskFault, FaultKind, ScrubStats, SyncStats};
 use mks_logic::port::{Durability, ResolverHash, Role};
 use mks_logic::protocol::answer::{Answer, Reply};
-use mks_logic::protocol::error::OpError;
+use mks_logic::protocol::error::{MissedQuorum, OpError};
 use mks_logic::protocol::job::HintCount;
 use mks_logic::protocol::operation::Operation;
 use mks_logic::protocol::page::{Listed, Listing};
@@ -445,14 +445,16 @@ pub(crate) fn context(key: &Key, upto: u64) -> Option<Context> {
 /// loses its quorum.
 fn fault(key: &Key) -> Result<(), OpError> {
     match &key.partition_key[..] {
-        b"timeout" => Err(OpError::Timeout { write: true, acks: 1, needed: 2, owners: 3, hints: 0 }),
-        b"one-table" => Err(OpError::Timeout { write: true, acks: 3, needed: 2, owners: 6, hints: 0 }),
+        b"timeout" => {
+            Err(OpError::Timeout { write: true, acks: 1, needed: 2, owners: 3, hints: 0, missed: MissedQuorum::Owners })
+        }
         b"lost" => Err(OpError::QuorumLost {
             write: true,
             acks: 1,
             needed: 2,
             owners: 3,
             hints: 0,
+            missed: MissedQuorum::Owners,
             refused: "disk full".into(),
         }),
         b"busy" => Err(OpError::Busy { operations: 9 }),

@@ -321,22 +321,6 @@ async fn a_request_that_lacks_owners_names_the_region_that_is_cut_off() {
 }
 
 #[tokio::test]
-async fn a_timeout_with_enough_answers_names_the_two_quorums_of_a_move() {
-    let node = two_regions().await;
-    let names_move = async |name: &str| {
-        ask(&node, "PUT", &format!("/v1/keyspaces/default/keys/{name}")).await.text().contains("partitions move")
-    };
-    assert!(!names_move("one-table").await);
-    node.log.edit(|state| {
-        let change = RegionChange::Remove { name: "eu".into(), dead: false };
-        state.apply(&Entry::Region { change, seen: None }).unwrap();
-        state.apply(&state.due().unwrap()).unwrap();
-    });
-    assert!(names_move("one-table").await);
-    assert!(!names_move("timeout").await && !names_move("no-owner").await);
-}
-
-#[tokio::test]
 async fn the_plan_of_a_removal_counts_only_new_copies_and_names_their_region() {
     let node = two_regions().await;
     let mut admin = node.admin().await;

@@ -11,7 +11,7 @@ use mks_logic::model::id::Key;
 use mks_logic::model::limits::Limits;
 use mks_logic::model::time::Hlc;
 use mks_logic::protocol::answer::Answer;
-use mks_logic::protocol::error::OpError;
+use mks_logic::protocol::error::{MissedQuorum, OpError};
 use mks_logic::protocol::operation::Operation;
 use mks_logic::protocol::request::Request;
 use mks_proto::v1;
@@ -122,7 +122,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         }),
         Err(OpError::NoOwner),
         Err(OpError::ConditionFailed { current: Some(register(Some(b"value")).into()) }),
-        Err(OpError::Timeout { write: true, acks: 1, needed: 2, owners: 3, hints: 0 }),
+        Err(OpError::Timeout { write: true, acks: 1, needed: 2, owners: 3, hints: 0, missed: MissedQuorum::Owners }),
         Err(OpError::TooLarge { what: "the value", bytes: 9, max: 8 }),
     ];
     let range = v1::RangeRequest {

@@ -1,6 +1,7 @@
 //! Tests of the read state machine: which owners it queries, what it returns, and which owners it repairs.
 
 use super::*;
+use crate::protocol::error::MissedQuorum;
 use crate::testing::{CARTS, FakeResolver, LWW, formed, key, version};
 
 const ME: NodeId = NodeId(1);
@@ -99,8 +100,15 @@ fn a_read_fails_with_the_reason_if_too_many_owners_refuse() {
     let mut op = op(2);
     assert_eq!(refuses(&mut op, N2), ReadStep::Ask(vec![(N3, Want::Digest)]));
     let ReadStep::Done(Err(error)) = refuses(&mut op, N3) else { panic!("R=2 must fail after two refusals") };
-    let expected =
-        OpError::QuorumLost { write: false, acks: 0, needed: 2, owners: 3, hints: 0, refused: "it is busy".into() };
+    let expected = OpError::QuorumLost {
+        write: false,
+        acks: 0,
+        needed: 2,
+        owners: 3,
+        hints: 0,
+        missed: MissedQuorum::Owners,
+        refused: "it is busy".into(),
+    };
     assert_eq!(error, expected);
 }
 

@@ -5,8 +5,7 @@ use crate::protocol::answer::Answer;
 use crate::protocol::error::OpError;
 use crate::protocol::message::Refused;
 use crate::replica::SIBLINGS_MAX;
-use alloc::collections::BTreeSet;
-use alloc::string::{String, ToString};
+use alloc::string::ToString;
 
 impl WriteOp {
     pub(super) fn answer(&self) -> Answer {
@@ -36,13 +35,7 @@ impl WriteOp {
     /// The error for a write that reaches its deadline without a quorum.
     #[must_use]
     pub fn timed_out(&self) -> OpError {
-        OpError::Timeout {
-            write: true,
-            acks: self.tally.acks(),
-            needed: self.tally.needed(),
-            owners: self.tally.owners(),
-            hints: self.tally.hints(),
-        }
+        self.tally.timed_out(true)
     }
 
     /// The error for a write whose dot the coordinator could not allocate. [`OpError::NoDot`] guarantees that nothing
@@ -69,26 +62,6 @@ impl WriteOp {
         if self.refusals.contains(&Refused::TooManySiblings) {
             return self.too_many_siblings();
         }
-        OpError::QuorumLost {
-            write: true,
-            acks: self.tally.acks(),
-            needed: self.tally.needed(),
-            owners: self.tally.owners(),
-            hints: self.tally.hints(),
-            refused: reasons(&self.refusals),
-        }
+        self.tally.lost(true, &self.refusals)
     }
-}
-
-/// Formats the reasons for which nodes refused a request, as a comma-separated list for an error message.
-#[must_use]
-pub fn reasons(refusals: &BTreeSet<Refused>) -> String {
-    let mut out = String::new();
-    for refused in refusals {
-        if !out.is_empty() {
-            out.push_str(", ");
-        }
-        out.push_str(&refused.to_string());
-    }
-    out
 }

@@ -6,7 +6,7 @@ use crate::model::time::MonoUs;
 use crate::node::shared::ranking::Work;
 use crate::node::{Client, Node, Op, OpKind, Step};
 use crate::protocol::answer::Reply;
-use crate::protocol::error::OpError;
+use crate::protocol::error::{MissedQuorum, OpError};
 use crate::protocol::message::{Message, Tag};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
@@ -211,6 +211,6 @@ impl Node {
         let write = !request.operation.reads();
         let (n, r, w) = self.view.keyspace(keyspace).map_or((0, 0, 0), |k| (k.n, k.r, k.w));
         let needed = request.quorum.unwrap_or(if write { w } else { r });
-        OpError::Timeout { write, acks: 0, needed, owners: n, hints: 0 }
+        OpError::Timeout { write, acks: 0, needed, owners: n, hints: 0, missed: MissedQuorum::Owners }
     }
 }

@@ -6,7 +6,7 @@ use crate::model::limits::Limits;
 use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::protocol::answer::{Answer, Reply};
-use crate::protocol::error::OpError;
+use crate::protocol::error::{MissedQuorum, OpError};
 use crate::protocol::event::{Effect, Input};
 use crate::protocol::job::{Job, Outcome};
 use crate::protocol::message::{Message, ReadOutcome, Refused, Want, WriteOutcome};
@@ -53,7 +53,8 @@ fn a_write_that_times_out_reports_its_number_of_acks() {
     assert_eq!(solo.store_local(&out), []);
     assert_eq!(solo.written(N2, tag(&out), WriteOutcome::Stored), []);
     assert_eq!(reply(&solo.after(99)), None);
-    let timeout = OpError::Timeout { write: true, acks: 2, needed: 3, owners: 3, hints: 0 };
+    let timeout =
+        OpError::Timeout { write: true, acks: 2, needed: 3, owners: 3, hints: 0, missed: MissedQuorum::Owners };
     assert_eq!(reply(&solo.after(1)), Some(Err(timeout)));
     assert!(solo.is_idle());
     assert_eq!(solo.written(N3, tag(&out), WriteOutcome::Stored), [], "a late ack is ignored");
@@ -126,13 +127,21 @@ fn a_lost_link_forwards_a_read_again_and_leaves_a_write_unknown() {
     let [(third, Message::Forward { .. })] = &sends(&out)[..] else { panic!("{out:?}") };
     assert_eq!(
         reply(&solo.link(*third, false)),
-        Some(Err(OpError::Timeout { write: false, acks: 0, needed: 2, owners: 3, hints: 0 }))
+        Some(Err(OpError::Timeout {
+            write: false,
+            acks: 0,
+            needed: 2,
+            owners: 3,
+            hints: 0,
+            missed: MissedQuorum::Owners
+        }))
     );
     assert_eq!(solo.refusal(put("v")), Err(OpError::NoOwner), "no owner is linked");
 
     solo.link(first, true);
     let [(to, Message::Forward { .. })] = &sends(&solo.submit(put("v")))[..] else { panic!() };
-    let unknown = OpError::Timeout { write: true, acks: 0, needed: 2, owners: 3, hints: 0 };
+    let unknown =
+        OpError::Timeout { write: true, acks: 0, needed: 2, owners: 3, hints: 0, missed: MissedQuorum::Owners };
     assert_eq!(reply(&solo.link(*to, false)), Some(Err(unknown)));
     assert!(solo.is_idle());
 }

@@ -4,7 +4,7 @@ use super::solo::{START_MS, Solo, own_read, own_write, reply, sends};
 use crate::model::id::{Epoch, Incarnation, Key, NodeId};
 use crate::model::record::Record;
 use crate::model::time::Hlc;
-use crate::protocol::error::OpError;
+use crate::protocol::error::{MissedQuorum, OpError};
 use crate::protocol::event::{Effect, Input};
 use crate::protocol::job::Outcome;
 use crate::protocol::message::{Message, ReadOutcome, Tag, Want};
@@ -167,7 +167,9 @@ fn a_request_without_a_quorum_fails_at_once_until_a_peer_is_heard_again() {
         let begun = solo.submit(Request::new(Operation::Delete { key: key("k") }));
         [reply(&read), reply(&solo.store_local(&begun))]
     };
-    let timeout = |write| Some(Err(OpError::Timeout { write, acks: 1, needed: 2, owners: 3, hints: 0 }));
+    let timeout = |write| {
+        Some(Err(OpError::Timeout { write, acks: 1, needed: 2, owners: 3, hints: 0, missed: MissedQuorum::Owners }))
+    };
     assert_eq!(replies(&mut solo), [false, true].map(timeout));
     measure(&mut solo, [(NodeId(2), 1)]);
     assert_eq!(replies(&mut solo), [None, None]);

@@ -11,7 +11,7 @@ use mks_logic::model::trail::Trail;
 use mks_logic::model::version::{Lineage, Version};
 use mks_logic::port::{Durability, InspectError, ResolverHash, TypeError};
 use mks_logic::protocol::answer::{Answer, Reply};
-use mks_logic::protocol::error::OpError;
+use mks_logic::protocol::error::{MissedQuorum, OpError};
 use mks_logic::protocol::operation::{Condition, Operation};
 use mks_logic::protocol::page::{Filter, Listed, Listing, Show, Span};
 use mks_logic::protocol::reach::Reach;
@@ -21,6 +21,7 @@ use mks_logic::protocol::watch::{Cursor, Poll, Polled};
 use mks_proto::v1::forwarded_error::Error as WireError;
 use mks_proto::v1::forwarded_reply::Reply as WireReply;
 use mks_proto::v1::forwarded_request::{Condition as WireCondition, Operation as WireOperation, Reach as WireReach};
+use mks_proto::v1::forwarded_tally::MissedQuorum as WireMissed;
 use mks_proto::v1::{
     ForwardedApplied, ForwardedError, ForwardedFilter, ForwardedForming, ForwardedFound, ForwardedList,
     ForwardedListed, ForwardedNodes, ForwardedPoll, ForwardedPolled, ForwardedPut, ForwardedReply, ForwardedRequest,
@@ -313,16 +314,17 @@ fn wire_error(error: &OpError) -> WireError {
             WireError::TooLarge(ForwardedTooLarge { what: (*what).into(), bytes: *bytes, max: *max })
         }
         OpError::Busy { operations } => WireError::Busy(*operations),
-        OpError::Timeout { write, acks, needed, owners, hints } => {
-            WireError::Timeout(tally(*write, [*acks, *needed, *owners, *hints], String::new()))
+        OpError::Timeout { write, acks, needed, owners, hints, missed } => {
+            WireError::Timeout(tally(*write, [*acks, *needed, *owners, *hints], *missed))
         }
-        OpError::QuorumLost { write, acks, needed, owners, hints, refused } => {
-            WireError::QuorumLost(tally(*write, [*acks, *needed, *owners, *hints], refused.clone()))
+        OpError::QuorumLost { write, acks, needed, owners, hints, missed, refused } => {
+            let tally = tally(*write, [*acks, *needed, *owners, *hints], *missed);
+            WireError::QuorumLost(ForwardedTally { refused: refused.clone(), ..tally })
         }
         // Older releases can't decode `EarlierAttempt`, so send it as a timeout with the flag `earlier` set.
         OpError::EarlierAttempt { silent } => {
             let silent = silent.iter().map(|node| node.0).collect();
-            WireError::Timeout(ForwardedTally { earlier: true, silent, ..tally(true, [0; 4], String::new()) })
+            WireError::Timeout(ForwardedTally { earlier: true, silent, write: true, ..ForwardedTally::default() })
         }
         OpError::NotUpgraded { nodes } => {
             WireError::NotUpgraded(ForwardedNodes { nodes: nodes.iter().map(|node| node.0).collect() })
@@ -342,7 +344,7 @@ fn wire_error(error: &OpError) -> WireError {
         OpError::ClockOff { offset_ms } => WireError::ClockOff(*offset_ms),
         OpError::ContextNeeded => WireError::ContextNeeded(true),
         OpError::TooManySiblings { max, acks, needed, owners, causal } => {
-            let tally = tally(true, [*acks, *needed, *owners, 0], String::new());
+            let tally = tally(true, [*acks, *needed, *owners, 0], MissedQuorum::Owners);
             WireError::TooManySiblings(ForwardedTally { max: *max, causal: *causal, ..tally })
         }
         OpError::NoDot { refused } => WireError::NoDot(refused.clone()),
@@ -382,6 +384,7 @@ fn error(wire: WireError) -> Result<OpError, Malformed> {
             needed: owner_count(wire.needed)?,
             owners: owner_count(wire.owners)?,
             hints: owner_count(wire.hints)?,
+            missed: missed_quorum(wire.missed()),
         },
         WireError::QuorumLost(wire) => OpError::QuorumLost {
             write: wire.write,
@@ -389,6 +392,7 @@ fn error(wire: WireError) -> Result<OpError, Malformed> {
             needed: owner_count(wire.needed)?,
             owners: owner_count(wire.owners)?,
             hints: owner_count(wire.hints)?,
+            missed: missed_quorum(wire.missed()),
             refused: wire.refused,
         },
         WireError::NotUpgraded(wire) => OpError::NotUpgraded { nodes: wire.nodes.into_iter().map(NodeId).collect() },
@@ -422,9 +426,24 @@ fn error(wire: WireError) -> Result<OpError, Malformed> {
     })
 }
 
-fn tally(write: bool, counts: [u8; 4], refused: String) -> ForwardedTally {
+fn tally(write: bool, counts: [u8; 4], missed: MissedQuorum) -> ForwardedTally {
     let [acks, needed, owners, hints] = counts.map(u32::from);
-    ForwardedTally { write, acks, needed, owners, hints, refused, ..ForwardedTally::default() }
+    let missed = match missed {
+        MissedQuorum::Owners => WireMissed::Unspecified,
+        MissedQuorum::OldOwners => WireMissed::OldOwners,
+        MissedQuorum::NewOwners => WireMissed::NewOwners,
+        MissedQuorum::Zones => WireMissed::Zones,
+    };
+    ForwardedTally { write, acks, needed, owners, hints, missed: missed.into(), ..ForwardedTally::default() }
+}
+
+const fn missed_quorum(wire: WireMissed) -> MissedQuorum {
+    match wire {
+        WireMissed::Unspecified => MissedQuorum::Owners,
+        WireMissed::OldOwners => MissedQuorum::OldOwners,
+        WireMissed::NewOwners => MissedQuorum::NewOwners,
+        WireMissed::Zones => MissedQuorum::Zones,
+    }
 }
 
 fn context(bytes: Option<Bytes>) -> Result<Option<Context>, Malformed> {

@@ -20,10 +20,6 @@ pub(crate) fn request_fault(handle: &Handle, error: OpError) -> Fault {
         return fault;
     }
     let state = handle.state.load();
-    let seems_enough = fault.needed > 0 && fault.acks >= fault.needed;
-    if seems_enough && state.change.is_some() {
-        fault.message += ". While partitions move, a write needs its quorum among both their old and their new owners";
-    }
     for cause in failure_causes(handle, &state, fault.reason) {
         fault.message = format!("{}. {cause}", fault.message);
     }
