@@ -162,6 +162,7 @@ pub(crate) fn prefer_unknown(unknown: Option<OpError>, error: OpError) -> OpErro
             | OpError::NotAdmitted
             | OpError::NoDot { .. }
             | OpError::NoOwner
+            | OpError::NoAdmittedOwner
             | OpError::Type { .. }
             | OpError::ValueRefused { .. }
             | OpError::Inspector { .. }

@@ -104,6 +104,13 @@ pub enum OpError {
     /// No owner of the key can be reached from this node.
     #[error("this node can't reach any owner of the key; nothing was done. Send the request to another node")]
     NoOwner,
+    /// In a cluster with regions, no owner of a write's home region is both reachable and admitted by the epoch log.
+    #[error(
+        "no owner in the region can coordinate the write. One that has restarted waits until a majority of the voters \
+         admits it, and this node reaches none that has kept running. Nothing was done; try another node, or wait \
+         until the voters are reachable"
+    )]
+    NoAdmittedOwner,
     /// A request with the same id is still running on this node.
     #[error(
         "a request with this id is still running on this node, so this one was not started. Send it again later to get \

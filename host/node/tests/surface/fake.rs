@@ -459,6 +459,7 @@ fn fault(key: &Key) -> Result<(), OpError> {
         }),
         b"busy" => Err(OpError::Busy { operations: 9 }),
         b"no-owner" => Err(OpError::NoOwner),
+        b"restarted" => Err(OpError::NoAdmittedOwner),
         b"under-way" => Err(OpError::InProgress),
         b"crowded" => Err(OpError::TooManySiblings { max: 64, acks: 0, needed: 2, owners: 3, causal: true }),
         b"owner-refused" => Err(OpError::NoDot { refused: "its disk is full".into() }),

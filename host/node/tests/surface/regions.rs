@@ -217,14 +217,14 @@ async fn a_node_that_no_leader_can_admit_is_ready_if_it_has_a_neighbor() {
 }
 
 #[tokio::test]
-async fn a_node_that_restarts_alone_in_a_cut_names_the_cut_and_its_restart() {
+async fn a_node_that_restarts_alone_in_a_cut_names_the_cut() {
     let node = two_regions().await;
     cut_off(&node, 2..=6);
-    let names_restart =
-        async || ask(&node, "PUT", "/v1/keyspaces/default/keys/no-owner").await.text().contains("has restarted");
-    assert!(!names_restart().await);
     edit_view(&node, |view| view.incarnation = Incarnation(0));
-    assert!(names_restart().await);
+    let answer = ask(&node, "PUT", "/v1/keyspaces/default/keys/restarted").await;
+    for part in ["NO_OWNER", "has restarted", "is not reachable"] {
+        assert!(answer.text().contains(part), "{}", answer.text());
+    }
     assert!(warning(&node, "REGION_CUT").unwrap().contains("\"us\""));
 }
 

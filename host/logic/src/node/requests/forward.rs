@@ -57,7 +57,7 @@ impl Node {
             (Some((node, incarnation)), _) if self.view.is_linked(node) => (node, incarnation, true),
             (Some(_), _) => return Err(self.unknown_outcome(&request)),
             (None, to) => {
-                let to = to.ok_or(OpError::NoOwner)?;
+                let to = to.ok_or_else(|| self.no_coordinator(&request, place))?;
                 let incarnation = self
                     .view
                     .state
@@ -80,6 +80,18 @@ impl Node {
             incarnation,
         );
         Ok(())
+    }
+
+    /// The error for a request that no further owner can take.
+    fn no_coordinator(&self, request: &Request, place: (KeyspaceId, PartitionId)) -> OpError {
+        let passes_on = self.passes_writes_on() && !request.operation.reads() && self.owns(request, place);
+        if passes_on { OpError::NoAdmittedOwner } else { OpError::NoOwner }
+    }
+
+    /// Whether this node forwards writes even as their owner. Only the epoch log admits a process that has started, and
+    /// a region that is cut off can't reach it.
+    pub(crate) fn passes_writes_on(&self) -> bool {
+        self.view.incarnation.0 == 0 && self.view.state.regions.exist()
     }
 
     fn choose_coordinator(
@@ -192,11 +204,17 @@ impl Node {
         else {
             return impossible();
         };
+        let awaits_voters =
+            error == OpError::NotAdmitted && self.view.state.regions.exist() && !request.operation.reads();
         let tries_next = may_retry && tried.len() < FORWARD_ATTEMPTS_MAX;
         let outcome =
             if tries_next { self.forward(step, (waiter, deadline), request, place, tried) } else { Err(error.clone()) };
-        // If no other owner is left, the last owner's reason tells a backup more than that fact does.
-        let outcome = outcome.map_err(|last| if matches!(error, OpError::NotPacked(_)) { error } else { last });
+        // If no other owner is left, the last owner's reason may tell more than that fact does.
+        let outcome = outcome.map_err(|last| match last {
+            _ if matches!(error, OpError::NotPacked(_)) => error,
+            OpError::NoOwner | OpError::NotAdmitted if awaits_voters => OpError::NoAdmittedOwner,
+            last => last,
+        });
         if let Err(error) = outcome {
             self.reply(step, waiter, Err(error));
         }

@@ -123,7 +123,7 @@ reasons! {
         "Remove the cause that the message names.", from(OpError::QuorumLost { .. } | OpError::NotPacked(_));
     /// This node reaches no owner of the key.
     NoOwner = "NO_OWNER", Unavailable, SERVICE_UNAVAILABLE, Elsewhere,
-        "If all nodes say so, start the owners.", from(OpError::NoOwner);
+        "If all nodes say so, start the owners.", from(OpError::NoOwner | OpError::NoAdmittedOwner);
     /// The node has too much to do or too many connections, holds too many unread answers, or stops.
     Busy = "BUSY", ResourceExhausted, SERVICE_UNAVAILABLE, Yes,
         "Send fewer requests at once, and read the answers.",

@@ -109,6 +109,7 @@ impl Outcome {
                 OpError::Forming { .. }
                 | OpError::NotAdmitted
                 | OpError::NoOwner
+                | OpError::NoAdmittedOwner
                 | OpError::Restoring { .. }
                 | OpError::NotUpgraded { .. }
                 | OpError::ClockOff { .. }

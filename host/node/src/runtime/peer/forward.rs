@@ -339,7 +339,7 @@ fn wire_error(error: &OpError) -> WireError {
             WireError::Restoring(ForwardedRestoring { keyspace: keyspace.clone(), backup: backup.clone() })
         }
         OpError::NotPacked(reason) => WireError::NotPacked(reason.clone()),
-        OpError::NoOwner => WireError::NoOwner(true),
+        OpError::NoOwner | OpError::NoAdmittedOwner => WireError::NoOwner(true),
         OpError::InProgress => WireError::UnderWay(true),
         OpError::ClockOff { offset_ms } => WireError::ClockOff(*offset_ms),
         OpError::ContextNeeded => WireError::ContextNeeded(true),

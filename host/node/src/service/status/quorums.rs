@@ -19,8 +19,7 @@ pub(crate) fn request_fault(handle: &Handle, error: OpError) -> Fault {
     if !matches!(fault.reason, Reason::QuorumLost | Reason::Timeout | Reason::NoOwner) {
         return fault;
     }
-    let state = handle.state.load();
-    for cause in failure_causes(handle, &state, fault.reason) {
+    for cause in failure_causes(handle, &handle.state.load()) {
         fault.message = format!("{}. {cause}", fault.message);
     }
     fault

@@ -1,7 +1,6 @@
 //! The warnings and gauges about regions, as this node sees them.
 
 use super::gauge;
-use crate::format::fault::Reason;
 use crate::format::warning::{Code, Warning};
 use crate::observe::metrics::Sample;
 use crate::os::clock::wall_ms;
@@ -45,7 +44,7 @@ pub(crate) fn cut_regions<'a>(handle: &Handle, state: &'a State) -> Vec<&'a Regi
 }
 
 /// Sentences for the error of a request that has lacked owners. They name the regions with data that lack members.
-pub(super) fn failure_causes(handle: &Handle, state: &State, reason: Reason) -> Vec<String> {
+pub(super) fn failure_causes(handle: &Handle, state: &State) -> Vec<String> {
     if !state.regions.exist() {
         return Vec::new();
     }
@@ -55,10 +54,7 @@ pub(super) fn failure_causes(handle: &Handle, state: &State, reason: Reason) -> 
         (0, _) => Some(format!("Region {name:?} is not reachable, so requests that need it fail")),
         (some, all) => Some(format!("This node reaches only {some} of the {all} members of region {name:?}")),
     };
-    let restart = "If this was a write for the node's own region: the node has restarted, and no majority of the \
-                   voters has admitted it yet. Until then, it needs another owner there that has kept running";
-    let restart = (reason == Reason::NoOwner && awaits_admission(handle)).then(|| restart.to_owned());
-    state.regions.list.iter().filter(|region| !region.is_witness).filter_map(describe).chain(restart).collect()
+    state.regions.list.iter().filter(|region| !region.is_witness).filter_map(describe).collect()
 }
 
 /// Whether this node has started, and the epoch log has not admitted it yet.

@@ -66,8 +66,7 @@ impl Node {
         if !is_owner && (needs_owner || !is_forwarded && !is_last_resort()) {
             return if is_forwarded { Err(OpError::NoOwner) } else { Ok(Route::Forward(place)) };
         }
-        // Only the epoch log admits a process that has started. A region that is cut off can't reach it.
-        if self.view.incarnation.0 == 0 && !is_forwarded && self.view.state.regions.exist() {
+        if self.passes_writes_on() && !is_forwarded {
             return Ok(Route::Forward(place));
         }
         // Only this node knows the outcome of an earlier attempt that it has coordinated.
