@@ -9,6 +9,7 @@ mod region_ring;
 mod requests;
 mod copies;
 pub(super) mod plan;
+pub(super) mod region_plan;
 pub(super) mod ring_digest;
 pub(super) mod voters;
 pub(super) mod witness;

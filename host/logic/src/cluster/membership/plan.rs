@@ -1,7 +1,6 @@
 //! Dry runs: computes which partitions a membership or keyspace change would move, before an operator requests it.
 
 use super::change::ChangeRequest;
-use super::regions::RegionChange;
 use super::tables::{Replication, Tables};
 use crate::cluster::ring::{Move, RING_WIDTH_MAX, Ring};
 use crate::cluster::{Copies, Keyspace, Refusal, State};
@@ -30,6 +29,14 @@ pub struct Plan {
     pub moves: Vec<Move>,
 }
 
+impl Plan {
+    /// The number of partitions that `node` must fetch, in whole or in part, before the change can complete.
+    #[must_use]
+    pub fn fetched_by(&self, node: NodeId) -> usize {
+        self.moves.iter().filter(|one| one.gains.contains(&node)).count()
+    }
+}
+
 /// The partition counts of one node, before and after a planned change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Load {
@@ -56,19 +63,6 @@ impl State {
         Ok(self.plan_between(self.latest_ring()?, copies, &then.solve()?, copies, RING_WIDTH_MAX))
     }
 
-    /// Dry-runs a request for a region. Returns what would move, and the state right after the request. Slow for large
-    /// clusters.
-    ///
-    /// # Errors
-    /// The [`Refusal`] that the request would get if it were really submitted.
-    pub fn plan_region(&self, change: &RegionChange) -> Result<(Plan, Self), Refusal> {
-        let mut then = self.clone();
-        then.change_regions(change, None)?;
-        let before = Copies { n: self.widest().clamp(1, RING_WIDTH_MAX), ..Copies::default() };
-        let after = Copies { n: before.n.min(then.regions.width()), ..before };
-        Ok((self.plan_between(self.latest_ring()?, before, &then.solve()?, after, then.regions.copies), then))
-    }
-
     /// Computes which partitions would move if a keyspace got a new definition. Other keyspaces are not counted. If the
     /// new N needs a ring with more owners per partition, the result includes that ring change.
     ///
@@ -86,12 +80,12 @@ impl State {
     }
 
     /// The target ring if a ring or replication change is running, and otherwise the current ring.
-    fn latest_ring(&self) -> Result<&Ring, Refusal> {
+    pub(super) fn latest_ring(&self) -> Result<&Ring, Refusal> {
         let ring = self.change.as_ref().map_or(self.ring.as_ref(), |change| Some(&change.next));
         ring.ok_or_else(|| Refusal::Order("the cluster is forming: it has no ring yet".into()))
     }
 
-    fn plan_between(&self, old: &Ring, before: Copies, new: &Ring, after: Copies, quorum_width: u8) -> Plan {
+    pub(super) fn plan_between(&self, old: &Ring, before: Copies, new: &Ring, after: Copies, quorum_width: u8) -> Plan {
         let replication = Replication { now: before, then: after, quorum_width };
         let mut loads: BTreeMap<NodeId, Load> = BTreeMap::new();
         let mut count = |nodes: &[NodeId], add: fn(&mut Load)| {

@@ -5,6 +5,7 @@ use super::*;
 use crate::model::id::RegionId;
 use alloc::collections::BTreeSet;
 
+const DEFAULT_ID: KeyspaceId = KeyspaceId(1);
 const CARTS: KeyspaceId = KeyspaceId(2);
 const EU: RegionId = RegionId(1);
 const US: RegionId = RegionId(2);
@@ -82,6 +83,24 @@ fn the_plan_for_a_third_region_counts_only_its_copies() {
     let plan = state.plan_keyspace(&Keyspace { n: 9, ..state.keyspaces[&CARTS].clone() }).unwrap();
     assert_eq!(plan.moved, 3 * plan.partitions);
     assert_eq!(set(&plan.moves[0].gains), ids(&[8, 9, 10]));
+}
+
+#[test]
+fn the_plan_of_a_removal_counts_new_copies_and_lists_every_node_that_fetches() {
+    let mut state = two_regions(6);
+    let plan =
+        |state: &State, name: &str, dead| state.plan_region(&RegionChange::Remove { name: name.into(), dead }).unwrap();
+    let run = plan(&state, "us", false);
+    assert_eq!((run.plan.moved, run.lost, run.entering), (0, vec![], vec![]));
+    assert_eq!(run.plan.fetched_by(NodeId(1)), state.partitions().count(), "eu may lack writes of us");
+
+    apply(&mut state, &[add("ap", &[8, 9, 10])]);
+    complete_all(&mut state);
+    let (ap, partitions) = (RegionId(4), state.partitions().count() as u32);
+    let run = plan(&state, "eu", false);
+    assert_eq!((run.plan.moved, run.entering), (6 * partitions, vec![(DEFAULT_ID, US), (CARTS, ap)]));
+    let run = plan(&state, "eu", true);
+    assert_eq!((run.plan.moved, run.lost, run.entering), (3 * partitions, vec![DEFAULT_ID], vec![(CARTS, ap)]));
 }
 
 #[test]

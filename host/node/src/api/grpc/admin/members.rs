@@ -1,6 +1,5 @@
 //! Plans and requests membership changes, and lists the recent epochs.
 
-mod removal;
 mod regions;
 
 use super::rights::signer_and_message;
@@ -77,8 +76,8 @@ impl AdminService {
 
     pub(super) fn plan_response(&self, state: &State, plan: &Plan, mut notes: Vec<String>) -> ChangePlan {
         let is_down = |node: NodeId| !self.seems_alive(state, node);
-        for load in plan.loads.iter().filter(|load| is_down(load.node)) {
-            notes.extend(stalled_change_warning(load, &advice_if_lost(state, load.node, &is_down)));
+        for node in plan.loads.iter().map(|load| load.node).filter(|node| is_down(*node)) {
+            notes.extend(stalled_change_warning(node, plan.fetched_by(node), &advice_if_lost(state, node, &is_down)));
         }
         let owned = state.ring.as_ref().map_or(0, |ring| ring.owned_by(self.handle.node, RING_WIDTH_MAX));
         let bytes = |owned| self.handle.store_stats().disk_bytes / owned * u64::from(plan.moved);
@@ -182,9 +181,8 @@ impl AdminService {
 }
 
 /// The warning for the operator if a membership change would move partitions to a node that is down.
-fn stalled_change_warning(load: &Load, advice: &str) -> Option<String> {
-    let Load { node, gains, .. } = load;
-    (*gains > 0).then(|| {
+fn stalled_change_warning(node: NodeId, gains: usize, advice: &str) -> Option<String> {
+    (gains > 0).then(|| {
         format!(
             "{node} does not answer gossip, and {gains} partitions would move to it: the change can't complete until \
              it is back. If {advice}"
@@ -243,10 +241,9 @@ mod tests {
 
     #[test]
     fn a_plan_notes_when_partitions_would_move_to_a_node_that_is_down() {
-        let load = Load { node: NodeId(3), before: 64, after: 96, gains: 32, loses: 0 };
-        let note = stalled_change_warning(&load, "it is lost").unwrap();
+        let note = stalled_change_warning(NodeId(3), 32, "it is lost").unwrap();
         assert!(note.contains("32 partitions would move to it") && note.ends_with("If it is lost"), "{note}");
-        assert_eq!(stalled_change_warning(&Load { gains: 0, ..load }, ""), None);
+        assert_eq!(stalled_change_warning(NodeId(3), 0, ""), None);
     }
 
     #[test]

@@ -1,12 +1,11 @@
 //! Lists the regions, and plans and requests their changes.
 
 use super::not_committed;
-use super::removal::NewCopies;
 use crate::api::grpc::admin::AdminService;
 use crate::api::grpc::admin::rights::signer_and_message;
 use crate::format::fault::{Fault, Reason};
 use crate::service::status;
-use mks_logic::cluster::{Entry, REGIONS_LEVEL, Region, RegionChange, State};
+use mks_logic::cluster::{Entry, REGIONS_LEVEL, Region, RegionChange, RegionDryRun, State};
 use mks_logic::model::id::{Epoch, KeyspaceId, NodeId, RegionId};
 use mks_proto::v1::change_region_request::Change;
 use mks_proto::v1::{
@@ -85,26 +84,20 @@ impl AdminService {
             _ => None,
         };
         dead.map_or(Ok(()), |region| self.check_is_dead(&state, region))?;
-        let (planned, asked, dead) = (Arc::clone(&state), change.clone(), dead.map(|region| region.id));
-        let compute = move || {
-            let lost = dead.map(|region| keyspaces_only_in(&planned, region)).unwrap_or_default();
-            let removed = match &asked {
-                RegionChange::Remove { name, .. } => planned.regions.named(name),
-                RegionChange::Add { .. } => None,
-            };
-            let new_copies = removed.map(|region| NewCopies::without(&planned, region.id, &lost));
-            planned.plan_region(&asked).map(|(plan, then)| (plan, then, lost, new_copies))
-        };
-        let (plan, then, lost, new_copies) = self.compute_plan(compute).await?;
+        let (planned, asked) = (Arc::clone(&state), change.clone());
+        let RegionDryRun { plan, then, lost, entering } =
+            self.compute_plan(move || planned.plan_region(&asked)).await?;
         let notes = self.region_note(&then, change).into_iter().collect();
         let mut plan = self.plan_response(&state, &plan, notes);
-        if let Some(new_copies) = new_copies {
-            new_copies.write_to(&mut plan);
+        plan.notes.extend(entering.into_iter().filter_map(|(id, region)| entering_note(&state, id, region)));
+        if matches!(change, RegionChange::Remove { .. }) {
+            // This node's disk may hold other keyspaces than those that move.
+            plan.bytes = None;
         }
         Ok(RegionPlan {
             plan: Some(plan),
             lowered: lowered_keyspaces(&state, &then),
-            lost,
+            lost: lost.iter().filter_map(|id| Some(state.keyspaces.get(id)?.name.clone())).collect(),
             warnings: status::layout_warnings(&then, &self.future_voters(&then)),
         })
     }
@@ -166,13 +159,9 @@ fn region_change(change: Option<Change>) -> Result<RegionChange, Fault> {
     }
 }
 
-/// The keyspaces with a partition whose data only `region` has.
-fn keyspaces_only_in(state: &State, region: RegionId) -> Vec<String> {
-    let is_lost = |id: KeyspaceId| {
-        let is_there = |owner: &NodeId| state.regions.of(*owner) == region;
-        state.partitions().any(|partition| state.owners_of(partition, id).read.iter().all(is_there))
-    };
-    state.keyspaces.iter().filter(|(id, _)| is_lost(**id)).map(|(_, keyspace)| keyspace.name.clone()).collect()
+fn entering_note(state: &State, id: KeyspaceId, region: RegionId) -> Option<String> {
+    let (name, region) = (&state.keyspaces.get(&id)?.name, &state.regions.get(region)?.name);
+    Some(format!("keyspace {name:?} moves into region {region:?}, which gets all its data"))
 }
 
 fn lowered_keyspaces(now: &State, then: &State) -> Vec<LoweredKeyspace> {
