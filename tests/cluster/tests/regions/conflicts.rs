@@ -1,6 +1,6 @@
 //! Keys that both regions change while they are cut apart, and what each must read after that.
 
-use super::layout::{EU, US, ask, done};
+use super::layout::{EU, US, done, wait_both_print};
 use mks_client::{get_request, key};
 use mks_tests_cluster::{Cluster, TextClient as _, metric, texts};
 
@@ -52,11 +52,9 @@ async fn are_deleted(cluster: &Cluster, id: u64) -> bool {
 
 /// Waits until both regions read the changes of both.
 pub(super) async fn wait_merged(cluster: &Cluster) {
+    wait_both_print(cluster, "view order -k orders", ORDER).await;
+    wait_both_print(cluster, "counter get page -k visits", "102").await;
     for id in [EU[0], US[0]] {
-        for (command, merged) in [("view order -k orders", ORDER), ("counter get page -k visits", "102")] {
-            let is_merged = async |cluster: &Cluster| ask(cluster, id, command).text().trim() == merged;
-            cluster.eventually(&format!("node {id} answers `{command}` with {merged}"), is_merged).await;
-        }
         let has_both = async |cluster: &Cluster| siblings(cluster, id).await == ["eu", "us"];
         cluster.eventually(&format!("node {id} reads both siblings"), has_both).await;
         cluster.eventually("the deleted keys are absent", async |cluster| are_deleted(cluster, id).await).await;

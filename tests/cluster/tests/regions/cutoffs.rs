@@ -1,6 +1,6 @@
 //! Counters that are deleted or expire in `eu` during a cut, while `us` goes on adding to them.
 
-use super::layout::{EU, US, ask, done};
+use super::layout::{EU, US, ask, done, wait_both_print};
 use mks_tests_cluster::Cluster;
 
 /// Each counter, with its total after the cut.
@@ -31,11 +31,7 @@ pub(super) async fn change(cluster: &Cluster) {
 
 /// Waits until a new value has replaced the old one in both regions, and an expiry alone has removed nothing.
 pub(super) async fn wait_merged(cluster: &Cluster) {
-    for id in [EU[0], US[0]] {
-        for (name, total) in COUNTERS {
-            let command = format!("counter get {name} -k visits");
-            let is_merged = async |cluster: &Cluster| ask(cluster, id, &command).text().trim() == total;
-            cluster.eventually(&format!("node {id} reads {total} for {name}"), is_merged).await;
-        }
+    for (name, total) in COUNTERS {
+        wait_both_print(cluster, &format!("counter get {name} -k visits"), total).await;
     }
 }

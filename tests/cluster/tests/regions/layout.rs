@@ -24,6 +24,14 @@ pub(crate) fn done(cluster: &Cluster, id: u64, command: &str) -> String {
     output.text().trim().to_owned()
 }
 
+/// Waits until a command prints `expected` in both regions.
+pub(super) async fn wait_both_print(cluster: &Cluster, command: &str, expected: &str) {
+    for id in [EU[0], US[0]] {
+        let agrees = async |cluster: &Cluster| ask(cluster, id, command).text().trim() == expected;
+        cluster.eventually(&format!("node {id} answers `{command}` with {expected}"), agrees).await;
+    }
+}
+
 pub(crate) fn clients(cluster: &Cluster, ids: &[u64]) -> Vec<Client> {
     ids.iter().map(|id| cluster.node(*id).client()).collect()
 }
