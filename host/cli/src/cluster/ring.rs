@@ -107,7 +107,8 @@ fn ring_text(ring: &RingResponse, regions: &RegionNames, key: Option<&str>) -> S
 /// Each copyset lies within one region.
 #[derive(Debug, PartialEq, Eq)]
 struct Scatter {
-    /// The number of distinct replica sets (copysets). Losing all nodes of one set loses data.
+    /// The number of distinct replica sets (copysets). Losing all nodes of one set loses the copies of some
+    /// partitions in their region.
     sets: usize,
     /// The minimum and maximum number of other nodes that a node shares data with.
     least: usize,
