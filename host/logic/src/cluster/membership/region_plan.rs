@@ -2,9 +2,9 @@
 
 use super::plan::Plan;
 use super::regions::RegionChange;
-use crate::cluster::ring::{RING_WIDTH_MAX, Ring};
+use crate::cluster::ring::{Move, RING_WIDTH_MAX, Ring};
 use crate::cluster::{Copies, Refusal, State};
-use crate::model::id::{KeyspaceId, NodeId, RegionId};
+use crate::model::id::{KeyspaceId, NodeId, PartitionId, RegionId};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
@@ -40,6 +40,7 @@ impl State {
         {
             run.lost.extend(self.keyspaces.keys().filter(|id| *dead && self.is_only_in(**id, region.id)));
             self.count_new_copies(&mut run, ring, region.id);
+            run.plan.moves = self.moves_of_removal(ring, region.id);
         }
         Ok(run)
     }
@@ -54,8 +55,8 @@ impl State {
     /// one may move into the next region.
     fn count_new_copies(&self, run: &mut RegionDryRun, ring: &Ring, removed: RegionId) {
         let mut widths = BTreeSet::new();
-        for (&id, keyspace) in self.keyspaces.iter().filter(|(id, _)| !run.lost.contains(id)) {
-            let n = self.copies_wanted(id).map_or(keyspace.n, |wanted| wanted.n);
+        for id in self.keyspaces.keys().copied().filter(|id| !run.lost.contains(id)) {
+            let n = self.width_wanted(id);
             widths.insert(n);
             // All partitions have their owners in the same regions.
             let owner = ring.iter().next().and_then(|(_, row)| self.new_owners(row, n, removed).pop());
@@ -74,6 +75,26 @@ impl State {
             load.gains = gains.get(&load.node).copied().unwrap_or(0);
         }
         run.plan.moved = gains.values().sum();
+    }
+
+    /// The nodes that fetch each partition when a region is removed: its new owners, and those in the first region that
+    /// stays. The latter serve the requests of the removed region from then on.
+    fn moves_of_removal(&self, ring: &Ring, removed: RegionId) -> Vec<Move> {
+        let widths: BTreeSet<u8> = self.keyspaces.keys().map(|id| self.width_wanted(*id)).collect();
+        let is_removed = |node: &NodeId| self.regions.of(*node) == removed;
+        let of_row = |(partition, row): (PartitionId, &[NodeId])| {
+            let loses: Vec<NodeId> = row.iter().take((*widths.last()?).into()).copied().filter(is_removed).collect();
+            let first = row.iter().copied().filter(|node| !is_removed(node)).take(self.regions.copies.into());
+            let new = widths.iter().flat_map(|n| self.new_owners(row, *n, removed));
+            let gains: BTreeSet<NodeId> = first.chain(new).collect();
+            (!loses.is_empty()).then(|| Move { partition, gains: gains.into_iter().collect(), loses })
+        };
+        ring.iter().filter_map(of_row).collect()
+    }
+
+    /// The N of a keyspace once all requested changes are complete.
+    fn width_wanted(&self, keyspace: KeyspaceId) -> u8 {
+        self.copies_wanted(keyspace).map_or(0, |wanted| wanted.n)
     }
 
     /// The nodes that move up into the first `n` places of a ring's row when a region is removed.

@@ -86,13 +86,12 @@ fn the_plan_for_a_third_region_counts_only_its_copies() {
 }
 
 #[test]
-fn the_plan_of_a_removal_counts_new_copies_and_lists_every_node_that_fetches() {
+fn the_plan_of_a_removal_counts_only_new_copies() {
     let mut state = two_regions(6);
     let plan =
         |state: &State, name: &str, dead| state.plan_region(&RegionChange::Remove { name: name.into(), dead }).unwrap();
     let run = plan(&state, "us", false);
     assert_eq!((run.plan.moved, run.lost, run.entering), (0, vec![], vec![]));
-    assert_eq!(run.plan.fetched_by(NodeId(1)), state.partitions().count(), "eu may lack writes of us");
 
     apply(&mut state, &[add("ap", &[8, 9, 10])]);
     complete_all(&mut state);
@@ -101,6 +100,28 @@ fn the_plan_of_a_removal_counts_new_copies_and_lists_every_node_that_fetches() {
     assert_eq!((run.plan.moved, run.entering), (6 * partitions, vec![(DEFAULT_ID, US), (CARTS, ap)]));
     let run = plan(&state, "eu", true);
     assert_eq!((run.plan.moved, run.lost, run.entering), (3 * partitions, vec![DEFAULT_ID], vec![(CARTS, ap)]));
+}
+
+#[test]
+fn the_plan_of_a_removal_lists_the_nodes_that_its_changes_wait_for() {
+    for n in [3, 6, 9] {
+        let mut start = two_regions(3);
+        apply(&mut start, &[add("ap", &[8, 9, 10])]);
+        complete_all(&mut start);
+        apply(&mut start, &[create("wide", n, 2, 2)]);
+        for name in ["eu", "us", "ap", "tie"] {
+            let plan = start.plan_region(&RegionChange::Remove { name: name.into(), dead: false }).unwrap().plan;
+            let planned: BTreeSet<NodeId> = (1..=10).map(NodeId).filter(|node| plan.fetched_by(*node) > 0).collect();
+            let (mut state, mut awaited) = (start.clone(), BTreeSet::new());
+            apply(&mut state, &[remove(name, false)]);
+            while state.has_due() {
+                begin_due(&mut state);
+                awaited.extend(gainers(&state));
+                complete(&mut state);
+            }
+            assert_eq!(planned, awaited, "N = {n}, without {name}");
+        }
+    }
 }
 
 #[test]
