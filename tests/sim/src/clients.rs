@@ -199,7 +199,7 @@ impl Clients {
         let hasty = sim.plan.workload == Workload::Tombstones;
         // The test of delayed hints needs deletes whose coordinator has outdated cluster metadata. So send them to node
         // 1, which receives metadata late.
-        let is_late = delete_once && matches!(operation, Operation::Delete { .. }) && !sim.machine(NodeId(1)).gone;
+        let is_late = delete_once && matches!(operation, Operation::Delete { .. }) && alive.contains(&NodeId(1));
         let node = if is_late { NodeId(1) } else { node };
         let request = Request {
             quorum: self.quorum(&sim.plan, writes),
