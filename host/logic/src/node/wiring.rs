@@ -174,6 +174,7 @@ impl Node {
         for (attempt, pair) in compared_for_backups {
             self.pack_compared(step, attempt, pair);
         }
+        self.offer_slot_to_packs(step);
         result
     }
 

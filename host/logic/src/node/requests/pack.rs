@@ -47,6 +47,8 @@ enum PackStage {
 #[derive(Debug, Default)]
 pub(crate) struct Packs {
     compared: BTreeSet<(u64, Pair)>,
+    /// Whether a request has found no free slot for its comparison.
+    awaits_slot: bool,
 }
 
 /// The comparisons that an owner still needs before it may answer.
@@ -124,6 +126,7 @@ impl Node {
             // Choose at random, so that one failing owner can't block the backup.
             let owner = idle[self.serial.random_below(idle.len() as u64) as usize];
             let comparable = self.gc.comparable_epoch(&self.view, partition);
+            self.packs.awaits_slot |= !self.anti_entropy.has_capacity(&self.view);
             self.anti_entropy.start_full(
                 &mut context!(self, step),
                 (partition, owner),
@@ -150,7 +153,20 @@ impl Node {
             self.packs.compared.clear();
         }
         self.packs.compared.insert((attempt, pair));
-        // Wake the requests of other partitions too, because they may wait for a free anti-entropy session.
+        self.wake_packs(step);
+    }
+
+    /// Gives a free slot for comparisons to the backup that waits for one. On its timer alone it could wait for good,
+    /// because tombstone GC, moves and repairs take each slot as soon as it is free.
+    pub(crate) fn offer_slot_to_packs(&mut self, step: &Step<'_>) {
+        if self.packs.awaits_slot && self.anti_entropy.has_capacity(&self.view) {
+            self.wake_packs(step);
+        }
+    }
+
+    /// Lets all requests that wait for comparisons go on in the next tick, before any background work.
+    fn wake_packs(&mut self, step: &Step<'_>) {
+        self.packs.awaits_slot = false;
         self.ops
             .hedge_now(step.now.mono_us, |op| matches!(&op.kind, OpKind::Pack(op) if op.stage == PackStage::Compare));
     }

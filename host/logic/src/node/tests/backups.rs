@@ -65,6 +65,22 @@ fn an_owner_fetches_the_writes_that_it_missed_once_for_each_backup() {
 }
 
 #[test]
+fn a_backup_gets_the_next_free_slot_before_queued_comparisons() {
+    let mut cluster = cluster(&Limits { sync_sessions_max: 1, ..Limits::default() });
+    cluster.feed(NodeId(1), Input::Repair { partition: None });
+    let request = Request::new(Operation::Pack(Box::new(records(1))));
+    cluster.feed(NodeId(1), Input::Client { ticket: Ticket(1), request });
+    let queued = |cluster: &TestCluster| cluster.nodes[&NodeId(1)].0.sync_stats().demanded;
+    let before = queued(&cluster);
+    while cluster.replies.is_empty() && queued(&cluster) > 0 {
+        cluster.deliver();
+        cluster.feed(NodeId(1), Input::Tick);
+    }
+    assert!(matches!(cluster.replies[..], [(_, Ok(Answer::Packed(_)))]), "{:?}", cluster.replies);
+    assert!(queued(&cluster) >= before - 2, "{} of {before} comparisons are left", queued(&cluster));
+}
+
+#[test]
 fn an_owner_with_a_stalled_disk_takes_no_part_in_a_backup() {
     let mut cluster = cluster(&Limits::default());
     let disk = DiskDelay { read_us: 0, write_us: 2_000_000 };
