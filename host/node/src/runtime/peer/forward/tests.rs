@@ -58,7 +58,7 @@ fn requests() -> Vec<Request> {
     requests
 }
 
-fn replies() -> Vec<Reply> {
+fn answers() -> Vec<Answer> {
     let version = |value: Option<&'static str>| Version {
         dot: Dot { node: NodeId(1), incarnation: Incarnation(2), counter: 3 },
         written: Hlc(u64::MAX),
@@ -69,20 +69,20 @@ fn replies() -> Vec<Reply> {
         lineage: Lineage::NONE,
         trail: None,
     };
-    let mut replies = vec![
-        Ok(Answer::Written { written: Hlc(9), revision: None, acks: 2, hints: 1, context: None }),
-        Ok(Answer::Applied { written: Hlc(9), revision: None, acks: 2, hints: 1, reply: None, answer: None }),
-        Ok(Answer::Applied {
+    vec![
+        Answer::Written { written: Hlc(9), revision: None, acks: 2, hints: 1, context: None },
+        Answer::Applied { written: Hlc(9), revision: None, acks: 2, hints: 1, reply: None, answer: None },
+        Answer::Applied {
             written: Hlc(9),
             revision: None,
             acks: 2,
             hints: 0,
             reply: Some("true".into()),
             answer: Some("".into()),
-        }),
-        Ok(Answer::Viewed { answer: None }),
-        Ok(Answer::Listed { found: Vec::new(), count: 7, rest: None, read_bytes: 0 }),
-        Ok(Answer::Listed {
+        },
+        Answer::Viewed { answer: None },
+        Answer::Listed { found: Vec::new(), count: 7, rest: None, read_bytes: 0 },
+        Answer::Listed {
             found: vec![Listed {
                 key: some_key(),
                 versions: vec![version(Some("v"))],
@@ -93,30 +93,36 @@ fn replies() -> Vec<Reply> {
             count: 1,
             rest: Some("".into()),
             read_bytes: 9,
-        }),
-        Err(OpError::NotUpgraded { nodes: vec![NodeId(2)] }),
-        Ok(Answer::Viewed { answer: Some("3".into()) }),
-        Err(OpError::Type { error: TypeError::Unknown(ResolverHash([7; 32])) }),
-        Err(OpError::Type { error: TypeError::Refused("no".into()) }),
-        Err(OpError::Type { error: TypeError::Failed("it trapped".into()) }),
-        Err(OpError::Type { error: TypeError::Quarantined("words@0.1.0".into()) }),
-        Ok(Answer::Written { written: Hlc(9), revision: None, acks: 2, hints: 0, context: Some(some_context()) }),
-        Ok(Answer::Found { latest: Hlc(8), versions: Vec::new(), context: None }),
-        Ok(Answer::Found { latest: Hlc(8), versions: Vec::new(), context: Some(Context::default()) }),
-        Ok(Answer::Found {
+        },
+        Answer::Viewed { answer: Some("3".into()) },
+        Answer::Written { written: Hlc(9), revision: None, acks: 2, hints: 0, context: Some(some_context()) },
+        Answer::Found { latest: Hlc(8), versions: Vec::new(), context: None },
+        Answer::Found { latest: Hlc(8), versions: Vec::new(), context: Some(Context::default()) },
+        Answer::Found {
             latest: Hlc(8),
             versions: vec![version(Some("v")), version(Some("")), version(None)],
             context: Some(some_context()),
-        }),
-        Err(OpError::Forming { joined: 1, expected: 3 }),
-        Err(OpError::NotAdmitted),
-        Err(OpError::UnknownKeyspace(KeyspaceId(8))),
-        Err(OpError::Invalid("no".into())),
-        Err(OpError::Busy { operations: 16_384 }),
-        Err(OpError::Timeout { write: true, acks: 1, needed: 2, owners: 3, hints: 1, missed: MissedQuorum::OldOwners }),
-        Err(OpError::Timeout { write: true, acks: 3, needed: 2, owners: 6, hints: 0, missed: MissedQuorum::NewOwners }),
-        Err(OpError::Timeout { write: false, acks: 0, needed: 2, owners: 3, hints: 0, missed: MissedQuorum::Owners }),
-        Err(OpError::QuorumLost {
+        },
+        Polled { reset: true, replayed_bytes: 9, ..Polled::empty(Cursor::new(false), true) }.into(),
+    ]
+}
+
+fn errors() -> Vec<OpError> {
+    let mut errors = vec![
+        OpError::NotUpgraded { nodes: vec![NodeId(2)] },
+        OpError::Type { error: TypeError::Unknown(ResolverHash([7; 32])) },
+        OpError::Type { error: TypeError::Refused("no".into()) },
+        OpError::Type { error: TypeError::Failed("it trapped".into()) },
+        OpError::Type { error: TypeError::Quarantined("words@0.1.0".into()) },
+        OpError::Forming { joined: 1, expected: 3 },
+        OpError::NotAdmitted,
+        OpError::UnknownKeyspace(KeyspaceId(8)),
+        OpError::Invalid("no".into()),
+        OpError::Busy { operations: 16_384 },
+        OpError::Timeout { write: true, acks: 1, needed: 2, owners: 3, hints: 1, missed: MissedQuorum::OldOwners },
+        OpError::Timeout { write: true, acks: 3, needed: 2, owners: 6, hints: 0, missed: MissedQuorum::NewOwners },
+        OpError::Timeout { write: false, acks: 0, needed: 2, owners: 3, hints: 0, missed: MissedQuorum::Owners },
+        OpError::QuorumLost {
             write: true,
             acks: 1,
             needed: 2,
@@ -124,20 +130,23 @@ fn replies() -> Vec<Reply> {
             hints: 0,
             missed: MissedQuorum::Zones,
             refused: "full".into(),
-        }),
-        Ok(Polled { reset: true, replayed_bytes: 9, ..Polled::empty(Cursor::new(false), true) }.into()),
-        Err(OpError::BehindSession),
-        Err(OpError::NoOwner),
-        Err(OpError::InProgress),
-        Err(OpError::ContextNeeded),
-        Err(OpError::ValueRefused { reason: "/total: is missing".into(), retried: true }),
-        Err(OpError::TooManySiblings { max: 64, acks: 0, needed: 2, owners: 3, causal: true }),
-        Err(OpError::NoDot { refused: "its disk is full".into() }),
+        },
+        OpError::BehindSession,
+        OpError::NoOwner,
+        OpError::InProgress,
+        OpError::ContextNeeded,
+        OpError::ValueRefused { reason: "/total: is missing".into(), retried: true },
+        OpError::TooManySiblings { max: 64, acks: 0, needed: 2, owners: 3, causal: true },
+        OpError::NoDot { refused: "its disk is full".into() },
     ];
     let inspect_errors = [InspectError::Refused, InspectError::Failed, InspectError::Quarantined];
-    replies.extend(inspect_errors.map(|error| Err(OpError::Inspector { error: error("a text".into()) })));
-    replies.extend(LIMITED_PARTS.map(|what| Err(OpError::TooLarge { what, bytes: 2, max: 1 })));
-    replies
+    errors.extend(inspect_errors.map(|error| OpError::Inspector { error: error("a text".into()) }));
+    errors.extend(LIMITED_PARTS.map(|what| OpError::TooLarge { what, bytes: 2, max: 1 }));
+    errors
+}
+
+fn replies() -> Vec<Reply> {
+    answers().into_iter().map(Ok).chain(errors().into_iter().map(Err)).collect()
 }
 
 #[test]
