@@ -20,6 +20,7 @@ mod owner;
 mod dedup;
 mod questions;
 mod queues;
+mod regions;
 mod repair;
 mod restores;
 mod retries;

@@ -22,13 +22,15 @@ pub enum MissedQuorum {
     NewOwners,
     /// The number of zones that the client has asked for.
     Zones,
+    /// This node lacks the count, for example because the owner that coordinates the request has not replied.
+    Unknown,
 }
 
 /// Continues the clause "the request needs 2".
 impl fmt::Display for MissedQuorum {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
-            Self::Owners => "",
+            Self::Owners | Self::Unknown => "",
             Self::OldOwners => " of the old owners, because the key's partition is moving",
             Self::NewOwners => " of the new owners, because the key's partition is moving",
             Self::Zones => ", and answers from more zones",
@@ -62,10 +64,11 @@ pub enum OpError {
     Busy { operations: u64 },
     /// Not enough owners answered in time.
     #[error(
-        "{acks} of {owners} owners answered in time{}; the request needs {needed}{missed}. {}",
+        "{} of {owners} owners answered in time{}; the request needs {needed}{missed}. {}",
+        if *.missed == MissedQuorum::Unknown { "this node does not know how many".into() }
+        else { alloc::format!("{acks}") },
         hints_clause(*.hints),
-        if *.write { "The write may be on more of them. To retry, send it to this node again with the same request id" }
-        else { "Nothing was changed; the request can be sent again" }
+        timeout_advice(*.write, *.missed)
     )]
     Timeout { write: bool, acks: u8, needed: u8, owners: u8, hints: u8, missed: MissedQuorum },
     /// The quorum can't be reached, because too many owners refused.
@@ -182,6 +185,16 @@ impl OpError {
     pub fn if_restoring(state: &State, id: KeyspaceId) -> Option<Self> {
         let (keyspace, restore) = state.keyspaces.get(&id).zip(state.backups.restores.get(&id))?;
         Some(Self::Restoring { keyspace: keyspace.name.clone(), backup: restore.backup.clone() })
+    }
+}
+
+const fn timeout_advice(write: bool, missed: MissedQuorum) -> &'static str {
+    match (write, missed) {
+        (false, _) => "Nothing was changed; the request can be sent again",
+        (true, MissedQuorum::Unknown) => {
+            "The write may be on any of them. To retry, send it to this node again with the same request id"
+        }
+        (true, _) => "The write may be on more of them. To retry, send it to this node again with the same request id",
     }
 }
 

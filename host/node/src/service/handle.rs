@@ -204,7 +204,7 @@ impl Handle {
             needed: request.quorum.unwrap_or(w),
             owners,
             hints: 0,
-            missed: MissedQuorum::Owners,
+            missed: MissedQuorum::Unknown,
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::coordinator::{N2, N3, acks, get, put, solo};
 use super::solo::{Solo, own_read, own_write, reply, sends, tag, timestamp, write_of};
-use crate::cluster::{Entry, KeyspaceKind, LEVEL, MemberState, RegionChange, State};
+use crate::cluster::{KeyspaceKind, LEVEL, MemberState};
 use crate::model::id::{Incarnation, Key, KeyspaceId, NodeId};
 use crate::model::limits::Limits;
 use crate::model::record::Record;
@@ -10,10 +10,10 @@ use crate::model::time::Hlc;
 use crate::protocol::error::OpError;
 use crate::protocol::event::{Effect, Input};
 use crate::protocol::job::Outcome;
-use crate::protocol::message::{Message, ReadOutcome, WriteOutcome};
+use crate::protocol::message::{ReadOutcome, WriteOutcome};
 use crate::protocol::operation::{Item, Operation};
 use crate::protocol::request::Request;
-use crate::testing::{FIRST, TALLIES, done, formed, key, non_owner, owners, version};
+use crate::testing::{FIRST, TALLIES, done, formed, key, owners, version};
 use bytes::Bytes;
 
 #[test]
@@ -243,40 +243,4 @@ fn background_work_yields_only_while_a_client_has_no_reply() {
     assert_eq!(acks(reply(&solo.written(N2, tag(&sent), WriteOutcome::Stored))), 2);
     solo.after(2_000);
     assert_eq!(solo.node.background_percent(), 100);
-}
-
-/// Five members in one region, of which `restarted` waits for its admission.
-fn region_with_restarted(restarted: NodeId) -> State {
-    let mut state = State { level: LEVEL, ..formed(5, (3, 2, 2)) };
-    let change = RegionChange::Add { name: "eu".into(), nodes: [].into(), is_witness: false, copies: None };
-    state.apply(&Entry::Region { change, seen: None }).unwrap();
-    state.members.get_mut(&restarted).unwrap().boot_id = 99;
-    state
-}
-
-#[test]
-fn a_restarted_owner_without_neighbors_names_its_restart_only_for_writes() {
-    let me = owners(&formed(5, (3, 2, 2)), &key("k"))[0];
-    let mut solo = Solo::member(me.0, &region_with_restarted(me));
-    for peer in (1..=5).map(NodeId).filter(|peer| *peer != me) {
-        solo.link(peer, false);
-    }
-    assert_eq!(solo.refusal(put("v")), Err(OpError::NoAdmittedOwner));
-    let mut out = solo.submit(get());
-    out.extend(solo.after(60_000));
-    assert!(matches!(reply(&out), Some(Err(OpError::Timeout { write: false, .. }))), "{out:?}");
-}
-
-#[test]
-fn a_write_that_only_restarted_owners_get_names_their_restart() {
-    let plain = formed(5, (3, 2, 2));
-    let owner = owners(&plain, &key("k"))[0];
-    for me in [owner, non_owner(&plain, &key("k"))] {
-        let mut solo = Solo::member(me.0, &region_with_restarted(owner));
-        let mut out = solo.submit(put("v"));
-        while let Some((to, _)) = sends(&out).pop() {
-            out = solo.receive(to, Message::Forwarded { tag: tag(&out), reply: Err(OpError::NotAdmitted) });
-        }
-        assert_eq!(reply(&out), Some(Err(OpError::NoAdmittedOwner)), "through {me}");
-    }
 }

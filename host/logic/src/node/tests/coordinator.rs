@@ -133,7 +133,7 @@ fn a_lost_link_forwards_a_read_again_and_leaves_a_write_unknown() {
             needed: 2,
             owners: 3,
             hints: 0,
-            missed: MissedQuorum::Owners
+            missed: MissedQuorum::Unknown
         }))
     );
     assert_eq!(solo.refusal(put("v")), Err(OpError::NoOwner), "no owner is linked");
@@ -141,7 +141,7 @@ fn a_lost_link_forwards_a_read_again_and_leaves_a_write_unknown() {
     solo.link(first, true);
     let [(to, Message::Forward { .. })] = &sends(&solo.submit(put("v")))[..] else { panic!() };
     let unknown =
-        OpError::Timeout { write: true, acks: 0, needed: 2, owners: 3, hints: 0, missed: MissedQuorum::Owners };
+        OpError::Timeout { write: true, acks: 0, needed: 2, owners: 3, hints: 0, missed: MissedQuorum::Unknown };
     assert_eq!(reply(&solo.link(*to, false)), Some(Err(unknown)));
     assert!(solo.is_idle());
 }

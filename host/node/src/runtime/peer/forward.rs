@@ -433,6 +433,7 @@ fn tally(write: bool, counts: [u8; 4], missed: MissedQuorum) -> ForwardedTally {
         MissedQuorum::OldOwners => WireMissed::OldOwners,
         MissedQuorum::NewOwners => WireMissed::NewOwners,
         MissedQuorum::Zones => WireMissed::Zones,
+        MissedQuorum::Unknown => WireMissed::Unknown,
     };
     ForwardedTally { write, acks, needed, owners, hints, missed: missed.into(), ..ForwardedTally::default() }
 }
@@ -443,6 +444,7 @@ const fn missed_quorum(wire: WireMissed) -> MissedQuorum {
         WireMissed::OldOwners => MissedQuorum::OldOwners,
         WireMissed::NewOwners => MissedQuorum::NewOwners,
         WireMissed::Zones => MissedQuorum::Zones,
+        WireMissed::Unknown => MissedQuorum::Unknown,
     }
 }
 

@@ -131,6 +131,7 @@ fn errors() -> Vec<OpError> {
             missed: MissedQuorum::Zones,
             refused: "full".into(),
         },
+        OpError::Timeout { write: true, acks: 0, needed: 2, owners: 3, hints: 0, missed: MissedQuorum::Unknown },
         OpError::BehindSession,
         OpError::NoOwner,
         OpError::InProgress,
