@@ -69,8 +69,12 @@ impl Node {
             }
             Message::Found { tag, outcome } => self.on_found(step, tag, from, outcome),
             Message::Forward { tag, incarnation, .. } if incarnation.0 != 0 && incarnation != self.view.incarnation => {
-                let refused = Refused::NotOwner.to_string();
-                self.send(step, from, Message::Forwarded { tag, reply: Err(OpError::NoDot { refused }) });
+                let error = if self.passes_writes_on() {
+                    OpError::NotAdmitted
+                } else {
+                    OpError::NoDot { refused: Refused::NotOwner.to_string() }
+                };
+                self.send(step, from, Message::Forwarded { tag, reply: Err(error) });
             }
             Message::Forward { tag, request, remaining_ms, .. } => {
                 let deadline_ms = Some(request.deadline_ms.map_or(remaining_ms, |own| own.min(remaining_ms)));

@@ -67,3 +67,13 @@ fn a_forwarded_request_that_times_out_counts_the_owners_of_its_regions() {
         assert!(error.starts_with(&format!("this node does not know how many of {counts}")), "{error}");
     }
 }
+
+#[test]
+fn a_restarted_owner_names_its_restart_if_a_write_is_for_its_earlier_process() {
+    let plain = formed(5, (3, 2, 2));
+    let (me, from) = (owners(&plain, &key("k"))[0], non_owner(&plain, &key("k")));
+    let mut solo = Solo::member(me.0, &region_with_restarted(me));
+    let (tag, incarnation) = (Tag(7), Incarnation(me.0));
+    let out = solo.receive(from, Message::Forward { tag, request: put("v"), remaining_ms: 100, incarnation });
+    assert_eq!(sends(&out), [(from, Message::Forwarded { tag, reply: Err(OpError::NotAdmitted) })]);
+}
