@@ -184,7 +184,7 @@ impl AdminService {
 fn stalled_change_warning(node: NodeId, gains: usize, advice: &str) -> Option<String> {
     (gains > 0).then(|| {
         format!(
-            "{node} does not answer gossip, and {gains} partitions would move to it: the change can't complete until \
+            "{node} does not answer gossip, and would have to fetch {gains} partitions: the change can't complete until \
              it is back. If {advice}"
         )
     })
@@ -242,7 +242,7 @@ mod tests {
     #[test]
     fn a_plan_notes_when_partitions_would_move_to_a_node_that_is_down() {
         let note = stalled_change_warning(NodeId(3), 32, "it is lost").unwrap();
-        assert!(note.contains("32 partitions would move to it") && note.ends_with("If it is lost"), "{note}");
+        assert!(note.contains("would have to fetch 32 partitions") && note.ends_with("If it is lost"), "{note}");
         assert_eq!(stalled_change_warning(NodeId(3), 0, ""), None);
     }
 
