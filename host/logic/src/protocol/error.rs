@@ -11,10 +11,9 @@ use alloc::vec::Vec;
 use core::fmt;
 
 /// The quorum that a request has missed. If it has several, the total number of answers does not show that.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MissedQuorum {
     /// R or W of the key's owners.
-    #[default]
     Owners,
     /// W of the owners that a moving partition had before its move.
     OldOwners,

@@ -1,11 +1,13 @@
 //! A client request: an operation with its options.
 
 use crate::cluster::{
-    ANSWERS_LEVEL, BACKUP_LEVEL, INSPECTOR_LEVEL, LINEARIZABLE_LEVEL, QUERIES_LEVEL, TOUCH_LEVEL, UNDO_LEVEL,
+    ANSWERS_LEVEL, BACKUP_LEVEL, INSPECTOR_LEVEL, LINEARIZABLE_LEVEL, QUERIES_LEVEL, State, TOUCH_LEVEL, UNDO_LEVEL,
 };
 use crate::model::context::Context;
+use crate::model::id::{NodeId, PartitionId};
 use crate::model::time::Hlc;
 use crate::port::{Durability, ResolverHash};
+use crate::protocol::error::{MissedQuorum, OpError};
 use crate::protocol::operation::{Condition, Operation};
 use crate::protocol::page::Filter;
 use crate::protocol::reach::Reach;
@@ -122,6 +124,25 @@ impl Request {
             + self.context.as_ref().map_or(0, Context::bytes)
             + self.question.as_ref().map_or(0, Bytes::len)
             + self.filter.as_ref().map_or(0, |filter| filter.argument.len())
+    }
+
+    /// The error of the node `me` if it does not know how this request has ended. For a batch, it counts the owners of
+    /// the first item.
+    #[must_use]
+    pub fn unknown_outcome(&self, state: &State, me: NodeId) -> OpError {
+        let mut keyspace = None;
+        self.operation.for_each_access(|access| keyspace = keyspace.or(Some(access.keyspace)));
+        let Some(keyspace) = keyspace else { return OpError::NoOwner };
+        let write = !self.operation.reads();
+        // Only R can differ between partitions. That saves a hash, as the server prepares this error for every write.
+        let place = if write { None } else { self.operation.place(state.partition_bits) };
+        let partition = place.map_or(PartitionId(0), |(_, partition)| partition);
+        let at_home = state.owners_in(partition, keyspace, self.reach.home(state, me));
+        let quorum = self.quorum.unwrap_or(if write { at_home.w[0] } else { at_home.r });
+        let owners = if self.reach == Reach::All { state.owners_of(partition, keyspace).old } else { at_home.old };
+        let regions = owners.len() / at_home.old.len().max(1);
+        let needed = quorum.saturating_mul(regions.max(1) as u8);
+        OpError::Timeout { write, acks: 0, needed, owners: owners.len() as u8, hints: 0, missed: MissedQuorum::Unknown }
     }
 
     /// The lowest feature level that supports all options of the request.

@@ -17,13 +17,13 @@ use crate::service::usage::{Sampler, SamplingInput};
 use crate::service::view::NodeView;
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
-use mks_logic::cluster::{Applied, Copies, Entry, State};
+use mks_logic::cluster::{Applied, Entry, State};
 use mks_logic::model::id::{NodeId, PartitionId};
 use mks_logic::model::limits::Limits;
 use mks_logic::node::{ScrubStats, SyncStats};
 use mks_logic::port::{ResolverHash, Role, StoreStats};
 use mks_logic::protocol::answer::Reply;
-use mks_logic::protocol::error::{MissedQuorum, OpError};
+use mks_logic::protocol::error::OpError;
 use mks_logic::protocol::request::Request;
 use mks_proto::v1::{LoadReport, LoadReportRequest, NodeReport, PluginLogReport};
 use std::path::PathBuf;
@@ -192,20 +192,7 @@ impl Handle {
         if request.operation.reads() {
             return OpError::Busy { operations: 0 };
         }
-        let mut keyspace = None;
-        request.operation.for_each_access(|access| keyspace = keyspace.or(Some(access.keyspace)));
-        let state = self.state.load();
-        let copies = keyspace.and_then(|keyspace| state.copies(keyspace)).map(|(copies, _)| copies);
-        let Copies { n, w, .. } = copies.unwrap_or_default();
-        let owners = keyspace.filter(|id| state.is_regional(*id)).map_or(n, |id| state.quorum_max(id));
-        OpError::Timeout {
-            write: true,
-            acks: 0,
-            needed: request.quorum.unwrap_or(w),
-            owners,
-            hints: 0,
-            missed: MissedQuorum::Unknown,
-        }
+        request.unknown_outcome(&self.state.load(), self.node)
     }
 
     /// Queues a client request for the event loop. The request gets exactly one reply, immediately if the queue is

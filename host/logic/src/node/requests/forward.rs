@@ -6,10 +6,9 @@ use crate::model::time::MonoUs;
 use crate::node::shared::ranking::Work;
 use crate::node::{Client, Node, Op, OpKind, Step};
 use crate::protocol::answer::Reply;
-use crate::protocol::error::{MissedQuorum, OpError};
+use crate::protocol::error::OpError;
 use crate::protocol::message::{Message, Tag};
 use crate::protocol::operation::Operation;
-use crate::protocol::reach::Reach;
 use crate::protocol::request::Request;
 use alloc::collections::BTreeSet;
 
@@ -224,16 +223,6 @@ impl Node {
     /// Builds the timeout error for a request whose outcome is unknown. For example, this node forwarded the request to
     /// an owner and got no reply.
     pub(crate) fn unknown_outcome(&self, request: &Request) -> OpError {
-        let Some(place) = request.operation.place(self.view.state.partition_bits) else {
-            return OpError::NoOwner;
-        };
-        let write = !request.operation.reads();
-        let at_home = self.view.owners(place, request.reach);
-        let quorum = request.quorum.unwrap_or(if write { at_home.w[0] } else { at_home.r });
-        let all = self.view.state.owners_of(place.1, place.0).old;
-        let owners = if request.reach == Reach::All { all.len() } else { at_home.old.len() };
-        let regions = owners / at_home.old.len().max(1);
-        let needed = quorum.saturating_mul(regions.max(1) as u8);
-        OpError::Timeout { write, acks: 0, needed, owners: owners as u8, hints: 0, missed: MissedQuorum::Unknown }
+        request.unknown_outcome(&self.view.state, self.view.me)
     }
 }

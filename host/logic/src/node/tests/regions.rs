@@ -4,8 +4,9 @@ use super::coordinator::{get, put};
 use super::solo::{Solo, reply, sends, tag};
 use crate::cluster::{Entry, LEVEL, RegionChange, State};
 use crate::model::id::{Incarnation, NodeId};
-use crate::protocol::error::OpError;
+use crate::protocol::error::{MissedQuorum, OpError};
 use crate::protocol::message::{Message, Tag};
+use crate::protocol::operation::{Item, Operation};
 use crate::protocol::reach::Reach;
 use crate::protocol::request::Request;
 use crate::testing::{LWW, formed, key, non_owner, owners};
@@ -46,8 +47,8 @@ fn a_write_that_only_restarted_owners_get_names_their_restart() {
     }
 }
 
-#[test]
-fn a_forwarded_request_that_times_out_counts_the_owners_of_its_regions() {
+/// The regions `eu` and `us`, which both have the keyspace `LWW`, and the witness 7.
+fn two_regions() -> State {
     let mut state = State { level: LEVEL, ..formed(3, (3, 2, 2)) };
     state.members = formed(7, (3, 2, 2)).members;
     for (name, nodes) in [("eu", 1..=3), ("us", 4..=6), ("tie", 7..=7)] {
@@ -57,6 +58,24 @@ fn a_forwarded_request_that_times_out_counts_the_owners_of_its_regions() {
     }
     state.apply(&state.due().unwrap()).unwrap();
     state.keyspaces.get_mut(&LWW).unwrap().n = 6;
+    state
+}
+
+#[test]
+fn a_batch_with_an_unknown_outcome_counts_the_owners_of_its_regions() {
+    let delete = Item { key: key("k"), value: None, context: None, expires_ms: None, condition: None };
+    let batch = Request::new(Operation::Batch { items: [delete].into() });
+    for (reach, needed, owners) in [(Reach::Own, 2, 3), (Reach::All, 4, 6)] {
+        assert_eq!(
+            Request { reach, ..batch.clone() }.unknown_outcome(&two_regions(), NodeId(4)),
+            OpError::Timeout { write: true, acks: 0, needed, owners, hints: 0, missed: MissedQuorum::Unknown }
+        );
+    }
+}
+
+#[test]
+fn a_forwarded_request_that_times_out_counts_the_owners_of_its_regions() {
+    let state = two_regions();
     for (reach, counts) in [
         (Reach::Own, "3 owners answered in time; the request needs 2."),
         (Reach::All, "6 owners answered in time; the request needs 4."),
