@@ -4,7 +4,7 @@ use super::plan::Plan;
 use super::regions::RegionChange;
 use crate::cluster::ring::{Move, RING_WIDTH_MAX, Ring};
 use crate::cluster::{Copies, Refusal, State};
-use crate::model::id::{KeyspaceId, NodeId, PartitionId, RegionId};
+use crate::model::id::{KeyspaceId, NodeId, RegionId};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
@@ -39,8 +39,9 @@ impl State {
             && let Some(region) = self.regions.named(name)
         {
             run.lost.extend(self.keyspaces.keys().filter(|id| *dead && self.is_only_in(**id, region.id)));
-            self.count_new_copies(&mut run, ring, region.id);
-            run.plan.moves = self.moves_of_removal(ring, region.id);
+            let kept = self.keyspaces.keys().filter(|id| !run.lost.contains(id));
+            run.entering.extend(kept.filter_map(|id| Some((*id, self.region_entered(ring, *id, region.id)?))));
+            self.plan_fetches(&mut run, ring, region.id);
         }
         Ok(run)
     }
@@ -51,45 +52,49 @@ impl State {
         self.partitions().any(|partition| self.owners_of(partition, keyspace).read.iter().all(is_there))
     }
 
-    /// Counts the copies that a removal creates. The rings alone show only those of the widest keyspace, but a narrower
-    /// one may move into the next region.
-    fn count_new_copies(&self, run: &mut RegionDryRun, ring: &Ring, removed: RegionId) {
-        let mut widths = BTreeSet::new();
-        for id in self.keyspaces.keys().copied().filter(|id| !run.lost.contains(id)) {
-            let n = self.width_wanted(id);
-            widths.insert(n);
-            // All partitions have their owners in the same regions.
-            let owner = ring.iter().next().and_then(|(_, row)| self.new_owners(row, n, removed).pop());
-            run.entering.extend(owner.map(|owner| (id, self.regions.of(owner))));
-        }
-        let mut gains: BTreeMap<NodeId, u32> = BTreeMap::new();
-        run.plan.partitions = 0;
-        for (_, row) in ring.iter() {
-            let gainers: BTreeSet<NodeId> = widths.iter().flat_map(|n| self.new_owners(row, *n, removed)).collect();
-            run.plan.partitions += u32::from(!gainers.is_empty());
-            for node in gainers {
-                *gains.entry(node).or_default() += 1;
-            }
-        }
-        for load in &mut run.plan.loads {
-            load.gains = gains.get(&load.node).copied().unwrap_or(0);
-        }
-        run.plan.moved = gains.values().sum();
+    /// The region that a keyspace moves into when `removed` goes. All partitions have their owners in the same regions.
+    fn region_entered(&self, ring: &Ring, keyspace: KeyspaceId, removed: RegionId) -> Option<RegionId> {
+        let (_, row) = ring.iter().next()?;
+        self.new_owners(row, self.width_wanted(keyspace), removed).pop().map(|owner| self.regions.of(owner))
     }
 
-    /// The nodes that fetch each partition when a region is removed: its new owners, and those in the first region that
-    /// stays. The latter serve the requests of the removed region from then on.
-    fn moves_of_removal(&self, ring: &Ring, removed: RegionId) -> Vec<Move> {
-        let widths: BTreeSet<u8> = self.keyspaces.keys().map(|id| self.width_wanted(*id)).collect();
+    /// Lists the fetches of a removal, and counts the copies that they create.
+    ///
+    /// The rings before and after show only the new owners of the widest keyspace. But a narrower one may move into the
+    /// next region. The first region that stays fetches too, because it takes over the requests of the removed one.
+    fn plan_fetches(&self, run: &mut RegionDryRun, ring: &Ring, removed: RegionId) {
+        let RegionDryRun { plan, lost, .. } = run;
+        let widths: BTreeSet<(u8, bool)> =
+            self.keyspaces.keys().map(|id| (self.width_wanted(*id), lost.contains(id))).collect();
+        let widest = widths.last().map_or(0, |(n, _)| usize::from(*n));
         let is_removed = |node: &NodeId| self.regions.of(*node) == removed;
-        let of_row = |(partition, row): (PartitionId, &[NodeId])| {
-            let loses: Vec<NodeId> = row.iter().take((*widths.last()?).into()).copied().filter(is_removed).collect();
-            let first = row.iter().copied().filter(|node| !is_removed(node)).take(self.regions.copies.into());
-            let new = widths.iter().flat_map(|n| self.new_owners(row, *n, removed));
-            let gains: BTreeSet<NodeId> = first.chain(new).collect();
-            (!loses.is_empty()).then(|| Move { partition, gains: gains.into_iter().collect(), loses })
-        };
-        ring.iter().filter_map(of_row).collect()
+        let mut new_copies: BTreeMap<NodeId, u32> = BTreeMap::new();
+        (plan.partitions, plan.moves) = (0, Vec::new());
+        for (partition, row) in ring.iter() {
+            let loses: Vec<NodeId> = row.iter().take(widest).copied().filter(is_removed).collect();
+            if loses.is_empty() {
+                continue;
+            }
+            let staying = row.iter().copied().filter(|node| !is_removed(node));
+            let mut fetching: BTreeSet<NodeId> = staying.take(self.regions.copies.into()).collect();
+            let mut copying = BTreeSet::new();
+            for &(n, is_lost) in &widths {
+                let new_owners = self.new_owners(row, n, removed);
+                fetching.extend(&new_owners);
+                if !is_lost {
+                    copying.extend(new_owners);
+                }
+            }
+            plan.partitions += u32::from(!copying.is_empty());
+            plan.moves.push(Move { partition, gains: fetching.into_iter().collect(), loses });
+            for node in copying {
+                *new_copies.entry(node).or_default() += 1;
+            }
+        }
+        for load in &mut plan.loads {
+            load.gains = new_copies.get(&load.node).copied().unwrap_or(0);
+        }
+        plan.moved = new_copies.values().sum();
     }
 
     /// The N of a keyspace once all requested changes are complete.
