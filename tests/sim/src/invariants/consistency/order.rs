@@ -43,8 +43,8 @@ struct Attempt {
 #[derive(Debug, Default)]
 pub(crate) struct Order {
     attempts: BTreeMap<WriteId, Attempt>,
-    /// The writes whose coordinator has not replied yet.
-    running: BTreeSet<WriteId>,
+    /// For each coordinator, the writes to which it has not replied yet.
+    running: BTreeMap<NodeId, BTreeSet<WriteId>>,
     count: u64,
     sent: BTreeMap<(NodeId, AckId), (WriteId, u64)>,
 }
@@ -81,7 +81,7 @@ impl Order {
         }
         attempt.regions.insert(sim.plan.region_of(to));
         self.sent.insert((node, ack_id), (write, attempt.number));
-        self.running.insert(write);
+        self.running.entry(node).or_default().insert(write);
         Ok(())
     }
 
@@ -97,10 +97,10 @@ impl Order {
     ///
     /// The client's reply would not show that moment: it comes later if the write was forwarded, or is in a batch.
     fn forget_unordered(&mut self, sim: &SimState, node: NodeId) {
-        let Some(process) = &sim.machine(node).node else { return };
-        self.running.retain(|write @ &(coordinator, _, at, _)| {
+        let (Some(process), Some(running)) = (&sim.machine(node).node, self.running.get_mut(&node)) else { return };
+        running.retain(|write @ &(_, _, at, _)| {
             let (key, attempt) = (&sim.keys[at], &self.attempts[write]);
-            let has_ended = coordinator == node && !process.is_writing(key, attempt.written);
+            let has_ended = !process.is_writing(key, attempt.written);
             if has_ended && !is_majority(sim, key, attempt) {
                 self.attempts.remove(write);
             }
