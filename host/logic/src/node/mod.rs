@@ -172,7 +172,7 @@ pub(crate) enum OpKind {
         request: Request,
         place: (KeyspaceId, PartitionId),
         tried: BTreeSet<NodeId>,
-        /// The request is a retry, sent to the owner that got the earlier attempt and knows its outcome.
+        /// An earlier attempt may have been applied, so no error may say that nothing was done.
         is_retry: bool,
     },
 }

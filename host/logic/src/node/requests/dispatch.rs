@@ -79,7 +79,7 @@ impl Node {
             return self.start_linearizable(step, (waiter, deadline), request, key);
         }
         if let Route::Forward(place) = self.route(step, waiter, &request)? {
-            return self.forward(step, (waiter, deadline), request, place, BTreeSet::new());
+            return self.forward(step, (waiter, deadline), request, place, BTreeSet::new(), false);
         }
         let client = (waiter, deadline);
         let request = &request;

@@ -12,7 +12,7 @@ use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
 use alloc::collections::BTreeSet;
 
-/// The maximum number of owners that one request is forwarded to in turn.
+/// After this many owners, a lost link ends a request. A refusal does not: only the last owner may be able to write.
 const FORWARD_ATTEMPTS_MAX: usize = 3;
 
 /// Whether the error means that the owner wrote nothing, and that another owner may succeed.
@@ -30,7 +30,8 @@ pub(super) const fn is_local_failure(error: &OpError) -> bool {
 impl Node {
     /// Forwards a request to an owner of its partition. Prefers a fast owner, and skips the owners in `tried`.
     ///
-    /// The owner must be known to support all features that the request uses ([`Request::level`]).
+    /// The owner must be known to support all features that the request uses ([`Request::level`]). `may_have_run`
+    /// is true if an owner in `tried` may have applied the request.
     pub(crate) fn forward(
         &mut self,
         step: &mut Step<'_>,
@@ -38,6 +39,7 @@ impl Node {
         mut request: Request,
         place @ (keyspace, _): (KeyspaceId, PartitionId),
         mut tried: BTreeSet<NodeId>,
+        mut may_have_run: bool,
     ) -> Result<(), OpError> {
         self.view.keyspace(keyspace)?;
         let owners = self.view.owners(place, request.reach).read;
@@ -49,7 +51,9 @@ impl Node {
         let typed = self.is_typed_write(&request);
         let id = request.request_id.filter(|_| typed);
         let mut before = id.and_then(|id| self.forwarded_ops.owner_of(id));
-        if self.owners_dedup() && before.take().is_some() {
+        if self.owners_dedup() && (before.take().is_some() || may_have_run) {
+            // A client that marks its retry knows of the earlier attempt, so it may get the refusal of this one.
+            may_have_run |= !request.retried;
             request.retried = true;
         }
         let is_handover = !typed && !request.operation.reads() && self.owns(&request, place);
@@ -65,7 +69,7 @@ impl Node {
                     .get(&to)
                     .filter(|_| id.is_some() || is_handover)
                     .map(|member| member.incarnation);
-                (to, incarnation.unwrap_or(Incarnation(0)), false)
+                (to, incarnation.unwrap_or(Incarnation(0)), may_have_run)
             }
         };
         id.into_iter().for_each(|id| self.forwarded_ops.insert(id, (to, incarnation)));
@@ -149,16 +153,24 @@ impl Node {
         self.view.state.level > 0
     }
 
+    /// Whether any owner can find out if another one has applied the write.
+    fn can_dedup(&self, request: &Request) -> bool {
+        self.owners_dedup() && self.is_typed_write(request) && request.request_id.is_some()
+    }
+
     /// Handles the reply of the owner that a request was forwarded to.
     pub(crate) fn on_forwarded(&mut self, step: &mut Step<'_>, tag: Tag, from: NodeId, reply: Reply) {
         let Some(Op { kind: OpKind::Forward { to, is_retry, request, .. }, .. }) = self.ops.get(&tag) else { return };
-        let unknown = is_retry.then(|| self.unknown_outcome(request));
         match reply {
             _ if *to != from => {}
             reply if self.forwards_linearizable(tag) => self.linearizable_forwarded(step, tag, reply),
-            // The retry wrote nothing, but the first attempt may have. The client still gets "outcome unknown".
-            Err(error) if unknown.is_some() && is_local_failure(&error) => {
-                self.finish(step, tag, unknown.map_or(Err(OpError::NoOwner), Err));
+            // The retry wrote nothing, but the first attempt may have.
+            Err(error) if *is_retry && is_local_failure(&error) => {
+                self.forward_to_next(step, tag, self.can_dedup(request), error);
+            }
+            // The owner has not asked about earlier attempts.
+            Err(OpError::Busy { .. } | OpError::Forming { .. }) if *is_retry => {
+                self.finish(step, tag, Err(self.unknown_outcome(request)));
             }
             // Nothing was written, so try another owner.
             Err(error) if is_local_failure(&error) => {
@@ -186,38 +198,41 @@ impl Node {
 
     /// Handles a lost connection to the owner that coordinates a forwarded request.
     pub(crate) fn forward_lost(&mut self, step: &mut Step<'_>, tag: Tag) {
-        let Some(Op { kind: OpKind::Forward { request, .. }, .. }) = self.ops.get(&tag) else { return impossible() };
+        let Some(Op { kind: OpKind::Forward { request, tried, .. }, .. }) = self.ops.get(&tag) else {
+            return impossible();
+        };
         if self.forwards_linearizable(tag) {
             return self.take_over(step, tag, true);
         }
-        let can_dedup = || self.is_typed_write(request) && request.request_id.is_some();
-        let may_retry = request.operation.reads() || self.owners_dedup() && can_dedup();
+        let may_retry = (request.operation.reads() || self.can_dedup(request)) && tried.len() < FORWARD_ATTEMPTS_MAX;
         let unknown = self.unknown_outcome(request);
         self.forward_to_next(step, tag, may_retry, unknown);
     }
 
-    /// Forwards the request to the next owner if `may_retry` is set and attempts remain. Otherwise fails it with
-    /// `error`.
+    /// Forwards the request to the next owner after an attempt has ended with `error`. Fails the request if no owner is
+    /// left, or `may_retry` is false. Once an attempt may have been applied, that error is "outcome unknown".
     fn forward_to_next(&mut self, step: &mut Step<'_>, tag: Tag, may_retry: bool, error: OpError) {
-        let Some(Op { waiter, deadline, kind: OpKind::Forward { request, place, tried, .. }, .. }) =
+        let Some(Op { waiter, deadline, kind: OpKind::Forward { request, place, tried, is_retry, .. }, .. }) =
             self.ops.remove(tag)
         else {
             return impossible();
         };
-        let awaits_voters =
-            error == OpError::NotAdmitted && self.view.state.regions.exist() && !request.operation.reads();
-        let tries_next = may_retry && tried.len() < FORWARD_ATTEMPTS_MAX;
-        let outcome =
-            if tries_next { self.forward(step, (waiter, deadline), request, place, tried) } else { Err(error.clone()) };
-        // If no other owner is left, the last owner's reason may tell more than that fact does.
-        let outcome = outcome.map_err(|last| match last {
-            _ if matches!(error, OpError::NotPacked(_)) => error,
-            OpError::NoOwner | OpError::NotAdmitted if awaits_voters => OpError::NoAdmittedOwner,
-            last => last,
-        });
-        if let Err(error) = outcome {
-            self.reply(step, waiter, Err(error));
-        }
+        let (writes, was_refused) = (!request.operation.reads(), is_local_failure(&error));
+        let may_have_run = writes && (is_retry || !was_refused);
+        let error = match error {
+            _ if may_have_run => self.unknown_outcome(&request),
+            OpError::NotAdmitted if writes && self.view.state.regions.exist() => OpError::NoAdmittedOwner,
+            error => error,
+        };
+        let next = may_retry.then(|| self.forward(step, (waiter, deadline), request, place, tried, may_have_run));
+        let error = match next {
+            Some(Ok(())) => return,
+            // The last owner's reason tells more than the fact that no other owner is left.
+            Some(Err(OpError::NoOwner | OpError::NoAdmittedOwner)) if was_refused => error,
+            Some(Err(other)) if !may_have_run => other,
+            _ => error,
+        };
+        self.reply(step, waiter, Err(error));
     }
 
     /// Builds the timeout error for a request whose outcome is unknown. For example, this node forwarded the request to

@@ -205,7 +205,7 @@ impl Node {
         let request = Request::new(Operation::Pack(Box::new(op.pack)));
         let tried = BTreeSet::from([self.view.me]);
         if matches!(waiter, Waiter::Peer { .. })
-            || self.forward(step, (waiter, deadline), request, place, tried).is_err()
+            || self.forward(step, (waiter, deadline), request, place, tried, false).is_err()
         {
             self.reply(step, waiter, Err(error));
         }

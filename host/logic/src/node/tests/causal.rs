@@ -100,11 +100,15 @@ fn a_write_fails_without_a_trace_if_the_local_store_allocates_no_dot() {
 
 #[test]
 fn a_non_owner_tries_the_next_owner_if_one_cannot_allocate_the_dot() {
-    let state = formed(5, (3, 2, 2));
+    (2..=5).for_each(check_all_owners_are_tried);
+}
+
+fn check_all_owners_are_tried(n: u8) {
+    let state = formed(6, (n, 2, 2));
     let mut solo = Solo::member(non_owner(&state, &cart()).0, &state);
     let mut out = solo.submit(put("v"));
     let mut asked = Vec::new();
-    for _ in 0..3 {
+    for _ in 0..n {
         let (to, message) = sends(&out).remove(0);
         assert!(matches!(message, Message::Forward { .. }), "{message:?}");
         asked.push(to);

@@ -1,7 +1,7 @@
 //! Tests of deduplication: before an owner applies a retried operation on a data type, it asks the other owners.
 
 use super::solo::{START_MS, Solo, own_write, reply, sends, tag};
-use crate::cluster::{Addresses, BootIds, ChangeRequest, Entry, State};
+use crate::cluster::{Addresses, BootIds, ChangeRequest, Entry, LEVEL, State};
 use crate::index::receipt::{KEPT_MS, ReceiptId};
 use crate::model::id::{Key, NodeId};
 use crate::model::record::Record;
@@ -14,7 +14,7 @@ use crate::protocol::message::{Message, ReadOutcome, Tag, WriteOutcome};
 use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
 use crate::protocol::timing::DiskDelay;
-use crate::testing::{TALLIES, done, formed, key, version};
+use crate::testing::{TALLIES, done, formed, key, non_owner, version};
 
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
@@ -241,4 +241,41 @@ fn a_stalled_owner_checks_for_a_receipt_at_once_unless_a_queued_write_has_it() {
         out.iter().any(|effect| matches!(effect, Effect::Disk(Job::Receipt(_))))
     });
     assert_eq!(has_lookup, [false, true, true]);
+}
+
+/// A node that owns no copy has forwarded an operation, and lost that link. Returns it with the second attempt.
+fn after_a_lost_forward(n: u8) -> (Solo, Vec<Effect>) {
+    let state = State { level: LEVEL, ..formed(4, (n, 1, 1)) };
+    let mut solo = Solo::member(non_owner(&state, &tally()).0, &state);
+    let first = sends(&solo.submit(add(false)))[0].0;
+    let out = solo.link(first, false);
+    (solo, out)
+}
+
+fn is_unknown(effects: &[Effect]) -> bool {
+    matches!(reply(effects), Some(Err(OpError::Timeout { write: true, .. })))
+}
+
+#[test]
+fn an_operation_has_an_unknown_outcome_if_no_owner_is_left_after_a_lost_link() {
+    let (mut solo, out) = after_a_lost_forward(1);
+    assert!(is_unknown(&out), "{out:?}");
+    assert!(is_unknown(&solo.submit(add(false))), "the same holds for its retry");
+}
+
+#[test]
+fn the_refusals_of_other_owners_do_not_hide_an_attempt_on_a_lost_link() {
+    let full = OpError::NoDot { refused: "its disk is full".into() };
+    for (refusal, owners_asked) in [(full, 2), (OpError::NotAdmitted, 2), (OpError::Busy { operations: 1 }, 1)] {
+        let (mut solo, mut out) = after_a_lost_forward(3);
+        for attempt in ["the first request", "its unmarked retry"] {
+            for _ in 0..owners_asked {
+                let Some((to, Message::Forward { tag, request, .. })) = sends(&out).pop() else { panic!("{out:?}") };
+                assert!(request.retried, "{attempt} after {refusal:?}");
+                out = solo.receive(to, Message::Forwarded { tag, reply: Err(refusal.clone()) });
+            }
+            assert!(is_unknown(&out), "{attempt} after {refusal:?}: {out:?}");
+            out = solo.submit(add(false));
+        }
+    }
 }
