@@ -72,7 +72,7 @@ pub enum OpError {
     Timeout { write: bool, acks: u8, needed: u8, owners: u8, hints: u8, missed: MissedQuorum },
     /// The quorum can't be reached, because too many owners refused.
     #[error(
-        "{acks} of {owners} owners {}{}; the request needs {needed}{missed}. The others refused ({refused}). {}",
+        "{acks} of {owners} owners {}{}; the request needs {needed}{missed}. Too many refused ({refused}). {}",
         if *.write { "stored the write" } else { "answered" },
         hints_clause(*.hints),
         if *.write { "The write is not undone, and may be on more owners. To retry, use the same request id" }
