@@ -2,6 +2,7 @@
 
 use super::plan::Plan;
 use super::regions::RegionChange;
+use super::tables::Replication;
 use crate::cluster::ring::{Move, RING_WIDTH_MAX, Ring};
 use crate::cluster::{Copies, Refusal, State};
 use crate::model::id::{KeyspaceId, NodeId, RegionId};
@@ -55,57 +56,45 @@ impl State {
     /// The region that a keyspace moves into when `removed` goes. All partitions have their owners in the same regions.
     fn region_entered(&self, ring: &Ring, keyspace: KeyspaceId, removed: RegionId) -> Option<RegionId> {
         let (_, row) = ring.iter().next()?;
-        self.new_owners(row, self.width_wanted(keyspace), removed).pop().map(|owner| self.regions.of(owner))
+        let n = usize::from(self.copies_wanted(keyspace)?.n).min(row.len());
+        let last_owner = row.iter().filter(|node| self.regions.of(**node) != removed).take(n).last()?;
+        (!row[..n].contains(last_owner)).then(|| self.regions.of(*last_owner))
     }
 
-    /// Lists the fetches of a removal, and counts the copies that they create.
-    ///
-    /// The rings before and after show only the new owners of the widest keyspace. But a narrower one may move into the
-    /// next region. The first region that stays fetches too, because it takes over the requests of the removed one.
+    /// Lists the fetches of a removal, and counts the copies that they create. The rings before and after show only
+    /// those of the widest keyspace, but a narrower one may move into the next region.
     fn plan_fetches(&self, run: &mut RegionDryRun, ring: &Ring, removed: RegionId) {
-        let RegionDryRun { plan, lost, .. } = run;
-        let widths: BTreeSet<(u8, bool)> =
-            self.keyspaces.keys().map(|id| (self.width_wanted(*id), lost.contains(id))).collect();
-        let widest = widths.last().map_or(0, |(n, _)| usize::from(*n));
+        let RegionDryRun { plan, then, lost, .. } = run;
+        let change_of = |id: &KeyspaceId| {
+            let (now, then) = (self.copies_wanted(*id)?, then.copies_wanted(*id)?);
+            Some((Replication { now, then, ..self.replication(*id)? }, lost.contains(id)))
+        };
+        let changes: BTreeSet<(Replication, bool)> = self.keyspaces.keys().filter_map(change_of).collect();
         let is_removed = |node: &NodeId| self.regions.of(*node) == removed;
         let mut new_copies: BTreeMap<NodeId, u32> = BTreeMap::new();
         (plan.partitions, plan.moves) = (0, Vec::new());
         for (partition, row) in ring.iter() {
-            let loses: Vec<NodeId> = row.iter().take(widest).copied().filter(is_removed).collect();
-            if loses.is_empty() {
-                continue;
-            }
-            let staying = row.iter().copied().filter(|node| !is_removed(node));
-            let mut fetching: BTreeSet<NodeId> = staying.take(self.regions.copies.into()).collect();
-            let mut copying = BTreeSet::new();
-            for &(n, is_lost) in &widths {
-                let new_owners = self.new_owners(row, n, removed);
-                fetching.extend(&new_owners);
-                if !is_lost {
-                    copying.extend(new_owners);
-                }
+            let [mut losing, mut fetching, mut copying] = [const { BTreeSet::<NodeId>::new() }; 3];
+            for &(change, is_lost) in &changes {
+                let old = ring.owners(partition, change.now.n);
+                let staying = row.iter().copied().filter(|node| !is_removed(node));
+                let next: Vec<NodeId> = staying.take(change.then.n.into()).collect();
+                losing.extend(old.iter().copied().filter(is_removed));
+                copying.extend(next.iter().filter(|node| !is_lost && !old.contains(node)));
+                let in_region = |home| self.tables_between([old, &next], change, home).gainers();
+                fetching.extend(self.regions.homes().flat_map(in_region));
             }
             plan.partitions += u32::from(!copying.is_empty());
-            plan.moves.push(Move { partition, gains: fetching.into_iter().collect(), loses });
             for node in copying {
                 *new_copies.entry(node).or_default() += 1;
+            }
+            if !losing.is_empty() {
+                plan.moves.push(Move { partition, gains: Vec::from_iter(fetching), loses: Vec::from_iter(losing) });
             }
         }
         for load in &mut plan.loads {
             load.gains = new_copies.get(&load.node).copied().unwrap_or(0);
         }
         plan.moved = new_copies.values().sum();
-    }
-
-    /// The N of a keyspace once all requested changes are complete.
-    fn width_wanted(&self, keyspace: KeyspaceId) -> u8 {
-        self.copies_wanted(keyspace).map_or(0, |wanted| wanted.n)
-    }
-
-    /// The nodes that move up into the first `n` places of a ring's row when a region is removed.
-    fn new_owners(&self, row: &[NodeId], n: u8, removed: RegionId) -> Vec<NodeId> {
-        let n = usize::from(n).min(row.len());
-        let staying = row.iter().copied().filter(|node| self.regions.of(*node) != removed);
-        staying.take(n).filter(|node| !row[..n].contains(node)).collect()
     }
 }

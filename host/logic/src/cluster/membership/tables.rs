@@ -71,10 +71,20 @@ impl State {
 
     /// The tables for the requests of the region `home`. A region without copies uses those of the first region.
     fn tables(&self, partition: PartitionId, replication: Replication, home: RegionId) -> Tables<'_> {
-        let Replication { now, then, quorum_width } = replication;
+        let Replication { now, then, .. } = replication;
         let old = self.owners(partition, now.n);
         let next = self.change.as_ref().map_or(old, |change| change.next.owners(partition, then.n));
-        let [old, next] = [old, next].map(|table| self.places_at_home(table, quorum_width, home));
+        self.tables_between([old, next], replication, home)
+    }
+
+    /// Like [`Self::tables`], from the old and the next `owners` in all regions.
+    pub(super) fn tables_between<'a>(
+        &self,
+        owners: [&'a [NodeId]; 2],
+        replication: Replication,
+        home: RegionId,
+    ) -> Tables<'a> {
+        let [old, next] = owners.map(|table| self.places_at_home(table, replication.quorum_width, home));
         Tables::new(old, next, replication)
     }
 

@@ -27,6 +27,12 @@ fn remove(name: &str, dead: bool) -> Entry {
     Entry::Region { change: RegionChange::Remove { name: name.into(), dead }, seen: None }
 }
 
+fn create_linearizable(n: u8) -> Entry {
+    let plain = keyspace("locks", n, n / 2 + 1, n / 2 + 1);
+    let keyspace = Keyspace { kind: KeyspaceKind::Linearizable, durability: Durability::Sync, ..plain };
+    Entry::CreateKeyspace { keyspace }
+}
+
 fn begin_due(state: &mut State) {
     let entry = state.due().expect("a change is due");
     apply(state, &[entry]);
@@ -104,11 +110,11 @@ fn the_plan_of_a_removal_counts_only_new_copies() {
 
 #[test]
 fn the_plan_of_a_removal_lists_the_nodes_that_its_changes_wait_for() {
-    for n in [3, 6, 9] {
+    for wide in [3, 6, 9].into_iter().flat_map(|n| [create("wide", n, 2, 2), create_linearizable(n)]) {
         let mut start = two_regions(3);
         apply(&mut start, &[add("ap", &[8, 9, 10])]);
         complete_all(&mut start);
-        apply(&mut start, &[create("wide", n, 2, 2)]);
+        apply(&mut start, core::slice::from_ref(&wide));
         for name in ["eu", "us", "ap", "tie"] {
             let plan = start.plan_region(&RegionChange::Remove { name: name.into(), dead: false }).unwrap().plan;
             let planned: BTreeSet<NodeId> = (1..=10).map(NodeId).filter(|node| plan.fetched_by(*node) > 0).collect();
@@ -119,7 +125,7 @@ fn the_plan_of_a_removal_lists_the_nodes_that_its_changes_wait_for() {
                 awaited.extend(gainers(&state));
                 complete(&mut state);
             }
-            assert_eq!(planned, awaited, "N = {n}, without {name}");
+            assert_eq!(planned, awaited, "{wide:?}, without {name}");
         }
     }
 }
@@ -155,9 +161,7 @@ fn a_request_uses_the_owners_of_its_region_or_else_those_of_the_first() {
 #[test]
 fn a_linearizable_keyspace_needs_a_majority_of_all_regions() {
     let mut state = two_regions(3);
-    let keyspace =
-        Keyspace { kind: KeyspaceKind::Linearizable, durability: Durability::Sync, ..keyspace("locks", 6, 4, 4) };
-    apply(&mut state, &[Entry::CreateKeyspace { keyspace }]);
+    apply(&mut state, &[create_linearizable(6)]);
     let owners = state.owners_in(FIRST, KeyspaceId(3), US);
     assert_eq!((owners.read.len(), owners.r, state.is_regional(KeyspaceId(3))), (6, 4, false));
 }
