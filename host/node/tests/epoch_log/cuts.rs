@@ -155,3 +155,17 @@ async fn a_learner_catches_up_without_a_leader_and_a_removed_node_does_not() {
     tokio::join!(catches_up(&cluster, 6), cluster.makes_calls(7, Kind::Fetch, 2));
     assert_eq!(cluster.state(7), before);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn voters_that_have_just_failed_do_not_become_the_majority() {
+    let cluster = with_fixed_leader(5).await;
+    cluster.cut(2);
+    cluster.cut(3);
+    // Four members have three voters. Those would be the nodes 1 to 3, if all answered.
+    let leave = Entry::Change { request: ChangeRequest::Leave { node: NodeId(5), dead: false }, seen: None };
+    propose_with_retry(&cluster.logs[&1], leave).await;
+    let three_voters = || Some(cluster.logs[&1].status().voters).filter(|voters| voters.len() == 3);
+    let voters = wait("node 5 loses its vote", three_voters).await;
+    assert!(voters.contains(&NodeId(4)), "{voters:?}");
+    propose_with_retry(&cluster.logs[&4], create("later")).await;
+}

@@ -5,7 +5,7 @@ pub(super) mod fence;
 mod addresses;
 pub(super) mod admission;
 pub(super) mod contact;
+pub(super) mod election;
 pub(super) mod reconcile;
 pub(super) mod level;
-pub(super) mod election;
 pub(super) mod catch_up;

@@ -4,7 +4,6 @@
 //! elections and messages.
 
 use crate::cluster::epoch_log::shared::SharedLog;
-use crate::cluster::epoch_log::storage::Membership;
 use crate::cluster::epoch_log::wire::{PROBE_WAIT, Probed};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use mks_logic::cluster::VOTERS_MAX;
@@ -107,18 +106,8 @@ async fn campaign(core: &SharedLog) {
 /// Probes the other voters until a majority `agrees`, this node included. Gives up after [`PROBE_WAIT`], or when the
 /// answer no longer `matters`.
 async fn majority_agrees(core: &SharedLog, agrees: impl Fn(&Probed) -> bool, matters: impl Fn() -> bool) -> bool {
-    let counted = async {
-        let me = core.options.node.0;
-        let membership = core.membership();
-        let others = membership.voter_ids().filter(|voter| *voter != me);
-        let mut answers: FuturesUnordered<_> = others.map(|voter| probe_until(core, voter, &agrees)).collect();
-        let mut agreed = BTreeSet::from([me]);
-        while !is_majority(&membership, &agreed)
-            && let Some(voter) = answers.next().await
-        {
-            agreed.insert(voter);
-        }
-    };
+    let membership = core.membership();
+    let counted = probe_majorities(core, membership.membership().get_joint_config(), agrees);
     let obsolete = async {
         while matters() {
             sleep(POLL_INTERVAL).await;
@@ -131,6 +120,26 @@ async fn majority_agrees(core: &SharedLog, agrees: impl Fn(&Probed) -> bool, mat
     }
 }
 
+/// Whether majorities of the present voters and of the `next` ones answer a probe within [`PROBE_WAIT`].
+pub(super) async fn both_majorities_answer(core: &SharedLog, next: &BTreeSet<u64>) -> bool {
+    let mut voter_sets = core.membership().membership().get_joint_config().clone();
+    voter_sets.push(next.clone());
+    timeout(PROBE_WAIT, probe_majorities(core, &voter_sets, |_| true)).await.is_ok()
+}
+
+/// Probes voters until a majority of each set `agrees`. While the voters change, there are two sets.
+async fn probe_majorities(core: &SharedLog, voter_sets: &[BTreeSet<u64>], agrees: impl Fn(&Probed) -> bool) {
+    let me = core.options.node.0;
+    let others: BTreeSet<u64> = voter_sets.iter().flatten().copied().filter(|voter| *voter != me).collect();
+    let mut answers: FuturesUnordered<_> = others.into_iter().map(|voter| probe_until(core, voter, &agrees)).collect();
+    let mut agreed = BTreeSet::from([me]);
+    while !is_majority(voter_sets, &agreed)
+        && let Some(voter) = answers.next().await
+    {
+        agreed.insert(voter);
+    }
+}
+
 async fn probe_until(core: &SharedLog, voter: u64, agrees: &impl Fn(&Probed) -> bool) -> u64 {
     while !core.probe(NodeId(voter)).await.is_some_and(|probed| agrees(&probed)) {
         sleep(POLL_INTERVAL).await;
@@ -138,8 +147,6 @@ async fn probe_until(core: &SharedLog, voter: u64, agrees: &impl Fn(&Probed) -> 
     voter
 }
 
-/// While the voters change, `nodes` must be a majority of the old ones and of the next ones.
-fn is_majority(membership: &Membership, nodes: &BTreeSet<u64>) -> bool {
-    let configs = membership.membership().get_joint_config();
-    configs.iter().all(|voters| 2 * voters.intersection(nodes).count() > voters.len())
+fn is_majority(voter_sets: &[BTreeSet<u64>], nodes: &BTreeSet<u64>) -> bool {
+    voter_sets.iter().all(|voters| 2 * voters.intersection(nodes).count() > voters.len())
 }
