@@ -13,6 +13,7 @@ use crate::invariants::{Invariant, Replied, Verdict};
 use crate::sim_state::SimState;
 use crate::sim_state::expiry::by_value;
 use mks_logic::model::id::NodeId;
+use mks_logic::model::version::Timestamp;
 use mks_logic::protocol::answer::Answer;
 use mks_logic::protocol::job::WriteJob;
 use std::collections::BTreeSet;
@@ -21,6 +22,15 @@ use std::collections::BTreeSet;
 pub(crate) struct Expiry {
     /// The values whose lifetime a touch may have extended.
     touched: BTreeSet<u64>,
+    /// The values that each touch has stored, by its number. The time in its reply may be that of two nodes' values.
+    stored: BTreeSet<(u64, Timestamp)>,
+}
+
+impl Expiry {
+    /// Whether the touch with the number `touch` has stored another value than `shown`, from the same time.
+    fn has_touched_another(&self, touch: u64, shown: Timestamp) -> bool {
+        self.stored.iter().any(|(by, stored)| *by == touch && stored.written == shown.written && *stored != shown)
+    }
 }
 
 impl Invariant for Expiry {
@@ -29,8 +39,10 @@ impl Invariant for Expiry {
     }
 
     fn committed(&mut self, _sim: &SimState, _node: NodeId, group: &[WriteJob]) -> Verdict {
-        let touched = group.iter().filter(|job| job.version.is_touched());
-        self.touched.extend(touched.filter_map(|job| job.version.value.as_deref()).map(number));
+        for version in group.iter().map(|job| &job.version).filter(|version| version.is_touched()) {
+            self.touched.extend(version.value.as_deref().map(number));
+            self.stored.extend(version.expires_ms.checked_sub(TOUCHED_MS).map(|touch| (touch, version.timestamp())));
+        }
         Ok(())
     }
 
@@ -49,13 +61,14 @@ impl Invariant for Expiry {
             let precedes = |shown: &Touch, touch: &Touch| {
                 sim.binds(shown.home, touch.home) && shown.acked.is_some_and(|(ended, _)| ended < touch.began)
             };
-            let is_missed = |touch: &&Touch| {
+            let is_missed = |(number, touch): &(u64, &Touch)| {
                 touch.key == *key
                     && sim.binds(touch.home, home)
                     && touch.acked.is_some_and(|(ended, written)| ended < began && written == version.written)
                     && shown.is_none_or(|shown| precedes(shown, touch))
+                    && !self.has_touched_another(*number, version.timestamp())
             };
-            if let Some(touch) = touches.iter().find(is_missed) {
+            if let Some((_, touch)) = (0..).zip(touches).find(is_missed) {
                 return Err(format!("{} shows {version:?} after {touch:?}", replied.node));
             }
         }
