@@ -34,6 +34,8 @@ mutations! {
     /// Injected bug: the coordinator retries a write with a new timestamp because one replica rejected it as stale,
     /// although a majority of replicas have already stored it. At that point the timestamp must be final.
     OrderForgotten, "order-forgotten";
+    /// Injected bug: a node that has lost the reply to a forwarded write says that it reaches no owner.
+    LostForwardDenied, "lost-forward-denied";
     /// Injected bug: a restarted node keeps its incarnation (start number), so it reuses version ids (dots).
     SameIncarnation, "same-incarnation";
     /// Injected bug: the coordinator counts one replica's acknowledgement twice.

@@ -124,6 +124,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<durability::dots::Dots>::default(),
         Box::<cluster::drops::Drops>::default(),
         Box::<cluster::epochs::Epochs>::default(),
+        Box::<node::refusals::Refusals>::default(),
         Box::<consistency::expiry::Expiry>::default(),
         Box::<consistency::filters::Filters>::default(),
         Box::<cluster::forks::SameRing>::default(),

@@ -54,6 +54,7 @@ static DIRECTED: &[Scenario] = &[
     scenario("failing-resolver", failing_resolver, &[Bug::MergeOne, Bug::MergeNothing]),
     scenario("joins", joins, &[Bug::JoinNewTimestamp]),
     scenario("counters", counters, &[Bug::ApplyTwice, Bug::ApplyAgain, Bug::NoReceipts, Bug::ViewUnjoined]),
+    scenario("lost-forwards", lost_forwards, &[Bug::LostForwardDenied]),
     scenario("stale-sets", stale_sets, &[Bug::ApplyBlind, Bug::ApplyUnread, Bug::CutoffLost]),
     scenario("sessions", sessions, &[Bug::SessionForgets]),
     scenario(
@@ -242,6 +243,12 @@ fn joins(seed: u64) -> Plan {
 /// Increments of one counter overlap, and crashes make clients retry them.
 fn counters(seed: u64) -> Plan {
     Plan { keys: 1, lasting_us: 20 * MS, ..busy(seed, Workload::Counts, &[Fault::Kill]) }
+}
+
+/// Most nodes own no copy of a counter, and lose their links to the owners while they forward increments.
+fn lost_forwards(seed: u64) -> Plan {
+    let plan = busy(seed, Workload::Counts, &[Fault::Break, Fault::Isolate, Fault::Kill, Fault::DiskFull]);
+    Plan { nodes: 5, quorums: (2, 1, 2), ..plan }
 }
 
 /// Clients change and delete sets through owners that have missed earlier operations. No read repair helps them.

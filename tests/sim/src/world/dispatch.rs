@@ -7,6 +7,7 @@ use crate::mutation::Mutation;
 use crate::plan::MS;
 use crate::sim_state::Phase;
 use mks_logic::model::id::NodeId;
+use mks_logic::protocol::error::{MissedQuorum, OpError};
 use mks_logic::protocol::event::{Effect, Input};
 use mks_logic::protocol::message::Message;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -132,7 +133,11 @@ impl World {
             Effect::Datagram { to, data } => self.datagram(id, to, &data),
             Effect::Disk(job) => self.submit_job(id, job),
             Effect::Propose { entry } => self.propose_lossy(entry),
-            Effect::Reply { ticket, reply } => {
+            Effect::Reply { ticket, mut reply } => {
+                let is_unknown = matches!(reply, Err(OpError::Timeout { missed: MissedQuorum::Unknown, .. }));
+                if is_unknown && mutation == Some(Mutation::LostForwardDenied) {
+                    reply = Err(OpError::NoOwner);
+                }
                 self.replied(id, ticket, &reply);
                 if mutation == Some(Mutation::ReplyTwice) {
                     self.replied(id, ticket, &reply);

@@ -9,3 +9,4 @@ pub(super) mod future;
 pub(super) mod digests;
 pub(super) mod meta_cache;
 pub(super) mod local;
+pub(super) mod refusals;
