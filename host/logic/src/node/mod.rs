@@ -173,7 +173,7 @@ pub(crate) enum OpKind {
         place: (KeyspaceId, PartitionId),
         tried: BTreeSet<NodeId>,
         /// An earlier attempt may have been applied, so no error may say that nothing was done.
-        is_retry: bool,
+        may_have_run: bool,
     },
 }
 

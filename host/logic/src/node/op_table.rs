@@ -159,6 +159,7 @@ pub(crate) fn prefer_unknown(unknown: Option<OpError>, error: OpError) -> OpErro
         error,
         OpError::Busy { .. }
             | OpError::ClockOff { .. }
+            | OpError::Forming { .. }
             | OpError::NotAdmitted
             | OpError::NoDot { .. }
             | OpError::NoOwner

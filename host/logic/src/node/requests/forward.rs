@@ -3,8 +3,10 @@
 use crate::model::id::{Incarnation, KeyspaceId, NodeId, PartitionId};
 use crate::model::impossible::impossible;
 use crate::model::time::MonoUs;
+use crate::node::op_table::prefer_unknown;
 use crate::node::shared::ranking::Work;
 use crate::node::{Client, Node, Op, OpKind, Step};
+use crate::port::TypeError;
 use crate::protocol::answer::Reply;
 use crate::protocol::error::OpError;
 use crate::protocol::message::{Message, Tag};
@@ -57,7 +59,7 @@ impl Node {
             request.retried = true;
         }
         let is_handover = !typed && !request.operation.reads() && self.owns(&request, place);
-        let (to, incarnation, is_retry) = match (before.or_else(|| self.handed_over_to(&request)), to) {
+        let (to, incarnation, may_have_run) = match (before.or_else(|| self.handed_over_to(&request)), to) {
             (Some((node, incarnation)), _) if self.view.is_linked(node) => (node, incarnation, true),
             (Some(_), _) => return Err(self.unknown_outcome(&request)),
             (None, to) => {
@@ -80,7 +82,7 @@ impl Node {
         self.send_forward(
             step,
             (waiter, deadline),
-            OpKind::Forward { to, request, place, tried, is_retry },
+            OpKind::Forward { to, request, place, tried, may_have_run },
             incarnation,
         );
         Ok(())
@@ -160,17 +162,15 @@ impl Node {
 
     /// Handles the reply of the owner that a request was forwarded to.
     pub(crate) fn on_forwarded(&mut self, step: &mut Step<'_>, tag: Tag, from: NodeId, reply: Reply) {
-        let Some(Op { kind: OpKind::Forward { to, is_retry, request, .. }, .. }) = self.ops.get(&tag) else { return };
+        let Some(Op { kind: OpKind::Forward { to, may_have_run, request, .. }, .. }) = self.ops.get(&tag) else {
+            return;
+        };
         match reply {
             _ if *to != from => {}
             reply if self.forwards_linearizable(tag) => self.linearizable_forwarded(step, tag, reply),
             // The retry wrote nothing, but the first attempt may have.
-            Err(error) if *is_retry && is_local_failure(&error) => {
+            Err(error) if *may_have_run && is_local_failure(&error) => {
                 self.forward_to_next(step, tag, self.can_dedup(request), error);
-            }
-            // The owner has not asked about earlier attempts.
-            Err(OpError::Busy { .. } | OpError::Forming { .. }) if *is_retry => {
-                self.finish(step, tag, Err(self.unknown_outcome(request)));
             }
             // Nothing was written, so try another owner.
             Err(error) if is_local_failure(&error) => {
@@ -180,8 +180,21 @@ impl Node {
                 }
                 self.forward_to_next(step, tag, true, error);
             }
-            reply => self.finish(step, tag, reply),
+            reply => self.relay_reply(step, tag, reply),
         }
+    }
+
+    /// Ends a forwarded request with the owner's reply, unless that would deny an earlier attempt.
+    pub(super) fn relay_reply(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
+        let Some(Op { kind: OpKind::Forward { request, may_have_run, .. }, .. }) = self.ops.get(&tag) else {
+            return impossible();
+        };
+        let reply = reply.map_err(|error| match error {
+            // A data type sees an operation only after the owner has found no earlier attempt.
+            OpError::Type { error: TypeError::Refused(_) } => error,
+            error => prefer_unknown(may_have_run.then(|| self.unknown_outcome(request)), error),
+        });
+        self.finish(step, tag, reply);
     }
 
     /// Forwards a read again after the owner has reconnected, because the reply may have been lost. A write is not
@@ -212,13 +225,13 @@ impl Node {
     /// Forwards the request to the next owner after an attempt has ended with `error`. Fails the request if no owner is
     /// left, or `may_retry` is false. Once an attempt may have been applied, that error is "outcome unknown".
     fn forward_to_next(&mut self, step: &mut Step<'_>, tag: Tag, may_retry: bool, error: OpError) {
-        let Some(Op { waiter, deadline, kind: OpKind::Forward { request, place, tried, is_retry, .. }, .. }) =
+        let Some(Op { waiter, deadline, kind: OpKind::Forward { request, place, tried, may_have_run, .. }, .. }) =
             self.ops.remove(tag)
         else {
             return impossible();
         };
         let (writes, was_refused) = (!request.operation.reads(), is_local_failure(&error));
-        let may_have_run = writes && (is_retry || !was_refused);
+        let may_have_run = writes && (may_have_run || !was_refused);
         let error = match error {
             _ if may_have_run => self.unknown_outcome(&request),
             OpError::NotAdmitted if writes && self.view.state.regions.exist() => OpError::NoAdmittedOwner,

@@ -21,7 +21,6 @@ use crate::node::shared::ranking::Work;
 use crate::node::subsystems::acceptor::VoteRecipient;
 use crate::node::subsystems::proposer::{PaxosTarget, found};
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
-use crate::port::TypeError;
 use crate::protocol::answer::Reply;
 use crate::protocol::error::OpError;
 use crate::protocol::message::{Message, PaxosAsk, Tag, Vote, Want};
@@ -81,7 +80,7 @@ impl Node {
     }
 
     /// Forwards a request to the first fit owner of `key` that is not in `tried`, or coordinates it here.
-    /// `is_retry` is true if an owner in `tried` may have applied the request.
+    /// `may_have_run` is true if an owner in `tried` may have applied the request.
     fn route_linearizable(
         &mut self,
         step: &mut Step<'_>,
@@ -89,7 +88,7 @@ impl Node {
         request: Request,
         key: Key,
         mut tried: BTreeSet<NodeId>,
-        is_retry: bool,
+        may_have_run: bool,
     ) -> Result<(), OpError> {
         let place @ (keyspace, partition) = self.view.place_of(&key);
         let Owners { read: owners, r: majority, .. } = self.view.state.owners_of(partition, keyspace);
@@ -114,7 +113,7 @@ impl Node {
         let wait_us =
             self.take_over_us(step, &request, owners, majority, to).min(deadline.saturating_sub(step.now.mono_us) / 2);
         tried.insert(to);
-        let forward = OpKind::Forward { to, request, place, tried, is_retry };
+        let forward = OpKind::Forward { to, request, place, tried, may_have_run };
         let tag = self.send_forward(step, client, forward, Incarnation(0));
         // A timer that is due at once could pass the request around without end, within one step.
         self.ops.hedges.insert((step.now.mono_us + wait_us.max(1), tag));
@@ -163,27 +162,22 @@ impl Node {
 
     /// Handles the reply to a linearizable request that this node has forwarded.
     pub(crate) fn linearizable_forwarded(&mut self, step: &mut Step<'_>, tag: Tag, reply: Reply) {
-        let Some(Op { kind: OpKind::Forward { request, is_retry, .. }, .. }) = self.ops.get(&tag) else {
-            return impossible();
-        };
-        let unknown = is_retry.then(|| self.unknown_outcome(request));
         match reply {
             Err(error) if is_local_failure(&error) => self.take_over(step, tag, false),
-            reply @ (Ok(_) | Err(OpError::Type { error: TypeError::Refused(_) })) => self.finish(step, tag, reply),
-            Err(error) => self.finish(step, tag, Err(prefer_unknown(unknown, error))),
+            reply => self.relay_reply(step, tag, reply),
         }
         self.ops.drop_ended_hedges();
     }
 
     /// Gives up on the owner that a linearizable request was forwarded to, and passes the request to the next owner.
-    /// `may_have_run` is false if the first owner has reported that it did nothing.
-    pub(crate) fn take_over(&mut self, step: &mut Step<'_>, tag: Tag, may_have_run: bool) {
-        let Some(Op { waiter, deadline, kind: OpKind::Forward { request, tried, is_retry, .. }, .. }) =
+    /// `may_have_run_there` is false if the first owner has reported that it did nothing.
+    pub(crate) fn take_over(&mut self, step: &mut Step<'_>, tag: Tag, may_have_run_there: bool) {
+        let Some(Op { waiter, deadline, kind: OpKind::Forward { request, tried, may_have_run, .. }, .. }) =
             self.ops.remove(tag)
         else {
             return impossible();
         };
-        self.route_again(step, (waiter, deadline), request, tried, is_retry || may_have_run);
+        self.route_again(step, (waiter, deadline), request, tried, may_have_run || may_have_run_there);
     }
 
     /// Passes the requests of a failed round to a faster proposer. On a busy key, that one would abort all further
@@ -220,10 +214,10 @@ impl Node {
         may_have_run: bool,
     ) {
         let Some(key) = request.operation.key().cloned() else { return impossible() };
-        let is_retry = may_have_run && !request.operation.reads();
-        request.retried |= is_retry;
-        let unknown = is_retry.then(|| self.unknown_outcome(&request));
-        if let Err(error) = self.route_linearizable(step, (waiter, deadline), request, key, tried, is_retry) {
+        let may_have_run = may_have_run && !request.operation.reads();
+        request.retried |= may_have_run;
+        let unknown = may_have_run.then(|| self.unknown_outcome(&request));
+        if let Err(error) = self.route_linearizable(step, (waiter, deadline), request, key, tried, may_have_run) {
             self.reply(step, waiter, Err(prefer_unknown(unknown, error)));
         }
     }

@@ -6,6 +6,7 @@ use crate::index::receipt::{KEPT_MS, ReceiptId};
 use crate::model::id::{Key, NodeId};
 use crate::model::record::Record;
 use crate::model::time::Hlc;
+use crate::port::TypeError;
 use crate::protocol::answer::Answer;
 use crate::protocol::error::OpError;
 use crate::protocol::event::{Effect, Input};
@@ -266,7 +267,11 @@ fn an_operation_has_an_unknown_outcome_if_no_owner_is_left_after_a_lost_link() {
 #[test]
 fn the_refusals_of_other_owners_do_not_hide_an_attempt_on_a_lost_link() {
     let full = OpError::NoDot { refused: "its disk is full".into() };
-    for (refusal, owners_asked) in [(full, 2), (OpError::NotAdmitted, 2), (OpError::Busy { operations: 1 }, 1)] {
+    let quarantined = OpError::Type { error: TypeError::Quarantined("tally".into()) };
+    let failed_read = Request::new(Operation::Get { key: tally() }).unknown_outcome(&formed(4, (3, 2, 2)), N2);
+    let busy = OpError::Busy { operations: 1 };
+    for (refusal, owners_asked) in [(full, 2), (OpError::NotAdmitted, 2), (busy, 1), (quarantined, 1), (failed_read, 1)]
+    {
         let (mut solo, mut out) = after_a_lost_forward(3);
         for attempt in ["the first request", "its unmarked retry"] {
             for _ in 0..owners_asked {
@@ -278,4 +283,13 @@ fn the_refusals_of_other_owners_do_not_hide_an_attempt_on_a_lost_link() {
             out = solo.submit(add(false));
         }
     }
+}
+
+#[test]
+fn the_rejection_of_a_data_type_reaches_the_client_after_a_lost_link() {
+    let (mut solo, out) = after_a_lost_forward(3);
+    let Some((to, Message::Forward { tag, .. })) = sends(&out).pop() else { panic!("{out:?}") };
+    let rejection = Err(OpError::Type { error: TypeError::Refused("the tally would overflow".into()) });
+    let out = solo.receive(to, Message::Forwarded { tag, reply: rejection });
+    assert!(matches!(reply(&out), Some(Err(OpError::Type { error: TypeError::Refused(_) }))), "{out:?}");
 }
