@@ -2,8 +2,8 @@
 
 use super::net::{Cluster, create, memory, propose_with_retry, wait};
 use bytes::Bytes;
-use mks::cluster::epoch_log::{EpochLog, ProposeError, Timing};
-use mks_logic::cluster::Entry;
+use mks::cluster::epoch_log::{EpochLog, Kind, ProposeError, Timing};
+use mks_logic::cluster::{ChangeRequest, Entry};
 use mks_logic::model::id::NodeId;
 use mks_logic::port::{Batch, Durability, Read, Store, StoreError, StoreStats, Table, Visit};
 use std::sync::{Arc, Mutex, Weak};
@@ -44,6 +44,23 @@ async fn an_idle_leader_gives_way_when_writes_of_data_hang() {
     wait("another node leads", || cluster.leader().filter(|leader| *leader != 1)).await;
     propose_with_retry(&cluster.logs[&2], create("kept")).await;
     assert!(cluster.state(2).keyspace("refused").is_none());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn voters_with_stalled_disks_do_not_become_the_majority() {
+    let mut cluster = Cluster::new(5);
+    cluster.only_candidate = Some(1);
+    let cluster = cluster.formed().await;
+    cluster.write_waits.lock().unwrap().extend([2, 3].map(|node| (node, Duration::from_secs(60))));
+    // Four members have three voters: the nodes 1 to 3.
+    let leave = Entry::Change { request: ChangeRequest::Leave { node: NodeId(5), dead: false }, seen: None };
+    propose_with_retry(&cluster.logs[&1], leave).await;
+    // A probe has the form of a request for a vote.
+    cluster.makes_calls(1, Kind::Vote, 20).await;
+    let voters = || cluster.logs[&1].status().voters.len();
+    assert_eq!(voters(), 5);
+    cluster.write_waits.lock().unwrap().clear();
+    wait("node 5 loses its vote", || (voters() == 3).then_some(())).await;
 }
 
 /// A store whose writes can hang.

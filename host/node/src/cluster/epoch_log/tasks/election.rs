@@ -1,7 +1,8 @@
-//! Decides when a voter begins an election (Raft's pre-vote), and when a leader gives way (check quorum).
+//! Probes the voters to decide when one begins an election (Raft's pre-vote), when a leader gives way (check quorum),
+//! and when the voters may change.
 //!
-//! openraft 0.9 has neither, so its own election timer is off. Nothing here can break Raft's safety: it only delays
-//! elections and messages.
+//! openraft 0.9 has none of these checks, so its own election timer is off. Nothing here can break Raft's safety: it
+//! only delays elections, messages and changes.
 
 use crate::cluster::epoch_log::shared::SharedLog;
 use crate::cluster::epoch_log::wire::{PROBE_WAIT, Probed};
@@ -63,9 +64,12 @@ async fn reason_to_give_way(core: &SharedLog) -> Option<&'static str> {
         let silence_ms = core.raft.metrics().borrow().millis_since_quorum_ack;
         core.is_leader() && silence_ms.is_none_or(|silence_ms| silence_ms > DOUBT_AFTER_MS)
     };
-    let can_follow = |probed: &Probed| probed.view.is_none_or(|view| !view.is_stalled);
     let has_majority = majority_agrees(core, can_follow, is_in_doubt).await || !is_in_doubt();
     (!has_majority).then_some("no majority of the voters answers")
+}
+
+fn can_follow(probed: &Probed) -> bool {
+    probed.view.is_none_or(|view| !view.is_stalled)
 }
 
 fn is_election_due(core: &SharedLog) -> bool {
@@ -120,11 +124,11 @@ async fn majority_agrees(core: &SharedLog, agrees: impl Fn(&Probed) -> bool, mat
     }
 }
 
-/// Whether majorities of the present voters and of the `next` ones answer a probe within [`PROBE_WAIT`].
-pub(super) async fn both_majorities_answer(core: &SharedLog, next: &BTreeSet<u64>) -> bool {
+/// Whether majorities of the present voters and of the `next` ones report a working disk within [`PROBE_WAIT`].
+pub(super) async fn both_majorities_can_follow(core: &SharedLog, next: &BTreeSet<u64>) -> bool {
     let mut voter_sets = core.membership().membership().get_joint_config().clone();
     voter_sets.push(next.clone());
-    timeout(PROBE_WAIT, probe_majorities(core, &voter_sets, |_| true)).await.is_ok()
+    timeout(PROBE_WAIT, probe_majorities(core, &voter_sets, can_follow)).await.is_ok()
 }
 
 /// Probes voters until a majority of each set `agrees`. While the voters change, there are two sets.

@@ -4,7 +4,7 @@
 //! made twice, because the state machine rejects outdated entries.
 
 use super::contact::ReachabilityLog;
-use super::election::both_majorities_answer;
+use super::election::both_majorities_can_follow;
 use crate::cluster::epoch_log::propose::has_majority;
 use crate::cluster::epoch_log::shared::{SharedLog, wait_for_change};
 use crate::os::clock::wall_ms;
@@ -175,9 +175,9 @@ async fn reconcile_members(core: &SharedLog, state: &State, seen: &mut LeaderObs
     let Some((change, what)) = change.filter(|(_, what)| seen.backoffs.is_due(what, Instant::now())) else { return };
     // A voter may have died since its last answer. Raft can't take back a change, and commits nothing until it ends.
     if let ChangeMembers::ReplaceAllVoters(next) = &change
-        && !both_majorities_answer(core, next).await
+        && !both_majorities_can_follow(core, next).await
     {
-        return seen.backoffs.record(what, Err("too few voters answer".to_owned()), Instant::now());
+        return seen.backoffs.record(what, Err("too few voters answer and can write".to_owned()), Instant::now());
     }
     let changed = match timeout(CHANGE_WAIT, core.raft.change_membership(change, true)).await {
         Ok(Ok(_)) => Ok(()),
