@@ -46,15 +46,19 @@ async fn an_idle_leader_gives_way_when_writes_of_data_hang() {
     assert!(cluster.state(2).keyspace("refused").is_none());
 }
 
+/// Asks node 5 of five to leave. Four members have three voters: the nodes 1 to 3, if all answer.
+async fn ask_last_voter_to_leave(cluster: &Cluster) {
+    let leave = Entry::Change { request: ChangeRequest::Leave { node: NodeId(5), dead: false }, seen: None };
+    propose_with_retry(&cluster.logs[&1], leave).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn voters_with_stalled_disks_do_not_become_the_majority() {
     let mut cluster = Cluster::new(5);
     cluster.only_candidate = Some(1);
     let cluster = cluster.formed().await;
     cluster.write_waits.lock().unwrap().extend([2, 3].map(|node| (node, Duration::from_secs(60))));
-    // Four members have three voters: the nodes 1 to 3.
-    let leave = Entry::Change { request: ChangeRequest::Leave { node: NodeId(5), dead: false }, seen: None };
-    propose_with_retry(&cluster.logs[&1], leave).await;
+    ask_last_voter_to_leave(&cluster).await;
     // A probe has the form of a request for a vote.
     cluster.makes_calls(1, Kind::Vote, 20).await;
     let voters = || cluster.logs[&1].status().voters.len();
@@ -125,4 +129,23 @@ async fn the_log_continues_while_the_disk_of_its_first_leader_hangs() {
     assert_eq!(refused, Err(ProposeError::Stalled(NodeId(1))));
     drop(hang);
     assert!(cluster.converged().await.keyspace("meanwhile").is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn voters_that_have_not_noticed_their_hung_disks_do_not_become_the_majority() {
+    let disks = [2, 3].map(|node| (node, Arc::new(Disk { memory: memory(), hang: Mutex::default() })));
+    let mut cluster = Cluster::new(5);
+    cluster.only_candidate = Some(1);
+    for (node, disk) in &disks {
+        cluster.stores.insert(*node, disk.clone());
+    }
+    let cluster = cluster.formed().await;
+    // A new leader waits before it changes the voters. They would notice the hang in that time.
+    sleep(IDLE).await;
+    let _hangs = disks.map(|(_, disk)| disk.hang());
+    ask_last_voter_to_leave(&cluster).await;
+    let three_voters = || Some(cluster.logs[&1].status().voters).filter(|voters| voters.len() == 3);
+    let voters = wait("node 5 loses its vote", three_voters).await;
+    assert!(voters.contains(&NodeId(4)), "{voters:?}");
+    propose_with_retry(&cluster.logs[&4], create("later")).await;
 }

@@ -111,7 +111,7 @@ async fn campaign(core: &SharedLog) {
 /// answer no longer `matters`.
 async fn majority_agrees(core: &SharedLog, agrees: impl Fn(&Probed) -> bool, matters: impl Fn() -> bool) -> bool {
     let membership = core.membership();
-    let counted = probe_majorities(core, membership.membership().get_joint_config(), agrees);
+    let counted = probe_majorities(core, membership.membership().get_joint_config(), |_, probed| agrees(probed));
     let obsolete = async {
         while matters() {
             sleep(POLL_INTERVAL).await;
@@ -124,15 +124,21 @@ async fn majority_agrees(core: &SharedLog, agrees: impl Fn(&Probed) -> bool, mat
     }
 }
 
-/// Whether majorities of the present voters and of the `next` ones report a working disk within [`PROBE_WAIT`].
-pub(super) async fn both_majorities_can_follow(core: &SharedLog, next: &BTreeSet<u64>) -> bool {
+/// Whether majorities of the present voters and of the `next` ones catch up and report a working disk, within
+/// [`PROBE_WAIT`].
+pub(super) async fn both_majorities_can_follow(
+    core: &SharedLog,
+    next: &BTreeSet<u64>,
+    has_caught_up: impl Fn(u64) -> bool,
+) -> bool {
     let mut voter_sets = core.membership().membership().get_joint_config().clone();
     voter_sets.push(next.clone());
-    timeout(PROBE_WAIT, probe_majorities(core, &voter_sets, can_follow)).await.is_ok()
+    let is_ready = |voter: u64, probed: &Probed| has_caught_up(voter) && can_follow(probed);
+    timeout(PROBE_WAIT, probe_majorities(core, &voter_sets, is_ready)).await.is_ok()
 }
 
 /// Probes voters until a majority of each set `agrees`. While the voters change, there are two sets.
-async fn probe_majorities(core: &SharedLog, voter_sets: &[BTreeSet<u64>], agrees: impl Fn(&Probed) -> bool) {
+async fn probe_majorities(core: &SharedLog, voter_sets: &[BTreeSet<u64>], agrees: impl Fn(u64, &Probed) -> bool) {
     let me = core.options.node.0;
     let others: BTreeSet<u64> = voter_sets.iter().flatten().copied().filter(|voter| *voter != me).collect();
     let mut answers: FuturesUnordered<_> = others.into_iter().map(|voter| probe_until(core, voter, &agrees)).collect();
@@ -144,8 +150,8 @@ async fn probe_majorities(core: &SharedLog, voter_sets: &[BTreeSet<u64>], agrees
     }
 }
 
-async fn probe_until(core: &SharedLog, voter: u64, agrees: &impl Fn(&Probed) -> bool) -> u64 {
-    while !core.probe(NodeId(voter)).await.is_some_and(|probed| agrees(&probed)) {
+async fn probe_until(core: &SharedLog, voter: u64, agrees: &impl Fn(u64, &Probed) -> bool) -> u64 {
+    while !core.probe(NodeId(voter)).await.is_some_and(|probed| agrees(voter, &probed)) {
         sleep(POLL_INTERVAL).await;
     }
     voter

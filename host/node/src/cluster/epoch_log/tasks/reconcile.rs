@@ -173,9 +173,11 @@ async fn reconcile_members(core: &SharedLog, state: &State, seen: &mut LeaderObs
     let metrics = core.metrics();
     let change = next_change(core, &metrics, state, seen);
     let Some((change, what)) = change.filter(|(_, what)| seen.backoffs.is_due(what, Instant::now())) else { return };
+    // A voter needs seconds to notice that its disk has stalled. Only a stored entry shows that it works.
+    let has_caught_up = |voter: u64| matched_index(&core.metrics(), voter) >= metrics.last_log_index;
     // A voter may have died since its last answer. Raft can't take back a change, and commits nothing until it ends.
     if let ChangeMembers::ReplaceAllVoters(next) = &change
-        && !both_majorities_can_follow(core, next).await
+        && !both_majorities_can_follow(core, next, has_caught_up).await
     {
         return seen.backoffs.record(what, Err("too few voters answer and can write".to_owned()), Instant::now());
     }
