@@ -75,7 +75,8 @@ pub enum OpError {
         "{acks} of {owners} owners {}{}; the request needs {needed}{missed}. Too many refused ({refused}). {}",
         if *.write { "stored the write" } else { "answered" },
         hints_clause(*.hints),
-        if *.write { "The write is not undone, and may be on more owners. To retry, use the same request id" }
+        if *.write { "The write is not undone, and may be on more owners. If it has a request id, send it again with \
+                      that id and the option `retried`" }
         else { "Nothing was changed" }
     )]
     QuorumLost { write: bool, acks: u8, needed: u8, owners: u8, hints: u8, missed: MissedQuorum, refused: String },
@@ -121,7 +122,11 @@ pub enum OpError {
     InProgress,
     /// The error for a retried CRDT update, when it is still unknown whether an earlier attempt was applied. This
     /// attempt was not applied.
-    #[error("{}; this attempt changed nothing. Send it again with the same request id, to any node", attempt(.silent))]
+    #[error(
+        "{}; this attempt changed nothing. Send it again with the same request id and the option `retried`, to any \
+         node",
+        attempt(.silent)
+    )]
     EarlierAttempt { silent: Vec<NodeId> },
     /// This node's wall clock differs too much from those of most other nodes. A negative offset means that this node's
     /// clock is behind.
@@ -191,9 +196,13 @@ const fn timeout_advice(write: bool, missed: MissedQuorum) -> &'static str {
     match (write, missed) {
         (false, _) => "Nothing was changed; the request can be sent again",
         (true, MissedQuorum::Unknown) => {
-            "The write may be on any of them. To retry, send it to this node again with the same request id"
+            "The write may be on any of them. If it has a request id, send it to this node again with that id and \
+             the option `retried`"
         }
-        (true, _) => "The write may be on more of them. To retry, send it to this node again with the same request id",
+        (true, _) => {
+            "The write may be on more of them. If it has a request id, send it to this node again with that id and \
+             the option `retried`"
+        }
     }
 }
 
