@@ -134,9 +134,10 @@ impl Regions {
     /// If another region is being removed, or no other one holds data.
     pub fn check_removable(&self, region: &Region) -> Result<(), Refusal> {
         match self.leaving() {
-            Some(other) if other.id != region.id => {
-                Err(invalid(format!("region {:?} is still being removed; wait until it is gone", other.name)))
-            }
+            Some(other) if other.id != region.id => Err(invalid(format!(
+                "region {:?} is still being removed; `mks moves` shows what that waits for",
+                other.name
+            ))),
             None if region.keeps_data() && self.width() == self.copies => {
                 Err(invalid(format!("region {:?} is the only one that holds data", region.name)))
             }
