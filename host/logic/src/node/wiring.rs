@@ -14,7 +14,7 @@ use super::subsystems::proposer::{Proposer, ProposerNeighbors, RoundAction};
 use super::subsystems::scrub::{ScrubNeighbors, Scrubber};
 use super::subsystems::tombstone_gc::{GcNeighbors, GcPreconditions, TombstoneGc};
 use super::{Node, Step};
-use crate::model::id::PartitionId;
+use crate::model::id::{NodeId, PartitionId};
 use crate::model::time::MonoUs;
 use alloc::vec::Vec;
 
@@ -255,8 +255,8 @@ struct AroundScrub<'a> {
 }
 
 impl ScrubNeighbors for AroundScrub<'_> {
-    fn compare_soon(&mut self, view: &NodeView, partition: PartitionId) {
-        self.rest.anti_entropy.compare_soon(view, partition);
+    fn compare_soon(&mut self, view: &NodeView, partition: PartitionId, is_wanted: &dyn Fn(NodeId) -> bool) {
+        self.rest.anti_entropy.compare_soon(view, partition, is_wanted);
     }
 
     fn restart_comparisons(&mut self, cx: &mut NodeContext<'_>, partition: PartitionId) {

@@ -68,8 +68,8 @@ pub struct ScrubStats {
 
 /// What scrub needs from anti-entropy and from partition moves.
 pub(crate) trait ScrubNeighbors {
-    /// Compares a partition with each other owner, as soon as that owner is reachable.
-    fn compare_soon(&mut self, view: &NodeView, partition: PartitionId);
+    /// Compares a partition with each wanted owner, as soon as that owner is reachable.
+    fn compare_soon(&mut self, view: &NodeView, partition: PartitionId, is_wanted: &dyn Fn(NodeId) -> bool);
 
     /// Restarts the running comparisons of a partition.
     fn restart_comparisons(&mut self, cx: &mut NodeContext<'_>, partition: PartitionId);
@@ -85,8 +85,9 @@ enum Action {
     Disk(ScrubJob),
     /// Requests these owners' copies of a damaged record.
     Fetch { tag: Tag, owners: BTreeSet<NodeId>, key: Key },
-    /// Compares a partition with each other owner, as soon as that owner is reachable.
-    Compare(PartitionId),
+    /// Compares a partition with the owners that its repair still waits for. Comparing the others again could keep
+    /// the last ones from ever getting their turn.
+    Compare { partition: PartitionId, owners: BTreeSet<NodeId> },
     /// Compare the partition with each other owner. Restart any comparison of the partition that is already running,
     /// because it may have passed the damaged records.
     CompareAgain(PartitionId),

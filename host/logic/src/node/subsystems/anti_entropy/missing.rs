@@ -120,10 +120,10 @@ impl AntiEntropy {
         }
     }
 
-    /// Schedules a comparison of the partition with each other owner, as soon as that owner is reachable. Skips owners
-    /// that were declared dead.
-    pub(crate) fn compare_soon(&mut self, view: &NodeView, partition: PartitionId) {
-        let there = |pair: &&Pair| pair.0 == partition && view.state.has_living(pair.1);
+    /// Schedules a comparison of the partition with each wanted owner, as soon as that owner is reachable. Skips
+    /// owners that were declared dead.
+    pub(crate) fn compare_soon(&mut self, view: &NodeView, partition: PartitionId, is_wanted: &dyn Fn(NodeId) -> bool) {
+        let there = |pair: &&Pair| pair.0 == partition && is_wanted(pair.1) && view.state.has_living(pair.1);
         self.pairs.keys().filter(there).for_each(|pair| self.missing.set(*pair, 0));
     }
 }

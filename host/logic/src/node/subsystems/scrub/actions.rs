@@ -29,10 +29,12 @@ impl Scrubber {
                     Self::send_read(cx, owner, tag, key.clone());
                 }
             }
-            Action::Compare(partition) => neighbors.compare_soon(cx.view, partition),
+            Action::Compare { partition, owners } => {
+                neighbors.compare_soon(cx.view, partition, &|owner| owners.contains(&owner));
+            }
             Action::CompareAgain(partition) => {
                 neighbors.restart_comparisons(cx, partition);
-                neighbors.compare_soon(cx.view, partition);
+                neighbors.compare_soon(cx.view, partition, &|_| true);
             }
             Action::HandOver { partition, copies } => neighbors.hand_over(cx, partition, copies),
         }

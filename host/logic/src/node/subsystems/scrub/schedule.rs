@@ -100,7 +100,8 @@ impl Scrubber {
             Task::StartFetch => self.start_fetch(cx),
             Task::Compare(partition) => {
                 self.compare(cx, partition);
-                Some(Action::Compare(partition))
+                let owners = self.distrusted.get(&partition)?.owners_left.clone();
+                Some(Action::Compare { partition, owners })
             }
             Task::CompareRestored => {
                 let restored = self.restored.iter_mut().find(|restored| !restored.is_compared)?;

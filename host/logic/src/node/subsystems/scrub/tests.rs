@@ -335,3 +335,21 @@ fn a_scrub_that_a_full_disk_keeps_from_recording_damage_counts_as_failed() {
     let seen = stats(&cluster, 2);
     assert_eq!((seen.failed, seen.damaged, seen.demanded), (1, 0, 0));
 }
+
+#[test]
+fn a_repair_that_waits_for_one_owner_does_not_compare_the_others_again() {
+    let mut cluster = equal(&limits());
+    corrupt_silently(&cluster, 2, &key("key 0"));
+    cluster.feed(NodeId(2), Input::Link { peer: NodeId(3), up: false });
+    scrub(&mut cluster, 2);
+    cluster.advance(1_000);
+    let after_first_owner = cluster.stats(2);
+    cluster.advance(3 * limits().sync_answer_ms);
+    assert_eq!(cluster.stats(2), after_first_owner);
+
+    let is_waiting = |cluster: &TestCluster| !cluster.nodes[&NodeId(2)].0.scrub.distrusted.is_empty();
+    assert!(is_waiting(&cluster));
+    cluster.feed(NodeId(2), Input::Link { peer: NodeId(3), up: true });
+    cluster.advance(1_000);
+    assert!(!is_waiting(&cluster));
+}
