@@ -3,7 +3,7 @@
 use mks_client::Client;
 use mks_proto::v1::Durability;
 use mks_tests_cluster::{Cluster, Load, LwwWorkload, NodeSetup, Output, TextClient as _, mks_slow};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 const KEYS: u64 = 60;
 
@@ -84,6 +84,27 @@ async fn a_dead_node_is_replaced_under_load_and_no_write_is_lost() {
     history.assert_converged(&cluster, &owners).await;
     let log = cluster.node_mut(3).start_refused();
     assert!(log.contains("left") || log.contains("removed"), "a replaced node can't rejoin:\n{log}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replacing_the_only_owner_of_partitions_reports_their_loss() {
+    let mut cluster = Cluster::of(3);
+    done(&cluster, &["keyspace", "create", "single", "--n", "1", "--r", "1", "--w", "1"]).await;
+    cluster.node_mut(3).kill();
+    joined(&mut cluster, 4).await;
+    cluster.wait_down(3, &[1]).await;
+    let plan = json(&cluster, &["node", "replace", "3", "--by", "4", "--plan"]).await;
+    let partitions = &plan["lost"][0]["partitions"];
+    assert!(matches!(partitions.as_u64(), Some(5 | 6)), "a third of 16: {plan}");
+    assert_eq!(plan["lost"], json!([{ "keyspace": "single", "partitions": partitions, "partitions_total": 16 }]));
+
+    let output = done(&cluster, &["node", "replace", "3", "--by", "4", "--wait"]).await;
+    let loss = format!("LOST: the data of keyspace single in {partitions} of 16 partitions");
+    assert!(output.stderr.contains(&loss), "before the wait: {output:?}");
+    assert!(output.text().contains(&loss) && output.text().contains("Done, but data is lost"), "{output:?}");
+    cluster
+        .eventually("node 1 logs the loss", async |cluster| cluster.node(1).log().contains("partitions are lost"))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

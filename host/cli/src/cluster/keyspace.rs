@@ -256,7 +256,7 @@ async fn alter(client: &Client, definition: KeyspaceDefinition, how: PlanArgs, o
         let plan = response.plan.clone().unwrap_or_default();
         let text = |_: &Value| {
             let keyspace = keyspaces_text(std::slice::from_ref(&response));
-            format!("{keyspace}\n{}", plan_text(&plan, &how.closing_line(plan.epoch)))
+            format!("{keyspace}\n{}", plan_text(&plan, &how.closing_line(&plan)))
         };
         return output.result(&keyspace_json(&response), text);
     }

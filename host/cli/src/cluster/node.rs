@@ -10,8 +10,8 @@ use mks_client::{Channel, Client, Retry};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::wish::Wish as Asked;
 use mks_proto::v1::{
-    AcceptNode, ChangeMembersRequest, ChangePlan, LeaveNode, MemberStatus, PlaceNode, PlanChangeRequest, PlannedLoad,
-    ReplaceNode, Standing, WeighNode, Wish,
+    AcceptNode, ChangeMembersRequest, ChangePlan, LeaveNode, LostData, MemberStatus, PlaceNode, PlanChangeRequest,
+    PlannedLoad, ReplaceNode, Standing, WeighNode, Wish,
 };
 use serde_json::{Value, json};
 use std::fmt::Write as _;
@@ -101,14 +101,15 @@ pub(crate) struct PlanArgs {
 
 impl PlanArgs {
     /// The closing line to print after a plan.
-    pub(super) fn closing_line(self, epoch: u64) -> String {
+    pub(super) fn closing_line(self, ChangePlan { epoch, lost, .. }: &ChangePlan) -> String {
         match self {
             Self { plan: true, .. } => {
                 format!(
                     "Dry run: nothing was changed. To apply exactly this plan, add --planned-in {epoch} instead of --plan"
                 )
             }
-            Self { wait: true, .. } => "Done: all data has moved".to_owned(),
+            Self { wait: true, .. } if lost.is_empty() => "Done: all data has moved".to_owned(),
+            Self { wait: true, .. } => "Done, but data is lost; `mks restore` brings it back from a backup".to_owned(),
             _ => "Change submitted. Follow it with `mks moves --watch`".to_owned(),
         }
     }
@@ -152,7 +153,7 @@ pub(crate) async fn node(client: &Client, command: &NodeCommand, output: &Output
             async move { admin.plan_change(request).await }
         };
         let plan = client.admin(Retry::Read, ask).await?;
-        return output.result(&plan_json(&plan), |_| plan_text(&plan, &asked.closing_line(plan.epoch)));
+        return output.result(&plan_json(&plan), |_| plan_text(&plan, &asked.closing_line(&plan)));
     }
     let request = ChangeMembersRequest { wishes, force, planned_in: asked.planned_in };
     let ask = |mut admin: Admin| {
@@ -161,14 +162,36 @@ pub(crate) async fn node(client: &Client, command: &NodeCommand, output: &Output
     };
     let plan = client.admin(Retry::Write, ask).await?;
     if asked.wait {
-        let until = AwaitedChanges {
-            asked: plan.asked.unwrap_or(0),
-            leaving: command.leaving().to_vec(),
-            ..AwaitedChanges::default()
-        };
-        moves::wait_for_submitted(client, &until, output).await?;
+        let until = AwaitedChanges { leaving: command.leaving().to_vec(), ..AwaitedChanges::default() };
+        wait_for_plan(client, &plan, until, output).await?;
     }
-    output.result(&plan_json(&plan), |_| plan_text(&plan, &asked.closing_line(plan.epoch)))
+    output.result(&plan_json(&plan), |_| plan_text(&plan, &asked.closing_line(&plan)))
+}
+
+/// Waits for the moves of a submitted plan, and for `until`. Reports lost data first, because the wait may never end.
+pub(super) async fn wait_for_plan(
+    client: &Client,
+    plan: &ChangePlan,
+    until: AwaitedChanges,
+    output: &Output,
+) -> Result<(), Failure> {
+    for lost in &plan.lost {
+        output.remark(&lost_text(lost));
+    }
+    moves::wait_for_submitted(client, &AwaitedChanges { asked: plan.asked.unwrap_or(0), ..until }, output).await
+}
+
+fn lost_text(LostData { keyspace, partitions, partitions_total }: &LostData) -> String {
+    format!(
+        "LOST: the data of keyspace {keyspace} in {partitions} of {partitions_total} partitions, which have no \
+         owner left"
+    )
+}
+
+/// One line for each note and each loss of a plan.
+pub(super) fn notes_text(plan: &ChangePlan) -> String {
+    let notes = plan.notes.iter().map(|note| format!("NOTE: {note}"));
+    notes.chain(plan.lost.iter().map(lost_text)).map(|line| line + "\n").collect()
 }
 
 pub(super) fn plan_json(plan: &ChangePlan) -> Value {
@@ -178,11 +201,14 @@ pub(super) fn plan_json(plan: &ChangePlan) -> Value {
         "loads": plan.loads.iter().map(|load| json!({
             "node": load.node, "before": load.before, "after": load.after, "gains": load.gains, "loses": load.loses,
         })).collect::<Vec<_>>(),
+        "lost": plan.lost.iter().map(|lost| json!({
+            "keyspace": lost.keyspace, "partitions": lost.partitions, "partitions_total": lost.partitions_total,
+        })).collect::<Vec<_>>(),
     })
 }
 
 pub(super) fn plan_text(plan: &ChangePlan, end: &str) -> String {
-    let ChangePlan { epoch, copies, partitions, moved, slots, bytes, loads, notes, asked: _ } = plan;
+    let ChangePlan { epoch, copies, partitions, moved, slots, bytes, loads, .. } = plan;
     if loads.is_empty() {
         return format!("Nothing moves. {end}");
     }
@@ -198,10 +224,7 @@ pub(super) fn plan_text(plan: &ChangePlan, end: &str) -> String {
     }
     // Writing to a String can't fail.
     let _ = writeln!(text, "{rows}");
-    for note in notes {
-        let _ = writeln!(text, "NOTE: {note}");
-    }
-    text + &format!("Planned in epoch {epoch}. {end}")
+    text + &notes_text(plan) + &format!("Planned in epoch {epoch}. {end}")
 }
 
 async fn list(client: &Client, output: &Output) -> Result<(), Failure> {
@@ -306,7 +329,7 @@ mod tests {
             bytes: Some(3 << 20),
             loads: vec![load],
             notes: vec!["n4 does not answer gossip".into()],
-            asked: None,
+            ..ChangePlan::default()
         };
         let text = plan_text(&plan, "This was a plan");
         for part in ["192 of 768", "25.0 %", "3.0 MiB", "epoch 17. This was a plan", "NOTE: n4"] {

@@ -1,7 +1,7 @@
 //! `mks region`: lists the regions, and adds and removes them.
 
 use super::moves::{self, AwaitedChanges, list_regions};
-use super::node::{PlanArgs, plan_json, plan_text};
+use super::node::{PlanArgs, notes_text, plan_json, plan_text, wait_for_plan};
 use crate::rpc::author::with_author;
 use crate::rpc::older_nodes::{NO_REGIONS, if_supported};
 use crate::ui::failure::Failure;
@@ -119,16 +119,15 @@ async fn request(
     };
     let moved = planned.plan.clone().unwrap_or_default();
     if how.wait {
-        moves::wait_for_submitted(client, &AwaitedChanges { asked: moved.asked.unwrap_or(0), ..until }, output).await?;
+        wait_for_plan(client, &moved, until, output).await?;
     }
     let lowered = |one: &LoweredKeyspace| json!({ "name": one.name, "n_before": one.n_before, "n_after": one.n_after });
     let mut json = plan_json(&moved);
     json["lowered"] = planned.lowered.iter().map(lowered).collect();
-    json["lost"] = planned.lost.clone().into();
     json["warnings"] = planned.warnings.iter().map(warning::json).collect();
     let end = match change {
         Change::Remove(RemoveRegion { name, force: true }) if how.wait => format!("Done: region {name} is removed"),
-        _ => how.closing_line(moved.epoch),
+        _ => how.closing_line(&moved),
     };
     output.result(&json, |_| change_text(&planned, &end))
 }
@@ -149,24 +148,18 @@ fn confirm(name: &str, plan: &RegionPlan, output: &Output) -> Result<(), Failure
     Ok(())
 }
 
-fn change_text(RegionPlan { plan, lowered, lost, warnings }: &RegionPlan, end: &str) -> String {
+fn change_text(RegionPlan { plan, lowered, warnings }: &RegionPlan, end: &str) -> String {
     let plan = plan.clone().unwrap_or_default();
     // Writing to a String can't fail.
     let mut text = String::new();
     for LoweredKeyspace { name, n_before, n_after } in lowered {
         let _ = writeln!(text, "keyspace {name} gets N = {n_after} instead of {n_before}");
     }
-    for name in lost {
-        let _ = writeln!(text, "LOST: the data of keyspace {name}, which has no copies in another region");
-    }
     text.extend(warnings.iter().map(|one| warning::text(one, "")));
     if plan.loads.iter().any(|load| load.gains > 0 || load.loses > 0) {
         return text + &plan_text(&plan, end);
     }
-    for note in &plan.notes {
-        let _ = writeln!(text, "NOTE: {note}");
-    }
-    text + "Nothing moves. " + end
+    text + &notes_text(&plan) + "Nothing moves. " + end
 }
 
 fn list_json(list: &ListRegionsResponse) -> Value {

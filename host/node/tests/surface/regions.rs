@@ -255,7 +255,7 @@ async fn a_forced_removal_needs_a_silent_region_and_names_the_lost_keyspaces() {
     assert!(admin.change_region(remove("us")).await.unwrap_err().message().contains("n4 answers gossip"));
     cut_off(&node, 4..=6);
     let plan = admin.plan_region(remove("us")).await.unwrap().into_inner();
-    assert!(plan.lost.is_empty() && plan.warnings.is_empty(), "{plan:?}");
+    assert!(plan.plan.as_ref().unwrap().lost.is_empty() && plan.warnings.is_empty(), "{plan:?}");
     assert!(matches!(&plan.lowered[..], [only] if (only.n_before, only.n_after) == (6, 3)), "{plan:?}");
 
     node.log.edit(|state| {
@@ -263,8 +263,9 @@ async fn a_forced_removal_needs_a_silent_region_and_names_the_lost_keyspaces() {
         state.requested_changes += 1;
         finish_moves(state);
     });
+    let lost = admin.plan_region(remove("us")).await.unwrap().into_inner().plan.unwrap().lost;
     assert_eq!(
-        admin.plan_region(remove("us")).await.unwrap().into_inner().lost,
+        lost.into_iter().map(|lost| lost.keyspace).collect::<Vec<_>>(),
         [SINGLE, "carts"],
         "it is the first one"
     );

@@ -4,7 +4,7 @@ use super::change::ChangeRequest;
 use super::tables::{Replication, Tables};
 use crate::cluster::ring::{Move, RING_WIDTH_MAX, Ring};
 use crate::cluster::{Copies, Keyspace, Refusal, State};
-use crate::model::id::{Epoch, NodeId};
+use crate::model::id::{Epoch, KeyspaceId, NodeId, PartitionId};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
@@ -27,6 +27,8 @@ pub struct Plan {
     pub loads: Vec<Load>,
     /// For each partition that would move, the nodes that gain it and the nodes that lose it.
     pub moves: Vec<Move>,
+    /// The keyspaces that lose data, each with the number of its partitions whose owners are all declared dead.
+    pub lost: BTreeMap<KeyspaceId, u32>,
 }
 
 impl Plan {
@@ -60,7 +62,20 @@ impl State {
             then.request_change(request, None)?;
         }
         let copies = Copies { n: self.widest().clamp(1, RING_WIDTH_MAX), ..Copies::default() };
-        Ok(self.plan_between(self.latest_ring()?, copies, &then.solve()?, copies, RING_WIDTH_MAX))
+        let plan = self.plan_between(self.latest_ring()?, copies, &then.solve()?, copies, RING_WIDTH_MAX);
+        Ok(Plan { lost: self.lost_partitions(&then), ..plan })
+    }
+
+    /// Computes [`Plan::lost`] for a request that leads to the state `then`. A new owner counts only after the
+    /// partition's cutover, because it may lack data until then.
+    pub(super) fn lost_partitions(&self, then: &Self) -> BTreeMap<KeyspaceId, u32> {
+        let count = |id: KeyspaceId| {
+            let is_lost = |partition: &PartitionId| {
+                !self.owners_of(*partition, id).read.iter().any(|owner| then.has_living(*owner))
+            };
+            self.partitions().filter(is_lost).count() as u32
+        };
+        self.keyspaces.keys().map(|id| (*id, count(*id))).filter(|(_, count)| *count > 0).collect()
     }
 
     /// Computes which partitions would move if a keyspace got a new definition. Other keyspaces are not counted. If the
@@ -115,6 +130,7 @@ impl State {
             slots: new.partitions() as u32 * u32::from(after.n),
             loads: loads.into_values().collect(),
             moves,
+            lost: BTreeMap::new(),
         }
     }
 }

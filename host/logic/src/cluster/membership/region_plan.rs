@@ -17,8 +17,6 @@ pub struct RegionDryRun {
     pub plan: Plan,
     /// The cluster's state right after the request.
     pub then: State,
-    /// The keyspaces with a partition whose data only the dead region has.
-    pub lost: Vec<KeyspaceId>,
     /// The keyspaces that move into another region, which takes the place of the removed one.
     pub entering: Vec<(KeyspaceId, RegionId)>,
 }
@@ -35,22 +33,21 @@ impl State {
         let before = Copies { n: self.widest().clamp(1, RING_WIDTH_MAX), ..Copies::default() };
         let after = Copies { n: before.n.min(then.regions.width()), ..before };
         let plan = self.plan_between(ring, before, &then.solve()?, after, then.regions.copies);
-        let mut run = RegionDryRun { plan, then, lost: Vec::new(), entering: Vec::new() };
-        if let RegionChange::Remove { name, dead } = change
+        let plan = Plan { lost: self.lost_partitions(&then), ..plan };
+        let mut run = RegionDryRun { plan, then, entering: Vec::new() };
+        if let RegionChange::Remove { name, .. } = change
             && let Some(region) = self.regions.named(name)
         {
-            run.lost.extend(self.keyspaces.keys().filter(|id| *dead && self.is_only_in(**id, region.id)));
-            let kept = self.keyspaces.keys().filter(|id| !run.lost.contains(id));
+            let kept = self.keyspaces.keys().filter(|id| !self.loses_all(&run.plan, **id));
             run.entering.extend(kept.filter_map(|id| Some((*id, self.region_entered(ring, *id, region.id)?))));
             self.plan_fetches(&mut run, ring, region.id);
         }
         Ok(run)
     }
 
-    /// Whether only `region` has the data of some partition of a keyspace.
-    fn is_only_in(&self, keyspace: KeyspaceId, region: RegionId) -> bool {
-        let is_there = |owner: &NodeId| self.regions.of(*owner) == region;
-        self.partitions().any(|partition| self.owners_of(partition, keyspace).read.iter().all(is_there))
+    /// Whether `plan` leaves a keyspace no data that could move.
+    fn loses_all(&self, plan: &Plan, keyspace: KeyspaceId) -> bool {
+        plan.lost.get(&keyspace).is_some_and(|lost| *lost as usize == self.partitions().count())
     }
 
     /// The region that a keyspace moves into when `removed` goes. All partitions have their owners in the same regions.
@@ -64,10 +61,10 @@ impl State {
     /// Lists the fetches of a removal, and counts the copies that they create. The rings before and after show only
     /// those of the widest keyspace, but a narrower one may move into the next region.
     fn plan_fetches(&self, run: &mut RegionDryRun, ring: &Ring, removed: RegionId) {
-        let RegionDryRun { plan, then, lost, .. } = run;
+        let RegionDryRun { plan, then, .. } = run;
         let change_of = |id: &KeyspaceId| {
             let (now, then) = (self.copies_wanted(*id)?, then.copies_wanted(*id)?);
-            Some((Replication { now, then, ..self.replication(*id)? }, lost.contains(id)))
+            Some((Replication { now, then, ..self.replication(*id)? }, self.loses_all(plan, *id)))
         };
         let changes: BTreeSet<(Replication, bool)> = self.keyspaces.keys().filter_map(change_of).collect();
         let is_removed = |node: &NodeId| self.regions.of(*node) == removed;

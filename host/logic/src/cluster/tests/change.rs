@@ -353,6 +353,24 @@ fn a_restart_with_another_config_changes_neither_zone_nor_weight() {
 }
 
 #[test]
+fn a_plan_counts_the_partitions_whose_owners_are_all_dead() {
+    let mut state = four();
+    apply(&mut state, &[create("single", 1, 1, 1), open(5, 51), open(6, 61)]);
+    let (default, single) = (KeyspaceId(1), KeyspaceId(2));
+    let lost =
+        |state: &State, node, dead| state.plan(&[ChangeRequest::Leave { node: NodeId(node), dead }]).unwrap().lost;
+    let owned_alone = state.ring.as_ref().unwrap().owned_by(NodeId(1), 1) as u32;
+    assert_eq!(lost(&state, 1, false), [].into());
+    assert_eq!(lost(&state, 1, true), [(single, owned_alone)].into());
+
+    apply(&mut state, &[replace(1, 5, true)]);
+    begin(&mut state);
+    assert_eq!(lost(&state, 2, true).get(&default), None, "a third owner is left");
+    apply(&mut state, &[replace(2, 6, true)]);
+    assert_eq!(lost(&state, 3, true).get(&default), Some(&4), "node 4 owns 12 of 16");
+}
+
+#[test]
 fn a_plan_shows_what_moves_and_changes_nothing() {
     let mut state = formed();
     apply(&mut state, &[open(4, 41)]);

@@ -97,7 +97,7 @@ fn the_plan_of_a_removal_counts_only_new_copies() {
     let plan =
         |state: &State, name: &str, dead| state.plan_region(&RegionChange::Remove { name: name.into(), dead }).unwrap();
     let run = plan(&state, "us", false);
-    assert_eq!((run.plan.moved, run.lost, run.entering), (0, vec![], vec![]));
+    assert_eq!((run.plan.moved, run.plan.lost, run.entering), (0, [].into(), vec![]));
 
     apply(&mut state, &[add("ap", &[8, 9, 10])]);
     complete_all(&mut state);
@@ -105,7 +105,25 @@ fn the_plan_of_a_removal_counts_only_new_copies() {
     let run = plan(&state, "eu", false);
     assert_eq!((run.plan.moved, run.entering), (6 * partitions, vec![(DEFAULT_ID, US), (CARTS, ap)]));
     let run = plan(&state, "eu", true);
-    assert_eq!((run.plan.moved, run.lost, run.entering), (3 * partitions, vec![DEFAULT_ID], vec![(CARTS, ap)]));
+    assert_eq!((run.plan.moved, run.entering), (3 * partitions, vec![(CARTS, ap)]));
+    assert_eq!(run.plan.lost, [(DEFAULT_ID, partitions)].into());
+}
+
+#[test]
+fn a_plan_reports_a_loss_only_if_no_region_has_a_living_owner() {
+    let mut state = two_regions(6);
+    let partitions = state.partitions().count() as u32;
+    let replacements =
+        [1, 2, 3].map(|node| ChangeRequest::Replace { gone: NodeId(node), by: NodeId(node + 7), dead: true });
+    assert_eq!(state.plan(&replacements).unwrap().lost, [(DEFAULT_ID, partitions)].into());
+
+    apply(&mut state, &replacements.map(|request| Entry::Change { request, seen: None }));
+    begin_due(&mut state);
+    let lost_with_us =
+        |state: &State| state.plan_region(&RegionChange::Remove { name: "us".into(), dead: true }).unwrap().plan.lost;
+    assert_eq!(lost_with_us(&state).get(&CARTS), Some(&partitions), "the new nodes have fetched nothing yet");
+    hold_all(&mut state);
+    assert_eq!(lost_with_us(&state), [].into());
 }
 
 #[test]

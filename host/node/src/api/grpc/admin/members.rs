@@ -11,7 +11,7 @@ use mks_logic::cluster::ring::RING_WIDTH_MAX;
 use mks_logic::cluster::{ChangeRequest, Entry, Load, MemberState, Plan, Refusal, State};
 use mks_logic::model::id::{Epoch, NodeId};
 use mks_proto::v1::{
-    self, AcceptNode, ChangeMembersRequest, ChangePlan, EpochEvent, EpochsResponse, LeaveNode, PlaceNode,
+    self, AcceptNode, ChangeMembersRequest, ChangePlan, EpochEvent, EpochsResponse, LeaveNode, LostData, PlaceNode,
     PlanChangeRequest, PlannedLoad, ReplaceNode, WeighNode,
 };
 use std::sync::Arc;
@@ -70,8 +70,16 @@ impl AdminService {
                 return Err(partial_change_fault(granted, changes.len(), not_committed(error)));
             }
         }
-        plan.asked = Some(self.committed_state().requested_changes);
+        self.mark_committed(&mut plan);
         Ok(plan)
+    }
+
+    /// Completes the plan of a committed request. Also logs its losses, because a program may discard the response.
+    fn mark_committed(&self, plan: &mut ChangePlan) {
+        plan.asked = Some(self.committed_state().requested_changes);
+        for LostData { keyspace, partitions, .. } in &plan.lost {
+            tracing::warn!(keyspace, partitions, "partitions are lost, because all their owners are declared dead");
+        }
     }
 
     pub(super) fn plan_response(&self, state: &State, plan: &Plan, mut notes: Vec<String>) -> ChangePlan {
@@ -98,6 +106,7 @@ impl AdminService {
             loads: plan.loads.iter().map(load).collect(),
             notes,
             asked: None,
+            lost: lost_data(state, plan),
         }
     }
 
@@ -178,6 +187,14 @@ impl AdminService {
         };
         EpochsResponse { epoch: state.epoch.0, events: state.history.iter().map(event).collect() }
     }
+}
+
+fn lost_data(state: &State, plan: &Plan) -> Vec<LostData> {
+    let partitions_total = state.partitions().count() as u32;
+    let lost = plan.lost.iter().filter_map(|(id, &partitions)| {
+        Some(LostData { keyspace: state.keyspaces.get(id)?.name.clone(), partitions, partitions_total })
+    });
+    lost.collect()
 }
 
 /// The warning for the operator if a membership change would move partitions to a node that is down.

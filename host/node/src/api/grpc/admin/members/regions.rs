@@ -72,7 +72,7 @@ impl AdminService {
         let mut response = self.planned_region(&change).await?;
         let entry = Entry::Region { change, seen: request.planned_in.map(Epoch) };
         self.handle.propose(sign(entry)?).await.map_err(not_committed)?;
-        response.plan.get_or_insert_default().asked = Some(self.committed_state().requested_changes);
+        self.mark_committed(response.plan.get_or_insert_default());
         Ok(response)
     }
 
@@ -85,8 +85,7 @@ impl AdminService {
         };
         dead.map_or(Ok(()), |region| self.check_is_dead(&state, region))?;
         let (planned, asked) = (Arc::clone(&state), change.clone());
-        let RegionDryRun { plan, then, lost, entering } =
-            self.compute_plan(move || planned.plan_region(&asked)).await?;
+        let RegionDryRun { plan, then, entering } = self.compute_plan(move || planned.plan_region(&asked)).await?;
         let notes = self.region_note(&then, change).into_iter().collect();
         let mut plan = self.plan_response(&state, &plan, notes);
         plan.notes.extend(entering.into_iter().filter_map(|(id, region)| entering_note(&state, id, region)));
@@ -97,7 +96,6 @@ impl AdminService {
         Ok(RegionPlan {
             plan: Some(plan),
             lowered: lowered_keyspaces(&state, &then),
-            lost: lost.iter().filter_map(|id| Some(state.keyspaces.get(id)?.name.clone())).collect(),
             warnings: status::layout_warnings(&then, &self.future_voters(&then)),
         })
     }
