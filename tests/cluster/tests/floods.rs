@@ -131,7 +131,7 @@ async fn a_full_grpc_port_answers_busy_and_logs_and_warns() {
     // A client that is too slow loses its spare connection, and tries again.
     let explains = async |_: &Cluster| {
         let text = mks(&["put", "key", "value"]).stderr;
-        text.contains("too many open connections. Nothing was done") && !text.contains("Start a node")
+        text.contains("too many open connections. This attempt changed nothing") && !text.contains("Start a node")
     };
     cluster.eventually("mks names the cause", explains).await;
     let client = cluster.node(1).client();

@@ -182,7 +182,7 @@ async fn a_bootstrap_node_that_waits_for_members_rejects_requests_at_once() {
     let asked = Instant::now();
     let refused = cluster.node(1).client().put_text("k", "v").await.unwrap_err();
     assert_eq!(refused.reason(), "FORMING");
-    assert!(refused.to_string().contains("nothing was done"), "{refused:?}");
+    assert!(refused.to_string().contains("this attempt changed nothing"), "{refused:?}");
     assert!(asked.elapsed() < DEADLINE, "the request waited for its deadline");
 
     for id in [2, 3] {

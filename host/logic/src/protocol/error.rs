@@ -38,16 +38,20 @@ impl fmt::Display for MissedQuorum {
 }
 
 /// Why a request failed, and what state it left. The text also says what to do next.
+///
+/// A node may refuse the retry of a write that an earlier attempt has applied. So a refusal whose cause can arise
+/// between two attempts speaks only of "this attempt".
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum OpError {
     /// The cluster has no ring yet.
-    #[error("{}; nothing was done, try again shortly", forming(*.joined, *.expected))]
+    #[error("{}; this attempt changed nothing. Try again shortly", forming(*.joined, *.expected))]
     Forming { joined: u32, expected: u32 },
     /// This node has just started, and may not coordinate writes yet. It waits until the epoch log assigns its
     /// incarnation number, and until it can check its clock against another member's.
     #[error(
         "this node has just started and does not serve requests yet. It waits for its store, for its incarnation from \
-         the epoch log, or for the clock of another node. Nothing was done; send the request to another node"
+         the epoch log, or for the clock of another node. This attempt changed nothing; send the request to another \
+         node"
     )]
     NotAdmitted,
     #[error("there is no keyspace with id {0}; nothing was done")]
@@ -59,7 +63,10 @@ pub enum OpError {
     #[error("{what} is {bytes}{}, the limit is {max}; nothing was done", unit(.what))]
     TooLarge { what: &'static str, bytes: u64, max: u64 },
     /// The node has reached its limit of running operations. Nothing was started.
-    #[error("this node is busy with {operations} operations; nothing was done. Try again later, or ask another node")]
+    #[error(
+        "this node is busy with {operations} operations; this attempt changed nothing. Try again later, or ask \
+         another node"
+    )]
     Busy { operations: u64 },
     /// Not enough owners answered in time.
     #[error(
@@ -89,29 +96,31 @@ pub enum OpError {
     /// The key has reached the maximum number or total size of siblings.
     #[error(
         "the key has the most siblings that a key may have: {max}, or 16 MiB together. {}. {}",
-        if *.acks == 0 && *.causal { "Nothing was written".into() }
+        if *.acks == 0 && *.causal { "This attempt changed nothing".into() }
         else { alloc::format!("This write is on {acks} owners, and may be on others") },
         siblings_advice(*.causal)
     )]
     TooManySiblings { max: u32, acks: u8, needed: u8, owners: u8, causal: bool },
-    /// The keyspace's data type rejected the operation or failed. Nothing was written.
-    #[error("{error}; nothing was written")]
+    /// The keyspace's data type rejected the operation or failed.
+    #[error("{error}; this attempt changed nothing")]
     Type { error: TypeError },
     /// The coordinator could not store the write locally. In a causal keyspace, that local write is needed to allocate
     /// the version's dot.
     #[error(
         "the coordinator can't store this write itself ({refused}). In a causal keyspace it must, to assign the id of \
-         the version. Nothing was written; send the write to another node"
+         the version. This attempt changed nothing; send the write to another node"
     )]
     NoDot { refused: String },
     /// No owner of the key can be reached from this node.
-    #[error("this node can't reach any owner of the key; nothing was done. Send the request to another node")]
+    #[error(
+        "this node can't reach any owner of the key; this attempt changed nothing. Send the request to another node"
+    )]
     NoOwner,
     /// In a cluster with regions, no owner of a write's home region is both reachable and admitted by the epoch log.
     #[error(
         "no owner in the region can coordinate the write. One that has restarted waits until a majority of the voters \
-         admits it, and this node reaches none that has kept running. Nothing was done; try another node, or wait \
-         until the voters are reachable"
+         admits it, and this node reaches none that has kept running. This attempt changed nothing; try another node, \
+         or wait until the voters are reachable"
     )]
     NoAdmittedOwner,
     /// A request with the same id is still running on this node.
@@ -131,16 +140,16 @@ pub enum OpError {
     /// This node's wall clock differs too much from those of most other nodes. A negative offset means that this node's
     /// clock is behind.
     #[error(
-        "this node's clock is {} ms {} those of most other nodes; nothing was written. Send the write to another node, \
-         and correct this node's clock (NTP)",
+        "this node's clock is {} ms {} those of most other nodes; this attempt changed nothing. Send the write to \
+         another node, and correct this node's clock (NTP)",
         offset_ms.unsigned_abs(),
         if *offset_ms < 0 { "behind" } else { "ahead of" }
     )]
     ClockOff { offset_ms: i64 },
     /// Too many of the key's owners run an older software release that does not support the request.
     #[error(
-        "{} a release that does not support this request or one of its options; nothing was done. Upgrade {}, then \
-         send the request again",
+        "{} a release that does not support this request or one of its options; this attempt changed nothing. \
+         Upgrade {}, then send the request again",
         runs(.nodes), names(.nodes)
     )]
     NotUpgraded { nodes: Vec<NodeId> },
@@ -163,8 +172,8 @@ pub enum OpError {
     Forgotten,
     /// A restore is filling the keyspace, so clients can't use it.
     #[error(
-        "keyspace {keyspace:?} is closed while it is restored from backup {backup:?}. Nothing was done; try again when \
-         `mks restore --status` no longer lists it"
+        "keyspace {keyspace:?} is closed while it is restored from backup {backup:?}. This attempt changed nothing; \
+         try again when `mks restore --status` no longer lists it"
     )]
     Restoring { keyspace: String, backup: String },
     /// No owner could give a backup complete and correct records. The text says why, and what to do.
@@ -192,18 +201,15 @@ impl OpError {
     }
 }
 
-const fn timeout_advice(write: bool, missed: MissedQuorum) -> &'static str {
-    match (write, missed) {
-        (false, _) => "Nothing was changed; the request can be sent again",
-        (true, MissedQuorum::Unknown) => {
-            "The write may be on any of them. If it has a request id, send it to this node again with that id and \
-             the option `retried`"
-        }
-        (true, _) => {
-            "The write may be on more of them. If it has a request id, send it to this node again with that id and \
-             the option `retried`"
-        }
+fn timeout_advice(write: bool, missed: MissedQuorum) -> String {
+    if !write {
+        return "Nothing was changed; the request can be sent again".into();
     }
+    let owners = if missed == MissedQuorum::Unknown { "any of them" } else { "more of them" };
+    alloc::format!(
+        "The write may be on {owners}. If it has a request id, send it to this node again with that id and the \
+         option `retried`"
+    )
 }
 
 fn current_clause(current: Option<&Version>) -> String {

@@ -143,6 +143,26 @@ mod tests {
     }
 
     #[test]
+    fn the_refusal_of_a_retry_does_not_deny_earlier_attempts() {
+        for error in [
+            OpError::Forming { joined: 0, expected: 0 },
+            OpError::NotAdmitted,
+            OpError::Busy { operations: 9 },
+            OpError::TooManySiblings { max: 64, acks: 0, needed: 2, owners: 3, causal: true },
+            OpError::Type { error: mks_logic::port::TypeError::Quarantined("counter".into()) },
+            OpError::NoDot { refused: "its disk is full".into() },
+            OpError::NoOwner,
+            OpError::NoAdmittedOwner,
+            OpError::ClockOff { offset_ms: 900 },
+            OpError::NotUpgraded { nodes: Vec::new() },
+            OpError::Restoring { keyspace: "carts".into(), backup: "monday".into() },
+        ] {
+            let text = Fault::from(error).message.to_lowercase();
+            assert!(text.contains("this attempt changed nothing") && !text.contains("nothing was"), "{text}");
+        }
+    }
+
+    #[test]
     fn an_inspector_that_is_not_ready_makes_the_node_busy() {
         let error = mks_logic::port::InspectError::NoSpace("it is being compiled".into());
         let fault = Fault::from(OpError::Inspector { error });

@@ -76,8 +76,8 @@ impl BudgetShare {
             return Ok(());
         }
         let message = format!(
-            "incoming requests hold {held} bytes of memory on this node, the limit is {limit}. Nothing was done; try \
-             again"
+            "incoming requests hold {held} bytes of memory on this node, the limit is {limit}. This attempt changed \
+             nothing; try again"
         );
         Err(Fault::new(Reason::Busy, message))
     }
@@ -172,7 +172,7 @@ impl MessageTimer {
             }
             if timer.deadline().elapsed() < WAKE_MAX {
                 let message = format!(
-                    "the rest of a message did not arrive within {} s. Nothing was done; send it faster",
+                    "the rest of a message did not arrive within {} s. This attempt changed nothing; send it faster",
                     timeout.as_secs()
                 );
                 return Poll::Ready(tonic::Status::deadline_exceeded(message));

@@ -230,7 +230,8 @@ struct ServedConnection {
 impl ServedConnection {
     async fn call(&self, mut request: Request<Incoming>) -> Response<Outgoing<Body>> {
         if self.admission == Admission::Spare && request.uri().path() != HEALTH_PATH {
-            let message = "this node has too many open connections. Nothing was done; try again, or ask another node";
+            let message =
+                "this node has too many open connections. This attempt changed nothing; try again, or ask another node";
             let busy = Status::from(Fault::new(Reason::Busy, message));
             return Outgoing::wrap(busy.into_http(), Arc::clone(&self.unread));
         }

@@ -41,7 +41,7 @@ pub(super) enum Denial {
     PlainText,
     #[error("too many failed logins for this user from this address. Wait a second, then try again")]
     Throttled,
-    #[error("this node checks too many passwords at the moment. Nothing was done; try again")]
+    #[error("this node checks too many passwords at the moment. This attempt changed nothing; try again")]
     Busy,
 }
 

@@ -183,8 +183,8 @@ impl<'a> Permit<'a> {
         let place =
             if right.is_on_keyspaces() { format!(" on keyspace {:?}", truncate_name(keyspace)) } else { String::new() };
         let message = format!(
-            "permission denied: {holder}{user} lacks the right `{}`{place}. Nothing was done. Ask an administrator \
-             for a role that grants it",
+            "permission denied: {holder}{user} lacks the right `{}`{place}. This attempt changed nothing. Ask an \
+             administrator for a role that grants it",
             right.word()
         );
         Fault::new(Reason::Forbidden, message)

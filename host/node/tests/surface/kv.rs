@@ -129,6 +129,7 @@ async fn cluster_errors_report_their_reason_and_acknowledgements() {
         let status = kv.put(put(name, "v")).await.unwrap_err();
         assert_eq!(reason(&status), (code, word.into()));
         assert_eq!(detail_of(&status).unwrap().acks, acks, "{name}");
+        assert_eq!(status.message().contains("the option `retried`"), code == Code::DeadlineExceeded, "{status}");
     }
     assert_eq!(node.handle.metrics.malformed_count(Surface::Grpc), 0, "no request was malformed");
 }

@@ -32,7 +32,9 @@ impl Node {
         }
         self.check_capacity(request.operation.count() + self.reads_of_items(&request.operation))?;
         if request.deadline_ms == Some(0) {
-            return Err(OpError::Invalid("the deadline of the request has already passed; nothing was done".into()));
+            return Err(OpError::Invalid(
+                "the deadline of the request has already passed; this attempt changed nothing".into(),
+            ));
         }
         self.check_restore(request)?;
         let fills_state = request.origin.restores() && matches!(request.operation, Operation::PutState { .. });

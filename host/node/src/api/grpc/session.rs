@@ -184,7 +184,8 @@ impl<I> Session<I> {
     fn stop(&mut self) {
         self.inbound = None;
         for SessionOperation { id, .. } in std::mem::take(&mut self.waiting) {
-            let fault = Fault::new(Reason::Busy, "this node is stopping. Nothing was started; ask another node");
+            let fault =
+                Fault::new(Reason::Busy, "this node is stopping. This attempt changed nothing; ask another node");
             self.ready.push_back((convert::session_fault(id, fault), None));
         }
     }

@@ -194,7 +194,8 @@ fn router(handle: Handle, stopping: Stopping) -> Router {
 
 /// The routes for connections beyond the connection limit: health probes work, and all other requests fail as busy.
 fn probes(handle: Handle) -> Router {
-    let message = "this node has too many open connections. Nothing was done; try again, or ask another node";
+    let message =
+        "this node has too many open connections. This attempt changed nothing; try again, or ask another node";
     let busy = async move || Refusal::from(Fault::new(Reason::Busy, message));
     Router::new()
         .route(WATCH_ROUTE, any(busy).layer(from_fn(events::keep_trying)))

@@ -69,8 +69,8 @@ impl Permit<'_> {
         let user = self.user().unwrap_or_default();
         let wait_ms = wait.as_millis() + 1;
         let message = format!(
-            "rate limit exceeded: {user} may use {rate} {unit} per second on this node. Nothing was done. Retry in \
-             {wait_ms} ms, or ask an administrator for a higher limit"
+            "rate limit exceeded: {user} may use {rate} {unit} per second on this node. This attempt changed \
+             nothing. Retry in {wait_ms} ms, or ask an administrator for a higher limit"
         );
         self.caller.refuse(self.caller.source(), Fault::new(Reason::RateLimited, message))
     }

@@ -53,8 +53,8 @@ pub(crate) fn allow_for_stall(handle: &Handle, fault: Fault) -> Fault {
     if fault.reason != Reason::UnknownKeyspace || !handle.view.load().speed.stalled.contains(&handle.node) {
         return fault;
     }
-    let message = "this node does not know the keyspace, and learns of no new one while its disk is stalled; nothing was \
-                   done; ask another node";
+    let message = "this node does not know the keyspace, and learns of no new one while its disk is stalled; this \
+                   attempt changed nothing. Ask another node";
     Fault::new(Reason::NoOwner, message)
 }
 
@@ -426,7 +426,9 @@ impl<'a> Checker<'a> {
         }
         let now_ms = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);
         if expires_ms > 0 && expires_ms <= now_ms {
-            return Err(Fault::invalid(format!("expires_ms is {expires_ms}, which has passed; nothing was written")));
+            return Err(Fault::invalid(format!(
+                "expires_ms is {expires_ms}, which has passed; this attempt changed nothing"
+            )));
         }
         Ok(Some(expires_ms.saturating_sub(now_ms)))
     }
@@ -449,7 +451,7 @@ impl<'a> Checker<'a> {
 
 fn at_item(position: usize, fault: Fault) -> Fault {
     Fault {
-        message: format!("item {position} of the batch: {}; nothing of the batch was started", fault.message),
+        message: format!("item {position} of the batch: {}; this attempt started nothing of the batch", fault.message),
         ..fault
     }
 }

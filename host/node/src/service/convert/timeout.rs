@@ -20,7 +20,7 @@ pub fn timeout_of(metadata: &MetadataMap) -> Result<Option<Duration>, Fault> {
     if timeout.is_zero() {
         return Err(Fault::new(
             Reason::Timeout,
-            "the deadline had passed when the request arrived; nothing was started",
+            "the deadline had passed when the request arrived; this attempt changed nothing",
         ));
     }
     Ok(Some(timeout - timeout / TRAVEL_SHARE))
