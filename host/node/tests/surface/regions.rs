@@ -276,6 +276,24 @@ async fn a_forced_removal_needs_a_silent_region_and_names_the_lost_keyspaces() {
 }
 
 #[tokio::test]
+async fn moves_name_a_leaving_node_that_is_still_a_voter() {
+    let node = two_regions().await;
+    node.log.edit(|state| {
+        for (name, new, old) in [("eu", 7, 3), ("us", 8, 6)] {
+            join(state, new);
+            let change =
+                RegionChange::Add { name: name.into(), nodes: [NodeId(new)].into(), is_witness: false, copies: None };
+            state.apply(&Entry::Region { change, seen: None }).unwrap();
+            let request = ChangeRequest::Leave { node: NodeId(old), dead: false };
+            state.apply(&Entry::Change { request, seen: None }).unwrap();
+        }
+        finish_moves(state);
+    });
+    let waits = node.admin().await.moves(MovesRequest {}).await.unwrap().into_inner().waits.concat();
+    assert!(waits.contains("n3 can't leave while it is a voter") && !waits.contains("n6 can't leave"), "{waits}");
+}
+
+#[tokio::test]
 async fn the_advice_for_a_lost_node_is_a_command_that_the_cluster_accepts() {
     let node = two_regions().await;
     let check = |state: &State, command: &str, entry: Entry| {

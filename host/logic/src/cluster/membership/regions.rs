@@ -321,9 +321,10 @@ impl State {
         };
         let (left, copies) = (self.candidates_in(region.id).len() - 1, self.regions.copies);
         if left < usize::from(copies) {
+            let or_remove = if self.regions.check_removable(region).is_ok() { ", or remove the region" } else { "" };
             return Err(Refusal::Invalid(format!(
                 "{node} can't leave: region {:?} would have {left} members for {copies} copies. Add another node first, \
-                 replace {node}, or remove the region",
+                 or replace {node}{or_remove}",
                 region.name
             )));
         }

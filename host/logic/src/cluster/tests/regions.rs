@@ -82,6 +82,16 @@ fn a_new_region_widens_the_ring_and_moves_nothing() {
 }
 
 #[test]
+fn a_refused_leave_advises_to_remove_the_region_only_if_that_is_allowed() {
+    let mut state = two_regions(6);
+    let advises_removal =
+        |state: &State| state.check_may_leave(NodeId(1)).unwrap_err().to_string().contains("remove the region");
+    assert!(advises_removal(&state));
+    apply(&mut state, &[remove("us", false)]);
+    assert!(!advises_removal(&state));
+}
+
+#[test]
 fn the_plan_for_a_third_region_counts_only_its_copies() {
     let mut state = two_regions(6);
     apply(&mut state, &[add("ap", &[8, 9, 10])]);

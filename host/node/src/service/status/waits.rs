@@ -36,6 +36,7 @@ pub fn waits(handle: &Handle, state: &State) -> Vec<Warning> {
     waits.extend(state.wanted.iter().filter_map(|(id, wanted)| of_copies(state, *id, *wanted)));
     let mut waits: Vec<_> = waits.into_iter().map(moving).collect();
     waits.extend(state.members.iter().filter_map(|(&node, member)| of_member(state, node, member, &is_down)));
+    waits.extend(handle.epoch_log.status().voters.into_iter().filter_map(|voter| of_voter(state, voter)));
     let stuck = view.moves.iter().filter(|one| one.phase == Phase::Waiting);
     let stuck = stuck.filter_map(|one| one.error.map(|error| (one, error)));
     waits.extend(stuck.take(STUCK_SHOWN_MAX).map(|(one, error)| {
@@ -54,6 +55,18 @@ pub fn waits(handle: &Handle, state: &State) -> Vec<Warning> {
 
 fn moving(text: String) -> Warning {
     Code::Moving.warn(text, "mks moves --watch")
+}
+
+/// The warning for a leaving member that owns nothing, but that the epoch log keeps until it has lost its vote.
+fn of_voter(state: &State, voter: NodeId) -> Option<Warning> {
+    let is_leaving = state.members.get(&voter)?.state == MemberState::Leaving;
+    (is_leaving && state.ring.as_ref()?.owned_by(voter, RING_WIDTH_MAX) == 0).then(|| {
+        let text = format!(
+            "{voter} can't leave while it is a voter. The voters change when a majority of the old and of the new ones \
+             answers and can write"
+        );
+        Code::Moving.warn(text, "mks doctor")
+    })
 }
 
 fn of_copies(state: &State, id: KeyspaceId, wanted: Copies) -> Option<String> {
