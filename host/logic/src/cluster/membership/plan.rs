@@ -27,7 +27,7 @@ pub struct Plan {
     pub loads: Vec<Load>,
     /// For each partition that would move, the nodes that gain it and the nodes that lose it.
     pub moves: Vec<Move>,
-    /// The keyspaces that lose data, each with the number of its partitions whose owners are all declared dead.
+    /// The keyspaces that lose data, each with the number of partitions whose last owner the request declares dead.
     pub lost: BTreeMap<KeyspaceId, u32>,
 }
 
@@ -66,12 +66,20 @@ impl State {
         Ok(Plan { lost: self.lost_partitions(&then), ..plan })
     }
 
-    /// Computes [`Plan::lost`] for a request that leads to the state `then`. A new owner counts only after the
-    /// partition's cutover, because it may lack data until then.
+    /// Whether an owner that has a partition's data is still living in the state `then`.
+    ///
+    /// A new owner counts only after the cutover, because it may lack data until then. An old one counts during the
+    /// whole change, because it deletes nothing that it has not handed over.
+    pub(super) fn keeps_owner(&self, then: &Self, partition: PartitionId, keyspace: KeyspaceId) -> bool {
+        let owners = self.owners_of(partition, keyspace);
+        owners.read.iter().chain(owners.old).any(|owner| then.has_living(*owner))
+    }
+
+    /// Computes [`Plan::lost`] for a request that leads to the state `then`.
     pub(super) fn lost_partitions(&self, then: &Self) -> BTreeMap<KeyspaceId, u32> {
         let count = |id: KeyspaceId| {
             let is_lost = |partition: &PartitionId| {
-                !self.owners_of(*partition, id).read.iter().any(|owner| then.has_living(*owner))
+                !self.keeps_owner(then, *partition, id) && self.keeps_owner(self, *partition, id)
             };
             self.partitions().filter(is_lost).count() as u32
         };

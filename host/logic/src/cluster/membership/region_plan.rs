@@ -38,16 +38,16 @@ impl State {
         if let RegionChange::Remove { name, .. } = change
             && let Some(region) = self.regions.named(name)
         {
-            let kept = self.keyspaces.keys().filter(|id| !self.loses_all(&run.plan, **id));
+            let kept = self.keyspaces.keys().filter(|id| self.keeps_any_owner(&run.then, **id));
             run.entering.extend(kept.filter_map(|id| Some((*id, self.region_entered(ring, *id, region.id)?))));
             self.plan_fetches(&mut run, ring, region.id);
         }
         Ok(run)
     }
 
-    /// Whether `plan` leaves a keyspace no data that could move.
-    fn loses_all(&self, plan: &Plan, keyspace: KeyspaceId) -> bool {
-        plan.lost.get(&keyspace).is_some_and(|lost| *lost as usize == self.partitions().count())
+    /// Whether a keyspace has data left to move in the state `then`.
+    fn keeps_any_owner(&self, then: &Self, keyspace: KeyspaceId) -> bool {
+        self.partitions().any(|partition| self.keeps_owner(then, partition, keyspace))
     }
 
     /// The region that a keyspace moves into when `removed` goes. All partitions have their owners in the same regions.
@@ -63,8 +63,9 @@ impl State {
     fn plan_fetches(&self, run: &mut RegionDryRun, ring: &Ring, removed: RegionId) {
         let RegionDryRun { plan, then, .. } = run;
         let change_of = |id: &KeyspaceId| {
+            let is_lost = !self.keeps_any_owner(then, *id);
             let (now, then) = (self.copies_wanted(*id)?, then.copies_wanted(*id)?);
-            Some((Replication { now, then, ..self.replication(*id)? }, self.loses_all(plan, *id)))
+            Some((Replication { now, then, ..self.replication(*id)? }, is_lost))
         };
         let changes: BTreeSet<(Replication, bool)> = self.keyspaces.keys().filter_map(change_of).collect();
         let is_removed = |node: &NodeId| self.regions.of(*node) == removed;

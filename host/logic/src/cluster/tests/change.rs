@@ -365,9 +365,20 @@ fn a_plan_counts_the_partitions_whose_owners_are_all_dead() {
 
     apply(&mut state, &[replace(1, 5, true)]);
     begin(&mut state);
+    assert_eq!(lost(&state, 2, false), [].into(), "an earlier loss is not reported again");
     assert_eq!(lost(&state, 2, true).get(&default), None, "a third owner is left");
     apply(&mut state, &[replace(2, 6, true)]);
     assert_eq!(lost(&state, 3, true).get(&default), Some(&4), "node 4 owns 12 of 16");
+}
+
+#[test]
+fn a_new_owner_that_dies_during_its_move_loses_nothing() {
+    let mut state = formed();
+    apply(&mut state, &[create("single", 1, 1, 1), open(4, 41), accept(4)]);
+    begin(&mut state);
+    hold_all(&mut state);
+    assert!(state.partitions().any(|partition| state.owners_of(partition, KeyspaceId(2)).read == [NodeId(4)]));
+    assert_eq!(state.plan(&[ChangeRequest::Leave { node: NodeId(4), dead: true }]).unwrap().lost, [].into());
 }
 
 #[test]

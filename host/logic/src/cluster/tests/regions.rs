@@ -131,7 +131,7 @@ fn a_plan_reports_a_loss_only_if_no_region_has_a_living_owner() {
     begin_due(&mut state);
     let lost_with_us =
         |state: &State| state.plan_region(&RegionChange::Remove { name: "us".into(), dead: true }).unwrap().plan.lost;
-    assert_eq!(lost_with_us(&state).get(&CARTS), Some(&partitions), "the new nodes have fetched nothing yet");
+    assert_eq!(lost_with_us(&state), [(CARTS, partitions)].into(), "the new nodes have fetched nothing yet");
     hold_all(&mut state);
     assert_eq!(lost_with_us(&state), [].into());
 }
