@@ -100,7 +100,7 @@ async fn replacing_the_only_owner_of_partitions_reports_their_loss() {
 
     let output = done(&cluster, &["node", "replace", "3", "--by", "4", "--wait"]).await;
     let loss = format!("LOST: the data of keyspace single in {partitions} of 16 partitions");
-    assert!(output.stderr.contains(&loss), "before the wait: {output:?}");
+    assert!(output.stderr.contains("have lost data: single"), "before the wait: {output:?}");
     assert!(output.text().contains(&loss) && output.text().contains("Done, but data is lost"), "{output:?}");
     cluster
         .eventually("node 1 logs the loss", async |cluster| cluster.node(1).log().contains("partitions are lost"))

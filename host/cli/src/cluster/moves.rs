@@ -47,7 +47,7 @@ pub(crate) async fn moves(client: &Client, args: &MovesArgs, output: &Output) ->
         let ask = |mut admin: Admin| async move { admin.moves(MovesRequest {}).await };
         let MovesResponse { epoch, asked, leaving, keyspaces, .. } = client.admin(Retry::Read, ask).await?;
         wait(client, &AwaitedChanges { epoch, asked, leaving, keyspaces, region: None }, output).await?;
-        return output.result(&json!({ "asked": asked, "done": true }), |_| "done: all data has moved".to_owned());
+        return output.result(&json!({ "asked": asked, "done": true }), |_| "done: all moves have ended".to_owned());
     }
     let mut before = snapshot(client).await?;
     // A rate needs two snapshots. If nothing moves, one is enough.

@@ -175,8 +175,9 @@ pub(super) async fn wait_for_plan(
     until: AwaitedChanges,
     output: &Output,
 ) -> Result<(), Failure> {
-    for lost in &plan.lost {
-        output.remark(&lost_text(lost));
+    if !plan.lost.is_empty() {
+        let keyspaces: Vec<&str> = plan.lost.iter().map(|lost| lost.keyspace.as_str()).collect();
+        output.remark(&format!("Waiting for the moves. These keyspaces have lost data: {}", keyspaces.join(", ")));
     }
     moves::wait_for_submitted(client, &AwaitedChanges { asked: plan.asked.unwrap_or(0), ..until }, output).await
 }

@@ -151,6 +151,9 @@ fn of_member(state: &State, node: NodeId, member: &Member, is_down: &dyn Fn(Node
             format!("{node} owns nothing: its weight is too small for a single partition"),
             format!("mks node weight {} 100", node.0),
         ),
+        (MemberState::Leaving, _) if region.is_some_and(|region| region.is_witness) => {
+            moving(format!("the witness {} is leaving", describe_member(state, node, is_down)))
+        }
         (MemberState::Leaving, _) => {
             let who = describe_member(state, node, is_down);
             moving(format!("{who} owns nothing now, and leaves when it has handed over the data that only it holds"))
