@@ -201,7 +201,7 @@ export class OperationRefused extends MksError {
   override readonly reason = "OPERATION_REFUSED";
 }
 
-/** The data type of the keyspace failed, took too long, or is not on this node. Nothing was written. */
+/** The data type of the keyspace failed, took too long, or is not on this node. This attempt wrote nothing. */
 export class DataTypeFailed extends MksError {
   override readonly reason = "DATA_TYPE_FAILED";
 }
@@ -211,7 +211,7 @@ export class ValueRefused extends MksError {
   override readonly reason = "VALUE_REFUSED";
 }
 
-/** A validator or a filter failed, took too long, or is not on this node. Nothing was written. */
+/** A validator or a filter failed, took too long, or is not on this node. This attempt wrote nothing. */
 export class InspectorFailed extends MksError {
   override readonly reason = "INSPECTOR_FAILED";
 }
@@ -221,7 +221,7 @@ export class UnreadableValues extends MksError {
   override readonly reason = "UNREADABLE_VALUES";
 }
 
-/** A plugin of the keyspace, or the filter, is stopped. Nothing was written. */
+/** A plugin of the keyspace, or the filter, is stopped. This attempt wrote nothing. */
 export class Quarantined extends MksError {
   override readonly reason = "QUARANTINED";
 }

@@ -202,7 +202,7 @@ class OperationRefused(Error):
 
 
 class DataTypeFailed(Error):
-    """The data type of the keyspace failed, took too long, or is not on this node. Nothing was written."""
+    """The data type of the keyspace failed, took too long, or is not on this node. This attempt wrote nothing."""
 
     reason = "DATA_TYPE_FAILED"
 
@@ -214,7 +214,7 @@ class ValueRefused(Error):
 
 
 class InspectorFailed(Error):
-    """A validator or a filter failed, took too long, or is not on this node. Nothing was written."""
+    """A validator or a filter failed, took too long, or is not on this node. This attempt wrote nothing."""
 
     reason = "INSPECTOR_FAILED"
 
@@ -226,7 +226,7 @@ class UnreadableValues(Error):
 
 
 class Quarantined(Error):
-    """A plugin of the keyspace, or the filter, is stopped. Nothing was written."""
+    """A plugin of the keyspace, or the filter, is stopped. This attempt wrote nothing."""
 
     reason = "QUARANTINED"
 

@@ -170,7 +170,7 @@ reasons! {
     /// The data type of the keyspace refuses the operation or the question.
     OperationRefused = "OPERATION_REFUSED", InvalidArgument, BAD_REQUEST, No,
         "Correct what the message names.", from(OpError::Type { error: TypeError::Refused(_) });
-    /// The data type of the keyspace failed, took too long, or is not on this node. Nothing was written.
+    /// The data type of the keyspace failed, took too long, or is not on this node. This attempt wrote nothing.
     DataTypeFailed = "DATA_TYPE_FAILED", Internal, INTERNAL_SERVER_ERROR, No,
         "`mks plugin list` shows whether the data type is on all nodes, and how often it failed.",
         from(OpError::Type { error: TypeError::Unknown(_) | TypeError::NoSpace(_) | TypeError::Failed(_) });
@@ -226,7 +226,7 @@ reasons! {
     /// The other version of the data type can't read stored values of the keyspace. Nothing was changed.
     UnreadableValues = "UNREADABLE_VALUES", FailedPrecondition, CONFLICT, No,
         "Let the new version read the values of the old one, or create a new keyspace for it.";
-    /// The plugin of the keyspace failed too often and is stopped. Nothing was written.
+    /// The plugin of the keyspace failed too often and is stopped. This attempt wrote nothing.
     Quarantined = "QUARANTINED", FailedPrecondition, CONFLICT, No,
         "Correct the plugin, or release it with `mks plugin alter NAME --release`.",
         from(
