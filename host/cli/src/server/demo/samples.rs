@@ -4,7 +4,7 @@ use crate::rpc::retry::retry;
 use futures_util::future::try_join_all;
 use mks_client::{Client, Error, key, request_id};
 use mks_logic::cluster::ALL_REGIONS;
-use mks_proto::v1::{ApplyRequest, Key, KeyspaceDefinition, PutRequest, WriteOptions};
+use mks_proto::v1::{ApplyRequest, GetRequest, Key, KeyspaceDefinition, PutRequest, ViewRequest, WriteOptions};
 use std::time::Duration;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -115,8 +115,7 @@ impl Sample {
         }
         // The nodes take turns, and no write has a context. So the writes of one key are concurrent.
         for (&(name, text), node) in self.writes.iter().zip(nodes.iter().cycle()) {
-            let (partition, sort) = name.split_once('/').unwrap_or((name, ""));
-            let key = Key { sort_key: sort.into(), ..key(self.name, partition) };
+            let key = self.key(name);
             // The user may cut the regions apart at once.
             let region = regions.map(|_| ALL_REGIONS.to_owned()).unwrap_or_default();
             let mut next_options = WriteOptions { request_id: request_id(), region, ..WriteOptions::default() };
@@ -131,7 +130,26 @@ impl Sample {
             };
             retry(write, pause_after).await?;
         }
-        Ok(())
+        try_join_all(nodes.iter().map(|node| self.wait_until_readable(node))).await.map(drop)
+    }
+
+    /// Reads the first key through `node`. An owner can store a write while it still compiles the keyspace's plugin. On
+    /// a busy machine, the user's first request would then time out.
+    async fn wait_until_readable(&self, node: &Client) -> Result<(), Error> {
+        let Some((name, _)) = self.writes.first() else { return Ok(()) };
+        let read = async || {
+            let key = Some(self.key(name));
+            match self.definition().data_type {
+                Some(_) => node.view(ViewRequest { key, ..ViewRequest::default() }).await.map(drop),
+                None => node.get(GetRequest { key, options: None }).await.map(drop),
+            }
+        };
+        retry(read, pause_after).await
+    }
+
+    fn key(&self, name: &'static str) -> Key {
+        let (partition, sort) = name.split_once('/').unwrap_or((name, ""));
+        Key { sort_key: sort.into(), ..key(self.name, partition) }
     }
 
     fn definition(&self) -> KeyspaceDefinition {
