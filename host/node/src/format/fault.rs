@@ -57,6 +57,14 @@ impl Fault {
         Self::new(Reason::Invalid, message)
     }
 
+    /// The error for a request on a connection beyond the connection limit.
+    pub(crate) fn too_many_connections() -> Self {
+        Self::new(
+            Reason::Busy,
+            "this node has too many open connections. This attempt changed nothing; try again, or ask another node",
+        )
+    }
+
     /// An internal error for a reply of the wrong kind, such as a write acknowledgement in reply to a read.
     #[must_use]
     pub fn wrong_answer() -> Self {

@@ -7,7 +7,7 @@ use super::outgoing::Outgoing;
 use super::oversize::{OversizedMessages, SizeLimitedBody};
 use super::services::Services;
 use super::unread::Unread;
-use crate::format::fault::{Fault, Reason};
+use crate::format::fault::Fault;
 use crate::net::{self, Admission, Rewound, Stopping};
 use crate::observe::metrics::{Metrics, Surface};
 use crate::security::{Caller, Connection, Security};
@@ -230,9 +230,7 @@ struct ServedConnection {
 impl ServedConnection {
     async fn call(&self, mut request: Request<Incoming>) -> Response<Outgoing<Body>> {
         if self.admission == Admission::Spare && request.uri().path() != HEALTH_PATH {
-            let message =
-                "this node has too many open connections. This attempt changed nothing; try again, or ask another node";
-            let busy = Status::from(Fault::new(Reason::Busy, message));
+            let busy = Status::from(Fault::too_many_connections());
             return Outgoing::wrap(busy.into_http(), Arc::clone(&self.unread));
         }
         request.extensions_mut().insert(Arc::clone(&self.unread));

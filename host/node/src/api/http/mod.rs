@@ -14,7 +14,7 @@ mod body;
 mod handlers;
 mod stray;
 
-use crate::format::fault::{Fault, Reason};
+use crate::format::fault::Fault;
 use crate::net::{self, Admission, Outgoing, Stopping, Unread};
 use crate::observe::metrics::{Format, Surface};
 use crate::observe::trace::Tracer;
@@ -194,9 +194,7 @@ fn router(handle: Handle, stopping: Stopping) -> Router {
 
 /// The routes for connections beyond the connection limit: health probes work, and all other requests fail as busy.
 fn probes(handle: Handle) -> Router {
-    let message =
-        "this node has too many open connections. This attempt changed nothing; try again, or ask another node";
-    let busy = async move || Refusal::from(Fault::new(Reason::Busy, message));
+    let busy = async || Refusal::from(Fault::too_many_connections());
     Router::new()
         .route(WATCH_ROUTE, any(busy).layer(from_fn(events::keep_trying)))
         .route("/health", guarded("/health", get(health)))

@@ -57,10 +57,15 @@ fn moving(text: String) -> Warning {
     Code::Moving.warn(text, "mks moves --watch")
 }
 
+/// Whether `node` owns a partition in the current ring.
+fn owns_now(state: &State, node: NodeId) -> bool {
+    state.ring.as_ref().is_some_and(|ring| ring.owned_by(node, RING_WIDTH_MAX) > 0)
+}
+
 /// The warning for a leaving member that owns nothing, but that the epoch log keeps until it has lost its vote.
 fn of_voter(state: &State, voter: NodeId) -> Option<Warning> {
     let is_leaving = state.members.get(&voter)?.state == MemberState::Leaving;
-    (is_leaving && state.ring.as_ref()?.owned_by(voter, RING_WIDTH_MAX) == 0).then(|| {
+    (is_leaving && !owns_now(state, voter)).then(|| {
         let text = format!(
             "{voter} can't leave while it is a voter. The voters change when a majority of the old and of the new ones \
              answers and can write"
@@ -81,12 +86,10 @@ fn of_copies(state: &State, id: KeyspaceId, wanted: Copies) -> Option<String> {
 }
 
 fn of_change(state: &State, change: &Change, is_down: &dyn Fn(NodeId) -> bool) -> String {
-    let owns = |node: &NodeId| state.ring.as_ref().is_some_and(|ring| ring.owned_by(*node, RING_WIDTH_MAX) > 0);
     if change.closing.is_some() {
-        let silent = state
-            .members
-            .iter()
-            .filter(|(node, member)| owns(node) && member.state != MemberState::Dead && !change.seen.contains(node));
+        let silent = state.members.iter().filter(|(node, member)| {
+            owns_now(state, **node) && member.state != MemberState::Dead && !change.seen.contains(node)
+        });
         let silent: Vec<String> = silent.map(|(node, _)| describe_member(state, *node, is_down)).collect();
         return format!(
             "change {} is completing: it waits until enough of the previous owners have confirmed it; no confirmation \
@@ -126,10 +129,7 @@ pub(super) fn describe_member(state: &State, node: NodeId, is_down: &dyn Fn(Node
 
 /// The warning that explains why a member owns no partitions, or why it has not been removed yet.
 fn of_member(state: &State, node: NodeId, member: &Member, is_down: &dyn Fn(NodeId) -> bool) -> Option<Warning> {
-    let owned = |ring: &mks_logic::cluster::ring::Ring| ring.owned_by(node, RING_WIDTH_MAX) > 0;
-    let now = state.ring.as_ref().is_some_and(owned);
-    let next = state.change.as_ref().is_some_and(|change| owned(&change.next));
-    if now {
+    if owns_now(state, node) {
         return None;
     }
     // A member without a region has a warning of its own, and some regions are meant to own nothing.
@@ -141,7 +141,7 @@ fn of_member(state: &State, node: NodeId, member: &Member, is_down: &dyn Fn(Node
             let command = format!("mks node accept {}", node.0);
             Code::NodeNotAccepted.warn(format!("{node} owns nothing until it is accepted: {command}"), command)
         }
-        (MemberState::Up, Some(change)) if next => {
+        (MemberState::Up, Some(change)) if change.next.owned_by(node, RING_WIDTH_MAX) > 0 => {
             moving(format!("{node} owns nothing yet: change {} brings its share", change.id))
         }
         (MemberState::Up, _) if state.has_pending_requests() => {
