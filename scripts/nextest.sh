@@ -76,7 +76,12 @@ nextest_on() {
 }
 
 # Whether the filterset $2 selects a test of the binaries $1.
-has_tests() { [ -n "$(nextest_on "$1" list --run-ignored all --message-format oneline --filterset "$2")" ]; }
+has_tests() {
+  local names
+  names=$(nextest_on "$1" list --run-ignored all --message-format oneline --filterset "$2") ||
+    die "nextest can't list the tests; see above"
+  [ -n "$names" ]
+}
 
 # Rewrites nextest's results to the lines that Rust's test binaries print, which the report reads.
 as_test_results() {
