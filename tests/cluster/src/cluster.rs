@@ -117,9 +117,7 @@ impl Cluster {
     #[must_use]
     pub fn empty() -> Self {
         let (network, listener) = free_network();
-        let mut cluster = Self::on(network, None);
-        cluster._network_lock = Some(listener);
-        cluster
+        Self::on(network, None, Some(listener))
     }
 
     /// A cluster without nodes on the fixed network `place`, for data directories that store their addresses. Waits
@@ -134,9 +132,7 @@ impl Cluster {
             }
             std::thread::sleep(Duration::from_millis(100));
         };
-        let mut cluster = Self::on(network, None);
-        cluster._network_lock = Some(listener);
-        cluster
+        Self::on(network, None, Some(listener))
     }
 
     /// A cluster of `count` ready nodes, each in its own network namespace ([`Hosts`]).
@@ -153,12 +149,12 @@ impl Cluster {
     /// If this machine can't create network namespaces.
     pub fn empty_on_hosts(count: u8) -> Result<Self, String> {
         let hosts = Hosts::make(count)?;
-        Ok(Self::on(hosts.network(), Some(hosts)))
+        Ok(Self::on(hosts.network(), Some(hosts), None))
     }
 
-    fn on(network: [u8; 3], hosts: Option<Hosts>) -> Self {
+    fn on(network: [u8; 3], hosts: Option<Hosts>, network_lock: Option<TcpListener>) -> Self {
         let directory = TempDir::with_prefix("mks-test-").expect("there is a writable temporary directory");
-        let cluster = Self { nodes: Vec::new(), directory, hosts, network, _network_lock: None };
+        let cluster = Self { nodes: Vec::new(), directory, hosts, network, _network_lock: network_lock };
         let key: String =
             (0..32_u8).map(|byte| format!("{:02x}", byte.wrapping_mul(37) ^ cluster.network[2])).collect();
         std::fs::write(cluster.key_path(), key).expect("the test's directory is writable");
