@@ -7,7 +7,7 @@ use super::archive::{archives, close, start_unpacked, unpacked};
 use super::backups::PLAIN;
 use super::make::start;
 use super::{CASES, Case, PLAIN_FJALL, stored_record};
-use crate::security::{fails, succeeds};
+use crate::security::{fails, installs, succeeds};
 use mks_logic::model::record::Record;
 use mks_tests_cluster::{Cluster, mks_json};
 use serde_json::{Value, json};
@@ -41,7 +41,7 @@ impl Documents {
     /// Creates and fills the keyspaces through the node `id`. Regional ones are in two regions.
     pub(super) async fn create(cluster: &Cluster, id: u64, is_regional: bool) -> Self {
         let documents = Self { is_regional, rounds: 0 };
-        succeeds(cluster, &documents.through(cluster, id, KEYSPACES));
+        installs(cluster, &documents.through(cluster, id, KEYSPACES));
         cluster.wait_same_epoch().await;
         succeeds(cluster, &documents.through(cluster, id, FIRST));
         documents

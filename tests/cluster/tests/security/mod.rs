@@ -7,21 +7,31 @@ mod manual;
 mod revocation;
 
 use mks_client::{Client, ClientTls, Credentials, Identity};
-use mks_tests_cluster::{Cluster, NodeSetup, Output, mks_binary, run, skipped};
+use mks_tests_cluster::{Cluster, NodeSetup, Output, mks_binary, run, run_slow, skipped};
 use std::fs;
 
 const IDS: [u64; 3] = [1, 2, 3];
 
-/// Runs commands in the test's directory. `admin` is `mks` with the certificate of that user.
-fn shell(cluster: &Cluster, commands: &str) -> Output {
-    let script = format!(
+/// A script that runs commands in the test's directory. `admin` is `mks` with the certificate of that user.
+fn script(cluster: &Cluster, commands: &str) -> String {
+    format!(
         "set -e; exec 2>&1; cd {:?}; export XDG_CONFIG_HOME=$PWD MKS_ADDR={}\n\
          mks() {{ {:?} \"$@\"; }}; admin() {{ mks --certs secure/admin \"$@\"; }}\n{commands}",
         cluster.path(""),
         cluster.addresses(),
         mks_binary()
-    );
-    run("bash", &["-c", &script], b"")
+    )
+}
+
+fn shell(cluster: &Cluster, commands: &str) -> Output {
+    run("bash", &["-c", &script(cluster, commands)], b"")
+}
+
+/// Runs commands that install plugins. Nodes compile at a low priority, so that takes minutes beside other tests.
+#[track_caller]
+pub(crate) fn installs(cluster: &Cluster, commands: &str) {
+    let output = run_slow("bash", &["-c", &script(cluster, commands)]);
+    assert_eq!(output.status, 0, "$ {commands}\n{}", output.text());
 }
 
 #[track_caller]
