@@ -180,6 +180,7 @@ impl Toolchain {
         }
         if self.build_std {
             remove_modules(&target_dir.join(self.target.name()))?;
+            remove_local_build_scripts(target_dir)?;
         }
         let wrapper = target_dir.join("plugin-rustc");
         if fs::read(&wrapper).ok().as_deref() != Some(WRAPPER.as_bytes()) {
@@ -223,6 +224,19 @@ fn remove_modules(outputs: &Path) -> io::Result<()> {
     modules.try_for_each(fs::remove_file)
 }
 
+/// Deletes the compiled build scripts of projects from the shared target directory, so that they run again. Cargo
+/// compares their inputs by time, and would reuse what another project of the same name has generated.
+fn remove_local_build_scripts(target_dir: &Path) -> io::Result<()> {
+    let entries = |folder: &Path| fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    // Cargo names the sources of a project by relative paths, and all others by absolute ones.
+    let lists_local_source = |file: PathBuf| {
+        let rule = file.extension().filter(|kind| *kind == "d").and_then(|_| fs::read_to_string(&file).ok());
+        rule.is_some_and(|rule| rule.split_once(".d: ").is_some_and(|(_, sources)| !sources.starts_with('/')))
+    };
+    let scripts = entries(&target_dir.join("release/build"));
+    scripts.filter(|script| entries(script).any(lists_local_source)).try_for_each(fs::remove_dir_all)
+}
+
 /// The directory in which cargo keeps the sources of dependencies.
 fn cargo_home() -> Option<PathBuf> {
     let home = env::var_os("CARGO_HOME").map(PathBuf::from);
@@ -232,6 +246,20 @@ fn cargo_home() -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_build_scripts_of_projects_run_again() {
+        let target_dir = env::temp_dir().join(format!("mks-build-scripts-{}", std::process::id()));
+        let scripts = [("plugin-1", "build.rs"), ("std-2", "/rust/std/build.rs")].map(|(name, source)| {
+            let script = target_dir.join("release/build").join(name);
+            fs::create_dir_all(&script).unwrap();
+            fs::write(script.join("build.d"), format!("/target/build.d: {source}\n")).unwrap();
+            script
+        });
+        remove_local_build_scripts(&target_dir).unwrap();
+        assert_eq!(scripts.map(|script| script.exists()), [false, true]);
+        fs::remove_dir_all(target_dir).unwrap();
+    }
 
     fn flags_behind_the_wrapper(is_built_in: &str, flags: &str) -> String {
         let mut wrapper = Command::new("sh");

@@ -9,6 +9,8 @@ is_for_host() {
     -Clink-arg=-fuse-ld=* | -Clink-arg=--ld-path=*) true ;;
     -Copt-level=* | -Ccodegen-units=* | -Cdebug* | -Csplit-debuginfo=* | -Coverflow-checks* | -Cstrip=* | \
       "-Clinker=$RUSTC_LINKER") [ -n "$MKS_PLUGIN_IS_BUILT_IN" ] ;;
+    -Clinker=*lld* | -Clinker=*wasm-ld*) false ;;
+    -Clinker=*) [ -n "$MKS_PLUGIN_IS_BUILT_IN" ] ;;
     *) false ;;
   esac
 }
