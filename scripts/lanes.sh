@@ -148,7 +148,7 @@ run_client_tests() {
 
 # Runs the examples in doc comments, unless the user has chosen tests. Logs go to the directory $1.
 run_doctests() {
-  [ ${#filters[@]} -eq 0 ] || return 0
+  [ -z "${filters[*]}${asked_options[*]}" ] || return 0
   logged "$1/doctests" doctests in_test_environment . chrt --idle 0 \
     cargo test --locked --doc "${dev_packages[@]}" "${rocksdb_flags[@]}"
   has_rocksdb || echo "SKIPPED the store's tests on RocksDB: this build has none. $(rocksdb_advice)" >"$1/rocksdb.err"
@@ -161,7 +161,9 @@ run_product_with_cargo() {
   local others cargo_test=(cargo test --locked --no-fail-fast "${dev_packages[@]}" "${rocksdb_flags[@]}")
   mapfile -t others < <(in_test_environment . "${cargo_test[@]}" --quiet --test cluster --test sim -- --list |
     sed -n 's/: test$//p' | grep -Ev "$(product_cluster_tests)|^$short_simulation\$")
-  cargo_test+=("${product_targets[@]}" -- "${others[@]/#/--skip=}" "${test_options[@]}")
+  # The time limit of cargo does not end the binaries that it has started.
+  cargo_test+=(--config "target.'cfg(all())'.runner = ['timeout', '--foreground', '$test_timeout']")
+  cargo_test+=("${product_targets[@]}" -- "${others[@]/#/--skip=}")
   logged "$1/rust" product in_test_environment . "${cargo_test[@]}" --skip real_time:: --test-threads "$(test_threads)"
   logged "$1/real-time" product in_test_environment . "${cargo_test[@]}" real_time:: --test-threads 1
 }
@@ -170,8 +172,10 @@ run_product_with_cargo() {
 prepare_lanes() {
   local lane begin=$SECONDS
   need_toolchain
+  # Cargo creates this folder of the tests only when it compiles one.
+  mkdir -p "$CARGO_TARGET_DIR/tmp"
   for lane in "${chosen[@]}"; do need_lane_tools "$lane"; done
-  if [[ ${chosen[*]} == product && ${#filters[@]} -eq 0 ]]; then
+  if [[ ${chosen[*]} == product && -z ${filters[*]}${asked_options[*]} ]]; then
     find_nextest || note "there is no cargo-nextest $(nextest_version) or later, so cargo test runs the tests"
   else
     need_nextest
@@ -219,6 +223,8 @@ run_lane() {
 # Runs those of the given lanes that are chosen, one after the other. A lane that breaks off counts as failed.
 run_lanes() {
   local lane status
+  # nextest ends normally after Ctrl-C, so bash would go on with the next lane.
+  trap 'exit 130' INT
   for lane; do
     is_chosen "$lane" || continue
     # A subshell before || would ignore `set -e`.
@@ -272,11 +278,13 @@ cmd_test() {
   [[ ${#asked[@]} -gt 0 || ${#filters[@]} -eq 0 ]] || asked=("${searched_lanes[@]}")
   # Most ignored tests are long measurements.
   [[ ${asked_options[*]} != *ignored* ]] || export NEXTEST_PROFILE=unlimited
+  [[ ${asked_options[*]} != *--no*capture* ]] || shows_output=yes
   for lane in "${lanes[@]}"; do
     [[ " ${asked[*]:-product} " != *" $lane "* || " ${excepted[*]} " == *" $lane "* ]] || chosen+=("$lane")
   done
   [ ${#chosen[@]} -gt 0 ] || die "--except leaves no lane to run"
   open_report
+  trap 'exit 130' INT
   prepare_lanes
   [ -z "$only_builds" ] || return 0
   run_chosen_lanes

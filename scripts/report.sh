@@ -7,6 +7,8 @@ report="${MKS_DEV_REPORT:-$CARGO_TARGET_DIR/report}"
 allowed_skips=tests/skips.txt
 # Set by --no-skips: any skipped test fails the run.
 forbids_skips=''
+# Set by --nocapture: all output of the tests is shown.
+shows_output=''
 
 open_report() {
   [ -n "${MKS_DEV_REPORT:-}" ] || rm -rf "$report"
@@ -27,6 +29,7 @@ show_progress() {
       'test result: ok. 0 passed'* | 'test result: 0 passed') ;;
       'test result: '*) echo "$line ($1)" ;;
       'test '*' FAILED'* | 'test '*' <'?*?.???'s>' | 'test '*' has been running for '*) echo "$line" ;;
+      *) [ -z "$shows_output" ] || echo "$line" ;;
     esac
   done
 }
@@ -54,7 +57,7 @@ show_failures() {
   while IFS= read -r failed; do
     step "$(cat "$failed") failed; its logs are ${failed%.failed}.out and .err"
     sed -n '/^failures:$/,$p' "${failed%.failed}.out" | grep -a '' || tail -n 20 "${failed%.failed}.out"
-    tail -n 20 "${failed%.failed}.err"
+    tail -n 20 "${failed%.failed}.err" | sed -E "s/ '?--skip=[^ ]+//g"
   done < <(find "$report" -name '*.failed')
 }
 
@@ -81,7 +84,7 @@ summarize() {
   echo "tests: $passed passed, $failed failed, $(skipped_tests | wc -l) skipped"
 
   [ -z "$(all_logs failed)" ] || die "tests failed in: $(all_logs failed | paste -sd' ')"
-  ((passed > 0)) || die "no test has run. A filter applies only to the chosen lanes; --all chooses all of them"
+  ((passed > 0)) || die "no test has run. --all chooses all lanes, and -- --ignored the ignored tests"
   [[ -z $forbids_skips || -z $(skipped_tests) ]] || die "tests were skipped, and --no-skips forbids that; see above for what they need"
   if in_ci && [ -n "$(forbidden_skips)" ]; then
     forbidden_skips | section "skipped, and not named in $allowed_skips"
