@@ -216,18 +216,21 @@ impl Toolchain {
     }
 }
 
+/// The paths in `folder`. A missing folder has none.
+fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
 /// Deletes old `.wasm` files from the shared target directory. Otherwise cargo could reuse another project's file of
 /// the same name.
 fn remove_modules(outputs: &Path) -> io::Result<()> {
-    let files = fs::read_dir(outputs.join("release/deps")).into_iter().flatten().flatten();
-    let mut modules = files.map(|file| file.path()).filter(|file| file.extension().is_some_and(|kind| kind == "wasm"));
-    modules.try_for_each(fs::remove_file)
+    let files = entries(&outputs.join("release/deps"));
+    files.filter(|file| file.extension().is_some_and(|kind| kind == "wasm")).try_for_each(fs::remove_file)
 }
 
 /// Deletes the compiled build scripts of projects from the shared target directory, so that they run again. Cargo
 /// compares their inputs by time, and would reuse what another project of the same name has generated.
 fn remove_local_build_scripts(target_dir: &Path) -> io::Result<()> {
-    let entries = |folder: &Path| fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     // Cargo names the sources of a project by relative paths, and all others by absolute ones.
     let lists_local_source = |file: PathBuf| {
         let rule = file.extension().filter(|kind| *kind == "d").and_then(|_| fs::read_to_string(&file).ok());
