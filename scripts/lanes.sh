@@ -146,9 +146,12 @@ run_client_tests() {
   has_custom_driver || run_typescript_tests "$1"
 }
 
+# Whether the user has given neither filters nor options, which can leave tests out.
+runs_whole_lanes() { [ -z "${filters[*]}${asked_options[*]}" ]; }
+
 # Runs the examples in doc comments, unless the user has chosen tests. Logs go to the directory $1.
 run_doctests() {
-  [ -z "${filters[*]}${asked_options[*]}" ] || return 0
+  runs_whole_lanes || return 0
   logged "$1/doctests" doctests in_test_environment . chrt --idle 0 \
     cargo test --locked --doc "${dev_packages[@]}" "${rocksdb_flags[@]}"
   has_rocksdb || echo "SKIPPED the store's tests on RocksDB: this build has none. $(rocksdb_advice)" >"$1/rocksdb.err"
@@ -161,7 +164,7 @@ run_product_with_cargo() {
   local others cargo_test=(cargo test --locked --no-fail-fast "${dev_packages[@]}" "${rocksdb_flags[@]}")
   mapfile -t others < <(in_test_environment . "${cargo_test[@]}" --quiet --test cluster --test sim -- --list |
     sed -n 's/: test$//p' | grep -Ev "$(product_cluster_tests)|^$short_simulation\$")
-  # The time limit of cargo does not end the binaries that it has started.
+  # The outer time limit kills only cargo, so each test binary gets its own.
   cargo_test+=(--config "target.'cfg(all())'.runner = ['timeout', '--foreground', '$test_timeout']")
   cargo_test+=("${product_targets[@]}" -- "${others[@]/#/--skip=}")
   logged "$1/rust" product in_test_environment . "${cargo_test[@]}" --skip real_time:: --test-threads "$(test_threads)"
@@ -175,7 +178,7 @@ prepare_lanes() {
   # Cargo creates this folder of the tests only when it compiles one.
   mkdir -p "$CARGO_TARGET_DIR/tmp"
   for lane in "${chosen[@]}"; do need_lane_tools "$lane"; done
-  if [[ ${chosen[*]} == product && -z ${filters[*]}${asked_options[*]} ]]; then
+  if [[ ${chosen[*]} == product ]] && runs_whole_lanes; then
     find_nextest || note "there is no cargo-nextest $(nextest_version) or later, so cargo test runs the tests"
   else
     need_nextest
@@ -215,7 +218,7 @@ run_lane() {
     kubernetes) run_kubernetes_tests "$logs" "$selected" ;;
     *) run_tests "$logs/rust" workspace "$selected" ;;
   esac
-  [ -n "${filters[*]}${asked_options[*]}" ] || grep -qs '^test .* \.\.\. ' "$logs"/{rust,pytest}.out ||
+  ! runs_whole_lanes || grep -qs '^test .* \.\.\. ' "$logs"/{rust,pytest}.out ||
     die "the lane $lane has run no test; see $logs"
   record_time "$lane" "$begin"
 }
