@@ -1,13 +1,13 @@
 //! Simulates a slow or hung disk by holding back the fsyncs of a process. Reads and buffered writes are not delayed.
 //!
 //! The kernel reports each fsync to the test, and runs it when the test allows. Unlike `LD_PRELOAD`, that also works
-//! for programs that bypass libc, such as etcd. It needs no privileges.
+//! for programs that bypass libc, such as etcd. It needs no privileges. Calls on directories are only counted.
 
 mod seccomp;
 
 use parking_lot::Mutex;
-use seccomp::{Event, FsyncListener};
-use std::collections::VecDeque;
+use seccomp::{Event, Listener};
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::process::{Child, Command};
 use std::sync::Arc;
@@ -21,6 +21,7 @@ const POLL: Duration = Duration::from_millis(5);
 #[derive(Clone, Debug)]
 pub struct Disk {
     fsync_delay: Arc<Mutex<Duration>>,
+    calls_by_thread: Arc<Mutex<BTreeMap<u32, u64>>>,
 }
 
 impl Disk {
@@ -29,7 +30,7 @@ impl Disk {
     /// # Errors
     /// If the kernel or the container does not allow seccomp notifications.
     pub fn new() -> Result<Self, String> {
-        let disk = Self { fsync_delay: Arc::default() };
+        let disk = Self { fsync_delay: Arc::default(), calls_by_thread: Arc::default() };
         let probe = disk.spawn(&mut Command::new("true")).and_then(|mut child| child.wait());
         probe.map(|_| disk).map_err(|error| format!("seccomp can't hold back fsyncs here: {error}"))
     }
@@ -49,24 +50,33 @@ impl Disk {
         self.delay_fsyncs(Duration::ZERO);
     }
 
+    /// How often a thread has synced a file, listed a directory, or deleted a file.
+    #[must_use]
+    pub fn calls_of(&self, thread: u32) -> u64 {
+        self.calls_by_thread.lock().get(&thread).copied().unwrap_or(0)
+    }
+
     /// Starts a process on this disk.
     ///
     /// # Errors
     /// If the filter can't be installed, or the program can't be started.
     pub fn spawn(&self, command: &mut Command) -> io::Result<Child> {
         // A filter can't be removed. So a thread of its own installs it, passes it on to the child, and ends.
-        let start = || io::Result::Ok((FsyncListener::for_this_thread()?, command.spawn()?));
+        let start = || io::Result::Ok((Listener::for_this_thread()?, command.spawn()?));
         let (listener, child) = thread::scope(|scope| scope.spawn(start).join().expect("`start` does not panic"))?;
         let disk = self.clone();
         thread::spawn(move || disk.serve(&listener));
         Ok(child)
     }
 
-    fn serve(&self, listener: &FsyncListener) {
+    fn serve(&self, listener: &Listener) {
         let mut waiting = VecDeque::new();
         loop {
             match listener.next((!waiting.is_empty()).then_some(POLL)) {
-                Some(Event::Fsync(call)) => waiting.push_back((Instant::now(), call)),
+                Some(Event::Call(call)) => {
+                    *self.calls_by_thread.lock().entry(call.thread).or_default() += 1;
+                    if call.is_fsync { waiting.push_back((Instant::now(), call)) } else { listener.allow(call) }
+                }
                 Some(Event::Exited) => return,
                 None => {}
             }

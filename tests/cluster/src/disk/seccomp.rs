@@ -1,4 +1,4 @@
-//! Intercepts `fsync` and `fdatasync` with user-space notifications; see `seccomp_unotify(2)`. Needs Linux 5.8.
+//! Intercepts system calls that wait for a disk; see `seccomp_unotify(2)`. Needs Linux 5.8.
 #![expect(unsafe_code, reason = "neither the standard library nor rustix has these calls")]
 
 use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W};
@@ -6,29 +6,44 @@ use std::io;
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
 use std::time::Duration;
 
-/// The id of an fsync that waits.
-pub(super) struct Call(u64);
+const FSYNCS: [libc::c_long; 2] = [libc::SYS_fsync, libc::SYS_fdatasync];
+/// The calls that list a directory or delete from it.
+const DIRECTORY_CALLS: &[libc::c_long] = &[
+    libc::SYS_getdents64,
+    libc::SYS_unlinkat,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_unlink,
+];
+
+/// A system call that waits for [`Listener::allow`].
+pub(super) struct Call {
+    id: u64,
+    pub(super) thread: u32,
+    pub(super) is_fsync: bool,
+}
 
 pub(super) enum Event {
-    Fsync(Call),
+    Call(Call),
     /// All processes with the filter have ended.
     Exited,
 }
 
-pub(super) struct FsyncListener(OwnedFd);
+pub(super) struct Listener(OwnedFd);
 
-impl FsyncListener {
-    /// Intercepts the fsyncs of the calling thread, and of all processes that it starts from now on.
+impl Listener {
+    /// Intercepts the calls of the calling thread, and of all processes that it starts from now on.
     pub(super) fn for_this_thread() -> io::Result<Self> {
         let instruction =
             |code: u32, k, skip_if_true| libc::sock_filter { code: code as u16, jt: skip_if_true, jf: 0, k };
-        let mut filter = [
-            instruction(BPF_LD | BPF_W | BPF_ABS, std::mem::offset_of!(libc::seccomp_data, nr) as u32, 0),
-            instruction(BPF_JMP | BPF_JEQ | BPF_K, libc::SYS_fsync as u32, 2),
-            instruction(BPF_JMP | BPF_JEQ | BPF_K, libc::SYS_fdatasync as u32, 1),
-            instruction(BPF_RET | BPF_K, libc::SECCOMP_RET_ALLOW, 0),
-            instruction(BPF_RET | BPF_K, libc::SECCOMP_RET_USER_NOTIF, 0),
-        ];
+        let calls = [&FSYNCS[..], DIRECTORY_CALLS].concat();
+        let mut filter =
+            vec![instruction(BPF_LD | BPF_W | BPF_ABS, std::mem::offset_of!(libc::seccomp_data, nr) as u32, 0)];
+        // A match jumps to the last instruction.
+        for (call, skip) in calls.iter().zip((1..=calls.len() as u8).rev()) {
+            filter.push(instruction(BPF_JMP | BPF_JEQ | BPF_K, *call as u32, skip));
+        }
+        filter.push(instruction(BPF_RET | BPF_K, libc::SECCOMP_RET_ALLOW, 0));
+        filter.push(instruction(BPF_RET | BPF_K, libc::SECCOMP_RET_USER_NOTIF, 0));
         let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
         let (operation, flags) = (libc::SECCOMP_SET_MODE_FILTER, libc::SECCOMP_FILTER_FLAG_NEW_LISTENER);
         // SAFETY: `program` and `filter` outlive the call, and nothing else owns the new descriptor.
@@ -42,7 +57,7 @@ impl FsyncListener {
         }
     }
 
-    /// Waits for an event. Returns `None` after the timeout, or if a signal has interrupted this call or the fsync.
+    /// Waits for an event. Returns `None` after the timeout, or if a signal has interrupted the wait or the call.
     pub(super) fn next(&self, timeout: Option<Duration>) -> Option<Event> {
         let mut poll = libc::pollfd { fd: self.0.as_raw_fd(), events: libc::POLLIN, revents: 0 };
         // SAFETY: the pointer is to one `pollfd`.
@@ -54,12 +69,13 @@ impl FsyncListener {
         unsafe {
             let mut call: libc::seccomp_notif = std::mem::zeroed();
             let status = libc::ioctl(poll.fd, libc::SECCOMP_IOCTL_NOTIF_RECV, &raw mut call);
-            (status == 0).then_some(Event::Fsync(Call(call.id)))
+            let is_fsync = FSYNCS.contains(&call.data.nr.into());
+            (status == 0).then_some(Event::Call(Call { id: call.id, thread: call.pid, is_fsync }))
         }
     }
 
-    /// Lets the kernel run an fsync. Does nothing if its caller was killed or interrupted.
-    pub(super) fn allow(&self, Call(id): Call) {
+    /// Lets the kernel run a call. Does nothing if its caller was killed or interrupted.
+    pub(super) fn allow(&self, Call { id, .. }: Call) {
         let flags = libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32;
         let mut response = libc::seccomp_notif_resp { id, val: 0, error: 0, flags };
         // SAFETY: the struct is the one that this request reads.
