@@ -105,7 +105,7 @@ struct Reconciler {
 }
 
 impl Reconciler {
-    async fn round(&mut self, state: &State) {
+    async fn round(&mut self, state: &Arc<State>) {
         let is_pending = |hash: &ResolverHash| {
             !matches!(self.plugins.local(*hash), LocalStatus::Missing(_)) || !self.retries.contains_key(hash)
         };
@@ -118,7 +118,7 @@ impl Reconciler {
         self.end_pauses(state).await;
         if self.files_checked.elapsed() > FILE_CHECK_INTERVAL {
             self.files_checked = Instant::now();
-            for hash in self.plugins.without_file() {
+            for hash in self.on_disk(Plugins::without_file).await {
                 self.plugins.set_status(hash, LocalStatus::Missing("its file is gone".into()));
             }
         }
@@ -138,20 +138,25 @@ impl Reconciler {
         self.get_built_in(state).await;
     }
 
-    async fn remove_unused(&mut self, state: &State) {
+    async fn remove_unused(&mut self, state: &Arc<State>) {
         let now = referenced(state);
         let mut gone: Vec<ResolverHash> = self.known.difference(&now).copied().collect();
         self.retries.retain(|hash, _| now.contains(hash));
         self.known = now;
         if self.orphans_at.is_some_and(|at| at <= Instant::now()) {
             self.orphans_at = None;
-            gone.extend(self.plugins.orphans(state));
+            let state = Arc::clone(state);
+            gone.extend(self.on_disk(move |plugins| plugins.orphans(&state)).await);
         }
         if !gone.is_empty() {
-            let plugins = Arc::clone(&self.plugins);
-            let discard = move || gone.into_iter().for_each(|hash| plugins.discard(hash));
-            drop(tokio::task::spawn_blocking(discard).await);
+            self.on_disk(move |plugins| gone.into_iter().for_each(|hash| plugins.discard(hash))).await;
         }
+    }
+
+    /// Runs `work` on a thread that may wait for the disk. This task can share its thread with the event loop.
+    async fn on_disk<T: Default + Send + 'static>(&self, work: impl FnOnce(&Plugins) -> T + Send + 'static) -> T {
+        let plugins = Arc::clone(&self.plugins);
+        tokio::task::spawn_blocking(move || work(&plugins)).await.unwrap_or_default()
     }
 
     /// Loads or downloads the built-in plugins that keyspaces use. Until a keyspace's resolver is loaded, this node

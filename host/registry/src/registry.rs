@@ -469,10 +469,10 @@ impl Plugins {
 
     /// The loaded plugins whose files are missing, because something outside the node deleted them.
     pub(super) fn without_file(&self) -> Vec<ResolverHash> {
+        // Uploads add and delete plugins meanwhile, so a plugin must be ready before and after the listing.
+        let ready: Vec<ResolverHash> = self.loaded().into_iter().filter(|hash| self.is_ready(*hash)).collect();
         let files = self.components.list().unwrap_or_default();
-        let locals = self.local.lock();
-        let ready = locals.iter().filter(|(_, local)| **local == LocalStatus::Ready).map(|(hash, _)| *hash);
-        ready.filter(|hash| !files.contains(hash)).collect()
+        ready.into_iter().filter(|hash| !files.contains(hash) && self.is_ready(*hash)).collect()
     }
 
     /// The plugin files that the cluster state does not refer to.

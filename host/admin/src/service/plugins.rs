@@ -56,8 +56,10 @@ impl AdminService {
         let admin = self.clone();
         let installed = tokio::spawn(async move {
             let seed = u64::from(std::process::id());
-            let upload = admin.handle.plugins.receive(permit, admin.latest(), bytes, arrival, seed).await?;
-            admin.announce(upload, sign).await
+            let mut upload = admin.handle.plugins.receive(permit, admin.latest(), bytes, arrival, seed).await?;
+            let installed = admin.announce(&mut upload, sign).await;
+            upload.end().await;
+            installed
         });
         installed.await.map_err(|_| {
             Fault::new(Reason::Internal, "the request failed on this node; check `mks plugin list` for its result")
@@ -81,7 +83,7 @@ impl AdminService {
     }
 
     /// Adds a checked upload to the epoch log.
-    async fn announce(&self, upload: Upload, sign: impl SignEntry) -> Result<Installed, Fault> {
+    async fn announce(&self, upload: &mut Upload, sign: impl SignEntry) -> Result<Installed, Fault> {
         let about = upload.info.clone();
         if about.has_meaning {
             self.handle.check_level(&self.latest(), MEANING_LEVEL, "that compares data types by their meaning")?;

@@ -101,7 +101,7 @@ impl Plugins {
 }
 
 /// An uploaded plugin that passed its checks, but may not be in the epoch log yet. Dropping this guard deletes a new
-/// plugin, unless [`Self::keep`] was called.
+/// plugin, unless [`Self::keep`] was called. That waits for the disk, so async code calls [`Self::end`].
 #[expect(missing_debug_implementations, reason = "the sandbox has none")]
 pub struct Upload {
     plugins: Arc<Plugins>,
@@ -118,8 +118,13 @@ impl Upload {
 
     /// Stops this guard from deleting the uploaded plugin on drop. Call this if the epoch log lists the plugin, or may
     /// still come to list it.
-    pub fn keep(mut self) {
+    pub fn keep(&mut self) {
         self.keeps = true;
+    }
+
+    /// Drops this guard on a thread that may wait for the disk.
+    pub async fn end(self) {
+        drop(tokio::task::spawn_blocking(move || drop(self)).await);
     }
 }
 
