@@ -51,6 +51,7 @@ mod plugin_costs;
 mod plugins;
 mod plugin_laws;
 mod plugin_lifecycle;
+mod plugin_disks;
 mod plugin_logs;
 mod large_plugins;
 mod process;

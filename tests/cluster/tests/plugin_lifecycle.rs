@@ -45,7 +45,7 @@ pub(crate) struct Built {
     /// Version 0.2.0 of `biggest`, which keeps the smallest value.
     pub(crate) smallest: PathBuf,
     /// A different component with the name and version of `biggest`.
-    other: PathBuf,
+    pub(crate) other: PathBuf,
     /// Traps when a version has [`FRAGILE_BYTES`].
     pub(crate) fragile: PathBuf,
     /// Loops forever when a version has [`FRAGILE_BYTES`].

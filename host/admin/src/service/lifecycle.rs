@@ -31,7 +31,7 @@ async fn poll_until<F: Future<Output = bool>>(mut is_done: impl FnMut() -> F) {
 }
 
 /// Makes a proposal a second time if its leader has failed. The proposal must be harmless to repeat.
-async fn repeat_if_unconfirmed<F>(mut propose: impl FnMut() -> F) -> Result<Applied, Fault>
+pub(super) async fn repeat_if_unconfirmed<F>(mut propose: impl FnMut() -> F) -> Result<Applied, Fault>
 where
     F: Future<Output = Result<Applied, Fault>>,
 {

@@ -2,6 +2,7 @@
 
 mod binding;
 
+use super::lifecycle::repeat_if_unconfirmed;
 use super::rights::SignEntry;
 use super::{AdminService, PROGRESS_PERIOD, shadows};
 use binding::bound_component;
@@ -104,7 +105,7 @@ impl AdminService {
         };
         let entry = sign(entry)?;
         let is_added = !self.latest().plugins.contains_key(&about.hash);
-        let proposed = self.propose(entry).await;
+        let proposed = repeat_if_unconfirmed(|| self.propose(entry.clone())).await;
         if proposed.as_ref().err().is_none_or(|fault| fault.reason == Reason::Unconfirmed) {
             upload.keep();
         }
