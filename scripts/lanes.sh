@@ -41,22 +41,21 @@ need_generated_client_packages() {
   need_packages $(sed -n 's/^\$ sudo apt-get install //p' docs/clients/{go,java}.md)
 }
 
+# Installs what tests in network namespaces need. Only root can run those.
+need_namespace_tools() { [ "$(id -u)" != 0 ] || need_programs ip:iproute2 nft:nftables; }
+
 # Whether the lane `clients` tests a library from outside of this repository, and no other.
 has_custom_driver() { [ -n "${MKS_CLIENT_DRIVER:-}" ]; }
 
 # Installs the tools of the lane $1.
 need_lane_tools() {
   case $1 in
-    product) need_programs xz:xz-utils script:bsdutils; need_s3_server ;;
-    integration | cluster)
-      need_lane_tools product
-      # For tests of power cuts and network partitions. Without these tools, those tests are skipped.
-      ! can_install || need_programs fusermount3:fuse3
-      [ "$(id -u)" != 0 ] || need_programs ip:iproute2 nft:nftables
-      ;;
+    product) need_programs xz:xz-utils script:bsdutils; need_s3_server; need_namespace_tools ;;
+    # Without FUSE, the tests of power cuts are skipped.
+    integration | cluster) need_lane_tools product; ! can_install || need_programs fusermount3:fuse3 ;;
     languages)
       need_programs clang wasm-ld:lld npm
-      [ "$(id -u)" != 0 ] || need_programs ip:iproute2 nft:nftables
+      need_namespace_tools
       find_go || true
       need_generated_client_packages
       need_python
@@ -68,7 +67,7 @@ need_lane_tools() {
       need_programs ps:procps ip:iproute2 strace systemd-analyze:systemd chromium chromedriver:chromium-driver
       unpack_servers haproxy prometheus
       ;;
-    kubernetes) [ "$(id -u)" != 0 ] || { need_package_tools; need_programs ip:iproute2 nft:nftables openssl; } ;;
+    kubernetes) [ "$(id -u)" != 0 ] || { need_package_tools; need_namespace_tools; need_programs openssl; } ;;
     bench)
       unpack_servers etcd-server redis-tools
       # The package redis-server contains only this link and the service.
