@@ -207,6 +207,8 @@ impl Toolchain {
             // Debian ships the standard library for WebAssembly as source only. Compiling the library needs an unstable
             // cargo feature.
             cargo.env("RUSTC_BOOTSTRAP", "1").args(["-Z", "build-std=std,panic_abort"]);
+            // Plugins neither unwind nor print backtraces. The flag also overrides cargo's configuration.
+            cargo.args(["-Z", "build-std-features="]);
             // Make cargo detect changed sources by checksum instead of modification time. Projects share a target
             // directory, and two of them may have crates with the same name.
             cargo.args(["-Z", "checksum-freshness"]);
@@ -280,8 +282,25 @@ mod tests {
     }
 
     #[test]
+    fn the_standard_library_has_the_same_flags_for_authors_and_for_built_in_plugins() {
+        let flags = "--target wasm32-wasip1 -Z force-unstable-if-unmarked -C opt-level=1 -C overflow-checks=on";
+        assert_eq!(flags_behind_the_wrapper("", flags), flags_behind_the_wrapper("yes", flags));
+    }
+
+    #[test]
     fn an_author_keeps_all_flags_but_the_choice_of_a_native_linker() {
-        let flags = flags_behind_the_wrapper("", "--target wasm32-wasip1 -C link-arg=-fuse-ld=mold -C opt-level=1");
-        assert!(flags.starts_with("--target wasm32-wasip1 -Copt-level=1 -Ctarget-feature"), "{flags}");
+        let own = "--target wasm32-wasip1 -Copt-level=1 -Clink-arg=--stack-first";
+        for linker in [
+            "-C link-arg=-fuse-ld=mold",
+            "-C linker=gcc -C link-arg=--ld-path=/usr/bin/mold",
+            "-C link-args=-fuse-ld=lld",
+            "-Clink-arg=-fuse-ld=lld -Clink-arg=-Wl,--no-rosegment",
+            "-C link-arg=-B/usr/libexec/mold",
+        ] {
+            let flags = flags_behind_the_wrapper("", &format!("{own} {linker}"));
+            assert!(flags.starts_with(&format!("{own} -Ctarget-feature")), "{flags}");
+        }
+        let with_wasi_sdk = "--target wasm32-wasip1 -Clinker=/opt/wasi-sdk/bin/clang -Clink-arg=-Wl,--stack-first";
+        assert!(flags_behind_the_wrapper("", with_wasi_sdk).starts_with(with_wasi_sdk));
     }
 }

@@ -2,15 +2,20 @@
 # Runs rustc for a plugin, and adds our flags to the author's. Cargo takes flags from only one source, so there ours
 # would replace theirs. It would also compile the standard library again for each project's path.
 
+# Cargo can't see what this script changes. So the standard library gets the same flags, whichever plugin needs it first.
+is_ours=$MKS_PLUGIN_IS_BUILT_IN
+case " $* " in *force-unstable-if-unmarked*) is_ours=yes ;; esac
+# These flags tell a C compiler to link with mold or lld.
+case " $* " in *=-fuse-ld=* | *=--ld-path=* | *link-arg=-B/*) links_for_host=yes ;; *) links_for_host=$is_ours ;; esac
+
 # Whether the flag $1 is meant for the host. A profile for single packages and a linker for all targets can't be
-# overridden in cargo, so built-in plugins lose their flags here.
+# overridden in cargo, so our crates lose their flags here.
 is_for_host() {
   case $1 in
-    -Clink-arg=-fuse-ld=* | -Clink-arg=--ld-path=*) true ;;
     -Copt-level=* | -Ccodegen-units=* | -Cdebug* | -Csplit-debuginfo=* | -Coverflow-checks* | -Cstrip=* | \
-      "-Clinker=$RUSTC_LINKER") [ -n "$MKS_PLUGIN_IS_BUILT_IN" ] ;;
+      "-Clinker=$RUSTC_LINKER") [ -n "$is_ours" ] ;;
     -Clinker=*lld* | -Clinker=*wasm-ld*) false ;;
-    -Clinker=*) [ -n "$MKS_PLUGIN_IS_BUILT_IN" ] ;;
+    -Clinker=* | -Clink-arg*=-fuse-ld=* | -Clink-arg*=--ld-path=* | -Clink-arg*=-B/* | -Clink-arg*=-Wl,*) [ -n "$links_for_host" ] ;;
     *) false ;;
   esac
 }
@@ -23,7 +28,7 @@ case " $* " in *" --target wasm32-"*)
     is_for_host "$option$argument" || set -- "$@" "$option$argument"
     option=''
   done
-  if [ -n "$MKS_PLUGIN_IS_BUILT_IN" ]; then
+  if [ -n "$is_ours" ]; then
     # This library of json-schema is large, and every node compiles the plugin.
     if [ "$CARGO_CRATE_NAME" = regress ]; then level=s; else level=3; fi
     set -- "$@" "-Copt-level=$level" -Ccodegen-units=1 -Cstrip=symbols

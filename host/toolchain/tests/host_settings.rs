@@ -23,6 +23,8 @@ rustflags = ["-Clink-arg=-Wl,--no-rosegment"]
 debug-assertions = true
 overflow-checks = true
 opt-level = 0
+[unstable]
+build-std-features = ["optimize_for_size"]
 "#;
 
 fn module(config: &str, variables: &[(&str, &str)]) -> Vec<u8> {
