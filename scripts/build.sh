@@ -21,8 +21,16 @@ build_mks() {
     die "the build failed; see above"
 }
 
+# Prints the directory of cargo's output. It is another one if the user's configuration names a target.
+output_directory() {
+  local target
+  target=$(RUSTC_BOOTSTRAP=1 cargo -Z unstable-options config get --format json-value build.target 2>/dev/null | cut -d'"' -f2) || true
+  [ "$target" != host-tuple ] || target=$(rustc --print host-tuple)
+  echo "$CARGO_TARGET_DIR${target:+/$target}"
+}
+
 # Prints the directory of cargo's binaries for the profile $1.
-built_in() { [ "$1" = dev ] && echo "$CARGO_TARGET_DIR/debug" || echo "$CARGO_TARGET_DIR/$1"; }
+built_in() { echo "$(output_directory)/${1/#dev/debug}"; }
 
 cmd_bindings() { need_basics; need_rust; cargo run --quiet -p mks-bindgen; }
 
@@ -30,6 +38,6 @@ cmd_plugins() {
   need_toolchain
   build_mks dev
   # Lists the components that the binary embeds. If several builds exist, only the latest file of each name is listed.
-  find "$CARGO_TARGET_DIR"/debug/build/mks-builtin-*/out -name '*.wasm' -printf '%T@ %8s bytes  %p\n' | sort -rn |
+  find "$(built_in dev)"/build/mks-builtin-*/out -name '*.wasm' -printf '%T@ %8s bytes  %p\n' | sort -rn |
     awk -F/ '!seen[$NF]++ { sub(/^[^ ]+ /, ""); print }'
 }

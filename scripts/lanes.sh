@@ -175,7 +175,7 @@ prepare_lanes() {
   local lane begin=$SECONDS
   need_toolchain
   # Cargo creates this folder of the tests only when it compiles one.
-  mkdir -p "$CARGO_TARGET_DIR/tmp"
+  mkdir -p "$(output_directory)/tmp"
   for lane in "${chosen[@]}"; do need_lane_tools "$lane"; done
   if [[ ${chosen[*]} == product ]] && runs_whole_lanes; then
     find_nextest || note "there is no cargo-nextest $(nextest_version) or later, so cargo test runs the tests"

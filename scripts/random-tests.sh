@@ -6,7 +6,7 @@
 cmd_sim() {
   need_basics; need_rust
   bounded "$build_timeout" cargo build -p mks-tests-sim --profile sim || die "the build failed; see above"
-  "$CARGO_TARGET_DIR/sim/mks-sim" "$@"
+  "$(built_in sim)/mks-sim" "$@"
 }
 
 cmd_fuzz() { need_toolchain; have c++ || install_packages g++; exec tests/fuzz/run "$@"; }
