@@ -109,7 +109,7 @@ filtered_tests() {
     escaped=$(sed -E 's|[\\/,)]|\\&|g' <<<"$filter")
     set+=" | test(~$escaped)"
     # nextest refuses a name that no package has.
-    ! grep -oP '^name = "\Kmks[^"]*' Cargo.lock | grep -F -- "$filter" >/dev/null || set+=" | package(~$escaped)"
+    ! grep -oP '^name = "\Kmks[^"]*' Cargo.lock | grep -F -- "${filter//_/-}" >/dev/null || set+=" | package(~${escaped//_/-})"
   done
   if [ ${#filters[@]} -eq 0 ]; then echo 'all()'; else echo "$set"; fi
 }

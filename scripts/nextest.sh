@@ -96,9 +96,14 @@ as_test_results() {
 
 # The output of passed tests is kept too, because it says which of them were skipped.
 run_nextest() {
+  local option own_options=() passed_on=()
+  for option in "${test_options[@]}"; do
+    # Early versions of nextest refuse this option behind `--`.
+    if [[ $option == --no*capture ]]; then own_options=(--no-capture); else passed_on+=("$option"); fi
+  done
   nextest_on "$1" run --filterset "$2" --test-threads "$(test_threads)" --retries 0 --no-tests pass --show-progress none \
     --status-level pass --final-status-level fail --success-output immediate --failure-output immediate-final \
-    -- "${test_options[@]}" 2>&1 | as_test_results
+    "${own_options[@]}" -- "${passed_on[@]}" 2>&1 | as_test_results
 }
 
 # Runs the tests of the binaries $2 that the filterset $3 selects. $1 is the path of the log, without an extension.
