@@ -12,10 +12,6 @@ concurrency:
   group: ci-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
-env:
-  # No runner builds twice, and the state of incremental builds would fill the cache.
-  CARGO_INCREMENTAL: "0"
-
 # Together, these jobs do what .ci/run does on one machine.
 jobs:
   lint:
