@@ -51,6 +51,11 @@ declare namespace mks {
     of(state: Uint8Array): Uint8Array;
   }
 
+  /** Returns a state without the content of the updates whose `now` was below `cutoff`. */
+  interface Trimming {
+    dropBefore(state: Uint8Array, cutoff: bigint): Uint8Array;
+  }
+
   /** One value with its partition key and its sort key. */
   type Row = { key: Uint8Array; sort: Uint8Array; value: Uint8Array };
   type Finding = { tag: "keep" } | { tag: "reject"; val: string } | { tag: "replace"; val: Uint8Array };

@@ -12,6 +12,8 @@ from wit_world.imports import types
 plugin = mks_runtime.load("update", "merge", "query")
 if hasattr(plugin, "meaning") != mks_project.EXPORTS_MEANING:
     raise ImportError("the build can't tell whether to export `meaning`. Define it in plugin.py with `def meaning(`")
+if hasattr(plugin, "drop_before") != mks_project.EXPORTS_TRIMMING:
+    raise ImportError("the build can't tell whether to export `drop_before`. Define it with `def drop_before(`")
 
 Configured = mks_runtime.Configured
 
@@ -50,3 +52,8 @@ class Crdt(exports.Crdt):
 class Meaning:
     def of(self, state: bytes) -> bytes:
         return answer(lambda: as_bytes("the result of meaning", plugin.meaning(state)))
+
+
+class Trimming:
+    def drop_before(self, state: bytes, cutoff: int) -> bytes:
+        return answer(lambda: as_bytes("the result of drop_before", plugin.drop_before(state, cutoff)))

@@ -23,6 +23,9 @@ pub mod summaries;
 pub mod meanings;
 
 #[rustfmt::skip]
+pub mod trimmable;
+
+#[rustfmt::skip]
 pub mod inspector;
 
 /// The import of parameters. A component has it only if its code reads a parameter.

@@ -53,6 +53,7 @@
 use crate::bindings::datatype::exports::my_key_store::datatype::crdt;
 use crate::bindings::datatype::my_key_store::common::types::Info;
 use crate::bindings::summaries::exports::my_key_store::datatype::crdt_delta;
+use crate::bindings::trimmable::exports::my_key_store::trimming::trimming;
 use crate::codec::{Malformed, Reader, Writer};
 use core::marker::PhantomData;
 
@@ -166,6 +167,16 @@ pub trait Summary: State {
     fn diff(&self, summary: &[u8]) -> Result<Option<Self>, Malformed>;
 }
 
+/// A data type that can tell old content from new. Content that is written after a delete then survives it, also if its
+/// writer has not heard of the delete. Export it with [`export_trimming!`](crate::export_trimming).
+///
+/// For such a type, [`Context::counter`] equals [`Context::now`]. So a dot tells when it was written.
+pub trait Trimming: DataType {
+    /// Removes the content of all updates whose [`Context::now`] was below `cutoff`. This must commute with
+    /// [`State::join`].
+    fn drop_before(state: &mut Self::State, cutoff: u64);
+}
+
 /// Splits an operation or query of the form `word` or `word rest` at its first space. The built-in data types use this
 /// syntax.
 ///
@@ -250,6 +261,16 @@ impl<D: DataType> Plain<D> {
     }
 }
 
+impl<D: Trimming> Plain<D> {
+    pub(crate) fn drop_before(state: &[u8], cutoff: u64) -> Result<Vec<u8>, String> {
+        let mut state = decode(state)?;
+        D::drop_before(&mut state, cutoff);
+        let trimmed = encode(&state);
+        Self::validate(&trimmed).map_err(unreadable)?;
+        Ok(trimmed)
+    }
+}
+
 /// Connects a [`DataType`] to the component's exports, through the `Guest` traits that wit-bindgen generates.
 #[doc(hidden)]
 #[derive(Debug)]
@@ -298,6 +319,12 @@ impl<D: DataType<State: Summary>> crdt_delta::Guest for Exported<D> {
     }
 }
 
+impl<D: Trimming> trimming::Guest for Exported<D> {
+    fn drop_before(state: Vec<u8>, cutoff: u64) -> Result<Vec<u8>, String> {
+        Plain::<D>::drop_before(&state, cutoff)
+    }
+}
+
 /// Exports a type that implements [`data_type::DataType`](crate::data_type::DataType) as the component's data type.
 ///
 /// Use it once per crate. On native targets, it only checks that the type implements the trait.
@@ -336,6 +363,24 @@ macro_rules! export_delta_data_type {
             type Exported = $crate::data_type::Exported<$data_type>;
             $crate::bindings::datatype::export!(Exported with_types_in $crate::bindings::datatype);
             $crate::bindings::summaries::export!(Exported with_types_in $crate::bindings::summaries);
+        }
+    };
+}
+
+/// Exports [`data_type::Trimming`](crate::data_type::Trimming). Use it once per crate, beside `export_data_type!` or
+/// `export_delta_data_type!`. On native targets, it only checks that the type implements the trait.
+#[macro_export]
+macro_rules! export_trimming {
+    ($data_type:ty) => {
+        const _: () = {
+            const fn fits<D: $crate::data_type::Trimming>() {}
+            fits::<$data_type>();
+        };
+        #[cfg(target_arch = "wasm32")]
+        mod __mks_export_trimming {
+            use super::*;
+            type Exported = $crate::data_type::Exported<$data_type>;
+            $crate::bindings::trimmable::export!(Exported with_types_in $crate::bindings::trimmable);
         }
     };
 }

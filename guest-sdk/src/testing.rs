@@ -20,7 +20,7 @@
 mod engine;
 mod raw_data_type;
 
-use crate::data_type::{Context, DataType, Plain, PlainEffect, Summary, decode, encode};
+use crate::data_type::{Context, DataType, Plain, PlainEffect, Summary, Trimming, decode, encode};
 use crate::inspector::{Finding, Inspector, Row};
 use crate::parameters::{self, Configured};
 use crate::raw_data_type::RawDataType;
@@ -55,7 +55,7 @@ pub fn check_value_resolver<R: ValueResolver>(options: &Options) -> Result<Passe
 /// # Errors
 /// The smallest counterexample found.
 pub fn check_data_type<D: DataType>(options: &Options) -> Result<Passed, Box<Broken>> {
-    mks_laws::check_data_type(&Native::<D> { diff: None, kind: PhantomData }, options)
+    mks_laws::check_data_type(&Native::<D> { diff: None, drop_before: None, kind: PhantomData }, options)
 }
 
 /// Like [`check_data_type`], but also checks that [`Summary::diff`] returns all that a peer's state lacks.
@@ -63,7 +63,25 @@ pub fn check_data_type<D: DataType>(options: &Options) -> Result<Passed, Box<Bro
 /// # Errors
 /// The smallest counterexample found.
 pub fn check_delta_data_type<D: DataType<State: Summary>>(options: &Options) -> Result<Passed, Box<Broken>> {
-    mks_laws::check_data_type(&Native::<D> { diff: Some(diff::<D>), kind: PhantomData }, options)
+    mks_laws::check_data_type(&Native::<D> { diff: Some(diff::<D>), drop_before: None, kind: PhantomData }, options)
+}
+
+/// Like [`check_data_type`], and also checks [`Trimming::drop_before`].
+///
+/// # Errors
+/// The smallest counterexample found.
+pub fn check_trimming_data_type<D: Trimming>(options: &Options) -> Result<Passed, Box<Broken>> {
+    let native = Native::<D> { diff: None, drop_before: Some(Plain::<D>::drop_before), kind: PhantomData };
+    mks_laws::check_data_type(&native, options)
+}
+
+/// Runs [`check_trimming_data_type`] with the default options.
+///
+/// # Panics
+/// If the data type violates a law, or refuses every operation.
+#[track_caller]
+pub fn assert_trimming_data_type<D: Trimming>() {
+    assert_passed(check_trimming_data_type::<D>(&Options::default()));
 }
 
 /// Asserts that a resolver passes [`check_resolver`] with the default [`Options`].
@@ -332,9 +350,11 @@ impl<R: ValueResolver> Tested for ByValue<R> {
 }
 
 type Diff = fn(&[u8], &[u8]) -> Result<Option<Vec<u8>>, String>;
+type DropBefore = fn(&[u8], u64) -> Result<Vec<u8>, String>;
 
 struct Native<D> {
     diff: Option<Diff>,
+    drop_before: Option<DropBefore>,
     kind: PhantomData<D>,
 }
 
@@ -368,5 +388,13 @@ impl<D: DataType> TestedType for Native<D> {
 
     fn diff(&self, _: Life, ours: &[u8], theirs: &[u8]) -> Option<Result<Result<Option<Vec<u8>>, String>, String>> {
         self.diff.map(|diff| Ok(diff(ours, theirs)))
+    }
+
+    fn trims(&self) -> bool {
+        self.drop_before.is_some()
+    }
+
+    fn drop_before(&self, _: Life, state: &[u8], cutoff: u64) -> Result<Result<Vec<u8>, String>, String> {
+        self.drop_before.map(|drop_before| drop_before(state, cutoff)).ok_or_else(|| "it does not trim".into())
     }
 }

@@ -206,6 +206,11 @@ export class DataTypeFailed extends MksError {
   override readonly reason = "DATA_TYPE_FAILED";
 }
 
+/** Only the resolver of the keyspace can tell whether the key has a value, and it has failed. */
+export class ResolverFailed extends MksError {
+  override readonly reason = "RESOLVER_FAILED";
+}
+
 /** The validator of the keyspace refuses the value. The message has the validator's reason. */
 export class ValueRefused extends MksError {
   override readonly reason = "VALUE_REFUSED";

@@ -54,7 +54,7 @@ pub fn play_data_type(
 ) -> Result<Option<Violation>, ScriptError> {
     let parsed = script.parse()?;
     let states = vec![None; parsed.history.replicas.into()];
-    let replicas = TypedReplicas { data_type, states, timeline: Timeline::default(), outcome: Outcome::Done };
+    let replicas = TypedReplicas { data_type, states, timeline: Timeline::of(data_type), outcome: Outcome::Done };
     let played = play(replicas, &parsed, report);
     Ok(data_type::run(data_type, &parsed.history).and(played).err())
 }

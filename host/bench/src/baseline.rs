@@ -210,7 +210,7 @@ fn read_of(get: GetRequest) -> Body {
 fn acknowledgement(message: PeerMessage) -> PeerMessage {
     let body = match message.body {
         Some(Body::Read(_)) => Body::Found(Found { outcome: Some(found::Outcome::Digest(1)) }),
-        _ => Body::Written(Written { outcome: Some(written::Outcome::Stored(true)) }),
+        _ => Body::Written(Written { outcome: Some(written::Outcome::Stored(true)), ..Written::default() }),
     };
     PeerMessage { tag: message.tag, body: Some(body) }
 }

@@ -11,7 +11,8 @@ use mks_proto::v1::{
 impl Client {
     /// Creates a keyspace. The call waits up to 2 s until all reachable nodes serve it.
     ///
-    /// A node of an earlier release ignores `linearizable`, `validator` and `regions`. The response shows the keyspace
+    /// A node of an earlier release ignores `linearizable`, `validator`, `regions` and `deletes`.
+    /// The response shows the keyspace
     /// as it was created.
     ///
     /// In a cluster with regions, `regions` is the number of them that hold copies.

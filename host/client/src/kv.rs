@@ -342,6 +342,8 @@ impl Client {
         if let Some(token) = &mut session
             && let Answer::Written(WriteResponse { session, .. })
             | Answer::Found(GetResponse { session, .. })
+            | Answer::Applied(ApplyResponse { session, .. })
+            | Answer::Viewed(ViewResponse { session, .. })
             | Answer::Batch(BatchResponse { session, .. }) = &answer
             && !session.is_empty()
         {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mks_epoch_log::{EpochLog, Kind, Options, ProposeError, RaftLog, StartError, Timing, Wire, WireError};
-use mks_logic::cluster::{Addresses, Entry, Keyspace, KeyspaceKind, LEVEL, State, VOTERS_MAX};
+use mks_logic::cluster::{Addresses, Entry, Keyspace, KeyspaceMode, LEVEL, State, VOTERS_MAX};
 use mks_logic::model::id::{Incarnation, NodeId};
 use mks_logic::port::{Durability, ResolverHash, Role, Store};
 use openraft::raft::VoteResponse;
@@ -355,7 +355,7 @@ pub(crate) fn create(name: &str) -> Entry {
         ttl_ms: 0,
         resolver: "lww".to_owned(),
         resolver_hash: ResolverHash([1; 32]),
-        kind: KeyspaceKind::Plain,
+        mode: KeyspaceMode::Plain,
         quarantined: false,
         role: Role::Resolver,
     };

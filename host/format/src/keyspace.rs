@@ -1,8 +1,8 @@
 //! Converts the definition of a keyspace to its gRPC message.
 
-use mks_logic::cluster::Keyspace;
+use mks_logic::cluster::{Keyspace, KeyspaceKind};
 use mks_logic::port::Durability;
-use mks_proto::v1::{self, KeyspaceDefinition};
+use mks_proto::v1::{self, Deletes, KeyspaceDefinition};
 
 /// Returns a message that sets every setting, so that no default applies.
 #[must_use]
@@ -10,6 +10,12 @@ pub fn definition_message(keyspace: &Keyspace, validator: Option<String>) -> Key
     let durability = match keyspace.durability {
         Durability::Os => v1::Durability::Os,
         Durability::Sync => v1::Durability::Sync,
+    };
+    let deletes = match keyspace.kind() {
+        _ if keyspace.resolves_deletes() => Deletes::Resolve,
+        KeyspaceKind::ErasingResolver | KeyspaceKind::MergeAtRead => Deletes::Erase,
+        // A client may send this message back with another resolver. That must not make its deletes erase for good.
+        _ => Deletes::Unspecified,
     };
     KeyspaceDefinition {
         name: keyspace.name.clone(),
@@ -24,5 +30,6 @@ pub fn definition_message(keyspace: &Keyspace, validator: Option<String>) -> Key
         linearizable: Some(keyspace.is_linearizable()),
         validator,
         regions: None,
+        deletes: deletes.into(),
     }
 }

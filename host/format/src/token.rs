@@ -13,7 +13,7 @@
 use crate::cursor;
 use crate::keys::ClusterKeys;
 use bytes::{BufMut, Bytes};
-use mks_logic::cluster::State;
+use mks_logic::cluster::{Feature, State};
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Key, NodeId};
 use mks_logic::protocol::answer::{Answer, Reply};
@@ -161,10 +161,9 @@ impl TokenSigner {
     /// Creates the signer for a request that the node `me` has got from a client.
     #[must_use]
     pub fn of(tokens: &Arc<Tokens>, state: &State, me: NodeId, request: &Request) -> Self {
-        // CRDT keyspaces need no tokens: they have neither causal contexts nor session guarantees.
         let has_token = |key: &Key| {
-            let keyspace = state.keyspaces.get(&key.keyspace).filter(|keyspace| !keyspace.typed());
-            keyspace.is_some_and(|keyspace| keyspace.is_causal() || request.session.is_some())
+            let keyspace = state.keyspaces.get(&key.keyspace);
+            request.session.is_some() || keyspace.is_some_and(|keyspace| keyspace.kind().has(Feature::Context))
         };
         let signer = |keys, list| {
             let tokens = Arc::clone(tokens);
@@ -195,7 +194,7 @@ impl TokenSigner {
         let mut session = Session::clone(session);
         for (key, reply) in keys.iter().zip(replies) {
             match reply {
-                Ok(Answer::Written { written, .. }) => session.wrote(key, *written),
+                Ok(Answer::Written { written, .. } | Answer::Applied { written, .. }) => session.wrote(key, *written),
                 Ok(Answer::Found { latest, .. }) => session.read(key, *latest),
                 _ => {}
             }

@@ -134,6 +134,7 @@ impl Params {
             session: Bytes::new(),
             region: self.region()?,
             node_confirms: self.number("node_confirms")?.unwrap_or_default(),
+            required_level: 0,
         })
     }
 
@@ -247,6 +248,7 @@ impl Params {
             segment: params.number("segment")?.unwrap_or_default(),
             segments: params.number("segments")?.unwrap_or_default(),
             existing: params.flag("existing")?,
+            required_level: 0,
             filter: params.filter()?,
         })
     }
@@ -295,6 +297,7 @@ impl Params {
             region: self.region()?,
             deadline_ms: self.number("deadline_ms")?,
             node_confirms: self.number("node_confirms")?.unwrap_or_default(),
+            required_level: 0,
         })
     }
 }

@@ -1,7 +1,7 @@
 //! Test doubles for the traits in [`crate::port`], and builders for common test data.
 
 use crate::cluster::ring::{Candidate, Ring};
-use crate::cluster::{Addresses, Keyspace, KeyspaceKind, Member, MemberState, State};
+use crate::cluster::{Addresses, Keyspace, KeyspaceMode, Member, MemberState, State};
 use crate::index::digest::{DigestTable, HoldsDigests, recompute};
 use crate::index::dots::DotAllocator;
 use crate::index::gaps::GapTable;
@@ -438,7 +438,7 @@ pub(crate) fn applied(job: &WriteJob, counter: u64, state: &'static str, superse
 /// Builds a test write for the local store: a client's write with last-write-wins resolution and `Sync` durability.
 pub(crate) fn job(key: &Key, version: Version) -> WriteJob {
     let job = JobId(version.dot.counter);
-    let policy = Policy { resolver: LWW_PLUGIN, causal: false, role: Role::Resolver };
+    let policy = Policy { resolver: LWW_PLUGIN, causal: false, role: Role::Resolver, erases: false };
     let (key, superseded, durability) = (key.clone(), Context::default(), Durability::Sync);
     WriteJob {
         job,
@@ -481,7 +481,7 @@ pub(crate) fn formed(nodes: u64, (n, r, w): (u8, u8, u8)) -> State {
         ttl_ms: 0,
         resolver: name.into(),
         resolver_hash,
-        kind: if causal { KeyspaceKind::Causal } else { KeyspaceKind::Plain },
+        mode: if causal { KeyspaceMode::Causal } else { KeyspaceMode::Plain },
         quarantined: false,
         role: match resolver_hash {
             TALLY_PLUGIN => Role::DataType,

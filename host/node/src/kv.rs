@@ -188,18 +188,18 @@ impl Kv for KvService {
     }
 
     async fn apply(&self, request: Request<ApplyRequest>) -> Result<Response<ApplyResponse>, Status> {
-        let (reply, _) = self.execute(request, |checker, message| checker.apply(message)).await?;
-        Ok(Response::new(convert::applied(&self.handle, reply)?))
+        let (reply, signer) = self.execute(request, |checker, message| checker.apply(message)).await?;
+        Ok(Response::new(convert::applied(&self.handle, reply, &signer)?))
     }
 
     async fn apply_and_view(&self, request: Request<ApplyAndViewRequest>) -> Result<Response<ApplyResponse>, Status> {
-        let (reply, _) = self.execute(request, |checker, message| checker.apply_and_view(message)).await?;
-        Ok(Response::new(convert::applied(&self.handle, reply)?))
+        let (reply, signer) = self.execute(request, |checker, message| checker.apply_and_view(message)).await?;
+        Ok(Response::new(convert::applied(&self.handle, reply, &signer)?))
     }
 
     async fn view(&self, request: Request<ViewRequest>) -> Result<Response<ViewResponse>, Status> {
-        let (reply, _) = self.execute(request, |checker, message| checker.view(message)).await?;
-        Ok(Response::new(convert::viewed(&self.handle, reply)?))
+        let (reply, signer) = self.execute(request, |checker, message| checker.view(message)).await?;
+        Ok(Response::new(convert::viewed(&self.handle, reply, &signer)?))
     }
 
     async fn put_state(&self, request: Request<PutStateRequest>) -> Result<Response<WriteResponse>, Status> {

@@ -2,7 +2,7 @@
 
 use mks_logic::cluster::State;
 use mks_logic::model::id::{KeyspaceId, NodeId};
-use mks_logic::port::{ResolverHash, Role};
+use mks_logic::port::ResolverHash;
 use mks_os::clock::wall_ms;
 use mks_proto::v1::{PluginLogLine, PluginLogReport};
 use mks_sandbox::{LogLine, PluginLog, Sandbox};
@@ -46,21 +46,20 @@ impl Sources {
 pub struct Logs {
     sandbox: Arc<Sandbox>,
     sources: Mutex<BTreeMap<ResolverHash, Sources>>,
+    names: Mutex<BTreeMap<KeyspaceId, String>>,
 }
 
 impl Logs {
     pub(super) fn new(sandbox: Arc<Sandbox>) -> Self {
-        Self { sandbox, sources: Mutex::default() }
+        Self { sandbox, sources: Mutex::default(), names: Mutex::default() }
     }
 
     /// Records which keyspaces use which plugins, also as shadows. Call this before any request sees `state`.
     pub fn update(&self, state: &State) {
-        // Any reader may name an inspector as its filter.
-        let inspectors =
-            state.plugins.iter().filter(|(_, plugin)| plugin.role == Role::Inspector).map(|(hash, _)| hash);
-        let inspectors: Vec<&ResolverHash> = inspectors.collect();
+        *self.names.lock() = state.keyspaces.iter().map(|(id, keyspace)| (*id, keyspace.name.clone())).collect();
         for (id, keyspace) in &state.keyspaces {
-            let plugins = [&keyspace.resolver_hash].into_iter().chain(state.shadows.get(id)).chain(inspectors.clone());
+            let plugins = [&keyspace.resolver_hash].into_iter().chain(state.shadows.get(id));
+            let plugins = plugins.chain(state.validators.get(id));
             for plugin in plugins.filter(|plugin| state.plugins.contains_key(plugin)) {
                 self.add_source(*plugin, *id, &keyspace.name);
             }
@@ -78,6 +77,11 @@ impl Logs {
     /// Records that `plugin` is about to see values of a keyspace.
     pub fn add_source(&self, plugin: ResolverHash, keyspace: KeyspaceId, name: &str) {
         self.sources.lock().entry(plugin).or_default().add(keyspace, name);
+    }
+
+    /// Records that `plugin` is about to filter values of a keyspace. Any reader may name it, so no definition tells.
+    pub fn add_filtered(&self, plugin: ResolverHash, keyspace: KeyspaceId) {
+        self.add_source(plugin, keyspace, self.names.lock().get(&keyspace).map_or(ALL_KEYSPACES, String::as_str));
     }
 
     /// The log of a plugin on this node, whose id is `node`. It is empty if the plugin is not loaded.

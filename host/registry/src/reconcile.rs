@@ -4,6 +4,9 @@
 //! - It deletes unlisted plugins.
 //! - It proposes to quarantine plugins that fail too often.
 //! - It loads the built-in plugins that keyspaces use, and downloads any version that this binary lacks.
+//! - It reports which filters reads use, and moves keyspaces to the corrected built-in types of this release.
+
+mod uses;
 
 use super::fetch::{ComponentSource, fetch, fetch_unsized};
 use super::hex;
@@ -60,6 +63,8 @@ pub async fn reconcile_plugins(
         loading: JoinSet::new(),
         files_checked: now,
         orphans_at: Some(now + ORPHAN_DELAY),
+        current_types: BTreeSet::new(),
+        replaced_types: BTreeMap::new(),
     };
     loop {
         let state = states.borrow_and_update().clone();
@@ -102,6 +107,10 @@ struct Reconciler {
     loading: JoinSet<(ResolverHash, Result<(), LoadError>)>,
     files_checked: Instant,
     orphans_at: Option<Instant>,
+    /// The built-in data types of keyspaces for which this binary has no correction.
+    current_types: BTreeSet<ResolverHash>,
+    /// The built-in data types that a correction replaces, and until when running requests may need them.
+    replaced_types: BTreeMap<ResolverHash, Instant>,
 }
 
 impl Reconciler {
@@ -136,10 +145,13 @@ impl Reconciler {
         }
         // Fetch built-in plugins last, because their download may have to wait for unresponsive members.
         self.get_built_in(state).await;
+        self.report_filters(state).await;
+        self.correct_types(state).await;
     }
 
     async fn remove_unused(&mut self, state: &Arc<State>) {
-        let now = referenced(state);
+        let mut now = referenced(state);
+        now.extend(self.types_to_keep(state));
         let mut gone: Vec<ResolverHash> = self.known.difference(&now).copied().collect();
         self.retries.retain(|hash, _| now.contains(hash));
         self.known = now;

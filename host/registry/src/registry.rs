@@ -132,6 +132,8 @@ pub struct Plugins {
     /// Plugins built with an old JavaScript engine that rounds 64-bit timestamps ([`rounds_numbers`]).
     rounding: Mutex<BTreeSet<ResolverHash>>,
     uploads: Uploads,
+    /// The filters that reads have named here, and that the epoch log may not know of yet.
+    pub(super) filters: Mutex<BTreeSet<ResolverHash>>,
     /// Held while a built-in plugin is loaded, so that concurrent callers wait instead of compiling it again.
     loading: Mutex<()>,
     shadows: Arc<Shadows>,
@@ -165,6 +167,7 @@ impl Plugins {
             local: Mutex::default(),
             rounding: Mutex::default(),
             uploads: Uploads::new(),
+            filters: Mutex::default(),
             loading: Mutex::default(),
             wakeup: Notify::new(),
             bytes_fetched: AtomicU64::new(0),
@@ -204,6 +207,17 @@ impl Plugins {
     #[must_use]
     pub const fn logs(&self) -> &Arc<Logs> {
         &self.logs
+    }
+
+    /// Records that a read names a plugin as its filter.
+    pub fn note_filter(&self, hash: ResolverHash) {
+        self.filters.lock().insert(hash);
+    }
+
+    /// Whether reads or watches use a plugin as their filter.
+    #[must_use]
+    pub fn is_filter_in_use(&self, state: &State, hash: ResolverHash) -> bool {
+        state.plugin_uses.is_filter_in_use(hash) || self.filters.lock().contains(&hash)
     }
 
     /// The size limit of a plugin file, in bytes.

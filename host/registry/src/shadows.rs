@@ -103,8 +103,8 @@ impl Shadows {
             (PluginInput::Merge(siblings), PluginOutput::Merge(Ok(merged))) => {
                 Replay::by_value(settings, job.plugin, &job.key, siblings, merged)
             }
-            (PluginInput::View { states, text }, PluginOutput::View(Ok(answer))) => {
-                let states = states.clone();
+            (PluginInput::View { states, text }, PluginOutput::View(Ok(answer))) if states.straddling.is_empty() => {
+                let states = states.whole.clone();
                 let question = text.clone();
                 let answer = answer.clone();
                 let called = || Called::Question { states, question, answer };

@@ -551,6 +551,14 @@ impl DataTypes for Sandbox {
         Ok(answer.into())
     }
 
+    fn trims(&self, data_type: ResolverHash) -> bool {
+        self.data_type_or_builtin(data_type).is_ok_and(|data_type| data_type.trims())
+    }
+
+    fn drop_before(&self, data_type: ResolverHash, state: &Bytes, cutoff: Hlc) -> Result<Bytes, TypeError> {
+        self.data_type_or_builtin(data_type)?.drop_before(state, cutoff)
+    }
+
     fn blame(&self, data_type: ResolverHash, key: u64, connection: u64, input_bytes: usize, reason: &str) {
         if let Some(data_type) = self.data_type(data_type) {
             data_type.blame(key, connection, input_bytes, reason);

@@ -179,7 +179,7 @@ fn write(n: u64) -> WriteJob {
         trail: None,
     };
     let key = Key { keyspace: KEYSPACE, partition_key, sort_key: Bytes::new() };
-    let policy = Policy { resolver: ResolverHash([1; 32]), causal: false, role: Role::Resolver };
+    let policy = Policy { resolver: ResolverHash([1; 32]), causal: false, role: Role::Resolver, erases: false };
     let (superseded, durability) = (Context::default(), Durability::Os);
     WriteJob {
         job: JobId(n),

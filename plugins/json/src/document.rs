@@ -20,7 +20,9 @@ impl Document {
         let mut timestamp = self.next_timestamp(context)?;
         if nulls == Nulls::Keep {
             self.root.set(timestamp, Content::Removal);
-            timestamp.time += 1;
+            // The write follows the removal by its counter alone, so that no other actor's operation fits between them.
+            timestamp.counter += 1;
+            self.seen.0.insert(timestamp.actor, timestamp.counter);
         }
         self.root.patch(timestamp, json, nulls)?;
         self.root.drop_losers(None);
@@ -33,7 +35,7 @@ impl Document {
         let mut latest = 0;
         self.root.for_each_write(&mut |timestamp, _| latest = timestamp.time.max(latest));
         let seen = self.seen.0.entry(context.actor()).or_default();
-        if latest.max(context.now).max(*seen) >= u64::MAX - 1 {
+        if latest.max(context.now).max(context.counter).max(*seen) >= u64::MAX - 2 {
             return Err("the document has no timestamp left; delete the key, and write it again".into());
         }
         *seen = context.counter.max(*seen + 1);

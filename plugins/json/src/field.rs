@@ -132,6 +132,12 @@ impl Field {
         self.edit_members(|member| member.forget_removals(last));
     }
 
+    /// Drops the writes from before the time `cutoff`. A later write has also written all objects above it.
+    pub(crate) fn drop_before(&mut self, cutoff: u64) {
+        self.writes.retain(|(timestamp, _)| timestamp.time >= cutoff);
+        self.edit_members(|member| member.drop_before(cutoff));
+    }
+
     fn edit_members(&mut self, mut edit: impl FnMut(&mut Self)) {
         self.members.values_mut().for_each(&mut edit);
         self.members.retain(|_, member| !member.is_empty());

@@ -10,7 +10,7 @@ mod encoding;
 
 use field::Nulls;
 use mks_guest_sdk::Random;
-use mks_guest_sdk::data_type::{Change, Context, DataType};
+use mks_guest_sdk::data_type::{Change, Context, DataType, Trimming};
 
 pub use document::{Document, REMOVALS_MAX};
 pub use text::DEPTH_MAX;
@@ -47,6 +47,12 @@ impl DataType for Json {
     }
 }
 
+impl Trimming for Json {
+    fn drop_before(state: &mut Document, cutoff: u64) {
+        state.root.drop_before(cutoff);
+    }
+}
+
 /// Returns JSON with few different names, so that patches often meet.
 fn sample_value(random: &mut Random, depth: u64) -> String {
     if random.below(12) > 4 * depth {
@@ -58,3 +64,4 @@ fn sample_value(random: &mut Random, depth: u64) -> String {
 }
 
 mks_guest_sdk::export_data_type!(Json);
+mks_guest_sdk::export_trimming!(Json);

@@ -1,8 +1,8 @@
 //! What operations do to a document, alone and beside concurrent ones.
 
 use mks_guest_sdk::Random;
-use mks_guest_sdk::data_type::{Context, DataType, State, decode, encode};
-use mks_guest_sdk::testing::{Replica, assert_data_type};
+use mks_guest_sdk::data_type::{Context, DataType, State, Trimming, decode, encode};
+use mks_guest_sdk::testing::{Replica, assert_data_type, assert_trimming_data_type};
 use mks_plugin_json::{DEPTH_MAX, Document, Json, REMOVALS_MAX};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -29,6 +29,7 @@ fn shown(document: &Document) -> String {
 #[test]
 fn it_satisfies_the_laws() {
     assert_data_type::<Json>();
+    assert_trimming_data_type::<Json>();
 }
 
 #[test]
@@ -68,7 +69,10 @@ fn merge_patch(target: &mut Value, patch: Value) {
     *target = Value::Object(members);
 }
 
-fn replayed(operations: &BTreeMap<u64, String>) -> Value {
+/// Operations by their time and their node.
+type Operations = BTreeMap<(u64, u64), String>;
+
+fn replayed(operations: &Operations) -> Value {
     let mut document = Value::Null;
     for operation in operations.values() {
         match operation.strip_prefix("replace ") {
@@ -83,20 +87,22 @@ fn replayed(operations: &BTreeMap<u64, String>) -> Value {
 fn a_replica_shows_the_operations_that_it_has_seen_in_the_order_of_their_times() {
     for seed in 0..300 {
         let mut random = Random::new(seed);
-        let mut replicas = vec![(Document::default(), BTreeMap::new()); 3];
+        let mut replicas = vec![(Document::default(), Operations::new()); 3];
         let mut messages = Vec::new();
-        for now in (1..40).map(|step| 2 * step) {
+        for _ in 1..40 {
             let node = random.below(3);
             let (document, operations) = &mut replicas[node as usize];
             match random.pick(&messages).cloned().filter(|_| random.one_in(2)) {
                 Some((state, more)) => {
                     document.join(state);
-                    operations.extend::<BTreeMap<u64, String>>(more);
+                    operations.extend::<Operations>(more);
                 }
                 None => {
                     let operation = String::from_utf8(Json::sample(random.bits()).unwrap()).unwrap();
+                    // Concurrent operations often get equal or adjacent times.
+                    let now = operations.keys().next_back().map_or(0, |(latest, _)| *latest) + 1 + random.below(2);
                     apply(document, node, now, &operation);
-                    operations.insert(now, operation);
+                    operations.insert((now, node), operation);
                 }
             }
             let document: Document = decode(&encode(document)).unwrap();
@@ -105,6 +111,26 @@ fn a_replica_shows_the_operations_that_it_has_seen_in_the_order_of_their_times()
             messages.push((document, operations.clone()));
         }
     }
+}
+
+#[test]
+fn of_two_concurrent_replacements_one_stays_whole() {
+    for (one_at, other_at) in [(5, 5), (5, 6), (6, 5)] {
+        let (mut one, mut other) = (Document::default(), Document::default());
+        apply(&mut one, 1, one_at, r#"replace {"card":"1234"}"#);
+        apply(&mut other, 2, other_at, r#"replace {"iban":"NO93"}"#);
+        one.join(other);
+        assert_eq!(shown(&one), if one_at > other_at { r#"{"card":"1234"}"# } else { r#"{"iban":"NO93"}"# });
+    }
+}
+
+#[test]
+fn a_delete_leaves_the_fields_that_were_written_after_it() {
+    let mut document = Document::default();
+    apply(&mut document, 1, 1, r#"{"name":"Ada","address":{"city":"London"}}"#);
+    apply(&mut document, 1, 9, r#"{"address":{"zip":"N1"}}"#);
+    Json::drop_before(&mut document, 5);
+    assert_eq!(shown(&document), r#"{"address":{"zip":"N1"}}"#);
 }
 
 #[test]

@@ -9,7 +9,7 @@
 
 use mks_guest_sdk::Random;
 use mks_guest_sdk::codec::{Malformed, Reader, Writer, push_json};
-use mks_guest_sdk::data_type::{Change, Context, DataType, State, Summary, command};
+use mks_guest_sdk::data_type::{Change, Context, DataType, State, Summary, Trimming, command};
 use std::collections::BTreeMap;
 
 /// The unique timestamp of a write: clock, node, incarnation and counter. It is later than every timestamp that the
@@ -152,12 +152,19 @@ impl DataType for LwwMap {
     }
 }
 
+impl Trimming for LwwMap {
+    fn drop_before(state: &mut Map, cutoff: u64) {
+        state.0.retain(|_, ([time, ..], _)| *time >= cutoff);
+    }
+}
+
 mks_guest_sdk::export_delta_data_type!(LwwMap);
+mks_guest_sdk::export_trimming!(LwwMap);
 
 #[cfg(test)]
 mod tests {
     use super::LwwMap;
-    use mks_guest_sdk::testing::{Replica, assert_delta_data_type};
+    use mks_guest_sdk::testing::{Replica, assert_delta_data_type, assert_trimming_data_type};
 
     #[test]
     fn the_later_write_wins_for_each_key_independently() {
@@ -197,5 +204,6 @@ mod tests {
     #[test]
     fn it_satisfies_the_laws() {
         assert_delta_data_type::<LwwMap>();
+        assert_trimming_data_type::<LwwMap>();
     }
 }

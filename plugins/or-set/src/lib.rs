@@ -10,7 +10,7 @@
 
 use mks_guest_sdk::Random;
 use mks_guest_sdk::codec::{Malformed, Reader, Writer, push_json};
-use mks_guest_sdk::data_type::{Actor, Change, Context, DataType, State, command};
+use mks_guest_sdk::data_type::{Actor, Change, Context, DataType, State, Trimming, command};
 use std::collections::{BTreeMap, BTreeSet};
 
 mod observed;
@@ -140,12 +140,22 @@ impl DataType for OrSet {
     }
 }
 
+impl Trimming for OrSet {
+    fn drop_before(state: &mut Set, cutoff: u64) {
+        state.elements.retain(|_, dots| {
+            dots.retain(|(_, counter)| *counter >= cutoff);
+            !dots.is_empty()
+        });
+    }
+}
+
 mks_guest_sdk::export_data_type!(OrSet);
+mks_guest_sdk::export_trimming!(OrSet);
 
 #[cfg(test)]
 mod tests {
     use super::OrSet;
-    use mks_guest_sdk::testing::{Replica, assert_data_type};
+    use mks_guest_sdk::testing::{Replica, assert_data_type, assert_trimming_data_type};
 
     #[test]
     fn an_add_wins_over_a_concurrent_remove() {
@@ -195,5 +205,6 @@ mod tests {
     #[test]
     fn it_satisfies_the_laws() {
         assert_data_type::<OrSet>();
+        assert_trimming_data_type::<OrSet>();
     }
 }

@@ -112,6 +112,8 @@ faults! {
     Regions, "regions";
     /// All machines of one region are destroyed, and an operator declares it dead.
     RegionLost, "region-lost";
+    /// An operator lets the deletes of the workload's keyspace erase. Until then, its resolver overrules them.
+    Erase, "erase";
 }
 
 /// A way in which a node is slow, and not dead.
@@ -147,7 +149,7 @@ pub struct IllNode {
 impl Fault {
     /// The fault classes that [`crate::plan`] skips when it randomly switches off faults for a membership test.
     /// Including them would draw extra random numbers, and so change what the regression seeds replay.
-    pub(crate) const LATER: [Self; 19] = [
+    pub(crate) const LATER: [Self; 20] = [
         Self::Quarantine,
         Self::Late,
         Self::Copies,
@@ -167,6 +169,7 @@ impl Fault {
         Self::RegionCut,
         Self::Regions,
         Self::RegionLost,
+        Self::Erase,
     ];
 
     /// Whether a dedicated random number generator decides if this fault class is enabled in a simulation run. A

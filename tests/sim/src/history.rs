@@ -38,6 +38,14 @@ pub struct Event {
     pub home: RegionId,
 }
 
+impl Event {
+    /// Whether the operation has succeeded before the time `at`.
+    #[must_use]
+    pub fn ended_before(&self, at: TimeUs) -> bool {
+        self.ended.is_some_and(|ended| ended < at)
+    }
+}
+
 /// The home of a request for all regions, and of each request in a cluster without regions.
 pub const ALL_REGIONS: RegionId = RegionId::SEVERAL;
 
@@ -135,4 +143,6 @@ pub struct SessionRead {
     /// Whether the version that the client saw earlier may have been purged. True if every node's tombstone GC cutoff
     /// had reached that version when the read began.
     pub below_watermark: bool,
+    /// In a data type: the client's own additions to the key, if nothing can remove them.
+    pub added: Observed,
 }

@@ -151,6 +151,32 @@ mutations! {
     /// Injected bug: a replica gives each received write a timestamp from its own clock, so merged records differ
     /// between replicas.
     JoinNewTimestamp, "join-new-timestamp";
+    /// Injected bug: a read whose resolver has failed passes the first sibling off as the value.
+    VerdictGuessed, "verdict-guessed";
+    /// Injected bug: an erasing delete is not ordered after the writes that the owners have met.
+    DeleteUnordered, "delete-unordered";
+    /// Injected bug: a repaired value is as young as its latest part, so a delete of an earlier part misses it.
+    BirthLost, "birth-lost";
+    /// Injected bug: an owner does not tell the coordinator of a put which delete it knows.
+    CutoffUnreported, "cutoff-unreported";
+    /// Injected bug: owners store no marker that a repair brings.
+    MarkerUnrepaired, "marker-unrepaired";
+    /// Injected bug: an expired value still competes with later puts.
+    ExpiredCompetes, "expired-competes";
+    /// Injected bug: the markers of erasing deletes are never purged.
+    ErasedKept, "erased-kept";
+    /// Injected bug: a record whose latest version is a marker is purged, although it has a living value.
+    LivingPurged, "living-purged";
+    /// Injected bug: owners hand the deletes to the resolver, although they should erase.
+    ResolverSeesDeletes, "resolver-sees-deletes";
+    /// Injected bug: a delete erases although its keyspace has not switched yet.
+    OldDeleteErases, "old-delete-erases";
+    /// Injected bug: the delete of a set discards each state that is older, with all its later content.
+    DeleteUntrimmed, "delete-untrimmed";
+    /// Injected bug: an operation on an expired value deletes it, although another region has renewed it.
+    ExpiryCutsOff, "expiry-cuts-off";
+    /// Injected bug: a query of a data type ignores the client's session token.
+    ViewWithoutSession, "view-without-session";
     /// Injected bug: the Raft leader raises the cluster's feature level without checking that all members support it.
     LevelUnasked, "level-unasked";
     /// Injected bug: a replica's truncated answer to a range read is treated as the whole range.

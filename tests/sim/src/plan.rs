@@ -9,9 +9,11 @@ mod special;
 mod illness;
 mod inspectors;
 mod regions;
+mod erasure;
 mod directed;
 
 pub use directed::{Scenario, Script};
+pub use erasure::Rule;
 pub use paxos::PaxosPlan;
 pub use regions::RegionsPlan;
 
@@ -65,7 +67,7 @@ pub struct Plan {
     pub weak_percent: u64,
     /// Share of writes that request a sloppy quorum.
     pub sloppy_percent: u64,
-    /// The chance that the clients of a last-write-wins keyspace use session tokens.
+    /// The chance that clients use session tokens. Below 100, it applies only under last-write-wins.
     pub sessions_percent: u64,
     /// The enabled fault classes.
     pub faults: FaultSet,
@@ -74,6 +76,8 @@ pub struct Plan {
     /// The maximum duration of a fault.
     pub lasting_us: u64,
     pub workload: Workload,
+    /// Set if this rule replaces last-write-wins. Deletes then erase: from the start, or after [`Fault::Erase`].
+    pub rule: Option<Rule>,
     /// True in runs that test the late delivery of hints. Clients then write and delete each key about once, and send
     /// all deletes to node 1.
     pub delete_once: bool,
@@ -135,7 +139,7 @@ pub struct Plan {
 impl Plan {
     /// Whether the workload's keyspace resolves conflicts by timestamp alone (last write wins).
     pub(crate) fn last_write_wins(&self) -> bool {
-        !self.workload.is_causal() && !self.workload.is_joined()
+        !self.workload.is_causal() && !self.workload.is_joined() && self.rule.is_none()
     }
 
     /// Whether the workload's keyspace has a data type.
@@ -157,7 +161,8 @@ impl Plan {
             self.nodes = self.nodes.min(reduction.nodes.unwrap_or(self.nodes)).max(u64::from(self.quorums.0));
         }
         self.operations = self.operations.min(reduction.operations.unwrap_or(self.operations));
-        self.faults = self.faults.without(reduction.without);
+        // Without its switch, a keyspace would erase from the start, which an earlier release can't.
+        self.faults = self.faults.without(reduction.without.without(FaultSet::default().with(Fault::Erase)));
         self.normalize()
     }
 
@@ -185,7 +190,7 @@ impl Plan {
         if !self.faults.has(Fault::Members) && self.regions.is_none() {
             self.spares = 0;
         }
-        if !self.workload.is_typed() && !self.workload.is_merged() {
+        if !self.workload.is_typed() && !self.workload.is_merged() && self.rule.is_none() {
             self.faults = self.faults.without(FaultSet::default().with(Fault::Quarantine));
         }
         if self.loses_power() {
@@ -247,6 +252,7 @@ impl std::fmt::Display for Plan {
             self.lasting_us / MS,
             self.faults
         )?;
+        self.rule.map_or(Ok(()), |rule| write!(f, "; {rule:?}, with lifetimes to {} ms", self.ttl_ms))?;
         self.regions.as_ref().map_or(Ok(()), |regions| write!(f, "; in {} of {regions:?}", self.copies_factor))
     }
 }

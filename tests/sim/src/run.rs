@@ -74,7 +74,7 @@ fn load(world: &mut World) {
     world.report.load_us = ran_us(world);
 }
 
-/// Ends all faults, waits a bounded time for recovery, and then reads and writes every key.
+/// Ends all faults, waits a bounded time for recovery, compares the owners, and then reads and writes every key.
 fn liveness(world: &mut World) {
     world.upgrade_for_backups();
     world.heal();
@@ -97,10 +97,11 @@ fn liveness(world: &mut World) {
     }
     world.finish_backup();
     world.check_recovered();
+    let nodes: Vec<NodeId> = world.sim.present().map(|machine| machine.id).collect();
+    world.converge(&nodes);
     world.sim.phase = Phase::Liveness;
     let keys = world.sim.keys.clone();
     let workload = world.sim.plan.workload;
-    let nodes: Vec<NodeId> = world.sim.present().map(|machine| machine.id).collect();
     world.end_watchers(&nodes);
     world.compare_filtered_scans(&nodes);
     if world.sim.plan.paxos.is_some() {
@@ -209,10 +210,12 @@ pub fn shrink(plan: &Plan, begin: &Reduction) -> Reduction {
 fn smaller(plan: &Plan, reduction: &Reduction) -> Vec<Reduction> {
     let mut all = Vec::new();
     let without = |faults: FaultSet| Reduction { without: faults, ..reduction.clone() };
-    if plan.faults != FaultSet::default() {
+    if plan.faults.iter().any(|fault| fault != Fault::Erase) {
         all.push(without(Fault::ALL.iter().fold(reduction.without, |set, fault| set.with(*fault))));
     }
-    all.extend(plan.faults.iter().map(|fault| without(reduction.without.with(fault))));
+    all.extend(
+        plan.faults.iter().filter(|fault| *fault != Fault::Erase).map(|fault| without(reduction.without.with(fault))),
+    );
     for part in [2, 4] {
         let operations = plan.operations - plan.operations.div_ceil(part);
         if operations > 0 && operations < plan.operations {

@@ -89,6 +89,22 @@ impl SimState {
         state.owners_of(key.place(state.partition_bits).partition, key.keyspace).all().into_vec()
     }
 
+    /// Checks that all owners of each of `keys` store the same record.
+    pub(crate) fn check_owners_are_equal(&self, keys: &[Key]) -> Result<(), String> {
+        for key in keys {
+            let (owners, engine_key) = (self.owners(key), key.engine_key(PARTITION_BITS));
+            let records: Vec<_> = owners.iter().map(|owner| self.machine(*owner).disk.record(&engine_key)).collect();
+            // One owner may have purged what another one is about to.
+            let now_ms = self.plan.start_ms + self.now_us / 1_000;
+            let is_being_purged = records.iter().all(|record| record.is_absent(now_ms))
+                && self.keys.iter().position(|known| known == key).is_some_and(|at| self.purged.contains_key(&at));
+            if !is_being_purged && records.windows(2).any(|pair| pair[0].digest() != pair[1].digest()) {
+                return Err(format!("the owners {owners:?} of {key:?} hold {records:?}"));
+            }
+        }
+        Ok(())
+    }
+
     /// The illness that `node` has now.
     #[must_use]
     pub fn illness_of(&self, node: NodeId) -> Option<Illness> {

@@ -36,6 +36,9 @@ use requests::watchers::Watcher;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+/// How often anti-entropy may run until the owners are equal. A node with a very short disk queue refuses many repairs.
+const REPAIRS_MAX: usize = 4;
+
 /// One simulation run: the cluster, its clients, the event queue and the invariants.
 #[expect(missing_debug_implementations, reason = "it holds invariants of all kinds")]
 pub struct World {
@@ -104,6 +107,18 @@ impl World {
         for node in nodes.iter().chain(nodes) {
             self.step(*node, Input::Repair { partition: None });
             self.advance(500 * MS);
+        }
+    }
+
+    /// Runs anti-entropy until all owners are equal, and checks the invariants then.
+    pub(crate) fn converge(&mut self, nodes: &[NodeId]) {
+        for _ in 0..REPAIRS_MAX {
+            if self.sim.check_owners_are_equal(&self.sim.keys).is_err() {
+                self.repair_all(nodes);
+            }
+        }
+        if self.violation.is_none() {
+            self.check(|invariant, sim| invariant.repaired(sim));
         }
     }
 

@@ -26,6 +26,8 @@ const ILLNESS_DIVISOR: u64 = 10;
 const TOUCHES_DIVISOR: u64 = 12;
 /// The number of runs with validators and filters is that of the other runs, divided by this number.
 const INSPECTORS_DIVISOR: u64 = 5;
+/// The number of runs with erasing deletes is that of the other runs, divided by this number.
+const ERASURE_DIVISOR: u64 = 5;
 /// Runs with regions have twice as many nodes, and take four times as long.
 const REGIONS_DIVISOR: u64 = 10;
 const REGION_CUTS_DIVISOR: u64 = 50;
@@ -116,6 +118,11 @@ fn fixed_seeds_with_touches_hold() {
 }
 
 #[test]
+fn fixed_seeds_with_erasing_deletes_hold() {
+    all_hold(Plan::erasing, 0, number("SIM_FIXED_SEEDS").unwrap_or(FIXED) / ERASURE_DIVISOR);
+}
+
+#[test]
 fn fixed_seeds_with_validators_and_filters_hold() {
     let seeds = number("SIM_FIXED_SEEDS").unwrap_or(FIXED) / INSPECTORS_DIVISOR;
     let total = all_hold(Plan::inspected, 0, seeds);
@@ -187,6 +194,7 @@ fn each_kind_holds(from: u64, count: u64) {
     all_hold(Plan::ill, from, count / ILLNESS_DIVISOR);
     all_hold(Plan::touching, from, count / TOUCHES_DIVISOR);
     all_hold(Plan::inspected, from, count / INSPECTORS_DIVISOR);
+    all_hold(Plan::erasing, from, count / ERASURE_DIVISOR);
     all_hold(Plan::regional, from, count / REGIONS_DIVISOR);
     all_hold(Plan::cut_regions, from, count / REGION_CUTS_DIVISOR);
 }

@@ -237,7 +237,7 @@ async def delete_range(scope: Scope, request: kv.DeleteRangeRequest) -> int:
                 call.stages = 2
                 page = kv.DeleteRangeResponse.FromString(await call.send())
                 scope.keep_token(page.session)
-            count += page.count
+            count += page.count - page.overruled
             if page.HasField("error"):
                 raise error_of(page.error, None, is_write=True)
         except errors.Error as error:

@@ -182,6 +182,7 @@ class AsyncClient:
         data_type: str | None = None,
         resolver: str | None = None,
         validator: str | None = None,
+        deletes: _keyspaces.Deletes | None = None,
         linearizable: bool = False,
         ttl: Duration | None = None,
         n: int | None = None,
@@ -197,6 +198,7 @@ class AsyncClient:
             data_type: Such as `pn-counter` or `or-set`, instead of a resolver.
             resolver: The rule for conflicts, such as `keep-siblings`. None: the last write wins.
             validator: An installed inspector that must accept each value, as `mks plugin list` names it.
+            deletes: With "erase", deletes and TTLs work under any resolver. None: what the resolver declares.
             linearizable: A majority agrees on each write. That allows conditions, locks and exact counters.
             ttl: The lifetime of values whose write has none.
             n: The number of copies. `r` and `w` are the quorums, by default majorities.
@@ -208,6 +210,7 @@ class AsyncClient:
             data_type=data_type,
             resolver=resolver,
             validator=to_plugin(validator, "validator"),
+            deletes=_keyspaces.to_deletes(deletes),
             linearizable=checked(linearizable, bool, "linearizable") or None,
             ttl_ms=ttl_ms(ttl),
             n=n,

@@ -22,6 +22,7 @@ async def apply(scope: Scope, key: kv.Key, operation: Data, ttl: Duration | None
         done = kv.ApplyResponse.FromString(
             await Call(scope, KV + "Apply", request, request.options, Repeat.ONCE, key).send()
         )
+        scope.keep_token(done.session)
     reply = done.reply if done.HasField("reply") else None
     return Written(done.written, done.acks, done.hints, done.revision, reply=reply)
 
@@ -33,18 +34,23 @@ async def apply_and_view(
     change = kv.ApplyRequest(key=key, operation=to_bytes(operation, "an operation"), options=options)
     request = kv.ApplyAndViewRequest(apply=change, question=to_bytes(question, "a question"))
     async with scope.turn(request.apply.options):
-        done = await Call(scope, KV + "ApplyAndView", request, request.apply.options, Repeat.ONCE, key).send()
-    return kv.ApplyResponse.FromString(done).answer
+        call = Call(scope, KV + "ApplyAndView", request, request.apply.options, Repeat.ONCE, key)
+        done = kv.ApplyResponse.FromString(await call.send())
+        scope.keep_token(done.session)
+    return done.answer
 
 
 async def view(scope: Scope, key: kv.Key, question: Data) -> bytes | None:
     request = kv.ViewRequest(key=key, question=to_bytes(question, "a question"), options=scope.read_options())
     async with scope.turn(request.options):
+        call = Call(scope, KV + "View", request, request.options, Repeat.READ, key)
         try:
-            answer = await Call(scope, KV + "View", request, request.options, Repeat.READ, key).send()
+            viewed = kv.ViewResponse.FromString(await call.send())
         except errors.NotFound:
+            scope.keep_token(call.absence.session)
             return None
-    return kv.ViewResponse.FromString(answer).answer
+        scope.keep_token(viewed.session)
+    return viewed.answer
 
 
 class _Value:

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from typing import Literal, TypeAlias
 
 from . import errors
 from ._arguments import Durability
@@ -10,6 +11,17 @@ from ._proto import admin, kv
 from ._transport.runtime import ADMIN
 
 _TTL_MS_MAX = timedelta.max // timedelta(milliseconds=1)
+
+Deletes: TypeAlias = Literal["erase", "resolve"]
+"""Whether the store handles deletes and TTLs, or the resolver sees deletes and may overrule them."""
+
+_DELETES: dict[Deletes, admin.Deletes] = {"erase": admin.DELETES_ERASE, "resolve": admin.DELETES_RESOLVE}
+
+
+def to_deletes(deletes: Deletes | None) -> admin.Deletes | None:
+    if deletes is not None and deletes not in _DELETES:
+        raise ValueError(f'deletes must be "erase" or "resolve", not {deletes!r}')
+    return None if deletes is None else _DELETES[deletes]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -20,6 +32,8 @@ class Keyspace:
     data_type: str | None
     resolver: str | None
     validator: str | None = None
+    deletes: Deletes | None = None
+    """None where deletes always erase."""
     linearizable: bool
     causal: bool
     """Whether writes take the context of a read."""
@@ -38,6 +52,7 @@ def keyspace_of(definition: admin.KeyspaceDefinition) -> Keyspace:
         data_type=definition.data_type or None,
         resolver=None if definition.data_type else definition.resolver,
         validator=definition.validator or None,
+        deletes=next((name for name, number in _DELETES.items() if number == definition.deletes), None),
         linearizable=definition.linearizable,
         causal=definition.causal,
         ttl=timedelta(milliseconds=min(definition.ttl_ms, _TTL_MS_MAX)) or None,
@@ -58,12 +73,12 @@ async def create(scope: Scope, wanted: admin.KeyspaceDefinition, *, if_not_exist
         if if_not_exists and _fits(wanted, await replace(scope, keyspace=wanted.name).definition()):
             return False
         raise
-    _check_settings(wanted, created.keyspace)
+    _check_settings(wanted, created.keyspace, created.kind)
     scope.data_types.pop(wanted.name, None)
     return not created.existed
 
 
-def _check_settings(wanted: admin.KeyspaceDefinition, created: admin.KeyspaceDefinition) -> None:
+def _check_settings(wanted: admin.KeyspaceDefinition, created: admin.KeyspaceDefinition, kind: str) -> None:
     """A node of an earlier release ignores the settings that it does not know."""
     if wanted.linearizable and not created.linearizable:
         error = errors.NotUpgraded(
@@ -74,6 +89,11 @@ def _check_settings(wanted: admin.KeyspaceDefinition, created: admin.KeyspaceDef
         error = errors.NotUpgraded(
             f"the keyspace {wanted.name!r} exists, but accepts any value, because the node runs an earlier release. "
             "Upgrade all nodes, and set the validator with `mks keyspace alter`"
+        )
+    elif wanted.deletes == admin.DELETES_ERASE and not kind:
+        error = errors.NotUpgraded(
+            f"the keyspace {wanted.name!r} exists, but its deletes don't erase, because the node runs an earlier "
+            "release. Upgrade all nodes, and use `mks keyspace alter`"
         )
     elif wanted.regions > 1 and not created.regions:
         error = errors.NotUpgraded(

@@ -86,6 +86,8 @@ class Written:
     """In a causal keyspace: the context for the next write of the key."""
     reply: bytes | None = None
     """What a data type answered to an operation. A retry may get no reply."""
+    overruled: bool = False
+    """For a delete: the keyspace's resolver has overruled it, so the key keeps its value."""
 
 
 Context: TypeAlias = Record | Written | bytes
@@ -109,7 +111,9 @@ def record_of(key: kv.Key | kv.Item, found: kv.GetResponse) -> Record:
 
 
 def written_of(response: kv.WriteResponse) -> Written:
-    return Written(response.written, response.acks, response.hints, response.revision, response.context)
+    return Written(
+        response.written, response.acks, response.hints, response.revision, response.context, None, response.overruled
+    )
 
 
 def printable(text: str) -> str:

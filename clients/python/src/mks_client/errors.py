@@ -207,6 +207,12 @@ class DataTypeFailed(Error):
     reason = "DATA_TYPE_FAILED"
 
 
+class ResolverFailed(Error):
+    """Only the resolver of the keyspace can tell whether the key has a value, and it has failed."""
+
+    reason = "RESOLVER_FAILED"
+
+
 class ValueRefused(Error):
     """The validator of the keyspace refuses the value. The message has the validator's reason."""
 

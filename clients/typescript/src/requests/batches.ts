@@ -221,7 +221,7 @@ export async function deleteRange(scope: Scope, key: kv.Key, given: DeleteRangeO
   try {
     do {
       const page = await send(scope, { method: Kv.deleteRange, request, repeat: "never", key, options, stages: 2 });
-      count += Number(page.count);
+      count += Number(page.count - page.overruled);
       if (page.error) throw errorOf(page.error, { isWrite: true });
       request.next = page.next;
     } while (request.next.length > 0);

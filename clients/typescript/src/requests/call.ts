@@ -208,14 +208,15 @@ export class Call<Request, Response> {
       : this.#write && repeat !== "never"
         ? watchedWrite(link, method, request, wait, signal, this.#wayOut())
         : link.call(method, request, wait, signal));
-    if (absent && answer instanceof Failure && answer.detail?.reason === "NOT_FOUND") answer = absent(answer.detail);
+    const absence = answer instanceof Failure && answer.detail?.reason === "NOT_FOUND" ? answer.detail : undefined;
+    if (absent && absence) answer = absent(absence);
     if (answer instanceof Failure) {
       const error = answer.toError(link.address, { key, isWrite: repeat !== "read" });
       if (error.mayHaveHappened) this.effectiveAttempts++;
       return error;
     }
     this.effectiveAttempts++;
-    const token = (answer as { session?: Buffer } | undefined)?.session;
+    const token = (absence ?? (answer as { session?: Buffer } | undefined))?.session;
     if (session && token?.length) session.token = token;
     return answer;
   }

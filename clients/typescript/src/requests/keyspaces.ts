@@ -1,9 +1,9 @@
 // Creates, lists and drops keyspaces.
 
-import { type Checks, check } from "../arguments.js";
+import { type Checks, check, must } from "../arguments.js";
 import { quoted } from "../entries.js";
 import { Exists, NotUpgraded, UnknownKeyspace } from "../errors.js";
-import type { KeyspaceDefinition } from "../generated/mks/v1/admin.js";
+import { Deletes, type KeyspaceDefinition } from "../generated/mks/v1/admin.js";
 import { Durability } from "../generated/mks/v1/kv.js";
 import { CALL, type CallOptions, QUORUMS, type Quorums, TTL, toDurability, toTtl } from "../options.js";
 import { Admin } from "../transport/methods.js";
@@ -24,6 +24,8 @@ export interface KeyspaceSettings extends Quorums {
   dataType?: string | undefined;
   /** An installed inspector that must accept each value, as `mks plugin list` names it. */
   validator?: string | undefined;
+  /** With `erase`, deletes and TTLs work under any resolver. Default: what the resolver declares, or else `resolve`. */
+  deletes?: "erase" | "resolve" | undefined;
   /** Whether a majority agrees on each write. Conditions and locks need that. */
   linearizable?: boolean | undefined;
 }
@@ -49,10 +51,13 @@ export interface DropKeyspaceOptions extends CallOptions {
   ifExists?: boolean | undefined;
 }
 
+const DELETES = { erase: Deletes.DELETES_ERASE, resolve: Deletes.DELETES_RESOLVE };
+
 export const CREATE: Checks<CreateKeyspaceOptions> = {
   resolver: check.name,
   dataType: check.name,
   validator: check.name,
+  deletes: must('"erase" or "resolve"', (value) => value === "erase" || value === "resolve"),
   linearizable: check.boolean,
   n: check.count,
   regions: check.count,
@@ -68,22 +73,24 @@ const patient = (scope: Scope): Scope => ({ ...scope, attemptTimeoutMs: scope.ti
 
 export async function create(scope: Scope, given: CreateKeyspaceOptions): Promise<boolean> {
   const { n, regions, r, w, resolver, dataType, validator, linearizable, ifNotExists = false } = given;
-  const plugins = { resolver, dataType, validator };
+  const deletes = given.deletes ? DELETES[given.deletes] : Deletes.DELETES_UNSPECIFIED;
+  const plugins = { resolver, dataType, validator, deletes };
   const settings = { n, regions, r, w, ...plugins, linearizable, durability: toDurability(given), ttlMs: toTtl(given) };
-  const { existed, keyspace } = await send(ifNotExists ? scope : patient(scope), {
+  const { existed, keyspace, kind } = await send(ifNotExists ? scope : patient(scope), {
     method: Admin.createKeyspace,
     request: { keyspace: { name: scope.keyspace, ...settings }, ifNotExists },
     repeat: ifNotExists ? "deduplicated" : "never",
   }).catch(async (error) => {
     // A node of an earlier release ignores `ifNotExists`.
     const found = ifNotExists && error instanceof Exists && (await definitionOf(scope));
-    if (found && fits(settings, found)) return { existed: true, keyspace: found };
+    if (found && fits(settings, found)) return { existed: true, keyspace: found, kind: "" };
     throw error;
   });
   scope.nodes.created.set(scope.keyspace, now());
   if (validator && !keyspace?.validator) {
     throw ignored(scope, "accepts any value", "set the validator with `mks keyspace alter`");
   }
+  if (given.deletes === "erase" && !kind) throw ignored(scope, "its deletes don't erase", "use `mks keyspace alter`");
   if ((regions ?? 0) > 1 && !keyspace?.regions) {
     throw ignored(scope, `not in ${regions} regions`, "add the regions before you use `mks keyspace alter`");
   }
@@ -140,5 +147,7 @@ function keyspaceOf(definition: KeyspaceDefinition): Keyspace {
   const ttlMs = definition.ttlMs ? Number(definition.ttlMs) : undefined;
   const validator = definition.validator || undefined;
   const regions = definition.regions ? { regions: definition.regions } : {};
-  return { name, n, ...regions, r, w, durability, ttlMs, resolver, dataType, validator, linearizable, causal };
+  const named = (["erase", "resolve"] as const).find((name) => DELETES[name] === definition.deletes);
+  const optional = { ...regions, ...(named ? { deletes: named } : {}) };
+  return { name, n, ...optional, r, w, durability, ttlMs, resolver, dataType, validator, linearizable, causal };
 }

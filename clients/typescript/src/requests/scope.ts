@@ -56,7 +56,7 @@ export function regionOf({ region, nodes }: Scope): string {
 }
 
 export function readOptions({ r, nodeConfirms = 0 }: Scope): kv.ReadOptions {
-  return { r, nodeConfirms, deadlineMs: undefined, session: EMPTY, region: "" };
+  return { r, nodeConfirms, deadlineMs: undefined, session: EMPTY, region: "", requiredLevel: 0 };
 }
 
 export function writeOptions(scope: Scope, options: WriteOptions & Ttl & Expiry & Basis): kv.WriteOptions {
@@ -74,6 +74,7 @@ export function writeOptions(scope: Scope, options: WriteOptions & Ttl & Expiry 
     deadlineMs: undefined,
     session: EMPTY,
     region: "",
+    requiredLevel: 0,
   };
 }
 

@@ -1,5 +1,7 @@
 //! Checks that a data type (CRDT) obeys laws such as commutativity, on random sequences of operations and messages.
 
+mod trimming;
+
 use crate::UNREADABLE;
 use crate::coverage::{Coverage, Gap};
 use crate::history::{CLOCK_START, History, MILLISECOND, Simulation, name};
@@ -100,6 +102,19 @@ pub trait DataType {
         None
     }
 
+    /// Whether the data type can tell old content from new, and so has [`Self::drop_before`].
+    fn trims(&self) -> bool {
+        false
+    }
+
+    /// Returns `state` without the content of the updates from before `cutoff`.
+    ///
+    /// # Errors
+    /// The outer error is a plugin failure. The inner error is the reason why the plugin rejects the state.
+    fn drop_before(&self, _life: Life, _state: &[u8], _cutoff: u64) -> CallResult<Vec<u8>> {
+        Err("it does not trim".into())
+    }
+
     /// Whether [`Life::Fresh`] resets all hidden state, such as the seeds of hash maps. Equal calls must then return
     /// equal bytes, also from a data type with a meaning. Native code can't promise that.
     fn has_fresh_instances(&self) -> bool {
@@ -156,18 +171,33 @@ pub(crate) struct Operation {
 }
 
 /// Gives the operations of a history their dots and timestamps.
-#[derive(Default)]
+/// Operations of different replicas often have equal or adjacent timestamps.
 pub(crate) struct Timeline {
     counter: u64,
     ticks: u64,
+    /// For a data type that trims: the timestamp of each replica's last update.
+    latest: Option<BTreeMap<u8, u64>>,
 }
 
 impl Timeline {
+    pub(crate) fn of(data_type: &impl DataType) -> Self {
+        Self { counter: 0, ticks: 0, latest: data_type.trims().then(BTreeMap::new) }
+    }
+
     pub(crate) fn next_update<'a>(&mut self, at: u8, state: Option<&'a [u8]>, operation: &'a Operation) -> Update<'a> {
         self.counter += 1;
         self.ticks = self.ticks.saturating_add(operation.later);
-        let now = CLOCK_START.saturating_add(self.ticks);
-        Update { node: u64::from(at) + 1, incarnation: 1, counter: self.counter, now, state, op: &operation.op }
+        let (mut counter, mut now) = (self.counter, CLOCK_START.saturating_add(self.ticks));
+        if let Some(latest) = self.latest.as_mut().map(|latest| latest.entry(at).or_default()) {
+            *latest = now.max(latest.saturating_add(1));
+            (counter, now) = (*latest, *latest);
+        }
+        Update { node: u64::from(at) + 1, incarnation: 1, counter, now, state, op: &operation.op }
+    }
+
+    /// A time between the first update and the latest one.
+    const fn middle(&self) -> u64 {
+        CLOCK_START.saturating_add(self.ticks / 2 + 1)
     }
 }
 
@@ -186,8 +216,9 @@ pub(crate) fn run(data_type: &impl DataType, history: &History<Operation>) -> Re
         checker: &checker,
         states: vec![None; history.replicas.into()],
         collected: None,
+        earliest: None,
         has_deltas: false,
-        timeline: Timeline::default(),
+        timeline: Timeline::of(data_type),
         coverage: Coverage { passed: Passed { cases: 1, ..Passed::default() }, ..Coverage::default() },
     };
     replicas.run(history)?;
@@ -378,6 +409,8 @@ struct Replicas<'a, D> {
     states: Vec<Option<Vec<u8>>>,
     /// The merge of what each update returned: its delta, or else its state. The replicas merge in another order.
     collected: Option<Vec<u8>>,
+    /// The state after the first update.
+    earliest: Option<Vec<u8>>,
     /// Whether an update has returned a delta.
     has_deltas: bool,
     timeline: Timeline,
@@ -408,6 +441,7 @@ impl<D: DataType> Replicas<'_, D> {
         let reason = || format!("{how} it is {}, on the replicas {}", show(collected), show(first));
         self.checker.ensure_same([collected, first], law, reason)?;
         self.checker.check_queries(first)?;
+        self.checker.check_trimming_of_all(first, self.earliest.as_ref().unwrap_or(first))?;
         // A library's decoder need not be canonical, and may exhaust its memory on damaged bytes.
         if self.checker.meaning(first)?.is_none() {
             self.checker.check_corrupt_states(first)?;
@@ -448,6 +482,7 @@ impl<D: DataType> Simulation<Operation> for Replicas<'_, D> {
         self.checker
             .ensure_same([&state, &same], Law::Repetition, || format!("{} twice is {}", show(&state), show(&same)))?;
         self.has_deltas |= delta.is_some();
+        self.earliest.get_or_insert_with(|| state.clone());
         self.collect(delta.as_ref().unwrap_or(&state))?;
         self.states[usize::from(at)] = Some(state);
         Ok(())
@@ -468,7 +503,9 @@ impl<D: DataType> Simulation<Operation> for Replicas<'_, D> {
                 } else {
                     self.coverage.tested += 1;
                 }
-                self.checker.join(ours, theirs)?
+                let joined = self.checker.join(ours, theirs)?;
+                self.checker.check_trimming_commutes([ours, theirs], &joined, self.timeline.middle())?;
+                joined
             }
             None => theirs.clone(),
         };

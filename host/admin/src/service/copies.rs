@@ -2,13 +2,15 @@
 //! replication factor changes.
 
 use super::AdminService;
+use super::deletes::with_declared_deletes;
 use super::keyspaces::{Validator, changed_keyspace, find_validator, keyspace_response, named, validator_of};
 use super::rights::SignEntry;
 use mks_epoch_log::ProposeError;
 use mks_format::fault::{Fault, Reason};
 use mks_logic::cluster::{Copies, Entry, Keyspace, Refusal, State};
 use mks_logic::model::id::{Epoch, KeyspaceId};
-use mks_proto::v1::{AlterKeyspaceRequest, KeyspaceDefinition, KeyspaceResponse};
+use mks_logic::port::ResolverHash;
+use mks_proto::v1::{AlterKeyspaceRequest, Deletes, KeyspaceDefinition, KeyspaceResponse};
 use mks_registry::Unreadable;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +37,8 @@ impl AdminService {
         let deadline = Instant::now() + ALTER_WAIT;
         loop {
             let state = self.committed_state();
-            let altered = self.altered(&state, request.keyspace.clone())?;
+            let altered = self.altered(&state, &request).await?;
+            let begins_to_erase = altered.keyspace.mode.erases() && !state.keyspaces[&altered.id].mode.erases();
             self.try_data_type(&state, altered.id, &altered.keyspace).await?;
             let seen = request.planned_in.map_or(state.epoch, Epoch);
             let keyspace = altered.keyspace.clone();
@@ -56,7 +59,10 @@ impl AdminService {
                 done => {
                     done?;
                     let mut response = altered.response(&self.committed_state());
-                    if request.keyspace.is_some_and(|changes| changes.validator.is_some()) {
+                    let binds_all = |changes: KeyspaceDefinition| {
+                        changes.validator.is_some() || changes.deletes() == Deletes::Erase
+                    };
+                    if begins_to_erase || request.keyspace.is_some_and(binds_all) {
                         response.waits = self.members_behind(response.epoch).await;
                     }
                     return Ok(self.with_tombstones(response).await);
@@ -97,7 +103,7 @@ impl AdminService {
         if let Some(seen) = request.planned_in.map(Epoch).filter(|seen| *seen != state.epoch) {
             return Err(Refusal::Stale { seen, now: state.epoch }.into());
         }
-        let altered = self.altered(&state, request.keyspace)?;
+        let altered = self.altered(&state, &request).await?;
         let planned = Arc::clone(&state);
         let wanted = altered.keyspace.clone();
         let plan = self.compute_plan(move || planned.plan_keyspace(&wanted)).await?;
@@ -107,8 +113,8 @@ impl AdminService {
         Ok(KeyspaceResponse { plan: Some(plan), ..altered.response(&state) })
     }
 
-    fn altered(&self, state: &State, changes: Option<KeyspaceDefinition>) -> Result<Altered, Fault> {
-        let changes = named(changes)?;
+    async fn altered(&self, state: &State, request: &AlterKeyspaceRequest) -> Result<Altered, Fault> {
+        let changes = with_declared_deletes(&self.handle, state, named(request.keyspace.clone())?).await?;
         let known = state.keyspace(&changes.name);
         let (id, current) = known.ok_or_else(|| Fault::from(Refusal::KeyspaceUnknown(changes.name.clone())))?;
         let wanted = state.copies_wanted(id).unwrap_or(current.copies());
@@ -119,9 +125,29 @@ impl AdminService {
         if let Some((_, new)) = validator.as_ref().filter(|_| validator != present) {
             state.check_validator(&keyspace, *new)?;
         }
+        if !request.reset_parameters {
+            check_keeps_parameters(state, current.resolver_hash, keyspace.resolver_hash)?;
+            if let Some(((_, old), (_, new))) = present.as_ref().zip(validator.as_ref()) {
+                check_keeps_parameters(state, *old, *new)?;
+            }
+        }
         let at_once = state.applies_at_once(id, keyspace.copies());
         Ok(Altered { id, in_force: if at_once { keyspace.copies() } else { current.copies() }, keyspace, validator })
     }
+}
+
+/// Refuses to replace a plugin that has parameters by a version of it that would run with its defaults.
+fn check_keeps_parameters(state: &State, old_hash: ResolverHash, new_hash: ResolverHash) -> Result<(), Fault> {
+    let Some((old, new)) = state.plugins.get(&old_hash).zip(state.plugins.get(&new_hash)) else { return Ok(()) };
+    if old.name != new.name || old.unbound_version(old_hash).is_none() || new.unbound_version(new_hash).is_some() {
+        return Ok(());
+    }
+    Err(Fault::invalid(format!(
+        "the keyspace has {} with parameters, and {} has none. Nothing was changed; install it with parameters, as `mks \
+         keyspace alter` does, or drop them with `--reset-params` (`reset_parameters` in gRPC)",
+        old.full_name(),
+        new.full_name()
+    )))
 }
 
 impl Altered {

@@ -1,11 +1,12 @@
 //! The rules of keyspace definitions: defaults, settings that exclude each other, and conversion from and to protobuf.
 
+use super::deletes::with_deletes;
 use super::ring;
 use mks::service::convert::durability;
 use mks::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};
 use mks_format::keyspace::definition_message;
-use mks_logic::cluster::{Copies, Keyspace, KeyspaceKind, Plugin, State};
+use mks_logic::cluster::{Copies, Feature, Keyspace, KeyspaceMode, Plugin, State};
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{Durability, ResolverHash, Role};
 use mks_proto::v1::{self, KeyspaceDefinition, KeyspaceResponse};
@@ -38,13 +39,14 @@ pub(super) fn new_keyspace(handle: &Handle, wanted: KeyspaceDefinition) -> Resul
         Some(name) => find_plugin(handle, name, Purpose::DataType)?,
         None => find_plugin(handle, wanted.resolver.as_deref().unwrap_or(RESOLVER_DEFAULT), Purpose::Resolver)?,
     };
-    let kind = if wanted.linearizable() {
-        linearizable_kind(&wanted)?
+    let deletes = wanted.deletes;
+    let mode = if wanted.linearizable() {
+        linearizable_mode(&wanted)?
     } else {
         let causal = wanted.causal.unwrap_or(keeps_siblings(&resolver, role));
-        kind_with_conflicts(&resolver, role, causal)?
+        mode_with_conflicts(&resolver, role, causal)?
     };
-    let keyspace = check_lifetime(Keyspace {
+    let keyspace = Keyspace {
         name: wanted.name,
         n,
         r: owner_count("r", wanted.r)?.unwrap_or(majority.r),
@@ -53,10 +55,11 @@ pub(super) fn new_keyspace(handle: &Handle, wanted: KeyspaceDefinition) -> Resul
         ttl_ms: wanted.ttl_ms.unwrap_or(0),
         resolver,
         resolver_hash,
-        kind,
+        mode,
         quarantined: false,
         role,
-    })?;
+    };
+    let keyspace = check_lifetime(with_deletes(handle, keyspace, deletes)?)?;
     // Use the latest committed state: the event loop's copy may still have the level from before an upgrade.
     handle.epoch_log.watch().borrow().check_kind(&keyspace)?;
     Ok(keyspace)
@@ -90,6 +93,7 @@ pub(super) fn check_same(
         let validator =
             validator.map_or_else(|| "no validator".to_owned(), |(name, _)| format!("the validator {name}"));
         let durability = if keyspace.durability == Durability::Os { "os" } else { "sync" };
+        let deletes = if keyspace.resolves_deletes() { "resolve" } else { "erase" };
         let role = if keyspace.typed() { "data type" } else { "resolver" };
         [
             asked.n.or(asked.regions).map(|_| format!("n = {}", keyspace.n)),
@@ -100,6 +104,7 @@ pub(super) fn check_same(
             Some(format!("the {role} {}", keyspace.resolver)),
             Some(format!("linearizable = {}", keyspace.is_linearizable())),
             asked.validator.as_ref().map(|_| validator),
+            (asked.deletes() != v1::Deletes::Unspecified).then(|| format!("deletes = {deletes}")),
         ]
         .into_iter()
         .flatten()
@@ -136,20 +141,22 @@ pub(super) fn changed_keyspace(
         (None, Some(name)) => find_plugin(handle, name, Purpose::Resolver)?,
         (None, None) => (current.resolver.clone(), current.resolver_hash, current.role),
     };
-    // Refuse a change of the kind before it is proposed. Members of earlier releases could not decode the entry.
+    // Refuse a change of the mode before it is proposed. Members of earlier releases could not decode the entry.
     if changes.linearizable.is_some_and(|linearizable| linearizable != current.is_linearizable()) {
         return Err(Fault::invalid(format!(
             "keyspace {:?} is {}, and that can't change. Create a new keyspace, and copy the data",
             current.name,
-            current.kind.name()
+            current.mode.name()
         )));
     }
-    let kind = if current.is_linearizable() {
-        linearizable_kind(&changes)?
+    let deletes = changes.deletes;
+    let mode = if current.is_linearizable() {
+        linearizable_mode(&changes)?
     } else {
-        kind_with_conflicts(&resolver, role, changes.causal.unwrap_or(current.is_causal()))?
+        mode_with_conflicts(&resolver, role, changes.causal.unwrap_or(current.is_causal()))?
+            .with_erasing(current.mode.erases())
     };
-    check_lifetime(Keyspace {
+    let keyspace = Keyspace {
         name: changes.name,
         n,
         r: owner_count("r", changes.r)?.unwrap_or(kept.r),
@@ -158,10 +165,11 @@ pub(super) fn changed_keyspace(
         ttl_ms: changes.ttl_ms.unwrap_or(current.ttl_ms),
         resolver,
         resolver_hash,
-        kind,
+        mode,
         quarantined: false,
         role,
-    })
+    };
+    check_lifetime(with_deletes(handle, keyspace, deletes)?)
 }
 
 /// What a keyspace uses a plugin for.
@@ -242,29 +250,29 @@ fn keeps_siblings(resolver: &str, role: Role) -> bool {
     !role.resolves_on_write() || resolver == KEEP_SIBLINGS
 }
 
-/// Returns the kind of a linearizable keyspace, unless its definition also asks for causal contexts. The cluster's
+/// Returns the mode of a linearizable keyspace, unless its definition also asks for causal contexts. The cluster's
 /// state machine checks the other settings of such a keyspace.
-fn linearizable_kind(definition: &KeyspaceDefinition) -> Result<KeyspaceKind, Fault> {
+fn linearizable_mode(definition: &KeyspaceDefinition) -> Result<KeyspaceMode, Fault> {
     if definition.causal() {
         return Err(Fault::invalid(
             "a linearizable keyspace has no concurrent versions, so it can't be causal; leave `causal` out",
         ));
     }
-    Ok(KeyspaceKind::Linearizable)
+    Ok(KeyspaceMode::Linearizable)
 }
 
-/// Returns the kind of a keyspace that is not linearizable.
+/// Returns the mode of a keyspace that is not linearizable.
 ///
 /// Checks that the keyspace is causal if and only if its resolver keeps siblings. Clients need causal contexts to
 /// replace siblings. And a causal keyspace could silently lose writes if its resolver discarded concurrent versions.
-fn kind_with_conflicts(resolver: &str, role: Role, causal: bool) -> Result<KeyspaceKind, Fault> {
+fn mode_with_conflicts(resolver: &str, role: Role, causal: bool) -> Result<KeyspaceMode, Fault> {
     match (keeps_siblings(resolver, role), causal) {
         (true, false) => Err(Fault::invalid(format!(
             "{resolver} keeps siblings, so it needs a causal keyspace: without contexts, clients could not replace \
              them. Create a new keyspace with this resolver"
         ))),
-        (true, true) => Ok(KeyspaceKind::Causal),
-        (false, false) => Ok(KeyspaceKind::Plain),
+        (true, true) => Ok(KeyspaceMode::Causal),
+        (false, false) => Ok(KeyspaceMode::Plain),
         (false, true) => Err(Fault::invalid(format!(
             "{resolver} discards concurrent versions, so it can't be used in a causal keyspace: two replicas could \
              discard different ones and lose both. Choose keep-siblings or a resolver that merges at read, such as \
@@ -273,15 +281,14 @@ fn kind_with_conflicts(resolver: &str, role: Role, causal: bool) -> Result<Keysp
     }
 }
 
-/// Rejects a keyspace definition with a time to live (TTL), unless the keyspace uses last write wins or keeps siblings.
-/// With other resolvers, an expired value could still win over later writes.
+/// Rejects a default lifetime in a kind of keyspace whose values can't expire.
 fn check_lifetime(keyspace: Keyspace) -> Result<Keyspace, Fault> {
-    if keyspace.ttl_ms == 0 || keyspace.takes_lifetimes() {
+    if keyspace.ttl_ms == 0 || keyspace.kind().has(Feature::Ttl) {
         return Ok(keyspace);
     }
     Err(Fault::invalid(format!(
-        "with the resolver {}, expired values could still win over later writes. Set the lifetime (ttl) to 0, or use \
-         the resolver {RESOLVER_DEFAULT}",
+        "with the resolver {}, expired values could still win over later writes. Let the store handle deletes and \
+         expiry with `--deletes erase`, or set the lifetime (ttl) to 0",
         keyspace.resolver
     )))
 }
@@ -350,5 +357,6 @@ pub(super) fn keyspace_response(
         waits: Vec::new(),
         tombstones_stay: String::new(),
         existed: false,
+        kind: keyspace.kind().name().to_owned(),
     }
 }

@@ -1,6 +1,7 @@
 //! Creates and drops keyspaces, and waits until the other members have learned of it.
 
 use super::AdminService;
+use super::deletes::with_declared_deletes;
 use super::keyspaces::{
     Validator, check_same, find_validator, keyspace_response, named, new_keyspace, validator_of, with_versions_of,
 };
@@ -52,7 +53,7 @@ impl AdminService {
         if if_not_exists && let Some((id, known)) = state.keyspace(&asked.name) {
             asked = with_versions_of(known, validator_of(&state, id), asked);
         }
-        let keyspace = new_keyspace(&self.handle, asked.clone())?;
+        let keyspace = new_keyspace(&self.handle, with_declared_deletes(&self.handle, &state, asked.clone()).await?)?;
         let validator = find_validator(&self.handle, asked.validator())?;
         // The log decides even if this node knows the keyspace, because the node may not have heard of a drop.
         let entry = sign(match validator {

@@ -144,6 +144,14 @@ impl AdminService {
         sign: impl SignEntry,
     ) -> Result<RemovePluginResponse, Fault> {
         let (hash, plugin) = find_plugin(&self.latest(), &request.plugin)?;
+        if !request.force && self.handle.plugins.is_filter_in_use(&self.latest(), hash) {
+            let message = format!(
+                "reads or watches have recently used {} as their filter. Nothing was removed; move them to another \
+                 version and wait two epochs, or let them fail with `--force`",
+                plugin.full_name()
+            );
+            return Err(Fault::new(Reason::PluginUsed, message));
+        }
         self.propose(sign(Entry::RemovePlugin { plugin: hash })?).await?;
         Ok(RemovePluginResponse { plugin: plugin.full_name(), epoch: self.latest().epoch.0 })
     }
@@ -304,6 +312,7 @@ fn plugin_to_wire(plugins: &Plugins, state: &State, hash: ResolverHash, plugin: 
         }),
         keyspaces: state.plugin_keyspaces(hash),
         shadows: shadows::shadow_reports(plugins.shadows(), state, hash),
+        filter_in_use: plugins.is_filter_in_use(state, hash),
         here: Some(here),
         role: plugin.role.name().to_owned(),
         parameters: plugins.parameters(hash).into_iter().collect(),

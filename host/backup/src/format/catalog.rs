@@ -1,10 +1,11 @@
 //! What a cluster tells a backup about itself.
 //!
-//! Manifests store [`Definition`] and [`PluginInfo`] in postcard, so their fields and variants must not change.
+//! Manifests store [`Definition`] and [`PluginInfo`] in postcard, so their fields must not change, and new variants
+//! come last.
 
 use super::layout::is_name;
 use crate::error::{Error, ErrorKind, Result, shown};
-use mks_logic::cluster::{BACKUP_FORMAT_2_LEVEL, KEYSPACES_MAX, Keyspace, KeyspaceKind, PLUGINS_MAX, State};
+use mks_logic::cluster::{BACKUP_FORMAT_2_LEVEL, KEYSPACES_MAX, Keyspace, KeyspaceMode, PLUGINS_MAX, State};
 use mks_logic::model::id::KeyspaceId;
 use mks_logic::port::{Durability, ResolverHash, Role};
 use serde::{Deserialize, Serialize};
@@ -33,8 +34,8 @@ macro_rules! stored_enum {
 }
 
 stored_enum!(
-    /// The stored form of [`KeyspaceKind`].
-    StoredKind, KeyspaceKind: Plain, Causal, Linearizable
+    /// The stored form of [`KeyspaceMode`].
+    StoredKind, KeyspaceMode: Plain, Causal, Linearizable, PlainErasing, CausalErasing
 );
 stored_enum!(
     /// The stored form of [`Role`].
@@ -67,10 +68,10 @@ pub struct Definition {
 impl Definition {
     #[must_use]
     pub fn of(id: KeyspaceId, keyspace: &Keyspace) -> Self {
-        let Keyspace { name, n, r, w, durability, ttl_ms, resolver, resolver_hash, kind, quarantined: _, role } =
+        let Keyspace { name, n, r, w, durability, ttl_ms, resolver, resolver_hash, mode, quarantined: _, role } =
             keyspace.clone();
         let durability = durability.into();
-        let kind = kind.into();
+        let kind = mode.into();
         let role = role.into();
         Self { id: id.0, name, n, r, w, durability, ttl_ms, resolver, resolver_hash: resolver_hash.0, kind, role }
     }
@@ -80,10 +81,10 @@ impl Definition {
     pub fn keyspace(&self) -> Keyspace {
         let Self { id: _, name, n, r, w, durability, ttl_ms, resolver, resolver_hash, kind, role } = self.clone();
         let durability = durability.into();
-        let kind = kind.into();
+        let mode = kind.into();
         let role = role.into();
         let resolver_hash = ResolverHash(resolver_hash);
-        Keyspace { name, n, r, w, durability, ttl_ms, resolver, resolver_hash, kind, quarantined: false, role }
+        Keyspace { name, n, r, w, durability, ttl_ms, resolver, resolver_hash, mode, quarantined: false, role }
     }
 
     /// Whether every node has the plugin of this keyspace, so that a backup holds only its name.

@@ -95,7 +95,7 @@ pub(super) async fn show(repository: &Repository, name: &str, output: &Output) -
 fn keyspace_json(stored: &StoredKeyspace) -> Value {
     let keyspace = stored.definition.keyspace();
     let mut json = json!({
-        "name": keyspace.name, "kind": keyspace.kind.name(), "n": keyspace.n, "r": keyspace.r, "w": keyspace.w,
+        "name": keyspace.name, "kind": keyspace.mode.name(), "n": keyspace.n, "r": keyspace.r, "w": keyspace.w,
         "durability": stored.definition.durability, "ttl_ms": Some(keyspace.ttl_ms).filter(|ttl| *ttl != 0),
         "resolver": (!keyspace.typed()).then_some(&keyspace.resolver),
         "data_type": keyspace.typed().then_some(&keyspace.resolver),
@@ -130,7 +130,7 @@ fn show_text(manifest: &Manifest, key_id: Option<&str>) -> String {
         let totals = stored.totals();
         rows.add_row([
             keyspace.name,
-            keyspace.kind.name().to_owned(),
+            keyspace.mode.name().to_owned(),
             keyspace.resolver,
             keyspace.n.to_string(),
             if keyspace.ttl_ms == 0 { "never".to_owned() } else { span(keyspace.ttl_ms) },

@@ -11,8 +11,8 @@ use mks_logic::model::id::Key;
 use mks_logic::model::lineage;
 use mks_logic::model::record::Record;
 use mks_logic::model::version::Version;
-use mks_logic::port::{DataTypes as _, Policy, Resolve as _, ResolverHash, Role};
-use mks_logic::replica;
+use mks_logic::port::{DataTypes as _, Policy, ResolverHash, Role, States};
+use mks_logic::replica::Reading;
 use mks_os::clock::wall_ms;
 use mks_proto::v1::{self, GetResponse, Item};
 use mks_sandbox::Sandbox;
@@ -143,34 +143,34 @@ impl<'a> BackupItems<'a> {
 
     /// Joins the states of a data type.
     async fn typed_value(&self, key: &Key, record: &Record, now_ms: u64) -> Result<Option<ExpiringValue>, Failure> {
-        let alive = lineage::alive(record.versions(), now_ms);
-        let states: Vec<Bytes> = alive.clone().filter_map(|state| state.value.clone()).collect();
-        let value = match &states[..] {
-            [] => return Ok(None),
-            [state] if self.shows_states => Ok(state.clone()),
-            _ => match self.plugin().await? {
-                LocalPlugin { sandbox, hash, .. } if self.shows_states => sandbox.join(*hash, &states),
-                LocalPlugin { sandbox, hash, .. } => sandbox.view(*hash, &states, &Bytes::new()),
-            },
+        let living = lineage::living_states(record.versions(), now_ms);
+        let states = States::of(&living);
+        let value = match states.single() {
+            _ if states.is_empty() => return Ok(None),
+            Some(state) if self.shows_states => Ok(state.clone()),
+            _ => {
+                let LocalPlugin { sandbox, hash, .. } = self.plugin().await?;
+                states.trimmed(&**sandbox, *hash).and_then(|states| match self.shows_states {
+                    true => sandbox.join(*hash, &states),
+                    false => sandbox.view(*hash, &states, &Bytes::new()),
+                })
+            }
         };
         let value = value.map_err(|error| anyhow!("can't read the key {}: {error}", excerpt(&key.partition_key)))?;
-        Ok(Some((value, lineage::expires_ms(alive))))
+        Ok(Some((value, lineage::expires_ms(living.iter()))))
     }
 
-    /// Lets the resolver decide between the versions of a record. If the resolver fails, all of them stay.
-    async fn resolved_values(&self, key: &Key, mut record: Record, now_ms: u64) -> Result<Vec<ExpiringValue>, Failure> {
-        if record.versions().len() > 1 && self.policy.role == Role::Resolver && !self.policy.causal {
+    /// Lets the resolver decide between the versions of a record, as a get would.
+    async fn resolved_values(&self, key: &Key, record: Record, now_ms: u64) -> Result<Vec<ExpiringValue>, Failure> {
+        let writes = record.versions().iter().filter(|version| !Version::is_marker(version.dot)).count();
+        let versions = if writes > 1 && (self.policy.role.sees_values() || !self.policy.causal) {
             let LocalPlugin { sandbox, hash, .. } = self.plugin().await?;
-            record = replica::merge(&**sandbox, Policy { resolver: *hash, ..self.policy }, [record]);
-        }
-        let mut versions = record.into_versions();
-        versions.retain(|version| !version.is_expired(now_ms));
-        if versions.len() > 1 && self.policy.role.sees_values() {
-            let LocalPlugin { sandbox, hash, .. } = self.plugin().await?;
-            if let Ok(merged) = sandbox.merge(*hash, &replica::siblings(key, &versions)) {
-                versions = replica::resolved(versions, merged);
-            }
-        }
+            let policy = Policy { resolver: *hash, ..self.policy };
+            let values = Reading::of(&**sandbox, policy, [record]).into_merged_values(&**sandbox, key, now_ms);
+            values.map_err(anyhow::Error::from)?
+        } else {
+            record.into_versions().into_iter().filter(|version| !version.is_absent(now_ms)).collect()
+        };
         Ok(versions.into_iter().filter_map(|Version { value, expires_ms, .. }| Some((value?, expires_ms))).collect())
     }
 

@@ -1,5 +1,6 @@
 //! `keyspace`: create, list, show and alter keyspaces.
 
+mod kind;
 mod plugins;
 
 use super::keyspace_drop::{DropArgs, drop_keyspace, find};
@@ -12,6 +13,7 @@ use crate::ui::output::{Output, table};
 use crate::ui::units;
 use clap::{Args, Subcommand};
 use comfy_table::{Row, Table};
+use kind::DeletesArg;
 use mks_client::{Channel, Client, Durability, Retry, durability};
 use mks_proto::v1::admin_client::AdminClient;
 use mks_proto::v1::{
@@ -64,6 +66,9 @@ pub(crate) enum KeyspaceCommand {
         n: Option<u32>,
         #[command(flatten)]
         definition: DefinitionArgs,
+        /// Give the named plugins only the parameters of this command. Otherwise they also keep the present ones
+        #[arg(long)]
+        reset_params: bool,
         #[command(flatten)]
         how: PlanArgs,
     },
@@ -90,6 +95,10 @@ pub(crate) struct DefinitionArgs {
     /// TTL of values whose write sets none: 30s, 7d, or `never`
     #[arg(long, value_parser = units::time_to_live, value_name = "TIME")]
     ttl: Option<Duration>,
+    /// Who handles deletes under a resolver other than lww [default of a new keyspace: what its resolver declares, or
+    /// else resolve]
+    #[arg(long, value_enum)]
+    deletes: Option<DeletesArg>,
     #[command(flatten)]
     plugins: PluginArgs,
 }
@@ -105,6 +114,7 @@ impl DefinitionArgs {
             w: self.w,
             durability: durability(self.durability).into(),
             ttl_ms: self.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
+            deletes: self.deletes.map(v1::Deletes::from).unwrap_or_default().into(),
             ..KeyspaceDefinition::default()
         }
     }
@@ -117,12 +127,15 @@ pub(crate) async fn keyspace(client: &Client, command: &KeyspaceCommand, output:
                 KeyspaceDefinition { linearizable: linearizable.then_some(true), ..definition.definition(name, *n) };
             let binding = if *if_not_exists { Binding::KeepOrInstall } else { Binding::Install };
             let change = async |wanted| create(client, wanted, *if_not_exists, output).await;
-            definition.plugins.apply(client, wanted, binding, output, change).await
+            definition.plugins.apply(client, wanted, (binding, false), output, change).await
         }
-        KeyspaceCommand::Alter { name, n, definition, how } => {
+        KeyspaceCommand::Alter { name, n, definition, reset_params, how } => {
             let binding = if how.plan { Binding::FindOnly } else { Binding::Install };
-            let change = async |changes| alter(client, changes, *how, output).await;
-            definition.plugins.apply(client, definition.definition(name, *n), binding, output, change).await
+            let change = async |changes| alter(client, changes, *reset_params, *how, output).await;
+            definition
+                .plugins
+                .apply(client, definition.definition(name, *n), (binding, !reset_params), output, change)
+                .await
         }
         KeyspaceCommand::Drop(args) => drop_keyspace(client, args, output).await,
         KeyspaceCommand::List => list(client, output).await,
@@ -150,6 +163,7 @@ async fn create(
     }
     check_validator(&wanted, &made)?;
     check_regions(&wanted, &made)?;
+    kind::check_deletes(&wanted, &made)?;
     if made.existed && !output.is_json() {
         output.remark(&format!("note: the keyspace {name} exists already"));
     }
@@ -200,12 +214,14 @@ async fn show(client: &Client, name: &str, output: &Output) -> Result<(), Failur
     let found = find(client, name, unknown).await?;
     let mut usage = usage(client, output).await;
     usage.retain(|usage| usage.id == found.id);
-    output.result(&json_with_usage(&found, &usage), |_| {
+    let mut json = json_with_usage(&found, &usage);
+    json["features"] = kind::features_json(&found);
+    output.result(&json, |_| {
         let (table, remarks) = table_and_remarks(std::slice::from_ref(&found), &usage);
         let names = table.header().into_iter().flat_map(Row::cell_iter);
         let cells = names.zip(table.row_iter().flat_map(Row::cell_iter));
         let lines: Vec<_> = cells.map(|(name, value)| format!("{:<18}{}", name.content(), value.content())).collect();
-        lines.join("\n") + &remarks
+        lines.join("\n") + &remarks + &kind::features_text(&found)
     })
 }
 
@@ -244,9 +260,16 @@ fn usage_cells(usage: Option<&KeyspaceUsage>) -> [String; 3] {
         .map(|number| format!("{mark}{number}"))
 }
 
-async fn alter(client: &Client, definition: KeyspaceDefinition, how: PlanArgs, output: &Output) -> Result<(), Failure> {
+async fn alter(
+    client: &Client,
+    definition: KeyspaceDefinition,
+    reset_parameters: bool,
+    how: PlanArgs,
+    output: &Output,
+) -> Result<(), Failure> {
     let name = definition.name.clone();
-    let request = AlterKeyspaceRequest { keyspace: Some(definition.clone()), planned_in: how.planned_in };
+    let request =
+        AlterKeyspaceRequest { keyspace: Some(definition.clone()), planned_in: how.planned_in, reset_parameters };
     if how.plan {
         let ask = |mut admin: Admin| {
             let request = request.clone();
@@ -267,6 +290,7 @@ async fn alter(client: &Client, definition: KeyspaceDefinition, how: PlanArgs, o
     let mut altered = client.admin(Retry::Write, ask).await?;
     check_validator(&definition, &altered)?;
     check_regions(&definition, &altered)?;
+    kind::check_deletes(&definition, &altered)?;
     let behind = std::mem::take(&mut altered.waits);
     if how.wait {
         let until = AwaitedChanges { epoch: altered.epoch, keyspaces: vec![name.clone()], ..AwaitedChanges::default() };
@@ -277,7 +301,7 @@ async fn alter(client: &Client, definition: KeyspaceDefinition, how: PlanArgs, o
         altered = all.into_iter().find(is_it).unwrap_or(altered);
     }
     let mut json = keyspace_json(&altered);
-    if definition.validator.is_some() {
+    if definition.validator.is_some() || !behind.is_empty() {
         json["waits"] = behind.clone().into();
     }
     output.result(&json, |_| keyspaces_text(std::slice::from_ref(&altered)))?;
@@ -285,8 +309,8 @@ async fn alter(client: &Client, definition: KeyspaceDefinition, how: PlanArgs, o
         return Ok(());
     }
     Err(Failure::Unfinished(format!(
-        "the keyspace {name} is altered, but node {} has not confirmed it. Until such a node hears of it, it checks puts \
-         as before. Repeat the command to wait again",
+        "the keyspace {name} is altered, but node {} has not confirmed it. Until such a node hears of it, it keeps the \
+         old rules. Repeat the command to wait again",
         behind.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
     )))
 }
@@ -306,7 +330,8 @@ fn keyspace_json(response: &KeyspaceResponse) -> Value {
         "id": id, "name": definition.name, "n": definition.n, "r": definition.r, "w": definition.w,
         "durability": durability_name(&definition), "ttl_ms": definition.ttl_ms.filter(|ttl| *ttl != 0),
         "resolver": definition.resolver, "data_type": definition.data_type, "causal": definition.causal,
-        "validator": definition.validator,
+        "validator": definition.validator, "deletes": kind::deletes_name(&definition),
+        "kind": Some(&response.kind).filter(|kind| !kind.is_empty()),
         "linearizable": definition.linearizable(), "resolver_hash": resolver_hash, "epoch": epoch,
         "next": next.as_ref().map(|next| json!({ "n": next.n, "r": next.r, "w": next.w })),
         "plan": plan.as_ref().map(plan_json),
@@ -328,7 +353,7 @@ fn list_text(keyspaces: &[KeyspaceResponse], usage: &[KeyspaceUsage]) -> String 
 }
 
 /// A table of keyspaces, and remarks on it. The columns for sizes are omitted if `usage` is empty, and the columns
-/// "regions", "linearizable" and "validator" if they apply to no keyspace.
+/// "regions", "linearizable", "validator" and "deletes" if they apply to no keyspace.
 fn table_and_remarks(keyspaces: &[KeyspaceResponse], usage: &[KeyspaceUsage]) -> (Table, String) {
     let settings =
         ["keyspace", "id", "n", "r", "w", "durability", "ttl", "resolver or type", "causal", "resolver hash"];
@@ -339,7 +364,9 @@ fn table_and_remarks(keyspaces: &[KeyspaceResponse], usage: &[KeyspaceUsage]) ->
     let rule: &[&str] = if has_validator { &["validator"] } else { &[] };
     let has_regions = keyspaces.iter().flat_map(|one| &one.keyspace).any(|one| one.regions.is_some());
     let spread: &[&str] = if has_regions { &["regions"] } else { &[] };
-    let mut rows = table(&[&settings, spread, kind, rule, sizes].concat());
+    let has_deletes = keyspaces.iter().flat_map(|one| &one.keyspace).any(|one| kind::deletes_name(one).is_some());
+    let erasing: &[&str] = if has_deletes { &["deletes"] } else { &[] };
+    let mut rows = table(&[&settings, spread, kind, rule, erasing, sizes].concat());
     let mut remarks = String::new();
     if usage.iter().any(|usage| usage.lower_bound) {
         remarks +=
@@ -369,9 +396,9 @@ fn table_and_remarks(keyspaces: &[KeyspaceResponse], usage: &[KeyspaceUsage]) ->
         let kind = has_linearizable.then(|| if definition.linearizable() { "yes" } else { "no" }.to_owned());
         let rule = has_validator.then(|| definition.validator.clone().unwrap_or_else(|| "none".to_owned()));
         let spread = has_regions.then(|| number(definition.regions, None));
-        rows.add_row(
-            cells.into_iter().chain(spread).chain(kind).chain(rule).chain(usage.into_iter().take(sizes.len())),
-        );
+        let erasing = has_deletes.then(|| kind::deletes_name(&definition).unwrap_or("erase").to_owned());
+        let optional = [spread, kind, rule, erasing].into_iter().flatten();
+        rows.add_row(cells.into_iter().chain(optional).chain(usage.into_iter().take(sizes.len())));
         if !tombstones_stay.is_empty() {
             // Writing to a String can't fail.
             let _ = write!(remarks, "\nthe tombstones of {} stay on disk: {tombstones_stay}", definition.name);
@@ -392,6 +419,7 @@ mod tests {
             w: Some(3),
             durability: None,
             ttl: None,
+            deletes: None,
             plugins: PluginArgs::default(),
         };
         let expected = KeyspaceDefinition { name: "a".into(), w: Some(3), ..KeyspaceDefinition::default() };

@@ -131,6 +131,7 @@ impl WriteArgs {
             node_confirms: self.node_confirms.unwrap_or_default(),
             expires_ms: None,
             session: Bytes::new(),
+            required_level: 0,
             region: self.region.clone().unwrap_or_default(),
         }
     }
@@ -171,7 +172,13 @@ impl ReadArgs {
     pub(crate) fn options(&self) -> ReadOptions {
         let node_confirms = self.node_confirms.unwrap_or_default();
         let region = self.region.clone().unwrap_or_default();
-        ReadOptions { r: self.r, deadline_ms: self.deadline.map(millis), node_confirms, region, session: Bytes::new() }
+        ReadOptions {
+            r: self.r,
+            deadline_ms: self.deadline.map(millis),
+            node_confirms,
+            region,
+            ..ReadOptions::default()
+        }
     }
 }
 

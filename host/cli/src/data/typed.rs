@@ -253,7 +253,7 @@ fn apply_request(key: &KeyArgs, write: &OperationArgs, operation: String) -> App
 /// Sends a query to the data type. Returns `None` if the key is absent.
 async fn query(client: &Client, key: &KeyArgs, read: &ReadArgs, question: String) -> Result<Option<Bytes>, Failure> {
     let request = ViewRequest { key: Some(key.key()), question: question.into(), options: Some(read.options()) };
-    Ok(client.view(request).await?.map(|ViewResponse { answer }| answer))
+    Ok(client.view(request).await?.map(|ViewResponse { answer, .. }| answer))
 }
 
 fn report(applied: &ApplyResponse, output: &Output) -> Result<(), Failure> {

@@ -129,6 +129,7 @@ struct PluginUnderTest {
     samples: Vec<Vec<u8>>,
     /// The argument of an inspector.
     argument: Bytes,
+    declares_erasing: bool,
 }
 
 impl PluginUnderTest {
@@ -140,6 +141,7 @@ impl PluginUnderTest {
     ) -> Result<Self, Failure> {
         let samples = inputs.samples.or_embedded(bytes)?;
         let config = inputs.adapter.config()?;
+        let declares_erasing = mks_sandbox::declares_erasing(bytes);
         if inputs.argument.is_some() && !matches!(plugin, Plugin::Inspector(_)) {
             return Err(Failure::Usage("--argument is for inspectors, and this plugin is none".to_owned()));
         }
@@ -149,7 +151,7 @@ impl PluginUnderTest {
                 let what = "--option and --secret are for storage adapters and engines, and this plugin is neither";
                 return Err(Failure::Usage(what.to_owned()));
             }
-            return Ok(Self { plugin, config, opened: None, samples, argument });
+            return Ok(Self { plugin, config, opened: None, samples, argument, declares_erasing });
         }
         // A pipe can be read only once.
         let source = AdapterSource::Bytes { name: name.to_owned(), bytes: bytes.to_vec() };
@@ -162,7 +164,7 @@ impl PluginUnderTest {
                 "--values and --size are for plugins that see values or their sizes, and this plugin sees neither";
             return Err(Failure::Usage(what.to_owned()));
         }
-        Ok(Self { plugin, config, opened: Some(opened), samples, argument })
+        Ok(Self { plugin, config, opened: Some(opened), samples, argument, declares_erasing })
     }
 
     /// The adapter, if it transforms values. Other adapters have no laws and no calls worth measuring.
@@ -334,12 +336,14 @@ fn property_lines(subject: &PluginUnderTest) -> Vec<String> {
                 Moment::AtWrite => "at write, on every owner",
                 Moment::AtRead => "at read; the store keeps siblings",
             };
-            vec![format!("sees {sees}"), format!("settles {when}")]
+            let erases = subject.declares_erasing.then(|| "lets deletes erase by default".into());
+            [format!("sees {sees}"), format!("settles {when}")].into_iter().chain(erases).collect()
         }
         Plugin::DataType(data_type) => {
             let summaries = data_type.has_summaries().then_some("has summaries of its states");
             let meaning = data_type.has_meaning().then_some("is compared by the meaning of its states");
-            summaries.into_iter().chain(meaning).map(str::to_owned).collect()
+            let trims = data_type.trims().then_some("keeps what is written after a delete");
+            summaries.into_iter().chain(meaning).chain(trims).map(str::to_owned).collect()
         }
         Plugin::Inspector(_) | Plugin::Engine(_) => Vec::new(),
         Plugin::Adapter(_) => {

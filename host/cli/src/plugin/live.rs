@@ -63,6 +63,9 @@ pub(crate) enum LiveCommand {
     Remove {
         /// name@version, its name if there is one version of it, or the first digits of its hash
         plugin: String,
+        /// Also remove it if reads or watches use it as their filter; they fail from then on
+        #[arg(long)]
+        force: bool,
     },
 }
 
@@ -121,8 +124,8 @@ pub(crate) async fn run_live(client: &Client, command: &LiveCommand, output: &Ou
         LiveCommand::Logs { plugin } => logs::logs(client, plugin, output).await,
         LiveCommand::Alter(args) => alter(client, args, output).await,
         LiveCommand::Shadow(args) => shadow::shadow(client, args, output).await,
-        LiveCommand::Remove { plugin } => {
-            let removed = remove_plugin(client, plugin).await?;
+        LiveCommand::Remove { plugin, force } => {
+            let removed = remove_plugin(client, plugin, *force).await?;
             let json = json!({ "plugin": removed.plugin, "epoch": removed.epoch });
             output.result(&json, |_| format!("{} is removed (epoch {})", removed.plugin, removed.epoch))
         }
@@ -307,9 +310,9 @@ pub(crate) async fn list_plugins(client: &Client) -> Result<ListPluginsResponse,
     Ok(client.admin(Retry::Read, ask).await?)
 }
 
-pub(crate) async fn remove_plugin(client: &Client, plugin: &str) -> Result<RemovePluginResponse, Failure> {
+pub(crate) async fn remove_plugin(client: &Client, plugin: &str, force: bool) -> Result<RemovePluginResponse, Failure> {
     let ask = |mut admin: Admin| {
-        let request = with_author(RemovePluginRequest { plugin: plugin.to_owned() });
+        let request = with_author(RemovePluginRequest { plugin: plugin.to_owned(), force });
         async move { admin.remove_plugin(request).await }
     };
     Ok(client.admin(Retry::Write, ask).await?)

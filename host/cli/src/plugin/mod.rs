@@ -2,6 +2,7 @@
 
 mod file;
 pub(crate) mod parameter_args;
+mod defaults;
 mod make;
 mod native_code;
 mod adapter_args;
@@ -125,12 +126,16 @@ fn build(args: &BuildArgs, output: &Output) -> Result<(), Failure> {
     }
     let begin = Instant::now();
     let given = args.samples.read()?;
+    let directory = args.source.parent().filter(|_| args.source.is_file()).unwrap_or(&args.source);
+    let erases = defaults::asks_for_erasing(directory)?;
     let mut bytes = args.component()?;
+    if erases {
+        mks_sandbox::declare_erasing(&mut bytes);
+    }
     let (_home, sandbox) = sandbox_for(&bytes)?;
     let (about, refusal) = identify(&sandbox, &bytes).map_err(anyhow::Error::from)?;
     let default_file = args.default_file(&about.name);
     let file = args.output.clone().unwrap_or_else(|| default_file.clone());
-    let directory = args.source.parent().filter(|_| args.source.is_file()).unwrap_or(&args.source);
     let samples = samples::embed(about.carries_samples(), &mut bytes, given, directory, [&file, &default_file])?;
     std::fs::write(&file, &bytes).with_context(|| format!("can't write {}", file.display()))?;
     let took = begin.elapsed();

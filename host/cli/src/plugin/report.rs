@@ -60,7 +60,8 @@ pub(super) fn plugin_json(plugin: &Plugin) -> Value {
             "node": quarantine.node, "reason": quarantine.reason, "since_epoch": quarantine.since_epoch, "ends": quarantine.ends,
         })),
         "parameters": parameters_json(plugin),
-        "keyspaces": plugin.keyspaces, "shadows": plugin.shadows.iter().map(shadow_report::json).collect::<Vec<_>>(),
+        "keyspaces": plugin.keyspaces, "filter_in_use": plugin.filter_in_use,
+        "shadows": plugin.shadows.iter().map(shadow_report::json).collect::<Vec<_>>(),
         "here": {
             "laws": here.laws.as_ref().map(|PluginLaws { kept, cases, writes, refused, samples, warning }| json!({
                 "kept": kept, "cases": cases, "writes": writes, "refused": refused, "samples": samples,
@@ -83,7 +84,14 @@ pub(super) fn list_json(all: &ListPluginsResponse) -> Value {
 /// Lists the keyspaces that use the plugin, and those in which it runs as a shadow.
 fn keyspaces_text(plugin: &Plugin) -> String {
     let shadows = plugin.shadows.iter().map(|shadow| format!("{} (shadow)", shadow.keyspace));
-    plugin.keyspaces.iter().cloned().chain(shadows).collect::<Vec<_>>().join(", ")
+    plugin
+        .keyspaces
+        .iter()
+        .cloned()
+        .chain(shadows)
+        .chain(plugin.filter_in_use.then(|| "(filter)".into()))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 pub(super) fn list_text(all: &ListPluginsResponse) -> String {
@@ -139,6 +147,9 @@ pub(super) fn show_text(plugin: &Plugin, node: u64) -> String {
     line("nodes", &node_list(&plugin.holders));
     line("keyspaces", if plugin.keyspaces.is_empty() { "none" } else { "" });
     plugin.keyspaces.iter().for_each(|keyspace| line("", keyspace));
+    if plugin.filter_in_use {
+        line("filter", "reads or watches have recently used it");
+    }
     let PluginHere { ready, fetched_bytes, missing, calls, conflicts, failures, .. } =
         plugin.here.clone().unwrap_or_default();
     let here = if ready && [DATA_TYPE, INSPECTOR].contains(&&plugin.role[..]) {

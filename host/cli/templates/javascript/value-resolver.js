@@ -17,7 +17,6 @@ export const settle = {
   // Nodes keep all versions, and a reader gets the merged value. With "at-write", they store the merged value.
   when: () => "at-read",
 
-  // The value of a tombstone is empty.
   byValue(versions) {
     const decoder = new TextDecoder("utf-8", { fatal: true });
     let lines;

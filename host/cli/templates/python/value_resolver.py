@@ -10,7 +10,7 @@ WHEN = "at-read"
 
 
 def by_value(key: bytes, versions: list[Version]) -> Verdict:
-    """Returns the merged value, or a list of the versions to keep. The value of a tombstone is empty."""
+    """Returns the merged value, or a list of the versions to keep."""
     lines = {line for version in versions for line in version.value.split(b"\n") if line}
     return b"\n".join(sorted(lines))
 

@@ -174,6 +174,9 @@ reasons! {
     DataTypeFailed = "DATA_TYPE_FAILED", Internal, INTERNAL_SERVER_ERROR, No,
         "`mks plugin list` shows whether the data type is on all nodes, and how often it failed.",
         from(OpError::Type { error: TypeError::Unknown(_) | TypeError::NoSpace(_) | TypeError::Failed(_) });
+    /// Only the resolver of the keyspace can tell whether the key has a value, and it has failed.
+    ResolverFailed = "RESOLVER_FAILED", Internal, INTERNAL_SERVER_ERROR, No,
+        "`mks plugin logs NAME` shows its failures.", from(OpError::NoVerdict { is_quarantined: false, .. });
     /// The validator of the keyspace refuses the value. This attempt wrote nothing.
     ValueRefused = "VALUE_REFUSED", InvalidArgument, UNPROCESSABLE_ENTITY, No,
         "Correct what the message names.", from(OpError::ValueRefused { .. });
@@ -217,9 +220,9 @@ reasons! {
     /// The plugin breaks a law, so that owners would not agree.
     Lawless = "LAWLESS", InvalidArgument, BAD_REQUEST, No,
         "Correct what `mks plugin check` finds.";
-    /// A keyspace uses the plugin.
+    /// A keyspace uses the plugin, or reads use it as their filter.
     PluginUsed = "PLUGIN_USED", FailedPrecondition, CONFLICT, No,
-        "Alter the keyspace to another plugin first.";
+        "Move the keyspace or the readers to another plugin first.";
     /// Some members do not have the plugin yet.
     NotArmed = "NOT_ARMED", FailedPrecondition, CONFLICT, No,
         "Wait until `mks plugin list` shows it on all members.";
@@ -231,6 +234,7 @@ reasons! {
         "Correct the plugin, or release it with `mks plugin alter NAME --release`.",
         from(
             OpError::Type { error: TypeError::Quarantined(_) }
+                | OpError::NoVerdict { is_quarantined: true, .. }
                 | OpError::Inspector { error: InspectError::Quarantined(_) }
         );
     /// A compaction needs more disk space or memory than the node has free.

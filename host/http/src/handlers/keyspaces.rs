@@ -16,7 +16,7 @@ use mks_admin::AdminService;
 use mks_format::fault::Fault;
 use mks_format::input::{self, Whole};
 use mks_proto::v1::admin_server::Admin as _;
-use mks_proto::v1::{CreateKeyspaceRequest, DropKeyspaceRequest, Durability, KeyspaceDefinition};
+use mks_proto::v1::{CreateKeyspaceRequest, Deletes, DropKeyspaceRequest, Durability, KeyspaceDefinition};
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use std::sync::Arc;
@@ -41,6 +41,7 @@ struct Settings {
     causal: Option<bool>,
     linearizable: Option<bool>,
     validator: Option<String>,
+    deletes: Option<String>,
 }
 
 /// Protobuf's JSON mapping writes 64-bit numbers as strings.
@@ -97,7 +98,7 @@ fn definition(name: String, body: &[u8]) -> Result<KeyspaceDefinition, String> {
     let text = str::from_utf8(body).map_err(|_| "they are not UTF-8")?.trim_start_matches('\u{feff}').trim();
     let settings = if text.is_empty() { Settings::default() } else { input::object(text)? };
     let Settings { name: named, n, r, w, regions, durability, ttl_ms, .. } = settings;
-    let Settings { resolver, data_type, causal, linearizable, validator, .. } = settings;
+    let Settings { resolver, data_type, causal, linearizable, validator, deletes, .. } = settings;
     if let Some(other) = named.filter(|named| *named != name) {
         return Err(format!("they have the name {other:?}, but the path has {name:?}"));
     }
@@ -106,6 +107,13 @@ fn definition(name: String, body: &[u8]) -> Result<KeyspaceDefinition, String> {
         Some("os" | "DURABILITY_OS") => Durability::Os,
         Some("sync" | "DURABILITY_SYNC") => Durability::Sync,
         Some(other) => return Err(format!("durability is {other:?}, but must be os or sync")),
+    }
+    .into();
+    let deletes = match deletes.as_deref() {
+        None | Some("DELETES_UNSPECIFIED") => Deletes::Unspecified,
+        Some("erase" | "DELETES_ERASE") => Deletes::Erase,
+        Some("resolve" | "DELETES_RESOLVE") => Deletes::Resolve,
+        Some(other) => return Err(format!("deletes is {other:?}, but must be erase or resolve")),
     }
     .into();
     let ttl_ms = match ttl_ms {
@@ -128,5 +136,6 @@ fn definition(name: String, body: &[u8]) -> Result<KeyspaceDefinition, String> {
         linearizable,
         validator,
         regions,
+        deletes,
     })
 }

@@ -4,7 +4,7 @@ use super::keys::{
     NO_SNIFFING, WRITE_PARAMS, answer, call_read, key_of, query, session_of, with_tokens, write, write_options,
     written_fields, written_json,
 };
-use crate::answer::Refusal;
+use crate::answer::{Refusal, SESSION, put_token};
 use crate::body::read_body;
 use crate::params::Params;
 use crate::{CallerExtension, content, origin};
@@ -76,9 +76,10 @@ pub(super) async fn apply_body(
     check_last(&operation)?;
     let mut request = check(handle, caller, |checker| apply(checker, operation))?;
     request.connection = unread.connection(handle.node);
+    let signer = handle.signer(&request);
     let reply = handle.call(request).await;
     caller.charge(&reply);
-    Ok(applied_json(convert::applied(handle, reply)?, question.is_some()))
+    Ok(applied_json(convert::applied(handle, reply, &signer)?, question.is_some()))
 }
 
 /// The question to answer after an operation. An empty one asks for the whole value.
@@ -135,8 +136,12 @@ pub(super) async fn view_of(
     let question = params.take("question").unwrap_or_default();
     let options = Some(ReadOptions { session: session_of(headers)?, ..params.read_options()? });
     let request = check(handle, caller, |checker| checker.view(ViewRequest { key: Some(key), question, options }))?;
-    let viewed = convert::viewed(handle, call_read(handle, caller, request).await?)?;
-    Ok(([(CONTENT_TYPE, HeaderValue::from_static(media_type)), NO_SNIFFING], viewed.answer).into_response())
+    let signer = handle.signer(&request);
+    let viewed = convert::viewed(handle, call_read(handle, caller, request).await?, &signer)?;
+    let mut response =
+        ([(CONTENT_TYPE, HeaderValue::from_static(media_type)), NO_SNIFFING], viewed.answer).into_response();
+    put_token(response.headers_mut(), SESSION, &viewed.session);
+    Ok(response)
 }
 
 /// `PUT /v1/keyspaces/{keyspace}/state/{key}`, with the parameters of an operation. The body is a state that a range or
@@ -169,8 +174,8 @@ fn write_params(handle: &Handle, uri: &Uri, headers: &HeaderMap, own: &[&str]) -
 }
 
 fn applied_json(applied: ApplyResponse, has_answer: bool) -> Response {
-    let ApplyResponse { written, acks, hints, reply, revision, answer } = applied;
-    let written = WriteResponse { written, acks, hints, revision, ..WriteResponse::default() };
+    let ApplyResponse { written, acks, hints, reply, revision, answer, session } = applied;
+    let written = WriteResponse { written, acks, hints, revision, session, ..WriteResponse::default() };
     let mut json = written_fields(&written);
     if let (Some(fields), Some(reply)) = (json.as_object_mut(), reply) {
         items::put(fields, "reply", &reply);

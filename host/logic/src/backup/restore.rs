@@ -3,8 +3,8 @@
 //! A stored record can't be copied into a cluster. Its dots may belong to other writes there, its epoch is closed, and
 //! a tombstone could hide it. New writes have none of these problems, and reach watchers like any write.
 
-use super::writes::{ConflictMode, RestoreWrites, VisibleValue, Write};
-use crate::cluster::{RestoreMode, State, UNDO_LEVEL};
+use super::writes::{RestoreWrites, VisibleValue, Write};
+use crate::cluster::{KeyspaceKind, RestoreMode, State, UNDO_LEVEL};
 use crate::model::context::Context;
 use crate::model::id::{Epoch, Key};
 use crate::model::record::Record;
@@ -133,15 +133,15 @@ impl KeyRestore {
         }
         let is_new = closed.is_some_and(|restore| restore.is_new);
         let only_missing = mode == RestoreMode::Missing;
-        let needs_absence = match writes.conflicts {
+        let needs_absence = match writes.kind {
             // A replacement would remove concurrent values.
-            ConflictMode::Joined => (is_new || only_missing) && state.level >= UNDO_LEVEL,
-            ConflictMode::Paxos => is_undo && only_missing,
-            ConflictMode::LastWriteWins | ConflictMode::Resolved | ConflictMode::Siblings => false,
+            KeyspaceKind::DataType => (is_new || only_missing) && state.level >= UNDO_LEVEL,
+            _ => keyspace.is_linearizable() && is_undo && only_missing,
         };
-        let is_backdated = is_undo && only_missing && writes.conflicts == ConflictMode::LastWriteWins;
+        let is_backdated = is_undo && only_missing && writes.kind == KeyspaceKind::LastWriteWins;
+        let may_need_delete = writes.kind == KeyspaceKind::ErasingResolver && !is_new;
         let reads_first =
-            is_undo || only_missing || writes.conflicts == ConflictMode::Siblings || !writes.has_value() && !is_new;
+            is_undo || only_missing || writes.has_siblings() || may_need_delete || !writes.has_value() && !is_new;
         let overlapping = keyspace.n.min(state.quorum_width(keyspace.is_linearizable())) + 1 - keyspace.w;
         Ok(Progress::Pending(Self {
             key,
@@ -152,7 +152,7 @@ impl KeyRestore {
             condition: needs_absence.then_some(Condition::Absent),
             // Writes that the read will not see are in later epochs, and so have higher timestamps.
             backdated_after: is_backdated.then(|| state.closed().clock),
-            reads_back: is_backdated || writes.conflicts == ConflictMode::Resolved && writes.has_value() && !is_new,
+            reads_back: is_backdated || writes.may_lose() && writes.has_value() && !is_new,
             context: None,
             stage: if reads_first { RestoreStage::Read } else { RestoreStage::Write(0) },
             outcome: if writes.has_value() { Restored::Written } else { Restored::Absent },
@@ -169,7 +169,7 @@ impl KeyRestore {
     /// Whether a retry of a write without a request id could add a value twice, or replace that of a client.
     #[must_use]
     pub fn needs_request_ids(&self) -> bool {
-        self.writes.conflicts == ConflictMode::Siblings || self.attempt.undo.is_some()
+        self.writes.has_siblings() || self.attempt.undo.is_some()
     }
 
     /// The next request. After a failure, the caller sends it again with the same request id.
@@ -205,6 +205,13 @@ impl KeyRestore {
                 let writes = self.decide(&present);
                 if !writes || self.attempt.undo.is_some_and(|undo| undo.is_dry_run) {
                     return Progress::Done(self.outcome);
+                }
+                // The present value could win over that of the backup.
+                if self.writes.kind == KeyspaceKind::ErasingResolver
+                    && self.mode == RestoreMode::Over
+                    && !present.values.is_empty()
+                {
+                    self.writes.all.insert(0, Write { value: None, expires_ms: 0 });
                 }
                 RestoreStage::Write(0)
             }
@@ -259,7 +266,7 @@ impl KeyRestore {
         }
         let is_own = self.may_be_own(present);
         let is_undo = self.attempt.undo.is_some();
-        let is_joined = self.writes.conflicts == ConflictMode::Joined;
+        let is_joined = self.writes.kind == KeyspaceKind::DataType;
         // Equal views of a data type may hide other states, and other expiry times.
         let trusts_reads = !self.writes.is_typed || self.mode == RestoreMode::Missing;
         let is_begun = is_undo && self.writes.may_be_begun(&present.values);
@@ -285,16 +292,19 @@ impl KeyRestore {
                 repeats_since_ms.is_some_and(|since_ms| version.written.ms() >= since_ms) && self.backup_has(version)
             }
         };
-        match self.writes.conflicts {
+        match self.writes.kind {
             // A linearizable read has stored its answer on a majority.
-            ConflictMode::Paxos => false,
+            KeyspaceKind::Linearizable | KeyspaceKind::LinearizableDataType => false,
             // Without its condition, the write would replace the value instead of replicating it.
-            ConflictMode::Joined => {
+            KeyspaceKind::DataType => {
                 repeats_since_ms.is_some() && (self.condition.is_some() || self.mode == RestoreMode::Over)
             }
-            ConflictMode::LastWriteWins | ConflictMode::Resolved | ConflictMode::Siblings => {
-                present.versions.iter().all(is_own)
-            }
+            KeyspaceKind::LastWriteWins
+            | KeyspaceKind::ErasingResolver
+            | KeyspaceKind::MetadataResolver
+            | KeyspaceKind::ValueResolver
+            | KeyspaceKind::Siblings
+            | KeyspaceKind::MergeAtRead => present.versions.iter().all(is_own),
         }
     }
 

@@ -4,37 +4,11 @@ use crate::cluster::{Keyspace, KeyspaceKind};
 use crate::model::lineage;
 use crate::model::record::Record;
 use crate::model::version::{Version, value_digest};
-use crate::port::DataTypes;
+use crate::port::{DataTypes, States};
 use crate::protocol::error::OpError;
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
-
-/// What becomes of concurrent writes of a key.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum ConflictMode {
-    LastWriteWins,
-    /// Another resolver decides, in a plain keyspace.
-    Resolved,
-    /// They become siblings, in a causal keyspace.
-    Siblings,
-    /// A data type joins them, in a causal keyspace.
-    Joined,
-    /// There are none, in a linearizable keyspace.
-    Paxos,
-}
-
-impl ConflictMode {
-    fn of(keyspace: &Keyspace) -> Self {
-        match keyspace.kind {
-            KeyspaceKind::Linearizable => Self::Paxos,
-            KeyspaceKind::Causal if keyspace.typed() => Self::Joined,
-            KeyspaceKind::Causal => Self::Siblings,
-            KeyspaceKind::Plain if keyspace.is_last_write_wins() => Self::LastWriteWins,
-            KeyspaceKind::Plain => Self::Resolved,
-        }
-    }
-}
 
 #[derive(Clone, Debug)]
 pub(super) struct Write {
@@ -60,7 +34,7 @@ impl VisibleValue {
 /// The writes that bring one record back.
 #[derive(Debug)]
 pub(super) struct RestoreWrites {
-    pub(super) conflicts: ConflictMode,
+    pub(super) kind: KeyspaceKind,
     pub(super) is_typed: bool,
     /// In the order in which they are sent.
     pub(super) all: Vec<Write>,
@@ -78,20 +52,21 @@ impl RestoreWrites {
         record: &Record,
         wall_ms: u64,
     ) -> Result<Self, OpError> {
-        let conflicts = ConflictMode::of(keyspace);
+        let kind = keyspace.kind();
         let is_typed = keyspace.typed();
         if is_typed {
             let all = joined_state(keyspace, types, record, wall_ms)?.into_iter().collect();
-            return Ok(Self { conflicts, is_typed, all, values: Vec::new(), shown: Vec::new() });
+            return Ok(Self { kind, is_typed, all, values: Vec::new(), shown: Vec::new() });
         }
-        let mut versions: Vec<&Version> = record.versions().iter().collect();
+        let mut versions: Vec<&Version> = record.versions().iter().filter(|v| !Version::is_marker(v.dot)).collect();
         versions.sort_by_key(|version| version.timestamp());
-        if conflicts == ConflictMode::LastWriteWins {
+        if kind == KeyspaceKind::LastWriteWins {
             // An owner whose resolver has failed keeps overwritten versions too. No reader may see them again.
             versions.drain(..versions.len().saturating_sub(1));
         }
         // Another resolver may prefer a delete to later writes. It also needs the deletes of an open conflict.
-        versions.retain(|version| conflicts == ConflictMode::Resolved || !version.is_absent(wall_ms));
+        let keeps_deletes = matches!(kind, KeyspaceKind::MetadataResolver | KeyspaceKind::ValueResolver);
+        versions.retain(|version| keeps_deletes || !version.is_absent(wall_ms));
         let write = |version: &&Version| Write {
             value: version.value.clone().filter(|_| !version.is_absent(wall_ms)),
             expires_ms: version.expires_ms,
@@ -99,7 +74,7 @@ impl RestoreWrites {
         let all: Vec<Write> = versions.iter().map(write).collect();
         let values = all.iter().filter_map(|write| write.value.clone()).collect();
         let shown = versions.into_iter().filter(|version| !version.is_absent(wall_ms)).map(VisibleValue::of).collect();
-        Ok(Self { conflicts, is_typed, all, values, shown })
+        Ok(Self { kind, is_typed, all, values, shown })
     }
 
     /// Asks the data type, if the keyspace has one, for the value of the state.
@@ -114,13 +89,26 @@ impl RestoreWrites {
         Ok(())
     }
 
+    /// Whether the values become siblings, which a repeated write would double.
+    pub(super) const fn has_siblings(&self) -> bool {
+        matches!(self.kind, KeyspaceKind::Siblings | KeyspaceKind::MergeAtRead)
+    }
+
+    /// Whether a resolver may prefer the key's present value to that of the backup.
+    pub(super) const fn may_lose(&self) -> bool {
+        matches!(
+            self.kind,
+            KeyspaceKind::ErasingResolver | KeyspaceKind::MetadataResolver | KeyspaceKind::ValueResolver
+        )
+    }
+
     pub(super) fn has_value(&self) -> bool {
         self.all.iter().any(|write| write.value.is_some())
     }
 
     /// Whether `present` are siblings that an interruption of the writes could have left.
     pub(super) fn may_be_begun(&self, present: &[VisibleValue]) -> bool {
-        self.conflicts == ConflictMode::Siblings
+        self.has_siblings()
             && self.shown.first().is_some_and(|first| present.contains(first))
             && present.iter().all(|one| self.shown.contains(one))
     }
@@ -137,12 +125,12 @@ fn joined_state(
     record: &Record,
     wall_ms: u64,
 ) -> Result<Option<Write>, OpError> {
-    let alive = lineage::alive(record.versions(), wall_ms);
-    let states: Vec<Bytes> = alive.clone().filter_map(|state| state.value.clone()).collect();
-    let joined = match &states[..] {
-        [] => return Ok(None),
-        [state] => state.clone(),
-        _ => types.join(keyspace.resolver_hash, &states).map_err(|error| OpError::Type { error })?,
-    };
-    Ok(Some(Write { value: Some(joined), expires_ms: lineage::expires_ms(alive) }))
+    let living = lineage::living_states(record.versions(), wall_ms);
+    let (states, plugin) = (States::of(&living), keyspace.resolver_hash);
+    if states.is_empty() {
+        return Ok(None);
+    }
+    let join = || states.trimmed(types, plugin).and_then(|states| types.join(plugin, &states));
+    let joined = states.single().cloned().map_or_else(join, Ok).map_err(|error| OpError::Type { error })?;
+    Ok(Some(Write { value: Some(joined), expires_ms: lineage::expires_ms(living.iter()) }))
 }

@@ -34,6 +34,13 @@ impl State {
         Ok(())
     }
 
+    fn end_period(&mut self) -> Result<Applied, Refusal> {
+        self.require_formed()?;
+        self.end_period_of_plugins();
+        self.advance_epoch();
+        Ok(Applied::Done)
+    }
+
     fn dispatch(&mut self, entry: &Entry) -> Result<Applied, Refusal> {
         self.check_bootstrapped(entry)?;
         match entry {
@@ -55,11 +62,7 @@ impl State {
             Entry::Form { ring } => self.form(ring),
             Entry::CreateKeyspace { keyspace } => self.create_keyspace(keyspace).map(Applied::Keyspace),
             Entry::AlterKeyspace { keyspace } => self.alter_keyspace(keyspace),
-            Entry::Advance => {
-                self.require_formed()?;
-                self.advance_epoch();
-                Ok(Applied::Done)
-            }
+            Entry::Advance => self.end_period(),
             Entry::Change { request, seen } => self.request_change(request, *seen).map(|()| Applied::Done),
             Entry::Begin { requested_changes, ring } => {
                 self.begin_ring_change(*requested_changes, ring).map(|()| Applied::Done)
@@ -102,6 +105,7 @@ impl State {
             Entry::CreateValidated { keyspace, validator } => self.create_validated(keyspace, *validator),
             Entry::AlterValidated { keyspace, seen, validator } => self.alter_validated(keyspace, *seen, *validator),
             Entry::Region { change, seen } => self.change_regions(change, *seen).map(|()| Applied::Done),
+            Entry::FilterUsed { plugin } => self.record_filter_use(*plugin),
             // `State::apply` has already removed one `Entry::Signed` wrapper, and a second one is invalid.
             Entry::Signed { .. } => Err(Refusal::Invalid("an entry can't be signed twice".to_string())),
         }

@@ -391,10 +391,10 @@ fn other_restore(keyspace: &str, running: &Restore) -> Refusal {
 }
 
 fn check_same_kind(known: &Keyspace, restored: &Keyspace) -> Result<(), Refusal> {
-    if known.kind == restored.kind && known.is_of_same_type(restored) {
+    if known.mode.with_erasing(false) == restored.mode.with_erasing(false) && known.is_of_same_type(restored) {
         return Ok(());
     }
-    let describe = |keyspace: &Keyspace| format!("{} with {}", keyspace.kind.name(), keyspace.resolver);
+    let describe = |keyspace: &Keyspace| format!("{} with {}", keyspace.mode.name(), keyspace.resolver);
     Err(Refusal::Invalid(format!(
         "keyspace {:?} is {}, but in the backup it is {}. Nothing was changed; restore it under another name with --as",
         known.name,

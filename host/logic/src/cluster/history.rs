@@ -99,7 +99,7 @@ impl Entry {
             | Self::Hold { .. }
             | Self::Seen { .. } => return None,
             Self::Drained { .. } | Self::DrainedAt { .. } | Self::Confirm { .. } | Self::Rid { .. } => return None,
-            Self::DropsApplied { .. } => return None,
+            Self::DropsApplied { .. } | Self::FilterUsed { .. } => return None,
             // Log entries about plugins get their history text from `State::plugin_history_text`, which can look up the
             // plugin's name.
             Self::InstallPlugin { .. }

@@ -7,7 +7,8 @@ pub(super) mod held_names;
 
 use super::ring::{REGION_WIDTH_MAX, RING_WIDTH_MAX};
 use super::{
-    Applied, DEFAULT_KEYSPACE, DROP_LEVEL, KEYSPACES_MAX, Keyspace, LINEARIZABLE_LEVEL, PURGE_LEVEL, Refusal, State,
+    Applied, DEFAULT_KEYSPACE, DROP_LEVEL, ERASE_LEVEL, KEYSPACES_MAX, Keyspace, KeyspaceMode, LINEARIZABLE_LEVEL,
+    PURGE_LEVEL, Refusal, State,
 };
 use crate::model::id::{Epoch, KeyspaceId};
 use alloc::format;
@@ -38,8 +39,8 @@ impl State {
         Ok(())
     }
 
-    /// Checks that all members support the kind of a new keyspace. A node must call this before it proposes the
-    /// keyspace, because earlier releases can't even decode the log entry of a linearizable one.
+    /// Checks that all members support the mode of a keyspace. A node must call this before it proposes the
+    /// keyspace, because earlier releases can't even decode the log entry with a later mode.
     ///
     /// # Errors
     /// [`Refusal::Invalid`] if some members run an earlier release.
@@ -48,6 +49,13 @@ impl State {
             return Err(Refusal::Invalid(format!(
                 "keyspace {:?} can't be linearizable yet: some members run an earlier release, which has no such \
                  keyspaces. Nothing was created; upgrade all members first",
+                keyspace.name
+            )));
+        }
+        if keyspace.mode.erases() && self.level < ERASE_LEVEL {
+            return Err(Refusal::Invalid(format!(
+                "the deletes of keyspace {:?} can't erase yet: some members run an earlier release. Nothing was \
+                 changed; upgrade all members first, or choose `--deletes resolve`",
                 keyspace.name
             )));
         }
@@ -90,11 +98,19 @@ impl State {
         if self.copies_wanted(id).is_some_and(|wanted| wanted.n != keyspace.n) {
             self.check_copies(keyspace)?;
         }
-        if known.kind != keyspace.kind {
+        self.check_kind(keyspace)?;
+        if known.mode.with_erasing(false) != keyspace.mode.with_erasing(false) {
             return Err(Refusal::Invalid(format!(
                 "keyspace {:?} is {}, and that can't change. Create a new keyspace, and copy the data",
                 known.name,
-                known.kind.name()
+                known.mode.name()
+            )));
+        }
+        if known.mode == KeyspaceMode::PlainErasing && !keyspace.mode.erases() {
+            return Err(Refusal::Invalid(format!(
+                "the deletes of keyspace {:?} erase, and that can't be taken back. Nothing was changed; create a new \
+                 keyspace with `--deletes resolve`, and copy the data",
+                known.name
             )));
         }
         if !known.is_of_same_type(keyspace) {
@@ -109,14 +125,22 @@ impl State {
         }
         self.check_resolver(keyspace, Some(known.resolver_hash))?;
         let (has, wanted) = (known.copies(), keyspace.copies());
+        let begins_to_erase = known.mode == KeyspaceMode::Plain && keyspace.mode.erases();
+        let earlier_plugin = known.resolver_hash;
         let mut keyspace = self.with_quarantine_flag(keyspace);
         keyspace.set_copies(has);
+        if earlier_plugin != keyspace.resolver_hash {
+            self.keep_for_rollback(id, earlier_plugin, false);
+        }
         self.keyspaces.insert(id, keyspace);
         self.request_copies(id, wanted);
         // If the new N exceeds the ring's number of owners per partition, request a ring with more owners first.
         self.requested_changes += u64::from(self.ring.as_ref().is_some_and(|ring| ring.width() < wanted.n));
         self.fit_shadow(id);
         self.advance_epoch();
+        if begins_to_erase {
+            self.erasing_began = self.epoch;
+        }
         Ok(Applied::Keyspace(id))
     }
 

@@ -24,7 +24,17 @@ use alloc::format;
 ///   [`LARGE_PLUGINS_LEVEL`]; [`MEANING_LEVEL`]; [`PLUGIN_LOGS_LEVEL`]; [`CATCH_UP_LEVEL`]; [`TOUCH_LEVEL`];
 ///   [`ANSWERS_LEVEL`]; [`OFFER_LEVEL`]; [`MEMORY_FULL_LEVEL`]; [`ENGINE_FORMAT_LEVEL`]; [`PARAMETERS_LEVEL`];
 ///   [`INSPECTOR_LEVEL`]; [`REGIONS_LEVEL`].
-pub const LEVEL: u32 = 7;
+/// - 8: [`ERASE_LEVEL`]; [`TRIM_LEVEL`]; [`PLUGIN_USES_LEVEL`].
+pub const LEVEL: u32 = 8;
+
+/// From this feature level on, the deletes of a keyspace may erase, whatever its resolver is.
+pub const ERASE_LEVEL: u32 = 8;
+
+/// From this feature level on, a delete may trim the states of a data type, and an expiry spares renewed states.
+pub const TRIM_LEVEL: u32 = 8;
+
+/// From this feature level on, the epoch log has [`super::PluginUses`], and removes unused plugins with parameters.
+pub const PLUGIN_USES_LEVEL: u32 = 8;
 
 /// From this feature level on, the cluster may have regions.
 pub const REGIONS_LEVEL: u32 = 7;

@@ -19,6 +19,7 @@ pub mod ring;
 mod refusal;
 mod names;
 mod parts;
+mod kind;
 mod level;
 pub mod access;
 mod membership;
@@ -40,12 +41,13 @@ pub use gc::horizons::{Horizon, Horizons};
 pub use gc::{Awaited, CONFIRM_MAX, GcState, Watermark};
 pub use history::{Event, HISTORY_MAX};
 pub use keyspaces::held_names::HeldName;
+pub use kind::{Feature, KeyspaceKind, PurgeRule, Support, WhileFailing};
 pub use level::{
     ACCESS_LEVEL, ADDRESSES_MOVE_LEVEL, ANSWERS_LEVEL, ATTEMPTS_LEVEL, BACKUP_DETAILS_LEVEL, BACKUP_FORMAT_2_LEVEL,
-    BACKUP_LEVEL, CATCH_UP_LEVEL, DROP_LEVEL, ENGINE_FORMAT_LEVEL, HELD_NAMES_LEVEL, INSPECTOR_LEVEL,
+    BACKUP_LEVEL, CATCH_UP_LEVEL, DROP_LEVEL, ENGINE_FORMAT_LEVEL, ERASE_LEVEL, HELD_NAMES_LEVEL, INSPECTOR_LEVEL,
     LARGE_PLUGINS_LEVEL, LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL, MEANING_LEVEL, MEMORY_FULL_LEVEL, OFFER_LEVEL,
-    OWN_ACCOUNT_LEVEL, PARAMETERS_LEVEL, PAUSE_LEVEL, PLUGIN_LOGS_LEVEL, PURGE_LEVEL, QUERIES_LEVEL, REGIONS_LEVEL,
-    TOUCH_LEVEL, UNDO_LEVEL,
+    OWN_ACCOUNT_LEVEL, PARAMETERS_LEVEL, PAUSE_LEVEL, PLUGIN_LOGS_LEVEL, PLUGIN_USES_LEVEL, PURGE_LEVEL, QUERIES_LEVEL,
+    REGIONS_LEVEL, TOUCH_LEVEL, TRIM_LEVEL, UNDO_LEVEL,
 };
 pub use membership::admission::BootIds;
 pub use membership::change::{Change, ChangeRequest, Nodes, Owners, REMOVED_MAX, Removed};
@@ -57,8 +59,9 @@ pub use membership::tables::Tables;
 pub use membership::voters::VOTERS_MAX;
 pub use membership::witness::{DiskHistory, DiskMark, Witness};
 pub use names::{VERSION_BYTES_MAX, bound_version, check_name};
-pub use parts::{Addresses, Copies, Keyspace, KeyspaceKind, Member, MemberState, PurgeRule};
+pub use parts::{Addresses, Copies, Keyspace, KeyspaceMode, Member, MemberState};
 pub use plugins::shadows::{Shadow, Shadows};
+pub use plugins::uses::PluginUses;
 pub use plugins::{PLUGINS_MAX, Plugin, Quarantine, REASON_BYTES_MAX};
 pub use refusal::Refusal;
 
@@ -148,6 +151,10 @@ pub struct State {
     pub validators: BTreeMap<KeyspaceId, ResolverHash>,
     /// Empty below the feature level [`REGIONS_LEVEL`].
     pub regions: Regions,
+    /// The latest epoch in which the deletes of an existing keyspace began to erase. Zero below [`ERASE_LEVEL`].
+    pub erasing_began: Epoch,
+    /// Empty below the feature level [`PLUGIN_USES_LEVEL`].
+    pub plugin_uses: PluginUses,
 }
 
 /// One entry of the epoch log, which replicates the cluster's configuration with Raft.
@@ -386,6 +393,8 @@ pub enum Entry {
         /// since.
         seen: Option<Epoch>,
     },
+    /// A member reports that a read has named a plugin as its filter. Requires [`PLUGIN_USES_LEVEL`].
+    FilterUsed { plugin: ResolverHash },
     // Add new variants only here, at the end. Nodes may propose a new variant only once the feature level allows it.
 }
 

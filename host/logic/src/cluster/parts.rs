@@ -101,29 +101,51 @@ pub struct Member {
 }
 
 /// Name of the built-in resolver that keeps the version with the latest timestamp.
-const LAST_WRITE_WINS: &str = "lww";
+pub(super) const LAST_WRITE_WINS: &str = "lww";
 
-/// How a keyspace orders the writes of one key. The kind is fixed when the keyspace is created.
+/// How a keyspace orders the writes of one key, and whether its resolver sees deletes. Together with the plugin, that
+/// gives the keyspace's [kind](super::KeyspaceKind).
 ///
 /// The variants are part of the stored format. The first two encode like the `false` and `true` of earlier releases.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum KeyspaceKind {
+pub enum KeyspaceMode {
     /// Writes have timestamps, and a resolver decides between them.
     Plain,
     /// Writes have causal contexts, and concurrent writes become siblings ([`Policy::causal`]).
     Causal,
     /// The owners agree on each write by Paxos, so there are no conflicts. Writes may have conditions.
     Linearizable,
+    /// Like `Plain`, but the store handles deletes and expiry ([`Policy::erases`]).
+    PlainErasing,
+    /// Like `Causal`, but the resolver sees no deletes.
+    CausalErasing,
 }
 
-impl KeyspaceKind {
-    /// The name of the kind in messages.
+impl KeyspaceMode {
+    /// The name of the order of writes, in messages.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
-            Self::Plain => "plain",
-            Self::Causal => "causal",
+            Self::Plain | Self::PlainErasing => "plain",
+            Self::Causal | Self::CausalErasing => "causal",
             Self::Linearizable => "linearizable",
+        }
+    }
+
+    #[must_use]
+    pub const fn erases(self) -> bool {
+        matches!(self, Self::PlainErasing | Self::CausalErasing)
+    }
+
+    /// The mode with the same order of writes, whose deletes erase or don't. The order is fixed at a keyspace's creation.
+    #[must_use]
+    pub const fn with_erasing(self, erases: bool) -> Self {
+        match (self, erases) {
+            (Self::Plain | Self::PlainErasing, false) => Self::Plain,
+            (Self::Plain | Self::PlainErasing, true) => Self::PlainErasing,
+            (Self::Causal | Self::CausalErasing, false) => Self::Causal,
+            (Self::Causal | Self::CausalErasing, true) => Self::CausalErasing,
+            (Self::Linearizable, _) => Self::Linearizable,
         }
     }
 }
@@ -146,7 +168,7 @@ pub struct Keyspace {
     pub resolver: String,
     /// The content hash that identifies the keyspace's conflict resolver.
     pub resolver_hash: ResolverHash,
-    pub kind: KeyspaceKind,
+    pub mode: KeyspaceMode,
     /// The resolver is in quarantine: it is not called, and all versions are kept. Only the state machine sets this.
     pub quarantined: bool,
     /// How the keyspace's plugin handles conflicts: by picking versions, by merging values, or as a CRDT. Whether the
@@ -154,38 +176,22 @@ pub struct Keyspace {
     pub role: Role,
 }
 
-/// Which records of a keyspace tombstone GC may purge.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PurgeRule {
-    /// In a last-write-wins or linearizable keyspace, GC may purge a record whose latest version is a tombstone or has
-    /// expired.
-    Latest,
-    /// In a causal keyspace, GC may purge a record whose versions are all deleted or have expired.
-    Causal,
-    /// GC may purge a record that has only tombstones, provided that this resolver always prefers a later write to a
-    /// tombstone. [`crate::replica::purge::yields_to_later_writes`] tests that.
-    IfResolverYields(ResolverHash),
-    /// GC must keep all tombstones, because the keyspace's resolver merges values. A tombstone is an input to the
-    /// merge, so deleting it could change the result of a later write.
-    Never,
-}
-
 impl Keyspace {
     /// The rules by which versions of a key supersede one another.
     #[must_use]
     pub const fn policy(&self) -> Policy {
         let resolver = if self.quarantined { ResolverHash::NONE } else { self.resolver_hash };
-        Policy { resolver, causal: self.is_causal(), role: self.role }
+        Policy { resolver, causal: self.is_causal(), role: self.role, erases: self.mode.erases() }
     }
 
     #[must_use]
     pub const fn is_causal(&self) -> bool {
-        matches!(self.kind, KeyspaceKind::Causal)
+        matches!(self.mode, KeyspaceMode::Causal | KeyspaceMode::CausalErasing)
     }
 
     #[must_use]
     pub const fn is_linearizable(&self) -> bool {
-        matches!(self.kind, KeyspaceKind::Linearizable)
+        matches!(self.mode, KeyspaceMode::Linearizable)
     }
 
     /// Whether the values are states of a data type (CRDT).
@@ -198,30 +204,6 @@ impl Keyspace {
     #[must_use]
     pub fn is_of_same_type(&self, other: &Self) -> bool {
         self.typed() == other.typed() && (!self.typed() || plain_name(self) == plain_name(other))
-    }
-
-    /// Whether values may have a TTL, which plain keyspaces allow only with last-write-wins. Another resolver might
-    /// pick an expired value over a newer write, and so lose that write.
-    #[must_use]
-    pub fn takes_lifetimes(&self) -> bool {
-        self.is_last_write_wins() || self.kind != KeyspaceKind::Plain
-    }
-
-    /// Whether the keyspace uses the built-in last-write-wins resolver, `lww`. Comparing the name is safe: a plugin's
-    /// name always ends in `@version`, so it can't equal `lww`.
-    #[must_use]
-    pub fn is_last_write_wins(&self) -> bool {
-        self.resolver == LAST_WRITE_WINS && !self.is_causal() && !self.typed()
-    }
-
-    #[must_use]
-    pub fn purge_rule(&self) -> PurgeRule {
-        match self.role {
-            _ if self.is_causal() => PurgeRule::Causal,
-            _ if self.is_last_write_wins() || self.is_linearizable() => PurgeRule::Latest,
-            Role::Resolver => PurgeRule::IfResolverYields(self.policy().resolver),
-            Role::DataType | Role::ReadMerger | Role::WriteMerger | Role::Inspector => PurgeRule::Never,
-        }
     }
 
     /// Checks that the definition is consistent, and fits a ring with `width` owners per partition.
@@ -262,12 +244,14 @@ impl Keyspace {
                 self.resolver
             ));
         }
-        // A keyspace can't have a TTL if its resolver merges values on write. The resolver could choose an expired
-        // value over a newer one, or merge expired data into a new value.
-        if self.role == Role::WriteMerger && ttl_ms != 0 {
+        if self.typed() && self.mode.erases() {
+            return invalid("the deletes of a data type always erase, so it takes no setting for them".into());
+        }
+        // The resolver could choose an expired value over a newer one, or merge expired data into a new value.
+        if self.role == Role::WriteMerger && !self.mode.erases() && ttl_ms != 0 {
             return invalid(format!(
                 "{} resolves conflicts by value, so an expired value could still win or be merged. Its keyspaces can't \
-                 have a lifetime; set it to 0",
+                 have a lifetime, unless their deletes erase; set it to 0, or add `--deletes erase`",
                 self.resolver
             ));
         }

@@ -10,6 +10,7 @@
 
 mod pauses;
 pub(super) mod shadows;
+pub(super) mod uses;
 mod validators;
 
 use super::names::{AT, bound_version, check_name, check_version, full_name};
@@ -94,6 +95,19 @@ impl State {
         self.plugin(name).filter(|(hash, plugin)| plugin.name != name || plugin.unbound_version(*hash).is_none())
     }
 
+    /// Finds the inspector that a read names as its filter. A bare name means the version that was armed first, so that
+    /// the installation of another one changes nothing for readers.
+    #[must_use]
+    pub fn filter(&self, name: &str) -> Option<(ResolverHash, &Plugin)> {
+        let fits = |(hash, plugin): &(&ResolverHash, &Plugin)| {
+            let is_named =
+                plugin.full_name() == name || plugin.name == name && plugin.unbound_version(**hash).is_none();
+            is_named && plugin.role == Role::Inspector
+        };
+        let first = self.plugins.iter().filter(fits).min_by_key(|(_, plugin)| plugin.armed.unwrap_or(Epoch(u64::MAX)));
+        first.map(|(hash, plugin)| (*hash, plugin))
+    }
+
     /// The living members that do not have the plugin yet. Includes members that joined after the plugin became usable.
     #[must_use]
     pub fn plugin_waits(&self, plugin: &Plugin) -> Vec<NodeId> {
@@ -161,6 +175,7 @@ impl State {
                 return Err(Refusal::Invalid(format!("the plugin {hash:?} calls itself {known}, not {given}")));
             }
             known.holders.insert(node);
+            self.plugin_uses.renew(hash);
             return Ok(Applied::Done);
         }
         if let Some((other, known)) = self.plugins.iter().find(|(_, p)| p.name == name && p.version == version) {
@@ -195,11 +210,16 @@ impl State {
         if !keyspaces.is_empty() {
             return Err(Refusal::PluginUsed { plugin, keyspaces });
         }
+        self.forget_plugin(hash);
+        self.advance_epoch();
+        Ok(Applied::Done)
+    }
+
+    fn forget_plugin(&mut self, hash: ResolverHash) {
         self.plugins.remove(&hash);
         self.pauses.remove(&hash);
         self.shadows.retain(|_, shadow| *shadow != hash);
-        self.advance_epoch();
-        Ok(Applied::Done)
+        self.plugin_uses.forget(hash);
     }
 
     pub(super) fn quarantine_plugin(
@@ -340,6 +360,10 @@ impl State {
             Entry::RemovePlugin { plugin } => format!("plugin {} was removed", named(plugin)?),
             Entry::QuarantinePlugin { plugin, node, reason } | Entry::PausePlugin { plugin, node, reason } => {
                 format!("plugin {} was quarantined by {node}: {reason}", named(plugin)?)
+            }
+            Entry::Advance => {
+                let unused: Vec<String> = self.plugins_due_for_removal().iter().filter_map(named).collect();
+                (!unused.is_empty()).then(|| format!("unused plugins were removed: {}", unused.join(", ")))?
             }
             Entry::ReleasePlugin { plugin } => format!("plugin {} was released", named(plugin)?),
             Entry::ResumePlugin { plugin, .. } => {

@@ -61,7 +61,7 @@ fn keyspace(name: &str, n: u8, r: u8, w: u8) -> Keyspace {
         ttl_ms: 0,
         resolver: "lww".into(),
         resolver_hash: ResolverHash([7; 32]),
-        kind: KeyspaceKind::Plain,
+        mode: KeyspaceMode::Plain,
         quarantined: false,
         role: Role::Resolver,
     }
@@ -204,7 +204,7 @@ fn a_refused_keyspace_gives_the_reason_and_changes_nothing() {
         ("n is at most five", alter("default", 6, 4, 4), Why::Invalid("1 to 5")),
         (
             "the causal flag can't change",
-            Entry::AlterKeyspace { keyspace: Keyspace { kind: KeyspaceKind::Causal, ..keyspace("default", 3, 2, 2) } },
+            Entry::AlterKeyspace { keyspace: Keyspace { mode: KeyspaceMode::Causal, ..keyspace("default", 3, 2, 2) } },
             Why::Invalid("plain"),
         ),
     ];

@@ -17,7 +17,7 @@ use crate::port::{Policy, Resolve};
 use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::OpError;
 use crate::protocol::message::{ReadOutcome, Refused, Want};
-use crate::replica;
+use crate::replica::{self, Reading};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use smallvec::SmallVec;
@@ -186,13 +186,13 @@ impl ReadOp {
         Self { began, ..self }
     }
 
-    /// Sets whether the reply to the client includes tombstones.
+    /// Sets whether the reply has the [rivals](replica::rivals) for a resolver, instead of the values.
     #[must_use]
     pub fn with_deletes(self, include: bool) -> Self {
         Self { includes_deletes: include, ..self }
     }
 
-    /// Whether the reply to the client includes tombstones.
+    /// Whether the reply has the [rivals](replica::rivals) for a resolver, instead of the values.
     #[must_use]
     pub fn includes_deletes(&self) -> bool {
         self.includes_deletes
@@ -340,7 +340,7 @@ impl ReadOp {
         let tally = self.tally();
         match tally.verdict() {
             Verdict::Won if self.is_behind() => self.ask(true),
-            Verdict::Won => ReadStep::Done(Ok(self.answer(resolve, wall_ms))),
+            Verdict::Won => ReadStep::Done(self.answer(resolve, wall_ms)),
             Verdict::Lost => ReadStep::Done(Err(tally.lost(false, &self.refusals))),
             Verdict::Pending => self.ask(false),
         }
@@ -397,14 +397,18 @@ impl ReadOp {
         })
     }
 
-    fn answer(&self, resolve: &dyn Resolve, wall_ms: u64) -> Answer {
-        let merged = replica::merge(resolve, self.policy, self.records().cloned());
-        let context = self.policy.causal.then(|| merged.context());
-        let visible = |v: &Version| if self.includes_deletes { !v.is_expired(wall_ms) } else { !v.is_absent(wall_ms) };
-        // Keep all versions in a CRDT keyspace. Tombstones and expired versions are needed to decide which CRDT states
-        // count as deleted.
-        let versions = merged.into_versions().into_iter().filter(|v| self.policy.typed() || visible(v)).collect();
-        Answer::Found { versions, context, latest: self.latest() }
+    fn answer(&self, resolve: &dyn Resolve, wall_ms: u64) -> Reply {
+        let reading = Reading::of(resolve, self.policy, self.records().cloned());
+        let context = self.policy.causal.then(|| reading.record.context());
+        let versions = if self.policy.typed() {
+            // Tombstones and expired versions are needed to decide which states count as deleted.
+            reading.record.into_versions()
+        } else if self.includes_deletes {
+            replica::rivals(self.policy, &self.key, reading.record.into_versions(), wall_ms)?
+        } else {
+            reading.into_values(&self.key, wall_ms)?
+        };
+        Ok(Answer::Found { versions, context, latest: self.latest() })
     }
 
     /// Returns a read repair for each owner whose record differs from the merge of all returned records. An owner is

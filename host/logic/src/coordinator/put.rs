@@ -4,12 +4,13 @@
 //! returns the [`WriteStep`] step. The write succeeds when W owners have stored it. It fails when so few owners are
 //! left that W can't be reached. This module only counts and decides: `node::requests::write` sends the messages.
 //!
-//! Five cases extend this basic flow:
+//! Six cases extend this basic flow:
 //!
 //! - **An owner has a later timestamp.** Last-write-wins would discard the write, so the coordinator retries with a
 //!   greater timestamp. Once a majority of the owners, and at least N - W + 1, have stored the write, its timestamp
 //!   is final ([`WriteOp::is_ordered`]). The coordinator then asks the owner to merge the write unchanged.
 //! - **The keyspace is causal.** The coordinator first stores the write locally, which allocates its dot.
+//! - **Deletes erase, and an owner has missed one.** That owner gets the put again, with the cutoff of the delete.
 //! - **The partition moves.** The write needs a quorum of the old owners and a quorum of the new owners.
 //! - **The quorum is sloppy.** Fallback nodes store hints for unavailable owners, and count towards W.
 //! - **The keyspace is regional.** Only the owners of the home region count. The others get the write after the reply.
@@ -127,6 +128,10 @@ pub struct WriteOp {
     plugin_answer: Option<Bytes>,
     /// Whether the client has asked such a question.
     pub has_question: bool,
+    /// The owners that have judged the put without a delete that another owner knows, as a bit set.
+    uninformed: u32,
+    /// Whether an owner's resolver has let a value win over this delete.
+    is_overruled: bool,
 }
 
 /// What the coordinator must do after a node has answered a write.
@@ -188,6 +193,8 @@ impl WriteOp {
             plugin_reply: None,
             plugin_answer: None,
             has_question: false,
+            uninformed: 0,
+            is_overruled: false,
         };
         op.set_replicas(replicas);
         op
@@ -207,6 +214,8 @@ impl WriteOp {
         self.spread = spread;
         self.ordering = ordering;
         self.stale_answers = 0;
+        self.uninformed = 0;
+        self.is_overruled = false;
     }
 
     /// Whether the write's timestamp is final. Raising it on a retry could then overwrite a newer write.
@@ -343,7 +352,12 @@ impl WriteOp {
         }
         let Some(i) = self.owners.iter().position(|o| *o == node) else { return self.fallback_answered(node, outcome) };
         match outcome {
-            WriteOutcome::Stored => self.tally.ack(i),
+            WriteOutcome::Stored => self.count_stored(i, Hlc::ZERO),
+            WriteOutcome::StoredAfter { cutoff } => self.count_stored(i, *cutoff),
+            WriteOutcome::Overruled => {
+                self.is_overruled = true;
+                self.tally.ack(i);
+            }
             WriteOutcome::DotAllocated(Allocated { counter, skipped }) => {
                 self.version.dot.counter = *counter;
                 self.stage = WriteStage::Replicating;
@@ -394,6 +408,29 @@ impl WriteOp {
             self.stage = WriteStage::Ordered;
         }
         self.next_step()
+    }
+
+    /// Counts an owner that has stored the write, and knows the deletes up to `cutoff`.
+    ///
+    /// An owner that has missed a delete may have let the deleted value win over a put. So only the owners with the
+    /// latest cutoff count. A write quorum includes one that knows the latest acknowledged delete.
+    fn count_stored(&mut self, owner: usize, cutoff: Hlc) {
+        let known = &mut self.version.lineage.cutoff;
+        if cutoff > *known {
+            *known = cutoff;
+            self.uninformed |= self.tally.take_acks() & !(1 << owner);
+        } else if cutoff < *known && !self.policy.causal {
+            self.uninformed |= u32::from(!self.tally.acked(owner)) << owner;
+            return;
+        }
+        self.tally.ack(owner);
+    }
+
+    /// Returns the owners that must get the put again, because it now carries a cutoff that they have lacked.
+    pub fn take_uninformed(&mut self) -> Nodes {
+        let uninformed = core::mem::take(&mut self.uninformed);
+        let owners = self.owners.iter().enumerate().filter(|(i, _)| uninformed & 1 << i != 0);
+        owners.map(|(_, owner)| *owner).collect()
     }
 
     /// Counts a "stale timestamp" answer. Returns true if the timestamp is final, so the owner should be asked to merge

@@ -131,6 +131,11 @@ impl Tally {
         self.refused &= !(1 << owner);
     }
 
+    /// Takes all acknowledgements of owners back, and returns them as a bit set.
+    pub fn take_acks(&mut self) -> u32 {
+        core::mem::take(&mut self.acked)
+    }
+
     /// Records that a fallback node in `zone` has stored a hint for `owner`.
     pub fn ack_hint(&mut self, owner: usize, zone: u8) {
         debug_assert!(owner < usize::from(self.owners) && zone < Spread::ZONES_MAX);

@@ -268,7 +268,14 @@ mod tests {
         let mut cache = RetryCache::new(10);
         assert_eq!(cache.begin(KEY, 1), Seen::New);
         assert_eq!(cache.begin(KEY, 1), Seen::InProgress);
-        let reply = Ok(Answer::Written { written: Hlc(1), revision: None, acks: 2, hints: 0, context: None });
+        let reply = Ok(Answer::Written {
+            written: Hlc(1),
+            revision: None,
+            acks: 2,
+            hints: 0,
+            context: None,
+            is_overruled: false,
+        });
         cache.end(KEY, identity(1), &reply);
         assert_eq!(cache.begin(KEY, 1), Seen::Done(reply));
         assert_eq!(cache.begin(KEY, 2), Seen::Different);

@@ -7,6 +7,7 @@ use crate::index::metadata::expires_s;
 use crate::index::{expiry, tombstones};
 use crate::model::id::{Epoch, Place};
 use crate::model::record::Record;
+use crate::model::version::Version;
 use crate::port::{Change, Table};
 use bytes::Bytes;
 
@@ -27,7 +28,8 @@ impl PurgeEntries {
         let deleted = if record.is_absent(0) {
             versions.iter().map(|version| version.epoch).max()
         } else {
-            record.last_write().filter(|latest| latest.is_tombstone()).map(|latest| latest.epoch)
+            let is_delete = |latest: &&Version| latest.is_tombstone() && !Version::is_marker(latest.dot);
+            record.last_write().filter(is_delete).map(|latest| latest.epoch)
         };
         Self { deleted, expires_s: expires_s(record) }
     }

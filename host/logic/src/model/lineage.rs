@@ -5,6 +5,9 @@
 //! sets a *cutoff*. A state that was born before the cutoff is dead, whenever it arrives. Every later version of the
 //! key inherits the cutoff.
 //!
+//! A state that was born before the cutoff and changed after it *straddles* the cutoff. If its data type can tell old
+//! content from new, the cutoff *trims*: the state lives on without its older content. Otherwise it is discarded.
+//!
 //! Sibling states expire together, because together they are one value.
 
 use crate::model::id::Incarnation;
@@ -13,40 +16,75 @@ use crate::model::version::{Lineage, Version};
 use alloc::vec::Vec;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Returns a key's cutoff at `wall_ms`: CRDT states created before it count as deleted.
-///
-/// This is the latest cutoff among `versions`, raised past the creation of any expired value. Otherwise a new value
-/// could merge with the expired one and revive it.
-#[must_use]
-pub fn cutoff(versions: &[Version], wall_ms: u64) -> Hlc {
-    let mut cutoff = versions.iter().map(|version| version.lineage.cutoff).max().unwrap_or_default();
-    if !versions.iter().any(|version| version.is_expired(wall_ms)) {
-        return cutoff;
-    }
-    let mut states: Vec<&Version> = born_since(versions, cutoff).collect();
-    states.sort_by_key(|state| state.lineage.born);
-    let mut end_ms = 0;
-    for (i, state) in states.iter().enumerate().take_while(|(_, state)| state.is_expired(wall_ms)) {
-        end_ms = state.expires_ms.max(end_ms);
-        let is_new_value = |next: &&Version| next.lineage.born > state.lineage.born && next.lineage.born.ms() >= end_ms;
-        if states.get(i + 1).is_none_or(is_new_value) {
-            cutoff = state.lineage.born.next();
+/// Tells the living states of one key from the deleted and the expired ones.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Cutoffs {
+    /// The latest cutoff among the key's versions.
+    pub deleted: Hlc,
+    /// Whether that cutoff trims.
+    pub trims: bool,
+    /// `deleted`, raised past the birth of each expired value. Otherwise a new value could merge with the expired one
+    /// and revive it.
+    pub expired: Hlc,
+}
+
+impl Cutoffs {
+    #[must_use]
+    pub fn of(versions: &[Version], wall_ms: u64) -> Self {
+        // The values beside a marker have survived its cutoff, and carry no birth.
+        let lineages =
+            versions.iter().filter(|version| !Version::is_marker(version.dot)).map(|version| version.lineage);
+        let (deleted, discards) = lineages.map(|lineage| (lineage.cutoff, !lineage.trims)).max().unwrap_or_default();
+        let mut cutoffs = Self { deleted, trims: !discards, expired: deleted };
+        if !versions.iter().any(|version| version.is_expired(wall_ms)) {
+            return cutoffs;
         }
+        let mut states: Vec<(Hlc, &Version)> = versions.iter().filter_map(|v| Some((cutoffs.birth(v)?, v))).collect();
+        states.sort_by_key(|(born, _)| *born);
+        let mut end_ms = 0;
+        for (i, (born, state)) in states.iter().enumerate().take_while(|(_, (_, state))| state.is_expired(wall_ms)) {
+            end_ms = state.expires_ms.max(end_ms);
+            if states.get(i + 1).is_none_or(|(next, _)| next > born && next.ms() >= end_ms) {
+                cutoffs.expired = born.next();
+            }
+        }
+        cutoffs
     }
-    cutoff
+
+    /// When what the deletes have left of a state was born. `None` if they have left nothing, and for a tombstone.
+    #[must_use]
+    pub fn birth(self, version: &Version) -> Option<Hlc> {
+        let survives = version.lineage.born >= self.deleted || self.trims && version.written >= self.deleted;
+        (survives && !version.is_tombstone()).then(|| version.lineage.born.max(self.deleted))
+    }
+
+    #[must_use]
+    pub fn is_alive(self, version: &Version) -> bool {
+        self.birth(version).is_some_and(|born| born >= self.expired)
+    }
 }
 
-/// The CRDT states in `versions` that were created at or after `cutoff`. Tombstones are skipped.
-pub fn born_since(versions: &[Version], cutoff: Hlc) -> impl Iterator<Item = &Version> + Clone {
-    versions.iter().filter(move |version| !version.is_tombstone() && version.lineage.born >= cutoff)
-}
-
-/// Returns the versions that make up the key's value at `wall_ms`, without deleted or expired values. In a CRDT
-/// keyspace, these are the CRDT states to merge.
+/// Returns the versions that make up the key's value at `wall_ms`, without deleted or expired values.
 ///
-/// In any other keyspace, the result is empty exactly if each version is a tombstone or has expired.
+/// Outside keyspaces with a data type, the result is empty exactly if each version is a tombstone or has expired.
 pub fn alive(versions: &[Version], wall_ms: u64) -> impl Iterator<Item = &Version> + Clone {
-    born_since(versions, cutoff(versions, wall_ms))
+    let cutoffs = Cutoffs::of(versions, wall_ms);
+    versions.iter().filter(move |version| cutoffs.is_alive(version))
+}
+
+/// Like [`alive`], but each state inherits the key's cutoff. So the result still tells which states need trimming.
+#[must_use]
+pub fn living_states(versions: &[Version], wall_ms: u64) -> Vec<Version> {
+    let cutoffs @ Cutoffs { deleted: cutoff, trims, .. } = Cutoffs::of(versions, wall_ms);
+    let inherit = |state: &Version| Version { lineage: Lineage { cutoff, trims, ..state.lineage }, ..state.clone() };
+    versions.iter().filter(|version| cutoffs.is_alive(version)).map(inherit).collect()
+}
+
+/// The states that a cutoff discards, although they were changed after it.
+pub fn discarded(versions: &[Version]) -> impl Iterator<Item = &Version> {
+    let cutoffs = Cutoffs::of(versions, 0);
+    let states = versions.iter().filter(|version| !version.is_tombstone());
+    states.filter(move |state| state.written >= cutoffs.deleted && cutoffs.birth(state).is_none())
 }
 
 /// Returns the expiry time of a CRDT value, in Unix milliseconds: the latest expiry among its sibling `states`. Zero
@@ -62,13 +100,15 @@ impl Lineage {
     /// Derives the actor id for updates of a CRDT value from the node's own actor id, `base`.
     ///
     /// A CRDT requires that an actor's state contains all earlier updates of that actor. A value that is deleted and
-    /// created again would break this rule. So the id also depends on when the value was created and last deleted.
+    /// created again would break this rule. So the id also depends on when the value was created, and on when one was
+    /// last deleted or found expired.
     #[must_use]
     pub fn actor(self, base: Incarnation) -> Incarnation {
         if self == Self::NONE {
             return base;
         }
-        Incarnation(xxh3_64([base.0, self.born.0, self.cutoff.0].map(u64::to_le_bytes).as_flattened()))
+        let parts = [base.0, self.born.0, self.cutoff.0, self.expired_by.0].map(u64::to_le_bytes);
+        Incarnation(xxh3_64(parts[..3 + usize::from(self.expired_by != Hlc::ZERO)].as_flattened()))
     }
 }
 
@@ -79,12 +119,12 @@ mod tests {
     use proptest::prelude::*;
 
     fn state(born_ms: u64, expires_ms: u64) -> Version {
-        let lineage = Lineage { born: Hlc::from_ms(born_ms), cutoff: Hlc::ZERO };
+        let lineage = Lineage { born: Hlc::from_ms(born_ms), ..Lineage::NONE };
         Version { lineage, expires_ms, ..version(1, born_ms, Hlc::from_ms(born_ms), Some("state")) }
     }
 
     fn tombstone(cutoff_ms: u64) -> Version {
-        let lineage = Lineage { born: Hlc::ZERO, cutoff: Hlc::from_ms(cutoff_ms) };
+        let lineage = Lineage { cutoff: Hlc::from_ms(cutoff_ms), ..Lineage::NONE };
         Version { lineage, ..version(2, cutoff_ms, Hlc::from_ms(cutoff_ms), None) }
     }
 
@@ -96,6 +136,16 @@ mod tests {
     fn a_delete_removes_the_states_that_were_born_before_it() {
         assert_eq!(born(&[state(0, 0), state(5, 0), tombstone(7), state(9, 0)], 10), [9]);
         assert_eq!(born(&[state(0, 0), state(5, 0)], 10), [0, 5]);
+    }
+
+    #[test]
+    fn a_state_that_straddles_a_cutoff_is_trimmed_or_counts_as_discarded() {
+        let straddler = Version { written: Hlc::from_ms(8), ..state(4, 0) };
+        let mut versions = [state(5, 0), straddler.clone(), tombstone(7)];
+        assert_eq!((born(&versions, 10), discarded(&versions).collect()), (vec![], vec![&straddler]));
+        versions[2].lineage.trims = true;
+        assert_eq!((born(&versions, 10), discarded(&versions).count()), (vec![4], 0));
+        assert_eq!(living_states(&versions, 10)[0].lineage.cutoff, Hlc::from_ms(7));
     }
 
     #[test]
@@ -117,9 +167,9 @@ mod tests {
             states in prop::collection::vec((0u64..20, 0u64..20), 0..6), wall_ms in 0u64..20,
         ) {
             let states: Vec<Version> = states.into_iter().map(|(born, expires)| state(born, expires)).collect();
-            let now = cutoff(&states, wall_ms);
+            let now = Cutoffs::of(&states, wall_ms).expired;
             prop_assert!(states.iter().all(|state| state.lineage.born >= now || state.is_expired(wall_ms)));
-            prop_assert!(cutoff(&states, wall_ms + 1) >= now);
+            prop_assert!(Cutoffs::of(&states, wall_ms + 1).expired >= now);
             prop_assert_eq!(born(&states, wall_ms).is_empty(), states.iter().all(|state| state.is_expired(wall_ms)));
         }
     }

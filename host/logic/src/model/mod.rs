@@ -8,4 +8,5 @@ pub mod trail;
 pub mod limits;
 pub mod version;
 pub mod lineage;
+pub mod erasure;
 pub mod record;

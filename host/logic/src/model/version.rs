@@ -24,7 +24,7 @@ pub struct Version {
     pub digest: u64,
     /// The stored value, or `None` for a tombstone.
     pub value: Option<Bytes>,
-    /// When the key's CRDT value was created and last deleted. Zero in keyspaces without a CRDT.
+    /// What deletes and expiry have removed, for a data type and for [erasing deletes](super::erasure). Zero otherwise.
     pub lineage: Lineage,
     /// In a linearizable keyspace: the revision of the value, and the ids of the key's latest writes.
     pub trail: Option<Arc<Trail>>,
@@ -39,10 +39,14 @@ pub struct Lineage {
     pub born: Hlc,
     /// All CRDT states of the key that were created before this timestamp count as deleted.
     pub cutoff: Hlc,
+    /// A state that was created before the cutoff and changed after it only loses its older content.
+    pub trims: bool,
+    /// When a write last found that values had expired. Unlike the cutoff, it removes no value that was renewed.
+    pub expired_by: Hlc,
 }
 
 impl Lineage {
-    pub const NONE: Self = Self { born: Hlc::ZERO, cutoff: Hlc::ZERO };
+    pub const NONE: Self = Self { born: Hlc::ZERO, cutoff: Hlc::ZERO, trims: false, expired_by: Hlc::ZERO };
 }
 
 /// The sort key by which last-write-wins orders versions. The fields are compared in this order: `written`,
@@ -84,6 +88,9 @@ impl Version {
     pub const REGISTER_DOT: Dot = Dot { node: NodeId(0), incarnation: Incarnation(0), counter: 1 };
 
     const BACKDATED_DOT: Dot = Dot { node: NodeId(0), incarnation: Incarnation(1), counter: 0 };
+
+    /// The dot of a marker of [erasing deletes](super::erasure), without its counter.
+    pub(super) const MARKER_DOT: Dot = Dot { node: NodeId(0), incarnation: Incarnation(2), counter: 0 };
 
     /// Marks the incarnation in the dot of a touched version. The other bits are the timestamp of the touch.
     const TOUCHED_BIT: u64 = 1 << 63;
@@ -183,6 +190,12 @@ impl Version {
     #[must_use]
     pub fn is_backdated(&self) -> bool {
         Dot { counter: 0, ..self.dot } == Self::BACKDATED_DOT
+    }
+
+    /// Whether a version with this dot is a marker of [erasing deletes](super::erasure), which no client has written.
+    #[must_use]
+    pub fn is_marker(dot: Dot) -> bool {
+        Dot { counter: 0, ..dot } == Self::MARKER_DOT
     }
 
     /// Returns the sort key by which last-write-wins orders this version. It gives a strict total order of all writes

@@ -3,7 +3,9 @@
 use super::resolver::ResolverHash;
 use crate::model::id::Dot;
 use crate::model::time::Hlc;
+use crate::model::version::Version;
 use alloc::string::String;
+use alloc::vec::Vec;
 use bytes::Bytes;
 
 /// Runs the data type plugins (CRDTs) of keyspaces. Clients change values by operations, and concurrent states are
@@ -36,9 +38,77 @@ pub trait DataTypes: Send + Sync {
     /// [`TypeError`] if the plugin rejects the query or fails.
     fn view(&self, data_type: ResolverHash, states: &[Bytes], query: &Bytes) -> Result<Bytes, TypeError>;
 
+    /// Whether the data type can tell old content from new, so that [`Self::drop_before`] works.
+    fn trims(&self, _data_type: ResolverHash) -> bool {
+        false
+    }
+
+    /// Removes the content of a state that was written before `cutoff`.
+    ///
+    /// # Errors
+    /// [`TypeError`] if the plugin fails, or can't tell old content from new.
+    fn drop_before(&self, _data_type: ResolverHash, _state: &Bytes, _cutoff: Hlc) -> Result<Bytes, TypeError> {
+        Err(TypeError::lacks_trimming())
+    }
+
     /// Records which key and client connection caused a plugin failure, so that one bad key or client can't get the
     /// plugin disabled for all clients. `input_bytes` is the total size of the states and the operation.
     fn blame(&self, _data_type: ResolverHash, _key: u64, _connection: u64, _input_bytes: usize, _reason: &str) {}
+}
+
+/// The living states of one key.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct States {
+    pub whole: Vec<Bytes>,
+    /// The states of which a delete has removed a part, each with the cutoff of that delete.
+    pub straddling: Vec<(Bytes, Hlc)>,
+}
+
+impl States {
+    /// Takes the result of [`crate::model::lineage::living_states`].
+    #[must_use]
+    pub fn of(living: &[Version]) -> Self {
+        let mut states = Self::default();
+        for (state, lineage) in living.iter().filter_map(|version| Some((version.value.clone()?, version.lineage))) {
+            if lineage.born < lineage.cutoff {
+                states.straddling.push((state, lineage.cutoff));
+            } else {
+                states.whole.push(state);
+            }
+        }
+        states
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.whole.is_empty() && self.straddling.is_empty()
+    }
+
+    /// The only state, if it needs neither a join nor trimming.
+    #[must_use]
+    pub fn single(&self) -> Option<&Bytes> {
+        self.whole.first().filter(|_| self.whole.len() == 1 && self.straddling.is_empty())
+    }
+
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.whole.iter().chain(self.straddling.iter().map(|(state, _)| state)).map(Bytes::len).sum()
+    }
+
+    /// The states without their deleted content.
+    ///
+    /// # Errors
+    /// [`TypeError`] if the plugin fails.
+    pub fn trimmed(&self, types: &dyn DataTypes, data_type: ResolverHash) -> Result<Vec<Bytes>, TypeError> {
+        let trimmed = self.straddling.iter().map(|(state, cutoff)| types.drop_before(data_type, state, *cutoff));
+        self.whole.iter().cloned().map(Ok).chain(trimmed).collect()
+    }
+}
+
+impl From<Vec<Bytes>> for States {
+    fn from(whole: Vec<Bytes>) -> Self {
+        Self { whole, straddling: Vec::new() }
+    }
 }
 
 /// The result of applying a client's update to a CRDT.
@@ -71,4 +141,14 @@ pub enum TypeError {
          plugin alter {0} --release`, or alter the keyspace to another version of it"
     )]
     Quarantined(String),
+}
+
+impl TypeError {
+    /// The error for a straddling state, after a keyspace has gone back to a version that does not export `trimming`.
+    #[must_use]
+    pub fn lacks_trimming() -> Self {
+        let text = "a delete has removed a part of this value, and this version of the data type can't tell which. \
+                    Alter the keyspace to a version that exports `trimming`, or delete the key";
+        Self::Refused(text.into())
+    }
 }

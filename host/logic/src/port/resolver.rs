@@ -34,6 +34,8 @@ pub struct Policy {
     pub causal: bool,
     /// The role of the keyspace's plugin: a CRDT, or a conflict resolver that runs on reads or on writes.
     pub role: Role,
+    /// The store handles deletes and expiry, and the resolver sees only living values. See [`crate::model::erasure`].
+    pub erases: bool,
 }
 
 impl Policy {
@@ -233,8 +235,7 @@ pub trait Resolve: Send + Sync {
     /// never runs on the event loop.
     ///
     /// # Errors
-    /// On a trap, a timeout, an invalid result or a missing plugin. The owner then keeps all siblings, and a read
-    /// returns them all.
+    /// On a trap, a timeout, an invalid result or a missing plugin. The owner then keeps all siblings.
     fn merge(&self, resolver: ResolverHash, siblings: &Siblings) -> Result<Merged, ResolveError>;
 }
 

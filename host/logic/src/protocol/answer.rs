@@ -29,6 +29,8 @@ pub enum Answer {
         context: Option<Context>,
         /// The number of fallback nodes that stored a hint. Zero unless the request was sloppy.
         hints: u8,
+        /// For a delete: the keyspace's resolver has kept the value.
+        is_overruled: bool,
     },
     /// The merged result of a read from R owners.
     Found {

@@ -190,6 +190,14 @@ pub enum OpError {
     /// A validator or a filter gave no findings.
     #[error("{error}; this attempt changed nothing")]
     Inspector { error: InspectError },
+    /// A read has found versions of `key` of which one may have removed the others, and only the resolver can tell.
+    #[error(
+        "the keyspace's resolver must decide whether the key {key} has a value, but it {}. Nothing was changed; {}",
+        if *.is_quarantined { "is in quarantine" } else { "has failed" },
+        if *.is_quarantined { "release it with `mks plugin alter NAME --release`, or alter the keyspace to another version" }
+        else { "try again, and see `mks plugin logs NAME` if it lasts" }
+    )]
+    NoVerdict { key: String, is_quarantined: bool },
 }
 
 impl OpError {

@@ -194,6 +194,10 @@ pub enum Want {
 pub enum WriteOutcome {
     /// The version, or one that supersedes it, is stored with the requested durability.
     Stored,
+    /// Like `Stored`, for a put whose keyspace's deletes erase: the put has competed with no value from before `cutoff`.
+    StoredAfter { cutoff: Hlc },
+    /// Like `Stored`, for a delete: the resolver has let an earlier value win over it.
+    Overruled,
     /// The coordinator's own store has assigned a dot to the new version and stored it. This write result never crosses
     /// the network.
     DotAllocated(Allocated),
@@ -233,7 +237,8 @@ impl WriteOutcome {
     /// Whether the owner has stored the write.
     #[must_use]
     pub const fn is_stored(&self) -> bool {
-        matches!(self, Self::Stored | Self::DotAllocated(_) | Self::Applied { .. } | Self::DedupAnswer(Some(_)))
+        matches!(self, Self::Stored | Self::StoredAfter { .. } | Self::Overruled)
+            || matches!(self, Self::DotAllocated(_) | Self::Applied { .. } | Self::DedupAnswer(Some(_)))
     }
 }
 

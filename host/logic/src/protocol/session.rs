@@ -120,11 +120,16 @@ impl Session {
         let overlapping = (tables.read.len() as u8 + 1).saturating_sub(w);
         // If the keyspace's R is enough, return `None` instead of a number, so that the quorum follows changes of N.
         let quorum = Some(overlapping.max(asked.unwrap_or(0))).filter(|needed| *needed > tables.r);
-        SessionQuorum { quorum, needs_all_regions: self.region.is_some_and(|region| region != home) }
+        SessionQuorum { quorum, needs_all_regions: self.has_left(home) }
     }
 
-    /// Returns the latest timestamp that the client has seen for `key`. Its reads must not return anything older, and
-    /// its writes must be newer.
+    /// Whether a request of the session has had another home region than `home`.
+    #[must_use]
+    pub fn has_left(&self, home: RegionId) -> bool {
+        self.region.is_some_and(|region| region != home)
+    }
+
+    /// The timestamp that a read of `key` must find. Zero unless the latest version is the value.
     #[must_use]
     pub fn timestamp_min(&self, state: &State, key: &Key) -> Hlc {
         self.latest(key).filter(|_| last_write_wins(state, key.keyspace)).unwrap_or(Hlc::ZERO)

@@ -11,10 +11,12 @@ use super::ports::{NoCache, Ports};
 use super::shadow::{Replay, ShadowCollector};
 use crate::cluster::Shadows;
 use crate::index::receipt;
+use crate::model::id::Key;
 use crate::port::{Change, Table};
 use crate::protocol::job::WriteJob;
 use crate::protocol::message::{Refused, WriteOutcome};
 use alloc::vec::Vec;
+use core::iter::repeat_n;
 use core::mem::take;
 use core::slice;
 use keys::GroupKeys;
@@ -25,16 +27,18 @@ mod commit;
 mod keys;
 mod working_copy;
 mod memory;
+mod reads;
 mod resolve;
 mod typed;
 mod valued;
+mod erase;
 mod concurrent;
 
 pub use commit::{Fsync, needs_fsync, sync_writes};
 pub use concurrent::ConcurrentWrites;
 pub use memory::new_keys_limit_bytes;
 pub(crate) use memory::takes_hints;
-pub use resolve::{merge, resolved, siblings};
+pub use reads::{Reading, merge, rivals, siblings, visible};
 
 /// The maximum number of siblings that client writes may create for one key.
 ///
@@ -56,6 +60,8 @@ pub struct MergeStats {
     /// The number of records that the commit wrote.
     pub written: u64,
     pub concurrent: Vec<ConcurrentWrites>,
+    /// One entry for each state or merged value that a delete has removed, although it had later content.
+    pub discarded: Vec<Key>,
 }
 
 impl core::ops::AddAssign for MergeStats {
@@ -64,6 +70,7 @@ impl core::ops::AddAssign for MergeStats {
         self.unresolved += other.unresolved;
         self.written += other.written;
         self.concurrent.extend(other.concurrent);
+        self.discarded.extend(other.discarded);
     }
 }
 
@@ -161,6 +168,8 @@ fn merge_group(
     let mut receipts = Vec::new();
     let mut garbage = 0;
     for copy in &mut working_copies {
+        copy.finish_erasing();
+        copy.refine_outcomes(jobs, &mut outcomes);
         let key = take(&mut copy.key);
         let record = copy.record(ports, &key);
         if record.is_ok() {
@@ -174,6 +183,7 @@ fn merge_group(
                 let to_cache = jobs[copy.first].version.trail.is_some().then(|| value.clone());
                 batch.push(Change::Put { table: Table::Records, key: key.clone(), value });
                 stats.written += 1;
+                stats.discarded.extend(repeat_n(&jobs[copy.first].key, copy.discarded).cloned());
                 stats.concurrent.extend(ConcurrentWrites::find(&jobs[copy.first], &copy.before, record.versions()));
                 let meta = copy.meta(&key, &record, &mut deltas);
                 copy.index(&key, &record, &mut batch);
@@ -196,6 +206,7 @@ fn merge_group(
     if !committed {
         stats.written = 0;
         stats.concurrent.clear();
+        stats.discarded.clear();
     } else if garbage > 0 {
         ports.store.note_garbage(garbage);
     }

@@ -25,7 +25,7 @@ use mks_logic::node::{Node, ScrubStats, Stats, SyncStats};
 use mks_logic::port::Resolve;
 use mks_logic::protocol::answer::Reply;
 use mks_logic::protocol::event::{Effect, Input, Ticket};
-use mks_logic::protocol::job::{Done, HintCount};
+use mks_logic::protocol::job::{Done, HintCount, Job, PluginInput, PluginJob};
 use mks_logic::protocol::operation::OperationKind;
 use mks_registry::{Logs, Shadows};
 use std::collections::{BTreeMap, VecDeque};
@@ -380,7 +380,12 @@ impl EventLoop {
                     self.parts.gossip.try_send(address, self.parts.node.incarnation(), &data);
                 }
             }
-            Effect::Disk(job) => self.done_at_once.extend(self.parts.disk.submit(job)),
+            Effect::Disk(job) => {
+                if let Job::Plugin(PluginJob { plugin, key, input: PluginInput::Inspect { .. }, .. }) = &job {
+                    self.parts.plugin_logs.add_filtered(*plugin, key.keyspace);
+                }
+                self.done_at_once.extend(self.parts.disk.submit(job));
+            }
             // If the queue to the epoch log is full, drop the proposal. The node's state machine will make the proposal
             // again later.
             Effect::Propose { entry } => drop(self.parts.proposals.try_send(entry)),

@@ -38,7 +38,7 @@ pub async fn delete_page(
     let page = convert::ranged(handle, handle.call(listing).await, &signer)?;
     if page.items.is_empty() {
         let session = options.unwrap_or_default().session;
-        return Ok(DeleteRangeResponse { count: 0, next: page.next, error: None, session });
+        return Ok(DeleteRangeResponse { next: page.next, session, ..DeleteRangeResponse::default() });
     }
     let delete = |Item { partition_key, sort_key, record, .. }| BatchItem {
         key: Some(Key { keyspace: keyspace.clone(), partition_key, sort_key }),
@@ -83,10 +83,14 @@ fn tally(
 ) -> Result<DeleteRangeResponse, Fault> {
     let Answer::Batch { replies } = reply.map_err(&to_fault)? else { return Err(Fault::wrong_answer()) };
     let count = replies.iter().filter(|reply| reply.is_ok()).count() as u64;
+    let is_overruled = |reply: &&Reply| matches!(reply, Ok(Answer::Written { is_overruled: true, .. }));
+    let overruled = replies.iter().filter(is_overruled).count() as u64;
     match replies.into_iter().find_map(Result::err).map(to_fault) {
-        None => Ok(DeleteRangeResponse { count, next: next_page, error: None, session }),
+        None => Ok(DeleteRangeResponse { count, overruled, next: next_page, error: None, session }),
         Some(fault) if count == 0 => Err(fault),
-        Some(fault) => Ok(DeleteRangeResponse { count, next: this_page, error: Some(fault.into()), session }),
+        Some(fault) => {
+            Ok(DeleteRangeResponse { count, overruled, next: this_page, error: Some(fault.into()), session })
+        }
     }
 }
 
@@ -98,7 +102,16 @@ mod tests {
     #[test]
     fn a_page_that_fails_in_part_keeps_its_count_and_is_repeated() {
         let of = |replies| tally(Ok(Answer::Batch { replies }), "this".into(), Bytes::new(), Bytes::new(), Fault::from);
-        let deleted = || Ok(Answer::Written { written: Hlc::ZERO, revision: None, acks: 2, context: None, hints: 0 });
+        let deleted = || {
+            Ok(Answer::Written {
+                written: Hlc::ZERO,
+                revision: None,
+                acks: 2,
+                context: None,
+                hints: 0,
+                is_overruled: false,
+            })
+        };
         let whole = of(vec![deleted(), deleted()]).unwrap();
         assert_eq!((whole.count, whole.next, whole.error), (2, Bytes::new(), None));
         let part = of(vec![deleted(), Err(OpError::NoOwner), deleted()]).unwrap();

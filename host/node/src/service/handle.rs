@@ -205,6 +205,9 @@ impl Handle {
         if !self.lifecycle.is_running() {
             return call.waiter.answer(Err(OpError::NotAdmitted));
         }
+        if let Some(filter) = &call.request.filter {
+            self.plugins.note_filter(filter.plugin);
+        }
         if let Err(refused) = self.calls.try_send(call) {
             let (mpsc::error::TrySendError::Full(call) | mpsc::error::TrySendError::Closed(call)) = refused;
             call.waiter.answer(Err(OpError::Busy { operations: self.calls.max_capacity() as u64 }));

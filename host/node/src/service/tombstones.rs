@@ -9,8 +9,10 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-const MERGES_AT_WRITE: &str = "its resolver merges at write, so a tombstone may decide about any later write";
-const TOMBSTONE_WINS: &str = "its resolver can let a tombstone win over a later write, so a purge would change results";
+const MERGES_AT_WRITE: &str = "its resolver merges at write, so a tombstone may decide about any later write. With \
+                               `--deletes erase` they would go";
+const TOMBSTONE_WINS: &str = "its resolver can let a tombstone win over a later write, so a purge would change results. \
+                              With `--deletes erase` they would go";
 const QUARANTINED: &str = "its resolver is in quarantine";
 const NOT_UPGRADED: &str = "some members run an older release, which purges only keyspaces with the resolver lww";
 
@@ -36,7 +38,7 @@ impl ResolverProbes {
     /// for that, and treats an untested resolver as safe.
     pub(crate) fn known_reason(&self, state: &State, rule: PurgeRule) -> Option<&'static str> {
         match rule {
-            PurgeRule::Latest => None,
+            PurgeRule::Latest | PurgeRule::Erased => None,
             PurgeRule::Never => Some(MERGES_AT_WRITE),
             PurgeRule::IfResolverYields(ResolverHash::NONE) => Some(QUARANTINED),
             PurgeRule::IfResolverYields(resolver) if self.0.lock().get(&resolver) == Some(&false) => {

@@ -430,6 +430,14 @@ impl mks_laws::DataType for TestedDataType<'_> {
             .then(|| self.with_instance(Life::Fresh, |instance| self.data_type.meaning_in(instance, state)))
     }
 
+    fn trims(&self) -> bool {
+        self.data_type.trims()
+    }
+
+    fn drop_before(&self, life: Life, state: &[u8], cutoff: u64) -> Result<Result<Vec<u8>, String>, String> {
+        self.with_instance(life, |instance| self.data_type.drop_before_in(instance, state, cutoff))
+    }
+
     fn has_fresh_instances(&self) -> bool {
         true
     }

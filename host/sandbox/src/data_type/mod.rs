@@ -10,6 +10,7 @@
 
 mod error;
 mod limits;
+mod trimming;
 
 pub use error::DataTypeError;
 pub(crate) use limits::CallLimits;
@@ -21,6 +22,7 @@ use crate::loader::{Interface, Loader, check_info};
 use crate::runtime::activity::Activity;
 use crate::runtime::bindings::datatype::{crdt, crdt_delta};
 use crate::runtime::bindings::meanings::meaning;
+use crate::runtime::bindings::trimmable;
 use crate::runtime::circuit_breaker::{CircuitBreaker, FailureOrigin, SMALL_INPUT_BYTES};
 use crate::runtime::engine::{CallError, Deadline, HostState, SharedEngine, shorten};
 use bytes::Bytes;
@@ -40,6 +42,8 @@ pub(crate) const INTERFACE: Interface = Interface("my-key-store:datatype/crdt@0.
 const DELTA: Interface = Interface("my-key-store:datatype/crdt-delta@0.1.0");
 /// The WIT interface of data types whose equal states can have different bytes.
 const MEANING: Interface = Interface("my-key-store:meaning/meaning@0.1.0");
+/// The WIT interface of data types that can tell old content from new.
+const TRIMMING: Interface = Interface("my-key-store:trimming/trimming@0.1.0");
 /// The maximum number of CRDT states that one call of a plugin's `merge` function receives.
 pub const STATES_MAX: usize = 64;
 /// The most bytes of CRDT state to merge in one plugin call, because a plugin frees memory only when a call ends. Above
@@ -73,6 +77,7 @@ pub struct DataType {
     crdt: crdt::GuestIndices,
     delta: Option<crdt_delta::GuestIndices>,
     meaning: Option<meaning::GuestIndices>,
+    trimming: Option<trimmable::trimming::GuestIndices>,
     limits: CallLimits,
     /// Whether the plugin is built into some node's binary. Such a plugin is never suspended: it was tested with its
     /// release, and operators can't remove it.
@@ -87,6 +92,7 @@ pub(crate) struct Instance {
     crdt: crdt::Guest,
     delta: Option<crdt_delta::Guest>,
     meaning: Option<meaning::Guest>,
+    trimming: Option<trimmable::trimming::Guest>,
 }
 
 impl Instance {
@@ -127,6 +133,9 @@ impl DataType {
         let has_meaning = loader.exports(&loaded.component).iter().any(|export| MEANING.is_of_same_name(export));
         let meaning =
             has_meaning.then(|| meaning::GuestIndices::new(&component)).transpose().map_err(wrong(MEANING))?;
+        let trims = loader.exports(&loaded.component).iter().any(|export| TRIMMING.is_of_same_name(export));
+        let trimming = trims.then(|| trimmable::trimming::GuestIndices::new(&component));
+        let trimming = trimming.transpose().map_err(wrong(TRIMMING))?;
         let hash = ResolverHash(*loaded.hash.as_bytes());
         let mut data_type = Self {
             hash,
@@ -137,6 +146,7 @@ impl DataType {
             crdt,
             delta,
             meaning,
+            trimming,
             limits,
             builtin: false,
             circuit_breaker: CircuitBreaker::default(),
@@ -261,13 +271,6 @@ impl DataType {
 
     /// Merges one or more states, using several plugin calls if the states are many or large.
     pub(crate) fn join_all(&self, states: &[Bytes]) -> Result<Bytes, TypeError> {
-        // Report an invalid CRDT state as a plugin failure. The states come from storage, so the client is not at
-        // fault.
-        let failed = |error: DataTypeError| match error {
-            DataTypeError::NoSpace(reason) => TypeError::NoSpace(reason),
-            DataTypeError::Refused(_) => self.refused_stored(error.to_string()),
-            error => TypeError::Failed(error.to_string()),
-        };
         let Some((first, mut rest)) = states.split_first() else {
             return Err(TypeError::Failed("there is no state to merge".into()));
         };
@@ -281,7 +284,7 @@ impl DataType {
             let together = rest.iter().take(STATES_MAX - 1).take_while(is_small).count().max(1);
             let (group, later) = rest.split_at(together);
             let all: Vec<&[u8]> = std::iter::once(&joined).chain(group).map(|state| &state[..]).collect();
-            joined = self.merge(&all).map_err(failed)?.into();
+            joined = self.merge(&all).map_err(|error| self.failed_on_stored(error))?.into();
             rest = later;
         }
         Ok(joined)
@@ -426,7 +429,9 @@ impl DataType {
         let delta = self.delta.as_ref().map(|delta| delta.load(&mut store, &exports));
         let meaning = self.meaning.as_ref().map(|meaning| meaning.load(&mut store, &exports));
         let meaning = meaning.transpose().map_err(explain)?;
-        Ok(Instance { crdt, meaning, delta: delta.transpose().map_err(explain)?, store })
+        let trimming = self.trimming.as_ref().map(|trimming| trimming.load(&mut store, &exports));
+        let trimming = trimming.transpose().map_err(explain)?;
+        Ok(Instance { crdt, meaning, trimming, delta: delta.transpose().map_err(explain)?, store })
     }
 
     /// Runs `call` in a new plugin instance, and updates the call statistics. `input_bytes` determines the time and
@@ -458,6 +463,15 @@ impl DataType {
                 self.refused_stored(format!("it can't read the stored value: {reason}"))
             }
             _ => error.into(),
+        }
+    }
+
+    /// Converts the error of a call whose input is all from storage, so that the client is not at fault.
+    fn failed_on_stored(&self, error: DataTypeError) -> TypeError {
+        match error {
+            DataTypeError::NoSpace(reason) => TypeError::NoSpace(reason),
+            DataTypeError::Refused(_) => self.refused_stored(error.to_string()),
+            error => TypeError::Failed(error.to_string()),
         }
     }
 

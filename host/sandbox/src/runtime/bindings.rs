@@ -39,6 +39,16 @@ pub(crate) mod meanings {
     pub(crate) use exports::my_key_store::meaning::meaning;
 }
 
+/// Bindings for the optional export with which a data type drops deleted content.
+pub(crate) mod trimmable {
+    wasmtime::component::bindgen!({
+        path: "../../proto/plugin/trimming.wit",
+        world: "my-key-store:trimming/trimmable@0.1.0",
+    });
+
+    pub(crate) use exports::my_key_store::trimming::trimming;
+}
+
 /// Bindings for storage adapter plugins. An adapter that does not transform values implements only a part of the WIT
 /// world `value-adapter`.
 pub(crate) mod storage_adapter {

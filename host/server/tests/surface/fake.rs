@@ -18,7 +18,7 @@ use mks_builtin::BUILTINS;
 use mks_epoch_log::{EpochLog, LogStatus, ProposeError};
 use mks_format::token::Tokens;
 use mks_logic::cluster::ring::{Candidate, Ring};
-use mks_logic::cluster::{Addresses, Applied, Entry, Keyspace, KeyspaceKind, LEVEL, Member, MemberState, State};
+use mks_logic::cluster::{Addresses, Applied, Entry, Keyspace, KeyspaceMode, LEVEL, Member, MemberState, State};
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId, PartitionId, Place};
 use mks_logic::model::limits::Limits;
@@ -401,6 +401,7 @@ impl FakeEventLoop {
             None => drop(self.data.remove(key)),
         }
         Ok(Answer::Written {
+            is_overruled: false,
             written: Hlc(self.timestamp),
             revision: None,
             acks: 2,
@@ -496,7 +497,7 @@ fn state() -> State {
         keyspaces: [
             (KeyspaceId(1), keyspace("default", 3)),
             (KeyspaceId(2), keyspace(SINGLE, 1)),
-            (KeyspaceId(3), Keyspace { kind: KeyspaceKind::Causal, ..keyspace(CARTS, 3) }),
+            (KeyspaceId(3), Keyspace { mode: KeyspaceMode::Causal, ..keyspace(CARTS, 3) }),
         ]
         .into(),
         keyspace_next: 4,
@@ -516,7 +517,7 @@ pub(crate) fn keyspace(name: &str, n: u8) -> Keyspace {
         ttl_ms: 0,
         resolver,
         resolver_hash,
-        kind: KeyspaceKind::Plain,
+        mode: KeyspaceMode::Plain,
         quarantined: false,
         role,
     }

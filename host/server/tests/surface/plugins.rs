@@ -44,7 +44,8 @@ async fn an_unknown_plugin_is_refused_with_a_hint_to_install_it() {
     let node = FakeNode::start().await;
     let mut admin = node.admin().await;
     for plugin in ["", "biggest", "biggest@1.0.0", "0123456789abcdef"] {
-        let removed = admin.remove_plugin(RemovePluginRequest { plugin: plugin.into() }).await.unwrap_err();
+        let removed =
+            admin.remove_plugin(RemovePluginRequest { plugin: plugin.into(), force: false }).await.unwrap_err();
         let release = AlterPluginRequest { plugin: plugin.into(), change: Some(Change::Release(true)) };
         let altered = admin.alter_plugin(release).await.unwrap_err();
         for refused in [error_of(&removed), error_of(&altered)] {

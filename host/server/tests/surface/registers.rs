@@ -2,7 +2,7 @@
 
 use super::fake::{FakeNode, keyspace};
 use bytes::Bytes;
-use mks_logic::cluster::{Keyspace, KeyspaceKind, LINEARIZABLE_LEVEL};
+use mks_logic::cluster::{Keyspace, KeyspaceMode, LINEARIZABLE_LEVEL};
 use mks_logic::model::id::{Epoch, Key, KeyspaceId};
 use mks_logic::model::time::Hlc;
 use mks_logic::model::trail::Trail;
@@ -30,9 +30,9 @@ pub(crate) fn add_keyspaces(node: &FakeNode) {
     node.log.edit(|state| {
         state.level = LINEARIZABLE_LEVEL;
         for (id, name) in (FIRST_ID..).zip([LOCKS, NAMES, STOCK]) {
-            let (kind, role) =
-                (KeyspaceKind::Linearizable, if name == STOCK { Role::DataType } else { Role::Resolver });
-            let added = Keyspace { kind, role, durability: Durability::Sync, ..keyspace(name, 3) };
+            let (mode, role) =
+                (KeyspaceMode::Linearizable, if name == STOCK { Role::DataType } else { Role::Resolver });
+            let added = Keyspace { mode, role, durability: Durability::Sync, ..keyspace(name, 3) };
             state.keyspaces.insert(KeyspaceId(id), added);
         }
     });
@@ -116,6 +116,6 @@ impl Registers {
             };
             self.values.insert(key.clone(), version);
         }
-        Ok(Answer::Written { written, revision: Some(written), acks: 2, hints: 0, context: None })
+        Ok(Answer::Written { written, revision: Some(written), acks: 2, hints: 0, context: None, is_overruled: false })
     }
 }

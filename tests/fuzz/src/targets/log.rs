@@ -2,7 +2,7 @@
 //! decoded state.
 
 use mks_logic::cluster::ring::RING_WIDTH_MAX;
-use mks_logic::cluster::{ChangeRequest, Entry, Keyspace, KeyspaceKind, State};
+use mks_logic::cluster::{ChangeRequest, Entry, Keyspace, KeyspaceMode, State};
 use mks_logic::model::id::{NodeId, PartitionId};
 use mks_logic::port::{Durability, ResolverHash, Role};
 use mks_tests_sim::log::{form, open};
@@ -102,7 +102,7 @@ fn keyspace_with((resolver, resolver_hash): (&str, ResolverHash)) -> Keyspace {
         ttl_ms: 0,
         resolver: resolver.into(),
         resolver_hash,
-        kind: KeyspaceKind::Plain,
+        mode: KeyspaceMode::Plain,
         quarantined: false,
         role: Role::Resolver,
     }

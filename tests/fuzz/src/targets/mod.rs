@@ -24,7 +24,7 @@ pub mod token;
 
 use bytes::Bytes;
 #[cfg(feature = "node")]
-use mks_logic::cluster::{Entry, Keyspace, KeyspaceKind, LEVEL, State};
+use mks_logic::cluster::{Entry, Keyspace, KeyspaceMode, LEVEL, State};
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Dot, Epoch, Incarnation, NodeId};
 use mks_logic::model::time::Hlc;
@@ -95,8 +95,8 @@ fn register(value: Option<&'static [u8]>) -> Version {
 fn cluster() -> State {
     let mut state = State { level: LEVEL, ..mks_tests_sim::log::form(3) };
     let default = state.keyspaces.values().next().cloned().expect("a cluster has a default keyspace");
-    let (kind, durability) = (KeyspaceKind::Linearizable, mks_logic::port::Durability::Sync);
-    let keyspace = Keyspace { name: "locks".into(), kind, durability, ..default };
+    let (mode, durability) = (KeyspaceMode::Linearizable, mks_logic::port::Durability::Sync);
+    let keyspace = Keyspace { name: "locks".into(), mode, durability, ..default };
     state.apply(&Entry::CreateKeyspace { keyspace }).expect("the keyspace is valid");
     state
 }

@@ -114,7 +114,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let session = v1::SessionOperation { id: 9, operation: Some(v1::session_operation::Operation::Put(put.clone())) };
     let forwarded = request_of(Operation::Put { key: super::frame::key("b"), value: "forwarded".into() });
     let replies = [
-        Ok(Answer::Written { written: Hlc(7), revision: None, acks: 2, context: None, hints: 0 }),
+        Ok(Answer::Written { written: Hlc(7), revision: None, acks: 2, context: None, hints: 0, is_overruled: false }),
         Ok(Answer::Found {
             versions: vec![version(1, 2, Some(b"value"))],
             context: Some(sample_context()),

@@ -6,6 +6,7 @@ mod cluster;
 mod node;
 
 use crate::clients::PendingRequest;
+use crate::fault::Fault;
 use crate::history::backups::Backup;
 use crate::history::{RegisterEvent, SessionRead};
 use crate::sim_state::SimState;
@@ -105,6 +106,11 @@ pub trait Invariant {
         Ok(())
     }
 
+    /// Called when anti-entropy has had time to make the owners equal, still before any new write.
+    fn repaired(&mut self, _sim: &SimState) -> Verdict {
+        Ok(())
+    }
+
     /// Called at the end of a run that has had no violation.
     fn ended(&mut self, _sim: &SimState) -> Verdict {
         Ok(())
@@ -124,6 +130,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<durability::dots::Dots>::default(),
         Box::<cluster::drops::Drops>::default(),
         Box::<cluster::epochs::Epochs>::default(),
+        Box::<consistency::erasure::Erasure>::default(),
         Box::<node::refusals::Refusals>::default(),
         Box::<consistency::expiry::Expiry>::default(),
         Box::<consistency::filters::Filters>::default(),
@@ -132,6 +139,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<durability::handover::Handover>::default(),
         Box::<consistency::ids::Ids>::default(),
         Box::<consistency::joins::Joins>::default(),
+        Box::<consistency::later_content::LaterContent>::default(),
         Box::<node::leftovers::Leftovers>::default(),
         Box::<cluster::levels::Levels>::default(),
         Box::<consistency::linearizable::Linearizable>::default(),
@@ -186,8 +194,12 @@ pub(crate) fn write_of(effect: &Effect) -> Option<(&Key, &Version, bool)> {
 /// Whether `record` contains or supersedes a given write.
 /// - For a causal write, the record's context must include `context`.
 /// - For other writes, the record's timestamp must be at least `written`. In a keyspace where deletes are permanent,
-///   any tombstone also counts.
+///   any tombstone also counts. Before the deletes of a keyspace erase, a write that has lost leaves no trace.
 pub(crate) fn covers_write(sim: &SimState, record: &Record, written: Hlc, context: Option<&Context>) -> bool {
     let deleted = || sim.plan.workload.is_joined() && record.versions().iter().any(Version::is_tombstone);
-    context.map_or_else(|| record.latest() >= Some(written) || deleted(), |c| record.context().includes(c))
+    let may_have_lost = sim.plan.faults.has(Fault::Erase) && !record.is_empty();
+    context.map_or_else(
+        || record.latest() >= Some(written) || deleted() || may_have_lost,
+        |c| record.context().includes(c),
+    )
 }

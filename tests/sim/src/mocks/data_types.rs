@@ -10,6 +10,7 @@
 
 use bytes::Bytes;
 use mks_logic::model::id::Dot;
+use mks_logic::model::time::Hlc;
 use mks_logic::port::{NewState, ResolverHash, TypeError};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -78,6 +79,16 @@ pub fn view(plugin: ResolverHash, states: &[Bytes]) -> Result<Bytes, TypeError> 
         Set::join(states)?.elements.into_iter().map(|(element, ..)| element).collect()
     };
     Ok(shown.into_iter().flat_map(u64::to_be_bytes).collect::<Vec<u8>>().into())
+}
+
+/// Removes the elements of a set that were added before `cutoff`. The counter of each dot is a timestamp.
+///
+/// # Errors
+/// If the state is malformed.
+pub fn drop_before(state: &Bytes, cutoff: Hlc) -> Result<Bytes, TypeError> {
+    let mut set = Set::read(state)?;
+    set.elements.retain(|(.., counter)| *counter >= cutoff.0);
+    Ok(set.bytes())
 }
 
 /// Returns three numbers about the increments of a linearizable counter: the first, their count, and the last.

@@ -6,11 +6,12 @@ pub use crate::plan::PARTITION_BITS;
 use super::data_types::{COUNTER_PLUGIN, SET_PLUGIN};
 use super::inspectors::VALIDATORS;
 use super::plugins::{JOIN_PLUGIN, KEEP_PLUGIN, LWW_PLUGIN, SHADOW_PLUGIN, UNION_PLUGIN, other_version};
+use super::rules::MockRule;
 use crate::fault::Fault;
 use crate::plan::Plan;
 use crate::workloads::Workload;
 use mks_logic::cluster::{
-    Addresses, BootIds, Copies, Entry, INSPECTOR_LEVEL, Keyspace, KeyspaceKind, LEVEL, RegionChange, State,
+    Addresses, BootIds, Copies, Entry, INSPECTOR_LEVEL, Keyspace, KeyspaceMode, LEVEL, RegionChange, State,
 };
 use mks_logic::model::id::{KeyspaceId, NodeId, RegionId};
 use mks_logic::port::{ResolverHash, Role};
@@ -61,6 +62,12 @@ impl Log {
                 format!("{name}@{}", if version == FIRST_VERSION { NEXT_VERSION } else { FIRST_VERSION });
         }
         Entry::AlterKeyspace { keyspace }
+    }
+
+    /// Returns the log entry that lets the deletes of the workload's keyspace erase, unless they do so already.
+    pub(crate) fn begin_erasing(&self) -> Option<Entry> {
+        let keyspace = self.state.keyspaces.get(&KEYSPACE).filter(|keyspace| !keyspace.mode.erases())?;
+        Some(Entry::AlterKeyspace { keyspace: Keyspace { mode: KeyspaceMode::PlainErasing, ..keyspace.clone() } })
     }
 }
 
@@ -225,6 +232,9 @@ pub fn begin(plan: &Plan) -> Arc<State> {
         kind if kind.is_merged() => Role::ReadMerger,
         _ => Role::Resolver,
     };
+    let (resolver, resolver_hash, role) =
+        MockRule::of(plan).map_or((resolver, resolver_hash, role), |rule| ("rule", rule.hash(), rule.role()));
+    let plain = KeyspaceMode::Plain.with_erasing(plan.rule.is_some() && !plan.faults.has(Fault::Erase));
     let uploaded = plan.faults.has(Fault::Quarantine);
     let name = resolver;
     let resolver = if uploaded { format!("{name}@{FIRST_VERSION}") } else { name.to_string() };
@@ -247,9 +257,7 @@ pub fn begin(plan: &Plan) -> Arc<State> {
         ttl_ms: 0,
         resolver,
         resolver_hash,
-        kind: plan
-            .paxos
-            .map_or(if causal { KeyspaceKind::Causal } else { KeyspaceKind::Plain }, |_| KeyspaceKind::Linearizable),
+        mode: plan.paxos.map_or(if causal { KeyspaceMode::Causal } else { plain }, |_| KeyspaceMode::Linearizable),
         quarantined: false,
         role,
     };

@@ -1,6 +1,7 @@
 //! Native mocks of the resolver and data type plugins, with the ways in which a plugin can fail.
 
-use super::data_types;
+use super::data_types::{self, SET_PLUGIN};
+use super::rules::MockRule;
 use bytes::Bytes;
 use mks_logic::model::id::Dot;
 use mks_logic::model::time::Hlc;
@@ -78,7 +79,8 @@ pub fn run_shadow(replay: &Replay) {
 impl Resolve for MockPlugins {
     fn resolve(&self, resolver: ResolverHash, conflicts: &Columns) -> Result<Vec<Verdict>, ResolveError> {
         let resolver = first_version(resolver);
-        if ![LWW_PLUGIN, KEEP_PLUGIN, SHADOW_PLUGIN].contains(&resolver) {
+        let rule = MockRule::with_hash(resolver);
+        if rule.is_none() && ![LWW_PLUGIN, KEEP_PLUGIN, SHADOW_PLUGIN].contains(&resolver) {
             return Err(ResolveError::Unknown(resolver));
         }
         let keep = |i: usize| {
@@ -88,7 +90,7 @@ impl Resolve for MockPlugins {
                 (conflicts.written[*row], conflicts.marks[*row], conflicts.nodes[*row], conflicts.digests[*row])
             };
             let kept = if *self == Self::Wrong { rows.min_by_key(rank) } else { rows.max_by_key(rank) };
-            Verdict::Keep((kept.unwrap_or(start) - start) as u32)
+            Verdict::Keep(rule.map_or((kept.unwrap_or(start) - start) as u32, |rule| rule.pick(conflicts, i)))
         };
         let all = 0..conflicts.len();
         match self {
@@ -102,13 +104,18 @@ impl Resolve for MockPlugins {
     }
 
     fn has(&self, resolver: ResolverHash) -> bool {
-        [LWW_PLUGIN, KEEP_PLUGIN, JOIN_PLUGIN].contains(&first_version(resolver))
+        let resolver = first_version(resolver);
+        [LWW_PLUGIN, KEEP_PLUGIN, JOIN_PLUGIN].contains(&resolver) || MockRule::with_hash(resolver).is_some()
     }
 
     fn merge(&self, resolver: ResolverHash, siblings: &Siblings) -> Result<Merged, ResolveError> {
         let resolver = first_version(resolver);
-        if ![UNION_PLUGIN, JOIN_PLUGIN, SHADOW_PLUGIN].contains(&resolver) {
-            return Err(ResolveError::Unknown(resolver));
+        match MockRule::with_hash(resolver) {
+            Some(rule) if *self == Self::Healthy => return Ok(rule.merge(siblings)),
+            None if ![UNION_PLUGIN, JOIN_PLUGIN, SHADOW_PLUGIN].contains(&resolver) => {
+                return Err(ResolveError::Unknown(resolver));
+            }
+            _ => {}
         }
         match self {
             Self::Wrong if resolver != UNION_PLUGIN => Ok(Merged::Kept(vec![0])),
@@ -159,6 +166,15 @@ impl DataTypes for MockPlugins {
 
     fn join(&self, data_type: ResolverHash, states: &[Bytes]) -> Result<Bytes, TypeError> {
         if self.is_shadow(data_type)? { Ok(SHADOW_OUTPUT) } else { data_types::join(first_version(data_type), states) }
+    }
+
+    fn trims(&self, data_type: ResolverHash) -> bool {
+        first_version(data_type) == SET_PLUGIN
+    }
+
+    fn drop_before(&self, data_type: ResolverHash, state: &Bytes, cutoff: Hlc) -> Result<Bytes, TypeError> {
+        self.is_shadow(data_type)?;
+        data_types::drop_before(state, cutoff)
     }
 
     fn view(&self, data_type: ResolverHash, states: &[Bytes], query: &Bytes) -> Result<Bytes, TypeError> {

@@ -5,7 +5,7 @@
 //! numbers.
 
 use super::draw::usual_limits;
-use super::{MS, PaxosPlan, Plan, regions};
+use super::{MS, PaxosPlan, Plan, Rule, regions};
 use crate::fault::{Fault, FaultSet};
 use crate::mutation::Mutation as Bug;
 use crate::workloads::Workload;
@@ -53,6 +53,17 @@ static DIRECTED: &[Scenario] = &[
     scenario("siblings", siblings, &[Bug::WriteWithoutContext, Bug::PlainMaximum, Bug::OldName]),
     scenario("failing-resolver", failing_resolver, &[Bug::MergeOne, Bug::MergeNothing]),
     scenario("joins", joins, &[Bug::JoinNewTimestamp]),
+    scenario("missing-verdicts", missing_verdicts, &[Bug::VerdictGuessed]),
+    scenario("erasure", Plan::erasing, &[]),
+    scenario("stale-picks", stale_picks, &[Bug::CutoffUnreported, Bug::ResolverSeesDeletes]),
+    scenario("stale-merges", stale_merges, &[Bug::BirthLost]),
+    scenario("skewed-deletes", skewed_deletes, &[Bug::DeleteUnordered]),
+    scenario("lost-markers", lost_markers, &[Bug::MarkerUnrepaired]),
+    scenario("expiring-picks", |seed| Plan { ttl_ms: 60, ..stale_picks(seed) }, &[Bug::ExpiredCompetes]),
+    scenario("purged-picks", purged_picks, &[Bug::ErasedKept, Bug::LivingPurged]),
+    scenario("switch", switch, &[Bug::OldDeleteErases]),
+    scenario("cut-sets", regions::cut_sets, &[Bug::DeleteUntrimmed]),
+    scenario("cut-lifetimes", regions::cut_lifetimes, &[Bug::ExpiryCutsOff]),
     scenario("counters", counters, &[Bug::ApplyTwice, Bug::ApplyAgain, Bug::NoReceipts, Bug::ViewUnjoined]),
     scenario("lost-forwards", lost_forwards, &[Bug::LostForwardDenied]),
     scenario("stale-sets", stale_sets, &[Bug::ApplyBlind, Bug::ApplyUnread, Bug::CutoffLost]),
@@ -130,6 +141,7 @@ static DIRECTED: &[Scenario] = &[
     scenario("region-cuts", Plan::cut_regions, &[Bug::WriteWaitsForRegions]),
     scenario("far-regions", regions::far_regions, &[Bug::WriteToOneRegion, Bug::ReadOfOneRegion, Bug::ReadFallsBack]),
     scenario("travelling-sessions", regions::travelling_sessions, &[Bug::SessionRegionForgotten]),
+    scenario("travelling-operations", regions::travelling_operations, &[Bug::ViewWithoutSession]),
     scenario("travelling-retries", regions::travelling_retries, &[Bug::RetryAsksOneRegion]),
     scenario(
         "regions-gained-and-left",
@@ -238,6 +250,47 @@ fn failing_resolver(seed: u64) -> Plan {
 
 fn joins(seed: u64) -> Plan {
     busy(seed, Workload::Joins, &[])
+}
+
+/// Reads meet owners that have missed writes and deletes, while the resolver fails.
+fn missing_verdicts(seed: u64) -> Plan {
+    Plan { keys: 2, ..busy(seed, Workload::Joins, &[Fault::Resolver, Fault::Cut]) }
+}
+
+/// Puts reach owners that have missed a delete. No read repair helps them.
+fn stale_picks(seed: u64) -> Plan {
+    let limits = Limits { repairs_max: 0, ..usual_limits() };
+    let plan = busy(seed, Workload::Deletes, &[Fault::Cut, Fault::Isolate]);
+    Plan {
+        rule: Some(Rule::PicksByMetadata),
+        keys: 12,
+        operations: 600,
+        every_us: 40 * MS,
+        lasting_us: 60 * MS,
+        limits,
+        ..plan
+    }
+}
+
+fn stale_merges(seed: u64) -> Plan {
+    Plan { rule: Some(Rule::Merges), limits: usual_limits(), ..stale_picks(seed) }
+}
+
+fn skewed_deletes(seed: u64) -> Plan {
+    Plan { rule: Some(Rule::PicksByValue), workload: Workload::Deletes, keys: 4, ..skewed_clocks(seed) }
+}
+
+/// Power cuts take back acknowledged writes, so no hint makes up for them.
+fn lost_markers(seed: u64) -> Plan {
+    Plan { rule: Some(Rule::PicksByValue), workload: Workload::Deletes, keys: 30, ..power_cuts(seed) }
+}
+
+fn purged_picks(seed: u64) -> Plan {
+    Plan { rule: Some(Rule::PicksByMetadata), rests: true, ..purging(seed, Workload::Deletes, &[]) }
+}
+
+fn switch(seed: u64) -> Plan {
+    Plan { rule: Some(Rule::PicksByValue), every_us: 300 * MS, ..busy(seed, Workload::Deletes, &[Fault::Erase]) }
 }
 
 /// Increments of one counter overlap, and crashes make clients retry them.

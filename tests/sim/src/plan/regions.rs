@@ -195,6 +195,23 @@ pub(super) fn travelling_sessions(seed: u64) -> Plan {
     far_apart(seed, Plan { lasting_us: 1_500 * MS, every_us: 300 * MS, ..plan }, Shape::TWO)
 }
 
+pub(super) fn travelling_operations(seed: u64) -> Plan {
+    let plan = Plan { workload: Workload::Counts, sessions_percent: 100, clients: 2, ..Plan::calm(seed) };
+    far_apart(seed, plan, Shape::TWO)
+}
+
+/// Across a cut, one region deletes sets to which the other one still adds.
+pub(super) fn cut_sets(seed: u64) -> Plan {
+    let plan = Plan { workload: Workload::Additions, deletes_types: true, ..with_faults(seed, &[Fault::RegionCut]) };
+    let plan = Plan { keys: 24, think_us: 60 * MS, lasting_us: 1_500 * MS, every_us: 400 * MS, ..plan };
+    far_apart(seed, plan, Shape::TWO).adjust(|regions| regions.delay_us = 3 * MS)
+}
+
+/// Across a cut, a counter expires in one region, while the other one renews it.
+pub(super) fn cut_lifetimes(seed: u64) -> Plan {
+    Plan { workload: Workload::Counts, deletes_types: false, ttl_ms: 1_000, ..cut_sets(seed) }
+}
+
 pub(super) fn travelling_retries(seed: u64) -> Plan {
     let plan = with_faults(seed, &[Fault::RegionCut, Fault::Kill]);
     let limits = Limits { clock_offset_max_ms: 20, ..usual_limits() };

@@ -30,6 +30,7 @@ impl Plan {
             every_us: 80 * MS,
             lasting_us: 150 * MS,
             workload: Workload::Registers,
+            rule: None,
             delete_once: false,
             neighbour: false,
             lists: false,

@@ -18,6 +18,11 @@ impl ClockErrors {
         self.behind_ms = self.behind_ms.max(true_ms.saturating_sub(wall_ms));
         self.ahead_ms = self.ahead_ms.max(wall_ms.saturating_sub(true_ms));
     }
+
+    /// How far two clocks may have been apart.
+    pub(crate) const fn spread_us(self) -> TimeUs {
+        (self.behind_ms + self.ahead_ms + 2) * MS
+    }
 }
 
 /// The range of times in which a written value expires, on the simulator's global clock. Each node uses its own clock,
@@ -28,6 +33,10 @@ pub struct Expiry {
     pub earliest: TimeUs,
     /// After this time, the value has expired for all nodes.
     pub latest: TimeUs,
+}
+
+impl Expiry {
+    pub(crate) const NEVER: Self = Self { earliest: TimeUs::MAX, latest: TimeUs::MAX };
 }
 
 /// The expiry of each write that has one, by the write's index in the history.

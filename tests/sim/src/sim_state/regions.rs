@@ -30,7 +30,7 @@ impl SimState {
         }
         let mut homes: BTreeSet<RegionId> = events.iter().map(|event| event.home).collect();
         // Clocks decide between regions, so their writes form no register together.
-        let do_clocks_decide = self.plan.last_write_wins() && self.plan.paxos.is_none();
+        let do_clocks_decide = self.plan.last_write_wins() && self.plan.paxos.is_none() || self.plan.rule.is_some();
         if do_clocks_decide {
             homes.remove(&ALL_REGIONS);
         }

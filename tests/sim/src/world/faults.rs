@@ -10,6 +10,7 @@ mod illness;
 mod validators;
 mod regions;
 mod mutations;
+mod erasure_bugs;
 
 pub(super) use regions::RegionCut;
 
@@ -82,6 +83,16 @@ impl World {
         self.machine(node).skew_ms = self.fault_rngs[Fault::Jump as usize].around(reach);
     }
 
+    fn fail_disk(&mut self, fault: Fault, node: NodeId, lasts: u64, number: u64) {
+        let disk_fault = match (fault, number % 2) {
+            (Fault::DiskFull, _) => DiskFault::Writes(StoreError::Full("no free space".into())),
+            (_, 0) => DiskFault::Writes(StoreError::Io("injected fault".into())),
+            _ => DiskFault::ReadsAndWrites(StoreError::Io("injected fault".into())),
+        };
+        self.machine(node).disk.fault(disk_fault);
+        self.schedule(lasts, Event::FaultEnd(FaultEnd::DiskError(node)));
+    }
+
     fn inject(&mut self, fault: Fault, a: NodeId, b: NodeId, lasts: u64, number: u64) {
         let now_us = self.sim.now_us;
         match fault {
@@ -105,15 +116,7 @@ impl World {
                 }
             }
             Fault::Pause => self.machine(a).paused_until = now_us + lasts,
-            Fault::DiskFull | Fault::DiskError => {
-                let disk_fault = match (fault, number % 2) {
-                    (Fault::DiskFull, _) => DiskFault::Writes(StoreError::Full("no free space".into())),
-                    (_, 0) => DiskFault::Writes(StoreError::Io("injected fault".into())),
-                    _ => DiskFault::ReadsAndWrites(StoreError::Io("injected fault".into())),
-                };
-                self.machine(a).disk.fault(disk_fault);
-                self.schedule(lasts, Event::FaultEnd(FaultEnd::DiskError(a)));
-            }
+            Fault::DiskFull | Fault::DiskError => self.fail_disk(fault, a, lasts, number),
             Fault::DiskSlow => {
                 self.machine(a).slow = 2 + number % 60;
                 self.schedule(lasts, Event::FaultEnd(FaultEnd::DiskSlow(a)));
@@ -153,6 +156,7 @@ impl World {
             Fault::RegionCut => self.cut_region(a, lasts, RegionCut::drawn(number)),
             Fault::Regions => self.change_regions(number),
             Fault::RegionLost => self.lose_region(a),
+            Fault::Erase => self.sim.log.begin_erasing().into_iter().for_each(|entry| self.propose(entry)),
             // These faults need no start event, because they are active for the whole run.
             Fault::Datagrams | Fault::Skew | Fault::Drift | Fault::Late | Fault::BulkStream => {}
         }

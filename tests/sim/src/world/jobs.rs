@@ -75,6 +75,9 @@ impl World {
             self.report_done(id, 0, Job::Write(job.clone()).done(Outcome::Written(WriteOutcome::Stored)));
         }
         self.mutate_write(id, &mut job);
+        if !self.mutate_erasure(&mut job) {
+            return self.report_done(id, 0, Job::Write(job).done(Outcome::Written(WriteOutcome::Stored)));
+        }
         self.machine(id).waiting.push(job);
         self.commit_soon(id);
     }
@@ -122,6 +125,7 @@ impl World {
                     dot.counter -= 1;
                     dot.skipped = 0;
                 }
+                self.mutate_outcome(&mut outcome);
                 self.report_done(id, delay, Job::Write(job).done(Outcome::Written(outcome)));
             }
         }

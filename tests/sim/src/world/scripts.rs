@@ -92,7 +92,7 @@ fn move_in_cut_region(world: &mut World) {
         sim.machine(node).gone && records.any(|record| record.versions().iter().any(|one| one.dot.node == node))
     };
     let keys: Vec<Key> = sim.keys.iter().filter(|key| !has_lost_hints(key)).cloned().collect();
-    regions::check_owners_are_equal(&world.sim, &keys).unwrap_or_else(|text| world.violate(regions::NAME, text));
+    world.sim.check_owners_are_equal(&keys).unwrap_or_else(|text| world.violate(regions::NAME, text));
 }
 
 /// Cuts the first region off from the others and from the leader. A day is skipped in the middle of the cut.

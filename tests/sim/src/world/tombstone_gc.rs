@@ -100,6 +100,8 @@ impl World {
             (Mutation::EpochAlone, _) => purge.watermark.clock = Hlc(u64::MAX),
             (Mutation::ExpiryByOwnClock, Some(horizon)) => horizon.expired_ms = wall_ms,
             (Mutation::ExpiredKept, Some(horizon)) => horizon.expired_ms = 0,
+            (Mutation::ErasedKept, _) => purge.rules = [(KEYSPACE, PurgeRule::Never)].into(),
+            (Mutation::LivingPurged, _) => (purge.rules, purge.whole) = ([(KEYSPACE, PurgeRule::Latest)].into(), true),
             _ => {}
         }
         // Injected bug: the node may reuse the dots (version ids) of purged records. The purge reports them to a

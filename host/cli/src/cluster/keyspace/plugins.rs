@@ -46,16 +46,17 @@ pub(super) enum Binding {
 
 impl PluginArgs {
     /// Runs `change` with `definition` and its plugins. Installs those that get parameters, and removes them again if
-    /// the cluster refuses the rest.
+    /// the cluster refuses the rest. With `keeps_parameters`, another version of a plugin gets those of the present one.
     pub(super) async fn apply(
         &self,
         client: &Client,
         definition: KeyspaceDefinition,
-        binding: Binding,
+        (binding, keeps_parameters): (Binding, bool),
         output: &Output,
         change: impl AsyncFnOnce(KeyspaceDefinition) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let mut binder = Binder { client, keyspace: definition.name.clone(), binding, output, added: Vec::new() };
+        let keyspace = definition.name.clone();
+        let mut binder = Binder { client, keyspace, binding, keeps_parameters, output, added: Vec::new() };
         let outcome = async { change(self.complete(definition, &mut binder).await?).await }.await;
         if outcome.as_ref().is_err_and(Failure::is_refusal) {
             binder.remove_added().await;
@@ -106,21 +107,31 @@ struct Binder<'a> {
     client: &'a Client,
     keyspace: String,
     binding: Binding,
+    keeps_parameters: bool,
     output: &'a Output,
     /// The plugins that this command has added to the cluster.
     added: Vec<String>,
 }
 
 impl Binder<'_> {
-    /// Returns the name of the plugin `base` with `parameters`.
-    async fn bound(&mut self, base: Option<&str>, parameters: &Parameters) -> Result<Option<String>, Failure> {
-        let Some(base) = base.filter(|_| !parameters.is_empty()) else { return Ok(base.map(str::to_owned)) };
+    /// Returns the name of the plugin `base` with the `given` parameters, and with those that it keeps.
+    async fn bound(&mut self, base: Option<&str>, given: &Parameters) -> Result<Option<String>, Failure> {
+        let Some(base) = base.filter(|_| self.keeps_parameters || !given.is_empty()) else {
+            return Ok(base.map(str::to_owned));
+        };
         let plugins = match list_plugins(self.client).await {
             Ok(all) => all.plugins,
-            Err(failure) if self.binding == Binding::FindOnly => return Err(failure),
-            // The user may lack the right `observe`. To install the plugin again does no harm.
-            Err(_) => Vec::new(),
+            // Whoever may install a plugin may also list them. Without parameters, the node refuses to drop any.
+            Err(Failure::Request(error)) if error.reason() == "FORBIDDEN" && self.binding != Binding::FindOnly => {
+                Vec::new()
+            }
+            Err(_) if given.is_empty() => Vec::new(),
+            Err(failure) => return Err(failure),
         };
+        let parameters = &self.with_kept(&plugins, base, given);
+        if parameters.is_empty() {
+            return Ok(Some(base.to_owned()));
+        }
         if let Some(installed) = plugins.iter().find(|plugin| self.may_keep(plugin, base, parameters)) {
             return Ok(Some(full_name(installed)));
         }
@@ -134,6 +145,26 @@ impl Binder<'_> {
         let name = full_name(&installation.plugin);
         self.added.extend(installation.is_added.then(|| name.clone()));
         Ok(Some(name))
+    }
+
+    /// Adds the parameters of the keyspace's present version of `base` that are not `given`. A name that includes
+    /// parameters gets no further ones.
+    fn with_kept(&self, plugins: &[Plugin], base: &str, given: &Parameters) -> Parameters {
+        let has_own = plugins.iter().any(|plugin| full_name(plugin) == base && !plugin.parameters.is_empty());
+        let is_present = |plugin: &&Plugin| {
+            base.split('@').next() == Some(&plugin.name) && plugin.keyspaces.contains(&self.keyspace)
+        };
+        let present = plugins.iter().find(is_present).filter(|_| self.keeps_parameters && !has_own);
+        let mut parameters: Parameters =
+            present.map(|plugin| plugin.parameters.clone()).into_iter().flatten().collect();
+        parameters.retain(|name, _| !given.contains_key(name));
+        if !parameters.is_empty() && !self.output.is_json() {
+            let names = Vec::from_iter(parameters.keys().map(String::as_str)).join(", ");
+            self.output
+                .remark(&format!("keeping the parameters {names}; --reset-params drops those that you don't give"));
+        }
+        parameters.extend(given.clone());
+        parameters
     }
 
     fn may_keep(&self, plugin: &Plugin, base: &str, parameters: &Parameters) -> bool {
@@ -150,7 +181,7 @@ impl Binder<'_> {
     /// The cluster keeps a plugin that another command has given to a keyspace meanwhile.
     async fn remove_added(&self) {
         for plugin in &self.added {
-            match remove_plugin(self.client, plugin).await {
+            match remove_plugin(self.client, plugin, false).await {
                 Ok(_) if self.output.is_json() => {}
                 Ok(_) => self.output.remark(&format!("{plugin} is removed again")),
                 Err(Failure::Request(error)) if error.reason() == "UNKNOWN_PLUGIN" => {}

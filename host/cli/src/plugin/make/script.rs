@@ -10,6 +10,7 @@ use std::process::{Command, Stdio};
 /// The world that [`extend_world`] adds.
 pub(super) const WORLD: &str = "mks-extended";
 const MEANING: &str = include_str!("../../../../../proto/plugin/meaning.wit");
+const TRIMMING: &str = include_str!("../../../../../proto/plugin/trimming.wit");
 const PARAMETERS: &str = include_str!("../../../../../proto/plugin/parameters.wit");
 
 /// The optional interfaces that a plugin's source uses. A component has all interfaces of its world, and nodes of
@@ -17,6 +18,7 @@ const PARAMETERS: &str = include_str!("../../../../../proto/plugin/parameters.wi
 #[derive(Clone, Copy)]
 pub(super) struct Extensions {
     pub(super) exports_meaning: bool,
+    pub(super) exports_trimming: bool,
     pub(super) reads_parameters: bool,
     pub(super) exports_check: bool,
 }
@@ -26,6 +28,7 @@ pub(super) fn extend_world(wit: &Path, world: &str, extensions: Extensions) -> R
     let items = [
         (true, "import my-key-store:author/debug@0.1.0;"),
         (extensions.exports_meaning, "export my-key-store:meaning/meaning@0.1.0;"),
+        (extensions.exports_trimming, "export my-key-store:trimming/trimming@0.1.0;"),
         (extensions.reads_parameters, "import my-key-store:parameters/parameters@0.1.0;"),
         (extensions.exports_check, "export my-key-store:parameters/configured@0.1.0;"),
     ];
@@ -34,6 +37,7 @@ pub(super) fn extend_world(wit: &Path, world: &str, extensions: Extensions) -> R
     let files = [
         ("deps/author/author.wit", AUTHOR),
         ("deps/meaning/meaning.wit", MEANING),
+        ("deps/trimming/trimming.wit", TRIMMING),
         ("deps/parameters/parameters.wit", PARAMETERS),
         ("mks.wit", text.as_str()),
     ];

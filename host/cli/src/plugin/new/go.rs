@@ -26,6 +26,8 @@ const SDK: &[(&str, &str)] = embed!("guest-sdk/go":
     "parameters/parameters.go",
     "resolver/exports_wasip1.go",
     "resolver/resolver.go",
+    "trimming/exports_wasip1.go",
+    "trimming/trimming.go",
 );
 const DATA_TYPE: &[(&str, &str)] = embed!("host/cli/templates/go/datatype": "plugin.go", "plugin_test.go");
 const INSPECTOR: &[(&str, &str)] = embed!("host/cli/templates/go/inspector": "plugin.go", "plugin_test.go");

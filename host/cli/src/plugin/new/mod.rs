@@ -12,6 +12,7 @@ mod python;
 mod rust;
 
 use super::check::{ADVISED_LIMIT, ADVISED_VALUES};
+use super::defaults;
 use super::make::{self, World};
 use crate::ui::failure::Failure;
 use crate::ui::output::Output;
@@ -63,7 +64,10 @@ pub(super) fn new(args: &NewArgs, output: &Output) -> Result<(), Failure> {
         return Err(Failure::Usage(what));
     }
     let directory = args.directory.clone().unwrap_or_else(|| PathBuf::from(&args.name));
-    let files = files(args)?;
+    let mut files = files(args)?;
+    if matches!(args.world, World::Resolver | World::ValueResolver) {
+        files.push((defaults::FILE.into(), defaults::TEMPLATE.into()));
+    }
     write(&directory, &files)?;
     if matches!(args.lang, Lang::C) {
         // Generate the headers now, so that an editor finds them before the first build.

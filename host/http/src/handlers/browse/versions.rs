@@ -66,7 +66,8 @@ async fn item(reader: &Reader<'_>, copies: &[(NodeId, &Listed)]) -> Value {
     for (node, listed) in copies {
         let alive = reader.alive(&listed.versions);
         needs_plugin |= reader.needs_plugin(alive.len());
-        for version in &listed.versions {
+        // Beside a value, the marker of erasing deletes would look like a delete.
+        for version in listed.versions.iter().filter(|version| alive.is_empty() || !Version::is_marker(version.dot)) {
             let identity = (Reverse(written(version)), version.dot, version.digest, version.expires_ms);
             let is_alive = alive.iter().any(|other| other.dot == version.dot);
             let (_, holders) = distinct

@@ -1,7 +1,7 @@
 //! Forms the cluster once all expected members have joined: installs the first ring and the default keyspace.
 
 use crate::cluster::ring::Ring;
-use crate::cluster::{Applied, Copies, DEFAULT_KEYSPACE, Entry, Keyspace, KeyspaceKind, MemberState, Refusal, State};
+use crate::cluster::{Applied, Copies, DEFAULT_KEYSPACE, Entry, Keyspace, KeyspaceMode, MemberState, Refusal, State};
 use crate::model::id::KeyspaceId;
 use crate::port::{Durability, Role};
 use alloc::format;
@@ -50,7 +50,7 @@ impl State {
             ttl_ms: 0,
             resolver: self.default_resolver.clone(),
             resolver_hash,
-            kind: KeyspaceKind::Plain,
+            mode: KeyspaceMode::Plain,
             quarantined: false,
             role: Role::Resolver,
         };

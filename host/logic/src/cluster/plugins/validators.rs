@@ -1,7 +1,7 @@
 //! Which inspector validates the puts of which keyspace.
 
 use super::Plugin;
-use crate::cluster::{Applied, INSPECTOR_LEVEL, Keyspace, Refusal, State};
+use crate::cluster::{Applied, Feature, INSPECTOR_LEVEL, Keyspace, Refusal, State};
 use crate::model::id::{Epoch, KeyspaceId};
 use crate::port::{InspectError, ResolverHash, Role};
 use alloc::format;
@@ -60,7 +60,9 @@ impl State {
             self.check_validator(keyspace, new)?;
         }
         let applied = self.alter_keyspace(keyspace)?;
-        self.validators.remove(&id);
+        if let Some(earlier) = self.validators.remove(&id).filter(|earlier| Some(*earlier) != validator) {
+            self.keep_for_rollback(id, earlier, true);
+        }
         self.validators.extend(validator.map(|validator| (id, validator)));
         Ok(applied)
     }
@@ -75,11 +77,8 @@ impl State {
             "some members run an earlier release, which would ignore a validator. Upgrade all members first".into()
         } else if plugin.role != Role::Inspector {
             format!("{} is a {}, but a validator must be an inspector", plugin.full_name(), plugin.role.name())
-        } else if keyspace.typed() {
-            format!(
-                "keyspace {:?} has the data type {}, so it takes no puts that a validator could check",
-                keyspace.name, keyspace.resolver
-            )
+        } else if let Err(problem) = keyspace.require(Feature::Validator) {
+            problem
         } else {
             return self.check_usable(plugin);
         };

@@ -3,7 +3,7 @@
 use super::{formed, keyspace};
 use crate::cluster::{BACKUP_DETAILS_LEVEL, KeptPeriods, ScheduleOptions};
 use crate::cluster::{
-    BACKUP_LEVEL, BackupChange, BeginRestore, Completed, Entry, Keyspace, KeyspaceKind, RestoreMode, State, Timing,
+    BACKUP_LEVEL, BackupChange, BeginRestore, Completed, Entry, Keyspace, KeyspaceMode, RestoreMode, State, Timing,
 };
 use crate::model::id::KeyspaceId;
 use crate::model::time::{AHEAD_MAX_MS, Hlc};
@@ -72,7 +72,7 @@ fn a_restore_can_be_resumed_but_not_joined_by_another() {
 
 #[test]
 fn a_restore_needs_a_keyspace_of_its_kind_and_a_plausible_clock() {
-    let locks = |name| Keyspace { kind: KeyspaceKind::Linearizable, ..keyspace(name, 3, 2, 2) };
+    let locks = |name| Keyspace { mode: KeyspaceMode::Linearizable, ..keyspace(name, 3, 2, 2) };
     let refusal = |begin| apply(&mut upgraded(), BackupChange::BeginRestore(begin)).unwrap_err();
     assert!(refusal(begin(locks("default"), 7)).contains("under another name"));
     let clock = Hlc::from_ms(AHEAD_MAX_MS + 1);

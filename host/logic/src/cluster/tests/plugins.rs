@@ -209,7 +209,7 @@ fn a_name_and_a_version_identify_exactly_one_plugin() {
     assert!(matches!(refused(&state, &install(7, 1, "2")), Refusal::Invalid(_)), "the plugin is built in");
     assert!(matches!(refused(&state, &hold(3, 1)), Refusal::PluginUnknown(_)));
     assert!(matches!(refused(&state, &hold(1, 9)), Refusal::NodeUnknown { .. }));
-    let causal = Keyspace { name: "carts".into(), kind: KeyspaceKind::Causal, ..resolved_by(1, "1.0.0") };
+    let causal = Keyspace { name: "carts".into(), mode: KeyspaceMode::Causal, ..resolved_by(1, "1.0.0") };
     assert!(matches!(refused(&state, &Entry::CreateKeyspace { keyspace: causal }), Refusal::Invalid(_)));
 }
 
@@ -226,7 +226,7 @@ fn a_keyspace_can_use_only_a_plugin_with_the_matching_role() {
             let name = format!("{role:?}-{plugin}").to_lowercase();
             let made = Keyspace {
                 name,
-                kind: if causal { KeyspaceKind::Causal } else { KeyspaceKind::Plain },
+                mode: if causal { KeyspaceMode::Causal } else { KeyspaceMode::Plain },
                 role,
                 ttl_ms: 0,
                 ..resolved_by(plugin, version)
@@ -249,11 +249,11 @@ fn a_keyspace_can_use_only_a_plugin_with_the_matching_role() {
 fn a_causal_keyspace_can_switch_between_keeping_and_merging_siblings() {
     let mut state = armed();
     apply(&mut state, &[install_as(Role::ReadMerger, 2, 1, "2.0.0"), hold(2, 2), hold(2, 3)]);
-    let keeps = Keyspace { name: "carts".into(), kind: KeyspaceKind::Causal, ..super::keyspace("carts", 3, 2, 2) };
+    let keeps = Keyspace { name: "carts".into(), mode: KeyspaceMode::Causal, ..super::keyspace("carts", 3, 2, 2) };
     let merges = Keyspace {
         role: Role::ReadMerger,
         name: "carts".into(),
-        kind: KeyspaceKind::Causal,
+        mode: KeyspaceMode::Causal,
         ..resolved_by(2, "2.0.0")
     };
     apply(&mut state, &[Entry::CreateKeyspace { keyspace: keeps.clone() }]);
@@ -272,7 +272,7 @@ fn a_write_merger_needs_a_keyspace_that_is_not_causal_and_has_no_ttl() {
     let merging = |ttl_ms| Keyspace { role: Role::WriteMerger, ttl_ms, ..resolved_by(2, "2.0.0") };
     let alter = |keyspace| Entry::AlterKeyspace { keyspace };
     assert!(matches!(refused(&state, &alter(merging(5))), Refusal::Invalid(reason) if reason.contains("a lifetime")));
-    let causal = Keyspace { name: "carts".into(), kind: KeyspaceKind::Causal, ..merging(0) };
+    let causal = Keyspace { name: "carts".into(), mode: KeyspaceMode::Causal, ..merging(0) };
     let create = Entry::CreateKeyspace { keyspace: causal };
     assert!(matches!(refused(&state, &create), Refusal::Invalid(reason) if reason.contains("causal")));
     apply(&mut state, &[alter(merging(0))]);
@@ -385,13 +385,13 @@ fn only_an_armed_plugin_with_the_resolvers_role_can_shadow_a_keyspace() {
     let made = |name: &str, role, plugin: u8| {
         let keyspace = Keyspace {
             role,
-            kind: KeyspaceKind::Causal,
+            mode: KeyspaceMode::Causal,
             name: name.into(),
             ..resolved_by(plugin, &format!("{plugin}"))
         };
         Entry::CreateKeyspace { keyspace }
     };
-    let keeps = Keyspace { kind: KeyspaceKind::Causal, ..super::keyspace("siblings", 3, 2, 2) };
+    let keeps = Keyspace { mode: KeyspaceMode::Causal, ..super::keyspace("siblings", 3, 2, 2) };
     apply(&mut state, &[made("carts", Role::ReadMerger, 3), made("counts", Role::DataType, 5)]);
     apply(&mut state, &[Entry::CreateKeyspace { keyspace: keeps }]);
     let invalid = [
@@ -413,7 +413,7 @@ fn only_an_armed_plugin_with_the_resolvers_role_can_shadow_a_keyspace() {
     assert!(matches!(refused(&state, &shadow(9, "default", true)), Refusal::PluginUnknown(_)));
     assert!(matches!(refused(&state, &shadow(1, "nowhere", true)), Refusal::KeyspaceUnknown(_)));
     apply(&mut state, &[shadow(4, "carts", true)]);
-    let keeps = Keyspace { name: "carts".into(), kind: KeyspaceKind::Causal, ..super::keyspace("carts", 3, 2, 2) };
+    let keeps = Keyspace { name: "carts".into(), mode: KeyspaceMode::Causal, ..super::keyspace("carts", 3, 2, 2) };
     apply(&mut state, &[Entry::AlterKeyspace { keyspace: keeps }]);
     assert!(state.shadows.is_empty(), "a read merger can't shadow a resolver that keeps siblings");
 }
@@ -531,7 +531,7 @@ fn only_a_usable_inspector_is_a_validator_and_it_is_nothing_else() {
     assert!(text(&state, shadow(2, DEFAULT_KEYSPACE, true)).contains("is an inspector"));
     refused(&state, &alter_to(2, "2.0.0"));
     refused(&state, &Entry::AlterKeyspace { keyspace: Keyspace { role: Role::Inspector, ..resolved_by(2, "2.0.0") } });
-    let typed = Keyspace { name: "hits".into(), role: Role::DataType, kind: KeyspaceKind::Causal, ..default() };
+    let typed = Keyspace { name: "hits".into(), role: Role::DataType, mode: KeyspaceMode::Causal, ..default() };
     assert!(text(&state, Entry::CreateValidated { keyspace: typed, validator: hash_of(2) }).contains("takes no puts"));
     let mut stopped = state.clone();
     apply(&mut stopped, &[quarantine(2, 1)]);

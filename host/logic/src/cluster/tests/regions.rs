@@ -29,7 +29,7 @@ fn remove(name: &str, dead: bool) -> Entry {
 
 fn create_linearizable(n: u8) -> Entry {
     let plain = keyspace("locks", n, n / 2 + 1, n / 2 + 1);
-    let keyspace = Keyspace { kind: KeyspaceKind::Linearizable, durability: Durability::Sync, ..plain };
+    let keyspace = Keyspace { mode: KeyspaceMode::Linearizable, durability: Durability::Sync, ..plain };
     Entry::CreateKeyspace { keyspace }
 }
 

@@ -5,9 +5,10 @@ use crate::model::id::{Key, NodeId};
 use crate::model::lineage;
 use crate::model::record::Record;
 use crate::model::version::Version;
-use crate::port::{Resolve, Role};
+use crate::port::{Resolve, ResolverHash};
+use crate::protocol::error::OpError;
 use crate::protocol::page::{Listed, Page, Span};
-use crate::replica;
+use crate::replica::{self, Reading};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -21,6 +22,8 @@ pub struct Interval {
     pub stop: Option<Bytes>,
     /// The keys on which the owners differ, with each owner's record, for read repair.
     pub differing: Vec<(Key, Vec<(NodeId, Record)>)>,
+    /// Why the value of one of the keys is unknown.
+    pub failure: Option<OpError>,
     /// Whether the key at `stop` can't be merged without the owners' tombstones.
     is_undecided_at_stop: bool,
 }
@@ -67,9 +70,11 @@ impl ListOp {
             merged.insert(engine_key, replica::merge(resolve, self.policy, records));
             interval.differing.extend(Key::from_engine_key(engine_key).map(|key| (key, held)));
         }
-        let mut add = |engine_key: &Bytes, record: &Record| {
-            interval.found.extend(self.visible_item(resolve, engine_key, record, wall_ms));
-        };
+        let mut add =
+            |engine_key: &Bytes, record: &Record| match self.visible_item(resolve, engine_key, record, wall_ms) {
+                Ok(found) => interval.found.extend(found),
+                Err(error) => drop(interval.failure.get_or_insert(error)),
+            };
         let lead = lead.rows.iter().filter(|row| read.contains(&row.engine_key));
         if merged.is_empty() {
             lead.for_each(|row| add(&row.engine_key, &row.record));
@@ -86,46 +91,54 @@ impl ListOp {
     }
 
     /// Converts a record into the item that the client sees. Returns `None` if the key must be left out of the results.
-    fn visible_item(&self, resolve: &dyn Resolve, engine_key: &Bytes, record: &Record, wall_ms: u64) -> Option<Found> {
-        if let Some(Watched::After(epoch)) = self.watched
-            && record.versions().iter().all(|version| version.epoch <= epoch)
-        {
-            return None;
-        }
-        if self.listing.show.is_stored() {
-            let key = Key::from_engine_key(engine_key)?;
-            let context = self.policy.causal.then(|| record.context());
-            let listed =
-                Listed { key, versions: record.versions().to_vec(), context, value_bytes: 0, is_excluded: false };
-            return Some(Found { engine_key: engine_key.clone(), listed, view: None });
-        }
-        let resolved;
-        let record = if record.versions().len() > 1 && self.policy.role == Role::Resolver {
-            resolved = replica::merge(resolve, self.policy, [record.clone()]);
-            &resolved
-        } else {
-            record
+    fn visible_item(
+        &self,
+        resolve: &dyn Resolve,
+        engine_key: &Bytes,
+        record: &Record,
+        wall_ms: u64,
+    ) -> Result<Option<Found>, OpError> {
+        let is_known = |epoch| record.versions().iter().all(|version| version.epoch <= epoch);
+        let key = Key::from_engine_key(engine_key);
+        let Some(key) = key.filter(|_| !matches!(self.watched, Some(Watched::After(epoch)) if is_known(epoch))) else {
+            return Ok(None);
         };
-        // If a resolver plugin merges the siblings, pass it the tombstones too. The plugin decides whether a delete
-        // wins.
-        let includes_deletes = self.policy.role.sees_values() && record.versions().len() > 1;
-        let visible = |v: &&Version| if includes_deletes { !v.is_expired(wall_ms) } else { !v.is_absent(wall_ms) };
-        let mut versions: Vec<Version> = if self.policy.typed() {
-            lineage::alive(record.versions(), wall_ms).cloned().collect()
-        } else {
-            record.versions().iter().filter(visible).cloned().collect()
-        };
-        if versions.iter().all(Version::is_tombstone) {
+        let is_stored = self.listing.show.is_stored();
+        let mut versions =
+            if is_stored { record.versions().to_vec() } else { self.visible_versions(resolve, &key, record, wall_ms)? };
+        if versions.is_empty() && !is_stored {
             if !self.shows_deletes() {
-                return None;
+                return Ok(None);
             }
-            let latest = record.versions().iter().max_by_key(|version| version.timestamp());
-            versions = latest.map(|latest| Version { value: None, ..latest.clone() }).into_iter().collect();
+            versions.extend(record.last_write().map(|latest| Version { value: None, ..latest.clone() }));
         }
-        let key = Key::from_engine_key(engine_key)?;
-        let context = (self.policy.causal && !self.policy.typed()).then(|| record.context());
+        let context = (self.policy.causal && (is_stored || !self.policy.typed())).then(|| record.context());
         let listed = Listed { key, versions, context, value_bytes: 0, is_excluded: false };
-        Some(Found { engine_key: engine_key.clone(), listed, view: None })
+        Ok(Some(Found { engine_key: engine_key.clone(), listed, view: None }))
+    }
+
+    /// The values of a record, or the versions from which the keyspace's plugin computes them.
+    fn visible_versions(
+        &self,
+        resolve: &dyn Resolve,
+        key: &Key,
+        record: &Record,
+        wall_ms: u64,
+    ) -> Result<Vec<Version>, OpError> {
+        let policy = self.policy;
+        if policy.typed() {
+            return Ok(lineage::living_states(record.versions(), wall_ms));
+        }
+        let reading = Reading::of(resolve, policy, [record.clone()]);
+        if !policy.role.sees_values() {
+            return reading.into_values(key, wall_ms);
+        }
+        let rivals = replica::rivals(policy, key, reading.record.into_versions(), wall_ms)?;
+        let has_value = rivals.iter().any(|version| !version.is_absent(wall_ms));
+        if rivals.len() > 1 && has_value && policy.resolver != ResolverHash::NONE {
+            return Ok(rivals);
+        }
+        replica::visible(policy, key, rivals, None, wall_ms)
     }
 }
 

@@ -29,7 +29,14 @@ impl WriteOp {
                 answer: self.plugin_answer.clone(),
             };
         }
-        Answer::Written { written: self.version.written, revision: None, acks, hints, context }
+        Answer::Written {
+            written: self.version.written,
+            revision: None,
+            acks,
+            hints,
+            context,
+            is_overruled: self.is_overruled,
+        }
     }
 
     /// The error for a write that reaches its deadline without a quorum.

@@ -27,7 +27,7 @@ fn op_for(replicas: ReplicaSet) -> WriteOp {
         lineage: Lineage::NONE,
         trail: None,
     };
-    let policy = Policy { resolver: ResolverHash([0; 32]), causal: false, role: Role::Resolver };
+    let policy = Policy { resolver: ResolverHash([0; 32]), causal: false, role: Role::Resolver, erases: false };
     WriteOp::new(key, (version, Context::default()), replicas, Durability::Sync, policy)
 }
 
@@ -40,7 +40,14 @@ fn a_write_succeeds_when_w_distinct_owners_acknowledge() {
     let done = op.answered(NodeId(3), &WriteOutcome::Stored);
     assert_eq!(
         done,
-        WriteStep::Done(Ok(Answer::Written { written: Hlc(9), revision: None, acks: 2, hints: 0, context: None }))
+        WriteStep::Done(Ok(Answer::Written {
+            written: Hlc(9),
+            revision: None,
+            acks: 2,
+            hints: 0,
+            context: None,
+            is_overruled: false
+        }))
     );
 }
 
@@ -100,7 +107,14 @@ fn only_as_many_fallbacks_are_chosen_as_the_quorum_needs() {
     let done = op.answered(NodeId(1), &WriteOutcome::Stored);
     assert_eq!(
         done,
-        WriteStep::Done(Ok(Answer::Written { written: Hlc(9), revision: None, acks: 1, hints: 1, context: None }))
+        WriteStep::Done(Ok(Answer::Written {
+            written: Hlc(9),
+            revision: None,
+            acks: 1,
+            hints: 1,
+            context: None,
+            is_overruled: false
+        }))
     );
     assert_eq!(op.owners_needing_hints().collect::<Vec<_>>(), [NodeId(3)], "node 2 already has a hint");
 }
@@ -183,7 +197,14 @@ fn a_write_that_a_majority_stored_keeps_its_timestamp() {
     let done = op.answered(NodeId(3), &WriteOutcome::Stored);
     assert_eq!(
         done,
-        WriteStep::Done(Ok(Answer::Written { written: Hlc(9), revision: None, acks: 3, hints: 0, context: None }))
+        WriteStep::Done(Ok(Answer::Written {
+            written: Hlc(9),
+            revision: None,
+            acks: 3,
+            hints: 0,
+            context: None,
+            is_overruled: false
+        }))
     );
 }
 

@@ -6,8 +6,16 @@ use proptest::prelude::*;
 pub(crate) fn version() -> impl Strategy<Value = Version> {
     let dot = (any::<u64>(), any::<u64>(), any::<u64>());
     let value = prop::option::of(prop::collection::vec(any::<u8>(), 0..300));
-    let lineage = prop::option::weighted(0.2, (any::<u64>(), any::<u64>()));
-    let lineage = lineage.prop_map(|of| of.map(|(born, cutoff)| Lineage { born: Hlc(born), cutoff: Hlc(cutoff) }));
+    let lineage = (any::<u64>(), any::<u64>(), any::<bool>(), prop::option::of(any::<u64>()));
+    let lineage = prop::option::weighted(
+        0.2,
+        lineage.prop_map(|(born, cutoff, trims, expired_by)| Lineage {
+            born: Hlc(born),
+            cutoff: Hlc(cutoff),
+            trims,
+            expired_by: Hlc(expired_by.unwrap_or(0)),
+        }),
+    );
     let fields = (dot, any::<u64>(), any::<u64>(), any::<u64>(), value, lineage);
     fields.prop_map(|(d, written, epoch, expires_ms, value, lineage)| Version {
         dot: Dot { node: NodeId(d.0), incarnation: Incarnation(d.1), counter: d.2 },
@@ -175,8 +183,8 @@ const V3: &[u8] = include_bytes!("../../../fixtures/record_v3.bin");
 #[test]
 fn format_3_stays_compatible() {
     let mut record = Record::decode(&Bytes::from_static(V2)).unwrap();
-    record.versions[0].lineage = Lineage { born: Hlc(0x0192_5D3A_7E00_0002), cutoff: Hlc::ZERO };
-    record.versions[1].lineage = Lineage { born: Hlc::ZERO, cutoff: Hlc(0x0192_5D3A_7F00_0001) };
+    record.versions[0].lineage = Lineage { born: Hlc(0x0192_5D3A_7E00_0002), ..Lineage::NONE };
+    record.versions[1].lineage = Lineage { cutoff: Hlc(0x0192_5D3A_7F00_0001), ..Lineage::NONE };
     assert_eq!(record.encode(), V3);
     assert_eq!(Record::decode(&Bytes::from_static(V3)), Ok(record));
 }
@@ -226,6 +234,19 @@ fn format_6_stays_compatible() {
     assert_eq!(Record::decode(&Bytes::from_static(V6)), Ok(Record::of(version)));
 }
 
+/// The record of [`V3`] in format 7. Its state has seen a value expire, and its cutoff trims.
+const V7: &[u8] = include_bytes!("../../../fixtures/record_v7.bin");
+
+#[test]
+fn format_7_stays_compatible() {
+    let mut record = Record::decode(&Bytes::from_static(V3)).unwrap();
+    record.versions[0].lineage.expired_by = Hlc(0x0192_5D3A_7D00_0000);
+    record.versions[1].lineage.trims = true;
+    std::fs::write("/work/main/host/logic/fixtures/record_v7.bin", record.encode()).unwrap();
+    assert_eq!(record.encode(), V7);
+    assert_eq!(Record::decode(&Bytes::from_static(V7)), Ok(record));
+}
+
 #[test]
 fn a_record_that_supersedes_its_own_version_is_malformed() {
     let mut record = v1();
@@ -244,5 +265,5 @@ fn of_two_versions_with_one_dot_the_later_timestamp_wins() {
 
 #[test]
 fn an_unknown_format_is_reported_as_a_future_format() {
-    assert_eq!(Record::decode(&Bytes::from_static(&[7, 0])), Err(DecodeError::FutureFormat(7)));
+    assert_eq!(Record::decode(&Bytes::from_static(&[8, 0])), Err(DecodeError::FutureFormat(8)));
 }

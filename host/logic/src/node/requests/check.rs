@@ -1,7 +1,7 @@
 //! Validates a request before it starts: its arguments, the rules of its keyspace, and the node's limits.
 
 use super::plugin::check_quarantine;
-use crate::cluster::{ANSWERS_LEVEL, BACKUP_LEVEL, INSPECTOR_LEVEL, Keyspace, PURGE_LEVEL, TOUCH_LEVEL};
+use crate::cluster::{ANSWERS_LEVEL, BACKUP_LEVEL, Feature, INSPECTOR_LEVEL, Keyspace, PURGE_LEVEL, TOUCH_LEVEL};
 use crate::model::context::Context;
 use crate::model::id::{Key, KeyspaceId, NodeId};
 use crate::node::Node;
@@ -55,7 +55,7 @@ impl Node {
             Operation::Put { key, value } => self.check_write(request, key, Some(value), request.context.as_ref()),
             Operation::Delete { key } => self.check_write(request, key, None, request.context.as_ref()),
             Operation::Touch { key } => self.check_touch(request, key),
-            Operation::Get { key } => self.check_plain(key).and_then(|()| self.check_key(request, key)),
+            Operation::Get { key } => self.require(key, Feature::Get).and_then(|()| self.check_key(request, key)),
             Operation::Batch { items } => self.check_batch(request, items, bytes),
             Operation::Apply { key, operation } => self.check_typed(request, key, "the operation", operation),
             Operation::View { key, query } => self.check_typed(request, key, "the question", query),
@@ -105,16 +105,9 @@ impl Node {
     fn check_typed(&self, request: &Request, key: &Key, what: &'static str, bytes: &Bytes) -> Result<(), OpError> {
         too_large(what, bytes.len(), self.value_bytes_max(request))?;
         self.check_key(request, key)?;
-        let keyspace = self.view.keyspace(key.keyspace)?;
-        if !keyspace.typed() {
-            return Err(OpError::Invalid(format!(
-                "keyspace {:?} has no data type, so it takes only put, get and delete. For other operations create a \
-                 keyspace with a data type: `mks keyspace create NAME --datatype pn-counter`",
-                keyspace.name
-            )));
-        }
+        self.require(key, Feature::Operation)?;
         if request.context.is_some() {
-            return Err(no_context());
+            self.require(key, Feature::Context)?;
         }
         self.check_lifetime(key, request.ttl_ms.max(request.expires_ms))
     }
@@ -153,21 +146,10 @@ impl Node {
 
     pub(super) fn check_touch(&self, request: &Request, key: &Key) -> Result<(), OpError> {
         self.check_key(request, key)?;
-        let keyspace @ Keyspace { name, resolver, .. } = self.view.keyspace(key.keyspace)?;
+        self.require(key, Feature::Touch)?;
+        let keyspace @ Keyspace { name, .. } = self.view.keyspace(key.keyspace)?;
         let invalid =
             |problem: &str, remedy: &str| Err(OpError::Invalid(format!("{problem}. Nothing was written; {remedy}")));
-        if !keyspace.takes_lifetimes() {
-            let problem = format!("keyspace {name:?} has the resolver {resolver}, so its values have no lifetimes");
-            return invalid(&problem, "use a keyspace with the resolver lww, or a linearizable one");
-        }
-        if keyspace.is_causal() {
-            let (kind, remedy) = match keyspace.typed() {
-                true => ("has a data type", "send the lifetime with an operation"),
-                false => ("is causal", "read the key, and put it with that context and the lifetime"),
-            };
-            let problem = format!("keyspace {name:?} {kind}, but a touch needs last-write-wins or a linearizable one");
-            return invalid(&problem, remedy);
-        }
         if request.ttl_ms.or(request.expires_ms).is_none() && keyspace.ttl_ms == 0 {
             let problem = format!("the touch has no lifetime, and keyspace {name:?} has no default");
             return invalid(&problem, "give a lifetime, or 0 to remove it (`--ttl never` in mks)");
@@ -194,16 +176,18 @@ impl Node {
     /// Rejects a condition outside a linearizable keyspace, and options that would weaken a linearizable write.
     fn check_ordering(&self, request: &Request, key: &Key, condition: Option<Condition>) -> Result<(), OpError> {
         let keyspace @ Keyspace { name, w, .. } = self.view.keyspace(key.keyspace)?;
+        if condition.is_some() {
+            self.require(key, Feature::Condition)?;
+        }
+        if request.sloppy && !request.operation.reads() {
+            self.require(key, Feature::Sloppy)?;
+        }
         if !keyspace.is_linearizable() {
-            return condition.map_or(Ok(()), |_| Err(OpError::Invalid(format!(
-                "keyspace {name:?} is not linearizable, so it takes no conditions. Nothing was written; use a keyspace \
-                 from `mks keyspace create NAME --linearizable`"
-            ))));
+            return Ok(());
         }
         let options = [
             (request.quorum.is_some_and(|quorum| quorum != *w), "w"),
             (request.durability == Some(Durability::Os), "durability"),
-            (request.sloppy, "sloppy"),
             (request.node_confirms.is_some(), "node_confirms"),
         ];
         let unfit = options
@@ -240,50 +224,32 @@ impl Node {
     ) -> Result<(), OpError> {
         too_large("the value", value.map_or(0, Bytes::len), self.value_bytes_max(request))?;
         self.check_key(request, key)?;
-        if value.is_none() && self.view.keyspace(key.keyspace)?.typed() {
-            return if context.is_some() { Err(no_context()) } else { self.check_level(PURGE_LEVEL) };
+        let keyspace = self.view.keyspace(key.keyspace)?;
+        self.require(key, if value.is_some() { Feature::Put } else { Feature::Delete })?;
+        if context.is_some() {
+            self.require(key, Feature::Context)?;
         }
-        self.check_plain(key)?;
+        if keyspace.typed() {
+            return self.check_level(PURGE_LEVEL);
+        }
         // A restored value keeps its expiry time, even if its keyspace has got another resolver since it was written.
         self.check_lifetime(key, request.ttl_ms.max(request.expires_ms).filter(|_| !request.origin.restores()))?;
-        match (self.view.keyspace(key.keyspace)?.is_causal(), context) {
-            (false, Some(_)) => Err(OpError::Invalid(
-                "this keyspace is not causal, so it takes no context. Nothing was written; send the write without one, \
-                 or create a causal keyspace"
-                    .into(),
-            )),
-            (true, None) if value.is_none() => Err(OpError::ContextNeeded),
-            _ => Ok(()),
-        }
+        let lacks_context = value.is_none() && context.is_none() && keyspace.kind().has(Feature::Context);
+        if lacks_context { Err(OpError::ContextNeeded) } else { Ok(()) }
     }
 
     /// Rejects a TTL or an expiry time if the keyspace does not support them.
     fn check_lifetime(&self, key: &Key, ms: Option<u64>) -> Result<(), OpError> {
-        let keyspace = self.view.keyspace(key.keyspace)?;
         if ms.is_none_or(|ms| ms == 0) {
             return Ok(());
         }
-        if !keyspace.takes_lifetimes() {
-            return Err(OpError::Invalid(format!(
-                "keyspace {:?} has the resolver {}, with which an expired value could win over a later one. Nothing \
-                 was written; send the write without a lifetime",
-                keyspace.name, keyspace.resolver
-            )));
-        }
-        if keyspace.typed() { self.check_level(PURGE_LEVEL) } else { Ok(()) }
+        self.require(key, Feature::Ttl)?;
+        if self.view.keyspace(key.keyspace)?.typed() { self.check_level(PURGE_LEVEL) } else { Ok(()) }
     }
 
-    /// Rejects a plain put or get if the keyspace stores CRDTs, which clients must access through CRDT operations.
-    fn check_plain(&self, key: &Key) -> Result<(), OpError> {
-        let keyspace = self.view.keyspace(key.keyspace)?;
-        if !keyspace.typed() {
-            return Ok(());
-        }
-        Err(OpError::Invalid(format!(
-            "keyspace {:?} has the data type {}, so it takes no put or get. Change its values with Apply (`mks \
-             apply`), and read them with View (`mks view`)",
-            keyspace.name, keyspace.resolver
-        )))
+    /// Rejects a feature that the kind of the key's keyspace lacks.
+    fn require(&self, key: &Key, feature: Feature) -> Result<(), OpError> {
+        self.view.keyspace(key.keyspace)?.require(feature).map_err(OpError::Invalid)
     }
 
     fn check_key(&self, request: &Request, key: &Key) -> Result<(), OpError> {
@@ -340,10 +306,6 @@ fn check_reach(request: &Request) -> Result<(), OpError> {
 
 fn not_sloppy(what: &str) -> OpError {
     OpError::Invalid(format!("{what} must read from the owners. Nothing was written; send it without `sloppy`"))
-}
-
-fn no_context() -> OpError {
-    OpError::Invalid("a write to a data type takes no context; nothing was done. Send the write without one".into())
 }
 
 fn too_large(what: &'static str, bytes: usize, max: usize) -> Result<(), OpError> {

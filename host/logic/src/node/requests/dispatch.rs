@@ -5,6 +5,7 @@ pub(crate) mod validation;
 
 use super::plugin::PluginCall;
 use super::write::Update;
+use crate::cluster::KeyspaceKind;
 use crate::coordinator::batch::BatchOp;
 use crate::coordinator::quorum::QuorumOptions;
 use crate::coordinator::retry::item_id;
@@ -71,6 +72,9 @@ impl Node {
             request.quorum = options.quorum;
             request.reach = options.reach;
         }
+        if self.follows_delete_abroad(&request) {
+            request.reach = Reach::All;
+        }
         // A watch follows the owners of its own region. The writes of other regions arrive there.
         if matches!(request.operation, Operation::Watch(_)) {
             request.reach = Reach::Own;
@@ -117,6 +121,14 @@ impl Node {
         }
     }
 
+    /// Whether a put may follow an erasing delete that its session has made in another region. The owners at home could
+    /// still have the deleted value, and let it win.
+    fn follows_delete_abroad(&self, request: &Request) -> bool {
+        let (Operation::Put { key, .. }, Some(session)) = (&request.operation, &request.session) else { return false };
+        let erases = self.view.keyspace(key.keyspace).is_ok_and(|known| known.kind() == KeyspaceKind::ErasingResolver);
+        erases && !request.sloppy && session.has_left(request.reach.home(&self.view.state, self.view.me))
+    }
+
     /// The quorum with which a read for `request` meets the guarantees of its session, if it has one.
     pub(crate) fn options_in_session(
         &self,
@@ -131,7 +143,7 @@ impl Node {
         QuorumOptions { quorum, zones_min: None, reach: if needs_all_regions { Reach::All } else { reach } }
     }
 
-    /// The latest timestamp that the client's session has seen for `key`. Zero if the request has no session token.
+    /// The timestamp that a read of `key` must find for the client's session. Zero if the request has no session token.
     pub(crate) fn session_timestamp(&self, request: &Request, key: &Key) -> Hlc {
         request.session.as_ref().map_or(Hlc::ZERO, |session| session.timestamp_min(&self.view.state, key))
     }

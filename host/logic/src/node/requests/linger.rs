@@ -117,6 +117,8 @@ impl Node {
             self.send_write(step, tag, Some(owner));
         } else if op.unanswered().next().is_none() {
             self.end_op(step, tag, Ending::Success);
+        } else {
+            self.inform_owners(step, tag);
         }
     }
 

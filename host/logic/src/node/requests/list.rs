@@ -16,7 +16,7 @@ use crate::model::version::{Version, value_digest};
 use crate::node::placement::Readers;
 use crate::node::shared::jobs::JobFor;
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
-use crate::port::{Policy, ResolveError, ResolverHash, Role, TypeError};
+use crate::port::{Policy, ResolveError, ResolverHash, Role, States, TypeError};
 use crate::protocol::answer::Answer;
 use crate::protocol::error::OpError;
 use crate::protocol::event::Effect;
@@ -167,7 +167,7 @@ impl Node {
     fn merge_pages(&mut self, step: &mut Step<'_>, tag: Tag) {
         let Some(Op { kind: OpKind::List(op), waiter, .. }) = self.ops.get_mut(&tag) else { return };
         let waiter = *waiter;
-        let Interval { found, stop, differing, .. } =
+        let Interval { found, stop, differing, failure, .. } =
             op.interval(step.resolve, self.view.time_passed(step.now).unix_ms());
         let policy = op.policy();
         let show = op.listing().show;
@@ -177,6 +177,9 @@ impl Node {
                 Waiter::Watch(poll) => self.catch_up(step, poll, policy, &key, &held),
                 _ => self.repair_listed(step, policy, key, held),
             }
+        }
+        if let Some(error) = failure {
+            return self.finish(step, tag, Err(error));
         }
         let inputs_of = |Found { listed: Listed { key, versions, .. }, .. }: &Found| {
             let view =
@@ -224,6 +227,7 @@ impl Node {
         if let PluginOutput::Inspect(findings) = output {
             return self.on_filtered(step, tag, findings);
         }
+        let wall_ms = self.view.time_passed(step.now).unix_ms();
         let Some(Op { kind: OpKind::List(op), .. }) = self.ops.get_mut(&tag) else { return };
         let policy = op.policy();
         let show = op.listing().show;
@@ -249,19 +253,22 @@ impl Node {
                 (Some(PluginOutput::View(Err(error))), _) if !matches!(error, TypeError::NoSpace(_)) => {
                     return self.finish(step, tag, Err(OpError::Type { error }));
                 }
-                (Some(PluginOutput::Merge(Ok(merged))), _) => {
-                    listed.versions = replica::resolved(core::mem::take(&mut listed.versions), merged);
-                }
                 // This node has no memory to run the plugin now. The same request may succeed a moment later.
                 (Some(PluginOutput::View(Err(_))), _)
                 | (Some(PluginOutput::Merge(Err(ResolveError::NoSpace(_)))), Role::WriteMerger) => {
                     return self.reject_busy(step, tag);
                 }
-                // The conflict resolver plugin failed for this key of the listing. Return the key's unmerged siblings,
-                // as a get does.
-                _ => {}
+                (output, _) => {
+                    let is_overloaded = matches!(output, Some(PluginOutput::Merge(Err(ResolveError::NoSpace(_)))));
+                    let merged = if let Some(PluginOutput::Merge(merged)) = output { merged.ok() } else { None };
+                    match replica::visible(policy, &listed.key, core::mem::take(&mut listed.versions), merged, wall_ms)
+                    {
+                        Ok(values) => listed.versions = values,
+                        Err(_) if is_overloaded => return self.reject_busy(step, tag),
+                        Err(error) => return self.finish(step, tag, Err(error)),
+                    }
+                }
             }
-            listed.versions.retain(|version| !version.is_tombstone());
         }
         found.retain(|found| shows_deletes || !found.listed.versions.is_empty());
         self.filter_page(step, tag, found, stop);
@@ -307,10 +314,10 @@ fn plugin_input(policy: Policy, show: Show, key: &Key, versions: &[Version]) -> 
         return None;
     }
     if policy.typed() {
-        let states = versions.iter().filter_map(|version| version.value.clone()).collect();
+        let states = States::of(versions);
         return match show {
             Show::Values => Some(PluginInput::View { states, text: Bytes::new() }),
-            Show::States => (versions.len() > 1).then_some(PluginInput::Join(states)),
+            Show::States => states.single().is_none().then_some(PluginInput::Join(states)),
             Show::Keys | Show::PartitionKeys | Show::Count | Show::Stored { .. } => None,
         };
     }

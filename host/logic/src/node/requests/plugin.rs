@@ -7,16 +7,14 @@
 //! Plugin calls may be slow, so they run elsewhere: operations on the writer thread ([`crate::replica`]), and reads as
 //! a [`Job::Plugin`].
 //!
-//! If a resolver fails during a read:
-//! - Merge-on-read: the client gets the unmerged siblings.
-//! - Merge-on-write: a timeout or overload fails the read. These clients expect one value, and the siblings could
-//!   include a deleted one.
+//! If a resolver fails during a read, [`replica::visible`] decides between siblings and an error. Under a resolver that
+//! merges at write, a timeout or an overload is always an error, because a retry may succeed.
 
 mod lifetimes;
 
 use super::dedup::DedupResult;
 use super::write::{ApplyInput, Update};
-use crate::cluster::Keyspace;
+use crate::cluster::{Feature, Keyspace, WhileFailing};
 use crate::coordinator::quorum::QuorumOptions;
 use crate::model::context::Context;
 use crate::model::id::{Epoch, Key};
@@ -27,7 +25,7 @@ use crate::model::version::Version;
 use crate::node::op_table::prefer_unknown;
 use crate::node::shared::jobs::JobFor;
 use crate::node::{Client, Node, Op, OpKind, Step, Waiter};
-use crate::port::{Policy, ResolveError, ResolverHash, Role, TypeError};
+use crate::port::{Merged, Policy, ResolveError, ResolverHash, Role, States, TypeError};
 use crate::protocol::answer::{Answer, Reply};
 use crate::protocol::error::OpError;
 use crate::protocol::event::Effect;
@@ -37,6 +35,7 @@ use crate::protocol::operation::Operation;
 use crate::protocol::request::Request;
 use crate::replica;
 use alloc::boxed::Box;
+use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -112,8 +111,7 @@ impl Node {
         check_quarantine(keyspace)?;
         let (quorum, timestamp_min) = match call {
             PluginCall::Merge | PluginCall::View(_) => (QuorumOptions::of(&request), Hlc::ZERO),
-            PluginCall::Apply(..) => (QuorumOptions { reach: request.reach, ..QuorumOptions::default() }, Hlc::ZERO),
-            PluginCall::Touch | PluginCall::KeepTtl(_) => self.read_in_session(&request, &key),
+            PluginCall::Apply(..) | PluginCall::Touch | PluginCall::KeepTtl(_) => self.read_in_session(&request, &key),
         };
         let is_linearizable = self.linearizable_key(&request).is_some();
         let merges = matches!(call, PluginCall::Merge);
@@ -221,8 +219,7 @@ impl Node {
 
     /// Calls the data type plugin to answer a client's query on the CRDT states that a quorum read returned.
     fn start_view(&mut self, step: &mut Step<'_>, tag: Tag, versions: &[Version], text: Bytes) {
-        let alive = lineage::alive(versions, self.view.time_passed(step.now).unix_ms());
-        let states: Vec<Bytes> = alive.filter_map(|version| version.value.clone()).collect();
+        let states = States::of(&lineage::living_states(versions, self.view.time_passed(step.now).unix_ms()));
         let Some(policy) = self.plugin_policy(tag).filter(|_| !states.is_empty()) else {
             return self.finish(step, tag, Ok(Answer::Viewed { answer: None }));
         };
@@ -236,18 +233,41 @@ impl Node {
     fn start_merge(&mut self, step: &mut Step<'_>, tag: Tag, versions: Vec<Version>, context: Option<Context>) {
         let policy = self.plugin_policy(tag).filter(|policy| policy.role.sees_values());
         let resolver = policy.map_or(ResolverHash::NONE, |policy| policy.resolver);
-        let has_values = versions.iter().any(|version| !version.is_tombstone());
+        let wall_ms = self.view.time_passed(step.now).unix_ms();
+        let has_values = versions.iter().any(|version| !version.is_absent(wall_ms));
         let needs_merge = versions.len() > 1 && has_values && resolver != ResolverHash::NONE;
         let is_busy = needs_merge && self.disk_is_busy();
         if is_busy && policy.is_some_and(|policy| policy.role == Role::WriteMerger) {
             return self.reject_busy(step, tag);
         }
-        let Some(Op { kind: OpKind::Plugin(op), .. }) = self.ops.get(&tag) else { return impossible() };
         if !needs_merge || is_busy {
-            return self.finish(step, tag, Ok(found_answer(versions, context)));
+            let lack = if is_busy { ResolveError::NoSpace(String::new()) } else { ResolveError::Unknown(resolver) };
+            return self.finish_merge(step, tag, versions, context, Err(lack));
         }
+        let Some(Op { kind: OpKind::Plugin(op), .. }) = self.ops.get(&tag) else { return impossible() };
         let input = PluginInput::Merge(Box::new(replica::siblings(&op.key, &versions)));
         self.call_plugin(step, tag, resolver, input, PendingCall::Merge { versions, context });
+    }
+
+    /// Answers a get with what the resolver has made of the `rivals`.
+    fn finish_merge(
+        &mut self,
+        step: &mut Step<'_>,
+        tag: Tag,
+        rivals: Vec<Version>,
+        context: Option<Context>,
+        merged: Result<Merged, ResolveError>,
+    ) {
+        let Some(Op { kind: OpKind::Plugin(op), .. }) = self.ops.get(&tag) else { return impossible() };
+        let wall_ms = self.view.time_passed(step.now).unix_ms();
+        let is_overloaded = matches!(merged, Err(ResolveError::NoSpace(_)));
+        let visible = |keyspace: &Keyspace| replica::visible(keyspace.policy(), &op.key, rivals, merged.ok(), wall_ms);
+        match self.view.keyspace(op.key.keyspace).and_then(visible) {
+            Err(OpError::NoVerdict { .. }) if is_overloaded => self.reject_busy(step, tag),
+            values => {
+                self.finish(step, tag, values.map(|versions| Answer::Found { versions, context, latest: Hlc::ZERO }))
+            }
+        }
     }
 
     fn call_plugin(
@@ -291,10 +311,9 @@ impl Node {
             }
             (Some(PendingCall::View), PluginOutput::View(Ok(answer))) => Ok(Answer::Viewed { answer: Some(answer) }),
             (Some(PendingCall::View), PluginOutput::View(Err(error))) => Err(OpError::Type { error }),
-            (Some(PendingCall::Merge { versions, context }), PluginOutput::Merge(Ok(merged))) => {
-                Ok(found_answer(replica::resolved(versions, merged), context))
+            (Some(PendingCall::Merge { versions, context }), PluginOutput::Merge(merged)) => {
+                return self.finish_merge(step, tag, versions, context, merged);
             }
-            (Some(PendingCall::Merge { versions, context }), _) => Ok(found_answer(versions, context)),
             _ => return,
         };
         self.finish(step, tag, reply);
@@ -306,7 +325,7 @@ impl Node {
         let Some(Op { kind: OpKind::Plugin(op), .. }) = self.ops.get_mut(&tag) else { return impossible() };
         match op.pending.take() {
             Some(PendingCall::Merge { versions, context }) if !by_owners => {
-                self.finish(step, tag, Ok(found_answer(versions, context)));
+                self.finish_merge(step, tag, versions, context, Err(ResolveError::NoSpace(String::new())));
             }
             _ => self.reject_busy(step, tag),
         }
@@ -332,15 +351,10 @@ impl Node {
 
 /// Fails if the keyspace's data type plugin is quarantined: stopped on all nodes after repeated failures.
 pub(crate) fn check_quarantine(keyspace: &Keyspace) -> Result<(), OpError> {
-    let usable = !keyspace.typed() || !keyspace.quarantined;
+    let usable =
+        !keyspace.quarantined || keyspace.kind().while_plugin_fails(Feature::Operation) != WhileFailing::Refused;
     let error = || OpError::Type { error: TypeError::Quarantined(keyspace.resolver.clone()) };
     if usable { Ok(()) } else { Err(error()) }
-}
-
-/// The answer to a get: the versions without tombstones.
-fn found_answer(versions: Vec<Version>, context: Option<Context>) -> Answer {
-    let versions = versions.into_iter().filter(|version| !version.is_tombstone()).collect();
-    Answer::Found { versions, context, latest: Hlc::ZERO }
 }
 
 /// How this node handled an earlier attempt of a retried CRDT operation: it forwarded or coordinated the attempt.

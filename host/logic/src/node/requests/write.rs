@@ -6,12 +6,13 @@ mod sloppy;
 mod remote;
 
 use super::dedup::DedupResult;
-use crate::cluster::{Keyspace, Nodes, PURGE_LEVEL, RingDigest};
+use crate::cluster::{Feature, Keyspace, Nodes, RingDigest};
 use crate::coordinator::put::{self, ReplicaSet, WriteOp};
 use crate::coordinator::quorum::QuorumOptions;
 use crate::coordinator::retry::{Seen, WriteIdentity, fingerprint, touch_fingerprint};
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
+use crate::model::erasure;
 use crate::model::id::{Dot, Epoch, Key, NodeId};
 use crate::model::impossible::impossible;
 use crate::model::time::Hlc;
@@ -96,7 +97,7 @@ struct PreparedWrite {
 
 /// When the value of a put expires, in Unix milliseconds. Zero means never.
 pub(super) fn expiry_ms(request: &Request, keyspace: &Keyspace, now: CheckedTime) -> u64 {
-    if !keyspace.takes_lifetimes() && !request.origin.restores() {
+    if !keyspace.kind().has(Feature::Ttl) && !request.origin.restores() {
         return 0;
     }
     request.expires_ms.unwrap_or_else(|| match request.ttl_ms.unwrap_or(keyspace.ttl_ms) {
@@ -139,7 +140,10 @@ impl Node {
         let original = if let Update::Touch(original) = &update { Some(original.clone()) } else { None };
         let PreparedWrite { value, expires_ms, superseded, apply, receipt, claim, began, write_hash } =
             self.prepare_write(now, request, keyspace, key, update);
-        let version = self.new_version(step, value, expires_ms, policy, self.session_timestamp(request, key));
+        // The write follows what its session has seen. An operation also follows the states that it builds on.
+        let of_session = request.session.as_ref().and_then(|session| session.latest(key));
+        let of_states = apply.iter().flat_map(|apply| &apply.seen).map(|state| state.written).max();
+        let version = self.new_version(step, value, expires_ms, policy, of_session.max(of_states).unwrap_or_default());
         let mut op = Box::new(WriteOp::new(key.clone(), (version, superseded), replicas, durability, policy));
         op.restores = request.origin.restores();
         if let Some(after) = request.backdated_after {
@@ -244,7 +248,7 @@ impl Node {
             connection: request.connection,
             wall_ms: now.unix_ms(),
             keeps_expiry: request.ttl_ms.or(request.expires_ms).is_none() && keyspace.ttl_ms == 0,
-            with_lineage: self.view.state.level >= PURGE_LEVEL,
+            level: self.view.state.level,
             closed_at: restore.map(|restore| Hlc::from_ms(restore.since_ms)),
             ..Apply::new(action)
         }
@@ -312,16 +316,12 @@ impl Node {
         let digest = value_digest(value.as_deref());
         let unallocated = Dot { node: self.view.me, incarnation: self.view.incarnation, counter: 0 };
         let dot = if policy.causal { unallocated } else { self.next_dot() };
-        Version {
-            dot,
-            written,
-            epoch: self.view.state.epoch,
-            expires_ms,
-            digest,
-            value,
-            lineage: Lineage::NONE,
-            trail: None,
-        }
+        let lineage = if policy.erases && !policy.causal {
+            erasure::lineage_of_write(self.view.cluster_time(step.now).unix_ms(), Hlc::ZERO)
+        } else {
+            Lineage::NONE
+        };
+        Version { dot, written, epoch: self.view.state.epoch, expires_ms, digest, value, lineage, trail: None }
     }
 
     /// Sends a write to all owners that have not answered, or only to the given owner.
@@ -430,6 +430,14 @@ impl Node {
                 self.reject_busy(step, tag);
             }
             put::WriteStep::Done(reply) => self.finish(step, tag, reply),
+        }
+        self.inform_owners(step, tag);
+    }
+
+    /// Sends a put again to the owners that have judged it without knowing of a delete.
+    pub(crate) fn inform_owners(&mut self, step: &mut Step<'_>, tag: Tag) {
+        if let Some(Op { kind: OpKind::Write { op, .. }, .. }) = self.ops.get_mut(&tag) {
+            op.take_uninformed().into_iter().for_each(|owner| self.send_write(step, tag, Some(owner)));
         }
     }
 

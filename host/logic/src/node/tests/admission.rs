@@ -2,7 +2,7 @@
 
 use super::coordinator::{N2, N3, acks, get, put, solo};
 use super::solo::{Solo, own_read, own_write, reply, sends, tag, timestamp, write_of};
-use crate::cluster::{KeyspaceKind, LEVEL, MemberState};
+use crate::cluster::{KeyspaceMode, LEVEL, MemberState};
 use crate::model::id::{Incarnation, Key, KeyspaceId, NodeId};
 use crate::model::limits::Limits;
 use crate::model::record::Record;
@@ -84,7 +84,7 @@ fn a_node_at_its_operation_limit_is_busy_until_an_operation_ends() {
 #[test]
 fn queries_that_a_node_takes_over_stay_within_its_operation_limit() {
     let (mut state, key) = (formed(3, (3, 2, 2)), Key { keyspace: TALLIES, ..key("k") });
-    state.keyspaces.get_mut(&TALLIES).unwrap().kind = KeyspaceKind::Linearizable;
+    state.keyspaces.get_mut(&TALLIES).unwrap().mode = KeyspaceMode::Linearizable;
     let owners = owners(&state, &key);
     let mut solo = Solo::bounded(owners[1].0, &state, Limits { operations_max: 4, ..Limits::default() });
     for _ in 0..4 {

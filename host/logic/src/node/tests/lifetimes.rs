@@ -1,6 +1,6 @@
 //! Tests touches, and puts that keep a lifetime, in a cluster of three nodes.
 
-use crate::cluster::{Entry, Keyspace, KeyspaceKind, LEVEL, TOUCH_LEVEL};
+use crate::cluster::{Entry, Keyspace, KeyspaceMode, LEVEL, TOUCH_LEVEL};
 use crate::model::id::{Epoch, Key, KeyspaceId, NodeId};
 use crate::model::limits::Limits;
 use crate::model::record::Record;
@@ -24,7 +24,7 @@ fn cluster() -> (TestCluster, KeyspaceId) {
     let mut cluster = TestCluster::new(&Limits { sync_period_ms: 1 << 40, ..Limits::default() });
     cluster.state.level = LEVEL;
     let keyspace =
-        Keyspace { name: "locks".into(), kind: KeyspaceKind::Linearizable, ..cluster.state.keyspaces[&LWW].clone() };
+        Keyspace { name: "locks".into(), mode: KeyspaceMode::Linearizable, ..cluster.state.keyspaces[&LWW].clone() };
     cluster.apply(&Entry::CreateKeyspace { keyspace });
     let locks = cluster.state.keyspace("locks").expect("it was created").0;
     (cluster, locks)

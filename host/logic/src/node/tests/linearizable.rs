@@ -2,7 +2,7 @@
 
 mod offers;
 
-use crate::cluster::{Entry, Keyspace, KeyspaceKind, LEVEL, LINEARIZABLE_LEVEL, Refusal};
+use crate::cluster::{Entry, Keyspace, KeyspaceMode, LEVEL, LINEARIZABLE_LEVEL, Refusal};
 use crate::model::id::{Key, NodeId};
 use crate::model::limits::Limits;
 use crate::model::time::Hlc;
@@ -19,7 +19,7 @@ use crate::protocol::timing::DiskDelay;
 use crate::testing::{LWW, formed, key, owners};
 
 fn definition() -> Keyspace {
-    Keyspace { name: "locks".into(), kind: KeyspaceKind::Linearizable, ..formed(3, (3, 2, 2)).keyspaces[&LWW].clone() }
+    Keyspace { name: "locks".into(), mode: KeyspaceMode::Linearizable, ..formed(3, (3, 2, 2)).keyspaces[&LWW].clone() }
 }
 
 /// A cluster with one key in a linearizable keyspace.

@@ -2,7 +2,7 @@
 
 use super::backups::{cluster, put, run};
 use crate::backup::{Attempt, KeyRestore, Progress, Restored, Undo};
-use crate::cluster::{BackupChange, BeginRestore, Entry, Keyspace, KeyspaceKind, RestoreMode};
+use crate::cluster::{BackupChange, BeginRestore, Entry, Keyspace, KeyspaceMode, RestoreMode};
 use crate::model::id::{Key, KeyspaceId, NodeId};
 use crate::model::limits::Limits;
 use crate::model::record::Record;
@@ -72,7 +72,7 @@ fn undo(cluster: &mut TestCluster, key: &Key, mode: RestoreMode, is_dry_run: boo
 /// Adds a linearizable keyspace.
 fn add_locks(cluster: &mut TestCluster, clock: Hlc) -> KeyspaceId {
     let locks =
-        Keyspace { name: "locks".into(), kind: KeyspaceKind::Linearizable, ..cluster.state.keyspaces[&LWW].clone() };
+        Keyspace { name: "locks".into(), mode: KeyspaceMode::Linearizable, ..cluster.state.keyspaces[&LWW].clone() };
     close(cluster, locks, RestoreMode::Over, clock);
     let id = cluster.state.keyspace("locks").unwrap().0;
     open(cluster, id);

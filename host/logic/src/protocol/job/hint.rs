@@ -47,6 +47,7 @@ pub struct HintJob {
 
 /// The kinds of disk work on hints.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly all jobs store a hint")]
 pub enum HintWork {
     /// Count the stored hints of each owner. The node requests this once, before other work on hints.
     Count,

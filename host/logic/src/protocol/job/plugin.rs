@@ -6,7 +6,7 @@ use crate::model::id::Key;
 use crate::model::time::MonoUs;
 use crate::port::{
     DataTypes, Finding, InspectError, InspectedRow, Inspectors, Merged, Resolve, ResolveError, ResolverHash, Siblings,
-    TypeError,
+    States, TypeError,
 };
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -30,13 +30,13 @@ pub enum PluginInput {
     /// A client's query on a CRDT. The replicas' states are merged, and the query runs on the result.
     View {
         /// The CRDT states that the read quorum returned, at least one.
-        states: Vec<Bytes>,
+        states: States,
         /// The client's query, in the data type's own format.
         text: Bytes,
     },
     /// Concurrent CRDT states of one key, to be merged into one state for a data export. The result is a
     /// [`PluginOutput::View`].
-    Join(Vec<Bytes>),
+    Join(States),
     /// Two or more siblings that a resolver must merge for a read.
     Merge(Box<Siblings>),
     /// The values that a validator or a filter must decide about.
@@ -49,15 +49,12 @@ impl PluginInput {
     /// Returns the total size in bytes of the states or values that this call passes to the plugin.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let values = match self {
-            Self::View { states, .. } | Self::Join(states) => states,
-            Self::Merge(siblings) => &siblings.values,
-            Self::Inspect { argument, rows } => {
-                return argument.len() + rows.iter().map(InspectedRow::bytes).sum::<usize>();
-            }
-            Self::Many(inputs) => return inputs.iter().map(Self::bytes).sum(),
-        };
-        values.iter().map(Bytes::len).sum()
+        match self {
+            Self::View { states, .. } | Self::Join(states) => states.bytes(),
+            Self::Merge(siblings) => siblings.values.iter().map(Bytes::len).sum(),
+            Self::Inspect { argument, rows } => argument.len() + rows.iter().map(InspectedRow::bytes).sum::<usize>(),
+            Self::Many(inputs) => inputs.iter().map(Self::bytes).sum(),
+        }
     }
 
     fn call(
@@ -68,8 +65,12 @@ impl PluginInput {
         inspectors: &dyn Inspectors,
     ) -> PluginOutput {
         match self {
-            Self::View { states, text } => PluginOutput::View(types.view(plugin, states, text)),
-            Self::Join(states) => PluginOutput::View(types.join(plugin, states)),
+            Self::View { states, text } => {
+                PluginOutput::View(states.trimmed(types, plugin).and_then(|states| types.view(plugin, &states, text)))
+            }
+            Self::Join(states) => {
+                PluginOutput::View(states.trimmed(types, plugin).and_then(|states| types.join(plugin, &states)))
+            }
             Self::Merge(siblings) => PluginOutput::Merge(resolve.merge(plugin, siblings)),
             Self::Inspect { argument, rows } => PluginOutput::Inspect(inspectors.inspect(plugin, argument, rows)),
             Self::Many(inputs) => {

@@ -74,9 +74,8 @@ pub struct Apply {
     pub wall_ms: u64,
     /// Whether an existing value keeps its expiry. True if neither the request nor the keyspace sets a lifetime.
     pub keeps_expiry: bool,
-    /// Whether a new CRDT value stores its creation time, which lets a delete also remove concurrent states. True once
-    /// all members can read that format.
-    pub with_lineage: bool,
+    /// The cluster's feature level, which decides what the new version's lineage may hold.
+    pub level: u32,
     /// When a restore has closed the keyspace. All its attempts to replace a value share this cutoff. So an attempt
     /// that has failed, and spreads later, removes no operation that followed the restore.
     pub closed_at: Option<Hlc>,
@@ -95,7 +94,7 @@ impl Apply {
             connection: 0,
             wall_ms: 0,
             keeps_expiry: false,
-            with_lineage: false,
+            level: 0,
             closed_at: None,
             until: None,
         }

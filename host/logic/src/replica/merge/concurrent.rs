@@ -2,7 +2,7 @@
 //!
 //! Only a causal keyspace knows which versions a writer has read. Elsewhere a concurrent write looks like an overwrite.
 
-use super::resolve::siblings;
+use super::reads::siblings;
 use crate::index::metadata::Row;
 use crate::model::id::{Dot, NodeId};
 use crate::model::version::Version;

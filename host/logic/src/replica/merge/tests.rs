@@ -58,7 +58,7 @@ fn a_group_resolves_all_its_keys_in_one_commit() {
     let jobs = [put("a", 1, 10), put("b", 1, 10), put("a", 2, 11), put("b", 2, 12)];
     let (outcomes, stats) = commit_group(&disk, FakeResolver::Work, &jobs);
     assert_eq!(outcomes, vec![WriteOutcome::Stored; 4]);
-    assert_eq!(stats, MergeStats { conflicts: 2, unresolved: 0, written: 2, concurrent: Vec::new() });
+    assert_eq!(stats, MergeStats { conflicts: 2, unresolved: 0, written: 2, ..MergeStats::default() });
     let disk_stats = disk.stats();
     assert_eq!((disk_stats.batches, disk_stats.fsyncs), (1, 1));
     assert_eq!(versions_of(&disk, "a"), [jobs[2].version.clone()]);
@@ -313,7 +313,7 @@ fn each_keyspace_uses_its_own_resolver() {
     let plugin = formed(1, (1, 1, 1)).keyspaces[&FIRST].resolver_hash;
     let first = |mut job: WriteJob| {
         job.key.keyspace = FIRST;
-        WriteJob { policy: Policy { resolver: plugin, causal: false, role: Role::Resolver }, ..job }
+        WriteJob { policy: Policy { resolver: plugin, causal: false, role: Role::Resolver, erases: false }, ..job }
     };
     let jobs = [first(put("k", 1, 10)), put("k", 1, 10), first(put("k", 2, 11)), put("k", 2, 11)];
     let (outcomes, _) = commit_group(&disk, FakeResolver::Work, &jobs);

@@ -2,16 +2,17 @@
 
 use super::Ports;
 use super::working_copy::WorkingCopy;
+use crate::cluster::{PURGE_LEVEL, TRIM_LEVEL};
 use crate::index::digest;
 use crate::index::dots::Allocated;
 use crate::index::receipt::{self, Receipt};
 use crate::model::context::Context;
-use crate::model::id::Dot;
-use crate::model::lineage;
+use crate::model::id::{Dot, Incarnation};
+use crate::model::lineage::{self, Cutoffs};
 use crate::model::record::Record;
 use crate::model::time::Hlc;
 use crate::model::version::{Lineage, Version, value_digest};
-use crate::port::{NewState, StoreError, TypeError};
+use crate::port::{NewState, States, StoreError, TypeError};
 use crate::protocol::job::{Apply, ApplyAction, WriteJob};
 use crate::protocol::message::{Refused, WriteOutcome};
 use crate::replica::shadow::{Called, ShadowCollector};
@@ -30,28 +31,42 @@ struct TypedWrite<'a> {
 /// The current value of a key that holds a CRDT, before a write is applied.
 struct CurrentValue {
     /// The key's CRDT states that are neither deleted nor expired.
-    states: Vec<Bytes>,
+    states: States,
     /// The creation time and the delete cutoff that the updated state inherits. States created before the cutoff count
     /// as deleted.
     lineage: Lineage,
     /// When the value expires, in Unix milliseconds. Zero means never.
     expires_ms: u64,
-    /// The tombstone's cutoff if this write deletes the CRDT. A state created before the cutoff counts as deleted, even
-    /// if it was updated concurrently.
+    /// The cutoff with which this write deletes or replaces the value.
     cutoff_all: Hlc,
 }
 
 impl CurrentValue {
+    /// Whether the key has had a value that was deleted or has expired.
+    fn was_removed(&self) -> bool {
+        self.lineage.cutoff.max(self.lineage.expired_by) > Hlc::ZERO
+    }
+
     fn of(versions: &[Version], job: &WriteJob, apply: &Apply) -> Self {
-        let cutoff = lineage::cutoff(versions, apply.wall_ms);
-        let alive = lineage::born_since(versions, cutoff);
-        let births = alive.clone().map(|state| state.lineage.born);
-        let now = job.version.written.max(cutoff);
-        let first_birth = if apply.with_lineage || cutoff > Hlc::ZERO { now } else { Hlc::ZERO };
+        let cutoffs = Cutoffs::of(versions, apply.wall_ms);
+        let living = lineage::living_states(versions, apply.wall_ms);
+        let births = living.iter().filter_map(|state| cutoffs.birth(state));
+        let now = job.version.written.max(cutoffs.expired);
+        // As a cutoff, an expiry would also remove the states that another node has renewed. But earlier releases need
+        // it to change the actor.
+        let spares_renewed = apply.level >= TRIM_LEVEL;
+        let cutoff = if spares_renewed { cutoffs.deleted } else { cutoffs.expired };
+        let mut expired_by = versions.iter().map(|version| version.lineage.expired_by).max().unwrap_or_default();
+        if spares_renewed && cutoffs.expired > cutoffs.deleted {
+            expired_by = now.max(expired_by.next());
+        }
+        let first_birth = if apply.level >= PURGE_LEVEL || cutoff > Hlc::ZERO { now } else { Hlc::ZERO };
+        let born = births.clone().min().unwrap_or(first_birth);
+        let trims = cutoffs.trims && cutoff == cutoffs.deleted && cutoff > Hlc::ZERO;
         Self {
-            states: alive.clone().filter_map(|state| state.value.clone()).collect(),
-            lineage: Lineage { born: births.clone().min().unwrap_or(first_birth), cutoff },
-            expires_ms: lineage::expires_ms(alive),
+            states: States::of(&living),
+            lineage: Lineage { born, cutoff, trims, expired_by },
+            expires_ms: lineage::expires_ms(living.iter()),
             cutoff_all: births.map(Hlc::next).fold(now, Hlc::max),
         }
     }
@@ -67,8 +82,8 @@ struct NewContent {
 }
 
 impl NewContent {
-    const fn tombstone(cutoff: Hlc) -> Self {
-        Self { state: None, lineage: Lineage { born: Hlc::ZERO, cutoff }, expires_ms: 0, reply: None }
+    const fn tombstone(lineage: Lineage) -> Self {
+        Self { state: None, lineage: Lineage { born: Hlc::ZERO, ..lineage }, expires_ms: 0, reply: None }
     }
 
     const fn state(state: Bytes, lineage: Lineage, expires_ms: u64) -> Self {
@@ -86,9 +101,7 @@ fn action_to_take(
     match (action, known) {
         // This node applied the retried write earlier, but the write is missing from the stored record. So the
         // local disk has lost data.
-        (ApplyAction::Rewrite(dot), _)
-            if !superseded.covers(*dot) || base.states.is_empty() && base.lineage.cutoff == Hlc::ZERO =>
-        {
+        (ApplyAction::Rewrite(dot), _) if !superseded.covers(*dot) || base.states.is_empty() && !base.was_removed() => {
             Err(Refused::DamagedRecord)
         }
         (action @ ApplyAction::Rewrite(_), _) | (action, None) => Ok(action.clone()),
@@ -136,7 +149,8 @@ impl WorkingCopy {
         let mut superseded = self.superseded.clone();
         superseded.unite(&job.superseded);
         held.iter().for_each(|version| superseded.add(version.dot));
-        let base = CurrentValue::of(&self.inputs(held, job, apply), job, apply);
+        let inputs = self.inputs(held, job, apply);
+        let base = CurrentValue::of(&inputs, job, apply);
         let Dot { node, incarnation, .. } = job.version.dot;
         let clock = job.allocate_dot.unwrap_or(job.version.written.0);
         let Some(Allocated { counter, skipped }) = ports.dots.next(superseded.highest(node, incarnation), clock) else {
@@ -147,7 +161,7 @@ impl WorkingCopy {
             Ok(action) => action,
             Err(refused) => return WriteOutcome::Refused(refused),
         };
-        let state_bytes = base.states.iter().map(Bytes::len).sum();
+        let state_bytes = base.states.bytes();
         let content = self.content(TypedWrite { job, apply, action }, base, dot, ports, collector);
         let NewContent { state, lineage, expires_ms, reply } = match content {
             Ok(content) if content.state.as_ref().is_none_or(|state| u32::try_from(state.len()).is_ok()) => content,
@@ -166,6 +180,7 @@ impl WorkingCopy {
         let version = Version { dot, digest, value: state, lineage, expires_ms, trail: None, ..job.version };
         let receipt = |id| Receipt { id, dot, written: version.written };
         self.receipts.extend(job.receipt.map(receipt));
+        self.count_discarded(&inputs);
         superseded.add_preceding(dot, skipped);
         self.supersede(&superseded);
         self.put(version.clone(), false);
@@ -184,6 +199,7 @@ impl WorkingCopy {
         collector: &mut ShadowCollector<'_>,
     ) -> Result<NewContent, TypeError> {
         let plugin = self.policy.resolver;
+        let trims = || apply.level >= TRIM_LEVEL && ports.types.trims(plugin);
         // Joining a state with itself forces the plugin to decode it.
         let validated = |state: &Bytes| {
             ports.types.join(plugin, &[state.clone(), state.clone()]).map_err(|error| match error {
@@ -194,17 +210,27 @@ impl WorkingCopy {
         match action {
             ApplyAction::Operate(operation) => {
                 let actor = lineage.actor(ports.dots.actor(dot.incarnation));
-                let at = (Dot { incarnation: actor, ..dot }, job.version.written);
+                let now = job.version.written;
+                // A type that trims gets the timestamp as its counter, so that its dots tell old content from new. That
+                // takes another actor, because a rollback may bring the lower counters back.
+                let timed = Dot { incarnation: Incarnation(actor.0 ^ 1), counter: now.0, ..dot };
+                let at = (if trims() { timed } else { Dot { incarnation: actor, ..dot } }, now);
+                let states = states.trimmed(ports.types, plugin)?;
                 let NewState { state, reply } = ports.types.apply(plugin, at, &states, operation)?;
                 let (operation, made) = (operation.clone(), state.clone());
                 collector.add_operation(&job.key, plugin, || Called::Operation { at, states, operation, made });
                 let expires_ms = if apply.keeps_expiry { expires_ms } else { job.version.expires_ms };
                 Ok(NewContent { reply, ..NewContent::state(state, lineage, expires_ms) })
             }
-            ApplyAction::Delete => Ok(NewContent::tombstone(cutoff_all)),
+            ApplyAction::Delete => {
+                Ok(NewContent::tombstone(Lineage { cutoff: cutoff_all, trims: trims(), ..Lineage::NONE }))
+            }
             ApplyAction::Replace(state) => {
                 let cutoff = apply.closed_at.map_or(cutoff_all, |closed_at| closed_at.max(lineage.cutoff));
-                let lineage = Lineage { born: cutoff_all.max(cutoff), cutoff };
+                // The new state may share its dots with a straddling one, which would hide its content. So this cutoff
+                // does not trim.
+                let trims = lineage.trims && cutoff == lineage.cutoff;
+                let lineage = Lineage { born: cutoff_all.max(cutoff), cutoff, trims, ..lineage };
                 Ok(NewContent::state(validated(state)?, lineage, job.version.expires_ms))
             }
             ApplyAction::Fill(state) if states.is_empty() => {
@@ -212,12 +238,11 @@ impl WorkingCopy {
             }
             // A retry replicates the key's current state. Here that is a tombstone, because the value has since been
             // deleted or has expired.
-            ApplyAction::Rewrite(_) | ApplyAction::Dedup if states.is_empty() => {
-                Ok(NewContent::tombstone(lineage.cutoff))
-            }
-            ApplyAction::Rewrite(_) | ApplyAction::Dedup | ApplyAction::Fill(_) => {
-                ports.types.join(plugin, &states).map(|state| NewContent::state(state, lineage, expires_ms))
-            }
+            ApplyAction::Rewrite(_) | ApplyAction::Dedup if states.is_empty() => Ok(NewContent::tombstone(lineage)),
+            ApplyAction::Rewrite(_) | ApplyAction::Dedup | ApplyAction::Fill(_) => ports
+                .types
+                .join(plugin, &states.trimmed(ports.types, plugin)?)
+                .map(|state| NewContent::state(state, lineage, expires_ms)),
         }
     }
 

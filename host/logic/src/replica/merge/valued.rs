@@ -4,9 +4,10 @@
 //! idempotent, commutative and associative.
 
 use super::Ports;
-use super::resolve::siblings;
+use super::reads::{kept, siblings};
 use super::working_copy::{LiveVersion, WorkingCopy};
 use crate::index::metadata::Row;
+use crate::model::erasure;
 use crate::model::id::Key;
 use crate::model::version::Version;
 use crate::port::{Merged, ResolveError, ResolverHash};
@@ -47,14 +48,15 @@ impl WorkingCopy {
         };
         collector.add_by_value(key, resolver, &siblings, &merged);
         self.replace_all(match merged {
+            Merged::Value(value) if self.survivors.is_some() => alloc::vec![erasure::merged(&versions, value)],
             Merged::Value(value) => alloc::vec![Version::merged(&versions, value)],
-            Merged::Kept(rows) => rows.iter().filter_map(|row| versions.get(*row as usize).cloned()).collect(),
+            Merged::Kept(rows) => kept(&versions, &rows),
         });
         true
     }
 
     /// Replaces all versions of the record with `versions`.
-    fn replace_all(&mut self, versions: Vec<Version>) {
+    pub(super) fn replace_all(&mut self, versions: Vec<Version>) {
         let sibling = |version| LiveVersion { row: Row::of(&version), fresh: Some(version) };
         self.live = versions.into_iter().map(sibling).collect();
         // Skip the disk write if the resolved versions equal the versions that are already stored.

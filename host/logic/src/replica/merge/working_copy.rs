@@ -7,15 +7,18 @@ use crate::index::metadata::{RecordMeta, Row, Rows};
 use crate::index::purgeable::PurgeEntries;
 use crate::index::receipt::Receipt;
 use crate::model::context::Context;
-use crate::model::id::{Dot, KeyspaceId};
+use crate::model::erasure::{Marker, Survivors};
+use crate::model::id::{Dot, KeyspaceId, NodeId};
+use crate::model::lineage;
 use crate::model::record::Record;
 use crate::model::time::Hlc;
-use crate::model::version::Version;
+use crate::model::version::{Lineage, Version};
 use crate::port::{Batch, Policy};
 use crate::protocol::job::WriteJob;
 use crate::protocol::message::{Refused, WriteOutcome};
 use crate::replica::ports::Ports;
 use crate::replica::read::read;
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -58,6 +61,14 @@ pub(super) struct WorkingCopy {
     /// New entries that mark CRDT operations on this record as applied, so that retries are recognized. The current
     /// group commit stores them.
     pub(super) receipts: Vec<Receipt>,
+    /// Whether the resolver has decided a conflict of this record.
+    pub(super) has_verdict: bool,
+    /// Under erasing deletes, while `live` holds only the values: the rest of the record.
+    pub(super) survivors: Option<Box<Survivors>>,
+    /// Under erasing deletes: the record's cutoff.
+    pub(super) cutoff: Hlc,
+    /// How many states or merged values a delete removes in this commit, although they have later content.
+    pub(super) discarded: usize,
 }
 
 impl WorkingCopy {
@@ -100,12 +111,37 @@ impl WorkingCopy {
             failed,
             stored: None,
             receipts: Vec::new(),
+            has_verdict: false,
+            survivors: None,
+            cutoff: Hlc::ZERO,
+            discarded: 0,
         }
+    }
+
+    /// Whether the rules of erasing deletes apply. Each write that they concern has left a marker.
+    pub(super) fn erases(&self) -> bool {
+        self.live.iter().any(|sibling| Version::is_marker(sibling.row.dot))
     }
 
     /// The latest timestamp of the record's versions, ignoring the version with the dot `dot`.
     pub(super) fn latest_except(&self, dot: Dot) -> Option<Hlc> {
         self.live.iter().filter(|c| c.row.dot != dot).map(|c| c.row.written).max()
+    }
+
+    /// The latest timestamp of another version, if it is not below that of `version`. Under erasing deletes, a marker or
+    /// a merged value with the same timestamp is what an earlier copy of the write has left.
+    fn later_than(&self, version: &Version, erases: bool) -> Option<Hlc> {
+        let is_own =
+            |row: &Row| row.dot == version.dot || erases && row.dot.node == NodeId(0) && row.written == version.written;
+        let others = self.live.iter().filter(|sibling| !is_own(&sibling.row));
+        others.map(|sibling| sibling.row.written).max().filter(|latest| *latest >= version.written)
+    }
+
+    /// Counts the states of a data type that `versions` discard, unless the stored record had done so already.
+    pub(super) fn count_discarded(&mut self, versions: &[Version]) {
+        let stored = self.stored.as_deref().unwrap_or_default();
+        let is_new = |state: &&Version| lineage::discarded(stored).all(|known| known.dot != state.dot);
+        self.discarded += lineage::discarded(versions).filter(is_new).count();
     }
 
     /// Adds a write's version to the record. For a data type operation, also adds its deduplication entry.
@@ -140,8 +176,8 @@ impl WorkingCopy {
         // Reject a client's write unless it is newer than all other versions. Check even if the write is already
         // stored, because a hint may have delivered it unchecked. CRDTs are exempt: timestamps don't order their
         // states.
-        let makes_stale = |at: &Hlc| job.fresh && !self.policy.typed() && *at >= job.version.written;
-        if let Some(latest) = self.latest_except(job.version.dot).filter(makes_stale) {
+        let erases = !self.policy.causal && (self.policy.erases || job.version.lineage != Lineage::NONE);
+        if let Some(latest) = self.later_than(&job.version, erases).filter(|_| job.fresh && !self.policy.typed()) {
             return WriteOutcome::StaleTimestamp { latest };
         }
         // A Paxos proposal has the same dot as the stored version, so the check above skipped that version.
@@ -166,6 +202,10 @@ impl WorkingCopy {
             // Never go back to a lower Paxos ballot, even if the stored version is suspected to be corrupt.
             let replaces = job.replaces && version.trail.is_none();
             self.put(version, replaces);
+        }
+        if erases {
+            // The record may have the version already, but without the cutoff that this copy carries.
+            self.put(Marker::of(&job.version).to_version(), false);
         }
         self.jobs.push(i);
         self.from_client |= job.fresh && !job.restores;
@@ -241,6 +281,9 @@ impl WorkingCopy {
             return Err(Refused::ContextTooLarge);
         }
         let versions = self.versions(ports, key)?;
+        if self.policy.typed() {
+            self.count_discarded(&versions);
+        }
         self.stored = None;
         let bytes = versions.iter().map(Version::value_bytes).sum::<usize>();
         if self.from_client && versions.len() > 1 && bytes > SIBLING_BYTES_MAX {

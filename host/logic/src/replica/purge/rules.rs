@@ -27,6 +27,10 @@ impl Verdict {
     const fn purge_if(is_safe: bool) -> Self {
         if is_safe { Self::Purge } else { Self::Wait }
     }
+
+    fn of_living(record: &Record) -> Self {
+        if record.is_absent(u64::MAX) { Self::AwaitExpiry } else { Self::Keep }
+    }
 }
 
 /// Decides which records one batch of tombstone GC may purge, according to each keyspace's conflict resolution.
@@ -48,10 +52,13 @@ impl<'a> PurgeRules<'a> {
         match (rule, self.horizon) {
             (PurgeRule::Latest, _) => self.by_latest(latest),
             (PurgeRule::Causal, Some(horizon)) => self.causal_verdict(record, horizon),
+            (PurgeRule::Erased, Some(horizon)) => self.erased_verdict(record, horizon),
             (PurgeRule::IfResolverYields(resolver), Some(_)) => self.by_resolver(record, resolver),
             // Older releases can't purge these tombstones, and all owners must purge alike. So keep them until every
             // node is upgraded, which `horizon` signals.
-            (PurgeRule::Causal | PurgeRule::IfResolverYields(_), None) | (PurgeRule::Never, _) => Verdict::Keep,
+            (PurgeRule::Causal | PurgeRule::Erased | PurgeRule::IfResolverYields(_), None) | (PurgeRule::Never, _) => {
+                Verdict::Keep
+            }
         }
     }
 
@@ -77,9 +84,17 @@ impl<'a> PurgeRules<'a> {
         }
     }
 
+    /// All later writes have timestamps above the watermark. So they survive on an owner that still has the marker.
+    fn erased_verdict(&self, record: &Record, horizon: Horizon) -> Verdict {
+        if !record.is_absent(horizon.expired_ms) {
+            return Verdict::of_living(record);
+        }
+        Verdict::purge_if(record.versions().iter().all(|version| self.is_covered(version)))
+    }
+
     fn causal_verdict(&self, record: &Record, horizon: Horizon) -> Verdict {
         if !record.is_absent(horizon.expired_ms) {
-            return if record.is_absent(u64::MAX) { Verdict::AwaitExpiry } else { Verdict::Keep };
+            return Verdict::of_living(record);
         }
         let versions = record.versions();
         let hides_others = !record.superseded().is_empty() || versions.iter().any(|v| v.lineage.cutoff > Hlc::ZERO);

@@ -118,7 +118,7 @@ impl Outcome {
             Err(OpError::InProgress) => Self::UnderWay,
             Err(OpError::Type { error: TypeError::Refused(_) }) => Self::Invalid,
             Err(OpError::ValueRefused { .. } | OpError::Inspector { error: InspectError::Refused(_) }) => Self::Invalid,
-            Err(OpError::Type { .. } | OpError::Inspector { .. }) => Self::TypeFailed,
+            Err(OpError::Type { .. } | OpError::Inspector { .. } | OpError::NoVerdict { .. }) => Self::TypeFailed,
             Err(OpError::TooManySiblings { .. }) => Self::TooManySiblings,
         }
     }

@@ -73,6 +73,7 @@ pub struct Metrics {
     forks: Counter,
     peer_messages_dropped: Counter,
     commits: Histogram,
+    discarded_states: Counter,
     connections: [Gauge<u64, AtomicU64>; Surface::ALL.len()],
     connections_refused: [Counter; Surface::ALL.len()],
     last_connection_refused: Mutex<[Option<Instant>; Surface::ALL.len()]>,
@@ -114,16 +115,13 @@ impl Metrics {
                 Dropped::ALL,
                 |d| [("reason", d.name())],
             ),
+            discarded_states: counter(r, "discarded_states", "Values that a delete removed together with later writes"),
             gossip_sent: counter(r, "gossip_sent", "Gossip datagrams sent"),
             gossip_received: counter(r, "gossip_received", "Gossip datagrams received and authenticated"),
             peer_frames_sent: counter(r, "peer_frames_sent", "Frames sent to other nodes"),
             peer_frames_received: counter(r, "peer_frames_received", "Frames received from other nodes"),
-            peer_messages_sent: counter(r, "peer_messages_sent", "Messages in frames sent to other nodes"),
-            peer_messages_received: counter(
-                r,
-                "peer_messages_received",
-                "Messages in frames received from other nodes",
-            ),
+            peer_messages_sent: counter(r, "peer_messages_sent", "Messages sent to other nodes"),
+            peer_messages_received: counter(r, "peer_messages_received", "Messages received from other nodes"),
             retimestamps: counter(r, "restamps", "Writes sent again, because their key had a later timestamp"),
             forwards: counter(r, "forwards", "Requests forwarded to an owner of their key"),
             records_fetched: counter(
@@ -268,6 +266,11 @@ impl Metrics {
     /// Records the number of operations in one commit of the store.
     pub fn commit(&self, operations: u64) {
         self.commits.observe(operations);
+    }
+
+    /// Counts a state or a merged value that a delete has removed, although it had later content.
+    pub fn discarded_state(&self) {
+        self.discarded_states.inc();
     }
 
     /// Counts a connection as open until the guard is dropped.
@@ -437,7 +440,14 @@ mod tests {
         let metrics = Metrics::new();
         metrics.reply(
             OperationKind::Put,
-            &Ok(Answer::Written { written: Hlc::ZERO, revision: None, acks: 2, hints: 0, context: None }),
+            &Ok(Answer::Written {
+                written: Hlc::ZERO,
+                revision: None,
+                acks: 2,
+                hints: 0,
+                context: None,
+                is_overruled: false,
+            }),
             150,
         );
         metrics.reply(

@@ -25,6 +25,7 @@ enum Memo {
     Apply { at: (Dot, Hlc), states: Vec<Bytes>, operation: Bytes, result: Result<NewState, TypeError> },
     Join { states: Vec<Bytes>, result: Result<Bytes, TypeError> },
     View { states: Vec<Bytes>, question: Bytes, result: Result<Bytes, TypeError> },
+    Trim { state: Bytes, cutoff: Hlc, result: Result<Bytes, TypeError> },
     Merge { siblings: Box<Siblings>, result: Result<Merged, ResolveError> },
 }
 
@@ -177,6 +178,20 @@ impl DataTypes for PluginCalls<'_> {
         };
         let memo = |result| Memo::View { states: states.to_vec(), question: question.clone(), result };
         self.memoized(data_type, find, || self.parts.types.view(data_type, states, question), memo)
+    }
+
+    fn trims(&self, data_type: ResolverHash) -> bool {
+        self.parts.types.trims(data_type)
+    }
+
+    fn drop_before(&self, data_type: ResolverHash, input: &Bytes, at: Hlc) -> Result<Bytes, TypeError> {
+        self.check_time().map_err(TypeError::NoSpace)?;
+        let find = |memo: &Memo| match memo {
+            Memo::Trim { state, cutoff, result } if (state, *cutoff) == (input, at) => Some(result.clone()),
+            _ => None,
+        };
+        let memo = |result| Memo::Trim { state: input.clone(), cutoff: at, result };
+        self.memoized(data_type, find, || self.parts.types.drop_before(data_type, input, at), memo)
     }
 
     fn blame(&self, data_type: ResolverHash, key: u64, connection: u64, input_bytes: usize, reason: &str) {

@@ -159,7 +159,7 @@ fn run_job(parts: &DiskParts, keyspace: KeyspaceId, job: Job, until: Instant) {
 /// Logs a failed merge, and offers the call to the examples of conflicts and to the keyspace's shadow.
 fn observe_read(parts: &DiskParts, read: &PluginJob, output: &PluginOutput) {
     if let PluginOutput::Merge(Err(error)) = output {
-        tracing::debug!(code = ?read.plugin, %error, "a read-time resolver failed; the reader gets all siblings");
+        tracing::debug!(code = ?read.plugin, %error, "a resolver failed for a read; the reader gets all siblings, or an error");
     }
     if let (PluginInput::Merge(siblings), PluginOutput::Merge(Ok(Merged::Value(value)))) = (&read.input, output) {
         parts.metrics.traffic.conflicts.note_merge(&read.key, &siblings.versions, value);

@@ -175,7 +175,7 @@ fn large(job: u64) -> Bytes {
 }
 
 fn view(job: u64, keyspace: u8, until: MonoUs) -> Job {
-    let input = PluginInput::View { states: vec![large(job)], text: Bytes::new() };
+    let input = PluginInput::View { states: vec![large(job)].into(), text: Bytes::new() };
     Job::Plugin(PluginJob { job: JobId(job), key: key(keyspace), plugin: ResolverHash([keyspace; 32]), input, until })
 }
 
@@ -197,7 +197,7 @@ fn put(job: u64, keyspace: u8, role: Role) -> WriteJob {
         allocate_dot: None,
         fresh: true,
         durability: Durability::Os,
-        policy: Policy { resolver: ResolverHash([keyspace; 32]), causal: role == Role::DataType, role },
+        policy: Policy { resolver: ResolverHash([keyspace; 32]), causal: role == Role::DataType, role, erases: false },
         replaces: false,
         restores: false,
         required_dots: Vec::new(),

@@ -285,6 +285,15 @@ fn commit(
     }
     stats.concurrent.into_iter().for_each(|writes| parts.metrics.traffic.conflict(parts.me, writes));
     parts.metrics.commit(group.len() as u64);
+    for key in stats.discarded {
+        parts.metrics.discarded_state();
+        tracing::warn!(
+            keyspace = key.keyspace.0,
+            key = ?key.partition_key,
+            sort_key = ?key.sort_key,
+            "a delete has also removed later writes, because they were merged into the deleted value"
+        );
+    }
     if let Some(siblings_kept) = total_if_doubled(&UNRESOLVED, stats.unresolved) {
         tracing::warn!(siblings_kept, "a resolver failed or was too slow: all versions were kept as siblings");
     }

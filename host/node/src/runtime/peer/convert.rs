@@ -61,9 +61,7 @@ pub fn to_wire(message: Message) -> PeerMessage {
             let key = Some(key_to_wire(key));
             (tag, Body::StoreHint(wire::StoreHint { owner: owner.0, key, record, sync, ring_digest: ring_digest.0 }))
         }
-        Message::Written { tag, outcome } => {
-            (tag, Body::Written(wire::Written { outcome: Some(written_to_wire(outcome)) }))
-        }
+        Message::Written { tag, outcome } => (tag, Body::Written(outcome_to_wire(outcome))),
         Message::Read { tag, key, epoch, ring_digest, want } => {
             let record = want == Want::Record;
             let key = Some(key_to_wire(key));
@@ -184,11 +182,19 @@ fn write_from_wire(tag: Tag, write: wire::Write) -> Result<Message, Malformed> {
     }
 }
 
+fn outcome_to_wire(outcome: WriteOutcome) -> wire::Written {
+    let cutoff = if let WriteOutcome::StoredAfter { cutoff } = outcome { cutoff.0 } else { 0 };
+    let overruled = outcome == WriteOutcome::Overruled;
+    wire::Written { outcome: Some(written_to_wire(outcome)), cutoff, overruled }
+}
+
 fn written_to_wire(outcome: WriteOutcome) -> written::Outcome {
     match outcome {
-        WriteOutcome::Stored | WriteOutcome::DotAllocated(_) | WriteOutcome::Applied { .. } => {
-            written::Outcome::Stored(true)
-        }
+        WriteOutcome::Stored
+        | WriteOutcome::StoredAfter { .. }
+        | WriteOutcome::Overruled
+        | WriteOutcome::DotAllocated(_)
+        | WriteOutcome::Applied { .. } => written::Outcome::Stored(true),
         WriteOutcome::DedupAnswer(known) => written::Outcome::DedupAnswer(known.map_or_else(
             wire::DedupAnswer::default,
             |(Dot { node, incarnation, counter }, record)| wire::DedupAnswer {
@@ -207,6 +213,8 @@ fn written_to_wire(outcome: WriteOutcome) -> written::Outcome {
 
 fn written_from_wire(written: wire::Written) -> Result<WriteOutcome, Malformed> {
     Ok(match written.outcome.ok_or(Malformed("an answer without an outcome"))? {
+        written::Outcome::Stored(_) if written.overruled => WriteOutcome::Overruled,
+        written::Outcome::Stored(_) if written.cutoff != 0 => WriteOutcome::StoredAfter { cutoff: Hlc(written.cutoff) },
         written::Outcome::Stored(_) => WriteOutcome::Stored,
         written::Outcome::StaleTimestamp(latest) => WriteOutcome::StaleTimestamp { latest: Hlc(latest) },
         written::Outcome::StaleEpoch(current) => WriteOutcome::StaleEpoch { current: Epoch(current) },
@@ -373,6 +381,8 @@ mod tests {
     fn outcomes() -> impl Iterator<Item = WriteOutcome> {
         let others = [
             WriteOutcome::Stored,
+            WriteOutcome::StoredAfter { cutoff: Hlc(7) },
+            WriteOutcome::Overruled,
             WriteOutcome::StaleTimestamp { latest: Hlc(9) },
             WriteOutcome::StaleEpoch { current: Epoch(9) },
         ];
@@ -406,9 +416,12 @@ mod tests {
     fn a_malformed_message_is_rejected() {
         for body in [
             None,
-            Some(Body::Written(wire::Written { outcome: None })),
+            Some(Body::Written(wire::Written::default())),
             Some(Body::Read(wire::Read { key: None, epoch: 1, record: true, ..wire::Read::default() })),
-            Some(Body::Written(wire::Written { outcome: Some(written::Outcome::Refused(99)) })),
+            Some(Body::Written(wire::Written {
+                outcome: Some(written::Outcome::Refused(99)),
+                ..wire::Written::default()
+            })),
             Some(Body::Found(wire::Found { outcome: Some(found::Outcome::Record("garbage".into())) })),
             Some(Body::Forward(wire::Forward { request: "\u{1}garbage".into(), remaining_ms: 1, incarnation: 0 })),
         ] {

@@ -214,12 +214,13 @@ pub fn decode_reply(bytes: Bytes) -> Result<Reply, Malformed> {
 
 fn wire_reply(reply: &Reply) -> ForwardedReply {
     let reply = match reply {
-        Ok(Answer::Written { written, revision, acks, hints, context }) => {
+        Ok(Answer::Written { written, revision, acks, hints, context, is_overruled: overruled }) => {
+            let overruled = *overruled;
             let context = context.as_ref().map(Context::to_bytes);
             let acks = (*acks).into();
             let hints = (*hints).into();
             let revision = revision.map(|revision| revision.0);
-            WireReply::Written(ForwardedWritten { written: written.0, revision, acks, hints, context })
+            WireReply::Written(ForwardedWritten { written: written.0, revision, acks, hints, context, overruled })
         }
         Ok(Answer::Found { versions, context, latest }) => {
             let context = context.as_ref().map(Context::to_bytes);
@@ -250,7 +251,10 @@ fn wire_reply(reply: &Reply) -> ForwardedReply {
         Ok(Answer::Packed(packed)) => WireReply::Packed(pack::answer_message(packed.as_ref().clone())),
         // This case should not occur: batches are split before forwarding, so no forwarded request is a batch.
         Ok(Answer::Batch { .. }) => return ForwardedReply::default(),
-        Err(error) => WireReply::Error(ForwardedError { error: Some(wire_error(error)) }),
+        Err(error) => {
+            let of_resolver = matches!(error, OpError::NoVerdict { .. });
+            WireReply::Error(ForwardedError { error: Some(wire_error(error)), of_resolver })
+        }
     };
     ForwardedReply { reply: Some(reply) }
 }
@@ -267,6 +271,7 @@ fn reply(wire: ForwardedReply) -> Result<Reply, Malformed> {
                 acks,
                 hints,
                 context: context(wire.context)?,
+                is_overruled: wire.overruled,
             }))
         }
         WireReply::Found(wire) => {
@@ -297,7 +302,11 @@ fn reply(wire: ForwardedReply) -> Result<Reply, Malformed> {
             Ok(Ok(Answer::Packed(Box::new(pack::answer(wire).ok_or_else(|| malformed("no such bucket"))?))))
         }
         WireReply::Error(wire) => {
-            Ok(Err(error(wire.error.ok_or_else(|| malformed("no error, or one that is newer than this node"))?)?))
+            Ok(Err(match wire.error.ok_or_else(|| malformed("no error, or one that is newer than this node"))? {
+                WireError::TypeFailed(key) if wire.of_resolver => OpError::NoVerdict { key, is_quarantined: false },
+                WireError::TypeQuarantined(key) if wire.of_resolver => OpError::NoVerdict { key, is_quarantined: true },
+                other => error(other)?,
+            }))
         }
     }
 }
@@ -353,6 +362,9 @@ fn wire_error(error: &OpError) -> WireError {
         OpError::Type { error: error @ TypeError::NoSpace(_) } => WireError::NoDot(error.to_string()),
         OpError::Type { error: TypeError::Failed(text) } => WireError::TypeFailed(text.clone()),
         OpError::Type { error: TypeError::Quarantined(name) } => WireError::TypeQuarantined(name.clone()),
+        // Earlier releases know no errors of resolvers. They report one of a data type, which has the same remedy.
+        OpError::NoVerdict { key, is_quarantined: false } => WireError::TypeFailed(key.clone()),
+        OpError::NoVerdict { key, is_quarantined: true } => WireError::TypeQuarantined(key.clone()),
         OpError::ValueRefused { reason, retried } => {
             WireError::ValueRefused(ForwardedValueRefused { reason: reason.clone(), retried: *retried })
         }

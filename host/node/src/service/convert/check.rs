@@ -14,7 +14,7 @@ use bytes::Bytes;
 use condition::condition;
 use mks_format::fault::{Fault, Reason};
 use mks_format::token::{BadToken, Tokens};
-use mks_logic::cluster::{DEFAULT_KEYSPACE, Keyspace, State};
+use mks_logic::cluster::{DEFAULT_KEYSPACE, Feature, Keyspace, State};
 use mks_logic::model::context::Context;
 use mks_logic::model::id::{Key, KeyspaceId};
 use mks_logic::model::limits::Limits;
@@ -216,7 +216,21 @@ impl<'a> Checker<'a> {
         self.write(operation, options, &[keyspace])
     }
 
+    /// Refuses a request that needs a higher level than the cluster has, because a member could ignore its options.
+    fn check_level(self, required: u32) -> Result<(), Fault> {
+        let level = self.state.level;
+        if required <= level {
+            return Ok(());
+        }
+        let message = format!(
+            "the request needs level {required}, but the cluster is at level {level}; this attempt changed nothing. \
+             Upgrade all nodes, then send the request again"
+        );
+        Err(Fault::new(Reason::NotUpgraded, message))
+    }
+
     fn read(self, operation: Operation, options: v1::ReadOptions, keyspace: &Keyspace) -> Result<Request, Fault> {
+        self.check_level(options.required_level)?;
         self.start(Request {
             condition: None,
             operation,
@@ -363,10 +377,7 @@ impl<'a> Checker<'a> {
         }
         let bad = |message: String| Fault::new(Reason::BadContext, message);
         if !keyspace.is_causal() {
-            let name = &keyspace.name;
-            return Err(bad(format!(
-                "keyspace {name:?} is not causal and has no contexts; send the write without one"
-            )));
+            keyspace.require(Feature::Context).map_err(bad)?;
         }
         let hint = |error: BadToken| bad(format!("{error}; read the key and send the context of that answer"));
         self.tokens.verify(self.state.cluster, key, token).map(Some).map_err(hint)
@@ -386,6 +397,7 @@ impl<'a> Checker<'a> {
     }
 
     fn write(self, operation: Operation, options: v1::WriteOptions, keyspaces: &[&Keyspace]) -> Result<Request, Fault> {
+        self.check_level(options.required_level)?;
         let (mut quorum_of_all, mut confirms_of_all) = (None, None);
         for keyspace in keyspaces {
             quorum_of_all = options.w.map(|w| self.quorum("w", w, keyspace)).transpose()?;

@@ -16,7 +16,6 @@ use bytes::Bytes;
 use mks_format::fault::{Fault, Reason};
 use mks_format::token::TokenSigner;
 use mks_format::version::{revision_number, version_message};
-use mks_logic::model::time::Hlc;
 use mks_logic::model::version;
 use mks_logic::protocol::answer::{Answer, Reply};
 use mks_proto::v1::{
@@ -42,8 +41,10 @@ pub fn written(handle: &Handle, reply: Reply, signer: &TokenSigner) -> Result<Wr
 
 fn written_part(handle: &Handle, reply: Reply, signer: &TokenSigner, part: usize) -> Result<WriteResponse, Fault> {
     match answer_of(handle, reply)? {
-        Answer::Written { written, revision, acks, hints, context } => {
-            Ok(write_response(written, revision, acks, hints, signer.sign(part, context.as_ref())))
+        Answer::Written { written, revision, acks, hints, context, is_overruled: overruled } => {
+            let context = signer.sign(part, context.as_ref());
+            let (revision, acks, hints) = (revision_number(revision), acks.into(), hints.into());
+            Ok(WriteResponse { written: written.0, revision, acks, hints, context, overruled, ..Default::default() })
         }
         _ => Err(Fault::wrong_answer()),
     }
@@ -94,7 +95,8 @@ pub fn batch(handle: &Handle, reply: Reply, signer: &TokenSigner) -> Result<Batc
 ///
 /// # Errors
 /// Passes on the error of the operation.
-pub fn applied(handle: &Handle, reply: Reply) -> Result<ApplyResponse, Fault> {
+pub fn applied(handle: &Handle, reply: Reply, signer: &TokenSigner) -> Result<ApplyResponse, Fault> {
+    let session = signer.sign_session(&reply);
     match answer_of(handle, reply)? {
         Answer::Applied { written, revision, acks, hints, reply, answer } => Ok(ApplyResponse {
             written: written.0,
@@ -103,11 +105,12 @@ pub fn applied(handle: &Handle, reply: Reply) -> Result<ApplyResponse, Fault> {
             hints: hints.into(),
             reply,
             answer: answer.unwrap_or_default(),
+            session,
         }),
-        Answer::Viewed { answer: None } => Err(Fault::new(
-            Reason::NotFound,
-            "the operation was applied, but the value has since been deleted or has expired",
-        )),
+        Answer::Viewed { answer: None } => {
+            let message = "the operation was applied, but the value has since been deleted or has expired";
+            Err(Fault { session, ..Fault::new(Reason::NotFound, message) })
+        }
         _ => Err(Fault::wrong_answer()),
     }
 }
@@ -116,10 +119,11 @@ pub fn applied(handle: &Handle, reply: Reply) -> Result<ApplyResponse, Fault> {
 ///
 /// # Errors
 /// Passes on the error of the read. An absent key gives [`Reason::NotFound`].
-pub fn viewed(handle: &Handle, reply: Reply) -> Result<ViewResponse, Fault> {
+pub fn viewed(handle: &Handle, reply: Reply, signer: &TokenSigner) -> Result<ViewResponse, Fault> {
+    let session = signer.sign_session(&reply);
     match answer_of(handle, reply)? {
-        Answer::Viewed { answer: Some(answer) } => Ok(ViewResponse { answer }),
-        Answer::Viewed { answer: None } => Err(Fault::new(Reason::NotFound, "the key is absent")),
+        Answer::Viewed { answer: Some(answer) } => Ok(ViewResponse { answer, session }),
+        Answer::Viewed { answer: None } => Err(Fault { session, ..Fault::new(Reason::NotFound, "the key is absent") }),
         _ => Err(Fault::wrong_answer()),
     }
 }
@@ -130,20 +134,24 @@ pub fn session_result(handle: &Handle, id: u64, signer: &TokenSigner, reply: Rep
     use session_result::Result;
     let session = signer.sign_session(&reply);
     let result = match reply {
-        Ok(Answer::Written { written, revision, acks, hints, context }) => {
-            let written = write_response(written, revision, acks, hints, signer.sign(0, context.as_ref()));
+        Ok(Answer::Written { revision, .. }) => {
             let clock_offset_max_ms = revision.map_or(0, |_| handle.limits.clock_offset_max_ms);
-            Result::Written(WriteResponse { session, clock_offset_max_ms, ..written })
+            match written_part(handle, reply, signer, 0) {
+                Ok(written) => Result::Written(WriteResponse { session, clock_offset_max_ms, ..written }),
+                Err(fault) => Result::Error(fault.into()),
+            }
         }
         Ok(Answer::Found { versions, context, .. }) => match get_response(versions, signer.sign(0, context.as_ref())) {
             Ok(found) => Result::Found(GetResponse { session, ..found }),
             Err(context) => return SessionResult { id, context, session, result: Some(Result::NotFound(true)) },
         },
         Ok(Answer::Applied { .. }) => {
-            applied(handle, reply).map_or_else(|fault| Result::Error(fault.into()), Result::Applied)
+            applied(handle, reply, signer).map_or_else(|fault| Result::Error(fault.into()), Result::Applied)
         }
-        Ok(Answer::Viewed { answer: Some(answer) }) => Result::Viewed(ViewResponse { answer }),
-        Ok(Answer::Viewed { answer: None }) => Result::NotFound(true),
+        Ok(Answer::Viewed { answer: Some(answer) }) => Result::Viewed(ViewResponse { answer, session }),
+        Ok(Answer::Viewed { answer: None }) => {
+            return SessionResult { id, session, result: Some(Result::NotFound(true)), ..SessionResult::default() };
+        }
         Ok(Answer::Listed { found, count, rest, .. }) => {
             Result::Ranged(list::response(found, count, rest.as_ref(), signer))
         }
@@ -158,12 +166,6 @@ pub fn session_result(handle: &Handle, id: u64, signer: &TokenSigner, reply: Rep
 #[must_use]
 pub fn session_fault(id: u64, fault: Fault) -> SessionResult {
     SessionResult { id, result: Some(session_result::Result::Error(fault.into())), ..SessionResult::default() }
-}
-
-fn write_response(written: Hlc, revision: Option<Hlc>, acks: u8, hints: u8, context: Bytes) -> WriteResponse {
-    let written = written.0;
-    let revision = revision_number(revision);
-    WriteResponse { written, revision, acks: acks.into(), hints: hints.into(), context, ..WriteResponse::default() }
 }
 
 /// Builds the response to a get from the key's versions. If the key is absent, returns `Err` with the key's causal

@@ -7,7 +7,6 @@
 //! The invariants `visibility`, `siblings` and `data-types` check that no value disappears before it expires.
 
 use crate::clients::number;
-use crate::fault::Fault;
 use crate::history::{Action, Event, RegisterEvent, ShownState, TOUCHED_MS, Touch};
 use crate::invariants::{Invariant, Replied, Verdict};
 use crate::sim_state::SimState;
@@ -47,10 +46,6 @@ impl Invariant for Expiry {
     }
 
     fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
-        // While the resolver fails, a read also shows the replaced values of stale owners.
-        if sim.plan.faults.has(Fault::Resolver) {
-            return Ok(());
-        }
         let touches = &sim.history.touches;
         for (at, key, reply) in &replied.parts {
             let Ok(Answer::Found { versions, .. }) = reply else { continue };
@@ -84,8 +79,8 @@ impl Invariant for Expiry {
 
     fn ended(&mut self, sim: &SimState) -> Verdict {
         // The check that reads return no expired values does not apply to CRDT keyspaces. There, a later operation can
-        // postpone the expiry of the data that earlier operations wrote.
-        if sim.plan.workload.is_typed() {
+        // postpone the expiry of the data that earlier operations wrote. `erasure` has its own check.
+        if sim.plan.workload.is_typed() || sim.plan.rule.is_some() {
             return Ok(());
         }
         let mut expiries = by_value(&sim.history.events, &sim.expiries());

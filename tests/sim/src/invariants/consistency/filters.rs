@@ -7,7 +7,6 @@
 
 use super::{data_types, joins, siblings, visibility};
 use crate::clients::numbers;
-use crate::fault::Fault;
 use crate::history::{Action, Event};
 use crate::invariants::{Invariant, Verdict};
 use crate::mocks::inspectors::{REPLACED, filtered};
@@ -61,8 +60,7 @@ fn wrong_read(sim: &SimState, events: &[Event]) -> Option<(Event, String)> {
     } else if workload.is_joined() {
         joins::wrong_read(sim, events)
     } else {
-        let lenient_until = if sim.plan.faults.has(Fault::Resolver) { sim.healed_us } else { 0 };
-        let read = visibility::violations(events, &expiries, lenient_until).into_iter().next();
+        let read = visibility::violations(events, &expiries, visibility::siblings_until(sim)).into_iter().next();
         read.map(|read| (read, "a wrong value".into()))
     }
 }

@@ -7,7 +7,6 @@
 //! Values are unique. An unacknowledged write may take effect at any time after it began, or never.
 
 use crate::clients::numbers;
-use crate::fault::Fault;
 use crate::history::{ALL_REGIONS, Action, Event, TimeUs};
 use crate::invariants::{Invariant, Verdict};
 use crate::plan::PARTITION_BITS;
@@ -52,16 +51,12 @@ impl Invariant for Joins {
 
 /// Returns the first read that the writes in `events` don't explain, with the reason.
 pub(super) fn wrong_read(sim: &SimState, events: &[Event]) -> Option<(Event, String)> {
-    // While the merge plugin may be failing, a read may return deleted values. Without the plugin, it returns every
-    // sibling that is not a tombstone.
-    let lenient = sim.plan.faults.has(Fault::Resolver) || sim.plan.faults.has(Fault::Quarantine);
-    let lenient_until = if lenient { sim.healed_us } else { 0 };
     (0..sim.keys.len()).find_map(|at| {
         let events: Vec<&Event> = events.iter().filter(|event| event.key == at).collect();
         events.iter().find_map(|read| {
             let (Action::Read(seen), Some(ended)) = (&read.action, read.ended) else { return None };
             let shown = seen.iter().filter_map(|value| *value).collect();
-            let why = violation_in_read(&events, &shown, read.began, ended, read.began < lenient_until)?;
+            let why = violation_in_read(&events, &shown, read.began, ended)?;
             Some(((*read).clone(), why))
         })
     })
@@ -75,8 +70,9 @@ fn equal(sim: &SimState, key: &Key, events: &[&Event]) -> Verdict {
         return Err(format!("owners of {key:?} hold {:?} and {:?}", pair[0], pair[1]));
     }
     let versions = records.first().map_or(&[][..], Record::versions);
-    let there = versions.iter().filter_map(|version| version.value.as_ref()).flat_map(|v| numbers(v)).collect();
-    let wrong = violation_in_read(events, &there, sim.now_us, sim.now_us, true);
+    let values = versions.iter().map(|version| version.value.as_deref()).collect::<Option<Vec<_>>>();
+    let there = values.into_iter().flatten().flat_map(numbers).collect();
+    let wrong = violation_in_read(events, &there, sim.now_us, sim.now_us);
     wrong.map_or(Ok(()), |why| Err(format!("{why} at the owners of {key:?}")))
 }
 
@@ -87,15 +83,13 @@ pub(crate) fn violation_in_read(
     there: &BTreeSet<u64>,
     began: TimeUs,
     ended: TimeUs,
-    lenient: bool,
 ) -> Option<String> {
     let deletes = || events.iter().filter(|event| event.action == Action::Write(None));
-    // Deletes are permanent in this keyspace, so an empty result is valid once a delete has begun. If the merge plugin
-    // may have failed (`lenient`), later writes can be visible too, so accept any result.
-    if (there.is_empty() || lenient) && deletes().any(|delete| delete.began < ended) {
+    // Deletes are permanent in this keyspace, so an empty result is valid once a delete has begun.
+    if there.is_empty() && deletes().any(|delete| delete.began < ended) {
         return None;
     }
-    if !lenient && deletes().any(|delete| delete.ended.is_some_and(|at| at < began)) {
+    if deletes().any(|delete| delete.ended.is_some_and(|at| at < began)) {
         return Some("a deleted key was resurrected".into());
     }
     events.iter().find_map(|event| match event.action {
@@ -127,7 +121,7 @@ mod tests {
         let events = [write(Some(1), 10, 20), write(Some(2), 12, None), write(None, 40, 50), write(Some(3), 60, 70)];
         let events: Vec<&Event> = events.iter().collect();
         let is_sound = |there: &[u64], began, ended| {
-            violation_in_read(&events, &there.iter().copied().collect(), began, ended, false).is_none()
+            violation_in_read(&events, &there.iter().copied().collect(), began, ended).is_none()
         };
         assert!(
             is_sound(&[1], 25, 28) && is_sound(&[1, 2], 25, 28) && !is_sound(&[2], 25, 28) && !is_sound(&[], 25, 28)

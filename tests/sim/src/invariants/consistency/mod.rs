@@ -3,8 +3,10 @@
 pub mod visibility;
 pub mod siblings;
 pub(super) mod joins;
+pub(super) mod erasure;
 pub(super) mod merging;
 pub(super) mod data_types;
+pub(super) mod later_content;
 pub(super) mod linearizable;
 pub(super) mod sessions;
 pub(super) mod timestamps;

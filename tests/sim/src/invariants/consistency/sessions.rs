@@ -1,6 +1,7 @@
 //! Checks read-your-writes and monotonic reads within a client's session. Also checks that a read never waits for
 //! replicas to return a version that tombstone GC has purged.
 
+use crate::clients::numbers;
 use crate::history::SessionRead;
 use crate::invariants::{Invariant, Verdict};
 use crate::plan::PARTITION_BITS;
@@ -23,6 +24,10 @@ impl Invariant for Sessions {
         match reply {
             Ok(Answer::Found { latest, .. }) if *latest < read.promised && !below_watermark => {
                 Err(format!("{read:?} goes back to {latest:?}"))
+            }
+            Ok(Answer::Viewed { answer }) => {
+                let shown = numbers(answer.as_deref().unwrap_or_default()).collect();
+                read.added.difference(&shown).next().map_or(Ok(()), |own| Err(format!("{read:?} misses {own}")))
             }
             Err(OpError::BehindSession) if read.below_watermark => Err(format!("{read:?} waits below the watermark")),
             _ => Ok(()),

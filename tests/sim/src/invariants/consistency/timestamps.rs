@@ -1,10 +1,11 @@
-//! Checks the order of timestamps in last-write-wins keyspaces.
+//! Checks the order of timestamps under last-write-wins, and under deletes that erase.
 //!
 //! - A write gets a higher timestamp than every write of its key that was acknowledged before it began.
 //! - The timestamp of a record that a replica has fsynced never decreases.
 //!
 //! Writes that needed hints to reach W are exempt. They reached no quorum of owners, so only clocks order them.
 
+use crate::fault::Fault;
 use crate::history::ALL_REGIONS;
 use crate::invariants::{Invariant, Replied, Verdict};
 use crate::plan::PARTITION_BITS;
@@ -25,6 +26,10 @@ pub(crate) struct Timestamps {
     acked: BTreeMap<usize, BTreeMap<RegionId, Vec<(u64, Hlc)>>>,
 }
 
+fn applies(sim: &SimState) -> bool {
+    sim.plan.last_write_wins() || sim.plan.rule.is_some() && !sim.plan.faults.has(Fault::Erase)
+}
+
 impl Invariant for Timestamps {
     fn name(&self) -> &'static str {
         "timestamps"
@@ -41,7 +46,7 @@ impl Invariant for Timestamps {
     }
 
     fn committed(&mut self, sim: &SimState, node: NodeId, group: &[WriteJob]) -> Verdict {
-        if sim.plan.workload.is_causal() || sim.plan.workload.is_joined() {
+        if !applies(sim) {
             return Ok(());
         }
         for job in group {
@@ -64,7 +69,7 @@ impl Invariant for Timestamps {
     }
 
     fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
-        if sim.plan.workload.is_causal() || sim.plan.workload.is_joined() {
+        if !applies(sim) {
             return Ok(());
         }
         for (at, key, reply) in &replied.parts {

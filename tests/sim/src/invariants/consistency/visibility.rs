@@ -20,20 +20,21 @@ impl Invariant for Visibility {
     }
 
     fn ended(&mut self, sim: &SimState) -> Verdict {
-        // Skip keyspaces that keep siblings or merge values. These keyspaces have their own invariants: `siblings`,
-        // `data-types` and `joins`.
-        if sim.plan.workload.is_causal() || sim.plan.workload.is_joined() || sim.plan.paxos.is_some() {
+        // The other kinds of keyspaces have their own invariants.
+        if !sim.plan.last_write_wins() || sim.plan.paxos.is_some() {
             return Ok(());
         }
-        // While the conflict resolver may be failing, allow a read to return several values. A node without a working
-        // resolver returns all siblings except tombstones.
-        let lenient_until = if sim.plan.faults.has(Fault::Resolver) { sim.healed_us } else { 0 };
         let histories = sim.histories(&sim.history.events);
-        match histories.iter().flat_map(|events| violations(events, &sim.expiries(), lenient_until)).next() {
+        match histories.iter().flat_map(|events| violations(events, &sim.expiries(), siblings_until(sim))).next() {
             Some(read) => Err(format!("of {:?}, nothing explains {read:?}", sim.keys[read.key])),
             None => Ok(()),
         }
     }
+}
+
+/// Until this time, a read may lack the verdict of the resolver, and then shows that by returning siblings.
+pub(super) fn siblings_until(sim: &SimState) -> TimeUs {
+    if sim.plan.faults.has(Fault::Resolver) { sim.healed_us } else { 0 }
 }
 
 /// The writes of one key, indexed for binary search.
@@ -98,10 +99,9 @@ impl Writes {
 /// Returns the reads that violate regular register semantics. A read must return the last acknowledged write or a
 /// concurrent write.
 ///
-/// Reads that began before the time `lenient_until` are checked less strictly, because they may return unresolved
-/// siblings. Such a read passes if any one of its siblings, or "not found", would be a valid result.
+/// A read that began before `siblings_until` may return replaced values beside such a write.
 #[must_use]
-pub fn violations(events: &[Event], expiries: &Expiries, lenient_until: TimeUs) -> Vec<Event> {
+pub fn violations(events: &[Event], expiries: &Expiries, siblings_until: TimeUs) -> Vec<Event> {
     let expiries = by_value(events, expiries);
     let mut by_key: BTreeMap<usize, Vec<&Event>> = BTreeMap::new();
     for event in events {
@@ -113,9 +113,7 @@ pub fn violations(events: &[Event], expiries: &Expiries, lenient_until: TimeUs) 
         for read in events {
             let (Action::Read(seen), Some(ended)) = (&read.action, read.ended) else { continue };
             let explained = |value: &Option<u64>| writes.explain(*value, read.began, ended);
-            let lenient = read.began < lenient_until;
-            let single = lenient || seen.len() == 1;
-            if !(single && (seen.iter().any(explained) || lenient && explained(&None))) {
+            if !seen.iter().any(explained) || seen.len() > 1 && read.began >= siblings_until {
                 found.push(read.clone());
             }
         }

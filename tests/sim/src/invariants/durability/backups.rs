@@ -14,11 +14,11 @@
 use crate::clients::numbers;
 use crate::history::backups::Backup;
 use crate::history::{ALL_REGIONS, Action, Event, Observed, RegisterEvent, ShownState};
-use crate::invariants::consistency::{data_types, joins, siblings, visibility};
+use crate::invariants::consistency::{data_types, erasure, joins, siblings, visibility};
 use crate::invariants::{Invariant, Verdict};
 use crate::mocks::data_types as types;
 use crate::mocks::data_types::{COUNTER_PLUGIN, SET_PLUGIN};
-use crate::plan::{MS, Plan, START_MS};
+use crate::plan::{MS, Plan, Rule, START_MS};
 use crate::sim_state::SimState;
 use crate::sim_state::expiry::Expiries;
 use crate::workloads::Workload;
@@ -81,7 +81,9 @@ impl Invariant for Backups {
 
 /// Returns the first read that the writes in `events` don't explain, with the reason.
 fn wrong_read(plan: &Plan, events: &[Event], expiries: &Expiries) -> Option<(Event, String)> {
-    if plan.is_typed() {
+    if let Some(rule) = plan.rule {
+        erasure::wrong_read(rule, events, expiries)
+    } else if plan.is_typed() {
         data_types::violations(events, expiries).into_iter().next()
     } else if plan.workload.is_causal() {
         siblings::violations(events, expiries).into_iter().next()
@@ -93,7 +95,7 @@ fn wrong_read(plan: &Plan, events: &[Event], expiries: &Expiries) -> Option<(Eve
             let was_written = |value: &&u64| of_key.iter().any(|event| event.action == Action::Write(Some(**value)));
             let phantom =
                 there.iter().find(|value| !was_written(value)).map(|value| format!("no client wrote {value}"));
-            let why = phantom.or(joins::violation_in_read(&of_key, &there, read.began, read.ended?, false))?;
+            let why = phantom.or(joins::violation_in_read(&of_key, &there, read.began, read.ended?))?;
             Some((read.clone(), why))
         })
     } else {
@@ -162,6 +164,12 @@ fn shown(plan: &Plan, record: &Record, wall_ms: u64) -> ShownValues {
         record.last_write().into_iter().filter(|last| !last.is_absent(wall_ms)).collect()
     } else {
         versions.iter().filter(|version| !version.is_absent(wall_ms)).collect()
+    };
+    let living: Vec<&Version> = match plan.rule {
+        Some(Rule::PicksByMetadata | Rule::PicksByValue) => {
+            living.into_iter().max_by_key(|value| value.digest).into_iter().collect()
+        }
+        Some(Rule::Merges) | None => living,
     };
     let mut values: Vec<Bytes> = living.iter().filter_map(|version| version.value.clone()).collect();
     if plan.is_typed() && !values.is_empty() {
@@ -252,7 +260,8 @@ impl RestoredKey<'_> {
         let is_dead = plan.workload.is_joined() && self.shown.is_none();
         let adds = (plan.is_typed() || plan.workload.is_joined()) && plan.ttl_ms == 0;
         let has_delete = self.record.versions().iter().any(Version::is_tombstone);
-        let why = if self.raced.is_some_and(|value| !is_dead && !includes(&self.shown, &Some(vec![value]))) {
+        let may_lose = is_dead || plan.rule.is_some_and(|rule| rule != Rule::Merges) && self.shown.is_some();
+        let why = if self.raced.is_some_and(|value| !may_lose && !includes(&self.shown, &Some(vec![value]))) {
             "an undo has replaced a newer value"
         } else if self.raced.is_none() && !self.has_right_values(plan, is_kept) {
             "the restore has left wrong values"
@@ -262,7 +271,7 @@ impl RestoredKey<'_> {
             "a value is there twice"
         } else if is_too_low(next_revision) || is_too_low(self.revision) && !is_kept {
             "a revision has gone back"
-        } else if !is_dead && !includes(&self.after, &Some(vec![value])) {
+        } else if !may_lose && !includes(&self.after, &Some(vec![value])) {
             "a write after the restore is lost"
         } else if adds && !includes(&self.after, &self.shown) {
             "a write has removed restored values"

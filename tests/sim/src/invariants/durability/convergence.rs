@@ -1,12 +1,10 @@
-//! Checks that hinted handoff makes all owners of a key converge after the faults end.
+//! Checks that all owners of a key become equal after the faults end.
 //!
-//! The check skips runs in which a write may be left without hints:
-//! - A coordinator crash, a full disk or a failing resolver can lose a hint.
-//! - Owners may refuse a write because of overload or clock skew. The write can then fail, and leaves no hints.
+//! - In every run, anti-entropy makes them equal without any new write.
+//! - Hints alone keep them equal afterwards, and none is left, unless a fault may have left a write without hints.
 
 use crate::fault::{Fault, FaultSet};
 use crate::invariants::{Invariant, Verdict};
-use crate::plan::PARTITION_BITS;
 use crate::sim_state::{Phase, SimState};
 use mks_logic::model::limits::Limits;
 
@@ -39,6 +37,10 @@ impl Invariant for Convergence {
         "convergence"
     }
 
+    fn repaired(&mut self, sim: &SimState) -> Verdict {
+        sim.check_owners_are_equal(&sim.keys)
+    }
+
     fn ended(&mut self, sim: &SimState) -> Verdict {
         let beyond = BEYOND_HINTS.iter().fold(FaultSet::default(), |set, fault| set.with(*fault));
         let busy = sim.plan.limits.disk_jobs_max < Limits::default().disk_jobs_max;
@@ -54,14 +56,6 @@ impl Invariant for Convergence {
                 return Err(format!("{} still has hints for {owner}: {} writes", machine.id, pending.count));
             }
         }
-        for key in &sim.keys {
-            let engine_key = key.engine_key(PARTITION_BITS);
-            let digests: Vec<u64> =
-                sim.owners(key).iter().map(|owner| sim.machine(*owner).disk.record(&engine_key).digest()).collect();
-            if digests.windows(2).any(|pair| pair[0] != pair[1]) {
-                return Err(format!("the owners {:?} of {key:?} hold {digests:x?}", sim.owners(key)));
-            }
-        }
-        Ok(())
+        sim.check_owners_are_equal(&sim.keys)
     }
 }

@@ -5,9 +5,8 @@
 
 use crate::history::{Action, TimeUs};
 use crate::invariants::{Invariant, Replied, Verdict};
-use crate::plan::PARTITION_BITS;
 use crate::sim_state::{Phase, SimState};
-use mks_logic::model::id::{Key, RegionId};
+use mks_logic::model::id::RegionId;
 use mks_logic::model::time::Hlc;
 use mks_logic::protocol::answer::Answer;
 use mks_logic::protocol::operation::Operation;
@@ -64,20 +63,6 @@ impl Invariant for Regions {
     fn ended(&mut self, sim: &SimState) -> Verdict {
         // Paxos leaves a minority behind on purpose.
         let is_checked = sim.plan.regions.is_some() && sim.plan.paxos.is_none() && sim.phase == Phase::Liveness;
-        if is_checked { check_owners_are_equal(sim, &sim.keys) } else { Ok(()) }
+        if is_checked { sim.check_owners_are_equal(&sim.keys) } else { Ok(()) }
     }
-}
-
-pub(crate) fn check_owners_are_equal(sim: &SimState, keys: &[Key]) -> Verdict {
-    for key in keys {
-        let (owners, engine_key) = (sim.owners(key), key.engine_key(PARTITION_BITS));
-        let records: Vec<_> = owners.iter().map(|owner| sim.machine(*owner).disk.record(&engine_key)).collect();
-        // One owner may have purged what another one is about to.
-        let now_ms = sim.plan.start_ms + sim.now_us / 1_000;
-        let are_equal = records.windows(2).all(|pair| pair[0].digest() == pair[1].digest());
-        if !are_equal && !records.iter().all(|record| record.is_absent(now_ms)) {
-            return Err(format!("the owners {owners:?} of {key:?} hold {records:?}"));
-        }
-    }
-    Ok(())
 }

@@ -9,6 +9,7 @@ use crate::mocks::machine::Machine;
 use crate::plan::PARTITION_BITS;
 use crate::sim_state::SimState;
 use mks_logic::cluster::Watermark;
+use mks_logic::model::erasure::Survivors;
 use mks_logic::model::id::{Key, NodeId};
 use mks_logic::model::lineage;
 use mks_logic::model::record::Record;
@@ -32,6 +33,10 @@ fn brings_back(sim: &SimState, record: &Record, purged: &Record) -> bool {
         let is_superseded = |version: &Version| purged.superseded().covers(version.dot);
         return lineage::alive(record.versions(), 0).any(is_superseded);
     }
+    if sim.plan.rule.is_some() {
+        let is_older = |value: &Version| Some(value.written) <= purged.latest() && !purged.holds(value);
+        return Survivors::of(record.versions().to_vec()).values.iter().any(is_older);
+    }
     // An overwritten value may stay on disk while the resolver fails. That is harmless as long as the newer version is
     // in the same record and hides it from readers.
     let Some(last) = purged.last_write() else { return false };
@@ -46,6 +51,10 @@ fn is_purgeable(sim: &SimState, key: &Key, record: &Record) -> bool {
     let (Some(last), horizon) = (record.last_write(), state.horizon(watermark.epoch).unwrap_or_default()) else {
         return false;
     };
+    if state.keyspaces[&key.keyspace].mode.erases() {
+        let is_covered = |version: &Version| watermark.covers(version.epoch, version.written);
+        return record.is_absent(horizon.expired_ms) && record.versions().iter().all(is_covered);
+    }
     if !sim.plan.workload.is_causal() {
         let is_lww = state.keyspaces[&key.keyspace].is_last_write_wins();
         let made = Hlc::from_ms(last.trail.as_ref().map_or(0, |trail| trail.latest_made_ms()));
@@ -94,7 +103,8 @@ impl Invariant for TombstoneGc {
         let wall_ms =
             founders.map(|machine| self.walls.get(&machine.id).copied().unwrap_or(0)).min().unwrap_or(u64::MAX);
         let is_dead = purged.last_write().is_some_and(|last| last.is_absent(wall_ms));
-        if !(if sim.plan.workload.is_causal() { purged.is_absent(wall_ms) } else { is_dead }) {
+        if !(if sim.plan.workload.is_causal() || sim.plan.rule.is_some() { purged.is_absent(wall_ms) } else { is_dead })
+        {
             return Err(format!("{node} purges {purged:?} of {key:?}, which is alive for a clock at {wall_ms}"));
         }
         let engine_key = key.engine_key(PARTITION_BITS);

@@ -8,7 +8,7 @@ use crate::mocks::plugins::LWW_PLUGIN;
 use crate::mutation::Mutation;
 use crate::world::World;
 use crate::world::event::Event;
-use mks_logic::cluster::{Entry, Keyspace, KeyspaceKind};
+use mks_logic::cluster::{Entry, Keyspace, KeyspaceMode};
 use mks_logic::model::id::{Key, KeyspaceId, NodeId};
 use mks_logic::port::Role;
 use mks_logic::protocol::event::{Input, Ticket};
@@ -76,7 +76,7 @@ impl World {
             ttl_ms: 0,
             resolver: "lww".into(),
             resolver_hash: LWW_PLUGIN,
-            kind: KeyspaceKind::Plain,
+            mode: KeyspaceMode::Plain,
             quarantined: false,
             role: Role::Resolver,
         };

@@ -21,7 +21,7 @@ impl World {
     /// Applies the deliberate bugs that change the input of a plugin call.
     pub(crate) fn mutate_plugin_input(&self, job: &mut PluginJob) {
         match (&mut job.input, self.sim.plan.mutation) {
-            (PluginInput::View { states, .. }, Some(Mutation::ViewUnjoined)) => states.truncate(1),
+            (PluginInput::View { states, .. }, Some(Mutation::ViewUnjoined)) => states.whole.truncate(1),
             (PluginInput::Merge(siblings), Some(Mutation::MergeOne)) => siblings.values.truncate(1),
             _ => {}
         }
@@ -32,6 +32,9 @@ impl World {
         match (output, self.sim.plan.mutation) {
             (PluginOutput::Merge(Err(_)), Some(Mutation::MergeNothing)) => {
                 PluginOutput::Merge(Ok(Merged::Value(Bytes::new())))
+            }
+            (PluginOutput::Merge(Err(_)), Some(Mutation::VerdictGuessed)) => {
+                PluginOutput::Merge(Ok(Merged::Kept(vec![0])))
             }
             (PluginOutput::Many(mut outputs), Some(Mutation::BatchUnvalidated)) => {
                 outputs[1..].fill(PluginOutput::Inspect(Ok(vec![Finding::Keep])));

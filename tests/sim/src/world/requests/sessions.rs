@@ -3,7 +3,7 @@
 //! These reads may miss the writes of other clients, so the history does not record them.
 
 use crate::clients::PendingRequest;
-use crate::history::SessionRead;
+use crate::history::{Action, Observed, SessionRead};
 use crate::mutation::Mutation;
 use crate::plan::{PARTITION_BITS, Plan, part};
 use crate::rng::Rng;
@@ -41,12 +41,15 @@ struct SessionClient {
     recent: Vec<(Key, Hlc)>,
     /// For each key, the timestamp of this client's latest write that a quorum of owners has stored durably.
     durable: BTreeMap<Key, Hlc>,
+    /// For each key of a data type, the client's acknowledged additions.
+    added: BTreeMap<Key, Observed>,
 }
 
 impl Sessions {
     pub(crate) fn new(plan: &Plan) -> Self {
         let mut rng = Rng::new(plan.seed, part::SESSIONS);
-        let count = if plan.last_write_wins() && rng.chance(plan.sessions_percent) { plan.clients } else { 0 };
+        let applies = plan.last_write_wins() || plan.sessions_percent == 100;
+        let count = if applies && rng.chance(plan.sessions_percent) { plan.clients } else { 0 };
         Self { rng, clients: vec![SessionClient::default(); count], reads: Vec::new() }
     }
 
@@ -104,7 +107,11 @@ impl World {
         // Range reads and scans do not update the session token.
         if !matches!(pending.request.operation, Operation::List(_)) {
             for (event, reply) in answers {
-                session.note(&sim.keys[sim.history.events[*event].key], reply, &sim.plan);
+                let event = &sim.history.events[*event];
+                session.note(&sim.keys[event.key], reply, &sim.plan);
+                if let (Action::Write(Some(value)), Ok(Answer::Applied { hints: 0, .. })) = (&event.action, reply) {
+                    session.added.entry(sim.keys[event.key].clone()).or_default().insert(*value);
+                }
             }
         }
         let Some(node) = sim.any_upgraded(rng) else { return };
@@ -120,9 +127,11 @@ impl World {
             token.read(&key, Hlc::LAST);
         }
         let ticket = Ticket(TICKETS.start + reads.len() as u64);
-        reads.push(SessionRead { client, key: key.clone(), promised, below_watermark });
-        let get = Request::new(Operation::Get { key });
-        self.submit_soon(node, ticket, Request { quorum: Some(1), session: Some(Box::new(token)), ..get });
+        let added = session.added.get(&key).cloned().unwrap_or_default();
+        reads.push(SessionRead { client, key: key.clone(), promised, below_watermark, added });
+        let session = (sim.plan.mutation != Some(Mutation::ViewWithoutSession)).then(|| Box::new(token));
+        let read = Request::new(sim.plan.workload.read(key));
+        self.submit_soon(node, ticket, Request { quorum: Some(1), session, ..read });
     }
 
     pub(crate) fn session_read(&mut self, ticket: Ticket, reply: &Reply) {

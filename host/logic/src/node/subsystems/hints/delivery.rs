@@ -184,6 +184,8 @@ impl Hints {
         let Some(kept) = queue.sent.remove(&tag) else { return true };
         match outcome {
             WriteOutcome::Stored
+            | WriteOutcome::StoredAfter { .. }
+            | WriteOutcome::Overruled
             | WriteOutcome::DotAllocated(_)
             | WriteOutcome::Applied { .. }
             | WriteOutcome::DedupAnswer(_) => {

@@ -76,7 +76,9 @@ impl Proposer {
             )),
             Decided::Applied { revision: written, reply, answer } => Ok(match (&command.action, Some(written)) {
                 (Action::Apply(_), revision) => Answer::Applied { written, revision, acks, hints: 0, reply, answer },
-                (_, revision) => Answer::Written { written, revision, acks, hints: 0, context: None },
+                (_, revision) => {
+                    Answer::Written { written, revision, acks, hints: 0, context: None, is_overruled: false }
+                }
             }),
             Decided::ConditionFailed(None) if command.action == Action::Touch => Ok(found(None, latest)),
             Decided::ConditionFailed(current) => {

@@ -40,7 +40,12 @@ impl TombstoneGc {
         let horizon = cx.view.state.horizon(watermark.epoch);
         // The first purge of expired values and causal tombstones in a partition must scan all records. The indexes may
         // miss some of them, because of earlier purges or older releases.
-        let is_indexed = |purged: &Watermark| horizon.is_none() || cx.view.state.had_horizon(purged.epoch);
+        // The same holds for the tombstones that a resolver has needed until its keyspace's deletes began to erase.
+        let began = cx.view.state.erasing_began;
+        let is_indexed = |purged: &Watermark| {
+            let has_switched = purged.epoch < began && began <= watermark.epoch;
+            !has_switched && (horizon.is_none() || cx.view.state.had_horizon(purged.epoch))
+        };
         let whole = !self.purged.get(&partition).is_some_and(is_indexed);
         let rules = cx.view.state.keyspaces.iter().map(|(id, keyspace)| (*id, keyspace.purge_rule())).collect();
         self.purge(cx, Purge { partition, watermark, horizon, rules, whole, after: Bytes::new() });

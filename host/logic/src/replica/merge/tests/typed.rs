@@ -193,7 +193,7 @@ fn write_at(at: u64, action: ApplyAction, expires_ms: Option<u64>, seen: &Record
     let mut job = operate(Hlc::from_ms(at).0, "", seen);
     let seen = seen.versions().to_vec();
     let keeps_expiry = expires_ms.is_none();
-    job.apply = Some(Apply { seen, wall_ms: at, keeps_expiry, with_lineage: true, ..Apply::new(action) });
+    job.apply = Some(Apply { seen, wall_ms: at, keeps_expiry, level: crate::cluster::LEVEL, ..Apply::new(action) });
     job.version.expires_ms = expires_ms.unwrap_or_default();
     job
 }

@@ -9,7 +9,7 @@ use crate::testing::{Tallies, UNION_PLUGIN, WORDS, WORDS_PLUGIN};
 use alloc::collections::BTreeMap;
 
 fn words(node: u64, written: u64, words: Option<&str>) -> WriteJob {
-    let policy = Policy { resolver: WORDS_PLUGIN, causal: false, role: Role::WriteMerger };
+    let policy = Policy { resolver: WORDS_PLUGIN, causal: false, role: Role::WriteMerger, erases: false };
     let mut job = job(&key("k"), version(node, written, Hlc(written), words));
     job.key.keyspace = WORDS;
     WriteJob { policy, ..job }

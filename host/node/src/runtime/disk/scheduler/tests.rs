@@ -46,7 +46,7 @@ fn job((keyspace, resolver): (KeyspaceId, ResolverHash), role: Role) -> WriteJob
         allocate_dot: None,
         fresh: true,
         durability: Durability::Os,
-        policy: Policy { resolver, causal: false, role },
+        policy: Policy { resolver, causal: false, role, erases: false },
         replaces: false,
         restores: false,
         required_dots: Vec::new(),

@@ -70,7 +70,7 @@ fn answers() -> Vec<Answer> {
         trail: None,
     };
     vec![
-        Answer::Written { written: Hlc(9), revision: None, acks: 2, hints: 1, context: None },
+        Answer::Written { written: Hlc(9), revision: None, acks: 2, hints: 1, context: None, is_overruled: false },
         Answer::Applied { written: Hlc(9), revision: None, acks: 2, hints: 1, reply: None, answer: None },
         Answer::Applied {
             written: Hlc(9),
@@ -95,7 +95,14 @@ fn answers() -> Vec<Answer> {
             read_bytes: 9,
         },
         Answer::Viewed { answer: Some("3".into()) },
-        Answer::Written { written: Hlc(9), revision: None, acks: 2, hints: 0, context: Some(some_context()) },
+        Answer::Written {
+            written: Hlc(9),
+            revision: None,
+            acks: 2,
+            hints: 0,
+            context: Some(some_context()),
+            is_overruled: false,
+        },
         Answer::Found { latest: Hlc(8), versions: Vec::new(), context: None },
         Answer::Found { latest: Hlc(8), versions: Vec::new(), context: Some(Context::default()) },
         Answer::Found {

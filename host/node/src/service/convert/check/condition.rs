@@ -3,8 +3,8 @@
 use super::Checker;
 use crate::service::disclosure::Disclosure;
 use mks_format::fault::Fault;
-use mks_logic::cluster::Keyspace;
 use mks_logic::cluster::access::Right;
+use mks_logic::cluster::{Feature, Keyspace};
 use mks_logic::model::time::Hlc;
 use mks_logic::protocol::operation::Condition;
 use mks_logic::protocol::request::Request;
@@ -52,13 +52,7 @@ impl Checker<'_> {
 /// Validates the condition of a write to `keyspace`, if the write has one.
 pub(super) fn condition(asked: Option<v1::Condition>, keyspace: &Keyspace) -> Result<Option<Condition>, Fault> {
     let Some(asked) = asked else { return Ok(None) };
-    if !keyspace.is_linearizable() {
-        return Err(Fault::invalid(format!(
-            "keyspace {:?} is not linearizable, so it takes no conditions. Nothing was written; use a keyspace from \
-             `mks keyspace create NAME --linearizable`",
-            keyspace.name
-        )));
-    }
+    keyspace.require(Feature::Condition).map_err(Fault::invalid)?;
     let problem = match asked.when {
         Some(When::Absent(true)) => return Ok(Some(Condition::Absent)),
         Some(When::Present(true)) => return Ok(Some(Condition::Present)),

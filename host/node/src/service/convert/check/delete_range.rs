@@ -4,6 +4,7 @@ use super::Checker;
 use super::list::limit_of;
 use bytes::Bytes;
 use mks_format::fault::Fault;
+use mks_logic::cluster::Feature;
 use mks_logic::protocol::operation::OperationKind;
 use mks_logic::protocol::request::Request;
 use mks_proto::v1;
@@ -29,7 +30,8 @@ impl Checker<'_> {
         let deadline_ms = options.deadline_ms;
         let node_confirms = options.node_confirms;
         let (session, region) = (options.session.clone(), options.region.clone());
-        let read = v1::ReadOptions { r, deadline_ms, node_confirms, session, region };
+        let read =
+            v1::ReadOptions { r, deadline_ms, node_confirms, session, region, required_level: options.required_level };
         // Reject wrong write options even if the range has no keys.
         self.preview().delete(v1::DeleteRequest { key: key.clone(), options: Some(options) })?;
         let batch_max = u32::try_from(self.limits.batch_items_max).unwrap_or(u32::MAX);
@@ -45,7 +47,7 @@ impl Checker<'_> {
             next,
             options: Some(read),
         })?;
-        Ok((listing, keyspace.is_causal() && !keyspace.typed()))
+        Ok((listing, keyspace.kind().has(Feature::Context)))
     }
 }
 

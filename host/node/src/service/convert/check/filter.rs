@@ -3,8 +3,7 @@
 use super::{Checker, size};
 use mks_format::fault::{Fault, Reason};
 use mks_format::filter::DEFAULT_FILTER;
-use mks_logic::cluster::Plugin;
-use mks_logic::port::{ResolverHash, Role};
+use mks_logic::port::ResolverHash;
 use mks_logic::protocol::page::{ARGUMENT_BYTES_MAX, Filter};
 use mks_proto::v1;
 use mks_sandbox::builtin_filter_id;
@@ -20,14 +19,13 @@ impl Checker<'_> {
     }
 
     fn installed_filter(self, name: &str) -> Result<ResolverHash, Fault> {
-        let is_inspector = |plugin: &&Plugin| plugin.role == Role::Inspector;
-        if let Some((hash, plugin)) = self.state.plugin_to_use(name).filter(|(_, plugin)| is_inspector(plugin)) {
+        if let Some((hash, plugin)) = self.state.filter(name) {
             self.state.check_usable(plugin)?;
             return Ok(hash);
         }
         let name: String = name.chars().take(128).collect();
         let message = format!(
-            "{name:?} does not name exactly one filter; nothing was read. Use {DEFAULT_FILTER}, or the name@version of \
+            "{name:?} is no installed filter; nothing was read. Use {DEFAULT_FILTER}, or the name@version of \
              an inspector in `mks plugin list`"
         );
         Err(Fault::new(Reason::UnknownPlugin, message))

@@ -18,7 +18,8 @@ impl Checker<'_> {
     /// # Errors
     /// Fails if the request is invalid or not permitted.
     pub fn watch(self, request: v1::WatchRequest) -> Result<WatchPlan, Fault> {
-        let v1::WatchRequest { key, scope, token, show, segment, segments, existing, filter } = request;
+        let v1::WatchRequest { key, scope, token, show, segment, segments, existing, filter, required_level } = request;
+        self.check_level(required_level)?;
         let show = show_of(show)?;
         if !matches!(show, Show::Values | Show::Keys) {
             return Err(Fault::invalid("a watch shows values or keys; counts, states and partition keys need a scan"));

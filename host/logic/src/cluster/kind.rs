@@ -1,0 +1,368 @@
+//! The kinds of keyspaces, and the table of what each operation does in each kind.
+//!
+//! The checks of requests, their errors, `mks keyspace show` and the table in `docs/keyspaces.md` all come from here. A
+//! new kind or feature compiles only when all its cells are filled.
+
+use super::parts::{Keyspace, KeyspaceMode, LAST_WRITE_WINS};
+use crate::port::{ResolverHash, Role};
+use KeyspaceKind::{
+    DataType, ErasingResolver, LastWriteWins, Linearizable, LinearizableDataType, MergeAtRead, MetadataResolver,
+    Siblings, ValueResolver,
+};
+use alloc::format;
+use alloc::string::String;
+
+/// What becomes of the concurrent writes and the deletes of a key. It follows from the keyspace's mode and plugin.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum KeyspaceKind {
+    /// The latest write wins, also if it is a delete.
+    LastWriteWins,
+    /// The store handles deletes and expiry, and a resolver decides among the living values.
+    ErasingResolver,
+    /// A resolver picks one version by its metadata. A delete is a version like any other.
+    MetadataResolver,
+    /// A resolver picks or merges versions by their values. A delete is a version like any other.
+    ValueResolver,
+    /// Readers get all concurrent versions.
+    Siblings,
+    /// Owners keep all concurrent versions, and a resolver merges them for each read.
+    MergeAtRead,
+    /// Clients send operations, and a data type joins concurrent states.
+    DataType,
+    /// The owners agree on each write.
+    Linearizable,
+    /// The owners agree on each operation of a data type.
+    LinearizableDataType,
+}
+
+/// An operation or an option that some kinds of keyspaces lack. Ranges, scans, watches, session tokens and backups work
+/// in all of them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Feature {
+    Put,
+    Get,
+    Delete,
+    /// A write sets a lifetime.
+    Ttl,
+    Touch,
+    /// A write carries a causal context.
+    Context,
+    /// A put, a delete or a touch has a condition.
+    Condition,
+    /// The operations, queries and states of a data type.
+    Operation,
+    /// A write has a sloppy quorum.
+    Sloppy,
+    Validator,
+}
+
+/// What a feature does in one kind of keyspace.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Support {
+    Works,
+    /// It works with this limit.
+    Limited(&'static str),
+    Refused {
+        /// Continues the words "the keyspace". `{plugin}` stands for the name of its plugin.
+        because: &'static str,
+        /// The way that works.
+        instead: &'static str,
+    },
+}
+
+/// What a feature does while the keyspace's plugin fails or is in quarantine.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WhileFailing {
+    Works,
+    /// The write is stored beside the key's other versions, and the resolver decides later.
+    Undecided,
+    /// The read returns all values as siblings. It fails if a delete or an expiry may have removed them.
+    SiblingsOrError,
+    Refused,
+}
+
+/// Which records of a keyspace tombstone GC may purge.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PurgeRule {
+    /// A record whose latest version is a tombstone or has expired.
+    Latest,
+    /// A record without a living value, in a keyspace whose deletes erase.
+    Erased,
+    /// A record without a living value, in a causal keyspace.
+    Causal,
+    /// A record that has only tombstones, provided that this resolver always prefers a later write to a tombstone.
+    /// [`crate::replica::purge::yields_to_later_writes`] tests that.
+    IfResolverYields(ResolverHash),
+    /// None, because a tombstone is an input to the resolver's merge, and so could change the result of a later write.
+    Never,
+}
+
+impl Feature {
+    pub const ALL: [Self; 10] = [
+        Self::Put,
+        Self::Get,
+        Self::Delete,
+        Self::Ttl,
+        Self::Touch,
+        Self::Context,
+        Self::Condition,
+        Self::Operation,
+        Self::Sloppy,
+        Self::Validator,
+    ];
+
+    /// The name in the API and in the manual.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Put => "put",
+            Self::Get => "get",
+            Self::Delete => "delete",
+            Self::Ttl => "ttl",
+            Self::Touch => "touch",
+            Self::Context => "context",
+            Self::Condition => "condition",
+            Self::Operation => "apply, view",
+            Self::Sloppy => "sloppy",
+            Self::Validator => "validator",
+        }
+    }
+}
+
+impl WhileFailing {
+    /// The words in the API and in the manual.
+    #[must_use]
+    pub const fn text(self) -> &'static str {
+        match self {
+            Self::Works => "works",
+            Self::Undecided => "stored, and decided later",
+            Self::SiblingsOrError => "siblings, or an error",
+            Self::Refused => "refused",
+        }
+    }
+}
+
+const fn refused(because: &'static str, instead: &'static str) -> Support {
+    Support::Refused { because, instead }
+}
+
+const ERASE_INSTEAD: &str = "let its deletes erase: `mks keyspace alter NAME --deletes erase`";
+
+impl KeyspaceKind {
+    pub const ALL: [Self; 9] = [
+        Self::LastWriteWins,
+        Self::ErasingResolver,
+        Self::MetadataResolver,
+        Self::ValueResolver,
+        Self::Siblings,
+        Self::MergeAtRead,
+        Self::DataType,
+        Self::Linearizable,
+        Self::LinearizableDataType,
+    ];
+
+    /// The name in the API and in the manual.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::LastWriteWins => "last-write-wins",
+            Self::ErasingResolver => "erasing resolver",
+            Self::MetadataResolver => "metadata resolver",
+            Self::ValueResolver => "value resolver",
+            Self::Siblings => "siblings",
+            Self::MergeAtRead => "merge at read",
+            Self::DataType => "data type",
+            Self::Linearizable => "linearizable",
+            Self::LinearizableDataType => "linearizable data type",
+        }
+    }
+
+    /// One cell of the table.
+    #[must_use]
+    pub const fn support(self, feature: Feature) -> Support {
+        match feature {
+            Feature::Put | Feature::Get => self.unless_typed(refused(
+                "has the data type {plugin}, so it takes no put or get",
+                "change its values with Apply (`mks apply`), and read them with View (`mks view`)",
+            )),
+            Feature::Validator => self.unless_typed(refused(
+                "has the data type {plugin}, so it takes no puts that a validator could check",
+                "let the data type refuse the operations that it does not want",
+            )),
+            Feature::Operation if self.has_data_type() => Support::Works,
+            Feature::Operation => refused(
+                "has no data type, so it takes only put, get and delete",
+                "create a keyspace with a data type: `mks keyspace create NAME --datatype pn-counter`",
+            ),
+            Feature::Condition if self.is_linearizable() => Support::Works,
+            Feature::Condition => refused(
+                "is not linearizable, so it takes no conditions",
+                "use a keyspace from `mks keyspace create NAME --linearizable`",
+            ),
+            Feature::Sloppy if self.is_linearizable() => refused(
+                "is linearizable, so each request needs a majority of the owners",
+                "send the request without `sloppy`",
+            ),
+            Feature::Sloppy => Support::Works,
+            Feature::Delete => self.delete(),
+            Feature::Ttl => self.ttl(),
+            Feature::Touch => self.touch(),
+            Feature::Context => self.context(),
+        }
+    }
+
+    const fn has_data_type(self) -> bool {
+        match self {
+            DataType | LinearizableDataType => true,
+            LastWriteWins | ErasingResolver | MetadataResolver | ValueResolver => false,
+            Siblings | MergeAtRead | Linearizable => false,
+        }
+    }
+
+    const fn is_linearizable(self) -> bool {
+        match self {
+            Linearizable | LinearizableDataType => true,
+            LastWriteWins | ErasingResolver | MetadataResolver | ValueResolver => false,
+            Siblings | MergeAtRead | DataType => false,
+        }
+    }
+
+    const fn unless_typed(self, refusal: Support) -> Support {
+        if self.has_data_type() { refusal } else { Support::Works }
+    }
+
+    const fn delete(self) -> Support {
+        match self {
+            LastWriteWins | ErasingResolver | DataType | Linearizable | LinearizableDataType => Support::Works,
+            MetadataResolver | ValueResolver => Support::Limited("the resolver may overrule it"),
+            Siblings | MergeAtRead => Support::Limited("it needs the context of a read"),
+        }
+    }
+
+    const fn ttl(self) -> Support {
+        match self {
+            LastWriteWins | ErasingResolver | Siblings | MergeAtRead => Support::Works,
+            DataType | Linearizable | LinearizableDataType => Support::Works,
+            MetadataResolver | ValueResolver => refused(
+                "has the resolver {plugin}, with which an expired value could win over a later one",
+                ERASE_INSTEAD,
+            ),
+        }
+    }
+
+    const fn touch(self) -> Support {
+        match self {
+            LastWriteWins | Linearizable | LinearizableDataType => Support::Works,
+            MetadataResolver | ValueResolver => {
+                refused("has the resolver {plugin}, so its values have no lifetimes", ERASE_INSTEAD)
+            }
+            ErasingResolver => refused(
+                "has the resolver {plugin}, but a touch needs last-write-wins or a linearizable keyspace",
+                "put the value again with the lifetime. If the resolver prefers the old version, delete the key first",
+            ),
+            Siblings | MergeAtRead => refused(
+                "is causal, but a touch needs last-write-wins or a linearizable one",
+                "read the key, and put it with that context and the lifetime",
+            ),
+            DataType => refused(
+                "has a data type, but a touch needs last-write-wins or a linearizable one",
+                "send the lifetime with an operation",
+            ),
+        }
+    }
+
+    const fn context(self) -> Support {
+        match self {
+            Siblings | MergeAtRead => Support::Works,
+            LastWriteWins | ErasingResolver | MetadataResolver | ValueResolver | Linearizable => {
+                refused("is not causal and has no contexts", "send the write without one")
+            }
+            DataType | LinearizableDataType => {
+                refused("has a data type, which takes no context", "send the write without one")
+            }
+        }
+    }
+
+    /// What a feature that the kind supports does while its plugin fails.
+    #[must_use]
+    pub const fn while_plugin_fails(self, feature: Feature) -> WhileFailing {
+        use Feature as F;
+        match (self, feature) {
+            (Self::DataType | Self::LinearizableDataType, _) => WhileFailing::Refused,
+            (Self::Siblings | Self::Linearizable, _) => WhileFailing::Works,
+            (_, F::Get | F::Touch) => WhileFailing::SiblingsOrError,
+            (Self::MergeAtRead, _) | (Self::ErasingResolver, F::Delete) => WhileFailing::Works,
+            (
+                Self::LastWriteWins | Self::ErasingResolver | Self::MetadataResolver | Self::ValueResolver,
+                F::Put | F::Delete | F::Ttl | F::Context | F::Condition | F::Operation | F::Sloppy | F::Validator,
+            ) => WhileFailing::Undecided,
+        }
+    }
+
+    #[must_use]
+    pub const fn has(self, feature: Feature) -> bool {
+        !matches!(self.support(feature), Support::Refused { .. })
+    }
+}
+
+impl Keyspace {
+    #[must_use]
+    pub fn kind(&self) -> KeyspaceKind {
+        match self.mode {
+            KeyspaceMode::Linearizable if self.typed() => KeyspaceKind::LinearizableDataType,
+            KeyspaceMode::Linearizable => KeyspaceKind::Linearizable,
+            KeyspaceMode::Causal | KeyspaceMode::CausalErasing if self.typed() => KeyspaceKind::DataType,
+            KeyspaceMode::Causal | KeyspaceMode::CausalErasing if self.role == Role::ReadMerger => {
+                KeyspaceKind::MergeAtRead
+            }
+            KeyspaceMode::Causal | KeyspaceMode::CausalErasing => KeyspaceKind::Siblings,
+            KeyspaceMode::PlainErasing => KeyspaceKind::ErasingResolver,
+            // The name of an uploaded plugin ends in `@version`, so it can't equal this one.
+            KeyspaceMode::Plain if self.resolver == LAST_WRITE_WINS => KeyspaceKind::LastWriteWins,
+            KeyspaceMode::Plain if self.role.sees_values() => KeyspaceKind::ValueResolver,
+            KeyspaceMode::Plain => KeyspaceKind::MetadataResolver,
+        }
+    }
+
+    /// Checks that the keyspace has a feature.
+    ///
+    /// # Errors
+    /// The text of the refusal, with the way that works.
+    pub fn require(&self, feature: Feature) -> Result<(), String> {
+        let Support::Refused { because, instead } = self.kind().support(feature) else { return Ok(()) };
+        let because = because.replace("{plugin}", &self.resolver);
+        let instead = instead.replace("alter NAME", &format!("alter {}", self.name));
+        let done = if matches!(feature, Feature::Get | Feature::Operation) { "done" } else { "written" };
+        Err(format!("keyspace {:?} {because}. Nothing was {done}; {instead}", self.name))
+    }
+
+    /// Whether the version with the latest timestamp is the key's value.
+    #[must_use]
+    pub fn is_last_write_wins(&self) -> bool {
+        matches!(self.kind(), KeyspaceKind::LastWriteWins | KeyspaceKind::Linearizable)
+    }
+
+    /// Whether the keyspace's resolver sees deletes, and so may let a value win over one.
+    #[must_use]
+    pub fn resolves_deletes(&self) -> bool {
+        match self.kind() {
+            KeyspaceKind::MetadataResolver | KeyspaceKind::ValueResolver => true,
+            KeyspaceKind::MergeAtRead => !self.mode.erases(),
+            KeyspaceKind::LastWriteWins | KeyspaceKind::ErasingResolver | KeyspaceKind::Siblings => false,
+            KeyspaceKind::DataType | KeyspaceKind::Linearizable | KeyspaceKind::LinearizableDataType => false,
+        }
+    }
+
+    #[must_use]
+    pub fn purge_rule(&self) -> PurgeRule {
+        match self.kind() {
+            KeyspaceKind::LastWriteWins | KeyspaceKind::Linearizable | KeyspaceKind::LinearizableDataType => {
+                PurgeRule::Latest
+            }
+            KeyspaceKind::ErasingResolver => PurgeRule::Erased,
+            KeyspaceKind::MetadataResolver => PurgeRule::IfResolverYields(self.policy().resolver),
+            KeyspaceKind::ValueResolver => PurgeRule::Never,
+            KeyspaceKind::Siblings | KeyspaceKind::MergeAtRead | KeyspaceKind::DataType => PurgeRule::Causal,
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Tells the epoch log which filters are in use, and which keyspaces need a corrected built-in data type.
+
+use super::Reconciler;
+use crate::registry::built_in;
+use mks_logic::cluster::{Copies, Entry, Keyspace, PLUGIN_USES_LEVEL, State, TRIM_LEVEL};
+use mks_logic::port::ResolverHash;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a node keeps a data type after its keyspaces have got the corrected one. No request runs longer.
+const REPLACED_TYPE_KEPT: Duration = Duration::from_secs(120);
+
+impl Reconciler {
+    /// Reports each filter once in a period of the epoch log.
+    pub(super) async fn report_filters(&mut self, state: &State) {
+        let used: Vec<ResolverHash> = self.plugins.filters.lock().iter().copied().collect();
+        for plugin in used {
+            let is_tracked = state.level >= PLUGIN_USES_LEVEL && state.plugins.contains_key(&plugin);
+            if !is_tracked || state.plugin_uses.is_filter_reported(plugin) {
+                self.plugins.filters.lock().remove(&plugin);
+            } else if self.is_due(plugin) && !self.propose(Entry::FilterUsed { plugin }).await {
+                self.back_off(plugin);
+            }
+        }
+    }
+
+    /// The built-in data types of other builds, which stay loaded for a while after their last use.
+    pub(super) fn types_to_keep(&mut self, state: &State) -> Vec<ResolverHash> {
+        let now = Instant::now();
+        let is_foreign = |hash: &ResolverHash| self.plugins.builtins().component(*hash).is_none();
+        let used = built_in(state).into_iter().filter(|(hash, keyspace)| keyspace.typed() && is_foreign(hash));
+        self.replaced_types.extend(used.map(|(hash, _)| (hash, now + REPLACED_TYPE_KEPT)));
+        self.replaced_types.retain(|_, until| now < *until);
+        self.replaced_types.keys().copied().collect()
+    }
+
+    /// A keyspace keeps the build of its built-in data type. Those of earlier releases can't trim, and `json` could mix
+    /// two replacements. So once all members run this release, such a keyspace gets this node's build, which reads the
+    /// same states. Every member proposes that, and the first proposal takes effect.
+    pub(super) async fn correct_types(&mut self, state: &State) {
+        for (id, keyspace) in state.keyspaces.iter().filter(|_| state.level >= TRIM_LEVEL) {
+            let hash = keyspace.resolver_hash;
+            let is_built_in_type = keyspace.typed() && !state.plugins.contains_key(&hash);
+            if !is_built_in_type
+                || self.current_types.contains(&hash)
+                || !self.plugins.is_ready(hash)
+                || !self.is_due(hash)
+            {
+                continue;
+            }
+            let Some(resolver_hash) = self.correction(keyspace).await else {
+                self.current_types.insert(hash);
+                continue;
+            };
+            let Copies { n, r, w } = state.copies_wanted(*id).unwrap_or(keyspace.copies());
+            let keyspace = Keyspace { n, r, w, resolver_hash, ..keyspace.clone() };
+            if !self.propose(Entry::AlterPlanned { keyspace, seen: state.epoch }).await {
+                self.back_off(hash);
+            }
+            return;
+        }
+    }
+
+    /// This binary's build of a keyspace's data type, if it trims and the keyspace's build does not.
+    async fn correction(&self, keyspace: &Keyspace) -> Option<ResolverHash> {
+        let (name, used) = (keyspace.resolver.clone(), keyspace.resolver_hash);
+        self.on_disk(move |plugins| {
+            let (_, own, _) = plugins.builtins().plugins().into_iter().find(|(built_in, ..)| *built_in == name)?;
+            (own != used && !plugins.data_types().trims(used) && plugins.data_types().trims(own)).then_some(own)
+        })
+        .await
+    }
+}

@@ -1,0 +1,197 @@
+//! Checks the reads of a keyspace whose deletes erase.
+//!
+//! - No read returns a value that was acknowledged before an acknowledged delete began, also while the resolver fails.
+//! - A put competes only with values that no earlier delete or expiry has removed.
+//! - A put that is concurrent with a delete may stay or go. `convergence` checks that the owners end equal.
+//! - A value that has expired shows only as a part of a merged value, which a put has renewed in time.
+//! - A delete that the resolver has overruled does not begin to erase when the keyspace switches.
+//!
+//! `tombstone-gc` checks the purges.
+
+use crate::fault::Fault;
+use crate::history::{Action, Event, TimeUs};
+use crate::invariants::{Invariant, Replied, Verdict};
+use crate::mocks::log::KEYSPACE;
+use crate::mocks::rules::rank;
+use crate::plan::Rule;
+use crate::sim_state::SimState;
+use crate::sim_state::expiry::{Expiries, Expiry};
+use mks_logic::model::id::NodeId;
+use mks_logic::protocol::error::OpError;
+use mks_logic::protocol::event::Input;
+use std::collections::BTreeMap;
+
+#[derive(Debug, Default)]
+pub(crate) struct Erasure {
+    /// When a node has first known that deletes erase.
+    erases_since_us: Option<TimeUs>,
+    /// When a node has last believed that they don't.
+    resolves_until_us: Option<TimeUs>,
+}
+
+impl Invariant for Erasure {
+    fn name(&self) -> &'static str {
+        "erasure"
+    }
+
+    fn before_step(&mut self, sim: &SimState, node: NodeId, _input: &Input) -> Verdict {
+        match sim.plan.rule.and_then(|_| sim.machine(node).state.keyspaces.get(&KEYSPACE)) {
+            Some(keyspace) if keyspace.mode.erases() => drop(self.erases_since_us.get_or_insert(sim.now_us)),
+            Some(_) => self.resolves_until_us = Some(sim.now_us),
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn replied(&mut self, sim: &SimState, replied: &Replied<'_>) -> Verdict {
+        // Only an old delete or an expired value can make the siblings themselves doubtful.
+        let needs_no_verdict = sim.plan.rule.is_some() && sim.plan.ttl_ms == 0 && !sim.plan.faults.has(Fault::Erase);
+        match replied.reply {
+            Err(error @ OpError::NoVerdict { .. }) if needs_no_verdict => {
+                Err(format!("{} says: {error}", replied.node))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn ended(&mut self, sim: &SimState) -> Verdict {
+        let Some(rule) = sim.plan.rule else { return Ok(()) };
+        let mut events = sim.history.events.clone();
+        for delete in events.iter_mut().filter(|event| event.action == Action::Write(None)) {
+            if delete.ended.is_some_and(|ended| self.erases_since_us.is_none_or(|since| ended < since)) {
+                // The resolver has overruled it, so it must never take effect.
+                (delete.began, delete.ended) = (TimeUs::MAX, None);
+            } else if self.resolves_until_us >= Some(delete.began) {
+                delete.ended = None;
+            }
+        }
+        match sim.histories(&events).iter().find_map(|events| wrong_read(rule, events, &sim.expiries())) {
+            Some((read, why)) => Err(format!("of {:?}: {why} in {read:?}", sim.keys[read.key])),
+            None => Ok(()),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Put<'a> {
+    event: &'a Event,
+    expiry: Expiry,
+}
+
+/// The writes of one key.
+#[derive(Debug, Default)]
+struct Writes<'a> {
+    puts: BTreeMap<u64, Put<'a>>,
+    deletes: Vec<&'a Event>,
+}
+
+/// Returns the first read that the writes in `events` don't explain, with the reason.
+pub(crate) fn wrong_read(rule: Rule, events: &[Event], expiries: &Expiries) -> Option<(Event, String)> {
+    let mut by_key: BTreeMap<usize, Writes<'_>> = BTreeMap::new();
+    for (at, event) in events.iter().enumerate() {
+        let writes = by_key.entry(event.key).or_default();
+        let expiry = expiries.get(&at).copied().unwrap_or(Expiry::NEVER);
+        match event.action {
+            Action::Write(Some(value)) => drop(writes.puts.insert(value, Put { event, expiry })),
+            Action::Write(None) => writes.deletes.push(event),
+            Action::Read(_) => {}
+        }
+    }
+    events.iter().find_map(|read| {
+        let (Action::Read(seen), Some(ended)) = (&read.action, read.ended) else { return None };
+        let (writes, shown): (_, Vec<u64>) = (&by_key[&read.key], seen.iter().flatten().copied().collect());
+        let wrong = shown.iter().find_map(|value| writes.must_not_show(rule, *value, &shown, read.began, ended));
+        Some((read.clone(), wrong.or_else(|| writes.must_show(rule, &shown, read.began, ended))?))
+    })
+}
+
+impl Writes<'_> {
+    fn is_deleted_before(&self, put: &Put<'_>, at: TimeUs) -> bool {
+        self.deletes.iter().any(|delete| put.event.ended_before(delete.began) && delete.ended_before(at))
+    }
+
+    fn must_not_show(&self, rule: Rule, value: u64, shown: &[u64], began: TimeUs, ended: TimeUs) -> Option<String> {
+        let Some(put) = self.puts.get(&value).filter(|put| put.event.began < ended) else {
+            return Some(format!("{value} is not written yet"));
+        };
+        let mut parts: Vec<&Put<'_>> = shown.iter().filter_map(|part| self.puts.get(part)).collect();
+        parts.retain(|_| rule == Rule::Merges);
+        parts.sort_by_key(|part| part.event.began);
+        let renewed =
+            |end: TimeUs, part: &&Put<'_>| if part.event.began <= end { end.max(part.expiry.latest) } else { end };
+        if self.is_deleted_before(put, began) {
+            Some(format!("{value} came back"))
+        } else {
+            (parts.iter().fold(put.expiry.latest, renewed) < began).then(|| format!("{value} has expired"))
+        }
+    }
+
+    fn must_show(&self, rule: Rule, shown: &[u64], began: TimeUs, ended: TimeUs) -> Option<String> {
+        let lives = |put: &Put<'_>| {
+            let may_remove = |delete: &&Event| delete.began < ended && !delete.ended_before(put.event.began);
+            put.event.ended_before(began) && put.expiry.earliest > ended && !self.deletes.iter().any(may_remove)
+        };
+        // A rival that has won, and has then expired, leaves the key absent.
+        let may_have_lost = |value: u64, put: &Put<'_>| {
+            let has_met = |rival: &Put<'_>| {
+                rival.event.began < ended
+                    && rival.expiry.latest >= put.event.began
+                    && !self.is_deleted_before(rival, put.event.began)
+            };
+            let mut higher = self.puts.iter().filter(|(other, _)| rank(**other) > rank(value));
+            higher.any(|(other, rival)| shown.contains(other) || has_met(rival) && rival.expiry.earliest <= ended)
+        };
+        let is_lost = |(value, put): &(&u64, &Put<'_>)| {
+            !shown.contains(value) && lives(put) && (rule == Rule::Merges || !may_have_lost(**value, put))
+        };
+        self.puts.iter().find(is_lost).map(|(value, _)| format!("{value} is lost"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::{ALL_REGIONS, Observed};
+
+    fn event(action: Action, began: TimeUs, ended: impl Into<Option<TimeUs>>) -> Event {
+        Event { home: ALL_REGIONS, key: 0, action, began, ended: ended.into(), observed: Observed::new() }
+    }
+
+    fn is_sound(rule: Rule, writes: &[Event], expiries: &Expiries, shown: &[u64], began: TimeUs) -> bool {
+        let read = event(Action::Read(shown.iter().copied().map(Some).collect()), began, began + 1);
+        wrong_read(rule, &[writes, &[read]].concat(), expiries).is_none()
+    }
+
+    fn low_and_high() -> (u64, u64) {
+        if rank(1) < rank(2) { (1, 2) } else { (2, 1) }
+    }
+
+    #[test]
+    fn a_put_after_a_delete_starts_afresh() {
+        let (low, high) = low_and_high();
+        let writes = [
+            event(Action::Write(Some(high)), 10, 20),
+            event(Action::Write(None), 30, 40),
+            event(Action::Write(Some(low)), 50, 60),
+        ];
+        for rule in Rule::ALL {
+            let is_sound = |shown: &[u64], began| is_sound(rule, &writes, &Expiries::new(), shown, began);
+            assert!(is_sound(&[high], 25) && !is_sound(&[], 25) && is_sound(&[], 35) && is_sound(&[high], 35));
+            assert!(
+                is_sound(&[low], 70) && !is_sound(&[], 70) && !is_sound(&[high], 70) && !is_sound(&[low, high], 70)
+            );
+        }
+    }
+
+    #[test]
+    fn an_expired_value_beats_only_the_puts_that_it_has_met() {
+        let (low, high) = low_and_high();
+        let expiries = Expiries::from([(0, Expiry { earliest: 40, latest: 41 })]);
+        let writes =
+            |began| [event(Action::Write(Some(high)), 10, 20), event(Action::Write(Some(low)), began, began + 5)];
+        assert!(is_sound(Rule::PicksByValue, &writes(30), &expiries, &[], 70));
+        assert!(!is_sound(Rule::PicksByValue, &writes(50), &expiries, &[], 70));
+        assert!(is_sound(Rule::Merges, &writes(30), &expiries, &[low, high], 70));
+        assert!(!is_sound(Rule::Merges, &writes(50), &expiries, &[low, high], 70));
+    }
+}

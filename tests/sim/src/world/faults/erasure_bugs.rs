@@ -1,0 +1,39 @@
+//! Injects the deliberate bugs of erasing deletes, and of the deletes and lifetimes of data types.
+
+use crate::mutation::Mutation;
+use crate::world::World;
+use mks_logic::cluster::TRIM_LEVEL;
+use mks_logic::model::erasure;
+use mks_logic::model::time::Hlc;
+use mks_logic::model::version::{Lineage, Version};
+use mks_logic::protocol::job::WriteJob;
+use mks_logic::protocol::message::WriteOutcome;
+
+impl World {
+    /// Returns false if the owner acknowledges the write without storing it.
+    pub(crate) fn mutate_erasure(&self, job: &mut WriteJob) -> bool {
+        let version = &mut job.version;
+        match self.sim.plan.mutation {
+            Some(Mutation::DeleteUnordered) if version.is_tombstone() => job.fresh = false,
+            Some(Mutation::BirthLost) => version.lineage.born = Hlc::ZERO,
+            Some(Mutation::MarkerUnrepaired) => return !Version::is_marker(version.dot),
+            Some(Mutation::ExpiredCompetes) => version.lineage.expired_by = Hlc::from_ms(1),
+            Some(Mutation::ResolverSeesDeletes) => (job.policy.erases, version.lineage) = (false, Lineage::NONE),
+            Some(Mutation::OldDeleteErases) if version.is_tombstone() && !job.policy.erases => {
+                version.lineage = erasure::lineage_of_write(version.written.ms(), Hlc::ZERO);
+            }
+            Some(Mutation::DeleteUntrimmed) => version.lineage.trims = false,
+            Some(Mutation::ExpiryCutsOff) => job.apply.iter_mut().for_each(|apply| apply.level = TRIM_LEVEL - 1),
+            _ => {}
+        }
+        true
+    }
+
+    pub(crate) fn mutate_outcome(&self, outcome: &mut WriteOutcome) {
+        if self.sim.plan.mutation == Some(Mutation::CutoffUnreported)
+            && matches!(outcome, WriteOutcome::StoredAfter { .. })
+        {
+            *outcome = WriteOutcome::Stored;
+        }
+    }
+}
