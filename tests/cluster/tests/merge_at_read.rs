@@ -7,9 +7,10 @@ use crate::plugins::{build_as, folder};
 use bytes::Bytes;
 use mks_client::{Client, get_request, key, put_request};
 use mks_proto::v1::{Key, PutRequest, WriteOptions};
-use mks_tests_cluster::{Cluster, curl, mks, mks_repair, skipped, texts};
+use mks_tests_cluster::{Cluster, curl, mks, mks_repair, once_per_run, skipped, texts};
 use serde_json::Value;
 use std::path::PathBuf;
+use std::sync::OnceLock;
 
 async fn write(client: &Client, keyspace: &str, value: &str, context: &Bytes) {
     write_to(client, key(keyspace, "k"), value, context).await;
@@ -97,8 +98,9 @@ async fn a_read_through_a_restarted_node_merges_the_writes_that_it_missed() {
 }
 
 /// Resolvers built from the plugin template.
-struct Built {
-    lines: PathBuf,
+#[derive(serde::Serialize, serde::Deserialize)]
+pub(crate) struct Built {
+    pub(crate) lines: PathBuf,
     /// Version 0.2.0 of `lines`, which puts the last line first.
     reversed: PathBuf,
     /// Traps on the line [`POISON`], and returns an oversized value on the line [`FLOOD`]. The law check generates
@@ -109,7 +111,13 @@ struct Built {
 const POISON: &str = "poison for fragile resolvers";
 const FLOOD: &str = "flood for fragile resolvers";
 
-fn built() -> Result<Built, String> {
+/// Builds the plugins once for all tests. Returns `Err` if this machine lacks the tools.
+pub(crate) fn built() -> Result<&'static Built, String> {
+    static BUILT: OnceLock<Result<Built, String>> = OnceLock::new();
+    BUILT.get_or_init(|| once_per_run("lines", all)).as_ref().map_err(Clone::clone)
+}
+
+fn all() -> Result<Built, String> {
     let (folder, keep) = folder("lines", "target");
     let place = folder.to_string_lossy();
     let made = mks(&["plugin", "new", "lines", "--world", "value-resolver", "--directory", &place]);

@@ -36,6 +36,8 @@ fn built() -> Result<Built, String> {
     let made = mks(&["plugin", "new", "union", "--world", "value-resolver", "--directory", &place]);
     assert_eq!(made.status, 0, "{made:?}");
     keep();
+    // These resolvers decide about deletes themselves.
+    std::fs::remove_file(folder.join("mks-plugin.toml")).unwrap();
     let change = |source: &str, from: &str, to: &str| {
         assert!(source.contains(from), "{from}");
         source.replacen(from, to, 1)
@@ -93,7 +95,7 @@ async fn owners_merge_concurrent_writes_and_converge_after_a_node_was_down() {
     done(&ask(&cluster, 2, &["keyspace", "create", "words", "--resolver", "union@0.1.0"]));
     wait_resolver(&cluster, "words", "union@0.1.0").await;
     let ttl = ask(&cluster, 1, &["put", "k", "milk", "--keyspace", "words", "--ttl", "5s"]);
-    assert!(ttl.status != 0 && ttl.stderr.contains("without a lifetime"), "{ttl:?}");
+    assert!(ttl.status != 0 && ttl.stderr.contains("--deletes erase"), "{ttl:?}");
 
     tokio::join!(write(&cluster, 1, "milk\nbread"), write(&cluster, 2, "milk\ntea"), write(&cluster, 3, "eggs"));
     all_hold(&cluster, Some("bread\neggs\nmilk\ntea")).await;

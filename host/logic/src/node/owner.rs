@@ -152,8 +152,21 @@ impl Node {
 
     /// Starts the disk job for a peer's write, or refuses the write.
     fn serve_write(&mut self, step: &mut Step<'_>, from: NodeId, tag: Tag, write: OwnerWrite) {
-        let late = self.refusal_if_closed(&write);
-        let verdict = if write.fresh && !self.view.accepts_epoch(write.version.epoch) {
+        match self.admit_write(step, from, &write) {
+            Ok(policy) => self.write_local(step, JobFor::Peer { node: from, tag }, write, policy),
+            Err(outcome) => self.send(step, from, Message::Written { tag, outcome }),
+        }
+    }
+
+    /// Returns the policy under which this owner stores a write of the coordinator `from`, or else its answer.
+    pub(crate) fn admit_write(
+        &mut self,
+        step: &mut Step<'_>,
+        from: NodeId,
+        write: &OwnerWrite,
+    ) -> Result<Policy, WriteOutcome> {
+        let late = self.refusal_if_closed(write);
+        if write.fresh && !self.view.accepts_epoch(write.version.epoch) {
             Err(WriteOutcome::StaleEpoch { current: self.view.state.epoch })
         } else if let Some(outcome) = late {
             Err(outcome)
@@ -171,10 +184,6 @@ impl Node {
                 }
                 refused => WriteOutcome::Refused(refused),
             })
-        };
-        match verdict {
-            Ok(policy) => self.write_local(step, JobFor::Peer { node: from, tag }, write, policy),
-            Err(outcome) => self.send(step, from, Message::Written { tag, outcome }),
         }
     }
 

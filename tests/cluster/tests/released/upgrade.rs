@@ -14,6 +14,7 @@ use crate::browsing::versions;
 use crate::plugin_lifecycle::{done, install, refusal};
 use crate::regions::keys::wait_readable;
 use crate::regions::layout::{self, EU, Layout, US};
+use crate::security::{fails, succeeds, until_prints};
 use mks_client::{Client, if_absent, key, put_if_request};
 use mks_logic::cluster::{
     BACKUP_LEVEL, ENGINE_FORMAT_LEVEL, INSPECTOR_LEVEL, LINEARIZABLE_LEVEL, LOAD_LEVEL, MEANING_LEVEL, QUERIES_LEVEL,
@@ -395,4 +396,35 @@ async fn a_cluster_of_a_release_is_upgraded_with_its_regions_documents_parameter
         regions::assert_regions(&cluster);
         IDS.into_iter().for_each(|id| documents.assert_served(&cluster, id));
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the binary of a release: ./dev test-upgrade"]
+async fn a_cluster_of_a_release_is_upgraded_before_deletes_erase_and_its_sets_get_the_new_build() {
+    let old = PathBuf::from(std::env::var_os(OLD).expect("MKS_OLD_BIN names the binary of a release"));
+    let mut cluster = Cluster::empty();
+    cluster.add(1, &NodeSetup::founder(2)).set_binary(Some(&old));
+    cluster.add(2, &NodeSetup::joiner(&[1]));
+    cluster.nodes().for_each(Node::start);
+    cluster.wait_ready();
+    let [old_mks, new_mks] = [1, 2].map(|id| format!("mks --addr {}", cluster.node(id).client_address()));
+    succeeds(&cluster, &format!("{old_mks} keyspace create drafts --resolver longest"));
+    succeeds(&cluster, &format!("{old_mks} keyspace create tags --datatype or-set"));
+    wait_compiled(&cluster, 2).await;
+    succeeds(&cluster, "mks put note 'a long text' -k drafts; mks del note -k drafts; mks set add post red -k tags");
+    fails(&cluster, &format!("{new_mks} keyspace alter drafts --deletes erase"), "NOT_UPGRADED");
+
+    restart(&mut cluster, 1).await;
+    crate::inspectors::wait_latest_level(&cluster).await;
+    until_prints(&cluster, "mks epoch", "keyspace \"tags\" was altered").await;
+    assert_eq!(
+        succeeds(&cluster, "mks set add post green -k tags >/dev/null; mks set members post -k tags"),
+        "green\nred"
+    );
+    assert!(succeeds(&cluster, "mks del note -k drafts; mks get note -k drafts").ends_with("a long text"));
+    succeeds(
+        &cluster,
+        "mks keyspace alter drafts --deletes erase; mks del note -k drafts; mks put note short -k drafts",
+    );
+    assert_eq!(succeeds(&cluster, "mks get note -k drafts"), "short");
 }

@@ -257,32 +257,40 @@ fn missing_verdicts(seed: u64) -> Plan {
     Plan { keys: 2, ..busy(seed, Workload::Joins, &[Fault::Resolver, Fault::Cut]) }
 }
 
-/// Puts reach owners that have missed a delete. No read repair helps them.
+/// Puts reach owners that have missed a delete. No hint or read repair helps them in time.
 fn stale_picks(seed: u64) -> Plan {
-    let limits = Limits { repairs_max: 0, ..usual_limits() };
-    let plan = busy(seed, Workload::Deletes, &[Fault::Cut, Fault::Isolate]);
-    Plan {
-        rule: Some(Rule::PicksByMetadata),
-        keys: 12,
-        operations: 600,
-        every_us: 40 * MS,
-        lasting_us: 60 * MS,
-        limits,
-        ..plan
-    }
+    let limits = Limits { repairs_max: 0, hint_retry_ms: 2_000, ..usual_limits() };
+    let plan = Plan { rule: Some(Rule::PicksByMetadata), ..busy(seed, Workload::Deletes, &[Fault::DiskFull]) };
+    Plan { keys: 24, operations: 900, every_us: 40 * MS, lasting_us: 60 * MS, limits, ..plan }
 }
 
 fn stale_merges(seed: u64) -> Plan {
     Plan { rule: Some(Rule::Merges), limits: usual_limits(), ..stale_picks(seed) }
 }
 
+/// A node with a slow clock coordinates deletes while it hears nothing of the other writes.
 fn skewed_deletes(seed: u64) -> Plan {
-    Plan { rule: Some(Rule::PicksByValue), workload: Workload::Deletes, keys: 4, ..skewed_clocks(seed) }
+    let plan = busy(seed, Workload::Deletes, &[Fault::Skew, Fault::Isolate]);
+    Plan {
+        rule: Some(Rule::PicksByValue),
+        keys: 2,
+        clients: 12,
+        skew_ms: 240,
+        lasting_us: 60 * MS,
+        operations: 900,
+        ..plan
+    }
 }
 
 /// Power cuts take back acknowledged writes, so no hint makes up for them.
 fn lost_markers(seed: u64) -> Plan {
-    Plan { rule: Some(Rule::PicksByValue), workload: Workload::Deletes, keys: 30, ..power_cuts(seed) }
+    Plan {
+        rule: Some(Rule::PicksByValue),
+        workload: Workload::Deletes,
+        keys: 60,
+        weak_percent: 100,
+        ..power_cuts(seed)
+    }
 }
 
 fn purged_picks(seed: u64) -> Plan {

@@ -552,3 +552,26 @@ fn a_bare_name_never_selects_the_parameters_of_another_keyspace() {
     apply(&mut state, &[install(1, 1, "1.0.0")]);
     assert_eq!(hash(state.plugin_to_use("biggest")), Some(hash_of(1)));
 }
+
+#[test]
+fn a_plugin_with_parameters_goes_after_a_week_unless_a_rollback_or_a_filter_needs_it() {
+    const WEEK: usize = 7 * 96;
+    let mut state = State { level: LEVEL, ..armed() };
+    for plugin in 2..=5 {
+        let version = crate::cluster::bound_version("1.0.0", hash_of(plugin));
+        apply(&mut state, &[install(plugin, 2, &version), hold(plugin, 1), hold(plugin, 3)]);
+        if plugin < 5 {
+            apply(&mut state, &[alter_to(plugin, &version)]);
+        }
+    }
+    apply(&mut state, &[Entry::FilterUsed { plugin: hash_of(5) }]);
+    assert!(state.plugin_uses.is_filter_in_use(hash_of(5)));
+    let mut after = |periods| {
+        apply(&mut state, &vec![Entry::Advance; periods]);
+        assert!(!state.plugin_uses.is_filter_in_use(hash_of(5)));
+        state.plugins.keys().map(|hash| hash.0[0]).collect::<Vec<u8>>()
+    };
+    assert_eq!(after(WEEK), [1, 2, 3, 4, 5]);
+    assert_eq!(after(1), [1, 3, 4, 5], "1 has no parameters, 3 is for a rollback, 4 is in use, and 5 was a filter");
+    assert_eq!(after(5 * WEEK), [1, 3, 4]);
+}

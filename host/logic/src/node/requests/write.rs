@@ -334,6 +334,8 @@ impl Node {
         let Some(Op { kind: OpKind::Write { op, .. }, waiter, .. }) = self.ops.get_mut(&tag) else {
             return impossible();
         };
+        // Since the first attempt, the epoch may have advanced, and this node may have lost the key.
+        let is_resent = only.is_some();
         let only = if op.lacks_dot() {
             if only.is_some() {
                 return;
@@ -361,20 +363,22 @@ impl Node {
         } else {
             op.unanswered().filter(is_due).collect()
         };
-        let mut refused = false;
+        let mut refusal = None;
         for (write, owner) in repeat_n(write, owners.len()).zip(owners) {
-            if owner == self.view.me && busy {
-                refused = true;
-            } else if owner == self.view.me {
-                self.write_local(step, JobFor::Own(tag), write, policy);
-            } else {
+            if owner != me {
                 self.send(step, owner, write_message(tag, write, ring_digest));
+            } else if busy {
+                refusal = Some(WriteOutcome::Refused(Refused::Busy));
+            } else if is_resent && let Err(outcome) = self.admit_write(step, me, &write) {
+                refusal = Some(outcome);
+            } else {
+                self.write_local(step, JobFor::Own(tag), write, policy);
             }
         }
         // Count the local store's refusal only after sending to the peers. Otherwise it could end the operation before
         // they get the write.
-        if refused {
-            self.on_written(step, tag, self.view.me, &WriteOutcome::Refused(Refused::Busy));
+        if let Some(outcome) = refusal {
+            self.on_written(step, tag, me, &outcome);
         }
     }
 

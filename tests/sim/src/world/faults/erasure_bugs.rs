@@ -22,8 +22,9 @@ impl World {
             Some(Mutation::OldDeleteErases) if version.is_tombstone() && !job.policy.erases => {
                 version.lineage = erasure::lineage_of_write(version.written.ms(), Hlc::ZERO);
             }
-            Some(Mutation::DeleteUntrimmed) => version.lineage.trims = false,
-            Some(Mutation::ExpiryCutsOff) => job.apply.iter_mut().for_each(|apply| apply.level = TRIM_LEVEL - 1),
+            Some(Mutation::DeleteUntrimmed | Mutation::ExpiryCutsOff) => {
+                job.apply.iter_mut().for_each(|apply| apply.level = TRIM_LEVEL - 1)
+            }
             _ => {}
         }
         true
