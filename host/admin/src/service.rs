@@ -1,7 +1,6 @@
 //! `mks.v1.Admin`: the gRPC service that shows and changes the node and its cluster.
 
 mod rights;
-mod deletes;
 mod keyspaces;
 mod members;
 mod moves;

@@ -2,7 +2,7 @@
 //! replication factor changes.
 
 use super::AdminService;
-use super::deletes::with_declared_deletes;
+use super::keyspaces::with_declared_deletes;
 use super::keyspaces::{Validator, changed_keyspace, find_validator, keyspace_response, named, validator_of};
 use super::rights::SignEntry;
 use mks_epoch_log::ProposeError;

@@ -1,7 +1,11 @@
 //! The rules of keyspace definitions: defaults, settings that exclude each other, and conversion from and to protobuf.
 
-use super::deletes::with_deletes;
+mod deletes;
+
+pub(super) use deletes::with_declared_deletes;
+
 use super::ring;
+use deletes::with_deletes;
 use mks::service::convert::durability;
 use mks::service::handle::Handle;
 use mks_format::fault::{Fault, Reason};

@@ -1,7 +1,7 @@
 //! Creates and drops keyspaces, and waits until the other members have learned of it.
 
 use super::AdminService;
-use super::deletes::with_declared_deletes;
+use super::keyspaces::with_declared_deletes;
 use super::keyspaces::{
     Validator, check_same, find_validator, keyspace_response, named, new_keyspace, validator_of, with_versions_of,
 };

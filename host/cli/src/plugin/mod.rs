@@ -2,7 +2,6 @@
 
 mod file;
 pub(crate) mod parameter_args;
-mod defaults;
 mod make;
 mod native_code;
 mod adapter_args;
@@ -127,7 +126,7 @@ fn build(args: &BuildArgs, output: &Output) -> Result<(), Failure> {
     let begin = Instant::now();
     let given = args.samples.read()?;
     let directory = args.source.parent().filter(|_| args.source.is_file()).unwrap_or(&args.source);
-    let erases = defaults::asks_for_erasing(directory)?;
+    let erases = make::defaults::asks_for_erasing(directory)?;
     let mut bytes = args.component()?;
     if erases {
         mks_sandbox::declare_erasing(&mut bytes);

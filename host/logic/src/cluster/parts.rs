@@ -137,7 +137,7 @@ impl KeyspaceMode {
         matches!(self, Self::PlainErasing | Self::CausalErasing)
     }
 
-    /// The mode with the same order of writes, whose deletes erase or don't. The order is fixed at a keyspace's creation.
+    /// The mode with the same order of writes, whose deletes erase or don't. A keyspace never changes its order.
     #[must_use]
     pub const fn with_erasing(self, erases: bool) -> Self {
         match (self, erases) {

@@ -25,6 +25,12 @@ fn found() -> Entry {
     }
 }
 
+/// The stored bytes of a state, without the fields that level 8 has added at its end.
+fn bytes_of_level_7(state: &State) -> Vec<u8> {
+    let later = postcard::to_allocvec(&(&state.erasing_began, &state.plugin_uses)).unwrap();
+    postcard::to_allocvec(state).unwrap().strip_suffix(&later[..]).unwrap().to_vec()
+}
+
 fn addresses(node: u64) -> Addresses {
     let at = |port: &str| format!("host{node}:{port}");
     Addresses { client: at("7001"), peer: at("7002"), http: at("7003") }

@@ -148,13 +148,13 @@ impl Survivors {
         Some(conflict)
     }
 
-    /// Lets `decide` settle the [old conflict](Self::take_old_conflict). Returns false if it gives no verdict.
-    pub fn settle_old_conflict(&mut self, decide: impl FnOnce(&[Version]) -> Option<Vec<Version>>) -> bool {
+    /// Lets `decide` resolve the [old conflict](Self::take_old_conflict). Returns false if it gives no verdict.
+    pub fn resolve_old_conflict(&mut self, decide: impl FnOnce(&[Version]) -> Option<Vec<Version>>) -> bool {
         let Some(conflict) = self.take_old_conflict() else { return true };
         let verdict = decide(&conflict);
-        let is_settled = verdict.is_some();
+        let is_resolved = verdict.is_some();
         verdict.unwrap_or(conflict).into_iter().for_each(|version| self.add(version));
-        is_settled
+        is_resolved
     }
 
     /// The versions to store, ordered by dot.

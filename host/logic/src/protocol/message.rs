@@ -194,7 +194,7 @@ pub enum Want {
 pub enum WriteOutcome {
     /// The version, or one that supersedes it, is stored with the requested durability.
     Stored,
-    /// Like `Stored`, for a put whose keyspace's deletes erase: the put has competed with no value from before `cutoff`.
+    /// Like `Stored`, for a put where deletes erase: it has competed with no value from before `cutoff`.
     StoredAfter { cutoff: Hlc },
     /// Like `Stored`, for a delete: the resolver has let an earlier value win over it.
     Overruled,

@@ -1,7 +1,7 @@
 //! Mocks of the resolvers of keyspaces whose deletes erase.
 //!
-//! Such a resolver must never see a delete. So that a mistake shows, it lets a delete win over all values. In a keyspace
-//! that switches, it lets every value win instead.
+//! Such a resolver must never see a delete. So that a mistake shows, it lets a delete win over all values. In a
+//! keyspace that switches, it lets every value win instead.
 
 use crate::fault::Fault;
 use crate::plan::{Plan, Rule};

@@ -46,7 +46,7 @@ pub(super) enum Binding {
 
 impl PluginArgs {
     /// Runs `change` with `definition` and its plugins. Installs those that get parameters, and removes them again if
-    /// the cluster refuses the rest. With `keeps_parameters`, another version of a plugin gets those of the present one.
+    /// the cluster refuses the rest. With `keeps_parameters`, a new version gets those of the present one.
     pub(super) async fn apply(
         &self,
         client: &Client,
@@ -121,7 +121,7 @@ impl Binder<'_> {
         };
         let plugins = match list_plugins(self.client).await {
             Ok(all) => all.plugins,
-            // Whoever may install a plugin may also list them. Without parameters, the node refuses to drop any.
+            // A user who may install a plugin may also list them. Without parameters, the node refuses to drop any.
             Err(Failure::Request(error)) if error.reason() == "FORBIDDEN" && self.binding != Binding::FindOnly => {
                 Vec::new()
             }

@@ -1,5 +1,6 @@
 //! Builds a WebAssembly component from a plugin's sources, for `mks plugin build`.
 
+pub(super) mod defaults;
 mod module;
 mod script;
 mod shared;

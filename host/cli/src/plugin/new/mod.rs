@@ -12,7 +12,7 @@ mod python;
 mod rust;
 
 use super::check::{ADVISED_LIMIT, ADVISED_VALUES};
-use super::defaults;
+use super::make::defaults;
 use super::make::{self, World};
 use crate::ui::failure::Failure;
 use crate::ui::output::Output;

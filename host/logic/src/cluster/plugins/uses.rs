@@ -1,8 +1,8 @@
 //! The uses of plugins that no keyspace's definition shows: as a filter, and for a rollback.
 //!
-//! Each set of parameters is a plugin of its own, so each change of a schema leaves one behind. The state machine removes
-//! those that nothing has needed for a week. It has no clock, and counts *periods*: the entries [`Entry::Advance`],
-//! which are 15 minutes apart by default.
+//! Each set of parameters is a plugin of its own, so each change of a schema leaves one behind. The state machine
+//! removes those that nothing has needed for a week. It has no clock, and counts *periods*: the entries
+//! [`Entry::Advance`], which are 15 minutes apart by default.
 //!
 //! [`Entry::Advance`]: crate::cluster::Entry::Advance
 

@@ -248,5 +248,5 @@ fn horizons_keep_their_stored_form() {
     let stored = [18, 3, 1, 232, 7, 2, 232, 7, 3, 232, 7, 1, 18, 20, 0, 232, 7, 0];
     let later = (&state.backups, &state.backup_details, &state.validators, &state.regions);
     let later = postcard::to_allocvec(&later).unwrap();
-    assert!(postcard::to_allocvec(&state).unwrap().ends_with(&[&stored[..], &later].concat()));
+    assert!(bytes_of_level_7(&state).ends_with(&[&stored[..], &later].concat()));
 }

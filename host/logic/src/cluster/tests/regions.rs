@@ -344,6 +344,6 @@ fn regions_keep_their_stored_bytes() {
     let mut state = without_regions();
     apply(&mut state, &[add("eu", &[]), add_as("t", &[7], true, None)]);
     let stored = [2, 1, 2, b'e', b'u', 0, 0, 2, 1, b't', 1, 0, 4, 1, 1, 2, 1, 3, 1, 7, 2, 3, 2];
-    assert!(postcard::to_allocvec(&state).unwrap().ends_with(&stored));
+    assert!(bytes_of_level_7(&state).ends_with(&stored));
     assert_eq!(postcard::from_bytes(&stored), Ok(state.regions));
 }

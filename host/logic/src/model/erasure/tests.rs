@@ -21,7 +21,7 @@ fn stored(writes: impl IntoIterator<Item = Version>) -> Vec<Version> {
     writes.into_iter().fold(Vec::new(), |mut held, write| {
         held.push(write);
         let mut survivors = Survivors::of(Record::of_all(held).into_versions());
-        survivors.settle_old_conflict(|conflict| Some(highest(conflict)));
+        survivors.resolve_old_conflict(|conflict| Some(highest(conflict)));
         survivors.values = highest(&survivors.values);
         survivors.into_versions()
     })

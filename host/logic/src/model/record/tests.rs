@@ -242,7 +242,6 @@ fn format_7_stays_compatible() {
     let mut record = Record::decode(&Bytes::from_static(V3)).unwrap();
     record.versions[0].lineage.expired_by = Hlc(0x0192_5D3A_7D00_0000);
     record.versions[1].lineage.trims = true;
-    std::fs::write("/work/main/host/logic/fixtures/record_v7.bin", record.encode()).unwrap();
     assert_eq!(record.encode(), V7);
     assert_eq!(Record::decode(&Bytes::from_static(V7)), Ok(record));
 }

@@ -146,7 +146,7 @@ fn a_ttl_is_refused_if_the_resolver_is_not_last_write_wins() {
     let mut solo = Solo::member(1, &state);
     let put = Request::new(Operation::Put { key: Key { keyspace: FIRST, ..key("k") }, value: Bytes::new() });
     let refused = solo.refusal(Request { ttl_ms: Some(5), ..put.clone() });
-    assert!(matches!(&refused, Err(OpError::Invalid(why)) if why.contains("without a lifetime")), "{refused:?}");
+    assert!(matches!(&refused, Err(OpError::Invalid(why)) if why.contains("--deletes erase")), "{refused:?}");
     assert_eq!(own_write(&solo.submit(put)).1.expires_ms, 0);
 }
 

@@ -233,7 +233,7 @@ fn an_item_with_an_expiry_time_is_refused_if_the_keyspace_has_no_ttls() {
     };
     let request = Request::new(Operation::Batch { items: vec![item] });
     cluster.feed(NodeId(1), Input::Client { ticket: Ticket(1), request });
-    assert!(matches!(cluster.replies.pop(), Some((_, Err(OpError::Invalid(text)))) if text.contains("lifetime")));
+    assert!(matches!(cluster.replies.pop(), Some((_, Err(OpError::Invalid(text)))) if text.contains("erase")));
 }
 
 #[test]

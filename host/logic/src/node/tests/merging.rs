@@ -163,7 +163,7 @@ fn a_write_time_resolver_also_merges_owners_that_differ_in_a_read() {
     assert!(matches!(reply(&out), Some(Err(OpError::Busy { .. }))), "{out:?}");
     let put = Request::new(Operation::Put { key: words.clone(), value: "tea".into() });
     let refused = solo.refusal(Request { ttl_ms: Some(5), ..put });
-    assert!(matches!(&refused, Err(OpError::Invalid(text)) if text.contains("without a lifetime")), "{refused:?}");
+    assert!(matches!(&refused, Err(OpError::Invalid(text)) if text.contains("--deletes erase")), "{refused:?}");
 }
 
 /// If the resolver times out, a get must fail instead of returning the unmerged siblings. Clients of this keyspace

@@ -24,12 +24,12 @@ impl WorkingCopy {
                 return false;
             }
         };
-        let is_settled = survivors.settle_old_conflict(|conflict| self.decide_alone(ports, key, conflict));
+        let is_resolved = survivors.resolve_old_conflict(|conflict| self.decide_alone(ports, key, conflict));
         self.discarded += survivors.discarded as usize;
         self.cutoff = survivors.marker.cutoff;
         self.replace_all(take(&mut survivors.values));
         self.survivors = Some(survivors.into());
-        is_settled
+        is_resolved
     }
 
     fn decide_alone(&self, ports: Ports<'_>, key: &Key, conflict: &[Version]) -> Option<Vec<Version>> {

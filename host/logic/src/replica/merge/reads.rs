@@ -84,7 +84,7 @@ impl Reading {
             let mut survivors = Survivors::of(record.into_versions());
             if picks {
                 let pick = |versions: &[Version]| picked(resolve, policy.resolver, versions);
-                match survivors.settle_old_conflict(pick).then(|| pick(&survivors.values)).flatten() {
+                match survivors.resolve_old_conflict(pick).then(|| pick(&survivors.values)).flatten() {
                     Some(kept) => survivors.values = kept,
                     None => lacks_verdict = true,
                 }

@@ -128,8 +128,8 @@ impl WorkingCopy {
         self.live.iter().filter(|c| c.row.dot != dot).map(|c| c.row.written).max()
     }
 
-    /// The latest timestamp of another version, if it is not below that of `version`. Under erasing deletes, a marker or
-    /// a merged value with the same timestamp is what an earlier copy of the write has left.
+    /// The latest timestamp of another version, if it is not below that of `version`. Under erasing deletes, a marker
+    /// or a merged value with the same timestamp is what an earlier copy of the write has left.
     fn later_than(&self, version: &Version, erases: bool) -> Option<Hlc> {
         let is_own =
             |row: &Row| row.dot == version.dot || erases && row.dot.node == NodeId(0) && row.written == version.written;

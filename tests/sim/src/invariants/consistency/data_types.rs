@@ -11,6 +11,8 @@
 //!
 //! Also checks that no node calls a keyspace's CRDT plugin while that plugin is quarantined (stopped on all nodes).
 
+pub(crate) mod later_content;
+
 use crate::history::{Action, Event, TimeUs};
 use crate::invariants::{Invariant, Verdict};
 use crate::sim_state::SimState;

@@ -4,6 +4,8 @@
 //! - A value keeps its revision, and a write gets a higher revision than all that were seen before it began.
 //! - No read returns a value that has expired on all clocks.
 
+pub(crate) mod ids;
+
 use crate::history::register::{Call, Expect, Value, check};
 use crate::history::{RegisterEvent, ShownState};
 use crate::invariants::{Invariant, Verdict};

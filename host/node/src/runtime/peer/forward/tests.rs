@@ -1,6 +1,9 @@
 //! Tests that forwarded requests and their replies round-trip.
 
+use super::errors::LIMITED_PARTS;
 use super::*;
+use mks_logic::port::{InspectError, TypeError};
+use mks_logic::protocol::error::MissedQuorum;
 
 fn some_key() -> Key {
     Key { keyspace: KeyspaceId(7), partition_key: "partition".into(), sort_key: "sort".into() }

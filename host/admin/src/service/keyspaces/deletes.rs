@@ -29,7 +29,7 @@ pub(super) fn with_deletes(handle: &Handle, keyspace: Keyspace, asked: i32) -> R
 ///
 /// That applies to a new keyspace, and to one whose deletes have erased so far. A keyspace whose resolver sees deletes
 /// changes only if its operator says so, because that can't be taken back.
-pub(super) async fn with_declared_deletes(
+pub(in crate::service) async fn with_declared_deletes(
     handle: &Handle,
     state: &State,
     mut definition: KeyspaceDefinition,

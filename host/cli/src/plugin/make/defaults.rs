@@ -5,9 +5,9 @@ use serde::Deserialize;
 use std::io::ErrorKind;
 use std::path::Path;
 
-pub(super) const FILE: &str = "mks-plugin.toml";
+pub(in crate::plugin) const FILE: &str = "mks-plugin.toml";
 /// The file of a new resolver.
-pub(super) const TEMPLATE: &str = include_str!("../../templates/mks-plugin.toml.txt");
+pub(in crate::plugin) const TEMPLATE: &str = include_str!("../../../templates/mks-plugin.toml.txt");
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -23,7 +23,7 @@ enum Deletes {
 }
 
 /// Whether the plugin in `directory` asks for erasing deletes. Without the file, it does not.
-pub(super) fn asks_for_erasing(directory: &Path) -> Result<bool> {
+pub(in crate::plugin) fn asks_for_erasing(directory: &Path) -> Result<bool> {
     let file = directory.join(FILE);
     let failure = || format!("can't read {}, so nothing was built", file.display());
     let text = match std::fs::read_to_string(&file) {
