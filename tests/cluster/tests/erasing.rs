@@ -119,6 +119,25 @@ async fn a_keyspace_switches_to_erasing_deletes_and_an_overruled_delete_stays_so
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletes_of_a_batch_keep_their_order_and_a_range_delete_needs_no_resolver() {
+    let cluster = Cluster::of(1);
+    if !has_drafts(&cluster, "", "deletes_of_a_batch_keep_their_order_and_a_range_delete_needs_no_resolver") {
+        return;
+    }
+    let items = r#"{"put": "gone", "value": "secret"} {"delete": "gone"} {"put": "k", "value": "a long text"}
+        {"delete": "k"} {"put": "k", "value": "short"}"#;
+    succeeds(&cluster, &format!("echo '{}' | mks batch -k drafts", items.replace("} {", "}\n{")));
+    assert_eq!(succeeds(&cluster, "mks get k -k drafts"), "short");
+    assert_starts_afresh(&cluster, "gone");
+
+    succeeds(&cluster, "mks plugin alter biggest --quarantine test");
+    succeeds(&cluster, "mks put doubt short -k drafts; mks put doubt 'a long text' -k drafts --ttl 1s");
+    until_prints(&cluster, "mks get doubt -k drafts", "QUARANTINED").await;
+    succeeds(&cluster, "mks del doubt --all -k drafts");
+    assert_starts_afresh(&cluster, "doubt");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_request_that_needs_a_later_level_changes_nothing() {
     let cluster = Cluster::of(1);
     crate::inspectors::wait_latest_level(&cluster).await;

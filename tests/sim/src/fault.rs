@@ -112,7 +112,7 @@ faults! {
     Regions, "regions";
     /// All machines of one region are destroyed, and an operator declares it dead.
     RegionLost, "region-lost";
-    /// An operator lets the deletes of the workload's keyspace erase. Until then, its resolver overrules them.
+    /// An operator lets the deletes of the workload's keyspace erase. Until then, its resolver decides about them.
     Erase, "erase";
 }
 

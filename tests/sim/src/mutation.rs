@@ -171,6 +171,8 @@ mutations! {
     ResolverSeesDeletes, "resolver-sees-deletes";
     /// Injected bug: a delete erases although its keyspace has not switched yet.
     OldDeleteErases, "old-delete-erases";
+    /// Injected bug: an owner does not tell the coordinator of a put about a delete from before the switch.
+    OldDeleteUnreported, "old-delete-unreported";
     /// Injected bug: the delete of a set discards each state that is older, with all its later content.
     DeleteUntrimmed, "delete-untrimmed";
     /// Injected bug: an operation on an expired value deletes it, although another region has renewed it.

@@ -130,12 +130,13 @@ pub(crate) async fn keyspace(client: &Client, command: &KeyspaceCommand, output:
             definition.plugins.apply(client, wanted, (binding, false), output, change).await
         }
         KeyspaceCommand::Alter { name, n, definition, reset_params, how } => {
+            if *reset_params && !definition.plugins.names_any() {
+                return Err(Failure::Usage("--reset-params needs the plugin whose parameters it drops".to_owned()));
+            }
             let binding = if how.plan { Binding::FindOnly } else { Binding::Install };
             let change = async |changes| alter(client, changes, *reset_params, *how, output).await;
-            definition
-                .plugins
-                .apply(client, definition.definition(name, *n), (binding, !reset_params), output, change)
-                .await
+            let changes = definition.definition(name, *n);
+            definition.plugins.apply(client, changes, (binding, !reset_params), output, change).await
         }
         KeyspaceCommand::Drop(args) => drop_keyspace(client, args, output).await,
         KeyspaceCommand::List => list(client, output).await,
@@ -163,7 +164,7 @@ async fn create(
     }
     check_validator(&wanted, &made)?;
     check_regions(&wanted, &made)?;
-    kind::check_deletes(&wanted, &made)?;
+    kind::check_deletes(&wanted, &made, output)?;
     if made.existed && !output.is_json() {
         output.remark(&format!("note: the keyspace {name} exists already"));
     }
@@ -290,7 +291,7 @@ async fn alter(
     let mut altered = client.admin(Retry::Write, ask).await?;
     check_validator(&definition, &altered)?;
     check_regions(&definition, &altered)?;
-    kind::check_deletes(&definition, &altered)?;
+    kind::check_deletes(&definition, &altered, output)?;
     let behind = std::mem::take(&mut altered.waits);
     if how.wait {
         let until = AwaitedChanges { epoch: altered.epoch, keyspaces: vec![name.clone()], ..AwaitedChanges::default() };

@@ -142,6 +142,8 @@ impl<R: Read> ChunkReader<R> {
 #[derive(Default)]
 struct WriteCounts {
     written: u64,
+    /// The deletes among the written items that the resolver has overruled.
+    overruled: u64,
     failed: u64,
     /// The failed items that did not reach their quorum.
     quorum_missed: u64,
@@ -152,8 +154,9 @@ impl WriteCounts {
     fn add(&mut self, positions: &[InputPosition], results: Vec<BatchResult>) {
         for (position, BatchResult { result }) in positions.iter().zip(results) {
             let detail = match result {
-                Some(ItemResult::Written(_)) => {
+                Some(ItemResult::Written(written)) => {
                     self.written += 1;
+                    self.overruled += u64::from(written.overruled);
                     continue;
                 }
                 Some(ItemResult::Error(detail)) => detail,
@@ -230,8 +233,14 @@ fn report(tally: &WriteCounts, output: &Output) -> Result<(), Failure> {
             failure
         })
         .collect();
-    let summary = json!({ "written": tally.written, "failed": tally.failed, "failures": failures });
-    output.result(&summary, |_| format!("{} written, {} failed", tally.written, tally.failed))?;
+    let WriteCounts { written, overruled, failed, .. } = tally;
+    let mut summary = json!({ "written": written, "failed": failed, "failures": failures });
+    let mut text = format!("{written} written, {failed} failed");
+    if *overruled > 0 {
+        summary["overruled"] = (*overruled).into();
+        text += &format!(". The resolver has overruled {overruled} of the deletes; see `--deletes erase`");
+    }
+    output.result(&summary, |_| text.clone())?;
     if tally.failed == 0 {
         return Ok(());
     }

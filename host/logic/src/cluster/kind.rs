@@ -253,11 +253,12 @@ impl KeyspaceKind {
     const fn touch(self) -> Support {
         match self {
             LastWriteWins | Linearizable | LinearizableDataType => Support::Works,
-            MetadataResolver | ValueResolver => {
-                refused("has the resolver {plugin}, so its values have no lifetimes", ERASE_INSTEAD)
-            }
+            MetadataResolver | ValueResolver => refused(
+                "has the resolver {plugin}, so its values have no lifetimes",
+                "put the value with the lifetime, after `mks keyspace alter NAME --deletes erase`",
+            ),
             ErasingResolver => refused(
-                "has the resolver {plugin}, but a touch needs last-write-wins or a linearizable keyspace",
+                "was given a resolver with erasing deletes, but a touch needs a keyspace without one",
                 "put the value again with the lifetime. If the resolver prefers the old version, delete the key first",
             ),
             Siblings | MergeAtRead => refused(

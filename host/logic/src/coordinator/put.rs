@@ -28,6 +28,7 @@ use crate::cluster::{Nodes, RingDigest};
 use crate::index::dots::Allocated;
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
+use crate::model::erasure::KnownDelete;
 use crate::model::id::{Epoch, Key, NodeId};
 use crate::model::time::Hlc;
 use crate::model::version::Version;
@@ -130,6 +131,8 @@ pub struct WriteOp {
     pub has_question: bool,
     /// The owners that have judged the put without a delete that another owner knows, as a bit set.
     uninformed: u32,
+    /// The owners that were uninformed at some time. They have accepted the timestamp, so they help to order the write.
+    uncounted: u32,
     /// Whether an owner's resolver has let a value win over this delete.
     is_overruled: bool,
 }
@@ -194,6 +197,7 @@ impl WriteOp {
             plugin_answer: None,
             has_question: false,
             uninformed: 0,
+            uncounted: 0,
             is_overruled: false,
         };
         op.set_replicas(replicas);
@@ -214,7 +218,7 @@ impl WriteOp {
         self.spread = spread;
         self.ordering = ordering;
         self.stale_answers = 0;
-        self.uninformed = 0;
+        (self.uninformed, self.uncounted) = (0, 0);
         self.is_overruled = false;
     }
 
@@ -352,8 +356,8 @@ impl WriteOp {
         }
         let Some(i) = self.owners.iter().position(|o| *o == node) else { return self.fallback_answered(node, outcome) };
         match outcome {
-            WriteOutcome::Stored => self.count_stored(i, Hlc::ZERO),
-            WriteOutcome::StoredAfter { cutoff } => self.count_stored(i, *cutoff),
+            WriteOutcome::Stored => self.count_stored(i, KnownDelete::default()),
+            WriteOutcome::StoredAfter(delete) => self.count_stored(i, *delete),
             WriteOutcome::Overruled => {
                 self.is_overruled = true;
                 self.tally.ack(i);
@@ -400,9 +404,10 @@ impl WriteOp {
         }
         // The timestamp is final once a majority of the owners, and at least N - W + 1, have acknowledged. Causal
         // keyspaces don't order writes by timestamp, so they skip this.
+        let stored = self.tally.with_acks(self.uncounted);
         let at_home = match self.home_sets {
-            [0, 0] => self.tally,
-            sets => self.tally.joint(sets, self.ordering).spread(Spread::default()),
+            [0, 0] => stored,
+            sets => stored.joint(sets, self.ordering).spread(Spread::default()),
         };
         if !self.policy.causal && at_home.acked_by(self.ordering) {
             self.stage = WriteStage::Ordered;
@@ -410,17 +415,20 @@ impl WriteOp {
         self.next_step()
     }
 
-    /// Counts an owner that has stored the write, and knows the deletes up to `cutoff`.
+    /// Counts an owner that has stored the write, and knows the deletes up to `delete`.
     ///
     /// An owner that has missed a delete may have let the deleted value win over a put. So only the owners with the
     /// latest cutoff count. A write quorum includes one that knows the latest acknowledged delete.
-    fn count_stored(&mut self, owner: usize, cutoff: Hlc) {
-        let known = &mut self.version.lineage.cutoff;
-        if cutoff > *known {
-            *known = cutoff;
-            self.uninformed |= self.tally.take_acks() & !(1 << owner);
-        } else if cutoff < *known && !self.policy.causal {
+    fn count_stored(&mut self, owner: usize, delete: KnownDelete) {
+        let carried = KnownDelete::of(&self.version);
+        if delete > carried {
+            delete.add_to(&mut self.version);
+            let acks = self.tally.take_acks();
+            self.uninformed |= acks & !(1 << owner);
+            self.uncounted |= acks;
+        } else if delete < carried && !self.policy.causal {
             self.uninformed |= u32::from(!self.tally.acked(owner)) << owner;
+            self.uncounted |= 1 << owner;
             return;
         }
         self.tally.ack(owner);

@@ -131,6 +131,12 @@ impl Tally {
         self.refused &= !(1 << owner);
     }
 
+    /// This tally, with the acknowledgements of the owners in a bit set.
+    #[must_use]
+    pub const fn with_acks(self, owners: u32) -> Self {
+        Self { acked: self.acked | owners, ..self }
+    }
+
     /// Takes all acknowledgements of owners back, and returns them as a bit set.
     pub fn take_acks(&mut self) -> u32 {
         core::mem::take(&mut self.acked)

@@ -31,7 +31,8 @@ impl Marker {
     pub fn of(version: &Version) -> Self {
         let Version { written, epoch, lineage, .. } = *version;
         let wall = if lineage.expired_by == Hlc::ZERO { written } else { lineage.expired_by.min(written) };
-        let cutoff = if is_erasing_delete(version) { written.next() } else { lineage.cutoff };
+        let carried = Some(KnownDelete::of(version)).filter(|delete| delete.erases).unwrap_or_default().at;
+        let cutoff = if is_erasing_delete(version) { written.next() } else { carried };
         Self { latest: written, wall_ms: wall.ms(), cutoff, epoch }
     }
 
@@ -59,6 +60,37 @@ impl Marker {
         // A stored value that has come without its marker lacks its wall clock. Its timestamp must not stand in.
         let knows_wall = value.written < self.latest || value.lineage.expired_by != Hlc::ZERO;
         knows_wall && value.is_expired(self.wall_ms)
+    }
+}
+
+/// The delete that an owner must know before it judges a put. One that erases outranks each old delete.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct KnownDelete {
+    /// False for a delete from before the keyspace's deletes began to erase. It may have won, or not.
+    pub erases: bool,
+    /// The cutoff, or the timestamp of an old delete. Zero if there is no delete.
+    pub at: Hlc,
+}
+
+impl KnownDelete {
+    /// The delete that a put carries in its lineage. Only data types trim, so here that flag marks an old delete.
+    #[must_use]
+    pub fn of(put: &Version) -> Self {
+        let Lineage { cutoff, trims, .. } = put.lineage;
+        Self { erases: cutoff > Hlc::ZERO && !trims, at: cutoff }
+    }
+
+    pub const fn add_to(self, put: &mut Version) {
+        put.lineage.cutoff = self.at;
+        put.lineage.trims = !self.erases;
+    }
+
+    /// Repeats the old delete that a put carries, with its timestamp, for an owner that has missed it.
+    #[must_use]
+    pub fn old_tombstone(put: &Version) -> Option<Version> {
+        let Self { at: written, .. } = Some(Self::of(put)).filter(|delete| !delete.erases && delete.at > Hlc::ZERO)?;
+        let dot = Dot { counter: hash([written.0, put.epoch.0]), ..Version::REPEATED_DELETE_DOT };
+        Some(Version { dot, written, expires_ms: 0, digest: 0, value: None, lineage: Lineage::NONE, ..put.clone() })
     }
 }
 
@@ -126,6 +158,13 @@ impl Survivors {
         let is_lost = |latest: &&Hlc| survivors.values.iter().all(|value| value.written < **latest);
         survivors.discarded = cut_off.iter().filter(is_lost).count() as u64;
         survivors
+    }
+
+    #[must_use]
+    pub fn known_delete(&self) -> KnownDelete {
+        let old = self.old_deletes.iter().map(|delete| KnownDelete { erases: false, at: delete.written });
+        let cutoff = self.marker.cutoff;
+        old.fold(KnownDelete { erases: cutoff > Hlc::ZERO, at: cutoff }, Ord::max)
     }
 
     fn add(&mut self, version: Version) {

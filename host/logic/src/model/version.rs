@@ -92,6 +92,9 @@ impl Version {
     /// The dot of a marker of [erasing deletes](super::erasure), without its counter.
     pub(super) const MARKER_DOT: Dot = Dot { node: NodeId(0), incarnation: Incarnation(2), counter: 0 };
 
+    /// The dot of a [repeated delete](super::erasure::KnownDelete::old_tombstone), without its counter.
+    pub(super) const REPEATED_DELETE_DOT: Dot = Dot { node: NodeId(0), incarnation: Incarnation(3), counter: 0 };
+
     /// Marks the incarnation in the dot of a touched version. The other bits are the timestamp of the touch.
     const TOUCHED_BIT: u64 = 1 << 63;
     /// Marks the counter in the dot of a touched version whose epoch is not later than that of its read.

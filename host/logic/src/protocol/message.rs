@@ -8,6 +8,7 @@ use crate::cluster::{Nodes, RingDigest};
 use crate::index::dots::Allocated;
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
+use crate::model::erasure::KnownDelete;
 use crate::model::id::{Dot, Epoch, Incarnation, Key, NodeId};
 use crate::model::record::Record;
 use crate::model::time::Hlc;
@@ -194,8 +195,8 @@ pub enum Want {
 pub enum WriteOutcome {
     /// The version, or one that supersedes it, is stored with the requested durability.
     Stored,
-    /// Like `Stored`, for a put where deletes erase: it has competed with no value from before `cutoff`.
-    StoredAfter { cutoff: Hlc },
+    /// Like `Stored`, for a put where deletes erase: the owner has judged it after this delete.
+    StoredAfter(KnownDelete),
     /// Like `Stored`, for a delete: the resolver has let an earlier value win over it.
     Overruled,
     /// The coordinator's own store has assigned a dot to the new version and stored it. This write result never crosses
@@ -237,7 +238,7 @@ impl WriteOutcome {
     /// Whether the owner has stored the write.
     #[must_use]
     pub const fn is_stored(&self) -> bool {
-        matches!(self, Self::Stored | Self::StoredAfter { .. } | Self::Overruled)
+        matches!(self, Self::Stored | Self::StoredAfter(_) | Self::Overruled)
             || matches!(self, Self::DotAllocated(_) | Self::Applied { .. } | Self::DedupAnswer(Some(_)))
     }
 }

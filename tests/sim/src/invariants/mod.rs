@@ -197,7 +197,7 @@ pub(crate) fn write_of(effect: &Effect) -> Option<(&Key, &Version, bool)> {
 ///   any tombstone also counts. Before the deletes of a keyspace erase, a write that has lost leaves no trace.
 pub(crate) fn covers_write(sim: &SimState, record: &Record, written: Hlc, context: Option<&Context>) -> bool {
     let deleted = || sim.plan.workload.is_joined() && record.versions().iter().any(Version::is_tombstone);
-    let may_have_lost = sim.plan.faults.has(Fault::Erase) && !record.is_empty();
+    let may_have_lost = sim.plan.faults.has(Fault::Erase) && !(record.is_empty() && sim.purged.is_empty());
     context.map_or_else(
         || record.latest() >= Some(written) || deleted() || may_have_lost,
         |c| record.context().includes(c),

@@ -1,9 +1,8 @@
 //! Mocks of the resolvers of keyspaces whose deletes erase.
 //!
-//! Such a resolver must never see a delete. So that a mistake shows, it lets a delete win over all values. In a
-//! keyspace that switches, it lets every value win instead.
+//! Such a resolver must never see a delete. So that a mistake shows, it lets a delete win over all values. In half
+//! of the keyspaces that switch, it lets every value win instead.
 
-use crate::fault::Fault;
 use crate::plan::{Plan, Rule};
 use mks_logic::model::version::value_digest;
 use mks_logic::port::{Columns, Merged, ResolverHash, Role, Siblings};
@@ -25,7 +24,7 @@ pub(crate) fn rank(value: u64) -> u64 {
 
 impl MockRule {
     pub(crate) fn of(plan: &Plan) -> Option<Self> {
-        plan.rule.map(|rule| Self { rule, deletes_win: !plan.faults.has(Fault::Erase) })
+        plan.rule.map(|rule| Self { rule, deletes_win: !plan.overrules_deletes() })
     }
 
     pub(crate) fn hash(self) -> ResolverHash {

@@ -62,6 +62,7 @@ static DIRECTED: &[Scenario] = &[
     scenario("expiring-picks", |seed| Plan { ttl_ms: 60, ..stale_picks(seed) }, &[Bug::ExpiredCompetes]),
     scenario("purged-picks", purged_picks, &[Bug::ErasedKept, Bug::LivingPurged]),
     scenario("switch", switch, &[Bug::OldDeleteErases]),
+    scenario("stale-switch", stale_switch, &[Bug::OldDeleteUnreported]),
     scenario("cut-sets", regions::cut_sets, &[Bug::DeleteUntrimmed]),
     scenario("cut-lifetimes", regions::cut_lifetimes, &[Bug::ExpiryCutsOff]),
     scenario("counters", counters, &[Bug::ApplyTwice, Bug::ApplyAgain, Bug::NoReceipts, Bug::ViewUnjoined]),
@@ -295,6 +296,12 @@ fn lost_markers(seed: u64) -> Plan {
 
 fn purged_picks(seed: u64) -> Plan {
     Plan { rule: Some(Rule::PicksByMetadata), rests: true, ..purging(seed, Workload::Deletes, &[]) }
+}
+
+/// Owners have missed deletes that have won before the switch.
+fn stale_switch(seed: u64) -> Plan {
+    let plan = stale_picks(seed);
+    Plan { faults: plan.faults.with(Fault::Erase), keys: 80, every_us: 150 * MS, lasting_us: 200 * MS, ..plan }
 }
 
 fn switch(seed: u64) -> Plan {

@@ -28,6 +28,11 @@ impl Rule {
 }
 
 impl Plan {
+    /// Whether the keyspace switches, and deletes lose until then. In other runs that switch, they win for good.
+    pub(crate) fn overrules_deletes(&self) -> bool {
+        self.faults.has(Fault::Erase) && self.seed.is_multiple_of(2)
+    }
+
     /// Derives a run under last-write-wins, and gives its keyspace a resolver with erasing deletes instead.
     #[must_use]
     pub fn erasing(seed: u64) -> Self {

@@ -8,11 +8,12 @@ use mks_proto::v1::{Deletes, KeyspaceDefinition};
 
 /// Applies the field `deletes` of a definition to `keyspace`. Where deletes always erase, it stores no setting.
 pub(super) fn with_deletes(handle: &Handle, keyspace: Keyspace, asked: i32) -> Result<Keyspace, Fault> {
+    let always_erases = keyspace.typed() || keyspace.is_last_write_wins();
     let erases = match Deletes::try_from(asked) {
         Ok(Deletes::Unspecified) => keyspace.mode.erases(),
-        Ok(Deletes::Erase) => keyspace.mode.erases() || keyspace.resolves_deletes(),
-        Ok(Deletes::Resolve) if keyspace.typed() || keyspace.is_linearizable() => {
-            let problem = "a keyspace with a data type and a linearizable one have no resolver that could see deletes";
+        Ok(Deletes::Erase) => !always_erases,
+        Ok(Deletes::Resolve) if always_erases => {
+            let problem = "deletes always erase under lww, with a data type, and in a linearizable keyspace";
             return Err(Fault::invalid(format!("{problem}. Nothing was changed; leave `deletes` out")));
         }
         Ok(Deletes::Resolve) => false,

@@ -1,6 +1,7 @@
 //! The kind of a keyspace in `keyspace show`, and the option that chooses who handles its deletes.
 
 use crate::ui::failure::Failure;
+use crate::ui::output::Output;
 use crate::ui::output::table;
 use clap::ValueEnum;
 use mks_logic::cluster::{Feature, KeyspaceKind, Support};
@@ -33,8 +34,18 @@ pub(super) fn deletes_name(definition: &KeyspaceDefinition) -> Option<&'static s
     }
 }
 
-/// Fails if the node has ignored `--deletes erase`. Such a node reports no kind.
-pub(super) fn check_deletes(wanted: &KeyspaceDefinition, response: &KeyspaceResponse) -> Result<(), Failure> {
+/// Fails if the node has ignored `--deletes erase`; such a node reports no kind. Warns if a resolver gets the deletes
+/// although the command has not asked for that.
+pub(super) fn check_deletes(
+    wanted: &KeyspaceDefinition,
+    response: &KeyspaceResponse,
+    output: &Output,
+) -> Result<(), Failure> {
+    let resolves =
+        response.keyspace.as_ref().is_some_and(|found| found.deletes() == Deletes::Resolve && !found.causal());
+    if resolves && wanted.resolver.is_some() && wanted.deletes() == Deletes::Unspecified && !output.is_json() {
+        output.remark("note: this resolver may overrule deletes. With `--deletes erase`, they always remove the value");
+    }
     if wanted.deletes() != Deletes::Erase || !response.kind.is_empty() {
         return Ok(());
     }

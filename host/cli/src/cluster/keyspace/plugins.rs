@@ -45,6 +45,10 @@ pub(super) enum Binding {
 }
 
 impl PluginArgs {
+    pub(super) const fn names_any(&self) -> bool {
+        self.resolver.is_some() || self.datatype.is_some() || self.validator.is_some()
+    }
+
     /// Runs `change` with `definition` and its plugins. Installs those that get parameters, and removes them again if
     /// the cluster refuses the rest. With `keeps_parameters`, a new version gets those of the present one.
     pub(super) async fn apply(

@@ -1,13 +1,14 @@
 //! Merges the owners' records of one key interval, and finds the keys on which the owners differ.
 
 use super::{Found, ListOp, OwnerResponse, Watched};
+use crate::model::erasure::Survivors;
 use crate::model::id::{Key, NodeId};
 use crate::model::lineage;
 use crate::model::record::Record;
 use crate::model::version::Version;
 use crate::port::{Resolve, ResolverHash};
 use crate::protocol::error::OpError;
-use crate::protocol::page::{Listed, Page, Span};
+use crate::protocol::page::{Listed, Page, Show, Span};
 use crate::replica::{self, Reading};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -128,6 +129,10 @@ impl ListOp {
         let policy = self.policy;
         if policy.typed() {
             return Ok(lineage::living_states(record.versions(), wall_ms));
+        }
+        if self.listing.show == Show::Deletable {
+            let values = Survivors::of(record.versions().to_vec()).values;
+            return Ok(values.into_iter().find(|value| !value.is_expired(wall_ms)).into_iter().collect());
         }
         let reading = Reading::of(resolve, policy, [record.clone()]);
         if !policy.role.sees_values() {

@@ -111,7 +111,7 @@ impl WriteOp {
             }
             WriteOutcome::DotAllocated(_) | WriteOutcome::Applied { .. } => {}
             WriteOutcome::DedupAnswer(_) | WriteOutcome::NotApplied(_) => {}
-            WriteOutcome::StoredAfter { .. } | WriteOutcome::Overruled => {}
+            WriteOutcome::StoredAfter(_) | WriteOutcome::Overruled => {}
         }
         self.next_step()
     }

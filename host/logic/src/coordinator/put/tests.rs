@@ -265,10 +265,11 @@ fn only_the_home_region_orders_a_write_for_all_regions() {
 
 #[test]
 fn only_owners_that_know_the_latest_delete_count_and_the_others_get_the_put_again() {
-    let (mut op, informed) = (op(2), WriteOutcome::StoredAfter { cutoff: Hlc(5) });
+    let (mut op, informed) = (op(2), WriteOutcome::StoredAfter(KnownDelete { erases: true, at: Hlc(5) }));
     assert_eq!(op.answered(NodeId(1), &WriteOutcome::Stored), WriteStep::Wait);
     assert_eq!(op.answered(NodeId(2), &informed), WriteStep::Wait);
     assert_eq!(op.take_uninformed()[..], [NodeId(1)]);
+    assert!(op.is_ordered(), "a majority has accepted the timestamp");
     assert_eq!(op.answered(NodeId(3), &WriteOutcome::Stored), WriteStep::Wait);
     assert_eq!((&op.take_uninformed()[..], op.version.lineage.cutoff), (&[NodeId(3)][..], Hlc(5)));
     assert!(matches!(op.answered(NodeId(1), &informed), WriteStep::Done(Ok(_))));
@@ -276,7 +277,7 @@ fn only_owners_that_know_the_latest_delete_count_and_the_others_get_the_put_agai
 
 #[test]
 fn a_put_needs_no_second_round_if_all_owners_know_the_delete() {
-    let (mut op, informed) = (op(2), WriteOutcome::StoredAfter { cutoff: Hlc(5) });
+    let (mut op, informed) = (op(2), WriteOutcome::StoredAfter(KnownDelete { erases: true, at: Hlc(5) }));
     assert_eq!(op.answered(NodeId(1), &informed), WriteStep::Wait);
     assert!(matches!(op.answered(NodeId(2), &informed), WriteStep::Done(Ok(_))));
     assert!(op.take_uninformed().is_empty());

@@ -318,7 +318,7 @@ fn plugin_input(policy: Policy, show: Show, key: &Key, versions: &[Version]) -> 
         return match show {
             Show::Values => Some(PluginInput::View { states, text: Bytes::new() }),
             Show::States => states.single().is_none().then_some(PluginInput::Join(states)),
-            Show::Keys | Show::PartitionKeys | Show::Count | Show::Stored { .. } => None,
+            Show::Keys | Show::PartitionKeys | Show::Count | Show::Deletable | Show::Stored { .. } => None,
         };
     }
     let merges = policy.role.sees_values() && policy.resolver != ResolverHash::NONE;

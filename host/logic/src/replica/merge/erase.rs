@@ -3,7 +3,7 @@
 use super::Ports;
 use super::reads::{kept, picked, siblings};
 use super::working_copy::WorkingCopy;
-use crate::model::erasure::{self, Survivors};
+use crate::model::erasure::{self, KnownDelete, Survivors};
 use crate::model::id::Key;
 use crate::model::time::Hlc;
 use crate::model::version::Version;
@@ -26,7 +26,7 @@ impl WorkingCopy {
         };
         let is_resolved = survivors.resolve_old_conflict(|conflict| self.decide_alone(ports, key, conflict));
         self.discarded += survivors.discarded as usize;
-        self.cutoff = survivors.marker.cutoff;
+        self.known_delete = survivors.known_delete();
         self.replace_all(take(&mut survivors.values));
         self.survivors = Some(survivors.into());
         is_resolved
@@ -54,20 +54,22 @@ impl WorkingCopy {
 
     /// Tells the coordinators which deletes their puts have met, and which of their deletes have lost.
     pub(super) fn refine_outcomes(&self, jobs: &[WriteJob], outcomes: &mut [WriteOutcome]) {
-        for &i in self.jobs.iter().filter(|_| self.has_verdict || self.cutoff > Hlc::ZERO) {
+        for &i in &self.jobs {
             let WriteJob { version: version @ Version { written, .. }, fresh, .. } = &jobs[i];
-            if outcomes[i] != WriteOutcome::Stored {
+            if outcomes[i] != WriteOutcome::Stored || self.policy.causal {
                 continue;
             }
+            // A later delete in this commit has removed the put, so the coordinator need not tell the other owners. An
+            // old delete that the put has brought may have lost here.
+            let earlier = Some(self.known_delete).filter(|delete| delete.at <= *written).unwrap_or_default();
+            let known = earlier.max(KnownDelete::of(version));
             if version.is_tombstone() {
                 let has_lost = self.live.iter().any(|other| !other.row.tombstone && other.row.written <= *written);
-                if *fresh && has_lost && !self.policy.causal {
+                if *fresh && self.has_verdict && has_lost {
                     outcomes[i] = WriteOutcome::Overruled;
                 }
-            } else if *fresh && self.cutoff > *written {
-                outcomes[i] = WriteOutcome::StaleTimestamp { latest: self.cutoff };
-            } else if self.cutoff > Hlc::ZERO {
-                outcomes[i] = WriteOutcome::StoredAfter { cutoff: self.cutoff.min(*written) };
+            } else if known.at > Hlc::ZERO {
+                outcomes[i] = WriteOutcome::StoredAfter(known);
             }
         }
     }

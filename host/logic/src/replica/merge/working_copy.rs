@@ -7,7 +7,7 @@ use crate::index::metadata::{RecordMeta, Row, Rows};
 use crate::index::purgeable::PurgeEntries;
 use crate::index::receipt::Receipt;
 use crate::model::context::Context;
-use crate::model::erasure::{Marker, Survivors};
+use crate::model::erasure::{KnownDelete, Marker, Survivors};
 use crate::model::id::{Dot, KeyspaceId, NodeId};
 use crate::model::lineage;
 use crate::model::record::Record;
@@ -65,8 +65,8 @@ pub(super) struct WorkingCopy {
     pub(super) has_verdict: bool,
     /// Under erasing deletes, while `live` holds only the values: the rest of the record.
     pub(super) survivors: Option<Box<Survivors>>,
-    /// Under erasing deletes: the record's cutoff.
-    pub(super) cutoff: Hlc,
+    /// Under erasing deletes: the latest delete of the record.
+    pub(super) known_delete: KnownDelete,
     /// How many states or merged values a delete removes in this commit, although they have later content.
     pub(super) discarded: usize,
 }
@@ -113,7 +113,7 @@ impl WorkingCopy {
             receipts: Vec::new(),
             has_verdict: false,
             survivors: None,
-            cutoff: Hlc::ZERO,
+            known_delete: KnownDelete::default(),
             discarded: 0,
         }
     }
@@ -128,11 +128,16 @@ impl WorkingCopy {
         self.live.iter().filter(|c| c.row.dot != dot).map(|c| c.row.written).max()
     }
 
-    /// The latest timestamp of another version, if it is not below that of `version`. Under erasing deletes, a marker
-    /// or a merged value with the same timestamp is what an earlier copy of the write has left.
+    /// The latest timestamp of another version, if it is not below that of `version`.
+    ///
+    /// Under erasing deletes, an earlier copy of the write may have left a marker or a merged value with its timestamp.
+    /// But another write can have that timestamp too. So only a write that is certainly repeated may equal it.
     fn later_than(&self, version: &Version, erases: bool) -> Option<Hlc> {
-        let is_own =
-            |row: &Row| row.dot == version.dot || erases && row.dot.node == NodeId(0) && row.written == version.written;
+        let is_repeated =
+            erases && (version.lineage.cutoff > Hlc::ZERO || self.live.iter().any(|held| held.row.dot == version.dot));
+        let is_own = |row: &Row| {
+            row.dot == version.dot || is_repeated && row.dot.node == NodeId(0) && row.written == version.written
+        };
         let others = self.live.iter().filter(|sibling| !is_own(&sibling.row));
         others.map(|sibling| sibling.row.written).max().filter(|latest| *latest >= version.written)
     }
@@ -206,6 +211,7 @@ impl WorkingCopy {
         if erases {
             // The record may have the version already, but without the cutoff that this copy carries.
             self.put(Marker::of(&job.version).to_version(), false);
+            KnownDelete::old_tombstone(&job.version).into_iter().for_each(|delete| self.put(delete, false));
         }
         self.jobs.push(i);
         self.from_client |= job.fresh && !job.restores;

@@ -11,6 +11,7 @@ use mks_logic::cluster::RingDigest;
 use mks_logic::cluster::ring::RING_WIDTH_MAX;
 use mks_logic::index::receipt::ReceiptId;
 use mks_logic::model::context::Context;
+use mks_logic::model::erasure::KnownDelete;
 use mks_logic::model::id::{Dot, Epoch, Incarnation, Key, KeyspaceId, NodeId};
 use mks_logic::model::record::Record;
 use mks_logic::model::time::Hlc;
@@ -183,15 +184,16 @@ fn write_from_wire(tag: Tag, write: wire::Write) -> Result<Message, Malformed> {
 }
 
 fn outcome_to_wire(outcome: WriteOutcome) -> wire::Written {
-    let cutoff = if let WriteOutcome::StoredAfter { cutoff } = outcome { cutoff.0 } else { 0 };
+    let delete = if let WriteOutcome::StoredAfter(delete) = outcome { delete } else { KnownDelete::default() };
+    let (cutoff, old_delete) = if delete.erases { (delete.at.0, 0) } else { (0, delete.at.0) };
     let overruled = outcome == WriteOutcome::Overruled;
-    wire::Written { outcome: Some(written_to_wire(outcome)), cutoff, overruled }
+    wire::Written { outcome: Some(written_to_wire(outcome)), cutoff, overruled, old_delete }
 }
 
 fn written_to_wire(outcome: WriteOutcome) -> written::Outcome {
     match outcome {
         WriteOutcome::Stored
-        | WriteOutcome::StoredAfter { .. }
+        | WriteOutcome::StoredAfter(_)
         | WriteOutcome::Overruled
         | WriteOutcome::DotAllocated(_)
         | WriteOutcome::Applied { .. } => written::Outcome::Stored(true),
@@ -214,7 +216,10 @@ fn written_to_wire(outcome: WriteOutcome) -> written::Outcome {
 fn written_from_wire(written: wire::Written) -> Result<WriteOutcome, Malformed> {
     Ok(match written.outcome.ok_or(Malformed("an answer without an outcome"))? {
         written::Outcome::Stored(_) if written.overruled => WriteOutcome::Overruled,
-        written::Outcome::Stored(_) if written.cutoff != 0 => WriteOutcome::StoredAfter { cutoff: Hlc(written.cutoff) },
+        written::Outcome::Stored(_) if written.cutoff.max(written.old_delete) != 0 => {
+            let at = Hlc(written.cutoff.max(written.old_delete));
+            WriteOutcome::StoredAfter(KnownDelete { erases: written.cutoff != 0, at })
+        }
         written::Outcome::Stored(_) => WriteOutcome::Stored,
         written::Outcome::StaleTimestamp(latest) => WriteOutcome::StaleTimestamp { latest: Hlc(latest) },
         written::Outcome::StaleEpoch(current) => WriteOutcome::StaleEpoch { current: Epoch(current) },
@@ -381,7 +386,8 @@ mod tests {
     fn outcomes() -> impl Iterator<Item = WriteOutcome> {
         let others = [
             WriteOutcome::Stored,
-            WriteOutcome::StoredAfter { cutoff: Hlc(7) },
+            WriteOutcome::StoredAfter(KnownDelete { erases: true, at: Hlc(7) }),
+            WriteOutcome::StoredAfter(KnownDelete { erases: false, at: Hlc(7) }),
             WriteOutcome::Overruled,
             WriteOutcome::StaleTimestamp { latest: Hlc(9) },
             WriteOutcome::StaleEpoch { current: Epoch(9) },

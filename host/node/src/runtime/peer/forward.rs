@@ -317,7 +317,7 @@ fn context(bytes: Option<Bytes>) -> Result<Option<Context>, Malformed> {
 }
 
 /// The result formats of a range read or scan. Peer messages encode a format as its index in this array.
-const SHOWS: [Show; 5] = [Show::Values, Show::Keys, Show::PartitionKeys, Show::Count, Show::States];
+const SHOWS: [Show; 6] = [Show::Values, Show::Keys, Show::PartitionKeys, Show::Count, Show::States, Show::Deletable];
 
 fn wire_show(show: Show) -> u32 {
     SHOWS.iter().position(|known| *known == show).unwrap_or_default() as u32

@@ -4,7 +4,8 @@
 //! - A put competes only with values that no earlier delete or expiry has removed.
 //! - A put that is concurrent with a delete may stay or go. `convergence` checks that the owners end equal.
 //! - A value that has expired shows only as a part of a merged value, which a put has renewed in time.
-//! - A delete that the resolver has overruled does not begin to erase when the keyspace switches.
+//! - A delete that the resolver has overruled does not begin to erase when the keyspace switches. One that has won
+//!   takes no later put along.
 //!
 //! `tombstone-gc` checks the purges.
 
@@ -57,12 +58,16 @@ impl Invariant for Erasure {
     fn ended(&mut self, sim: &SimState) -> Verdict {
         let Some(rule) = sim.plan.rule else { return Ok(()) };
         let mut events = sim.history.events.clone();
-        for delete in events.iter_mut().filter(|event| event.action == Action::Write(None)) {
-            if delete.ended.is_some_and(|ended| self.erases_since_us.is_none_or(|since| ended < since)) {
+        let overrules = sim.plan.overrules_deletes();
+        for event in events.iter_mut().filter(|event| self.resolves_until_us >= Some(event.began)) {
+            let is_old = event.ended.is_some_and(|ended| self.erases_since_us.is_none_or(|since| ended < since));
+            match event.action {
                 // The resolver has overruled it, so it must never take effect.
-                (delete.began, delete.ended) = (TimeUs::MAX, None);
-            } else if self.resolves_until_us >= Some(delete.began) {
-                delete.ended = None;
+                Action::Write(None) if is_old && overrules => (event.began, event.ended) = (TimeUs::MAX, None),
+                Action::Write(None) if !is_old => event.ended = None,
+                // An earlier delete may have won over it.
+                Action::Write(Some(_)) if !overrules => event.ended = None,
+                _ => {}
             }
         }
         match sim.histories(&events).iter().find_map(|events| wrong_read(rule, events, &sim.expiries())) {

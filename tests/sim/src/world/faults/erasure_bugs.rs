@@ -31,9 +31,9 @@ impl World {
     }
 
     pub(crate) fn mutate_outcome(&self, outcome: &mut WriteOutcome) {
-        if self.sim.plan.mutation == Some(Mutation::CutoffUnreported)
-            && matches!(outcome, WriteOutcome::StoredAfter { .. })
-        {
+        let WriteOutcome::StoredAfter(delete) = outcome else { return };
+        let bug = if delete.erases { Mutation::CutoffUnreported } else { Mutation::OldDeleteUnreported };
+        if self.sim.plan.mutation == Some(bug) {
             *outcome = WriteOutcome::Stored;
         }
     }

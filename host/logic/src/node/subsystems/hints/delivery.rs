@@ -184,7 +184,7 @@ impl Hints {
         let Some(kept) = queue.sent.remove(&tag) else { return true };
         match outcome {
             WriteOutcome::Stored
-            | WriteOutcome::StoredAfter { .. }
+            | WriteOutcome::StoredAfter(_)
             | WriteOutcome::Overruled
             | WriteOutcome::DotAllocated(_)
             | WriteOutcome::Applied { .. }

@@ -4,8 +4,9 @@ use super::Checker;
 use super::list::limit_of;
 use bytes::Bytes;
 use mks_format::fault::Fault;
-use mks_logic::cluster::Feature;
-use mks_logic::protocol::operation::OperationKind;
+use mks_logic::cluster::{Feature, KeyspaceKind};
+use mks_logic::protocol::operation::{Operation, OperationKind};
+use mks_logic::protocol::page::Show;
 use mks_logic::protocol::request::Request;
 use mks_proto::v1;
 
@@ -35,7 +36,7 @@ impl Checker<'_> {
         // Reject wrong write options even if the range has no keys.
         self.preview().delete(v1::DeleteRequest { key: key.clone(), options: Some(options) })?;
         let batch_max = u32::try_from(self.limits.batch_items_max).unwrap_or(u32::MAX);
-        let listing = self.range(v1::RangeRequest {
+        let mut listing = self.range(v1::RangeRequest {
             key,
             filter: None,
             prefix: prefix.unwrap_or_default(),
@@ -47,6 +48,9 @@ impl Checker<'_> {
             next,
             options: Some(read),
         })?;
+        if let (Operation::List(page), KeyspaceKind::ErasingResolver) = (&mut listing.operation, keyspace.kind()) {
+            page.show = Show::Deletable;
+        }
         Ok((listing, keyspace.kind().has(Feature::Context)))
     }
 }
