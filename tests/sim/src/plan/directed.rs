@@ -24,6 +24,7 @@ pub enum Script {
     ReadAfterMove,
     MoveInCutRegion,
     CutRegionForADay,
+    SwitchAfterMissedDeletes,
 }
 
 /// A kind of run with a name, and the deliberate bugs that its seeds must catch.
@@ -300,8 +301,12 @@ fn purged_picks(seed: u64) -> Plan {
 
 /// Owners have missed deletes that have won before the switch.
 fn stale_switch(seed: u64) -> Plan {
-    let plan = stale_picks(seed);
-    Plan { faults: plan.faults.with(Fault::Erase), keys: 80, every_us: 150 * MS, lasting_us: 200 * MS, ..plan }
+    let limits = Limits { sync_period_ms: 60_000, ..usual_limits() };
+    let plan = Plan {
+        rule: Some(Rule::PicksByMetadata),
+        ..busy(seed, Workload::Deletes, &[Fault::Erase, Fault::Cut, Fault::Kill])
+    };
+    scripted(Script::SwitchAfterMissedDeletes, Plan { keys: 8, operations: 0, epoch_us: 5_000 * MS, limits, ..plan })
 }
 
 fn switch(seed: u64) -> Plan {

@@ -4,8 +4,11 @@ use super::faults::{DAY_US, RegionCut};
 use super::{World, linearizable};
 use crate::invariants::durability::regions;
 use crate::plan::{MS, PARTITION_BITS, Script};
+use bytes::Bytes;
 use mks_logic::cluster::{ChangeRequest, Entry};
 use mks_logic::model::id::{Key, NodeId};
+use mks_logic::protocol::operation::Operation;
+use mks_logic::protocol::request::Request;
 
 const NODE: NodeId = NodeId(1);
 
@@ -22,6 +25,7 @@ impl World {
             Script::ReadAfterMove => linearizable::scripts::read_after_move(self),
             Script::MoveInCutRegion => move_in_cut_region(self),
             Script::CutRegionForADay => cut_region_for_a_day(self),
+            Script::SwitchAfterMissedDeletes => switch_after_missed_deletes(self),
         }
     }
 }
@@ -102,4 +106,31 @@ fn cut_region_for_a_day(world: &mut World) {
     world.advance(3_000 * MS);
     world.skip_time(DAY_US);
     world.advance(3_000 * MS);
+}
+
+/// Node 2 misses deletes. After the switch to erasing deletes, node 3 misses puts. These two nodes then answer reads.
+fn switch_after_missed_deletes(world: &mut World) {
+    let [one, two, three] = [1, 2, 3].map(NodeId);
+    let cut = |world: &mut World, node, other, lasts_ms| {
+        world.cut(node, other, lasts_ms * MS, 0);
+        world.cut(other, node, lasts_ms * MS, 0);
+    };
+    let send_all = |world: &mut World, node, operation: fn(Key, Bytes) -> Operation| {
+        for key in world.sim.keys.clone() {
+            let value = Bytes::copy_from_slice(&world.clients.value().to_be_bytes());
+            world.send_and_wait(node, (Request::new(operation(key, value)), Vec::new()));
+        }
+        world.advance(50 * MS);
+    };
+    world.advance(200 * MS);
+    send_all(world, one, |key, value| Operation::Put { key, value });
+    cut(world, two, three, 700);
+    send_all(world, three, |key, _| Operation::Delete { key });
+    world.sim.log.begin_erasing().into_iter().for_each(|entry| world.propose(entry));
+    world.advance(100 * MS);
+    cut(world, one, three, 1_000);
+    send_all(world, one, |key, value| Operation::Put { key, value });
+    world.crash(one, false, 2_000 * MS);
+    world.advance(800 * MS);
+    send_all(world, two, |key, _| Operation::Get { key });
 }

@@ -260,7 +260,9 @@ impl RestoredKey<'_> {
         let is_dead = plan.workload.is_joined() && self.shown.is_none();
         let adds = (plan.is_typed() || plan.workload.is_joined()) && plan.ttl_ms == 0;
         let has_delete = self.record.versions().iter().any(Version::is_tombstone);
-        let may_lose = is_dead || plan.rule.is_some_and(|rule| rule != Rule::Merges) && self.shown.is_some();
+        // A value that one clock finds expired still competes with the puts of a slower clock.
+        let has_rival = self.shown.is_some() || shown(plan, self.record, self.walls_ms[0]).is_some();
+        let may_lose = is_dead || plan.rule.is_some_and(|rule| rule != Rule::Merges) && has_rival;
         let why = if self.raced.is_some_and(|value| !may_lose && !includes(&self.shown, &Some(vec![value]))) {
             "an undo has replaced a newer value"
         } else if self.raced.is_none() && !self.has_right_values(plan, is_kept) {
