@@ -143,8 +143,8 @@ fn check_keeps_parameters(state: &State, old_hash: ResolverHash, new_hash: Resol
         return Ok(());
     }
     Err(Fault::invalid(format!(
-        "the keyspace has {} with parameters, and {} has none. Nothing was changed; install it with parameters, as `mks \
-         keyspace alter` does, or drop them with `--reset-params` (`reset_parameters` in gRPC)",
+        "the keyspace has {} with parameters, and {} has none. Nothing was changed; install it with parameters, as \
+         `mks keyspace alter` does, or drop them with `--reset-params` (`reset_parameters` in gRPC)",
         old.full_name(),
         new.full_name()
     )))

@@ -139,8 +139,8 @@ pub enum Show {
     ///
     /// [`Operation::PutState`]: crate::protocol::operation::Operation::PutState
     States,
-    /// Like `Keys`, but for a range delete where deletes erase. It lists each key that may have a value, and so needs no
-    /// resolver.
+    /// Like `Keys`, but for a range delete where deletes erase. It lists each key that may have a value, and so needs
+    /// no resolver.
     Deletable,
     /// The versions as one owner stores them, with tombstones and expired values. The read calls no plugin, repairs
     /// nothing, and is never forwarded. Without an `owner`, it takes the first one that answers.

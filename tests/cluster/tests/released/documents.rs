@@ -104,7 +104,7 @@ async fn close_a_node_with_documents_parameters_and_a_validator() {
     let bound = "grep -rlF my-key-store:parameters/1 --exclude-dir=native node-1/data/plugins | wc -l";
     assert_eq!(succeeds(&cluster, bound), "3", "the components with parameters of format 1");
     close(&mut cluster, &CASE, "backups");
-    let record = Record::decode(&stored_record(cluster.node(1), "order").into()).unwrap();
+    let record = Record::decode(&stored_record(cluster.node(1), "order").unwrap().into()).unwrap();
     assert_eq!(record.versions()[0].value.as_ref().unwrap()[0], 1, "the format of the document");
 }
 

@@ -66,7 +66,7 @@ async fn close_a_linearizable_keyspace_with_a_lagging_owner() {
     assert!(cluster.node_mut(AWAY).terminate().success());
     succeeds(&cluster, &through(&cluster, 1, &format!("revision {CLAIM} >claim.revision{LAST}{RETRIES}")));
     close(&mut cluster, &CASE, "clients");
-    let formats = ["contested", "drawn"].map(|key| stored_record(cluster.node(1), key)[0]);
+    let formats = ["contested", "drawn"].map(|key| stored_record(cluster.node(1), key).unwrap()[0]);
     assert_eq!(formats, [FORMAT_ATTEMPTS, FORMAT_ANSWERS]);
 }
 

@@ -119,7 +119,7 @@ fn assert_writable(cluster: &Cluster, answers: &[Answer]) {
 }
 
 /// The encoded record of `key` in a stopped node without adapters.
-fn stored_record(node: &Node, key: &str) -> Vec<u8> {
+fn stored_record(node: &Node, key: &str) -> Option<Vec<u8>> {
     let store = mks_store::open(&Options { directory: node.data_dir().join("store"), ..Options::default() }).unwrap();
     let mut found = None;
     let visit = &mut |engine_key: &[u8], value: &[u8]| {
@@ -129,14 +129,16 @@ fn stored_record(node: &Node, key: &str) -> Vec<u8> {
         ControlFlow::Continue(())
     };
     store.scan(Table::Records, &[], None, visit).unwrap();
-    found.unwrap_or_else(|| panic!("node {} has no record of {key:?}", node.id()))
+    found
 }
 
-/// Asserts that a stopped node without adapters still stores a tombstone for `key`.
-fn assert_tombstone(node: &Node, key: &str) {
-    let record = Record::decode(&stored_record(node, key).into()).expect("the record decodes");
+/// Asserts that a stopped node without adapters stores no value for `key`. The tombstone may be purged, because each
+/// keyspace that gets a corrected data type starts an epoch.
+fn assert_deleted(node: &Node, key: &str) {
+    let Some(stored) = stored_record(node, key) else { return };
+    let record = Record::decode(&stored.into()).expect("the record decodes");
     let deleted = record.versions().iter().all(|version| version.value.is_none());
-    assert!(deleted, "node {} has no tombstone of {key:?}", node.id());
+    assert!(deleted, "node {} still has a value of {key:?}", node.id());
 }
 
 fn assert_answers(node: &Node, answers: &[Answer], archive: &Path) {
@@ -166,7 +168,7 @@ async fn assert_opens(name: &str) {
             assert!(node.terminate().success(), "node {} stops cleanly", node.id());
         }
         if case.engine == "fjall" && case.nodes > 1 {
-            assert_tombstone(cluster.node(1), "gone");
+            assert_deleted(cluster.node(1), "gone");
         }
     }
 }

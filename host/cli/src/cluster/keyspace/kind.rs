@@ -50,8 +50,8 @@ pub(super) fn check_deletes(
         return Ok(());
     }
     Err(Failure::Local(anyhow::anyhow!(
-        "the keyspace {} has the other settings, but its deletes don't erase, because the node runs an earlier release. \
-         Upgrade all nodes, and use `mks keyspace alter`",
+        "the keyspace {} has the other settings, but its deletes don't erase, because the node runs an earlier \
+         release. Upgrade all nodes, and use `mks keyspace alter`",
         wanted.name
     )))
 }
@@ -82,7 +82,10 @@ fn rows(keyspace: &KeyspaceResponse) -> Vec<Row> {
 }
 
 pub(super) fn features_json(keyspace: &KeyspaceResponse) -> Value {
-    let of = |Row { feature, works, note, while_plugin_fails }| json!({ "feature": feature, "works": works, "note": note, "while_plugin_fails": while_plugin_fails });
+    let of = |row: Row| {
+        let Row { feature, works, note, while_plugin_fails } = row;
+        json!({ "feature": feature, "works": works, "note": note, "while_plugin_fails": while_plugin_fails })
+    };
     rows(keyspace).into_iter().map(of).collect()
 }
 
