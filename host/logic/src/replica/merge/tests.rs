@@ -348,3 +348,16 @@ fn a_conflicting_write_is_refused_as_busy_without_resolver_capacity() {
     assert_eq!(outcomes, [WriteOutcome::Refused(Refused::Busy), WriteOutcome::Stored]);
     assert_eq!(versions_of(&disk, "k")[0].written, Hlc(10));
 }
+
+#[test]
+fn a_refused_write_lets_no_old_delete_remove_a_later_value() {
+    let disk = Disk::default();
+    let erasing =
+        |job: WriteJob| WriteJob { policy: Policy { erases: true, resolver: FIRST_PLUGIN, ..job.policy }, ..job };
+    let delete = erasing(job(&key("k"), version(1, 1, Hlc::from_ms(10), None)));
+    let value = version(2, 1, Hlc::from_ms(20), Some("later"));
+    for write in [delete.clone(), erasing(job(&key("k"), value.clone())), delete] {
+        commit_group(&disk, FakeResolver::Work, &[write]);
+    }
+    assert!(versions_of(&disk, "k").contains(&value));
+}

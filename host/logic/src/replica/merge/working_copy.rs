@@ -118,9 +118,9 @@ impl WorkingCopy {
         }
     }
 
-    /// Whether the rules of erasing deletes apply. Each write that they concern has left a marker.
+    /// Whether the rules of erasing deletes apply. A marker tells a node that has not yet heard of the switch.
     pub(super) fn erases(&self) -> bool {
-        self.live.iter().any(|sibling| Version::is_marker(sibling.row.dot))
+        self.policy.erases && !self.policy.causal || self.live.iter().any(|sibling| Version::is_marker(sibling.row.dot))
     }
 
     /// The latest timestamp of the record's versions, ignoring the version with the dot `dot`.
