@@ -376,9 +376,7 @@ impl<'a> Checker<'a> {
             return Ok(None);
         }
         let bad = |message: String| Fault::new(Reason::BadContext, message);
-        if !keyspace.is_causal() {
-            keyspace.require(Feature::Context).map_err(bad)?;
-        }
+        keyspace.require(Feature::Context).map_err(bad)?;
         let hint = |error: BadToken| bad(format!("{error}; read the key and send the context of that answer"));
         self.tokens.verify(self.state.cluster, key, token).map(Some).map_err(hint)
     }
