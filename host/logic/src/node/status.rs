@@ -8,6 +8,7 @@ use super::subsystems::tombstone_gc::GcProgress;
 use super::{Node, OpKind, Waiter};
 use crate::model::id::{Key, NodeId};
 use crate::model::time::{Hlc, MonoUs, Now};
+use crate::model::version::Version;
 use crate::protocol::job::HintCount;
 use crate::protocol::timing::SpeedReport;
 use crate::replica::moves::Moving;
@@ -109,8 +110,9 @@ impl Node {
     #[must_use]
     pub fn is_writing(&self, key: &Key, written: Hlc) -> bool {
         let mut running = self.ops.iter().map(|(_, op)| op).filter(|op| op.waiter != Waiter::Replied);
-        running
-            .any(|op| matches!(&op.kind, OpKind::Write { op, .. } if op.version.written == written && op.key == *key))
+        // A touch repeats the timestamp of another write.
+        let is_it = |version: &Version| version.written == written && !version.is_touched();
+        running.any(|op| matches!(&op.kind, OpKind::Write { op, .. } if is_it(&op.version) && op.key == *key))
     }
 
     /// The partitions that are moving to or from this node.
