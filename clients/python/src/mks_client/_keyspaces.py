@@ -15,10 +15,10 @@ _TTL_MS_MAX = timedelta.max // timedelta(milliseconds=1)
 Deletes: TypeAlias = Literal["erase", "resolve"]
 """Whether the store handles deletes and TTLs, or the resolver sees deletes and may overrule them."""
 
-_DELETES: dict[Deletes, admin.Deletes] = {"erase": admin.DELETES_ERASE, "resolve": admin.DELETES_RESOLVE}
+_DELETES: dict[Deletes, "admin.Deletes"] = {"erase": admin.DELETES_ERASE, "resolve": admin.DELETES_RESOLVE}
 
 
-def to_deletes(deletes: Deletes | None) -> admin.Deletes | None:
+def to_deletes(deletes: Deletes | None) -> "admin.Deletes | None":
     if deletes is not None and deletes not in _DELETES:
         raise ValueError(f'deletes must be "erase" or "resolve", not {deletes!r}')
     return None if deletes is None else _DELETES[deletes]
