@@ -89,15 +89,16 @@ impl Subject<'_> {
                 ("c=$(k=\"-k siblings ${k##* }\"; mks put $k 7 >/dev/null; context); mks del $k --context $c", "")
             }
             Feature::Context => ("write 7; write 8 --context $(context); value", "8"),
+            Feature::Condition if !self.kind.has(feature) => ("mks del $k --if-present", ""),
             Feature::Condition => {
-                ("write 7; mks del $k --if-present; mks del $k --if-present | grep -o 'does not hold'", "does not hold")
+                ("write 7; mks del $k --if-present; mks del $k --if-present 2>&1 || true", "[CONDITION_FAILED]")
             }
             Feature::Sloppy if !self.kind.has(feature) => ("mks del $k --sloppy", ""),
             Feature::Sloppy => ("write 7 --sloppy; value", "7"),
             Feature::Validator => (
                 "mks keyspace alter $name --validator json-schema --param 'schema={\"minimum\": 8}'\n\
-                 mks put $k 7 2>&1 | grep -o VALUE_REFUSED",
-                "VALUE_REFUSED",
+                 mks put $k 7 2>&1 || true",
+                "[VALUE_REFUSED]",
             ),
         };
         let commands = if feature == Feature::Get && !self.kind.has(feature) { "mks get $k" } else { commands };
@@ -117,8 +118,9 @@ impl Subject<'_> {
         let run = |commands: &str| succeeds(self.cluster, &self.script("failing", commands));
         let refuses = |commands: &str| fails(self.cluster, &self.script("failing", commands), "QUARANTINED");
         let delete = self.kind.while_plugin_fails(Feature::Delete);
-        if delete == WhileFailing::Refused {
-            return ["mks apply $k add 7", "mks view $k", "mks del $k"].into_iter().for_each(refuses);
+        if self.kind.has(Feature::Operation) {
+            ["mks apply $k add 7", "mks view $k"].into_iter().for_each(refuses);
+            return if delete == WhileFailing::Works { drop(run("mks del $k")) } else { refuses("mks del $k") };
         }
         let siblings = run("write 7; write 8; value");
         assert!(siblings.contains('7') && siblings.contains('8'), "{:?}: {siblings}", self.kind);

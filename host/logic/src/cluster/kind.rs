@@ -289,8 +289,8 @@ impl KeyspaceKind {
     pub const fn while_plugin_fails(self, feature: Feature) -> WhileFailing {
         use Feature as F;
         match (self, feature) {
+            (Self::Siblings | Self::Linearizable, _) | (Self::LinearizableDataType, F::Delete) => WhileFailing::Works,
             (Self::DataType | Self::LinearizableDataType, _) => WhileFailing::Refused,
-            (Self::Siblings | Self::Linearizable, _) => WhileFailing::Works,
             (_, F::Get | F::Touch) => WhileFailing::SiblingsOrError,
             (Self::MergeAtRead, _) | (Self::ErasingResolver, F::Delete) => WhileFailing::Works,
             (
