@@ -211,7 +211,10 @@ fn run_on_demo(examples: &[(String, String)]) {
     // Some examples write files.
     let directory = tempfile::tempdir().unwrap();
     let binary = mks_binary().canonicalize().unwrap();
-    let mut setup = format!("cd '{}'; mks() {{ '{}' \"$@\"; }}", directory.path().display(), binary.display());
+    // A node compiles a data type during its first operation. On a busy machine, that outlasts the default deadline.
+    let patience = r#"[[ $1 != apply || $* == *--deadline* ]] || set -- "$@" --deadline 30s"#;
+    let mut setup =
+        format!("cd '{}'; mks() {{ {patience}; '{}' \"$@\"; }}", directory.path().display(), binary.display());
     let mut before = String::new();
     for (command, shown) in examples {
         let command = real(&completed(command, &before));
@@ -222,6 +225,8 @@ fn run_on_demo(examples: &[(String, String)]) {
             assert!(pairs.iter().any(|(_, real)| command.ends_with(&format!(" {real}"))), "{command} names no node");
         }
         let output = run("bash", &["-c", &format!("{setup}\n{{ {command}\n}} 2>&1")], b"");
+        // Shown if the test fails: a command in the background can fail without an exit code.
+        println!("$ {command}\n{}", output.text());
         assert_as_shown(&command, shown, output.status, &output.text());
         before = format!("{before}\n{}", output.text());
     }
