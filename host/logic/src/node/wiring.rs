@@ -16,6 +16,7 @@ use super::subsystems::tombstone_gc::{GcNeighbors, GcPreconditions, TombstoneGc}
 use super::{Node, Step};
 use crate::model::id::{NodeId, PartitionId};
 use crate::model::time::MonoUs;
+use crate::replica::sync::CopyCursor;
 use alloc::vec::Vec;
 
 /// An event that every [`Subsystem`] handles.
@@ -230,9 +231,15 @@ impl MoveNeighbors for AroundMoves<'_> {
         self.anti_entropy.has_capacity(view)
     }
 
-    fn start_comparison(&mut self, cx: &mut NodeContext<'_>, pair: Pair, purpose: SyncPurpose) -> bool {
+    fn start_comparison(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        pair: Pair,
+        purpose: SyncPurpose,
+        copy: Option<CopyCursor>,
+    ) -> bool {
         let comparable = self.gc.comparable_epoch(cx.view, pair.0);
-        self.anti_entropy.start_full(cx, pair, purpose, comparable)
+        self.anti_entropy.copy_and_compare(cx, pair, purpose, comparable, copy)
     }
 
     fn has_hints(&self, view: &NodeView) -> bool {

@@ -16,7 +16,9 @@
 //! what it lacks, then sends what the peer lacks.
 //!
 //! A bucket that is empty on one side needs no sketch. Its records are transferred in bulk, many buckets to a page.
-//! This is how a new or wiped replica is filled.
+//!
+//! A node that gains a partition gets its new writes from the start, so few of its buckets stay empty. Its session
+//! therefore copies all buckets before it compares any ([`Session::copying`]).
 //!
 //! Clients may write during a session. A requested record that has changed is not sent, and a received record is merged
 //! like any write. The next session finds the remaining differences. A session ends after at most
@@ -27,16 +29,19 @@
 
 #[cfg(test)]
 mod tests;
+mod bulk;
 mod work;
 
+pub use bulk::CopyCursor;
 pub use work::{SLICE_KEYS, found};
 
 use crate::index::digest::{Age, BucketDigests, Range, root};
 use crate::model::id::{Key, Place};
 use crate::model::record::Record;
-use crate::protocol::exchange::{Found, List, Prints, SyncAnswer, SyncAsk, SyncRefused, Work};
+use crate::protocol::exchange::{Found, List, Prints, SLICE_BITS_MAX, SyncAnswer, SyncAsk, SyncRefused, Work};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
+use bulk::{Bulk, PAGE_BUCKETS, TransferDirection};
 use bytes::Bytes;
 
 /// The next action that the caller must perform to drive an anti-entropy [`Session`].
@@ -114,6 +119,10 @@ pub struct Session {
     plan: VecDeque<u16>,
     /// Buckets to transfer whole, usually because only one owner has records in them.
     bulk: Bulk,
+    /// Where the copy that precedes the comparison goes on. `None` if there is no copy, or it has ended.
+    copy: Option<CopyCursor>,
+    /// Whether the session may still begin a copy, if it finds that this node lacks most of a large bucket.
+    may_copy: bool,
     /// The hash buckets that the two owners are comparing in the current round trip.
     page: Vec<u16>,
     /// The fingerprints of the peer's records, one list per hash bucket. A bucket's list is removed once this node has
@@ -147,52 +156,9 @@ pub struct Session {
     failed_merges: u32,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum TransferDirection {
-    Push,
-    Pull,
-}
-
-/// The hash buckets that anti-entropy transfers in full, without comparing individual records. This node first sends
-/// the buckets in `push`, and then fetches the buckets in `pull`.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-struct Bulk {
-    /// The hash buckets whose records this node must send to the anti-entropy peer, in ascending order.
-    push: VecDeque<u16>,
-    /// Buckets to fetch, in ascending order.
-    pull: VecDeque<u16>,
-    /// The storage key after which the transfer of a partly transferred hash bucket resumes.
-    after: Bytes,
-}
-
-impl Bulk {
-    /// Returns the hash buckets for the next anti-entropy request, and whether this node sends or fetches them. Their
-    /// records are transferred without being compared.
-    fn page(&self) -> Option<(TransferDirection, Vec<u16>)> {
-        let (way, queue) = if self.push.is_empty() {
-            (TransferDirection::Pull, &self.pull)
-        } else {
-            (TransferDirection::Push, &self.push)
-        };
-        let buckets: Vec<u16> = queue.iter().take(PAGE_BUCKETS).copied().collect();
-        (!buckets.is_empty()).then_some((way, buckets))
-    }
-
-    /// Removes the fully transferred hash buckets from the push or pull queue. If `more` is set, the next request
-    /// resumes after the storage key `next`.
-    fn advance(&mut self, way: TransferDirection, more: bool, next: Bytes) {
-        let queue = if way == TransferDirection::Push { &mut self.push } else { &mut self.pull };
-        let page = queue.len().min(PAGE_BUCKETS);
-        let at = Place::of_engine_key(&next).filter(|_| more && next > self.after);
-        let done = at.map_or(page, |at| queue.iter().take(page).take_while(|bucket| **bucket < at.bucket).count());
-        queue.drain(..done);
-        self.after = if done < page { next } else { Bytes::new() };
-    }
-}
-
-/// The maximum number of hash buckets that one anti-entropy request compares or transfers. The message size limit may
-/// allow fewer.
-const PAGE_BUCKETS: usize = 64;
+/// A sketch has slices of under twice [`SLICE_KEYS`] records. So a peer that lists this many for a slice has at least
+/// twice the records.
+const SPARSE_SLICE_PRINTS: usize = 4 * SLICE_KEYS;
 /// The approximate maximum number of records that one anti-entropy request asks for. More records would not fit into
 /// the peer's answer.
 const WANTS_MAX: usize = 4_096;
@@ -216,6 +182,8 @@ impl Session {
             local_digests: Vec::new(),
             plan: VecDeque::new(),
             bulk: Bulk::default(),
+            copy: None,
+            may_copy: false,
             page: Vec::new(),
             lists: Vec::new(),
             sent_upto: None,
@@ -239,6 +207,21 @@ impl Session {
     #[must_use]
     pub fn push_only(self) -> Self {
         Self { push_only: true, ..self }
+    }
+
+    /// Makes the session fetch all of the peer's records from `cursor` on, before it compares. Without a cursor, it
+    /// begins a copy at the first large bucket of which this node lacks most records.
+    ///
+    /// A copy can outlast a session, so the caller must pass [`Self::copy_cursor`] on to the next one.
+    #[must_use]
+    pub fn copying(self, cursor: Option<CopyCursor>) -> Self {
+        Self { may_copy: cursor.is_none(), copy: cursor, ..self }
+    }
+
+    /// Where a later session continues an unfinished copy. It may skip records, which the comparison then finds.
+    #[must_use]
+    pub fn copy_cursor(&self) -> Option<CopyCursor> {
+        self.copy.clone()
     }
 
     #[must_use]
@@ -267,6 +250,14 @@ impl Session {
         let Self { range, nonce, .. } = *self;
         let bulk = self.bulk.page();
         let page_left = !self.wants.is_empty() || !self.lists.is_empty();
+        if self.copy.is_some() {
+            self.copy = self.bulk.pull.front().map(|&bucket| CopyCursor { bucket, after: self.bulk.after.clone() });
+            if self.copy.is_none() {
+                // The comparison finds what the copy was refused, so that does not count against it.
+                self.refused = 0;
+                return SyncAction::Work(Work::Digests(range));
+            }
+        }
         if self.plan.is_empty() && bulk.is_none() && !page_left {
             // Only records that the new owner failed to store make a move incomplete. Failures on the previous owner
             // must not block the move: its disk may stay full until the move ends.
@@ -347,10 +338,16 @@ impl Session {
         self.stats.bytes += answer.bytes() as u64;
         match (asked, answer) {
             (_, SyncAnswer::Refused(refused)) => SyncAction::Done(End::Refused(refused)),
-            (SyncAsk::Root { .. }, SyncAnswer::Same) => SyncAction::Done(End::Clean),
+            (SyncAsk::Root { .. }, SyncAnswer::Same) => {
+                self.copy = None;
+                SyncAction::Done(if self.stats.received == 0 { End::Clean } else { End::Repaired })
+            }
             (SyncAsk::Root { .. }, SyncAnswer::Drift) => SyncAction::Done(End::PluginDrift),
             (SyncAsk::Root { .. }, SyncAnswer::Digests(theirs)) if theirs.len() == self.local_digests.len() => {
-                self.plan_for(&theirs);
+                match self.copy.clone() {
+                    Some(cursor) => self.plan_copy(&theirs, cursor),
+                    None => self.plan_for(&theirs),
+                }
                 self.next()
             }
             (SyncAsk::Sketches { sketches, .. }, SyncAnswer::Lists { lists, covered }) => {
@@ -365,6 +362,8 @@ impl Session {
                 }
                 if self.push_only {
                     self.plan_handover(lists);
+                } else if let Some(list) = lists.iter().find(|list| self.may_copy && lacks_most(list)) {
+                    return self.begin_copy(list.bucket);
                 } else {
                     requeue(&mut self.plan, lists.iter().filter(|list| list.more).map(|list| list.bucket));
                     self.lists = lists;
@@ -399,6 +398,20 @@ impl Session {
         self.local_digests = Vec::new();
     }
 
+    fn plan_copy(&mut self, theirs: &[u64], CopyCursor { bucket: first, after }: CopyCursor) {
+        let buckets = (0..).zip(core::mem::take(&mut self.local_digests).into_iter().zip(theirs));
+        let wanted = buckets.filter(|(bucket, (mine, theirs))| *bucket >= first && ![0, *mine as u64].contains(theirs));
+        self.bulk.pull = wanted.map(|(bucket, _)| bucket).collect();
+        self.bulk.after = after;
+    }
+
+    /// Gives up the comparison for a copy from `bucket` on. A new comparison follows that.
+    fn begin_copy(&mut self, bucket: u16) -> SyncAction {
+        (self.plan, self.bulk, self.may_copy) = (VecDeque::new(), Bulk::default(), false);
+        self.copy = Some(CopyCursor { bucket, after: Bytes::new() });
+        SyncAction::Work(Work::Digests(self.range))
+    }
+
     /// Plans which records to hand over. `lists` holds the fingerprints of the peer's records, one list per hash
     /// bucket.
     ///
@@ -406,8 +419,7 @@ impl Session {
     /// never fit, so its whole bucket is sent instead.
     fn plan_handover(&mut self, mut lists: Vec<List>) {
         if let Some(List { more: true, bucket, .. }) = lists.first() {
-            let at = self.bulk.push.partition_point(|other| other < bucket);
-            self.bulk.push.insert(at, *bucket);
+            self.bulk.add(TransferDirection::Push, *bucket);
             lists.remove(0);
         }
         requeue(&mut self.plan, lists.extract_if(.., |list| list.more).map(|list| list.bucket));
@@ -476,10 +488,7 @@ impl Session {
         if *times < ATTEMPTS_MAX {
             return requeue(&mut self.plan, core::iter::once(bucket));
         }
-        let at = self.bulk.pull.partition_point(|other| *other < bucket);
-        if self.bulk.pull.get(at) != Some(&bucket) {
-            self.bulk.pull.insert(at, bucket);
-        }
+        self.bulk.add(TransferDirection::Pull, bucket);
     }
 
     fn take(&mut self, records: Vec<(Key, Record)>) -> SyncAction {
@@ -501,6 +510,12 @@ impl Session {
         }
         self.next()
     }
+}
+
+/// Whether the peer's list shows that a copy of its bucket costs less than a comparison. A list that was cut off at the
+/// message size limit needs further rounds, and each reads the whole bucket on both owners.
+fn lacks_most(list: &List) -> bool {
+    list.more && list.bits < SLICE_BITS_MAX && list.prints.len() >= SPARSE_SLICE_PRINTS * list.slices.len().max(1)
 }
 
 /// Appends hash buckets to the queue `plan`, skipping buckets that are already queued.

@@ -34,7 +34,7 @@ use crate::node::shared::view::NodeView;
 use crate::port::{Resolve, ResolverHash};
 use crate::protocol::exchange::SyncAsk;
 use crate::protocol::message::Tag;
-use crate::replica::sync::Session;
+use crate::replica::sync::{CopyCursor, Session};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use demands::Demands;
@@ -228,6 +228,20 @@ impl FullComparisons for AntiEntropy {
         purpose: SyncPurpose,
         comparable: Option<Epoch>,
     ) -> bool {
+        self.copy_and_compare(cx, pair, purpose, comparable, None)
+    }
+}
+
+impl AntiEntropy {
+    /// Like [`FullComparisons::start_full`]. With `copy`, first fetches all of the peer's records from there on.
+    pub(crate) fn copy_and_compare(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        pair: Pair,
+        purpose: SyncPurpose,
+        comparable: Option<Epoch>,
+        copy: Option<CopyCursor>,
+    ) -> bool {
         let shared = self.pairs.get(&pair).copied();
         let (copies_min, purged, closed) = match purpose {
             SyncPurpose::Fetch | SyncPurpose::Pack(_) => (shared, comparable, Epoch(0)),
@@ -241,7 +255,7 @@ impl FullComparisons for AntiEntropy {
         let epoch = cx.view.state.epoch;
         let age = Age::Any;
         let range = Range { partition: pair.0, copies_min, epoch, age, purged, closed };
-        self.start_session(cx, pair, range, RemainingWork::default(), Some(purpose));
+        self.start_session(cx, pair, range, RemainingWork::default(), Some(purpose), copy);
         true
     }
 }

@@ -22,6 +22,7 @@ use crate::node::shared::view::NodeView;
 use crate::protocol::event::Effect;
 use crate::protocol::job::{Job, JobId, KeyspaceFilter, MoveJob, MoveOutcome, MoveWork};
 use crate::replica::moves::{MoveDirection, MoveError, Phase};
+use crate::replica::sync::CopyCursor;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use leave::KeptPartitions;
@@ -50,6 +51,9 @@ struct Incoming {
     progress: MoveProgress,
     /// The old owners from which this node has fetched the partition during the current ring change.
     compared: BTreeSet<NodeId>,
+    /// How far the copy has come that precedes the first comparison. `None` once it has ended, and if this node may
+    /// have had most of the records before.
+    copy: Option<CopyCursor>,
 }
 
 /// A partition in which this node stores records that it does not own.
@@ -107,7 +111,13 @@ pub(crate) trait MoveNeighbors {
     fn can_compare(&self, view: &NodeView) -> bool;
 
     /// Starts to transfer a partition's records. Returns false if that can't start yet.
-    fn start_comparison(&mut self, cx: &mut NodeContext<'_>, pair: Pair, purpose: SyncPurpose) -> bool;
+    fn start_comparison(
+        &mut self,
+        cx: &mut NodeContext<'_>,
+        pair: Pair,
+        purpose: SyncPurpose,
+        copy: Option<CopyCursor>,
+    ) -> bool;
 
     /// Whether this node has hints that it must deliver before it leaves the cluster.
     fn has_hints(&self, view: &NodeView) -> bool;
@@ -197,6 +207,13 @@ impl Moves {
     /// Whether this node has finished all writes that it accepted before the current ring change began.
     pub(crate) fn is_drained(&self, jobs: &Jobs) -> bool {
         jobs.have_ended_up_to(self.change_barrier)
+    }
+
+    /// Whether this node knows that it stores no record of the partition.
+    fn has_nothing_of(&self, partition: PartitionId) -> bool {
+        let has_left_over = self.outgoing.contains_key(&partition) || self.kept.contains(partition);
+        let is_owner = |least: &u8| self.copies.values().any(|copies| copies >= least);
+        self.survey == Survey::Known && !self.owned.get(&partition).is_some_and(is_owner) && !has_left_over
     }
 
     /// Restarts all handovers if a keyspace's replication factor has changed. A running deletion may finish, because it
@@ -385,8 +402,11 @@ impl Subsystem for Moves {
         };
         self.incoming.retain(|partition, _| gains(partition));
         for partition in state.partitions().filter(gains) {
-            let fresh = || Incoming { progress: MoveProgress::new(now), compared: BTreeSet::new() };
-            self.incoming.entry(partition).or_insert_with(fresh);
+            if !self.incoming.contains_key(&partition) {
+                let (progress, copy) =
+                    (MoveProgress::new(now), self.has_nothing_of(partition).then(CopyCursor::default));
+                self.incoming.insert(partition, Incoming { progress, compared: BTreeSet::new(), copy });
+            }
         }
         let owned: BTreeMap<PartitionId, u8> =
             state.partitions().filter_map(|p| state.copies_at(cx.view.me, p).map(|copies| (p, copies))).collect();

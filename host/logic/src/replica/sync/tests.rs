@@ -95,8 +95,18 @@ fn session(
 }
 
 fn run(
+    pair: (&Disk, &Disk),
+    (mut session, action): (Session, SyncAction),
+    bytes_max: usize,
+    meanwhile: &mut dyn FnMut(u32) -> bool,
+) -> Option<(End, SessionStats)> {
+    drive(pair, &mut session, action, bytes_max, meanwhile)
+}
+
+fn drive(
     (a, b): (&Disk, &Disk),
-    (mut session, mut action): (Session, SyncAction),
+    session: &mut Session,
+    mut action: SyncAction,
     bytes_max: usize,
     meanwhile: &mut dyn FnMut(u32) -> bool,
 ) -> Option<(End, SessionStats)> {
@@ -247,6 +257,42 @@ fn an_owner_with_one_item_syncs_with_thousands_under_one_partition_key() {
     let (end, stats) = run((&few, &many), session, 1 << 20, &mut |_| true).unwrap();
     assert_eq!((end, stats.received), (End::Repaired, ITEMS), "a completed session has fetched every item");
     assert!(equal(&few, &many));
+}
+
+/// A write of the sort key `i` under one partition key.
+fn item_job(i: u64) -> WriteJob {
+    job_of(&Key { sort_key: Bytes::from(format!("{i:06}")), ..keys().next().unwrap() }, 1, i, 2)
+}
+
+#[test]
+fn a_bucket_that_is_mostly_missing_is_read_a_bounded_number_of_times() {
+    const ITEMS: u64 = 20_000;
+    let (few, many) = (Disk::default(), Disk::default());
+    write(&few, &[item_job(1), item_job(ITEMS + 1)]);
+    write(&many, &(1..=ITEMS).map(item_job).collect::<Vec<_>>());
+    let (session, action) = Session::new(range(Age::Any), PLUGIN_HASH, 1, 100_000, PARTITION_BITS);
+    let (end, stats) = run((&few, &many), (session.copying(None), action), 5_000, &mut |_| true).unwrap();
+    assert_eq!((end, stats.sent, stats.received), (End::Repaired, 1, ITEMS));
+    let read = few.scanned() + many.scanned();
+    assert!(read < 10 * ITEMS && equal(&few, &many), "{read} records were read for {stats:?}");
+}
+
+#[test]
+fn a_copy_goes_on_where_the_last_session_has_ended_and_sends_each_record_once() {
+    let (new, (old, _, keys)) = (Disk::default(), equal_owners(3_000));
+    write(&old, &(1..=3_000).map(item_job).collect::<Vec<_>>());
+    // These writes have reached both owners since the move began.
+    write(&new, &keys.iter().zip(1..).step_by(3).map(|(key, at)| job_of(key, 1, at, 2)).collect::<Vec<_>>());
+    let (mut cursor, mut received, mut sessions) = (Some(CopyCursor::default()), 0, 0);
+    let before = old.scanned();
+    while cursor.is_some() {
+        let (session, action) = Session::new(range(Age::Any), PLUGIN_HASH, 1, 10, PARTITION_BITS);
+        let mut session = session.copying(cursor);
+        drive((&new, &old), &mut session, action, 5_000, &mut |_| true);
+        (cursor, received, sessions) = (session.copy_cursor(), received + session.stats().received, sessions + 1);
+    }
+    assert!(equal(&new, &old) && sessions > 10 && received <= 6_000, "{received} records in {sessions} sessions");
+    assert!(old.scanned() - before < 6_600, "{} records were read", old.scanned() - before);
 }
 
 /// Runs an anti-entropy session in which the former owner `a` only sends records to the owner `b`.

@@ -5,7 +5,7 @@ use crate::node::shared::context::NodeContext;
 use crate::node::shared::stats::Cause;
 use crate::node::subsystems::comparison::{Pair, SyncPurpose};
 use crate::protocol::message::Tag;
-use crate::replica::sync::{End, SessionStats};
+use crate::replica::sync::{End, Session};
 use alloc::vec::Vec;
 
 impl AntiEntropy {
@@ -31,7 +31,7 @@ impl AntiEntropy {
         }
         self.note_drift(running.pair, end);
         if let Some(purpose) = running.purpose {
-            Self::report_end(cx, neighbors, running.pair, purpose, Some(end), tally);
+            Self::report_end(cx, neighbors, running.pair, purpose, Some(end), &running.session);
             return;
         }
         running.remaining.is_refused |= !running.session.stored_all();
@@ -106,7 +106,7 @@ impl AntiEntropy {
     fn abort(&mut self, cx: &mut NodeContext<'_>, neighbors: &mut SyncNeighbors<'_>, tag: Tag) {
         if let Some(running) = self.running.remove(&tag) {
             if let Some(purpose) = running.purpose {
-                Self::report_end(cx, neighbors, running.pair, purpose, None, running.session.stats());
+                Self::report_end(cx, neighbors, running.pair, purpose, None, &running.session);
                 return;
             }
             self.end_missed_write_repair(cx.view, cx.now.mono_us, running.pair, false);
@@ -120,14 +120,16 @@ impl AntiEntropy {
         pair: Pair,
         purpose: SyncPurpose,
         end: Option<End>,
-        tally: SessionStats,
+        session: &Session,
     ) {
         let has_succeeded = matches!(end, Some(End::Clean | End::Repaired));
         if has_succeeded && purpose == SyncPurpose::Fetch && neighbors.moves.is_fetching(pair) {
             neighbors.acceptor.inherit_promises(cx.view, pair.0, pair.1);
         }
         match purpose {
-            SyncPurpose::Fetch | SyncPurpose::HandOver(_) => neighbors.moves.on_compared(cx, pair, purpose, end, tally),
+            SyncPurpose::Fetch | SyncPurpose::HandOver(_) => {
+                neighbors.moves.on_compared(cx, pair, purpose, end, session)
+            }
             SyncPurpose::Gc(_) => neighbors.gc.on_compared(cx, pair, end),
             SyncPurpose::Pack(attempt) if has_succeeded => neighbors.compared_for_backups.push((attempt, pair)),
             // After a failure, the requests of a backup retry on their timers.

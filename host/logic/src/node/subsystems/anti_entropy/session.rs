@@ -13,7 +13,7 @@ use crate::protocol::event::Effect;
 use crate::protocol::exchange::{Found, SyncAnswer, SyncAsk, Work};
 use crate::protocol::job::{CompareJob, Job};
 use crate::protocol::message::{Message, Tag, WriteOutcome};
-use crate::replica::sync::{Session, SyncAction};
+use crate::replica::sync::{CopyCursor, Session, SyncAction};
 use alloc::collections::VecDeque;
 
 impl AntiEntropy {
@@ -53,7 +53,7 @@ impl AntiEntropy {
         let epoch = cx.view.state.epoch;
         let closed = Epoch(0);
         let range = Range { partition: pair.0, copies_min, epoch, age, purged, closed };
-        self.start_session(cx, pair, range, remaining, None);
+        self.start_session(cx, pair, range, remaining, None, None);
     }
 
     pub(super) fn start_session(
@@ -63,13 +63,18 @@ impl AntiEntropy {
         range: Range,
         remaining: RemainingWork,
         purpose: Option<SyncPurpose>,
+        copy: Option<CopyCursor>,
     ) {
         let tag = cx.serial.tag();
         let nonce = cx.serial.random_below(u64::MAX);
         let plugins_hash = Self::plugins_hash(cx.view, cx.resolve, range.copies_min);
         let bits = cx.view.state.partition_bits;
         let (session, turn) = Session::new(range, plugins_hash, nonce, cx.view.limits.sync_steps_max, bits);
-        let session = if matches!(purpose, Some(SyncPurpose::HandOver(_))) { session.push_only() } else { session };
+        let session = match purpose {
+            Some(SyncPurpose::HandOver(_)) => session.push_only(),
+            Some(SyncPurpose::Fetch) => session.copying(copy),
+            Some(SyncPurpose::Gc(_) | SyncPurpose::Pack(_)) | None => session,
+        };
         let comparison = Comparison {
             pair,
             remaining,

@@ -36,6 +36,10 @@ impl KeptPartitions {
         self.outgoing.iter()
     }
 
+    pub(super) fn contains(&self, partition: PartitionId) -> bool {
+        self.outgoing.contains_key(&partition)
+    }
+
     pub(super) fn retain(&mut self, stays: impl FnMut(&PartitionId, &mut Outgoing) -> bool) {
         self.outgoing.retain(stays);
     }

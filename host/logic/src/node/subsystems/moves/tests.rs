@@ -101,6 +101,39 @@ fn a_joining_node_fetches_its_partitions_and_the_old_owners_drop_them() {
     check_everything_is_where_it_belongs(&cluster);
 }
 
+#[test]
+fn a_wide_partition_key_moves_in_bulk_although_it_has_new_writes_and_comparisons_end_early() {
+    const ITEMS: u64 = 2_000;
+    let mut cluster = growing_within(&Limits { sync_message_bytes_max: 2_000, sync_steps_max: 8, ..limits() });
+    for id in 1..=3 {
+        cluster.repair(id);
+        cluster.advance(10_000);
+    }
+    assert!(cluster.are_equal());
+    let write = |cluster: &TestCluster, id: u64, name: &str, items: core::ops::Range<u64>| {
+        let item = |i: u64| {
+            let item = Key { sort_key: Bytes::from(format!("{i:04}")), ..key(name) };
+            WriteJob { fresh: false, ..job(&item, version(1, i + 1, Hlc(i + 1), Some("value"))) }
+        };
+        drop(merge_writes(cluster.disk(id).ports(&FakeResolver::Work), &items.map(item).collect::<Vec<_>>()));
+    };
+    let mut planned = cluster.state.clone();
+    planned.apply(&planned.due().unwrap()).unwrap();
+    let gains =
+        |name: &String| planned.owners_of(key(name).place(PARTITION_BITS).partition, LWW).all().contains(&NodeId(4));
+    let wide = (0..KEYS).map(name).find(gains).unwrap();
+    (1..=3).for_each(|id| write(&cluster, id, &wide, 0..ITEMS));
+    write(&cluster, 4, &wide, ITEMS - 100..ITEMS);
+    let scanned = |cluster: &TestCluster| (1..=3).map(|id| cluster.disk(id).scanned()).sum::<u64>();
+    let before = scanned(&cluster);
+    cluster.apply_due();
+    cluster.advance(60_000);
+    assert_eq!(cluster.state.change, None);
+    // Each comparison of the wide bucket would read it several times.
+    let (read, received) = (scanned(&cluster) - before, cluster.stats(4).records_received);
+    assert!(read < 5 * ITEMS && (ITEMS..ITEMS + KEYS).contains(&received), "{read} read, {received} received");
+}
+
 /// Deleting a partition makes the storage engine rewrite the data next to it. Deleting in key order rewrites each part
 /// of the disk only once.
 #[test]

@@ -9,7 +9,7 @@ use crate::node::subsystems::comparison::{Pair, SyncPurpose};
 use crate::protocol::exchange::SyncRefused;
 use crate::protocol::job::MoveWork;
 use crate::replica::moves::{MoveDirection, MoveError, Phase};
-use crate::replica::sync::{End, SessionStats};
+use crate::replica::sync::{End, Session};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
@@ -126,8 +126,9 @@ impl Moves {
             // This node has found a reachable owner, so clear any `Unreachable` error from the move's status.
             progress.error = progress.error.filter(|error| !matches!(error, MoveError::Unreachable(_)));
         }
+        let copy = self.incoming.get(&partition).filter(|_| way == MoveDirection::In).and_then(|one| one.copy.clone());
         for node in nodes {
-            if cx.view.is_linked(node) && neighbors.start_comparison(cx, (partition, node), purpose) {
+            if cx.view.is_linked(node) && neighbors.start_comparison(cx, (partition, node), purpose, copy.clone()) {
                 return self.set_phase(way, partition, Phase::Comparing(node));
             }
         }
@@ -144,14 +145,18 @@ impl Moves {
         (partition, node): Pair,
         purpose: SyncPurpose,
         end: Option<End>,
-        tally: SessionStats,
+        session: &Session,
     ) {
         let now = cx.now.mono_us;
         let way = if purpose == SyncPurpose::Fetch { MoveDirection::In } else { MoveDirection::Out };
+        if way == MoveDirection::In && self.is_fetching((partition, node)) {
+            self.incoming.entry(partition).and_modify(|one| one.copy = session.copy_cursor());
+        }
         // Ignore the result of a comparison that the move no longer waits for, such as one from an earlier ring change.
         let Some(progress) = self.progress(way, partition).filter(|p| p.phase == Phase::Comparing(node)) else {
             return;
         };
+        let tally = session.stats();
         progress.bytes += tally.bytes;
         progress.records += if way == MoveDirection::In { tally.received } else { tally.sent };
         let error = match end {
