@@ -8,10 +8,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
-/// How long a bootstrap node waits for one response of a seed node.
+/// How long a starting node waits for a response. TCP, TLS, the greeting and the call take a round trip each, and the
+/// longest supported link has 500 ms. A member that is silent delays each start by this time.
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
-/// How long a returning node waits for the other members. It delays each start while one of them is silent.
-const RETURN_WAIT: Duration = Duration::from_millis(700);
 /// The pause before the seeds that did not respond are queried again.
 const PAUSE: Duration = Duration::from_millis(300);
 /// While a bootstrap node waits for its seed nodes, it logs the unresponsive seeds at this interval.
@@ -39,7 +38,7 @@ pub(super) async fn check_no_cluster(options: &Options) -> Result<(), StartError
     let mut reported: Option<Instant> = None;
     loop {
         let mut why = String::new();
-        for (address, seed) in query_all(options, &silent, ANSWER_WAIT).await {
+        for (address, seed) in query_all(options, &silent).await {
             match seed {
                 SeedStatus::Answered(Status { cluster: 0, .. }) => silent.retain(|other| *other != address),
                 SeedStatus::Answered(Status { cluster, .. }) => {
@@ -80,7 +79,7 @@ pub(super) async fn check_return(options: &Options, ours: u128, state: &State) -
     let members = state.members.values().map(|member| member.addresses.peer.clone());
     let members = members.filter(|address| !address.is_empty() && *address != options.addresses.peer);
     let addresses: BTreeSet<String> = members.chain(seeds.clone()).collect();
-    for (address, seed) in query_all(options, &Vec::from_iter(addresses), RETURN_WAIT).await {
+    for (address, seed) in query_all(options, &Vec::from_iter(addresses)).await {
         let SeedStatus::Answered(Status { node, cluster: theirs }) = seed else { continue };
         if theirs == ours && node == options.node {
             return Err(StartError::StillRuns { node, address });
@@ -97,9 +96,9 @@ fn others(options: &Options) -> Vec<String> {
     options.join.iter().filter(|address| **address != options.addresses.peer).cloned().collect()
 }
 
-async fn query_all(options: &Options, addresses: &[String], limit: Duration) -> Vec<(String, SeedStatus)> {
+async fn query_all(options: &Options, addresses: &[String]) -> Vec<(String, SeedStatus)> {
     let query = async |address: &String| {
-        let seed = match request_status(options.wire.as_ref(), address, limit).await {
+        let seed = match request_status(options.wire.as_ref(), address, ANSWER_WAIT).await {
             Ok((status, _)) => SeedStatus::Answered(status),
             Err(WireError::Refused(reason)) => SeedStatus::Refused(reason),
             Err(WireError::Timeout) => SeedStatus::NoResponse(format!("{address} does not answer")),

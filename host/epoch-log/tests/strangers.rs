@@ -51,6 +51,17 @@ async fn a_clone_of_a_running_member_does_not_start() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_starting_node_waits_for_a_member_that_needs_a_second_to_answer() {
+    let mut cluster = three().await;
+    cluster.move_away(&[2], Duration::from_secs(1));
+    let mut clone = cluster.options(2);
+    clone.addresses.peer = "copy:2".to_owned();
+    clone.wire = cluster.options(3).wire;
+    let refused = cluster.start_with(22, clone).await;
+    assert_eq!(refused, Err(StartError::StillRuns { node: NodeId(2), address: address(2) }));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_process_stops_when_the_log_admits_another_one_in_its_place() {
     let cluster = three().await;
     let Member { directory, addresses, zone, weight, .. } = cluster.state(1).members[&NodeId(2)].clone();
