@@ -67,6 +67,7 @@ struct DiskState {
     synced: BTreeMap<(Table, Bytes), Bytes>,
     broken: Option<StoreError>,
     takes_no_new_keys: bool,
+    has_only_reserve: bool,
     stats: StoreStats,
     /// The test disk's cache of record metadata. It has few slots, so that tests exercise eviction. A restart drops it.
     meta_cache: Option<MetaTable>,
@@ -153,6 +154,10 @@ impl Disk {
         self.state().takes_no_new_keys = true;
     }
 
+    pub(crate) fn fill_up_to_reserve(&self) {
+        self.state().has_only_reserve = true;
+    }
+
     /// Simulates an engine that uses `percent` of its memory. From 100 on, it takes no record or hint under a new key.
     pub(crate) fn use_memory(&self, percent: u64) {
         self.state().stats.memory = Some(EngineMemory { used_bytes: percent, limit_bytes: 100 });
@@ -237,6 +242,13 @@ impl Read for Disk {
 
 impl Store for Disk {
     fn apply(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
+        if self.state().has_only_reserve {
+            return Err(StoreError::Full("only the reserve is free".into()));
+        }
+        self.apply_in_reserve(batch, durability)
+    }
+
+    fn apply_in_reserve(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
         let mut state = self.state();
         if let Some(error) = &state.broken {
             return Err(error.clone());

@@ -99,8 +99,9 @@ fn an_encrypted_value_copied_to_another_key_is_unreadable() {
     // Simulate an attacker who has the disk but not the encryption key.
     let marker = directory.path().join("live/marker");
     let text = fs::read_to_string(&marker).expect("readable");
-    let plain: Vec<&str> = text.lines().filter(|line| !line.starts_with("adapter_")).collect();
-    fs::write(&marker, plain.join("\n").replace("format = 2", "format = 1")).expect("writable");
+    let plain: String = text.split_inclusive('\n').skip(1).filter(|line| !line.starts_with("adapter_")).collect();
+    fs::write(&marker, plain.replace("format = 2", "format = 1")).expect("writable");
+    fs::remove_file(marker.with_extension("copy")).expect("writable");
     let raw_store = open(&options(Engine::Fjall, directory.path())).expect("it opens");
     let rich = raw_store.get(Table::Records, b"b").expect("it is read").expect("it is there");
     raw_store

@@ -1,4 +1,4 @@
-//! The layout of a store's directory, and the marker file that names the engine and adapters which wrote it.
+//! The layout of a store's directory, and the steps that create and start the store in it.
 //!
 //! ```text
 //! directory/
@@ -6,13 +6,15 @@
 //! ├── building/   a store that is being created or deleted; removed at the next start
 //! ├── replaced/   the previous store after a migration, until the new store has opened: see `swap`
 //! ├── live/       the current store; renamed from `building` after all its files are synced
-//! │   ├── marker      format, engine and adapters (plugins that encode values)
+//! │   ├── marker      format, engine and adapters (plugins that encode values); `marker.copy` repeats it
 //! │   ├── floor       how far the store was synced, to detect lost writes: see `beacons`
+//! │   ├── kept/       the engine's files from before a start that has failed: see `recovery`
+//! │   ├── cut         the bytes that a start has last removed from the end of fjall's journal
 //! │   └── engine/     the engine's own files
 //! └── shadow/     a copy of the store on a second engine, with the same layout: see `shadow`
 //! ```
 
-use crate::adapters::stack::{FORMAT, FORMAT_ADAPTED, FORMAT_COMPONENT, FORMAT_SEPARATED, OpenRequest, Stack};
+use crate::adapters::stack::OpenRequest;
 use crate::engine::beacons::Beacons;
 use crate::engine::{Engine as Native, OpenMode};
 use crate::engines::component::Component;
@@ -22,15 +24,13 @@ use crate::engines::memory::Memory;
 use crate::engines::rocks::Rocks;
 use crate::error::OpenError;
 use crate::files::{self, DirectoryLock, LockOutcome};
+use crate::marker::StoreMarker;
 use crate::options::{Engine, Options};
+use crate::recovery::{self, KeptFiles};
 use mks_logic::port::StoreError;
-use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
-
-/// Prefix of a plugin engine's name in the file that records which engine wrote a store.
-const COMPONENT: &str = "component ";
 
 /// Returns the bytes that a store must leave free on disk: `reserve_bytes`, or more if fjall's compactions need more.
 pub(crate) fn reserve(options: &Options) -> u64 {
@@ -97,8 +97,9 @@ impl StoreDirectory<'_> {
         OpenError::Io { directory: self.directory.to_owned(), why: e.to_string() }
     }
 
-    fn corrupt(&self, why: impl Into<String>) -> OpenError {
-        OpenError::Corrupt { directory: self.directory.to_owned(), why: why.into() }
+    /// Reads the marker of the store in `store_path`.
+    pub(crate) fn marker(&self, store_path: &Path) -> Result<StoreMarker, OpenError> {
+        StoreMarker::read(self.directory, store_path)
     }
 
     pub(crate) fn store_error(&self, e: StoreError) -> OpenError {
@@ -118,10 +119,17 @@ impl StoreDirectory<'_> {
         marker: &StoreMarker,
         options: &Options,
     ) -> Result<(Box<dyn Native>, Beacons), OpenError> {
-        let engine = start(&marker.override_options(options), &store_path.join("engine"), OpenMode::Existing)
-            .map_err(|e| self.store_error(e))?;
+        let engine_path = store_path.join("engine");
         let beacons = Beacons::open(&store_path.join(Beacons::FILE)).map_err(|e| self.io(&e))?;
+        if let Some(synced_at) = beacons.synced_before_crash() {
+            recovery::write_cached_pages(&engine_path, synced_at).map_err(|e| self.io(&e))?;
+        }
+        let kept = KeptFiles::link(&engine_path, &store_path.join("kept"));
+        let engine = start(&marker.override_options(options), &engine_path, OpenMode::Existing)
+            .map_err(|e| self.store_error(e))?;
         beacons.check(&*engine).map_err(|e| self.store_error(e))?;
+        kept.release();
+        marker.repair(store_path);
         Ok((engine, beacons))
     }
 
@@ -142,90 +150,13 @@ impl StoreDirectory<'_> {
             fs::create_dir(&building)
         };
         fresh().map_err(|e| self.io(&e))?;
-        let marker = StoreMarker { stack: asked.stack(), memtable_bytes: asked.options.memtable() };
-        marker.write(&building).map_err(|e| self.io(&e))?;
+        StoreMarker::new(asked.stack(), asked.options.memtable()).write(&building).map_err(|e| self.io(&e))?;
         let engine =
             start(asked.options, &building.join("engine"), OpenMode::Create).map_err(|e| self.store_error(e))?;
         let filled = fill(&*engine)?;
         drop(engine);
         files::sync_tree(&building).map_err(|e| self.io(&e))?;
         Ok(filled)
-    }
-}
-
-/// The file of `name = value` lines that records the format, engine, adapters and memtable size of a store.
-#[derive(Debug)]
-pub(crate) struct StoreMarker {
-    pub(crate) stack: Stack,
-    memtable_bytes: u64,
-}
-
-impl StoreMarker {
-    const FILE: &str = "marker";
-
-    /// Returns `options` with the engine, the memtable size and the value separation that the store was created with.
-    pub(crate) fn override_options(&self, options: &Options) -> Options {
-        let Stack { engine, value_separation_bytes: fixed, .. } = self.stack;
-        let value_separation_bytes = if engine == Engine::Fjall { fixed } else { options.value_separation_bytes };
-        Options { engine, memtable_bytes: self.memtable_bytes, value_separation_bytes, ..options.clone() }
-    }
-
-    fn write(&self, directory: &Path) -> io::Result<()> {
-        let mut file = File::create_new(directory.join(Self::FILE))?;
-        let Self { stack: Stack { engine, value_separation_bytes, forms }, memtable_bytes } = self;
-        let (format, kind) = match engine {
-            Engine::Component(_) => (FORMAT_COMPONENT, COMPONENT),
-            _ if *value_separation_bytes > 0 => (FORMAT_SEPARATED, ""),
-            _ if forms.is_empty() => (FORMAT, ""),
-            _ => (FORMAT_ADAPTED, ""),
-        };
-        let mut text = format!("format = {format}\nengine = {kind}{engine}\nmemtable_bytes = {memtable_bytes}\n");
-        if format == FORMAT_SEPARATED {
-            text += &format!("value_separation_bytes = {value_separation_bytes}\n");
-        }
-        for (i, form) in forms.iter().enumerate() {
-            text += &format!("adapter_{} = {form}\n", i + 1);
-        }
-        file.write_all(text.as_bytes())
-    }
-
-    pub(crate) fn read(home: &StoreDirectory<'_>, store: &Path) -> Result<Self, OpenError> {
-        let text = match fs::read(store.join(Self::FILE)) {
-            Ok(text) => text,
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Err(home.corrupt("its marker file is missing")),
-            Err(e) => return Err(home.io(&e)),
-        };
-        let text = String::from_utf8_lossy(&text);
-        let lines: BTreeMap<_, _> = text.lines().filter_map(|line| line.split_once(" = ")).collect();
-        let number = |name| lines.get(name).and_then(|value| value.parse::<u64>().ok());
-        let unreadable = || home.corrupt(format!("its marker file can't be read: {text:?}"));
-        let found = number("format").and_then(|format| u32::try_from(format).ok()).ok_or_else(unreadable)?;
-        if found > FORMAT_SEPARATED {
-            return Err(OpenError::FutureFormat { directory: home.directory.to_owned(), found });
-        }
-        let form = |i| lines.get(format!("adapter_{i}").as_str()).map(|form| (*form).to_owned());
-        let forms: Box<[String]> = (1..).map_while(form).collect();
-        let value_separation_bytes = number("value_separation_bytes").and_then(|bytes| u32::try_from(bytes).ok());
-        let is_consistent = match found {
-            FORMAT => forms.is_empty(),
-            FORMAT_ADAPTED => !forms.is_empty(),
-            FORMAT_COMPONENT => true,
-            _ => found == FORMAT_SEPARATED && value_separation_bytes.is_some(),
-        };
-        match (lines.get("engine"), number("memtable_bytes")) {
-            (Some(engine), Some(memtable_bytes)) if is_consistent => {
-                // Reject a marker file that names the in-memory engine, because that engine never writes files.
-                let known = match engine.strip_prefix(COMPONENT).filter(|_| found == FORMAT_COMPONENT) {
-                    Some(name) => Engine::component(name).ok(),
-                    None => engine.parse::<Engine>().ok().filter(|engine| *engine != Engine::Memory),
-                };
-                let strange = || home.corrupt(format!("its marker file names an unknown engine, {engine:?}"));
-                let engine = known.ok_or_else(strange)?;
-                let value_separation_bytes = value_separation_bytes.unwrap_or(0);
-                Ok(Self { stack: Stack { engine, value_separation_bytes, forms }, memtable_bytes })
-            }
-            _ => Err(unreadable()),
-        }
     }
 }
 

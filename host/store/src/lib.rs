@@ -29,6 +29,8 @@ mod options;
 mod adapters;
 mod error;
 mod engines;
+mod marker;
+mod recovery;
 mod directory;
 mod migration;
 mod shadow;

@@ -18,11 +18,12 @@
 
 use crate::adapters::chain::AdapterChain;
 use crate::adapters::stack::{OpenRequest, Stack};
-use crate::directory::{StoreDirectory, StoreMarker, reserve};
+use crate::directory::{StoreDirectory, reserve};
 use crate::engine::beacons::Beacons;
 use crate::engine::{Engine as Native, KEYS_END, wait_for_capacity};
 use crate::error::{OpenError, missing_engine};
 use crate::files;
+use crate::marker::StoreMarker;
 use crate::options::Engine;
 use crate::space::{SpaceClass, SpaceMonitor};
 use bytes::Bytes;
@@ -80,7 +81,7 @@ pub(crate) fn resume(home: &StoreDirectory<'_>, asked: &Stack) -> Result<(), Ope
     if !home.exists(&replaced)? {
         return Ok(());
     }
-    let is_reverted = StoreMarker::read(home, &replaced)?.stack == *asked;
+    let is_reverted = home.marker(&replaced)?.stack == *asked;
     let has_live = home.exists(&home.live())?;
     if is_reverted && has_live {
         // Undo the migration: move the new store to the scratch directory, to be deleted later. That directory holds
@@ -88,7 +89,7 @@ pub(crate) fn resume(home: &StoreDirectory<'_>, asked: &Stack) -> Result<(), Ope
         remove_building(home)?;
         home.rename(&home.live(), &home.building())?;
     }
-    let is_copy_configured = || StoreMarker::read(home, &home.building()).is_ok_and(|copy| copy.stack == *asked);
+    let is_copy_configured = || home.marker(&home.building()).is_ok_and(|copy| copy.stack == *asked);
     match (is_reverted, has_live) {
         (false, true) => Ok(()),
         (false, false) if is_copy_configured() => home.rename(&home.building(), &home.live()),
@@ -98,7 +99,7 @@ pub(crate) fn resume(home: &StoreDirectory<'_>, asked: &Stack) -> Result<(), Ope
 
 /// Logs that the store from before a migration still exists. Called when the migrated store fails to open.
 pub(crate) fn log_replaced_store(home: &StoreDirectory<'_>) {
-    if let Ok(StoreMarker { stack, .. }) = StoreMarker::read(home, &home.replaced()) {
+    if let Ok(StoreMarker { stack, .. }) = home.marker(&home.replaced()) {
         tracing::error!("the previous store, of {stack}, is still complete; set storage.adapter back to use it");
     }
 }
@@ -223,7 +224,7 @@ fn build_copy(
     })?;
     let building = home.building();
     fs::copy(home.live().join(Beacons::FILE), building.join(Beacons::FILE)).map_err(|e| home.io(&e))?;
-    let (new, _) = home.start(&building, &StoreMarker::read(home, &building)?, asked.options)?;
+    let (new, _) = home.start(&building, &home.marker(&building)?, asked.options)?;
     verify_copy(home, &MigrationSide { engine: &*new, chain: asked.chain() }, &copied, reporter)?;
     let bytes = new.disk_bytes();
     drop(new);

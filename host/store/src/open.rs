@@ -2,7 +2,7 @@
 
 use crate::adapters::chain::{AdaptedStore, AdapterChain};
 use crate::adapters::stack::{Adapters, OpenRequest, Stack};
-use crate::directory::{StoreDirectory, StoreMarker, reserve};
+use crate::directory::{StoreDirectory, reserve};
 use crate::engine::Engine as Native;
 use crate::engine::beacons::Beacons;
 use crate::engines::memory::Memory;
@@ -46,10 +46,11 @@ pub fn open_with_progress(
         check_engine_available(&Options { directory: options.directory.clone(), ..shadow.engine.clone() })?;
     }
     let asked = OpenRequest { options, adapters };
-    if options.engine == Engine::Memory {
-        return Ok(with_adapters(GuardedStore::new(Arc::new(Memory::default()), None, None), asked.chain()));
-    }
     let home = StoreDirectory { directory: &options.directory };
+    if options.engine == Engine::Memory {
+        let store = GuardedStore::new(Arc::new(Memory::default()), None, None).map_err(|e| home.io(&e))?;
+        return Ok(with_adapters(store, asked.chain()));
+    }
     files::make_directories(home.directory).map_err(|e| home.io(&e))?;
     let lock = home.lock()?;
     let OpenedEngine { engine, beacons, reserve, .. } =
@@ -70,7 +71,8 @@ pub fn open_with_progress(
         reclaim_bytes_per_second: options.reclaim_bytes_per_second,
         _lock: lock,
     };
-    Ok(with_adapters(GuardedStore::new(engine.into(), Some(disk), shadow_setup), asked.chain()))
+    let store = GuardedStore::new(engine.into(), Some(disk), shadow_setup).map_err(|e| home.io(&e))?;
+    Ok(with_adapters(store, asked.chain()))
 }
 
 /// Migrates the store to the configured engine and value encodings (such as compression), and closes it. Returns a
@@ -115,12 +117,12 @@ fn open_engine(
         home.build(asked, |_| Ok(()))?;
         home.rename(&home.building(), &live)?;
     }
-    let mut marker = StoreMarker::read(home, &live)?;
+    let mut marker = home.marker(&live)?;
     let mut migrated = None;
     if marker.stack != asked.stack() {
         shadow::take_in_sync_mark(home)?;
         migrated = Some(migration::migrate(home, &marker, asked, on_progress)?);
-        marker = StoreMarker::read(home, &live)?;
+        marker = home.marker(&live)?;
     }
     let (engine, beacons) =
         home.start(&live, &marker, asked.options).inspect_err(|_| migration::log_replaced_store(home))?;
@@ -142,7 +144,7 @@ pub fn stack_of(directory: &Path) -> Result<Option<Stack>, OpenError> {
     // complete.
     for store in [home.live(), home.replaced()] {
         if home.exists(&store)? {
-            return StoreMarker::read(&home, &store).map(|marker| Some(marker.stack));
+            return home.marker(&store).map(|marker| Some(marker.stack));
         }
     }
     Ok(None)

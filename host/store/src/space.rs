@@ -25,8 +25,9 @@ pub(crate) enum SpaceClass {
     /// through a compaction. So below half of the reserve, they may use an eighth of the free space, and then wait for
     /// a compaction. They end at a sixth of the reserve, so that the last of them still leave room for one.
     Removal,
-    /// Deletes of clients, which store tombstones. They may use half of the reserve.
-    Tombstones,
+    /// Deletes of clients, which store tombstones, and the writes that linearizable reads need. They may use half of
+    /// the reserve.
+    Urgent,
     /// Writes of records and hints. They may not use the reserved disk space.
     Data,
 }
@@ -82,7 +83,7 @@ impl SpaceMonitor {
         self.short.store(free < reserve, Ordering::Relaxed);
         let needed = match class {
             SpaceClass::Data => reserve,
-            SpaceClass::Tombstones => self.reserve / 2,
+            SpaceClass::Urgent => self.reserve / 2,
             SpaceClass::Removal if self.removal_bytes.load(Ordering::Relaxed) > free / 8 => self.reserve / 2,
             SpaceClass::Removal => self.reserve / 6,
             SpaceClass::Upkeep => self.reserve / 8,

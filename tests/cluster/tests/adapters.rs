@@ -45,8 +45,9 @@ fn damage(node: &mut Node, places: &[(usize, usize)]) {
     // To bypass the adapters, temporarily remove them from the store's marker file.
     let marker = directory.join("live/marker");
     let text = fs::read_to_string(&marker).unwrap();
-    let plain: Vec<&str> = text.lines().filter(|line| !line.starts_with("adapter_")).collect();
-    fs::write(&marker, plain.join("\n").replace("format = 2", "format = 1")).unwrap();
+    let plain: String = text.split_inclusive('\n').skip(1).filter(|line| !line.starts_with("adapter_")).collect();
+    fs::write(&marker, plain.replace("format = 2", "format = 1")).unwrap();
+    fs::remove_file(marker.with_extension("copy")).unwrap();
     let store = crate::kills::store_of(node);
     for (i, at) in places {
         let (key, mut value) = stored(&*store, *i);

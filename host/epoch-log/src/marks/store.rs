@@ -82,8 +82,8 @@ impl Store for MarkedStore {
         self.commit(batch, durability, |batch| self.store.apply(batch, Durability::Os))
     }
 
-    fn apply_deletes(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
-        self.commit(batch, durability, |batch| self.store.apply_deletes(batch, Durability::Os))
+    fn apply_in_reserve(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
+        self.commit(batch, durability, |batch| self.store.apply_in_reserve(batch, Durability::Os))
     }
 
     fn note_garbage(&self, bytes: u64) {

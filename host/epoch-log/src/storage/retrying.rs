@@ -79,8 +79,8 @@ impl Store for RetryingStore {
         }
     }
 
-    fn apply_deletes(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
-        self.store.apply_deletes(batch, durability)
+    fn apply_in_reserve(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
+        self.store.apply_in_reserve(batch, durability)
     }
 
     fn note_garbage(&self, bytes: u64) {

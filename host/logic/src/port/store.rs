@@ -127,12 +127,12 @@ pub trait Store: Read + Send + Sync {
     /// and all calls fail with `Fatal` until the store is reopened.
     fn apply(&self, batch: Batch, durability: Durability) -> Result<(), StoreError>;
 
-    /// Like [`Self::apply`], for a batch whose records are all tombstones. The batch may use part of the disk reserve,
-    /// because a full node needs deletes to recover.
+    /// Like [`Self::apply`], but the batch may use part of the disk reserve. It is for deletes, which a full node needs
+    /// to recover, and for the writes that linearizable reads need.
     ///
     /// # Errors
     /// As for [`Self::apply`].
-    fn apply_deletes(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
+    fn apply_in_reserve(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
         self.apply(batch, durability)
     }
 
@@ -185,6 +185,8 @@ pub struct StoreStats {
     pub disk: Option<DiskSpace>,
     /// `None` unless memory limits the number of keys, and the engine reports it.
     pub memory: Option<EngineMemory>,
+    /// The first [`StoreError::Corrupt`] of a read since the store was opened.
+    pub damage: Option<String>,
     /// Batches applied since the store was opened.
     pub batches: u64,
     /// Fsyncs requested since the store was opened.

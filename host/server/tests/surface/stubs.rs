@@ -75,6 +75,7 @@ impl Store for StubStore {
             memory: [90, 75]
                 .get((self.free_bytes / RESERVE_BYTES) as usize)
                 .map(|&used_bytes| port::EngineMemory { used_bytes, limit_bytes: 100 }),
+            damage: None,
             batches: 5,
             fsyncs: 6,
             stall_us: 7,

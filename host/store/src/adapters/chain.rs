@@ -423,8 +423,8 @@ impl<S: Store> Store for AdaptedStore<S> {
         self.store.apply(self.chain.pack(batch)?, durability)
     }
 
-    fn apply_deletes(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
-        self.store.apply_deletes(self.chain.pack(batch)?, durability)
+    fn apply_in_reserve(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
+        self.store.apply_in_reserve(self.chain.pack(batch)?, durability)
     }
 
     fn note_garbage(&self, bytes: u64) {

@@ -6,7 +6,9 @@
 //!
 //! So about once a second, the store adds a *beacon* with the next number to every table. After the next fsync, it
 //! saves that number in a separate file, `floor`. At startup, every table must have a beacon with at least the saved
-//! number. Otherwise the store reports corruption.
+//! number. Otherwise the store reports corruption. Beacons go with writes, and the store adds one after its last write.
+//!
+//! A store that closes in order repeats the number in the file's second half. A start erases that.
 
 use super::KEYS_END;
 use bytes::Bytes;
@@ -16,16 +18,15 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Interval between beacons, the marker records that detect lost writes. The loss of writes that are newer than the
 /// last synced beacon is not detected.
 pub(crate) const BEACON_EVERY: Duration = Duration::from_secs(1);
 
-/// Size in bytes of the file `floor`, which records how far the store was synced. The file holds a sequence number and
-/// its hash. It is small enough for the disk to write it atomically.
-const FILE_BYTES: usize = 16;
+/// Size in bytes of an entry of the file `floor`: a beacon's number and its hash. A disk writes it atomically.
+const ENTRY_BYTES: usize = 16;
 
 /// Tracks beacons, the numbered marker records that detect lost writes. Keeps the last synced number in a file.
 #[derive(Debug)]
@@ -35,6 +36,7 @@ pub(crate) struct Beacons {
     written: AtomicU64,
     /// Number of the newest beacon (a marker record that detects lost writes) that an fsync has made durable.
     synced: AtomicU64,
+    synced_before_crash: Option<SystemTime>,
 }
 
 impl Beacons {
@@ -45,14 +47,24 @@ impl Beacons {
     /// torn file counts as 0, which disables that check.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-        let mut stored = [0; FILE_BYTES];
-        let synced = match file.read_exact_at(&mut stored, 0) {
-            Ok(()) => decode(stored),
-            Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => None,
-            Err(e) => return Err(e),
-        };
+        let (synced, closed) = (read_entry(&file, 0)?, read_entry(&file, ENTRY_BYTES as u64)?);
+        let modified = if synced.is_some() { file.metadata()?.modified()? } else { SystemTime::UNIX_EPOCH };
         let synced = synced.unwrap_or(0);
-        Ok(Self { file, written: AtomicU64::new(synced), synced: AtomicU64::new(synced) })
+        let synced_before_crash = (closed != Some(synced)).then_some(modified);
+        if closed.is_some() {
+            file.set_len(ENTRY_BYTES as u64)?;
+        }
+        Ok(Self { file, written: AtomicU64::new(synced), synced: AtomicU64::new(synced), synced_before_crash })
+    }
+
+    /// When the last process of this store has last synced a beacon. `None` if it has closed the store in order.
+    pub(crate) const fn synced_before_crash(&self) -> Option<SystemTime> {
+        self.synced_before_crash
+    }
+
+    /// Records that all writes are durable, and that no more follow. Without that, the next start is only slower.
+    pub(crate) fn mark_closed(&self) {
+        drop(self.file.write_all_at(&encode(self.synced.load(Ordering::Acquire)), ENTRY_BYTES as u64));
     }
 
     /// Detects lost writes: every table must contain the last synced marker record (beacon) or a newer one.
@@ -111,14 +123,23 @@ impl Beacons {
     }
 }
 
-fn encode(number: u64) -> [u8; FILE_BYTES] {
-    let mut bytes = [0; FILE_BYTES];
+fn read_entry(file: &File, offset: u64) -> io::Result<Option<u64>> {
+    let mut stored = [0; ENTRY_BYTES];
+    match file.read_exact_at(&mut stored, offset) {
+        Ok(()) => Ok(decode(stored)),
+        Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
+        Err(e) => Err(e),
+    }
+}
+
+fn encode(number: u64) -> [u8; ENTRY_BYTES] {
+    let mut bytes = [0; ENTRY_BYTES];
     bytes[..8].copy_from_slice(&number.to_le_bytes());
     bytes[8..].copy_from_slice(&xxh3_64(&number.to_le_bytes()).to_le_bytes());
     bytes
 }
 
-fn decode(bytes: [u8; FILE_BYTES]) -> Option<u64> {
+fn decode(bytes: [u8; ENTRY_BYTES]) -> Option<u64> {
     let (number, _) = bytes.split_first_chunk()?;
     let number = u64::from_le_bytes(*number);
     (encode(number) == bytes).then_some(number)

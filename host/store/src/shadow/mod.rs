@@ -12,7 +12,7 @@ mod worker;
 pub(crate) mod verify;
 
 use crate::adapters::stack::{Adapters, OpenRequest};
-use crate::directory::{StoreDirectory, StoreMarker};
+use crate::directory::StoreDirectory;
 use crate::engine::Engine;
 use crate::engine::beacons::Beacons;
 use crate::engine::writer_state::WriterState;
@@ -82,7 +82,7 @@ pub(crate) fn prepare(
     let shadow_home = StoreDirectory { directory: &directory };
     let stack = asked.adapters.stack(&options.engine);
     let in_sync = mark == Some(beacons.covered_by_sync())
-        && StoreMarker::read(&shadow_home, &shadow_home.live()).is_ok_and(|marker| marker.stack == stack);
+        && shadow_home.marker(&shadow_home.live()).is_ok_and(|marker| marker.stack == stack);
     Ok(Some(ShadowSetup {
         options: options.clone(),
         reclaim_bytes_per_second: asked.options.reclaim_bytes_per_second,

@@ -4,7 +4,7 @@
 use super::compare::{ComparedStore, Difference, ScanCursor, compare};
 use super::{read_in_sync_mark, take_in_sync_mark};
 use crate::adapters::stack::Stack;
-use crate::directory::{StoreDirectory, StoreMarker};
+use crate::directory::StoreDirectory;
 use crate::engine::Engine as Native;
 use crate::error::{OpenError, missing_engine};
 use crate::files;
@@ -109,7 +109,7 @@ pub fn promote(options: &Options, on_progress: &mut dyn FnMut(&Verified)) -> Res
 /// Opens the current store in `home`. Returns its engine, its recorded configuration, and a sequence number that tells
 /// how far it was synced.
 fn open_live_store(home: &StoreDirectory<'_>, options: &Options) -> Result<(Box<dyn Native>, Stack, u64), OpenError> {
-    let marker = StoreMarker::read(home, &home.live())?;
+    let marker = home.marker(&home.live())?;
     if !options.has(marker.stack.engine) {
         return Err(missing_engine(home.directory, marker.stack.engine));
     }

@@ -10,7 +10,7 @@
 use super::compare::{self, ComparedStore, ScanCursor, page};
 use super::{ShadowSetup, ShadowShared, ShadowStep, write_in_sync_mark};
 use crate::adapters::stack::OpenRequest;
-use crate::directory::{StoreDirectory, StoreMarker};
+use crate::directory::StoreDirectory;
 use crate::engine::beacons::Beacons;
 use crate::engine::reclaim::Reclaimer;
 use crate::engine::writer_state::WriterState;
@@ -114,7 +114,7 @@ impl<'a> ShadowWorker<'a> {
         if !setup.in_sync {
             recreate(&home, asked, store, space, setup.reserve_bytes)?;
         }
-        let marker = StoreMarker::read(&home, &home.live()).map_err(describe_open)?;
+        let marker = home.marker(&home.live()).map_err(describe_open)?;
         let (engine, beacons) = home.start(&home.live(), &marker, asked.options).map_err(describe_open)?;
         let (filling, state) = match setup.in_sync {
             true => (None, ShadowState::Following),

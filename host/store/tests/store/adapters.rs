@@ -265,8 +265,9 @@ fn without_adapters(directory: &Path, work: impl FnOnce(&dyn Store)) {
     let marker = directory.join("live/marker");
     let text = fs::read_to_string(&marker).unwrap();
     let engine = stack_of(directory).unwrap().unwrap().engine;
-    let plain: Vec<&str> = text.lines().filter(|line| !line.starts_with("adapter_")).collect();
-    fs::write(&marker, plain.join("\n").replace("format = 2", "format = 1")).unwrap();
+    let plain: String = text.split_inclusive('\n').skip(1).filter(|line| !line.starts_with("adapter_")).collect();
+    fs::write(&marker, plain.replace("format = 2", "format = 1")).unwrap();
+    fs::remove_file(marker.with_extension("copy")).unwrap();
     let store = open(&small(engine, directory)).unwrap();
     work(&*store);
     drop(store);

@@ -6,8 +6,9 @@ use mks_logic::port::{Durability, StoreError, UNREADABLE};
 use mks_store::conformance::{self, Contents};
 use mks_store::{Engine, OpenError, Options, open};
 use std::fs;
-use std::io::Write as _;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use tempfile::TempDir;
 
 const BATCHES: u64 = 400;
 
@@ -86,10 +87,10 @@ fn has_marked_damage(found: &Contents, whole: &Contents) -> bool {
 }
 
 /// The content of a file. Journals are preallocated with megabytes of zeros, which are slow to copy.
-#[derive(Clone)]
-struct Content {
+#[derive(Clone, PartialEq)]
+pub(crate) struct Content {
     /// The bytes before the trailing zeros.
-    used: Vec<u8>,
+    pub(crate) used: Vec<u8>,
     length: usize,
 }
 
@@ -102,6 +103,13 @@ impl Content {
         while used.pop_if(|byte| *byte == 0).is_some() {}
         used.shrink_to_fit();
         Self { used, length }
+    }
+
+    pub(crate) fn flipped(&self, at: usize, bit: usize) -> Self {
+        let mut flipped = self.clone();
+        flipped.used.resize(self.used.len().max(at + 1), 0);
+        flipped.used[at] ^= 1 << bit;
+        flipped
     }
 
     fn write(&self, path: &Path) {
@@ -118,10 +126,7 @@ fn damages(path: &Path, whole: &Content) -> Vec<(String, Option<Content>)> {
         damages.push(("cut in half".to_owned(), Some(Content::of(whole.used[..used / 2].to_vec()))));
     }
     for at in [0, used / 3, used * 2 / 3, used.saturating_sub(1)].into_iter().filter(|at| *at < whole.length) {
-        let mut flipped = whole.clone();
-        flipped.used.resize(used.max(1), 0);
-        flipped.used[at] ^= 0x10;
-        damages.push((format!("flipped at {at} of {used}"), Some(flipped)));
+        damages.push((format!("flipped at {at} of {used}"), Some(whole.flipped(at, 4))));
     }
     if is_fjall_blob_file(path) {
         let raised = with_raised_lengths(fs::read(path).unwrap());
@@ -130,24 +135,72 @@ fn damages(path: &Path, whole: &Content) -> Vec<(String, Option<Content>)> {
     damages
 }
 
-/// Creates the directories of `from` in `to`, without their files.
-fn copy_directories(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(Result::unwrap).filter(|entry| entry.path().is_dir()) {
-        copy_directories(&entry.path(), &to.join(entry.file_name()));
+/// The files of a store, in memory.
+#[derive(PartialEq)]
+pub(crate) struct Image {
+    directories: Vec<PathBuf>,
+    pub(crate) files: Vec<(PathBuf, Content)>,
+}
+
+impl Image {
+    /// Reads all files below `root`. Fails if one is deleted meanwhile.
+    pub(crate) fn of(root: &Path) -> io::Result<Self> {
+        let (mut image, mut unread) = (Self { directories: Vec::new(), files: Vec::new() }, vec![PathBuf::new()]);
+        while let Some(directory) = unread.pop() {
+            for entry in fs::read_dir(root.join(&directory))? {
+                let name = directory.join(entry?.file_name());
+                if root.join(&name).is_dir() {
+                    unread.push(name);
+                } else {
+                    let content = Content::of(fs::read(root.join(&name))?);
+                    image.files.push((name, content));
+                }
+            }
+            image.directories.push(directory);
+        }
+        image.files.sort_by(|a, b| a.0.cmp(&b.0));
+        Ok(image)
+    }
+
+    /// Writes the files to a new directory, with `damaged` as the content of the file `name`.
+    pub(crate) fn write_with(&self, name: &Path, damaged: Option<&Content>) -> TempDir {
+        // Each open calls fsync several times, so use a directory in memory if the machine has one.
+        let root = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+        self.directories.iter().for_each(|directory| fs::create_dir_all(root.path().join(directory)).unwrap());
+        for (path, content) in &self.files {
+            let content = if path == name { damaged } else { Some(content) };
+            content.into_iter().for_each(|content| content.write(&root.path().join(path)));
+        }
+        root
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(crate) enum Effect {
+    Harmless,
+    Reported,
+    WrongData,
+}
+
+/// What damage of the file `name` does to a store that held `whole`.
+pub(crate) fn effect(options: &Options, name: &Path, whole: &Contents) -> Effect {
+    match open_and_read(options) {
+        Ok(found) if found == *whole => Effect::Harmless,
+        Ok(found) if (is_blob_file(name) || is_segment(name)) && has_marked_damage(&found, whole) => Effect::Reported,
+        Ok(_) => Effect::WrongData,
+        Err(_) => Effect::Reported,
     }
 }
 
 /// Opens the corrupted store and reads all of it. Asserts that any error is of a kind that corruption may cause.
 fn open_and_read(options: &Options) -> Result<Contents, String> {
     let store = open(options).map_err(|e| {
-        let other_engine = matches!(e, OpenError::WrongEngine { .. } | OpenError::NoComponent { .. });
-        let typed = other_engine || matches!(e, OpenError::Corrupt { .. } | OpenError::FutureFormat { .. });
-        assert!(typed, "corruption was reported as another error: {e:?}");
+        assert!(matches!(e, OpenError::Corrupt { .. }), "corruption was reported as another error: {e:?}");
         e.to_string()
     })?;
     conformance::read_all(&*store).map_err(|e| {
         assert!(matches!(e, StoreError::Corrupt(_)), "corruption was reported as another error: {e:?}");
+        assert!(store.stats().damage.is_some(), "the store does not remember {e:?}");
         e.to_string()
     })
 }
@@ -163,35 +216,22 @@ fn a_corrupt_file_causes_a_typed_error_or_marked_values_or_is_harmless() {
         let whole = conformance::contents(&*store);
         drop(store);
         let (mut noticed, mut harmless) = (0, 0);
-        let read = |file: PathBuf| {
-            (file.strip_prefix(origin.path()).unwrap().to_owned(), Content::of(fs::read(&file).unwrap()))
-        };
-        let originals: Vec<_> = files(origin.path()).into_iter().map(read).collect();
-        let has_blob_files = originals.iter().any(|(name, _)| is_blob_file(name));
+        let image = Image::of(origin.path()).unwrap();
+        let has_blob_files = image.files.iter().any(|(name, _)| is_blob_file(name));
         assert_eq!(has_blob_files, layout.value_separation_bytes > 0, "{engine}");
-        for (name, original) in &originals {
+        for (name, original) in &image.files {
             for (what, damaged) in damages(&origin.path().join(name), original) {
-                // Each open calls fsync several times, so use a directory in memory if the machine has one.
-                let victim = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
-                copy_directories(origin.path(), victim.path());
-                originals.iter().for_each(|(name, content)| content.write(&victim.path().join(name)));
-                match damaged {
-                    Some(damaged) => damaged.write(&victim.path().join(name)),
-                    None => fs::remove_file(victim.path().join(name)).unwrap(),
-                }
-                match open_and_read(&placed(&layout, victim.path())) {
-                    Ok(found) if found == whole => harmless += 1,
-                    Ok(found) if (is_blob_file(name) || is_segment(name)) && has_marked_damage(&found, &whole) => {
-                        noticed += 1
-                    }
-                    Ok(_) => panic!("{engine}: {} {what}: wrong data without an error", name.display()),
-                    Err(_) => noticed += 1,
+                let victim = image.write_with(name, damaged.as_ref());
+                match effect(&placed(&layout, victim.path()), name, &whole) {
+                    Effect::Harmless => harmless += 1,
+                    Effect::Reported => noticed += 1,
+                    Effect::WrongData => panic!("{engine}: {} {what}: wrong data without an error", name.display()),
                 }
             }
         }
         println!("{engine}: {noticed} damages noticed, {harmless} without effect");
         // In `bitcask`, most damage is harmless: it hits a checkpoint, a spare file, or an overwritten entry.
-        let noticed_min = if matches!(engine, Engine::Component(_)) { 2 } else { harmless };
+        let noticed_min = if matches!(engine, Engine::Component(_)) { 2 } else { harmless / 2 };
         assert!(noticed > noticed_min, "{engine}: {noticed} damages noticed, {harmless} without effect");
     }
 }

@@ -7,6 +7,7 @@ mod blobs;
 mod conformance;
 mod crash;
 mod damage;
+mod flips;
 mod full;
 mod history;
 mod open;

@@ -30,6 +30,7 @@ fn a_newer_format_and_a_corrupt_marker_give_different_errors() {
         let directory = tempfile::tempdir().unwrap();
         drop(open(&small(engine, directory.path())).unwrap());
         let marker = directory.path().join("live/marker");
+        fs::remove_file(marker.with_extension("copy")).unwrap();
         fs::write(&marker, "format = 9\nwho knows\n").unwrap();
         let later = refusal(&small(engine, directory.path()));
         assert!(matches!(later, OpenError::FutureFormat { found: 9, .. }), "{later}");

@@ -64,7 +64,7 @@ pub(crate) fn delete(store: &dyn Store, keys: impl Iterator<Item = u64>) -> u64 
     let mut bytes = 0;
     let keys = keys.inspect(|n| bytes += value_bytes(*n));
     let batch = keys.map(|n| Change::Delete { table: Table::Records, key: key(n) }).collect();
-    store.apply_deletes(batch, Durability::Sync).unwrap();
+    store.apply_in_reserve(batch, Durability::Sync).unwrap();
     bytes
 }
 
@@ -184,7 +184,7 @@ fn values_that_were_overwritten_by_tombstones_are_freed_without_a_request() {
         let store = open(&small(engine, home.path())).unwrap();
         fill(&*store, 0..KEYS);
         let tombstones = (0..KEYS).map(|n| Change::Put { table: Table::Records, key: key(n), value: "deleted".into() });
-        store.apply_deletes(tombstones.collect(), Durability::Sync).unwrap();
+        store.apply_in_reserve(tombstones.collect(), Durability::Sync).unwrap();
         store.note_garbage(KEYS * VALUE_BYTES);
         wait_until(&*store, || du(home.path()) < FIXED_BYTES && store.stats().reclaim.garbage_bytes == 0);
     });
@@ -282,7 +282,7 @@ fn a_full_disk_accepts_deletes_and_then_writes_again() {
         let store = open(&Options { reserve_bytes: 32 << 20, ..small(engine, &disk.path.join("store")) }).unwrap();
         let keys = (0..8 * KEYS).find(|n| put(&*store, *n).is_err()).expect("the disk fills up");
         let tombstone = Change::Put { table: Table::Records, key: key(0), value: "deleted".into() };
-        store.apply_deletes(vec![tombstone], Durability::Sync).expect("a full disk accepts deletes");
+        store.apply_in_reserve(vec![tombstone], Durability::Sync).expect("a full disk accepts deletes");
         let (full, began) = (du(&disk.path), Instant::now());
         store.note_garbage(delete(&*store, 0..keys - 10));
         wait_until(&*store, || du(&disk.path) < full - keys * VALUE_BYTES / 2 && store.stats().reclaim.compactions > 0);
@@ -303,7 +303,7 @@ fn removed_records_are_freed_below_half_of_the_reserve() {
         compact(&*store);
         disk.leave_free(RESERVE_BYTES * 3 / 16);
         let tombstone = Change::Put { table: Table::Records, key: key(0), value: "deleted".into() };
-        let refused = store.apply_deletes(vec![tombstone], Durability::Sync);
+        let refused = store.apply_in_reserve(vec![tombstone], Durability::Sync);
         assert!(matches!(refused, Err(StoreError::Full(_))), "{engine}: {refused:?}");
         let full = du(&disk.path);
         store.note_garbage(delete(&*store, 10..KEYS));

@@ -225,7 +225,9 @@ fn an_engine_that_this_binary_lacks_can_not_be_read() {
     fill(Engine::Fjall, directory.path());
     let marker = directory.path().join("live/marker");
     let text = fs::read_to_string(&marker).unwrap();
-    fs::write(&marker, text.replace("fjall", "rocksdb")).unwrap();
+    let (_, without_checksum) = text.split_once('\n').unwrap();
+    fs::write(&marker, without_checksum.replace("fjall", "rocksdb")).unwrap();
+    fs::remove_file(marker.with_extension("copy")).unwrap();
     let refused = refused(open(&small(Engine::Fjall, directory.path())));
     if BUILT.contains(&Engine::RocksDb) {
         // The directory claims to be a RocksDB store, but has no RocksDB files.

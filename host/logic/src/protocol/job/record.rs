@@ -1,6 +1,7 @@
 //! Defines the requests that a node's state machine sends to its local store to write or read records.
 
 use super::JobId;
+use super::paxos::Draft;
 use crate::index::receipt::ReceiptId;
 use crate::model::context::Context;
 use crate::model::id::{Dot, Key};
@@ -55,6 +56,14 @@ impl WriteJob {
     #[must_use]
     pub fn is_delete(&self) -> bool {
         self.apply.as_ref().map_or(self.version.is_tombstone(), |apply| apply.action == ApplyAction::Delete)
+    }
+
+    /// Whether this write is a Paxos proposal of a value from an earlier round. A read makes one if it can't tell that
+    /// the value is chosen.
+    #[must_use]
+    pub fn restates_value(&self) -> bool {
+        let first_of_round = (self.version.written.0 + 1).saturating_sub(Draft::COMMANDS_MAX as u64);
+        self.fresh && self.version.revision().is_some_and(|revision| revision.0 < first_of_round)
     }
 }
 

@@ -44,8 +44,8 @@ pub(super) fn commit(
         return true;
     }
     let durability = if syncs { Durability::Sync } else { Durability::Os };
-    let only_deletes = jobs.iter().all(WriteJob::is_delete);
-    let done = if only_deletes { store.apply_deletes(batch, durability) } else { store.apply(batch, durability) };
+    let is_urgent = jobs.iter().all(|job| job.is_delete() || job.restates_value());
+    let done = if is_urgent { store.apply_in_reserve(batch, durability) } else { store.apply(batch, durability) };
     done.inspect_err(|error| refuse(outcomes, &WriteOutcome::Refused(refusal(error)))).is_ok()
 }
 

@@ -9,8 +9,10 @@ use crate::index::digest::{Age, Range};
 use crate::model::id::Epoch;
 use crate::model::record::Record;
 use crate::model::time::Hlc;
+use crate::model::trail::Trail;
 use crate::model::version::Version;
 use crate::port::{Durability, Policy, Role, Store as _, StoreError};
+use crate::protocol::job::Draft;
 use crate::testing::{ALONE, Disk, FIRST, FIRST_PLUGIN, FakeResolver, formed, job, key, version};
 use proptest::prelude::*;
 
@@ -150,6 +152,24 @@ fn a_full_disk_refuses_the_whole_group_and_writes_nothing() {
     assert_eq!((versions_of(&disk, "a")[0].written, versions_of(&disk, "b").len()), (Hlc(10), 0));
     disk.fail(None);
     assert_eq!(commit_group(&disk, FakeResolver::Work, &[put("b", 1, 10)]).0, [WriteOutcome::Stored]);
+}
+
+#[test]
+fn a_full_disk_takes_the_proposal_of_a_read_and_refuses_that_of_a_write() {
+    let ballot = Hlc::from_ms(20);
+    let proposal = |name, revision| {
+        let mut job = WriteJob { durability: Durability::Os, ..put(name, 1, ballot.0) };
+        job.version.trail = Some(Trail::of_revision(revision).into());
+        job
+    };
+    let first_of_round = Hlc(ballot.0 + 1 - Draft::COMMANDS_MAX as u64);
+    let read = proposal("a", Hlc(first_of_round.0 - 1));
+    let repair = WriteJob { fresh: false, ..proposal("b", Hlc(1)) };
+    let disk = Disk::default();
+    disk.fill_up_to_reserve();
+    let (outcomes, _) = commit_group(&disk, FakeResolver::Work, &[read, repair, proposal("c", first_of_round)]);
+    let full = WriteOutcome::Refused(Refused::DiskFull);
+    assert_eq!(outcomes, [WriteOutcome::Stored, full.clone(), full]);
 }
 
 #[test]

@@ -127,9 +127,9 @@ impl Store for TimedStore {
         self.store.apply(batch, durability)
     }
 
-    fn apply_deletes(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
+    fn apply_in_reserve(&self, batch: Batch, durability: Durability) -> Result<(), StoreError> {
         let _call = self.timer.start();
-        self.store.apply_deletes(batch, durability)
+        self.store.apply_in_reserve(batch, durability)
     }
 
     fn note_garbage(&self, bytes: u64) {

@@ -8,7 +8,10 @@ use mks_logic::port::{DiskSpace, ShadowState, ShadowStats};
 pub(super) fn warnings(handle: &Handle) -> Vec<Warning> {
     let store = handle.store_stats();
     let me = handle.node;
-    let corrupt = corruption(&handle.view.load().scrub).map(|text| Code::DiskCorrupt.warn_on(me, text, "dmesg -l err"));
+    let unreadable =
+        |why| format!("the disk of this node returns corrupt data: a read has failed with {why}. Check the disk");
+    let corrupt = corruption(&handle.view.load().scrub).or_else(|| store.damage.as_ref().map(unreadable));
+    let corrupt = corrupt.map(|text| Code::DiskCorrupt.warn_on(me, text, "dmesg -l err"));
     let shadow = store.shadow.as_ref().and_then(shadow).map(|text| Code::ShadowEngine.warn_on(me, text, SHOW_LOG));
     [corrupt, store.disk.and_then(|disk| space(handle, disk)), shadow].into_iter().flatten().collect()
 }

@@ -6,7 +6,10 @@
 //!
 //! This module tells the cases apart. Each journal is synced before the next one is created, so only the newest journal
 //! can be torn. An invalid batch in an older journal is reported as corruption. The newest journal is truncated after
-//! its last valid batch. The module `beacons` then checks that no synced data was lost.
+//! its last valid batch, and the removed bytes are kept. The module `beacons` then checks that no synced data was lost.
+//!
+//! No checksum covers a batch's sequence number, which decides between two versions of a key. So this module checks
+//! that the numbers rise.
 //!
 //! A batch has these parts. Each starts with a tag byte, and integers are little-endian.
 //! - Header: `1, items: u32, seqno: u64`.
@@ -21,7 +24,8 @@ use mks_logic::port::StoreError;
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufReader, Read};
+use std::io::{self, BufReader, Read, Seek as _};
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::Xxh3;
@@ -31,29 +35,71 @@ const ITEM: u8 = 2;
 const END: u8 = 3;
 const CLEAR: u8 = 4;
 const TRAILER: [u8; 4] = *b"FJL\x03";
+/// fjall reserves the highest bit of a sequence number.
+const SEQNO_MAX: u64 = u64::MAX >> 1;
+const SEQNO_OFFSET: u64 = 5;
 const READ_BYTES: usize = 1 << 20;
 const PADDING_READ_BYTES: usize = 64 << 10;
 
-/// Validates the journals in `directory`, and truncates a torn batch at the end of the newest journal.
+/// How a journal ends.
+enum Ending {
+    /// Only zero padding follows the last valid batch.
+    Whole,
+    /// The bytes in this range are no valid batch.
+    Torn(Range<u64>),
+    /// The batch at this offset is whole, but its sequence number, or that of the batch before it, is wrong.
+    OutOfOrder(u64),
+}
+
+/// Validates the journals in `directory`. Moves a torn batch from the end of the newest journal to the file `cut`
+/// beside `directory`.
 ///
 /// # Errors
-/// [`StoreError::Corrupt`] if an older journal is corrupt, and [`StoreError::Io`] if a journal can't be read.
+/// [`StoreError::Corrupt`] for damage that no crash can cause, and [`StoreError::Io`] if a journal can't be read.
 pub(super) fn check(directory: &Path) -> Result<(), StoreError> {
     let io = |e: io::Error| StoreError::Io(format!("the journals in {}: {e}", directory.display()));
-    let mut journals = list(directory).map_err(io)?;
-    let newest = journals.pop();
-    for (_, path) in &journals {
-        if let Some(at) = first_damage(path).map_err(io)? {
-            return Err(StoreError::Corrupt(format!("{} is damaged from byte {at} on", path.display())));
+    let journals = list(directory).map_err(io)?;
+    let mut seqno_min = 0;
+    for (i, (_, path)) in journals.iter().enumerate() {
+        let why = match read_journal(path, &mut seqno_min).map_err(io)? {
+            Ending::Whole => continue,
+            Ending::Torn(bytes) if i + 1 == journals.len() => {
+                cut(path, bytes, &directory.with_file_name("cut")).map_err(io)?;
+                continue;
+            }
+            Ending::Torn(bytes) => format!("is damaged from byte {} on", bytes.start),
+            Ending::OutOfOrder(at) => format!("has a wrong sequence number at byte {at}, or in the batch before it"),
+        };
+        return Err(StoreError::Corrupt(format!("{} {why}", path.display())));
+    }
+    journals.first().map_or(Ok(()), |(_, oldest)| raise_first_seqno(oldest).map_err(io))
+}
+
+/// Gives the first batch of the oldest journal the sequence number just below that of the second batch.
+///
+/// No earlier batch shows if damage has lowered that number, and older versions in the tables would then win. No write
+/// lies between the two batches, so a higher number changes nothing else.
+fn raise_first_seqno(journal: &Path) -> io::Result<()> {
+    let file = OpenOptions::new().read(true).write(true).open(journal)?;
+    let mut batches = BufReader::new(&file);
+    match (read_batch(&mut batches)?, read_batch(&mut batches)?) {
+        (Some((_, first)), Some((_, second))) if first + 1 < second => {
+            file.write_all_at(&(second - 1).to_le_bytes(), SEQNO_OFFSET)
         }
+        _ => Ok(()),
     }
-    let Some((_, path)) = newest else { return Ok(()) };
-    if let Some(end) = first_damage(&path).map_err(io)? {
-        tracing::warn!("{} ends in an unfinished batch, which was removed from byte {end} on", path.display());
-        let file = OpenOptions::new().write(true).open(&path).map_err(io)?;
-        file.set_len(end).and_then(|()| file.sync_all()).map_err(io)?;
-    }
-    Ok(())
+}
+
+/// Moves `bytes`, which end the content of `journal`, to the file `aside`.
+fn cut(journal: &Path, bytes: Range<u64>, aside: &Path) -> io::Result<()> {
+    let mut file = OpenOptions::new().read(true).write(true).open(journal)?;
+    file.seek(io::SeekFrom::Start(bytes.start))?;
+    let mut copy = File::create(aside)?;
+    io::copy(&mut (&file).take(bytes.end - bytes.start), &mut copy)?;
+    copy.sync_all()?;
+    let (journal, start, aside) = (journal.display(), bytes.start, aside.display());
+    tracing::warn!("{journal} ends in an unfinished batch, which was moved to {aside} from byte {start} on");
+    file.set_len(start).and_then(|()| file.sync_all())
 }
 
 /// Lists the journal files (`NUMBER.jnl`) in `directory`, oldest first.
@@ -70,40 +116,44 @@ pub(super) fn list(directory: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     Ok(journals)
 }
 
-/// Returns the offset at which the damage in a journal file begins, which is the end of its last valid batch. Returns
-/// `None` if the file is undamaged: only zero padding follows that batch.
-fn first_damage(path: &Path) -> io::Result<Option<u64>> {
+/// Reads all batches of a journal. The first may have the sequence number `seqno_min`, which rises with each batch.
+fn read_journal(path: &Path, seqno_min: &mut u64) -> io::Result<Ending> {
     let mut file = BufReader::with_capacity(READ_BYTES, File::open(path)?);
     let mut end = 0;
-    while let Some(bytes) = read_batch(&mut file)? {
+    while let Some((bytes, seqno)) = read_batch(&mut file)? {
+        if !(*seqno_min..=SEQNO_MAX).contains(&seqno) {
+            return Ok(Ending::OutOfOrder(end));
+        }
+        *seqno_min = seqno + 1;
         end += bytes;
     }
-    Ok(has_content_from(file.get_ref(), end)?.then_some(end))
+    Ok(content_end(file.get_ref(), end)?.map_or(Ending::Whole, |content_end| Ending::Torn(end..content_end)))
 }
 
-/// Whether the file has a byte other than zero at the offset `from` or later.
-fn has_content_from(file: &File, mut from: u64) -> io::Result<bool> {
+/// The offset after the file's last byte other than zero. `None` if there is no such byte at `from` or later.
+fn content_end(file: &File, mut from: u64) -> io::Result<Option<u64>> {
     let mut buffer = vec![0; PADDING_READ_BYTES];
+    let mut end = None;
     loop {
         // The padding of a journal is a hole of up to 64 MiB. Reading it would slow down every start.
         from = match rustix::fs::seek(file, SeekFrom::Data(from)) {
             Ok(data) => data,
-            Err(Errno::NXIO) => return Ok(false),
+            Err(Errno::NXIO) => return Ok(end),
             // This file system can't find holes.
             Err(_) => from,
         };
-        match file.read_at(&mut buffer, from)? {
-            0 => return Ok(false),
-            read if buffer[..read].iter().any(|&byte| byte != 0) => return Ok(true),
-            read => from += read as u64,
+        let read = file.read_at(&mut buffer, from)?;
+        if read == 0 {
+            return Ok(end);
         }
+        end = buffer[..read].iter().rposition(|&byte| byte != 0).map(|at| from + at as u64 + 1).or(end);
+        from += read as u64;
     }
 }
 
-/// Reads one batch and returns its length in bytes, or `None` if the batch is incomplete or invalid.
-fn read_batch(source: &mut impl Read) -> io::Result<Option<u64>> {
-    let Some([START, header @ ..]) = read_array::<13>(source)? else { return Ok(None) };
-    let [a, b, c, d, ..] = header;
+/// Reads one batch. Returns its length in bytes and its sequence number, or `None` if it is incomplete or invalid.
+fn read_batch(source: &mut impl Read) -> io::Result<Option<(u64, u64)>> {
+    let Some([START, a, b, c, d, seqno @ ..]) = read_array::<13>(source)? else { return Ok(None) };
     let mut length = 13;
     let mut hash = Xxh3::new();
     for _ in 0..u32::from_le_bytes([a, b, c, d]) {
@@ -114,7 +164,7 @@ fn read_batch(source: &mut impl Read) -> io::Result<Option<u64>> {
     }
     let Some([END, tail @ ..]) = read_array::<13>(source)? else { return Ok(None) };
     let whole = tail[..8] == hash.digest().to_le_bytes() && tail[8..] == TRAILER;
-    Ok(whole.then_some(length + 13))
+    Ok(whole.then_some((length + 13, u64::from_le_bytes(seqno))))
 }
 
 fn read_item(source: &mut impl Read, hash: &mut Xxh3) -> io::Result<Option<u64>> {

@@ -6,6 +6,7 @@
 //!   between two batches.
 //! - After a failed write, fsync or background task, fjall is unusable. The store then stops. It also stops if one of
 //!   this module's threads fails.
+//! - fjall misreads damaged journals and manifests, and then deletes data: see [`journal`] and [`manifests`].
 //! - fjall panics on some corrupt files. This module reports a panic during an open or a read as corruption.
 //! - fjall stalls writers abruptly. They sleep in steps of 100 ms while a keyspace has 4 full memtables, and spin while
 //!   level 0 has 20 or more sorted runs. [`backlog`] throttles them before either happens.
@@ -26,6 +27,7 @@ mod blobs;
 mod cuts;
 mod merge_step;
 mod race;
+mod manifests;
 mod journal;
 mod journal_sync;
 mod write_back;
@@ -118,6 +120,7 @@ impl Fjall {
     /// Opens or creates the database in `directory`.
     pub(crate) fn open(options: &Options, directory: &Path, mode: OpenMode) -> Result<Self, StoreError> {
         if mode == OpenMode::Existing {
+            manifests::check(directory)?;
             journal::check(directory)?;
         }
         catch_corruption(|| Self::open_checked(options, directory, mode))

@@ -1,0 +1,158 @@
+//! Flips single bits in the bytes that steer a start, in stores that were closed or killed while idle.
+
+use crate::damage::{Effect, Image, effect};
+use crate::history::{self, placed};
+use crate::{layouts, small};
+use mks_logic::port::{Change, Durability, Store, Table};
+use mks_store::conformance::{self, Contents};
+use mks_store::{Engine, OpenError, Options, open};
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+const BATCHES: u64 = 40;
+/// Each byte of a file up to this size is flipped.
+const SMALL_FILE_BYTES: usize = 1_024;
+/// The bytes at each end of a larger file, where its header and its trailer are.
+const EDGE_BYTES: usize = 64;
+/// The number of further places in a larger file.
+const SAMPLES: u64 = 32;
+const FJALL_BATCH_END: &[u8] = b"FJL\x03";
+const FJALL_HEADER_BYTES: usize = 13;
+
+/// Returns the files of an open store once it has recorded all its writes as synced, and has stopped changing them.
+fn image_when_idle(store: &dyn Store, directory: &Path) -> Image {
+    store.apply(Vec::new(), Durability::Sync).unwrap();
+    let mut last = None;
+    loop {
+        // The store looks twice a second whether a write lacks a beacon after it.
+        std::thread::sleep(Duration::from_millis(600));
+        let image = Image::of(directory).ok();
+        match last.take() {
+            Some(last) if image.as_ref() == Some(&last) && has_synced_beacon(&last) => return last,
+            _ => last = image,
+        }
+    }
+}
+
+fn has_synced_beacon(image: &Image) -> bool {
+    image.files.iter().any(|(name, content)| name.ends_with("floor") && !content.used.is_empty())
+}
+
+/// The files of a store while it is idle and after it has closed, and its contents.
+fn images(layout: &Options) -> ([Image; 2], Contents) {
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(&placed(layout, directory.path())).unwrap();
+    for n in 1..=BATCHES {
+        store.apply(history::batch(n), Durability::Os).unwrap();
+    }
+    let (idle, whole) = (image_when_idle(&*store, directory.path()), conformance::contents(&*store));
+    drop(store);
+    ([idle, Image::of(directory.path()).unwrap()], whole)
+}
+
+/// The offsets of the batches in a journal of fjall.
+fn fjall_batches(journal: &[u8]) -> Vec<usize> {
+    let ends = journal.windows(FJALL_BATCH_END.len()).enumerate().filter(|(_, part)| *part == FJALL_BATCH_END);
+    let starts = ends.map(|(at, _)| at + FJALL_BATCH_END.len());
+    [0].into_iter().chain(starts).filter(|at| *at < journal.len()).collect()
+}
+
+fn places(bytes: &[u8]) -> BTreeSet<usize> {
+    let length = bytes.len();
+    if length <= SMALL_FILE_BYTES {
+        return (0..length).collect();
+    }
+    let headers = fjall_batches(bytes).into_iter().flat_map(|at| at..length.min(at + FJALL_HEADER_BYTES));
+    let samples = (0..SAMPLES).map(|seed| xxh3_64_with_seed(&[], seed) as usize % length);
+    (0..EDGE_BYTES).chain(length - EDGE_BYTES..length).chain(headers).chain(samples).collect()
+}
+
+/// Flips a bit at every `step`th place of each file.
+fn no_flip_gives_wrong_data(step: usize) {
+    let mut wrong = Vec::new();
+    for layout in layouts() {
+        let (images, whole) = images(&layout);
+        for (image, state) in images.iter().zip(["idle", "closed"]) {
+            let flips = image.files.iter().flat_map(|file| places(&file.1.used).into_iter().map(move |at| (file, at)));
+            let (mut count, mut reported) = (0, 0);
+            for ((name, content), at) in flips.step_by(step) {
+                let bit = xxh3_64_with_seed(&[], count) as usize % 8;
+                let victim = image.write_with(name, Some(&content.flipped(at, bit)));
+                match effect(&placed(&layout, victim.path()), name, &whole) {
+                    Effect::Harmless => {}
+                    Effect::Reported => reported += 1,
+                    Effect::WrongData => wrong.push(format!("{}, {state}: {name:?}, {at}, bit {bit}", layout.engine)),
+                }
+                count += 1;
+            }
+            println!("{}, {state}: {reported} of {count} flips were reported", layout.engine);
+        }
+    }
+    assert!(wrong.is_empty(), "wrong data without an error: {wrong:#?}");
+}
+
+#[test]
+fn a_sample_of_flipped_bits_gives_right_answers_or_reports_damage() {
+    no_flip_gives_wrong_data(61);
+}
+
+#[test]
+#[ignore = "takes many minutes"]
+fn a_flipped_bit_at_each_place_gives_right_answers_or_reports_damage() {
+    no_flip_gives_wrong_data(1);
+}
+
+fn put(store: &dyn Store, value: &'static str) {
+    let change = Change::Put { table: Table::Records, key: "lock".into(), value: value.into() };
+    store.apply(vec![change], Durability::Sync).unwrap();
+}
+
+#[test]
+fn damage_of_the_last_write_of_an_idle_store_is_reported_and_its_bytes_are_kept() {
+    for layout in layouts().filter(|layout| !matches!(layout.engine, Engine::Component(_))) {
+        let directory = tempfile::tempdir().unwrap();
+        let store = open(&placed(&layout, directory.path())).unwrap();
+        put(&*store, "damaged, intact");
+        let image = image_when_idle(&*store, directory.path());
+        let find = |bytes: &[u8], text: &str| bytes.windows(text.len()).position(|part| part == text.as_bytes());
+        let mut files = image.files.iter();
+        let ((name, journal), at) = files.find_map(|file| Some((file, find(&file.1.used, "damaged")?))).unwrap();
+        let victim = image.write_with(name, Some(&journal.flipped(at, 0)));
+        for _ in 0..2 {
+            let opened = open(&placed(&layout, victim.path()));
+            assert!(matches!(opened, Err(OpenError::Corrupt { .. })), "{}: {:?}", layout.engine, opened.err());
+            let left = Image::of(victim.path()).unwrap().files;
+            assert!(left.iter().any(|(_, content)| find(&content.used, "intact").is_some()), "{}", layout.engine);
+        }
+    }
+}
+
+#[test]
+fn fjall_starts_with_no_damaged_manifest_and_deletes_no_file() {
+    let layout = small(Engine::Fjall, Path::new(""));
+    let ([_, image], _) = images(&layout);
+    let is_manifest = |name: &Path| name.parent().is_some_and(|tree| tree.ends_with("keyspaces/1"));
+    let manifests: Vec<_> = image.files.iter().filter(|(name, _)| is_manifest(name)).collect();
+    let current = manifests.iter().find(|(name, _)| name.ends_with("current")).unwrap();
+    let newest = format!("v{}", current.1.used[0]);
+    let (name, manifest) = manifests.iter().find(|(name, _)| name.ends_with(&newest)).unwrap();
+    for at in (0..manifest.used.len()).step_by(7) {
+        let victim = image.write_with(name, Some(&manifest.flipped(at, at % 8)));
+        assert!(matches!(open(&placed(&layout, victim.path())), Err(OpenError::Corrupt { .. })), "byte {at}");
+        assert!(image.files.iter().all(|(name, _)| victim.path().join(name).exists()), "byte {at}");
+    }
+}
+
+#[test]
+fn a_start_that_succeeds_leaves_no_links() {
+    for layout in layouts() {
+        let directory = tempfile::tempdir().unwrap();
+        put(&*open(&placed(&layout, directory.path())).unwrap(), "held");
+        fs::create_dir(directory.path().join("live/kept")).unwrap();
+        drop(open(&placed(&layout, directory.path())).unwrap());
+        assert!(!directory.path().join("live/kept").exists(), "{}", layout.engine);
+    }
+}
