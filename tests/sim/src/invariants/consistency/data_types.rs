@@ -2,7 +2,8 @@
 //!
 //! - A counter contains each acknowledged operation exactly once, despite lost, late, repeated and concurrent messages.
 //! - A set contains each acknowledged element that no client removed.
-//! - An element stays removed if the remove began after the add was acknowledged.
+//! - An element stays removed if the remove began after the add was acknowledged, unless the remove may have found the
+//!   set expired while another operation renewed it.
 //! - Deleting a key erases all operations that were acknowledged before the delete began. It erases no operation that
 //!   began after the delete ended.
 //!
@@ -99,6 +100,17 @@ pub(crate) fn violations(events: &[Event], expiries: &Expiries) -> Vec<(Event, S
 }
 
 impl Updates {
+    /// Whether `remove` may have found the set expired, which has held the element since `added`, while a concurrent
+    /// operation renewed it.
+    fn races_with_renewal(&self, remove: &Interval, added: TimeUs) -> bool {
+        let (began, Some(ended)) = *remove else { return false };
+        let may_be_expired = |(from, to): &Interval| *from < ended && to.is_none_or(|to| to >= added);
+        let is_concurrent =
+            |other: &Interval| other != remove && other.0 < ended && other.1.is_none_or(|at| at > began);
+        let mut operations = self.adds.values().chain(self.removes.values().flatten());
+        self.expiries.iter().any(may_be_expired) && operations.any(is_concurrent)
+    }
+
     fn violation_in_read(&self, shown: &[u64], began: TimeUs, ended: TimeUs) -> Option<String> {
         let distinct: BTreeSet<u64> = shown.iter().copied().collect();
         if distinct.len() < shown.len() {
@@ -111,7 +123,8 @@ impl Updates {
             }
             let saw_it =
                 |(asked, gone): &Interval| acked.is_some_and(|at| at < *asked) && gone.is_some_and(|at| at < began);
-            if self.removes.get(value).into_iter().flatten().chain(&self.deletes).any(saw_it) {
+            let removes = self.removes.get(value).into_iter().flatten();
+            if removes.filter(|remove| !self.races_with_renewal(remove, *asked)).chain(&self.deletes).any(saw_it) {
                 return Some(format!("{value} came back"));
             }
         }
@@ -163,5 +176,16 @@ mod tests {
         assert!(is_sound(&[1], 32, 35) && is_sound(&[], 32, 35), "concurrent with the remove");
         assert!(is_sound(&[2], 45, 46) && !is_sound(&[1], 45, 46), "1 stays removed");
         assert!(is_sound(&[2], 70, 71) && is_sound(&[], 70, 71), "the remove may have missed the unacknowledged add");
+    }
+
+    #[test]
+    fn a_removed_element_returns_only_after_an_expiry_and_a_concurrent_renewal() {
+        let may_return = |expires: TimeUs, renewal: Interval| {
+            let (adds, removes) = ([(1, (10, Some(20))), (2, renewal)].into(), [(1, vec![(30, Some(40))])].into());
+            let updates = Updates { adds, removes, deletes: Vec::new(), expiries: vec![(expires, Some(expires))] };
+            updates.violation_in_read(&[1, 2], 100, 110).is_none()
+        };
+        assert!(may_return(35, (32, Some(45))));
+        assert!(!may_return(50, (32, Some(45))) && !may_return(35, (22, Some(25))) && !may_return(35, (42, Some(45))));
     }
 }
