@@ -296,7 +296,9 @@ impl RestoredKey<'_> {
         }
         // The states of a data type are joined by the restore, and then expire together.
         let most = if plan.is_typed() && most.is_some() { &restorable } else { &most };
-        let is_written = restorable.is_some() && includes(most, &self.shown) && includes(&self.shown, &least);
+        // Under a rule that picks, a later clock shows the rival of an expired value, and not a subset.
+        let is_between = includes(most, &self.shown) && includes(&self.shown, &least);
+        let is_written = restorable.is_some() && (is_between || most.is_some() && set(most) == set(&self.shown));
         is_written || least.is_none() && is_kept
     }
 }
