@@ -7,6 +7,7 @@
 //! that the record has met. No rule here reads a clock, so owners that have met the same writes store the same bytes.
 
 use crate::model::id::{Dot, Epoch};
+use crate::model::lineage;
 use crate::model::time::Hlc;
 use crate::model::version::{Lineage, Version};
 use alloc::vec::Vec;
@@ -115,10 +116,15 @@ fn hash<const N: usize>(numbers: [u64; N]) -> u64 {
 }
 
 /// Like [`Version::merged`], but the result is as old as its oldest part, so that a delete of that part removes it. If
-/// the merge has added nothing to one of the parts, the result is as young as that one.
+/// the merge has added nothing to one of the parts, the result is as young as that one. An old delete among the parts
+/// has no TTL, and does not lift that of the values.
 #[must_use]
 pub fn merged(parts: &[Version], value: Bytes) -> Version {
-    let merged = Version::merged(parts, value);
+    let expires_ms = lineage::expires_ms(parts.iter().filter(|part| !part.is_tombstone()));
+    let with_ttl = |part: &Version| Version { expires_ms, ..part.clone() };
+    let timed: Vec<_> =
+        parts.iter().map(|part| if part.is_tombstone() { with_ttl(part) } else { part.clone() }).collect();
+    let merged = Version::merged(&timed, value);
     let whole = parts.iter().filter(|part| (part.expires_ms, &part.value) == (merged.expires_ms, &merged.value));
     match whole.map(birth).max().or_else(|| parts.iter().map(birth).min()) {
         Some(born) if born < merged.written => {

@@ -99,3 +99,10 @@ proptest! {
         prop_assert_eq!(one, other);
     }
 }
+
+#[test]
+fn a_value_that_is_merged_with_an_old_delete_keeps_its_ttl() {
+    let value = Version { expires_ms: 500, ..version(1, 1, Hlc::from_ms(10), Some("value")) };
+    let old_delete = version(2, 1, Hlc::from_ms(20), None);
+    assert_eq!(merged(&[value, old_delete], Bytes::from_static(b"value")).expires_ms, 500);
+}

@@ -107,8 +107,12 @@ impl Updates {
         let may_be_expired = |(from, to): &Interval| *from < ended && to.is_none_or(|to| to >= added);
         let is_concurrent =
             |other: &Interval| other != remove && other.0 < ended && other.1.is_none_or(|at| at > began);
-        let mut operations = self.adds.values().chain(self.removes.values().flatten());
-        self.expiries.iter().any(may_be_expired) && operations.any(is_concurrent)
+        // Only an operation that has found the set alive renews it.
+        let may_renew = |(_, to): &Interval| {
+            let mut operations = self.adds.values().chain(self.removes.values().flatten());
+            operations.any(|other| is_concurrent(other) && to.is_none_or(|to| other.0 <= to))
+        };
+        self.expiries.iter().any(|expiry| may_be_expired(expiry) && may_renew(expiry))
     }
 
     fn violation_in_read(&self, shown: &[u64], began: TimeUs, ended: TimeUs) -> Option<String> {
@@ -185,7 +189,7 @@ mod tests {
             let updates = Updates { adds, removes, deletes: Vec::new(), expiries: vec![(expires, Some(expires))] };
             updates.violation_in_read(&[1, 2], 100, 110).is_none()
         };
-        assert!(may_return(35, (32, Some(45))));
+        assert!(may_return(35, (32, Some(45))) && !may_return(35, (36, Some(45))));
         assert!(!may_return(50, (32, Some(45))) && !may_return(35, (22, Some(25))) && !may_return(35, (42, Some(45))));
     }
 }
